@@ -98,7 +98,7 @@ class MujocoRgb(Mujoco):
 
 class _Scene(Scene):
     def __init__(self, uri: str, config: Mujoco) -> None:
-        self._mujoco, self._config = _import_mujoco(), config
+        self._mujoco, self._config = import_mujoco(), config
         rng = np.random.default_rng(int(uri.removeprefix(_PREFIX)))
         focal = config.width * rng.uniform(0.75, 1.2)
         self._k = np.array([focal, focal, config.width / 2, config.height / 2])
@@ -274,7 +274,7 @@ class _Scene(Scene):
         return rgb if rgb.shape[1] == size[0] else cv2.resize(rgb, size, interpolation=cv2.INTER_AREA)
 
 
-def _import_mujoco() -> Any:
+def import_mujoco() -> Any:
     """The package, set up to render without a screen."""
     if "MUJOCO_GL" not in os.environ and not os.environ.get("DISPLAY"):
         os.environ["MUJOCO_GL"] = "osmesa" if ctypes.util.find_library("OSMesa") else "egl"
@@ -345,7 +345,7 @@ def _camera_path(rng: np.random.Generator, frames: int, fps: float) -> Float64[n
         np.concatenate((radius[:, None] * out + side[:, None] * across, np.full((frames, 1), height)), axis=1) + wobble
     )
     aim = np.concatenate((side[:, None] * across, np.full((frames, 1), 0.7)), axis=1) + 0.5 * wobble[:, [1, 2, 0]]
-    return np.stack([_look_at(p, a) for p, a in zip(place, aim)])
+    return np.stack([look_at(p, a) for p, a in zip(place, aim)])
 
 
 def _wobble(rng: np.random.Generator, t: Float64[np.ndarray, " T"]) -> Float64[np.ndarray, "T 3"]:
@@ -356,7 +356,7 @@ def _wobble(rng: np.random.Generator, t: Float64[np.ndarray, " T"]) -> Float64[n
     )
 
 
-def _look_at(place: Float64[np.ndarray, " 3"], aim: Float64[np.ndarray, " 3"]) -> Float64[np.ndarray, "4 4"]:
+def look_at(place: Float64[np.ndarray, " 3"], aim: Float64[np.ndarray, " 3"]) -> Float64[np.ndarray, "4 4"]:
     """world_from_cam of a level camera: x right, y down, z ahead."""
     ahead = (aim - place) / np.linalg.norm(aim - place)
     right = np.cross(ahead, (0.0, 0.0, 1.0))
@@ -407,7 +407,7 @@ def _texture(rng: np.random.Generator) -> bytes:
     for cells in (4, 8, 16, 32, 64):
         coarse = rng.normal(0, 1, (cells, cells, 1)) * 0.8 + rng.normal(0, 1, (cells, cells, 3)) * 0.5
         picture += 42 / cells**0.35 * cv2.resize(coarse, (TEXELS, TEXELS), interpolation=cv2.INTER_CUBIC)
-    return _png(picture)
+    return png(picture)
 
 
 def _pattern(rng: np.random.Generator) -> bytes:
@@ -425,10 +425,10 @@ def _pattern(rng: np.random.Generator) -> bytes:
         line = (np.floor(2 * u) + np.floor(2 * v) * (kind == "checks")) % 2 > 0
     colors = 128 + rng.uniform(-60, 60, (2, 1)) + rng.uniform(-30, 30, (2, 3))
     grain = cv2.resize(rng.normal(0, 4, (32, 32)), (TEXELS, TEXELS), interpolation=cv2.INTER_CUBIC)
-    return _png(np.where(line[..., None], *colors) + grain[..., None])
+    return png(np.where(line[..., None], *colors) + grain[..., None])
 
 
-def _png(picture: np.ndarray) -> bytes:
+def png(picture: np.ndarray) -> bytes:
     import cv2
 
     done, data = cv2.imencode(".png", np.clip(picture, 0, 255).astype(np.uint8))

@@ -8,7 +8,6 @@ length off by more than 10 %; confident, if nothing is flagged.
 """
 
 import argparse
-import io
 import json
 import sys
 import time
@@ -17,7 +16,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-import av
 import cv2
 import numpy as np
 import torch
@@ -29,6 +27,7 @@ from annotate.cameras.flow_ba import FlowBA
 from annotate.datasets.simulated import Mujoco
 from annotate.flow.dis import Dis
 from annotate.flow.pairs import PairFlows
+from annotate.studies import train_movers
 from pipelines.studies.evaluate import evaluate_clip
 from pipelines.studies.truth import Truth
 from shared.clip import AnnotatedClip, Cameras
@@ -121,18 +120,9 @@ def _flicker(rgb: np.ndarray) -> np.ndarray:
     return np.clip(rgb * gain, 0, 255).astype(np.uint8)
 
 
-def compressed(rgb: np.ndarray, crf: int = 34) -> np.ndarray:
-    """Through H.264, by default at a low rate."""
-    buffer = io.BytesIO()
-    with av.open(buffer, "w", format="mp4") as out:
-        stream = out.add_stream("libx264", rate=8, options={"crf": str(crf)})
-        stream.height, stream.width, stream.pix_fmt = rgb.shape[1], rgb.shape[2], "yuv420p"
-        for frame in rgb:
-            out.mux(stream.encode(av.VideoFrame.from_ndarray(np.ascontiguousarray(frame), format="rgb24")))
-        out.mux(stream.encode())
-    buffer.seek(0)
-    with av.open(buffer) as back:
-        return np.stack([frame.to_ndarray(format="rgb24") for frame in back.decode(video=0)])
+def compressed(rgb: np.ndarray) -> np.ndarray:
+    """Through H.264 at a low rate."""
+    return train_movers.compressed(rgb, crf=34)
 
 
 def _barrel(rgb: np.ndarray) -> np.ndarray:

@@ -1,0 +1,54 @@
+"""Our own small U-Net from the cues of a frame (`annotate/objects/cues.py`) to what moves in it.
+
+Its weights lie beside this file; `python -m annotate.studies.train_movers` makes them, of rendered worlds alone.
+"""
+
+from itertools import pairwise
+from pathlib import Path
+
+import torch
+from jaxtyping import Float, Int8
+from torch import Tensor, nn
+from torch.nn import functional as F
+
+from annotate.networks.loading import Weights, load_strictly, read_state_dict
+from annotate.objects import cues
+
+SHIPPED = Path(__file__).with_suffix(".safetensors")
+WIDTHS = (16, 32, 48, 64, 96)
+"""Channels from the finest level to the coarsest."""
+
+
+class Movers(nn.Module):
+    """It takes grids of any size."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.into = nn.Sequential(_layer(cues.COUNT, 2 * WIDTHS[0], 1), _layer(2 * WIDTHS[0], WIDTHS[0]))
+        self.down = nn.ModuleList(nn.Sequential(_layer(a, b, stride=2), _layer(b, b)) for a, b in pairwise(WIDTHS))
+        self.whole = nn.Conv2d(WIDTHS[-1], WIDTHS[-1], 1)
+        self.up = nn.ModuleList(nn.Conv2d(b, a, 1) for a, b in pairwise(WIDTHS))
+        self.join = nn.ModuleList(_layer(width, width) for width in WIDTHS[:-1])
+        self.out = nn.Conv2d(WIDTHS[0], 1, 3, padding=1)
+
+    def load_checkpoint(self, weights: Weights = SHIPPED) -> "Movers":
+        """Raises ValueError if keys or shapes are not its own."""
+        load_strictly(self, *read_state_dict(weights))
+        return self.float().eval()
+
+    def forward(self, seen: Int8[Tensor, "B C h w"]) -> Float[Tensor, "B h w"]:
+        """Log odds that each node moves."""
+        levels = [self.into(seen.contiguous(memory_format=torch.channels_last) / cues.UNIT)]
+        for down in self.down:
+            levels.append(down(levels[-1]))
+        x = levels.pop()
+        x = F.relu(x + self.whole(x.mean((2, 3), keepdim=True)))  # what is off everywhere is the fault of the cameras
+        for up, join, fine in zip(reversed(self.up), reversed(self.join), reversed(levels)):
+            x = F.interpolate(up(x), scale_factor=2.0)[..., : fine.shape[2], : fine.shape[3]] + fine
+            x = x + join(x)
+        return self.out(x)[:, 0]
+
+
+def _layer(before: int, after: int, side: int = 3, stride: int = 1) -> nn.Module:
+    convolution = nn.Conv2d(before, after, side, stride, side // 2, bias=False)
+    return nn.Sequential(convolution, nn.BatchNorm2d(after), nn.ReLU(inplace=True))
