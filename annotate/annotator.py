@@ -6,7 +6,7 @@ and name it in its union in `pipelines/recipes.py`. A depth network gives `RawDe
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from typing import Any, ClassVar, Protocol, runtime_checkable
 
 import numpy as np
@@ -66,14 +66,7 @@ class RawDepth(Depth):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class RawMotion(Motion):
-    """What moves, pixel by pixel. `annotate.objects` makes things of it."""
-
-    odds: Float32[np.ndarray, "T h w"]
-    """Logarithm of the odds that a node of the half grid moves."""
-
-    def plain(self) -> Motion:
-        """Without what only objects ask for."""
-        return Motion(**{one.name: getattr(self, one.name) for one in fields(Motion)})
+    """What triangulation finds to move, pixel by pixel. Masks of things take its place; those of other sources stay."""
 
 
 @runtime_checkable

@@ -7,7 +7,7 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float32
 
-from annotate.annotator import FlowModel
+from annotate.annotator import FlowModel, RawDepth
 from annotate.cameras import degenerate
 from annotate.depth import triangulate
 from annotate.flow.pairs import PairFlows
@@ -38,12 +38,18 @@ def decide(clip: AnnotatedClip, flow: FlowModel, long_side_px: int, still_px: fl
     return clip.with_(motion=replace(motion, dynamic=dynamic, source=f"{motion.source}, rigid({flow.source})"))
 
 
+def has_true_depth(clip: AnnotatedClip) -> bool:
+    """Whether depth and cameras came in meters: they are the truth of a data set then, and tell best what moves."""
+    given = clip.depth is not None and clip.depth.metric and not isinstance(clip.depth, RawDepth)
+    return given and clip.cameras is not None and clip.cameras.metric
+
+
 def _find_not_rigid(clip: AnnotatedClip, flow: FlowModel, long_side_px: int) -> tuple[Motion, dict[str, float]]:
     """Pixels that no rigid world explains, and the score that tells how reliable they are."""
     assert clip.cameras is not None
     pairs, source = PairFlows.of(clip.rgb, flow).at_most(long_side_px), f"rigid({flow.source})"
-    if len(clip.rgb) > 1 and clip.depth is not None and clip.depth.metric and clip.cameras.metric:
-        # both are metric: they are the truth of a data set, which triangulation cannot improve
+    if len(clip.rgb) > 1 and has_true_depth(clip):
+        assert clip.depth is not None
         not_rigid = triangulate.against_depth(pairs, clip.cameras, clip.depth.z, clip.depth.valid)
         return Motion.of_masks(not_rigid | vanished(clip), source), {}
     unusable = len(clip.rgb) < 2 or degenerate.is_unusable(clip.cameras.degenerate)

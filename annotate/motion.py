@@ -12,7 +12,7 @@ import numpy as np
 from jaxtyping import Bool, Float32, Float64
 from pydantic import Field
 
-from annotate.annotator import Annotate, Annotator, FlowModel, RawMotion
+from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.objects import outlines
 from annotate.weights import Network, device_of
 from shared import clip as clips
@@ -22,7 +22,6 @@ EVERY_ON_CPU = 8
 """SAM 2.1 takes a core a second or two a frame."""
 RIM_PX = 2
 """How wide a mover's rim is."""
-STABILITY = "motion_mask_stability"
 
 
 class Motion(Annotator):
@@ -56,14 +55,21 @@ class Motion(Annotator):
         return (outlines.weights_of(self.variant),) if self.objects == "sam2" else ()
 
     def load(self) -> Annotate:
-        """Raises ValueError if the weights cannot be had."""
-        return _Loaded(self, None if self.objects == "none" else outlines.load(self.variant, device_of(self.gpus)))
+        return _Loaded(self)
+
+    def load_objects(self) -> Annotate | None:
+        """The step that finds things, before depth is joined with the cameras. Raises ValueError if the weights cannot be had."""
+        if self.objects == "none":
+            return None
+        from annotate.objects import evidence, things
+
+        device, every = device_of(self.gpus), self.every or (1 if self.gpus else EVERY_ON_CPU)
+        return things.Finder(draw=outlines.load(self.variant, device), weigh=evidence.load(device), every=every)
 
 
 @dataclass(frozen=True)
 class _Loaded:
     config: Motion
-    draw: outlines.Draw | None
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
         if clip.motion is not None and _is_complete(clip.motion):
@@ -75,20 +81,7 @@ class _Loaded:
 
         clip = flow_slots.fill_flow(clip, flow)
         clip = dynamic.decide(clip, flow, self.config.long_side_px, self.config.still_instance_px)
-        if isinstance(clip.motion, RawMotion):
-            clip = self._with_things(clip, clip.motion)
         return _fill_scene_flow(clip, self.config)
-
-    def _with_things(self, clip: AnnotatedClip, raw: RawMotion) -> AnnotatedClip:
-        """The clip with the masks of things in place of those of pixels."""
-        if self.draw is None or len(clip.rgb) < 2:
-            return clip.with_(motion=raw.plain())
-        from annotate.objects import things
-
-        every = self.config.every or (1 if self.config.gpus else EVERY_ON_CPU)
-        found = things.find(clip, raw, clip.scores[STABILITY], self.draw, every)
-        motion = replace(raw.plain(), dynamic=found.dynamic, instances=found.instances, source=f"{raw.source}, sam2")
-        return clip.with_(motion=motion, scores={STABILITY: found.stability})
 
 
 def _is_complete(motion: clips.Motion) -> bool:

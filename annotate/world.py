@@ -1,4 +1,4 @@
-"""The step that brings a clip's depth and cameras into one world and one unit. It runs once, after both and before motion.
+"""The step that brings a clip's depth and cameras into one world and one unit. It runs once, after both and before scene flow.
 
 Annotators of depth give what they know (`RawDepth`): z, where it is valid, and whether it is in meters. Later steps only read what
 is decided here.
@@ -7,13 +7,14 @@ is decided here.
 from dataclasses import replace
 
 import numpy as np
+from jaxtyping import Int32
 
 from annotate.annotator import FlowModel, RawDepth
 from annotate.cameras import degenerate
 from annotate.depth import between, scale, triangulate
 from annotate.depth.correct import corrected
 from annotate.flow.pairs import PairFlows
-from shared.clip import AnnotatedClip, Cameras, Depth
+from shared.clip import AnnotatedClip, Cameras, Depth, Motion
 
 LONG_SIDE_PX = 384
 """Size at which the rigid world is tested; the cameras' setting gives it the same flows."""
@@ -96,5 +97,12 @@ def _of_all_frames(raw: RawDepth, clip: AnnotatedClip, seen: triangulate.Dense) 
         z = scale.from_parallax(z, frames, seen)
     if raw.frames is not None:
         assert clip.flow is not None
-        z = between.carried(z, frames, clip.flow)
+        z = between.carried(z, frames, clip.flow, _things(clip.motion))
     return replace(raw.plain(), z=z, valid=z > 0)
+
+
+def _things(motion: Motion | None) -> Int32[np.ndarray, "T H W"] | None:
+    """The instances, and as one more what moves without being one."""
+    if motion is None or motion.instances is None:
+        return None
+    return np.where(motion.dynamic & (motion.instances == 0), motion.instances.max() + 1, motion.instances)

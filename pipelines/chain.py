@@ -27,6 +27,7 @@ class Chain:
         self.licences = {annotator.terms() for annotator in recipe.annotators}
         self._flow: FlowModel = RetryingFlow(recipe.flow.load())
         self._cameras, self._depth, self._motion = recipe.cameras.load(), recipe.depth.load(), recipe.motion.load()
+        self._objects = recipe.motion.load_objects()
 
     def __call__(self, clip: AnnotatedClip, clock: Clock) -> AnnotatedClip:
         flow = PairFlows.of(clip.rgb, self._flow)  # annotators need overlapping pairs: each is computed once
@@ -44,6 +45,8 @@ class Chain:
         stages: dict[str, Annotate] = {"cameras": self._cameras, "depth": self._depth}
         if clip.depth is None and not self._recipe.depth.needs_cameras:
             stages = {"depth": self._depth, "cameras": self._cameras}
+        if self._objects is not None:
+            stages["objects"] = self._objects
         if clip.depth is None or clip.cameras is None:  # both from one data set or run are in one unit
             stages["world"] = world.join
         return stages | {"motion": self._motion}

@@ -38,8 +38,10 @@ def todays_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """The stored options of a run as `reuse.label_options` has them today: new ones with their defaults, old ones replaced."""
     from pipelines.recipes import AnnotateRecipe
 
-    cameras = {name: value for name, value in options["cameras"].items() if name != "after"}
-    return label_options(load(AnnotateRecipe, {**options, "cameras": cameras}))
+    own = {
+        slot: {name: value for name, value in options[slot].items() if name != "after"} for slot in ("cameras", "depth")
+    }
+    return label_options(load(AnnotateRecipe, {**options, **own}))
 
 
 def count_progress(out: str) -> Progress | None:

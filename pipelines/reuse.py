@@ -37,6 +37,8 @@ class Earlier:
 def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
     """The options of a recipe that affect labels."""
     options = recipe.model_dump(mode="json")
+    if recipe.motion.objects != "none":  # then depth follows things
+        options["depth"]["after"] = [options["motion"][name] for name in ("objects", "variant", "every")]
     if not recipe.depth.needs_cameras:  # then focal length and scale of the cameras come from depth
         options["cameras"]["after"] = options["depth"]
     return {name: config for name, config in options.items() if name != "fleet" and config is not None}

@@ -3,16 +3,20 @@
 from collections.abc import Iterator
 from itertools import pairwise
 
+import cv2
 import numpy as np
-from jaxtyping import Bool, Float32
+from jaxtyping import Bool, Float32, Int32
 
 from annotate.flow.pairs import read
+from annotate.nearest import nearest
 from shared.clip import Flow
 
 EVERY_ON_CPU = 16
 """A small network takes a core 4 to 10 seconds a frame. Depth of movers is as good as with every eighth frame."""
 LITTLE = 1e-3
 """Weight of a side from which flow does not come back to where it began: better than nothing."""
+RIM = np.ones((5, 5), np.uint8)
+"""Around the outline of a thing a network's depth is that of both sides."""
 
 
 def seen_frames(num_frames: int, every: int | None, gpus: float = 0) -> list[int]:
@@ -22,17 +26,22 @@ def seen_frames(num_frames: int, every: int | None, gpus: float = 0) -> list[int
     return np.linspace(0, num_frames - 1, count).round().astype(int).tolist()
 
 
-def carried(z: Float32[np.ndarray, "K H W"], frames: list[int], flow: Flow) -> Float32[np.ndarray, "T H W"]:
+def carried(
+    z: Float32[np.ndarray, "K H W"], frames: list[int], flow: Flow, things: Int32[np.ndarray, "T H W"] | None = None
+) -> Float32[np.ndarray, "T H W"]:
     """z of all frames from that of some; 0 is not valid.
 
     Between two seen frames, ln z of a point goes linearly from one to the other. Where only one side knows the point, it changes as
-    the rest of the picture does in the median: so nothing jumps where the network's scale does.
+    the rest of the picture does in the median: so nothing jumps where the network's scale does. Flow loses what is small and
+    fast, and leaves it the depth of what is behind: so `things` take depth only from themselves, and their edges are sharp.
     """
     out = np.zeros((flow.forward.shape[0] + 1, *z.shape[1:]), np.float32)
+    if things is not None:
+        z = np.stack([_filled(one, _inner(things[t]), things[t]) * (one > 0) for one, t in zip(z, frames)])
     out[frames] = z
     for k, (first, last) in enumerate(pairwise(frames)):
-        before = _walked(z[k], range(first + 1, last), flow)
-        after = _walked(z[k + 1], range(last - 1, first, -1), flow)
+        before = _walked(z[k], range(first + 1, last), flow, things)
+        after = _walked(z[k + 1], range(last - 1, first, -1), flow, things)
         for t in range(first + 1, last):
             out[t] = _blended(before[t], after[t], (t - first) / (last - first))
     return out
@@ -42,14 +51,50 @@ Carried = tuple[Float32[np.ndarray, "H W"], Float32[np.ndarray, "H W"]]
 """ln z at a frame's pixels, NaN where unknown, and how far flow can be believed: 0 to 1."""
 
 
-def _walked(z: np.ndarray, frames: range, flow: Flow) -> dict[int, Carried]:
+def _walked(z: np.ndarray, frames: range, flow: Flow, things: np.ndarray | None) -> dict[int, Carried]:
     """The seen frame's z at the pixels of frames ever farther from it."""
-    log_z = np.log(np.where(z > 0, z, np.nan))
-    return {t: (read(log_z, *places), trust) for t, (places, trust) in origins(frames, flow).items()}
+    log_z, ways = np.log(np.where(z > 0, z, np.nan)), origins(frames, flow)
+    if things is None:
+        return {t: (read(log_z, *places), trust) for t, (places, trust) in ways.items()}
+    seen, found = things[frames.start - frames.step], {}
+    middles = np.full(things.max() + 1, np.nan, np.float32)
+    for number in np.unique(seen[z > 0]):
+        middles[number] = np.nanmedian(log_z[seen == number])
+    for t, (places, trust) in ways.items():
+        before, middle = at_nearest(seen, places), middles[things[t]]
+        renamed = np.isnan(middle) | ~np.isin(before, things[t])
+        own = (before == things[t]) | (renamed & (trust > 0.5))
+        found[t] = _filled(np.where(own, at_nearest(log_z, places), middle), own, things[t]), trust * own
+    return found
+
+
+def _inner(things: Int32[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
+    return cv2.morphologyEx(things.astype(np.float32), cv2.MORPH_GRADIENT, RIM) == 0
+
+
+def _filled(
+    values: Float32[np.ndarray, "H W"], right: Bool[np.ndarray, "H W"], things: Int32[np.ndarray, "H W"]
+) -> Float32[np.ndarray, "H W"]:
+    """Pixels that are not right take the value of the nearest one of their thing that is, if there is one."""
+    out = values.copy()
+    for number in np.unique(things[~right]):
+        u, v, width, height = cv2.boundingRect((things == number).astype(np.uint8))
+        box = np.s_[v : v + height, u : u + width]
+        own = things[box] == number
+        if (known := own & right[box]).any():
+            out[box][own] = values[box].ravel()[nearest(known)[1][own]]
+    return out
 
 
 Places = tuple[Float32[np.ndarray, "*any"], Float32[np.ndarray, "*any"]]
 """Columns and rows of pixels, from 0, in two dimensions."""
+
+
+def at_nearest(values: np.ndarray, places: Places) -> np.ndarray:
+    """Those of the nearest pixels, unmixed."""
+    return cv2.remap(values.astype(np.float32), *places, cv2.INTER_NEAREST, borderMode=cv2.BORDER_REPLICATE).astype(
+        values.dtype
+    )
 
 
 def origins(frames: range, flow: Flow) -> dict[int, tuple[Places, Float32[np.ndarray, "H W"]]]:

@@ -87,14 +87,19 @@ def decided(
 
     Beside them their stability, 0 to 1: the IoU of a stricter and a looser mask, as Segment Anything judges its own.
     """
-    levels = [standing_out(one, picture, (0.0, STRICTER, LOOSER)) for one, picture in zip(votes, pictures)]
+    levels = [_standing_out(one, picture, (0.0, STRICTER, LOOSER)) for one, picture in zip(votes, pictures)]
     moving, strict, loose = (np.stack([cleaned(one[level], holes=5) for one in levels]) for level in range(3))
-    spare = NEGLIGIBLE * moving.size
-    return moving, float(((strict & loose).sum() + spare) / ((strict | loose).sum() + spare))
+    return moving, agreement(strict, loose)
 
 
-def standing_out(
-    votes: Float32[np.ndarray, "h w"], picture: UInt8[np.ndarray, "h w 3"], more: Sequence[float] = (0.0,)
+def agreement(one: Bool[np.ndarray, "T h w"], other: Bool[np.ndarray, "T h w"]) -> float:
+    """IoU of two masks; near 1 if both hold next to nothing."""
+    spare = NEGLIGIBLE * one.size
+    return float(((one & other).sum() + spare) / ((one | other).sum() + spare))
+
+
+def _standing_out(
+    votes: Float32[np.ndarray, "h w"], picture: UInt8[np.ndarray, "h w 3"], more: Sequence[float]
 ) -> Bool[np.ndarray, "M h w"]:
     """Nodes above what is still and above the halo around them, for each of these additions to `LEAST`."""
     sharp = guided(votes, picture.astype(np.float32) / 255) - STILL

@@ -39,16 +39,14 @@ class Dense:
     noise: Float32[np.ndarray, "T H W"]
     """Standard deviation of ln z."""
     dynamic: Bool[np.ndarray, "T H W"]
-    odds: Float32[np.ndarray, "T h w"]
-    """Logarithm of the odds that a node moves, from which `dynamic` was decided."""
     stability: float
     """Of `dynamic`: see `moving.decided`."""
     residual_px: float
     """Median over frames of the median residual of confident nodes."""
 
     def motion(self, source: str) -> RawMotion:
-        """Masks and their evidence, without scene flow."""
-        return RawMotion(**vars(Motion.of_masks(self.dynamic, source)), odds=self.odds)
+        """Masks without scene flow."""
+        return RawMotion(**vars(Motion.of_masks(self.dynamic, source)))
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -147,7 +145,6 @@ def dense(pairs: PairFlows, cameras: Cameras, shape: tuple[int, int, int], max_r
         valid=valid,
         noise=noise,
         dynamic=dynamic,
-        odds=votes,
         stability=stability,
         residual_px=residual_px,
     )
@@ -158,23 +155,21 @@ def without_depth(pairs: PairFlows, cameras: Cameras, shape: tuple[int, int, int
     nothing = np.zeros(shape, bool)
     flags = cameras.degenerate or ""
     if shape[0] < 2:
-        dynamic, odds, stability, residual = nothing, np.zeros((shape[0], 1, 1), np.float32), 1.0, 0.0
+        dynamic, stability, residual = nothing, 1.0, 0.0
     elif "static_camera" in flags or "rotation_only" in flags:
         gap = 4 if "static_camera" in flags else None
-        dynamic, odds, stability, residual = _against_turning(pairs, cameras, shape, gap)
+        dynamic, stability, residual = _against_turning(pairs, cameras, shape, gap)
     else:
         found = dense(pairs, cameras, shape)
-        dynamic, odds, stability, residual = found.dynamic, found.odds, found.stability, found.residual_px
+        dynamic, stability, residual = found.dynamic, found.stability, found.residual_px
     none = np.zeros(shape, np.float32)
-    return Dense(
-        z=none, valid=nothing, noise=none, dynamic=dynamic, odds=odds, stability=stability, residual_px=residual
-    )
+    return Dense(z=none, valid=nothing, noise=none, dynamic=dynamic, stability=stability, residual_px=residual)
 
 
 def _against_turning(
     pairs: PairFlows, cameras: Cameras, shape: tuple[int, int, int], gap: int | None
-) -> tuple[Bool[np.ndarray, "T H W"], Float32[np.ndarray, "T h w"], float, float]:
-    """What moves more than a world at infinity would, the log odds, how stable that mask is, and the residual in pixels."""
+) -> tuple[Bool[np.ndarray, "T H W"], float, float]:
+    """What moves more than a world at infinity would, how stable that mask is, and the residual in pixels."""
     rig = rig_of(pairs, cameras, shape)
     gap = min(gap or max(1, shape[0] // len(rig.keys)), shape[0] - 1)
     grid, nodes = half_grid(pairs.size)
@@ -190,7 +185,7 @@ def _against_turning(
     votes = moving.voted(np.stack(evidence), steps)
     decided, stability = moving.decided(votes, [picture.rgb for picture in pictures])
     dynamic = np.stack([_enlarged(moves, grid, shape[1:]) > 0.5 for moves in decided])
-    return dynamic, votes, stability, float(np.median(residuals))
+    return dynamic, stability, float(np.median(residuals))
 
 
 def against_depth(

@@ -11,9 +11,6 @@ SHALLOWEST = 1.5
 MOST_POINTS = (10, 5)
 """Asked at first in a key frame, and for what has no outline then: each costs a core some .04 s."""
 
-GRID = (8, 6)
-"""Columns and rows of places that are asked wherever evidence is."""
-
 
 def points(region: Bool[np.ndarray, "h w"], most: int = MOST_POINTS[0]) -> Float32[np.ndarray, "N 2"]:
     """Spread over the region, deepest first, as shares of width and height."""
@@ -27,12 +24,3 @@ def points(region: Bool[np.ndarray, "h w"], most: int = MOST_POINTS[0]) -> Float
         found.append(((column + 0.5) / width, (row + 0.5) / height))
         cv2.circle(left, (int(column), int(row)), APART, 0, -1)
     return np.array(found, np.float32).reshape(-1, 2)
-
-
-def elsewhere(free: Bool[np.ndarray, "h w"], number: int) -> Float32[np.ndarray, "N 2"]:
-    """Every fourth place of a grid, others in each key frame: what shows no evidence is found in one of them."""
-    height, width = free.shape
-    columns, rows = (np.arange(offset, count, 2) for offset, count in zip((number % 2, number // 2 % 2), GRID))
-    places = np.stack(np.meshgrid(columns, rows), -1).reshape(-1, 2)
-    places = (places + 0.5) / GRID
-    return places[free[(places[:, 1] * height).astype(int), (places[:, 0] * width).astype(int)]].astype(np.float32)

@@ -29,7 +29,7 @@ class Mask(Check):
 
     complaint: ClassVar[str] = "the mask of what moves is doubtful"
     motion_mask_stability: Limit | None = Limit(flag_below=0.6)
-    """How well two masks agree: of pixels, a stricter and a looser one; of things, those of key frames, where flow joins them."""
+    """How well two masks agree: of pixels, a stricter and a looser one; of things, the evidence and the outlines."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

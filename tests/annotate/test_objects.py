@@ -9,9 +9,10 @@ import pytest
 
 from annotate import weights
 from annotate.annotator import RawMotion
-from annotate.depth import moving
+from annotate.depth import between
+from annotate.flow.dis import Dis
 from annotate.motion import Motion as MotionConfig
-from annotate.objects import judge, outlines, prompts, reunite, still, things, ways
+from annotate.objects import evidence, judge, numbers, outlines, prompts, search, things, ways
 from annotate.objects.follow import follow, moved
 from annotate.objects.outlines import Outlines
 from shared.clip import AnnotatedClip, Flow, Motion
@@ -26,11 +27,6 @@ def disk(u: float, v: float, radius: float, shape: tuple[int, int] = GRID) -> np
     return np.hypot(columns - u, rows - v) < radius
 
 
-def evidence(clip: AnnotatedClip, t: int, size: tuple[int, int] = (48, 64)) -> judge.Evidence:
-    """Of a frame whose pixels tell nothing of themselves."""
-    return judge.Evidence(odds=np.zeros(size, np.float32), views=still.World(clip, size).views(t))
-
-
 def test_every_region_is_asked_for_and_a_large_one_more_than_once() -> None:
     small, large = disk(10, 10, 5), np.zeros(GRID, bool)
     large[20:55, 25:75] = True
@@ -43,38 +39,12 @@ def test_every_region_is_asked_for_and_a_large_one_more_than_once() -> None:
 
 
 def test_the_outline_of_what_moves_is_taken_whole_and_nothing_else() -> None:
-    """No pixel gives it away, but no still surface looks like it. The wall behind is one."""
-    clip = scene.clip("lateral", **SIZE)
-    assert clip.motion is not None
-    moves = clip.motion.dynamic[4, ::2, ::2]
-    half, wall = moves.copy(), disk(8, 8, 7, moves.shape) & ~moves
-    half[:, int(np.nonzero(moves)[1].mean()) :] = False
-    masks, quality, nothing = np.stack([half, wall, moves]), np.full(3, 0.9, np.float32), np.zeros_like(moves)
-    seen = evidence(clip, 4)
-    assert judge.chosen(masks, quality, seen, nothing) == [2]
-    assert judge.chosen(masks, quality, seen, moves) == []
-
-
-def test_a_shadow_is_no_mover() -> None:
-    """It darkens all colors alike, and the ground is brighter again when it has passed; paint differs in one of the two."""
-    ground = np.random.default_rng(0).uniform(100, 200, (96, 128, 3))
-
-    def moves(tint: tuple[float, float, float]) -> float:
-        spots = [disk(30 + 10 * t, 48, 16, (96, 128)) for t in range(9)]
-        rgb = np.stack([np.where(spot[..., None], ground * tint, ground) for spot in spots]).astype(np.uint8)
-        return evidence(scene.clip("static", **SIZE).with_(rgb=rgb), 4).moves(spots[4][::2, ::2])
-
-    assert moves((0.6, 0.6, 0.6)) < 0
-    assert moves((0.9, 0.6, 0.3)) > 0
-
-
-def test_what_lies_along_the_rim_is_the_room_unless_it_surely_moves() -> None:
-    """The same evidence speaks for a thing amid the picture and not for a floor."""
-    clip = scene.clip("static", **SIZE)
-    passing = np.random.default_rng(0).integers(0, 255, (9, 12, 16, 3), np.uint8).repeat(8, 1).repeat(8, 2)
-    seen, thing, floor = evidence(clip.with_(rgb=passing), 4), disk(32, 20, 10, (48, 64)), np.zeros((48, 64), bool)
-    floor[30:] = True
-    assert seen.moves(thing) > 0 > seen.moves(floor)
+    """A third of it shows no evidence, and some of the wall beside it does."""
+    thing, wall = disk(40, 30, 12), disk(60, 30, 12) & ~disk(40, 30, 12)
+    odds = np.where(disk(45, 30, 12), 4, -4).astype(np.float32)
+    masks, quality = np.stack([disk(44, 30, 4), wall, thing]), np.full(3, 0.9, np.float32)
+    assert judge.chosen(masks, quality, odds, np.zeros_like(thing)) == [2]
+    assert judge.chosen(masks, quality, odds, thing) == []
 
 
 def test_a_thing_is_followed_by_the_flow_within_it() -> None:
@@ -90,7 +60,7 @@ def test_a_thing_is_followed_by_the_flow_within_it() -> None:
     start = np.where(disk(25, 30, 10), 6, -6).astype(np.float32)
     transforms = dict(follow(start, range(1, 5), flow))
     found = moved(start, transforms[4], GRID) > 0
-    assert things._iou(found, disk(37, 34, 10)) > 0.85
+    assert search._iou(found, disk(37, 34, 10)) > 0.85
 
 
 def test_a_rigid_thing_goes_its_way_though_its_depth_drifts() -> None:
@@ -107,21 +77,26 @@ def test_a_rigid_thing_goes_its_way_though_its_depth_drifts() -> None:
     assert np.linalg.norm((vectors - true)[valid], axis=-1).mean() < 0.1 * np.linalg.norm(true[valid], axis=-1).mean()
 
 
-def test_what_was_lost_is_known_by_its_looks() -> None:
-    """A red and a blue disk vanish; two steps later a red one is back a little farther, and a green one is new."""
-    picture = np.full((*GRID, 3), 120, np.uint8)
-    places = {"red": (20, 30), "blue": (40, 30), "red again": (26, 32), "green": (60, 30)}
-    tones = {"red": (200, 40, 40), "blue": (40, 40, 200), "red again": (190, 45, 45), "green": (40, 200, 40)}
+def test_things_keep_their_numbers_where_flow_loses_them_and_while_they_are_hidden() -> None:
+    """A red disk passes behind a blue one, which hides it in the middle key frame; a green one is new. Flow says nothing."""
+    true = np.zeros((17, *GRID), np.int32)
+    for t, frame in enumerate(true):
+        frame[disk(16 + 3 * t, 30, 6)], frame[disk(40, 30, 10)] = 1, 2
+    true[14:, disk(16, 30, 6)] = 3
+    rgb = np.array([(120, 120, 120), (200, 40, 40), (40, 40, 200), (40, 200, 40)], np.uint8)[true]
+    drawn, none = {t: (true[t] + t) * (true[t] > 0) for t in (0, 8, 16)}, np.zeros((16, *GRID, 2), np.float32)
+    found = numbers.through_clip(drawn, true > 0, rgb, Flow(forward=none, backward=none, source="lost"))
+    names = [np.bincount(found[true == number]) for number in (1, 2, 3)]
+    assert len({one.argmax() for one in names} - {0}) == 3
+    assert all(one.max() > 0.95 * one.sum() for one in names), names
 
-    def seen(name: str) -> reunite.Look:
-        outline = disk(*places[name], 6)
-        return reunite.look(
-            np.where(outline, 6, -6).astype(np.float32),
-            np.where(outline[..., None], tones[name], picture).astype(np.uint8),
-        )
 
-    lost = {0: (2, seen("red")), 1: (2, seen("blue"))}
-    assert reunite.same(lost, {5: seen("green"), 6: seen("red again")}) == {6: 0}
+def test_a_thing_that_flow_loses_keeps_its_depth_and_a_sharp_edge() -> None:
+    ball = np.stack([disk(15 + 6 * t, 30, 8) for t in range(9)])
+    true, none = np.where(ball, 2, 5).astype(np.float32), np.zeros((8, *GRID, 2), np.float32)
+    soft, flow = np.stack([cv2.blur(z, (3, 3)) for z in true[::8]]), Flow(forward=none, backward=none, source="lost")
+    assert between.carried(soft, [0, 8], flow)[4][ball[4]] == pytest.approx(5)
+    np.testing.assert_allclose(between.carried(soft, [0, 8], flow, ball.astype(np.int32)), true, rtol=1e-5)
 
 
 class TrueOutlines:
@@ -145,14 +120,9 @@ class TrueOutlines:
         return ask
 
 
-def raw_motion(clip: AnnotatedClip, seen: np.ndarray) -> RawMotion:
-    """Evidence that is right wherever `seen`, and none elsewhere."""
-    assert clip.motion is not None
-    odds = [
-        cv2.resize(np.where(mask, moving.SURE, moving.STILL).astype(np.float32), (64, 48), interpolation=cv2.INTER_AREA)
-        for mask in clip.motion.dynamic & seen
-    ]
-    return RawMotion(**vars(Motion.of_masks(clip.motion.dynamic & seen, "test")), odds=np.stack(odds))
+def telling(moves: np.ndarray) -> evidence.Weigh:
+    """Evidence that says this."""
+    return lambda *_: np.where(moves, 3, -3).astype(np.float32)
 
 
 def test_things_keep_their_numbers_and_outlines_where_evidence_is_missing() -> None:
@@ -163,7 +133,7 @@ def test_things_keep_their_numbers_and_outlines_where_evidence_is_missing() -> N
     assert clip.motion.instances is not None
     seen = np.ones(clip.shape, bool)
     seen[[3, 5]] = False  # two frames tell nothing
-    found = things.find(clip, raw_motion(clip, seen), 0.0, TrueOutlines(clip), every=4)
+    found = things.find(clip, telling(clip.motion.dynamic & seen), TrueOutlines(clip), every=4)
     true = clip.motion.instances
     assert found.instances.max() == len(np.unique(true[true > 0]))
     for number in np.unique(true[true > 0]):
@@ -178,44 +148,47 @@ def test_nothing_is_drawn_where_nothing_moves() -> None:
     assert clip.flow is not None
     assert clip.cameras is not None
     draw = TrueOutlines(clip)
-    found = things.find(clip, raw_motion(clip, np.zeros(clip.shape, bool)), 1.0, draw, every=4)
+    found = things.find(clip, telling(np.zeros(clip.shape, bool)), draw, every=4)
     assert not found.instances.any()
     assert not found.dynamic.any()
     assert found.stability == 1
     assert not draw.asked
 
 
-def test_masks_of_pixels_that_are_stable_tell_what_moves() -> None:
-    """To the pictures a still box behind a passing thing looks like a mover, and the thing itself may have no outline."""
-    clip = scene.clip("many_moving", **SIZE)
-    assert clip.motion is not None
-    assert clip.motion.instances is not None
-    numbers = clip.motion.instances
-    right = raw_motion(clip, numbers == 1)
-    doubtful, sure = (things.find(clip, right, stability, TrueOutlines(clip), every=4) for stability in (0.0, 1.0))
-    assert doubtful.dynamic[numbers == 3].mean() > 0.9
-    assert sure.dynamic[numbers == 3].mean() < 0.01
-    assert sure.dynamic[numbers == 1].mean() > 0.9
+def test_a_thing_that_comes_to_rest_keeps_its_number() -> None:
+    clip = scene.clip("lateral", **SIZE)
+    box = clip.motion.dynamic
+    found = things.find(clip, telling(box & (np.arange(9) < 3)[:, None, None]), TrueOutlines(clip), every=4)
+    assert not found.dynamic[4:].any()
+    assert search._iou(found.instances == 1, box) > 0.9
 
 
-def test_masks_are_doubtful_that_do_not_agree_where_flow_brings_them_together() -> None:
-    """Masks of a thing that moves are those of its way; in every other frame another half of the things was taken."""
-    clip = scene.clip("many_moving", **SIZE)
-    assert clip.flow is not None
-    assert clip.motion is not None
-    assert clip.motion.instances is not None
-    right, wrong = clip.motion.dynamic, clip.motion.dynamic.copy()
-    wrong[::4] &= clip.motion.instances[::4] % 2 == (np.arange(3) % 2)[:, None, None]
-    assert things._agreement(right, [0, 4, 8], clip.flow) > 0.8
-    assert things._agreement(wrong, [0, 4, 8], clip.flow) < 0.4
-    assert things._agreement(np.zeros_like(right), [0, 4, 8], clip.flow) == 1
+def test_what_has_no_outline_moves_all_the_same_and_its_mask_is_doubtful() -> None:
+    clip = scene.clip("lateral", **SIZE)
+    water = np.zeros(clip.shape, bool)
+    water[:, 80:] = True
+    sure = things.find(clip, telling(clip.motion.dynamic), TrueOutlines(clip), every=4)
+    found = things.find(clip, lambda *_: np.where(water, 6, -6).astype(np.float32), TrueOutlines(clip), every=4)
+    assert found.dynamic[water].all()
+    assert found.stability < 0.6 < sure.stability
+
+
+def test_things_replace_triangulated_masks_and_depth_but_no_truth() -> None:
+    true = scene.clip("lateral", **SIZE)
+    find, flow = things.Finder(weigh=telling(true.motion.dynamic), draw=TrueOutlines(true), every=4), Dis().load()
+    missed = RawMotion(**vars(Motion.of_masks(np.zeros(true.shape, bool), "multiview")))
+    found = find(true.with_(motion=missed), flow)
+    assert search._iou(found.motion.dynamic, true.motion.dynamic) > 0.9
+    assert (found.depth.valid == ~found.motion.dynamic).all()
+    assert find(true, flow) is true
+    assert find(true.with_(motion=None), flow).motion is None
 
 
 def test_missing_weights_are_one_sentence_with_the_way_without_them() -> None:
     with pytest.raises(
         ValueError, match=r"SAM 2.1 tiny: not on this machine.*; motion.objects=none does without it"
     ) as refused:
-        MotionConfig(objects="sam2").load()
+        MotionConfig(objects="sam2").load_objects()
     assert "\n" not in str(refused.value)
 
 
@@ -242,4 +215,4 @@ def test_the_real_network_finds_the_edge_of_a_thing(sam: outlines.Draw) -> None:
     picture = np.where(ball[..., None], (200, 60, 40), (90, 120, 90)) + rng.normal(0, 5, (120, 160, 3))
     found = sam(picture.clip(0, 255).astype(np.uint8))(prompts.points(ball, most=1))
     masks = [cv2.resize(logits, (160, 120)) > 0 for logits in found.logits[0]]
-    assert max(things._iou(mask, ball) for mask in masks) > 0.95
+    assert max(search._iou(mask, ball) for mask in masks) > 0.95

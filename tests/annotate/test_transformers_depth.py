@@ -88,7 +88,6 @@ def test_relative_depth_gets_scale_and_shift_from_parallax():
         valid=known,
         noise=np.zeros_like(z),
         dynamic=~known,
-        odds=np.zeros_like(z),
         stability=1.0,
         residual_px=0.0,
     )

@@ -28,8 +28,8 @@ import torch
 from jaxtyping import Int32
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
-import bench_cameras
 import scene
+import traced
 from stand_in import StandIn
 
 from annotate import world
@@ -42,6 +42,7 @@ from annotate.flow import slots as flow_slots
 from annotate.flow.dis import Dis
 from annotate.flow.pairs import PairFlows
 from annotate.motion import Motion
+from annotate.studies.train_movers import compressed
 from pipelines.sources import VIDEO_SUFFIXES
 from pipelines.studies import truth as truths
 from pipelines.studies.evaluate import evaluate_clip
@@ -57,6 +58,7 @@ COLUMNS = {
     "RRE °": ("cameras.rpe_rotation_deg", "{:.4f}"),
     "f %": ("cameras.focal_error_percent", "{:.1f}"),
     "AbsRel": ("static_depth.abs_rel", "{:.3f}"),
+    "movers": ("moving_depth", "{:.3f}"),
     "cover": ("static_depth.coverage", "{:.2f}"),
     "IoU": ("dynamic.iou", "{:.2f}"),
     "stable": ("motion_mask_stability", "{:.2f}"),
@@ -81,20 +83,18 @@ def main() -> None:
     parser.add_argument("--only", nargs="*", help="names of clips, such as orbit or handheld-430 or mj_lateral")
     parser.add_argument("--focals", action="store_true", help="also with true focal lengths of 220, 360 and 430 px")
     parser.add_argument("--clips", nargs="+", metavar="PATH", help="these alone: videos, folders, true runs")
-    parser.add_argument(
-        "--patterned",
-        nargs="+",
-        type=int,
-        metavar="SEED",
-        help="simulated worlds of bricks, stripes and hard shadows alone",
-    )
+    seeds = {"nargs": "+", "type": int, "default": [], "metavar": "SEED"}
+    parser.add_argument("--patterned", **seeds, help="simulated worlds of bricks, stripes and hard shadows alone")
+    parser.add_argument("--traced", **seeds, help="path-traced rooms with a cloth alone; pip install mitsuba")
     parser.add_argument("--stand-in", action="store_true", help="with depth as a network would give it")
     parser.add_argument("--objects", choices=("none", "sam2"), default="none", help="where outlines come from")
     parser.add_argument("--json", type=Path)
     asked = parser.parse_args()
     torch.set_num_threads(1)
     wanted = brought(asked.clips) if asked.clips else clips(asked.focals, asked.only)
-    found = print_table(map(patterned, asked.patterned) if asked.patterned else wanted, asked.stand_in, asked.objects)
+    if asked.patterned or asked.traced:
+        wanted = itertools.chain(map(patterned, asked.patterned), map(path_traced, asked.traced))
+    found = print_table(wanted, asked.stand_in, asked.objects)
     if asked.json:
         asked.json.write_text(json.dumps(found, indent=1))
 
@@ -121,13 +121,14 @@ def network_of(clip: AnnotatedClip, truth: Truth) -> StandIn:
 
 def label(clip: AnnotatedClip, network: Any = None, objects: Any = "none") -> tuple[AnnotatedClip, float]:
     """The labeled clip, and the CPU seconds of cameras, depth and motion; with a depth network, as `light` uses it."""
-    flow, motion = PairFlows.of(clip.rgb, Dis().load()), Motion(objects=objects).load()
+    flow, motion = PairFlows.of(clip.rgb, Dis().load()), Motion(objects=objects)
+    later = (motion.load_objects(), world.join, motion.load())
     clip = flow_slots.fill_flow(clip, flow)
     start = time.process_time()
-    stages = (FlowBA().load(), Multiview().load(), world.join, motion)
+    stages = (FlowBA().load(), Multiview().load())
     if network is not None:
-        stages = (moge2.Loaded(moge2.MoGe2(), network), FlowBA().load(), world.join, motion)
-    for annotate in stages:
+        stages = (moge2.Loaded(moge2.MoGe2(), network), FlowBA().load())
+    for annotate in filter(None, (*stages, *later)):
         clip = annotate(clip, flow)
     return clip, time.process_time() - start
 
@@ -156,19 +157,25 @@ def patterned(seed: int) -> tuple[str, AnnotatedClip, Truth]:
         assert way is not None
         assert frame.z is not None
         moves.append(np.linalg.norm(way.values, axis=-1) > np.maximum(movers.LEAST_M, movers.LEAST_OF_Z * frame.z))
-    poses = np.stack([frame.world_from_cam for frame in frames])
-    rgb = bench_cameras.compressed(np.stack([frame.rgb for frame in frames]), crf=20)
-    name, numbers = f"patterned-{seed}", np.arange(33)
-    truth = WithThings(
-        name=name,
-        frames=numbers,
-        world_from_cam=np.linalg.inv(poses[0]) @ poses,
-        intrinsics=np.stack([frame.intrinsics for frame in frames]),
-        dynamic=np.stack(moves),
-        pairs=np.zeros((0, 2), np.int64),
-        instances=np.stack([frame.instances for frame in frames]),
+    rgb, things, poses, lenses = (
+        np.stack([getattr(frame, part) for frame in frames])
+        for part in ("rgb", "instances", "world_from_cam", "intrinsics")
     )
-    return name, AnnotatedClip(id=name, rgb=rgb, fps=fps, source=name, frames=numbers), truth
+    return filmed(f"patterned-{seed}", rgb, fps, poses, intrinsics=lenses, dynamic=np.stack(moves), instances=things)
+
+
+def path_traced(seed: int) -> tuple[str, AnnotatedClip, Truth]:
+    """A room of `traced.py`."""
+    rgb, things, poses = traced.room(seed)
+    lenses = np.tile((traced.FOCAL, traced.FOCAL, traced.WIDTH / 2, traced.HEIGHT / 2), (len(rgb), 1))
+    return filmed(f"traced-{seed}", rgb, 24.0, poses, intrinsics=lenses, dynamic=things > 0, instances=things)
+
+
+def filmed(name: str, rgb: np.ndarray, fps: float, poses: np.ndarray, **true: Any) -> tuple[str, AnnotatedClip, Truth]:
+    """Rendered frames as a video file has them, and their truth."""
+    numbers, path = np.arange(len(rgb)), np.linalg.inv(poses[0]) @ poses
+    truth = WithThings(name=name, frames=numbers, world_from_cam=path, pairs=np.zeros((0, 2), np.int64), **true)
+    return name, AnnotatedClip(id=name, rgb=compressed(rgb, crf=20), fps=fps, source=name, frames=numbers), truth
 
 
 def brought(places: list[str]) -> Iterator[tuple[str, AnnotatedClip, Truth]]:
@@ -225,7 +232,16 @@ def measure(clip: AnnotatedClip, truth: Truth, seconds: float) -> dict[str, Any]
     flags = {"degenerate": clip.cameras.degenerate, "cpu_s_per_frame": seconds / len(clip.rgb)}
     found, things = clip.motion.instances, truth.instances if isinstance(truth, WithThings) else None
     named = {} if found is None or things is None else {"switches": switches(found, things)}
-    return evaluate_clip(clip, truth) | flags | named | dict(clip.scores)
+    return evaluate_clip(clip, truth) | moving_depth(clip, truth) | flags | named | dict(clip.scores)
+
+
+def moving_depth(clip: AnnotatedClip, truth: Truth) -> dict[str, float]:
+    """AbsRel of what moves, at the scale of the whole clip."""
+    if truth.z is None or truth.dynamic is None:
+        return {}
+    known = clip.depth.valid & truth.valid
+    ratio, moves = clip.depth.z[known] / truth.z[known], truth.dynamic[known]
+    return {"moving_depth": float(np.abs(ratio[moves] / np.median(ratio) - 1).mean())} if moves.any() else {}
 
 
 def switches(found: Int32[np.ndarray, "T H W"], true: Int32[np.ndarray, "T H W"]) -> int:

@@ -20,3 +20,9 @@ def test_cameras_are_redone_with_the_depth_that_they_took_their_focal_length_fro
         "depth",
         "points",
     ]
+
+
+def test_depth_is_redone_with_the_things_that_it_follows():
+    plain = ANNOTATE["embedded"]
+    things = plain.changed(motion=plain.motion.changed(objects="sam2"))
+    assert kept(plain, things) == kept(things, plain) == ["flow", "key_flow", "cameras"]
