@@ -47,7 +47,7 @@ DOUBTFUL = 0.75
 STEADY_FRAMES = 9
 """Keyframes whose pictures are compared to find a steady camera."""
 STEADY_PX = 0.6
-"""Median residual of the rotation model, up to which a background that stays in place has no parallax."""
+"""Median residual of the rotation model, up to which a background that stays in place has no parallax. A smaller turn is none."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -130,6 +130,8 @@ def _estimate(pairs: PairFlows, known_focal: float | None, device: str, guess: f
     if (found := _steady(views, prior)) is not None:
         state, fit = found
         evidence = weigh(views, state, state, fit)
+        if _turn_px(state) < STEADY_PX:
+            return _still(len(pairs.rgb), prior, known_focal, asdict(evidence))
         if known_focal is not None:
             return _turning(views, state, fit, known_focal, evidence, guess)
         return _turning_with_guess(views, state, fit, evidence, guess)  # so small a rotation tells no focal length
@@ -152,16 +154,15 @@ def look(pairs: PairFlows, device: str = "cpu") -> Views:
     """Keyframes, edges, and the epipolar vote on the coarse grid."""
     keys = keyframes.of_clip(pairs)
     edges = np.concatenate((keyframes.temporal_edges(pairs, keys), keyframes.loop_edges(pairs, keys)))
-    seen, solved_for = keyframes.make_problem(pairs, keys, edges, COARSE, device), keyframes.solved_for(edges)
-    raw = seen.only(torch.from_numpy(solved_for).to(device))
+    raw = keyframes.make_problem(pairs, keys, edges, COARSE, device)
     agreement, static = epipolar.vote(raw, len(keys))
     return Views(
         pairs=pairs,
         keys=keys,
-        edges=edges[solved_for],
+        edges=edges,
         raw=raw,
         voted=epipolar.weighted(raw, static, agreement),
-        far=seen.only(degenerate.far(seen)),
+        far=raw.only(degenerate.far(raw)),
         device=device,
     )
 
@@ -399,6 +400,11 @@ def _steady(views: Views, focal_px: float) -> tuple[State, Fit] | None:
     background = epipolar.weighted(views.raw, often.to(views.raw.weight).expand(len(views.keys), -1))
     state, fit = start.turning(background, len(views.keys), focal_px)
     return (state, fit) if degenerate.median_residual(background, state) < STEADY_PX else None
+
+
+def _turn_px(state: State) -> float:
+    """The farthest that the camera turns from its first view."""
+    return float(logarithm(state.rotation @ state.rotation[0].mT).norm(dim=-1).max()) * state.focal
 
 
 def _turning_prior(views: Views) -> tuple[float, float]:

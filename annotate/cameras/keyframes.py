@@ -8,7 +8,7 @@ from itertools import pairwise
 import cv2
 import numpy as np
 import torch
-from jaxtyping import Bool, Float, Float64, Int64
+from jaxtyping import Float, Float64, Int64
 from torch import Tensor
 
 from annotate.cameras.bundle import Problem
@@ -116,7 +116,10 @@ def texture(frame: np.ndarray, nodes: Float[Tensor, "N 2"]) -> Float[Tensor, " N
 
 
 def temporal_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:
-    """Keyframes 1, 2 and `APART` apart, both directions; the longer ones where over a quarter of the nodes is confident."""
+    """Keyframes 1, 2 and `APART` apart, both directions; the longer ones where over a quarter of the nodes is confident.
+
+    Those two apart add little to most clips, but without them a mover before a long lens bends the end of the path.
+    """
     count = len(keys)
     edges = np.array([(a, a + gap) for gap in (1, 2, APART) for a in range(count - gap)], np.int64).reshape(-1, 2)
     edges = np.concatenate((edges, edges[:, ::-1]))
@@ -125,12 +128,6 @@ def temporal_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"
     share = (confidence > 0.5).double().mean(1).numpy()
     apart = np.abs(edges[:, 0] - edges[:, 1])
     return edges[(apart == 1) | (share > 0.25)]
-
-
-def solved_for(edges: Int64[np.ndarray, "E 2"]) -> Bool[np.ndarray, " E"]:
-    """All but those two apart of a keyframe that sees farther: they add time and no accuracy, and are left to judge by."""
-    apart = np.abs(edges[:, 0] - edges[:, 1])
-    return (apart != 2) | ~np.isin(edges[:, 0], edges[apart == APART, 0])
 
 
 def loop_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:

@@ -131,7 +131,7 @@ def restless_person(frames: int, travel_px: float = 0.0) -> np.ndarray:
 def test_a_restless_person_who_fills_the_picture_does_not_make_the_camera_move() -> None:
     rgb = restless_person(25)
     found = estimate.estimate(PairFlows.of(rgb, Dis().load()))
-    assert "static_camera" in found.flags or "rotation_only" in found.flags
+    assert found.flags == ("static_camera",)
     angles = [np.degrees(np.arccos(np.clip((np.trace(pose[:3, :3]) - 1) / 2, -1, 1))) for pose in found.world_from_cam]
     assert max(angles) < 0.5
     assert not found.world_from_cam[:, :3, 3].any()

@@ -50,6 +50,14 @@ def test_texture_is_a_share_where_rounding_makes_eigenvalues_negative() -> None:
     assert 0 <= strength.min() <= strength.max() <= 1
 
 
+@pytest.mark.release  # small pictures do not show it
+def test_a_mover_before_a_long_lens_does_not_bend_the_end_of_the_path() -> None:
+    clip = scene.clip("orbit", focal=430.0)
+    cameras = labeled(clip)
+    assert cameras.degenerate is None
+    assert off_path(cameras, clip.cameras) < 0.003
+
+
 def test_a_still_camera_is_called_still() -> None:
     cameras = labeled(scene.clip("static", **SMALL))
     assert cameras.degenerate == "static_camera"
