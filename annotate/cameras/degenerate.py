@@ -162,7 +162,7 @@ def motion_flag(e: Evidence) -> str | None:
     """
     if is_static(e.flow_px, e.still_border):
         return "static_camera"
-    if e.rotation_px < max(0.45, 2 * e.full_px) and e.rotation_px < 0.8 and e.turning > 0.8 * e.agreeing:
+    if e.rotation_px < max(STILL_PX, 2 * e.full_px) and e.rotation_px < 0.8 and e.turning > 0.8 * e.agreeing:
         return "rotation_only"
     # the residual of the rotation model fires on good long-lens clips too; the spread of parallax does not
     return "low_parallax" if e.spread_px < LEAST_SPREAD_PX else None

@@ -52,13 +52,15 @@ def test_what_keeps_pace_does_not_make_the_camera_still() -> None:
     assert degenerate.still_border(problem) == 0
 
 
-@pytest.mark.parametrize(("turning", "flag"), [(0.95, "rotation_only"), (0.55, None)])
-def test_what_turns_with_the_camera_must_be_about_all(turning: float, flag: str | None) -> None:
+@pytest.mark.parametrize(
+    ("turning", "left_px", "flag"), [(0.95, 0.28, "rotation_only"), (0.55, 0.02, None), (0.95, 0.4, None)]
+)
+def test_a_turn_must_explain_about_all(turning: float, left_px: float, flag: str | None) -> None:
     found = Evidence(
         flow_px=5.0,
         still_border=0.0,
         confident=0.9,
-        rotation_px=0.02,
+        rotation_px=left_px,
         full_px=0.02,
         spread_px=20.0,
         agreeing=0.98,
