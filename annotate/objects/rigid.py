@@ -95,12 +95,17 @@ class _Equations:
         self.right[unknowns] += weighted @ off.ravel()
 
     def steady(
-        self, unknowns: Int64[np.ndarray, "F C"], pattern: Sequence[int], sums: np.ndarray, usual: float
+        self,
+        unknowns: Int64[np.ndarray, "F C"],
+        pattern: Sequence[int],
+        sums: np.ndarray,
+        usual: float,
+        jumps: bool = True,
     ) -> None:
-        """Sums of neighboring values by a pattern should be as small as usual. Sudden changes are allowed, but few."""
+        """Sums of neighboring values by a pattern should be as small as usual. With `jumps` a few may be far larger."""
         slope = -np.kron(pattern, np.eye(unknowns.shape[1]))
         for k, off in enumerate(sums):
-            weight = np.full(len(off), 1 / (usual**2 + off @ off / 4))
+            weight = np.full(len(off), 1 / (usual**2 + jumps * off @ off / 4))
             self.add(unknowns[k : k + len(pattern)].ravel(), slope, off, weight)
 
     def solved(self) -> Float64[np.ndarray, " size"]:
@@ -219,8 +224,8 @@ class _Search:
         spin = Rotation.from_matrix(self._turn[1:] @ self._turn[:-1].transpose(0, 2, 1)).as_rotvec()
         equations.steady(self._turns, (1, -2, 1), np.diff(spin, axis=0), SPIN)
         equations.steady(self._middles, (-1, 3, -3, 1), np.diff(self._middle, 3, axis=0), JERK * self._distance)
-        equations.steady(self._offs[:, None], (-1, 1), np.diff(self._off)[:, None], DRIFT)
-        equations.steady(self._offs[:, None], (1,), self._off[:, None], OFF)
+        equations.steady(self._offs[:, None], (-1, 1), np.diff(self._off)[:, None], DRIFT, jumps=False)
+        equations.steady(self._offs[:, None], (1,), self._off[:, None], OFF, jumps=False)
         for k, here in enumerate(self._at):  # its middle is where most of its points are
             ray = self._ray[k] * np.exp(self._off[k])
             unknowns, slope = np.append(self._middles[here], self._offs[k]), np.column_stack((np.eye(3), -ray))

@@ -4,9 +4,10 @@ from collections.abc import Mapping
 
 import cv2
 import numpy as np
-from jaxtyping import Bool, Float32, UInt8
+from jaxtyping import Bool, Float32, Float64, UInt8
 
 from annotate.depth import between
+from annotate.flow.pairs import read
 from annotate.flow.points import found_again
 from annotate.objects.rigid import Sight, Way, solve
 from shared.clip import AnnotatedClip
@@ -22,6 +23,11 @@ BELIEVED = 0.3
 """Least trust in where a point is found."""
 RIGID = 0.7
 """Share of the flow that its way must explain."""
+NOISE, ALIKE = 1.5, 0.5
+"""Colors of a thing may change in a step by so many levels, and by this share of how much they differ from each other."""
+IN_FRONT = 0.9
+"""Share of a point's depth below which something hides it."""
+MOST_COMPARED = 1000
 
 Ways = Mapping[int, Way]
 """By the number of the thing."""
@@ -85,5 +91,38 @@ def go(
             own = (clip.motion.instances[t] == number) & clip.motion.dynamic[t] & clip.depth.valid[t]
             if own.any() and way.knows(t) and way.knows(t + stride):
                 start = way.placed(unprojected(clip, t, np.flatnonzero(own)), clip.cameras.world_from_cam[t, :3, 3], t)
-                vectors[p][own] = way.later(start, t, t + stride) - start
-                valid[p] |= own
+                end = way.later(start, t, t + stride)
+                if _arrives(clip, t + stride, number, end, clip.rgb[t][own]):
+                    vectors[p][own] = end - start
+                    valid[p] |= own
+
+
+def _arrives(
+    clip: AnnotatedClip, t: int, number: int, p_world: Float64[np.ndarray, "N 3"], colors: UInt8[np.ndarray, "N 3"]
+) -> bool:
+    """Whether frame t shows these points of a thing in their colors, unless it hides them.
+
+    A way goes on through frames in which flow lost the thing, also if it was hit there.
+    """
+    assert clip.motion is not None
+    assert clip.motion.instances is not None
+    assert clip.cameras is not None
+    assert clip.depth is not None
+    every = 1 + len(p_world) // MOST_COMPARED
+    pose, (fx, fy, cx, cy) = clip.cameras.world_from_cam[t], clip.cameras.intrinsics[t].tolist()
+    x, y, z = ((p_world[::every] - pose[:3, 3]) @ pose[:3, :3]).astype(np.float32).T[:, None]
+    if z.min() <= 0:
+        return False
+    at = fx * x / z + cx - 0.5, fy * y / z + cy - 0.5
+    front = between.at_nearest(clip.depth.z[t], at)
+    hidden = (between.at_nearest(clip.motion.instances[t], at) != number) & (front > 0) & (front < IN_FRONT * z)
+    shown = (~hidden & (at[0] > 0) & (at[0] < clip.shape[2] - 1) & (at[1] > 0) & (at[1] < clip.shape[1] - 1))[0]
+    if shown.sum() < ENOUGH:
+        return True
+    before = colors[::every][shown].astype(np.float32)
+    change = read(clip.rgb[t], *at)[0, shown] - before
+    return _spread(change) < NOISE + ALIKE * _spread(before)
+
+
+def _spread(colors: Float32[np.ndarray, "N 3"]) -> float:
+    return float(np.median(np.abs(colors - np.median(colors, axis=0)).mean(-1)))

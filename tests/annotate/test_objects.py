@@ -77,6 +77,18 @@ def test_a_rigid_thing_goes_its_way_though_its_depth_drifts() -> None:
     assert np.linalg.norm((vectors - true)[valid], axis=-1).mean() < 0.1 * np.linalg.norm(true[valid], axis=-1).mean()
 
 
+def test_a_step_that_the_next_frame_contradicts_is_not_valid() -> None:
+    clip = scene.clip("many_moving", **SIZE)
+    assert clip.motion is not None
+    found, moves = ways.ways(clip), clip.motion.dynamic[:-1]
+    for way in found.values():
+        way.middle[4:, 1] -= way.reach / 3
+    valid = np.zeros_like(moves)
+    ways.go(clip, found, 1, np.zeros_like(clip.motion.scene_flow), valid)
+    assert not valid[3].any()
+    assert (valid[:3] == moves[:3]).all()
+
+
 def test_things_keep_their_numbers_where_flow_loses_them_and_while_they_are_hidden() -> None:
     """A red disk passes behind a blue one, which hides it in the middle key frame; a green one is new. Flow says nothing."""
     true = np.zeros((17, *GRID), np.int32)
