@@ -81,7 +81,7 @@ class _Loaded:
 
         clip = flow_slots.fill_flow(clip, flow)
         clip = dynamic.decide(clip, flow, self.config.long_side_px, self.config.still_instance_px)
-        return _fill_scene_flow(clip, self.config)
+        return _fill_scene_flow(clip, self.config, flow.source)
 
 
 def _is_complete(motion: clips.Motion) -> bool:
@@ -90,8 +90,11 @@ def _is_complete(motion: clips.Motion) -> bool:
     return bool(motion.scene_flow_valid.any()) and not missing.any() and motion.key_scene_flow is not None
 
 
-def _fill_scene_flow(clip: AnnotatedClip, config: Motion) -> AnnotatedClip:
-    """The clip with scene flow of adjacent frames and of key frames. Scene flow that is there already is kept."""
+def _fill_scene_flow(clip: AnnotatedClip, config: Motion, estimated: str) -> AnnotatedClip:
+    """The clip with scene flow of adjacent frames and of key frames. Scene flow that is there already is kept.
+
+    Flow of the source `estimated` is mended on rigid things; that of a data set is not.
+    """
     assert clip.motion is not None
     assert clip.flow is not None
     assert clip.key_flow is not None
@@ -100,19 +103,23 @@ def _fill_scene_flow(clip: AnnotatedClip, config: Motion) -> AnnotatedClip:
     motion = clip.motion
     scores: dict[str, float] = {}
     known = motion.scene_flow_valid
-    rigid = ways.ways(clip) if config.objects != "none" else {}
+    rigid = ways.ways(clip) if config.objects != "none" else []
+    flow, key_flow = (
+        ways.mended(clip, rigid, one) if one.source == estimated else one for one in (clip.flow, clip.key_flow)
+    )
     if not known.any() or (motion.dynamic[:-1] & ~known).any():
-        vectors, valid, shares = scene_flow(clip, clip.flow, config)
+        vectors, valid, shares = scene_flow(clip, flow, config)
         ways.go(clip, rigid, 1, vectors, valid)
         vectors[known] = motion.scene_flow[known]
         motion = replace(motion, scene_flow=vectors, scene_flow_valid=known | valid)
         scores |= {f"motion_kept_{name}": share for name, share in shares.items()}
     if motion.key_scene_flow is None:
-        vectors, valid, shares = scene_flow(clip, clip.key_flow, config)
-        ways.go(clip, rigid, clip.key_flow.stride, vectors, valid)
+        vectors, valid, shares = scene_flow(clip, key_flow, config)
+        ways.go(clip, rigid, key_flow.stride, vectors, valid)
         motion = replace(motion, key_scene_flow=vectors, key_scene_flow_valid=valid)
         scores |= {f"motion_kept_key_{name}": share for name, share in shares.items()}
-    return clip.with_(motion=motion, scores=scores | {"motion_dynamic": float(motion.dynamic.mean())})
+    scores["motion_dynamic"] = float(motion.dynamic.mean())
+    return clip.with_(flow=flow, key_flow=key_flow, motion=motion, scores=scores)
 
 
 def scene_flow(

@@ -1,250 +1,233 @@
-"""The way of a rigid thing through the world: one shape, with a place and a turn in each frame.
+"""One step of a rigid thing: the shift and turn that lay its pixels over the next frame.
 
-Flow tells precisely where its points go in the picture, and over many frames how it grows; a network's depth of a mover changes
-as it goes. So its shape, places and turns, and by how much each frame's depth is off, are solved all at once, as bundle adjustment
-solves cameras. Things speed up and turn steadily, except where they hit something.
+Flow smears over the rim of a small thing and loses a fast one, so the pictures themselves are compared (Lucas and Kanade 1981, with
+the six unknowns of a pose). The tilt of its surface and the change of its light are solved for with them.
 """
 
-from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+import cv2
 import numpy as np
-from jaxtyping import Float64, Int64
+from jaxtyping import Bool, Float32, Float64, Int64, UInt8
 
-from shared.clip import Cameras
+from annotate.flow.pairs import read
+from shared.clip import AnnotatedClip
 
-NOISE_PX = 0.25
-"""Of points that are found again in a neighboring frame, at least; more where most of them fit worse."""
-LIKE_POINTS = 30
-"""Neighboring points err alike: all of a frame tell no more than so many."""
-OFF, DRIFT, SHAPE = 0.05, 0.006, 0.03
-"""How far the stored ln z of a thing is off, how much that changes until the next sight, and how far single points are off."""
-JERK, SPEEDING = 1e-3, 1e-4
-"""Shares of a thing's distance: by how much its acceleration changes from frame to frame, and the least by which it speeds up along
-the line of sight."""
-AROUND = 7
-"""Frames over which speeding up along it is compared with speeding up across it."""
-SPIN = 0.005
-"""Radians by which the turn from frame to frame changes."""
-ROUNDS, SETTLED = 7, 3
-"""Of Gauss-Newton, and those after which it is known how a thing speeds up."""
-LARGEST_TURN, DAMPING = 0.3, 1e-4
-"""Radians in one round, and a share of what each unknown is known by."""
-EXPLAINED_PX = 1.0
-"""The flow of a point is explained if it ends no farther off."""
+BLURS, ROUNDS = (1.8, 0.7), (3, 4)
+"""Pixels by which pictures are blurred to find the thing and to place it, and the rounds of Gauss-Newton on each."""
+ENOUGH, MOST_POINTS = 30, 400
+"""Pixels of a thing."""
+ALIKE = 4.0
+"""So many neighboring pixels err alike."""
+NOISE = 1.0
+"""Levels of color by which the same point differs between frames, at least."""
+USUAL = np.array((1, 1, 0.02, 0.15, 0.15, 1, 0.25, 0.25, 0.4, 0.1, 0.05, 0.05))
+"""How large the unknowns are as a rule: shift as a share of the distance, turn, two tilts, roundness, and three of light."""
+ROUND = 0.6
+"""How much of a thing's shape is taken from its outline, at first: a network's depth says little of it, and flow bends that."""
+STEEPEST = 4
+"""Depth that is farther from a thing's own than so many times its radius is that of something else."""
+SURE, FITS = 0.2, 0.5
+"""What a step leaves unexplained, as a share of the thing's contrast: no other start is tried; it is believed."""
+BENDS, LOST = 0.35, 0.05
+"""A thing is not rigid if flow explains the next frame better by so much, and flow has lost it if worse by so much; see `_cost`."""
+
+Unknowns = Float64[np.ndarray, " 12"]
+Picture = list[Float32[np.ndarray, "3 H W 3"]]
+"""Colors and their slopes along u and v, for each blur."""
+
+
+def picture(rgb: UInt8[np.ndarray, "H W 3"]) -> Picture:
+    blurred = (cv2.GaussianBlur(rgb.astype(np.float32), (0, 0), blur) for blur in BLURS)
+    return [
+        np.stack((one, *(cv2.Sobel(one, -1, *way, ksize=1, scale=0.5) for way in ((1, 0), (0, 1))))) for one in blurred
+    ]
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Sight:
-    """Points of a thing in one frame."""
+class Body:
+    """What a frame shows of a thing, in the frame of its camera."""
 
-    frame: int
-    p_world: Float64[np.ndarray, "N 3"]
-    """By the stored depth."""
-    seen: Mapping[int, tuple[Float64[np.ndarray, "N 2"], Float64[np.ndarray, " N"]]]
-    """Where other frames show them, and how far that can be believed: 0 to 1."""
+    pixels: Int64[np.ndarray, " N"]
+    inner: Bool[np.ndarray, " N"]
+    """Those that show nothing else."""
+    points: Float64[np.ndarray, "N 3"]
+    reshaped: Float64[np.ndarray, "N 3"]
+    """By which share each is farther if it tilts along u, along v, and if it is rounder."""
+    middle: Float64[np.ndarray, " 3"]
+    """Within it, so that it goes steadily while the thing rolls."""
+
+    def arms(
+        self, shape: Float64[np.ndarray, " 3"], some: np.ndarray | slice = slice(None)
+    ) -> Float64[np.ndarray, "M 3"]:
+        """From its middle to its points."""
+        return self.points[some] * (1 + self.reshaped[some] @ shape)[:, None] - self.middle
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Way:
-    """The thing's own coordinates are turned, then moved to its middle."""
+class Step:
+    """In the frame of the camera that it starts before."""
 
-    first: int
-    turn: Float64[np.ndarray, "F 3 3"]
-    middle: Float64[np.ndarray, "F 3"]
-    off: Float64[np.ndarray, " F"]
-    """What the stored ln z lacks."""
-    reach: float
-    """From its middle to its farthest point."""
-    explained: float
-    """Share of the points whose flow it explains."""
-
-    def knows(self, t: int) -> bool:
-        return self.first <= t < self.first + len(self.turn)
-
-    def placed(
-        self, p_world: Float64[np.ndarray, "N 3"], camera: Float64[np.ndarray, " 3"], t: int
-    ) -> Float64[np.ndarray, "N 3"]:
-        """Points of frame t, from where its stored depth has them."""
-        ray, middle = p_world - camera, np.linalg.norm(self.middle[t - self.first] - camera)
-        distance = np.linalg.norm(ray, axis=-1)
-        true = np.clip(distance * np.exp(self.off[t - self.first]), middle - self.reach, middle + self.reach)
-        return camera + ray * (true / distance)[:, None]
-
-    def later(self, p_world: Float64[np.ndarray, "N 3"], t: int, then: int) -> Float64[np.ndarray, "N 3"]:
-        """Where points of frame t are in another one."""
-        here, there = t - self.first, then - self.first
-        return (p_world - self.middle[here]) @ self.turn[here] @ self.turn[there].T + self.middle[there]
+    motion: Float64[np.ndarray, " 6"]
+    """Shift of the middle, and rotation vector."""
+    covariance: Float64[np.ndarray, "6 6"]
+    shape: Float64[np.ndarray, " 3"]
+    """See `Body.reshaped`."""
+    lost: bool
+    """Whether the clip's flow goes wrong here."""
 
 
-def solve(sights: Sequence[Sight], cameras: Cameras) -> Way:
-    """The way that explains the sights. They are in order, and each is seen in some other frame."""
-    return _Search(sights, cameras).run()
+def body(clip: AnnotatedClip, t: int, own: Bool[np.ndarray, "H W"]) -> Body | None:
+    """Of the thing with these pixels; None if too few of them have a depth."""
+    assert clip.cameras is not None
+    assert clip.depth is not None
+    left, top, width, height = cv2.boundingRect(own.view(np.uint8))
+    box = np.s_[top : top + height, left : left + width]
+    v, u = np.nonzero(own[box] & clip.depth.valid[t][box])
+    if len(u) < ENOUGH:
+        return None
+    from_rim = cv2.distanceTransform(np.pad(own[box].view(np.uint8), 1), cv2.DIST_L2, 5)[v + 1, u + 1] - 0.5
+    (fx, fy, cx, cy), radius, z = clip.cameras.intrinsics[t], from_rim.max(), clip.depth.z[t][box][v, u]
+    bulge = np.sqrt(from_rim * (2 * radius - from_rim)) / fx  # of a ball, or a rod, with this outline
+    stored = np.clip(z / np.median(z) - 1, -STEEPEST * radius / fx, STEEPEST * radius / fx)
+    tilts = np.stack((u - u.mean(), v - v.mean()), -1) / fx
+    rounder = np.median(bulge) - bulge - stored
+    rounder -= tilts @ np.linalg.lstsq(tilts, rounder)[0]  # an outline tells nothing of the tilt
+    rays = np.stack(((u + left + 0.5 - cx) / fx, (v + top + 0.5 - cy) / fy, np.ones(len(u))), -1) * np.median(z)
+    return Body(
+        pixels=(v + top) * own.shape[1] + u + left,
+        inner=from_rim > 1,
+        points=rays * (1 + stored + ROUND * rounder)[:, None],
+        reshaped=np.column_stack((tilts, rounder)),
+        middle=rays.mean(0) * (1 + np.median(bulge)),
+    )
 
 
-class _Equations:
-    """Weighted least squares: `off - slope @ change` should be 0."""
+def step(
+    clip: AnnotatedClip,
+    t: int,
+    thing: Body,
+    pictures: tuple[Picture, Picture],
+    then: Bool[np.ndarray, "H W"],
+    before: Step | None,
+) -> Step | None:
+    """From frame t to the next, where the thing has the pixels `then`. None if no rigid motion explains that frame."""
+    assert clip.flow is not None
+    if min(thing.inner.sum(), then.sum()) < ENOUGH:
+        return None
+    search = _Search(clip, t, thing, pictures, then)
+    by_flow = search.here + clip.flow.forward[t].reshape(-1, 2)[thing.pixels[search.some]]
+    found = search.refined(search.through(by_flow), 0)
+    if found.unexplained > SURE:
+        shift = np.argwhere(then).mean(0)[::-1] - search.here.mean(0)
+        starts = [search.through(search.here + shift), *([np.pad(before.motion, (0, 6))] if before else [])]
+        found = min(found, *(search.refined(start, 0) for start in starts), key=lambda one: one.cost + one.outside / 2)
+    found = search.refined(found.unknowns, 1)
+    gain = search.cost_at(by_flow, found.unknowns) - found.cost
+    if found.unexplained > FITS or gain < -BENDS:
+        return None
+    covariance = np.linalg.inv(found.normal)[:6, :6]
+    return Step(motion=found.unknowns[:6], covariance=covariance, shape=found.unknowns[6:9], lost=gain > LOST)
 
-    def __init__(self, size: int) -> None:
-        self.normal, self.right = 1e-9 * np.eye(size), np.zeros(size)
 
-    def add(self, unknowns: Int64[np.ndarray, " C"], slope: np.ndarray, off: np.ndarray, weight: np.ndarray) -> None:
-        """`slope` has the dimensions of `off` and one for the unknowns; `weight` is that of each row."""
-        weighted = (slope * weight[..., None]).reshape(-1, len(unknowns)).T
-        self.normal[np.ix_(unknowns, unknowns)] += weighted @ slope.reshape(-1, len(unknowns))
-        self.right[unknowns] += weighted @ off.ravel()
+def rotation(vector: Float64[np.ndarray, " 3"]) -> Float64[np.ndarray, "3 3"]:
+    return np.asarray(cv2.Rodrigues(vector)[0], np.float64)
 
-    def steady(
-        self,
-        unknowns: Int64[np.ndarray, "F C"],
-        pattern: Sequence[int],
-        sums: np.ndarray,
-        usual: float,
-        jumps: bool = True,
-    ) -> None:
-        """Sums of neighboring values by a pattern should be as small as usual. With `jumps` a few may be far larger."""
-        slope = -np.kron(pattern, np.eye(unknowns.shape[1]))
-        for k, off in enumerate(sums):
-            weight = np.full(len(off), 1 / (usual**2 + jumps * off @ off / 4))
-            self.add(unknowns[k : k + len(pattern)].ravel(), slope, off, weight)
 
-    def solved(self) -> Float64[np.ndarray, " size"]:
-        return np.linalg.solve(self.normal + DAMPING * np.diag(self.normal.diagonal()), self.right)
+@dataclass(frozen=True, kw_only=True, eq=False)
+class _Found:
+    unknowns: Unknowns
+    normal: Float64[np.ndarray, "12 12"]
+    cost: float
+    unexplained: float
+    outside: float
+    """Share of its points that end beside the thing."""
 
 
 class _Search:
-    def __init__(self, sights: Sequence[Sight], cameras: Cameras) -> None:
-        frames = [sight.frame for sight in sights]
-        seen = [t for sight in sights for t in (sight.frame, *sight.seen)]
-        self._sights, self._first, self._frames = sights, min(seen), np.arange(min(seen), max(seen) + 1)
-        self._at = [t - self._first for t in frames]
-        self._lens, self._cam_from_world = cameras.intrinsics, np.linalg.inv(cameras.world_from_cam)
-        self._eye = cameras.world_from_cam[self._frames, :3, 3]
+    def __init__(
+        self, clip: AnnotatedClip, t: int, thing: Body, pictures: tuple[Picture, Picture], then: Bool[np.ndarray, "H W"]
+    ) -> None:
+        assert clip.cameras is not None
+        self.some = np.random.default_rng(t).permutation(np.flatnonzero(thing.inner))[:MOST_POINTS]
+        self.here = np.stack(np.divmod(thing.pixels[self.some], clip.shape[2])[::-1], -1)
+        self._thing, self._next, self._lens = thing, pictures[1], clip.cameras.intrinsics[t + 1]
+        self._colors = [one[0, self.here[:, 1], self.here[:, 0]] for one in pictures[0]]
+        self._next_from_here = np.linalg.inv(clip.cameras.world_from_cam[t + 1]) @ clip.cameras.world_from_cam[t]
+        self._then = cv2.blur(then.astype(np.float32), (5, 5))
+        away = self.here - self.here.mean(0)
+        self._light = np.column_stack((np.ones(len(away)), away / np.sqrt(2 * away.var())))
+        self._prior = (USUAL * np.repeat((thing.middle[2], 1), (3, 9))) ** -2.0
+        self._each = thing.inner.sum() / len(self.some) / (3 * ALIKE)
+        """What one color of one point counts."""
 
-        middles = [np.median(sight.p_world, axis=0) for sight in sights]
-        away = [np.linalg.norm(sight.p_world - middle, axis=-1) for sight, middle in zip(sights, middles)]
-        self._size, self._reach = (float(np.median([f(one) for one in away])) for f in (np.median, np.max))
-        self._ray = np.stack(middles) - self._eye[self._at]
-        distance = np.linalg.norm(self._ray, axis=-1)
-        self._distance = float(np.median(distance))
+    def through(self, places: np.ndarray) -> Unknowns:
+        """The motion that takes most points to these places."""
+        unknowns, weight = np.zeros(12), np.ones(len(places))
+        for _ in range(ROUNDS[0]):
+            at, slope = self._placed(unknowns)
+            self._improve(unknowns, np.pad(slope, ((0, 0), (0, 0), (0, 3))), places - at, 20 * weight / len(weight))
+            missed = np.linalg.norm(places - at, axis=-1)
+            weight = 1 / (1 + (missed / (np.median(missed) + 0.1)) ** 2)
+        return unknowns
 
-        # at first it keeps its distance, and what depth says otherwise is its fault
-        self._off = np.log(self._distance / distance)
-        self._shape = [np.zeros(len(sight.p_world)) for sight in sights]
-        start = self._eye[self._at] + self._ray * np.exp(self._off)[:, None]
-        self._middle = np.stack([np.interp(self._frames, frames, one) for one in start.T], -1)
-        self._turn = np.tile(np.eye(3), (len(self._frames), 1, 1))
-        self._noise: dict[int, float] = {}
-
-        places = np.arange(6 * len(self._frames)).reshape(-1, 6)
-        self._turns, self._middles, self._offs = places[:, :3], places[:, 3:], places.size + np.arange(len(sights))
-
-    def run(self) -> Way:
-        from scipy.spatial.transform import Rotation  # not at the top: every first clip would wait .4 s for it
-
-        missed: dict[int, list[np.ndarray]] = {}
-        for number in range(ROUNDS):
-            equations, missed = _Equations(6 * len(self._frames) + len(self._sights)), {}
-            shapes = [self._see(k, equations, missed) for k in range(len(self._sights))]
-            self._steady(equations)
-            if number >= SETTLED:
-                self._speed_up(equations)
-            self._noise = {gap: 1.5 * float(np.median(np.concatenate(off))) for gap, off in missed.items()}
-            change = equations.solved()
-            turn = change[self._turns]
-            turn /= np.maximum(np.linalg.norm(turn, axis=-1, keepdims=True) / LARGEST_TURN, 1)
-            self._turn = Rotation.from_rotvec(turn).as_matrix() @ self._turn
-            self._middle += change[self._middles]
-            self._off += change[self._offs]
-            for shape, (normal, right, others) in zip(self._shape, shapes):
-                shape += (right - others @ change) / normal
-        near = np.concatenate(missed.get(1, [np.full(1, np.inf)]))
-        return Way(
-            first=self._first,
-            turn=self._turn,
-            middle=self._middle,
-            off=np.interp(self._frames, self._frames[self._at], self._off),
-            reach=self._reach,
-            explained=float((near < EXPLAINED_PX).mean()),
+    def refined(self, start: Unknowns, level: int) -> _Found:
+        """The motion near this one at which the pictures of one blur agree best."""
+        unknowns, colors, (values, *slopes) = start.copy(), self._colors[level], self._next[level]
+        normal, squares, inside = np.diag(self._prior), np.zeros(1), np.zeros(1)
+        for _ in range(ROUNDS[level]):
+            at, slope = self._placed(unknowns)
+            u, v = at.T.astype(np.float32)[:, None]
+            off = self._lit(level, unknowns) - _read_sharply(values, u, v)
+            squares, inside = np.square(off).mean(-1), read(self._then, u, v)[0] ** 2
+            noise = max(float(np.median(squares)), NOISE**2)
+            weight = (inside + 0.02) / (1 + squares / (2 * noise)) ** 1.5 / noise * self._each
+            by_place = np.stack([read(one, u, v)[0] for one in slopes], -1) @ slope
+            by_light = -colors[..., None] * self._light[:, None]
+            normal = self._improve(unknowns, np.concatenate((by_place, by_light), -1), off, weight)
+        return _Found(
+            unknowns=unknowns,
+            normal=normal,
+            cost=_cost(squares),
+            unexplained=float(np.sqrt(np.median(squares) / (colors.var(0).mean() + NOISE**2))),
+            outside=1 - float(inside.mean()),
         )
 
-    def _see(
-        self, k: int, equations: _Equations, missed: dict[int, list[np.ndarray]]
-    ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """Adds what a sight says. Its points' own depths are eliminated; returned is what tells them afterwards."""
-        sight, here = self._sights[k], self._at[k]
-        ray = (sight.p_world - self._eye[here]) * np.exp(self._off[k] + self._shape[k])[:, None]
-        away = self._eye[here] + ray - self._middle[here]
-        normal, right = np.full(len(ray), SHAPE**-2), -self._shape[k] / SHAPE**2
-        others = np.zeros((len(ray), len(equations.right)))
-        for t, (uv, trust) in sight.seen.items():
-            there, gap = t - self._first, abs(t - sight.frame)
-            turn = self._turn[there] @ self._turn[here].T
-            arm = away @ turn.T
-            off, by_place = self._projected(arm + self._middle[there], uv, t)
-            missed.setdefault(gap, []).append(np.linalg.norm(off, axis=-1)[trust > 0])
-            noise = max(NOISE_PX * (1 + 0.1 * gap), self._noise.get(gap, 1.0))
-            weight = trust / (noise**2 + np.square(off).sum(-1) / 9) * min(1, LIKE_POINTS / trust.sum())
-            by_turn = np.cross(arm[:, None], by_place)
-            by_depth = (by_place @ (ray @ turn.T)[..., None])[..., 0]
-            slope = np.concatenate((by_turn, by_place, -by_turn @ turn, -by_place @ turn, by_depth[..., None]), -1)
-            unknowns = np.concatenate(
-                (
-                    self._turns[there],
-                    self._middles[there],
-                    self._turns[here],
-                    self._middles[here],
-                    self._offs[k : k + 1],
-                )
-            )
-            equations.add(unknowns, slope, off, np.stack((weight, weight), -1))
-            normal += weight * np.square(by_depth).sum(-1)
-            right += weight * (by_depth * off).sum(-1)
-            others[:, unknowns] += np.einsum("n,nk,nkc->nc", weight, by_depth, slope)
-        some = np.flatnonzero(others.any(0))
-        part = others[:, some] / normal[:, None]
-        equations.normal[np.ix_(some, some)] -= part.T @ others[:, some]
-        equations.right[some] -= part.T @ right
-        return normal, right, others
+    def cost_at(self, places: np.ndarray, unknowns: Unknowns) -> float:
+        """If the points went to these places, in the sharpest pictures and the light of these unknowns."""
+        off = self._lit(-1, unknowns) - _read_sharply(self._next[-1][0], *places.T.astype(np.float32)[:, None])
+        return _cost(np.square(off).mean(-1))
 
-    def _projected(
-        self, p_world: Float64[np.ndarray, "N 3"], uv: Float64[np.ndarray, "N 2"], t: int
-    ) -> tuple[Float64[np.ndarray, "N 2"], Float64[np.ndarray, "N 2 3"]]:
-        """By how much points miss their places in frame t, pixels, and how their places change with them."""
-        turn, (fx, fy, cx, cy) = self._cam_from_world[t, :3, :3], self._lens[t]
-        x, y, z = (p_world @ turn.T + self._cam_from_world[t, :3, 3]).T
-        z, zero = z.clip(min=0.05 * self._distance), np.zeros_like(z)
-        by_place = np.stack((fx / z, zero, -fx * x / z**2, zero, fy / z, -fy * y / z**2), -1).reshape(-1, 2, 3)
-        return uv - np.stack((fx * x / z + cx, fy * y / z + cy), -1), by_place @ turn
+    def _lit(self, level: int, unknowns: Unknowns) -> Float64[np.ndarray, "N 3"]:
+        return self._colors[level] * (1 + self._light @ unknowns[9:])[:, None]
 
-    def _steady(self, equations: _Equations) -> None:
-        """What is usual for things and depth."""
-        from scipy.spatial.transform import Rotation
+    def _placed(self, unknowns: Unknowns) -> tuple[Float64[np.ndarray, "N 2"], Float64[np.ndarray, "N 2 9"]]:
+        """Where the next frame shows the points, counted from pixel centers, and how that changes with motion and shape."""
+        thing, turn, camera = self._thing, rotation(unknowns[3:6]), self._next_from_here[:3, :3]
+        arms = thing.arms(unknowns[6:9], self.some) @ turn.T
+        p_next = (arms + thing.middle + unknowns[:3]) @ camera.T + self._next_from_here[:3, 3]
+        z = np.maximum(p_next[:, 2:], 0.1 * thing.middle[2])
+        flat = p_next[:, :2] / z
+        by_shift = (camera[:2] - flat[..., None] * camera[2]) * (self._lens[:2] / z)[..., None]
+        by_shape = by_shift @ (thing.points[self.some] @ turn.T)[..., None] * thing.reshaped[self.some, None]
+        slope = np.concatenate((by_shift, np.cross(arms[:, None], by_shift), by_shape), -1)
+        return flat * self._lens[:2] + self._lens[2:] - 0.5, slope
 
-        spin = Rotation.from_matrix(self._turn[1:] @ self._turn[:-1].transpose(0, 2, 1)).as_rotvec()
-        equations.steady(self._turns, (1, -2, 1), np.diff(spin, axis=0), SPIN)
-        equations.steady(self._middles, (-1, 3, -3, 1), np.diff(self._middle, 3, axis=0), JERK * self._distance)
-        equations.steady(self._offs[:, None], (-1, 1), np.diff(self._off)[:, None], DRIFT, jumps=False)
-        equations.steady(self._offs[:, None], (1,), self._off[:, None], OFF, jumps=False)
-        for k, here in enumerate(self._at):  # its middle is where most of its points are
-            ray = self._ray[k] * np.exp(self._off[k])
-            unknowns, slope = np.append(self._middles[here], self._offs[k]), np.column_stack((np.eye(3), -ray))
-            equations.add(unknowns, slope, self._eye[here] + ray - self._middle[here], np.full(3, self._size**-2))
+    def _improve(
+        self, unknowns: Unknowns, slope: np.ndarray, off: np.ndarray, weight: np.ndarray
+    ) -> Float64[np.ndarray, "12 12"]:
+        """One round of weighted least squares, in place; returns the normal matrix."""
+        weighted = (slope * weight[:, None, None]).reshape(-1, len(unknowns)).T
+        normal = weighted @ slope.reshape(-1, len(unknowns)) + np.diag(self._prior)
+        unknowns += np.linalg.solve(normal, weighted @ off.ravel() - self._prior * unknowns)
+        return normal
 
-    def _speed_up(self, equations: _Equations) -> None:
-        """Along the line of sight about as much as across it, where flow tells it well."""
-        from scipy import ndimage
 
-        if len(self._middle) <= 2:
-            return
-        ray = self._middle[1:-1] - self._eye[1:-1]
-        ray /= np.linalg.norm(ray, axis=-1, keepdims=True)
-        faster = np.diff(self._middle, 2, axis=0)
-        along = (faster * ray).sum(-1)
-        across = np.square(faster - along[:, None] * ray).sum(-1) / 2
-        usual = ndimage.uniform_filter1d(across, AROUND, mode="nearest") + (SPEEDING * self._distance) ** 2
-        for k, (one, off) in enumerate(zip(ray, along)):
-            weight = 1 / (usual[k] + off**2 / 4)
-            equations.add(
-                self._middles[k : k + 3].ravel(), -np.kron((1, -2, 1), one)[None], np.array([off]), np.array([weight])
-            )
+def _read_sharply(values: np.ndarray, u: np.ndarray, v: np.ndarray) -> np.ndarray:
+    """Bicubic: bilinear blurs between pixels, which draws points to their centers."""
+    return cv2.remap(values, u, v, cv2.INTER_CUBIC, borderMode=cv2.BORDER_REPLICATE)[0]
+
+
+def _cost(squares: np.ndarray) -> float:
+    """The mean logarithm of squared differences: points that are hidden count little."""
+    return float(np.log(squares + 4 * NOISE**2).mean())

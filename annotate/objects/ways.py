@@ -1,128 +1,152 @@
-"""Scene flow of rigid things from their own way: every pixel of a thing goes as the whole does."""
+"""Flow and scene flow of rigid things from their own way: every pixel of a thing goes as the whole does."""
 
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+from itertools import pairwise
 
-import cv2
 import numpy as np
-from jaxtyping import Bool, Float32, Float64, UInt8
+from jaxtyping import Bool, Float32, Float64, Int64
 
-from annotate.depth import between
-from annotate.flow.pairs import read
-from annotate.flow.points import found_again
-from annotate.objects.rigid import Sight, Way, solve
-from shared.clip import AnnotatedClip
-from shared.things import unprojected
+from annotate.objects import rigid
+from annotate.objects.rigid import Body, Step
+from annotate.objects.steady import steadied
+from shared.clip import AnnotatedClip, Cameras, Flow
 
-RIM = np.ones((5, 5), np.uint8)
-"""What is taken off a thing's rim, where flow and depth are those of both sides."""
-EVERY, GAPS = 4, (1, 2, 4, 8, 16)
-"""Frames from one sight of a thing to the next, and to those in which its points are looked for."""
-MOST_POINTS, ENOUGH = 48, 12
-"""Of a sight."""
-BELIEVED = 0.3
-"""Least trust in where a point is found."""
-RIGID = 0.7
-"""Share of the flow that its way must explain."""
-NOISE, ALIKE = 1.5, 0.5
-"""Colors of a thing may change in a step by so many levels, and by this share of how much they differ from each other."""
-IN_FRONT = 0.9
-"""Share of a point's depth below which something hides it."""
-MOST_COMPARED = 1000
+HIDDEN = 0.5
+"""Share of its pixels that a thing loses when it is hidden: it goes on as before and after then, though no picture tells."""
+MOMENT = 8
+"""Frames between two steps that were seen, at most."""
 
-Ways = Mapping[int, Way]
-"""By the number of the thing."""
+Points = Float64[np.ndarray, "N 3"]
 
 
-def ways(clip: AnnotatedClip) -> Ways:
-    """Of all things that move and are rigid, as far as they have a depth."""
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Move:
+    """A thing from one frame to the next, in the world: its points go to `point @ turn.T + shift`."""
+
+    pixels: Int64[np.ndarray, " N"]
+    points: Points
+    turn: Float64[np.ndarray, "3 3"]
+    shift: Float64[np.ndarray, " 3"]
+    lost: bool
+    """See `Step.lost`."""
+
+
+Way = Mapping[int, Move]
+"""By the frame that each begins in."""
+
+
+def ways(clip: AnnotatedClip) -> list[Way]:
+    """Of all things that move, as far as they are rigid and have a depth."""
     assert clip.motion is not None
-    if clip.motion.instances is None or clip.cameras is None or clip.depth is None:
-        return {}
-    gray = [cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in clip.rgb]
-    moving, found = np.unique(clip.motion.instances[clip.motion.dynamic]), {}
-    for number in moving[moving > 0]:
-        own = clip.motion.instances == number
-        sights = [sight for t in range(0, len(own), EVERY) if (sight := _sight(clip, gray, own, t))]
-        if len(sights) > 1 and (way := solve(sights, clip.cameras)).explained > RIGID:
-            found[int(number)] = way
-    return found
-
-
-def _sight(
-    clip: AnnotatedClip, gray: list[UInt8[np.ndarray, "H W"]], own: Bool[np.ndarray, "T H W"], t: int
-) -> Sight | None:
-    """Some points of a thing, whose pixels are its `own`; None where too few are known or seen elsewhere."""
-    assert clip.depth is not None
-    assert clip.flow is not None
-    inner = cv2.erode(own[t].astype(np.uint8), RIM) > 0
-    pixels = np.flatnonzero(inner & clip.depth.valid[t])
-    if len(pixels) < ENOUGH:
-        return None
-    pixels = np.random.default_rng(t).permutation(pixels)[:MOST_POINTS]
-    v, u = np.divmod(pixels, clip.shape[2])
-    here, seen = np.stack((u, v), -1).astype(np.float32), {}
-    start = (here[None, :, 0], here[None, :, 1])
-    for sign in (-1, 1):
-        for s, (column, row), trust in between.along(clip.flow, t, sign * max(GAPS), start, own):
-            if abs(s - t) in GAPS and np.count_nonzero(trust > BELIEVED) > ENOUGH / 2:
-                expected = np.stack((column[0], row[0]), -1) + 0.5
-                there = found_again(gray[t], gray[s], here + 0.5, expected, abs(s - t))
-                seen[s] = there.astype(np.float64), np.where(trust[0] > BELIEVED, trust[0], 0).astype(np.float64)
-    return Sight(frame=t, p_world=unprojected(clip, t, pixels), seen=seen) if seen else None
+    instances, cameras = clip.motion.instances, clip.cameras
+    if instances is None or cameras is None or clip.depth is None:
+        return []
+    numbers = np.unique(instances[clip.motion.dynamic & clip.depth.valid])
+    bodies, steps = defaultdict[int, dict[int, Body]](dict), defaultdict[int, dict[int, Step]](dict)
+    for t, pictures in enumerate(pairwise(map(rigid.picture, clip.rgb)) if numbers.any() else ()):
+        for number in numbers[numbers > 0]:
+            if (body := rigid.body(clip, t, instances[t] == number)) is None:
+                continue
+            then = instances[t + 1] == number
+            if step := rigid.step(clip, t, body, pictures, then, steps[number].get(t - 1)):
+                steps[number][t] = step
+            if step or then.sum() < HIDDEN * len(body.pixels):
+                bodies[number][t] = body
+    return [_way(bodies[number], run, cameras) for number, of_one in steps.items() for run in _runs(of_one)]
 
 
 def go(
     clip: AnnotatedClip,
-    of_things: Ways,
+    of_things: list[Way],
     stride: int,
     vectors: Float32[np.ndarray, "P H W 3"],
     valid: Bool[np.ndarray, "P H W"],
 ) -> None:
     """Replaces the scene flow of these things from frames 0, `stride`, ... to the next, in place."""
-    if not of_things:
-        return
     assert clip.motion is not None
-    assert clip.motion.instances is not None
+    for _, t, moves in _spans(of_things, stride):
+        own = clip.motion.dynamic[t].ravel()[moves[0].pixels]
+        start, at = moves[0].points[own], (t // stride, *np.divmod(moves[0].pixels[own], clip.shape[2]))
+        vectors[at], valid[at] = _later(start, moves) - start, True
+
+
+def mended(clip: AnnotatedClip, of_things: list[Way], flow: Flow) -> Flow:
+    """This flow of the clip, with the way of each thing where it had lost it."""
+    lost = [span for span in _spans(of_things, flow.stride) if any(move.lost for move in span[2])]
+    if not lost:
+        return flow
+    forward, backward = flow.forward.copy(), flow.backward.copy()
+    for way, t, moves in lost:
+        then = t + flow.stride
+        _lead(clip, forward[t // flow.stride], moves[0].pixels, _later(moves[0].points, moves), then)
+        if then in way:
+            _lead(clip, backward[t // flow.stride], way[then].pixels, _earlier(way[then].points, moves), t)
+    return replace(flow, forward=forward, backward=backward)
+
+
+def _spans(of_things: list[Way], stride: int) -> Iterator[tuple[Way, int, list[Move]]]:
+    """Of frames 0, `stride`, ... those from which a way is known until the next, with its moves."""
+    for way in of_things:
+        for t in way:
+            if not t % stride and all(later in way for later in range(t, t + stride)):
+                yield way, t, [way[later] for later in range(t, t + stride)]
+
+
+def _later(points: Points, moves: list[Move]) -> Points:
+    for move in moves:
+        points = points @ move.turn.T + move.shift
+    return points
+
+
+def _earlier(points: Points, moves: list[Move]) -> Points:
+    for move in reversed(moves):
+        points = (points - move.shift) @ move.turn
+    return points
+
+
+def _lead(
+    clip: AnnotatedClip, flow: Float32[np.ndarray, "H W 2"], pixels: Int64[np.ndarray, " N"], ends: Points, t: int
+) -> None:
+    """Lets the flow of these pixels end where frame t shows those points, if they are before its camera."""
     assert clip.cameras is not None
-    assert clip.depth is not None
-    for p in range(len(vectors)):
-        t = p * stride
-        for number, way in of_things.items():
-            own = (clip.motion.instances[t] == number) & clip.motion.dynamic[t] & clip.depth.valid[t]
-            if own.any() and way.knows(t) and way.knows(t + stride):
-                start = way.placed(unprojected(clip, t, np.flatnonzero(own)), clip.cameras.world_from_cam[t, :3, 3], t)
-                end = way.later(start, t, t + stride)
-                if _arrives(clip, t + stride, number, end, clip.rgb[t][own]):
-                    vectors[p][own] = end - start
-                    valid[p] |= own
+    pose, lens = clip.cameras.world_from_cam[t], clip.cameras.intrinsics[t]
+    p_cam = (ends - pose[:3, 3]) @ pose[:3, :3]
+    if p_cam[:, 2].min() > 0:
+        v, u = np.divmod(pixels, clip.shape[2])
+        flow[v, u] = p_cam[:, :2] / p_cam[:, 2:] * lens[:2] + lens[2:] - 0.5 - np.stack((u, v), -1)
 
 
-def _arrives(
-    clip: AnnotatedClip, t: int, number: int, p_world: Float64[np.ndarray, "N 3"], colors: UInt8[np.ndarray, "N 3"]
-) -> bool:
-    """Whether frame t shows these points of a thing in their colors, unless it hides them.
-
-    A way goes on through frames in which flow lost the thing, also if it was hit there.
-    """
-    assert clip.motion is not None
-    assert clip.motion.instances is not None
-    assert clip.cameras is not None
-    assert clip.depth is not None
-    every = 1 + len(p_world) // MOST_COMPARED
-    pose, (fx, fy, cx, cy) = clip.cameras.world_from_cam[t], clip.cameras.intrinsics[t].tolist()
-    x, y, z = ((p_world[::every] - pose[:3, 3]) @ pose[:3, :3]).astype(np.float32).T[:, None]
-    if z.min() <= 0:
-        return False
-    at = fx * x / z + cx - 0.5, fy * y / z + cy - 0.5
-    front = between.at_nearest(clip.depth.z[t], at)
-    hidden = (between.at_nearest(clip.motion.instances[t], at) != number) & (front > 0) & (front < IN_FRONT * z)
-    shown = (~hidden & (at[0] > 0) & (at[0] < clip.shape[2] - 1) & (at[1] > 0) & (at[1] < clip.shape[1] - 1))[0]
-    if shown.sum() < ENOUGH:
-        return True
-    before = colors[::every][shown].astype(np.float32)
-    change = read(clip.rgb[t], *at)[0, shown] - before
-    return _spread(change) < NOISE + ALIKE * _spread(before)
+def _runs(steps: Mapping[int, Step]) -> Iterator[dict[int, Step]]:
+    """Those between which a thing is lost for a moment at most."""
+    frames = np.array(list(steps))
+    for run in np.split(frames, np.flatnonzero(np.diff(frames) > MOMENT) + 1) if steps else ():
+        yield {int(t): steps[t] for t in run}
 
 
-def _spread(colors: Float32[np.ndarray, "N 3"]) -> float:
-    return float(np.median(np.abs(colors - np.median(colors, axis=0)).mean(-1)))
+def _way(bodies: Mapping[int, Body], steps: Mapping[int, Step], cameras: Cameras) -> Way:
+    """From the first of these steps to the last."""
+    poses, first, frames = cameras.world_from_cam, min(steps), np.arange(min(steps), max(steps) + 1)
+    seen, to_world = np.isin(frames, list(steps)), {t: np.kron(np.eye(2), poses[t, :3, :3]) for t in steps}
+    middles = {t: poses[t, :3, :3] @ body.middle + poses[t, :3, 3] for t, body in bodies.items() if t in frames}
+
+    def of_all_frames(values: list[np.ndarray]) -> np.ndarray:
+        return np.stack([np.interp(frames, frames[seen], one) for one in np.transpose(values)], -1)
+
+    information = np.zeros((len(frames), 6, 6))
+    information[seen] = [to_world[t] @ np.linalg.inv(step.covariance) @ to_world[t].T for t, step in steps.items()]
+    motion = of_all_frames([to_world[t] @ step.motion for t, step in steps.items()])
+    middle = of_all_frames([middles[t] for t in steps])
+    motion = steadied(motion, information, middle, poses[first : frames[-1] + 2, :3, 3], seen)
+    way = {}
+    for t in middles:
+        step, turn = steps.get(t), rigid.rotation(motion[t - first, 3:])
+        way[t] = Move(
+            pixels=bodies[t].pixels,
+            points=bodies[t].arms(step.shape if step else np.zeros(3)) @ poses[t, :3, :3].T + middles[t],
+            turn=turn,
+            shift=middle[t - first] + motion[t - first, :3] - turn @ middle[t - first],
+            lost=step is not None and step.lost,
+        )
+    return way

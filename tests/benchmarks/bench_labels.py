@@ -5,7 +5,7 @@
 
 Clips: the closed-form scenes, and `../shared/data/truth/*.mp4` as encoded where they are; or those of PATHS: videos, folders of
 them, annotated runs whose labels are true (`worldreel annotate mujoco:3 TRUE`). A video's truth is the `.npz` of its name beside
-it, in the layout of `pipelines/truth.py`; for videos without truth there is `bench_real.py`. CPU
+it, in the layout of `pipelines/studies/truth.py`; for videos without truth there is `bench_real.py`. CPU
 seconds a frame are those of cameras, depth and motion in one thread, the flow they ask for included; flow between adjacent and key
 frames is filled before, as in a run.
 
@@ -19,7 +19,7 @@ import json
 import sys
 import time
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -148,20 +148,25 @@ def clips(focals: bool, only: list[str] | None) -> Iterator[tuple[str, Annotated
 
 
 def patterned(seed: int) -> tuple[str, AnnotatedClip, Truth]:
-    """33 frames at 8, 24 or 12 a second, by the seed; what moves is known, and the cameras."""
+    """33 frames at 8, 24 or 12 a second, by the seed. Scene flow is judged on what does not bend."""
     fps = (8.0, 24.0, 12.0)[seed % 3]
     world = Mujoco(patterned=True, height=240, width=320, frames=34, fps=fps).open(f"mujoco://{seed:06d}")
-    frames, moves = [world.frame(t) for t in range(33)], []
-    for t, frame in enumerate(frames):
-        way = world.scene_flow(t, t + 1, frame)
-        assert way is not None
-        assert frame.z is not None
-        moves.append(np.linalg.norm(way.values, axis=-1) > np.maximum(movers.LEAST_M, movers.LEAST_OF_Z * frame.z))
-    rgb, things, poses, lenses = (
+    frames, steps = [], []
+    for t in range(33):
+        frames.append(world.frame(t))
+        steps.append(world.scene_flow(t, t + 1, frames[-1]).values)
+    rgb, z, things, poses, lenses = (
         np.stack([getattr(frame, part) for frame in frames])
-        for part in ("rgb", "instances", "world_from_cam", "intrinsics")
+        for part in ("rgb", "z", "instances", "world_from_cam", "intrinsics")
     )
-    return filmed(f"patterned-{seed}", rgb, fps, poses, intrinsics=lenses, dynamic=np.stack(moves), instances=things)
+    moves = np.linalg.norm(steps, axis=-1) > np.maximum(movers.LEAST_M, movers.LEAST_OF_Z * z)
+    name, clip, truth = filmed(f"patterned-{seed}", rgb, fps, poses, intrinsics=lenses, dynamic=moves, instances=things)
+    rigid = {
+        "pairs": np.stack((truth.frames[:-1], truth.frames[1:]), -1),
+        "scene_flow": (np.stack(steps[:-1]) @ poses[0, :3, :3]).astype(np.float32),
+        "scene_flow_valid": things[:-1] < world.first_soft,
+    }
+    return name, clip, replace(truth, z=z, valid=z > 0, **rigid)
 
 
 def path_traced(seed: int) -> tuple[str, AnnotatedClip, Truth]:
