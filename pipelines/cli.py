@@ -217,7 +217,9 @@ def generate(
     guidance: Annotated[
         float | None, typer.Option(min=1.0, help="Classifier-free guidance, 1: off. Default: the model's own.")
     ] = None,
-    frames: Annotated[int | None, typer.Option(help="More frames than the model makes at once (experimental).")] = None,
+    frames: Annotated[
+        int | None, typer.Option(help="4N + 1; more than the model makes at once are experimental.")
+    ] = None,
     overlap: Annotated[int | None, typer.Option(help="With --frames: frames that two windows share, 4N + 1.")] = None,
     gate: Annotated[bool, typer.Option(help="Set scene flow to 0 outside the motion mask.")] = True,
     render: Annotated[

@@ -29,7 +29,7 @@ def demo(folder: str) -> None:
         "3/4 train  all stages at tiny size on these clips: proof that every part runs, far too short to learn"
     )
     training.train(data, run, recipes.train_recipe("tiny", []))
-    true = rooms.clip(HELD_OUT[0])
+    true = rooms.clip(HELD_OUT[0], **training.size_of(None).model_dump())
     _print_title(
         f'4/4 generate  "{true.caption}", from the first frame of a room that no training saw, by the model that ships'
     )

@@ -1,4 +1,4 @@
-"""Synthetic rooms as training data: `worldreel train rooms:4000 RUN` first renders 4000 rooms into RUN/data."""
+"""Synthetic rooms as training data: `worldreel train rooms:4000 RUN` first renders 4000 rooms into RUN/data, at its size."""
 
 import fcntl
 from collections.abc import Iterator, Sequence
@@ -10,30 +10,32 @@ import pyarrow.parquet as pq
 from annotate.datasets import rooms
 from shared import files, shards
 from shared.index import SELECTION
+from train.config import Size
 
 PER_SHARD = 100
+SMALL = Size(frames=9, height=64, width=96)
 HELD_OUT = range(90_000_000, 100_000_000)
 """Numbers of rooms that are never trained on."""
 _KEPT = {"keep": True, "weight": 1.0, "outcome": "pass", "reasons": []}
 
 
-def prepare_data(out: str, folder: Path, *, held_out: int = 0) -> str:
+def prepare_data(out: str, folder: Path, size: Size, *, held_out: int = 0) -> str:
     """The annotated run to train on: `out` itself or, if it is named `rooms:4000`, `folder`/data with 4000 rooms rendered there."""
     if not out.startswith("rooms:"):
         return out
-    return render(out.removeprefix("rooms:"), folder / "data", held_out=held_out)
+    return render(out.removeprefix("rooms:"), folder / "data", size, held_out=held_out)
 
 
-def planned(out: str, folder: Path) -> pa.Table | None:
+def planned(out: str, folder: Path, size: Size) -> pa.Table | None:
     """The selection that `prepare_data` would render first, or None if there is nothing to render. All rooms are as the first."""
     if not out.startswith("rooms:") or (folder / "data" / "selection.parquet").exists():
         return None
     numbers = _numbers(out.removeprefix("rooms:"))
-    row = {**_item(numbers[0])[2], **_KEPT, "split": "train"}
+    row = {**_item(size, numbers[0])[2], **_KEPT, "split": "train"}
     return pa.Table.from_pylist([{**row, "clip_id": f"room-{number}"} for number in numbers], schema=SELECTION)
 
 
-def render(numbers: str, out: Path, *, held_out: int = 0) -> str:
+def render(numbers: str, out: Path, size: Size = SMALL, *, held_out: int = 0) -> str:
     """Write rooms (COUNT or FIRST-LAST) as an annotated run with all clips selected. Finished shards are kept.
 
     The first `held_out` rooms of `HELD_OUT` are added as the test split. Of several ranks, one renders and the others wait.
@@ -43,7 +45,7 @@ def render(numbers: str, out: Path, *, held_out: int = 0) -> str:
     with (out / "rendering").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (out / "selection.parquet").exists():
-            _render(for_training, out, held_out)
+            _render(for_training, out, size, held_out)
     return str(out)
 
 
@@ -51,12 +53,12 @@ def _numbers(count_or_range: str) -> list[int]:
     return [int(uri.rpartition("/")[2]) for uri in rooms.Rooms().scenes(count_or_range)]
 
 
-def _render(for_training: Sequence[int], out: Path, held_out: int) -> None:
+def _render(for_training: Sequence[int], out: Path, size: Size, held_out: int) -> None:
     for_test = HELD_OUT[:held_out]
     for part in (*_parts(for_training), *_parts(for_test)):
         name = f"rooms-{part[0]:08d}"
         if not shards.is_committed(str(out / "shards"), name):
-            shards.write_shard(str(out / "shards"), name, map(_item, part))
+            shards.write_shard(str(out / "shards"), name, (_item(size, number) for number in part))
     test_ids = {f"room-{number}" for number in for_test}
     selection = []
     for row in shards.read_index(str(out / "shards")).to_pylist():
@@ -71,6 +73,6 @@ def _parts(numbers: Sequence[int]) -> Iterator[Sequence[int]]:
     return (numbers[first : first + PER_SHARD] for first in range(0, len(numbers), PER_SHARD))
 
 
-def _item(number: int) -> tuple[str, dict[str, bytes], shards.Row]:
-    clip = rooms.clip(number)
+def _item(size: Size, number: int) -> tuple[str, dict[str, bytes], shards.Row]:
+    clip = rooms.clip(number, **size.model_dump())
     return clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip, dataset="rooms", work_key=clip.id)

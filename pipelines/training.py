@@ -1,6 +1,7 @@
 """`worldreel train`, `worldreel generate` and `worldreel cache-text`."""
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Literal
 
@@ -16,7 +17,7 @@ from shared import shards, terminal
 from shared.clip import AnnotatedClip
 from shared.config import load
 from train import dry_run, export, loop, parallel, windows
-from train.config import TrainRecipe
+from train.config import Size, TrainRecipe
 from train.data import sample, stream
 from train.generate import Sampler
 from train.generate import generate as make
@@ -35,7 +36,7 @@ def train(out: str, run: str, recipe: TrainRecipe, *, address: str | None = None
     without it, `ranks` processes of this machine are used. If a signal stops the run, it saves a checkpoint and exits with a status
     other than 0.
     """
-    out = rooms.prepare_data(out, Path(run))
+    out = rooms.prepare_data(out, Path(run), recipe.sizes[0])
     if address is None and ranks is None:
         outcome = loop.train(recipe, out, run, show=look.show)
     else:
@@ -47,8 +48,8 @@ def train(out: str, run: str, recipe: TrainRecipe, *, address: str | None = None
 
 def plan(out: str, run: str, recipe: TrainRecipe, ranks: int) -> str:
     """What `train` would read and take, without rendering rooms."""
-    table = rooms.planned(out, Path(run))
-    root = out if table is not None else rooms.prepare_data(out, Path(run))
+    table = rooms.planned(out, Path(run), recipe.sizes[0])
+    root = out if table is not None else rooms.prepare_data(out, Path(run), recipe.sizes[0])
     return dry_run.report(recipe, root, run, ranks, table)
 
 
@@ -81,7 +82,7 @@ def generate(
     steps = models.config.sampling_steps if steps is None else steps
     if overlap is None:
         # a single step starts from noise alone: it sees one frame, not how things moved before
-        overlap = 1 if then and steps == 1 else min(9, size.frames - 4)
+        overlap = 1 if steps == 1 else min(9, size.frames - 4)
     num_windows = 1 + len(then) if frames is None else windows.count(frames, size.frames, overlap)
     if num_windows <= len(then):
         raise ValueError(
@@ -109,6 +110,8 @@ def generate(
     for seam, drift in enumerate(drifts, 1):
         measures = ", ".join(f"{name} {value:.3g}" for name, value in vars(drift).items())
         print(f"seam {seam} (experimental): {measures}")
+    if frames is not None and frames < len(clip.rgb):
+        clip = replace(windows.shortened(clip, frames), id=f"{clip.id}-{frames}")
     save_clip(clip, out)
     print(terminal.plain(str(look.show(clip, f"{out}/look"))))
 
@@ -123,6 +126,11 @@ def generator(run: str | None, *, render: bool = True) -> Callable[[UInt8[np.nda
             return make(models, image, prompt, **stream.size_for(image.shape, recipe.sizes).model_dump(), **options)
 
     return generate_clip
+
+
+def size_of(run: str | None) -> Size:
+    """The first size that the model was trained at."""
+    return load(TrainRecipe, _folder(run) / "recipe.yaml").sizes[0]
 
 
 def save_clip(clip: AnnotatedClip, out: str) -> None:
@@ -144,9 +152,13 @@ def cache_text(out: str, folder: str, recipe: TrainRecipe) -> None:
     )
 
 
+def _folder(run: str | None) -> Path:
+    return SHIPPED if run is None else hub.model_folder(run)
+
+
 def _load_model(run: str | None, step: int | None = None) -> tuple[TrainRecipe, parts.Models]:
     """The recipe and the model of a training run, of a published model, or without `run` of the shipped one."""
-    folder = SHIPPED if run is None else hub.model_folder(run)
+    folder = _folder(run)
     is_published = (folder / "model.yaml").exists()
     model = folder if is_published else export.folder(folder, step)
     return load(TrainRecipe, folder / "recipe.yaml"), parts.load(model)

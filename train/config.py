@@ -16,10 +16,14 @@ Count = Annotated[int, Field(ge=1)]
 Share = Annotated[float, Field(ge=0, le=1)]
 
 
-def nearest_size(frames: int, height: int, width: int, side: int = 16) -> tuple[int, int, int]:
-    """The legal size closest to this one; of two equally close, the larger. Height and width are multiples of `side`."""
+def nearest_size(frames: int, height: int, width: int, side: int = 16, detail: int = 1) -> tuple[int, int, int]:
+    """The legal size closest to this one; of two equally close, the larger. Height and width are multiples of `side`.
+
+    With `detail`, see `ModelConfig`, that holds for the size that the transformer generates.
+    """
+    side, step = side * detail, 8 * detail
     height, width = (max(1, (length + side // 2) // side) * side for length in (height, width))
-    return max(1, (frames + 3) // 8) * 8 + 1, height, width
+    return max(1, (frames - 1 + step // 2) // step) * step + 1, height, width
 
 
 class Size(Config):
@@ -130,7 +134,10 @@ class TextConfig(Config):
     length: Count = 226
     """Tokens. Padding is part of the input and is never masked."""
     width: Count = 32
-    """Channels of the `bytes` encoder."""
+    """Channels of the `bytes` encoder, and of that of the base `rooms`."""
+    skipped: tuple[str, ...] = ()
+    """Words that a new encoder of the base `rooms` leaves out. It reads each word with the four before it, which must reach from a
+    direction back to the color of the thing that goes there."""
     folder: str = ""
     """The folder of the `cached` embeddings, written by `train.models.latents.cache_text`."""
     dtype: Literal["float32", "bfloat16"] = "bfloat16"
@@ -155,6 +162,8 @@ class ModelConfig(Config):
     painter: bool = False
     """Add a painter, which renders the given picture through the generated world and joins it with what is new: videos are then as
     sharp as that picture. It is trained last, by the stage `painter`."""
+    detail: Literal[1, 2] = 1
+    """2: the painter makes twice the frames, height and width that the transformer generates. `sizes` are the painter's."""
     text: TextConfig = TextConfig(kind="bytes", length=16, dtype="float32")
     latent: LatentConfig = LatentConfig()
     dtype: Literal["float32", "bfloat16"] = "float32"
@@ -169,6 +178,12 @@ class ModelConfig(Config):
     """Default strength of guidance by the caption; 1 is off."""
 
     old_options: ClassVar[OldOptions] = {"learned_positions": ""}  # b531e8c
+
+    @model_validator(mode="after")
+    def _agree(self) -> "ModelConfig":
+        if self.detail > 1 and not self.painter:
+            raise ValueError(f"detail={self.detail}: only a painter adds detail, set painter=true")
+        return self
 
     @property
     def decoder_config(self) -> DecoderConfig:
@@ -209,7 +224,7 @@ NORM = (480 * 720) ** -0.5
 """‖x‖₂ / ‖x‖₁ of a constant map at the paper's size. The paper sums norms in L_reg and absolute differences in L_dpt. Here both are
 means, which do not depend on the size, and this factor on the weights of L_reg keeps the paper's balance.
 
-If the paper's norms are means too, their weights would be 1: 49 and 588 times as much. On the model that ships, over three seeds
+If the paper's norms are means too, their weights would be 1: 49 and 588 times as much. On a small model of rooms, over three seeds
 (`tests/benchmarks/bench_joint.py`), depth is then 1.6 times as far off. With this factor depth and masks are as without L_reg, and
 cameras a twelfth better. That model knows no scene flow, so `smooth_flow` is not judged by it.
 """
@@ -355,16 +370,16 @@ class Painter(_Stage):
     """Stage 3. The painter learns from what the model generates, so it knows how far to trust that world."""
 
     kind: Literal["painter"] = "painter"
-    ways_weight: Weight = 0.02
+    ways_weight: Weight = 0.04
     """Weight of errors of where things are, in pixels, relative to errors of color."""
-    outline_weight: Weight = 0.3
+    outline_weight: Weight = 2.0
     """Weight of errors in the outline of what moves."""
     latent_weight: Weight = 0.0
     """Above 0 the transformer learns too, from what becomes of its latents, and with this weight from their own errors."""
 
     @property
     def parts(self) -> frozenset[str]:
-        return LABELS
+        return LABELS | {"key_flow", "motion.instances"}
 
 
 Stage = Annotated[Autoencoder | Generator | Decoder | Joint | SelfSupervised | Painter, Field(discriminator="kind")]
@@ -580,6 +595,10 @@ class TrainRecipe(Config):
             raise ValueError("expected at least one phase and one size")
         if len({str(size) for size in self.sizes}) < len(self.sizes):
             raise ValueError(f"sizes {', '.join(map(str, self.sizes))}: one is there twice")
+        if self.model.detail > 1 and not all(isinstance(phase.stage, Painter) for phase in self.phases):
+            raise ValueError(
+                f"model.detail={self.model.detail}: only the stage `painter` trains at that size; train the others first, with 1"
+            )
         return self
 
     @property

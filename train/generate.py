@@ -1,7 +1,6 @@
 """From an image and a prompt to a clip with all labels of the paper: depth, points, cameras, flow, scene flow and a motion mask."""
 
 import hashlib
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Literal
 
@@ -13,11 +12,9 @@ from torch import Tensor
 from shared.clip import AnnotatedClip, Clip, num_keys
 from train.data import sample
 from train.data.noise import Noise
-from train.models import diffusion, dit, latents, outputs
+from train.models import diffusion, dit, latents, outputs, painted_labels
+from train.models.detail import coarser
 from train.models.parts import Models
-
-Recall = Callable[[Float[Tensor, "T H W 3"], sample.Predicted], Float[Tensor, "T H W 3"]]
-"""Replaces the pixels of a decoded video that are known better, given the world in which it was generated."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -33,7 +30,7 @@ class Sampler:
     gate_scene_flow: bool = True
     """Set scene flow to 0 where the motion mask is static (equation 5)."""
     render: bool = True
-    """Paint the video with the first picture, if the model has a painter."""
+    """The video that the painter paints, if the model has one. False: that of the VAE, with the same labels."""
 
 
 @torch.no_grad()
@@ -56,7 +53,7 @@ def generate(
 
     Raises ValueError if the size is not one of the model's.
     """
-    sample.check_size(frames, height, width, models.base.side)
+    models.check_size(frames, height, width)
     sampler = Sampler(steps=steps, guidance=guidance, seed=seed, render=render)
     first = sample.image(image, height, width).to(models.device)
     z0 = denoise(models, first, prompt, frames, sampler)
@@ -71,35 +68,34 @@ def decode(
     clip_id: str,
     prompt: str,
     sampler: Sampler,
-    recall: Recall | None = None,
 ) -> AnnotatedClip:
     """The clip of clean latents: pixels and flow from the VAE, the other labels from the temporal DPT.
 
-    With a painter, the pixels come from the image `first` where it shows them, and else from what `recall` remembers.
+    A painter makes all of them anew, with the image `first`.
     """
-    z_rgb, z_geometry = z0[:, :, : models.base.channels], z0[:, :, models.base.channels :]
-    # first, because ranks may share the weights of the DPT: one whose memory the VAE exceeds must not leave the others waiting
-    predicted = models.dpt(models.decoder_input(z0))
-    rgb = latents.decode(models.vae, z_rgb)[0]
-    geometry = latents.decode(models.vae, z_geometry)[0] if dit.has_geometry(models.dit) else None
-    if sampler.render and models.painter is not None:
-        behind = rgb if recall is None else recall(rgb, predicted)
-        painted = models.painter(first[None], z0, behind[None], predicted)
-        rgb = torch.cat((first[None], painted.video[0]))
-    clip = Clip(
+    soft, predicted = models.decoded(z0)
+    if models.painter is not None:
+        survey, painted = models.painter(first[None], z0, soft, predicted)
+        rgb = torch.cat((first[None], painted.video[0, 1:])) if sampler.render else soft[0]
+        return painted_labels.annotate(_clip(rgb, clip_id, prompt), survey, painted)
+    geometry = latents.decode(models.vae, z0[:, :, models.base.channels :])[0] if dit.has_geometry(models.dit) else None
+    return outputs.annotate(
+        _clip(soft[0], clip_id, prompt),
+        predicted,
+        geometry,
+        min_flow_diagonals=models.config.latent.min_flow_diagonals,
+        gate_scene_flow=sampler.gate_scene_flow,
+    )
+
+
+def _clip(rgb: Float[Tensor, "T H W 3"], clip_id: str, prompt: str) -> Clip:
+    return Clip(
         id=clip_id,
         rgb=((rgb.clamp(-1, 1) + 1) * 127.5).round().byte().cpu().numpy(),
         fps=sample.FPS,
         source="generated",
         frames=np.arange(len(rgb)),
         caption=prompt,
-    )
-    return outputs.annotate(
-        clip,
-        predicted,
-        geometry,
-        min_flow_diagonals=models.config.latent.min_flow_diagonals,
-        gate_scene_flow=sampler.gate_scene_flow,
     )
 
 
@@ -113,7 +109,9 @@ def denoise(
 ) -> Float[Tensor, "1 F Z h w"]:
     """Clean latents of a clip that begins with the image `first`. `fixed` are clean latents that its first frames must keep."""
     noise = Noise(seed=sampler.seed, positions=(0,))
-    num_latent, cells = num_keys(frames), (side // models.base.cell for side in first.shape[:2])
+    first = coarser(first[None, None], models.config.detail)[0, 0]
+    num_latent = num_keys(1 + (frames - 1) // models.config.detail)
+    cells = (side // models.base.cell for side in first.shape[:2])
     xt = start = noise.normal("start", (num_latent, models.dit.config.out_channels, *cells), first)
     condition = models.base.image_condition(models.vae, first[None], num_latent, noise, blur=False)
     prompts = [prompt] if sampler.guidance == 1 else [prompt, ""]

@@ -18,10 +18,11 @@ from torch import nn
 from shared import config
 from train import bases, memory, optimizer, parallel, stages
 from train.checkpoint import Checkpoints
-from train.config import TrainRecipe, nearest_size
+from train.config import TrainRecipe
 from train.data.clips import Selection
 from train.data.noise import Noise
 from train.data.reader import check_shared_memory, read
+from train.data.sample import check_size
 from train.data.stream import Stream
 from train.log import check as check_trackers
 from train.models.parts import Models
@@ -78,12 +79,7 @@ def check_sizes(recipe: TrainRecipe) -> None:
     """Raises ValueError for a size that the base would silently crop."""
     side = bases.find(recipe.model.base).side
     for size in recipe.sizes:
-        legal = nearest_size(size.frames, size.height, size.width, side)
-        if legal != (size.frames, size.height, size.width):
-            raise ValueError(
-                f"size {size}: {recipe.model.base} asks for sides that are multiples of {side}, "
-                f"the nearest is {'x'.join(map(str, legal))}"
-            )
+        check_size(size.frames, size.height, size.width, side, recipe.model.detail)
 
 
 def check_disk(recipe: TrainRecipe, models: Models, folder: Path) -> None:

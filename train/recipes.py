@@ -83,10 +83,12 @@ PAPER = TrainRecipe(
 )
 """The paper's training: eight GPUs, batch 8, 49x480x720."""
 
+ROOMS_TEXT = TextConfig(length=16, width=160, skipped=("a", "an", "the", "to", "and"), dtype="float32")
+
 ROOMS_VAE = TrainRecipe(
     batch=8,
     sizes=(Size(frames=9, height=64, width=96),),
-    model=ModelConfig(base="rooms", text=TextConfig(length=12, width=64, dtype="float32")),
+    model=ModelConfig(base="rooms", text=ROOMS_TEXT),
     phases=(Phase(stage=Autoencoder(), steps=1700, learning_rate=2e-3, cooldown=0.6),),
     adam=Adam(warmup_steps=50),
     reading=Reading(workers=0, keep=True),
@@ -102,7 +104,7 @@ ROOMS = TrainRecipe(
     model=ModelConfig(
         base="rooms",
         decoder=SIZES["small"].changed(patch=1),
-        text=TextConfig(length=12, width=64, dtype="float32"),
+        text=ROOMS_TEXT,
         export_dtype="float16",
         sampling_steps=4,
         guidance=1.5,
@@ -126,24 +128,27 @@ ROOMS_DECODER = ROOMS.model_copy(
 
 ROOMS_PAINTER = ROOMS.model_copy(
     update={
-        "batch": 8,
-        "model": ROOMS.model.changed(painter=True, sampling_steps=1, guidance=1.0),
-        "phases": (Phase(stage=Painter(), steps=2000, learning_rate=1e-3, cooldown=0.6),),
-        "parallel": Parallel(micro_batch=8, activation_checkpointing="none"),
+        "batch": 16,
+        "sizes": (Size(frames=17, height=128, width=192),),
+        "model": ROOMS.model.changed(painter=True, detail=2, sampling_steps=1, guidance=1.0),
+        "phases": (Phase(stage=Painter(latent_weight=2.0), steps=5000, learning_rate=1e-3, cooldown=0.6),),
+        "parallel": Parallel(micro_batch=4, activation_checkpointing="none"),
     }
 )
-"""Its painter, behind the trained model that `model.base` names."""
+"""Its painter, behind the trained model that `model.base` names, whose transformer learns with it."""
 
 ROOMS_ARMS = ROOMS.model_copy(
     update={
-        "batch": 16,
-        "model": ROOMS.model.changed(decoder="small"),
+        "batch": 8,
+        "model": ROOMS.model.changed(decoder="small", painter=True, sampling_steps=1, guidance=1.0),
         "phases": (
-            Phase(stage=Generator(image_dropout=0.0), steps=1200, learning_rate=1e-3, cooldown=0.6),
-            Phase(stage=Decoder(), steps=400, learning_rate=1e-3, cooldown=0.6),
-            Phase(stage=Joint(image_dropout=0.0), steps=150, learning_rate=3e-4, cooldown=0.6),
+            Phase(stage=Generator(image_dropout=0.0, least_time=0.5), steps=350, learning_rate=5e-4, cooldown=0.6),
+            Phase(stage=Decoder(), steps=350, learning_rate=1e-3, cooldown=0.6),
+            Phase(stage=Joint(image_dropout=0.0), steps=20, learning_rate=1e-4, cooldown=0.6),
+            Phase(stage=Painter(), steps=200, learning_rate=1e-3, cooldown=0.6),
         ),
-        "parallel": Parallel(micro_batch=16, activation_checkpointing="none"),
+        "adam": Adam(warmup_steps=30),
+        "parallel": Parallel(micro_batch=8, precision="bfloat16", activation_checkpointing="none"),
     }
 )
-"""All stages, for the arms of `worldreel ablate`, which start from a model that was trained on RGB alone."""
+"""All stages, for the arms of `worldreel ablate`: a quarter of an hour each on one core, from a model that knows video alone."""

@@ -4,9 +4,9 @@ All windows are put into one world. A model with a painter shows there what earl
 same when it comes back; other models forget it. `Drift` measures how well each window continues the one before.
 """
 
-from collections.abc import Sequence
+import math
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 
 import numpy as np
 import torch
@@ -18,7 +18,8 @@ from shared.clip import KEY_STRIDE, AnnotatedClip
 from train import generate
 from train.data import sample
 from train.generate import Sampler, denoise
-from train.models import dit, latents, outputs, pose, rendering
+from train.models import dit, latents, rendering
+from train.models.detail import coarser
 from train.models.parts import Models
 
 
@@ -55,9 +56,9 @@ def generate_long(
 
     Each window has its own prompt; the last one holds for all that follow.
 
-    Raises ValueError for sizes that are not the model's, and for overlaps that do not fill whole latent frames.
+    Raises ValueError for sizes that are not the model's, and for overlaps that do not end at a key frame.
     """
-    sample.check_size(frames, height, width, models.base.side)
+    models.check_size(frames, height, width)
     if not 1 <= overlap < frames or (overlap - 1) % KEY_STRIDE:
         raise ValueError(
             f"windows of {frames} frames overlap by {overlap}, expected 4N + 1 frames, fewer than a window"
@@ -67,17 +68,20 @@ def generate_long(
     for number in range(num_windows):
         prompt = prompts[min(number, len(prompts) - 1)]
         window_sampler = replace(sampler, seed=sampler.seed + number)
-        recall = None if clip is None else partial(_recall, clip, overlap)
         z0 = denoise(models, first, prompt, frames, window_sampler, fixed)
-        window = generate.decode(models, z0, first, f"window{number}", prompt, window_sampler, recall)
+        window = generate.decode(models, z0, first, f"window{number}", prompt, window_sampler)
         if clip is None:
             clip = window
         else:
             drift, window = _align(clip, window, overlap)
+            if sampler.render and models.painter is not None:
+                window = _recall(clip, window, overlap)
             clip, drifts = join(clip, window, overlap), [*drifts, drift]
         shown = sample.unit(torch.from_numpy(window.rgb[None, -overlap:])).to(models.device)
         first = shown[0, 0]
-        if overlap > 1:  # a single frame does not say what moves: the next window only begins with it
+        if (
+            overlap > KEY_STRIDE * models.config.detail
+        ):  # less does not fill a latent: the next window only begins there
             fixed = _encode_overlap(models, z0, shown)
     assert clip is not None
     caption = ", then ".join(prompts)
@@ -95,15 +99,11 @@ def _worst(drifts: list[Drift]) -> dict[str, float]:
 
 
 def count(frames: int, window: int, overlap: int) -> int:
-    """The number of windows that fill `frames` exactly. Raises ValueError with the nearest length that can be filled."""
-    step = window - overlap
-    num_windows = max(1, round((frames - overlap) / step))
-    if overlap + num_windows * step != frames:
-        raise ValueError(
-            f"{frames} frames: windows of {window} that overlap by {overlap} make {overlap + num_windows * step}, or {step} more "
-            "or fewer"
-        )
-    return num_windows
+    """The number of windows that hold `frames`. Raises ValueError, with the nearest length, unless the last is a key frame."""
+    if frames < 1 + KEY_STRIDE or (frames - 1) % KEY_STRIDE:
+        nearest = 1 + KEY_STRIDE * max(1, round((frames - 1) / KEY_STRIDE))
+        raise ValueError(f"{frames} frames: expected {KEY_STRIDE}N + 1, the nearest is {nearest}")
+    return max(1, math.ceil((frames - overlap) / max(window - overlap, 1)))
 
 
 def _encode_overlap(
@@ -113,38 +113,36 @@ def _encode_overlap(
 
     They are encoded again, because a latent depends on the frames before it.
     """
-    videos = [shown]
+    videos = [coarser(shown, models.config.detail)]
+    length = videos[0].shape[1]
     if dit.has_geometry(models.dit):
         geometry = latents.decode(models.vae, z0[:, :, models.base.channels :])
-        videos.append(geometry[:, -shown.shape[1] :].clamp(-1, 1))
-    return torch.cat([latents.encode(models.vae, video).mean for video in videos], dim=2)
+        videos.append(geometry[:, -length:].clamp(-1, 1))
+    whole = length - (length - 1) % KEY_STRIDE
+    return torch.cat([latents.encode(models.vae, video[:, :whole]).mean for video in videos], dim=2)
 
 
-def _recall(
-    before: AnnotatedClip, overlap: int, decoded: Float[Tensor, "T H W 3"], predicted: sample.Predicted
-) -> Float[Tensor, "T H W 3"]:
-    """The decoded video of the next window, with all that stands still as the key frames `before` show it, the earliest first."""
-    assert before.depth is not None and before.cameras is not None and before.motion is not None  # noqa: PT018
-    size, of = decoded.shape[1:3], {"dtype": decoded.dtype, "device": decoded.device}
-    world_from_cam, intrinsics = pose.decode(outputs.interpolate(predicted.camera[0], len(decoded)), *size)
-    scale = np.median(before.depth.z[-overlap] / predicted.depth[0, 0].cpu().numpy())
-    window_from_world = np.linalg.inv(before.cameras.world_from_cam[-overlap])
-    known = outputs.interpolate(predicted.dynamic_logit[0], len(decoded)) > 0
+def _recall(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> AnnotatedClip:
+    """The later window, in the earlier one's world. Still things that its first frame does not reach look as they first did."""
+    assert after.cameras is not None and after.motion is not None  # noqa: PT018
+    cameras = [torch.tensor(one[None]).float() for one in (after.cameras.world_from_cam, after.cameras.intrinsics)]
+
+    def seen_from(clip: AnnotatedClip, t: int) -> tuple[Tensor, Tensor, Tensor]:
+        """Its colors in each frame of the window, where it reaches, and where it shows what stands still."""
+        assert clip.depth is not None and clip.cameras is not None and clip.motion is not None  # noqa: PT018
+        parts = clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics
+        points = camera.pointmap(*(torch.tensor(part[t : t + 1]).float() for part in parts))
+        still = torch.tensor(~clip.motion.dynamic[t])
+        layer = rendering.layer(points[None], still[None], *cameras)
+        shown = warp.sample(torch.cat((torch.tensor(clip.rgb[t]), ~still[..., None]), -1).float(), layer.places()[0])
+        inside = warp.in_bounds(layer.places()[0], *clip.shape[1:])
+        return shown[..., :3].round().byte(), inside, inside & layer.is_there()[0] & (shown[..., 3] == 0)
+
+    rgb, known = torch.tensor(after.rgb), seen_from(after, 0)[1] | torch.tensor(after.motion.dynamic)
     for key in range(0, len(before.rgb) - overlap, KEY_STRIDE):
-        seen_from = window_from_world @ before.cameras.world_from_cam[key]
-        seen_from[:3, 3] /= scale
-        ways, seen = rendering.still(
-            torch.tensor(before.depth.z[None, key] / scale, **of),
-            torch.cat((torch.tensor(seen_from[None], **of), world_from_cam))[None],
-            torch.cat((torch.tensor(before.cameras.intrinsics[None, key], **of), intrinsics))[None],
-        )
-        uv = camera.pixel_centers(*size, like=decoded) + ways[0, 1:]
-        moved = torch.tensor(before.motion.dynamic[key, ..., None], **of)
-        picture = torch.cat((sample.unit(torch.tensor(before.rgb[key])).to(decoded.device), moved), dim=-1)
-        shown = warp.sample(picture.expand(len(decoded), -1, -1, -1), uv)
-        fits = seen[0, 1:] & warp.in_bounds(uv, *size) & (shown[..., 3] == 0) & ~known
-        decoded, known = torch.where(fits[..., None], shown[..., :3], decoded), known | fits
-    return decoded
+        colors, _, fits = seen_from(before, key)
+        rgb, known = torch.where((fits & ~known)[..., None], colors, rgb), known | fits
+    return replace(after, rgb=rgb.numpy())
 
 
 def _align(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> tuple[Drift, AnnotatedClip]:
@@ -185,18 +183,29 @@ def transform(clip: AnnotatedClip, world_from_window: np.ndarray, scale: float) 
 
 def join(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> AnnotatedClip:
     """One clip: all of the earlier, and the frames of the later that do not overlap."""
-    frames = len(after.rgb)
-    # how many entries overlap in an array that has one for each frame, pair of frames, or pair of key frames
-    shared = {frames: overlap, frames - 1: overlap - 1, (frames - 1) // KEY_STRIDE: (overlap - 1) // KEY_STRIDE}
+    shared = _entries(after, overlap)
+    return _with_arrays(lambda old, new: np.concatenate((old, new[shared[len(new)] :])), before, after)
+
+
+def shortened(clip: AnnotatedClip, frames: int) -> AnnotatedClip:
+    """Its first frames, 4N + 1 of them."""
+    kept = _entries(clip, frames)
+    return _with_arrays(lambda array: array[: kept[len(array)]], clip)
+
+
+def _entries(clip: AnnotatedClip, frames: int) -> dict[int, int]:
+    """How many entries of an array belong to the first frames, by its length: one a frame, a pair of them, or of key frames."""
+    every = len(clip.rgb)
+    return {every: frames, every - 1: frames - 1, (every - 1) // KEY_STRIDE: (frames - 1) // KEY_STRIDE}
+
+
+def _with_arrays(make: Callable[..., np.ndarray], *clips: AnnotatedClip) -> AnnotatedClip:
+    """The first clip, with each of its arrays made of that array of all clips."""
     labels = {}
     for slot in ("depth", "cameras", "flow", "key_flow", "motion"):
-        old, new = getattr(before, slot), getattr(after, slot)
-        if old is not None:
-            arrays = {name: array for name, array in vars(new).items() if isinstance(array, np.ndarray)}
-            joined = {
-                name: np.concatenate((getattr(old, name), array[shared[len(array)] :]))
-                for name, array in arrays.items()
-            }
-            labels[slot] = replace(old, **joined)
-    rgb = np.concatenate((before.rgb, after.rgb[overlap:]))
-    return replace(before, rgb=rgb, frames=np.arange(len(rgb)), **labels)
+        parts = [getattr(clip, slot) for clip in clips]
+        if parts[0] is not None:
+            names = [name for name, array in vars(parts[-1]).items() if isinstance(array, np.ndarray)]
+            labels[slot] = replace(parts[0], **{name: make(*(getattr(one, name) for one in parts)) for name in names})
+    rgb = make(*(clip.rgb for clip in clips))
+    return replace(clips[0], rgb=rgb, frames=np.arange(len(rgb)), **labels)

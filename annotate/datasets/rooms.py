@@ -1,10 +1,11 @@
-"""Rooms computed in closed form: one thing moves, the camera moves, the caption says how, and every label is exact.
+"""Rooms computed in closed form: up to three things move, the camera moves, the caption says how, and every label is exact.
 
-`rooms:1000` is a thousand rooms; each is made from its number alone.
+`rooms:1000` is a thousand rooms; each is made from its number alone. First frame and caption determine all that moves: the camera
+is always as high, and everything goes as far. What a caption does not name stands still.
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, ClassVar, Literal
 
 import numpy as np
@@ -40,11 +41,23 @@ COLORS = {
     "white": (0.95, 0.95, 0.95),
 }
 WAYS = {"to the left": (-1.0, 0.0), "to the right": (1.0, 0.0), "closer": (0.0, -0.8), "away": (0.0, 0.8)}
-"""Directions of the thing that moves: right and ahead, as the first camera sees it."""
+"""Directions of a thing that moves: right and ahead, as the first camera sees it."""
 CAMERAS = ("pans left", "pans right", "orbits left", "orbits right", "moves forward", "moves back", "stands still")
-OPPOSITE = {"left": "right", "right": "left", "forward": "back", "back": "forward", "still": "still"}
+OPPOSITE = {
+    one: other
+    for pair in (("left", "right"), ("forward", "back"), ("closer", "away"), ("still", "still"))
+    for one, other in (pair, pair[::-1])
+}
+EYE_M, WAY_M = 1.5, 1.2
+"""The camera's height above the floor, and how far a thing goes."""
+IN_VIEW = 0.47
+"""How far to the side a thing may end, as a share of its distance."""
+FLOOR = 3
+"""Of the room's faces: -x +x ceiling floor -z +z."""
 SUPERSAMPLING = 2
 _PREFIX = "rooms://"
+
+Turned = Literal["camera", "thing"] | None
 
 
 class Rooms(Choice):
@@ -107,92 +120,164 @@ class _Room(Scene):
 
 @dataclass(frozen=True, kw_only=True)
 class Paint:
-    """Colors and light of a room."""
+    """Colors and light of a room. Its surfaces are the six faces of the room, then those of each body."""
 
-    faces: np.ndarray
+    colors: np.ndarray
+    stripes: np.ndarray
+    """How many there are in a meter, along each axis of the surface's body."""
+    darker: np.ndarray
+    """By which share they are darker."""
     light: np.ndarray
     """Position of the lamp in the stage."""
     tile_m: float
-    """Size of the floor's tiles; 0: none."""
+    """Size of the floor's tiles."""
 
 
-def clip(number: int, *, frames: int = 9, height: int = 64, width: int = 96, turned: bool = False) -> AnnotatedClip:
+@dataclass(frozen=True, kw_only=True)
+class _Thing:
+    """A ball or a box that the caption names."""
+
+    color: str
+    is_box: bool
+    size_m: float
+    """Half of its width."""
+    start: tuple[float, float]
+    """Meters to the right of the first camera, and ahead."""
+    way: str
+    still: bool
+    bounce_m: float
+
+    def places(self, s: np.ndarray) -> np.ndarray:
+        """Right and ahead, at these shares of the clip."""
+        return np.array(self.start)[:, None] + np.outer(WAYS[self.way], s) * WAY_M * (not self.still)
+
+    def turned(self) -> "_Thing":
+        return replace(self, way=_opposite(self.way))
+
+    def caption(self) -> str:
+        verb = "slides" if self.is_box else "bounces" if self.bounce_m else "rolls"
+        name = f"{'an' if self.color[0] in 'aeiou' else 'a'} {self.color} {'box' if self.is_box else 'ball'}"
+        return f"{name} stands still" if self.still else f"{name} {verb} {self.way}"
+
+
+def clip(number: int, *, frames: int = 9, height: int = 64, width: int = 96, turned: Turned = None) -> AnnotatedClip:
     """Room `number` (see `build`), rendered, with exact metric labels of every kind."""
     world, paint, caption = build(number, frames=frames, height=height, width=width, turned=turned)
     hits = [cast(world, t, centers(height, width)) for t in range(frames)]
     return annotated(world, hits, _render(world, paint, hits), f"room-{number}", f"{_PREFIX}{number:08d}", caption)
 
 
-def build(number: int, *, frames: int, height: int, width: int, turned: bool = False) -> tuple[World, Paint, str]:
+def build(number: int, *, frames: int, height: int, width: int, turned: Turned = None) -> tuple[World, Paint, str]:
     """The room, its paint and its caption. Movements last for the whole clip, whatever its number of frames.
 
-    `turned`: the same room, but the camera moves in the opposite direction.
+    `turned`: the same room, but the camera or the thing of the number 1 moves in the opposite direction.
     """
     rng = np.random.default_rng(number)
     s = np.linspace(0, 1, frames)
-    focal = width / 2 / np.tan(np.radians(rng.uniform(52, 66)) / 2)
-    eye, yaw = rng.uniform(1.2, 1.7), rng.uniform(-25, 25)
-    low = np.array([-rng.uniform(2.8, 4.5), -rng.uniform(1.0, 1.6), -2.5])
-    high = np.array([rng.uniform(2.8, 4.5), eye, rng.uniform(5.8, 7.5)])
-    camera = str(rng.choice(CAMERAS))
-    if turned:
-        verb, direction = camera.split()
-        camera = f"{verb} {OPPOSITE[direction]}"
-    mover, mover_caption = _mover(rng, s, eye, yaw)
+    focal, yaw = width / 2 / np.tan(np.radians(rng.uniform(52, 66)) / 2), rng.uniform(-25, 25)
+    low = np.array([-rng.uniform(3.2, 4.5), -rng.uniform(1.2, 1.7), -2.5])
+    high = np.array([rng.uniform(3.2, 4.5), EYE_M, rng.uniform(6.2, 7.5)])
+    camera, things = CAMERAS[rng.integers(len(CAMERAS))], _things(rng)
+    camera = _opposite(camera) if turned == "camera" else camera
+    things[0] = things[0].turned() if turned == "thing" else things[0]
+    named = [_body(rng, thing, instance, s, yaw) for instance, thing in enumerate(things, 1)]
     world = World(
         low=low,
         high=high,
         intrinsics=(focal, focal, width / 2, height / 2),
-        bodies=(mover, *_furniture(rng, frames, eye, yaw)),
-        stage_from_cam=_camera_path(rng, camera, s, yaw, pitch=-rng.uniform(6, 13)),
+        bodies=(*named, *_furniture(rng, frames, yaw)),
+        stage_from_cam=_camera_path(camera, s, yaw, pitch=-rng.uniform(9, 15)),
     )
-    wall, floor = (rng.uniform(0.55, 0.9) * (1 - rng.uniform(0, 0.35, 3)) for _ in range(2))
-    faces = np.stack([wall, wall, floor * 0 + 0.9, floor, wall, wall])  # -x +x ceiling floor -z +z
-    light = np.array([rng.uniform(-1.5, 1.5), low[1] + 0.1, rng.uniform(0.5, 3.0)])
-    paint = Paint(faces=faces, light=light, tile_m=float(rng.choice((0.0, rng.uniform(0.8, 1.2)))))
-    caption = [mover_caption, f"the camera {camera}"]
-    return world, paint, ", ".join(caption if rng.random() < 0.85 else caption[::-1])
+    clauses = [*(things[n].caption() for n in rng.permutation(len(things))), f"the camera {camera}"]
+    paint, clauses = _paint(rng, world, things, yaw), clauses if rng.random() < 0.85 else clauses[::-1]
+    return world, paint, ", ".join(one for one in clauses if not one.endswith("still") or rng.random() < 0.5)
 
 
-def _mover(rng: np.random.Generator, s: np.ndarray, eye: float, yaw: float) -> tuple[Body, str]:
-    """A ball that rolls or bounces, or a box that slides, and its caption. Halfway, it is near the middle of the picture.
+def _opposite(motion: str) -> str:
+    *words, direction = motion.split()
+    return " ".join((*words, OPPOSITE[direction]))
 
-    Its height and speed are visible in the first frame or similar in all rooms, so first frame and caption determine what happens.
-    """
-    verb = str(rng.choice(("rolls", "bounces", "slides")))
-    way = str(rng.choice(tuple(WAYS)))
-    color = str(rng.choice(tuple(COLORS)))
-    size, far = rng.uniform(0.42, 0.62), rng.uniform(1.6, 1.7)
-    right, ahead = np.outer(WAYS[way], s - 0.5) * far + np.array([[rng.uniform(-0.4, 0.4)], [rng.uniform(3.4, 4.0)]])
-    up = rng.uniform(0.5, 0.8) * np.abs(np.sin(np.pi * (1.3 * s + 0.7))) if verb == "bounces" else 0 * s
+
+def _things(rng: np.random.Generator) -> list[_Thing]:
+    """Of different colors, side by side in the first frame. The first one moves, and meets no other in either direction."""
+    colors = [tuple(COLORS)[n] for n in rng.permutation(len(COLORS))[: rng.choice((1, 2, 3), p=(0.1, 0.6, 0.3))]]
+    while True:
+        things = []
+        for color in colors:
+            kind, still, ahead = int(rng.integers(3)), bool(things) and rng.random() < 0.2, rng.uniform(3.3, 4.3)
+            thing = _Thing(
+                color=color,
+                is_box=kind == 0,
+                size_m=rng.uniform(0.3, 0.44) * (0.85 if kind == 0 else 1),
+                start=(ahead * rng.uniform(-0.36, 0.36), ahead),
+                way=tuple(WAYS)[rng.integers(len(WAYS))],
+                still=still,
+                bounce_m=rng.uniform(0.4, 0.7) * (kind == 1 and not still),
+            )
+            right, ahead = thing.places(np.ones(1))[:, 0]
+            others = (*things, *(one.turned() for one in things[:1]))
+            if abs(right) > IN_VIEW * ahead or not all(_apart(thing, other) for other in others):
+                break
+            things.append(thing)
+        else:
+            return things
+
+
+def _apart(one: _Thing, other: _Thing) -> bool:
+    """Whether the first frame shows most of both, and they never touch."""
+    reach = sum(thing.size_m * (1.3 if thing.is_box else 1) for thing in (one, other))
+    if abs(one.start[0] / one.start[1] - other.start[0] / other.start[1]) * one.start[1] < 0.8 * reach:
+        return False
+    s = np.arange(9) / 8
+    return bool(np.hypot(*(one.places(s) - other.places(s))).min() > reach)
+
+
+def _body(rng: np.random.Generator, thing: _Thing, instance: int, s: np.ndarray, yaw: float) -> Body:
+    half = thing.size_m * np.array((1, rng.uniform(0.8, 1.4) if thing.is_box else 1, 1))
+    up = thing.bounce_m * np.abs(np.sin(np.pi * (1.3 * s + 0.7)))
+    right, ahead = thing.places(s)
     x, z = _place(right, ahead, yaw)
-    is_box = verb == "slides"
-    half = np.array([size, rng.uniform(0.35, 0.6), size]) if is_box else np.full(3, size)
-    body = Body(
+    return Body(
         half_m=half,
-        stage_from_body=poses(x, eye - half[1] - up, z, yaw_deg=rng.uniform(0, 90) * is_box),
-        instance=1,
-        round=not is_box,
-        color=tuple(np.clip(np.array(COLORS[color]) + rng.uniform(-0.05, 0.05, 3), 0, 1)),
+        stage_from_body=poses(x, EYE_M - half[1] - up, z, yaw_deg=yaw + rng.uniform(0, 90) * thing.is_box),
+        instance=0 if thing.still else instance,
+        round=not thing.is_box,
+        color=tuple(np.clip(np.array(COLORS[thing.color]) + rng.uniform(-0.05, 0.05, 3), 0, 1)),
     )
-    return body, f"{'an' if color[0] in 'aeiou' else 'a'} {color} {'box' if is_box else 'ball'} {verb} {way}"
 
 
-def _furniture(rng: np.random.Generator, frames: int, eye: float, yaw: float) -> list[Body]:
-    """Boxes that stand still behind and beside the path of the mover."""
+def _paint(rng: np.random.Generator, world: World, things: list[_Thing], yaw: float) -> Paint:
+    """Striped wallpaper, tiles and striped things, under a lamp. Stripes run around the axis on which a ball rolls."""
+    wall, floor = (rng.uniform(0.6, 0.92) * (1 - rng.uniform(0, 0.3, 3)) for _ in range(2))
+    colors = np.array([wall, *(body.color for body in world.bodies)]).repeat(6, axis=0)
+    colors[FLOOR - 1], colors[FLOOR] = 0.9, floor
+    axes = [(0, 1, 0) if one.is_box else np.abs((WAYS[one.way][1] / 0.8, 0, WAYS[one.way][0])) for one in things]
+    axes += [(0, 1, 0)] * (len(world.bodies) - len(things))
+    stripes = [np.array((1, 0, 1)) * rng.uniform(1, 1.6), *(np.array(axis) * rng.uniform(2.5, 4) for axis in axes)]
+    darker = np.repeat([rng.uniform(0.03, 0.08), *rng.uniform(0.12, 0.28, len(axes))], 6)
+    darker[FLOOR - 1 : FLOOR + 1] = 0
+    (x,), (z,) = _place(rng.uniform(-0.6, 0.6, 1), rng.uniform(2.4, 3.2, 1), yaw)
+    light = np.array((x, world.low[1] + 0.1, z))
+    return Paint(
+        colors=colors, stripes=np.repeat(stripes, 6, 0), darker=darker, light=light, tile_m=rng.uniform(0.8, 1.2)
+    )
+
+
+def _furniture(rng: np.random.Generator, frames: int, yaw: float) -> list[Body]:
+    """Boxes that stand still behind and beside the paths of the things."""
     bodies = []
     for place in rng.permutation(5)[: rng.integers(2, 5)]:
-        right, ahead = ((-2.5, 3.9), (-1.6, 5.3), (0.0, 5.4), (1.6, 5.3), (2.5, 3.9))[place]
+        right, ahead = ((-3.0, 5.2), (-1.6, 6.0), (0.0, 6.1), (1.6, 6.0), (3.0, 5.2))[place]
         half = np.array([rng.uniform(0.25, 0.6), rng.uniform(0.25, 0.9), rng.uniform(0.25, 0.5)])
         x, z = _place(np.full(frames, right + rng.uniform(-0.3, 0.3)), np.full(frames, ahead), yaw)
-        pose = poses(x, np.full(frames, eye - half[1]), z, yaw_deg=yaw + rng.uniform(-30, 30))
-        bodies.append(Body(half_m=half, stage_from_body=pose, color=tuple(rng.uniform(0.2, 0.85, 3))))
+        pose = poses(x, np.full(frames, EYE_M - half[1]), z, yaw_deg=yaw + rng.uniform(-30, 30))
+        bodies.append(Body(half_m=half, stage_from_body=pose, color=tuple(rng.uniform(0.3, 0.8, 3))))
     return bodies
 
 
-def _camera_path(rng: np.random.Generator, motion: str, s: np.ndarray, yaw: float, pitch: float) -> np.ndarray:
+def _camera_path(motion: str, s: np.ndarray, yaw: float, pitch: float) -> np.ndarray:
     """stage_from_cam of every frame; the first camera is at the origin of the stage."""
-    sign = {"left": -1, "right": 1, "forward": 1, "back": -1, "still": 0}[motion.split()[-1]] * rng.uniform(0.95, 1.05)
+    sign = {"left": -1, "right": 1, "forward": 1, "back": -1, "still": 0}[motion.split()[-1]]
     zero = np.zeros_like(s)
     if motion.startswith("pans"):
         return poses(zero, zero, zero, yaw_deg=yaw + sign * 16 * s, pitch_deg=pitch)
@@ -211,7 +296,7 @@ def _place(right: np.ndarray, ahead: np.ndarray, yaw: np.ndarray | float) -> tup
 
 
 def _render(world: World, paint: Paint, hits: list[Hits]) -> np.ndarray:
-    """T H W 3: even colors under one lamp, with shadows. Pixels at edges are the mean of `SUPERSAMPLING`² rays."""
+    """T H W 3: colors under one lamp, with shadows. Pixels at edges are the mean of `SUPERSAMPLING`² rays."""
     height, width = hits[0].z.shape
     uv = centers(height, width).astype(np.float32)
     offsets = centers(1, 1, SUPERSAMPLING).astype(np.float32).reshape(2, -1, 1) - np.float32(0.5)
@@ -237,16 +322,18 @@ def _edges(patch: np.ndarray) -> np.ndarray:
 
 
 def _shade(world: World, paint: Paint, t: int, uv: np.ndarray, hits: Hits) -> tuple[np.ndarray, np.ndarray]:
-    """Colors in 0..1 (3, ...) where rays of frame t hit the scene, and a number for each patch of even color."""
+    """Colors in 0..1 (3, ...) where rays of frame t hit the scene, and a number for each patch without an edge."""
     origin, direction = rays(world, t, uv)
     point = along(origin, direction, hits.z.astype(np.float32))
     surface = hits.body * 6 + hits.face
-    colors = np.concatenate([paint.faces, *(np.tile(body.color, (6, 1)) for body in world.bodies)])
-    color, normal = (np.take(table.T.astype(np.float32), surface, axis=1) for table in (colors, _normals(world, t)))
-    odd = np.zeros(surface.shape, bool)
-    if paint.tile_m:
-        odd = ((np.floor(point[0] / paint.tile_m) + np.floor(point[2] / paint.tile_m)) % 2 > 0) & (surface == 3)
-        color[:, odd] *= np.float32(0.82)
+    color, normal, stripes, darker = (
+        np.take(table.T.astype(np.float32), surface, axis=-1)
+        for table in (paint.colors, _normals(world, t), paint.stripes, paint.darker)
+    )
+    phase = (stripes * hits.local).sum(0)
+    color *= 1 - darker * (8 * np.abs(phase - np.floor(phase) - 0.5) - 1.5).clip(0, 1)
+    odd = ((np.floor(point[0] / paint.tile_m) + np.floor(point[2] / paint.tile_m)) % 2 > 0) & (surface == FLOOR)
+    color[:, odd] *= np.float32(0.85)
     for number, body in enumerate(world.bodies, 1):
         if body.round and (on := hits.body == number).any():
             normal[:, on] = (point[:, on] - body.stage_from_body[t, :3, 3:].astype(np.float32)) / body.half_m[0]
@@ -254,7 +341,7 @@ def _shade(world: World, paint: Paint, t: int, uv: np.ndarray, hits: Hits) -> tu
     facing = (normal * to_light).sum(0) / np.sqrt((to_light**2).sum(0))
     dark = _in_shadow(world, t, point + np.float32(0.01) * normal, to_light) | (facing < 0)
     facing[dark] = 0
-    return (color * (np.float32(0.55) + np.float32(0.5) * facing)).clip(0, 1), surface * 4 + odd * 2 + dark
+    return (color * (np.float32(0.62) + np.float32(0.42) * facing)).clip(0, 1), surface * 4 + odd * 2 + dark
 
 
 def _normals(world: World, t: int) -> np.ndarray:

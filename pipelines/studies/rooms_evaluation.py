@@ -6,6 +6,7 @@
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
+from functools import partial
 from pathlib import Path
 
 import cv2
@@ -38,11 +39,11 @@ class Score:
     mask_iou: float
     """At key frames, for which the decoder predicts masks."""
     mask_iou_of_all: float
-    """At all frames; between key frames masks follow the generated flow."""
+    """At all frames."""
     depth_log_rmse: float
     """After alignment by one scale per clip."""
     scene_flow: float
-    """Error of the thing's steps from key frame to key frame, as a share of their length: 1 if it is said to stand still."""
+    """Error of the things' steps from key frame to key frame, as a share of their length: 1 if they are said to stand still."""
     camera_deg: float
     """Error of the last camera's rotation."""
     still_camera_deg: float
@@ -50,9 +51,11 @@ class Score:
     obeys: float
     """1 if a prompt with the opposite camera motion gives a video closer to the room filmed that way; nan for a still camera."""
     thing_obeys: float = float("nan")
-    """1 if the thing ends further left or right when the caption sends it there instead; nan if it goes closer or away."""
+    """1 if one thing goes the opposite way when the caption says so: its flow is nearer to that of the room where it does."""
+    others_px: float = float("nan")
+    """By how many pixels the other things that move then go elsewhere, from the first frame to the last. In truth by none."""
     rest_px: float = float("nan")
-    """By how many pixels the rest of the room then goes elsewhere, from the first frame to the last."""
+    """The same for all that stands still."""
 
 
 def score(generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndarray, AnnotatedClip] | None) -> Score:
@@ -82,21 +85,24 @@ def score(generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndar
     )
 
 
-def redirected(generated: AnnotatedClip, other: AnnotatedClip) -> dict[str, float]:
-    """`other` is generated from the same frame, but its caption sends the thing to the other side."""
-    left, right = (generated, other) if "to the left" in generated.caption else (other, generated)
-    masks = [clip.motion.dynamic[-1] for clip in (left, right)]
-    obeys = float("nan")  # where it has left the picture
-    if masks[0].any() and masks[1].any():
-        obeys = float(np.nonzero(masks[0])[1].mean() < np.nonzero(masks[1])[1].mean())
-    change = np.linalg.norm(other.key_flow.forward - generated.key_flow.forward, axis=-1)
-    still = ~(generated.motion.dynamic | other.motion.dynamic)[:-1:KEY_STRIDE]
-    return {"thing_obeys": obeys, "rest_px": float(change[still].mean()) * len(change)}
+def redirected(
+    generated: AnnotatedClip, other: AnnotatedClip, true: AnnotatedClip, true_other: AnnotatedClip
+) -> dict[str, float]:
+    """`other` is generated from the same frame, but its caption turns the thing of the number 1 around."""
+    things, other_things = (clip.motion.instances[:-1:KEY_STRIDE] for clip in (true, true_other))
 
+    def apart(one: AnnotatedClip, another: AnnotatedClip, where: Bool[np.ndarray, "Q H W"]) -> float:
+        """The median distance between their flows, summed over the key frames."""
+        distances = np.linalg.norm(one.key_flow.forward - another.key_flow.forward, axis=-1)
+        medians = [np.median(distance[here]) for distance, here in zip(distances, where) if here.any()]
+        return float(np.sum(medians)) if medians else float("nan")
 
-def _other_side(caption: str) -> str:
-    left, right = "to the left", "to the right"
-    return caption.replace(left, right) if left in caption else caption.replace(right, left)
+    turned, same = (things == 1) & (other_things == 1), things == other_things
+    return {
+        "thing_obeys": float(apart(other, true_other, turned) < apart(other, true, turned)),
+        "others_px": apart(generated, other, same & (things > 1)),
+        "rest_px": apart(generated, other, same & (things == 0)),
+    }
 
 
 def _iou(generated: Bool[np.ndarray, "T H W"], true: Bool[np.ndarray, "T H W"]) -> float:
@@ -126,15 +132,15 @@ def _angle(rotation: Float64[np.ndarray, "3 3"]) -> float:
 def evaluate(run: str | None, to: str, *, count: int = 50, render: bool = True) -> dict[str, float]:
     """Write the mean scores of held-out rooms to `to`/scores.json, the first rooms to clips.png and, moving, to clips.webp."""
     generate, scores, shown = training.generator(run, render=render), [], []
+    room = partial(rooms.clip, **training.size_of(run).model_dump())
     for number in HELD_OUT[:count]:
-        true = rooms.clip(number)
-        generated, opposite = generate(true.rgb[0], true.caption), None
-        if "stands still" not in true.caption:
-            true_opposite = rooms.clip(number, turned=True)
+        true, true_opposite, opposite = room(number), room(number, turned="camera"), None
+        generated = generate(true.rgb[0], true.caption)
+        if true_opposite.caption != true.caption:
             opposite = generate(true.rgb[0], true_opposite.caption).rgb, true_opposite
-        scores.append(score(generated, true, opposite))
-        if (elsewhere := _other_side(true.caption)) != true.caption:
-            scores[-1] = replace(scores[-1], **redirected(generated, generate(true.rgb[0], elsewhere)))
+        true_other = room(number, turned="thing")
+        turned = redirected(generated, generate(true.rgb[0], true_other.caption), true, true_other)
+        scores.append(replace(score(generated, true, opposite), **turned))
         if len(shown) < SHOWN:
             shown.append((generated, true))
     means = {f.name: float(np.nanmean([getattr(one, f.name) for one in scores])) for f in fields(Score)}
@@ -153,15 +159,13 @@ def _animate(shown: Sequence[tuple[AnnotatedClip, AnnotatedClip]], to: Path) -> 
     rows = [np.concatenate(columns[start : start + COLUMNS], axis=2) for start in range(0, len(columns), COLUMNS)]
     width = max(row.shape[2] for row in rows)
     rows = [np.pad(row, ((0, 0), (0, 0), (0, width - row.shape[2]), (0, 0)), constant_values=255) for row in rows]
-    first, *rest = (
-        Image.fromarray(frame).resize((2 * width, 2 * len(frame))) for frame in np.concatenate(rows, axis=1)
-    )
-    first.save(to, save_all=True, append_images=rest, duration=round(1000 / shown[0][1].fps), loop=0, quality=70)
+    first, *rest = map(Image.fromarray, np.concatenate(rows, axis=1))
+    first.save(to, save_all=True, append_images=rest, duration=round(1000 / shown[0][1].fps), loop=0, quality=85)
 
 
 def _draw_row(generated: AnnotatedClip, true: AnnotatedClip) -> UInt8[np.ndarray, "h w 3"]:
-    """The given frame, generated and true key frames, then generated and true depth of the first and mask of the last frame."""
-    keys = [*range(KEY_STRIDE // 2, len(true.rgb), KEY_STRIDE // 2)]
+    """The given frame, four generated and true frames, then generated and true depth of the first and mask of the last frame."""
+    keys = [(len(true.rgb) - 1) * quarter // 4 for quarter in range(1, 5)]
     nearest, farthest = true.depth.z[0].min(), true.depth.z[0].max()
     scale = np.median(true.depth.z / generated.depth.z)
     depths = [(z - nearest) / (farthest - nearest) for z in (generated.depth.z[0] * scale, true.depth.z[0])]

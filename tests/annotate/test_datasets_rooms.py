@@ -51,9 +51,26 @@ def test_captions_say_what_moves_and_how_the_camera_goes():
 
 
 def test_a_turned_room_differs_by_its_camera_alone():
-    as_is, turned = rooms.clip(1), rooms.clip(1, turned=True)
+    as_is, turned = rooms.clip(1), rooms.clip(1, turned="camera")
     assert np.array_equal(as_is.rgb[0], turned.rgb[0])
     assert not np.array_equal(as_is.rgb[-1], turned.rgb[-1])
+
+
+def test_things_go_where_the_caption_says_and_one_can_be_turned_around():
+    counts = set()
+    for number in range(30):
+        world, _, caption = rooms.build(number, frames=9, height=64, width=96)
+        other, _, other_caption = rooms.build(number, frames=9, height=64, width=96, turned="thing")
+        ways = [
+            (one.stage_from_body[1:, -1] - one.stage_from_body[1:, 0])[:, :3, 3] @ world.stage_from_cam[0, :3, 0]
+            for one in (world, other)
+        ]
+        assert (ways[0] > 1).sum() == caption.count("to the right")
+        assert (ways[0] < -1).sum() == caption.count("to the left")
+        assert np.allclose(ways[1], [-ways[0][0], *ways[0][1:]])
+        assert sum(a != b for a, b in zip(caption.split(", "), other_caption.split(", "))) == 1
+        counts.add(np.count_nonzero(world.instances))
+    assert counts == {1, 2, 3}
 
 
 def test_a_scene_tells_the_same_as_the_clip():

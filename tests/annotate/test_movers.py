@@ -40,7 +40,7 @@ def test_a_still_room_stays_still() -> None:
 def test_a_shadow_is_no_mover() -> None:
     """Before a camera that stands still, what changes where the thing never comes is its shadow."""
     captions = ((number, rooms.build(number, **SIZE)[2]) for number in range(200))
-    clip = rooms.clip(next(n for n, text in captions if "stands still" in text and "bounces to" in text), **SIZE)
+    clip = rooms.clip(next(n for n, text in captions if "camera stands still" in text and "bounces to" in text), **SIZE)
     passed = cv2.dilate(clip.motion.dynamic.any(0).astype(np.uint8), np.ones((3, 3), np.uint8)) > 0
     shadow, found = (clip.rgb.max(0) - clip.rgb > 15).all(-1) & ~passed, moving(clip)
     assert shadow.sum() > 500

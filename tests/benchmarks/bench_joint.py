@@ -57,6 +57,12 @@ MEASURES = {
 BATCH, WARMUP = 4, 10
 
 
+def shipped() -> Models:
+    """Without its painter, whose labels would hide those of the decoder."""
+    models = parts.load(SHIPPED / "model")
+    return replace(models, painter=None, config=models.config.changed(painter=False, detail=1))
+
+
 def train(models: Models, stage: Joint, stream: Stream, root: str, seed: int, steps: int, rate: float) -> None:
     """A short joint stage, whose rate falls to zero in its second half."""
     parameters = [
@@ -122,7 +128,7 @@ def main() -> None:
         training, test = (
             Stream(root, seed=0, batch=1, sizes=ROOMS.sizes, splits=(split,)) for split in ("train", "test")
         )
-        begun = parts.load(SHIPPED / "model")
+        begun = shipped()
         clips = [reader.read(test, root, LABELS, ROOMS.reading, [place]).batch for place in range(asked.held_out)]
         clips = [replace(clip, encoded=latents.encode_batch(begun.vae, clip, begun.config.latent)) for clip in clips]
         lines = results.read_text().splitlines() if results.exists() else []
@@ -131,7 +137,7 @@ def main() -> None:
             _add(results, "before", 0, measure(begun, clips))
         for seed in map(int, asked.seeds.split(",")):
             for choice in (name for name in asked.choices.split(";") if (name, seed) not in done):
-                models = parts.load(SHIPPED / "model")
+                models = shipped()
                 train(models, CHOICES[choice], training, root, seed, asked.steps, asked.rate)
                 _add(results, choice, seed, measure(models, clips))
     print(table(results))

@@ -21,7 +21,7 @@ from train import windows
 from train.generate import Sampler
 from train.models import parts
 
-FRAMES, HEIGHT, WIDTH = 9, 64, 96
+FRAMES, HEIGHT, WIDTH = 17, 128, 192
 
 
 def _caption(number: int) -> str:
@@ -33,8 +33,9 @@ def main(count: int) -> None:
     found: dict[bool, list[float]] = {True: [], False: []}
     turning = (number for number in HELD_OUT if {"pans", "orbits"} & set(_caption(number).split()))
     for number in islice(turning, count):
-        clip = rooms.clip(number)
-        prompts = [clip.caption, re.sub("left|right", lambda word: rooms.OPPOSITE[word[0]], clip.caption)]
+        clip = rooms.clip(number, frames=FRAMES, height=HEIGHT, width=WIDTH)
+        back = re.sub("left|right|closer|away", lambda word: rooms.OPPOSITE[word[0]], clip.caption)
+        prompts = [clip.caption, back]
         for render, values in found.items():
             sampler = Sampler(steps=1, guidance=1.0, render=render)
             made, _ = windows.generate_long(

@@ -1,6 +1,7 @@
 """The model that ships does what its page says, and rooms are made for training without further commands."""
 
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import numpy as np
 
@@ -13,12 +14,19 @@ from train.recipes import ROOMS
 
 
 def test_the_shipped_model_moves_what_the_caption_says():
-    generate, scores = training.generator(None), []
-    for number in rooms.HELD_OUT[:2]:
-        true = made_rooms.clip(number)
-        scores.append(rooms_evaluation.score(generate(true.rgb[0], true.caption), true, None))
-    assert np.mean([one.second_half - one.copied_second_half for one in scores]) > 2
-    assert np.mean([one.camera_deg for one in scores]) < 0.5 * np.mean([one.still_camera_deg for one in scores])
+    generate, number = training.generator(None), rooms.HELD_OUT[0]
+    room = partial(made_rooms.clip, number, **training.size_of(None).model_dump())
+    true, true_other = room(), room(turned="thing")
+    clip, other = (generate(true.rgb[0], one.caption) for one in (true, true_other))
+    score, turned = rooms_evaluation.score(clip, true, None), rooms_evaluation.redirected(clip, other, true, true_other)
+    assert clip.shape == (17, 128, 192)
+    assert score.second_half > score.copied_second_half + 4
+    assert score.mask_iou_of_all > 0.75
+    assert score.camera_deg < 1
+    assert score.scene_flow < 0.3
+    assert turned["thing_obeys"]
+    assert max(turned["others_px"], turned["rest_px"]) < 1
+    assert np.median(np.linalg.norm(clip.flow.backward - true.flow.backward, axis=-1)) < 0.3
 
 
 def test_rooms_become_a_selection_to_train_on(tmp_path):

@@ -4,37 +4,86 @@
 # generated clips have all labels
 
 from dataclasses import replace
-from pathlib import Path
 
 import examples
 import numpy as np
+import pytest
 import scene
 import torch
 
+from pipelines.training import SHIPPED
 from shared import camera, warp
-from train.config import ModelConfig
+from train.config import ModelConfig, Painter
 from train.data import sample
-from train.generate import Sampler, decode, denoise
+from train.data.noise import Noise
+from train.generate import Sampler, decode, denoise, generate
+from train.losses import painting
 from train.models import parts, rendering
+from train.models.painter import Painter as Network
+from train.recipes import ROOMS_PAINTER, TINY
 
 SAMPLER = Sampler(steps=1, guidance=1.0)
 
 
-def _errors(of, ways, seen):
-    """By how much the colors of the key frames differ from those at the places in the first one that the ways lead to."""
-    keys = of.rgb[:, ::4].float() / 255
-    uv = camera.pixel_centers(*keys.shape[2:4], like=ways) + ways
-    return (warp.sample(keys[:, :1].expand_as(keys), uv) - keys)[seen].abs().amax(-1)
-
-
 def test_a_true_world_leads_back_to_the_first_picture():
-    of = examples.batch("many_moving")
-    still, seen = rendering.still(of.key_depth[:, 0], of.world_from_cam.float(), of.intrinsics.float())
+    of = examples.batch("orbit")
+    still = rendering.layer(of.points[:, :1], ~of.dynamic[:, 0], of.world_from_cam, of.intrinsics)
+    keys, seen = of.rgb[:, ::4].float() / 255, (still.near > 0.7) & ~of.dynamic
     assert seen[0, -1].float().mean() > 0.6
-    assert _errors(of, still, seen & ~of.dynamic).quantile(0.8) < 0.1
-    moving, seen = (part[:, ::4] for part in rendering.moving(of.dynamic[:, 0], of.flow))
-    assert _errors(of, moving, seen & of.dynamic).quantile(0.8) < 0.1
-    assert _errors(of, still, seen).quantile(0.8) > 0.1
+
+    def errors(uv):
+        return (warp.sample(keys[:, :1].expand_as(keys), uv) - keys)[seen].abs().amax(-1).quantile(0.8)
+
+    assert errors(still.places()) < 0.1
+    assert errors(still.places()) < 0.5 * errors(still.places() - still.ways)
+    assert (still.log_z - of.key_depth.log())[seen].abs().quantile(0.8) < 0.03
+
+
+def test_what_is_near_hides_what_is_far():
+    """A strip at half the wall's distance passes before it, as the camera goes to the side."""
+    z, lens, path = torch.full((1, 16, 32), 2.0), torch.tensor([[[32.0, 32, 16, 8]]]), torch.eye(4)[None, None]
+    z[..., 16:24], path[..., 0, 3] = 1, 0.25
+    points = camera.unproject(camera.pixel_centers(16, 32, like=z), z, lens)
+    layer = rendering.layer(points[None], z > 0, path, lens)
+    assert layer.ways[0, 0, :, 8:16, 0].allclose(torch.tensor(8.0))
+    assert layer.ways[0, 0, :, :7, 0].allclose(torch.tensor(4.0))
+
+
+def test_a_new_painter_renders_the_world_of_the_decoder():
+    of, latent = examples.batch("orbit"), torch.zeros(1, 3, 32, 6, 8)
+    video = sample.unit(of.rgb)
+    with torch.no_grad():
+        survey, painted = Network(32, 8, 4)(video[:, 0], latent, torch.zeros_like(video), examples.truth(of))
+    assert survey.depth.allclose(of.key_depth[:, 0])
+    assert (painted.video - video).abs().median() < 0.5 * (video[:, :1] - video).abs().median()
+    moves = painted.moves_logit[:, ::4] > 0
+    assert (moves & of.dynamic).sum() > 0.7 * (moves | of.dynamic).sum()
+    at_rest = replace(survey, motion=0 * survey.motion, camera=survey.camera[:, :1].expand_as(survey.camera))
+    assert painting._ways(survey, of) < 0.25 * painting._ways(at_rest, of)
+
+
+def test_a_painter_learns_a_clip():
+    models, of = parts.build(ModelConfig(painter=True)), examples.batch("orbit")
+    for frozen in models.frozen(["painter"]):
+        frozen.requires_grad_(False)
+    adam, found = torch.optim.Adam(models.painter.parameters(), 3e-4), []
+    for _ in range(8):
+        adam.zero_grad()
+        found.append(painting.painting(Painter(), models, of, Noise(seed=0, positions=(0,))))
+        sum(found[-1].values()).sum().backward()
+        adam.step()
+    assert all(found[-1][name] < found[0][name] for name in ("depth", "outline", "world", "ways"))
+
+
+def test_a_painter_adds_detail():
+    models, image = examples.built(painter=True, detail=2), scene.tiny("orbit").rgb[0]
+    clip = generate(models, image, "a room", frames=17, height=32, width=64, steps=1, guidance=1.0)
+    assert clip.shape == (17, 32, 64)
+    assert clip.motion.key_scene_flow.shape == (4, 32, 64, 3)
+    with pytest.raises(ValueError, match=r"16N \+ 1 frames.* the nearest is 17x64x64"):
+        generate(models, image, "a room", frames=9, height=48, width=64)
+    with pytest.raises(ValueError, match="only the stage `painter` trains at that size"):
+        ROOMS_PAINTER.changed(phases=TINY.phases)
 
 
 def test_a_generated_clip_begins_with_the_given_picture(tmp_path):
@@ -56,7 +105,8 @@ def test_a_generated_clip_begins_with_the_given_picture(tmp_path):
 
 
 def test_a_painter_learns_on_from_that_of_its_base():
-    shipped = Path(parts.__file__).parents[1] / "weights" / "rooms" / "model"
-    built = parts.build(ModelConfig(base=str(shipped), painter=True))
-    kept = parts.load(shipped).painter.state_dict()
-    assert all(torch.equal(value, kept[name]) for name, value in built.painter.state_dict().items())
+    config = ROOMS_PAINTER.model.changed(base=str(SHIPPED / "model"))
+    kept = parts.load(SHIPPED / "model").painter.state_dict()
+    assert all(torch.equal(value, kept[name]) for name, value in parts.build(config).painter.state_dict().items())
+    with pytest.raises(ValueError, match=r"is not a painter for model\.detail=1"):
+        parts.build(config.changed(detail=1))

@@ -6,10 +6,8 @@ import examples
 import numpy as np
 import pytest
 import scene
-import torch
 
 from train import windows
-from train.data import sample
 from train.generate import Sampler
 
 
@@ -86,21 +84,29 @@ def test_windows_follow_each_other():
 
 
 def test_what_left_the_picture_is_remembered():
-    before, after = _part(0, 17), _part(16, 25)
-    of = sample.collate([sample.from_clip(windows.transform(after, np.eye(4), 0.25), 9, 48, 64)])
-    blank = torch.full(after.rgb.shape, torch.nan)
-    shown = windows._recall(before, 1, blank, examples.truth(of)).numpy()
-    known = np.isfinite(shown[..., 0])
-    assert known[:, :, 8:].mean() > 0.3
-    assert not known[::4][after.motion.dynamic[::4]].any()
-    assert np.median(np.abs(shown - sample.unit(torch.tensor(after.rgb)).numpy())[known]) < 0.1
+    before = _part(0, 13)
+    back = replace(  # the camera goes the same way back
+        before,
+        rgb=np.zeros_like(before.rgb),
+        depth=replace(before.depth, z=before.depth.z[::-1].copy()),
+        cameras=replace(before.cameras, world_from_cam=before.cameras.world_from_cam[::-1].copy()),
+        motion=replace(before.motion, dynamic=before.motion.dynamic[::-1].copy()),
+    )
+    shown = windows._recall(before, back, 1).rgb
+    known = shown.any(-1)
+    assert not known[0].any()
+    assert known[-1].mean() > 0.02
+    assert not known[back.motion.dynamic].any()
+    assert np.median(np.abs(shown.astype(int) - before.rgb[::-1])[known]) < 12
 
 
 def test_a_length_is_so_many_windows():
-    assert windows.count(49, 49, 9) == 1
-    assert windows.count(89, 49, 9) == 2
-    with pytest.raises(ValueError, match="make 89, or 40 more or fewer"):
-        windows.count(97, 49, 9)
+    assert [windows.count(frames, 49, 9) for frames in (13, 49, 53, 89, 97)] == [1, 1, 2, 2, 3]
+    with pytest.raises(ValueError, match=r"expected 4N \+ 1, the nearest is 97"):
+        windows.count(96, 49, 9)
+    short, true = windows.shortened(_part(0, 17), 13), _part(0, 13)
+    assert np.array_equal(short.flow.backward, true.flow.backward)
+    assert np.array_equal(short.motion.key_scene_flow, true.motion.key_scene_flow)
 
 
 def test_overlaps_fill_latent_frames():

@@ -60,7 +60,7 @@ class Rooms(CogVideoX):
     def text(self, folder: str | Path, config: TextConfig) -> latents.T5:
         if str(folder) != NAME:
             return super().text(folder, config)
-        tokenizer = words.tokenizer(WORDS)
+        tokenizer = words.tokenizer(WORDS, config.skipped)
         return latents.T5(tokenizer, words.encoder(len(tokenizer), config.width), config.length)
 
     def scheduler(self, transformer: Any) -> Any:

@@ -4,6 +4,8 @@ It is a real T5 with one layer, saved and loaded like any other. Its attention d
 places earlier. So `right` after `camera pans` gets another vector than `right` after `to the`.
 """
 
+import re
+from collections.abc import Sequence
 from typing import Any
 
 import torch
@@ -11,14 +13,15 @@ import torch
 HEADS = 4
 
 
-def tokenizer(words: str) -> Any:
-    """A tokenizer with one token for each of these words, whatever their case; all other words are unknown."""
-    from tokenizers import Tokenizer, models, normalizers, pre_tokenizers
+def tokenizer(words: str, skipped: Sequence[str] = ()) -> Any:
+    """A tokenizer with one token for each of these words, whatever their case; all others are unknown, or `skipped`."""
+    from tokenizers import Regex, Tokenizer, models, normalizers, pre_tokenizers
     from transformers import PreTrainedTokenizerFast
 
     numbers = {word: number for number, word in enumerate(("<pad>", "<unk>", *words.split()))}
     tokenizer = Tokenizer(models.WordLevel(numbers, unk_token="<unk>"))
-    tokenizer.normalizer = normalizers.Sequence([normalizers.Lowercase(), normalizers.Replace(",", " ")])
+    nothing = Regex("|".join(("[,.]", *(rf"\b{re.escape(word)}\b" for word in skipped))))
+    tokenizer.normalizer = normalizers.Sequence([normalizers.Lowercase(), normalizers.Replace(nothing, " ")])
     tokenizer.pre_tokenizer = pre_tokenizers.WhitespaceSplit()
     return PreTrainedTokenizerFast(tokenizer_object=tokenizer, pad_token="<pad>", unk_token="<unk>")
 

@@ -165,13 +165,13 @@ def prompt(caption: str, fps: float) -> str:
     return caption if abs(fps / FPS - 1) < 0.05 else f"{caption} ({fps:.0f} frames a second)".lstrip()
 
 
-def check_size(frames: int, height: int, width: int, side: int = 16) -> None:
+def check_size(frames: int, height: int, width: int, side: int = 16, detail: int = 1) -> None:
     """Raises ValueError, with the nearest legal size, for a size that the VAE or the transformer would silently pad or crop."""
-    legal = nearest_size(frames, height, width, side)
+    legal = nearest_size(frames, height, width, side, detail)
     if legal != (frames, height, width):
         raise ValueError(
-            f"{frames}x{height}x{width}: the model asks for 8N + 1 frames, at least 9, and sides that are multiples of {side}; "
-            f"the nearest is {'x'.join(map(str, legal))}"
+            f"{frames}x{height}x{width}: the model asks for {8 * detail}N + 1 frames, at least {8 * detail + 1}, and sides that "
+            f"are multiples of {side * detail}; the nearest is {'x'.join(map(str, legal))}"
         )
 
 

@@ -267,9 +267,9 @@ class Heads(nn.Module):
             )
 
     def _camera(self, token: Float[Tensor, "B K D"]) -> Float[Tensor, "B K 9"]:
-        """The offset from a camera at rest: the identity, and a field of view of one radian. Before training it is nearly 0."""
+        """The offset from a camera at rest. Before training it is nearly 0."""
         offset = self.camera(token) + self.camera_linear(token)
-        return pose.row(offset, 0, 0, 0, 0, 0, 0, 1, 1, 1) + offset * pose.row(offset, *pose.SPREAD)
+        return pose.row(offset, *pose.REST) + offset * pose.row(offset, *pose.SPREAD)
 
 
 def _task(features: int, hidden: int, channels: int) -> nn.Sequential:

@@ -16,7 +16,7 @@ from torch import Tensor
 from shared import align, camera, warp
 from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Clip, Depth, Flow, Motion
 from train.data.sample import Predicted
-from train.models import pose
+from train.models import pose, rendering
 
 SOURCE = "worldreel"
 MIN_DEPTH = 1e-4
@@ -53,7 +53,7 @@ def annotate(
         scene_flow = torch.where(dynamic[..., None], scene_flow, 0)
     points = camera.pointmap(predicted.depth[0], world_from_key, intrinsics)
     scene_flow = _with_missing(scene_flow, points, dynamic)
-    key_flow = _key_flow(points + scene_flow, world_from_key, intrinsics)
+    key_flow = flow_to_next(points + scene_flow, world_from_key, intrinsics)
     flow = None if geometry is None else _both_ways(_flow(geometry.double().cpu(), key_flow, min_flow_diagonals), 1)
     points_gap = (camera.transform(first_from_world, predicted.points[0]) - points).norm(dim=-1)
     points_gap = (points_gap / points.norm(dim=-1).clamp_min(1e-6)).median()
@@ -68,9 +68,14 @@ def annotate(
     )
 
 
-def interpolate(keys: Float[Tensor, "K *map"], frames: int) -> Float[Tensor, "T *map"]:
+def between(keys: Float[Tensor, "B K *map"], stride: int = KEY_STRIDE) -> Float[Tensor, "B T *map"]:
+    """`interpolate` for a batch, from the first key frame to the last."""
+    return interpolate(keys.transpose(0, 1), (keys.shape[1] - 1) * stride + 1, stride).transpose(0, 1)
+
+
+def interpolate(keys: Float[Tensor, "K *map"], frames: int, stride: int = KEY_STRIDE) -> Float[Tensor, "T *map"]:
     """Values of every frame: linear in time between key frames, exact at them."""
-    place = torch.arange(frames, dtype=keys.dtype, device=keys.device) / KEY_STRIDE
+    place = torch.arange(frames, dtype=keys.dtype, device=keys.device) / stride
     before = place.floor().long().clamp_max(len(keys) - 1)
     after = (before + 1).clamp_max(len(keys) - 1)
     share = (place - before).reshape(-1, *[1] * (keys.ndim - 1))
@@ -169,17 +174,16 @@ def _depth_of_video(keys: Float[Tensor, "K H W"], video: Float[Tensor, "T H W"],
     return fitted * interpolate(ratio, frames).exp()
 
 
-def _key_flow(
+def flow_to_next(
     p_world_next: Float[Tensor, "K H W 3"],
     world_from_key: Float[Tensor, "K 4 4"],
     intrinsics: Float[Tensor, "K 4"],
 ) -> Float[Tensor, "Q H W 2"]:
-    """Flow to the next key frame, where the points moved by their scene flow are projected; 0 for those behind the camera."""
+    """Flow to the next of these frames, where the points moved by their scene flow are projected; 0 for those behind the camera."""
     height, width = p_world_next.shape[1:3]
-    p_next = camera.transform(camera.invert(world_from_key[1:])[:, None, None], p_world_next[:-1])
-    in_front = p_next[..., 2] > MIN_DEPTH
-    uv = camera.project(torch.where(in_front[..., None], p_next, 1.0), intrinsics[1:, None, None])
-    return torch.where(in_front[..., None], uv - camera.pixel_centers(height, width), 0.0)
+    uv, z = rendering.projected(p_world_next[None, :-1].flatten(2, 3), world_from_key[None, 1:], intrinsics[None, 1:])
+    flow = uv[0].unflatten(1, (height, width)) - camera.pixel_centers(height, width, like=uv)
+    return torch.where(z[0].view(-1, height, width, 1) > rendering.MIN_DEPTH, flow, 0.0)
 
 
 def _flow(

@@ -16,14 +16,15 @@ from torch import Tensor, nn
 
 from shared import config as config_of
 from shared import files
+from shared.clip import KEY_STRIDE
 from train import bases, upgrade
 from train.bases.base import Base, pretrained
 from train.config import DecoderConfig, ModelConfig
 from train.data.latent_cache import LatentWriter
-from train.data.sample import Batch
-from train.models import dit, latents, lora
+from train.data.sample import Batch, Predicted, check_size
+from train.models import detail, dit, latents, lora
 from train.models.dpt import TemporalDPT
-from train.models.painter import CELL, Painter
+from train.models.painter import Painter
 
 PARTS = ("vae", "text_encoder", "transformer", "decoder", "painter")
 WEIGHTS = "diffusion_pytorch_model.safetensors"
@@ -65,6 +66,17 @@ class Models:
         """Of both clean latents, the one that the decoder reads."""
         channels = self.base.channels
         return x0[:, :, :channels] if self.dpt.config.reads == "rgb" else x0[:, :, channels:]
+
+    def decoded(self, x0: Float[Tensor, "B F Z h w"]) -> tuple[Float[Tensor, "B T H W 3"], Predicted]:
+        """The video and the world of clean latents, at the size of the clip."""
+        # first, because ranks may share the weights of the DPT: one whose memory the VAE exceeds must not leave the others waiting
+        predicted = self.dpt(self.decoder_input(x0))
+        video = latents.decode(self.vae, x0[:, :, : self.base.channels])
+        return detail.finer(video, self.config.detail), detail.finer_world(predicted, self.config.detail)
+
+    def check_size(self, frames: int, height: int, width: int) -> None:
+        """Raises ValueError, with the nearest legal size, for clips that the model cannot generate."""
+        check_size(frames, height, width, self.base.side, self.config.detail)
 
     @property
     def modules(self) -> list[nn.Module]:
@@ -232,14 +244,18 @@ def _painter(config: ModelConfig, base: Base, transformer: Any, weights: Path | 
     """With the weights of this file; None: new ones."""
     if not config.painter:
         return None
-    if base.cell != CELL:
-        raise ValueError(
-            f"model.painter: it paints on cells of {CELL} pixels, this base has {base.cell}; set it to false"
-        )
     with torch.device("cpu"):  # it is small: every rank can read it
-        painter = Painter(transformer.config.out_channels)
+        painter = Painter(transformer.config.out_channels, config.detail * base.cell, config.detail * KEY_STRIDE)
     if weights is not None:
-        painter.load_state_dict(load_file(weights))
+        state = load_file(weights)
+        if {name: one.shape for name, one in state.items()} != {
+            n: one.shape for n, one in painter.state_dict().items()
+        }:
+            raise ValueError(
+                f"{weights}: is not a painter for model.detail={config.detail}; take the value that its model.yaml names, "
+                "or remove its folder to train a new one"
+            )
+        painter.load_state_dict(state)
     return painter
 
 
@@ -265,7 +281,7 @@ def _text(config: ModelConfig, base: Base, folder: Path) -> latents.TextEncoder:
 
 def _in_dtype(module: Any, dtype: torch.dtype) -> Any:
     """A copy of the module in float16, if that is `dtype`; else the module itself."""
-    return copy.deepcopy(module).to(dtype) if dtype == torch.float16 else module
+    return copy.deepcopy(module).half() if dtype == torch.float16 else module
 
 
 def _save_weights(module: nn.Module, dtype: torch.dtype, folder: Path) -> None:

@@ -6,6 +6,8 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
+REST = (0, 0, 0, 0, 0, 0, 1, 1, 1)
+"""A camera at rest: the identity, and a field of view of one radian."""
 SPREAD = (0.1, 0.1, 0.1, 0.05, 0.05, 0.05, 0.005, 0.1, 0.1)
 """The usual deviation of each number from that of a static camera with a normal lens. Predictions and losses are in this unit."""
 

@@ -1,8 +1,9 @@
-"""Follows pixels back to the first frame of a video, through a world of depth, cameras and flow.
+"""Follows pixels back to the first frame of a video, through a world of depth, cameras and motion.
 
-There are two layers, because both may be seen side by side at the rim of a thing that moves: what stands still is placed by depth
-and cameras, what moves follows the flow. A way leads from a pixel to its place in the first frame, in pixels.
+A layer is a part of the first frame, such as all that stands still. A way leads from a pixel to its place there, in pixels.
 """
+
+from dataclasses import dataclass
 
 import torch
 from jaxtyping import Bool, Float
@@ -11,81 +12,78 @@ from torch.nn import functional as F
 
 from shared import camera, warp
 
-Ways = Float[Tensor, "B T H W 2"]
-Seen = Bool[Tensor, "B T H W"]
-
-NEARNESS = 12
-"""Points that fall into one pixel weigh their depth to the power of minus this: twice as far is four thousand times less."""
-MIN_DEPTH = 1e-3
-NEIGHBORHOOD = 15
-"""Side of the square, in pixels, over which a moving thing's flow is averaged."""
+MIN_DEPTH = 0.05
+"""In units of the scene: what is nearer is not seen."""
+HIDDEN = 0.12
+"""A point is hidden by one beside it whose ln z is less by so much."""
 
 
-def still(
-    depth: Float[Tensor, "B H W"], world_from_cam: Float[Tensor, "B T 4 4"], intrinsics: Float[Tensor, "B T 4"]
-) -> tuple[Ways, Seen]:
-    """The ways if nothing moves but the camera. `depth` is that of the first frame.
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Layer:
+    """Where no point of it falls, ways and depth are those of the surroundings."""
 
-    Where the first frame saw nothing, the way is that of the surroundings.
-    """
-    uv = camera.pixel_centers(*depth.shape[1:], like=depth)
-    p_first = camera.unproject(uv, depth, intrinsics[:, :1, None])[:, None]
-    p_cam = camera.transform((camera.invert(world_from_cam) @ world_from_cam[:, :1])[:, :, None, None], p_first)
-    z = p_cam[..., 2]
-    placed = camera.project(
-        torch.cat((p_cam[..., :2], z.clamp_min(MIN_DEPTH)[..., None]), -1), intrinsics[:, :, None, None]
-    )
-    return _backward(
-        torch.where(z[..., None] > MIN_DEPTH, placed, torch.inf), z, torch.ones_like(depth, dtype=torch.bool)
-    )
+    ways: Float[Tensor, "B T H W 2"]
+    log_z: Float[Tensor, "B T H W"]
+    near: Float[Tensor, "B T H W"]
+    """How much of the 5 x 5 pixels around is hit: 0 to 1. Points drift apart on what comes closer."""
 
+    def is_there(self) -> Bool[Tensor, "B T H W"]:
+        """Up to two pixels beyond its rim."""
+        return self.near > 0.1
 
-def moving(moves: Bool[Tensor, "B H W"], flow: Float[Tensor, "B P H W 2"]) -> tuple[Ways, Seen]:
-    """The ways of what `moves` in the first frame: its pixels follow the flow together with their neighbors."""
-    weight = moves.float()[..., None]
-    places = [camera.pixel_centers(*moves.shape[1:], like=flow).expand(len(flow), -1, -1, -1)]
-    for step in flow.unbind(1):
-        places.append(places[-1] + _mean_around(warp.sample(step, places[-1]), weight))
-    placed = torch.stack(places, 1)
-    return _backward(placed, torch.ones_like(placed[..., 0]), moves)
+    def places(self) -> Float[Tensor, "B T H W 2"]:
+        """Where the first frame shows each pixel."""
+        return camera.pixel_centers(*self.near.shape[2:], like=self.ways) + self.ways
 
 
-def _mean_around(values: Float[Tensor, "B H W C"], weight: Float[Tensor, "B H W 1"]) -> Float[Tensor, "B H W C"]:
-    """The weighted mean over the neighborhood of each pixel."""
-    summed = torch.cat((values * weight, weight), dim=-1).movedim(-1, 1)
-    for size in ((NEIGHBORHOOD, 1), (1, NEIGHBORHOOD)):
-        summed = F.avg_pool2d(summed, size, stride=1, padding=(size[0] // 2, size[1] // 2))
-    return (summed[:, :-1] / summed[:, -1:].clamp_min(1e-6)).movedim(1, -1)
+def projected(
+    p_first: Float[Tensor, "B #T N 3"], world_from_cam: Float[Tensor, "B T 4 4"], intrinsics: Float[Tensor, "B T 4"]
+) -> tuple[Float[Tensor, "B T N 2"], Float[Tensor, "B T N"]]:
+    """Where each camera sees points, and their z."""
+    p_cam = (p_first - world_from_cam[:, :, None, :3, 3]) @ world_from_cam[..., :3, :3]
+    in_front = torch.cat((p_cam[..., :2], p_cam[..., 2:].clamp_min(MIN_DEPTH)), dim=-1)
+    return camera.project(in_front, intrinsics[:, :, None]), p_cam[..., 2]
 
 
-def _backward(placed: Ways, z: Float[Tensor, "B T H W"], of: Bool[Tensor, "B H W"]) -> tuple[Ways, Seen]:
-    """From where the first frame's pixels go to where each pixel comes from. Near surfaces outweigh those behind them."""
-    batch, frames, height, width = z.shape
-    inside = warp.in_bounds(placed, height, width) & of[:, None]
-    cell = torch.where(inside[..., None], placed, 0).long()
-    column, row = cell[..., 0].clamp_max(width - 1), cell[..., 1].clamp_max(height - 1)
-    video = torch.arange(batch * frames, device=z.device).view(batch, frames, 1, 1)
-    index = ((video * height + row) * width + column).flatten()
-    weight = (inside * z.clamp(MIN_DEPTH, 1 / MIN_DEPTH) ** -NEARNESS)[..., None]
-    way = torch.where(inside[..., None], camera.pixel_centers(height, width, like=placed) - placed, 0)
-    values = torch.cat((way * weight, weight), dim=-1).flatten(0, 3)
-    summed = torch.zeros_like(values).index_add_(0, index, values)
-    summed = summed.view(batch * frames, height, width, 3).movedim(-1, 1)
-    seen = _without_gaps(summed[:, 2:] > 0).view_as(z)
-    return _spread(summed).movedim(1, -1).unflatten(0, (batch, frames)), seen
+@torch.no_grad()
+def layer(
+    p_world: Float[Tensor, "B #T H W 3"],
+    of: Bool[Tensor, "B H W"],
+    world_from_cam: Float[Tensor, "B T 4 4"],
+    intrinsics: Float[Tensor, "B T 4"],
+) -> Layer:
+    """What these cameras see of the first frame's pixels `of`, whose points are at `p_world` then."""
+    (batch, height, width), frames = of.shape, intrinsics.shape[1]
+    uv, z = projected(p_world.flatten(2, 3), world_from_cam, intrinsics)
+    shown = warp.in_bounds(uv, height, width) & (z > MIN_DEPTH) & of.view(batch, 1, -1)
+    column, row = torch.where(shown[..., None], uv, 0).long().unbind(-1)
+    index = (row.clamp_max(height - 1) * width + column.clamp_max(width - 1)).flatten(0, 1)
+    log_z = z.clamp_min(MIN_DEPTH).log().flatten(0, 1)
+    far = torch.where(shown.flatten(0, 1), log_z, torch.inf)
+    front = torch.full_like(far, torch.inf).scatter_reduce_(1, index, far, "amin")
+    front = _least_around(front.view(-1, height, width)).flatten(1)
+    weight = (far < front.gather(1, index) + HIDDEN).float()[:, None]
+    ways = (camera.pixel_centers(height, width, like=uv).flatten(0, 1) - uv).flatten(0, 1).transpose(1, 2)
+    values = torch.cat((ways * weight, log_z[:, None] * weight, weight), dim=1)
+    summed = torch.zeros_like(values).scatter_add_(2, index[:, None].expand_as(values), values)
+    summed = summed.unflatten(2, (height, width))
+    near = F.avg_pool2d(summed[:, -1:].clamp_max(1), 5, stride=1, padding=2, count_include_pad=False)
+    means = _spread(summed).movedim(1, -1).unflatten(0, (batch, frames))
+    return Layer(ways=means[..., :2], log_z=means[..., 2], near=near.view(batch, frames, height, width))
 
 
-def _without_gaps(seen: Bool[Tensor, "N 1 H W"]) -> Bool[Tensor, "N 1 H W"]:
-    """Points drift apart on surfaces that come closer: this fills gaps of up to two pixels between them."""
-    grown = F.max_pool2d(seen.float(), 3, stride=1, padding=1)
-    return F.max_pool2d(-grown, 3, stride=1, padding=1) < 0
+def _least_around(values: Float[Tensor, "N H W"]) -> Float[Tensor, "N H W"]:
+    """Of 3 x 3 pixels, so that nothing shows through the gaps between near points."""
+    wide = F.pad(values, (1, 1, 1, 1), value=torch.inf)
+    rows = wide[:, :-2].minimum(wide[:, 1:-1]).minimum(wide[:, 2:])
+    return rows[..., :-2].minimum(rows[..., 1:-1]).minimum(rows[..., 2:])
 
 
-def _spread(summed: Float[Tensor, "N 3 H W"]) -> Float[Tensor, "N 2 H W"]:
-    """Sums and their weight as means; where there are none, the means of ever larger surroundings."""
-    known = summed[:, 2:] > 0
-    mean = summed[:, :2] / torch.where(known, summed[:, 2:], 1)
-    if min(summed.shape[-2:]) < 2:
+def _spread(summed: Float[Tensor, "N C H W"]) -> Float[Tensor, "N D H W"]:
+    """Sums and, as the last channel, their weight as means; where there are none, the means of ever larger surroundings."""
+    known = summed[:, -1:] > 0
+    mean = summed[:, :-1] / torch.where(known, summed[:, -1:], 1)
+    if max(summed.shape[-2:]) < 2:
         return mean
     coarse = _spread(F.avg_pool2d(torch.cat((mean * known, known), dim=1), 2, ceil_mode=True))
     return torch.where(known, mean, F.interpolate(coarse, summed.shape[-2:], mode="bilinear"))

@@ -1,24 +1,51 @@
+# worldreel 0.2.706+g9a1d889
 seed: 0
 batch: 16
 sizes:
-- frames: 9
-  height: 64
-  width: 96
+- frames: 17
+  height: 128
+  width: 192
 mixture: null
 unlabeled: false
 splits:
 - train
 model:
-  base: earlier/model
+  base: rooms
   vae: ''
   geometry_latent: true
   geometry_rows: zero
   lora_rank: 0
-  decoder: small
+  decoder:
+    width: 128
+    depth: 6
+    num_heads: 4
+    taps:
+    - 1
+    - 2
+    - 4
+    - 5
+    features: 48
+    levels:
+    - 32
+    - 48
+    - 64
+    - 64
+    temporal_heads: 4
+    head_features: 16
+    patch: 1
+    reads: geometry
+  painter: true
+  detail: 2
   text:
     kind: t5
-    length: 12
-    width: 64
+    length: 16
+    width: 160
+    skipped:
+    - a
+    - an
+    - the
+    - to
+    - and
     folder: ''
     dtype: float32
   latent:
@@ -29,14 +56,15 @@ model:
   dtype: float32
   seed: 0
   export_dtype: float16
-  sampling_steps: 4
-  guidance: 1.5
+  sampling_steps: 1
+  guidance: 1.0
 phases:
 - stage:
-    kind: generator
-    caption_dropout: 0.1
-    image_dropout: 0.0
-  steps: 5600
+    kind: painter
+    ways_weight: 0.04
+    outline_weight: 2.0
+    latent_weight: 2.0
+  steps: 5000
   learning_rate: 0.001
   cooldown: 0.6
 adam:
@@ -47,6 +75,7 @@ adam:
   max_norm: 1.0
   warmup_steps: 100
   skip_spikes: null
+  bits: 32
   ema_decay: null
 reading:
   workers: 0
@@ -59,10 +88,11 @@ reading:
   keep: false
 parallel:
   mode: auto
-  micro_batch: 16
+  micro_batch: 4
+  offload: false
   precision: auto
   activation_checkpointing: none
-  compile: true
+  compile: false
   sequence_parallel: 1
 checkpoints:
   every: 500
@@ -75,7 +105,9 @@ logging:
   tensorboard: false
   wandb: ''
   bar: false
-latent_cache: latents
+validation:
+  prompts: ''
+latent_cache: ''
 latent_cache_gb: 1000.0
 preflight: true
 shards_elsewhere: false

@@ -1,14 +1,40 @@
+# worldreel 0.2.706+g9a1d889
 base: rooms
-vae: vae/model
+vae: ''
 geometry_latent: true
 geometry_rows: zero
 lora_rank: 0
-decoder: small
+decoder:
+  width: 128
+  depth: 6
+  num_heads: 4
+  taps:
+  - 1
+  - 2
+  - 4
+  - 5
+  features: 48
+  levels:
+  - 32
+  - 48
+  - 64
+  - 64
+  temporal_heads: 4
+  head_features: 16
+  patch: 1
+  reads: geometry
 painter: true
+detail: 2
 text:
   kind: t5
-  length: 12
-  width: 64
+  length: 16
+  width: 160
+  skipped:
+  - a
+  - an
+  - the
+  - to
+  - and
   folder: ''
   dtype: float32
 latent:
