@@ -24,6 +24,7 @@ from pipelines.chain import Chain
 from pipelines.recipes import AnnotateRecipe
 from pipelines.studies import model_evaluation
 from shared import files
+from shared.clip import AnnotatedClip
 from shared.clock import Clock
 from shared.config import dump, load
 from train import loop
@@ -64,6 +65,8 @@ COLUMNS = {
     "rotation °": "made rotation_deg",
 }
 """Columns of the table and their measures. The first half is about held-out clips, the second about generated ones."""
+RENDERING, HOW = ("PSNR", "flow gap"), ("unrendered", "rendered", "change")
+"""The second table, of arms with a painter: how near the video is to the true one, and to its own world (`ablation.flow_gap`)."""
 RESULT = "ablation.json"
 BASELINE = "(constant baseline)"
 """The row of a prediction that learned nothing: constant depth, a still camera and a still world."""
@@ -88,7 +91,7 @@ def ablate(
     Raises ValueError for an unknown arm, and if no clip is held out.
     """
     folder = Path(to)
-    out = rooms.prepare_data(out, folder, held_out=clips)
+    out = rooms.prepare_data(out, folder, recipe.sizes[0], held_out=clips)
     runs = {(arm, seed): ablation.recipe_of(recipe, arm, seed) for seed in seeds for arm in arms}
     baseline = evaluate.averaged([ablation.constant_baseline(batch) for batch in _held_out(out, recipe, clips)])
     rows: list[dict[str, Any]] = [{"arm": BASELINE, "seed": None, "measures": baseline}]
@@ -147,14 +150,22 @@ def _train_and_measure(
         training.save_clip(clip, str(folder / "generated"))
         true_features.add(ablation.features(models, batch.rgb[0].numpy()))
         generated_features.add(ablation.features(models, clip.rgb))
-        of_generated = model_evaluation.judge(clip, chain(model_evaluation.pixels_only(clip), Clock()))["measures"]
+        seen = chain(model_evaluation.pixels_only(clip), Clock())
+        of_generated = model_evaluation.judge(clip, seen)["measures"]
         if not has_decoder:
             of_generated = {name: of_generated[name] for name in of_generated if name in model_evaluation.QUALITY}
         of_generated |= ablation.beside_truth(clip, batch, decoder=has_decoder)
+        if models.painter is not None:
+            soft = ablation.continued(models, batch, steps=steps, seed=index, render=False)
+            of_generated |= _by_rendering(
+                batch, (clip, seen), (soft, chain(model_evaluation.pixels_only(soft), Clock()))
+            )
         measures = ablation.held_out(models, batch, index, decoder=has_decoder)
         per_clip.append(measures | {f"made {name}": value for name, value in of_generated.items()})
     means = evaluate.averaged(per_clip)
     if len(per_clip) > 1:
+        for name in means.keys() & {f"made {one} {how}" for one in RENDERING for how in HOW}:
+            means[f"{name} error"] = float(np.std([one[name] for one in per_clip], ddof=1) / len(per_clip) ** 0.5)
         means["made latent FVD"] = evaluate.frechet(true_features, generated_features)
     if has_decoder:
         pictures = [ablation.maps(models, batch) for batch in batches[:: max(1, len(batches) // 4)][:4]]
@@ -162,6 +173,20 @@ def _train_and_measure(
     record = {"recipe": dump(recipe), "clips": clips, "steps": steps, "measures": means, "each": per_clip}
     files.write_whole(str(folder / RESULT), json.dumps(record, indent=1).encode())
     return means
+
+
+def _by_rendering(batch: Batch, *clips: tuple[AnnotatedClip, AnnotatedClip]) -> Measures:
+    """Of the rendered and the unrendered clip, each with what annotators see in it."""
+    rendered, unrendered = (
+        (ablation.beside_truth(clip, batch, decoder=False)["PSNR"], ablation.flow_gap(clip, seen.key_flow))
+        for clip, seen in clips
+        if seen.key_flow is not None
+    )
+    return {
+        f"{name} {how}": value
+        for name, before, after in zip(RENDERING, unrendered, rendered)
+        for how, value in zip(HOW, (before, after, after - before))
+    }
 
 
 def _held_out(out: str, recipe: TrainRecipe, clips: int) -> list[Batch]:
@@ -204,11 +229,10 @@ def _copy_shared_stages(folder: Path, recipe: TrainRecipe) -> None:
 def _write(to: Path, rows: Sequence[Mapping[str, Any]], arms: Sequence[str], clips: int) -> None:
     """Write table and numbers of the runs that are done."""
     by_arm = _by_arm(rows, arms)
-    lines = [f"|arm|{'|'.join(COLUMNS)}|", "|---" * (len(COLUMNS) + 1) + "|"]
-    for arm, runs in by_arm.items():
-        if runs:
-            cells = (_cell([run[name] for run in runs if name in run]) for name in COLUMNS.values())
-            lines.append(f"|{arm}|{'|'.join(cells)}|")
+    painted = {arm: runs for arm, runs in by_arm.items() if runs and "made PSNR change" in runs[0]}
+    lines = _table(by_arm, COLUMNS)
+    if painted:
+        lines += ["", *_table(painted, {f"{one} {how}": f"made {one} {how}" for one in RENDERING for how in HOW})]
     files.write_whole(str(to / "ablation.md"), ("\n".join(lines) + "\n").encode())
     files.write_whole(str(to / "ablation.json"), json.dumps({"clips": clips, "rows": list(rows)}, indent=1).encode())
 
@@ -217,12 +241,20 @@ def _by_arm(rows: Sequence[Mapping[str, Any]], arms: Sequence[str]) -> dict[str,
     return {arm: [row["measures"] for row in rows if row["arm"] == arm] for arm in arms}
 
 
-def _cell(values: Sequence[float]) -> str:
-    """The mean over seeds; with several seeds also ± half of their range."""
+def _table(by_arm: Mapping[str, Sequence[Measures]], columns: Mapping[str, str]) -> list[str]:
+    rows = (
+        f"|{arm}|{'|'.join(_cell(runs, name) for name in columns.values())}|" for arm, runs in by_arm.items() if runs
+    )
+    return [f"|arm|{'|'.join(columns)}|", "|---" * (len(columns) + 1) + "|", *rows]
+
+
+def _cell(runs: Sequence[Measures], name: str) -> str:
+    """The mean over seeds ± half of their range; of one seed ± the standard error over its clips, where that is measured."""
+    values = [run[name] for run in runs if name in run]
     if not values:
         return "-"
-    half = (max(values) - min(values)) / 2
-    return f"{np.mean(values):.3f}" + (f" ±{half:.3f}" if len(values) > 1 else "")
+    spread = (max(values) - min(values)) / 2 if len(values) > 1 else runs[0].get(f"{name} error")
+    return f"{np.mean(values):.3f}" + ("" if spread is None else f" ±{spread:.3f}")
 
 
 def _plot(path: Path, rows: Sequence[Mapping[str, Any]], arms: Sequence[str]) -> None:

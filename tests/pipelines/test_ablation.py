@@ -2,6 +2,7 @@
 
 import json
 import sys
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -18,7 +19,7 @@ from pipelines.studies import ablation
 from shared.config import dump, load
 from train.config import TrainRecipe
 from train.models import parts
-from train.recipes import SMALL, TINY
+from train.recipes import ROOMS_ARMS, SMALL, TINY
 from train.studies import ablation as arms_of
 
 ARMS = ("without_joint", "base_finetuned", "frozen_backbone")
@@ -76,6 +77,22 @@ def test_a_generated_clip_is_held_against_the_true_one():
     assert set(arms_of.beside_truth(still, batch, decoder=True)) == {"PSNR"}
     repeated = arms_of.constant_baseline(batch)["made PSNR"]
     assert 5 < repeated < found["PSNR"] - 10
+
+
+def test_arms_with_a_painter_say_what_rendering_changes(tmp_path):
+    rendered = ablation._by_rendering(
+        examples.batch("many_moving"),
+        (clip := scene.tiny("many_moving"), clip),
+        (replace(clip, rgb=clip.rgb // 2), scene.tiny("static")),
+    )
+    assert rendered["flow gap rendered"] == 0 > rendered["flow gap change"]
+    assert rendered["PSNR change"] > 10
+    measures = {f"made {name}": value for name, value in rendered.items()} | {"made flow gap rendered error": 0.25}
+    ablation._write(tmp_path, [{"arm": "full", "measures": measures}], ["full"], 2)
+    assert "|0.000 ±0.250|" in (tmp_path / "ablation.md").read_text().splitlines()[-1]
+    full, plain = (arms_of.recipe_of(ROOMS_ARMS, arm, 0) for arm in ("without_joint", "base_finetuned"))
+    assert [phase.stage.kind for phase in full.phases] == ["generator", "decoder", "painter"]
+    assert not plain.model.painter
 
 
 def test_an_arm_asked_for_later_goes_on_from_what_is_there(tmp_path):

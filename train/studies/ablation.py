@@ -8,14 +8,14 @@ from jaxtyping import Float, UInt8
 from torch import Tensor
 from torch.nn import functional as F
 
-from shared import metrics, pictures
-from shared.clip import KEY_STRIDE, AnnotatedClip
+from shared import metrics, pictures, warp
+from shared.clip import KEY_STRIDE, AnnotatedClip, Flow
 from train import stages
 from train.config import ARMS, Generator, Phase, Stage, TrainRecipe
 from train.data.noise import Noise
 from train.data.sample import Batch, Predicted, unit
 from train.generate import generate
-from train.models import latents
+from train.models import latents, pose
 from train.models.parts import Models
 from train.studies import evaluate
 
@@ -29,13 +29,17 @@ def recipe_of(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
     """`base` with the arm's model and stages.
 
     Each stage takes steps, learning rate and options from the base's phase of the same kind; only the options that define the arm,
-    such as a frozen backbone, differ. Raises ValueError for an unknown arm, and for a stage that the base has no phase of.
+    such as a frozen backbone, differ. The base's painter, if it has one, is trained last.
+
+    Raises ValueError for an unknown arm, and for a stage that the base has no phase of.
     """
     if name not in ARMS:
         raise ValueError(f"arm {name!r}: expected one of {', '.join(ARMS)}")
     arm = ARMS[name]
     phases = tuple(phase for stage in arm.stages for phase in _phases(base, stage, name))
-    model = base.model.changed(geometry_latent=arm.geometry_latent, seed=seed)
+    paints = base.model.painter and any(stage.kind != "generator" for stage in arm.stages)  # through a decoder's world
+    phases += tuple(phase for phase in base.phases if paints and phase.stage.kind == "painter")
+    model = base.model.changed(geometry_latent=arm.geometry_latent, painter=paints, seed=seed)
     return TrainRecipe.model_validate(base.model_dump() | {"model": model, "phases": phases, "seed": seed})
 
 
@@ -79,7 +83,7 @@ def constant_baseline(batch: Batch) -> dict[str, float]:
 
     A trained model has to beat them.
     """
-    camera = batch.world_from_cam.new_tensor([0.0, 0, 0, 0, 0, 0, 1, 1, 1]).expand(1, batch.key_depth.shape[1], 9)
+    camera = batch.world_from_cam.new_tensor(pose.REST).expand(1, batch.key_depth.shape[1], 9)
     constant = Predicted(
         depth=torch.ones_like(batch.key_depth),
         points=torch.zeros_like(batch.points),
@@ -93,7 +97,7 @@ def constant_baseline(batch: Batch) -> dict[str, float]:
     return _prefixed(CLEAN, errors) | _prefixed(NOISY, errors) | {"made PSNR": psnr}
 
 
-def continued(models: Models, batch: Batch, *, steps: int | None, seed: int) -> AnnotatedClip:
+def continued(models: Models, batch: Batch, *, steps: int | None, seed: int, render: bool = True) -> AnnotatedClip:
     """The clip that the model generates from the first frame and caption of another (a batch of one).
 
     `steps` defaults to the model's own number of sampling steps.
@@ -109,6 +113,7 @@ def continued(models: Models, batch: Batch, *, steps: int | None, seed: int) -> 
         steps=steps or models.config.sampling_steps,
         guidance=models.config.guidance,
         seed=seed,
+        render=render,
     )
 
 
@@ -131,6 +136,14 @@ def beside_truth(clip: AnnotatedClip, batch: Batch, *, decoder: bool) -> dict[st
     if bool(batch.has_motion):
         errors["true mask IoU"] = metrics.mask(torch.tensor(clip.motion.dynamic[keys]), batch.dynamic[0])["iou"]
     return errors
+
+
+def flow_gap(clip: AnnotatedClip, seen: Flow) -> float:
+    """How far the flow that is `seen` in a generated video is from that of its world: pixels from key frame to key frame."""
+    assert clip.key_flow is not None
+    stays = warp.cycle_ok(torch.tensor(clip.key_flow.forward), torch.tensor(clip.key_flow.backward)).numpy()
+    gap = np.linalg.norm(seen.forward - clip.key_flow.forward, axis=-1)
+    return float(gap[stays].mean() if stays.any() else gap.mean())
 
 
 @torch.no_grad()
