@@ -221,7 +221,9 @@ def generate(
         int | None, typer.Option(help="4N + 1; more than the model makes at once are experimental.")
     ] = None,
     overlap: Annotated[int | None, typer.Option(help="With --frames: frames that two windows share, 4N + 1.")] = None,
-    gate: Annotated[bool, typer.Option(help="Set scene flow to 0 outside the motion mask.")] = True,
+    gate: Annotated[
+        bool, typer.Option(help="Set scene flow to 0 outside the motion mask; a painter always does.")
+    ] = True,
     render: Annotated[
         bool,
         typer.Option(help="Render the picture through the generated world, which keeps it sharp, if the model can."),

@@ -38,8 +38,8 @@ MATRIX_PRODUCTS = (torch.ops.aten.mm.default, torch.ops.aten.addmm.default)
 """Operators whose last two arguments are the factors."""
 MAX_GRAPHS = 64
 """Compiled graphs of one kind of block: it needs one for each size, with and without gradients."""
-FLOAT32_PARTS = ("heads",)
-"""Submodules that compute in float32 whatever the rest does."""
+FLOAT32_PARTS = ("heads", "sharp", "fill", "lens", "path", "steps")
+"""Submodules that compute in float32 whatever the rest does: the last layers of the decoder and of the surveyor."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -79,9 +79,8 @@ def generate_long(
             clip, drifts = join(clip, window, overlap), [*drifts, drift]
         shown = sample.unit(torch.from_numpy(window.rgb[None, -overlap:])).to(models.device)
         first = shown[0, 0]
-        if (
-            overlap > KEY_STRIDE * models.config.detail
-        ):  # less does not fill a latent: the next window only begins there
+        # fewer frames fill no latent, and do not say what moves: the next window only begins with them
+        if overlap > KEY_STRIDE * models.config.detail:
             fixed = _encode_overlap(models, z0, shown)
     assert clip is not None
     caption = ", then ".join(prompts)

@@ -12,8 +12,9 @@ import scene
 import torch
 
 from pipelines.training import SHIPPED
-from shared import camera, warp
-from train.config import ModelConfig, Painter
+from shared import camera, photo, warp
+from train import parallel
+from train.config import ModelConfig, Painter, Parallel
 from train.data import sample
 from train.data.noise import Noise
 from train.generate import Sampler, decode, denoise, generate
@@ -102,6 +103,18 @@ def test_a_generated_clip_begins_with_the_given_picture(tmp_path):
     assert np.array_equal(painted.rgb, again.rgb)
     assert not np.array_equal(soft.rgb[0], image)
     assert np.array_equal(soft.depth.z, painted.depth.z)
+
+
+def test_in_the_half_precision_of_a_gpu_it_paints_the_same_world():
+    models, half = parts.load(SHIPPED / "model"), Parallel(precision="bfloat16")
+    image, size = photo.read(str(SHIPPED / "room.png")), ROOMS_PAINTER.sizes[0].model_dump()
+    exact = generate(models, image, "the camera orbits left", **size, steps=1, guidance=1.0)
+    for module in models.modules:
+        parallel.freeze(module, half, models.device)
+    with parallel.precision(half, models.device):
+        rounded = generate(models, image, "the camera orbits left", **size, steps=1, guidance=1.0)
+    assert np.median(np.abs(rounded.depth.z / exact.depth.z - 1)) < 0.01
+    assert np.median(np.abs(rounded.flow.forward - exact.flow.forward)) < 0.05
 
 
 def test_a_painter_learns_on_from_that_of_its_base():

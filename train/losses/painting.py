@@ -36,18 +36,17 @@ def painting(stage: Painter, models: Models, batch: Batch, noise: Noise) -> Loss
         z = generated(models, coarse[:, 0], batch.captions, coarse.shape[1], noise)
         soft, predicted = models.decoded(z)
     survey, painted = models.painter(video[:, 0], z, soft, predicted, keys)
-    with torch.autocast(video.device.type, enabled=False):
-        log_z = torch.cat((survey.depth.log()[:, None], painted.log_z), dim=1)
-        moves = torch.cat((survey.moves_logit[:, None], painted.moves_logit), dim=1)
-        depth, valid, dynamic = (_first_twice(one) for one in (batch.key_depth, batch.key_valid, batch.dynamic))
-        outline = F.binary_cross_entropy_with_logits(moves, dynamic.float(), reduction="none")
-        losses = {
-            "color": _color(painted.video, video[:, keys]) + _blur(painted.video, video[:, keys], batch.dynamic),
-            "depth": masked_mean((log_z - depth.clamp_min(outputs.MIN_DEPTH).log()).abs(), valid),
-            "outline": stage.outline_weight * outline.flatten(1).mean(1) * batch.has_motion,
-            "world": _cameras(survey, batch) + _steps(survey, batch),
-            "ways": stage.ways_weight * (_ways(survey, batch) + _middles(survey, batch) / 2),
-        }
+    log_z = torch.cat((survey.depth.log()[:, None], painted.log_z), dim=1)
+    moves = torch.cat((survey.moves_logit[:, None], painted.moves_logit), dim=1)
+    depth, valid, dynamic = (_first_twice(one) for one in (batch.key_depth, batch.key_valid, batch.dynamic))
+    outline = F.binary_cross_entropy_with_logits(moves, dynamic.float(), reduction="none")
+    losses = {
+        "color": _color(painted.video, video[:, keys]) + _blur(painted.video, video[:, keys], batch.dynamic),
+        "depth": masked_mean((log_z - depth.clamp_min(outputs.MIN_DEPTH).log()).abs(), valid),
+        "outline": stage.outline_weight * outline.flatten(1).mean(1) * batch.has_motion,
+        "world": _cameras(survey, batch) + _steps(survey, batch),
+        "ways": stage.ways_weight * (_ways(survey, batch) + _middles(survey, batch) / 2),
+    }
     return losses | ({"latent": stage.latent_weight * _latent(models, z, batch)} if stage.latent_weight else {})
 
 

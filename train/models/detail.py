@@ -1,6 +1,6 @@
 """Between the size that the transformer generates and that of the painter, which is `model.detail` times as fine.
 
-Twice the frames, height and width cost the transformer nearly seven times the tokens. The painter has the details from the first picture.
+Twice the frames, height and width cost the transformer nearly seven times the tokens. The painter has the details from the picture.
 """
 
 from dataclasses import replace

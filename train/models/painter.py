@@ -86,15 +86,14 @@ class Painter(nn.Module):
     ) -> Painted:
         """Joins both layers of the first picture with the soft pictures."""
         soft, size = soft[:, frames], image.shape[1:3]
-        with torch.autocast(image.device.type, enabled=False):  # places in half precision are a pixel off
-            still, moving = _layers(survey, frames)
-            moves = survey.moves_logit.detach().sigmoid()[..., None]
-            shadow = (image - survey.behind).mean(-1, keepdim=True) * (1 - moves)  # it goes with the nearest thing
-            behind, guessed = _shown(still, survey.behind, moves)
-            front, covered, shadow = _shown(moving, image, moves, shadow)
-            inside = warp.in_bounds(still.places(), *size)[..., None].float()
-            lead = (still.log_z - moving.log_z)[..., None]
-            covered = covered * moving.is_there()[..., None] * (lead > -rendering.HIDDEN)
+        still, moving = _layers(survey, frames)
+        moves = survey.moves_logit.detach().sigmoid()[..., None]
+        shadow = (image - survey.behind).mean(-1, keepdim=True) * (1 - moves)  # it goes with the nearest thing
+        behind, guessed = _shown(still, survey.behind, moves)
+        front, covered, shadow = _shown(moving, image, moves, shadow)
+        inside = warp.in_bounds(still.places(), *size)[..., None].float()
+        lead = (still.log_z - moving.log_z)[..., None]
+        covered = covered * moving.is_there()[..., None] * (lead > -rendering.HIDDEN)
 
         def joined(cover: Tensor | float = 0.0, show: Tensor | float = 0.0) -> Tensor:
             rest = torch.lerp(soft, behind, torch.sigmoid(SHARPNESS * (inside - 0.5) + show))
