@@ -70,7 +70,8 @@ class Step:
 
     motion: Float64[np.ndarray, " 6"]
     """Shift of the middle, and rotation vector."""
-    covariance: Float64[np.ndarray, "6 6"]
+    information: Float64[np.ndarray, "6 6"]
+    """The inverse of its covariance."""
     shape: Float64[np.ndarray, " 3"]
     """See `Body.reshaped`."""
     lost: bool
@@ -126,8 +127,8 @@ def step(
     gain = search.cost_at(by_flow, found.unknowns) - found.cost
     if found.unexplained > FITS or gain < -BENDS:
         return None
-    covariance = np.linalg.inv(found.normal)[:6, :6]
-    return Step(motion=found.unknowns[:6], covariance=covariance, shape=found.unknowns[6:9], lost=gain > LOST)
+    information = np.linalg.inv(np.linalg.inv(found.normal)[:6, :6])  # whatever its shape and light are
+    return Step(motion=found.unknowns[:6], information=information, shape=found.unknowns[6:9], lost=gain > LOST)
 
 
 def rotation(vector: Float64[np.ndarray, " 3"]) -> Float64[np.ndarray, "3 3"]:

@@ -10,7 +10,6 @@ from jaxtyping import Bool, Float32, Float64, Int64
 
 from annotate.objects import rigid
 from annotate.objects.rigid import Body, Step
-from annotate.objects.steady import steadied
 from shared.clip import AnnotatedClip, Cameras, Flow
 
 HIDDEN = 0.5
@@ -127,6 +126,8 @@ def _runs(steps: Mapping[int, Step]) -> Iterator[dict[int, Step]]:
 
 def _way(bodies: Mapping[int, Body], steps: Mapping[int, Step], cameras: Cameras) -> Way:
     """From the first of these steps to the last."""
+    from annotate.objects.steady import steadied  # not at the top: every first clip would wait for scipy
+
     poses, first, frames = cameras.world_from_cam, min(steps), np.arange(min(steps), max(steps) + 1)
     seen, to_world = np.isin(frames, list(steps)), {t: np.kron(np.eye(2), poses[t, :3, :3]) for t in steps}
     middles = {t: poses[t, :3, :3] @ body.middle + poses[t, :3, 3] for t, body in bodies.items() if t in frames}
@@ -135,7 +136,7 @@ def _way(bodies: Mapping[int, Body], steps: Mapping[int, Step], cameras: Cameras
         return np.stack([np.interp(frames, frames[seen], one) for one in np.transpose(values)], -1)
 
     information = np.zeros((len(frames), 6, 6))
-    information[seen] = [to_world[t] @ np.linalg.inv(step.covariance) @ to_world[t].T for t, step in steps.items()]
+    information[seen] = [to_world[t] @ step.information @ to_world[t].T for t, step in steps.items()]
     motion = of_all_frames([to_world[t] @ step.motion for t, step in steps.items()])
     middle = of_all_frames([middles[t] for t in steps])
     motion = steadied(motion, information, middle, poses[first : frames[-1] + 2, :3, 3], seen)
