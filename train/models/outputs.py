@@ -181,9 +181,10 @@ def flow_to_next(
 ) -> Float[Tensor, "Q H W 2"]:
     """Flow to the next of these frames, where the points moved by their scene flow are projected; 0 for those behind the camera."""
     height, width = p_world_next.shape[1:3]
-    uv, z = rendering.projected(p_world_next[None, :-1].flatten(2, 3), world_from_key[None, 1:], intrinsics[None, 1:])
+    points = p_world_next[None, :-1].flatten(2, 3)
+    uv, z = rendering.projected(points, world_from_key[None, 1:], intrinsics[None, 1:], MIN_DEPTH)
     flow = uv[0].unflatten(1, (height, width)) - camera.pixel_centers(height, width, like=uv)
-    return torch.where(z[0].view(-1, height, width, 1) > rendering.MIN_DEPTH, flow, 0.0)
+    return torch.where(z[0].view(-1, height, width, 1) > MIN_DEPTH, flow, 0.0)
 
 
 def _flow(

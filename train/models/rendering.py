@@ -37,12 +37,15 @@ class Layer:
 
 
 def projected(
-    p_first: Float[Tensor, "B #T N 3"], world_from_cam: Float[Tensor, "B T 4 4"], intrinsics: Float[Tensor, "B T 4"]
+    p_first: Float[Tensor, "B #T N 3"],
+    world_from_cam: Float[Tensor, "B T 4 4"],
+    intrinsics: Float[Tensor, "B T 4"],
+    nearest: float = MIN_DEPTH,
 ) -> tuple[Float[Tensor, "B T N 2"], Float[Tensor, "B T N"]]:
-    """Where each camera sees points, and their z."""
+    """Where each camera sees points, and their z. The places of those that are nearer than `nearest` mean nothing."""
     with torch.autocast(p_first.device.type, enabled=False):  # places in half precision are a pixel off
         p_cam = (p_first - world_from_cam[:, :, None, :3, 3]) @ world_from_cam[..., :3, :3]
-    in_front = torch.cat((p_cam[..., :2], p_cam[..., 2:].clamp_min(MIN_DEPTH)), dim=-1)
+    in_front = torch.cat((p_cam[..., :2], p_cam[..., 2:].clamp_min(nearest)), dim=-1)
     return camera.project(in_front, intrinsics[:, :, None]), p_cam[..., 2]
 
 
