@@ -39,7 +39,7 @@ class FlowModel(Protocol):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class RawDepth(Depth):
-    """Depth as a network gives it, frame by frame. `annotate.world` makes plain `Depth` of it, in one world with the cameras."""
+    """Depth as a network gives it, frame by frame. `annotate.world` brings it into one world with the cameras."""
 
     frames: Sequence[int] | None = None
     """Those that the network saw, if not all: `z` of the others is 0, and flow carries depth there."""
@@ -65,8 +65,18 @@ class RawDepth(Depth):
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
+class NetworkDepth(Depth):
+    """A network's depth after the join. What the motion of a rigid thing tells takes its place; other depth stays."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
 class RawMotion(Motion):
     """What triangulation finds to move, pixel by pixel. Masks of things take its place; those of other sources stay."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class FoundMotion(Motion):
+    """Masks of things by their outlines. The join may find that more of them move; masks of other sources stay."""
 
 
 @runtime_checkable

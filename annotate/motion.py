@@ -12,7 +12,7 @@ import numpy as np
 from jaxtyping import Bool, Float32, Float64
 from pydantic import Field
 
-from annotate.annotator import Annotate, Annotator, FlowModel
+from annotate.annotator import Annotate, Annotator, FlowModel, NetworkDepth
 from annotate.objects import outlines
 from annotate.weights import Network, device_of
 from shared import clip as clips
@@ -93,29 +93,31 @@ def _is_complete(motion: clips.Motion) -> bool:
 def _fill_scene_flow(clip: AnnotatedClip, config: Motion, estimated: str) -> AnnotatedClip:
     """The clip with scene flow of adjacent frames and of key frames. Scene flow that is there already is kept.
 
-    Flow of the source `estimated` is mended on rigid things; that of a data set is not.
+    A network's depth and flow of the source `estimated` are mended on rigid things; those of a data set are not.
     """
     assert clip.motion is not None
     assert clip.flow is not None
     assert clip.key_flow is not None
-    from annotate.objects import ways
+    from annotate.objects.rigid import labels, ways
 
     motion = clip.motion
     scores: dict[str, float] = {}
     known = motion.scene_flow_valid
     rigid = ways.ways(clip) if config.objects != "none" else []
     flow, key_flow = (
-        ways.mended(clip, rigid, one) if one.source == estimated else one for one in (clip.flow, clip.key_flow)
+        labels.mended_flow(clip, rigid, one) if one.source == estimated else one for one in (clip.flow, clip.key_flow)
     )
+    if rigid and isinstance(clip.depth, NetworkDepth):
+        clip = clip.with_(depth=labels.mended_depth(clip, rigid))
     if not known.any() or (motion.dynamic[:-1] & ~known).any():
         vectors, valid, shares = scene_flow(clip, flow, config)
-        ways.go(clip, rigid, 1, vectors, valid)
+        labels.go(clip, rigid, 1, vectors, valid)
         vectors[known] = motion.scene_flow[known]
         motion = replace(motion, scene_flow=vectors, scene_flow_valid=known | valid)
         scores |= {f"motion_kept_{name}": share for name, share in shares.items()}
     if motion.key_scene_flow is None:
         vectors, valid, shares = scene_flow(clip, key_flow, config)
-        ways.go(clip, rigid, key_flow.stride, vectors, valid)
+        labels.go(clip, rigid, key_flow.stride, vectors, valid)
         motion = replace(motion, key_scene_flow=vectors, key_scene_flow_valid=valid)
         scores |= {f"motion_kept_key_{name}": share for name, share in shares.items()}
     scores["motion_dynamic"] = float(motion.dynamic.mean())

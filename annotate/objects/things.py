@@ -12,7 +12,7 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int32, UInt8
 
-from annotate.annotator import FlowModel, RawMotion
+from annotate.annotator import FlowModel, FoundMotion, RawMotion
 from annotate.depth import between, moving
 from annotate.dynamic import has_true_depth
 from annotate.flow.pairs import read
@@ -20,7 +20,7 @@ from annotate.objects import cues, evidence, numbers
 from annotate.objects.evidence import Weigh
 from annotate.objects.outlines import Draw
 from annotate.objects.search import Search, Thing
-from shared.clip import AnnotatedClip, Flow, Motion
+from shared.clip import AnnotatedClip, Flow
 
 INSIDE, OUTSIDE = 5.0, 2.0
 """Log odds that a node gains within the outline of a mover, and loses elsewhere: not all that moves gets an outline."""
@@ -61,7 +61,7 @@ class Finder:
         found = find(clip, self.weigh, self.draw, self.every)
         if triangulated and depth is not None:  # which holds only for what stands still
             depth = replace(depth, z=depth.z * ~found.dynamic, valid=depth.valid & ~found.dynamic)
-        motion = replace(Motion.of_masks(found.dynamic, f"movers({flow.source}), sam2"), instances=found.instances)
+        motion = FoundMotion.of_masks(found.dynamic, f"movers({flow.source}), sam2", instances=found.instances)
         return clip.with_(depth=depth, motion=motion, scores={"motion_mask_stability": found.stability})
 
 

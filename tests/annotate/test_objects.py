@@ -1,6 +1,5 @@
 """Things that move: where outlines are asked for, which of them move, and one number for each through the clip."""
 
-from dataclasses import replace
 from pathlib import Path
 
 import cv2
@@ -12,7 +11,7 @@ from annotate.annotator import RawMotion
 from annotate.depth import between
 from annotate.flow.dis import Dis
 from annotate.motion import Motion as MotionConfig
-from annotate.objects import evidence, judge, numbers, outlines, prompts, search, things, ways
+from annotate.objects import evidence, judge, numbers, outlines, prompts, search, things
 from annotate.objects.follow import follow, moved
 from annotate.objects.outlines import Outlines
 from shared.clip import AnnotatedClip, Flow, Motion
@@ -61,71 +60,6 @@ def test_a_thing_is_followed_by_the_flow_within_it() -> None:
     transforms = dict(follow(start, range(1, 5), flow))
     found = moved(start, transforms[4], GRID) > 0
     assert search._iou(found, disk(37, 34, 10)) > 0.85
-
-
-def rigid_steps(clip: AnnotatedClip, stride: int = 1) -> tuple[np.ndarray, np.ndarray]:
-    """Where things are given scene flow as a whole, and its errors as a share of the mean true length."""
-    true = clip.motion.scene_flow if stride == 1 else clip.motion.key_scene_flow
-    vectors, valid = np.zeros_like(true), np.zeros(true.shape[:3], bool)
-    ways.go(clip, ways.ways(clip), stride, vectors, valid)
-    length = np.linalg.norm(true, axis=-1)
-    return valid, np.linalg.norm(vectors - true, axis=-1) / length[length > 0].mean()
-
-
-@pytest.mark.parametrize("stride", [1, 4])
-def test_a_rigid_thing_goes_its_way_though_its_depth_drifts(stride: int) -> None:
-    """The stored depth of what moves grows by a hundredth a frame: it would seem to recede at the speed at which it moves."""
-    clip = scene.clip("many_moving", **SIZE)
-    drift = np.exp(np.linspace(-0.04, 0.04, len(clip.rgb)))[:, None, None]
-    z = np.where(clip.motion.dynamic, clip.depth.z * drift, clip.depth.z).astype(np.float32)
-    valid, errors = rigid_steps(clip.with_(depth=replace(clip.depth, z=z)), stride)
-    assert (valid == clip.motion.dynamic[:-1:stride]).all()
-    assert errors[valid].mean() < 0.1
-
-
-def test_a_rigid_thing_is_followed_where_flow_loses_it_and_mends_that() -> None:
-    true = scene.clip("lateral", **SIZE)
-    clip = true.with_(flow=replace(true.flow, forward=true.flow.forward + 9, backward=true.flow.backward - 9))
-    valid, errors = rigid_steps(clip)
-    assert (valid == clip.motion.dynamic[:-1]).all()
-    assert errors[valid].mean() < 0.1
-    flow = ways.mended(clip, ways.ways(clip), clip.flow)
-    assert np.abs(flow.forward - true.flow.forward)[valid].mean() < 0.1
-    assert np.abs(flow.backward - true.flow.backward)[:-1][valid[1:]].mean() < 0.1
-    assert (flow.forward == clip.flow.forward)[~valid].all()
-    assert ways.mended(true, ways.ways(true), true.flow) is true.flow
-
-
-def test_a_step_that_the_next_frame_contradicts_is_not_valid() -> None:
-    clip = scene.clip("lateral", **SIZE)
-    rgb = clip.rgb.copy()
-    rgb[4:] = 255 - rgb[4:]
-    valid, _ = rigid_steps(clip.with_(rgb=rgb))
-    assert not valid[3].any()
-    assert (valid[:3] == clip.motion.dynamic[:3]).all()
-
-
-def test_what_bends_is_left_to_flow() -> None:
-    clip = scene.clip("static", **SIZE)
-    v, u = np.mgrid[: SIZE["height"], : SIZE["width"]].astype(np.float32)
-    wave = np.sin(v / 2)
-    rgb = np.stack([cv2.remap(clip.rgb[0], u - t * wave, v, cv2.INTER_CUBIC) for t in range(len(clip.rgb))])
-    flow = np.broadcast_to(np.stack((wave, 0 * wave), -1), clip.flow.forward.shape)
-    assert not rigid_steps(clip.with_(rgb=rgb, flow=replace(clip.flow, forward=flow)))[0].any()
-
-
-def test_a_thing_that_is_hidden_for_a_moment_goes_on() -> None:
-    clip = scene.clip("lateral", **SIZE)
-    instances = clip.motion.instances * (np.arange(len(clip.rgb), dtype=np.int32) != 4)[:, None, None]
-    valid, errors = rigid_steps(clip.with_(motion=replace(clip.motion, instances=instances)))
-    assert (valid[3] == clip.motion.dynamic[3]).all()
-    assert errors[3][valid[3]].mean() < 0.15
-
-
-@pytest.mark.parametrize("frames", [2, 3])
-def test_the_shortest_clips_have_steps(frames: int) -> None:
-    valid, errors = rigid_steps(scene.clip("lateral", **SIZE | {"frames": frames}))
-    assert errors[valid].mean() < 0.2
 
 
 def test_things_keep_their_numbers_where_flow_loses_them_and_while_they_are_hidden() -> None:

@@ -19,7 +19,7 @@ import json
 import sys
 import time
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -148,7 +148,7 @@ def clips(focals: bool, only: list[str] | None) -> Iterator[tuple[str, Annotated
 
 
 def patterned(seed: int) -> tuple[str, AnnotatedClip, Truth]:
-    """33 frames at 8, 24 or 12 a second, by the seed. Scene flow is judged on what does not bend."""
+    """33 frames at 8, 24 or 12 a second, by the seed."""
     fps = (8.0, 24.0, 12.0)[seed % 3]
     world = Mujoco(patterned=True, height=240, width=320, frames=34, fps=fps).open(f"mujoco://{seed:06d}")
     frames, steps = [], []
@@ -160,26 +160,33 @@ def patterned(seed: int) -> tuple[str, AnnotatedClip, Truth]:
         for part in ("rgb", "z", "instances", "world_from_cam", "intrinsics")
     )
     moves = np.linalg.norm(steps, axis=-1) > np.maximum(movers.LEAST_M, movers.LEAST_OF_Z * z)
-    name, clip, truth = filmed(f"patterned-{seed}", rgb, fps, poses, intrinsics=lenses, dynamic=moves, instances=things)
-    rigid = {
-        "pairs": np.stack((truth.frames[:-1], truth.frames[1:]), -1),
-        "scene_flow": (np.stack(steps[:-1]) @ poses[0, :3, :3]).astype(np.float32),
-        "scene_flow_valid": things[:-1] < world.first_soft,
-    }
-    return name, clip, replace(truth, z=z, valid=z > 0, **rigid)
+    true = {"intrinsics": lenses, "dynamic": moves, "instances": things, "z": z}
+    return filmed(f"patterned-{seed}", rgb, fps, poses, np.stack(steps), things < world.first_soft, **true)
 
 
 def path_traced(seed: int) -> tuple[str, AnnotatedClip, Truth]:
     """A room of `traced.py`."""
-    rgb, things, poses = traced.room(seed)
+    rgb, things, poses, z, steps = traced.room(seed)
     lenses = np.tile((traced.FOCAL, traced.FOCAL, traced.WIDTH / 2, traced.HEIGHT / 2), (len(rgb), 1))
-    return filmed(f"traced-{seed}", rgb, 24.0, poses, intrinsics=lenses, dynamic=things > 0, instances=things)
+    true = {"intrinsics": lenses, "dynamic": things > 0, "instances": things, "z": z}
+    return filmed(f"traced-{seed}", rgb, 24.0, poses, steps, things < traced.CLOTH, **true)
 
 
-def filmed(name: str, rgb: np.ndarray, fps: float, poses: np.ndarray, **true: Any) -> tuple[str, AnnotatedClip, Truth]:
-    """Rendered frames as a video file has them, and their truth."""
-    numbers, path = np.arange(len(rgb)), np.linalg.inv(poses[0]) @ poses
-    truth = WithThings(name=name, frames=numbers, world_from_cam=path, pairs=np.zeros((0, 2), np.int64), **true)
+def filmed(
+    name: str, rgb: np.ndarray, fps: float, poses: np.ndarray, steps: np.ndarray, rigid: np.ndarray, **true: Any
+) -> tuple[str, AnnotatedClip, Truth]:
+    """Rendered frames as a video file has them, and their truth. Scene flow is judged on what does not bend."""
+    numbers = np.arange(len(rgb))
+    truth = WithThings(
+        name=name,
+        frames=numbers,
+        world_from_cam=np.linalg.inv(poses[0]) @ poses,
+        valid=true["z"] > 0,
+        pairs=np.stack((numbers[:-1], numbers[1:]), -1),
+        scene_flow=(steps[:-1] @ poses[0, :3, :3]).astype(np.float32),
+        scene_flow_valid=rigid[:-1],
+        **true,
+    )
     return name, AnnotatedClip(id=name, rgb=compressed(rgb, crf=20), fps=fps, source=name, frames=numbers), truth
 
 

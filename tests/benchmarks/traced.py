@@ -3,21 +3,33 @@
 It needs `pip install mitsuba`. Up is z.
 """
 
+from typing import NamedTuple
+
 import cv2
 import numpy as np
 
 from annotate.datasets import simulated
 
 FRAMES, HEIGHT, WIDTH, FOCAL = 25, 240, 320, 300.0
-KNOTS = 24
+KNOTS, CLOTH = 24, 4
 
 
-def room(seed: int) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Frames, the number of the mover at each pixel, and world_from_cam. By the seed the camera passes, circles or stands."""
+class Frames(NamedTuple):
+    rgb: np.ndarray
+    things: np.ndarray
+    """The number of the mover at each pixel; the cloth has `CLOTH`."""
+    world_from_cam: np.ndarray
+    z: np.ndarray
+    steps: np.ndarray
+    """Scene flow of what is rigid, in the world."""
+
+
+def room(seed: int) -> Frames:
+    """By the seed the camera passes, circles or stands."""
     import mitsuba as mi
 
     mi.set_variant("scalar_rgb")
-    frames, things, path = [], [], []
+    frames = []
     for t in np.arange(FRAMES) - FRAMES // 2:
         angle, side = 0.012 * t * (seed % 3 == 1), 0.03 * t * (seed % 3 == 0)
         eye, aim = np.array((4.2 * np.sin(angle) + side, -4.2 * np.cos(angle), 1.7)), np.array((0.6 * side, 0, 0.7))
@@ -34,12 +46,18 @@ def room(seed: int) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
         scene = mi.load_dict({"type": "scene", "sensor": sensor, "lamp": lamp, **named}, optimize=False)
         lit = {"type": "aov", "aovs": "a:albedo", "lit": {"type": "direct", "bsdf_samples": 0}}
         light = np.array(mi.render(scene, integrator=mi.load_dict(lit), spp=4))
-        frames.append(((light[..., :3] + 0.3 * light[..., -3:]).clip(0, 1) ** (1 / 2.2) * 255).astype(np.uint8))
-        index = np.array(mi.render(scene, integrator=mi.load_dict({"type": "aov", "aovs": "i:shape_index"}), spp=1))
+        rgb = ((light[..., :3] + 0.3 * light[..., -3:]).clip(0, 1) ** (1 / 2.2) * 255).astype(np.uint8)
+        where = mi.load_dict({"type": "aov", "aovs": "p:position,i:shape_index"})
+        hit = np.array(mi.render(scene, integrator=where, spp=1))
+        points, index, pose = hit[..., -4:-1], hit[..., -1].round().astype(int), simulated.look_at(eye, aim)
         numbers = [0, *(max(int(shape.id().removeprefix("shape")) + 1 - len(still), 0) for shape in scene.shapes())]
-        things.append(np.array(numbers, np.int32)[index[..., -1].round().astype(int)])
-        path.append(simulated.look_at(eye, aim))
-    return np.stack(frames), np.stack(things), np.stack(path)
+        things, steps = np.array(numbers, np.int32)[index], np.zeros_like(points)
+        later = _shapes(mi, np.random.default_rng(seed), t + 1.0)[1]
+        for number, (now, then) in enumerate(zip(movers[:-1], later), 1):
+            move = np.array((then["to_world"] @ now["to_world"].inverse()).matrix) - np.eye(4)
+            steps[things == number] = points[things == number] @ move[:3, :3].T + move[:3, 3]
+        frames.append((rgb, things, pose, ((points - eye) @ pose[:3, 2] * (index > 0)).astype(np.float32), steps))
+    return Frames(*map(np.stack, zip(*frames)))
 
 
 def _shapes(mi, rng: np.random.Generator, t: float) -> tuple[list, list]:

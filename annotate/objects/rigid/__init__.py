@@ -1,0 +1,1 @@
+"""Rigid things: their ways through space, and the labels that follow from them."""

@@ -1,0 +1,103 @@
+"""The ways of all things that move, as far as they are rigid and have a depth."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+
+import numpy as np
+from jaxtyping import Float64, Int32, Int64
+
+from annotate.objects.rigid import start
+from annotate.objects.rigid.adjust import adjust
+from annotate.objects.rigid.body import Body, body
+from annotate.objects.rigid.course import Course
+from annotate.objects.rigid.start import Step
+from shared.clip import AnnotatedClip
+
+HIDDEN = 0.5
+"""Share of its pixels that a thing loses when it is hidden: it goes on as before and after then, though no picture tells."""
+MOMENT = 8
+"""Frames between two steps that were seen, at most."""
+FOUND = 0.25
+"""Share of its patches that must be where a step says. With fewer, steps are off by half their length or more."""
+
+Points = Float64[np.ndarray, "N 3"]
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Seen:
+    """The columns and rows of a thing's pixels in one frame, and their points in the world."""
+
+    places: Int64[np.ndarray, "N 2"]
+    points: Points
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Move:
+    """A thing from one frame to the next, in the world: its points go to `point @ turn.T + shift`."""
+
+    now: Seen
+    then: Seen | None
+    turn: Float64[np.ndarray, "3 3"]
+    shift: Float64[np.ndarray, " 3"]
+    sure: bool
+    """If not, it is too rough for scene flow, though flow is no better."""
+    lost: bool
+    """See `Step.lost`."""
+
+
+Way = Mapping[int, Move]
+"""By the frame that each begins in."""
+
+
+def ways(clip: AnnotatedClip) -> list[Way]:
+    """A thing that is lost for more than a moment has several."""
+    assert clip.motion is not None
+    instances, cameras = clip.motion.instances, clip.cameras
+    if instances is None or cameras is None or clip.depth is None:
+        return []
+    numbers = np.unique(instances[clip.motion.dynamic & clip.depth.valid & (instances > 0)])
+    bodies = {int(n): [body(clip, t, one == n) for t, one in enumerate(instances)] for n in numbers}
+    steps = _steps(clip, instances, bodies)
+    courses = [Course(bodies[number], run, cameras) for number, of_one in steps.items() for run in _runs(of_one)]
+    return [dict(_moves(course, found)) for course, found in zip(courses, adjust(courses, clip.rgb))]
+
+
+def _steps(
+    clip: AnnotatedClip, instances: Int32[np.ndarray, "T H W"], bodies: Mapping[int, Sequence[Body | None]]
+) -> dict[int, dict[int, Step]]:
+    """First guesses, by the number of the thing and of the frame."""
+    steps = defaultdict[int, dict[int, Step]](dict)
+    for t, pictures in enumerate(pairwise(map(start.picture, clip.rgb)) if bodies else ()):
+        for number, of_one in bodies.items():
+            now = of_one[t]
+            if step := now and start.step(clip, t, now, pictures, instances[t + 1] == number, steps[number].get(t - 1)):
+                steps[number][t] = step
+    return steps
+
+
+def _runs(steps: Mapping[int, Step]) -> Iterator[dict[int, Step]]:
+    """Those between which a thing is lost for a moment at most."""
+    frames = np.array(list(steps))
+    for run in np.split(frames, np.flatnonzero(np.diff(frames) > MOMENT) + 1) if steps else ():
+        yield {int(t): steps[t] for t in run}
+
+
+def _moves(course: Course, found: Float64[np.ndarray, " S"]) -> Iterator[tuple[int, Move]]:
+    """Those in which the thing is rigid, each with the frame that it begins in."""
+    steps, (turns, shifts) = course.steps, course.poses.between(np.s_[:-1], np.s_[1:])
+    seen = (one and _seen(course, n, one) for n, one in enumerate(course.bodies))
+    for t, (now, then), turn, shift, share in zip(course.frames, pairwise(seen), turns, shifts, found):
+        if now is None:
+            continue
+        hidden = min(steps) < t < max(steps) and (then is None or len(then.places) < HIDDEN * len(now.places))
+        sure, lost = bool(hidden or share > FOUND), t in steps and steps[t].lost
+        if sure or t in steps:
+            yield t, Move(now=now, then=then, turn=turn, shift=shift, sure=sure, lost=lost)
+
+
+def _seen(course: Course, n: int, one: Body) -> Seen:
+    z = np.exp(course.surfaces.log_z(one.places[None], slice(n, n + 1))[0])
+    p_cam = one.points * (z / one.points[:, 2])[:, None]
+    return Seen(places=one.places, points=p_cam @ course.axes[n].T + course.eye[n])
