@@ -280,11 +280,13 @@ def area(views: Views, static: Float[Tensor, "K N"]) -> float:
 
 
 def refine(views: Views, best: Solved, free_focal: bool) -> Solved:
-    """Twice the nodes each way, a few iterations."""
+    """Twice the nodes each way, a few iterations. Neighbors differ half as much, and are smoothed twice as much."""
     raw = keyframes.make_problem(views.pairs, views.keys, views.edges, FINE, views.device)
     static = enlarged(best.static, views.raw.grid, raw.grid)
     state = replace(best.state, inverse_depth=enlarged(best.state.inverse_depth, views.raw.grid, raw.grid))
-    how = Solve(iterations=6, focal=free_focal, focal_prior=views.focal_prior if free_focal else None, smoothing=LITTLE)
+    how = Solve(
+        iterations=6, focal=free_focal, focal_prior=views.focal_prior if free_focal else None, smoothing=2 * LITTLE
+    )
     state, fit = bundle.solve(epipolar.weighted(raw, static), state, how)
     return replace(best, state=state, fit=fit)
 
