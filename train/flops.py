@@ -32,12 +32,15 @@ class Transformer:
     text_tokens: int = TEXT_TOKENS
     side: int = 16
     """Pixels along each side of a token."""
+    detail: int = 1
+    """So many times as fine as it generates, a painter makes the video: see `ModelConfig`."""
     layer_weights: float = 12.0
     """Weights of a layer that multiply every video token, in units of width squared: 4 of attention and 8 of the MLP."""
 
     def tokens(self, size: Size) -> int:
         """Text and video tokens of one sample. A video token covers four frames; the first frame has its own."""
-        return self.text_tokens + num_keys(size.frames) * (size.height // self.side) * (size.width // self.side)
+        frames, side = (size.frames - 1) // self.detail + 1, self.side * self.detail
+        return self.text_tokens + num_keys(frames) * (size.height // side) * (size.width // side)
 
     def linear(self, tokens: int) -> float:
         """FLOPs of the projections in one forward pass: two for each weight and token."""
@@ -78,6 +81,7 @@ def transformer(models: Models) -> Transformer:
         width=width,
         text_tokens=getattr(config, "max_text_seq_length", 0),
         side=models.base.side,
+        detail=models.config.detail,
         layer_weights=models.base.layer_weights(models.dit),
     )
 
@@ -93,7 +97,7 @@ def decoder_forward(config: DecoderConfig, size: Size, channels: int = 16, cell:
 
 
 def per_sample(models: Models, trained: set[str], size: Size) -> float:
-    """FLOPs of a training step on one sample, counting only the networks that are trained."""
+    """FLOPs of a training step on one sample, counting the transformer and the decoder if they are trained."""
     total = 0.0
     if "dit" in trained:
         shape = transformer(models)

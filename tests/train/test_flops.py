@@ -8,7 +8,7 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.utils.flop_counter import FlopCounterMode
 
 from train.config import SIZES, ModelConfig, Size
-from train.flops import Meter, Transformer, decoder_forward, peak
+from train.flops import Meter, Transformer, decoder_forward, peak, per_sample
 from train.models.parts import build
 
 BASE = Transformer()
@@ -61,3 +61,10 @@ def test_the_decoder_is_counted_where_it_works():
 def test_a_cpu_has_no_peak_to_compare_with():
     assert peak(torch.device("cpu")) is None
     assert "mfu" not in Meter(build(ModelConfig()), {"dit"}, torch.device("cpu"), 1).read()
+
+
+def test_a_painter_that_adds_detail_adds_no_tokens() -> None:
+    with torch.device("meta"):
+        plain, fine = (build(ModelConfig(painter=True, detail=detail)) for detail in (1, 2))
+    small, large = Size(frames=9, height=64, width=96), Size(frames=17, height=128, width=192)
+    assert per_sample(fine, {"dit"}, large) == per_sample(plain, {"dit"}, small)
