@@ -66,7 +66,7 @@ class RawDepth(Depth):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class NetworkDepth(Depth):
-    """A network's depth after the join. What the motion of a rigid thing tells takes its place; other depth stays."""
+    """A network's depth after the join. The way of a rigid thing corrects it; other depth stays."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

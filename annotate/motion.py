@@ -14,6 +14,7 @@ from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel, NetworkDepth
 from annotate.objects import outlines
+from annotate.objects.rigid.move import Way
 from annotate.weights import Network, device_of
 from shared import clip as clips
 from shared.clip import AnnotatedClip, Flow
@@ -98,12 +99,12 @@ def _fill_scene_flow(clip: AnnotatedClip, config: Motion, estimated: str) -> Ann
     assert clip.motion is not None
     assert clip.flow is not None
     assert clip.key_flow is not None
-    from annotate.objects.rigid import labels, ways
+    from annotate.objects.rigid import labels
 
     motion = clip.motion
     scores: dict[str, float] = {}
     known = motion.scene_flow_valid
-    rigid = ways.ways(clip) if config.objects != "none" else []
+    rigid = _ways(clip) if config.objects != "none" else []
     flow, key_flow = (
         labels.mended_flow(clip, rigid, one) if one.source == estimated else one for one in (clip.flow, clip.key_flow)
     )
@@ -122,6 +123,12 @@ def _fill_scene_flow(clip: AnnotatedClip, config: Motion, estimated: str) -> Ann
         scores |= {f"motion_kept_key_{name}": share for name, share in shares.items()}
     scores["motion_dynamic"] = float(motion.dynamic.mean())
     return clip.with_(flow=flow, key_flow=key_flow, motion=motion, scores=scores)
+
+
+def _ways(clip: AnnotatedClip) -> list[Way]:
+    from annotate.objects.rigid.ways import ways  # not at the top: every first clip would wait for scipy
+
+    return ways(clip)
 
 
 def scene_flow(

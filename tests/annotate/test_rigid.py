@@ -1,5 +1,7 @@
 """Rigid things: their ways through space, and the labels that follow from them."""
 
+import subprocess
+import sys
 from dataclasses import replace
 
 import cv2
@@ -82,15 +84,15 @@ def test_the_shortest_clips_have_steps(frames: int) -> None:
     assert errors[valid].mean() < 0.2
 
 
-def test_a_box_that_a_network_took_for_flat_gets_its_shape_and_true_depth_stays() -> None:
+def test_a_box_that_a_network_took_for_flat_and_receding_goes_right_and_true_depth_stays() -> None:
     true = scene.clip("orbit", **SIZE)
-    box = true.motion.dynamic
-    flat = np.stack([np.where(mask, np.median(z[mask]), z) for mask, z in zip(box, true.depth.z)])
+    box, drift = true.motion.dynamic, np.exp(np.linspace(-0.04, 0.04, len(true.rgb), dtype=np.float32))
+    flat = np.stack([np.where(mask, more * np.median(z[mask]), z) for mask, z, more in zip(box, true.depth.z, drift)])
     masks = true.with_(motion=Motion.of_masks(box, "masks", instances=true.motion.instances))
     motion, flow = MotionConfig(objects="sam2").load(), Dis().load()
     clip = motion(masks.with_(depth=NetworkDepth(**vars(true.depth) | {"z": flat})), flow)
-    before, after = (np.abs(z - true.depth.z)[box].mean() for z in (flat, clip.depth.z))
-    assert after < 0.6 * before
+    left = [np.median(found[mask] / z[mask]) for mask, found, z in zip(box, clip.depth.z, true.depth.z)]
+    assert np.ptp(left) < np.ptp(drift) / 4
     assert (clip.depth.z == flat)[~box].all()
     off, length = (np.linalg.norm(true.motion.scene_flow - one, axis=-1) for one in (clip.motion.scene_flow, 0))
     assert clip.motion.scene_flow_valid[box[:-1]].all()
@@ -130,3 +132,8 @@ def test_equations_of_frames_solve_as_one_large_system_does() -> None:
             wanted.append(-errors.values[n] * np.sqrt(weight[n]))
     expected = np.linalg.lstsq(np.concatenate(rows), np.concatenate(wanted))[0]
     np.testing.assert_allclose(equations.solved().ravel(), expected, atol=1e-10)
+
+
+def test_a_clip_without_things_does_not_wait_for_scipy() -> None:
+    program = "import sys, annotate.motion, annotate.objects.rigid.labels; assert 'scipy' not in sys.modules"
+    assert not subprocess.run([sys.executable, "-c", program], check=False).returncode

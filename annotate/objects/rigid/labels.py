@@ -6,7 +6,7 @@ from dataclasses import replace
 import numpy as np
 from jaxtyping import Bool, Float32, Int64
 
-from annotate.objects.rigid.ways import Move, Points, Way
+from annotate.objects.rigid.move import Move, Points, Way
 from shared.clip import AnnotatedClip, Depth, Flow
 
 
@@ -42,16 +42,20 @@ def mended_flow(clip: AnnotatedClip, of_things: list[Way], flow: Flow) -> Flow:
 
 
 def mended_depth(clip: AnnotatedClip, of_things: list[Way]) -> Depth:
-    """The clip's depth, with that of each thing where it moves: so its scene flow ends on its surface in the next frame."""
+    """The clip's depth, with each thing that moves as far away as its way says: so its scene flow ends on it in the next frame.
+
+    Its shape stays, which a network draws finer.
+    """
     assert clip.cameras is not None
     assert clip.depth is not None
     assert clip.motion is not None
     z = clip.depth.z.copy()
     for start, (move,) in _spans(of_things, 1):
         for t, seen in enumerate((move.now, move.then), start):
-            if seen is not None:
-                pose, own = clip.cameras.world_from_cam[t], clip.motion.dynamic[t][*seen.places.T[::-1]]
-                z[t][*seen.places[own].T[::-1]] = (seen.points[own] - pose[:3, 3]) @ pose[:3, 2]
+            if seen is not None and move.sure:
+                pose, (u, v) = clip.cameras.world_from_cam[t], seen.places.T
+                stored, own = clip.depth.z[t, v, u], clip.motion.dynamic[t, v, u]
+                z[t, v[own], u[own]] = stored[own] * np.median((seen.points - pose[:3, 3]) @ pose[:3, 2] / stored)
     return replace(clip.depth, z=z)
 
 

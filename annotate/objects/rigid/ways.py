@@ -2,16 +2,16 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import pairwise
 
 import numpy as np
-from jaxtyping import Float64, Int32, Int64
+from jaxtyping import Float64, Int32
 
 from annotate.objects.rigid import start
 from annotate.objects.rigid.adjust import adjust
 from annotate.objects.rigid.body import Body, body
 from annotate.objects.rigid.course import Course
+from annotate.objects.rigid.move import Move, Seen, Way
 from annotate.objects.rigid.start import Step
 from shared.clip import AnnotatedClip
 
@@ -21,34 +21,6 @@ MOMENT = 8
 """Frames between two steps that were seen, at most."""
 FOUND = 0.25
 """Share of its patches that must be where a step says. With fewer, steps are off by half their length or more."""
-
-Points = Float64[np.ndarray, "N 3"]
-
-
-@dataclass(frozen=True, kw_only=True, eq=False)
-class Seen:
-    """The columns and rows of a thing's pixels in one frame, and their points in the world."""
-
-    places: Int64[np.ndarray, "N 2"]
-    points: Points
-
-
-@dataclass(frozen=True, kw_only=True, eq=False)
-class Move:
-    """A thing from one frame to the next, in the world: its points go to `point @ turn.T + shift`."""
-
-    now: Seen
-    then: Seen | None
-    turn: Float64[np.ndarray, "3 3"]
-    shift: Float64[np.ndarray, " 3"]
-    sure: bool
-    """If not, it is too rough for scene flow, though flow is no better."""
-    lost: bool
-    """See `Step.lost`."""
-
-
-Way = Mapping[int, Move]
-"""By the frame that each begins in."""
 
 
 def ways(clip: AnnotatedClip) -> list[Way]:
