@@ -49,6 +49,7 @@ def adjust(courses: Sequence[Course], rgb: UInt8[np.ndarray, "T H W 3"]) -> list
         for course in courses:
             patches = Patches(course.bodies, [pictures[t] for t in course.frames], level.spacing_px)
             found.append(_Adjustment(course, patches).run(level.rounds))
+            course.rescale()
     return found
 
 

@@ -8,7 +8,7 @@ from jaxtyping import Float64
 from annotate.objects.rigid.body import Body
 from annotate.objects.rigid.poses import Poses
 from annotate.objects.rigid.start import Step
-from annotate.objects.rigid.surfaces import Surfaces
+from annotate.objects.rigid.surfaces import NODES, Surfaces
 from shared.clip import Cameras
 
 BEYOND = 4
@@ -28,6 +28,16 @@ class Course:
         self.bodies = [bodies[t] for t in self.frames]
         self.axes, self.eye, self.lens = axes[self.frames], eye[self.frames], cameras.intrinsics[self.frames]
         self.surfaces = Surfaces(self.bodies, self.lens[0, 0])
+
+    def log_z(self, n: int, body: Body) -> Float64[np.ndarray, " N"]:
+        """Of the pixels of its n-th frame."""
+        return self.surfaces.log_z(body.places[None], slice(n, n + 1))[0]
+
+    def rescale(self) -> None:
+        """To its stored depth. A smaller thing that is nearer looks the same, and steadiness prefers it."""
+        more = np.median([one.log_z - np.median(self.log_z(n, one)) for n, one in enumerate(self.bodies) if one])
+        self.surfaces.improve(np.full((len(self.frames), NODES**2), more))
+        self.poses.middle += (self.poses.middle - self.eye) * np.expm1(more)
 
 
 def _filled(known: Mapping[int, np.ndarray], frames: range) -> Float64[np.ndarray, "F _"]:

@@ -70,6 +70,5 @@ def _moves(course: Course, found: Float64[np.ndarray, " S"]) -> Iterator[tuple[i
 
 
 def _seen(course: Course, n: int, one: Body) -> Seen:
-    z = np.exp(course.surfaces.log_z(one.places[None], slice(n, n + 1))[0])
-    p_cam = one.points * (z / one.points[:, 2])[:, None]
+    p_cam = one.points * (np.exp(course.log_z(n, one)) / one.points[:, 2])[:, None]
     return Seen(places=one.places, points=p_cam @ course.axes[n].T + course.eye[n])
