@@ -280,12 +280,12 @@ def area(views: Views, static: Float[Tensor, "K N"]) -> float:
 
 
 def refine(views: Views, best: Solved, free_focal: bool) -> Solved:
-    """Twice the nodes each way, a few iterations. Neighbors differ half as much, and are smoothed twice as much."""
+    """Twice the nodes each way, a few iterations. More smoothing helps behind a mover that keeps pace, and harms orbits."""
     raw = keyframes.make_problem(views.pairs, views.keys, views.edges, FINE, views.device)
     static = enlarged(best.static, views.raw.grid, raw.grid)
     state = replace(best.state, inverse_depth=enlarged(best.state.inverse_depth, views.raw.grid, raw.grid))
     how = Solve(
-        iterations=6, focal=free_focal, focal_prior=views.focal_prior if free_focal else None, smoothing=2 * LITTLE
+        iterations=6, focal=free_focal, focal_prior=views.focal_prior if free_focal else None, smoothing=1.5 * LITTLE
     )
     state, fit = bundle.solve(epipolar.weighted(raw, static), state, how)
     return replace(best, state=state, fit=fit)

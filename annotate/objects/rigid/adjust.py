@@ -136,7 +136,7 @@ class _View:
         p_cam = arms @ (self._turn.swapaxes(1, 2) @ axes)[:, None].astype(np.float32) + origin[:, None].astype(
             np.float32
         )
-        z = p_cam[..., 2:].clip(1e-3)
+        z = p_cam[..., 2:].clip(1e-3 * np.abs(self._arm).mean())
         flat = p_cam[..., :2] / z
         self.places = flat * lens[..., :2] + lens[..., 2:] - 0.5
         to_cam, z, flat = axes.swapaxes(1, 2)[:, None], z[:, :, CENTER, None], flat[:, :, CENTER, :, None]
