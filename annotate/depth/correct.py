@@ -85,13 +85,13 @@ class Corrections:
     def at(self, t: int, u: np.ndarray, v: np.ndarray) -> Float[np.ndarray, "N C"]:
         """Of each of them, how much these pixel positions take."""
         height, width = self.log_z.shape[1:]
-        rows, columns = _hats(v, height, FIELD[0]), _hats(u, width, FIELD[1])
+        rows, columns = hats(v / height, FIELD[0]), hats(u / width, FIELD[1])
         factors = (rows[:, :, None] * columns[:, None]).reshape(len(u), FIELD[0] * FIELD[1])
         return np.column_stack((factors, np.exp(self.middle - self.log_z[t, v.astype(int), u.astype(int)])))
 
     def pixels(self, solved: Float64[np.ndarray, "T C"]) -> Float32[np.ndarray, "T H W"]:
         """Of every pixel."""
-        rows, columns = (_hats(np.arange(n) + 0.5, n, k) for n, k in zip(self.log_z.shape[1:], FIELD))
+        rows, columns = (hats((np.arange(n) + 0.5) / n, k) for n, k in zip(self.log_z.shape[1:], FIELD))
         factors = np.einsum("vr,trc,uc->tvu", rows, solved[:, :-1].reshape(-1, *FIELD), columns, optimize=True)
         return (factors + solved[:, -1, None, None] * np.exp(self.middle - self.log_z)).astype(np.float32)
 
@@ -213,9 +213,9 @@ def _grid(size: tuple[int, int]) -> tuple[np.ndarray, np.ndarray]:
     return v.ravel(), u.ravel()
 
 
-def _hats(at: np.ndarray, length: int, count: int) -> Float[np.ndarray, "N K"]:
-    """Linear interpolation between `count` values spread over `length` pixels."""
-    return np.clip(1 - np.abs(at[:, None] / length * (count - 1) - np.arange(count)), 0, None)
+def hats(shares: Float[np.ndarray, "*any"], count: int) -> Float[np.ndarray, "*any K"]:
+    """Linear interpolation between `count` values spread from 0 to 1."""
+    return np.clip(1 - np.abs(shares[..., None] * (count - 1) - np.arange(count)), 0, None)
 
 
 def _sharpened(

@@ -50,12 +50,13 @@ def mended_depth(clip: AnnotatedClip, of_things: list[Way]) -> Depth:
     assert clip.depth is not None
     assert clip.motion is not None
     z = clip.depth.z.copy()
-    for start, (move,) in _spans(of_things, 1):
-        for t, seen in enumerate((move.now, move.then), start):
-            if seen is not None and move.sure:
-                pose, (u, v) = clip.cameras.world_from_cam[t], seen.places.T
-                stored, own = clip.depth.z[t, v, u], clip.motion.dynamic[t, v, u]
-                z[t, v[own], u[own]] = stored[own] * np.median((seen.points - pose[:3, 3]) @ pose[:3, 2] / stored)
+    for way in of_things:
+        sure = {t: move for t, move in way.items() if move.sure}
+        ends = {t + 1: move.then for t, move in sure.items() if move.then}
+        for t, seen in (ends | {t: move.now for t, move in sure.items()}).items():
+            pose, (u, v) = clip.cameras.world_from_cam[t], seen.places.T
+            stored, own = clip.depth.z[t, v, u], clip.motion.dynamic[t, v, u]
+            z[t, v[own], u[own]] = stored[own] * np.median((seen.points - pose[:3, 3]) @ pose[:3, 2] / stored)
     return replace(clip.depth, z=z)
 
 

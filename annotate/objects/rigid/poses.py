@@ -54,7 +54,8 @@ class Poses:
         shift, turn = (np.broadcast_to(part, (len(eye), 3, UNKNOWNS)) for part in np.split(np.eye(UNKNOWNS), 2))
         step, turned = Linear(values=self.middle, slopes={0: shift}).change(), self.between(np.s_[:-1], np.s_[1:])[0]
         spin = Linear(values=Rotation.from_matrix(turned).as_rotvec(), slopes={0: -turned @ turn[1:], 1: turn[1:]})
-        faster, jerk, spun = step.change(), step.change().change(), spin.change()
+        faster, spun = step.change(), spin.change()
+        jerk = faster.change()
         nearing, jolt = faster.along(ray[1:-1]), jerk.along(ray[2:-1])
         yield step.along(ray[:-1]), _squares(step) + (SLOW * unit) ** 2
         yield faster, _squares(faster) + (SLOW * unit) ** 2

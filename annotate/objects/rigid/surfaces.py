@@ -4,9 +4,10 @@ from collections.abc import Sequence
 
 import cv2
 import numpy as np
-from jaxtyping import Float, Float64, Real
+from jaxtyping import Float64, Real
 from scipy import ndimage
 
+from annotate.depth.correct import hats
 from annotate.nearest import nearest
 from annotate.objects.rigid.body import Body
 from annotate.objects.rigid.equations import Linear
@@ -39,12 +40,12 @@ class Surfaces:
 
     def slopes(self, places: Real[np.ndarray, "F N 2"], frames: slice = slice(None)) -> Float64[np.ndarray, "F N K"]:
         """How ln z changes with each node."""
-        columns, rows = np.moveaxis(_hats(self._shares(places, frames)), 2, 0)
+        columns, rows = np.moveaxis(hats(self._shares(places, frames), NODES), 2, 0)
         return (rows[..., None] * columns[..., None, :]).reshape(*places.shape[:2], -1)
 
     def improve(self, unknowns: Float64[np.ndarray, "F K"]) -> None:
-        hats = _hats(np.linspace(0, 1, CELLS))
-        self._log_z += hats @ unknowns.reshape(-1, NODES, NODES) @ hats.T
+        spread = hats(np.linspace(0, 1, CELLS), NODES)
+        self._log_z += spread @ unknowns.reshape(-1, NODES, NODES) @ spread.T
 
     def roughness(self) -> tuple[Linear, Float64[np.ndarray, "F 1"]]:
         """The bends of the next correction, with their variance: so nodes that no patch tells go with their neighbors."""
@@ -65,8 +66,3 @@ def _guess(body: Body) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     log_z[*(body.places - corner).T[::-1]] = np.log(body.points[:, 2])
     log_z = cv2.GaussianBlur(log_z.ravel()[nearest(np.isfinite(log_z))[1]], (0, 0), 1)
     return corner - 0.5, size, cv2.resize(log_z, (CELLS, CELLS))
-
-
-def _hats(shares: Float[np.ndarray, "*any"]) -> Float64[np.ndarray, "*any K"]:
-    """Linear interpolation between the nodes of one side."""
-    return (1 - np.abs(shares[..., None] * (NODES - 1) - np.arange(NODES))).clip(0)
