@@ -79,10 +79,10 @@ def _as_filmed(rng: Generator, rgb: UInt8[np.ndarray, "T H W 3"]) -> UInt8[np.nd
 
 
 def compressed(rgb: UInt8[np.ndarray, "T H W 3"], crf: int) -> UInt8[np.ndarray, "T H W 3"]:
-    """Through H.264."""
+    """Through H.264. Left to choose by the processor, the encoder gives other pixels each time on one with AVX-512."""
     buffer = io.BytesIO()
     with av.open(buffer, "w", format="mp4") as out:
-        stream: Any = out.add_stream("libx264", rate=8, options={"crf": str(crf)})
+        stream: Any = out.add_stream("libx264", rate=8, options={"crf": str(crf), "x264-params": "cpu-independent=1"})
         stream.height, stream.width, stream.pix_fmt = rgb.shape[1], rgb.shape[2], "yuv420p"
         for frame in rgb:
             out.mux(stream.encode(av.VideoFrame.from_ndarray(np.ascontiguousarray(frame), format="rgb24")))
