@@ -110,16 +110,17 @@ def estimate(
 ) -> Estimate:
     """Cameras of a clip from flow between its frames; bundle adjustment on `device`. Focal lengths are in working pixels.
 
-    `seen_focal` is what a depth network saw: it is taken where the flow tells none.
+    `seen_focal` is what a depth network saw: it is taken where the flow tells it but weakly, or not at all.
     """
-    found = _estimate(pairs, known_focal, device, seen_focal or PRIOR * max(pairs.size))
+    found = _estimate(pairs, known_focal, device, seen_focal)
     if found.focal_source != "prior" or seen_focal is None:
         return found
     flags = tuple(flag for flag in found.flags if flag != "focal_weak")
     return replace(found, focal_source="network", focal_rel_ci=NETWORK_REL_CI, flags=flags)
 
 
-def _estimate(pairs: PairFlows, known_focal: float | None, device: str, guess: float) -> Estimate:
+def _estimate(pairs: PairFlows, known_focal: float | None, device: str, seen_focal: float | None) -> Estimate:
+    guess = seen_focal or PRIOR * max(pairs.size)
     prior = known_focal or guess
     if len(pairs.rgb) == 1:
         return _still(1, prior, known_focal, {})
@@ -144,7 +145,7 @@ def _estimate(pairs: PairFlows, known_focal: float | None, device: str, guess: f
     if known_focal is not None:
         return _moving(views, turned, solved, "given", False)
     weak = focal.is_weak(solved.state, views.raw, solved.fit, best.profile)
-    if weak and not focal.is_held(solved.state, views.raw, best.profile):
+    if weak and (seen_focal or not focal.is_held(solved.state, views.raw, best.profile)):
         solved = refine(views, replace(coarse(views, prior, best.state), profile=best.profile), False)
         return _moving(views, turned, solved, "prior", True)
     return _moving(views, turned, replace(solved, profile=bent(views, best)), "self_calibrated", weak)

@@ -9,7 +9,8 @@ import pytest
 import scene
 import torch
 
-from annotate.cameras import keyframes
+from annotate.annotator import RawDepth
+from annotate.cameras import focal, keyframes
 from annotate.cameras.flow_ba import FlowBA
 from annotate.flow.dis import Dis
 from shared.clip import AnnotatedClip, Cameras
@@ -88,6 +89,21 @@ def test_a_plane_leaves_the_focal_length_in_doubt() -> None:
     assert "focal_weak" in flags.split(",")
     assert share > 0.9
     assert scores("orbit")[1] < 0.8
+
+
+@pytest.mark.parametrize(("width", "source"), [(0.01, "self_calibrated"), (0.08, "network")])
+def test_a_networks_focal_length_is_taken_where_flow_holds_it_but_weakly(
+    width: float, source: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`width`: of the cost's valley. No small scene has a wide one that still holds."""
+    lift = 0.01 * focal.PUSH**2 / width**2
+    valley = focal.Profile(here=0.5, below=0.5 + lift, above=0.5 + lift, noise_ratio=1.0)
+    monkeypatch.setattr(focal, "profile", lambda *_: valley)
+    clip = bare(scene.clip("orbit", **SMALL))
+    depth = RawDepth.of_frames(np.ones((1, 120, 160), np.float32), [0], 12, metric=False, source="net", focal_px=160.0)
+    cameras = FlowBA().load()(clip.with_(depth=depth), Dis().load()).cameras
+    assert cameras.focal_source == source
+    assert (cameras.intrinsics[0, 0] == pytest.approx(160)) == (source == "network")
 
 
 def test_one_frame_is_a_still_camera() -> None:
