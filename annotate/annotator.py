@@ -74,11 +74,6 @@ class RawMotion(Motion):
     """What triangulation finds to move, pixel by pixel. Masks of things take its place; those of other sources stay."""
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
-class FoundMotion(Motion):
-    """Masks of things by their outlines. The join may find that more of them move; masks of other sources stay."""
-
-
 @runtime_checkable
 class Annotate(Protocol):
     """A loaded annotator. It returns the clip with its slots filled; slots that are filled already, such as truth, are kept."""

@@ -9,7 +9,7 @@ from dataclasses import replace
 import numpy as np
 from jaxtyping import Int32
 
-from annotate.annotator import FlowModel, FoundMotion, NetworkDepth, RawDepth
+from annotate.annotator import FlowModel, NetworkDepth, RawDepth
 from annotate.cameras import degenerate
 from annotate.depth import between, scale, triangulate
 from annotate.depth.correct import corrected
@@ -18,8 +18,6 @@ from shared.clip import AnnotatedClip, Cameras, Depth, Motion
 
 LONG_SIDE_PX = 384
 """Size at which the rigid world is tested; the cameras' setting gives it the same flows."""
-ELSEWHERE = 0.35
-"""By how much ln z of a thing differs between network and parallax if it moves: more than networks err on so large a patch."""
 
 
 def join(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
@@ -77,7 +75,7 @@ def _corrected(clip: AnnotatedClip, raw: RawDepth, cameras: Cameras, flow: FlowM
     depth = _of_all_frames(raw, clip, seen)
     if not depth.valid.any():
         return clip.with_(depth=depth)
-    motion = _with_companions(clip.motion, depth, seen) if clip.motion else seen.motion(f"rigid({flow.source})")
+    motion = clip.motion or seen.motion(f"rigid({flow.source})")
     still = depth.valid & ~motion.dynamic
     log_z, unit = corrected(clip.with_(depth=depth), seen, still)
     cameras, too_much = one_unit(depth.metric, cameras, unit)
@@ -91,21 +89,6 @@ def _corrected(clip: AnnotatedClip, raw: RawDepth, cameras: Cameras, flow: FlowM
         motion=motion,
         scores={} if clip.motion else {"motion_mask_stability": seen.stability},
     )
-
-
-def _with_companions(motion: Motion, depth: Depth, seen: triangulate.Dense) -> Motion:
-    """A thing that goes along the camera's own way looks like a still one at another depth: only the network tells them apart."""
-    if not isinstance(motion, FoundMotion) or motion.instances is None:
-        return motion
-    dynamic = motion.dynamic.copy()
-    for t, things in enumerate(motion.instances):
-        both = seen.valid[t] & depth.valid[t] & ~dynamic[t]
-        off, numbers = np.log(depth.z[t][both] / seen.z[t][both]), things[both]
-        counts = np.bincount(numbers, minlength=1)
-        for number in np.flatnonzero(counts[1:] >= scale.ENOUGH) + 1 if counts[0] >= scale.ENOUGH else ():
-            if abs(np.median(off[numbers == number]) - np.median(off[numbers == 0])) > ELSEWHERE:
-                dynamic[t] |= things == number
-    return replace(motion, dynamic=dynamic)
 
 
 def _of_all_frames(raw: RawDepth, clip: AnnotatedClip, seen: triangulate.Dense) -> Depth:

@@ -73,8 +73,7 @@ class Cues:
         self._nodes = np.stack((*np.mgrid[:height, :width][::-1], np.ones((height, width)))).astype(np.float32)
 
     def of(self, t: int) -> Int8[np.ndarray, "C h w"]:
-        """At the ends of the clip the one side stands for both."""
-        here, signs = self._smooth[t], (-1 if t else 1, 1 if t + 1 < len(self._smooth) else -1)
+        here, signs = self._smooth[t], self._signs(t)
         sides = [self._views(t, sign) for sign in signs]
         by_flow = _triangulated([view for side in sides for view in side[:-1]])
         most, nearly_all = np.quantile(by_flow[::3, ::3], (0.7, 0.97))
@@ -96,14 +95,24 @@ class Cues:
                 found += _unexplained(here, view, np.maximum(by_flow, 0), by_pictures, around)
         return np.clip(np.stack(found) * UNIT, -127, 127).round().astype(np.int8)
 
+    def inverse_depth(self, t: int) -> tuple[Map, Map]:
+        """At which a still point has the flow of each node, and by how many nodes one unit of it moves such a point."""
+        sides = [self._views(t, sign, GAPS[:-1]) for sign in self._signs(t)]
+        slopes = [_length(side[-1].shift[:2] - side[-1].ends * side[-1].shift[2]) for side in sides]
+        return _triangulated([view for side in sides for view in side]), np.maximum(*slopes)
+
+    def _signs(self, t: int) -> tuple[int, int]:
+        """Of the time before and after. At the ends of the clip the one side stands for both."""
+        return -1 if t else 1, 1 if t + 1 < len(self._smooth) else -1
+
     def _step(self, t: int, sign: int, places: Places) -> Places:
         way = self._flow.forward[t] if sign > 0 else self._flow.backward[t - 1]
         return places + np.ascontiguousarray(np.moveaxis(read(way, *places), -1, 0))
 
-    def _views(self, t: int, sign: int) -> list[_View]:
+    def _views(self, t: int, sign: int, gaps: tuple[int, ...] = GAPS) -> list[_View]:
         """One for each gap, as far as the clip goes, at the exposure of frame t."""
         views, ends, j = [], self._nodes[:2], t
-        for gap in GAPS:
+        for gap in gaps:
             while abs(j - t) < gap and 0 <= j + sign < len(self._smooth):
                 ends, j = self._step(j, sign, ends), j + sign
             pose = self._lenses[j] @ (np.linalg.inv(self._world_from_cam[j]) @ self._world_from_cam[t])[:3]

@@ -12,15 +12,16 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int32, UInt8
 
-from annotate.annotator import FlowModel, FoundMotion, RawMotion
+from annotate.annotator import FlowModel, RawDepth, RawMotion
+from annotate.cameras import degenerate
 from annotate.depth import between, moving
 from annotate.dynamic import has_true_depth
 from annotate.flow.pairs import read
-from annotate.objects import cues, evidence, numbers
-from annotate.objects.evidence import Weigh
+from annotate.objects import companions, cues, evidence, numbers
+from annotate.objects.evidence import Odds, Weigh
 from annotate.objects.outlines import Draw
 from annotate.objects.search import Search, Thing
-from shared.clip import AnnotatedClip, Flow
+from shared.clip import AnnotatedClip, Flow, Motion
 
 INSIDE, OUTSIDE = 5.0, 2.0
 """Log odds that a node gains within the outline of a mover, and loses elsewhere: not all that moves gets an outline."""
@@ -61,7 +62,7 @@ class Finder:
         found = find(clip, self.weigh, self.draw, self.every)
         if triangulated and depth is not None:  # which holds only for what stands still
             depth = replace(depth, z=depth.z * ~found.dynamic, valid=depth.valid & ~found.dynamic)
-        motion = FoundMotion.of_masks(found.dynamic, f"movers({flow.source}), sam2", instances=found.instances)
+        motion = Motion.of_masks(found.dynamic, f"movers({flow.source}), sam2", instances=found.instances)
         return clip.with_(depth=depth, motion=motion, scores={"motion_mask_stability": found.stability})
 
 
@@ -71,10 +72,12 @@ def find(clip: AnnotatedClip, weigh: Weigh, draw: Draw, every: int) -> Found:
     assert clip.cameras is not None
     flow = cues.reduced(clip.flow, evidence.grid(*clip.shape[1:]))
     odds, keys = weigh(clip.rgb, clip.cameras, flow), between.seen_frames(len(clip.rgb), every)
-    things = Search(clip.rgb, odds, flow, draw).run(keys)
+    of_outlines = _with_companions(clip, odds, flow)
+    things = Search(clip.rgb, of_outlines, flow, draw).run(keys)
     small = np.stack([cv2.resize(frame, odds.shape[:0:-1], interpolation=cv2.INTER_AREA) for frame in clip.rgb])
-    covered = {t: _covered(things, t, odds[t]) for t in keys}
+    covered = {t: _covered(things, t, of_outlines[t]) for t in keys}
     moves, rests, trust = np.moveaxis(_carried(covered, small, flow), -1, 0)
+    odds = np.where(moves > trust / 2, of_outlines, odds)
     joined, at_rest = odds + INSIDE * moves - OUTSIDE * (trust - moves), rests - trust / 2
     drawn = {t: _drawn(things, t, odds.shape[1:]) for t in keys}
     named = numbers.through_clip(drawn, (joined > 0) | (at_rest > 0), small, flow)
@@ -86,6 +89,16 @@ def find(clip: AnnotatedClip, weigh: Weigh, draw: Draw, every: int) -> Found:
     instances = enlarged(named, cv2.INTER_NEAREST_EXACT) * (dynamic | (enlarged(at_rest) > 0))
     stability = moving.agreement(moves[keys] > trust[keys] / 2, odds[keys] > 0)
     return Found(instances=_of_movers(instances, dynamic), dynamic=dynamic, stability=stability)
+
+
+def _with_companions(clip: AnnotatedClip, odds: Odds, flow: Flow) -> Odds:
+    """Raised where a depth network contradicts parallax. That counts only within an outline: networks err on single pixels."""
+    assert clip.cameras is not None
+    depth, flags = clip.depth, clip.cameras.degenerate or ""
+    no_parallax = degenerate.is_unusable(flags) or "dynamic_dominated" in flags
+    if no_parallax or not isinstance(depth, RawDepth) or depth.in_unit_of_cameras:
+        return odds
+    return np.maximum(odds, companions.weigh(clip, depth, flow, odds < 0))
 
 
 def _drawn(things: Sequence[Thing], t: int, size: tuple[int, ...]) -> Int32[np.ndarray, "h w"]:

@@ -11,11 +11,11 @@ from annotate.annotator import RawMotion
 from annotate.depth import between
 from annotate.flow.dis import Dis
 from annotate.motion import Motion as MotionConfig
-from annotate.objects import evidence, judge, numbers, outlines, prompts, search, things
+from annotate.objects import judge, numbers, outlines, prompts, search, things
 from annotate.objects.follow import follow, moved
-from annotate.objects.outlines import Outlines
-from shared.clip import AnnotatedClip, Flow, Motion
+from shared.clip import Flow, Motion
 from tests import scene
+from tests.true_outlines import TrueOutlines, telling
 
 GRID = (60, 80)
 SIZE = {"frames": 9, "height": 96, "width": 128, "focal": 120.0}
@@ -82,32 +82,6 @@ def test_a_thing_that_flow_loses_keeps_its_depth_and_a_sharp_edge() -> None:
     soft, flow = np.stack([cv2.blur(z, (3, 3)) for z in true[::8]]), Flow(forward=none, backward=none, source="lost")
     assert between.carried(soft, [0, 8], flow)[4][ball[4]] == pytest.approx(5)
     np.testing.assert_allclose(between.carried(soft, [0, 8], flow, ball.astype(np.int32)), true, rtol=1e-5)
-
-
-class TrueOutlines:
-    """Draws the outlines that the scene's instances have: what the network would answer if it made no mistake."""
-
-    def __init__(self, clip: AnnotatedClip) -> None:
-        assert clip.motion is not None
-        assert clip.motion.instances is not None
-        self.asked, self._known = 0, {rgb.tobytes(): ids for rgb, ids in zip(clip.rgb, clip.motion.instances)}
-
-    def __call__(self, rgb: np.ndarray) -> outlines.Ask:
-        ids = self._known[rgb.tobytes()]
-
-        def ask(points: np.ndarray) -> Outlines:
-            self.asked += 1
-            at = (points * ids.shape[::-1]).astype(int)
-            masks = np.stack([ids == ids[v, u] for u, v in at])
-            logits = np.repeat(np.where(masks, 6, -6).astype(np.float32)[:, None], 3, 1)
-            return Outlines(logits=logits, quality=np.full(logits.shape[:2], 0.9, np.float32))
-
-        return ask
-
-
-def telling(moves: np.ndarray) -> evidence.Weigh:
-    """Evidence that says this."""
-    return lambda *_: np.where(moves, 3, -3).astype(np.float32)
 
 
 def test_things_keep_their_numbers_and_outlines_where_evidence_is_missing() -> None:

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from annotate import world
-from annotate.annotator import FoundMotion, RawDepth
+from annotate.annotator import RawDepth
 from annotate.depth.moge2 import Loaded, MoGe2
 from annotate.flow import slots as flow_slots
 from annotate.flow.dis import Dis
@@ -106,17 +106,3 @@ def test_what_moves_unnoticed_has_no_depth():
     clip = joined(truth, truth.depth.z, motion=unnoticed, cameras=cameras)
     assert clip.depth.valid[truth.motion.dynamic].mean() < 0.2
     assert clip.depth.valid[~truth.motion.dynamic].mean() > 0.9
-
-
-@pytest.mark.parametrize(("deeper", "moves"), [(1.1, False), (1.8, True)])
-def test_a_thing_moves_if_the_network_has_it_far_from_where_its_parallax_does(deeper: float, moves: bool) -> None:
-    """So it looks when it goes along the camera's own way. Masks of other sources stay."""
-    truth = scene.clip("lateral", frames=9, height=96, width=128, focal=120.0)
-    things = np.zeros(truth.shape, np.int32)
-    things[:, 8:32, 40:80] = 1
-    z, dynamic = np.where(things, np.float32(deeper), np.float32(1)) * truth.depth.z, truth.motion.dynamic
-    rests = (things > 0) & ~dynamic
-    found = joined(truth, z, motion=FoundMotion.of_masks(dynamic, "things", instances=things))
-    assert (found.motion.dynamic == dynamic | (rests & moves)).all()
-    given = replace(truth.motion, instances=things)
-    assert joined(truth, z, motion=given).motion is given
