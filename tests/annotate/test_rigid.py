@@ -35,7 +35,9 @@ def test_a_rigid_thing_goes_its_way_though_its_depth_drifts(stride: int) -> None
     drift = np.exp(np.linspace(-0.04, 0.04, len(clip.rgb)))[:, None, None]
     z = np.where(clip.motion.dynamic, clip.depth.z * drift, clip.depth.z).astype(np.float32)
     valid, errors = rigid_steps(clip.with_(depth=replace(clip.depth, z=z)), stride)
-    assert (valid == clip.motion.dynamic[:-1:stride]).all()
+    moving = clip.motion.dynamic[:-1:stride]
+    assert valid[moving].mean() > 0.9  # not what others hide, where no frame before shows it
+    assert not valid[~moving].any()
     assert errors[valid].mean() < 0.1
 
 
@@ -58,7 +60,29 @@ def test_a_step_that_the_next_frame_contradicts_is_not_valid() -> None:
     rgb[4:] = 255 - rgb[4:]
     valid, _ = rigid_steps(clip.with_(rgb=rgb))
     assert not valid[3].any()
-    assert (valid[:3] == clip.motion.dynamic[:3]).all()
+    assert valid[:3][clip.motion.dynamic[:3]].mean() > 0.95
+
+
+def test_what_lies_within_an_outline_and_goes_another_way_is_not_valid() -> None:
+    clip = scene.clip("static", **SIZE)
+    thing, (left, top, width, height) = clip.motion.dynamic, cv2.boundingRect(clip.motion.dynamic[4].view(np.uint8))
+    other = np.zeros_like(thing)
+    other[:, top + 2 : top + height // 4, left : left + width] = True
+    rgb = np.where(
+        other[..., None], np.random.default_rng(0).integers(256, size=clip.rgb.shape, dtype=np.uint8), clip.rgb
+    )
+    valid, errors = rigid_steps(clip.with_(rgb=rgb))
+    assert valid[(thing & other)[:-1]].mean() < 0.1
+    assert valid[(thing & ~other)[:-1]].mean() > 0.7
+    assert errors[valid].mean() < 0.15
+
+
+def test_a_step_that_the_pictures_leave_open_is_not_valid() -> None:
+    """Every motion explains a thing without a pattern, also the wrong one that its flow has."""
+    clip = scene.clip("lateral", **SIZE)
+    plain = clip.with_(rgb=np.full_like(clip.rgb, 128))
+    (way,) = ways.ways(plain)
+    assert not any(move.sure for move in way.values())
 
 
 def test_what_bends_is_left_to_flow() -> None:
@@ -95,7 +119,7 @@ def test_a_box_that_a_network_took_for_flat_and_receding_goes_right_and_true_dep
     assert np.ptp(left) < np.ptp(drift) / 4
     assert (clip.depth.z == flat)[~box].all()
     off, length = (np.linalg.norm(true.motion.scene_flow - one, axis=-1) for one in (clip.motion.scene_flow, 0))
-    assert clip.motion.scene_flow_valid[box[:-1]].all()
+    assert clip.motion.scene_flow_valid[box[:-1]].mean() > 0.98
     assert off.sum() < 0.1 * length.sum()
     assert motion(masks, flow).depth is true.depth
 
@@ -132,6 +156,9 @@ def test_equations_of_frames_solve_as_one_large_system_does() -> None:
             wanted.append(-errors.values[n] * np.sqrt(weight[n]))
     expected = np.linalg.lstsq(np.concatenate(rows), np.concatenate(wanted))[0]
     np.testing.assert_allclose(equations.solved().ravel(), expected, atol=1e-10)
+    covariance = np.linalg.inv(np.concatenate(rows).T @ np.concatenate(rows))
+    drawn = np.cov(equations.errors(20_000).reshape(frames * each, -1))
+    np.testing.assert_allclose(drawn, covariance, atol=0.04 * covariance.max())
 
 
 def test_a_clip_without_things_does_not_wait_for_scipy() -> None:

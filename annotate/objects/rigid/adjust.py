@@ -39,18 +39,30 @@ SAME_PX = 2.0
 """By how much the surfaces of adjacent frames miss each other along the view, in widths of a pixel."""
 LARGEST = (0.03, 0.3, 0.3)
 """What one round changes at most, as a rule: shift as a share of the distance, turn, and ln z."""
+DRAWS = 32
+"""Of the errors that a solution might have."""
 
 
-def adjust(courses: Sequence[Course], rgb: UInt8[np.ndarray, "T H W 3"]) -> list[Float64[np.ndarray, " _"]]:
-    """In place. Returns for each step of each course the share of the patches at its ends that are found where it says."""
-    found = []
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Trust:
+    """In each step of a course."""
+
+    found: Float64[np.ndarray, " S"]
+    """The share of the patches at its ends that are found where it says."""
+    errors: Float64[np.ndarray, "S 6 N"]
+    """Shifts and turns by which it might be off."""
+
+
+def adjust(courses: Sequence[Course], rgb: UInt8[np.ndarray, "T H W 3"]) -> list[Trust]:
+    """In place."""
+    trust = []
     for level in LEVELS if courses else ():
-        pictures, found = [picture(frame, level.blur_px) for frame in rgb], []
+        pictures, trust = [picture(frame, level.blur_px) for frame in rgb], []
         for course in courses:
             patches = Patches(course.bodies, [pictures[t] for t in course.frames], level.spacing_px)
-            found.append(_Adjustment(course, patches).run(level.rounds))
+            trust.append(_Adjustment(course, patches).run(level.rounds))
             course.rescale()
-    return found
+    return trust
 
 
 class _Adjustment:
@@ -63,15 +75,17 @@ class _Adjustment:
         self._stored = np.array([body.log_z if body else 0 for body in course.bodies])
         self._deeper = np.array([body.middle[2] / body.points[:, 2].mean() if body else 1 for body in course.bodies])
 
-    def run(self, rounds: Sequence[Sequence[int]]) -> Float64[np.ndarray, " S"]:
-        real, found = self._patches.real.sum(1), np.zeros(len(self._rays) - 1)
-        for gaps in rounds if real.any() else ():
-            matches = self._round([sign * gap for gap in gaps for sign in (1, -1) if gap < len(real)])
+    def run(self, rounds: Sequence[Sequence[int]]) -> Trust:
+        real = self._patches.real.sum(1)
+        found, errors = np.zeros(len(real) - 1), np.zeros((len(real), UNKNOWNS, DRAWS))
+        for left, gaps in enumerate(rounds if real.any() else (), 1 - len(rounds)):
+            matches, equations = self._round([sign * gap for gap in gaps for sign in (1, -1) if gap < len(real)])
             self._belief = self._believed(matches)
-            found = matches[1].fit.sum(1) + matches[-1].fit.sum(1)
-        return found / (real[:-1] + real[1:]).clip(1)
+            if not left:
+                found, errors = matches[1].fit.sum(1) + matches[-1].fit.sum(1), equations.errors(DRAWS)[:, :UNKNOWNS]
+        return Trust(found=found / (real[:-1] + real[1:]).clip(1), errors=np.diff(errors, axis=0))
 
-    def _round(self, gaps: Sequence[int]) -> dict[int, Matches]:
+    def _round(self, gaps: Sequence[int]) -> tuple[dict[int, Matches], Equations]:
         poses, surfaces, eye = self._course.poses, self._course.surfaces, self._course.eye
         log_z = surfaces.log_z(self._patches.places)
         arms = (self._rays * np.exp(log_z)[..., None]).astype(np.float32)  # from the camera
@@ -88,7 +102,7 @@ class _Adjustment:
         unknowns = equations.solved()
         poses.improve(unknowns[:, :UNKNOWNS])
         surfaces.improve(unknowns[:, UNKNOWNS:])
-        return matches
+        return matches, equations
 
     def _compare(self, gap: int, arms: Float32[np.ndarray, "F P S 3"], equations: Equations) -> Matches:
         """Adds where the frames `gap` later show the patches, and that adjacent frames show one surface."""

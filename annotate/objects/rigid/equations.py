@@ -3,11 +3,13 @@
 from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from functools import cached_property
 from itertools import product
 
 import numpy as np
 from jaxtyping import Float, Float64
-from scipy.linalg import solveh_banded
+from scipy.linalg import cho_solve_banded, cholesky_banded
+from scipy.linalg.lapack import dtbtrs  # pyright: ignore[reportAttributeAccessIssue]
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -54,9 +56,18 @@ class Equations:
 
     def solved(self) -> Float64[np.ndarray, "F U"]:
         """In a time that grows as the number of frames does."""
+        return cho_solve_banded((self._factor, True), self._right.ravel()).reshape(self._right.shape)
+
+    def errors(self, count: int) -> Float64[np.ndarray, "F U N"]:
+        """By how much the solution might be off: so many draws from its covariance."""
+        noise = np.random.default_rng(0).normal(size=(self._right.size, count))
+        return dtbtrs(self._factor, noise, uplo="L", trans="T")[0].reshape(*self._right.shape, count)
+
+    @cached_property
+    def _factor(self) -> Float64[np.ndarray, "B N"]:
         frames, each = self._right.shape
         rows = np.zeros((frames, each, (max(self._normal) + 2) * each))
         for gap, blocks in self._normal.items():
             rows[..., gap * each : (gap + 1) * each] = blocks
         bands = np.stack([rows[:, n, n : n - each] for n in range(each)], 1).reshape(frames * each, -1)
-        return solveh_banded(bands.T, self._right.ravel(), lower=True).reshape(frames, each)
+        return cholesky_banded(bands.T, lower=True)

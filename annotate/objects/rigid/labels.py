@@ -21,10 +21,10 @@ def go(
     assert clip.motion is not None
     for t, moves in _spans(of_things, stride):
         now = moves[0].now
-        own = clip.motion.dynamic[t][*now.places.T[::-1]]
-        start, at = now.points[own], (t // stride, *now.places[own].T[::-1])
-        sure = all(move.sure for move in moves)
-        vectors[at], valid[at] = _later(start, moves) - start if sure else 0, sure
+        moving = clip.motion.dynamic[t][*now.places.T[::-1]]
+        start, at = now.points[moving], (t // stride, *now.places[moving].T[::-1])
+        valid[at] = sure = moves[0].own[moving] & all(move.sure for move in moves)
+        vectors[at] = np.where(sure[:, None], _later(start, moves) - start, 0)
 
 
 def mended_flow(clip: AnnotatedClip, of_things: list[Way], flow: Flow) -> Flow:

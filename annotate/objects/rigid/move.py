@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 import numpy as np
-from jaxtyping import Float64, Int64
+from jaxtyping import Bool, Float64, Int64
 
 Points = Float64[np.ndarray, "N 3"]
 
@@ -25,6 +25,8 @@ class Move:
     then: Seen | None
     turn: Float64[np.ndarray, "3 3"]
     shift: Float64[np.ndarray, " 3"]
+    own: Bool[np.ndarray, " N"]
+    """The pixels of `now` that go along."""
     sure: bool
     """If not, it is too rough for scene flow, though flow is no better."""
     lost: bool

@@ -39,6 +39,10 @@ class Poses:
         turn = self.turn[then] @ self.turn[now].swapaxes(1, 2)
         return turn, self.middle[then] - np.einsum("fab,fb->fa", turn, self.middle[now])
 
+    def moved(self, points: Float64[np.ndarray, "N 3"], now: int, then: int) -> Float64[np.ndarray, "N 3"]:
+        """From the one frame to the other."""
+        return (points - self.middle[now]) @ (self.turn[now] @ self.turn[then].T) + self.middle[then]
+
     def center(self, middles: Vectors, weight: Int64[np.ndarray, " F"]) -> None:
         """Takes for its middle the point of the thing that is nearest to these: no other goes steadily while it rolls."""
         self.middle += self.turn @ np.average(np.einsum("fba,fb->fa", self.turn, middles - self.middle), 0, weight)

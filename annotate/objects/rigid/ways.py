@@ -5,13 +5,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 
 import numpy as np
-from jaxtyping import Float64, Int32
+from jaxtyping import Int32
 
-from annotate.objects.rigid import start
-from annotate.objects.rigid.adjust import adjust
+from annotate.objects.rigid import doubts, start
+from annotate.objects.rigid.adjust import Trust, adjust
 from annotate.objects.rigid.body import Body, body
 from annotate.objects.rigid.course import Course
 from annotate.objects.rigid.move import Move, Seen, Way
+from annotate.objects.rigid.patches import Picture
 from annotate.objects.rigid.start import Step
 from shared.clip import AnnotatedClip
 
@@ -33,7 +34,9 @@ def ways(clip: AnnotatedClip) -> list[Way]:
     bodies = {int(n): [body(clip, t, one == n) for t, one in enumerate(instances)] for n in numbers}
     steps = _steps(clip, instances, bodies)
     courses = [Course(bodies[number], run, cameras) for number, of_one in steps.items() for run in _runs(of_one)]
-    return [dict(_moves(course, found)) for course, found in zip(courses, adjust(courses, clip.rgb))]
+    trust = adjust(courses, clip.rgb)
+    pictures = [doubts.picture(frame) for frame in clip.rgb] if courses else []
+    return [dict(_moves(course, one, pictures)) for course, one in zip(courses, trust)]
 
 
 def _steps(
@@ -56,17 +59,19 @@ def _runs(steps: Mapping[int, Step]) -> Iterator[dict[int, Step]]:
         yield {int(t): steps[t] for t in run}
 
 
-def _moves(course: Course, found: Float64[np.ndarray, " S"]) -> Iterator[tuple[int, Move]]:
+def _moves(course: Course, trust: Trust, pictures: Sequence[Picture]) -> Iterator[tuple[int, Move]]:
     """Those in which the thing is rigid, each with the frame that it begins in."""
     steps, (turns, shifts) = course.steps, course.poses.between(np.s_[:-1], np.s_[1:])
     seen = (one and _seen(course, n, one) for n, one in enumerate(course.bodies))
-    for t, (now, then), turn, shift, share in zip(course.frames, pairwise(seen), turns, shifts, found):
+    for n, (t, (now, then)) in enumerate(zip(course.frames, pairwise(seen))):
         if now is None:
             continue
         hidden = min(steps) < t < max(steps) and (then is None or len(then.places) < HIDDEN * len(now.places))
-        sure, lost = bool(hidden or share > FOUND), t in steps and steps[t].lost
-        if sure or t in steps:
-            yield t, Move(now=now, then=then, turn=turn, shift=shift, sure=sure, lost=lost)
+        confirmed, lost = bool(hidden or trust.found[n] > FOUND), t in steps and steps[t].lost
+        if confirmed or t in steps:
+            sure = confirmed and not doubts.is_vague(course, n, now, trust.errors[n])
+            own = ~doubts.strangers(course, n, now, pictures)
+            yield t, Move(now=now, then=then, turn=turns[n], shift=shifts[n], own=own, sure=sure, lost=lost)
 
 
 def _seen(course: Course, n: int, one: Body) -> Seen:
