@@ -27,10 +27,10 @@ class Thing:
 
 
 class Search:
-    """In one clip. Odds and flow are those of one grid."""
+    """In one clip. Odds and flow are those of one grid; later odds count only for what the earlier ones leave."""
 
-    def __init__(self, rgb: UInt8[np.ndarray, "T H W 3"], odds: Odds, flow: Flow, draw: Draw) -> None:
-        self._rgb, self._odds, self._size, self._flow, self._draw = rgb, odds, odds.shape[1:], flow, draw
+    def __init__(self, rgb: UInt8[np.ndarray, "T H W 3"], odds: Sequence[Odds], flow: Flow, draw: Draw) -> None:
+        self._rgb, self._odds, self._size, self._flow, self._draw = rgb, odds, flow.forward.shape[1:3], flow, draw
         self._asks: dict[int, Ask] = {}
 
     def run(self, keys: list[int]) -> list[Thing]:
@@ -55,18 +55,25 @@ class Search:
         """Things that move in frame t. What stands out and has no outline yet is asked for once more."""
         things: list[Thing] = []
         taken = np.zeros(self._size, bool)
-        for most in prompts.MOST_POINTS:
-            points = prompts.points((self._odds[t] > 0) & ~taken, most)
-            if not len(points):
-                break
-            logits, quality = self._outlines(t, points)
-            logits = logits.reshape(-1, *taken.shape)
-            chosen = judge.chosen(logits > 0, quality.ravel(), self._odds[t], taken)
-            if not chosen:
-                break
-            things += [Thing({t: logits[number]}) for number in chosen]
-            taken = taken | (logits[chosen] > 0).any(0)
+        for odds in self._odds:
+            for most in prompts.MOST_POINTS:
+                found = self._draw_within(t, odds[t], taken, most)
+                if not found:
+                    break
+                things += [Thing({t: logits}) for logits in found]
+                taken = taken | (np.max(found, 0) > 0)
         return things
+
+    def _draw_within(
+        self, t: int, odds: Float32[np.ndarray, "h w"], taken: Bool[np.ndarray, "h w"], most: int
+    ) -> list[Float32[np.ndarray, "h w"]]:
+        """Logits of the outlines that move, for so many points at most."""
+        points = prompts.points((odds > 0) & ~taken, most)
+        if not len(points):
+            return []
+        logits, quality = self._outlines(t, points)
+        logits = logits.reshape(-1, *taken.shape)
+        return [logits[number] for number in judge.chosen(logits > 0, quality.ravel(), odds, taken)]
 
     def _draw_again(self, things: Sequence[Thing], start: int, t: int, taken: Bool[np.ndarray, "h w"]) -> None:
         """Outlines in key frame t for things of another one, whether they move there or not. They are added to what is taken."""
