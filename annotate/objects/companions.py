@@ -19,9 +19,9 @@ from annotate.objects.evidence import SURE, Odds
 from shared import align
 from shared.clip import AnnotatedClip, Flow
 
-FARTHER, NEARER = 0.4, 0.8
-"""By how much ln z of a still thing may be larger and smaller by parallax than by the network, which takes what floats or hangs to
-stand on the ground behind it."""
+OF_ANY, OF_A_MOVER = (0.4, 0.6), (0.33, 0.33)
+"""By how much ln z may be larger and smaller by parallax than by the network, of any still thing and of one that has moved.
+Networks take what floats or hangs to stand on the ground behind it: ZoeDepth errs by up to .47 that way."""
 RARE = 5.0
 """The same in medians of all that is still, at least."""
 NOISE = 0.3
@@ -34,14 +34,16 @@ ENOUGH, EVERY = 100, 11
 """Still nodes that tell the network's unit, and how many there are for each that is asked."""
 
 
-def weigh(clip: AnnotatedClip, depth: RawDepth, flow: Flow, still: Bool[np.ndarray, "T h w"]) -> Odds:
+def weigh(
+    clip: AnnotatedClip, depth: RawDepth, flow: Flow, still: Bool[np.ndarray, "T h w"], limits: tuple[float, float]
+) -> Odds:
     """On the grid of this flow, which carries them from the frames that the network saw. `still`: by flow and pictures."""
     assert clip.cameras is not None
     cues, frames = Cues(clip.rgb, clip.cameras, flow), list(depth.frames or range(len(still)))
     found = {}
     for t in frames:
         z = cv2.resize(depth.z[t], still.shape[:0:-1], interpolation=cv2.INTER_NEAREST_EXACT)
-        found[t] = _elsewhere(z if depth.inverse else (z > 0) / z.clip(1e-6), *cues.inverse_depth(t), still[t])
+        found[t] = _elsewhere(z if depth.inverse else (z > 0) / z.clip(1e-6), *cues.inverse_depth(t), still[t], limits)
     shares = np.zeros(still.shape, np.float32)
     shares[frames] = list(found.values())
     for seen, end in (*pairwise(frames), *pairwise(frames[::-1])):
@@ -51,7 +53,9 @@ def weigh(clip: AnnotatedClip, depth: RawDepth, flow: Flow, still: Bool[np.ndarr
     return evidence.steadied(SURE * (2 * shares - 1), flow)
 
 
-def _elsewhere(said: Map, by_flow: Map, parallax: Map, still: Bool[np.ndarray, "h w"]) -> Map:
+def _elsewhere(
+    said: Map, by_flow: Map, parallax: Map, still: Bool[np.ndarray, "h w"], limits: tuple[float, float]
+) -> Map:
     """0 to 1, from two inverse depths. The network's has any scale and shift, and is 0 where it is not known."""
     noise = NOISE / parallax.clip(1e-9)
     known = still & (said > 0) & (by_flow > noise)
@@ -60,7 +64,7 @@ def _elsewhere(said: Map, by_flow: Map, parallax: Map, still: Bool[np.ndarray, "
     scale, shift = align.lad_scale_shift(*(torch.from_numpy(one[known][::EVERY]) for one in (said, by_flow)))
     expected = (scale * said + shift).clip(0)
     off = np.log((by_flow.clip(0) + noise) / (expected + noise))
-    limit = np.where(off < 0, np.float32(FARTHER), np.float32(NEARER)).clip(RARE * np.median(np.abs(off[known])))
+    limit = np.where(off < 0, *np.array(limits, np.float32)).clip(RARE * np.median(np.abs(off[known])))
     return np.clip(2 * np.abs(off) / limit - 1.5, 0, 1) * _stands_out(expected) * (scale > 0)
 
 

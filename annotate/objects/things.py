@@ -72,8 +72,8 @@ def find(clip: AnnotatedClip, weigh: Weigh, draw: Draw, every: int) -> Found:
     assert clip.cameras is not None
     flow = cues.reduced(clip.flow, evidence.grid(*clip.shape[1:]))
     odds, keys = weigh(clip.rgb, clip.cameras, flow), between.seen_frames(len(clip.rgb), every)
-    all_odds = [odds, *_of_companions(clip, odds, flow)]
-    things, of_outlines = Search(clip.rgb, all_odds, flow, draw).run(keys), np.max(all_odds, 0)
+    things = Search(clip.rgb, [odds, *_by_depth(clip, odds, flow, companions.OF_ANY)], flow, draw).run(keys)
+    of_outlines = np.max([odds, *_by_depth(clip, odds, flow, companions.OF_A_MOVER)], 0)
     small = np.stack([cv2.resize(frame, odds.shape[:0:-1], interpolation=cv2.INTER_AREA) for frame in clip.rgb])
     covered = {t: _covered(things, t, of_outlines[t]) for t in keys}
     moves, rests, trust = np.moveaxis(_carried(covered, small, flow), -1, 0)
@@ -91,14 +91,14 @@ def find(clip: AnnotatedClip, weigh: Weigh, draw: Draw, every: int) -> Found:
     return Found(instances=_of_movers(instances, dynamic), dynamic=dynamic, stability=stability)
 
 
-def _of_companions(clip: AnnotatedClip, odds: Odds, flow: Flow) -> list[Odds]:
+def _by_depth(clip: AnnotatedClip, odds: Odds, flow: Flow, limits: tuple[float, float]) -> list[Odds]:
     """By a depth network against parallax, if there are both. They count only within an outline: networks err on single pixels."""
     assert clip.cameras is not None
     depth, flags = clip.depth, clip.cameras.degenerate or ""
     no_parallax = degenerate.is_unusable(flags) or "dynamic_dominated" in flags
     if no_parallax or not isinstance(depth, RawDepth) or depth.in_unit_of_cameras:
         return []
-    return [companions.weigh(clip, depth, flow, odds < 0)]
+    return [companions.weigh(clip, depth, flow, odds < 0, limits)]
 
 
 def _drawn(things: Sequence[Thing], t: int, size: tuple[int, ...]) -> Int32[np.ndarray, "h w"]:

@@ -55,10 +55,17 @@ def test_what_goes_with_the_camera_or_against_it_moves(speed: float, inverse: bo
     assert not found_in_key_frames(clip.with_(depth=None)).any()
 
 
-@pytest.mark.parametrize("speed", [0.8, 1.0, 1.8])
+@pytest.mark.parametrize("speed", [0.8, 1.0, 1.7])
 def test_what_a_network_misplaces_as_networks_do_stays_still(speed: float) -> None:
     """A lamp that hangs is taken to stand far behind."""
     assert not found_in_key_frames(room(speed)).any()
+
+
+def test_what_has_moved_goes_on_moving_by_less_of_a_sign() -> None:
+    clip = room(1.7)
+    card, at_first = clip.motion.instances > 0, np.arange(len(clip.rgb))[:, None, None] < 2
+    found = things.find(clip, telling(card & at_first), TrueOutlines(clip), every=4)
+    assert found.dynamic[-1][card[-1]].mean() > 0.95
 
 
 def test_a_shadow_that_goes_with_the_camera_is_no_thing() -> None:

@@ -78,10 +78,10 @@ class _Adjustment:
     def run(self, rounds: Sequence[Sequence[int]]) -> Trust:
         real = self._patches.real.sum(1)
         found, errors = np.zeros(len(real) - 1), np.zeros((len(real), UNKNOWNS, DRAWS))
-        for left, gaps in enumerate(rounds if real.any() else (), 1 - len(rounds)):
+        for number, gaps in enumerate(rounds if real.any() else (), 1):
             matches, equations = self._round([sign * gap for gap in gaps for sign in (1, -1) if gap < len(real)])
             self._belief = self._believed(matches)
-            if not left:
+            if number == len(rounds):
                 found, errors = matches[1].fit.sum(1) + matches[-1].fit.sum(1), equations.errors(DRAWS)[:, :UNKNOWNS]
         return Trust(found=found / (real[:-1] + real[1:]).clip(1), errors=np.diff(errors, axis=0))
 
