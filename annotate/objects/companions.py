@@ -24,8 +24,8 @@ OF_ANY, OF_A_MOVER = (0.4, 0.6), (0.33, 0.33)
 Networks take what floats or hangs to stand on the ground behind it: ZoeDepth errs by up to .47 that way."""
 RARE = 5.0
 """The same in medians of all that is still, at least."""
-NOISE = 0.3
-"""Nodes by which flow errs."""
+NOISE, LEAST = 0.3, 1.0
+"""Nodes by which flow errs, and the parallax that a still thing must have: less is outdone by the flow of whatever passes by."""
 BEFORE = 0.05
 """A thing is nearer than what is around it by this share. A shadow is not, nor the ground that a mover's flow smears over."""
 FOOT = np.ones((5, 5), np.uint8)
@@ -65,7 +65,12 @@ def _elsewhere(
     expected = (scale * said + shift).clip(0)
     off = np.log((by_flow.clip(0) + noise) / (expected + noise))
     limit = np.where(off < 0, *np.array(limits, np.float32)).clip(RARE * np.median(np.abs(off[known])))
-    return np.clip(2 * np.abs(off) / limit - 1.5, 0, 1) * _stands_out(expected) * (scale > 0)
+    return (
+        np.clip(2 * np.abs(off) / limit - 1.5, 0, 1)
+        * _stands_out(expected)
+        * (scale > 0)
+        * (expected * parallax > LEAST)
+    )
 
 
 def _stands_out(inverse_z: Map) -> Bool[np.ndarray, "h w"]:
