@@ -109,6 +109,14 @@ def origins(frames: range, flow: Flow) -> dict[int, tuple[Places, Float32[np.nda
     return found
 
 
+def from_both_sides(frames: list[int], flow: Flow) -> Iterator[tuple[int, int, Places, Float32[np.ndarray, "H W"]]]:
+    """Each frame between these, twice: with the one of them before or after it, and its `origins` there."""
+    for seen, end in (*pairwise(frames), *pairwise(frames[::-1])):
+        step = 1 if end > seen else -1
+        for t, (places, trust) in origins(range(seen + step, end, step), flow).items():
+            yield t, seen, places, trust
+
+
 def followed(at: Places, way: np.ndarray, way_back: np.ndarray) -> tuple[Places, Float32[np.ndarray, "*any"]]:
     """Where flow takes these places, and how far it can be believed: 0 to 1, by what the way back says."""
     step = read(way, *at)

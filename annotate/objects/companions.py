@@ -3,12 +3,12 @@
 To flow they are still things at another depth. Only a depth network tells them apart, and only where it is far from their parallax.
 """
 
-from itertools import pairwise
+from typing import NamedTuple
 
 import cv2
 import numpy as np
 import torch
-from jaxtyping import Bool
+from jaxtyping import Bool, Float32
 
 from annotate.annotator import RawDepth
 from annotate.depth import between
@@ -34,43 +34,39 @@ ENOUGH, EVERY = 100, 11
 """Still nodes that tell the network's unit, and how many there are for each that is asked."""
 
 
-def weigh(
-    clip: AnnotatedClip, depth: RawDepth, flow: Flow, still: Bool[np.ndarray, "T h w"], limits: tuple[float, float]
-) -> Odds:
+class Signs(NamedTuple):
+    """By each of the two limits."""
+
+    of_any: Odds
+    of_a_mover: Odds
+
+
+def weigh(clip: AnnotatedClip, depth: RawDepth, flow: Flow, still: Bool[np.ndarray, "T h w"]) -> Signs:
     """On the grid of this flow, which carries them from the frames that the network saw. `still`: by flow and pictures."""
     assert clip.cameras is not None
     cues, frames = Cues(clip.rgb, clip.cameras, flow), list(depth.frames or range(len(still)))
-    found = {}
+    shares = np.zeros((2, *still.shape), np.float32)
     for t in frames:
         z = cv2.resize(depth.z[t], still.shape[:0:-1], interpolation=cv2.INTER_NEAREST_EXACT)
-        found[t] = _elsewhere(z if depth.inverse else (z > 0) / z.clip(1e-6), *cues.inverse_depth(t), still[t], limits)
-    shares = np.zeros(still.shape, np.float32)
-    shares[frames] = list(found.values())
-    for seen, end in (*pairwise(frames), *pairwise(frames[::-1])):
-        step = 1 if end > seen else -1
-        for t, (places, trust) in between.origins(range(seen + step, end, step), flow).items():
-            shares[t] = np.maximum(shares[t], read(found[seen], *places) * np.sqrt(trust))
-    return evidence.steadied(SURE * (2 * shares - 1), flow)
+        shares[:, t] = _elsewhere(z if depth.inverse else (z > 0) / z.clip(1e-6), *cues.inverse_depth(t), still[t])
+    for t, seen, places, trust in between.from_both_sides(frames, flow):
+        shares[:, t] = np.maximum(shares[:, t], [read(one, *places) * np.sqrt(trust) for one in shares[:, seen]])
+    return Signs(*(evidence.steadied(SURE * (2 * shares[n] - 1), flow) for n in (0, 1)))
 
 
-def _elsewhere(
-    said: Map, by_flow: Map, parallax: Map, still: Bool[np.ndarray, "h w"], limits: tuple[float, float]
-) -> Map:
-    """0 to 1, from two inverse depths. The network's has any scale and shift, and is 0 where it is not known."""
+def _elsewhere(said: Map, by_flow: Map, parallax: Map, still: Bool[np.ndarray, "h w"]) -> Float32[np.ndarray, "2 h w"]:
+    """0 to 1 by each limit, from two inverse depths. The network's has any scale and shift, and is 0 where it is not known."""
     noise = NOISE / parallax.clip(1e-9)
     known = still & (said > 0) & (by_flow > noise)
     if known.sum() < ENOUGH * EVERY:
-        return np.zeros_like(said)
+        return np.zeros((2, *said.shape), np.float32)
     scale, shift = align.lad_scale_shift(*(torch.from_numpy(one[known][::EVERY]) for one in (said, by_flow)))
     expected = (scale * said + shift).clip(0)
     off = np.log((by_flow.clip(0) + noise) / (expected + noise))
-    limit = np.where(off < 0, *np.array(limits, np.float32)).clip(RARE * np.median(np.abs(off[known])))
-    return (
-        np.clip(2 * np.abs(off) / limit - 1.5, 0, 1)
-        * _stands_out(expected)
-        * (scale > 0)
-        * (expected * parallax > LEAST)
-    )
+    farther, nearer = np.array((OF_ANY, OF_A_MOVER), np.float32).T[..., None, None]
+    limit = np.where(off < 0, farther, nearer).clip(RARE * np.median(np.abs(off[known])))
+    told = _stands_out(expected) & (scale > 0) & (expected * parallax > LEAST)
+    return np.clip(2 * np.abs(off) / limit - 1.5, 0, 1) * told
 
 
 def _stands_out(inverse_z: Map) -> Bool[np.ndarray, "h w"]:

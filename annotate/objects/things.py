@@ -6,7 +6,6 @@ them to the frames between, where they count as far as the pictures agree.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import pairwise
 
 import cv2
 import numpy as np
@@ -72,8 +71,9 @@ def find(clip: AnnotatedClip, weigh: Weigh, draw: Draw, every: int) -> Found:
     assert clip.cameras is not None
     flow = cues.reduced(clip.flow, evidence.grid(*clip.shape[1:]))
     odds, keys = weigh(clip.rgb, clip.cameras, flow), between.seen_frames(len(clip.rgb), every)
-    things = Search(clip.rgb, [odds, *_by_depth(clip, odds, flow, companions.OF_ANY)], flow, draw).run(keys)
-    of_outlines = np.max([odds, *_by_depth(clip, odds, flow, companions.OF_A_MOVER)], 0)
+    by_depth = _by_depth(clip, odds, flow)
+    things = Search(clip.rgb, [odds, by_depth.of_any] if by_depth else [odds], flow, draw).run(keys)
+    of_outlines = np.maximum(odds, by_depth.of_a_mover) if by_depth else odds
     small = np.stack([cv2.resize(frame, odds.shape[:0:-1], interpolation=cv2.INTER_AREA) for frame in clip.rgb])
     covered = {t: _covered(things, t, of_outlines[t]) for t in keys}
     moves, rests, trust = np.moveaxis(_carried(covered, small, flow), -1, 0)
@@ -91,14 +91,14 @@ def find(clip: AnnotatedClip, weigh: Weigh, draw: Draw, every: int) -> Found:
     return Found(instances=_of_movers(instances, dynamic), dynamic=dynamic, stability=stability)
 
 
-def _by_depth(clip: AnnotatedClip, odds: Odds, flow: Flow, limits: tuple[float, float]) -> list[Odds]:
+def _by_depth(clip: AnnotatedClip, odds: Odds, flow: Flow) -> companions.Signs | None:
     """By a depth network against parallax, if there are both. They count only within an outline: networks err on single pixels."""
     assert clip.cameras is not None
     depth, flags = clip.depth, clip.cameras.degenerate or ""
     no_parallax = degenerate.is_unusable(flags) or "dynamic_dominated" in flags
     if no_parallax or not isinstance(depth, RawDepth) or depth.in_unit_of_cameras:
-        return []
-    return [companions.weigh(clip, depth, flow, odds < 0, limits)]
+        return None
+    return companions.weigh(clip, depth, flow, odds < 0)
 
 
 def _drawn(things: Sequence[Thing], t: int, size: tuple[int, ...]) -> Int32[np.ndarray, "h w"]:
@@ -122,11 +122,9 @@ def _carried(
     """The sum of what the key frames before and after each frame say, as far as it is trusted. A key frame is both for itself."""
     total, keys = np.zeros(rgb.shape, np.float32), list(of_keys)
     total[keys] = [2 * FADE * one for one in of_keys.values()]
-    for key, end in (*pairwise(keys), *pairwise(keys[::-1])):
-        step = 1 if end > key else -1
-        for t, (places, _) in between.origins(range(key + step, end, step), flow).items():
-            off = cv2.blur(np.abs(rgb[t] - read(rgb[key].astype(np.float32), *places)).mean(-1), (AROUND, AROUND))
-            total[t] += read(of_keys[key], *places) * FADE ** abs(t - key) / (1 + (off[..., None] / ALIKE) ** 2)
+    for t, key, places, _ in between.from_both_sides(keys, flow):
+        off = cv2.blur(np.abs(rgb[t] - read(rgb[key].astype(np.float32), *places)).mean(-1), (AROUND, AROUND))
+        total[t] += read(of_keys[key], *places) * FADE ** abs(t - key) / (1 + (off[..., None] / ALIKE) ** 2)
     return total
 
 
