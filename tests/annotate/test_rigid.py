@@ -28,15 +28,15 @@ def rigid_steps(clip: AnnotatedClip, stride: int = 1) -> tuple[np.ndarray, np.nd
     return valid, np.linalg.norm(vectors - true, axis=-1) / length[length > 0].mean()
 
 
-@pytest.mark.parametrize("stride", [1, 4])
-def test_a_rigid_thing_goes_its_way_though_its_depth_drifts(stride: int) -> None:
+@pytest.mark.parametrize(("stride", "kept"), [(1, 0.97), (4, 0.94)])
+def test_a_rigid_thing_goes_its_way_though_its_depth_drifts(stride: int, kept: float) -> None:
     """The stored depth of what moves grows by a hundredth a frame: it would seem to recede at the speed at which it moves."""
     clip = scene.clip("many_moving", **SIZE)
     drift = np.exp(np.linspace(-0.04, 0.04, len(clip.rgb)))[:, None, None]
     z = np.where(clip.motion.dynamic, clip.depth.z * drift, clip.depth.z).astype(np.float32)
     valid, errors = rigid_steps(clip.with_(depth=replace(clip.depth, z=z)), stride)
     moving = clip.motion.dynamic[:-1:stride]
-    assert valid[moving].mean() > 0.9  # not what others hide, where no frame before shows it
+    assert valid[moving].mean() > kept  # not what others hide, where no frame before shows it
     assert not valid[~moving].any()
     assert errors[valid].mean() < 0.1
 
@@ -60,7 +60,7 @@ def test_a_step_that_the_next_frame_contradicts_is_not_valid() -> None:
     rgb[4:] = 255 - rgb[4:]
     valid, _ = rigid_steps(clip.with_(rgb=rgb))
     assert not valid[3].any()
-    assert valid[:3][clip.motion.dynamic[:3]].mean() > 0.95
+    assert valid[:3][clip.motion.dynamic[:3]].mean() > 0.995
 
 
 def test_what_lies_within_an_outline_and_goes_another_way_is_not_valid() -> None:
@@ -119,7 +119,7 @@ def test_a_box_that_a_network_took_for_flat_and_receding_goes_right_and_true_dep
     assert np.ptp(left) < np.ptp(drift) / 4
     assert (clip.depth.z == flat)[~box].all()
     off, length = (np.linalg.norm(true.motion.scene_flow - one, axis=-1) for one in (clip.motion.scene_flow, 0))
-    assert clip.motion.scene_flow_valid[box[:-1]].mean() > 0.98
+    assert clip.motion.scene_flow_valid[box[:-1]].mean() > 0.99
     assert off.sum() < 0.1 * length.sum()
     assert motion(masks, flow).depth is true.depth
 
