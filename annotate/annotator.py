@@ -39,7 +39,7 @@ class FlowModel(Protocol):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class RawDepth(Depth):
-    """Depth as a network gives it, frame by frame. `annotate.world` brings it into one world with the cameras."""
+    """Depth as a network gives it, frame by frame. `annotate.depth.alignment` brings it into one world with the cameras."""
 
     frames: Sequence[int] | None = None
     """Those that the network saw, if not all: `z` of the others is 0, and flow carries depth there."""

@@ -5,8 +5,9 @@ import numpy as np
 import torch
 from jaxtyping import Int64, UInt8
 
-from annotate import weights, world
+from annotate import weights
 from annotate.annotator import Annotate, FlowModel, PairFlow, Start
+from annotate.depth import alignment
 from annotate.flow import slots as flow_slots
 from annotate.flow.pairs import PairFlows
 from curate import measure
@@ -48,7 +49,7 @@ class Chain:
         if self._objects is not None:
             stages["objects"] = self._objects
         if clip.depth is None or clip.cameras is None:  # both from one data set or run are in one unit
-            stages["world"] = world.join
+            stages["world"] = alignment.join
         return stages | {"motion": self._motion}
 
     def trial(self) -> None:

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from annotate import cut as cutting
-from annotate.cut import Cut
 from annotate.datasets.dataset import Dataset
+from annotate.ingest import cut as cutting
+from annotate.ingest.cut import Cut
 from pipelines import datasets
 from pipelines.lists import Entry
 from shared import files, video

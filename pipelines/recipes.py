@@ -14,7 +14,6 @@ import yaml
 from annotate import weights
 from annotate.cameras.flow_ba import FlowBA
 from annotate.cameras.vipe import Vipe
-from annotate.cut import Cut
 from annotate.depth.geometry_crafter import GeometryCrafter
 from annotate.depth.moge2 import MoGe2
 from annotate.depth.multiview import Multiview
@@ -22,8 +21,9 @@ from annotate.depth.transformers import Transformers
 from annotate.external import External, ExternalFlow
 from annotate.flow.dis import Dis
 from annotate.flow.sea_raft import SeaRaft
-from annotate.motion import Motion
-from annotate.screen import Screen
+from annotate.ingest.cut import Cut
+from annotate.ingest.screen import Screen
+from annotate.motion.options import Motion
 from curate.config import CurateRecipe
 from pipelines import datasets, sources
 from pipelines.engine.config import Fleet

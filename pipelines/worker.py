@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
 
 import cv2
 
-from annotate import cut as cutting
-from annotate import cut_list
 from annotate.datasets.dataset import Dataset, Footage
+from annotate.ingest import cut as cutting
+from annotate.ingest import cut_list
 from pipelines import datasets, reuse
 from pipelines.engine import packing
 from pipelines.engine.tasks import Task

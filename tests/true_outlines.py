@@ -2,8 +2,9 @@
 
 import numpy as np
 
-from annotate.objects import evidence, outlines
-from annotate.objects.outlines import Outlines
+from annotate.instances import outlines
+from annotate.instances.outlines import Outlines
+from annotate.motion import evidence
 from shared.clip import AnnotatedClip
 
 

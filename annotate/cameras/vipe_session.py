@@ -84,7 +84,7 @@ class Session:
 
 
 def filled(clip: AnnotatedClip, artifacts: Artifacts, source: str) -> AnnotatedClip:
-    """The clip with ViPE's labels. Its masks are of things that *can* move; `annotate.motion` decides which of them do."""
+    """The clip with ViPE's labels. Its masks are of things that *can* move; `annotate.motion.options` decides which of them do."""
     cameras = Cameras(
         world_from_cam=artifacts.world_from_cam,
         intrinsics=artifacts.intrinsics,

@@ -1,4 +1,4 @@
-"""Resizes labels to a clip's size: scaled to cover it, then cropped at the center, exactly like pictures in `annotate.cut.fitted`.
+"""Resizes labels to a clip's size: scaled to cover it, then cropped at the center, like frames in `ingest.cut.fitted`.
 
 Convention: corner origin. The pixel center (u, v) of the clip is at ((u + left) / scale_x, (v + top) / scale_y) in the source.
 """
@@ -8,8 +8,8 @@ from dataclasses import dataclass
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, UInt8
 
-from annotate import cut as cutting
 from annotate.datasets.dataset import Field
+from annotate.ingest import cut as cutting
 
 _SAME_SURFACE = 1.05
 """Neighboring depths with a ratio below this are on one surface, and can be interpolated."""

@@ -8,12 +8,12 @@ from fractions import Fraction
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64
 
-from annotate import cut as cutting
-from annotate.cut import Cut, Span
 from annotate.datasets import movers, poses
 from annotate.datasets.dataset import Facts, Field, Frame, Scene
 from annotate.datasets.fitting import Fit
 from annotate.datasets.flows import Fields, Flows
+from annotate.ingest import cut as cutting
+from annotate.ingest.cut import Cut, Span
 from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, Tracks
 from shared.video import Video
 
@@ -61,7 +61,7 @@ def _hash_picture(scene: Scene, span: Span) -> dict[str, int]:
         return {}
     import cv2
 
-    from annotate.screen import phash
+    from annotate.ingest.screen import phash
 
     rgb = scene.frame(int(span.frames[len(span.frames) // 2])).rgb
     return {"phash": phash(cv2.cvtColor(rgb, cv2.COLOR_RGB2GRAY))}

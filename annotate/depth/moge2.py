@@ -1,6 +1,6 @@
 """MoGe-2 on a clip: metric depth of each frame on its own, also of movers and of still cameras, with one focal length for the clip.
 
-The scale of the frames agrees only as well as the network does; `annotate.world` makes one world of them.
+The scale of the frames agrees only as well as the network does; `annotate.depth.alignment` makes one world of them.
 """
 
 from dataclasses import dataclass

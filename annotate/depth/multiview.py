@@ -36,7 +36,7 @@ class _Multiview:
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
         if clip.depth is not None:
-            return clip  # what moves follows from that depth: `annotate.dynamic`
+            return clip  # what moves follows from that depth: `annotate.motion.dynamic`
         if clip.cameras is None:
             raise ValueError(f"{clip.id}: multiview depth asks for cameras, and the clip has none")
         from annotate.cameras import degenerate

@@ -1,4 +1,4 @@
-"""Our own small U-Net from the cues of a frame (`annotate/objects/cues.py`) to what moves in it.
+"""Our own small U-Net from the cues of a frame (`annotate/motion/cues.py`) to what moves in it.
 
 Its weights lie beside this file; `python -m annotate.studies.train_movers` makes them, of rendered worlds alone.
 """
@@ -11,8 +11,8 @@ from jaxtyping import Float, Int8
 from torch import Tensor, nn
 from torch.nn import functional as F
 
+from annotate.motion import cues
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
-from annotate.objects import cues
 
 SHIPPED = Path(__file__).with_suffix(".safetensors")
 WIDTHS = (16, 32, 48, 64, 96)

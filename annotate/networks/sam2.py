@@ -6,8 +6,8 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
+from annotate.instances.outlines import Variant
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
-from annotate.objects.outlines import Variant
 
 _BACKBONES = {
     "tiny": (96, (1, 2, 7, 2), (5, 7, 9), (8, 4, 14, 7), 7),

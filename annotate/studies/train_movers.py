@@ -23,8 +23,8 @@ from torch import Tensor
 from torch.nn import functional as F
 
 from annotate.flow.dis import Dis
+from annotate.motion import cues
 from annotate.networks.movers import SHIPPED, Movers
-from annotate.objects import cues
 from annotate.studies import playground
 from shared import files
 from shared.clip import Cameras, Flow

@@ -8,7 +8,7 @@ import itertools
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from annotate import cut_list
+from annotate.ingest import cut_list
 from pipelines.engine.shard import clip_uri, cut_uri, video_key
 from pipelines.sources import Entry
 from shared import files, pulse, shards

@@ -14,7 +14,7 @@ from shared import files, terminal
 _MAX_EXAMPLES = 3
 _MAX_UNUSED = 100
 _BEYOND_LIMIT = re.compile(r"(?P<score>\w+) \S+ is (?P<side>below|above) (?P<limit>[^\s;]+)")
-"""How `annotate.screen` says why a clip is screened out: without the measured value, all such clips have the same reason."""
+"""How `annotate.ingest.screen` says why a clip is screened out: without the measured value, all such clips have the same reason."""
 _MAX_NAMED = 4
 """If more workers are busy, their number is shown instead of their files."""
 _LIVE_S, _LINE_S, _FILE_S = 0.5, 15.0, 15.0

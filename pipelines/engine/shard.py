@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from annotate import cut_list
+from annotate.ingest import cut_list
 from pipelines.engine.config import Fleet
 from pipelines.engine.manifest import Shard
 from pipelines.engine.progress import Progress

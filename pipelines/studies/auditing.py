@@ -15,10 +15,10 @@ import pyarrow as pa
 import torch
 from jaxtyping import Int64
 
-from annotate.cut import Cut
 from annotate.datasets import importing
 from annotate.datasets.dataset import Dataset, Footage
 from annotate.flow.dis import Dis
+from annotate.ingest.cut import Cut
 from curate.config import CurateRecipe
 from curate.pages import gallery, report
 from curate.sorted_rows import hash_texts

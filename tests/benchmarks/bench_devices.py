@@ -22,7 +22,7 @@ from annotate.depth.multiview import Multiview
 from annotate.flow import slots as flow_slots
 from annotate.flow.dis import Dis
 from annotate.flow.pairs import PairFlows
-from annotate.motion import Motion
+from annotate.motion.options import Motion
 from shared.clip import AnnotatedClip
 
 

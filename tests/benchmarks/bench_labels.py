@@ -32,16 +32,15 @@ import scene
 import traced
 from stand_in import StandIn
 
-from annotate import world
 from annotate.cameras.flow_ba import FlowBA
 from annotate.datasets import movers
 from annotate.datasets.simulated import Mujoco
-from annotate.depth import moge2
+from annotate.depth import alignment, moge2
 from annotate.depth.multiview import Multiview
 from annotate.flow import slots as flow_slots
 from annotate.flow.dis import Dis
 from annotate.flow.pairs import PairFlows
-from annotate.motion import Motion
+from annotate.motion.options import Motion
 from annotate.studies.train_movers import compressed
 from pipelines.sources import VIDEO_SUFFIXES
 from pipelines.studies import truth as truths
@@ -122,7 +121,7 @@ def network_of(clip: AnnotatedClip, truth: Truth) -> StandIn:
 def label(clip: AnnotatedClip, network: Any = None, objects: Any = "none") -> tuple[AnnotatedClip, float]:
     """The labeled clip, and the CPU seconds of cameras, depth and motion; with a depth network, as `light` uses it."""
     flow, motion = PairFlows.of(clip.rgb, Dis().load()), Motion(objects=objects)
-    later = (motion.load_objects(), world.join, motion.load())
+    later = (motion.load_objects(), alignment.join, motion.load())
     clip = flow_slots.fill_flow(clip, flow)
     start = time.process_time()
     stages = (FlowBA().load(), Multiview().load())

@@ -26,7 +26,7 @@ import cv2
 import numpy as np
 import torch
 
-from annotate.screen import PUBLISHED, Meter, Screen
+from annotate.ingest.screen import PUBLISHED, Meter, Screen
 from shared import video
 
 Row = tuple[str, bool]

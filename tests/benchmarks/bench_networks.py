@@ -21,6 +21,7 @@ from annotate.annotator import PairFlow
 from annotate.depth import geometry_crafter, moge2
 from annotate.flow import sea_raft
 from annotate.flow.slots import fill_flow
+from annotate.instances import outlines
 from annotate.networks.clip_vision import ClipVision
 from annotate.networks.geometry_crafter import Networks
 from annotate.networks.moge import MoGe
@@ -29,7 +30,6 @@ from annotate.networks.pointmap_vae import PointmapVAE, SVDEncoder
 from annotate.networks.sam2 import Sam2
 from annotate.networks.sea_raft import SeaRAFT
 from annotate.networks.svd_unet import SVDUNet
-from annotate.objects import outlines
 from shared.clip import AnnotatedClip
 from tests import filling
 

@@ -19,8 +19,8 @@ import av
 import cv2
 import numpy as np
 
-from annotate.cut import Cut, screen_and_cut
-from annotate.screen import Screen
+from annotate.ingest.cut import Cut, screen_and_cut
+from annotate.ingest.screen import Screen
 from shared import decoding, video
 
 REAL = ("bikes.mp4", "carphone_pristine.mp4", "bigbuckbunny.mp4")

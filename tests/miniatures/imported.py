@@ -5,9 +5,9 @@ from pathlib import Path
 import numpy as np
 from miniatures import drawing
 
-from annotate.cut import Cut
 from annotate.datasets import importing, selfcheck
 from annotate.datasets.dataset import Dataset, Scene, place_below
+from annotate.ingest.cut import Cut
 from shared.clip import AnnotatedClip
 
 

@@ -24,7 +24,7 @@ import pytest
 import quick
 import yaml
 
-from annotate import cut_list
+from annotate.ingest import cut_list
 from curate import select
 from curate.config import CurateRecipe
 from pipelines import annotation, look, status

@@ -1,0 +1,1 @@
+"""From a video to clips: its layout, its shots, and the cheap tests that come before any label."""

@@ -1,0 +1,193 @@
+"""The list of a video's clips: written while the video is cut, read when its clips are annotated and packed.
+
+Every few clips have a JSON file of their own, so that the first clips of a long film can be annotated while the rest is still
+being cut, and a clip is found without reading all others. The file with the name of the list is written last: it holds the last
+clips, and marks the list as complete.
+"""
+
+import json
+from collections.abc import Iterator
+from dataclasses import dataclass, fields, replace
+from fractions import Fraction
+from typing import Any
+
+import numpy as np
+
+from annotate.ingest.cut import Span
+from shared import files
+from shared.index import SCORE
+from shared.video import Video
+
+_CLIPS = 4
+"""In each file but the first and the last. The first file has one clip, so that annotators need not wait."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Listed:
+    """One clip of a cut video: what the scheduler and the index need of it."""
+
+    clip_id: str
+    reason: str
+    """Why it is screened out; empty: it is to be annotated."""
+    row: dict[str, Any]
+    """Its index row as long as it has no labels."""
+    uri: str
+    """The file that describes it."""
+    number: int
+    """Its place in the whole list."""
+
+
+class Writer:
+    """Writes the list of one video from its first clip to its last."""
+
+    def __init__(self, uri: str, dataset: str) -> None:
+        self._uri, self._dataset = uri, dataset
+        self._spans: list[Span] = []
+        """Those that are not written yet."""
+        self._written = 0
+
+    def add(self, spans: list[Span]) -> None:
+        """Adds the next clips, those that are screened out too."""
+        self._spans += spans
+        while len(self._spans) > (count := _next(self._written) - self._written):
+            self._write(_part(self._uri, self._written), self._spans[:count], self._spans[0].video)
+            self._written, self._spans = self._written + count, self._spans[count:]
+
+    def close(self, video: Video) -> None:
+        """Completes the list. `video` is known as a whole now: what of it was not used holds for all its clips."""
+        self._write(self._uri, self._spans, video)
+
+    def _write(self, uri: str, spans: list[Span], video: Video) -> None:
+        read = [number for span in spans if not span.reason for number in (int(span.frames[0]), int(span.frames[-1]))]
+        first, end = (min(read), max(read) + 1) if read else (0, 0)
+        video_fields = {f.name: getattr(video, f.name) for f in fields(video)}
+        video_fields |= {"time_base": str(video.time_base), "pts": video.pts[first:end].tolist()}
+        content = {
+            "dataset": self._dataset,
+            "video": video_fields,
+            "first_pts": video.pts[:1].tolist(),
+            "first_frame": first,  # of those whose pts are here
+            "first_clip": self._written,
+            "spans": [_span_to_json(span) for span in spans],
+        }
+        files.write_whole(uri, json.dumps(content).encode())
+
+
+def write(uri: str, dataset: str, video: Video, spans: list[Span]) -> None:
+    """All clips of one video at once."""
+    writer = Writer(uri, dataset)
+    writer.add(spans)
+    writer.close(video)
+
+
+def read(uri: str, since: int = 0) -> list[Listed]:
+    """Every clip of a cut video from this number on, in order."""
+    last = _load(uri)
+    first = last.get("first_clip", 0)
+    parts = [_part(uri, number) for number in (0, *range(1, first, _CLIPS)) if since < _next(number) <= first]
+    unused = last["video"].get("unused", "")
+    clips = [clip for part in parts for clip in _listed(part, _load(part))] + _listed(uri, last)
+    return [replace(clip, row={**clip.row, "unused": unused}) for clip in clips if clip.number >= since]
+
+
+def read_begun(uri: str, since: int = 0) -> Iterator[Listed]:
+    """The clips from this number on that are listed already, while a video is being cut or after that was given up."""
+    while files.exists(part := _part(uri, since)):
+        yield from _listed(part, _load(part))
+        since = _next(since)
+
+
+def has_begun(uri: str, since: int, names: set[str]) -> bool:
+    """Whether `read_begun` would find a clip, given the names of all files beside the list."""
+    return _part(uri, since).rpartition("/")[2] in names
+
+
+def read_span(uri: str, number: int) -> Span:
+    """One clip of a cut video, ready for `cut.load_clip`. `uri` is that of the list, or of the file that describes the clip."""
+    content = _load(uri)
+    first = content.get("first_clip", 0)
+    if number < first:
+        return read_span(_part(uri, number and (number - 1) // _CLIPS * _CLIPS + 1), number)
+    span = content["spans"][number - first]
+    return Span(
+        id=span["id"],
+        video=_video(content, span),
+        frames=np.array(span["frames"], np.int64),
+        fps=span["fps"],
+        scores=span["scores"],
+        phash=span["phash"],
+        reason=span["reason"],
+    )
+
+
+def _part(uri: str, first_clip: int) -> str:
+    return f"{uri}.{first_clip:06d}"
+
+
+def _next(first_clip: int) -> int:
+    """Where the file after that with this first clip begins."""
+    return first_clip + _CLIPS if first_clip else 1
+
+
+def _load(uri: str) -> dict[str, Any]:
+    return json.loads(files.read_bytes(uri))
+
+
+def _video(content: dict[str, Any], span: dict[str, Any]) -> Video:
+    """The video with the times of the frames that are described here; all others have that of the first frame."""
+    video_fields = content["video"]
+    video_fields["height"], video_fields["width"] = _size(content, span)
+    video_fields.pop("note", None)  # an earlier release wrote it
+    pts = np.array(video_fields["pts"], np.int64)
+    if "first_pts" in content:  # an earlier release wrote the times of all frames
+        known, first = pts, content["first_frame"]
+        pts = np.repeat(np.array(content["first_pts"], np.int64), video_fields["num_frames"])
+        pts[first : first + len(known)] = known
+    return Video(**video_fields | {"time_base": Fraction(video_fields["time_base"]), "pts": pts})
+
+
+def _size(content: dict[str, Any], span: dict[str, Any]) -> tuple[int, int]:
+    """Of the clip's frames: the picture size may change within a file. Earlier releases kept only that of the file."""
+    height, width = span.get("size") or (content["video"]["height"], content["video"]["width"])
+    return height, width
+
+
+def _listed(uri: str, content: dict[str, Any]) -> list[Listed]:
+    return [
+        Listed(clip_id=span["id"], reason=span["reason"], row=_row(content, span), uri=uri, number=number)
+        for number, span in enumerate(content["spans"], content.get("first_clip", 0))
+    ]
+
+
+def _span_to_json(span: Span) -> dict[str, Any]:
+    frames = span.frames.tolist()
+    return {
+        "id": span.id,
+        # only the first and last frame of what is screened out are ever needed, and a shot may be long
+        "frames": [frames[0], frames[-1]] if span.reason else frames,
+        "num_frames": len(frames),
+        "size": [span.video.height, span.video.width],
+        "fps": span.fps,
+        "scores": dict(span.scores),
+        "phash": span.phash,
+        "reason": span.reason,
+    }
+
+
+def _row(content: dict[str, Any], span: dict[str, Any]) -> dict[str, Any]:
+    video, (height, width) = content["video"], _size(content, span)
+    return {
+        "clip_id": span["id"],
+        "source": video["uri"],
+        "dataset": content["dataset"],
+        "caption": video["caption"],
+        "licence": video["licence"],
+        "first_frame": span["frames"][0],
+        "last_frame": span["frames"][-1],
+        "num_frames": span["num_frames"],
+        "height": height,
+        "width": width,
+        "fps": span["fps"],
+        "phash": span["phash"],
+        **{SCORE + name: score for name, score in span["scores"].items()},
+    }

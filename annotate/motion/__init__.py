@@ -1,0 +1,1 @@
+"""Which pixels are dynamic, and their scene flow."""

@@ -1,0 +1,73 @@
+"""The command line, one file for each group of commands. Nothing heavy is imported here, so that `--help` answers at once."""
+
+import atexit
+import os
+import signal
+import sys
+from contextlib import suppress
+from importlib import import_module
+from typing import Any
+
+import typer
+
+from pipelines.cli.common import app as app
+from shared import signals, terminal
+from shared.buckets import StorageError
+
+for _group in ("labeling", "models", "sharing", "measuring", "experiments", "setup"):  # in the order of `--help`
+    import_module(f"{__name__}.{_group}")
+
+_INTERRUPTED = 130
+"""The exit status that Typer gives for KeyboardInterrupt."""
+_UsageError: Any = typer.BadParameter.__base__
+"""The base class of all errors in a command line. Typer has no public name for it."""
+
+
+def main() -> None:
+    """`run` as a process of its own, which ends at once after its output is flushed.
+
+    Without this, native threads of libraries that are still starting sometimes abort the process at exit.
+    """
+    status = 1
+    os.environ["PYTHONSAFEPATH"] = "1"  # no process that we start imports a `random.py` from the working directory
+
+    def exit_at_once() -> None:
+        with suppress(OSError):
+            sys.stdout.flush()
+            sys.stderr.flush()
+        os._exit(status)
+
+    atexit.register(exit_at_once)  # registered before any library is loaded, so it is called last
+    status = run()
+    sys.exit(status)
+
+
+def run() -> int:
+    """Run the command and return its exit status. Every refusal is one sentence on stderr, and a status other than 0."""
+    try:
+        with signals.handled(signal.SIGTERM, _interrupt):
+            status = app(prog_name="worldreel", standalone_mode=False)
+    except SystemExit as ended:
+        return ended.code if isinstance(ended.code, int) else 1
+    except _UsageError as error:
+        message = error.format_message().rstrip(".")
+        if message:  # empty if a command without arguments has printed its help
+            command = error.ctx.command_path if error.ctx else "worldreel"
+            sentence = f"{message[0].lower()}{message[1:]}; see `{command} --help`"
+            print(f"{command.replace(' ', ': ')}: {sentence}", file=sys.stderr)
+        return error.exit_code
+    except (ValueError, StorageError) as refusal:
+        print(f"worldreel: {terminal.plain(str(refusal))}", file=sys.stderr)
+        return 1
+    except OSError as error:
+        print(f"worldreel: {error.filename or 'input or output'}: {error.strerror or error}", file=sys.stderr)
+        return 1
+    if status == _INTERRUPTED:
+        print("worldreel: interrupted; run the same command again to go on", file=sys.stderr)
+    return status or 0
+
+
+def _interrupt() -> None:
+    """Lets SIGTERM end every command as Ctrl-C does: spot machines get it before they are taken away, and containers when they are
+    stopped, where it would otherwise be ignored. `train` saves a checkpoint first."""
+    raise KeyboardInterrupt

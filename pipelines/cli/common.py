@@ -1,0 +1,94 @@
+"""The Typer application, and the arguments that several commands share."""
+
+import functools
+import inspect
+from collections.abc import Callable
+from typing import Annotated, Any
+
+import typer
+
+from shared.version import version
+
+
+class _Commands(typer.Typer):
+    """Refuses empty arguments: in `worldreel curate "$OUT"` without the variable, OUT would be the root of the disk."""
+
+    def command(self, *args: Any, **options: Any) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+        register = super().command(*args, **options)
+
+        def add(function: Callable[..., Any]) -> Callable[..., Any]:
+            register(_refuse_empty(function))
+            return function
+
+        return add
+
+
+def _refuse_empty(function: Callable[..., Any]) -> Callable[..., Any]:
+    defaults = {name: parameter.default for name, parameter in inspect.signature(function).parameters.items()}
+
+    @functools.wraps(function)
+    def checked(**arguments: Any) -> Any:
+        for name, value in arguments.items():
+            if "" in (value if isinstance(value, list) else [value]) and defaults[name] != "":
+                raise ValueError(f"{name.strip('_').upper()} is empty, expected a value")
+        return function(**arguments)
+
+    return checked
+
+
+app = _Commands(
+    no_args_is_help=True,
+    add_completion=False,
+    pretty_exceptions_enable=False,
+    help="Turn videos into clips with depth, cameras, flow, scene flow and motion masks, and train a WorldReel model on them.",
+)
+INSPECT, MEASURE, STUDY, CONFIGURE = "See and share clips", "Measure quality", "Experiments", "Options and downloads"
+"""Groups of commands in `worldreel --help`."""
+evaluate_app = _Commands(no_args_is_help=True, help="Measure labels or generated clips.")
+app.add_typer(evaluate_app, name="evaluate", rich_help_panel=MEASURE)
+weights_app = _Commands(
+    no_args_is_help=True, help="List, download and check the published networks that a recipe needs."
+)
+app.add_typer(weights_app, name="weights", rich_help_panel=CONFIGURE)
+
+
+def set_option(example: str, listed_by: str = "") -> Any:
+    more = f" `worldreel config {listed_by}` lists all options." if listed_by else ""
+    return typer.Option("--set", help=f"Change one option, for example --set {example}. May be repeated.{more}")
+
+
+Source = Annotated[
+    str,
+    typer.Argument(
+        help="A video, a folder, a glob pattern, a list of videos (.txt, .csv, .jsonl, .parquet), an s3:// or gs:// address, or a "
+        "data set as KIND:FOLDER (see `worldreel datasets`)."
+    ),
+]
+Out = Annotated[str, typer.Argument(help="The folder of the annotated run: a path, s3:// or gs://.")]
+Run = Annotated[str, typer.Argument(help="The folder of the training run.")]
+Clip = Annotated[str | None, typer.Argument(help="The clip's id. Default: the least doubtful one that curate kept.")]
+SetAnnotate = Annotated[list[str], set_option("cut.fps=12", "annotate")]
+SetCurate = Annotated[list[str], set_option("keep=pass", "curate")]
+SetTrain = Annotated[list[str], set_option("batch=4", "train")]
+SetSweep = Annotated[list[str], set_option("strictness='[0,1,2]'")]
+SetProtocol = Annotated[list[str], set_option("depth.fit=none")]
+CurateWith = Annotated[str, typer.Option("--recipe", help="The recipe of `curate`: default, or a .yaml file.")]
+JudgeWith = "The annotators that label the generated pixels: a recipe of `annotate`."
+Address = Annotated[str | None, typer.Option(help="Address of a Ray cluster that is running. Default: this machine.")]
+Json = Annotated[str | None, typer.Option("--json", help="Also write all numbers to this JSON file.")]
+
+
+def _print_version(asked: bool) -> bool:
+    if asked:
+        print(f"worldreel {version()}")
+        raise typer.Exit
+    return asked
+
+
+@app.callback()
+def _options(
+    _: Annotated[
+        bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Print the version and exit.")
+    ] = False,
+) -> None:
+    """Options of no command."""

@@ -1,0 +1,59 @@
+"""The commands that train several models and compare them."""
+
+from typing import Annotated
+
+import typer
+
+from pipelines.cli.common import (
+    STUDY,
+    JudgeWith,
+    Out,
+    SetSweep,
+    SetTrain,
+    app,
+)
+
+
+@app.command(rich_help_panel=STUDY)
+def ablate(
+    out: Out,
+    folder: Annotated[str, typer.Argument(help="The folder to write the runs, the table and the plot to.")],
+    recipe: Annotated[str, typer.Option(help="tiny, small, medium, paper, or a .yaml file.")] = "small",
+    arms: Annotated[str, typer.Option(help="Names of the variants to train, separated by commas.")] = (
+        "base_finetuned,without_geometry_latent,without_joint,frozen_backbone,full"
+    ),
+    seeds: Annotated[str, typer.Option(help="Seeds, separated by commas; each trains every variant.")] = "0",
+    clips: Annotated[int, typer.Option(min=1, help="Measure on this many clips of the test split.")] = 16,
+    steps: Annotated[int | None, typer.Option(min=1, help="Denoising steps. Default: the model's own.")] = None,
+    annotators: Annotated[str, typer.Option(help=JudgeWith)] = "embedded",
+    at_once: Annotated[int, typer.Option(min=1, help="Number of runs to train at the same time.")] = 1,
+    set_: SetTrain = [],  # noqa: B006
+) -> None:
+    """Train the variants of the paper's ablation and compare them on held-out clips. Run it again to continue."""
+    from pipelines import recipes
+    from pipelines.studies import ablation
+
+    ablation.ablate(
+        out,
+        folder,
+        recipes.train_recipe(recipe, set_),
+        arms.split(","),
+        [int(seed) for seed in seeds.split(",")],
+        recipes.annotate_recipe(annotators, recipes.without_gpu(annotators)),
+        clips=clips,
+        steps=steps,
+        at_once=at_once,
+    )
+
+
+@app.command(rich_help_panel=STUDY)
+def sweep(
+    out: Out,
+    folder: Annotated[str, typer.Argument(help="The folder to write the runs, the table and the plot to.")],
+    recipe: Annotated[str, typer.Option(help="default, or a .yaml file such as FOLDER/sweep.yaml.")] = "default",
+    set_: SetSweep = [],  # noqa: B006
+) -> None:
+    """Train on clips selected by limits of different strictness, and compare the models. Run it again to continue."""
+    from pipelines.studies import sweep as sweep_
+
+    sweep_.sweep(out, folder, sweep_.sweep_recipe(recipe, set_))

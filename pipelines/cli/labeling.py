@@ -1,0 +1,78 @@
+"""The commands that make and select labels."""
+
+import sys
+from typing import Annotated, Any
+
+import typer
+
+from pipelines.cli.common import (
+    Address,
+    CurateWith,
+    Out,
+    SetAnnotate,
+    SetCurate,
+    Source,
+    app,
+)
+from shared import terminal
+
+
+@app.command()
+def annotate(
+    source: Source,
+    out: Out,
+    recipe: Annotated[
+        str,
+        typer.Option(
+            help="embedded, light, open, paper, or a .yaml file; auto: light if it can be had, else embedded."
+        ),
+    ] = "auto",
+    set_: SetAnnotate = [],  # noqa: B006
+    address: Address = None,
+    inline: Annotated[bool, typer.Option("--inline", help="Annotate in this process, for debugging.")] = False,
+    retry: Annotated[
+        str | None,
+        typer.Option(
+            help="Try clips again that failed in an earlier run. `failed`: all of them; `quarantined`: those that crashed, "
+            "hung or ran out of memory."
+        ),
+    ] = None,
+    redo: Annotated[bool, typer.Option("--redo", help="Use a changed recipe; redo only what it changes.")] = False,
+    limit: Annotated[int | None, typer.Option(help="Take at most this many videos.")] = None,
+) -> None:
+    """Cut videos into clips, label them, and write WebDataset shards. Run it again to continue where it stopped."""
+    from pipelines import annotation, recipes
+
+    base: Any = recipe
+    if recipe == "auto":
+        base, why = recipes.automatic(out)
+        print(why, file=sys.stderr)
+    elsewhere = recipes.without_gpu(recipe, out, on_cluster=address is not None)
+    config = recipes.annotate_recipe(base, [*elsewhere, *set_], source)
+    print(annotation.annotate(source, out, config, inline=inline, address=address, retry=retry, redo=redo, limit=limit))
+
+
+@app.command()
+def curate(
+    out: Out,
+    recipe: CurateWith = "default",
+    set_: SetCurate = [],  # noqa: B006
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Print what would change and write nothing.")] = False,
+    explain: Annotated[str | None, typer.Option(help="Only print the scores and verdicts of this clip id.")] = None,
+    reviews: Annotated[
+        str | None, typer.Option(help="Reviews saved from the report page: they override the checks.")
+    ] = None,
+    materialize: Annotated[str | None, typer.Option(hidden=True)] = None,  # of b531e8c
+) -> None:
+    """Decide which clips to keep, with reasons. Writes selection.parquet and report/index.html."""
+    from pipelines import curation, recipes
+
+    config = recipes.curate_recipe(recipe, set_)
+    config = config.changed(reviews=reviews) if reviews else config
+    summary = curation.curate(out, config, dry_run=dry_run, explain=explain)
+    if materialize and summary and not dry_run:
+        from pipelines.cli.sharing import publish
+
+        command = terminal.command("worldreel", "publish", out, materialize, "--kept")
+        print(f"--materialize is now a command of its own: {command}", file=sys.stderr)
+        publish(out, materialize, kept=True)

@@ -1,0 +1,160 @@
+"""The commands that measure the quality of labels and models."""
+
+from typing import Annotated
+
+import typer
+
+from pipelines.cli.common import (
+    MEASURE,
+    Address,
+    CurateWith,
+    Json,
+    JudgeWith,
+    Out,
+    SetAnnotate,
+    SetCurate,
+    SetProtocol,
+    SetTrain,
+    app,
+    evaluate_app,
+)
+
+
+@app.command(rich_help_panel=MEASURE)
+def audit(
+    source: Annotated[str, typer.Argument(help="A data set (KIND:FOLDER), or the folder of an annotated run.")],
+    report: Annotated[str, typer.Argument(help="The folder to write the findings and their page to.")],
+    sample: Annotated[int | None, typer.Option(min=1, help="Audit only this many clips, always the same ones.")] = None,
+    repair: Annotated[str | None, typer.Option(help="Also write correct and repaired clips to this folder.")] = None,
+    workers: Annotated[int | None, typer.Option(min=1, help="Number of processes. Default: one per core.")] = None,
+    address: Address = None,
+) -> None:
+    """Find wrong labels and name the cause, by comparing them with optical flow measured in each clip's frames."""
+    from pipelines.studies import auditing
+
+    auditing.run(source, report, sample=sample, repair=repair, workers=workers, address=address)
+
+
+@app.command(rich_help_panel=MEASURE)
+def calibrate(
+    clips: Annotated[str, typer.Argument(help="A run with true labels; with --truth or --reviews, estimated ones.")],
+    truth: Annotated[str | None, typer.Option(help="A run with the true labels: compare verdicts with errors.")] = None,
+    reviews: Annotated[
+        str | None, typer.Option(help="Reviews saved from the report: compare verdicts with them.")
+    ] = None,
+    to: Annotated[str | None, typer.Option(help="Also write the page to this Markdown file.")] = None,
+    recipe: CurateWith = "default",
+    set_: SetCurate = [],  # noqa: B006
+) -> None:
+    """Measure how well the checks of `curate` find wrong labels: corrupted on purpose, or the errors of an annotator."""
+    from pipelines import recipes
+    from pipelines.studies import calibration
+
+    config = recipes.curate_recipe(recipe, set_)
+    if reviews is not None:
+        calibration.compare_with_reviews(clips, reviews, config, to)
+    elif truth is not None:
+        calibration.compare_with_truth(clips, truth, config, to)
+    else:
+        calibration.corrupt_and_measure(clips, config, to)
+
+
+@app.command(rich_help_panel=MEASURE)
+def score(out: Out) -> None:
+    """Compute scores that clips lack because their check is newer than they are. Existing scores stay."""
+    from pipelines import scoring
+
+    scoring.score(out)
+
+
+@evaluate_app.command("labels")
+def evaluate_labels(
+    pred: Annotated[str, typer.Argument(help="The labels to measure: a run's folder, or a folder per video.")],
+    truth: Annotated[
+        str,
+        typer.Argument(
+            help="The true labels: a run's folder, .npz truth files, a data set (sintel:FOLDER), or a folder with one folder "
+            "per video."
+        ),
+    ],
+    protocol: Annotated[
+        str | None,
+        typer.Option(help="Use published rules: monst3r, cut3r, pi3, vggt, vggt-omega, depthcrafter, davis, or all."),
+    ] = None,
+    set_: SetProtocol = [],  # noqa: B006
+    json_: Json = None,
+) -> None:
+    """Compare depth, cameras, flow, scene flow and motion masks with true labels, per clip and in total."""
+    from pipelines.studies import evaluate
+
+    evaluate.print_labels(pred, truth, json_, protocol=protocol, overrides=set_)
+
+
+@evaluate_app.command("model")
+def evaluate_model(
+    generated: Annotated[
+        list[str], typer.Argument(help="Folders written by `worldreel generate`, or of any model's videos.")
+    ],
+    recipe: Annotated[str, typer.Option(help=JudgeWith)] = "embedded",
+    set_: SetAnnotate = [],  # noqa: B006
+    json_: Json = None,
+    subject: Annotated[str | None, typer.Option(help="DINO weights. Default here and below: the fetched ones.")] = None,
+    background: Annotated[str | None, typer.Option(help="CLIP weights, for background consistency.")] = None,
+    image_background: Annotated[str | None, typer.Option(help="DreamSim folder, for i2v background.")] = None,
+    interpolator: Annotated[str | None, typer.Option(help="AMT weights, for motion smoothness.")] = None,
+    fid: Annotated[str | None, typer.Option(help="Inception network as TorchScript; FID also needs --real.")] = None,
+    fvd: Annotated[str | None, typer.Option(help="I3D network as TorchScript; FVD also needs --real.")] = None,
+    real: Annotated[str | None, typer.Option(help="Shards or videos of real clips, for FID and FVD.")] = None,
+    fvd_frames: Annotated[int, typer.Option(min=1, help="FVD looks at this many first frames of each clip.")] = 16,
+    images: Annotated[
+        str | None, typer.Option(help="The pictures that the videos start from, named as the videos.")
+    ] = None,
+) -> None:
+    """Measure motion, picture quality and geometry of generated clips, in the layout of the paper's tables.
+
+    `worldreel weights fetch --recipe evaluate` downloads the networks that some columns need.
+    """
+    from pipelines import recipes
+    from pipelines.studies import model_evaluation
+
+    options = model_evaluation.Networks(
+        subject=subject,
+        background=background,
+        image_background=image_background,
+        interpolator=interpolator,
+        fid=fid,
+        fvd=fvd,
+        real=real,
+        fvd_frames=fvd_frames,
+        images=images,
+    )
+    judges = recipes.annotate_recipe(recipe, [*recipes.without_gpu(recipe), *set_])
+    model_evaluation.evaluate_model(generated, judges, json_, options=options)
+
+
+@evaluate_app.command("latents")
+def evaluate_latents(
+    out: Out,
+    recipe: Annotated[str, typer.Option(help="The training recipe that names the VAE.")] = "tiny",
+    set_: SetTrain = [],  # noqa: B006
+    clips: Annotated[int, typer.Option(min=1, help="Measure at most this many kept clips.")] = 8,
+) -> None:
+    """Measure how much depth and flow change when the video VAE encodes and decodes them."""
+    from pipelines import recipes
+    from pipelines.studies import model_evaluation
+
+    model_evaluation.evaluate_latents(out, recipes.train_recipe(recipe, set_), clips)
+
+
+@evaluate_app.command("rooms")
+def evaluate_rooms(
+    folder: Annotated[str, typer.Argument(help="The folder to write scores.json, clips.png and clips.webp to.")],
+    run: Annotated[str | None, typer.Option(help="A run trained on rooms. Default: the model that ships.")] = None,
+    count: Annotated[int, typer.Option(min=1, help="Number of rooms, none of them trained on.")] = 50,
+    render: Annotated[bool, typer.Option(help="As in `generate`.")] = True,
+) -> None:
+    """Generate synthetic rooms from their first frame and caption, and compare them with the true continuation."""
+    from pipelines.studies import rooms_evaluation
+
+    for name, value in rooms_evaluation.evaluate(run, folder, count=count, render=render).items():
+        print(f"{name:20} {value:.3f}")

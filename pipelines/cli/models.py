@@ -1,0 +1,119 @@
+"""The commands that train a model and use it."""
+
+import os
+from typing import Annotated, Literal
+
+import typer
+
+from pipelines.cli.common import (
+    Out,
+    Run,
+    SetTrain,
+    app,
+)
+
+
+@app.command()
+def train(
+    out: Out,
+    run: Run,
+    recipe: Annotated[str, typer.Option(help="tiny, small, medium, paper, or a .yaml file.")] = "tiny",
+    set_: SetTrain = [],  # noqa: B006
+    address: Annotated[str | None, typer.Option(help="Ray cluster to train on. Default: this machine.")] = None,
+    ranks: Annotated[
+        int | None, typer.Option(min=1, help="Processes, one per GPU. Default: all GPUs of the cluster.")
+    ] = None,
+    dry_run: Annotated[bool, typer.Option(help="Only print the data, memory and time it would take.")] = False,
+) -> None:
+    """Train the video generator and the geometry decoder on the kept clips. Run it again to resume.
+
+    For several GPUs use torchrun, --ranks or --address. OUT may be rooms:COUNT, to train on synthetic rooms.
+    """
+    from pipelines import recipes
+    from train.data import clips
+
+    config = recipes.recipe_of_run(run, recipe, set_)
+    if not (out.startswith("rooms:") or os.path.exists(f"{run}/model")):  # a finished run needs no data
+        clips.find(out)
+    from pipelines import training  # it takes seconds to load, and a run without a selection is refused at once
+
+    if dry_run:
+        print(training.plan(out, run, config, ranks or 1))
+    else:
+        training.train(out, run, config, address=address, ranks=ranks)
+
+
+@app.command()
+def generate(
+    run_and_out: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="[RUN] OUT",
+            help="The folder of a training run, or USER/NAME on the hub (default: the small model that ships), and the folder to "
+            "write.",
+        ),
+    ],
+    image: Annotated[str, typer.Option(help="The picture that the video starts with.")],
+    prompt: Annotated[str, typer.Option(help="What happens in the video.")] = "",
+    then: Annotated[
+        list[str] | None, typer.Option(help="What happens next, in further frames (experimental). Can be repeated.")
+    ] = None,
+    step: Annotated[
+        int | None,
+        typer.Option(min=1, help="Use the checkpoint of this step. Default: the finished model, or the newest."),
+    ] = None,
+    seed: Annotated[int, typer.Option(help="The same seed gives the same video.")] = 0,
+    steps: Annotated[int | None, typer.Option(min=1, help="Denoising steps. Default: the model's own.")] = None,
+    sampler: Annotated[
+        Literal["ddim", "dpm"], typer.Option(help="ddim is deterministic; dpm adds noise at every step.")
+    ] = "ddim",
+    guidance: Annotated[
+        float | None, typer.Option(min=1.0, help="Classifier-free guidance, 1: off. Default: the model's own.")
+    ] = None,
+    frames: Annotated[
+        int | None, typer.Option(help="4N + 1; more than the model makes at once are experimental.")
+    ] = None,
+    overlap: Annotated[int | None, typer.Option(help="With --frames: frames that two windows share, 4N + 1.")] = None,
+    gate: Annotated[
+        bool, typer.Option(help="Set scene flow to 0 outside the motion mask; a painter always does.")
+    ] = True,
+    render: Annotated[
+        bool,
+        typer.Option(help="Render the picture through the generated world, which keeps it sharp, if the model can."),
+    ] = True,
+) -> None:
+    """Generate a video with depth, pointmaps, cameras, scene flow and motion masks from one image and a prompt."""
+    from pipelines import hub
+    from shared import photo
+
+    *run, out = run_and_out
+    if len(run) > 1:
+        raise typer.BadParameter(f"expected [RUN] OUT, found {len(run_and_out)} folders")
+    picture = photo.read(image)
+    model = str(hub.model_folder(run[0])) if run else None
+    from pipelines import training  # it takes seconds to load, and a bad picture or folder is refused at once
+
+    training.generate(
+        model,
+        out,
+        picture,
+        prompt,
+        then=then or (),
+        step=step,
+        seed=seed,
+        steps=steps,
+        method=sampler,
+        guidance=guidance,
+        frames=frames,
+        overlap=overlap,
+        gate_scene_flow=gate,
+        render=render,
+    )
+
+
+@app.command()
+def demo(folder: Annotated[str, typer.Argument(help="The folder to write.")] = "demo") -> None:
+    """Annotate, curate, train and generate once, on a short video that ships with a package. Needs no GPU."""
+    from pipelines import demo as demo_
+
+    demo_.demo(folder)

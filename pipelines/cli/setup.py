@@ -1,0 +1,121 @@
+"""The commands that list options, download weights and check a cluster."""
+
+from typing import Annotated, Literal
+
+import typer
+
+from pipelines.cli.common import (
+    CONFIGURE,
+    Out,
+    SetAnnotate,
+    SetTrain,
+    app,
+    set_option,
+    weights_app,
+)
+
+
+@app.command("config", rich_help_panel=CONFIGURE)
+def config_(
+    command: Annotated[Literal["annotate", "curate", "train"], typer.Argument(help="The command to list options of.")],
+    recipe: Annotated[str | None, typer.Option(help="One of the command's recipes, or a .yaml file.")] = None,
+    set_: Annotated[list[str], set_option("cut.fps=12")] = [],  # noqa: B006
+) -> None:
+    """Print all options of a recipe with meaning, range and default, as YAML to save, edit and use with --recipe."""
+    from pipelines import recipes
+
+    print(recipes.explained(command, recipe, set_), end="")
+
+
+@app.command(rich_help_panel=CONFIGURE)
+def datasets(
+    name: Annotated[str | None, typer.Argument(help="Show this data set only, with its options.")] = None,
+) -> None:
+    """List the data sets that `annotate` and `audit` read: how to name them, where to get them, licence, size, layout."""
+    from pipelines import datasets as datasets_
+
+    datasets_.show(name)
+
+
+@app.command("check-cluster", rich_help_panel=CONFIGURE)
+def check_cluster(
+    address: Annotated[str, typer.Option(help="Address of the Ray cluster: auto on one of its machines.")] = "auto",
+    recipe: Annotated[
+        str, typer.Option(help="The recipe that will run there: embedded, light, open, paper, or a .yaml file.")
+    ] = "embedded",
+    set_: SetAnnotate = [],  # noqa: B006
+    source: Annotated[str | None, typer.Option(help="The videos: can every machine read them?")] = None,
+    out: Annotated[str | None, typer.Option(help="The folder of the run: can every machine write to it?")] = None,
+) -> None:
+    """Check every machine of a cluster before a run: packages, weights, keys, disks, limits."""
+    from pipelines import check_cluster as check
+    from pipelines import recipes
+
+    check.check(address, recipe, recipes.annotate_recipe(recipe, set_), source=source, out=out)
+
+
+@app.command("cache-text", rich_help_panel=CONFIGURE)
+def cache_text(
+    out: Out,
+    folder: Annotated[str, typer.Argument(help="The folder to write the embeddings to.")],
+    recipe: Annotated[str, typer.Option(help="The training recipe that names the text encoder.")] = "paper",
+    set_: SetTrain = [],  # noqa: B006
+) -> None:
+    """Embed the captions of the kept clips once, so that training does not need the text encoder."""
+    from pipelines import recipes, training
+
+    training.cache_text(out, folder, recipes.train_recipe(recipe, set_))
+
+
+WeightsRecipe = Annotated[
+    str,
+    typer.Option(
+        "--recipe", help="embedded, light, open, paper, or a .yaml file; evaluate: the networks of `evaluate model`."
+    ),
+]
+
+
+@weights_app.command("list")
+def weights_list(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> None:  # noqa: B006
+    """List the networks: address, size, licence, and where they are on this machine."""
+    from pipelines import recipes, weights
+    from pipelines.studies import judges
+
+    if recipe == "evaluate":
+        weights.show(judges.rows())
+        return
+    training = weights.base_model(recipes.TRAIN[recipe]) if recipe in recipes.TRAIN else []
+    weights.show([*weights.list_rows(recipes.annotate_recipe(recipe, set_)), *training])
+
+
+@weights_app.command("fetch")
+def weights_fetch(
+    recipe: WeightsRecipe = "paper",
+    set_: SetAnnotate = [],  # noqa: B006
+    training: Annotated[
+        bool, typer.Option("--training", help="Also the base model that `train` starts from: 21 GB.")
+    ] = False,
+) -> None:
+    """Download the networks that are missing. Some licences must first be accepted with --set; the refusal says how."""
+    from pipelines import recipes, weights
+    from pipelines.studies import judges
+
+    if recipe == "evaluate":
+        weights.show(judges.rows(fetched=True))
+        return
+    weights.show(weights.fetch(recipes.annotate_recipe(recipe, set_)))
+    if training:
+        weights.show(weights.base_model(recipes.TRAIN["paper"], fetched=True))
+
+
+@weights_app.command("check")
+def weights_check(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> None:  # noqa: B006
+    """Check that every file is on this machine and holds the tensors that its network expects."""
+    from pipelines import recipes, weights
+    from pipelines.studies import judges
+
+    if recipe == "evaluate":
+        judges.check()
+        weights.show(judges.rows())
+        return
+    weights.show(weights.check(recipes.annotate_recipe(recipe, set_), recipe))

@@ -1,0 +1,68 @@
+"""The network that tells what moves, with the weights that ship, on pictures of renderers that it was not trained on."""
+
+from dataclasses import replace
+
+import cv2
+import numpy as np
+import pytest
+import torch
+
+from annotate.datasets import rooms
+from annotate.flow.dis import Dis
+from annotate.flow.slots import fill_flow
+from annotate.motion import cues, evidence
+from annotate.studies import train_movers
+from shared.clip import AnnotatedClip
+from tests import scene
+
+SIZE = {"frames": 7, "height": 120, "width": 160}
+
+
+def moving(clip: AnnotatedClip) -> np.ndarray:
+    """By its pictures and cameras alone."""
+    flow = fill_flow(clip.with_(flow=None), Dis().load()).flow
+    return evidence.load("cpu")(clip.rgb, clip.cameras, flow) > 0
+
+
+@pytest.mark.parametrize("kind", ["orbit", "static"])
+def test_it_finds_the_mover(kind: str) -> None:
+    clip = scene.clip(kind, focal=150.0, **SIZE)
+    found, true = moving(clip), clip.motion.dynamic
+    assert (found & true).sum() > 0.85 * (found | true).sum()
+
+
+def test_a_still_room_stays_still() -> None:
+    world = scene.build("handheld", focal=150.0, seed=0, **SIZE)
+    rgb = scene.render(replace(world, bodies=world.bodies[:-1]), SIZE["height"], SIZE["width"])
+    assert moving(scene.clip("handheld", focal=150.0, **SIZE).with_(rgb=rgb)).mean() < 1e-3
+
+
+def test_a_shadow_is_no_mover() -> None:
+    """Before a camera that stands still, what changes where the thing never comes is its shadow."""
+    captions = ((number, rooms.build(number, **SIZE)[2]) for number in range(200))
+    clip = rooms.clip(next(n for n, text in captions if "camera stands still" in text and "bounces to" in text), **SIZE)
+    passed = cv2.dilate(clip.motion.dynamic.any(0).astype(np.uint8), np.ones((3, 3), np.uint8)) > 0
+    shadow, found = (clip.rgb.max(0) - clip.rgb > 15).all(-1) & ~passed, moving(clip)
+    assert shadow.sum() > 500
+    assert found[shadow].mean() < 0.2 < 0.8 < found[clip.motion.dynamic].mean()
+
+
+@pytest.mark.parametrize("unit", [1e-3, 1e3])
+def test_cues_of_the_shortest_clip_are_the_same_in_any_unit(unit: float) -> None:
+    clip = scene.tiny(frames=2)
+    path = clip.cameras.world_from_cam.copy()
+    path[:, :3, 3] *= unit
+    one, other = (
+        cues.Cues(clip.rgb, one, clip.flow).of(0) for one in (clip.cameras, replace(clip.cameras, world_from_cam=path))
+    )
+    assert (np.abs(one.astype(int) - other) > 1).mean() < 0.01
+
+
+@pytest.mark.release
+def test_training_learns_a_world() -> None:
+    world = train_movers.examples(0)
+    found, true = (
+        train_movers.trained([world], 60)(torch.from_numpy(world[:, :-1])).detach().numpy() > 0,
+        world[:, -1] > 50,
+    )
+    assert (found & true).sum() > 0.7 * (found | true).sum()
