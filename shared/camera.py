@@ -1,8 +1,20 @@
-"""Pinhole geometry, in torch, for any batch shape. Conventions: see `shared`."""
+"""The camera model: projection, unprojection and their Jacobians, for any batch shape. Conventions: see `shared`.
 
+Intrinsics broadcast like the points, so each frame may have its own. Functions of an `Array` take numpy or torch, and return the
+same kind.
+"""
+
+from typing import Any, TypeVar
+
+import numpy as np
 import torch
 from jaxtyping import Float
 from torch import Tensor
+
+Array = TypeVar("Array", np.ndarray, Tensor)
+
+CENTER = 0.5
+"""The pixel coordinate of the first pixel's center. Subtract it for array indices and for OpenCV, which counts from there."""
 
 
 def pixel_centers(height: int, width: int, like: Tensor | None = None) -> Float[Tensor, "H W 2"]:
@@ -17,35 +29,78 @@ def pixel_centers(height: int, width: int, like: Tensor | None = None) -> Float[
     return torch.stack((u, v), dim=-1)
 
 
-def project(p_cam: Float[Tensor, "*#batch 3"], intrinsics: Float[Tensor, "*#batch 4"]) -> Float[Tensor, "*batch 2"]:
-    """Pixel positions of camera-frame points. Points with z <= 0 are behind the camera: the caller must mask them."""
-    focal, center = intrinsics[..., :2], intrinsics[..., 2:]
-    return focal * p_cam[..., :2] / p_cam[..., 2:] + center
+def project(
+    p_cam: Float[Array, "*#batch 3"], intrinsics: Float[Array, "*#batch 4"], near: float | None = None
+) -> Float[Array, "*batch 2"]:
+    """Pixel coordinates of camera-frame points. Points with z below `near` are projected as if they were at `near`.
+
+    Without `near`, the caller must mask the points behind the camera.
+    """
+    z = p_cam[..., 2:] if near is None else p_cam[..., 2:].clip(min=near)
+    return p_cam[..., :2] * intrinsics[..., :2] / z + intrinsics[..., 2:]
+
+
+def projected_motion(
+    p_cam: Float[Array, "*#batch 3"],
+    motion: Float[Array, "*#batch 3"],
+    intrinsics: Float[Array, "*#batch 4"],
+    near: float,
+) -> Float[Array, "*batch 2"]:
+    """The Jacobian of `project` times a motion of the points, without building the Jacobian."""
+    z = p_cam[..., 2:].clip(min=near)
+    return (motion[..., :2] - p_cam[..., :2] * (motion[..., 2:] / z)) * intrinsics[..., :2] / z
+
+
+def projection_jacobian(
+    p_cam: Float[Array, "*#batch 3"], intrinsics: Float[Array, "*#batch 4"], near: float
+) -> Float[Array, "*batch 2 3"]:
+    """The derivative of `project` by the point."""
+    z = p_cam[..., 2].clip(min=near)
+    by_x, by_y = intrinsics[..., 0] / z, intrinsics[..., 1] / z
+    zero = 0 * by_x
+    entries = (by_x, zero, -by_x * p_cam[..., 0] / z, zero, by_y, -by_y * p_cam[..., 1] / z)
+    return _library(z).stack(entries, -1).reshape(*by_x.shape, 2, 3)
+
+
+def rays(uv: Float[Array, "*#batch 2"], intrinsics: Float[Array, "*#batch 4"]) -> Float[Array, "*batch 3"]:
+    """Camera-frame directions through these pixel coordinates, with z = 1."""
+    xy = (uv - intrinsics[..., 2:]) / intrinsics[..., :2]
+    return _library(xy).concatenate((xy, _library(xy).ones_like(xy[..., :1])), -1)
 
 
 def unproject(
-    uv: Float[Tensor, "*#batch 2"], z: Float[Tensor, "*#batch"], intrinsics: Float[Tensor, "*#batch 4"]
-) -> Float[Tensor, "*batch 3"]:
+    uv: Float[Array, "*#batch 2"], z: Float[Array, "*#batch"], intrinsics: Float[Array, "*#batch 4"]
+) -> Float[Array, "*batch 3"]:
     """Camera-frame points at depth z along the optical axis (not along the ray)."""
-    focal, center = intrinsics[..., :2], intrinsics[..., 2:]
-    xy = (uv - center) / focal * z[..., None]
-    return torch.cat((xy, z[..., None].expand(*xy.shape[:-1], 1)), dim=-1)
+    return rays(uv, intrinsics) * z[..., None]
+
+
+def resized(
+    intrinsics: Float[np.ndarray, "*batch 4"], size: tuple[int, ...], new_size: tuple[int, ...]
+) -> Float[np.ndarray, "*batch 4"]:
+    """The intrinsics of frames that were resized from one height and width to another."""
+    return intrinsics * np.tile((new_size[1] / size[1], new_size[0] / size[0]), 2)
 
 
 def transform(
-    target_from_source: Float[Tensor, "*#batch 4 4"], p_source: Float[Tensor, "*#batch 3"]
-) -> Float[Tensor, "*batch 3"]:
+    target_from_source: Float[Array, "*#batch 4 4"], p_source: Float[Array, "*#batch 3"]
+) -> Float[Array, "*batch 3"]:
     """Points of the source frame in the target frame."""
-    rotated = (target_from_source[..., :3, :3] @ p_source[..., None])[..., 0]
-    return rotated + target_from_source[..., :3, 3]
+    rotation, translation = target_from_source[..., :3, :3], target_from_source[..., :3, 3]
+    if rotation.ndim == 2:  # one product for all points is many times faster
+        return p_source @ rotation.T + translation
+    return (rotation @ p_source[..., None])[..., 0] + translation
 
 
-def invert(target_from_source: Float[Tensor, "*batch 4 4"]) -> Float[Tensor, "*batch 4 4"]:
+def invert(target_from_source: Float[Array, "*batch 4 4"]) -> Float[Array, "*batch 4 4"]:
     """source_from_target of a rigid transform."""
-    rotation = target_from_source[..., :3, :3].transpose(-1, -2)
-    translation = -rotation @ target_from_source[..., :3, 3:]
-    top = torch.cat((rotation, translation), dim=-1)
-    return torch.cat((top, target_from_source[..., 3:, :]), dim=-2)
+    rotation, join = target_from_source[..., :3, :3].swapaxes(-1, -2), _library(target_from_source).concatenate
+    top = join((rotation, -rotation @ target_from_source[..., :3, 3:]), -1)
+    return join((top, target_from_source[..., 3:, :]), -2)
+
+
+def _library(array: np.ndarray | Tensor) -> Any:
+    return torch if isinstance(array, Tensor) else np
 
 
 def pointmap(
