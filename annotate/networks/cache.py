@@ -1,0 +1,36 @@
+"""A cache of network outputs on disk, for benchmarks that label the same frames many times.
+
+It is off unless the environment variable WORLDREEL_NETWORK_CACHE names a folder. Entries are never removed.
+"""
+
+import hashlib
+import io
+import os
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import numpy as np
+
+from shared import files
+
+VARIABLE = "WORLDREEL_NETWORK_CACHE"
+
+Arrays = Sequence[np.ndarray]
+
+
+def cached(network: str, inputs: Arrays, compute: Callable[[], Arrays]) -> Arrays:
+    """What `compute` returns for these inputs. `network` names the weights and every option that changes the output."""
+    folder = os.environ.get(VARIABLE)
+    if not folder:
+        return compute()
+    key = hashlib.sha256(network.encode())
+    for array in inputs:
+        key.update(f"{array.shape}{array.dtype}".encode() + array.tobytes())
+    path = Path(folder, f"{key.hexdigest()[:32]}.npz")
+    if path.exists():
+        with np.load(path, allow_pickle=False) as stored:
+            return list(stored.values())
+    outputs, file = compute(), io.BytesIO()
+    np.savez(file, *outputs)
+    files.write_whole(path, file.getvalue())
+    return outputs
