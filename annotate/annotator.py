@@ -1,18 +1,22 @@
 """The interfaces of annotators.
 
-An annotator is a class of options with a `kind`, the resources that it needs, and `load()`. That runs once in each worker and
-returns the loaded model: a `FlowModel` for flow, an `Annotate` for cameras, depth and motion. To add an annotator, write its file
-and name it in its union in `pipelines/recipes.py`. A depth network gives `RawDepth`.
+An annotator is a class of options with a `kind`, the labels that it reads and writes, and `load()`. That runs once in each worker
+and returns the loaded model: a `FlowModel` for flow, an `Annotate` for everything else. To add a method, write one file in
+`annotate/flow`, `annotate/depth` or `annotate/cameras`; recipes find it there by its `kind`.
 """
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Protocol, runtime_checkable
 
 import numpy as np
 from jaxtyping import Float32, Int64, UInt8
 
-from shared.clip import AnnotatedClip, Depth, Motion
+from annotate import labels
+from annotate.stage import Stage
+from annotate.weights import HasNetworks
+from shared.clip import AnnotatedClip
+from shared.clip import RawDepth as RawDepth  # plug-ins import it from here
 from shared.config import Config
 
 
@@ -37,46 +41,9 @@ class FlowModel(Protocol):
     def __call__(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"]) -> PairFlow: ...
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
-class RawDepth(Depth):
-    """Depth as a network gives it, frame by frame. `annotate.depth.alignment` brings it into one world with the cameras."""
-
-    frames: Sequence[int] | None = None
-    """Those that the network saw, if not all: `z` of the others is 0, and flow carries depth there."""
-    inverse: bool = False
-    """`z` is inverse depth of unknown scale and shift, which parallax tells: clips of a still camera get no depth."""
-    in_unit_of_cameras: bool = False
-    """`z` comes from the clip's cameras, or together with them: there is nothing to join."""
-    focal_px: float | None = None
-    """The focal length that the network found, in pixels of the clip. Cameras take it where flow tells none."""
-
-    @classmethod
-    def of_frames(
-        cls, z: Float32[np.ndarray, "K H W"], frames: Sequence[int], num_frames: int, **facts: Any
-    ) -> "RawDepth":
-        """From the maps of these frames of a clip; 0 is not valid."""
-        of_all = np.zeros((num_frames, *z.shape[1:]), np.float32)
-        of_all[list(frames)] = z
-        return cls(z=of_all, valid=of_all > 0, frames=frames, **facts)
-
-    def plain(self) -> Depth:
-        """Without what only the join asks for."""
-        return Depth(z=self.z, valid=self.valid, metric=self.metric, source=self.source)
-
-
-@dataclass(frozen=True, kw_only=True, eq=False)
-class NetworkDepth(Depth):
-    """A network's depth after the join. The way of a rigid thing corrects it; other depth stays."""
-
-
-@dataclass(frozen=True, kw_only=True, eq=False)
-class RawMotion(Motion):
-    """What triangulation finds to move, pixel by pixel. Masks of things take its place; those of other sources stay."""
-
-
 @runtime_checkable
 class Annotate(Protocol):
-    """A loaded annotator. It returns the clip with its slots filled; slots that are filled already, such as truth, are kept."""
+    """A loaded annotator. It returns the clip with its labels added, and is not called for a clip that has them."""
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip: ...
 
@@ -87,8 +54,16 @@ class Annotator(Config):
     licence: ClassVar[str] = "Apache-2.0"
     """The licence of its code and its published weights."""
 
+    provides: ClassVar[tuple[str, ...]] = ()
+    """This and the next five are explained in `Stage`. An annotator that provides nothing gets the defaults of its recipe key."""
+    offers: ClassVar[tuple[str, ...]] = ()
+    requires: ClassVar[tuple[str, ...]] = ()
+    uses: ClassVar[tuple[str, ...]] = ()
+    is_fallback: ClassVar[bool] = False
+    version: ClassVar[int] = 1
+
     needs_cameras: ClassVar[bool] = True
-    """For depth. False: it runs before the cameras, which can use the focal length that it finds."""
+    """For a depth annotator that declares no labels. False: it runs before the cameras, which then start from its depth."""
 
     tries_small: ClassVar[bool] = True
     """Whether a trial on a few small frames tells if it works. False: its `load()` tells."""
@@ -107,3 +82,47 @@ class Annotator(Config):
 
     def check(self) -> None:
         """Raises ValueError, one sentence, if the terms are not accepted. Called before any worker starts."""
+
+    def load(self) -> Any:
+        """The loaded model. Raises ValueError, one sentence, if it cannot be loaded."""
+        raise ValueError(f"{type(self).__name__} has no load(), which every annotator needs")
+
+    def stages(self, key: str) -> tuple[Stage, ...]:
+        """Its part of the plan, when a recipe has it under this key."""
+        stage = Stage(
+            name=key,
+            kind=getattr(self, "kind", key),
+            load=self.load,
+            provides=self.provides or (key,),
+            offers=self.offers,
+            requires=self.requires,
+            uses=self.uses,
+            is_fallback=self.is_fallback,
+            version=self.version,
+            options=self.model_dump(mode="json"),
+            licence=self.terms(),
+            gpus=self.gpus,
+            networks=self.networks() if isinstance(self, HasNetworks) else (),
+        )
+        return (stage if self.provides or key not in ("cameras", "depth") else _undeclared(stage, self.needs_cameras),)
+
+
+def _undeclared(stage: Stage, needs_cameras: bool) -> Stage:
+    """The stage of a depth or camera annotator that declares no labels.
+
+    It may fill any empty slot, and it reads and writes unaligned depth as `clip.depth`, as plug-ins did before stages had labels.
+    """
+
+    def load() -> Annotate:
+        loaded = stage.load()
+
+        def annotate(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+            return labels.with_instances(labels.with_raw_depth(loaded(clip.with_(depth=clip.raw_depth), flow)))
+
+        return annotate
+
+    masks = ("instances", "dynamic")
+    if stage.name == "cameras":
+        return replace(stage, load=load, requires=("flow",), uses=("raw_depth",), offers=("raw_depth", *masks))
+    requires, offers = (("flow", "cameras"), masks) if needs_cameras else (("flow",), ("cameras", *masks))
+    return replace(stage, load=load, provides=("raw_depth",), requires=requires, offers=offers)

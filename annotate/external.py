@@ -11,9 +11,9 @@ from jaxtyping import Int64, UInt8
 from pydantic import Field
 
 from annotate import drivers
-from annotate.annotator import Annotate, Annotator, FlowModel, PairFlow, RawDepth
+from annotate.annotator import Annotate, Annotator, FlowModel, PairFlow
 from shared import files
-from shared.clip import AnnotatedClip, Cameras, Clip, Motion
+from shared.clip import AnnotatedClip, Cameras, Clip, Motion, RawDepth
 
 if TYPE_CHECKING:  # it imports OpenCV, which a recipe does not need
     from annotate.drivers.process import Driver

@@ -128,10 +128,18 @@ def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) 
                 f"{out}: was annotated with another recipe ({difference}); choose another folder, or --redo to take this one over"
             )
     files.write_whole(uri, config.save(recipe))
-    run = next((run for run in runs if run.recipe == options), None)
+    versions = recipe.plan.versions()
+    run = next((run for run in runs if run.recipe == options and run.versions == versions), None)
+    if run is None and not redo and (run := next((run for run in runs if run.recipe == options), None)):
+        changed = ", ".join(name for name, version in versions.items() if run.versions.get(name) != version)
+        print(
+            f"{out} was begun with other versions of these stages: {changed}. Finished clips keep their labels; "
+            "--redo labels them again.",
+            file=sys.stderr,
+        )
     earlier = next((other for other in runs if other is not run), None)
     if run is None:
-        run = Run.of(earlier.source if earlier else source, options, reuse.VERSION)
+        run = Run.of(earlier.source if earlier else source, options, versions, reuse.label_keys(recipe))
         if earlier is not None:
             manifest.adopt(out, earlier, run)
     return run, earlier
@@ -168,7 +176,7 @@ def _pool_starter(
     """A function that starts workers in this process, on this machine or on a cluster."""
     reused = None
     if earlier is not None:
-        run = reuse.Earlier(shards_uri=folders.shards, run=earlier.name, config=earlier.recipe, version=earlier.version)
+        run = reuse.Earlier(shards_uri=folders.shards, run=earlier.name, keys=earlier.keys)
         reused = asdict(run)
     place = sources.place(source)
     local = (uri for uri in (place, files.join(folders.out, "recipe.yaml")) if uri and files.has_path(uri))

@@ -22,7 +22,7 @@ def upgrade(out: str) -> None:
     """Writes the plan of b531e8c as a manifest, and keeps the clips that wait for their shard. Call it with OUT locked."""
     for uri in _plan(out):
         header, *videos = map(json.loads, files.read_bytes(uri).splitlines())
-        run = Run(name=header["run"], source=header["source"], recipe=header["knobs"], version=header["version"])
+        run = Run(name=header["run"], source=header["source"], recipe=header["knobs"])
         manifest.write(uri.replace("/plan/", "/manifest/"), run, ((row.pop("block"), Entry(**row)) for row in videos))
         files.remove(uri)
     if not files.is_remote(out):

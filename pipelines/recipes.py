@@ -1,7 +1,4 @@
-"""The built-in recipes of `annotate`, `curate` and `train`, and how names, files and `--set` options become a recipe.
-
-To add an annotator, write its file and name its class in one of the unions below, or register it as an entry point of a package.
-"""
+"""The built-in recipes of `annotate`, `curate` and `train`, and how names, files and `--set` options become a recipe."""
 
 import os
 import sys
@@ -10,20 +7,22 @@ from pathlib import Path
 from typing import Annotated, Any, ClassVar, TypeVar
 
 import yaml
+from pydantic import model_validator
 
 from annotate import weights
+from annotate.annotator import Annotator
 from annotate.cameras.flow_ba import FlowBA
 from annotate.cameras.vipe import Vipe
 from annotate.depth.geometry_crafter import GeometryCrafter
 from annotate.depth.moge2 import MoGe2
 from annotate.depth.multiview import Multiview
-from annotate.depth.transformers import Transformers
 from annotate.external import External, ExternalFlow
 from annotate.flow.dis import Dis
 from annotate.flow.sea_raft import SeaRaft
 from annotate.ingest.cut import Cut
 from annotate.ingest.screen import Screen
 from annotate.motion.options import Motion
+from annotate.plan import Plan, of_recipe
 from curate.config import CurateRecipe
 from pipelines import datasets, sources
 from pipelines.engine.config import Fleet
@@ -31,18 +30,19 @@ from pipelines.engine.pool import this_machine
 from shared import config, files
 from shared.config import Config, load
 from shared.old_options import OldOptions
-from shared.plugins import Kinds
+from shared.plugins import Kinds, defined_in, with_installed
 from shared.store import Store
 from train.config import TrainRecipe
 from train.recipes import MEDIUM, PAPER, ROOMS, ROOMS_ARMS, ROOMS_DECODER, ROOMS_PAINTER, ROOMS_VAE, SMALL, TINY
 
 R = TypeVar("R", bound=Config)
 
-FlowChoice = Annotated[Dis | SeaRaft | ExternalFlow, Kinds("flow")]
-CamerasChoice = Annotated[FlowBA | Vipe | External, Kinds("cameras")]
-DepthChoice = Annotated[Multiview | MoGe2 | GeometryCrafter | Transformers | External, Kinds("depth")]
+FlowChoice = Annotated[Annotator, Kinds("flow", *defined_in("annotate.flow", Annotator), ExternalFlow)]
+CamerasChoice = Annotated[Annotator, Kinds("cameras", *defined_in("annotate.cameras", Annotator), External)]
+DepthChoice = Annotated[Annotator, Kinds("depth", *defined_in("annotate.depth", Annotator), External)]
 
 
+@with_installed("stages", switched_on=False)
 class AnnotateRecipe(Config):
     """Options of `worldreel annotate`."""
 
@@ -76,8 +76,17 @@ class AnnotateRecipe(Config):
     }
 
     @property
-    def annotators(self) -> tuple[Any, ...]:
-        return self.flow, self.cameras, self.depth, self.motion
+    def annotators(self) -> tuple[Annotator, ...]:
+        return tuple(value for _, value in self if isinstance(value, Annotator))
+
+    @property
+    def plan(self) -> Plan:
+        return of_recipe(self)
+
+    @model_validator(mode="after")
+    def _has_a_plan(self) -> "AnnotateRecipe":
+        of_recipe(self)
+        return self
 
 
 _FULL = Cut(frames=49, fps=8, height=480, width=720)
@@ -99,7 +108,7 @@ ANNOTATE = {
         flow=SeaRaft(gpus=1),
         cameras=Vipe(),
         depth=GeometryCrafter(),
-        motion=_THINGS.changed(gpus=1),
+        motion=Motion(gpus=1),
     ),
 }
 """`embedded` needs no weights. `light` adds small networks, fast enough for a CPU: depth of still cameras and movers, and outlines.
@@ -123,7 +132,7 @@ def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[s
     return [f"{part}.gpus=0" for part in _NETWORKS]
 
 
-def automatic(out: str) -> tuple[AnnotateRecipe | dict[str, Any], str]:
+def automatic(out: str, *, fetch: bool = True) -> tuple[AnnotateRecipe | dict[str, Any], str]:
     """The recipe to use if none is named, and a sentence that says why.
 
     A run that exists in OUT continues with its recipe. A new one gets what `light` has as far as its weights can be
@@ -134,7 +143,7 @@ def automatic(out: str) -> tuple[AnnotateRecipe | dict[str, Any], str]:
         return yaml.safe_load(files.read_bytes(saved)), f"Recipe: the one that {out} began with."
     light, embedded = ANNOTATE["light"], ANNOTATE["embedded"]
     depth, objects = (network for _, _, network in weights.needed(light))
-    missing = {network: reason for network in (depth, objects) if (reason := _cannot_be_had(network))}
+    missing = {network: reason for network in (depth, objects) if (reason := _cannot_be_had(network, fetch))}
     name, recipe = ("embedded", embedded) if depth in missing else ("light", light)
     recipe = recipe.changed(motion=embedded.motion if objects in missing else light.motion)
     without = {depth: "without depth of movers and still cameras", objects: "without outlines of objects"}
@@ -144,12 +153,14 @@ def automatic(out: str) -> tuple[AnnotateRecipe | dict[str, Any], str]:
     return recipe, f"Recipe: {name}, {'; '.join(reasons)}."
 
 
-def _cannot_be_had(network: weights.Network) -> str:
+def _cannot_be_had(network: weights.Network, fetch: bool) -> str:
     """Why; empty if its weights are here, or were fetched now."""
     if weights.find(network) is not None:
         return ""
     if not weights.is_offered(network):
         return f"the weights of {_size(network)} are not here and huggingface.co does not answer"
+    if not fetch:
+        return ""
     print(f"Fetching weights, once: {_size(network)}.", file=sys.stderr, flush=True)
     try:
         weights.get(network)

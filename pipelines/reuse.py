@@ -1,8 +1,4 @@
-"""Reuse of labels when a recipe changes: only labels that depend on a changed option are computed again.
-
-Annotators depend on each other in the order flow, cameras, depth, motion. The first with changed options runs again, and all after
-it. Labels before it are copied from the earlier shards.
-"""
+"""`annotate --redo`: labels whose cache key has not changed are copied from the shards of the earlier run."""
 
 import functools
 import itertools
@@ -10,67 +6,61 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from annotate.labels import LABELS
 from shared import files, shards
-from shared.clip import AnnotatedClip
+from shared.clip import AnnotatedClip, Motion
 from shared.config import digest
 
 if TYPE_CHECKING:
     from pipelines.recipes import AnnotateRecipe
 
-VERSION = 2
-"""Version of the annotators' code. Raise it when a change of the code changes labels."""
-
-_CHAIN = {"flow": ("flow", "key_flow"), "cameras": ("cameras",), "depth": ("depth", "points"), "motion": ("motion",)}
-"""Options of the recipe -> the slots of a clip that depend on them, in order of dependence."""
-
 
 @dataclass(frozen=True, kw_only=True)
 class Earlier:
-    """An earlier run over the same videos, with its recipe."""
+    """An earlier run over the same videos."""
 
     shards_uri: str
     run: str
-    config: dict[str, Any]
-    version: int
+    keys: dict[str, str]
+    """The cache keys of its labels. Runs of releases up to 4adf171 have none, so nothing of them is kept."""
 
 
 def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
     """The options of a recipe that affect labels."""
     options = recipe.model_dump(mode="json")
-    if recipe.motion.objects != "none":  # then depth follows things
-        options["depth"]["after"] = [options["motion"][name] for name in ("objects", "variant", "every")]
-    if not recipe.depth.needs_cameras:  # then focal length and scale of the cameras come from depth
-        options["cameras"]["after"] = options["depth"]
     return {name: config for name, config in options.items() if name != "fleet" and config is not None}
 
 
-def work_key(clip_id: str, config: Mapping[str, Any]) -> str:
-    """A hash of everything that the clip's labels depend on: its id, the options, and the code's version."""
-    names = [name for name in ("source", *_CHAIN, "store") if name in config]
-    return digest([clip_id, [config[name] for name in names], VERSION])
+def label_keys(recipe: "AnnotateRecipe") -> dict[str, str]:
+    """The cache key of each label."""
+    return recipe.plan.keys(label_options(recipe).get("source"))
 
 
-def kept_slots(earlier: Earlier, config: Mapping[str, Any]) -> list[str]:
-    """The slots whose labels do not depend on any change."""
-    kept: list[str] = []
-    if earlier.version != VERSION or earlier.config.get("source") != config.get("source"):
-        return kept
-    for name, slots in _CHAIN.items():
-        if earlier.config[name] != config[name]:
-            break
-        kept += slots
-    return kept
+def work_key(clip_id: str, recipe: "AnnotateRecipe") -> str:
+    """A hash of everything that the clip's stored labels depend on."""
+    return digest([clip_id, label_keys(recipe), recipe.store.model_dump(mode="json")])
 
 
-def fill(clip: AnnotatedClip, earlier: Earlier, shard: str, config: Mapping[str, Any]) -> AnnotatedClip:
-    """Fill the clip's empty slots with labels and their scores from the earlier run, as far as they are still right."""
-    slots = [slot for slot in kept_slots(earlier, config) if getattr(clip, slot) is None]
-    row = _find_row(earlier, shard, clip.id) if slots else None
+def kept_labels(earlier: Earlier, keys: Mapping[str, str]) -> list[str]:
+    """The stored labels that do not depend on any change."""
+    unchanged = (name for name, key in keys.items() if earlier.keys.get(name) == key)
+    return [name for name in unchanged if name in LABELS and LABELS[name].is_stored]
+
+
+def fill(clip: AnnotatedClip, earlier: Earlier, shard: str, keys: Mapping[str, str]) -> tuple[AnnotatedClip, list[str]]:
+    """The clip with the labels of the earlier run that are still right, and with their scores; and the names of those labels."""
+    kept = kept_labels(earlier, keys)
+    row = _find_row(earlier, shard, clip.id) if kept else None
     if row is None:
-        return clip
+        return clip, []
+    slots = list(dict.fromkeys(slot for name in kept for slot in LABELS[name].slots))
     old = shards.read_clip(earlier.shards_uri, row, slots)
-    scores = {name: score for name, score in old.scores.items() if name.partition("_")[0] in slots}
-    return clip.with_(scores=scores, **{slot: getattr(old, slot) for slot in slots})
+    parts = {slot: getattr(old, slot) for slot in slots if getattr(clip, slot) is None}
+    if (motion := parts.get("motion")) and "scene_flow" not in kept:
+        masks = {name: getattr(motion, name) for name in ("instances", "classes", "sky")}
+        parts["motion"] = Motion.of_masks(motion.dynamic, motion.source, **masks)
+    scores = {name: score for name, score in old.scores.items() if name.partition("_")[0] in parts}
+    return clip.with_(scores=scores, **parts), [name for name in kept if LABELS[name].slots[0] in parts]
 
 
 def _find_row(earlier: Earlier, shard: str, clip_id: str) -> dict[str, Any] | None:

@@ -4,6 +4,7 @@ import functools
 import itertools
 import os
 import socket
+from collections.abc import Collection
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
 
@@ -15,7 +16,6 @@ from annotate.ingest import cut_list
 from pipelines import datasets, reuse
 from pipelines.engine import packing
 from pipelines.engine.tasks import Task
-from pipelines.reuse import label_options
 from shared import files, shards, video
 from shared.clip import AnnotatedClip
 from shared.clock import Clock
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
 class Annotators(Protocol):
     """The loaded annotators of a recipe."""
 
-    licences: set[str]
+    def __call__(self, clip: AnnotatedClip, clock: Clock, kept: Collection[str] = ()) -> AnnotatedClip: ...
 
-    def __call__(self, clip: AnnotatedClip, clock: Clock) -> AnnotatedClip: ...
+    def licences(self, clip: AnnotatedClip) -> set[str]: ...
 
 
 @runtime_checkable
@@ -177,16 +177,16 @@ class Worker:
     def _annotate(self, *, dataset: str, cut_uri: str, number: int, to: str, shard: str) -> dict[str, Any]:
         """Annotate one clip and write it as an artifact."""
         assert self._chain is not None, "a worker without models was given a clip"
-        clock, options = Clock(), label_options(self._recipe)
-        source = self._clip_source(dataset)
+        clock, source = Clock(), self._clip_source(dataset)
         clip = source.load(cut_uri, number)
         clock.lap("decode")
+        licences, kept = self._chain.licences(clip), []
         if self._earlier is not None:
-            clip = reuse.fill(clip, reuse.Earlier(**self._earlier), shard, options)
+            clip, kept = reuse.fill(clip, reuse.Earlier(**self._earlier), shard, reuse.label_keys(self._recipe))
             clock.lap("reuse")
-        clip = self._chain(clip, clock)
-        key = reuse.work_key(clip.id, options)
-        row = shards.index_row(clip, dataset=dataset, work_key=key, annotator_licences=self._chain.licences)
+        clip = self._chain(clip, clock, kept)
+        key = reuse.work_key(clip.id, self._recipe)
+        row = shards.index_row(clip, dataset=dataset, work_key=key, annotator_licences=licences)
         members = shards.encode(clip, self._recipe.store, truth=source.truth)
         clock.lap("encode")
         shards.write_artifact(to, clip.id, members, row)

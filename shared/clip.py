@@ -4,7 +4,7 @@ A `Clip` has pixels and their source. An `AnnotatedClip` also has at most one `D
 slots that are empty; data sets with ground truth fill some of them.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
@@ -29,6 +29,10 @@ class Depth:
     metric: bool
     """True: meters. False: one unknown unit for the clip, the same as the cameras' translations."""
     source: str
+    from_network: bool = False
+    """Whether its shape is a network's estimate, which geometry may correct. Other depth is only ever rescaled."""
+    confidence: Float32[np.ndarray, "T H W"] | None = None
+    """0 to 1; None: the method gives none."""
 
     def __post_init__(self) -> None:
         _check_finite("depth", self.z)
@@ -36,6 +40,46 @@ class Depth:
             raise ValueError(f"depth from {self.source}: valid is {self.valid.shape}, z is {self.z.shape}")
         if (bad := self.valid & (self.z <= 0)).any():
             raise ValueError(f"depth from {self.source} is {self.z[bad].min():g} at a valid pixel, expected above 0")
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class RawDepth(Depth):
+    """Depth before it is aligned with the cameras. It is not stored."""
+
+    from_network: bool = True
+    frames: Sequence[int] | None = None
+    """The frames that the network saw, if not all: `z` of the others is 0, and flow carries depth there."""
+    inverse: bool = False
+    """`z` is inverse depth of unknown scale and shift, which only parallax can resolve."""
+    in_unit_of_cameras: bool = False
+    """`z` was computed from the clip's cameras, or together with them: there is nothing to align."""
+    focal_px: float | None = None
+    """The focal length that the network found, in pixels of the clip."""
+
+    @classmethod
+    def of_frames(
+        cls, z: Float32[np.ndarray, "K H W"], frames: Sequence[int], num_frames: int, **facts: Any
+    ) -> "RawDepth":
+        """From the maps of these frames of a clip; 0 is not valid."""
+        of_all = np.zeros((num_frames, *z.shape[1:]), np.float32)
+        of_all[list(frames)] = z
+        return cls(z=of_all, valid=of_all > 0, frames=frames, **facts)
+
+    def plain(self) -> Depth:
+        """Without what only the alignment reads."""
+        return Depth(z=self.z, valid=self.valid, metric=self.metric, source=self.source, confidence=self.confidence)
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Instances:
+    """Objects that can move, before it is known which of them do. They are stored as part of `Motion`."""
+
+    ids: Int32[np.ndarray, "T H W"]
+    """0 is background."""
+    classes: Sequence[str] = ()
+    """The class name of the IDs 1, 2, ...; empty where it is not known."""
+    sky: Bool[np.ndarray, "T H W"] | None = None
+    source: str
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -107,6 +151,8 @@ class Motion:
     sky: Bool[np.ndarray, "T H W"] | None = None
     instances: Int32[np.ndarray, "T H W"] | None = None
     """0 is background."""
+    classes: Sequence[str] = ()
+    """The class name of the instances 1, 2, ...; empty where it is not known."""
     source: str
 
     def __post_init__(self) -> None:
@@ -120,6 +166,7 @@ class Motion:
         source: str,
         *,
         instances: Int32[np.ndarray, "T H W"] | None = None,
+        classes: Sequence[str] = (),
         sky: Bool[np.ndarray, "T H W"] | None = None,
     ) -> "Motion":
         """Masks whose scene flow is not known yet."""
@@ -129,6 +176,7 @@ class Motion:
             scene_flow=np.zeros((*steps, 3), np.float32),
             scene_flow_valid=np.zeros(steps, bool),
             instances=instances,
+            classes=classes,
             sky=sky,
             source=source,
         )
@@ -166,7 +214,13 @@ class Clip:
     frames: Int64[np.ndarray, " T"]
     """Frame numbers in the source."""
     caption: str = ""
+    caption_source: str = ""
+    """The model that wrote the caption; empty if it came with the video."""
     licence: str = ""
+    overlay: Bool[np.ndarray, "T H W"] | None = None
+    """Pixels that do not show the scene, such as a logo or subtitles; None: there are none."""
+    known_intrinsics: Float64[np.ndarray, " 4"] | None = None
+    """fx, fy, cx, cy of these frames, if the user gave the camera's."""
 
     @property
     def shape(self) -> tuple[int, int, int]:
@@ -186,6 +240,10 @@ class AnnotatedClip(Clip):
     """Between key frames, `KEY_STRIDE` apart."""
     motion: Motion | None = None
     tracks: Tracks | None = None
+    embedding: Float32[np.ndarray, " E"] | None = None
+    """Of the frames, with length 1. It is stored in the index."""
+    raw_depth: RawDepth | None = None
+    instances: Instances | None = None
     scores: Mapping[str, float] = field(default_factory=dict)
     """Measured when the clip is annotated, and stored. `curate` compares them with thresholds."""
 
@@ -204,8 +262,14 @@ class AnnotatedClip(Clip):
         t, h, w = self.shape
         steps, keys = t - 1, (t - 1) // KEY_STRIDE
         yield "frame numbers", self.frames, (t,)
+        yield "overlay", self.overlay, (t, h, w)
         if (depth := self.depth) is not None:
             yield "depth", depth.z, (t, h, w)
+            yield "depth confidence", depth.confidence, (t, h, w)
+        if self.raw_depth is not None:
+            yield "depth", self.raw_depth.z, (t, h, w)
+        if self.instances is not None:
+            yield "instances", self.instances.ids, (t, h, w)
         if (points := self.points) is not None:
             yield "points", points.p_cam, (t, h, w, 3)
             yield "points.valid", points.valid, (t, h, w)

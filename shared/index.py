@@ -55,6 +55,7 @@ INDEX = pa.schema(
         ("width", pa.int32()),
         ("fps", pa.float32()),
         ("caption", pa.string()),
+        ("caption_source", pa.string()),  # the model that wrote the caption; empty or null if it came with the video
         ("licence", pa.string()),  # of the pixels
         ("annotators", pa.map_(pa.string(), pa.string())),  # slot -> name of the annotator or data set
         ("annotator_licences", pa.list_(pa.string())),

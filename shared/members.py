@@ -46,6 +46,7 @@ _COMPACT: dict[str, tuple[Callable[..., bytes], Callable[[bytes], np.ndarray]]] 
     "motion.instances": (codecs.encode_instances, codecs.decode_instances),
     "key_flow.forward": _FLOW,
     "key_flow.backward": _FLOW,
+    "depth.confidence": _UNCERTAINTY,
     "flow.uncertainty": _UNCERTAINTY,
     "key_flow.uncertainty": _UNCERTAINTY,
     "points.p_cam": (codecs.encode_points, codecs.decode_half),
@@ -86,6 +87,7 @@ def encode(clip: AnnotatedClip, store: Store, truth: str = "") -> dict[str, byte
         "fps": float(clip.fps),
         "frames": [int(frame) for frame in clip.frames],
         "caption": clip.caption,
+        "caption_source": clip.caption_source,
         "licence": clip.licence,
         "scores": {name: float(score) for name, score in clip.scores.items()},
         "slots": {slot: _scalar_fields(slot, part) for slot, part in slots.items()},
@@ -120,6 +122,7 @@ def decode(clip_id: str, members: Mapping[str, bytes]) -> AnnotatedClip:
             source=facts["source"],
             frames=np.array(facts["frames"], np.int64),
             caption=facts["caption"],
+            caption_source=facts.get("caption_source", ""),
             licence=facts["licence"],
             scores=facts["scores"],
             **slots,
@@ -173,7 +176,9 @@ def unseal(data: bytes) -> dict[str, Any]:
 
 def restate(data: bytes, caption: str, licence: str) -> bytes:
     """The member `json` of a clip with another caption and licence."""
-    return seal(unseal(data) | {"caption": caption, "licence": licence})
+    facts = unseal(data)
+    written = {"caption_source": ""} if facts.get("caption_source") and caption != facts["caption"] else {}
+    return seal(facts | {"caption": caption, "licence": licence} | written)
 
 
 def _canonical(facts: dict[str, Any]) -> bytes:
@@ -207,7 +212,8 @@ def _arrays(slot: str, part: Any) -> dict[str, np.ndarray]:
     if slot == "cameras":
         return {}
     if slot == "depth":  # `valid` is not stored: it is where z is above 0
-        return {"depth": np.where(part.valid, part.z, np.float32(0))}
+        confidence = {} if part.confidence is None else {"depth.confidence": part.confidence}
+        return {"depth": np.where(part.valid, part.z, np.float32(0)), **confidence}
     names = [f.name for f in fields(part) if isinstance(getattr(part, f.name), np.ndarray)]
     return {f"{slot}.{name}": getattr(part, name) for name in names}
 
@@ -236,7 +242,7 @@ def _decode_member(clip_id: str, suffix: str, data: bytes) -> tuple[str, dict[st
         array = codecs.decode_plain(data) if suffix.endswith(".npy") else _COMPACT[stem][1](data)
     except ValueError as error:
         raise ValueError(f"clip {clip_id}: {suffix}: {error}") from None
-    if slot == "depth":
+    if stem == "depth.z":
         return slot, {"z": array, "valid": array > 0}
     return slot, {field: array}
 
@@ -253,7 +259,7 @@ def _make_part(slot: str, arrays: dict[str, np.ndarray], facts: dict[str, Any]) 
         if field.default is MISSING and field.name not in values and field.name not in arrays:
             dtype = bool if field.name in ("dynamic", "valid", "visible", "scene_flow_valid") else np.float32
             arrays[field.name] = _zeros(facts["shapes"][f"{slot}.{field.name}"], dtype)
-    return kind(**values | arrays)
+    return kind(**{name: tuple(value) if isinstance(value, list) else value for name, value in values.items()} | arrays)
 
 
 def _zeros(shape: list[int], dtype: Any) -> np.ndarray:

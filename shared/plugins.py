@@ -1,12 +1,14 @@
 """Finds the annotators, checks, losses and data sets that other installed packages add to worldreel.
 
-A package registers a class under the group `worldreel.depth`, `.flow`, `.cameras`, `.datasets`, `.checks` or `.losses`; see
-`docs/extend.md`.
+A package registers a class under the group `worldreel.depth`, `.flow`, `.cameras`, `.stages`, `.datasets`, `.checks` or
+`.losses`; see `docs/extend.md`.
 """
 
 from collections.abc import Callable, Mapping
 from functools import cache
+from importlib import import_module
 from importlib.metadata import entry_points
+from pathlib import Path
 from types import MappingProxyType
 from typing import Annotated, Any, TypeVar, Union, get_args
 
@@ -40,20 +42,40 @@ def installed(group: str) -> dict[str, type[Config]]:
 
 
 class Kinds:
-    """`Annotated[A | B, Kinds("depth")]` is a union of A, B and the installed classes of the group, discriminated by `kind`."""
+    """`Annotated[A | B, Kinds("depth")]` is a union of A, B and the installed classes of the group, discriminated by `kind`.
 
-    def __init__(self, group: str) -> None:
-        self.group = group
+    `Annotated[Base, Kinds("depth", A, B)]` is the same union, for classes that are not known to the type checker.
+    """
+
+    def __init__(self, group: str, *ours: type[Config]) -> None:
+        self.group, self.ours = group, ours
+
+    def members(self, source: Any) -> tuple[Any, ...]:
+        return (*(self.ours or get_args(source)), *installed(self.group).values())
 
     def __get_pydantic_core_schema__(self, source: Any, handler: GetCoreSchemaHandler) -> CoreSchema:
-        members = Union[(*get_args(source), *installed(self.group).values())]
+        members = Union[(*self.members(source),)]
         return handler.generate_schema(Annotated[members, Field(discriminator="kind")])
 
 
 def kinds(choice: Any) -> tuple[Any, ...]:
     """All classes of an `Annotated[A | B, Kinds(...)]`."""
     union, group = get_args(choice)
-    return (*get_args(union), *installed(group.group).values())
+    return group.members(union)
+
+
+def defined_in(package: str, base: type[Config]) -> list[type[Config]]:
+    """The classes in the files of a package that derive directly from `base`.
+
+    Files that do not name it as a base are not imported: many load torch, which takes seconds.
+    """
+    classes = []
+    for path in sorted(Path(import_module(package).__path__[0]).glob("*.py")):
+        if f"({base.__name__}):" in path.read_text(encoding="utf-8"):
+            module = import_module(f"{package}.{path.stem}")
+            own = (value for value in vars(module).values() if getattr(value, "__module__", "") == module.__name__)
+            classes += [value for value in own if isinstance(value, type) and base in value.__bases__]
+    return classes
 
 
 def with_installed(

@@ -62,6 +62,7 @@ def index_row(
         "width": width,
         "fps": float(clip.fps),
         "caption": clip.caption,
+        "caption_source": clip.caption_source,
         "licence": clip.licence,
         "annotators": {slot: part.source for slot, part in filled.items()},
         "annotator_licences": sorted(set(annotator_licences)),

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, ClassVar, Literal
 import numpy as np
 from pydantic import Field
 
-from annotate.annotator import Annotate, Annotator, FlowModel, RawDepth
+from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.weights import device_of
 from shared.clip import AnnotatedClip, Cameras
 
@@ -23,6 +23,10 @@ class FlowBA(Annotator):
     """Dense bundle adjustment on optical flow: no weights, self-calibrated, CPU by default; with `gpus` it solves on one."""
 
     kind: Literal["flow_ba"] = "flow_ba"
+    provides: ClassVar = ("cameras",)
+    requires: ClassVar = ("flow",)
+    uses: ClassVar = ("raw_depth", "instances")
+    is_fallback: ClassVar[bool] = True
     sure: ClassVar[bool] = True
     long_side_px: Annotated[int, Field(ge=160, le=640)] = 384
     """Larger clips are reduced to this long side: the method's pixel thresholds were measured at 320."""
@@ -38,13 +42,11 @@ class _FlowBA:
     config: FlowBA
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
-        if clip.cameras is not None:
-            return clip
         from annotate.cameras.estimate import estimate
         from annotate.flow.pairs import PairFlows
 
         pairs = PairFlows.of(clip.rgb, flow).at_most(self.config.long_side_px)
-        seen = clip.depth.focal_px if isinstance(clip.depth, RawDepth) else None
+        seen = clip.raw_depth.focal_px if clip.raw_depth else None
         seen = seen and seen * pairs.size[1] / clip.shape[2]
         found = estimate(pairs, self._known_focal(pairs.size[1]), device_of(self.config.gpus), seen)
         cameras = to_cameras(found, pairs.size, flow.source)

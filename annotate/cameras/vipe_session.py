@@ -6,12 +6,12 @@ from typing import Any
 
 import numpy as np
 
-from annotate.annotator import FlowModel, RawDepth
+from annotate.annotator import FlowModel
 from annotate.cameras import degenerate, vipe_artifacts
 from annotate.cameras.vipe_artifacts import Artifacts
 from annotate.drivers.process import Driver, DriverError
 from shared import files
-from shared.clip import AnnotatedClip, Cameras, Motion
+from shared.clip import AnnotatedClip, Cameras, Motion, RawDepth
 
 MAX_FRAMES = 1000
 HOST_BYTES_PER_PIXEL = 36

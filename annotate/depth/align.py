@@ -9,28 +9,28 @@ from dataclasses import replace
 import numpy as np
 from jaxtyping import Int32
 
-from annotate.annotator import FlowModel, NetworkDepth, RawDepth
+from annotate.annotator import FlowModel
 from annotate.cameras import degenerate
 from annotate.depth import between, scale, triangulate
 from annotate.depth.correct import corrected
 from annotate.flow.pairs import PairFlows
-from shared.clip import AnnotatedClip, Cameras, Depth, Motion
+from shared.clip import AnnotatedClip, Cameras, Depth, Motion, RawDepth
 
 LONG_SIDE_PX = 384
 """Size at which the rigid world is tested; the cameras' setting gives it the same flows."""
 
 
-def join(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+def align(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
     """The clip with depth and translations in one unit.
 
     Depth of a network is corrected frame by frame, and what moves is found on the way. Other depth, such as that of a data set,
     keeps its shape: only its scale is compared.
     """
-    depth = clip.depth
-    if depth is None or clip.cameras is None:
-        return clip
-    if not isinstance(depth, RawDepth):
-        return _scaled(clip, depth, clip.cameras, flow)
+    depth = clip.raw_depth
+    assert depth is not None
+    assert clip.cameras is not None
+    if not depth.from_network:
+        return _scaled(clip.with_(depth=depth.plain()), depth.plain(), clip.cameras, flow)
     scores = {} if depth.focal_px is None else {"depth_focal_px": depth.focal_px}
     if depth.in_unit_of_cameras:
         return clip.with_(depth=depth.plain(), scores=scores)
@@ -75,7 +75,8 @@ def _corrected(clip: AnnotatedClip, raw: RawDepth, cameras: Cameras, flow: FlowM
     depth = _of_all_frames(raw, clip, seen)
     if not depth.valid.any():
         return clip.with_(depth=depth)
-    motion = clip.motion or seen.motion(f"rigid({flow.source})")
+    motion = clip.motion
+    assert motion is not None
     still = depth.valid & ~motion.dynamic
     log_z, unit = corrected(clip.with_(depth=depth), seen, still)
     cameras, too_much = one_unit(depth.metric, cameras, unit)
@@ -84,10 +85,8 @@ def _corrected(clip: AnnotatedClip, raw: RawDepth, cameras: Cameras, flow: FlowM
     valid = depth.valid & ~triangulate.doubtful(pairs, cameras, z, still & ~seen.valid, parallax=parallax)
     z = np.where(valid, z, 0).astype(np.float32)
     return clip.with_(
-        depth=NetworkDepth(z=z, valid=valid, metric=cameras.metric, source=depth.source),
+        depth=Depth(from_network=True, z=z, valid=valid, metric=cameras.metric, source=depth.source),
         cameras=cameras,
-        motion=motion,
-        scores={} if clip.motion else {"motion_mask_stability": seen.stability},
     )
 
 

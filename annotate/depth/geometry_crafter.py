@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 import numpy as np
 from pydantic import Field, model_validator
 
-from annotate.annotator import Annotate, Annotator, FlowModel, RawDepth
+from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.weights import Loadable, Network, device_of, get
-from shared.clip import AnnotatedClip
+from shared.clip import AnnotatedClip, RawDepth
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -40,6 +40,7 @@ class GeometryCrafter(Annotator):
     """Depth of a whole clip at once (arXiv 2504.01016), official weights."""
 
     licence: ClassVar[str] = f"{ACADEMIC}; {STABILITY}; prior: MIT AND Apache-2.0"
+    provides: ClassVar = ("raw_depth",)
 
     kind: Literal["geometry_crafter"] = "geometry_crafter"
     gpus: float = 1.0
@@ -163,8 +164,6 @@ class Loaded:
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
         """Depth is in a unit of the clip's own."""
-        if clip.depth is not None:
-            return clip
         import torch
 
         frames = torch.tensor(clip.rgb, device=self._device).permute(0, 3, 1, 2).float() / 255
@@ -175,7 +174,7 @@ class Loaded:
         focal_px = (clip.shape[2] - 1) / (2 * focal) if focal > 0 else None
         source = f"geometry-crafter-{self._config.variant}"
         depth = RawDepth(z=z, valid=valid, metric=False, source=source, focal_px=focal_px)
-        return clip.with_(depth=depth, scores={"depth_valid": float(valid.mean())})
+        return clip.with_(raw_depth=depth, scores={"depth_valid": float(valid.mean())})
 
     def _run(self, frames: "Tensor") -> "geometry_crafter.Geometry":
         import torch

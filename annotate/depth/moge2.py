@@ -10,9 +10,9 @@ import numpy as np
 from jaxtyping import Bool, Float32, UInt8
 from pydantic import Field
 
-from annotate.annotator import Annotate, Annotator, FlowModel, RawDepth
+from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.weights import Network, device_of, get
-from shared.clip import AnnotatedClip
+from shared.clip import AnnotatedClip, RawDepth
 
 if TYPE_CHECKING:
     from annotate.networks import moge, moge2
@@ -30,7 +30,7 @@ class MoGe2(Annotator):
 
     licence: ClassVar[str] = "MIT"
     accept_licence: ClassVar[bool] = True
-    needs_cameras: ClassVar[bool] = False
+    provides: ClassVar = ("raw_depth",)
 
     kind: Literal["moge2"] = "moge2"
     variant: Literal["S", "B", "L"] = "S"
@@ -88,8 +88,6 @@ class Loaded:
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
         """Frames without a valid pixel have no depth."""
-        if clip.depth is not None:
-            return clip
         from annotate.depth.between import seen_frames
         from annotate.networks.moge import focal_px
 
@@ -99,7 +97,9 @@ class Loaded:
         z, focal = _depth_with_one_focal([maps for part in parts for maps in self._run(clip.rgb[part])])
         focal = focal_px(focal, *clip.shape[1:]) if focal else None
         source = f"moge2-{config.variant}"
-        return clip.with_(depth=RawDepth.of_frames(z, frames, num_frames, metric=True, source=source, focal_px=focal))
+        return clip.with_(
+            raw_depth=RawDepth.of_frames(z, frames, num_frames, metric=True, source=source, focal_px=focal)
+        )
 
     def _run(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> "list[FrameMaps]":
         """The maps of these frames. If the device runs out of memory, half as many frames go at once: the numbers stay the same."""

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated, ClassVar, Literal
 
 from pydantic import Field
 
-from annotate.annotator import Annotate, Annotator, FlowModel, RawDepth
-from shared.clip import AnnotatedClip
+from annotate.annotator import Annotate, Annotator, FlowModel
+from shared.clip import AnnotatedClip, RawDepth
 
 if TYPE_CHECKING:  # torch and OpenCV load with the first clip, not with the recipe
     from annotate.depth.triangulate import Dense
@@ -20,6 +20,9 @@ class Multiview(Annotator):
     """Depth of static pixels from the clip's cameras and flow: CPU, no weights, no invention."""
 
     kind: Literal["multiview"] = "multiview"
+    provides: ClassVar = ("raw_depth",)
+    requires: ClassVar = ("flow", "cameras", "dynamic")
+    is_fallback: ClassVar[bool] = True
     sure: ClassVar[bool] = True
     long_side_px: Annotated[int, Field(ge=160, le=640)] = 384
     """Larger clips are reduced to this long side; the cameras' setting gives it the same flows."""
@@ -35,10 +38,7 @@ class _Multiview:
     config: Multiview
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
-        if clip.depth is not None:
-            return clip  # what moves follows from that depth: `annotate.motion.dynamic`
-        if clip.cameras is None:
-            raise ValueError(f"{clip.id}: multiview depth asks for cameras, and the clip has none")
+        assert clip.cameras is not None
         from annotate.cameras import degenerate
         from annotate.depth import triangulate
         from annotate.flow.pairs import PairFlows
@@ -53,12 +53,12 @@ class _Multiview:
 
 def _filled(clip: AnnotatedClip, found: "Dense", source: str) -> AnnotatedClip:
     assert clip.cameras is not None
-    depth = RawDepth(z=found.z, valid=found.valid, metric=clip.cameras.metric, in_unit_of_cameras=True, source=source)
+    assert clip.motion is not None
+    valid = found.valid & ~clip.motion.dynamic
+    depth = RawDepth(z=found.z * valid, valid=valid, metric=clip.cameras.metric, in_unit_of_cameras=True, source=source)
     scores = {
         "depth_valid": float(found.valid.mean()),
         "depth_residual_px": found.residual_px,
         "depth_dynamic": float(found.dynamic.mean()),
     }
-    if clip.motion is None:
-        scores["motion_mask_stability"] = found.stability
-    return clip.with_(depth=depth, motion=clip.motion or found.motion(source), scores=scores)
+    return clip.with_(raw_depth=depth, scores=scores)

@@ -1,20 +1,25 @@
 """Any depth model of the transformers library, by its hub id: Depth Anything, Depth Pro, ZoeDepth, DPT and what comes next."""
 
-import inspect
-from importlib.util import find_spec
-from typing import Annotated, Any, Literal
+import math
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 
 import numpy as np
 from jaxtyping import Float32, UInt8
 from pydantic import Field
 
-from annotate.annotator import Annotate, Annotator, FlowModel, RawDepth
+from annotate.annotator import Annotate, Annotator, FlowModel
+from annotate.networks.cache import cached
 from annotate.weights import device_of
-from shared.clip import AnnotatedClip
+from shared.clip import AnnotatedClip, RawDepth
+
+if TYPE_CHECKING:
+    from torch import Tensor
 
 
 class Transformers(Annotator):
     """A model of `AutoModelForDepthEstimation`, one frame at a time."""
+
+    provides: ClassVar = ("raw_depth",)
 
     kind: Literal["transformers"] = "transformers"
     model: str = "depth-anything/Depth-Anything-V2-Small-hf"
@@ -45,8 +50,6 @@ class Transformers(Annotator):
         except (OSError, ValueError, ImportError) as error:
             reason = " ".join(str(error).split())[:400]
             raise ValueError(f"depth.model={self.model}: transformers cannot load it for depth ({reason})") from None
-        if type(processor).__name__ == "ZoeDepthImageProcessorPil" and not find_spec("torchvision"):  # would fail later
-            raise ValueError(f"depth.model={self.model} needs torchvision: install the version that fits your torch")
         return Loaded(self, processor, net)
 
 
@@ -60,8 +63,6 @@ class Loaded:
         self._relative = kind == "relative" if config.relative is None else config.relative
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
-        if clip.depth is not None:
-            return clip
         from annotate.depth.between import seen_frames
 
         config, num_frames = self._config, len(clip.rgb)
@@ -70,20 +71,33 @@ class Loaded:
         z = np.concatenate([self._run(rgb) for rgb in parts])
         source, relative = f"transformers({config.model})", self._relative
         depth = RawDepth.of_frames(z, frames, num_frames, metric=not relative, inverse=relative, source=source)
-        return clip.with_(depth=depth)
+        return clip.with_(raw_depth=depth)
 
     def _run(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> Float32[np.ndarray, "B H W"]:
         """The model's output, z or relative inverse depth, at the size of the frames."""
+        return cached(f"{self._config.model}@{self._config.revision}", [rgb], lambda: [self._predict(rgb)])[0]
+
+    def _predict(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> Float32[np.ndarray, "B H W"]:
         import torch
 
-        sizes = [rgb.shape[1:3]] * len(rgb)
-        resize = self._processor.post_process_depth_estimation
-        more = {"source_sizes": sizes} if "source_sizes" in inspect.signature(resize).parameters else {}
+        size = rgb.shape[1], rgb.shape[2]
         with torch.inference_mode():
-            inputs = self._processor(images=list(rgb), return_tensors="pt").to(self._device)
-            outputs = resize(self._net(**inputs), target_sizes=sizes, **more)
-        depth = torch.stack([output["predicted_depth"].squeeze() for output in outputs]).float().cpu().numpy()
-        return np.nan_to_num(depth, posinf=0, neginf=0).clip(min=0)
+            outputs = self._net(**self._processor(images=list(rgb), return_tensors="pt").to(self._device))
+            if self._net.config.model_type == "zoedepth":
+                depth = _without_padding(outputs.predicted_depth, size, self._processor.do_pad)
+            else:
+                resized = self._processor.post_process_depth_estimation(outputs, target_sizes=[size] * len(rgb))
+                depth = torch.stack([output["predicted_depth"].squeeze() for output in resized])
+        return np.nan_to_num(depth.float().cpu().numpy(), posinf=0, neginf=0).clip(min=0)
+
+
+def _without_padding(depth: "Tensor", size: tuple[int, int], padded: bool) -> "Tensor":
+    """ZoeDepth's output at the size of the frames. Its processor's own method for this needs torchvision."""
+    from torch.nn.functional import interpolate
+
+    top, left = (int(3 * math.sqrt(side / 2)) * padded for side in size)
+    resized = interpolate(depth[:, None], (size[0] + 2 * top, size[1] + 2 * left), mode="bilinear")
+    return resized[:, 0, top : top + size[0], left : left + size[1]]
 
 
 def _is_midas(config: Any) -> bool:

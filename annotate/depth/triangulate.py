@@ -8,7 +8,6 @@ import torch
 from jaxtyping import Bool, Float, Float32
 from torch import Tensor
 
-from annotate.annotator import RawMotion
 from annotate.cameras import keyframes
 from annotate.cameras.bundle import dot
 from annotate.depth import moving, photometric
@@ -44,9 +43,9 @@ class Dense:
     residual_px: float
     """Median over frames of the median residual of confident nodes."""
 
-    def motion(self, source: str) -> RawMotion:
+    def motion(self, source: str) -> Motion:
         """Masks without scene flow."""
-        return RawMotion(**vars(Motion.of_masks(self.dynamic, source)))
+        return Motion.of_masks(self.dynamic, source)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -10,14 +10,13 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float32
 
-from annotate.annotator import RawDepth
 from annotate.depth import between
 from annotate.flow.pairs import read
 from annotate.motion import evidence
 from annotate.motion.cues import Cues, Map
 from annotate.motion.evidence import SURE, Odds
 from shared import align
-from shared.clip import AnnotatedClip, Flow
+from shared.clip import AnnotatedClip, Flow, RawDepth
 
 OF_ANY, OF_A_MOVER = (0.4, 0.6), (0.33, 0.33)
 """By how much ln z may be larger and smaller by parallax than by the network, of any still thing and of one that has moved.

@@ -7,10 +7,11 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float32
 
-from annotate.annotator import FlowModel, RawDepth
+from annotate.annotator import Annotate, FlowModel
 from annotate.cameras import degenerate
 from annotate.depth import triangulate
 from annotate.flow.pairs import PairFlows
+from annotate.labels import has_measured_geometry
 from shared import camera, warp
 from shared.clip import AnnotatedClip, Motion
 
@@ -23,32 +24,28 @@ BEHIND = 1.02
 """A surface is behind a point if its depth is more than this many times that of the point."""
 
 
-def decide(clip: AnnotatedClip, flow: FlowModel, long_side_px: int, still_px: float) -> AnnotatedClip:
-    """The clip with `motion.dynamic`. A mask that is there already is kept; if there are only instances, each is tested.
-
-    An empty mask is kept too if any scene flow is known: then its source knows that nothing moves.
-    """
-    motion = clip.motion
-    if motion is not None and (motion.dynamic.any() or motion.instances is None or motion.scene_flow_valid.any()):
-        return clip
+def decide(
+    clip: AnnotatedClip, flow: FlowModel, long_side_px: int, still_px: float, finder: Annotate | None
+) -> AnnotatedClip:
+    """The clip with `motion.dynamic`. If it has instances, each is tested."""
+    if finder and clip.instances is None and len(clip.rgb) > 1 and not has_measured_geometry(clip):
+        return finder(clip, flow)
     not_rigid, scores = _find_not_rigid(clip, flow, long_side_px)
-    if motion is None:
+    if (given := clip.instances) is None:
         return clip.with_(motion=not_rigid, scores=scores)
-    dynamic = join(not_rigid.dynamic, clip, motion, still_px)
-    return clip.with_(motion=replace(motion, dynamic=dynamic, source=f"{motion.source}, rigid({flow.source})"))
-
-
-def has_true_depth(clip: AnnotatedClip) -> bool:
-    """Whether depth and cameras came in meters: they are the truth of a data set then, and tell best what moves."""
-    given = clip.depth is not None and clip.depth.metric and not isinstance(clip.depth, RawDepth)
-    return given and clip.cameras is not None and clip.cameras.metric
+    motion = Motion.of_masks(
+        not_rigid.dynamic, f"{given.source}, {not_rigid.source}", instances=given.ids, sky=given.sky
+    )
+    if clip.depth is not None:
+        motion = replace(motion, dynamic=join(not_rigid.dynamic, clip, motion, still_px))
+    return clip.with_(motion=motion)
 
 
 def _find_not_rigid(clip: AnnotatedClip, flow: FlowModel, long_side_px: int) -> tuple[Motion, dict[str, float]]:
     """Pixels that no rigid world explains, and the score that tells how reliable they are."""
     assert clip.cameras is not None
     pairs, source = PairFlows.of(clip.rgb, flow).at_most(long_side_px), f"rigid({flow.source})"
-    if len(clip.rgb) > 1 and has_true_depth(clip):
+    if len(clip.rgb) > 1 and has_measured_geometry(clip):
         assert clip.depth is not None
         not_rigid = triangulate.against_depth(pairs, clip.cameras, clip.depth.z, clip.depth.valid)
         return Motion.of_masks(not_rigid | vanished(clip), source), {}

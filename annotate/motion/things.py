@@ -5,13 +5,13 @@ them to the frames between, where they count as far as the pictures agree.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int32, UInt8
 
-from annotate.annotator import FlowModel, RawDepth, RawMotion
+from annotate.annotator import FlowModel
 from annotate.cameras import degenerate
 from annotate.depth import between, moving
 from annotate.flow.pairs import read
@@ -19,7 +19,6 @@ from annotate.instances import numbers
 from annotate.instances.outlines import Draw
 from annotate.instances.search import Search, Thing
 from annotate.motion import companions, cues, evidence
-from annotate.motion.dynamic import has_true_depth
 from annotate.motion.evidence import Odds, Weigh
 from shared.clip import AnnotatedClip, Flow, Motion
 
@@ -56,14 +55,9 @@ class Finder:
     every: int
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
-        triangulated, depth = isinstance(clip.motion, RawMotion), clip.depth
-        if len(clip.rgb) < 2 or not (triangulated or (clip.motion is None and not has_true_depth(clip))):
-            return clip
         found = find(clip, self.weigh, self.draw, self.every)
-        if triangulated and depth is not None:  # which holds only for what stands still
-            depth = replace(depth, z=depth.z * ~found.dynamic, valid=depth.valid & ~found.dynamic)
         motion = Motion.of_masks(found.dynamic, f"movers({flow.source}), sam2", instances=found.instances)
-        return clip.with_(depth=depth, motion=motion, scores={"motion_mask_stability": found.stability})
+        return clip.with_(motion=motion, scores={"motion_mask_stability": found.stability})
 
 
 def find(clip: AnnotatedClip, weigh: Weigh, draw: Draw, every: int) -> Found:
@@ -95,9 +89,9 @@ def find(clip: AnnotatedClip, weigh: Weigh, draw: Draw, every: int) -> Found:
 def _by_depth(clip: AnnotatedClip, odds: Odds, flow: Flow) -> companions.Signs | None:
     """By a depth network against parallax, if there are both. They count only within an outline: networks err on single pixels."""
     assert clip.cameras is not None
-    depth, flags = clip.depth, clip.cameras.degenerate or ""
+    depth, flags = clip.raw_depth, clip.cameras.degenerate or ""
     no_parallax = degenerate.is_unusable(flags) or "dynamic_dominated" in flags
-    if no_parallax or not isinstance(depth, RawDepth) or depth.in_unit_of_cameras:
+    if no_parallax or depth is None or not depth.from_network or depth.in_unit_of_cameras:
         return None
     return companions.weigh(clip, depth, flow, odds < 0)
 

@@ -37,18 +37,26 @@ def annotate(
             "hung or ran out of memory."
         ),
     ] = None,
-    redo: Annotated[bool, typer.Option("--redo", help="Use a changed recipe; redo only what it changes.")] = False,
+    redo: Annotated[
+        bool, typer.Option("--redo", help="Use a changed recipe or newer stages; redo only what changed.")
+    ] = False,
     limit: Annotated[int | None, typer.Option(help="Take at most this many videos.")] = None,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only print the stages that would run.")] = False,
 ) -> None:
     """Cut videos into clips, label them, and write WebDataset shards. Run it again to continue where it stopped."""
     from pipelines import annotation, recipes
 
     base: Any = recipe
     if recipe == "auto":
-        base, why = recipes.automatic(out)
+        base, why = recipes.automatic(out, fetch=not dry_run)
         print(why, file=sys.stderr)
     elsewhere = recipes.without_gpu(recipe, out, on_cluster=address is not None)
     config = recipes.annotate_recipe(base, [*elsewhere, *set_], source)
+    if dry_run:
+        from pipelines.dry_run import describe
+
+        print(describe(config.plan))
+        return
     print(annotation.annotate(source, out, config, inline=inline, address=address, retry=retry, redo=redo, limit=limit))
 
 

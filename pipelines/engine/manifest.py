@@ -11,7 +11,7 @@ import hashlib
 import itertools
 import json
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 import numpy as np
@@ -39,16 +39,19 @@ class Run:
     """One source under one recipe."""
 
     name: str
-    """The same source and recipe give the same name, so the same bytes."""
+    """The same source, recipe and stage versions give the same name, so the same bytes."""
     source: str
     recipe: dict[str, Any]
     """The options that labels depend on."""
-    version: int
-    """Of the code that makes labels."""
+    versions: dict[str, int] = field(default_factory=dict)
+    """Of the stages, when the run began. Releases up to 4adf171 stored none."""
+    keys: dict[str, str] = field(default_factory=dict)
+    """The cache key of each label."""
 
     @classmethod
-    def of(cls, source: str, recipe: dict[str, Any], version: int) -> "Run":
-        return cls(name=digest([source, recipe], size=5), source=source, recipe=recipe, version=version)
+    def of(cls, source: str, recipe: dict[str, Any], versions: dict[str, int], keys: dict[str, str]) -> "Run":
+        name = digest([source, recipe, versions], size=5)
+        return cls(name=name, source=source, recipe=recipe, versions=versions, keys=keys)
 
 
 class Manifest:
@@ -170,6 +173,7 @@ def read_header(uri: str) -> Run:
         header = json.loads(file.readline())
     if (version := header.pop("format")) != _FORMAT:
         raise ValueError(f"{uri}: a manifest of format {version}, expected {_FORMAT}: update worldreel")
+    header.pop("version", None)  # releases up to 4adf171 had one for all stages
     return Run(**header)
 
 

@@ -147,6 +147,8 @@ def _restated(
     """The clips with what the source states of their videos, which may have been corrected since they were annotated."""
     for clip_id, members, row in clips:
         new = stated.get(row["source"], {})
+        if new and row.get("caption_source"):  # a caption of the user wins over a model's; an empty one does not
+            new = new | ({"caption_source": ""} if new["caption"] else {"caption": row["caption"]})
         if members and any(row[name] != new.get(name, row[name]) for name in ("caption", "licence")):
             members = {**members, "json": restate(members["json"], new["caption"], new["licence"])}
         yield clip_id, members, {**row, **new}

@@ -98,7 +98,7 @@ def _resume(out: str, videos: int) -> None:
             raise Given
 
     fresh, recipe = Path(out) / "fresh", quick.recipe(videos_per_shard=16)
-    run = Run.of("s3://bench/videos", reuse.label_options(recipe), reuse.VERSION)
+    run = Run.of("s3://bench/videos", reuse.label_options(recipe), {}, {})
     names = [shard.name for shard in _manifest(fresh, run).shards()]
     (fresh / "recipe.yaml").write_text(config.dump(recipe))
     rows = [{"clip_id": f"{n}", "status": "screened", "reason": "too short", "source": f"{n}"} for n in range(64)]

@@ -52,8 +52,8 @@ def test_a_model_that_fails_on_its_first_frames_ends_the_run_before_a_clip_is_to
 def test_cameras_that_cannot_be_tried_on_a_few_frames_are_given(monkeypatch: pytest.MonkeyPatch) -> None:
     recipe = AnnotateRecipe()
     monkeypatch.setattr(type(recipe.cameras), "tries_small", False)
-    loaded = chain.Chain(recipe, 1)
-    seen = []
-    loaded._cameras = lambda clip, flow: (seen.append(clip.cameras), clip)[1]
-    loaded.trial()
-    assert seen[0].source == "trial"
+    monkeypatch.setattr(type(recipe.cameras), "load", lambda self: lambda clip, flow: 1 / 0)
+    chain.Chain(recipe, 1).trial()
+    monkeypatch.setattr(type(recipe.cameras), "tries_small", True)
+    with pytest.raises(ValueError, match=r"cameras \(flow_ba\): fails on a trial"):
+        chain.Chain(recipe, 1).trial()

@@ -1,28 +1,36 @@
 """Which labels a changed recipe keeps."""
 
-from pipelines.recipes import ANNOTATE
-from pipelines.reuse import VERSION, Earlier, kept_slots, label_options
+import pytest
+
+from annotate.depth.multiview import Multiview
+from pipelines.recipes import annotate_recipe
+from pipelines.reuse import Earlier, kept_labels, label_keys
 
 
-def kept(recipe, changed):
-    earlier = Earlier(shards_uri="", run="", config=label_options(recipe), version=VERSION)
-    return kept_slots(earlier, label_options(changed))
+def kept(name: str, *changes: str, keys: dict[str, str] | None = None) -> set[str]:
+    earlier = Earlier(shards_uri="", run="", keys=label_keys(annotate_recipe(name, [])) if keys is None else keys)
+    return set(kept_labels(earlier, label_keys(annotate_recipe(name, changes))))
 
 
-def test_cameras_are_redone_with_the_depth_that_they_took_their_focal_length_from():
-    embedded, light = ANNOTATE["embedded"], ANNOTATE["light"]
-    assert "cameras" in kept(embedded, embedded.changed(depth=embedded.depth.changed(max_rel_sigma=0.1)))
-    assert kept(light, light.changed(depth=light.depth.changed(variant="B"))) == ["flow", "key_flow"]
-    assert kept(light, light.changed(motion=light.motion.changed(max_uncertainty=2))) == [
-        "flow",
-        "key_flow",
-        "cameras",
-        "depth",
-        "points",
-    ]
+@pytest.mark.parametrize(
+    ("name", "change", "labels"),
+    [
+        ("embedded", "depth.max_rel_sigma=0.1", {"flow", "cameras", "dynamic"}),
+        ("embedded", "flow.descents=8", set()),
+        ("embedded", "store.codec=plain", {"flow", "cameras", "dynamic", "depth", "scene_flow"}),
+        ("light", "depth.variant=B", {"flow"}),
+        ("light", "motion.max_uncertainty=2", {"flow", "cameras", "dynamic", "depth"}),
+    ],
+)
+def test_labels_are_kept_up_to_the_first_stage_that_reads_the_change(name: str, change: str, labels: set[str]) -> None:
+    assert kept(name, change) == labels
 
 
-def test_depth_is_redone_with_the_things_that_it_follows():
-    plain = ANNOTATE["embedded"]
-    things = plain.changed(motion=plain.motion.changed(objects="sam2"))
-    assert kept(plain, things) == kept(things, plain) == ["flow", "key_flow", "cameras"]
+def test_a_new_version_of_a_stage_redoes_its_labels_and_those_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    before = label_keys(annotate_recipe("embedded", []))
+    monkeypatch.setattr(Multiview, "version", Multiview.version + 1)
+    assert kept("embedded", keys=before) == {"flow", "cameras", "dynamic"}
+
+
+def test_nothing_is_kept_of_a_release_that_stored_no_keys() -> None:
+    assert kept("embedded", keys={}) == set()

@@ -6,7 +6,6 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float64, Int64
 
-from annotate.annotator import NetworkDepth
 from shared.clip import AnnotatedClip
 
 ENOUGH = 30
@@ -55,7 +54,7 @@ def body(clip: AnnotatedClip, t: int, own: Bool[np.ndarray, "H W"]) -> Body | No
     return Body(
         places=np.stack((u + left, v + top), -1),
         inner=from_rim > 1,
-        points=rays * (1 + stored + isinstance(clip.depth, NetworkDepth) * rounder)[:, None],
+        points=rays * (1 + stored + clip.depth.from_network * rounder)[:, None],
         reshaped=np.column_stack((tilts, rounder)),
         middle=rays.mean(0) * (1 + np.median(bulge)),
         log_z=float(np.log(np.median(z))),

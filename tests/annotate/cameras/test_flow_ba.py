@@ -9,11 +9,10 @@ import pytest
 import scene
 import torch
 
-from annotate.annotator import RawDepth
 from annotate.cameras import focal, keyframes
 from annotate.cameras.flow_ba import FlowBA
 from annotate.flow.dis import Dis
-from shared.clip import AnnotatedClip, Cameras
+from shared.clip import AnnotatedClip, Cameras, RawDepth
 
 SMALL = {"frames": 12, "height": 120, "width": 160, "focal": 150.0}
 

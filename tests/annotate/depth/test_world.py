@@ -6,14 +6,13 @@ from functools import cache
 import numpy as np
 import pytest
 
-from annotate.annotator import RawDepth
 from annotate.depth import alignment
 from annotate.depth.moge2 import Loaded, MoGe2
 from annotate.flow import slots as flow_slots
 from annotate.flow.dis import Dis
 from annotate.flow.pairs import PairFlows
 from annotate.motion.options import Motion
-from shared.clip import AnnotatedClip
+from shared.clip import AnnotatedClip, RawDepth
 from tests import scene
 from tests.stand_in import StandIn
 

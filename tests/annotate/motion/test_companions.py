@@ -5,9 +5,8 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from annotate.annotator import RawDepth
 from annotate.motion import things
-from shared.clip import AnnotatedClip
+from shared.clip import AnnotatedClip, RawDepth
 from tests import scene
 from tests.true_outlines import TrueOutlines, telling
 

@@ -1,0 +1,125 @@
+"""Which stages run, in which order, and which labels `--redo` can keep. All of it follows from what the stages declare."""
+
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from annotate.annotator import Annotator
+from annotate.depth.alignment import ALIGNMENT
+from annotate.labels import LABELS
+from annotate.stage import Stage
+from shared.config import Config, digest
+
+FIXED = (ALIGNMENT,)
+"""Stages of every plan. They have no options, and so no key in the recipe."""
+
+
+def of_recipe(recipe: Config) -> "Plan":
+    """The plan of a recipe's annotators. Raises ValueError for a missing input, and for two providers of one label."""
+    chosen = [stage for key, value in recipe if isinstance(value, Annotator) for stage in value.stages(key)]
+    return Plan.of([*chosen, *FIXED])
+
+
+@dataclass(frozen=True)
+class Plan:
+    stages: tuple[Stage, ...]
+    """In the order in which they run."""
+
+    @classmethod
+    def of(cls, stages: Iterable[Stage]) -> "Plan":
+        """Stages that do not depend on each other keep their order."""
+        unordered = cls(tuple(_without_replaced(list(stages))))
+        return cls(_ordered(unordered._dependencies()))
+
+    def outputs(self, stage: Stage) -> tuple[str, ...]:
+        """The labels that are taken from a stage: what it provides, and what it offers that no other stage is chosen for."""
+        chosen = {label for other in self.stages if not other.is_fallback for label in other.provides}
+        return (*stage.provides, *(label for label in stage.offers if label not in chosen))
+
+    def inputs(self, stage: Stage) -> tuple[str, ...]:
+        """The labels that a stage reads from stages before it."""
+        before = {label for other in self.stages[: self.stages.index(stage)] for label in self.outputs(other)}
+        return tuple(label for label in (*stage.requires, *stage.uses) if label in before)
+
+    def needed(self, present: Collection[str]) -> list[Stage]:
+        """The stages that a clip with these labels needs: those that provide a missing label that is stored, or that one reads."""
+        read: set[str] = set()
+        stages: list[Stage] = []
+        for stage in reversed(self.stages):
+            missing = [label for label in stage.provides if label not in present]
+            if any(label in read or label not in LABELS or LABELS[label].is_stored for label in missing):
+                read.update(self.inputs(stage))
+                stages.insert(0, stage)
+        return stages
+
+    def keys(self, source: Any = None) -> dict[str, str]:
+        """Each label's cache key: a hash of the options and version of its stage, and of the keys of that stage's inputs.
+
+        `source`: the options that the frames, and the labels that come with them, depend on.
+        """
+        keys: dict[str, str] = {}
+        for stage in self.stages:
+            inputs = [keys[label] for label in self.inputs(stage)]
+            for label in self.outputs(stage):  # a fallback's label may be the one that an earlier stage offered
+                keys[label] = digest([source, stage.kind, stage.options, stage.version, inputs, keys.get(label)])
+        return keys
+
+    def versions(self) -> dict[str, int]:
+        return {stage.name: stage.version for stage in self.stages}
+
+    def _dependencies(self) -> dict[Stage, list[Stage]]:
+        """The stages that each must run after. One that it merely uses is left out if that would close a cycle."""
+
+        def givers(label: str, but: Stage) -> list[Stage]:
+            return [other for other in self.stages if other is not but and label in self.outputs(other)]
+
+        after: dict[Stage, list[Stage]] = {stage: [] for stage in self.stages}
+        for stage in self.stages:
+            for label in stage.requires:
+                if not any(label in other.provides for other in givers(label, stage)):
+                    raise ValueError(f"{_named(stage)} requires {label}, which no stage provides; add one that does")
+                after[stage] += givers(label, stage)
+        for stage in self.stages:
+            for label in (*stage.uses, *(stage.provides if stage.is_fallback else ())):
+                after[stage] += [other for other in givers(label, stage) if stage not in _ancestors(other, after)]
+        return after
+
+
+def _without_replaced(stages: list[Stage]) -> Iterator[Stage]:
+    """The stages without the fallbacks whose labels others provide. Raises ValueError if a label is still provided twice."""
+    chosen = {label for stage in stages if not stage.is_fallback for label in stage.provides}
+    providers: dict[str, Stage] = {}
+    for stage in stages:
+        if stage.is_fallback and chosen.issuperset(stage.provides):
+            continue
+        for label in stage.provides:
+            if (other := providers.setdefault(label, stage)) is not stage:
+                raise ValueError(
+                    f"{_named(other)} and {_named(stage)} both provide {label}, expected one; choose another kind for one of them"
+                )
+        yield stage
+
+
+def _ancestors(stage: Stage, after: dict[Stage, list[Stage]]) -> set[Stage]:
+    found: set[Stage] = set()
+    todo = list(after[stage])
+    while todo:
+        if (other := todo.pop()) not in found:
+            found.add(other)
+            todo += after[other]
+    return found
+
+
+def _ordered(after: dict[Stage, list[Stage]]) -> tuple[Stage, ...]:
+    order: list[Stage] = []
+    while waiting := [stage for stage in after if stage not in order]:
+        ready = next((stage for stage in waiting if all(other in order for other in after[stage])), None)
+        if ready is None:
+            cycle = " and ".join(_named(stage) for stage in waiting if stage in _ancestors(stage, after))
+            raise ValueError(f"{cycle} require each other's labels; choose another kind for one of them")
+        order.append(ready)
+    return tuple(order)
+
+
+def _named(stage: Stage) -> str:
+    return f"{stage.name} ({stage.kind})"

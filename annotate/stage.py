@@ -1,0 +1,37 @@
+"""The contract of a stage: the labels that it reads and writes, its version, and how it is loaded."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from annotate.weights import Network
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Stage:
+    """One step of the plan. Labels are named as in `annotate.labels`."""
+
+    name: str
+    """Its name in the plan and in the journal."""
+    kind: str
+    """The method."""
+    load: Callable[[], Any]
+    """Called once in each worker. It returns an `Annotate`; the stage that provides flow returns a `FlowModel`."""
+    provides: tuple[str, ...]
+    """Labels that it gives every clip."""
+    offers: tuple[str, ...] = ()
+    """Labels that it may give besides. They are discarded if another stage provides them, unless that one is a fallback."""
+    requires: tuple[str, ...] = ()
+    """Labels that it cannot run without."""
+    uses: tuple[str, ...] = ()
+    """Labels that it reads if a stage can give them before it."""
+    is_fallback: bool = False
+    """It runs only if no other stage gives its labels."""
+    version: int = 1
+    """Raise it when a change of the code changes its labels: `--redo` then computes them again."""
+    options: Mapping[str, Any] = field(default_factory=dict)
+    """The options that its labels depend on."""
+    licence: str = "Apache-2.0"
+    gpus: float = 0.0
+    networks: tuple[Network, ...] = ()
+    """The weights that it downloads."""

@@ -1,0 +1,30 @@
+"""Labels for a clip by the product's own plan, for tests and benchmarks."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+from annotate.plan import Plan
+from annotate.runner import Runner
+from pipelines.recipes import annotate_recipe
+from shared.clip import AnnotatedClip, Clip
+
+
+def bare(clip: Clip, **labels: Any) -> AnnotatedClip:
+    """The frames of a clip, with only these labels."""
+    return AnnotatedClip(id=clip.id, rgb=clip.rgb, fps=clip.fps, source=clip.source, frames=clip.frames, **labels)
+
+
+def runner(*options: str, recipe: str = "embedded", until: str = "", **loaded: Callable[..., Any]) -> Runner:
+    """The loaded plan of a recipe with `--set` options, up to the stage `until`.
+
+    `loaded` has, by the name of a stage, what to run in place of the model that the stage would load.
+    """
+    stages = annotate_recipe(recipe, options).plan.stages
+    stages = stages[: [stage.name for stage in stages].index(until) + 1] if until else stages
+    return Runner(Plan(tuple(replace(s, load=lambda s=s: loaded[s.name]) if s.name in loaded else s for s in stages)))
+
+
+def label(clip: AnnotatedClip, *options: str, **how: Any) -> AnnotatedClip:
+    """The clip with the labels that it lacks; see `runner`."""
+    return runner(*options, **how)(clip)
