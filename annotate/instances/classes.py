@@ -1,0 +1,24 @@
+"""Class names of objects that can move, as detectors trained on COCO, Objects365 and similar datasets spell them."""
+
+DEFORMABLE = frozenset(
+    {"person", "animal", "bird", "cat", "dog", "horse", "sheep", "cow", "elephant", "bear", "zebra", "giraffe", "kite"}
+)
+"""One rigid motion does not describe them."""
+
+_VEHICLES = {
+    "bicycle",
+    "car",
+    "van",
+    "motorcycle",
+    "motorbike",
+    "airplane",
+    "aeroplane",
+    "bus",
+    "train",
+    "truck",
+    "boat",
+}
+_EQUIPMENT = {"frisbee", "skis", "snowboard", "sports ball", "skateboard", "surfboard", "tennis racket", "baseball bat"}
+
+MOVABLE = DEFORMABLE | _VEHICLES | _EQUIPMENT
+"""Other objects, such as a cup in a hand, are found by their motion."""
