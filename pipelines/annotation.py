@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import yaml
 
-from pipelines import corrections, old_runs, preflight, reuse, sources, status
+from pipelines import old_runs, preflight, reuse, sources, status
 from pipelines.engine import manifest, packing
 from pipelines.engine.journal import Journal
 from pipelines.engine.manifest import Manifest, Run, Shard
@@ -20,7 +20,8 @@ from pipelines.engine.progress import Display, Progress, number
 from pipelines.engine.scheduler import Scheduler
 from pipelines.engine.shard import Folders, artifacts_folder, failure_files, read_failures, remove_leftovers
 from pipelines.engine.tasks import Worker
-from pipelines.lists import Entry
+from pipelines.sources import corrections
+from pipelines.sources.lists import Entry
 from shared import config, files
 from shared.lock import Lock
 

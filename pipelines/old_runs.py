@@ -12,8 +12,8 @@ from typing import Any
 from pipelines.engine import manifest, packing
 from pipelines.engine.manifest import Run
 from pipelines.engine.progress import Progress
-from pipelines.lists import Entry
 from pipelines.reuse import label_options
+from pipelines.sources.lists import Entry
 from shared import files
 from shared.config import load
 

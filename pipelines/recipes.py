@@ -24,9 +24,10 @@ from annotate.ingest.screen import Screen
 from annotate.motion.options import Motion
 from annotate.plan import Plan, of_recipe
 from curate.config import CurateRecipe
-from pipelines import datasets, sources
+from pipelines import sources
 from pipelines.engine.config import Fleet
 from pipelines.engine.pool import this_machine
+from pipelines.sources import datasets
 from shared import config, files
 from shared.config import Config, load
 from shared.old_options import OldOptions

@@ -13,9 +13,10 @@ import cv2
 from annotate.datasets.dataset import Dataset, Footage
 from annotate.ingest import cut as cutting
 from annotate.ingest import cut_list
-from pipelines import datasets, reuse
+from pipelines import reuse
 from pipelines.engine import packing
 from pipelines.engine.tasks import Task
+from pipelines.sources import datasets
 from shared import files, shards, video
 from shared.clip import AnnotatedClip
 from shared.clock import Clock

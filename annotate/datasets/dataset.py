@@ -1,7 +1,7 @@
 """What every data set provides: a data set lists its scenes, and a scene gives its frames, in the conventions of `shared`.
 
 Each data set converts its own conventions in its own file. Its frames have the pixel origin in the corner, z along the optical
-axis, OpenCV's axes and `world_from_cam`. To add a data set, write its file and add a line to `pipelines/datasets.py`.
+axis, OpenCV's axes and `world_from_cam`. To add a data set, write its file and add a line to `pipelines/sources/datasets.py`.
 """
 
 from abc import ABC, abstractmethod

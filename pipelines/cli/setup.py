@@ -32,7 +32,7 @@ def datasets(
     name: Annotated[str | None, typer.Argument(help="Show this data set only, with its options.")] = None,
 ) -> None:
     """List the data sets that `annotate` and `audit` read: how to name them, where to get them, licence, size, layout."""
-    from pipelines import datasets as datasets_
+    from pipelines.sources import datasets as datasets_
 
     datasets_.show(name)
 

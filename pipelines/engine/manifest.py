@@ -2,7 +2,7 @@
 
 `OUT/manifest/RUN-000000.jsonl` and so on: a header, then one line for each video. The source is listed while the work goes on, a
 file for every 10,000 videos. The next run works on what is written down, then lists the source again for new videos. A file changes
-only if the source says something else of its videos (`pipelines/corrections.py`).
+only if the source says something else of its videos (`pipelines/sources/corrections.py`).
 
 RUN is a hash of source and recipe. OUT holds one run, or two while a changed recipe takes over (`--redo`).
 """

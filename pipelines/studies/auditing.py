@@ -25,8 +25,9 @@ from curate.sorted_rows import hash_texts
 from curate.studies import audit
 from curate.studies.audit import Audit, Measured
 from curate.summary import Summary
-from pipelines import datasets, sources
+from pipelines import sources
 from pipelines.engine import parallel
+from pipelines.sources import datasets
 from shared import files, shards, warp
 from shared.clip import AnnotatedClip
 from shared.config import digest

@@ -16,7 +16,8 @@ from jaxtyping import Bool, Float32, Float64, Int64
 
 from annotate.datasets import reading
 from annotate.datasets.dataset import Dataset, Scene
-from pipelines import datasets, sources
+from pipelines import sources
+from pipelines.sources import datasets
 from pipelines.studies import trajectories, truth
 from shared import files, shards
 from shared.clip import AnnotatedClip

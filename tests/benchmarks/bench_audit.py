@@ -29,7 +29,7 @@ from miniatures.independent import extra_sets, paper_sets, world  # noqa: E402
 from test_auditing import ERRORS  # noqa: E402
 
 from curate.studies import audit, edits  # noqa: E402
-from pipelines.datasets import DATASETS  # noqa: E402
+from pipelines.sources.datasets import DATASETS  # noqa: E402
 from pipelines.studies import auditing  # noqa: E402
 from shared.clip import AnnotatedClip  # noqa: E402
 

@@ -32,7 +32,7 @@ from miniatures.independent import extra_sets, movi, paper_sets  # noqa: E402
 from miniatures.independent.world import World  # noqa: E402
 
 from pipelines import recipes, worker  # noqa: E402
-from pipelines.datasets import DATASETS  # noqa: E402
+from pipelines.sources.datasets import DATASETS  # noqa: E402
 
 FRAMES = int(sys.argv[sys.argv.index("--frames") + 1]) if "--frames" in sys.argv else 49
 

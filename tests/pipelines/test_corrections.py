@@ -13,7 +13,7 @@ from test_annotation import ThreadPool, _annotate
 
 from pipelines import publishing, sources
 from pipelines.engine.tasks import Outcome, Task
-from pipelines.lists import Entry
+from pipelines.sources.lists import Entry
 from shared import files, shards
 
 
@@ -71,7 +71,7 @@ def test_a_run_that_goes_on_lists_its_source_once(tmp_path: Path, monkeypatch: p
         listings.append(source)
         return entries(*source)
 
-    monkeypatch.setattr(sources, "entries", counted)
+    monkeypatch.setattr(sources.listing, "entries", counted)
     assert _annotate(tmp_path / "in", tmp_path / "out").videos == 3
     assert [row[1] for row in facts(tmp_path / "out")] == ["A man walks"] * 2 + [""] * 4
     assert len(listings) == 1

@@ -12,10 +12,11 @@ from miniatures import bedlam, drawing, dynamic_replica, extras, omniworld, poin
 from miniatures.independent import movi
 from miniatures.independent.world import World
 
-from pipelines import annotation, datasets, sources, worker
-from pipelines.datasets import DATASETS
+from pipelines import annotation, sources, worker
 from pipelines.engine.pool import InlinePool
 from pipelines.recipes import AnnotateRecipe
+from pipelines.sources import datasets
+from pipelines.sources.datasets import DATASETS
 from shared import config, files, shards
 from shared.clip import AnnotatedClip
 
@@ -178,7 +179,8 @@ def test_config_of_data_sets_are_plain_values() -> None:
 def test_config_of_a_data_set_choose_scenes_and_are_saved(tmp_path: Path) -> None:
     from miniatures import point_odyssey
 
-    from pipelines import datasets, recipes, sources, worker
+    from pipelines import recipes, sources, worker
+    from pipelines.sources import datasets
 
     for split_, name in (("train", "a"), ("train", "b"), ("val", "a")):
         point_odyssey.write(tmp_path / "po", name, split=split_)
@@ -204,7 +206,7 @@ def test_config_of_a_data_set_choose_scenes_and_are_saved(tmp_path: Path) -> Non
 
 
 def test_the_config_of_one_data_set_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
-    from pipelines import datasets
+    from pipelines.sources import datasets
 
     datasets.show("BEDLAM")
     told = capsys.readouterr().out

@@ -13,7 +13,7 @@ from miniatures.independent.world import World
 
 from annotate.datasets import importing
 from pipelines import annotation, recipes
-from pipelines.datasets import DATASETS
+from pipelines.sources.datasets import DATASETS
 from shared import shards
 from shared.clip import AnnotatedClip
 from shared.shards import read_clips, read_index

@@ -17,7 +17,7 @@ from miniatures.independent.world import World, rigid, rotation
 
 from annotate.datasets import selfcheck
 from annotate.datasets.panda70m import Panda70M
-from pipelines.datasets import DATASETS
+from pipelines.sources.datasets import DATASETS
 from shared.clip import AnnotatedClip
 
 MINI = World(num_frames=4, width=64, height=48, focal=56.0)

@@ -14,13 +14,13 @@ from typing import Any
 
 import numpy as np
 
-from pipelines import moves, sources
+from pipelines import sources
 from pipelines.engine import manifest, packing
 from pipelines.engine.manifest import Run
 from pipelines.engine.progress import number
-from pipelines.lists import Entry
-from pipelines.moves import Move
-from pipelines.sources import Listing
+from pipelines.sources import Listing, moves
+from pipelines.sources.lists import Entry
+from pipelines.sources.moves import Move
 from shared import files, shards, terminal
 
 

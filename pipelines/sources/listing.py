@@ -15,9 +15,9 @@ from collections.abc import Iterator
 from dataclasses import asdict
 
 from annotate.datasets.dataset import Dataset, Footage, place_below
-from pipelines import datasets, lists
 from pipelines.engine.progress import number
-from pipelines.lists import Entry
+from pipelines.sources import datasets, lists
+from pipelines.sources.lists import Entry
 from shared import files, terminal
 
 VIDEO_SUFFIXES = (

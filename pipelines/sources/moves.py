@@ -9,8 +9,8 @@ from typing import Any
 from annotate.datasets.dataset import Dataset
 from annotate.ingest import cut as cutting
 from annotate.ingest.cut import Cut
-from pipelines import datasets
-from pipelines.lists import Entry
+from pipelines.sources import datasets
+from pipelines.sources.lists import Entry
 from shared import files, video
 
 _COMPARED = 3

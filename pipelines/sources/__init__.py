@@ -1,0 +1,6 @@
+"""What SOURCE can be: videos, folders, lists, tars and datasets; and what follows when a source changes after a run began."""
+
+from pipelines.sources.listing import VIDEO_SUFFIXES, Listing, canonical, check, entries, parse_dataset, place
+from pipelines.sources.lists import Entry
+
+__all__ = ["VIDEO_SUFFIXES", "Entry", "Listing", "canonical", "check", "entries", "parse_dataset", "place"]
