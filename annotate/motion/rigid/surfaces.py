@@ -7,7 +7,6 @@ import numpy as np
 from jaxtyping import Float64, Real
 from scipy import ndimage
 
-from annotate.depth.correct import hats
 from annotate.motion.rigid.body import Body
 from annotate.motion.rigid.equations import Linear
 from annotate.motion.rigid.poses import UNKNOWNS
@@ -40,11 +39,11 @@ class Surfaces:
 
     def slopes(self, places: Real[np.ndarray, "F N 2"], frames: slice = slice(None)) -> Float64[np.ndarray, "F N K"]:
         """How ln z changes with each node."""
-        columns, rows = np.moveaxis(hats(self._shares(places, frames), NODES), 2, 0)
+        columns, rows = np.moveaxis(_hats(self._shares(places, frames), NODES), 2, 0)
         return (rows[..., None] * columns[..., None, :]).reshape(*places.shape[:2], -1)
 
     def improve(self, unknowns: Float64[np.ndarray, "F K"]) -> None:
-        spread = hats(np.linspace(0, 1, CELLS), NODES)
+        spread = _hats(np.linspace(0, 1, CELLS), NODES)
         self._log_z += spread @ unknowns.reshape(-1, NODES, NODES) @ spread.T
 
     def roughness(self) -> tuple[Linear, Float64[np.ndarray, "F 1"]]:
@@ -66,3 +65,8 @@ def _guess(body: Body) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     log_z[*(body.places - corner).T[::-1]] = np.log(body.points[:, 2])
     log_z = cv2.GaussianBlur(log_z.ravel()[nearest(np.isfinite(log_z))[1]], (0, 0), 1)
     return corner - 0.5, size, cv2.resize(log_z, (CELLS, CELLS))
+
+
+def _hats(shares: Real[np.ndarray, "*any"], count: int) -> Float64[np.ndarray, "*any K"]:
+    """The weights of linear interpolation between `count` values spread from 0 to 1."""
+    return np.clip(1 - np.abs(shares[..., None] * (count - 1) - np.arange(count)), 0, None)

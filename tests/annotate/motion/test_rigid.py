@@ -8,11 +8,10 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate.annotator import NetworkDepth
-from annotate.flow.dis import Dis
 from annotate.motion.options import Motion as MotionConfig
 from annotate.motion.rigid import labels, ways
 from annotate.motion.rigid.equations import Equations, Linear
+from annotate.motion.scene_flow import fill_scene_flow
 from shared.clip import AnnotatedClip, Motion
 from tests import scene
 
@@ -113,15 +112,15 @@ def test_a_box_that_a_network_took_for_flat_and_receding_goes_right_and_true_dep
     box, drift = true.motion.dynamic, np.exp(np.linspace(-0.04, 0.04, len(true.rgb), dtype=np.float32))
     flat = np.stack([np.where(mask, more * np.median(z[mask]), z) for mask, z, more in zip(box, true.depth.z, drift)])
     masks = true.with_(motion=Motion.of_masks(box, "masks", instances=true.motion.instances))
-    motion, flow = MotionConfig(objects="sam2").load(), Dis().load()
-    clip = motion(masks.with_(depth=NetworkDepth(**vars(true.depth) | {"z": flat})), flow)
+    config = MotionConfig(objects="sam2")
+    clip = fill_scene_flow(masks.with_(depth=replace(true.depth, z=flat, from_network=True)), config, "dis")
     left = [np.median(found[mask] / z[mask]) for mask, found, z in zip(box, clip.depth.z, true.depth.z)]
     assert np.ptp(left) < np.ptp(drift) / 4
     assert (clip.depth.z == flat)[~box].all()
     off, length = (np.linalg.norm(true.motion.scene_flow - one, axis=-1) for one in (clip.motion.scene_flow, 0))
     assert clip.motion.scene_flow_valid[box[:-1]].mean() > 0.99
     assert off.sum() < 0.1 * length.sum()
-    assert motion(masks, flow).depth is true.depth
+    assert fill_scene_flow(masks, config, "dis").depth is true.depth
 
 
 def test_a_step_that_is_not_sure_takes_the_validity_of_flow_away() -> None:

@@ -1,0 +1,101 @@
+"""Scene flow by equation 5 against the ground truth, and the tests that make it invalid."""
+
+from dataclasses import replace
+
+import cv2
+import numpy as np
+import pytest
+
+from shared.clip import AnnotatedClip
+from shared.clip import Motion as MotionLabels
+from tests import scene
+from tests.labeling import label
+
+SIZE = {"frames": 9, "height": 120, "width": 160, "focal": 150.0}
+
+
+def without_scene_flow(truth: AnnotatedClip, **parts: object) -> AnnotatedClip:
+    """The true clip, its scene flow to be found again."""
+    assert truth.motion is not None
+    empty = np.zeros_like(truth.motion.scene_flow)
+    motion = MotionLabels(
+        dynamic=truth.motion.dynamic,
+        scene_flow=empty,
+        scene_flow_valid=np.zeros(empty.shape[:3], bool),
+        instances=truth.motion.instances,
+        source="truth",
+    )
+    return truth.with_(motion=replace(motion, **parts))
+
+
+def found(clip: AnnotatedClip) -> MotionLabels:
+    return label(clip).motion
+
+
+@pytest.fixture(scope="module")
+def truth() -> AnnotatedClip:
+    return scene.clip("orbit", **SIZE)
+
+
+def test_scene_flow_is_the_worlds(truth: AnnotatedClip) -> None:
+    motion = found(without_scene_flow(truth))
+    assert truth.motion is not None
+    moving = motion.dynamic[:-1] & motion.scene_flow_valid
+    error = np.linalg.norm(motion.scene_flow - truth.motion.scene_flow, axis=-1)[moving]
+    assert np.median(error) < 5e-4  # meters; the box goes 50 mm a frame
+    assert np.percentile(error, 95) < 5e-3
+    assert moving.sum() > 0.9 * motion.dynamic[:-1].sum()
+
+
+def test_what_lies_behind_a_mover_does_not_go_with_it(truth: AnnotatedClip) -> None:
+    """A mask that is too wide covers wall around the box: no scene flow is better than the box's."""
+    assert truth.motion is not None
+    wide = np.stack([cv2.dilate(mask.astype(np.uint8), np.ones((5, 5), np.uint8)) > 0 for mask in truth.motion.dynamic])
+    wall = (wide & ~truth.motion.dynamic)[:-1]
+    motion = found(without_scene_flow(truth, dynamic=wide, instances=None))
+    speed = np.linalg.norm(motion.scene_flow, axis=-1)[wall & motion.scene_flow_valid]
+    assert (speed > 0.025).sum() < 0.05 * wall.sum()  # meters; the box goes 50 mm a frame
+
+
+def test_key_scene_flow_too(truth: AnnotatedClip) -> None:
+    motion = found(without_scene_flow(truth))
+    assert truth.motion is not None
+    assert motion.key_scene_flow is not None
+    assert motion.key_scene_flow_valid is not None
+    assert truth.motion.key_scene_flow is not None
+    moving = motion.dynamic[[0, 4]] & motion.key_scene_flow_valid
+    error = np.linalg.norm(motion.key_scene_flow - truth.motion.key_scene_flow, axis=-1)[moving]
+    assert np.median(error) < 1e-3
+    assert moving.any()
+
+
+def test_what_stands_still_is_exactly_zero(truth: AnnotatedClip) -> None:
+    motion = found(without_scene_flow(truth))
+    assert not motion.scene_flow[~motion.dynamic[:-1]].any()
+    assert not motion.scene_flow[~motion.scene_flow_valid].any()
+
+
+def test_each_reason_is_counted(truth: AnnotatedClip) -> None:
+    clip = label(without_scene_flow(truth))
+    for reason in ("in_bounds", "cycle", "depth_here", "depth_there", "edge_here", "edge_there", "instance", "speed"):
+        assert 0 < clip.scores[f"motion_kept_{reason}"] <= 1
+        assert 0 < clip.scores[f"motion_kept_key_{reason}"] <= 1
+    assert clip.scores["motion_kept_all"] < clip.scores["motion_kept_edge_here"]
+
+
+def test_flow_that_does_not_lead_back_is_not_believed(truth: AnnotatedClip) -> None:
+    assert truth.flow is not None
+    broken = without_scene_flow(truth).with_(flow=replace(truth.flow, backward=truth.flow.backward + 3))
+    motion = found(broken)
+    assert not (motion.scene_flow_valid & motion.dynamic[:-1]).any()
+
+
+def test_uncertain_flow_is_not_believed(truth: AnnotatedClip) -> None:
+    assert truth.flow is not None
+    doubt = np.full(truth.flow.forward.shape[:3], 2, np.float32)
+    motion = found(without_scene_flow(truth).with_(flow=replace(truth.flow, uncertainty=doubt)))
+    assert not (motion.scene_flow_valid & motion.dynamic[:-1]).any()
+
+
+def test_truth_is_kept(truth: AnnotatedClip) -> None:
+    assert label(truth).motion is truth.motion
