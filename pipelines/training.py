@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
 import numpy as np
 from jaxtyping import UInt8
@@ -16,7 +16,8 @@ from pipelines.engine.progress import number
 from shared import shards, terminal
 from shared.clip import AnnotatedClip
 from shared.config import load
-from train import dry_run, export, loop, parallel, windows
+from train import bases, dry_run, export, loop, parallel, windows
+from train.bases import snapshot
 from train.config import Size, TrainRecipe
 from train.data import sample, stream
 from train.generate import Sampler
@@ -25,6 +26,8 @@ from train.models import latents, parts
 
 SHIPPED = Path(train_package.__file__).parent / "weights" / "rooms"
 """The small model that ships with worldreel. It was trained on synthetic rooms only: see its README.md."""
+PAPER_BASE_BYTES = 21_400_000_000
+"""The size that is shown for a base model before it is downloaded."""
 STOPPED = 143
 """The exit status that shells give a program that SIGTERM ended."""
 
@@ -51,6 +54,28 @@ def plan(out: str, run: str, recipe: TrainRecipe, ranks: int) -> str:
     table = rooms.planned(out, Path(run), recipe.sizes[0])
     root = out if table is not None else rooms.prepare_data(out, Path(run), recipe.sizes[0])
     return dry_run.report(recipe, root, run, ranks, table)
+
+
+def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any]]:
+    """The row of `worldreel weights` for the base model, which is downloaded if `fetched`. Random weights have no row."""
+    base = recipe.model.base
+    if base in (*bases.FREE, bases.ROOMS):
+        return []
+    path = snapshot.find(base, download=fetched)
+    files = [file for pattern in snapshot.PATTERNS for file in path.glob(pattern)] if path else []
+    return [
+        {
+            "option": "`train`: model.base",
+            "name": base.rpartition("/")[2],
+            "source": base,
+            "file": ", ".join(dict.fromkeys(file.parent.name for file in files) or snapshot.PARTS[:4]),
+            "revision": None,
+            "megabytes": round((sum(file.stat().st_size for file in files) or PAPER_BASE_BYTES) / 1e6, 1),
+            "licence": "see its page on the hub",
+            "path": str(path) if path else None,
+            "place": "the hub's cache: `worldreel weights fetch --training`, or the first `worldreel train`",
+        }
+    ]
 
 
 def generate(

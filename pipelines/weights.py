@@ -6,7 +6,6 @@ from typing import Any
 from annotate import weights
 from annotate.weights import Network
 from shared.config import Config
-from train.config import TrainRecipe
 
 
 def list_rows(recipe: Config) -> list[dict[str, Any]]:
@@ -48,40 +47,6 @@ def check(recipe: Config, name: str) -> list[dict[str, Any]]:
     if problems:
         raise ValueError("; ".join(problems))
     return rows
-
-
-def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any]]:
-    """A row for the pretrained model that training starts from, downloaded if `fetched`; none if it starts from random weights."""
-    from train import bases  # not at the top: it imports torch, which the other commands here do not need
-
-    base = recipe.model.base
-    if base in (*bases.FREE, bases.ROOMS):
-        return []
-    parts = [f"{part}/*" for part in ("transformer", "vae", "text_encoder", "tokenizer")]
-    path = Path(base) if Path(base).is_dir() else None
-    if path is None:
-        from huggingface_hub import snapshot_download
-        from huggingface_hub.errors import LocalEntryNotFoundError
-
-        try:
-            path = Path(snapshot_download(base, allow_patterns=parts, local_files_only=not fetched))
-        except LocalEntryNotFoundError:
-            if fetched:
-                raise ValueError(f"{base}: not on this machine, and the hub cannot be reached") from None
-    size = sum(file.stat().st_size for part in parts for file in path.glob(part)) if path else 21_400_000_000
-    return [
-        {
-            "option": "`train`: model.base",
-            "name": base.rpartition("/")[2],
-            "source": base,
-            "file": ", ".join(part.removesuffix("/*") for part in parts),
-            "revision": None,
-            "megabytes": round(size / 1e6, 1),
-            "licence": "see its page on the hub",
-            "path": str(path) if path else None,
-            "place": "the hub's cache: `worldreel weights fetch --training`, or the first `worldreel train`",
-        }
-    ]
 
 
 def show(rows: list[dict[str, Any]]) -> None:

@@ -84,8 +84,12 @@ def weights_list(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> Non
     if recipe == "evaluate":
         weights.show(judges.rows())
         return
-    training = weights.base_model(recipes.TRAIN[recipe]) if recipe in recipes.TRAIN else []
-    weights.show([*weights.list_rows(recipes.annotate_recipe(recipe, set_)), *training])
+    rows = weights.list_rows(recipes.annotate_recipe(recipe, set_))
+    if recipe in recipes.TRAIN:
+        from pipelines.training import base_model
+
+        rows += base_model(recipes.TRAIN[recipe])
+    weights.show(rows)
 
 
 @weights_app.command("fetch")
@@ -105,7 +109,9 @@ def weights_fetch(
         return
     weights.show(weights.fetch(recipes.annotate_recipe(recipe, set_)))
     if training:
-        weights.show(weights.base_model(recipes.TRAIN["paper"], fetched=True))
+        from pipelines.training import base_model
+
+        weights.show(base_model(recipes.TRAIN["paper"], fetched=True))
 
 
 @weights_app.command("check")
