@@ -166,7 +166,7 @@ def place(module: nn.Module, config: Parallel, world: World) -> None:
         _convert_to_float8(module, world.device)
     if config.compile and bases.is_transformer(module):
         _compile_blocks(module)
-    if world.size > 1 or (world.device.type == "cuda" and config.mode != "ddp"):
+    if world.size > 1 or config.mode == "fsdp" or (config.mode == "auto" and world.device.type == "cuda"):
         _shard(module, config, world)
     else:
         module.to(world.device)
@@ -205,7 +205,9 @@ def _compile_blocks(transformer: nn.Module) -> None:
 def _shard(module: nn.Module, config: Parallel, world: World) -> None:
     """Shards by FSDP2: each block gathers its weights just before it runs, in the precision of the arithmetic.
 
-    Blocks come to the device one after the other, so that it never holds the whole module.
+    Blocks come to the device one after the other, so that it never holds the whole module. The outermost module is resharded after
+    its forward pass like all others. By default it would stay gathered until a backward pass, which validation and previews do not
+    have: `parameters()` would then give temporary copies to the next optimizer or checkpoint.
     """
     # it warns of writing into outputs, which nothing here does
     warnings.filterwarnings("ignore", message="FSDP2-wrapped module .* returned a view tensor")
@@ -216,16 +218,31 @@ def _shard(module: nn.Module, config: Parallel, world: World) -> None:
     dtype = computes_in(config, world.device)
     policy = MixedPrecisionPolicy(param_dtype=dtype, reduce_dtype=torch.float32, cast_forward_inputs=False)
     offload = CPUOffloadPolicy(pin_memory=world.device.type == "cuda") if config.offload else OffloadPolicy()
+    shard = partial(fully_shard, mesh=mesh, offload_policy=offload, reshard_after_forward=True)
     for name, part in module.named_modules():
         if name.rpartition(".")[2] in FLOAT32_PARTS:
             receive(part, world)
-            fully_shard(part, mesh=mesh, offload_policy=offload)
+            shard(part)
     for block in [*blocks(module), module]:
         receive(block, world)
-        fully_shard(block, mesh=mesh, mp_policy=policy, offload_policy=offload)
+        shard(block, mp_policy=policy)
     for method in ("encode", "decode"):  # the video VAE is called by these, not by forward
         if hasattr(module, method):
             register_fsdp_forward_method(module, method)
+
+
+def recover(modules: Iterable[nn.Module]) -> None:
+    """Reshards networks after an exception, which can leave their weights gathered in the middle of a forward pass."""
+    for module in modules:
+        gathered = [part for part in module.modules() if isinstance(part, FSDPModule) and _is_gathered(part)]
+        for part in gathered:
+            part.reshard()
+        if gathered and hasattr(module, "reset_iter_state"):  # older versions of torch lack it
+            module.reset_iter_state()  # pyright: ignore[reportCallIssue]
+
+
+def _is_gathered(module: nn.Module) -> bool:
+    return not all(isinstance(parameter, DTensor) for parameter in module.parameters())
 
 
 def receive(module: nn.Module, world: World) -> None:

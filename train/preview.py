@@ -114,6 +114,7 @@ def exported(trained: Mapping[str, nn.Module], averages: Mapping[str, Tensor]) -
     try:
         yield
     finally:
+        parallel.recover(trained.values())
         swap()
 
 

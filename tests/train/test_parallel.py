@@ -9,11 +9,11 @@ import torch
 from safetensors.torch import load_file
 from torch import nn
 
-from train import loop, parallel, stages
+from train import loop, parallel, preview, stages
 from train.config import Generator, Joint, ModelConfig, Parallel
 from train.data.noise import Noise
 from train.log import read
-from train.models import parts, sequence
+from train.models import dpt, parts, sequence
 
 
 @pytest.fixture(scope="module")
@@ -98,6 +98,27 @@ def test_validation_ends_though_ranks_do_not_divide_it(two_ranks, one_rank):
         found[folder] = {name: value for name, value in record.items() if name.startswith("validation.")}
     assert set(found[two_ranks]) == {"validation.total", "validation.diffusion_rgb", "validation.diffusion_geometry"}
     assert found[two_ranks] == pytest.approx(found[one_rank], rel=1e-4)
+
+
+@pytest.mark.parametrize("out_of_memory", [False, True])
+def test_validation_and_previews_at_the_end_of_a_stage_change_no_weight(root, tmp_path, monkeypatch, out_of_memory):
+    """Also if a preview runs out of memory in the middle of the decoder, whose weights are gathered then."""
+    options = {"parallel": Parallel(mode="fsdp", activation_checkpointing="none"), "adam": {"ema_decay": 0.5}}
+    loop.train(ranks.recipe(**options), str(root), str(tmp_path / "plain"))
+    monkeypatch.setattr(preview, "NUM_STEPS", 1)
+    if out_of_memory:
+        forward = dpt.Block.forward
+
+        def fail_in_previews(self, *inputs):
+            if not torch.is_grad_enabled():
+                raise torch.OutOfMemoryError("out of memory")
+            return forward(self, *inputs)
+
+        monkeypatch.setattr(dpt.Block, "forward", fail_in_previews)
+    logging = ranks.BASE.logging.changed(validate_every=0 if out_of_memory else 1, num_validation=1, sample_every=1)
+    loop.train(ranks.recipe(**options, logging=logging), str(root), str(tmp_path / "watched"))
+    assert len(list((tmp_path / "watched").glob("samples/*.mp4"))) == (0 if out_of_memory else 3)
+    assert_close(tmp_path / "watched", tmp_path / "plain", 0)
 
 
 def test_half_precision_is_close_and_its_weights_stay_whole(two_ranks):
