@@ -11,6 +11,8 @@ from typing import Any
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64, UInt8
 
+from shared.source_map import SourceMap
+
 KEY_STRIDE = 4
 """Frames for each latent frame. Key frames are 0, 4, ...: the last frames of the causal groups of the video VAE."""
 
@@ -221,6 +223,9 @@ class Clip:
     """Pixels that do not show the scene, such as a logo or subtitles; None: there are none."""
     known_intrinsics: Float64[np.ndarray, " 4"] | None = None
     """fx, fy, cx, cy of these frames, if the user gave the camera's."""
+    source_map: SourceMap | None = None
+    """Where the pixels are in the source video; `shared.source_map.load_frames` reads them again at any size. None for scenes of
+    datasets, generated clips, and clips of releases up to 4adf171."""
 
     @property
     def shape(self) -> tuple[int, int, int]:

@@ -201,6 +201,21 @@ def decode_window(
     return False
 
 
+def decode_keyframes(uri: str, earliest: int, times: list[int]) -> Iterator[av.VideoFrame]:
+    """The last key frame before each of these rising times, each once, and none before `earliest`. Damaged ones are left out."""
+    with open_video(uri) as (container, stream):
+        stated = colors.tags(stream.codec_context)
+        for time in times:
+            with contextlib.suppress(av.FFmpegError, _LATE_STREAM):
+                container.seek(time, stream=stream)
+                packet = next((packet for packet in container.demux(stream) if packet.is_keyframe), None)
+                if packet is not None and packet.pts is not None and earliest <= packet.pts <= times[-1]:
+                    earliest = packet.pts + 1
+                    for frame in (packet.decode() or stream.decode(None))[:1]:
+                        colors.complete(frame, stated)
+                        yield frame
+
+
 def _take_exactly(
     frames: Iterator[av.VideoFrame],
     wanted: Int64[np.ndarray, " N"],

@@ -7,7 +7,7 @@ Each array is a member: `rgb.mp4`, `cameras.npz`, `depth.wrz`, `flow.forward.wrz
 import json
 import zlib
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import MISSING, fields
+from dataclasses import MISSING, asdict, fields
 from typing import Any
 
 import numpy as np
@@ -16,6 +16,7 @@ from jaxtyping import Float32
 from shared import codecs
 from shared.clip import AnnotatedClip, Cameras, Depth, Flow, Motion, Points, Tracks
 from shared.index import FORMAT
+from shared.source_map import SourceMap
 from shared.store import Store
 
 _SLOTS = {
@@ -34,6 +35,7 @@ _UNCERTAINTY = (codecs.encode_uncertainty, codecs.decode_half)
 _MASK = (codecs.encode_mask, codecs.decode_mask)
 
 _COMPACT: dict[str, tuple[Callable[..., bytes], Callable[[bytes], np.ndarray]]] = {
+    "overlay": _MASK,
     "flow.forward": _FLOW,
     "depth.z": (codecs.encode_depth, codecs.decode_depth),
     "motion.dynamic": _MASK,
@@ -58,7 +60,7 @@ _COMPACT: dict[str, tuple[Callable[..., bytes], Callable[[bytes], np.ndarray]]] 
 """slot.field -> encoder, decoder."""
 
 _ORDER = ("json", "cameras", "rgb", *_COMPACT)
-"""Of members in the tar. What training reads (frames, forward flow, depth, dynamic pixels, key scene flow) comes first."""
+"""Of members in the tar. What training reads (frames, overlay, forward flow, depth, dynamic pixels, key scene flow) comes first."""
 
 _FINE = {"flow.forward", "flow.backward", "depth.z"}
 """Members whose encoder has an option for ground truth."""
@@ -80,6 +82,8 @@ def encode(clip: AnnotatedClip, store: Store, truth: str = "") -> dict[str, byte
     for name, array in arrays.items():
         fine = bool(truth) and slots[name.partition(".")[0]].source == truth
         members[f"{name}.{'npy' if exact else 'wrz'}"] = _encode_array(clip.id, name, array, exact, fine)
+    if clip.overlay is not None:
+        members[f"overlay.{'npy' if exact else 'wrz'}"] = _encode_array(clip.id, "overlay", clip.overlay, exact, False)
     facts = {
         "format": FORMAT,
         "id": clip.id,
@@ -94,6 +98,10 @@ def encode(clip: AnnotatedClip, store: Store, truth: str = "") -> dict[str, byte
         "shapes": {name: list(array.shape) for name, array in {"rgb": clip.rgb, **arrays}.items()},
         "crc32": checksums(members),
     }
+    if clip.source_map is not None:
+        facts["source_map"] = asdict(clip.source_map)
+    if clip.known_intrinsics is not None:
+        facts["known_intrinsics"] = clip.known_intrinsics.tolist()
     members["json"] = seal(facts)
     return {suffix: members[suffix] for suffix in ordered(members)}
 
@@ -114,6 +122,7 @@ def decode(clip_id: str, members: Mapping[str, bytes]) -> AnnotatedClip:
             arrays.setdefault(slot, {}).update(decoded)
     try:
         rgb = arrays.pop("rgb", {}).get("rgb", _zeros(facts["shapes"]["rgb"], np.uint8))
+        overlay = arrays.pop("overlay", {}).get("overlay")
         slots = {slot: _make_part(slot, given, facts) for slot, given in arrays.items()}
         return AnnotatedClip(
             id=facts["id"],
@@ -124,6 +133,9 @@ def decode(clip_id: str, members: Mapping[str, bytes]) -> AnnotatedClip:
             caption=facts["caption"],
             caption_source=facts.get("caption_source", ""),
             licence=facts["licence"],
+            overlay=overlay,
+            known_intrinsics=np.array(facts["known_intrinsics"]) if "known_intrinsics" in facts else None,
+            source_map=SourceMap.from_json(facts["source_map"]) if "source_map" in facts else None,
             scores=facts["scores"],
             **slots,
         )
@@ -244,7 +256,7 @@ def _decode_member(clip_id: str, suffix: str, data: bytes) -> tuple[str, dict[st
         raise ValueError(f"clip {clip_id}: {suffix}: {error}") from None
     if stem == "depth.z":
         return slot, {"z": array, "valid": array > 0}
-    return slot, {field: array}
+    return slot, {field or slot: array}
 
 
 def _scalar_fields(slot: str, part: Any) -> dict[str, Any]:

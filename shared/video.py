@@ -1,6 +1,6 @@
 """Reads frames of a video by number: exactly those frames, or a ValueError.
 
-`probe` tells what a file holds, `frames` decodes all of it once, `read` returns any frames by number. `scan` decodes all of it to
+A video is a file or a folder of numbered images. `probe` tells what a file holds, `frames` decodes all of it once, `read` returns any frames by number. `scan` decodes all of it to
 small pictures for screening, and checks on the way whether single windows of the file can be read exactly.
 """
 
@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any, Literal
 import numpy as np
 from jaxtyping import Float64, Int64, UInt8
 
+from shared import files, frame_folder
+
 if TYPE_CHECKING:
     import av
 
@@ -24,6 +26,12 @@ Decoder = Literal["pyav", "decord"]
 Fit = Callable[[np.ndarray], np.ndarray]
 """Resizes each picture as soon as it is decoded, so that memory never holds a whole window of large pictures."""
 
+SUFFIXES = (
+    *(".mp4", ".m4v", ".mov", ".mkv", ".webm", ".avi", ".mpg", ".mpeg", ".ts", ".mts", ".m2ts"),
+    *(".3gp", ".flv", ".wmv", ".ogv", ".mxf"),
+)
+FOLDER_FPS = 24.0
+"""The rate of a folder of frames, unless another is given."""
 SCAN_PIXELS = 640 * 360
 """The largest size of pictures from `scan`."""
 _FALLBACK_FPS = 25.0
@@ -60,6 +68,8 @@ class Video:
     """True: left and right of the coded pictures are exchanged before they are turned."""
     plain_seeks: bool = True
     """True: decoders that do not check where a seek ends also find the right frame."""
+    is_folder: bool = False
+    """True: a folder of numbered images."""
     time_base: Fraction = Fraction(1, 1_000_000)
     pts: Int64[np.ndarray, " N"]
     """Presentation time of every frame, in `time_base`."""
@@ -90,8 +100,19 @@ class Picture:
     """True: so far the decoder has given exactly the frames that `probe` found."""
 
 
+def is_frame_folder(uri: str) -> bool:
+    """Whether `probe` takes the uri for a folder of frames."""
+    return not uri.lower().endswith(SUFFIXES) and files.is_folder(uri)
+
+
 def probe(
-    uri: str, *, licence: str = "", caption: str = "", decoder: Decoder = "pyav", known_as: str | None = None
+    uri: str,
+    *,
+    licence: str = "",
+    caption: str = "",
+    decoder: Decoder = "pyav",
+    known_as: str | None = None,
+    folder_fps: float = FOLDER_FPS,
 ) -> Video:
     """Reads every packet of a file and decodes its first frame.
 
@@ -100,6 +121,8 @@ def probe(
     """
     from shared import decoding
 
+    if is_frame_folder(uri):
+        return replace(_probe_folder(uri, known_as or uri, folder_fps), licence=licence, caption=caption)
     facts = decoding.inspect(uri)
     fps, turned = _choose_fps(facts), facts.rotation % 180 == 90
     video = Video(
@@ -128,11 +151,31 @@ def probe(
     return replace(video, stated_seconds=_duration(video) + missing)
 
 
+def _probe_folder(uri: str, known_as: str, fps: float) -> Video:
+    sizes = frame_folder.list_frames(uri)
+    identity = hashlib.blake2b(f"{known_as} {sizes}".encode(), digest_size=16).hexdigest()
+    height, width, _ = frame_folder.read(uri, identity, 0).shape
+    pts, time_base = _even_times(fps, len(sizes))
+    return Video(
+        uri=uri,
+        fps=fps,
+        height=height,
+        width=width,
+        num_frames=len(sizes),
+        identity=identity,
+        stated_seconds=len(sizes) / fps,
+        bits_per_second=8 * sum(sizes.values()) * fps / len(sizes),
+        is_folder=True,
+        time_base=time_base,
+        pts=pts,
+    )
+
+
 def frames(video: Video) -> Iterator[tuple[int, UInt8[np.ndarray, "H W 3"]]]:
     """Number and RGB of every frame that can be decoded exactly, one at a time. The size may change in the middle."""
-    from shared import colors, decoding
+    from shared import colors
 
-    for number, frame in enumerate(decoding.decode_all(video.uri)):
+    for number, frame in enumerate(_decode_all(video)):
         yield number, colors.upright(frame, video.rotation, video.is_mirrored)
 
 
@@ -142,23 +185,20 @@ def scan(video: Video, show: Callable[[Picture], Any]) -> Video:
     If the decoder returns exactly the frames that the packets announce, any window can be read. Otherwise the video becomes
     `sequential`. Damaged frames are left out, and `unused` says what is lost. Raises ValueError if no frame can be decoded.
     """
-    from shared import colors, decoding
+    from shared import colors
 
     shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
     shown: list[int | None] = []
     damaged: set[int] = set()
     size, plain, as_announced = None, True, True
-    for number, frame in enumerate(
-        decoding.decode_all(video.uri, rough=True, on_damage=lambda: damaged.add(len(shown)))
-    ):
+    for number, frame in enumerate(_decode_all(video, rough=True, on_damage=lambda: damaged.add(len(shown)))):
         shown.append(frame.pts)
-        size_before, size = size, (frame.height, frame.width)
-        height, width = size[::-1] if video.rotation % 180 else size
+        size_before, size = size, _upright_size(video, frame)
         is_first = size != size_before or number in damaged
         expected = None if video.sequential else video.pts[number] if number < video.num_frames else -1
         as_announced = as_announced and expected in (None, frame.pts)
         seconds = _seconds(video, number, frame.pts)
-        show(Picture(number, seconds, (height, width), is_first, *shrink(frame), as_announced))
+        show(Picture(number, seconds, size, is_first, *shrink(frame), as_announced))
         plain = plain and colors.is_plain(frame)
     if not shown:
         raise ValueError(f"{video.uri}: not one frame can be decoded, expected a video")
@@ -166,6 +206,54 @@ def scan(video: Video, show: Callable[[Picture], Any]) -> Video:
     begins_late = not video.sequential and bool(shown[0] != video.pts[0])
     unused = _describe_loss(seen, begins_late, damaged)
     return replace(seen, unused=unused, decoder=video.decoder if plain else "pyav")
+
+
+def scan_range(video: Video, wanted: range, show: Callable[[Picture], Any]) -> Video:
+    """Like `scan`, for some consecutive frames. Where the file can be sought in, nothing else is decoded.
+
+    Frames keep the numbers that `probe` gave them, even if some are lost to damage.
+    """
+    from shared import colors, decoding
+
+    shrink, seconds = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored), video.seconds
+    last, size, num_shown, plain = wanted.start - 1, None, 0, True
+
+    def take(number: int, frame: "av.VideoFrame") -> None:
+        nonlocal last, size, num_shown, plain
+        if last < number < wanted.stop:  # an attempt that failed is repeated
+            size_before, size = size, _upright_size(video, frame)
+            is_first = size != size_before or number != last + 1
+            show(Picture(number, float(seconds[number]), size, is_first, *shrink(frame)))
+            last, num_shown, plain = number, num_shown + 1, plain and colors.is_plain(frame)
+
+    if video.is_folder:
+        for number in wanted:
+            take(number, _image(video, number))
+    elif video.sequential or not decoding.decode_window(video.uri, video.pts, wanted[0], wanted[-1], take):
+        for count, frame in enumerate(decoding.decode_all(video.uri)):
+            number = count if video.sequential else int(np.searchsorted(video.pts, frame.pts or 0))
+            if number >= wanted.stop:
+                break
+            take(number, frame)
+    if not num_shown:
+        raise ValueError(f"{video.uri}: none of frames {wanted[0]} to {wanted[-1]} can be decoded")
+    lost = f"{(len(wanted) - num_shown) / video.fps:.2f} s: damaged between frames {wanted[0]} and {wanted[-1]}"
+    return replace(video, unused=lost * (num_shown < len(wanted)), decoder=video.decoder if plain else "pyav")
+
+
+def glimpses(video: Video, within: range, count: int) -> Iterator[UInt8[np.ndarray, "h w"]]:
+    """Small luma, as from `scan`, of up to `count` frames spread over a range. They are those that cost least to decode."""
+    from shared import colors, decoding
+
+    numbers = np.linspace(within.start, within.stop - 1, count + 1).astype(int)[1:]
+    if video.is_folder:
+        found = (_image(video, number) for number in numbers.tolist())
+    elif count and not video.sequential:
+        found = decoding.decode_keyframes(video.uri, int(video.pts[within.start]), video.pts[numbers].tolist())
+    else:
+        return
+    shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
+    yield from (shrink(frame)[0] for frame in found)
 
 
 def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) -> UInt8[np.ndarray, "N H W 3"]:
@@ -197,9 +285,33 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
             pictures[number] = fit(rgb) if fit else rgb
 
     first, last = min(needed), max(needed)
-    if video.sequential or not decoding.decode_window(video.uri, video.pts, first, last, take):
+    if video.is_folder:
+        for number in sorted(needed):
+            take(number, _image(video, number))
+    elif video.sequential or not decoding.decode_window(video.uri, video.pts, first, last, take):
         _decode_up_to(video, first, last, take)
     return np.stack([pictures[number] for number in wanted.tolist()])
+
+
+def _decode_all(video: Video, **options: Any) -> "Iterator[av.VideoFrame]":
+    from shared import decoding
+
+    if video.is_folder:
+        return (_image(video, number) for number in range(video.num_frames))
+    return decoding.decode_all(video.uri, **options)
+
+
+def _image(video: Video, number: int) -> "av.VideoFrame":
+    """One image of a folder, as a decoder would return it."""
+    import av
+
+    frame = av.VideoFrame.from_ndarray(frame_folder.read(video.uri, video.identity, number), format="rgb24")
+    frame.pts = number
+    return frame
+
+
+def _upright_size(video: Video, frame: "av.VideoFrame") -> tuple[int, int]:
+    return (frame.width, frame.height) if video.rotation % 180 else (frame.height, frame.width)
 
 
 def _decode_up_to(video: Video, first: int, last: int, take: Callable[[int, Any], None]) -> None:

@@ -1,18 +1,25 @@
-"""Resizes labels to a clip's size: scaled to cover it, then cropped at the center, like frames in `ingest.cut.fitted`.
+"""Resizes labels to a clip's size: scaled to cover it, then cropped at the center, like frames in `SourceMap.centered`.
 
 Convention: corner origin. The pixel center (u, v) of the clip is at ((u + left) / scale_x, (v + top) / scale_y) in the source.
 """
 
+import functools
+from collections.abc import Callable
 from dataclasses import dataclass
 
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, UInt8
 
 from annotate.datasets.dataset import Field
-from annotate.ingest import cut as cutting
+from shared.source_map import SourceMap
 
 _SAME_SURFACE = 1.05
 """Neighboring depths with a ratio below this are on one surface, and can be interpolated."""
+
+
+@functools.lru_cache(maxsize=4)
+def _resampler(source_size: tuple[int, int], size: tuple[int, int]) -> Callable[[np.ndarray], np.ndarray]:
+    return SourceMap.centered(source_size, size).resampler(size)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -51,7 +58,7 @@ class Fit:
         return (round(self.width * scale_x) - self.to_width) // 2, (round(self.height * scale_y) - self.to_height) // 2
 
     def rgb(self, rgb: UInt8[np.ndarray, "H W 3"]) -> UInt8[np.ndarray, "h w 3"]:
-        return cutting.fitted(rgb, self.to_height, self.to_width)
+        return _resampler(rgb.shape[:2], (self.to_height, self.to_width))(rgb)
 
     def intrinsics(self, intrinsics: Float64[np.ndarray, " 4"]) -> Float64[np.ndarray, " 4"]:
         (scale_x, scale_y), (left, top) = self.scale, self.corner

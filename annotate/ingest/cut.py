@@ -8,13 +8,14 @@ from dataclasses import dataclass, field, replace
 from typing import Annotated, Any, Literal
 
 import numpy as np
-from jaxtyping import Float64, Int64, UInt8
+from jaxtyping import Float64, Int64
 from pydantic import Field
 
 from annotate.ingest.screen import Meter, Screen
 from shared import video as videos
 from shared.clip import Clip
 from shared.config import Config
+from shared.source_map import SourceMap
 from shared.video import Decoder, Video
 
 _SAME_RATE = 0.02
@@ -202,14 +203,12 @@ class _Part:
 def load_clip(span: Span, cut: Cut) -> Clip:
     """The clip with its pixels, at `clip_size`. Raises ValueError if exactly these frames cannot be decoded."""
     video = span.video
-    height, width = clip_size(video.height, video.width * video.pixel_aspect, cut)
-
-    def fit(rgb: UInt8[np.ndarray, "H W 3"]) -> UInt8[np.ndarray, "h w 3"]:
-        return fitted(rgb, height, width, video.pixel_aspect)
-
+    size = clip_size(video.height, video.width * video.pixel_aspect, cut)
+    mapping = SourceMap.centered((video.height, video.width), size, pixel_aspect=video.pixel_aspect)
     return Clip(
         id=span.id,
-        rgb=videos.read(video, span.frames, fit),
+        rgb=videos.read(video, span.frames, mapping.resampler(size)),
+        source_map=replace(mapping, first_pts=int(video.pts[span.frames[0]])),
         fps=span.fps,
         source=video.uri,
         frames=span.frames,
@@ -234,22 +233,6 @@ def clip_size(shown_height: int, shown_width: float, cut: Cut) -> tuple[int, int
     area = cut.height * cut.width
     height, width = (max(round(side / 16), 1) * 16 for side in ((area / shown) ** 0.5, (area * shown) ** 0.5))
     return height, width
-
-
-def fitted(
-    rgb: UInt8[np.ndarray, "H W 3"], height: int, width: int, pixel_aspect: float = 1.0
-) -> UInt8[np.ndarray, "h w 3"]:
-    """The picture with square pixels, resized to cover height x width and cropped at the center."""
-    import cv2
-
-    shown_height, shown_width = rgb.shape[0], rgb.shape[1] * pixel_aspect
-    scale = _scale(shown_height, shown_width, height, width)
-    new_height, new_width = max(round(shown_height * scale), height), max(round(shown_width * scale), width)
-    if (new_height, new_width) != rgb.shape[:2]:
-        shrinks = new_height <= rgb.shape[0] and new_width <= rgb.shape[1]
-        rgb = cv2.resize(rgb, (new_width, new_height), interpolation=cv2.INTER_AREA if shrinks else cv2.INTER_CUBIC)
-    top, left = (new_height - height) // 2, (new_width - width) // 2
-    return np.ascontiguousarray(rgb[top : top + height, left : left + width])
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -13,6 +13,7 @@ from annotate.ingest import cut as cutting
 from annotate.ingest.cut import Cut, Span, load_clip, screen_and_cut, windows
 from annotate.ingest.screen import Range, Screen
 from shared import video
+from shared.source_map import SourceMap
 
 BIKES_CUTS = (30, 76, 137, 187, 242)
 """First frames of new shots, found by eye."""
@@ -34,6 +35,10 @@ def scene(count: int, seed: int, height: int = 96, width: int = 128) -> list[np.
     noise = np.random.default_rng(seed).uniform(0, 255, (height, width + 2 * count, 3)).astype(np.float32)
     wide = cv2.normalize(cv2.GaussianBlur(noise, (0, 0), 4), None, 0, 255, cv2.NORM_MINMAX).astype(np.uint8)
     return [np.ascontiguousarray(wide[:, 2 * t : 2 * t + width]) for t in range(count)]
+
+
+def resampled(rgb: np.ndarray, *size: int) -> np.ndarray:
+    return SourceMap.centered(rgb.shape[:2], size).resampler(size)(rgb)
 
 
 def spans_of(path: Path, cut: Cut, **gates: Range | None) -> list[Span]:
@@ -293,11 +298,11 @@ def test_tiny_videos_are_refused(tmp_path: Path) -> None:
 def test_pictures_cover_the_clip_and_are_cut_at_the_center() -> None:
     rgb = np.zeros((100, 400, 3), np.uint8)
     rgb[:, 150:250] = 255
-    fitted = cutting.fitted(rgb, 50, 50)
+    fitted = resampled(rgb, 50, 50)
     assert fitted.shape == (50, 50, 3)
     assert fitted.min() == 255, "only the middle of a wide picture is seen"
-    assert cutting.fitted(np.full((10, 20, 3), 7, np.uint8), 37, 41).shape == (37, 41, 3)
-    assert np.array_equal(cutting.fitted(rgb, 100, 400), rgb)
+    assert resampled(np.full((10, 20, 3), 7, np.uint8), 37, 41).shape == (37, 41, 3)
+    assert np.array_equal(resampled(rgb, 100, 400), rgb)
 
 
 @pytest.mark.parametrize(
@@ -330,7 +335,7 @@ def test_portrait_video_stays_portrait(tmp_path: Path) -> None:
 def test_shrinking_averages_areas() -> None:
     stripes = np.zeros((64, 64, 3), np.uint8)
     stripes[:, ::2] = 200
-    assert np.array_equal(cutting.fitted(stripes, 32, 32), np.full((32, 32, 3), 100, np.uint8))
+    assert np.array_equal(resampled(stripes, 32, 32), np.full((32, 32, 3), 100, np.uint8))
 
 
 def test_pixels_of_anamorphic_video_become_square(tmp_path: Path) -> None:

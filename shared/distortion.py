@@ -1,0 +1,63 @@
+"""Lens distortion, in OpenCV's two models. It acts on normalized coordinates: x / z and y / z of a point in the camera frame.
+
+`distort` takes numpy or torch, and is differentiable by the points and by the coefficients, so a solver can estimate them.
+"""
+
+from collections.abc import Sequence
+from typing import Any, Literal
+
+import numpy as np
+from jaxtyping import Float64
+
+Model = Literal["radial_tangential", "fisheye"]
+
+COEFFICIENTS: dict[Model, tuple[str, ...]] = {
+    "radial_tangential": ("k1", "k2", "p1", "p2", "k3", "k4", "k5", "k6"),
+    "fisheye": ("k1", "k2", "k3", "k4"),
+}
+"""In OpenCV's order. Missing ones at the end are 0. A fisheye whose coefficients are all 0 is equidistant."""
+
+_NEWTON_STEPS = 20
+_DELTA = 1e-6
+
+
+def distort(xy: Any, model: Model, coefficients: Sequence[Any] | Any) -> Any:
+    """Where the lens shows the points (..., 2) that a pinhole shows at `xy`."""
+    library = np
+    if not isinstance(xy, np.ndarray):
+        import torch as library  # imported late: reading a shard needs no torch
+    padded = [*coefficients, *[0.0] * (len(COEFFICIENTS[model]) - len(coefficients))]
+    x, y = xy[..., 0], xy[..., 1]
+    r2 = x * x + y * y
+    if model == "fisheye":
+        k1, k2, k3, k4 = padded
+        radius = (r2 + 1e-18) ** 0.5
+        angle = library.arctan(radius)
+        a2 = angle * angle
+        return xy * (angle * (1 + a2 * (k1 + a2 * (k2 + a2 * (k3 + a2 * k4)))) / radius)[..., None]
+    k1, k2, p1, p2, k3, k4, k5, k6 = padded
+    radial = (1 + r2 * (k1 + r2 * (k2 + r2 * k3))) / (1 + r2 * (k4 + r2 * (k5 + r2 * k6)))
+    moved_x = x * radial + 2 * p1 * x * y + p2 * (r2 + 2 * x * x)
+    moved_y = y * radial + p1 * (r2 + 2 * y * y) + 2 * p2 * x * y
+    return library.stack((moved_x, moved_y), -1)  # pyright: ignore
+
+
+def undistort(
+    xy: Float64[np.ndarray, "*batch 2"], model: Model, coefficients: Sequence[float]
+) -> Float64[np.ndarray, "*batch 2"]:
+    """The inverse of `distort`, by Newton's method. NaN where no point in front of the camera is shown."""
+    found = xy.copy()
+    with np.errstate(all="ignore"):
+        for _ in range(_NEWTON_STEPS):
+            at = distort(found, model, coefficients)
+            by_x, by_y = ((distort(found + step, model, coefficients) - at) / _DELTA for step in np.eye(2) * _DELTA)
+            error = xy - at
+            step = np.stack((_cross(error, by_y), _cross(by_x, error)), -1)
+            found = found + step / _cross(by_x, by_y)[..., None]
+        is_found = np.abs(distort(found, model, coefficients) - xy).max(-1, keepdims=True) < _DELTA
+        is_found &= (found * xy).sum(-1, keepdims=True) >= 0  # a polynomial also has solutions on the opposite side
+    return np.where(is_found, found, np.nan)
+
+
+def _cross(a: np.ndarray, b: np.ndarray) -> Any:
+    return a[..., 0] * b[..., 1] - a[..., 1] * b[..., 0]

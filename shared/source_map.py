@@ -1,0 +1,163 @@
+"""The mapping from a clip's pixels to those of its source video, and the clip's frames read again from there at any size."""
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+from jaxtyping import Float64, UInt8
+
+from shared import distortion as distortions
+from shared import video as videos
+
+if TYPE_CHECKING:
+    from shared.clip import Clip
+
+Size = tuple[int, int]
+"""Height and width."""
+Box = tuple[int, int, int, int]
+"""Left, top, right and bottom in pixels; right and bottom are not included."""
+
+MAX_FOV_DEG = 110.0
+"""Along the longer side of undistorted frames. A wider pinhole spends most of its pixels on stretched borders."""
+_MIN_UNDISTORTED_SHARE = 0.25
+"""Of the source's pixels, which undistorted frames must show."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class SourceMap:
+    """A clip's frames, at whatever size, show `window`. All coordinates are pixels of the upright source frame, corner origin."""
+
+    source_size: Size
+    crop: Box
+    """The part of the source frame that shows the scene: without bars or padding, and one eye of stereo."""
+    window: tuple[float, float, float, float]
+    """Left, top, width and height of what the clip shows. With distortion, it lies in the image of a pinhole with `intrinsics`."""
+    pixel_aspect: float = 1.0
+    """Width of a source pixel over its height."""
+    intrinsics: tuple[float, float, float, float] | None = None
+    """fx, fy, cx, cy of the source frame, if they are known."""
+    distortion_model: distortions.Model | None = None
+    distortion: tuple[float, ...] = ()
+    first_pts: int | None = None
+    """The presentation time of the clip's first frame, by which it is recognized when it is read again."""
+
+    @classmethod
+    def centered(cls, source_size: Size, size: Size, crop: Box | None = None, pixel_aspect: float = 1.0) -> "SourceMap":
+        """The crop (None: the whole frame) with square pixels, resized to cover `size` and cut at the center."""
+        left, top, right, bottom = crop = crop or (0, 0, source_size[1], source_size[0])
+        shown_height, shown_width = bottom - top, (right - left) * pixel_aspect
+        scale = max(size[0] / shown_height, size[1] / shown_width)
+        height, width = max(round(shown_height * scale), size[0]), max(round(shown_width * scale), size[1])
+        step_x, step_y = (right - left) / width, (bottom - top) / height
+        corner = left + (width - size[1]) // 2 * step_x, top + (height - size[0]) // 2 * step_y
+        window = (*corner, size[1] * step_x, size[0] * step_y)
+        return cls(source_size=source_size, crop=crop, window=window, pixel_aspect=pixel_aspect)
+
+    @classmethod
+    def from_json(cls, values: Mapping[str, Any]) -> "SourceMap":
+        fields: dict[str, Any] = {name: tuple(v) if isinstance(v, list) else v for name, v in values.items()}
+        return cls(**fields)
+
+    def undistorted(self, model: distortions.Model, coefficients: tuple[float, ...], size: Size) -> "SourceMap":
+        """The map of the widest pinhole view of this shape, centered on the optical axis, that has no pixel outside of the crop.
+
+        Raises ValueError if that view shows too little of the source.
+        """
+        assert self.intrinsics is not None
+        fx, fy, cx, cy = self.intrinsics
+        left, top, right, bottom = self.crop
+        grid = np.stack(np.meshgrid(np.linspace(0, size[1], 33), np.linspace(0, size[0], 33)), -1)
+        for half in math.tan(math.radians(MAX_FOV_DEG / 2)) * 0.99 ** np.arange(400):
+            x, y = float(half * size[1] / max(size)), float(half * size[0] / max(size))
+            window = cx - x * fx, cy - y * fy, 2 * x * fx, 2 * y * fy
+            view = replace(self, window=window, distortion_model=model, distortion=coefficients)
+            uv = view.to_source(grid, size)
+            across, down = np.diff(uv, axis=1)[:-1], np.diff(uv, axis=0)[:, :-1]
+            areas = across[..., 0] * down[..., 1] - across[..., 1] * down[..., 0]  # negative where the model folds back
+            if ((uv >= (left, top)) & (uv <= (right, bottom))).all() and (areas > 0).all():
+                if areas.sum() >= _MIN_UNDISTORTED_SHARE * (right - left) * (bottom - top):
+                    return view
+                break
+        raise ValueError(
+            f"undistorted frames would show less than {_MIN_UNDISTORTED_SHARE:.0%} of the video; "
+            "check its intrinsics and distortion"
+        )
+
+    def to_source(self, uv: Float64[np.ndarray, "*batch 2"], size: Size) -> Float64[np.ndarray, "*batch 2"]:
+        """Source pixel coordinates of pixel coordinates in the clip's frames of this size."""
+        uv = uv / size[::-1] * self.window[2:] + self.window[:2]
+        if self.intrinsics is None or self.distortion_model is None:
+            return uv
+        focal, center = self.intrinsics[:2], self.intrinsics[2:]
+        return distortions.distort((uv - center) / focal, self.distortion_model, self.distortion) * focal + center
+
+    def from_source(self, uv: Float64[np.ndarray, "*batch 2"], size: Size) -> Float64[np.ndarray, "*batch 2"]:
+        """The inverse of `to_source`."""
+        if self.intrinsics is not None and self.distortion_model is not None:
+            focal, center = self.intrinsics[:2], self.intrinsics[2:]
+            uv = distortions.undistort((uv - center) / focal, self.distortion_model, self.distortion) * focal + center
+        return (uv - self.window[:2]) / self.window[2:] * size[::-1]
+
+    def intrinsics_of_fov(self, horizontal_fov_deg: float) -> tuple[float, float, float, float]:
+        """The source's intrinsics if it is a pinhole whose crop spans this angle. Bars and a second eye are no part of the angle."""
+        left, top, right, bottom = self.crop
+        fx = (right - left) / 2 / math.tan(math.radians(horizontal_fov_deg / 2))
+        return fx, fx * self.pixel_aspect, (left + right) / 2, (top + bottom) / 2
+
+    def clip_intrinsics(self, of_source: tuple[float, float, float, float], size: Size) -> Float64[np.ndarray, " 4"]:
+        """fx, fy, cx, cy of the clip's frames of this size, from those of the source."""
+        left, top, width, height = self.window
+        return (np.array(of_source, np.float64) - (0, 0, left, top)) * np.tile((size[1] / width, size[0] / height), 2)
+
+    def resampler(self, size: Size) -> videos.Fit:
+        """A function that turns a source frame into the clip's frame of this size."""
+        import cv2
+
+        left, top, right, bottom = self.crop
+        # Resizing comes first, because it averages areas and a remap does not.
+        width = max(round((right - left) * size[1] / self.window[2]), 1)
+        height = max(round((bottom - top) * size[0] / self.window[3]), 1)
+        shrinks = width <= right - left and height <= bottom - top
+        centers = np.stack(np.meshgrid(np.arange(size[1]), np.arange(size[0])), -1) + 0.5
+        at = (self.to_source(centers, size) - (left, top)) * (width / (right - left), height / (bottom - top))
+        x, y = np.round(at[0, 0] - 0.5).astype(int).tolist()
+        is_slice = np.abs(at - centers - (x, y)).max() < 1e-6
+        at_x, at_y = (np.ascontiguousarray(at[..., axis] - 0.5, np.float32) for axis in (0, 1))
+
+        def resample(rgb: np.ndarray) -> np.ndarray:
+            rgb = rgb[top:bottom, left:right]
+            if (height, width) != rgb.shape[:2]:
+                rgb = cv2.resize(rgb, (width, height), interpolation=cv2.INTER_AREA if shrinks else cv2.INTER_CUBIC)
+            if is_slice:
+                return np.ascontiguousarray(rgb[y : y + size[0], x : x + size[1]])
+            return cv2.remap(rgb, at_x, at_y, cv2.INTER_CUBIC, borderMode=cv2.BORDER_REPLICATE)
+
+        return resample
+
+    @property
+    def full_size(self) -> Size:
+        """The size at which the clip's frames have the resolution of the source."""
+        return round(self.window[3]), round(self.window[2] * self.pixel_aspect)
+
+
+def load_frames(clip: "Clip", size: Size | None = None) -> UInt8[np.ndarray, "T H W 3"]:
+    """The clip's frames, read again from its source video at this height and width; None: at the source's resolution.
+
+    They show exactly what `clip.rgb` shows, cropped and undistorted alike, so labels only need resizing and intrinsics scaling.
+    Raises ValueError if the source is gone, is another video now, or is a scene of a dataset.
+    """
+    mapping = clip.source_map
+    if mapping is None and videos.is_frame_folder(clip.source):
+        raise ValueError(f"{clip.source}: a scene of a dataset, expected a video to read frames from again")
+    video = videos.probe(clip.source)
+    if mapping is None:  # releases up to 4adf171 stored no map, and cropped only at the center
+        mapping = SourceMap.centered((video.height, video.width), clip.shape[1:], pixel_aspect=video.pixel_aspect)
+    first = int(clip.frames[0])
+    if mapping.first_pts is not None and video.pts[first : first + 1].tolist() != [mapping.first_pts]:
+        video = videos.scan(video, lambda _: None)  # frames that were lost to damage have no numbers
+        if video.pts[first : first + 1].tolist() != [mapping.first_pts]:
+            raise ValueError(f"{clip.source}: is another video now, expected the one that clip {clip.id} was cut from")
+    video = replace(video, height=mapping.source_size[0], width=mapping.source_size[1])
+    return videos.read(video, clip.frames, mapping.resampler(size or mapping.full_size))
