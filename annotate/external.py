@@ -2,18 +2,19 @@
 
 import zipfile
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 
 import numpy as np
-from jaxtyping import Int64, UInt8
+from jaxtyping import Float64, Int64, UInt8
 from pydantic import Field
 
 from annotate import drivers
 from annotate.annotator import Annotate, Annotator, FlowModel, PairFlow
+from annotate.stage import Stage
 from shared import files
-from shared.clip import AnnotatedClip, Cameras, Clip, Motion, RawDepth
+from shared.clip import AnnotatedClip, Cameras, Clip, Instances, Motion, RawDepth
 
 if TYPE_CHECKING:  # it imports OpenCV, which a recipe does not need
     from annotate.drivers.process import Driver
@@ -25,7 +26,7 @@ class _ExternalModel(Annotator):
     tries_small: ClassVar[bool] = False
 
     kind: Literal["external"] = "external"
-    command: tuple[str, ...]
+    command: Annotated[tuple[str, ...], Field(min_length=1)]
     """Starts the driver: a Python, and a script with its arguments. The name is enough for scripts of worldreel:
     depth_anything_3.py."""
     weights_licence: str = "unknown"
@@ -40,19 +41,22 @@ class _ExternalModel(Annotator):
         """Raises ValueError if the driver cannot load its model."""
         from annotate.drivers.process import Driver
 
-        own_scripts = {path.name: str(path) for path in Path(drivers.__file__).parent.glob("*.py")}
-        command = [own_scripts.get(part, part) for part in self.command]
-        name = Path(next((part for part in command if part.endswith(".py")), command[0])).stem
-        try:
-            return Driver(command, {"PYTHONUNBUFFERED": "1"}, name)
-        except FileNotFoundError:
-            raise ValueError(f"command: no such program {command[0]!r}, expected the model's own Python") from None
+        script = next((part for part in self.command if part.endswith(".py")), self.command[0])
+        return Driver([drivers.SCRIPTS.get(part, part) for part in self.command], Path(script).stem)
 
 
 class External(_ExternalModel):
-    """Depth, cameras and masks of an external model. It fills every empty slot that it has labels for."""
+    """Depth, cameras and masks of an external model.
 
-    needs_cameras: ClassVar[bool] = False
+    It must give what its key in the recipe names. The rest is taken where the recipe has no other network for it.
+    """
+
+    provides: ClassVar = ("raw_depth", "cameras", "instances", "dynamic")
+
+    def stages(self, key: str) -> tuple[Stage, ...]:
+        chosen = "raw_depth" if key == "depth" else key
+        offers = tuple(label for label in self.provides if label != chosen)
+        return tuple(replace(stage, provides=(chosen,), offers=offers) for stage in super().stages(key))
 
     def load(self) -> Annotate:
         """Raises ValueError if the driver cannot load its model."""
@@ -68,7 +72,7 @@ class ExternalFlow(_ExternalModel):
 
 
 def _run(driver: "Driver", clip: Clip, timeout_s: float | None, **more: Any) -> Mapping[str, np.ndarray]:
-    """The arrays that the driver wrote to `labels.npz`. Raises ValueError with its error message."""
+    """The arrays that the driver wrote to `labels.npz`. Its failures: see `Driver.run`."""
     with files.scratch_folder() as folder:
         out = driver.run(clip, Path(folder), timeout_s, **more)
         try:
@@ -84,63 +88,92 @@ class _Labels:
     timeout_s: float | None
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
-        if clip.depth is not None and clip.cameras is not None:
-            return clip
-        labels, source = _run(self.driver, clip, self.timeout_s), self.driver.name
-        if "z" not in labels and "world_from_cam" not in labels:
-            raise ValueError(
-                f"{clip.id}: {source} wrote {', '.join(labels) or 'nothing'}, expected z or world_from_cam"
-            )
-        metric, slots = bool(labels.get("metric", False)), {}
-        if "z" in labels and clip.depth is None:
-            z = _resize(labels["z"], clip, "z")
-            z = np.where(np.isfinite(z) & (z > 0), z, 0).astype(np.float32)
-            slots["depth"] = RawDepth(z=z, valid=z > 0, metric=metric, source=source)
-        if "world_from_cam" in labels and clip.cameras is None:
-            slots["cameras"] = _cameras(clip, labels, metric, source)
-        if clip.motion is None and not {"dynamic", "instances"}.isdisjoint(labels):
-            slots["motion"] = _motion(clip, labels, source)
-        return clip.with_(**slots)
+        answer = _Answer(clip, _run(self.driver, clip, self.timeout_s), self.driver.name)
+        labels: dict[str, Any] = {}
+        if "z" in answer.arrays:
+            labels["raw_depth"] = answer.depth()
+        if "world_from_cam" in answer.arrays:
+            labels["cameras"] = answer.cameras()
+        if "instances" in answer.arrays:
+            labels["instances"] = answer.instances()
+        if "dynamic" in answer.arrays:
+            labels["motion"] = answer.motion(labels.get("instances"))
+        return clip.with_(**labels)
 
 
-def _cameras(clip: AnnotatedClip, labels: Mapping[str, np.ndarray], metric: bool, source: str) -> Cameras:
-    from annotate.cameras.estimate import world_from_cam
+@dataclass
+class _Answer:
+    """The arrays of a driver as labels of the whole frames. Its methods raise ValueError for arrays of a wrong shape."""
 
-    frames, height, width = clip.shape
-    poses, intrinsics = (np.asarray(labels.get(name, ()), np.float64) for name in ("world_from_cam", "intrinsics"))
-    if poses.shape != (frames, 4, 4) or intrinsics.shape != (frames, 4):
-        raise ValueError(
-            f"{clip.id}: {source} wrote world_from_cam {poses.shape} and intrinsics {intrinsics.shape}, "
-            f"expected {(frames, 4, 4)} and {(frames, 4)}"
+    clip: Clip
+    arrays: Mapping[str, np.ndarray]
+    source: str
+
+    def depth(self) -> RawDepth:
+        z = self._maps("z").astype(np.float32)
+        z = np.where(np.isfinite(z) & (z > 0), z, np.float32(0))
+        return RawDepth(z=z, valid=z > 0, metric=self._is_metric(), source=self.source)
+
+    def cameras(self) -> Cameras:
+        from annotate.cameras.estimate import world_from_cam
+
+        frames = len(self.clip.rgb)
+        poses, intrinsics = self._array("world_from_cam", (frames, 4, 4)), self._array("intrinsics", (frames, 4))
+        if "z" in self.arrays:
+            corner, size = self._crop()
+            intrinsics = intrinsics * np.tile(size / self.arrays["z"].shape[:0:-1], 2) + (0, 0, *corner)
+        return Cameras(
+            world_from_cam=world_from_cam(np.linalg.inv(poses)),
+            intrinsics=intrinsics,
+            metric=self._is_metric(),
+            source=self.source,
+            focal_source="network",
         )
-    z_height, z_width = labels["z"].shape[1:] if "z" in labels else (height, width)
-    return Cameras(
-        world_from_cam=world_from_cam(np.linalg.inv(poses)),
-        intrinsics=intrinsics * np.tile((width / z_width, height / z_height), 2),
-        metric=metric,
-        source=source,
-        focal_source="network",
-    )
 
+    def instances(self) -> Instances:
+        ids, classes = self._maps("instances").astype(np.int32), [str(name) for name in self.arrays.get("classes", ())]
+        if classes and len(classes) < ids.max():
+            raise self._wrong(f"{len(classes)} classes", f"one for each of its {ids.max()} instances")
+        return Instances(ids=ids, classes=classes, sky=self._sky(), source=self.source)
 
-def _motion(clip: AnnotatedClip, labels: Mapping[str, np.ndarray], source: str) -> Motion:
-    masks = {name: _resize(labels[name], clip, name) for name in ("dynamic", "instances", "sky") if name in labels}
-    return Motion.of_masks(
-        masks["dynamic"] > 0 if "dynamic" in masks else np.zeros(clip.shape, bool),
-        source,
-        instances=masks["instances"].astype(np.int32) if "instances" in masks else None,
-        sky=masks["sky"] > 0 if "sky" in masks else None,
-    )
+    def motion(self, instances: Instances | None) -> Motion:
+        ids, classes = (instances.ids, instances.classes) if instances else (None, ())
+        return Motion.of_masks(self._maps("dynamic") > 0, self.source, instances=ids, classes=classes, sky=self._sky())
 
+    def _is_metric(self) -> bool:
+        return bool(self.arrays.get("metric", False))
 
-def _resize(maps: np.ndarray, clip: Clip, name: str) -> np.ndarray:
-    """The maps at the size of the clip, by the nearest pixel. Raises ValueError if there is not one for each frame."""
-    import cv2
+    def _sky(self) -> np.ndarray | None:
+        return self._maps("sky") > 0 if "sky" in self.arrays else None
 
-    if maps.ndim != 3 or len(maps) != len(clip.rgb):
-        raise ValueError(f"{clip.id}: {name} is {maps.shape}, expected {len(clip.rgb)} maps")
-    size = (clip.shape[2], clip.shape[1])
-    return np.stack([cv2.resize(m.astype(np.float32), size, interpolation=cv2.INTER_NEAREST_EXACT) for m in maps])
+    def _crop(self) -> tuple[Float64[np.ndarray, " 2"], Float64[np.ndarray, " 2"]]:
+        """The top left corner and the size of the part of a frame that the maps cover, as x and y in pixels of the frame."""
+        if "crop" not in self.arrays:
+            return np.zeros(2), np.array(self.clip.shape[:0:-1], np.float64)
+        corner, end = self._array("crop", (4,)).reshape(2, 2)
+        if not (end > corner).all():
+            raise self._wrong(f"the crop {self.arrays['crop'].tolist()}", "left, top, right and bottom")
+        return corner, end - corner
+
+    def _maps(self, name: str) -> np.ndarray:
+        """At the size of the frames, by the nearest pixel; 0 outside the crop."""
+        maps, (frames, height, width) = self.arrays[name], self.clip.shape
+        if maps.ndim != 3 or len(maps) != frames or not maps.size:
+            raise self._wrong(f"{name} of shape {maps.shape}", f"{frames} maps")
+        (left, top), (crop_width, crop_height) = self._crop()
+        rows = np.floor((np.arange(height) + 0.5 - top) * maps.shape[1] / crop_height).astype(int)
+        columns = np.floor((np.arange(width) + 0.5 - left) * maps.shape[2] / crop_width).astype(int)
+        padded = np.pad(maps, ((0, 0), (1, 1), (1, 1)))
+        return padded.take(rows + 1, axis=1, mode="clip").take(columns + 1, axis=2, mode="clip")
+
+    def _array(self, name: str, shape: tuple[int, ...]) -> np.ndarray:
+        array = np.asarray(self.arrays.get(name, ()), np.float64)
+        if array.shape != shape or not np.isfinite(array).all():
+            raise self._wrong(f"{name} of shape {array.shape}", f"finite numbers of shape {shape}")
+        return array
+
+    def _wrong(self, found: str, expected: str) -> ValueError:
+        return ValueError(f"{self.clip.id}: {self.source} wrote {found}, expected {expected}")
 
 
 @dataclass

@@ -1,100 +1,192 @@
-"""Speaks the driver's protocol and writes files byte-compatible with ViPE's, from a world known in closed form.
+"""A stand-in for the parts of ViPE that need a GPU, installed as the package `vipe` in a virtual environment of its own.
 
-`python fake_vipe.py PRESET [mode=...]`. The mode `oom` and `align` fail until a lighter configuration is asked for.
+It writes files in ViPE's formats, of a world known in closed form. A clip whose ID is the name of a failure (see `Pipeline.run`)
+fails that way. Each start appends its configuration to `starts.jsonl` in the environment.
 """
 
 import ctypes
 import io
 import json
+import os
 import struct
+import subprocess
 import sys
-import time
+import sysconfig
+import venv
 import zipfile
 import zlib
 from pathlib import Path
+from types import SimpleNamespace
 
 import cv2
 import numpy as np
 
 STEP_X = 0.1
-FOCAL = 50.0
-SKY, PERSON = 2, 1
+FOCAL_OF_WIDTH = 1.2
+XI = 0.25
+SKY, PERSON, CAR = 2, 1, 5
+
+MODULES = {
+    "torch": "cuda",
+    "vipe.pipeline": "make_pipeline",
+    "vipe.priors.depth": "network as make_depth_model",
+    "vipe.priors.geocalib": "network as GeoCalib",
+    "vipe.priors.track_anything": "network as TrackAnythingPipeline",
+    "vipe.slam.networks.droid_net": "network as get_droid_net",
+    "vipe.streams.base": "ProcessedVideoStream",
+    "vipe.streams.frame_dir_stream": "FrameDirStream",
+}
+"""What the driver imports, apart from ViPE's configuration."""
 
 
-def main(arguments):
-    preset = next(a for a in arguments if "=" not in a and a != "--check")
-    mode = next((a.split("=")[1] for a in arguments if a.startswith("mode=")), "good")
-    poses_only = "pipeline.post.depth_align_model=null" in arguments
-    print("a library that prints where it should not", file=sys.stderr)
-    if "--check" in arguments:
-        say(event="checked", config={"preset": preset})
-        return 0
-    if mode == "no_cuda":
-        say(event="fatal", kind="no_cuda", msg="ViPE needs a CUDA device, torch sees none")
-        return 3
-    if mode == "load":
-        say(event="fatal", kind="load", msg="vipe_ext: undefined symbol", trace="")
-        return 2
-    say(event="ready", vipe="1.2.0", torch="2.9.0", device="fake")
-    for line in sys.stdin:
-        answer(json.loads(line), preset, mode, poses_only)
-    return 0
+def install(folder, real_python=None):
+    """The Python of a new environment with the stand-in. `real_python` lends it ViPE's own configuration code and presets."""
+    venv.create(folder, symlinks=True)
+    site = next(folder.glob("lib/python*/site-packages"))
+    (site / "fake_vipe.py").symlink_to(__file__)
+    for module, names in (MODULES | ({} if real_python else {"vipe.config": "parse_typed_config"})).items():
+        path = site / f"{module.replace('.', '/')}.py"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(f"from fake_vipe import {names}\n")
+    if real_python:
+        modules = ("vipe", "hydra", "omegaconf", "antlr4")
+        ask = f"import vipe; print(vipe.get_config_path(), *(__import__(name).__path__[0] for name in {modules}), sep='\\n')"
+        presets, package, *libraries = map(
+            Path, subprocess.check_output([real_python, "-c", ask], text=True).splitlines()
+        )
+        for name in ("__init__.py", "_paths.py", "config"):
+            (site / "vipe" / name).symlink_to(package / name)
+        (site / "vipe" / "_configs").symlink_to(presets)
+        for library in libraries:
+            (site / library.name).symlink_to(library)
+    else:
+        (site / "vipe" / "__init__.py").touch()
+    (site / "borrowed.pth").write_text(sysconfig.get_path("purelib"))  # numpy and OpenCV; its own torch comes first
+    return str(folder / "bin" / "python")
 
 
-def say(**message):
-    print(json.dumps(message), flush=True)
+def put_weights(networks):
+    """Empty checkpoints where ViPE would look for these networks."""
+    for network in networks:
+        paths = [network.place]
+        if not network.is_url:
+            (network.place / "refs").mkdir(parents=True, exist_ok=True)
+            (network.place / "refs" / "main").write_text("0" * 40)
+            paths = [network.place / "snapshots" / ("0" * 40) / name for name in (network.file, *network.companions)]
+        for path in paths:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(struct.pack("<Q", 2) + b"{}" if path.suffix == ".safetensors" else b"\x80\x02}.")
 
 
-def answer(request, preset, mode, poses_only):
-    if mode == "crash":
-        ctypes.string_at(0)
-    if mode == "hang":
-        time.sleep(3600)
-    if mode == "oom" and preset != "no_vda":
-        return say(event="error", id=request["id"], kind="oom", msg="CUDA out of memory", trace="", retry=True)
-    if mode == "oom_twice" and not poses_only:
-        return say(event="error", id=request["id"], kind="oom", msg="CUDA out of memory", trace="", retry=True)
-    if mode == "weights":
-        return say(event="error", id=request["id"], kind="weights", msg="<urlopen error>", trace="", retry=False)
-    if mode == "keyframes":
-        return say(event="error", id=request["id"], kind="IndexError", msg="index 1024", trace="", retry=False)
-    if mode == "align" and not poses_only:
-        return say(event="error", id=request["id"], kind="RuntimeError", msg="no map points", trace="", retry=False)
-    write(request, mode, poses_only)
-    return say(event="done", id=request["id"], wall_s=0.1, peak_mem=1)
+def starts(python):
+    path = Path(python).parents[1] / "starts.jsonl"
+    return [json.loads(line) for line in path.read_text().splitlines()] if path.exists() else []
 
 
-def write(request, mode, poses_only):
-    images = sorted(Path(request["image_dir"]).glob("*.png"))
-    frames = len(images)
-    height, width = cv2.imread(str(images[0])).shape[:2]
-    out, name = Path(request["out"]), request["id"]
-    for folder in ("pose", "intrinsics", "depth", "mask"):
-        (out / folder).mkdir(parents=True, exist_ok=True)
-    inds = np.arange(frames)
-    focal = {"focal": 5.0, "long": 3.0 * width}.get(mode, FOCAL)
-    step = 1e-4 if mode == "still" else STEP_X
-    np.savez(out / "pose" / f"{name}.npz", data=poses(frames, step), inds=inds)
-    intrinsics = np.tile((focal, focal, width / 2, height / 2), (frames, 1)).astype(np.float32)
-    np.savez(out / "intrinsics" / f"{name}.npz", data=intrinsics, inds=inds)
-    (out / "intrinsics" / f"{name}_camera.txt").write_text("".join(f"{i}: PINHOLE\n" for i in inds))
-    (out / "mask" / f"{name}.txt").write_text(f"0: background\n{PERSON}: person\n{SKY}: sky\n")
-    missing = frames - 1 if mode == "missing" else frames
-    if not poses_only:
-        with zipfile.ZipFile(out / "depth" / f"{name}.zip", "w") as file:
-            for i in range(missing):
-                data = exr_half(depth(i, height, width), zipped=i % 2 == 0)
-                file.writestr(f"{i:05d}.exr", data[:80] if mode == "torn" and i == 1 else data)
-    with zipfile.ZipFile(out / "mask" / f"{name}.zip", "w") as file:
-        for i in range(frames):
-            file.writestr(f"{i:05d}.png", cv2.imencode(".png", mask(height, width))[1].tobytes())
+cuda = SimpleNamespace(is_available=lambda: os.environ.get("FAKE_VIPE_GPU") != "none")
 
 
-def poses(frames, step=STEP_X):
+def network(*_, **__):
+    return SimpleNamespace(cuda=lambda: None)
+
+
+def parse_typed_config(_, hydra_args):
+    given = dict(argument.split("=") for argument in hydra_args)
+    preset = given["pipeline"]
+    dense_depth = {"no_vda": "adaptive_unidepth-l", "wide_angle": "null"}.get(preset, "adaptive_unidepth-l_svda")
+    dense_depth = given.get("pipeline.post.depth_align_model", dense_depth)
+    pipeline = SimpleNamespace(
+        init=SimpleNamespace(
+            camera_type="mei" if preset == "wide_angle" else "pinhole", instance=SimpleNamespace(phrases=["person"])
+        ),
+        slam=SimpleNamespace(keyframe_depth="unidepth-l"),
+        post=SimpleNamespace(depth_align_model=None if dense_depth == "null" else dense_depth),
+        output=SimpleNamespace(path=given.get("pipeline.output.path", "vipe_results")),
+    )
+    return SimpleNamespace(pipeline=pipeline)
+
+
+class FrameDirStream:
+    def __init__(self, path, name):
+        self.path, self.name = path, name
+
+
+class ProcessedVideoStream:
+    def __init__(self, stream, _):
+        self.cache = lambda desc: stream
+
+
+class OutOfMemoryError(RuntimeError):
+    pass
+
+
+class Pipeline:
+    def __init__(self, config):
+        self.config, self.model_cache = config, SimpleNamespace(get=lambda _, build: build())
+        self.out_path = Path(config.output.path)
+        self.out_path.mkdir(exist_ok=True, parents=True)
+        settings = {
+            "pipeline.init.camera_type": config.init.camera_type,
+            "pipeline.slam.keyframe_depth": config.slam.keyframe_depth,
+            "pipeline.post.depth_align_model": config.post.depth_align_model or "null",
+        } | ({} if config.init.instance else {"pipeline.init.instance": "null"})
+        with Path(sys.prefix, "starts.jsonl").open("a") as file:
+            print(json.dumps(settings), file=file)
+
+    def run(self, stream):
+        print("a library that prints where it should not")
+        dense_depth = self.config.post.depth_align_model or ""
+        if stream.name == "crash":
+            ctypes.string_at(0)
+        if stream.name == "keyframes":
+            raise IndexError("index 1024")
+        self._write_cameras(stream)
+        if (stream.name == "oom" and dense_depth.endswith("vda")) or stream.name == "oom_always":
+            raise OutOfMemoryError("CUDA out of memory")
+        if stream.name == "align" and dense_depth:
+            raise RuntimeError("no map points")
+        self._write_maps(stream, bool(dense_depth))
+
+    def _write_cameras(self, stream):
+        frames, height, width = _shape(stream)
+        for folder in ("pose", "intrinsics", "depth", "mask"):
+            (self.out_path / folder).mkdir()
+        inds, model = np.arange(frames), self.config.init.camera_type.upper()
+        focal = 5.0 if stream.name == "focal" else FOCAL_OF_WIDTH * width
+        intrinsics = np.tile((focal, focal, width / 2, height / 2, XI)[: 5 if model == "MEI" else 4], (frames, 1))
+        np.savez(self.out_path / "pose" / f"{stream.name}.npz", data=poses(frames), inds=inds)
+        np.savez(self.out_path / "intrinsics" / f"{stream.name}.npz", data=intrinsics.astype(np.float32), inds=inds)
+        (self.out_path / "intrinsics" / f"{stream.name}_camera.txt").write_text(
+            "".join(f"{i}: {model}\n" for i in inds)
+        )
+
+    def _write_maps(self, stream, has_depth):
+        (frames, height, width), out, name = _shape(stream), self.out_path, stream.name
+        if has_depth:
+            with zipfile.ZipFile(out / "depth" / f"{name}.zip", "w") as file:
+                for i in range(frames - (name == "missing")):
+                    data = exr_half(depth(i, height, width), zipped=i % 2 == 0)
+                    file.writestr(f"{i:05d}.exr", data[:80] if name == "torn" and i == 1 else data)
+        if self.config.init.instance:
+            (out / "mask" / f"{name}.txt").write_text(f"0: background\n{PERSON}: person\n{SKY}: sky\n{CAR}: car\n")
+            with zipfile.ZipFile(out / "mask" / f"{name}.zip", "w") as file:
+                for i in range(frames):
+                    file.writestr(f"{i:05d}.png", cv2.imencode(".png", mask(height, width))[1].tobytes())
+
+
+make_pipeline = Pipeline
+
+
+def _shape(stream):
+    images = sorted(stream.path.glob("*.png"))
+    return len(images), *cv2.imread(str(images[0])).shape[:2]
+
+
+def poses(frames):
     """Starts away from the origin, so that a reader has to canonicalise."""
     world_from_cam = np.tile(np.eye(4, dtype=np.float32), (frames, 1, 1))
     world_from_cam[:, :3, 3] = (1.0, 2.0, 3.0)
-    world_from_cam[:, 0, 3] += step * np.arange(frames)
+    world_from_cam[:, 0, 3] += STEP_X * np.arange(frames)
     return world_from_cam
 
 
@@ -107,6 +199,7 @@ def depth(i, height, width):
 def mask(height, width):
     ids = np.zeros((height, width), np.uint8)
     ids[: height // 4], ids[height // 2 :, : width // 4] = SKY, PERSON
+    ids[height // 2 :, -width // 4 :] = CAR
     return ids
 
 
@@ -142,7 +235,3 @@ def chunk(y, raw, zipped):
         packed = zlib.compress(steps.astype(np.uint8).tobytes())
         data = packed if len(packed) < len(raw) else raw
     return struct.pack("<ii", y, len(data)) + data
-
-
-if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))

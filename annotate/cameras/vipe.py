@@ -1,27 +1,27 @@
-"""The options of ViPE, which gives cameras, near-metric depth and movable instances of a clip.
+"""The options of ViPE, which gives cameras, near-metric depth and movable instances of a clip (docs/vipe.md).
 
-ViPE runs as a driver (docs/drivers.md) in an environment of its own: it compiles CUDA code, pins other versions, and has AGPL and
-non-commercial parts.
+ViPE runs in an environment of its own: it compiles CUDA code, pins other versions, and has AGPL and non-commercial parts.
 """
 
+import subprocess
 from pathlib import Path
-from typing import Annotated, ClassVar, Literal
+from typing import Annotated, Any, ClassVar, Literal
 
-from pydantic import Field
+from pydantic import Field, field_validator
 
-from annotate import drivers
+from annotate import drivers, weights
 from annotate.annotator import Annotate, Annotator
-
-NOTICE = (
-    "ViPE: code Apache-2.0 with AGPL-3.0 and CC BY-NC parts inside; every default preset uses non-commercial weights "
-    "(UniDepthV2 or Video-Depth-Anything, CC BY-NC 4.0)"
-)
+from annotate.cameras import vipe_weights
+from annotate.cameras.vipe_weights import NOTICE
+from annotate.weights import Network
 
 
 class Vipe(Annotator):
-    """ViPE 1.2 (nv-tlabs/vipe) in its own Python. Needs CUDA there; fills cameras, depth, instances and sky."""
+    """ViPE 1.2 (nv-tlabs/vipe) in a Python of its own, which needs CUDA. It gives cameras, depth, instances and sky."""
 
     licence: ClassVar[str] = "AGPL-3.0 AND CC-BY-NC-4.0"
+    provides: ClassVar = ("cameras",)
+    offers: ClassVar = ("raw_depth", "instances")
     tries_small: ClassVar[bool] = False
 
     kind: Literal["vipe"] = "vipe"
@@ -30,70 +30,93 @@ class Vipe(Annotator):
     accept_licence: bool = False
     """Set it when you have read the notice and may use ViPE for what you do."""
     python: str = "python"
-    """The interpreter of ViPE's environment, e.g. /opt/vipe/bin/python."""
-    preset: Literal["default", "no_vda", "lyra", "static_vda"] = "default"
+    """The interpreter of ViPE's environment, such as /opt/vipe/bin/python."""
+    preset: Literal["default", "no_vda", "static_vda", "lyra", "dav3", "wide_angle"] = "default"
     """ViPE's own pipeline of this name."""
+    dense_depth: bool = True
+    """False: only cameras and masks, which saves time and downloads when the recipe's `depth` is another network."""
     overrides: tuple[str, ...] = ()
-    """Hydra overrides, e.g. slam.ba.dense_disp_alpha=0.01."""
+    """Overrides of ViPE's configuration, such as pipeline.slam.ba.dense_disp_alpha=0.01."""
     weights_dir: str | None = None
-    """The folder that holds TORCH_HOME as torch/ and HF_HOME as hf/; with it, nothing is downloaded."""
+    """A folder for ViPE's weights, with its TORCH_HOME as torch/ and its HF_HOME as hf/. Only `weights fetch` downloads to it."""
     timeout_s: Annotated[float, Field(gt=0)] | None = None
     """Seconds that one clip may take; None: 120, and 2 for each frame."""
     clips_per_process: Annotated[int, Field(ge=1)] = 200
-    """ViPE is started anew after this many clips, because it leaks memory."""
+    """ViPE is restarted after this many clips, because it leaks memory."""
     command: tuple[str, ...] | None = None
-    """Starts another driver with the same protocol, in place of `python vipe.py`."""
+    """Starts another driver of ViPE in place of worldreel's. It takes care of its own weights."""
+
+    @field_validator("preset", mode="before")
+    @classmethod
+    def _has_a_pinhole_camera(cls, preset: Any) -> Any:
+        if preset == "panorama":
+            raise ValueError(
+                "ViPE's panorama pipeline gives 360° cameras, expected pinhole cameras; render perspective views of the video first"
+            )
+        return preset
+
+    def networks(self) -> tuple[Network, ...]:
+        """The weights that ViPE loads with this preset and these overrides."""
+        if self.command:
+            return ()
+        return vipe_weights.networks(vipe_weights.settings(self.preset, self._overrides()), self.weights_dir)
 
     def check(self) -> None:
         if not self.accept_licence:
-            raise ValueError(f"{NOTICE}; set cameras.accept_licence=true if that suits you")
+            raise ValueError(f"{NOTICE} Set cameras.accept_licence=true if that suits you.")
 
     def load(self) -> Annotate:
-        """Start the driver and wait until its networks are in memory.
+        """Downloads missing weights, starts ViPE, and waits until its networks are in memory.
 
-        Raises ValueError if the licence is not accepted or the weights are not there.
+        Raises ValueError if the licence is not accepted, ViPE is not installed, or weights cannot be had.
         """
-        self.check()
-        if self.weights_dir and not any((Path(self.weights_dir) / name).is_dir() for name in ("torch", "hf")):
-            raise ValueError(
-                f"cameras.weights_dir: {self.weights_dir} holds neither torch/ nor hf/, expected the caches of a run of ViPE "
-                "with TORCH_HOME and HF_HOME set to them"
-            )
         from annotate.cameras.vipe_session import Session
 
-        return Session(self.attempts(), self.environment(), self.timeout_s, self.clips_per_process)
+        self.check()
+        if not self.command:
+            self._check_installed()
+        for network in self.networks():
+            if self.weights_dir and weights.find(network) is None:
+                raise ValueError(
+                    f"cameras.weights_dir: {self.weights_dir} lacks {network.name}: "
+                    "run `worldreel weights fetch` with the same options"
+                )
+            weights.get(network)
+        return Session(self._attempts(), self._environment(), self.timeout_s, self.clips_per_process)
 
-    def attempts(self) -> list[tuple[str, list[str]]]:
-        """Presets and their commands: this one, then lighter ones for clips that lack memory or fail in the depth alignment."""
-        light = self.changed(preset="no_vda")
-        poses_only = light.changed(overrides=(*light.overrides, "pipeline.post.depth_align_model=null"))
-        return [(options.preset, options.driver_command()) for options in dict.fromkeys((self, light, poses_only))]
+    def _check_installed(self) -> None:
+        """Before gigabytes are downloaded for it."""
+        from annotate.drivers.process import users_environment
 
-    def driver_command(self) -> list[str]:
-        """The command that starts the driver with these options."""
-        driver = self.command or (self.python, str(Path(drivers.__file__).with_name("vipe.py")))
-        return [*driver, self.preset, *self.overrides]
-
-    def environment(self) -> dict[str, str]:
-        """Variables of the driver's process, added to those of this one."""
-        environment = {"PYTHONUNBUFFERED": "1"}
-        if self.weights_dir:
-            cache = Path(self.weights_dir)
-            environment |= {"TORCH_HOME": str(cache / "torch"), "HF_HOME": str(cache / "hf"), "HF_HUB_OFFLINE": "1"}
-        return environment
-
-    def composed(self) -> str:
-        """The configuration that ViPE composes from these options; needs no CUDA. Raises ValueError with ViPE's own message."""
-        import subprocess
-
-        from annotate.drivers.process import with_script_folder
-
-        command = [*self.driver_command(), "--check"]
+        probe = [self.python, "-c", "import sys; sys.path = [p for p in sys.path if p]; import vipe.config"]
         try:
-            done = subprocess.run(command, capture_output=True, text=True, timeout=300, env=with_script_folder())
+            done = subprocess.run(probe, capture_output=True, errors="replace", env=users_environment())
+            problem = done.returncode and (done.stderr.strip().splitlines() or [f"status {done.returncode}"])[-1]
         except OSError as error:
-            raise ValueError(f"cameras.python: {command[0]}: {error.strerror}, expected ViPE's Python") from None
-        if done.returncode:
-            last_line = ((done.stdout + done.stderr).strip().splitlines() or ["no word"])[-1]
-            raise ValueError(f"ViPE's driver refused its configuration: {last_line}")
-        return done.stdout
+            problem = error.strerror
+        if problem:
+            raise ValueError(
+                f"cameras.python: {self.python} cannot import ViPE ({problem}), expected the Python of an environment with "
+                "nvidia-vipe; docs/vipe.md says how to install it"
+            )
+
+    def _attempts(self) -> dict[tuple[str, ...], str]:
+        """Commands and their presets: that of these options, then lighter ones, which need no other weights."""
+        without_video_model = self.changed(preset="no_vda") if self.preset == "default" and self.dense_depth else self
+        attempts = (self, without_video_model, self.changed(dense_depth=False))
+        driver = self.command or (self.python, drivers.SCRIPTS["vipe.py"])
+        return {(*driver, options.preset, *options._overrides()): options.preset for options in attempts}
+
+    def _overrides(self) -> tuple[str, ...]:
+        return self.overrides if self.dense_depth else (*self.overrides, f"{vipe_weights.DENSE_DEPTH}=null")
+
+    def _environment(self) -> dict[str, str]:
+        if not self.weights_dir:
+            return {}
+        folder = Path(self.weights_dir)
+        return {
+            "TORCH_HOME": str(folder / "torch"),
+            "HF_HOME": str(folder / "hf"),
+            "HF_HUB_CACHE": str(folder / "hf" / "hub"),  # the user's own would win over HF_HOME
+            "HF_HUB_OFFLINE": "1",
+        }

@@ -155,7 +155,7 @@ def _build(name: str) -> Loadable:
 
 
 class Loaded:
-    """Fills depth."""
+    """Gives `raw_depth`, which a later stage aligns with the cameras."""
 
     def __init__(self, config: GeometryCrafter, networks: "geometry_crafter.Networks | None" = None) -> None:
         self._config = config
@@ -208,6 +208,7 @@ def _official_networks(config: GeometryCrafter, device: str) -> "geometry_crafte
 
     def load(network: Network, dtype: torch.dtype) -> Any:
         """Built without memory, filled from the file, then moved: the largest network never exists twice."""
+        assert network.build is not None
         with torch.device("meta"):
             net: Any = network.build()
         return net.to(dtype).load_checkpoint(get(network)).to(device)

@@ -1,17 +1,22 @@
-"""The process of one driver: start it, send it clips, time it, end it. The caller decides what a failure means."""
+"""The process of an external model: start it, send it clips, start it again after a failure, and end it."""
 
+import contextlib
 import json
 import os
 import queue
+import shutil
 import signal
 import subprocess
 import tempfile
 import threading
+import weakref
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import cv2
 
+from shared import files
 from shared.clip import Clip
 
 START_SECONDS = 900.0
@@ -20,15 +25,10 @@ START_SECONDS = 900.0
 TAIL_BYTES = 2000
 
 
-def with_script_folder() -> dict[str, str]:
-    """This process's environment, but a script may import what lies beside it, which `worldreel` switches off for its own."""
-    return {name: value for name, value in os.environ.items() if name != "PYTHONSAFEPATH"}
-
-
 class DriverError(ValueError):
     """The driver reported an error, or did not answer.
 
-    `kind` is the driver's word for it: oom, weights, load, the name of an exception, ...; or timeout, died or protocol.
+    `kind` is the driver's word for it (oom, weights, load, the name of an exception), or timeout, died or protocol.
     """
 
     def __init__(self, kind: str, message: str) -> None:
@@ -36,104 +36,144 @@ class DriverError(ValueError):
         self.kind = kind
 
 
-class Driver:
-    """A running driver. Its standard error goes to a file without a name, whose end explains why it died."""
+_NOT_FINAL: dict[str, type[Exception]] = {
+    "died": RuntimeError,
+    "timeout": RuntimeError,
+    "protocol": RuntimeError,
+    "oom": MemoryError,
+    "weights": files.StorageError,
+}
+"""A ValueError refuses a clip for good. After these failures, the engine tries the clip again."""
 
-    def __init__(self, command: list[str], environment: dict[str, str], name: str = "ViPE") -> None:
-        self.name = name
-        self.served = 0
-        """Clips that were sent to it."""
-        self._log = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as we do
+
+class Driver:
+    """An external model that keeps running between clips. After any failure, the next clip gets a new process."""
+
+    def __init__(self, command: Sequence[str], name: str, environment: Mapping[str, str] | None = None) -> None:
+        """`environment` is added to the user's own. Raises ValueError if the model does not load."""
+        self.name, self.command, self._environment = name, command, environment or {}
+        self._start()
+
+    def run(self, clip: Clip, folder: Path, timeout_s: float | None, **more: Any) -> Path:
+        """The folder in which the driver left its answer. `more` goes into the request.
+
+        Raises DriverError if the model cannot label this clip, and an error of `_NOT_FINAL` if another attempt may succeed.
+        """
+        if not self._process.is_running():
+            self.close()
+            try:
+                self._start()
+            except DriverError as error:  # it has loaded before, and the clip is not at fault
+                raise RuntimeError(str(error)) from None
+        images, out = folder / "frames", folder / "out"
+        if not images.exists():
+            _write_frames(clip, images)
+        shutil.rmtree(out, ignore_errors=True)  # of an attempt that failed
+        out.mkdir()
+        self.num_clips += 1
         try:
-            self._process = subprocess.Popen(
-                command,
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=self._log,
-                text=True,
-                env=with_script_folder() | environment,
-                process_group=0,  # a timeout ends its children too; when this process dies, its input ends and it exits
-            )
-        except OSError:
-            self._log.close()
-            raise
-        self._lines: queue.Queue[str | None] = queue.Queue()
-        """What it wrote to standard output; None: that is closed."""
-        threading.Thread(target=self._read_lines, daemon=True).start()
+            self._process.send({"id": clip.id, "image_dir": str(images), "out": str(out), "fps": clip.fps, **more})
+            self._process.wait_for("done", timeout_s or 120 + 2.0 * len(clip.rgb))
+        except DriverError as error:
+            self.close()  # even an error that it survived may have left CUDA unusable
+            message = f"{clip.id}: {error}"
+            if error.kind in _NOT_FINAL:
+                raise _NOT_FINAL[error.kind](message) from None
+            raise DriverError(error.kind, message) from None
+        return out
+
+    def close(self) -> None:
+        """Ends the process and its children, and waits until they are gone."""
+        self._close()
+
+    def _start(self) -> None:
+        self.num_clips = 0
+        """How many clips the current process was given."""
+        self._process = _Process(self.command, self.name, users_environment() | dict(self._environment))
+        self._close = weakref.finalize(self, self._process.close)
         try:
-            self._wait_for("ready", START_SECONDS)
+            self._process.wait_for("ready", START_SECONDS)
         except DriverError:
             self.close()
             raise
 
-    def run(self, clip: Clip, folder: Path, timeout_s: float | None, **more: Any) -> Path:
-        """The folder in which the driver left its answer; `more` goes into the request. By default 120 s and 2 s a frame.
 
-        Raises DriverError; after `timeout` and `died` this driver is gone.
-        """
-        images, out = folder / "frames", folder / "out"
-        if not images.exists():
-            _write_frames(clip, images)
-        out.mkdir(exist_ok=True)
-        request = {"id": clip.id, "image_dir": str(images), "out": str(out), "fps": clip.fps, **more}
-        assert self._process.stdin is not None
+def users_environment() -> dict[str, str]:
+    """The environment of this process, but a script may import what lies beside it, which `worldreel` forbids its own processes."""
+    return {name: value for name, value in os.environ.items() if name != "PYTHONSAFEPATH"}
+
+
+class _Process:
+    """One start of a driver. Its standard error goes to a temporary file, whose last lines explain a death."""
+
+    def __init__(self, command: Sequence[str], name: str, environment: dict[str, str]) -> None:
+        self._name = name
+        self._log = tempfile.TemporaryFile()  # noqa: SIM115 - it is closed with the process
         try:
-            print(json.dumps(request), file=self._process.stdin, flush=True)
+            self._child = subprocess.Popen(
+                command,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=self._log,
+                errors="replace",
+                env=environment | {"PYTHONUNBUFFERED": "1"},
+                process_group=0,  # so that `close` ends its children too
+            )
+        except OSError as error:
+            self._log.close()
+            raise DriverError("load", f"{name}: {command[0]}: {error.strerror}, expected the model's Python") from None
+        self._lines: queue.Queue[str | None] = queue.Queue()
+        """What it wrote to standard output; None: that is closed."""
+        threading.Thread(target=self._read_lines, daemon=True).start()
+
+    def is_running(self) -> bool:
+        return self._child.poll() is None
+
+    def send(self, request: dict[str, Any]) -> None:
+        try:
+            print(json.dumps(request), file=self._child.stdin, flush=True)
         except OSError:
             raise self._death() from None
-        self.served += 1
-        self._wait_for("done", timeout_s or 120 + 2.0 * len(clip.rgb))
-        return out
 
-    def close(self) -> None:
-        """End the driver and its children, and wait until they are gone."""
-        if self._process.poll() is None:
-            os.killpg(self._process.pid, signal.SIGKILL)
-        self._process.wait()
-        for pipe in (self._process.stdin, self._process.stdout):
-            if pipe is not None:
-                pipe.close()
-        self._log.close()
-
-    def _read_lines(self) -> None:
-        assert self._process.stdout is not None
-        for line in self._process.stdout:
-            self._lines.put(line)
-        self._lines.put(None)
-
-    def _wait_for(self, event: str, timeout_s: float) -> None:
+    def wait_for(self, event: str, timeout_s: float) -> None:
         try:
             line = self._lines.get(timeout=timeout_s)
         except queue.Empty:
-            self.close()
-            raise DriverError("timeout", f"{self.name} did not say {event!r} in time and was ended") from None
+            raise DriverError("timeout", f"{self._name} gave no answer within {timeout_s:g} s and was ended") from None
         if line is None:
             raise self._death()
         try:
-            answer = json.loads(line)
-        except json.JSONDecodeError:
-            raise DriverError(
-                "protocol", f"{self.name}'s driver said {line[:200]!r}, expected a line of JSON"
-            ) from None
+            answer = dict(json.loads(line))
+        except (TypeError, ValueError):
+            raise DriverError("protocol", f"{self._name} wrote {line[:200]!r}, expected a JSON object") from None
         if answer.get("event") != event:
-            raise DriverError(answer.get("kind", "unknown"), f"{self.name}: {answer.get('kind')}: {answer.get('msg')}")
+            raise DriverError(answer.get("kind", "unknown"), f"{self._name}: {answer.get('kind')}: {answer.get('msg')}")
+
+    def close(self) -> None:
+        if self.is_running():
+            os.killpg(self._child.pid, signal.SIGKILL)
+        self._child.wait()
+        assert self._child.stdin is not None
+        with contextlib.suppress(BrokenPipeError):  # closing tries again to send what a dead process did not read
+            self._child.stdin.close()
+        self._log.close()
+
+    def _read_lines(self) -> None:
+        assert self._child.stdout is not None
+        with self._child.stdout as output:
+            for line in output:
+                self._lines.put(line)
+        self._lines.put(None)
 
     def _death(self) -> DriverError:
-        status = self._process.wait()
+        status, log = self._child.wait(), self._log.fileno()
         how = f"signal {signal.Signals(-status).name}" if status < 0 else f"status {status}"
-        return DriverError("died", f"{self.name}'s process ended with {how}; its last words: {self._last_words()}")
-
-    def _last_words(self) -> str:
-        if self._log.closed:
-            return "none"
-        log = self._log.fileno()
-        # not by a seek, which would move the driver's end, too
         end = os.pread(log, TAIL_BYTES, max(0, os.fstat(log).st_size - TAIL_BYTES))
-        return " / ".join(end.decode(errors="replace").strip().splitlines()[-4:]) or "none"
+        output = " / ".join(end.decode(errors="replace").strip().splitlines()[-4:]) or "none"
+        return DriverError("died", f"{self._name} ended with {how}; its last output: {output}")
 
 
 def _write_frames(clip: Clip, folder: Path) -> None:
     folder.mkdir()
     for number, frame in enumerate(clip.rgb):
-        if not cv2.imwrite(str(folder / f"{number:06d}.png"), frame[..., ::-1]):
-            raise ValueError(f"{clip.id}: frame {number} could not be written to {folder}")
+        (folder / f"{number:06d}.png").write_bytes(cv2.imencode(".png", frame[..., ::-1])[1].tobytes())

@@ -22,9 +22,9 @@ DOWNLOADS = {
 }
 
 
-def serve(load, annotate, say=None):
+def serve(load, annotate):
     """`load()` returns the model; `annotate(model, request)` writes its labels. The process ends when standard input does."""
-    say = say or claim_output()
+    say = _claim_output()
     requests = _read_requests()
     try:
         model = load()
@@ -43,7 +43,7 @@ def serve(load, annotate, say=None):
             say(event="done", id=request["id"], wall_s=time.monotonic() - began)
 
 
-def claim_output():
+def _claim_output():
     """A function that writes messages to standard output. Whatever else the process prints goes to standard error."""
     output = os.fdopen(os.dup(1), "w", buffering=1)
     os.dup2(2, 1)

@@ -110,6 +110,7 @@ class Guard:
             "pipelines.engine.worker_process",
             str(os.getpid()),
             *map(str, inherited),
+            _users_python_path(),
         ]
         self._process = subprocess.Popen(
             command,
@@ -210,6 +211,12 @@ class Guard:
             pages = int(Path(f"/proc/{self._process.pid}/statm").read_text().split()[1])
             return pages * os.sysconf("SC_PAGE_SIZE") >> 20
         return 0
+
+
+def _users_python_path() -> str:
+    """PYTHONPATH without the packages of worldreel that Ray ships to a cluster."""
+    folders = os.environ.get("PYTHONPATH", "").split(os.pathsep)
+    return os.pathsep.join(folder for folder in folders if "_ray_pkg_" not in folder)
 
 
 def describe_machine() -> dict[str, Any]:

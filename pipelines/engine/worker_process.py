@@ -79,6 +79,8 @@ def _die_with(parent: int) -> None:
 
 if __name__ == "__main__":
     _die_with(int(sys.argv[1]))
+    # this process has read its own path; an external model that inherited it would import worldreel's torch
+    os.environ["PYTHONPATH"] = sys.argv[4]
     buckets.patience_seconds = buckets.BRIEF_SECONDS  # the scheduler waits, and gives others their turn
     pulse.signs = mmap.mmap(int(sys.argv[2]), 2)
     main(connection.Connection(int(sys.argv[3])))

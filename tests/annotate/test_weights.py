@@ -1,8 +1,10 @@
 """Weights are found where they lie, checked without being read, and asked for in one sentence where they are missing."""
 
+import http.server
 import os
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 import numpy as np
@@ -149,6 +151,33 @@ def test_fetch_asks_for_the_licence_before_anything_is_downloaded(offline):
         command.fetch(Recipe(depth=GeometryCrafter()))
     with pytest.raises(ValueError, match="not on this machine, and the hub did not give it"):
         command.fetch(Recipe(flow=Dis(), depth=GeometryCrafter(accept_licence=True)))
+
+
+class Downloads(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200)
+        self.send_header("Content-Type", "text/html" if self.path == "/quota" else "application/octet-stream")
+        self.send_header("Content-Length", "9" if self.path == "/torn" else "7")
+        self.end_headers()
+        self.wfile.write(b"weights")
+
+
+def test_a_download_from_a_url_is_whole_or_absent(tmp_path, monkeypatch):
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", False)
+    with http.server.HTTPServer(("127.0.0.1", 0), Downloads) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+
+        def get(name):
+            url = f"http://127.0.0.1:{server.server_port}/{name}"
+            facts = {"name": "A", "num_bytes": 7, "licence": "MIT", "build": None}
+            return weights.get(weights.Network(source=url, file="a/a.pth", cache=tmp_path, **facts))
+
+        for name, words in (("quota", "a web page"), ("torn", "2 bytes early")):
+            with pytest.raises(ValueError, match=f"{words}.* at {tmp_path}/a/a.pth"):
+                get(name)
+        assert not list((tmp_path / "a").iterdir())
+        assert get("a.pth").read_bytes() == b"weights"
+        server.shutdown()
 
 
 def test_a_gpu_that_is_not_there_is_refused(monkeypatch):

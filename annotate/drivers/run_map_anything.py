@@ -1,4 +1,4 @@
-"""Metric depth and cameras of MapAnything, in an environment that has its package: `python map_anything.py [HUB_ID]`."""
+"""Metric depth and cameras of MapAnything, in an environment that has its package: `python run_map_anything.py [HUB_ID]`."""
 
 # pyright: reportMissingImports=false
 import pathlib
@@ -18,6 +18,7 @@ def load():
 
 def annotate(model, request):
     from mapanything.utils.image import load_images
+    from PIL import Image
 
     images = sorted(map(str, pathlib.Path(request["image_dir"]).glob("*.png")))
     views = model.infer(load_images(images), use_amp=True, amp_dtype="bf16", apply_mask=True, mask_edges=False)
@@ -25,14 +26,25 @@ def annotate(model, request):
     def stacked(name):
         return np.stack([view[name][0].float().cpu().numpy() for view in views])
 
-    k = stacked("intrinsics")
+    k, z = stacked("intrinsics"), stacked("depth_z")[..., 0]
+    with Image.open(images[0]) as image:
+        crop = _crop(np.array(image.size), np.array(z.shape[:0:-1]))
     np.savez(
         pathlib.Path(request["out"]) / "labels.npz",
-        z=stacked("depth_z")[..., 0],
+        z=z,
+        crop=crop,
         metric=True,
         world_from_cam=stacked("camera_poses"),
-        intrinsics=np.stack((k[:, 0, 0], k[:, 1, 1], k[:, 0, 2], k[:, 1, 2]), axis=1),
+        # MapAnything counts pixel coordinates from the center of the first pixel
+        intrinsics=np.stack((k[:, 0, 0], k[:, 1, 1], k[:, 0, 2] + 0.5, k[:, 1, 2] + 0.5), axis=1),
     )
+
+
+def _crop(frame_size, map_size):
+    """The part of a frame that `load_images` keeps: it resizes the frame to cover the maps, and cuts out the middle."""
+    resized = np.floor(frame_size * (max(map_size / frame_size) + 1e-8))
+    corner = (resized - map_size) // 2
+    return np.concatenate((corner, corner + map_size)) * np.tile(frame_size / resized, 2)
 
 
 if __name__ == "__main__":

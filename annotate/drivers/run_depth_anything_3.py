@@ -1,4 +1,4 @@
-"""Depth and cameras of Depth Anything 3, in an environment that has its package: `python depth_anything_3.py [HUB_ID]`."""
+"""Depth and cameras of Depth Anything 3, in an environment that has its package: `python run_depth_anything_3.py [HUB_ID]`."""
 
 # pyright: reportMissingImports=false
 import pathlib

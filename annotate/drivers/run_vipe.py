@@ -1,0 +1,63 @@
+"""The driver of ViPE, run in its environment: `python run_vipe.py PRESET [OVERRIDE ...]`."""
+
+# pyright: reportMissingImports=false
+import pathlib
+import sys
+
+from protocol import serve
+
+FIXED = (
+    "streams=frame_dir_stream",
+    "streams.base_path=.",
+    "pipeline.output.path=.",  # ViPE creates this folder at once, though each request names its own
+    "pipeline.output.save_artifacts=true",
+    "pipeline.output.save_viz=false",
+)
+
+
+def load():
+    import torch
+    from vipe.config import parse_typed_config
+
+    preset, *overrides = sys.argv[1:]
+    config = parse_typed_config("default", hydra_args=[f"pipeline={preset}", *FIXED, *overrides]).pipeline
+    if not torch.cuda.is_available():
+        raise RuntimeError("ViPE needs a CUDA device, and its torch sees none")
+    from vipe.pipeline import make_pipeline
+
+    pipeline = make_pipeline(config)
+    _load_networks(config, pipeline.model_cache)
+    return pipeline
+
+
+def _load_networks(config, cache):
+    """ViPE would load them during its first clip, whose time is limited and which would be blamed if they do not load."""
+    from vipe.priors.depth import make_depth_model
+    from vipe.priors.geocalib import GeoCalib
+    from vipe.priors.track_anything import TrackAnythingPipeline
+    from vipe.slam.networks.droid_net import get_droid_net
+
+    get_droid_net("cuda", cache)
+    lens = "pinhole" if config.init.camera_type == "pinhole" else "distorted"
+    cache.get(f"geocalib/{lens}", lambda: GeoCalib(weights=lens).cuda())
+    if depth := config.slam.keyframe_depth:
+        cache.get(f"depth/{depth}", lambda: make_depth_model(depth))
+    if config.init.instance is not None:
+        TrackAnythingPipeline(list(config.init.instance.phrases), model_cache=cache)
+
+
+def annotate(pipeline, request):
+    from vipe.streams.base import ProcessedVideoStream
+    from vipe.streams.frame_dir_stream import FrameDirStream
+
+    class Frames(FrameDirStream):
+        def fps(self):  # ViPE would assume 30
+            return float(request["fps"])
+
+    pipeline.out_path = pathlib.Path(request["out"])
+    frames = Frames(pathlib.Path(request["image_dir"]), name=request["id"])
+    pipeline.run(ProcessedVideoStream(frames, []).cache(desc="frames"))
+
+
+if __name__ == "__main__":
+    sys.exit(serve(load, annotate))
