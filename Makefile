@@ -4,7 +4,7 @@ BIN := $(VENV)/bin
 export OMP_NUM_THREADS := 1
 export PYTHONDONTWRITEBYTECODE :=  # whatever the shell says: tests start a hundred processes of the same modules
 
-.PHONY: demo test test-all test-lowest lint types tests docs docs-check bench bench-labels bench-real chaos gpu clean release
+.PHONY: demo test test-all test-lowest lint types tests docs docs-check bench bench-labels bench-filmed chaos gpu clean release
 
 demo: $(VENV)/demo.stamp  ## the whole road on a real video that ships inside a package
 	$(BIN)/worldreel demo demo
@@ -48,8 +48,10 @@ bench: $(VENV)/dev.stamp  ## every benchmark, one after the other; none fails by
 bench-labels: $(VENV)/dev.stamp  ## the embedded annotators against exact truth; CLIPS="PATHS": on videos of yours
 	$(BIN)/python tests/benchmarks/bench_labels.py $(if $(CLIPS),--clips $(CLIPS),--focals)
 
-bench-real: $(VENV)/dev.stamp  ## ordinary videos through the default recipes: a table and a sheet of pictures; VIDEOS=FOLDER: yours
-	$(BIN)/python tests/benchmarks/bench_real.py $(if $(VIDEOS),--videos $(VIDEOS))
+bench-filmed: $(VENV)/dev.stamp  ## labels of filmed footage against ground truth; DATA=FOLDER, see docs/benchmark.md
+	$(if $(DATA),,$(error Name a folder of videos or a dataset: make bench-filmed DATA=FOLDER))
+	$(BIN)/python tests/benchmarks/bench_filmed.py "$$DATA" $(if $(RECIPE),--recipe "$$RECIPE") $(if $(SET),--set "$$SET") \
+		$(if $(ONLY),--only "$$ONLY") $(if $(STATIC),--static "$$STATIC") $(if $(RUN),--run "$$RUN") $(if $(OUT),--out "$$OUT")
 
 chaos: $(VENV)/dev.stamp  ## kill everything, many times; nothing may be lost
 	$(BIN)/python tests/benchmarks/chaos.py

@@ -1,0 +1,75 @@
+"""Labels of filmed footage against ground truth: `worldreel annotate` and `curate`, then a table, JSON and contact sheets.
+
+docs/benchmark.md lists the layouts that DATA may have, and defines the figures.
+"""
+
+import argparse
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from annotate.networks import cache
+from pipelines.studies.filmed import layouts, report
+from pipelines.studies.filmed.ground_truth import Filmed
+from shared import files
+
+BUILD = Path(__file__).resolve().parents[2] / "build"
+
+
+def main(arguments: Sequence[str] | None = None) -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("data", type=Path, help="a folder of videos, of videos with ground truth, or of a dataset")
+    parser.add_argument("--recipe", default="auto", help="as for `worldreel annotate`")
+    parser.add_argument("--set", action="append", default=[], help="options of the recipe, separated by blanks")
+    parser.add_argument("--inline", action="store_true", help="as for `worldreel annotate`")
+    parser.add_argument("--only", default="", help="patterns of the sequences to take, separated by blanks")
+    parser.add_argument("--static", default="", help="patterns of further sequences in which nothing moves")
+    parser.add_argument("--images", type=int, default=300, help="how many images of a sequence become its video")
+    parser.add_argument("--run", type=Path, help="score this annotated run, and annotate nothing")
+    parser.add_argument("--out", type=Path, help="the folder of the results; default: build/filmed/DATA-RECIPE")
+    asked = parser.parse_args(arguments)
+    if asked.run and (asked.set or asked.recipe != "auto"):
+        parser.error("--run scores a run as it is, so --recipe and --set cannot be given with it")
+
+    sequences = layouts.find(asked.data, asked.only.split())
+    static = layouts.matching(list(layouts.find(asked.data)), asked.static.split())
+    variant = asked.run.resolve().name if asked.run else Path(asked.recipe).stem
+    out = asked.out or BUILD / "filmed" / f"{asked.data.resolve().name}-{variant}"
+    run = asked.run or annotate(sequences, out / "annotated", asked)
+    selection = run / "selection.parquet"
+    # `curate` also fails if it keeps no clip, and that is a result.
+    if not selection.exists() and worldreel("curate", run) and not selection.exists():
+        sys.exit(1)
+    print(report.write(run, sequences, out, static))
+    print(f"The figures and the contact sheets are in {out}")
+
+
+def annotate(sequences: Mapping[str, Filmed], folder: Path, asked: argparse.Namespace) -> Path:
+    """Annotates from scratch, because resuming would keep the labels of older code. Only network outputs are reused."""
+    os.environ.setdefault(cache.VARIABLE, str(BUILD / "network-cache"))
+    files.remove_folder(folder)
+    (folder / "videos").mkdir(parents=True)
+    for sequence in sequences.values():
+        if len(sequence.images) > asked.images:
+            print(f"{sequence.name}: taking the first {asked.images} of {len(sequence.images)} images", flush=True)
+        sequence.write_video(folder / "videos", asked.images)
+    options = [f"--set={option}" for text in asked.set for option in re.split(r"\s+(?=[\w.]+=)", text.strip())]
+    options += ["--recipe", asked.recipe, *["--inline"] * asked.inline]
+    if worldreel("annotate", folder / "videos", folder / "run", *options):
+        sys.exit(1)
+    return folder / "run"
+
+
+def worldreel(*arguments: object) -> int:
+    """The exit code. A command that fails has printed the reason."""
+    return subprocess.run([sys.executable, "-m", "pipelines.cli", *map(str, arguments)], check=False).returncode
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except (ValueError, OSError) as error:
+        sys.exit(str(error))
