@@ -1,23 +1,15 @@
 """Weights by formula: every tensor follows from its key and shape, so two programs can be filled alike without a file.
 
-The formula and its known answers are public facts of the golden arrays (see the README beside them).
+The official programs were run with these weights: see `tests.annotate.networks.official`.
 """
 
 import hashlib
 import math
 import zlib
-from pathlib import Path
 
 import numpy as np
-import pytest
 import torch
 from torch import Tensor, nn
-
-GOLDEN = Path(__file__).resolve().parents[2] / "shared" / "reference" / "golden"
-"""Arrays that the official programs computed."""
-needs_golden = pytest.mark.skipif(
-    not GOLDEN.is_dir(), reason="the official program's arrays are not beside this checkout"
-)
 
 TOKENS = ("cls_token", "pos_embed", "mask_token", "register_tokens")
 

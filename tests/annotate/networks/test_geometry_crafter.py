@@ -1,6 +1,5 @@
 """GeometryCrafter against the official program's numbers: the networks, and the tiny pipeline that is the daily test."""
 
-import json
 import os
 
 import numpy as np
@@ -19,15 +18,11 @@ from annotate.networks.pointmap_vae import PointmapVAE, SVDEncoder
 from annotate.networks.svd_unet import SVDUNet
 from shared.clip import AnnotatedClip
 from tests import filling
+from tests.annotate.networks import official
 
 TINY_UNET = {"widths": (32, 64, 64, 64), "heads": (2, 4, 4, 4), "layers": 1, "image_width": 32, "time_id_width": 32}
 TINY_VAE = {"encoder_widths": (32, 32, 64, 64), "encoder_layers": 1, "decoder_widths": (64,) * 4, "decoder_layers": 1}
 TINY_CLIP = {"width": 32, "hidden": 64, "layers": 2, "heads": 4, "patch": 32, "outputs": 32}
-
-
-@pytest.fixture(scope="module")
-def arrays():
-    return np.load(filling.GOLDEN / "geometrycrafter.npz", allow_pickle=False)
 
 
 @pytest.fixture(scope="module")
@@ -62,71 +57,59 @@ def stand_in(frames: Tensor) -> gc.Points:
     return points, frames[:, 0] + 0.3 * u > 0.25
 
 
-def off(found: Tensor, official: np.ndarray) -> float:
-    return float(np.abs(found.numpy() - official).max())
-
-
-@filling.needs_golden
 @pytest.mark.parametrize(
     ("build", "keys", "parameters"),
     [
-        (lambda: SVDUNet(8), "geometrycrafter_unet_determ_keys", 1_524_623_082),
-        (lambda: SVDUNet(12), "geometrycrafter_unet_keys", 1_524_634_602),
-        (PointmapVAE, "geometrycrafter_pmap_vae_keys", 98_241_316),
-        (lambda: ClipVision().model, "svd_xt_image_encoder_keys", None),
+        (lambda: SVDUNet(8), "geometrycrafter_unet_determ", 1_524_623_082),
+        (lambda: SVDUNet(12), "geometrycrafter_unet", 1_524_634_602),
+        (PointmapVAE, "geometrycrafter_pmap_vae", 98_241_316),
+        (lambda: ClipVision().model, "svd_xt_image_encoder", None),
     ],
 )
 def test_keys_and_shapes_are_the_official_ones(build, keys, parameters):
     with torch.device("meta"):
         net = build()
-    official = json.loads((filling.GOLDEN / f"{keys}.json").read_text())
-    assert {key: list(tensor.shape) for key, tensor in net.state_dict().items()} == official
+    assert official.shapes_of(net) == official.shapes(keys)
     assert parameters in (None, sum(p.numel() for p in net.parameters()))
 
 
-@filling.needs_golden
 def test_the_svd_encoder_takes_the_whole_vaes_file():
-    official = json.loads((filling.GOLDEN / "svd_xt_vae_keys.json").read_text())
-    state = {key: torch.empty(shape, device="meta") for key, shape in official.items()}
+    state = {key: torch.empty(shape, device="meta") for key, shape in official.shapes("svd_xt_vae").items()}
     with torch.device("meta"):
         assert SVDEncoder().load_checkpoint(state).quant_conv.weight.is_meta
         with pytest.raises(ValueError, match=r"lacks quant_conv\.bias"):
             SVDEncoder().load_checkpoint({key: t for key, t in state.items() if key != "quant_conv.bias"})
 
 
-@filling.needs_golden
 @pytest.mark.release
-def test_the_full_pointmap_vae_is_the_official_one(arrays):
+def test_the_full_pointmap_vae_is_the_official_one():
     vae = PointmapVAE()
     state = filling.state(vae)
     assert filling.checksum(state).startswith("27971b1011235702")
     vae.load_checkpoint(state)
-    maps, svd = torch.from_numpy(arrays["vae_x"]), torch.from_numpy(arrays["vae_latent_params"])
+    maps, svd = filling.noise("golden.vae.x", (3, 4, 64, 128)), filling.noise("golden.vae.latent_params", (3, 8, 8, 16))
     with torch.inference_mode():
-        assert off(vae.encoder(maps), arrays["vae_encoder_out"]) < 2e-5
+        assert official.error(vae.encoder(maps), "vae_encoder_out") < 2e-5
         posterior = vae.encode(maps, svd)
-        assert off(posterior, arrays["vae_posterior_params"]) < 2e-6
-        assert off(posterior[:, :4], arrays["vae_posterior_mode"]) < 2e-6
-        decoded = vae.decode(torch.from_numpy(arrays["vae_z"]))
+        assert official.error(posterior, "vae_posterior_params") < 2e-6
+        decoded = vae.decode(3 * filling.noise("golden.vae.z", (3, 4, 8, 16)))
     for found, (name, tolerance) in zip(decoded, (("imap", 3e-5), ("dmap", 3e-5), ("vmask", 5e-5)), strict=True):
-        assert off(found, arrays[f"vae_dec_{name}"]) < tolerance
+        assert official.error(found, f"vae_dec_{name}") < tolerance
 
 
-@filling.needs_golden
 @pytest.mark.release
 @pytest.mark.skipif(os.environ.get("WORLDREEL_SLOW") != "1", reason="6 GB and minutes: set WORLDREEL_SLOW=1")
-def test_the_full_unet_is_the_official_one(arrays):
-    names = ("unet_determ_sample", "unet_encoder_hidden_states", "unet_added_time_ids")
-    sample, images, time_ids = (torch.from_numpy(arrays[name]) for name in names)
+def test_the_full_unet_is_the_official_one():
+    sample, time_ids = official.whole("unet_determ_sample"), official.whole("unet_added_time_ids")
+    images = filling.noise("golden.unet.encoder_hidden_states", (1, 3, 1024))
     with torch.device("meta"):
         unet = SVDUNet(8)
     unet.load_checkpoint(filling.state(unet))
     with torch.inference_mode():
-        found = unet(sample, float(arrays["unet_determ_timestep"]), images, time_ids)
-    assert off(found, arrays["unet_determ_out"]) < 1.5e-5
+        found = unet(sample, float(official.whole("unet_determ_timestep")), images, time_ids)
+    assert official.error(found, "unet_determ_out") < 1.5e-5
 
 
-@filling.needs_golden
 def test_tiny_networks_are_filled_as_the_official_ones():
     unets = [filling.checksum(filling.state(SVDUNet(channels, **TINY_UNET))) for channels in (12, 8)]
     assert [checksum[:16] for checksum in unets] == ["34719e169eba4cff", "3ba20b7ed3a3abfc"]
@@ -134,37 +117,36 @@ def test_tiny_networks_are_filled_as_the_official_ones():
     assert filling.checksum(filling.state(ClipVision(**TINY_CLIP).model)).startswith("7daff3d0cd104efd")
 
 
-@filling.needs_golden
-def test_the_prior_is_the_official_one(arrays):
-    maps = gc.prior_maps(*stand_in(torch.from_numpy(arrays["pipe_frames"]).float() / 255))
-    assert off(maps.disparity[:, 0], arrays["pipe_prior_disp"]) < 2e-6
-    assert off(maps.sign[:, 0], arrays["pipe_prior_mask"]) < 2e-6
-    assert off(torch.cat((maps.xy, maps.log_z), dim=1), arrays["pipe_prior_pmap"]) < 2e-6
-    assert off(torch.cat((maps.center, maps.focal), dim=1)[:, :, None, None], arrays["pipe_prior_intr"]) < 2e-6
+def test_the_prior_is_the_official_one():
+    maps = gc.prior_maps(*stand_in(official.images("pipe_frames").float() / 255))
+    assert official.error(maps.disparity[:, 0], "pipe_prior_disp") < 2e-6
+    assert official.error(maps.sign[:, 0], "pipe_prior_mask") < 2e-6
+    assert official.error(torch.cat((maps.xy, maps.log_z), dim=1), "pipe_prior_pmap") < 2e-6
+    assert official.error(torch.cat((maps.center, maps.focal), dim=1), "pipe_prior_intr") < 2e-6
 
 
-@filling.needs_golden
-def test_the_whole_pipeline_is_the_official_one(arrays, networks):
-    frames = torch.from_numpy(arrays["pipe_frames"]).float() / 255
+def test_the_whole_pipeline_is_the_official_one(networks):
+    frames = official.images("pipe_frames").float() / 255
     encoded = gc.encode(networks, frames, (64, 128), frames_at_once=3)
-    assert off(encoded.images, arrays["pipe_video_embeddings"]) < 2e-5
-    assert off(encoded.video, arrays["pipe_video_latents"]) < 2e-5
-    assert off(encoded.prior, arrays["pipe_prior_latents"]) < 5e-6
+    assert official.error(encoded.images, "pipe_video_embeddings") < 2e-5
+    assert official.error(encoded.video, "pipe_video_latents") < 2e-5
+    assert official.error(encoded.prior, "pipe_prior_latents") < 5e-6
     latents = gc.determ(networks, encoded, window=4, overlap=2)
-    assert off(latents, arrays["pipe_determ_latents_all"]) < 1e-4
+    assert official.error(latents, "pipe_determ_latents_all") < 1e-4
     geometry = gc.decode(networks, latents, (72, 136), chunk=3)
-    points, official = geometry.points().numpy(), arrays["pipe_determ_point_map"]
-    assert np.abs(points[..., 2] / official[..., 2] - 1).max() < 5e-4  # other processors add in another order
-    assert np.abs(points[..., :2] / points[..., 2:] - official[..., :2] / official[..., 2:]).max() < 1e-6
-    assert (geometry.valid.numpy() != arrays["pipe_determ_mask"]).sum() <= 20
+    points = geometry.points()
+    assert (
+        official.error(points[..., 2], "pipe_determ_z", relative=True) < 5e-4
+    )  # other processors add in another order
+    assert official.error(points[..., :2] / points[..., 2:], "pipe_determ_rays") < 1e-6
+    assert (geometry.valid != official.whole("pipe_determ_mask")).sum() <= 20
 
 
-@filling.needs_golden
-def test_the_noise_levels_are_the_official_ones(arrays):
+def test_the_noise_levels_are_the_official_ones():
     levels = gc.sigmas(5)
-    assert np.allclose(levels, arrays["sched_sigmas"], rtol=1e-6, atol=1e-6)
-    assert np.allclose(levels[:-1].log() / 4, arrays["sched_timesteps"], rtol=1e-6, atol=1e-6)
-    assert np.isclose(np.sqrt(float(levels[0]) ** 2 + 1), arrays["sched_init_noise_sigma"], rtol=1e-6)
+    assert np.allclose(levels, official.whole("sched_sigmas"), rtol=1e-6, atol=1e-6)
+    assert np.allclose(levels[:-1].log() / 4, official.whole("sched_timesteps"), rtol=1e-6, atol=1e-6)
+    assert np.isclose(np.sqrt(float(levels[0]) ** 2 + 1), official.whole("sched_init_noise_sigma"), rtol=1e-6)
 
 
 def test_epsilons_that_outputs_hardly_show():
@@ -435,22 +417,21 @@ def test_the_annotator_takes_any_size_and_length(variant, frames, size):
     )
     loaded = Loaded(config, tiny_networks(8 if variant == "determ" else 12))
     clip = loaded(clip_of(frames, *size), NoFlow())
-    assert clip.depth.z.shape == (frames, *size)
-    assert not clip.depth.metric
-    assert clip.depth.source == f"geometry-crafter-{variant}"
-    assert (clip.depth.z[~clip.depth.valid] == 0).all()
+    assert clip.raw_depth.z.shape == (frames, *size)
+    assert not clip.raw_depth.metric
+    assert clip.raw_depth.source == f"geometry-crafter-{variant}"
+    assert (clip.raw_depth.z[~clip.raw_depth.valid] == 0).all()
     again = Loaded(config, tiny_networks(8 if variant == "determ" else 12))(clip_of(frames, *size), NoFlow())
-    assert np.array_equal(clip.depth.z, again.depth.z)
-    assert loaded(clip, NoFlow()) is clip
+    assert np.array_equal(clip.raw_depth.z, again.raw_depth.z)
 
 
 def test_a_clip_without_a_valid_pixel_has_no_focal_length(networks, monkeypatch):
     decode = gc.decode
     monkeypatch.setattr(gc, "decode", lambda *a, **k: nowhere(decode(*a, **k)))
     clip = Loaded(GeometryCrafter(gpus=0, precision="float32"), networks)(clip_of(2, 64, 64), NoFlow())
-    assert not clip.depth.valid.any()
-    assert not clip.depth.z.any()
-    assert clip.depth.focal_px is None
+    assert not clip.raw_depth.valid.any()
+    assert not clip.raw_depth.z.any()
+    assert clip.raw_depth.focal_px is None
 
 
 def nowhere(geometry: gc.Geometry) -> gc.Geometry:
@@ -494,9 +475,8 @@ def test_official_files_in_half_precision_run_behind_the_annotator(tmp_path, mon
     }
     monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path))
     config = GeometryCrafter(accept_licence=True, gpus=0, precision="float32", low_memory=True)
-    official = config.networks()
     tiny = []
-    for network in official:
+    for network in config.networks():
         build = next(build for word, build in builds.items() if word in network.name)
         net = build()
         state = filling.state(getattr(net, "model", net))
@@ -508,4 +488,4 @@ def test_official_files_in_half_precision_run_behind_the_annotator(tmp_path, mon
         tiny.append(annotator.Network(**{**vars(network), "build": build}))
     monkeypatch.setattr(GeometryCrafter, "networks", lambda self: tuple(tiny))
     clip = config.load()(clip_of(1, 64, 64), NoFlow())
-    assert np.isfinite(clip.depth.z).all()
+    assert np.isfinite(clip.raw_depth.z).all()

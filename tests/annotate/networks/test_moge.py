@@ -1,9 +1,7 @@
 """MoGe v1 against the official program's numbers, and its solver against maps of known cameras."""
 
-import json
 import math
 
-import numpy as np
 import pytest
 import torch
 import torch.nn.functional as F
@@ -13,6 +11,7 @@ from annotate.networks import moge
 from annotate.networks.dinov2 import resize_positions
 from annotate.networks.moge import MoGe
 from tests import filling
+from tests.annotate.networks import official
 
 TINY = {
     "width": 32,
@@ -26,11 +25,6 @@ TINY = {
 
 
 @pytest.fixture(scope="module")
-def arrays():
-    return np.load(filling.GOLDEN / "geometrycrafter.npz", allow_pickle=False)
-
-
-@pytest.fixture(scope="module")
 def tiny() -> MoGe:
     net = MoGe(**TINY)
     state = filling.state(net)
@@ -38,37 +32,36 @@ def tiny() -> MoGe:
     return net.load_checkpoint(state)
 
 
-@filling.needs_golden
 def test_keys_and_shapes_are_the_official_ones():
     with torch.device("meta"):
         net = MoGe()
-    official = json.loads((filling.GOLDEN / "moge_v1_vitl_keys.json").read_text())
-    assert {key: list(tensor.shape) for key, tensor in net.state_dict().items()} == official
+    assert official.shapes_of(net) == official.shapes("moge_v1_vitl")
     assert sum(p.numel() for p in net.parameters()) == 314_174_020
     assert {m.eps for m in net.modules() if isinstance(m, nn.LayerNorm)} == {1e-6}
     assert {m.eps for m in net.modules() if isinstance(m, nn.GroupNorm)} == {1e-5}
 
 
-@filling.needs_golden
 @pytest.mark.release
-def test_the_full_network_is_the_official_one(arrays):
+def test_the_full_network_is_the_official_one():
     with torch.device("meta"):
         net = MoGe()
     state = filling.state(net) | {"head.output_block.1.2.bias": torch.tensor([2.0])}
     assert filling.checksum(state).startswith("87abc86606d688c3")
     net.load_checkpoint({"model_config": {}, "model": state})
     with torch.inference_mode():
-        points, raw_valid = net(torch.from_numpy(arrays["moge_image"]).float() / 255)
-    assert np.abs(points.numpy() - arrays["moge_fwd_points"]).max() < 2e-4
-    assert np.abs(raw_valid.numpy() - arrays["moge_fwd_mask"]).max() < 2e-4
+        points, raw_valid = net(official.images("moge_image").float() / 255)
+    assert official.error(points, "moge_fwd_points") < 2e-4
+    assert official.error(raw_valid, "moge_fwd_mask") < 2e-4
 
 
-@filling.needs_golden
-def test_the_solver_stops_where_the_official_one_does(arrays):
-    points, raw_valid = torch.from_numpy(arrays["moge_fwd_points"]), torch.from_numpy(arrays["moge_fwd_mask"])
-    focal, shift = moge.solve(points, raw_valid > moge.VALID)
-    assert np.abs(focal.numpy() - arrays["moge_focal"]).max() < 2e-6
-    assert np.abs(shift.numpy() - arrays["moge_shift"]).max() < 1e-4
+def test_the_solver_stops_where_the_official_one_does():
+    """On the official points of the first image, of which only those that the solver samples are stored."""
+    valid = official.whole("moge_solver_valid")
+    points = torch.zeros(*valid.shape, 3)
+    points[valid] = official.whole("moge_solver_points")
+    focal, shift = moge.solve(points, valid)
+    assert abs(focal[0] - official.whole("moge_focal")[0]) < 2e-6
+    assert abs(shift[0] - official.whole("moge_shift")[0]) < 1e-4
 
 
 def hill(height: int, width: int) -> torch.Tensor:
@@ -124,10 +117,10 @@ def test_positions_are_resized_by_factors(tiny):
     embedding = tiny.backbone.pos_embed
     assert torch.equal(resize_positions(embedding, 5, 5), embedding)
     grid = embedding[:, 1:].mT.unflatten(2, (5, 5))
-    official = F.interpolate(grid, scale_factor=(7.1 / 5, 9.1 / 5), mode="bicubic")
+    expected = F.interpolate(grid, scale_factor=(7.1 / 5, 9.1 / 5), mode="bicubic")
     found = resize_positions(embedding, 7, 9)[:, 1:]
-    assert torch.allclose(found.mT.unflatten(2, (7, 9)), official)
-    assert not torch.allclose(official, F.interpolate(grid, size=(7, 9), mode="bicubic"), atol=1e-4)
+    assert torch.allclose(found.mT.unflatten(2, (7, 9)), expected)
+    assert not torch.allclose(expected, F.interpolate(grid, size=(7, 9), mode="bicubic"), atol=1e-4)
 
 
 def test_bad_images_are_refused(tiny):

@@ -1,7 +1,5 @@
 """MoGe-2 against the official program's numbers, and its annotator against a scene."""
 
-import json
-
 import numpy as np
 import pytest
 import torch
@@ -15,12 +13,8 @@ from annotate.networks import moge
 from annotate.networks.moge2 import BACKBONES, VALID, MoGe2, grid
 from shared.clip import AnnotatedClip
 from tests import filling, scene
+from tests.annotate.networks import official
 from tests.stand_in import StandIn
-
-
-@pytest.fixture(scope="module")
-def arrays():
-    return np.load(filling.GOLDEN / "moge2.npz", allow_pickle=False)
 
 
 def filled(net: MoGe2) -> dict[str, torch.Tensor]:
@@ -44,49 +38,40 @@ def small() -> MoGe2:
     return net.load_checkpoint(filled(net))
 
 
-@filling.needs_golden
 @pytest.mark.parametrize(("variant", "parameters"), [("S", 35_103_656), ("B", 104_743_592), ("L", 330_901_544)])
 def test_keys_and_shapes_are_the_official_ones(variant, parameters):
     with torch.device("meta"):
         net = MoGe2(variant)
-    file = "moge2_vitl_keys.json" if variant == "L" else "moge2_vits_keys.json"
-    official = json.loads((filling.GOLDEN / file).read_text())
+    shapes = official.shapes("moge2_vitl" if variant == "L" else "moge2_vits")
     wider = BACKBONES["B"]["width"] // BACKBONES["S"]["width"] if variant == "B" else 1
     resized = {384: 384 * wider, 386: 384 * wider + 2, 1152: 1152 * wider, 1536: 1536 * wider}
-    expected = (
-        official if variant == "L" else {key: [resized.get(n, n) for n in shape] for key, shape in official.items()}
-    )
-    assert {key: list(tensor.shape) for key, tensor in net.state_dict().items()} == expected
+    expected = shapes if variant == "L" else {key: [resized.get(n, n) for n in shape] for key, shape in shapes.items()}
+    assert official.shapes_of(net) == expected
     assert sum(p.numel() for p in net.parameters()) == parameters
     assert {m.eps for m in net.modules() if isinstance(m, nn.LayerNorm)} == {1e-6}
 
 
-@filling.needs_golden
-@pytest.mark.parametrize(("picture", "num_tokens", "step"), [("A", 150, 1), ("B", 60, 2)])
-def test_the_network_is_the_official_one(small, arrays, picture, num_tokens, step):
+@pytest.mark.parametrize(("name", "num_tokens", "step"), [("A", 150, 1), ("B", 60, 2)])
+def test_the_network_is_the_official_one(small, name, num_tokens, step):
     assert filling.checksum(small.state_dict()).startswith("13e133eeeb7317a1")
-    image = torch.from_numpy(arrays[f"{picture}_image"]).float() / 255
+    image = official.images(f"moge2.{name}_image").float() / 255
     with torch.inference_mode():
         points, normal, mask, metric_scale = small(image, num_tokens)
-    thinned = "" if step == 1 else f"_sub{step}"
-    for name, found in {
-        f"points{thinned}": points[:, ::step, ::step],
-        f"normal{thinned}": normal[:, ::step, ::step],
-        "mask": mask,
-        "metric_scale": metric_scale,
-    }.items():
-        np.testing.assert_allclose(found.numpy(), arrays[f"{picture}_{name}"], rtol=0, atol=2e-5)
+    assert official.error(points[:, ::step, ::step], f"moge2.{name}_points") < 2e-5
+    assert official.error(normal[:, ::step, ::step], f"moge2.{name}_normal") < 2e-5
+    assert official.error(mask, f"moge2.{name}_mask") < 2e-5
+    assert official.error(metric_scale, f"moge2.{name}_metric_scale") < 2e-5
 
 
-@filling.needs_golden
-def test_the_camera_is_the_official_one(arrays):
-    points, mask = (torch.from_numpy(arrays[f"A_{name}"]) for name in ("points", "mask"))
+def test_the_camera_is_the_official_one(small):
+    with torch.inference_mode():
+        points, _, mask, metric_scale = small(official.images("moge2.A_image").float() / 255, 150, normals=False)
     focal, shift = moge.solve(points, mask > VALID)
-    z = (points[..., 2] + shift[:, None, None]) * torch.from_numpy(arrays["A_metric_scale"])[:, None, None]
-    np.testing.assert_allclose(z.numpy(), arrays["A_infer_depth"], rtol=0, atol=1e-4)
+    z = (points[..., 2] + shift[:, None, None]) * metric_scale[:, None, None]
+    assert official.error(z, "moge2.A_infer_depth") < 1e-4
     height, width = mask.shape[1:]
     found = [moge.focal_px(one, height, width) / width for one in focal.tolist()]
-    np.testing.assert_allclose(found, arrays["A_infer_intrinsics"][:, 0, 0], rtol=0, atol=1e-4)
+    assert official.error(torch.tensor(found), "moge2.A_focal") < 1e-4
 
 
 def test_patches_keep_the_aspect():
@@ -130,18 +115,18 @@ def without_depth(frames: int = 9, **slots) -> tuple[AnnotatedClip, AnnotatedCli
 def test_depth_is_in_meters_under_one_focal_length():
     truth, bare = without_depth()
     clip = Loaded(annotator.MoGe2(every=1), StandIn(truth.rgb, truth.depth.z, 150.0, jitter=0, bias=0))(bare, NoFlow())
-    off = np.abs(clip.depth.z / truth.depth.z - 1)
+    off = np.abs(clip.raw_depth.z / truth.depth.z - 1)
     assert np.median(off) < 0.03
-    assert clip.depth.metric
-    assert clip.depth.focal_px == pytest.approx(150, rel=0.03)
+    assert clip.raw_depth.metric
+    assert clip.raw_depth.focal_px == pytest.approx(150, rel=0.03)
 
 
 def test_flow_carries_depth_to_the_frames_between():
     truth, bare = without_depth()
     exact = StandIn(truth.rgb, truth.depth.z, 150.0, jitter=0, bias=0, focal_error=0, soft_px=0.1)
     clip = Loaded(annotator.MoGe2(every=8), exact)(bare, NoFlow())
-    assert clip.depth.valid.any((1, 2)).tolist() == [t in (0, 8) for t in range(9)]
-    off = np.abs(between.carried(clip.depth.z[[0, 8]], [0, 8], truth.flow) / truth.depth.z - 1)
+    assert clip.raw_depth.valid.any((1, 2)).tolist() == [t in (0, 8) for t in range(9)]
+    off = np.abs(between.carried(clip.raw_depth.z[[0, 8]], [0, 8], truth.flow) / truth.depth.z - 1)
     assert np.median(off[4]) < 0.005
     assert (off[4] > 0.05).mean() < 0.05
     assert between.seen_frames(49, 6) == [0, 6, 12, 18, 24, 30, 36, 42, 48]
@@ -153,10 +138,10 @@ def test_frames_and_clips_in_which_nothing_is_valid_have_no_depth():
     z = truth.depth.z.copy()
     z[3] = 0
     clip = Loaded(annotator.MoGe2(every=1), StandIn(truth.rgb, z, 150.0))(bare, NoFlow())
-    assert clip.depth.valid.any((1, 2)).tolist() == [t != 3 for t in range(9)]
+    assert clip.raw_depth.valid.any((1, 2)).tolist() == [t != 3 for t in range(9)]
     clip = Loaded(annotator.MoGe2(), StandIn(truth.rgb, 0 * z, 150.0))(bare, NoFlow())
-    assert not clip.depth.valid.any()
-    assert clip.depth.focal_px is None
+    assert not clip.raw_depth.valid.any()
+    assert clip.raw_depth.focal_px is None
 
 
 class Tight(nn.Module):
@@ -176,6 +161,6 @@ def test_a_device_without_room_for_all_frames_gets_half_as_many():
     truth, bare = without_depth()
     network, config = StandIn(truth.rgb, truth.depth.z, 150.0), annotator.MoGe2(every=1, frames_at_once=9)
     whole, parts = (Loaded(config, net)(bare, NoFlow()) for net in (network, Tight(network, room=2)))
-    assert np.array_equal(whole.depth.z, parts.depth.z)
+    assert np.array_equal(whole.raw_depth.z, parts.raw_depth.z)
     with pytest.raises(torch.OutOfMemoryError):
         Loaded(config, Tight(network, room=0))(bare, NoFlow())

@@ -1,7 +1,5 @@
 """SEA-RAFT against the official program's numbers, and against itself where sharing must not change them."""
 
-import json
-
 import numpy as np
 import pytest
 import torch
@@ -15,6 +13,7 @@ from annotate.networks import sea_raft
 from annotate.networks.sea_raft import Correlation, SeaRAFT, last, smallest_scale, uncertainty
 from annotate.networks.sea_raft_video import VideoFlow
 from tests import filling
+from tests.annotate.networks import official
 
 
 @pytest.fixture(scope="module")
@@ -35,52 +34,40 @@ def texture(frames: int, height: int = 128, width: int = 136) -> Tensor:
     return torch.cat([full[..., t : t + height, 2 * t : 2 * t + width] for t in range(frames)])
 
 
-@filling.needs_golden
 @pytest.mark.parametrize(("variant", "checksum"), [("S", "349b073e76cf30d2"), ("M", "4209f586cdda1e4e")])
 def test_keys_and_shapes_are_the_official_ones(variant, checksum):
     net = SeaRAFT(variant)
-    official = json.loads((filling.GOLDEN / f"searaft_keys_{variant}.json").read_text())
-    assert {key: list(tensor.shape) for key, tensor in net.state_dict().items()} == official
+    assert official.shapes_of(net) == official.shapes(f"searaft_{variant}")
     assert filling.checksum(filling.state(net, 1.0 if variant == "S" else 0.8)).startswith(checksum)
 
 
-@filling.needs_golden
 def test_every_prediction_is_the_official_one(net):
-    arrays = np.load(filling.GOLDEN / "searaft.npz", allow_pickle=False)
-    image1, image2 = (torch.from_numpy(arrays[name]) for name in ("A_image1", "A_image2"))
+    image1, image2 = official.images("searaft.images").split(1)
     with torch.inference_mode():
         predictions = net.predictions(image1, image2)
         flow, info = net(image1, image2)
-    for (found, _), official in zip(predictions, arrays["A_flows"], strict=True):
-        assert off(found[0], official) < 5e-5
+    assert official.error(torch.cat([found for found, _ in predictions]), "searaft.flows") < 5e-5
     assert torch.equal(flow, predictions[-1][0])
-    assert off(predictions[0][1], arrays["A_info_first"]) < 5e-6
-    assert off(info, arrays["A_info_last"]) < 5e-6
-    assert off(uncertainty(info)[:, None], arrays["A_heatmap"]) < 2e-5
+    assert official.error(predictions[0][1], "searaft.info_first") < 5e-6
+    assert official.error(info, "searaft.info_last") < 5e-6
+    assert official.error(uncertainty(info)[:, None], "searaft.heatmap") < 2e-5
     truth = torch.tensor([3.0, -2.0]).view(1, 2, 1, 1)
-    assert off(negative_log_likelihood(flow, info, truth), arrays["A_nf_last"]) < 2e-4
+    assert official.error(negative_log_likelihood(flow, info, truth), "searaft.nf_last") < 2e-4
     losses = [0.85 ** (4 - i) * negative_log_likelihood(f, w, truth).mean() for i, (f, w) in enumerate(predictions)]
-    assert abs(sum(losses).item() - arrays["A_sequence_loss"]) < 1e-4
+    assert official.error(sum(losses), "searaft.sequence_loss") < 1e-4
 
 
-@filling.needs_golden
 def test_intermediates_are_the_official_ones(net):
-    arrays = np.load(filling.GOLDEN / "searaft.npz", allow_pickle=False)
-    image1, image2 = (net.prepare(torch.from_numpy(arrays[name]), 0) for name in ("A_image1", "A_image2"))
+    image1, image2 = (net.prepare(image, 0) for image in official.images("searaft.images").split(1))
     with torch.inference_mode():
         features1, features2 = net.fnet(image1), net.fnet(image2)
-        assert off(features1, arrays["A_fmap1"]) < 2e-5
+        assert official.error(features1, "searaft.fmap1") < 2e-5
         encoded = net.cnet(torch.cat((image1, image2), dim=1))
-        assert off(net.init_conv(encoded), arrays["A_init_conv"]) < 2e-5
+        assert official.error(net.init_conv(encoded), "searaft.init_conv") < 2e-5
         correlation = Correlation(features1, features2, 4096)
         steps = list(net.refinements(encoded, correlation))
-        assert off(correlation(steps[0][1]), arrays["A_corr_lookup0"]) < 1e-4
-    for (hidden, _, _), official in zip(steps[1:], arrays["A_net_iters"], strict=True):
-        assert off(hidden[0], official) < 5e-5
-
-
-def off(found: Tensor, official: np.ndarray) -> float:
-    return float(np.abs(found.numpy() - official).max())
+        assert official.error(correlation(steps[0][1]), "searaft.corr_lookup0") < 1e-4
+    assert official.error(torch.cat([hidden for hidden, _, _ in steps[1:]]), "searaft.net_iters") < 5e-5
 
 
 def negative_log_likelihood(flow: Tensor, info: Tensor, truth: Tensor) -> Tensor:
@@ -194,8 +181,8 @@ def test_the_lookup_is_grid_sample_with_x_slow():
         at_x = (x.reshape(-1, 1, 1) / 2**level + taps[:, None]).expand(-1, 9, 9)
         at_y = (y.reshape(-1, 1, 1) / 2**level + taps).expand(-1, 9, 9)
         grid = torch.stack((2 * at_x / (width - 1) - 1, 2 * at_y / (height - 1) - 1), dim=-1)
-        official = F.grid_sample(volume, grid, align_corners=True).reshape(2, 17, 19, 81).permute(0, 3, 1, 2)
-        assert (found[:, 81 * level : 81 * (level + 1)] - official).abs().max() < 1e-5
+        expected = F.grid_sample(volume, grid, align_corners=True).reshape(2, 17, 19, 81).permute(0, 3, 1, 2)
+        assert (found[:, 81 * level : 81 * (level + 1)] - expected).abs().max() < 1e-5
         volume = F.avg_pool2d(volume, 2)
 
 
@@ -252,8 +239,8 @@ def test_a_clip_at_once_has_the_pairwise_numbers(net, pairs_at_once):
 
 def test_a_small_budget_changes_nothing_but_memory(net):
     frames, pairs = texture(2), both_ways(2, 1)[:1]
-    rows, official = VideoFlow(filled("S", max_volume_mib=1)), pairwise(net, frames, pairs)[0]
-    assert (together(rows, frames, pairs)[0] - official).abs().max() < 2e-4
+    rows, expected = VideoFlow(filled("S", max_volume_mib=1)), pairwise(net, frames, pairs)[0]
+    assert (together(rows, frames, pairs)[0] - expected).abs().max() < 2e-4
 
 
 def test_fewer_pairs_are_taken_where_correlation_does_not_fit(net):
