@@ -42,10 +42,12 @@ docs: $(VENV)/dev.stamp  ## the documentation as a site in build/site, links che
 docs-check: $(VENV)/dev.stamp  ## run the commands that README and docs show
 	$(BIN)/python tests/benchmarks/docs_check.py
 
-bench: $(VENV)/dev.stamp  ## every benchmark, one after the other; none fails by a clock
-	for file in tests/benchmarks/bench_*.py; do echo "== $$file"; $(BIN)/python $$file || exit 1; done
+bench: $(VENV)/dev.stamp  ## every benchmark that needs no data of yours, one after the other; none fails by a clock
+	for file in $(filter-out %/bench_filmed.py %/bench_joint.py,$(sort $(wildcard tests/benchmarks/bench_*.py))); do \
+		echo "== $$file"; $(BIN)/python $$file || exit 1; done
+	$(BIN)/python tests/benchmarks/bench_joint.py build/joint
 
-bench-labels: $(VENV)/dev.stamp  ## the embedded annotators against exact truth; CLIPS="PATHS": on videos of yours
+bench-labels: $(VENV)/dev.stamp  ## labels of rendered clips against exact ground truth; CLIPS="PATHS": of your own clips
 	$(BIN)/python tests/benchmarks/bench_labels.py $(if $(CLIPS),--clips $(CLIPS),--focals)
 
 bench-filmed: $(VENV)/dev.stamp  ## labels of filmed footage against ground truth; DATA=FOLDER, see docs/benchmark.md

@@ -1,10 +1,10 @@
-"""Cameras on clips unlike those they were made on: is there a confident wrong answer?
+"""Cameras on unusual rendered clips: is any of them wrong without a flag?
 
     python tests/benchmarks/bench_cameras.py [--only NAMES] [--json FILE]
 
-Closed-form rooms with other ways of the camera, focal lengths, sizes, lengths and seeds than `bench_labels.py`, some of them
-spoilt (noise, blur, compression, flicker, lens, zoom), and simulated scenes. Wrong is an ATE above 2 % of the path or a focal
-length off by more than 10 %; confident, if nothing is flagged.
+The clips are closed-form rooms with other trajectories, focal lengths, sizes, lengths and seeds than those of `bench_labels.py`,
+and simulated scenes. Some are degraded by noise, blur, compression, flicker, distortion or zoom. Cameras are wrong if the ATE is
+above 2 % of the path, or the focal length is off by more than 10 %.
 """
 
 import argparse
@@ -20,17 +20,13 @@ import cv2
 import numpy as np
 import torch
 
-sys.path.insert(0, str(Path(__file__).parents[1]))
-import scene
-
-from annotate.cameras.flow_ba import FlowBA
+sys.path.insert(0, str(Path(__file__).parents[2]))
 from annotate.datasets.simulated import Mujoco
-from annotate.flow.dis import Dis
-from annotate.flow.pairs import PairFlows
 from annotate.studies import train_movers
 from pipelines.studies.evaluate import evaluate_clip
 from pipelines.studies.truth import Truth
 from shared.clip import AnnotatedClip, Cameras
+from tests import labeling, scene
 
 WRONG_ATE_PERCENT, WRONG_FOCAL_PERCENT = 2.0, 10.0
 Path6 = Callable[[np.ndarray], np.ndarray]
@@ -211,13 +207,13 @@ def clips(only: list[str] | None) -> Iterator[tuple[str, AnnotatedClip, Truth]]:
     """Name, pixels, true cameras."""
     for name, shot in SHOTS.items():
         if not only or name in only:
-            yield name, *filmed(name, shot)
+            yield name, *rendered(name, shot)
     for name, seed in SIMULATED.items():
         if not only or name in only:
             yield name, *simulated(name, seed)
 
 
-def filmed(name: str, shot: Shot) -> tuple[AnnotatedClip, Truth]:
+def rendered(name: str, shot: Shot) -> tuple[AnnotatedClip, Truth]:
     """Rendered, zoomed, spoilt."""
     world = scene.build(
         shot.kind, frames=shot.frames, height=shot.height, width=shot.width, focal=shot.focal, seed=shot.seed
@@ -259,10 +255,10 @@ def _pair(name: str, rgb: np.ndarray, poses: np.ndarray, intrinsics: np.ndarray)
 
 
 def measure(clip: AnnotatedClip, truth: Truth) -> dict[str, Any]:
-    """Errors and flags."""
-    pairs = PairFlows.of(clip.rgb, Dis().load())
+    """Errors and flags after the whole plan of `embedded`."""
+    run = labeling.runner()
     start = time.process_time()
-    out = FlowBA().load()(clip, pairs)
+    out = run(clip)
     seconds = time.process_time() - start
     assert out.cameras is not None
     found = errors(clip, out.cameras, truth)

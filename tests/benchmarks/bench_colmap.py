@@ -21,7 +21,7 @@ from pipelines.studies.evaluate import evaluate_clip
 from pipelines.studies.truth import Truth
 from shared.clip import AnnotatedClip, Cameras
 
-NAMES = ("lateral", "orbit", "dolly", "follow", "handheld", "mj_orbit")
+NAMES = ("lateral", "orbit", "dolly", "follow", "handheld")
 """Clips whose camera moves: COLMAP needs parallax."""
 
 
@@ -39,9 +39,8 @@ def main() -> None:
     for name, clip, truth in (
         bench_labels.brought(asked.clips) if asked.clips else bench_labels.clips(False, asked.only)
     ):
-        start = time.process_time()
-        labeled, _ = bench_labels.label(clip)
-        ours_s = (time.process_time() - start) / len(clip.rgb)
+        labeled, seconds = bench_labels.label(clip)
+        ours_s = seconds / len(clip.rgb)
         start = time.process_time()
         cameras = by_colmap(clip)
         theirs_s = (time.process_time() - start) / len(clip.rgb)

@@ -1,15 +1,12 @@
-"""The embedded annotators against exact truth: the table that says whether the labels can be trained on.
+"""The labels of rendered clips against their exact ground truth. It guards against regressions; see also `bench_filmed.py`.
 
-    python tests/benchmarks/bench_labels.py [--only NAMES] [--focals] [--json FILE] [--clips PATHS] [--stand-in]
-        [--objects sam2]
+    python tests/benchmarks/bench_labels.py [--only NAMES] [--focals] [--json FILE] [--clips PATHS] [--stand-in] [--set OPTION]
 
-Clips: the closed-form scenes, and `../shared/data/truth/*.mp4` as encoded where they are; or those of PATHS: videos, folders of
-them, annotated runs whose labels are true (`worldreel annotate mujoco:3 TRUE`). A video's truth is the `.npz` of its name beside
-it, in the layout of `pipelines/studies/truth.py`; for videos without truth there is `bench_real.py`. CPU
-seconds a frame are those of cameras, depth and motion in one thread, the flow they ask for included; flow between adjacent and key
-frames is filled before, as in a run.
+The clips are the closed-form scenes, or those of PATHS: videos, folders of them, or annotated runs whose labels are true
+(`worldreel annotate mujoco:3 TRUE`). The ground truth of a video is the `.npz` of its name beside it, in the layout of
+`pipelines/studies/truth.py`. They are labeled by the plan of `embedded`. CPU seconds are those of all its stages, in one thread.
 
-`--stand-in` labels as the recipe `light` does. In the network's place stands the true depth, with the errors that networks make
+`--stand-in` adds the depth stage of `light`. The true depth takes the network's place, with the errors that networks make
 (`tests/stand_in.py`).
 """
 
@@ -18,7 +15,7 @@ import itertools
 import json
 import sys
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -27,37 +24,29 @@ import numpy as np
 import torch
 from jaxtyping import Int32
 
-sys.path.insert(0, str(Path(__file__).parents[1]))
-import scene
-import traced
-from stand_in import StandIn
-
-from annotate.cameras.flow_ba import FlowBA
+sys.path.insert(0, str(Path(__file__).parents[2]))
 from annotate.datasets import movers
 from annotate.datasets.simulated import Mujoco
-from annotate.depth import alignment, moge2
-from annotate.depth.multiview import Multiview
-from annotate.flow import slots as flow_slots
-from annotate.flow.dis import Dis
-from annotate.flow.pairs import PairFlows
-from annotate.motion.options import Motion
+from annotate.depth import moge2
 from annotate.studies.train_movers import compressed
 from pipelines.sources import VIDEO_SUFFIXES
 from pipelines.studies import truth as truths
 from pipelines.studies.evaluate import evaluate_clip
 from pipelines.studies.truth import Truth
 from shared import files, shards, video
-from shared.clip import AnnotatedClip, Clip
+from shared.clip import AnnotatedClip
+from tests import labeling, scene
+from tests.benchmarks import traced
+from tests.stand_in import StandIn
 
 FOCALS_PX = (220.0, 360.0, 430.0)
 FOCAL_KINDS = ("lateral", "orbit", "dolly", "follow", "handheld")
-TRUTH = Path(__file__).parents[3] / "shared" / "data" / "truth"
 COLUMNS = {
     "ATE %": ("cameras.ate_percent", "{:.3f}"),
     "RRE °": ("cameras.rpe_rotation_deg", "{:.4f}"),
     "f %": ("cameras.focal_error_percent", "{:.1f}"),
     "AbsRel": ("static_depth.abs_rel", "{:.3f}"),
-    "movers": ("moving_depth", "{:.3f}"),
+    "dynamic": ("moving_depth", "{:.3f}"),
     "cover": ("static_depth.coverage", "{:.2f}"),
     "IoU": ("dynamic.iou", "{:.2f}"),
     "stable": ("motion_mask_stability", "{:.2f}"),
@@ -70,8 +59,8 @@ COLUMNS = {
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class WithThings(Truth):
-    """Truth that knows its things, too."""
+class WithInstances(Truth):
+    """Ground truth that also has instance IDs."""
 
     instances: Int32[np.ndarray, "T H W"] | None
 
@@ -79,34 +68,36 @@ class WithThings(Truth):
 def main() -> None:
     """Print a line a clip as it is done."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--only", nargs="*", help="names of clips, such as orbit or handheld-430 or mj_lateral")
+    parser.add_argument("--only", nargs="*", help="names of clips, such as orbit or handheld-430")
     parser.add_argument("--focals", action="store_true", help="also with true focal lengths of 220, 360 and 430 px")
     parser.add_argument("--clips", nargs="+", metavar="PATH", help="these alone: videos, folders, true runs")
     seeds = {"nargs": "+", "type": int, "default": [], "metavar": "SEED"}
     parser.add_argument("--patterned", **seeds, help="simulated worlds of bricks, stripes and hard shadows alone")
     parser.add_argument("--traced", **seeds, help="path-traced rooms with a cloth alone; pip install mitsuba")
     parser.add_argument("--stand-in", action="store_true", help="with depth as a network would give it")
-    parser.add_argument("--objects", choices=("none", "sam2"), default="none", help="where outlines come from")
+    parser.add_argument("--objects", help="short for --set motion.objects=OBJECTS")
+    parser.add_argument("--set", action="append", default=[], help="an option of the recipe; may be repeated")
     parser.add_argument("--json", type=Path)
     asked = parser.parse_args()
     torch.set_num_threads(1)
     wanted = brought(asked.clips) if asked.clips else clips(asked.focals, asked.only)
     if asked.patterned or asked.traced:
         wanted = itertools.chain(map(patterned, asked.patterned), map(path_traced, asked.traced))
-    found = print_table(wanted, asked.stand_in, asked.objects)
+    options = [*asked.set, *([f"motion.objects={asked.objects}"] if asked.objects else [])]
+    found = print_table(wanted, options, stand_in=asked.stand_in)
     if asked.json:
         asked.json.write_text(json.dumps(found, indent=1))
 
 
 def print_table(
-    wanted: Iterable[tuple[str, AnnotatedClip, Truth]], stand_in: bool = False, objects: Any = "none"
+    wanted: Iterable[tuple[str, AnnotatedClip, Truth]], options: Sequence[str], *, stand_in: bool
 ) -> dict[str, dict[str, Any]]:
     """Label and judge each clip; returns every number of each."""
     found: dict[str, dict[str, Any]] = {}
     for name, clip, truth in wanted:
         if not found:
             print(f"{'clip':20}" + "".join(f"{column:>9}" for column in COLUMNS) + "  flags")
-        labeled, seconds = label(clip, network_of(clip, truth) if stand_in else None, objects)
+        labeled, seconds = label(clip, *options, network=network_of(clip, truth) if stand_in else None)
         found[name] = measure(labeled, truth, seconds)
         print(line(name, found[name]), flush=True)
     return found
@@ -118,18 +109,14 @@ def network_of(clip: AnnotatedClip, truth: Truth) -> StandIn:
     return StandIn(clip.rgb, truth.z, float(truth.intrinsics[0, 0]))
 
 
-def label(clip: AnnotatedClip, network: Any = None, objects: Any = "none") -> tuple[AnnotatedClip, float]:
-    """The labeled clip, and the CPU seconds of cameras, depth and motion; with a depth network, as `light` uses it."""
-    flow, motion = PairFlows.of(clip.rgb, Dis().load()), Motion(objects=objects)
-    later = (motion.load_objects(), alignment.join, motion.load())
-    clip = flow_slots.fill_flow(clip, flow)
+def label(clip: AnnotatedClip, *options: str, network: Any = None) -> tuple[AnnotatedClip, float]:
+    """The labeled clip, and the CPU seconds that it took without loading. `network` takes the place of MoGe-2."""
+    if network is None:
+        run = labeling.runner(*options)
+    else:
+        run = labeling.runner("depth={kind: moge2}", *options, depth=moge2.Loaded(moge2.MoGe2(), network))
     start = time.process_time()
-    stages = (FlowBA().load(), Multiview().load())
-    if network is not None:
-        stages = (moge2.Loaded(moge2.MoGe2(), network), FlowBA().load())
-    for annotate in filter(None, (*stages, *later)):
-        clip = annotate(clip, flow)
-    return clip, time.process_time() - start
+    return run(clip), time.process_time() - start
 
 
 def clips(focals: bool, only: list[str] | None) -> Iterator[tuple[str, AnnotatedClip, Truth]]:
@@ -140,10 +127,7 @@ def clips(focals: bool, only: list[str] | None) -> Iterator[tuple[str, Annotated
         name = kind if focal == 300 else f"{kind}-{focal:.0f}"
         if not only or name in only:
             true = scene.clip(kind, focal=focal)
-            yield name, bare(true), truth_of(true)
-    for path in sorted(TRUTH.glob("*.mp4")):
-        if not only or path.stem in only:
-            yield path.stem, *encoded(path)
+            yield name, labeling.bare(true), truth_of(true)
 
 
 def patterned(seed: int) -> tuple[str, AnnotatedClip, Truth]:
@@ -154,29 +138,29 @@ def patterned(seed: int) -> tuple[str, AnnotatedClip, Truth]:
     for t in range(33):
         frames.append(world.frame(t))
         steps.append(world.scene_flow(t, t + 1, frames[-1]).values)
-    rgb, z, things, poses, lenses = (
+    rgb, z, instances, poses, intrinsics = (
         np.stack([getattr(frame, part) for frame in frames])
         for part in ("rgb", "z", "instances", "world_from_cam", "intrinsics")
     )
     moves = np.linalg.norm(steps, axis=-1) > np.maximum(movers.LEAST_M, movers.LEAST_OF_Z * z)
-    true = {"intrinsics": lenses, "dynamic": moves, "instances": things, "z": z}
-    return filmed(f"patterned-{seed}", rgb, fps, poses, np.stack(steps), things < world.first_soft, **true)
+    true = {"intrinsics": intrinsics, "dynamic": moves, "instances": instances, "z": z}
+    return rendered(f"patterned-{seed}", rgb, fps, poses, np.stack(steps), instances < world.first_soft, **true)
 
 
 def path_traced(seed: int) -> tuple[str, AnnotatedClip, Truth]:
     """A room of `traced.py`."""
-    rgb, things, poses, z, steps = traced.room(seed)
-    lenses = np.tile((traced.FOCAL, traced.FOCAL, traced.WIDTH / 2, traced.HEIGHT / 2), (len(rgb), 1))
-    true = {"intrinsics": lenses, "dynamic": things > 0, "instances": things, "z": z}
-    return filmed(f"traced-{seed}", rgb, 24.0, poses, steps, things < traced.CLOTH, **true)
+    rgb, instances, poses, z, steps = traced.room(seed)
+    intrinsics = np.tile((traced.FOCAL, traced.FOCAL, traced.WIDTH / 2, traced.HEIGHT / 2), (len(rgb), 1))
+    true = {"intrinsics": intrinsics, "dynamic": instances > 0, "instances": instances, "z": z}
+    return rendered(f"traced-{seed}", rgb, 24.0, poses, steps, instances < traced.CLOTH, **true)
 
 
-def filmed(
+def rendered(
     name: str, rgb: np.ndarray, fps: float, poses: np.ndarray, steps: np.ndarray, rigid: np.ndarray, **true: Any
 ) -> tuple[str, AnnotatedClip, Truth]:
     """Rendered frames as a video file has them, and their truth. Scene flow is judged on what does not bend."""
     numbers = np.arange(len(rgb))
-    truth = WithThings(
+    truth = WithInstances(
         name=name,
         frames=numbers,
         world_from_cam=np.linalg.inv(poses[0]) @ poses,
@@ -200,24 +184,19 @@ def brought(places: list[str]) -> Iterator[tuple[str, AnnotatedClip, Truth]]:
             sys.exit(f"{place}: holds neither a video nor an annotated run")
         runs += [] if videos else [place]
         if without := [str(path) for path in videos if not path.with_suffix(".npz").exists()]:
-            sys.exit(f"{without[0]}: has no truth beside it, expected an .npz of its name; see bench_real.py")
+            sys.exit(f"{without[0]}: has no truth beside it, expected an .npz of its name; see bench_filmed.py")
         pairs += videos
     return itertools.chain(((path.stem, *encoded(path)) for path in pairs), *map(true_clips, runs))
 
 
 def true_clips(run: str) -> Iterator[tuple[str, AnnotatedClip, Truth]]:
     for true in shards.read_clips(run):
-        yield truths.stem(true.source), bare(true), truth_of(true)
+        yield truths.stem(true.source), labeling.bare(true), truth_of(true)
 
 
-def truth_of(clip: AnnotatedClip) -> WithThings:
+def truth_of(clip: AnnotatedClip) -> WithInstances:
     """The clip's labels."""
-    return WithThings(**vars(truths.from_clip(clip)), instances=clip.motion and clip.motion.instances)
-
-
-def bare(clip: Clip) -> AnnotatedClip:
-    """Only what a decoder would give."""
-    return AnnotatedClip(id=clip.id, rgb=clip.rgb, fps=clip.fps, source=clip.source, frames=clip.frames)
+    return WithInstances(**vars(truths.from_clip(clip)), instances=clip.motion and clip.motion.instances)
 
 
 def encoded(path: Path) -> tuple[AnnotatedClip, Truth]:
@@ -241,8 +220,8 @@ def measure(clip: AnnotatedClip, truth: Truth, seconds: float) -> dict[str, Any]
     still = clip.motion.scene_flow[~clip.motion.dynamic[:-1]]
     assert not still.any(), f"{clip.id}: scene flow of static pixels is not 0"
     flags = {"degenerate": clip.cameras.degenerate, "cpu_s_per_frame": seconds / len(clip.rgb)}
-    found, things = clip.motion.instances, truth.instances if isinstance(truth, WithThings) else None
-    named = {} if found is None or things is None else {"switches": switches(found, things)}
+    found, instances = clip.motion.instances, truth.instances if isinstance(truth, WithInstances) else None
+    named = {} if found is None or instances is None else {"switches": switches(found, instances)}
     return evaluate_clip(clip, truth) | moving_depth(clip, truth) | flags | named | dict(clip.scores)
 
 
@@ -256,14 +235,14 @@ def moving_depth(clip: AnnotatedClip, truth: Truth) -> dict[str, float]:
 
 
 def switches(found: Int32[np.ndarray, "T H W"], true: Int32[np.ndarray, "T H W"]) -> int:
-    """How often a true thing goes on under another number than it had when it was last found."""
+    """How often a true instance continues under another ID than it had when it was last found."""
     count, names = 0, {}
-    for here, things in zip(found, true):
-        for thing in np.unique(things[things > 0]):
-            name = int(np.bincount(here[things == thing]).argmax())
+    for here, instances in zip(found, true):
+        for instance in np.unique(instances[instances > 0]):
+            name = int(np.bincount(here[instances == instance]).argmax())
             if name:
-                count += names.get(thing, name) != name
-                names[thing] = name
+                count += names.get(instance, name) != name
+                names[instance] = name
     return count
 
 

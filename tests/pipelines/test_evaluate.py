@@ -12,7 +12,6 @@ from pipelines.studies import evaluate, truth
 from shared import shards
 from shared.clip import AnnotatedClip
 
-SIMULATED = Path(__file__).parents[3] / "shared/data/truth"
 PLAIN = shards.Store(codec="plain")
 
 
@@ -220,10 +219,9 @@ def test_a_truth_file_whose_arrays_disagree_is_refused(tmp_path: Path) -> None:
             truth.from_npz(path)
 
 
-@pytest.mark.skipif(not SIMULATED.is_dir(), reason="the simulated clips with truth are not on this machine")
-def test_simulated_truth_agrees_with_itself() -> None:
-    """Depth and cameras of the simulator, read by us, give its own flow on what stands still."""
-    found = truth.from_npz(SIMULATED / "mj_orbit.npz")
+def test_a_truth_file_agrees_with_itself(tmp_path: Path) -> None:
+    """Its depth and cameras, as we read them, give its own flow on static pixels."""
+    found = truth.from_npz(npz(tmp_path, scene.tiny("orbit")))
     fx, fy, cx, cy = found.intrinsics[0]
     for pair, (a, b) in enumerate(found.pairs):
         v, u = np.mgrid[: found.z.shape[1], : found.z.shape[2]] + 0.5
