@@ -14,6 +14,7 @@ from pipelines.studies.filmed import errors, layouts, report, sheet
 from pipelines.studies.filmed.ground_truth import GroundTruth
 from shared import codecs, shards
 from shared.clip import AnnotatedClip
+from shared.source_map import SourceMap
 from tests import command, scene
 from tests.benchmarks import bench_filmed
 
@@ -46,6 +47,15 @@ def test_true_labels_in_another_world_and_unit_have_no_error() -> None:
     for name in ("ate_cm", "rotation_error_deg", "focal_error_percent", "abs_rel"):
         assert found[name] == pytest.approx(0, abs=1e-5)
     assert (found["coverage"], found["jaccard"], errors.wrong_labels(found)) == (1, 1, [])
+
+
+def test_ground_truth_follows_the_stored_crop() -> None:
+    true = scene.tiny("orbit")
+    beside_a_bar = {n: np.pad(z, ((0, 0), (30, 0)), constant_values=1).copy for n, z in enumerate(true.depth.z)}
+    truth = GroundTruth(height=48, width=94, depth=beside_a_bar)
+    cropped = true.with_(source_map=SourceMap.centered((48, 94), (48, 64), crop=(30, 0, 94, 48)))
+    assert errors.measure(cropped, truth)["abs_rel"] == 0
+    assert errors.measure(true, truth)["abs_rel"] > 0.12
 
 
 def test_each_planted_error_is_found_in_its_label() -> None:

@@ -13,6 +13,7 @@ from annotate.datasets import poses
 from pipelines.studies.filmed.ground_truth import GroundTruth, PerFrame
 from shared import align, metrics
 from shared.clip import AnnotatedClip, Cameras, Clip, Depth
+from shared.source_map import SourceMap
 
 # The thresholds leave room for the noise of filmed ground truth: COLMAP is up to 3.2 degrees away from it.
 MAX_ATE_CM = 1.5
@@ -36,7 +37,7 @@ def measure(clip: AnnotatedClip, truth: GroundTruth | None) -> dict[str, float]:
         return errors
     errors |= _trajectory(clip, clip.cameras, truth) | _depth(clip, clip.depth, truth)
     if truth.focal_px is not None:
-        true_focal = truth.focal_px * _source_pixels(clip, truth)[2]
+        true_focal = truth.focal_px * clip.shape[2] / _source_map(clip, truth).window[2]
         errors["focal_error_percent"] = 100 * float(clip.cameras.intrinsics[0, 0] / true_focal - 1)
     if masks := resampled(truth.dynamic, clip, truth):
         overlaps = [metrics.mask(torch.tensor(dynamic[t]), torch.tensor(mask > 0))["iou"] for t, mask in masks.items()]
@@ -66,7 +67,9 @@ def has_ground_truth(errors: Mapping[str, float]) -> bool:
 
 def resampled(label: PerFrame, clip: Clip, truth: GroundTruth) -> dict[int, np.ndarray]:
     """A label at the pixels of the clip, by position in the clip, for the frames that have it. Takes the nearest value."""
-    x, y, _ = _source_pixels(clip, truth)
+    mapping, size = _source_map(clip, truth), clip.shape[1:]
+    centers = np.stack(np.meshgrid(np.arange(size[1]), np.arange(size[0])), -1) + 0.5
+    x, y = np.moveaxis(mapping.to_source(centers, size) / mapping.source_size[::-1], -1, 0)
 
     def sample(values: np.ndarray) -> np.ndarray:
         height, width = values.shape
@@ -75,14 +78,9 @@ def resampled(label: PerFrame, clip: Clip, truth: GroundTruth) -> dict[int, np.n
     return {t: sample(label[number]()) for t, number in enumerate(clip.frames.tolist()) if number in label}
 
 
-def _source_pixels(clip: Clip, truth: GroundTruth) -> tuple[np.ndarray, np.ndarray, float]:
-    """x and y of the clip's pixels in the source's frame, from 0 to 1, and the pixels of the clip for one of the source."""
-    _, height, width = clip.shape
-    scale = max(height / truth.height, width / truth.width)
-    full_height, full_width = max(round(truth.height * scale), height), max(round(truth.width * scale), width)
-    x = (np.arange(width) + 0.5 + (full_width - width) // 2) / full_width
-    y = (np.arange(height) + 0.5 + (full_height - height) // 2) / full_height
-    return x[None], y[:, None], scale
+def _source_map(clip: Clip, truth: GroundTruth) -> SourceMap:
+    """Clips of earlier releases store no map, and were cropped at the center."""
+    return clip.source_map or SourceMap.centered((truth.height, truth.width), clip.shape[1:])
 
 
 def _trajectory(clip: Clip, cameras: Cameras, truth: GroundTruth) -> dict[str, float]:
