@@ -22,20 +22,19 @@ sys.path.insert(0, str(Path(__file__).parents[2]))
 from pipelines import rooms
 from pipelines.training import SHIPPED
 from train import stages
-from train.config import LABELS, NORM, DepthConsistencyTerm, Joint, Regularizing
+from train.config import LABELS, NORM, DepthConsistencyTerm, Joint, Regularizing, SmoothFlowTerm
 from train.data import reader
 from train.data.noise import Noise
 from train.data.sample import Batch
 from train.data.stream import Stream
-from train.loss import Term
 from train.models import latents, parts
 from train.models.parts import Models
 from train.recipes import ROOMS
 from train.studies import ablation, evaluate
 
-SUMS = Regularizing(depth_consistency=DepthConsistencyTerm(weight=12 * NORM), smooth_flow=Term(weight=NORM))
+SUMS = Regularizing(depth_consistency=DepthConsistencyTerm(weight=12 * NORM), smooth_flow=SmoothFlowTerm(weight=NORM))
 """The paper's norms read as sums over pixels, brought to the size of our means."""
-MEANS = Regularizing(depth_consistency=DepthConsistencyTerm(weight=1.0), smooth_flow=Term(weight=1.0))
+MEANS = Regularizing(depth_consistency=DepthConsistencyTerm(weight=1.0), smooth_flow=SmoothFlowTerm(weight=1.0))
 """The paper's norms read as means."""
 CHOICES = {
     "none": Joint(reg_weight=0.0),
