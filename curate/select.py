@@ -24,13 +24,14 @@ from curate.summary import Evaluation, Sample, Summary
 from curate.verdicts import FAIL, JudgedTable
 from shared import files, shards
 from shared.config import save
-from shared.index import SCORE, SELECTION
+from shared.index import SCORE, SELECTION, WORDS
 
 BATCH = 50_000
 """Rows that are judged at once, from as many indexes as it takes."""
 ROW_GROUP = 5_000
 """The trainer reads this many rows to get one of them, if a selection is too large for its memory."""
-_COPIED = [name for name in SELECTION.names if name not in ("keep", "weight", "outcome", "reasons", "split", "shard")]
+_SCHEMA = pa.schema([*SELECTION, *WORDS])
+_COPIED = [name for name in _SCHEMA.names if name not in ("keep", "weight", "outcome", "reasons", "split", "shard")]
 _COMPLEXITY = {"parallax": 1.0, "rot_angle_rad": 1.0, "motion_strength": 30.0}
 """How much moves in 3-D: the camera's path in median depths, its rotation in radians, and 30 frames of object motion."""
 
@@ -73,14 +74,14 @@ def curate(out_uri: str, recipe: CurateRecipe, dry_run: bool = False, to: str | 
 
 
 def read_selection(out_uri: str, columns: list[str] | None = None) -> pa.Table | None:
-    """The selection of a run; None if there is none yet."""
+    """These columns of a run's selection, by default those that every release wrote; None if there is no selection yet."""
     from pyarrow import parquet
 
     uri = files.join(out_uri, "selection.parquet")
     if not files.exists(uri):
         return None
     with files.open_input(uri) as file:
-        return parquet.read_table(file, columns=columns)
+        return parquet.read_table(file, columns=columns or SELECTION.names)
 
 
 def _judged_tables(out_uri: str, recipe: CurateRecipe) -> Iterator[JudgedTable]:
@@ -196,7 +197,7 @@ def _kept_before(out_uri: str) -> UInt64[np.ndarray, " M"] | None:
 def _write(tables: Iterator[pa.Table], recipe: CurateRecipe, file: BinaryIO) -> None:
     from pyarrow import parquet
 
-    schema = SELECTION.with_metadata(recipe.pixels.metadata())
+    schema = _SCHEMA.with_metadata(recipe.pixels.metadata())
     with parquet.ParquetWriter(file, schema, compression="zstd") as writer:
         for table in tables:
-            writer.write_table(table.select(SELECTION.names).cast(schema), row_group_size=ROW_GROUP)
+            writer.write_table(table.select(schema.names).cast(schema), row_group_size=ROW_GROUP)

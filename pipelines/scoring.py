@@ -1,4 +1,6 @@
-"""`worldreel score`: compute scores that clips lack because a check is newer than they are."""
+"""`worldreel score`: compute the scores and motion words that clips lack because they are older."""
+
+from typing import Any
 
 from curate import measure
 from shared import shards
@@ -6,24 +8,24 @@ from shared.index import SCORE
 
 
 def score(out: str) -> int:
-    """Add the missing scores of every annotated clip to the index, shard by shard. Returns the number of clips.
+    """Add the missing scores and motion words of every annotated clip to the index, shard by shard. Returns the number of clips.
 
     Existing scores stay, because they were measured before the labels were compressed.
     """
     folder = shards.folder_of(out)
     total = 0
     for table in shards.iter_index(out):
-        new_scores: dict[str, dict[str, float]] = {}
+        changes: dict[str, dict[str, Any]] = {}
         rows = table.to_pylist()
         for row in rows:
             if row["status"] == "annotated":
-                scores = measure.scores(shards.read_clip(folder, row))
-                new_scores[row["clip_id"]] = {
-                    name: value for name, value in scores.items() if row.get(SCORE + name) is None
-                }
-        if new_scores:
+                clip = shards.read_clip(folder, row)
+                scores = {SCORE + name: value for name, value in measure.scores(clip).items()}
+                columns = scores | shards.motion_columns(clip)
+                changes[row["clip_id"]] = {name: value for name, value in columns.items() if row.get(name) is None}
+        if changes:
             name = rows[0]["shard"].removesuffix(".tar")
-            shards.update_scores(folder, name, new_scores)
-            total += len(new_scores)
-            print(f"{name}: {len(new_scores)} clips scored")
+            shards.update_index(folder, name, changes)
+            total += len(changes)
+            print(f"{name}: {len(changes)} clips scored")
     return total

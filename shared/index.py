@@ -40,6 +40,18 @@ THINGS = pa.list_(
 )
 """See `shared.things.Thing`."""
 
+WORDS = pa.schema(
+    [
+        ("camera_motion", pa.list_(pa.string())),  # ["truck_left", "pan_right", "slow", "steady"]; null if not known
+        (
+            "object_motion",  # of each dynamic instance, the largest first; null if the clip has no instances
+            pa.list_(pa.struct([("instance", pa.int32()), ("class", pa.string()), ("direction", pa.string())])),
+        ),
+    ]
+)
+"""Motion in words; see `shared.motion_words`. A selection has these columns after those of `SELECTION`, unless a release up to
+4adf171 wrote it."""
+
 INDEX = pa.schema(
     [
         ("clip_id", pa.string()),
@@ -55,13 +67,18 @@ INDEX = pa.schema(
         ("width", pa.int32()),
         ("fps", pa.float32()),
         ("caption", pa.string()),
-        ("caption_source", pa.string()),  # the model that wrote the caption; empty or null if it came with the video
+        (
+            "caption_source",
+            pa.string(),
+        ),  # the model that wrote it, and its licence; empty or null if it came with the video
         ("licence", pa.string()),  # of the pixels
         ("annotators", pa.map_(pa.string(), pa.string())),  # slot -> name of the annotator or data set
         ("annotator_licences", pa.list_(pa.string())),
         ("degenerate", pa.string()),  # the cameras' flags; null if none
         ("metric", pa.bool_()),
         ("things", THINGS),  # what moves, the largest first; null if the clip has no instances
+        *zip(WORDS.names, WORDS.types),
+        ("embedding", pa.list_(pa.float32())),  # of length 1; null unless the recipe asks for it
         ("phash", pa.int64()),  # perceptual hash of a picture near the middle; null where there is none
         ("work_key", pa.string()),  # hash of clip, recipe and models: another value means other labels
         ("format", pa.int32()),

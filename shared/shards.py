@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, BinaryIO
 
+import numpy as np
 import pyarrow as pa
 
 from shared import files
@@ -20,6 +21,7 @@ from shared.clip import AnnotatedClip
 from shared.index import FORMAT, INDEX, SCORE, checked
 from shared.members import checksums, decode, is_part, ordered, seal, unseal
 from shared.members import encode as encode  # for callers of this module
+from shared.motion_words import camera_motion, object_motion
 from shared.store import Store as Store
 from shared.things import movers
 
@@ -39,6 +41,7 @@ MANY_ROWS = 5_000
 
 _FORMAT, _SHA256, _BYTES = b"worldreel.format", b"worldreel.tar_sha256", b"worldreel.tar_bytes"
 _ROW = "row.json"
+_STATED = ("caption", "caption_source", "licence")
 
 
 def index_row(
@@ -47,7 +50,6 @@ def index_row(
     """The index row of an annotated clip, with its scores. `write_shard` adds the shard and the parts."""
     num_frames, height, width = clip.shape
     slots = ("depth", "points", "cameras", "flow", "key_flow", "motion", "tracks")
-    has_things = clip.motion is not None and clip.motion.instances is not None
     filled = {slot: part for slot in slots if (part := getattr(clip, slot)) is not None}
     return {
         "clip_id": clip.id,
@@ -68,9 +70,21 @@ def index_row(
         "annotator_licences": sorted(set(annotator_licences)),
         "degenerate": clip.cameras.degenerate if clip.cameras else None,
         "metric": part.metric if (part := clip.depth or clip.cameras) else None,
-        "things": [thing.row() for thing in movers(clip)] if has_things else None,
+        **motion_columns(clip),
+        "embedding": clip.embedding.tolist() if clip.embedding is not None and len(clip.embedding) else None,
         "work_key": work_key,
         **{SCORE + name: float(score) for name, score in clip.scores.items()},
+    }
+
+
+def motion_columns(clip: AnnotatedClip) -> dict[str, Any]:
+    """The columns of the index that describe how the camera and the instances move."""
+    has_instances = clip.motion is not None and clip.motion.instances is not None
+    instances = movers(clip)
+    return {
+        "camera_motion": camera_motion(clip),
+        "object_motion": list(object_motion(clip, instances)) if has_instances else None,
+        "things": [instance.row() for instance in instances] if has_instances else None,
     }
 
 
@@ -101,18 +115,16 @@ def write_shard(
     files.write_whole(index_uri, _to_parquet(_make_table(name, rows), facts))
 
 
-def update_scores(folder: files.Uri, name: str, scores: Mapping[str, Mapping[str, float]]) -> None:
-    """Adds or replaces scores (clip id -> name -> score) in a shard's index. The tar is not changed."""
-    update_index(
-        folder, name, {clip: {SCORE + name: value for name, value in new.items()} for clip, new in scores.items()}
-    )
-
-
 def update_index(folder: files.Uri, name: str, changes: Mapping[str, Mapping[str, Any]]) -> None:
-    """Replaces values (clip id -> column -> value) in a shard's index, and adds columns of scores. The tar is not changed."""
+    """Replaces values (clip id -> column -> value) in a shard's index, and adds columns of scores. The tar is not changed.
+
+    A `caption` without a `caption_source` is the user's: it wins over that of a model, unless it is empty.
+    """
     index_uri = _uris(folder, name)[1]
     table, facts = _read_table(index_uri), _read_facts(index_uri)
     ids = table["clip_id"].to_pylist()
+    by_model = {clip_id for clip_id, model in zip(ids, table["caption_source"].to_pylist()) if model}
+    changes = {clip: _over_model_caption(new) if clip in by_model else new for clip, new in changes.items()}
     for column in sorted({column for of_clip in changes.values() for column in of_clip}):
         before = table[column].to_pylist() if column in table.column_names else [None] * len(ids)
         values = [changes.get(clip_id, {}).get(column, old) for clip_id, old in zip(ids, before)]
@@ -121,6 +133,12 @@ def update_index(folder: files.Uri, name: str, changes: Mapping[str, Mapping[str
         table = table.append_column(column, pa.array(values, kind))
     table = table.select([*INDEX.names, *sorted(set(table.column_names) - set(INDEX.names))])
     files.write_whole(index_uri, _to_parquet(table, {key: facts[key].decode() for key in (_FORMAT, _SHA256, _BYTES)}))
+
+
+def _over_model_caption(changes: Row) -> Row:
+    if changes.get("caption"):
+        return {"caption_source": "", **changes}
+    return {column: value for column, value in changes.items() if column != "caption"}
 
 
 def is_committed(folder: files.Uri, name: str) -> bool:
@@ -168,7 +186,7 @@ def read_clips(shards_uri: files.Uri, parts: Collection[str] | None = None) -> I
     """Every annotated clip of a folder of shards, of a run's folder or of one tar; see `iter_index` and `read_clip`."""
     folder = folder_of(shards_uri)
     for table in iter_index(shards_uri):
-        for row in table.select(["clip_id", "status", "caption", "licence", "shard", "parts"]).to_pylist():
+        for row in table.select(["clip_id", "status", "shard", "parts", "embedding", *_STATED]).to_pylist():
             if row["status"] == "annotated":
                 yield read_clip(folder, row, parts)
 
@@ -177,10 +195,12 @@ def read_clip(root_uri: files.Uri, row: Row, parts: Collection[str] | None = Non
     """Reads the clip of an index row (root: the folder of shards) or of a selection row (root: the folder of the run).
 
     `parts` names slots (`rgb`, `motion`) or single members (`flow.forward`, `motion.dynamic`); None: all. Other members are not
-    read; `decode` says what the clip holds in their place. Caption and licence are those of the row, where they may have been
-    corrected. Raises ValueError that names shard, clip and member.
+    read; `decode` says what the clip holds in their place. Caption, licence and embedding are those of the row, where they may
+    have been added or corrected. Raises ValueError that names shard, clip and member.
     """
-    stated = {name: row[name] for name in ("caption", "licence") if row.get(name) is not None}
+    stated = {name: row[name] for name in _STATED if row.get(name) is not None}
+    if row.get("embedding"):
+        stated["embedding"] = np.array(row["embedding"], np.float32)
     try:
         return decode(row["clip_id"], read_members(root_uri, row, parts)).with_(**stated)
     except ValueError as error:
