@@ -31,6 +31,8 @@ LABELS = {
     "dynamic": Label(("motion",), lambda clip: clip.motion is not None),
     "depth": Label(("depth", "points"), lambda clip: clip.depth is not None),
     "scene_flow": Label(("motion",), _has_scene_flow),
+    "caption": Label(("caption", "caption_source"), lambda clip: clip.caption != ""),
+    "embedding": Label(("embedding",), lambda clip: clip.embedding is not None),
 }
 """A plug-in may declare other names, such as that of a score. Its stage then runs on every clip."""
 

@@ -6,6 +6,9 @@ from pipelines import recipes
 from shared import config
 from shared.plugins import kinds
 
+EXAMPLES = {"command": ("python", "driver.py"), "url": "http://localhost:8000/v1", "model": "Qwen/Qwen3-VL-8B-Instruct"}
+"""Values for the options that have no default."""
+
 
 def on_page_markdown(markdown: str, **_: Any) -> str:
     """Puts the options in the place of their marker."""
@@ -22,9 +25,11 @@ def options() -> str:
         ("flow", recipes.FlowChoice),
         ("cameras", recipes.CamerasChoice),
         ("depth", recipes.DepthChoice),
+        ("caption", recipes.CaptionChoice),
+        ("embedding", recipes.EmbeddingChoice),
     ):
         for kind in kinds(choice):
-            asked = [field for field, about in kind.model_fields.items() if about.is_required()]
-            text = config.dump_with_help(kind(**dict.fromkeys(asked, ("python", "driver.py"))))
+            asked = {field: EXAMPLES[field] for field, about in kind.model_fields.items() if about.is_required()}
+            text = config.dump_with_help(kind(**asked))
             parts.append(f"## {name}.kind={get_args(kind.model_fields['kind'].annotation)[0]}\n\n```yaml\n{text}```")
     return "\n\n".join(parts)

@@ -23,6 +23,10 @@ from annotate.ingest.cut import Cut
 from annotate.ingest.screen import Screen
 from annotate.motion.options import Motion
 from annotate.plan import Plan, of_recipe
+from annotate.text.base import Off
+from annotate.text.embedding import Embedding
+from annotate.text.server import ServerCaptioner
+from annotate.text.transformers import TransformersCaptioner
 from curate.config import CurateRecipe
 from pipelines import sources
 from pipelines.engine.config import Fleet
@@ -41,6 +45,8 @@ R = TypeVar("R", bound=Config)
 FlowChoice = Annotated[Annotator, Kinds("flow", *defined_in("annotate.flow", Annotator), ExternalFlow)]
 CamerasChoice = Annotated[Annotator, Kinds("cameras", *defined_in("annotate.cameras", Annotator), External)]
 DepthChoice = Annotated[Annotator, Kinds("depth", *defined_in("annotate.depth", Annotator), External)]
+CaptionChoice = Annotated[Annotator, Kinds("caption", Off, TransformersCaptioner, ServerCaptioner)]
+EmbeddingChoice = Annotated[Annotator, Kinds("embedding", Off, Embedding)]
 
 
 @with_installed("stages", switched_on=False)
@@ -55,6 +61,10 @@ class AnnotateRecipe(Config):
     cameras: CamerasChoice = FlowBA()
     depth: DepthChoice = Multiview()
     motion: Motion = Motion()
+    caption: CaptionChoice = Off()
+    """Writes a caption for each clip that has none: `none`, `transformers` or `server`."""
+    embedding: EmbeddingChoice = Off()
+    """Gives each clip an embedding, for `worldreel clips --search` and to find copies: `none` or `transformers`."""
     store: Store = Store()
     fleet: Fleet = Fleet()
 
@@ -93,7 +103,7 @@ class AnnotateRecipe(Config):
 _FULL = Cut(frames=49, fps=8, height=480, width=720)
 """The size and length of clips that CogVideoX-5B-I2V was trained on."""
 _THINGS = Motion(objects="sam2")
-_NETWORKS = ("flow", "depth", "motion")
+_NETWORKS = ("flow", "depth", "motion", "caption")
 
 ANNOTATE = {
     "embedded": AnnotateRecipe(),
@@ -103,6 +113,7 @@ ANNOTATE = {
         flow=SeaRaft(gpus=1),
         depth=MoGe2(variant="L", num_tokens=2500, gpus=1),
         motion=_THINGS.changed(gpus=1),
+        caption=TransformersCaptioner(gpus=1),
     ),
     "paper": AnnotateRecipe(
         cut=_FULL,
@@ -110,10 +121,12 @@ ANNOTATE = {
         cameras=Vipe(),
         depth=GeometryCrafter(),
         motion=Motion(gpus=1),
+        caption=TransformersCaptioner(gpus=1),
     ),
 }
 """`embedded` needs no weights. `light` adds small networks, fast enough for a CPU: depth of still cameras and movers, and outlines.
-`open` has large networks whose licences allow commercial use. `paper` has the annotators of the paper."""
+`open` has large networks whose licences allow commercial use. `paper` has the annotators of the paper. Both write
+captions."""
 
 
 def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[str]:
@@ -126,7 +139,9 @@ def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[s
     saved = files.join(out, "recipe.yaml") if out else ""
     if saved and files.exists(saved):
         began = yaml.safe_load(files.read_bytes(saved))
-        return [f"{part}.gpus=0" for part in _NETWORKS if not began[part].get("gpus")]
+        has_captions = began.get("caption", {}).get("kind", "none") != "none"  # releases up to 4adf171 wrote none
+        on_cpu = [f"{part}.gpus=0" for part in _NETWORKS if not began.get(part, {}).get("gpus")]
+        return on_cpu if has_captions else [*on_cpu, "caption.kind=none"]
     if name == "paper" or on_cluster or this_machine(with_gpus=True)["GPU"]:
         return []
     print("This machine has no GPU: the networks run on its CPU, slowly.", file=sys.stderr)

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+import numpy as np
+
 from annotate.labels import LABELS
 from shared import files, shards
 from shared.clip import AnnotatedClip, Motion
@@ -13,6 +15,9 @@ from shared.config import digest
 
 if TYPE_CHECKING:
     from pipelines.recipes import AnnotateRecipe
+
+_IN_INDEX = ("caption", "embedding")
+"""Labels that are read from the index. A clip lacks them if their model failed."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -50,8 +55,11 @@ def kept_labels(earlier: Earlier, keys: Mapping[str, str]) -> list[str]:
 def fill(clip: AnnotatedClip, earlier: Earlier, shard: str, keys: Mapping[str, str]) -> tuple[AnnotatedClip, list[str]]:
     """The clip with the labels of the earlier run that are still right, and with their scores; and the names of those labels."""
     kept = kept_labels(earlier, keys)
-    row = _find_row(earlier, shard, clip.id) if kept else None
+    row = _find_row(earlier, shard, clip.id)
     if row is None:
+        return clip, []
+    clip, kept = _with_text(clip, row, earlier, keys), [name for name in kept if name not in _IN_INDEX]
+    if not kept:
         return clip, []
     slots = list(dict.fromkeys(slot for name in kept for slot in LABELS[name].slots))
     old = shards.read_clip(earlier.shards_uri, row, slots)
@@ -61,6 +69,19 @@ def fill(clip: AnnotatedClip, earlier: Earlier, shard: str, keys: Mapping[str, s
         parts["motion"] = Motion.of_masks(motion.dynamic, motion.source, **masks)
     scores = {name: score for name, score in old.scores.items() if name.partition("_")[0] in parts}
     return clip.with_(scores=scores, **parts), [name for name in kept if LABELS[name].slots[0] in parts]
+
+
+def _with_text(clip: AnnotatedClip, row: dict[str, Any], earlier: Earlier, keys: Mapping[str, str]) -> AnnotatedClip:
+    """The clip with the caption and the embedding of the earlier run, unless their stages have changed.
+
+    If neither run has the stage, `worldreel caption` or `worldreel embed` added them.
+    """
+    unchanged = [name for name in _IN_INDEX if earlier.keys.get(name) == keys.get(name)]
+    if "caption" in unchanged and row["caption_source"] and not clip.caption:
+        clip = clip.with_(caption=row["caption"], caption_source=row["caption_source"])
+    if "embedding" in unchanged and row["embedding"]:
+        clip = clip.with_(embedding=np.array(row["embedding"], np.float32))
+    return clip
 
 
 def _find_row(earlier: Earlier, shard: str, clip_id: str) -> dict[str, Any] | None:

@@ -76,7 +76,7 @@ def test_open_uses_a_gpu_where_there_is_one(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
     assert recipes.without_gpu("open", on_cluster=True) == []
     on_cpu = recipes.annotate_recipe("open", recipes.without_gpu("open"))
-    assert [annotator.gpus for annotator in on_cpu.annotators] == [0, 0, 0, 0]
+    assert {annotator.gpus for annotator in on_cpu.annotators} == {0}
     assert "no GPU" in capsys.readouterr().err
     (tmp_path / "recipe.yaml").write_text(config.dump(on_cpu))
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0")

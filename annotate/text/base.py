@@ -1,0 +1,100 @@
+"""What captions and embeddings share: a model looks at a few frames, and the clip is kept if it fails."""
+
+import logging
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Annotated, Any, ClassVar, Literal
+
+import numpy as np
+from jaxtyping import UInt8
+from pydantic import Field
+
+from annotate.annotator import Annotate, Annotator, FlowModel
+from annotate.stage import Stage
+from shared.clip import AnnotatedClip
+
+log = logging.getLogger(__name__)
+
+Frames = UInt8[np.ndarray, "N H W 3"]
+Describe = Callable[[Frames], dict[str, Any]]
+"""A loaded model. It returns fields of `AnnotatedClip`, or raises an error."""
+
+LICENCES = {
+    "HuggingFaceTB/SmolVLM2-256M-Video-Instruct": "Apache-2.0",
+    "HuggingFaceTB/SmolVLM2-500M-Video-Instruct": "Apache-2.0",
+    "HuggingFaceTB/SmolVLM2-2.2B-Instruct": "Apache-2.0",
+    "Qwen/Qwen3-VL-4B-Instruct": "Apache-2.0",
+    "Qwen/Qwen3-VL-8B-Instruct": "Apache-2.0",
+    "google/siglip2-base-patch16-224": "Apache-2.0",
+}
+
+
+class Off(Annotator):
+    """No model."""
+
+    sure: ClassVar[bool] = True
+
+    kind: Literal["none"] = "none"
+
+    def stages(self, key: str) -> tuple[Stage, ...]:
+        return ()
+
+
+class Describer(Annotator):
+    """The base class of models that describe a clip from a few of its frames."""
+
+    sure: ClassVar[bool] = True
+    """A trial would tell nothing, because failures are not raised."""
+    incidental: ClassVar[tuple[str, ...]] = ("cpus", "gpus")
+    """Options that `--redo` may change without computing the label again."""
+
+    frames: Annotated[int, Field(ge=1)] = 3
+    """How many frames of a clip the model sees, evenly spaced."""
+    weights_licence: str | None = None
+    """The licence on the model's card, by which `curate` decides. None: unknown, except for the models that the manual names."""
+
+    def model_name(self) -> str:
+        raise NotImplementedError
+
+    def load_model(self) -> Describe:
+        """Raises ValueError, one sentence, if the model cannot be loaded."""
+        raise NotImplementedError
+
+    def failed(self) -> dict[str, Any]:
+        """The fields of a clip on which the model failed."""
+        return {}
+
+    def terms(self) -> str:
+        return self.weights_licence or LICENCES.get(self.model_name(), "unknown")
+
+    def frames_of(self, clip: AnnotatedClip) -> Frames:
+        """The middle frames of equal parts of the clip."""
+        count = min(self.frames, len(clip.rgb))
+        return clip.rgb[(2 * np.arange(count) + 1) * len(clip.rgb) // (2 * count)]
+
+    def stages(self, key: str) -> tuple[Stage, ...]:
+        options = self.model_dump(mode="json", exclude=set(self.incidental)) | {"model": self.model_name()}
+        return tuple(replace(stage, options=options) for stage in super().stages(key))
+
+    def load(self) -> Annotate:
+        (label,) = self.provides
+        try:
+            describe = self.load_model()
+        except ValueError as error:
+            log.warning("clips get no %s: %s", label, error)
+            return lambda clip, flow: clip.with_(**self.failed())
+
+        def annotate(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+            try:
+                return clip.with_(**describe(self.frames_of(clip)))
+            except Exception as error:  # whatever a model raises, the other labels are worth keeping
+                log.warning("clip %s gets no %s: %s", clip.id, label, error)
+                return clip.with_(**self.failed())
+
+        return annotate
+
+
+def cannot_load(option: str, model: str, error: Exception) -> ValueError:
+    """One sentence for any error with which transformers refuses a model."""
+    reason = " ".join(str(error).split())[:400]
+    return ValueError(f"{option}={model}: transformers cannot load it ({reason})")

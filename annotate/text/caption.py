@@ -1,0 +1,47 @@
+"""What all captioners share: the prompt, and how an answer becomes a caption."""
+
+import re
+from collections.abc import Callable
+from typing import Annotated, Any, ClassVar
+
+from pydantic import Field
+
+from annotate.text.base import Describe, Describer, Frames
+
+Answer = Callable[[Frames], tuple[str, bool]]
+"""Returns the model's answer to the prompt, and whether `max_tokens` cut it off."""
+
+
+class Captioner(Describer):
+    """The base class of captioners. They are not called for a clip that has a caption."""
+
+    provides: ClassVar = ("caption",)
+
+    prompt: Annotated[str, Field(min_length=1)] = (
+        "These are frames of one video. Describe the video in one sentence: the subject, what it does, and the setting."
+    )
+    """The text that follows the frames. It need not ask for camera motion, which `camera_motion` has from the poses."""
+    max_tokens: Annotated[int, Field(ge=1)] = 96
+    """A longer answer is cut off after its last whole sentence."""
+
+    def load_answer(self) -> Answer:
+        raise NotImplementedError
+
+    def load_model(self) -> Describe:
+        answer = self.load_answer()
+
+        def describe(frames: Frames) -> dict[str, Any]:
+            caption = _as_caption(*answer(frames))
+            if not caption:
+                raise ValueError(f"{self.model_name()} answered with no text; try another prompt, or more max_tokens")
+            return {"caption": caption, "caption_source": f"{self.model_name()} (licence: {self.terms()})"}
+
+        return describe
+
+
+def _as_caption(answer: str, is_cut_off: bool) -> str:
+    """One line of valid Unicode, without the reasoning that some models write first."""
+    answer = re.sub(r"(?s)^\s*<think>.*?(</think>|$)", "", answer.encode(errors="replace").decode())
+    text = " ".join(answer.split())
+    sentences = re.match(r".*[.!?](?= |$)", text) if is_cut_off else None
+    return sentences[0] if sentences else text

@@ -1,0 +1,74 @@
+"""One embedding a clip, in a space that it shares with text: for search, and to find copies."""
+
+from typing import Any, ClassVar, Literal
+
+import numpy as np
+from jaxtyping import Float32
+
+from annotate.text.base import Describe, Describer, Frames, cannot_load
+from annotate.weights import device_of
+
+Vector = Float32[np.ndarray, " E"]
+
+
+class Embedding(Describer):
+    """The mean embedding of a few frames, by a model of transformers that embeds images and text, such as SigLIP 2 or CLIP."""
+
+    provides: ClassVar = ("embedding",)
+
+    kind: Literal["transformers"] = "transformers"
+    model: str = "google/siglip2-base-patch16-224"
+    """A hub id, or a folder that holds what `save_pretrained` wrote."""
+    revision: str | None = None
+    """A commit of the hub: pin it for runs that must be repeatable."""
+
+    def model_name(self) -> str:
+        return self.model
+
+    def failed(self) -> dict[str, Any]:
+        return {"embedding": np.zeros(0, np.float32)}
+
+    def load_model(self) -> Describe:
+        encoder = Encoder(self)
+        return lambda frames: {"embedding": encoder.of_frames(frames)}
+
+
+class Encoder:
+    """The loaded model. Raises ValueError if it cannot be loaded, or does not embed both images and text."""
+
+    def __init__(self, config: Embedding) -> None:
+        from transformers import AutoModel, AutoProcessor
+
+        self._device = device_of(config.gpus)
+        options = {"revision": config.revision, "trust_remote_code": False}
+        try:
+            self._processor = AutoProcessor.from_pretrained(config.model, **options)
+            self._net = AutoModel.from_pretrained(config.model, **options).float().to(self._device)
+        except Exception as error:  # the hub's client, safetensors and torch each raise their own
+            raise cannot_load("embedding.model", config.model, error) from None
+        if not (hasattr(self._net, "get_image_features") and hasattr(self._net, "get_text_features")):
+            raise ValueError(f"embedding.model={config.model}: expected a model that embeds both images and text")
+
+    def of_frames(self, frames: Frames) -> Vector:
+        from PIL import Image
+
+        inputs = self._processor(images=[Image.fromarray(frame) for frame in frames], return_tensors="pt")
+        return self._embed(self._net.get_image_features, inputs)
+
+    def of_text(self, text: str) -> Vector:
+        """SigLIP was trained on lower-case text that is padded to the full length; CLIP ignores both."""
+        length = self._net.config.text_config.max_position_embeddings
+        padded = {"padding": "max_length", "max_length": length, "truncation": True}
+        inputs = self._processor(text=[text.lower()], return_tensors="pt", **padded)
+        return self._embed(self._net.get_text_features, inputs)
+
+    def _embed(self, features_of: Any, inputs: Any) -> Vector:
+        import torch
+        from torch.nn.functional import normalize
+
+        with torch.inference_mode():
+            output = features_of(**inputs.to(self._device))
+        features = getattr(output, "pooler_output", output)  # transformers 4 returns the tensor itself
+        if not features.isfinite().all():
+            raise ValueError("the embedding is not finite; try another embedding.model")
+        return normalize(normalize(features, dim=1).mean(0), dim=0).cpu().numpy()

@@ -1,0 +1,63 @@
+"""Captions by any image-text-to-text model of the transformers library."""
+
+from typing import Any, Literal
+
+from annotate.text.base import Frames, cannot_load
+from annotate.text.caption import Answer, Captioner
+from annotate.weights import device_of
+
+ON_CPU = "HuggingFaceTB/SmolVLM2-256M-Video-Instruct"
+ON_GPU = "HuggingFaceTB/SmolVLM2-2.2B-Instruct"
+"""Its 4.5 GB fit beside the networks for geometry, and it needs no package beyond our own dependencies."""
+
+
+class TransformersCaptioner(Captioner):
+    """A model of `AutoModelForImageTextToText` with a chat template, in the worker's own process."""
+
+    kind: Literal["transformers"] = "transformers"
+    model: str | None = None
+    """A hub id, or a folder that holds what `save_pretrained` wrote. None: SmolVLM2, with 256M parameters on a CPU and 2.2B on a
+    GPU."""
+    revision: str | None = None
+    """A commit of the hub: pin it for runs that must be repeatable."""
+
+    def model_name(self) -> str:
+        return self.model or (ON_GPU if self.gpus else ON_CPU)
+
+    def load_answer(self) -> Answer:
+        import torch
+        from PIL import Image
+        from transformers import AutoModelForImageTextToText
+
+        name, device = self.model_name(), device_of(self.gpus)
+        dtype = torch.bfloat16 if self.gpus else torch.float32
+        try:
+            processor = _load_processor(name, self.revision)
+            net = AutoModelForImageTextToText.from_pretrained(name, revision=self.revision, dtype=dtype).to(device)
+        except Exception as error:  # the hub's client, safetensors and torch each raise their own
+            raise cannot_load("caption.model", name, error) from None
+
+        def answer(frames: Frames) -> tuple[str, bool]:
+            content = [*({"type": "image"} for _ in frames), {"type": "text", "text": self.prompt}]
+            text = processor.apply_chat_template([{"role": "user", "content": content}], add_generation_prompt=True)
+            has_bos = text.startswith(processor.tokenizer.bos_token or "\0")
+            images = [[Image.fromarray(frame) for frame in frames]]
+            inputs = processor(text=[text], images=images, add_special_tokens=not has_bos, return_tensors="pt")
+            with torch.inference_mode():
+                (tokens,) = net.generate(**inputs.to(device, dtype), max_new_tokens=self.max_tokens, do_sample=False)
+            if not net.config.is_encoder_decoder:
+                tokens = tokens[inputs["input_ids"].shape[1] :]
+            return processor.decode(tokens, skip_special_tokens=True), len(tokens) >= self.max_tokens
+
+        return answer
+
+
+def _load_processor(name: str, revision: str | None) -> Any:
+    from transformers import AutoConfig, AutoProcessor, Idefics3Processor
+
+    config = AutoConfig.from_pretrained(name, revision=revision, trust_remote_code=False)
+    if config.model_type in ("smolvlm", "idefics3"):
+        # SmolVLM2's own processor is this one plus a video part, which needs torchvision and num2words.
+        # Splitting would enlarge each frame into a dozen tiles.
+        return Idefics3Processor.from_pretrained(name, revision=revision, do_image_splitting=False)
+    return AutoProcessor.from_pretrained(name, revision=revision, trust_remote_code=False)
