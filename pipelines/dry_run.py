@@ -20,8 +20,9 @@ def describe(plan: Plan) -> str:
 
 
 def _downloads(stage: Stage) -> str:
-    sizes = [
-        f"{network.name} ({'on this machine' if weights.find(network) else f'{network.num_bytes / 1e6:.0f} MB'})"
-        for network in stage.networks
-    ]
-    return ", ".join(sizes) or "none"
+    """Two networks are named, more are counted: `worldreel weights list` has them all."""
+    missing = [network for network in stage.networks if weights.find(network) is None]
+    if not missing:
+        return "on this machine" if stage.networks else "none"
+    names = " and ".join(network.name for network in missing) if len(missing) <= 2 else f"{len(missing)} networks"
+    return f"{names} ({sum(network.num_bytes for network in missing) / 1e6:.0f} MB)"

@@ -1,5 +1,6 @@
 """`worldreel weights list|fetch|check`: the published networks that a recipe needs."""
 
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -16,13 +17,18 @@ def list_rows(recipe: Config) -> list[dict[str, Any]]:
 def fetch(recipe: Config) -> list[dict[str, Any]]:
     """Download missing networks and return the rows of all.
 
-    Raises ValueError if the recipe does not accept a licence (then nothing is downloaded), or if the hub does not answer.
+    Raises ValueError if the recipe does not accept a licence (then nothing is downloaded), or if a download fails.
     """
     needed = list(weights.needed(recipe))
     for option, annotator, network in needed:
         if network.notice and not annotator.accept_licence:
             raise ValueError(f"{network.notice} Set {option}.accept_licence=true if that suits you.")
-    return [_row(option, network, weights.get(network)) for option, _, network in needed]
+    rows = []
+    for option, _, network in needed:
+        if weights.find(network) is None:
+            print(f"Fetching {network.name} ({network.num_bytes / 1e6:.0f} MB).", file=sys.stderr, flush=True)
+        rows.append(_row(option, network, weights.get(network)))
+    return rows
 
 
 def check(recipe: Config, name: str) -> list[dict[str, Any]]:
@@ -30,20 +36,22 @@ def check(recipe: Config, name: str) -> list[dict[str, Any]]:
 
     Raises ValueError that names each wrong or missing file, and the command that fetches those of the recipe `name`.
     """
-    rows, problems = [], []
+    rows, missing, problems = [], [], []
     for option, _, network in weights.needed(recipe):
         path = weights.find(network)
         if path is None:
-            problems.append(
-                f"{network.name} is not on this machine: run `worldreel weights fetch --recipe {name}` or put it at "
-                f"{network.place}"
-            )
+            missing.append(network.name)
             continue
         rows.append(_row(option, network, path))
         try:
             weights.check(network, path)
         except ValueError as error:
             problems.append(str(error))
+    if missing:
+        problems.append(
+            f"this machine lacks the weights of {', '.join(missing)}: run `worldreel weights fetch --recipe {name}`, or put "
+            "them where `worldreel weights list` says"
+        )
     if problems:
         raise ValueError("; ".join(problems))
     return rows
@@ -53,7 +61,8 @@ def show(rows: list[dict[str, Any]]) -> None:
     """Print a few lines for each network."""
     for row in rows:
         print(f"{row['name']}  ({row['option']}; {row['megabytes']:g} MB; {row['licence']})")
-        print(f"  from  {row['source']} {row['file']} at {row['revision'] or 'any revision'}")
+        in_repository = "" if "://" in row["source"] else f" {row['file']} at {row['revision'] or 'any revision'}"
+        print(f"  from  {row['source']}{in_repository}")
         print(f"  here  {row['path'] or 'not yet; it belongs at ' + row['place']}")
     if not rows:
         print("this recipe needs no weights")

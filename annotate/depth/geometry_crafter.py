@@ -211,7 +211,8 @@ def _official_networks(config: GeometryCrafter, device: str) -> "geometry_crafte
         assert network.build is not None
         with torch.device("meta"):
             net: Any = network.build()
-        return net.to(dtype).load_checkpoint(get(network)).to(device)
+        torch.nn.Module.to(net, dtype)  # the method of diffusers logs a warning that does not apply
+        return net.load_checkpoint(get(network)).to(device)
 
     unet, pointmap_vae, svd_encoder, clip, moge = config.networks()
     precision = getattr(torch, config.precision)

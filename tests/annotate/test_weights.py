@@ -106,7 +106,7 @@ def test_missing_weights_are_one_sentence_with_the_command_and_the_place(offline
     assert "run `worldreel weights fetch`" in sentence
     assert str(SeaRaft(variant="S").networks()[0].place) in sentence
     assert "\n" not in sentence
-    with pytest.raises(ValueError, match=r"SEA-RAFT S is not on this machine: .*; MoGe-2 S is not on this machine"):
+    with pytest.raises(ValueError, match="lacks the weights of SEA-RAFT S, MoGe-2 S: run `worldreel weights fetch"):
         command.check(Recipe(), "open")
 
 

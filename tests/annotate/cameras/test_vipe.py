@@ -151,7 +151,7 @@ def test_the_commands_know_its_weights(options):
     droid.write_text("<html>")
     assert f"{droid}: is damaged" in refusal("weights", "check", *recipe)
     droid.unlink()
-    assert "ViPE's DROID-SLAM is not on this machine" in refusal("weights", "check", *recipe)
+    assert "lacks the weights of ViPE's DROID-SLAM:" in refusal("weights", "check", *recipe)
     assert f"it belongs at {droid}" in worldreel("weights", "list", *recipe)
     assert "ViPE's DROID-SLAM (16 MB)" in worldreel("annotate", "videos", "out", "--dry-run", *recipe)
 
