@@ -19,10 +19,7 @@ from annotate.networks.svd_unet import SVDUNet
 from shared.clip import AnnotatedClip
 from tests import filling
 from tests.annotate.networks import official
-
-TINY_UNET = {"widths": (32, 64, 64, 64), "heads": (2, 4, 4, 4), "layers": 1, "image_width": 32, "time_id_width": 32}
-TINY_VAE = {"encoder_widths": (32, 32, 64, 64), "encoder_layers": 1, "decoder_widths": (64,) * 4, "decoder_layers": 1}
-TINY_CLIP = {"width": 32, "hidden": 64, "layers": 2, "heads": 4, "patch": 32, "outputs": 32}
+from tests.tiny_networks import TINY_CLIP, TINY_UNET, TINY_VAE
 
 
 @pytest.fixture(scope="module")

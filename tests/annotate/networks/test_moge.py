@@ -12,21 +12,12 @@ from annotate.networks.dinov2 import resize_positions
 from annotate.networks.moge import MoGe
 from tests import filling
 from tests.annotate.networks import official
-
-TINY = {
-    "width": 32,
-    "depth": 3,
-    "heads": 2,
-    "positions": 5,
-    "last_blocks": 2,
-    "projection": 32,
-    "upsampling": (32, 32, 32),
-}
+from tests.tiny_networks import TINY_MOGE
 
 
 @pytest.fixture(scope="module")
 def tiny() -> MoGe:
-    net = MoGe(**TINY)
+    net = MoGe(**TINY_MOGE)
     state = filling.state(net)
     state["head.output_block.1.2.bias"] += 2
     return net.load_checkpoint(state)
