@@ -18,7 +18,7 @@ Every decoder raises ValueError, one sentence, for bytes that are not a member o
 import io
 import json
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from fractions import Fraction
 from itertools import pairwise
@@ -63,12 +63,13 @@ def encode_depth(z: Float32[np.ndarray, "T H W"], *, fine: bool = False) -> byte
     farthest = math.log(float(z.max())) if valid.any() else 0.0
     step = max(_MIN_LOG_STEP if fine else LOG_STEP, (farthest - nearest) / _LAST_CODE)
     dtype = np.float64 if fine else np.float32
-    codes = np.zeros(z.shape, np.uint16)
-    for number, image in enumerate(z):  # a single image fits the processor's cache
-        log_z = np.log(np.where(valid[number], image, dtype(1)))
+
+    def quantize(image: np.ndarray) -> np.ndarray:
+        log_z = np.log(np.where(image > 0, image, dtype(1)))
         steps = np.clip(np.rint((log_z - dtype(nearest)) * dtype(1 / step)), 0, _LAST_CODE)
-        codes[number] = np.where(valid[number], steps + 1, 0)
-    return _pack(codes, "log", delta=True, step=step, offset=nearest)
+        return (steps.astype(np.uint16) + 1) * (image > 0)
+
+    return _pack(z, "log", quantize, delta=True, step=step, offset=nearest)
 
 
 def decode_depth(data: bytes) -> Float32[np.ndarray, "T H W"]:
@@ -87,18 +88,16 @@ def encode_flow(flow: Float32[np.ndarray, "P H W 2"], *, fine: bool = False) -> 
 
     `fine`: 1/2048 px up to 31.9 px, and so on. Raises ValueError if flow is not finite.
     """
-    if not np.isfinite(flow).all():
-        raise ValueError(f"{np.count_nonzero(~np.isfinite(flow))} values are not finite")
-    largest = float(np.abs(flow).max(initial=0))
+    largest = _largest_magnitude(flow)
     step = FINE_FLOW_STEP_PX if fine else FLOW_STEP_PX
     while largest > step * (_CENTER - 1):
         step *= 2
-    pairs, height, width, _ = flow.shape
-    codes = np.empty((pairs, 2, height, width), np.uint16)
-    for pair in range(pairs):  # a single image fits the processor's cache
-        scaled = np.rint(_channels_first(flow[pair]) * np.float32(1 / step))
-        codes[pair] = scaled + np.float32(_CENTER)
-    return _pack(codes, "linear", delta=True, step=step, offset=-_CENTER * step)
+
+    def quantize(image: np.ndarray) -> np.ndarray:
+        scaled = image * np.float32(1 / step)
+        return np.rint(scaled, out=scaled).astype(np.int16).view(np.uint16) ^ np.uint16(_CENTER)
+
+    return _pack(_planar(flow), "linear", quantize, delta=True, step=step, offset=-_CENTER * step)
 
 
 def decode_flow(data: bytes) -> Float32[np.ndarray, "P H W 2"]:
@@ -114,15 +113,15 @@ def decode_flow(data: bytes) -> Float32[np.ndarray, "P H W 2"]:
 
 def encode_scene_flow(scene_flow: Float32[np.ndarray, "P H W 3"]) -> bytes:
     """As f16: the error is at most 2^-11 of a component or 2^-38 of the largest one, whichever is more. 0 stays exactly 0."""
-    half, step = _as_half(scene_flow)
-    sample = half[::_TRIAL_STRIDE]  # differences make smooth flow smaller, but noise larger
+    step = _half_step(scene_flow)
+    sample = scene_flow[::_TRIAL_STRIDE]  # differences make smooth flow smaller, but noise larger
     delta = len(_pack_half(sample, step, delta=True)) < len(_pack_half(sample, step))
-    return _pack_half(half, step, delta=delta)
+    return _pack_half(scene_flow, step, delta=delta)
 
 
 def encode_points(p_cam: Float32[np.ndarray, "T H W 3"]) -> bytes:
     """With the same error as scene flow."""
-    return _pack_half(*_as_half(p_cam), delta=True)
+    return _pack_half(p_cam, _half_step(p_cam), delta=True)
 
 
 def encode_tracks(p_world: Float32[np.ndarray, "T N 3"]) -> bytes:
@@ -143,7 +142,7 @@ def decode_tracks(data: bytes) -> Float32[np.ndarray, "T N 3"]:
 
 def encode_uncertainty(uncertainty: Float32[np.ndarray, "P H W"]) -> bytes:
     """The error is at most 0.5 % or 2^-38 of the largest value: it is used as a weight, so it need not be exact."""
-    return _pack_half(*_as_half(uncertainty), delta=True, drop_bits=_UNCERTAINTY_BITS)
+    return _pack_half(uncertainty, _half_step(uncertainty), delta=True, drop_bits=_UNCERTAINTY_BITS)
 
 
 def decode_half(data: bytes) -> Float32[np.ndarray, "*shape"]:
@@ -228,15 +227,16 @@ def encode_rgb(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, crf: int = 14) -> 
         stream.time_base = stream.codec_context.time_base = 1 / _rate(fps)
         stream.codec_context.flags |= av.codec.context.Flags.bitexact
         stream.codec_context.thread_count = 1
-        stream.options = {"crf": str(crf), "preset": "fast", "g": str(_GOP), "x264-params": _X264}
+        stream.options = {"crf": str(crf), "preset": "faster", "g": str(_GOP), "x264-params": _X264}
         if crf != 0:
             stream.codec_context.colorspace = av.video.reformatter.Colorspace.SMPTE170M
             stream.codec_context.color_range = av.video.reformatter.ColorRange.MPEG
+        reformatter = av.video.reformatter.VideoReformatter()  # one for all frames: it is slow to set up
         for number, image in enumerate(rgb):
             frame = av.VideoFrame.from_ndarray(np.ascontiguousarray(image), format="rgb24")
             if crf != 0:
-                frame = frame.reformat(
-                    format=stream.pix_fmt, dst_colorspace="ITU601", dst_color_range="MPEG", interpolation=_SCALER
+                frame = reformatter.reformat(
+                    frame, format=stream.pix_fmt, dst_colorspace="ITU601", dst_color_range="MPEG", interpolation=_SCALER
                 )
             frame.pts = number
             container.mux(stream.encode(frame))
@@ -247,7 +247,7 @@ def encode_rgb(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, crf: int = 14) -> 
 _X264 = "threads=1:lookahead-threads=1:sliced-threads=0:open-gop=0:cpu-independent=1"
 _SCALER = 0x20 | 0x2000 | 0x40000 | 0x80000
 """libswscale's SWS_AREA | SWS_FULL_CHR_H_INT | SWS_ACCURATE_RND | SWS_BITEXACT: the same result on every processor. Without full
-chroma interpolation every picture gets one or two levels too dark."""
+chroma interpolation every frame gets one or two levels too dark."""
 
 
 def decode_rgb(mp4: bytes | BinaryIO, first: int = 0, count: int | None = None) -> UInt8[np.ndarray, "T H W 3"]:
@@ -289,42 +289,37 @@ def _rate(fps: float) -> Fraction:
     return Fraction(fps).limit_denominator(1001)
 
 
-def _channels_first(image: np.ndarray) -> np.ndarray:
-    return np.ascontiguousarray(np.moveaxis(image, -1, 0))
+def _planar(array: np.ndarray) -> np.ndarray:
+    """A view with channels, if there are any, before rows."""
+    return np.moveaxis(array, -1, 1) if array.ndim == 4 else array
 
 
 def _largest_magnitude(array: Float32[np.ndarray, "*shape"]) -> float:
-    if not np.isfinite(array).all():
+    largest = float(np.maximum(array.max(initial=0), -array.min(initial=0)))
+    if not math.isfinite(largest):
         raise ValueError(f"{np.count_nonzero(~np.isfinite(array))} values are not finite")
-    largest = float(np.abs(array).max(initial=0))
     if largest >= 2.0**127:
         raise ValueError(f"reaches {largest:g}, expected less than 1.7e38")
     return largest
 
 
-def _as_half(array: Float32[np.ndarray, "*shape"]) -> tuple[UInt16[np.ndarray, "*planar"], float]:
-    """The bits of array / step as f16, with channels before rows; and the step."""
+def _half_step(array: Float32[np.ndarray, "*shape"]) -> float:
     largest = _largest_magnitude(array)
-    exponent = max(math.frexp(largest)[1] - _HALF_EXPONENT, _MIN_EXPONENT) if largest else 0
-    step = math.ldexp(1.0, exponent)
-    if array.ndim != 4:
-        return _scaled(array, step), step
-    half = np.empty((array.shape[0], array.shape[3], *array.shape[1:3]), np.uint16)
-    for number, image in enumerate(array):  # a single image fits the processor's cache
-        half[number] = _scaled(_channels_first(image), step)
-    return half, step
+    return math.ldexp(1.0, max(math.frexp(largest)[1] - _HALF_EXPONENT, _MIN_EXPONENT) if largest else 0)
 
 
-def _scaled(array: Float32[np.ndarray, "*shape"], step: float) -> UInt16[np.ndarray, "*shape"]:
-    return (array * np.float32(1 / step)).astype(np.float16).view(np.uint16)
+def _pack_half(array: Float32[np.ndarray, "*shape"], step: float, delta: bool = False, drop_bits: int = 0) -> bytes:
+    def quantize(image: np.ndarray) -> np.ndarray:
+        scaled, half = image * np.float32(1 / step), np.zeros(image.shape, np.uint16)
+        nonzero = scaled != 0  # conversion to f16 is slow, and scene flow is mostly 0
+        half[nonzero] = scaled[nonzero].astype(np.float16).view(np.uint16)
+        if drop_bits:
+            half = (half + np.uint16(1 << (drop_bits - 1))) & np.uint16(~((1 << drop_bits) - 1) & 0xFFFF)
+        if delta:  # codes in the order of their values
+            half ^= (half.view(np.int16) >> 15).view(np.uint16) | np.uint16(0x8000)
+        return half
 
-
-def _pack_half(half: UInt16[np.ndarray, "*shape"], step: float, delta: bool = False, drop_bits: int = 0) -> bytes:
-    if drop_bits:
-        half = (half + np.uint16(1 << (drop_bits - 1))) & np.uint16(~((1 << drop_bits) - 1) & 0xFFFF)
-    if delta:
-        half = np.where(half >> 15, ~half, half | 0x8000)  # codes in the order of their values
-    return _pack(half, "half", delta=delta, step=step)
+    return _pack(_planar(array), "half", quantize, delta=delta, step=step)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -360,22 +355,24 @@ class _Header:
 
 
 def _pack(
-    codes: np.ndarray,
+    array: np.ndarray,
     kind: str,
+    quantize: Callable[[np.ndarray], np.ndarray] = np.asarray,
     *,
     delta: bool = False,
     shape: tuple[int, ...] | None = None,
     step: float = 1.0,
     offset: float = 0.0,
 ) -> bytes:
-    shape = codes.shape if shape is None else shape
+    """`quantize` gives the codes of one image. It runs here, because a single image fits the processor's cache."""
+    shape = array.shape if shape is None else shape
     header = {"wrz": VERSION, "kind": kind, "shape": shape, "delta": delta, "step": step, "offset": offset}
-    images = codes if codes.ndim > 2 else codes[None]
-    planes = np.empty((_DTYPES[kind].itemsize, *images.shape), np.uint8)
-    for number, image in enumerate(images):  # a single image fits the processor's cache
-        whole = _zigzag(_difference(image)) if delta else image
-        for place in range(len(planes)):
-            planes[place, number] = whole >> 8 * place
+    planes = np.empty((_DTYPES[kind].itemsize, *array.shape), np.uint8)
+    for index in np.ndindex(array.shape[:-2]):
+        codes = quantize(array[index])
+        codes = _zigzag(_difference(codes)) if delta else codes
+        for place, plane in enumerate(planes):
+            plane[index] = codes >> 8 * place
     body = _zstd().compress(planes, asbytes=True)
     return json.dumps(header, separators=(",", ":")).encode() + b"\n" + body
 
@@ -423,10 +420,11 @@ def _decode_images(
 
 
 def _difference(codes: UInt16[np.ndarray, "*batch H W"]) -> UInt16[np.ndarray, "*batch H W"]:
-    rows = codes.copy()
-    rows[..., 1:] -= codes[..., :-1]
-    both = rows.copy()
-    both[..., 1:, :] -= rows[..., :-1, :]
+    rows, both = np.empty_like(codes), np.empty_like(codes)
+    rows[..., :1] = codes[..., :1]
+    np.subtract(codes[..., 1:], codes[..., :-1], out=rows[..., 1:])
+    both[..., :1, :] = rows[..., :1, :]
+    np.subtract(rows[..., 1:, :], rows[..., :-1, :], out=both[..., 1:, :])
     return both
 
 
@@ -439,7 +437,7 @@ def _undo_difference(differences: UInt16[np.ndarray, "H W"]) -> None:
 
 def _zigzag(codes: UInt16[np.ndarray, "*shape"]) -> UInt16[np.ndarray, "*shape"]:
     """0, -1, 1, -2, ... become 0, 1, 2, 3, ...: small differences of either sign have a zero high byte."""
-    return (codes << np.uint16(1)) ^ (np.uint16(0) - (codes >> np.uint16(15)))
+    return (codes << np.uint16(1)) ^ (codes.view(np.int16) >> 15).view(np.uint16)
 
 
 def _undo_zigzag(codes: UInt16[np.ndarray, "H W"], scratch: UInt16[np.ndarray, "H W"]) -> None:
