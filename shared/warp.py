@@ -19,7 +19,7 @@ def sample(
     uv: Float[Tensor, "*points 2"],
     *,
     border: Literal["edge", "zero"] = "edge",
-    mode: Literal["bilinear", "nearest"] = "bilinear",
+    mode: Literal["bilinear", "bicubic", "nearest"] = "bilinear",
 ) -> Float[Tensor, "*points C"]:
     """Values of the images at pixel positions: one set of positions, of any shape, for each image of the batch.
 

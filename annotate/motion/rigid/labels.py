@@ -1,91 +1,125 @@
-"""Labels of rigid things from their ways: every pixel of a thing goes as the whole does."""
+"""Labels from the trajectories of rigid instances: every pixel of an instance moves with the whole."""
 
-from collections.abc import Iterator
-from dataclasses import replace
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+from functools import reduce
 
 import numpy as np
-from jaxtyping import Bool, Float32, Int64
+from jaxtyping import Bool, Float32, Float64, Int64
 
-from annotate.motion.rigid.move import Move, Points, Way
+from shared import camera
 from shared.clip import AnnotatedClip, Depth, Flow
 
 
-def go(
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Pixels:
+    """An instance in one frame of the clip."""
+
+    index: Int64[np.ndarray, " N"]
+    """In the flattened frame."""
+    p_cam: Float32[np.ndarray, "N 3"]
+    inlier: Bool[np.ndarray, " N"]
+    """The pixel moves with the instance."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Step:
+    """An instance from one frame to a later one."""
+
+    source: Pixels
+    target: Pixels | None
+    motion: Float64[np.ndarray, "4 4"]
+    """Of its points, in the world frame."""
+    reliable: bool
+    """False: too inaccurate for scene flow, though flow is no better."""
+    flow_failed: bool
+    """The clip's flow has lost the instance."""
+
+    def followed_by(self, later: "Step") -> "Step":
+        return Step(
+            source=self.source,
+            target=later.target,
+            motion=later.motion @ self.motion,
+            reliable=self.reliable and later.reliable,
+            flow_failed=self.flow_failed or later.flow_failed,
+        )
+
+
+Trajectory = Mapping[int, Step]
+"""Steps between adjacent frames, by the frame at which they start."""
+
+
+def write_scene_flow(
     clip: AnnotatedClip,
-    of_things: list[Way],
+    trajectories: list[Trajectory],
     stride: int,
     vectors: Float32[np.ndarray, "P H W 3"],
     valid: Bool[np.ndarray, "P H W"],
 ) -> None:
-    """Replaces the scene flow of these things from frames 0, `stride`, ... to the next, in place."""
+    """Replaces, in place, the scene flow of these instances from each of the frames 0, `stride`, ... to the next."""
+    assert clip.cameras is not None
     assert clip.motion is not None
-    for t, moves in _spans(of_things, stride):
-        now = moves[0].now
-        moving = clip.motion.dynamic[t][*now.places.T[::-1]]
-        start, at = now.points[moving], (t // stride, *now.places[moving].T[::-1])
-        valid[at] = sure = moves[0].own[moving] & all(move.sure for move in moves)
-        vectors[at] = np.where(sure[:, None], _later(start, moves) - start, 0)
+    for t, step in _steps(trajectories, stride):
+        source, dynamic = step.source, clip.motion.dynamic[t].ravel()[step.source.index]
+        displacement = ((step.motion - np.eye(4)) @ clip.cameras.world_from_cam[t]).astype(np.float32)
+        index, kept = source.index[dynamic], source.inlier[dynamic] & step.reliable
+        valid[t // stride].reshape(-1)[index] = kept
+        moved = camera.transform(displacement, source.p_cam.compress(dynamic, 0))
+        moved[~kept] = 0
+        vectors[t // stride].reshape(-1, 3)[index] = moved
 
 
-def mended_flow(clip: AnnotatedClip, of_things: list[Way], flow: Flow) -> Flow:
-    """This flow of the clip, with the way of each thing where it had lost it."""
-    lost = [(t, moves) for t, moves in _spans(of_things, flow.stride) if any(move.lost for move in moves)]
-    if not lost:
+def repair_flow(clip: AnnotatedClip, trajectories: list[Trajectory], flow: Flow) -> Flow:
+    """This flow of the clip, with the projected motion of each instance where the flow had lost it."""
+    failed = [(t, step) for t, step in _steps(trajectories, flow.stride) if step.flow_failed]
+    if not failed:
         return flow
     forward, backward = flow.forward.copy(), flow.backward.copy()
-    for t, moves in lost:
-        now, then = moves[0].now, moves[-1].then
-        _lead(clip, forward[t // flow.stride], now.places, _later(now.points, moves), t + flow.stride)
-        if then is not None:
-            _lead(clip, backward[t // flow.stride], then.places, _earlier(then.points, moves), t)
+    for t, step in failed:
+        pair, later = t // flow.stride, t + flow.stride
+        _write_flow(clip, forward[pair], step.source, step.motion, t, later)
+        if step.target is not None:
+            _write_flow(clip, backward[pair], step.target, camera.invert(step.motion), later, t)
     return replace(flow, forward=forward, backward=backward)
 
 
-def mended_depth(clip: AnnotatedClip, of_things: list[Way]) -> Depth:
-    """The clip's depth, with each thing that moves as far away as its way says: so its scene flow ends on it in the next frame.
+def repair_depth(clip: AnnotatedClip, trajectories: list[Trajectory]) -> Depth:
+    """The clip's depth with each instance at the distance of its trajectory, so that its scene flow ends on it in the next frame.
 
-    Its shape stays, which a network draws finer.
+    The shape of the instance stays, because a network gives it in more detail.
     """
-    assert clip.cameras is not None
     assert clip.depth is not None
     assert clip.motion is not None
     z = clip.depth.z.copy()
-    for way in of_things:
-        sure = {t: move for t, move in way.items() if move.sure}
-        ends = {t + 1: move.then for t, move in sure.items() if move.then}
-        for t, seen in (ends | {t: move.now for t, move in sure.items()}).items():
-            pose, (u, v) = clip.cameras.world_from_cam[t], seen.places.T
-            stored, own = clip.depth.z[t, v, u], clip.motion.dynamic[t, v, u]
-            z[t, v[own], u[own]] = stored[own] * np.median((seen.points - pose[:3, 3]) @ pose[:3, 2] / stored)
+    for trajectory in trajectories:
+        reliable = {t: step for t, step in trajectory.items() if step.reliable}
+        targets = {t + 1: step.target for t, step in reliable.items() if step.target}
+        for t, pixels in (targets | {t: step.source for t, step in reliable.items()}).items():
+            before, dynamic = clip.depth.z[t].ravel()[pixels.index], clip.motion.dynamic[t].ravel()[pixels.index]
+            z[t].reshape(-1)[pixels.index[dynamic]] = before[dynamic] * np.median(pixels.p_cam[:, 2] / before)
     return replace(clip.depth, z=z)
 
 
-def _spans(of_things: list[Way], stride: int) -> Iterator[tuple[int, list[Move]]]:
-    """Of frames 0, `stride`, ... those from which a way is known until the next, with its moves."""
-    for way in of_things:
-        for t in way:
-            if not t % stride and all(later in way for later in range(t, t + stride)):
-                yield t, [way[later] for later in range(t, t + stride)]
+def _steps(trajectories: list[Trajectory], stride: int) -> Iterator[tuple[int, Step]]:
+    """From each of the frames 0, `stride`, ... to the next, where a trajectory has all steps between them."""
+    for trajectory in trajectories:
+        for t in trajectory:
+            if t % stride == 0 and all(frame in trajectory for frame in range(t, t + stride)):
+                yield t, reduce(Step.followed_by, (trajectory[frame] for frame in range(t, t + stride)))
 
 
-def _later(points: Points, moves: list[Move]) -> Points:
-    for move in moves:
-        points = points @ move.turn.T + move.shift
-    return points
-
-
-def _earlier(points: Points, moves: list[Move]) -> Points:
-    for move in reversed(moves):
-        points = (points - move.shift) @ move.turn
-    return points
-
-
-def _lead(
-    clip: AnnotatedClip, flow: Float32[np.ndarray, "H W 2"], places: Int64[np.ndarray, "N 2"], ends: Points, t: int
+def _write_flow(
+    clip: AnnotatedClip,
+    flow: Float32[np.ndarray, "H W 2"],
+    pixels: Pixels,
+    motion: Float64[np.ndarray, "4 4"],
+    source: int,
+    target: int,
 ) -> None:
-    """Lets the flow of these pixels end where frame t shows those points, if they are before its camera."""
+    """Writes the flow of these pixels under this motion, unless it takes them behind the camera."""
     assert clip.cameras is not None
-    pose, lens = clip.cameras.world_from_cam[t], clip.cameras.intrinsics[t]
-    p_cam = (ends - pose[:3, 3]) @ pose[:3, :3]
-    if p_cam[:, 2].min() > 0:
-        flow[*places.T[::-1]] = p_cam[:, :2] / p_cam[:, 2:] * lens[:2] + lens[2:] - 0.5 - places
+    poses, intrinsics = clip.cameras.world_from_cam, clip.cameras.intrinsics.astype(np.float32)
+    moved = camera.transform((camera.invert(poses[target]) @ motion @ poses[source]).astype(np.float32), pixels.p_cam)
+    if moved[:, 2].min() > 0:
+        ends = camera.project(moved, intrinsics[target])
+        flow.reshape(-1, 2)[pixels.index] = ends - camera.project(pixels.p_cam, intrinsics[source])

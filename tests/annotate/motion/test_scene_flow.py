@@ -6,7 +6,8 @@ import cv2
 import numpy as np
 import pytest
 
-from shared.clip import AnnotatedClip
+from shared import camera
+from shared.clip import AnnotatedClip, Points
 from shared.clip import Motion as MotionLabels
 from tests import scene
 from tests.labeling import label
@@ -37,7 +38,7 @@ def truth() -> AnnotatedClip:
     return scene.clip("orbit", **SIZE)
 
 
-def test_scene_flow_is_the_worlds(truth: AnnotatedClip) -> None:
+def test_scene_flow_matches_the_ground_truth(truth: AnnotatedClip) -> None:
     motion = found(without_scene_flow(truth))
     assert truth.motion is not None
     moving = motion.dynamic[:-1] & motion.scene_flow_valid
@@ -47,7 +48,7 @@ def test_scene_flow_is_the_worlds(truth: AnnotatedClip) -> None:
     assert moving.sum() > 0.9 * motion.dynamic[:-1].sum()
 
 
-def test_what_lies_behind_a_mover_does_not_go_with_it(truth: AnnotatedClip) -> None:
+def test_the_background_of_a_dynamic_object_does_not_move_with_it(truth: AnnotatedClip) -> None:
     """A mask that is too wide covers wall around the box: no scene flow is better than the box's."""
     assert truth.motion is not None
     wide = np.stack([cv2.dilate(mask.astype(np.uint8), np.ones((5, 5), np.uint8)) > 0 for mask in truth.motion.dynamic])
@@ -57,7 +58,7 @@ def test_what_lies_behind_a_mover_does_not_go_with_it(truth: AnnotatedClip) -> N
     assert (speed > 0.025).sum() < 0.05 * wall.sum()  # meters; the box goes 50 mm a frame
 
 
-def test_key_scene_flow_too(truth: AnnotatedClip) -> None:
+def test_scene_flow_of_latent_frames_matches_the_ground_truth(truth: AnnotatedClip) -> None:
     motion = found(without_scene_flow(truth))
     assert truth.motion is not None
     assert motion.key_scene_flow is not None
@@ -69,10 +70,24 @@ def test_key_scene_flow_too(truth: AnnotatedClip) -> None:
     assert moving.any()
 
 
-def test_what_stands_still_is_exactly_zero(truth: AnnotatedClip) -> None:
+def test_static_pixels_are_exactly_zero(truth: AnnotatedClip) -> None:
     motion = found(without_scene_flow(truth))
     assert not motion.scene_flow[~motion.dynamic[:-1]].any()
     assert not motion.scene_flow[~motion.scene_flow_valid].any()
+
+
+def test_stored_points_give_the_scene_flow_of_their_depth(truth: AnnotatedClip) -> None:
+    clip = without_scene_flow(truth)
+    p_cam = camera.transform(camera.invert(truth.cameras.world_from_cam)[:, None, None], truth.pointmap())
+    points = Points(p_cam=p_cam.astype(np.float32), valid=truth.depth.valid, metric=True, source="truth")
+    np.testing.assert_allclose(found(clip.with_(points=points)).scene_flow, found(clip).scene_flow, atol=1e-3)
+
+
+def test_scene_flow_keeps_its_precision_far_from_the_origin(truth: AnnotatedClip) -> None:
+    clip, poses = without_scene_flow(truth), truth.cameras.world_from_cam.copy()
+    poses[:, :3, 3] += 1e6
+    far = clip.with_(cameras=replace(clip.cameras, world_from_cam=poses))
+    np.testing.assert_allclose(found(far).scene_flow, found(clip).scene_flow, atol=1e-5)
 
 
 def test_each_reason_is_counted(truth: AnnotatedClip) -> None:
@@ -83,19 +98,19 @@ def test_each_reason_is_counted(truth: AnnotatedClip) -> None:
     assert clip.scores["motion_kept_all"] < clip.scores["motion_kept_edge_here"]
 
 
-def test_flow_that_does_not_lead_back_is_not_believed(truth: AnnotatedClip) -> None:
+def test_flow_that_does_not_lead_back_is_not_used(truth: AnnotatedClip) -> None:
     assert truth.flow is not None
     broken = without_scene_flow(truth).with_(flow=replace(truth.flow, backward=truth.flow.backward + 3))
     motion = found(broken)
     assert not (motion.scene_flow_valid & motion.dynamic[:-1]).any()
 
 
-def test_uncertain_flow_is_not_believed(truth: AnnotatedClip) -> None:
+def test_uncertain_flow_is_not_used(truth: AnnotatedClip) -> None:
     assert truth.flow is not None
     doubt = np.full(truth.flow.forward.shape[:3], 2, np.float32)
     motion = found(without_scene_flow(truth).with_(flow=replace(truth.flow, uncertainty=doubt)))
     assert not (motion.scene_flow_valid & motion.dynamic[:-1]).any()
 
 
-def test_truth_is_kept(truth: AnnotatedClip) -> None:
+def test_ground_truth_is_kept(truth: AnnotatedClip) -> None:
     assert label(truth).motion is truth.motion
