@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 from pydantic import Field, model_validator
 
 from curate.checks import Checks
+from curate.facets import Facet
 from shared.config import Config, load
 from shared.pixel_filter import PixelFilter
 
@@ -25,8 +26,22 @@ class Duplicates(Config):
 
     max_distance_bits: Annotated[int, Field(ge=0, le=3)] = 3
     """Clips are alike if at most so many of the 64 bits of their perceptual hashes differ."""
+    min_similarity: Annotated[float, Field(gt=0, le=1)] | None = 0.93
+    """Clips with embeddings are also alike from this cosine on. The value suits the default embedding.model. None: hashes only."""
     within_source: bool = False
     """Also compare clips of one source, which show different moments."""
+
+
+class Balance(Config):
+    """Evens out what the dataset is made of. The facets are `camera_motion` (a clip's largest one), `object_motion` (none, little,
+    some, much), `class` (of its largest dynamic instance) and `source`."""
+
+    by: tuple[Facet, ...] = ()
+    """Weights are set so that the groups of each of these facets are drawn equally often. No clip is dropped."""
+    max_factor: Annotated[float, Field(ge=1)] = 10.0
+    """The most that a clip's weight is multiplied by, so that a few rare clips are not learned by heart."""
+    max_clips: dict[Facet, Annotated[int, Field(ge=1)]] = Field(default_factory=dict)
+    """Keep at most so many clips of each group, rather those without doubts: {source: 20, camera_motion: 5000}."""
 
 
 class Licences(Config):
@@ -80,6 +95,7 @@ class CurateRecipe(Config):
     reviews: str | None = None
     """A file saved by the report's gallery. What a person said of a clip overrules the limits of scores."""
     duplicates: Duplicates | None = Duplicates()
+    balance: Balance = Balance()
     pixels: PixelFilter = PixelFilter()
     """Which pixels of the kept clips the trainer uses; see `shared.pixel_filter`."""
     mixture: dict[str, Annotated[float, Field(gt=0)]] = Field(default_factory=dict)

@@ -1,36 +1,56 @@
-"""What depends on all clips at once: which ones look alike, and how often each data set is drawn. Holds some 50 bytes a clip."""
+"""What depends on all clips at once: duplicates, balance, and how often each dataset is drawn. Holds some 60 bytes a clip."""
+
+from collections import Counter
+from collections.abc import Iterator
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import Bool, Float32, Int8, Int64, UInt64
 
-from curate import duplicates
+from curate import balance, duplicates, facets, search
 from curate.check import OUTCOMES
 from curate.config import CurateRecipe, Duplicates
-from curate.sorted_rows import distinct_texts
+from curate.similar import Embeddings
+from curate.sorted_rows import distinct_texts, hash_texts
 from curate.verdicts import FAIL
 
 Hashes = UInt64[np.ndarray, " N"]
+Columns = dict[str, np.ndarray]
 
 
 class Corpus:
-    """Call `add` for every table and `decide` once; then the other methods answer for any clip."""
+    """Call `add` for every table and `decide` once; then the other methods answer for any clip. `close` frees a temporary file."""
 
-    def __init__(self) -> None:
+    def __init__(self, recipe: CurateRecipe) -> None:
+        self._recipe = recipe
         self._columns: dict[str, list[np.ndarray]] = {}
         self._ids: list[pa.Array] = []
         self._dataset_codes: dict[str, int] = {}
-        self._duplicates = np.zeros(0, np.uint64)
-        """Hashes of their ids, sorted."""
-        self._originals = pa.array([], pa.string())
-        """For each duplicate, the id of the clip that stays."""
+        self._embeddings = Embeddings()
+        self._rejections: list[tuple[np.ndarray, str, pa.Array | None]] = []
+        """Sorted hashes of clips, the reason, and for duplicates the id of the clip that each one yields to."""
+        self._balanced = np.zeros(0, np.uint64), np.zeros(0, np.float32)
+        """Sorted hashes of the kept clips, and their factors."""
         self._mixture_factors: dict[str, float] = {}
+        self.rejected_by: Counter[str] = Counter()
+
+    def close(self) -> None:
+        self._embeddings.close()
 
     def add(self, table: pa.Table, clip: Hashes, source: Hashes, level: Int8[np.ndarray, " N"]) -> None:
-        """Remember the clips that no limit rejects."""
-        alive = np.flatnonzero(level < FAIL)
-        needed = ["clip_id", "dataset", "phash", "caption", "height", "width"]
+        """Remember the clips that no threshold rejects."""
+        alive, config = np.flatnonzero(level < FAIL), self._recipe.balance
+        position = np.full(len(table), -1)
+        if "embedding" in table.column_names:
+            rows, vectors = search.embeddings(table)
+            is_alive = level[rows] < FAIL
+            position[rows[is_alive]] = self._embeddings.add(vectors[is_alive])
+        groups = {
+            facets.column(facet): hash_texts(facets.groups(table, facet))[alive]
+            for facet in (*config.by, *config.max_clips)
+        }
+        needed = ["clip_id", "dataset", "phash", "caption", "caption_source", "height", "width"]
         table = table.select(needed).take(pa.array(alive)).combine_chunks()
         phash = table["phash"]
         names, places = distinct_texts(table["dataset"])
@@ -40,26 +60,38 @@ class Corpus:
             "source": source[alive],
             "phash": phash.fill_null(0).to_numpy().astype(np.uint64),
             "has_phash": phash.is_valid().to_numpy(zero_copy_only=False),
+            "embedding": position[alive].astype(np.int32),
             "level": level[alive],
             "faults": _faults(table, level[alive]),
             "dataset": np.array(codes, np.int32)[places],
         }
-        for name, values in columns.items():
+        for name, values in (columns | groups).items():
             self._columns.setdefault(name, []).append(values)
         self._ids += table["clip_id"].chunks
 
-    def decide(self, recipe: CurateRecipe) -> None:
-        """Find the duplicates among the clips that are kept, and the factors that give the mixture.
+    def decide(self) -> None:
+        """Reject duplicates and the clips beyond a cap, and find the factors that give the balance and the mixture.
 
-        Raises ValueError if a data set of the mixture has no clip that is kept.
+        Raises ValueError if a dataset of the mixture has no clip that is kept.
         """
         columns = {name: np.concatenate(self._columns.pop(name)) for name in list(self._columns)}  # frees each at once
-        level, dataset = columns["level"], columns["dataset"]
+        recipe, level = self._recipe, columns["level"]
         kept = level <= OUTCOMES.index(recipe.keep)
         if recipe.duplicates is not None:
-            kept &= ~self._find_duplicates(columns, kept, recipe.duplicates)
+            self._reject_duplicates(columns, kept, recipe.duplicates)
+        self._ids.clear()
+        for facet, max_clips in recipe.balance.max_clips.items():
+            rows = _ranked(kept, columns["clip"], level)
+            beyond = rows[balance.beyond_cap(columns[facets.column(facet)][rows], max_clips)]
+            self._reject(columns, kept, beyond, f"balance: more than {max_clips} clips have its {facet}")
         weight = np.where(level > 0, recipe.flagged_weight, 1.0) * kept
-        drawn = {name: float(weight[dataset == code].sum()) for name, code in self._dataset_codes.items()}
+        if recipe.balance.by and kept.any():
+            rows = _ranked(kept, columns["clip"])
+            groups = [columns[facets.column(facet)][rows] for facet in recipe.balance.by]
+            factors = balance.factors(weight[rows], groups, recipe.balance.max_factor)
+            self._balanced = columns["clip"][rows], factors.astype(np.float32)
+            weight[rows] *= factors
+        drawn = {name: float(weight[columns["dataset"] == code].sum()) for name, code in self._dataset_codes.items()}
         for name in recipe.mixture:
             if not drawn.get(name):
                 there = ", ".join(sorted(name for name, number in drawn.items() if number)) or "none at all"
@@ -67,43 +99,69 @@ class Corpus:
         shares, total = sum(recipe.mixture.values()), sum(drawn.values())
         self._mixture_factors = {n: share / shares * total / drawn[n] for n, share in recipe.mixture.items()}
 
-    @property
-    def num_duplicates(self) -> int:
-        return len(self._duplicates)
+    def rejections(self, clip: Hashes) -> Iterator[tuple[int, str]]:
+        """Row and reason of each of these clips that is a duplicate, or beyond a cap."""
+        for hashes, reason, originals in self._rejections:
+            rows, places = _find(hashes, clip)
+            ids = [""] * len(rows) if originals is None else originals.take(pa.array(places)).to_pylist()
+            yield from ((row, reason + original) for row, original in zip(rows.tolist(), ids))
 
-    def find_duplicates(self, clip: Hashes) -> tuple[Int64[np.ndarray, " M"], list[str]]:
-        """(The rows that are duplicates, the ids of the clips that they look like.)"""
-        if not len(self._duplicates):
-            return np.zeros(0, np.int64), []
-        places = np.searchsorted(self._duplicates, clip).clip(max=len(self._duplicates) - 1)
-        rows = np.flatnonzero(self._duplicates[places] == clip)
-        return rows, self._originals.take(pa.array(places[rows])).to_pylist()
+    def factors(self, clip: Hashes, datasets: pa.ChunkedArray) -> Float32[np.ndarray, " N"]:
+        """What balance and mixture multiply the weights with; 1 for clips that failed before their dataset was known."""
+        names, codes = distinct_texts(datasets)
+        factors = np.array([self._mixture_factors.get(name, 1.0) for name in names], np.float32)[codes]
+        rows, places = _find(self._balanced[0], clip)
+        factors[rows] *= self._balanced[1][places]
+        return factors
 
-    def mixture_factors(self, datasets: pa.ChunkedArray) -> Float32[np.ndarray, " N"]:
-        """What the mixture multiplies the weights with; 1 for clips that failed before their data set was known."""
-        names, places = distinct_texts(datasets)
-        return np.array([self._mixture_factors.get(name, 1.0) for name in names], np.float32)[places]
+    def _reject_duplicates(self, columns: Columns, kept: Bool[np.ndarray, " N"], config: Duplicates) -> None:
+        """First by perceptual hash, then by embedding among the clips that are left."""
 
-    def _find_duplicates(
-        self, columns: dict[str, np.ndarray], kept: Bool[np.ndarray, " N"], config: Duplicates
-    ) -> Bool[np.ndarray, " N"]:
-        """True where a clip looks like another one that stays."""
+        def reject(rows: np.ndarray, original: np.ndarray) -> None:
+            is_copy = original >= 0
+            self._reject(columns, kept, rows[is_copy], "duplicates: looks like ", rows[original[is_copy]])
+
         rows = np.flatnonzero(columns["has_phash"] & kept)
         clip, source, phash, faults = (columns[name][rows] for name in ("clip", "source", "phash", "faults"))
-        original = duplicates.best_alike(phash, source, clip, faults, config.max_distance_bits, config.within_source)
-        places = np.flatnonzero(original >= 0)
-        places = places[np.argsort(clip[places], kind="stable")]
-        self._duplicates = clip[places]
-        ids = pa.chunked_array(self._ids, pa.string()).take(pa.array(rows[original[places]]))
-        self._originals = ids.combine_chunks()
-        self._ids.clear()
-        is_duplicate = np.zeros(len(kept), bool)
-        is_duplicate[rows[places]] = True
-        return is_duplicate
+        reject(rows, duplicates.best_alike(phash, source, clip, faults, config.max_distance_bits, config.within_source))
+        if config.min_similarity is not None:
+            rows = _ranked(kept & (columns["embedding"] >= 0), columns["clip"], columns["source"], columns["faults"])
+            groups = columns["clip" if config.within_source else "source"][rows]
+            positions = columns["embedding"][rows].astype(np.int64)
+            reject(rows, self._embeddings.originals(positions, groups, config.min_similarity))
+
+    def _reject(
+        self, columns: Columns, kept: np.ndarray, rows: np.ndarray, reason: str, originals: np.ndarray | None = None
+    ) -> None:
+        """Takes these rows out of `kept`. `originals`: for each, the row whose id ends its reason."""
+        if not len(rows):
+            return
+        order, ids = np.argsort(columns["clip"][rows], kind="stable"), None
+        if originals is not None:
+            ids = pa.chunked_array(self._ids, pa.string()).take(pa.array(originals[order])).combine_chunks()
+        self._rejections.append((columns["clip"][rows[order]], reason, ids))
+        self.rejected_by[reason.partition(":")[0]] += len(rows)
+        kept[rows] = False
+
+
+def _ranked(is_chosen: Bool[np.ndarray, " N"], *keys: np.ndarray) -> Int64[np.ndarray, " M"]:
+    """The chosen rows, ordered by the keys; the last key counts most."""
+    rows = np.flatnonzero(is_chosen)
+    return rows[np.lexsort([key[rows] for key in keys])]
+
+
+def _find(hashes: UInt64[np.ndarray, " K"], clip: Hashes) -> tuple[Int64[np.ndarray, " M"], Int64[np.ndarray, " M"]]:
+    """The rows of `clip` that are among the sorted hashes, and their places there."""
+    places = np.searchsorted(hashes, clip)
+    rows = np.flatnonzero(np.searchsorted(hashes, clip, "right") > places)
+    return rows, places[rows]
 
 
 def _faults(table: pa.Table, level: Int8[np.ndarray, " N"]) -> Int64[np.ndarray, " N"]:
-    """Smaller for the better one of two copies: no caption is worst, then doubts, then a smaller picture."""
-    has_caption = pc.greater(pc.utf8_length(table["caption"]), 0).fill_null(False).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
+    """Smaller for the better one of two copies: no caption is worst, then a model's caption, then doubts, then smaller frames."""
+    has_caption, is_by_model = (
+        pc.greater(pc.utf8_length(table[name]), 0).fill_null(False).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
+        for name in ("caption", "caption_source")
+    )
     height, width = (table[name].fill_null(0).to_numpy().astype(np.int64) for name in ("height", "width"))
-    return (len(OUTCOMES) * ~has_caption + level.astype(np.int64)) * 2**40 - height * width
+    return (len(OUTCOMES) * (2 * ~has_caption + is_by_model) + level.astype(np.int64)) * 2**40 - height * width

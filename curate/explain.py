@@ -18,6 +18,7 @@ from shared.index import SCORE
 
 _COMPLAINTS = {
     "duplicates": "looks like another clip",
+    "balance": "there are enough clips of its kind",
     "licences": "the licence does not allow it",
     "min_frames": "too short",
     "fps": "another frame rate",
@@ -128,6 +129,12 @@ def plain_reasons(reasons: Iterable[str]) -> dict[str, str]:
         else:
             details.setdefault(reason[:1].upper() + reason[1:], [])
     return {words: "; ".join(scores) for words, scores in details.items()}
+
+
+def object_words(instances: Iterable[Mapping[str, Any]]) -> list[str]:
+    """The column `object_motion` for people, each phrase once: `dog left`, `object away`."""
+    phrases = (f"{instance['class'] or 'object'} {instance['direction']}".strip() for instance in instances)
+    return list(dict.fromkeys(phrases))
 
 
 def complaint(gate: str) -> str:

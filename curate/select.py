@@ -1,12 +1,13 @@
 """From scores and limits to a selection: which clips are kept, how often they are drawn, and why the others are not.
 
 One pass over the indexes judges every clip by its own row, and gives the rows to a sort by the clip's hash. Then follows what
-depends on all clips (duplicates, mixture), and the sorted rows are written. No shard is opened. Memory stays bounded: some 40 bytes
-a clip and the sort's share. The same clips give the same selection, whatever files and order they come in.
+depends on all clips (duplicates, balance, mixture), and the sorted rows are written. No shard is opened. Memory stays bounded:
+some 60 bytes a clip and the sort's share. The same clips give the same selection, whatever files and order they come in.
 """
 
 from collections import deque
 from collections.abc import Iterable, Iterator
+from contextlib import closing
 from functools import partial
 from typing import Any, BinaryIO
 
@@ -15,7 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import Float32, UInt64
 
-from curate import reviews, verdicts
+from curate import facets, reviews, verdicts
 from curate.check import OUTCOMES
 from curate.config import CurateRecipe, Splits
 from curate.corpus import Corpus
@@ -28,6 +29,8 @@ from shared.index import SCORE, SELECTION, WORDS
 
 BATCH = 50_000
 """Rows that are judged at once, from as many indexes as it takes."""
+BATCH_BYTES = 32 << 20
+"""Embeddings make rows ten times as large."""
 ROW_GROUP = 5_000
 """The trainer reads this many rows to get one of them, if a selection is too large for its memory."""
 _SCHEMA = pa.schema([*SELECTION, *WORDS])
@@ -43,8 +46,8 @@ def curate(out_uri: str, recipe: CurateRecipe, dry_run: bool = False, to: str | 
 
     Raises ValueError if there is no annotated clip, or a data set of the mixture has no clip that is kept.
     """
-    summary, sample, corpus = Summary(), Sample(recipe.report.sample), Corpus()
-    with SortedRows() as rows:
+    summary, sample = Summary(), Sample(recipe.report.sample)
+    with SortedRows() as rows, closing(Corpus(recipe)) as corpus:
         for judged in _judged_tables(out_uri, recipe):
             clip = hash_texts(judged.table["clip_id"])
             source = hash_texts(judged.table["source"], salt=f"{recipe.splits.seed}:")
@@ -59,9 +62,8 @@ def curate(out_uri: str, recipe: CurateRecipe, dry_run: bool = False, to: str | 
                 f"{out_uri}: annotated none of the {summary.found} clips that it found ({summary.not_annotated}); "
                 "change what the reason names and run `worldreel annotate` again"
             )
-        corpus.decide(recipe)
-        if corpus.num_duplicates:
-            summary.failed_by["duplicates"] = corpus.num_duplicates
+        corpus.decide()
+        summary.failed_by.update(corpus.rejected_by)
         target = to or out_uri
         decided = _decided_tables(rows, corpus, recipe, summary, _kept_before(target))
         if dry_run:
@@ -91,6 +93,9 @@ def _judged_tables(out_uri: str, recipe: CurateRecipe) -> Iterator[JudgedTable]:
         "shard",
         "phash",
         "unused",
+        "caption_source",
+        *facets.COLUMNS,
+        *(["embedding"] if recipe.duplicates and recipe.duplicates.min_similarity else []),
         *verdicts.columns(recipe),
         *(SCORE + score for score in _COMPLEXITY),
     }
@@ -101,14 +106,15 @@ def _judged_tables(out_uri: str, recipe: CurateRecipe) -> Iterator[JudgedTable]:
 def _batches(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
     """The same rows in tables of up to `BATCH`: to judge a table takes time, however small it is."""
     held: list[pa.Table] = []
-    num_held = 0
+    num_held = num_bytes = 0
     for table in tables:
         for begin in range(0, len(table), BATCH):
             part = table.slice(begin, BATCH)
-            if num_held + len(part) > BATCH:
+            if num_held + len(part) > BATCH or num_bytes > BATCH_BYTES:
                 yield _joined(held)
-                held, num_held = [], 0
+                held, num_held, num_bytes = [], 0, 0
             held.append(part)
+            num_bytes += part.nbytes
             num_held += len(part)
     if held:
         yield _joined(held)
@@ -128,6 +134,8 @@ def _selection_rows(judged: JudgedTable, source: UInt64[np.ndarray, " N"]) -> pa
         reasons=judged.reasons(),
         source_hash=source,
         complexity=_complexity(judged.table),
+        annotated=judged.annotated(),
+        **{facets.column(facet): facets.groups(judged.table, facet) for facet in facets.FACETS},
     )
 
 
@@ -140,7 +148,7 @@ def _decided_tables(
     rows: SortedRows, corpus: Corpus, recipe: CurateRecipe, summary: Summary, kept_before: np.ndarray | None
 ) -> Iterator[pa.Table]:
     """All rows in the order of their clips' hashes, decided and counted."""
-    evaluation = Evaluation(recipe.evaluation_clips)
+    evaluation, composition = Evaluation(recipe.evaluation_clips), facets.Composition()
     for hashes, part in rows.parts():
         for begin in range(0, len(part), BATCH):
             clip = hashes[begin : begin + BATCH]
@@ -150,25 +158,25 @@ def _decided_tables(
                 was_kept = np.searchsorted(kept_before, clip, "right") > np.searchsorted(kept_before, clip, "left")
             summary.count_decided(table, was_kept)
             evaluation.add(table)
+            composition.add(table)
             yield table
-    summary.evaluation = evaluation.sets()
+    summary.evaluation, summary.composition = evaluation.sets(), composition.largest()
 
 
 def _decide(clip: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, recipe: CurateRecipe) -> pa.Table:
     level, reasons = table["level"].to_numpy().copy(), table["reasons"]
-    duplicates, originals = corpus.find_duplicates(clip)
-    if len(duplicates):
-        level[duplicates] = FAIL
+    if rejections := list(corpus.rejections(clip)):
         texts = reasons.to_pylist()
-        for row, original in zip(duplicates.tolist(), originals):
-            texts[row].append(f"duplicates: looks like {original}")
+        for row, reason in rejections:
+            level[row] = FAIL
+            texts[row].append(reason)
         reasons = pa.array(texts, pa.list_(pa.string()))
     keep = level <= OUTCOMES.index(recipe.keep)
     weight = np.where(level > 0, np.float32(recipe.flagged_weight), np.float32(1)) * keep
     return _with_columns(
         table,
         keep=keep,
-        weight=weight * corpus.mixture_factors(table["dataset"]),
+        weight=weight * corpus.factors(clip, table["dataset"]),
         outcome=np.array(OUTCOMES)[level],
         reasons=reasons,
         split=_split(table["source_hash"].to_numpy(), recipe.splits),

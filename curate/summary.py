@@ -12,6 +12,7 @@ from jaxtyping import Bool, UInt64
 from curate.check import OUTCOMES
 from curate.explain import advice
 from curate.verdicts import JudgedTable
+from shared import terminal
 from shared.index import SCORE
 
 
@@ -44,6 +45,8 @@ class Summary:
     """Split -> kept clips."""
     evaluation: dict[str, list[str]] = field(default_factory=dict)
     """`general` and `complex`: clip ids."""
+    composition: dict[str, list[dict[str, Any]]] = field(default_factory=dict)
+    """Facet -> its largest groups, before and after; see `curate.facets.Composition`."""
     newly_kept: int | None = None
     """Compared with the selection that was there; None: there was none."""
     newly_dropped: int | None = None
@@ -89,7 +92,7 @@ class Summary:
     def kept_hours(self) -> float:
         return sum(self.kept_frames[fps] / fps for fps in sorted(self.kept_frames)) / 3600
 
-    def lines(self) -> list[str]:
+    def lines(self, out: str = "OUT") -> list[str]:
         """The run statistics, for a terminal."""
         annotated = self.status["annotated"]
         lines = [f"{self.found} clips found: " + ", ".join(f"{n} {name}" for name, n in sorted(self.status.items()))]
@@ -100,10 +103,12 @@ class Summary:
             lines.append(f"  {number} rejected by {gate}" + (f": {help_}" if (help_ := advice(gate)) else ""))
         lines += [f"  {n} flagged by {gate}" for gate, n in self.flagged_by.most_common()]
         lines += ["splits: " + ", ".join(f"{n} {name}" for name, n in sorted(self.split.items()))] if self.kept else []
-        if self.kept and not self.kept_captions:
-            lines += [
-                "no kept clip has a caption: a model will not learn to follow prompts; a list with the column `caption` adds them"
-            ]
+        if self.kept_captions < self.kept:
+            lack = f"{self.kept - self.kept_captions} of the kept clips lack a caption"
+            lack = (
+                lack if self.kept_captions else "no kept clip has a caption: a model will not learn to follow prompts"
+            )
+            lines += [f"{lack}; `{terminal.command('worldreel', 'caption', out)}` writes them"]
         if self.newly_kept is not None:
             lines += [f"against the selection before: {self.newly_kept} newly kept, {self.newly_dropped} newly dropped"]
         return lines

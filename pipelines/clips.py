@@ -1,8 +1,12 @@
-"""`worldreel clips`: the clips of a run, one per line."""
+"""`worldreel clips`: the clips of a run, one per line: all of them, or those that a search finds."""
 
 import json
+import sys
 from collections.abc import Iterator
 from typing import Any
+
+import numpy as np
+import pyarrow as pa
 
 from shared import files, shards, terminal
 
@@ -15,6 +19,54 @@ def show(out: str, *, kept: bool = False, reason: str | None = None, as_json: bo
         else:
             facts = (clip["clip_id"], f"{clip['verdict']:<9}", clip["source"] or "-", "; ".join(clip["reasons"]))
             print(terminal.plain("  ".join(facts)))
+
+
+def search(
+    out: str, *, text: str | None, like: str | None, top: int, kept: bool, reason: str | None, as_json: bool
+) -> None:
+    """Print the clips that are most similar to the text, or to the clip `like`: id, cosine similarity, source and caption."""
+    from curate.search import nearest
+    from curate.sorted_rows import hash_texts
+
+    if text is not None and like is not None:
+        raise ValueError("--search and --like are both given, expected one of them")
+    wanted = None
+    if kept or reason is not None:
+        ids = (clip["clip_id"] for clip in list_clips(out, kept=kept, reason=reason))
+        wanted = np.sort(hash_texts(pa.array(ids, pa.string())))
+
+    def is_wanted(ids: pa.ChunkedArray) -> np.ndarray:
+        is_other = ids.to_numpy() != like
+        if wanted is None:
+            return is_other
+        hashes = hash_texts(ids)
+        return is_other & (np.searchsorted(wanted, hashes, "right") > np.searchsorted(wanted, hashes))
+
+    matches = nearest(out, _query(out, text, like), top, is_wanted)
+    for clip in matches.rows.to_pylist():
+        facts = (clip["clip_id"], f"{clip['similarity']:.3f}", clip["source"] or "-", clip["caption"] or "")
+        print(json.dumps(clip, ensure_ascii=False) if as_json else terminal.plain("  ".join(facts)))
+    if matches.num_without:
+        print(f"not searched: {matches.num_without} without an embedding; {_how_to_embed(out)}", file=sys.stderr)
+
+
+def _query(out: str, text: str | None, like: str | None) -> np.ndarray:
+    from annotate.text.embedding import Embedding, Encoder
+    from curate.find import find_row
+    from pipelines.describing import model_of_run
+
+    if like is not None:
+        if not (embedding := find_row(out, like)["embedding"]):
+            raise ValueError(f"{out}: clip {like} has no embedding; {_how_to_embed(out)}")
+        return np.array(embedding, np.float32)
+    shards.folder_of(out)  # refuses a folder that does not exist
+    if not isinstance(model := model_of_run(out, "embedding"), Embedding):
+        raise ValueError(f"{out}: has no embeddings to search; {_how_to_embed(out)}")
+    return Encoder(model.changed(gpus=0)).of_text(text or "")
+
+
+def _how_to_embed(out: str) -> str:
+    return f"run `{terminal.command('worldreel', 'embed', out)}`"
 
 
 def list_clips(out: str, *, kept: bool = False, reason: str | None = None) -> Iterator[dict[str, Any]]:

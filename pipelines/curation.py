@@ -19,7 +19,7 @@ def curate(out: str, recipe: CurateRecipe, *, dry_run: bool = False, explain: st
         print(explain_clip(out, explain, recipe))
         return None
     summary = select(out, recipe, dry_run=dry_run)
-    print("\n".join(map(terminal.plain, summary.lines())))
+    print("\n".join(map(terminal.plain, summary.lines(out))))
     if dry_run:
         return summary
     page = _write_report(out, summary, recipe)

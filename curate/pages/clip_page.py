@@ -13,7 +13,7 @@ from jaxtyping import UInt8
 from markupsafe import Markup
 
 from curate.config import CurateRecipe
-from curate.explain import ExplainedScore, explained_checks, plain_reasons, plain_verdict
+from curate.explain import ExplainedScore, explained_checks, object_words, plain_reasons, plain_verdict
 from curate.pages.cloud import Cloud, cloud
 from shared import codecs, pictures, terminal
 from shared.clip import AnnotatedClip
@@ -160,6 +160,9 @@ def _clip_table(row: Mapping[str, Any]) -> list[tuple[str, str]]:
         ("source", row["source"]),
         ("frames", f"{row['num_frames']} at {row['fps']:g} a second, {row['width']} × {row['height']}"),
         ("caption", row["caption"]),
+        ("caption by", row.get("caption_source")),
+        ("camera motion", ", ".join(row.get("camera_motion") or ())),
+        ("object motion", ", ".join(object_words(row.get("object_motion") or ()))),
         ("licence", row["licence"] or "unknown"),
         ("id", row["clip_id"]),
     ]

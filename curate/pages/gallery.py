@@ -10,10 +10,11 @@ from itertools import chain, zip_longest
 from typing import Any
 
 from curate.config import CurateRecipe
-from curate.explain import plain_reasons, plain_verdict
+from curate.explain import object_words, plain_reasons, plain_verdict
 from curate.find import index_rows
 from curate.pages import clip_page
 from shared import codecs, files, shards
+from shared.index import WORDS
 
 MOST_ROWS = 20_000
 """Rows of the selection that are searched for the gallery's clips. They are in the order of a hash: the first are a fair sample."""
@@ -39,6 +40,11 @@ class Card:
     """What the reasons begin with, for the filter."""
     reasons: Mapping[str, str]
     """In plain words, with the scores that cause them."""
+    caption: str
+    camera_motion: list[str]
+    object_motion: list[str]
+    """Class and direction of each dynamic instance, as far as they are known."""
+    classes: list[str]
     shape: str
     """Width and height, as CSS writes a ratio."""
     picture: str | None = None
@@ -63,6 +69,7 @@ def cards(out_uri: str, recipe: CurateRecipe) -> list[Card]:
 
 
 def _card(row: Mapping[str, Any], picture: str | None, damage: str) -> Card:
+    instances = row["object_motion"] or ()
     return Card(
         clip_id=row["clip_id"],
         source=row["source"] or "",
@@ -71,6 +78,10 @@ def _card(row: Mapping[str, Any], picture: str | None, damage: str) -> Card:
         verdict=plain_verdict(row),
         gates=tuple(dict.fromkeys(reason.partition(":")[0] for reason in row["reasons"])),
         reasons=plain_reasons(row["reasons"]),
+        caption=row["caption"] or "",
+        camera_motion=row["camera_motion"] or [],
+        object_motion=object_words(instances),
+        classes=sorted({instance["class"] for instance in instances} - {""}),
         shape=f"{row['width'] or 1} / {row['height'] or 1}",
         picture=picture,
         labels=bool(row["parts"]),
@@ -84,6 +95,7 @@ def _sample(out_uri: str, number: int) -> list[dict[str, Any]]:
 
     rows: list[dict[str, Any]] = []
     columns = ["clip_id", "source", "keep", "outcome", "reasons", "width", "height", "work_key", "shard", "parts"]
+    columns += ["caption", *WORDS.names]
     with files.open_input(files.join(out_uri, "selection.parquet")) as file:
         for batch in parquet.ParquetFile(file).iter_batches(1000, columns=columns):
             rows += batch.to_pylist()

@@ -8,10 +8,8 @@ try { reviews = JSON.parse(localStorage.getItem(place)) ?? {}; } catch { /* a br
 
 function filter() {
   for (const article of articles) {
-    article.hidden = filters.some(({ name, value }) => {
-      const own = article.dataset[name];
-      return value && (name === "reason" ? !own.split(" ").includes(value) : own !== value);
-    });
+    const lists = JSON.parse(article.dataset.lists);
+    article.hidden = filters.some(({ name, value }) => value && !(lists[name] ?? [article.dataset[name]]).includes(value));
   }
   if ($("more") && filters.some(({ value }) => value)) $("more").open = true;
   $("shown").textContent = `${articles.filter((article) => !article.hidden).length} clips`;

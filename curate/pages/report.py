@@ -1,6 +1,7 @@
 """The page that explains a selection: a gallery to review, the run statistics, and every score with its limits."""
 
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
 
 from markupsafe import Markup
 
@@ -16,6 +17,12 @@ from shared.config import dump
 
 Bar = tuple[str, str, int, float, str]
 """Text, a note beside it, number of clips, percent, color."""
+_FACETS = {
+    "camera_motion": "Largest camera motion",
+    "object_motion": "Amount of object motion",
+    "class": "Class of the largest dynamic instance",
+    "source": "Source video",
+}
 
 
 def page(
@@ -38,6 +45,9 @@ def page(
         cards=cards,
         reasons={gate: complaint(gate) for gate in sorted({gate for card in cards for gate in card.gates})},
         sources=sorted({card.source for card in cards if card.source}),
+        camera_words=sorted({word for card in cards for word in card.camera_motion}),
+        classes=sorted({name for card in cards for name in card.classes}),
+        composition=[(_FACETS[facet], _shares(groups)) for facet, groups in summary.composition.items()],
         marks=list(zip(MARKS, "kxdcm")),
         statistics=[("From found to kept", "", _steps(summary)), dropped, doubtful],
         tables=[("Data sets", summary.kept_of), ("Splits", summary.split)],
@@ -47,6 +57,15 @@ def page(
         recipe=dump(recipe),
         command=terminal.command,
     )
+
+
+def _shares(groups: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """The groups of a facet with their percentages of the annotated clips (`before`) and of what is drawn in training (`after`)."""
+    annotated, weight = (sum(group[name] for group in groups) or 1 for name in ("annotated", "weight"))
+    return [
+        {**group, "before": 100 * group["annotated"] / annotated, "after": 100 * group["weight"] / weight}
+        for group in groups
+    ]
 
 
 def _duration(hours: float) -> tuple[str, str]:

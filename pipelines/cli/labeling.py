@@ -13,8 +13,11 @@ from pipelines.cli.common import (
     SetCurate,
     Source,
     app,
+    set_option,
 )
 from shared import terminal
+
+Inline = Annotated[bool, typer.Option("--inline", help="Work in this process, for debugging.")]
 
 
 @app.command()
@@ -29,7 +32,7 @@ def annotate(
     ] = "auto",
     set_: SetAnnotate = [],  # noqa: B006
     address: Address = None,
-    inline: Annotated[bool, typer.Option("--inline", help="Annotate in this process, for debugging.")] = False,
+    inline: Inline = False,
     retry: Annotated[
         str | None,
         typer.Option(
@@ -44,7 +47,7 @@ def annotate(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only print the stages that would run.")] = False,
 ) -> None:
     """Cut videos into clips, label them, and write WebDataset shards. Run it again to continue where it stopped."""
-    from pipelines import annotation, recipes
+    from pipelines import annotation, describing, recipes
 
     base: Any = recipe
     if recipe == "auto":
@@ -58,6 +61,34 @@ def annotate(
         print(describe(config.plan))
         return
     print(annotation.annotate(source, out, config, inline=inline, address=address, retry=retry, redo=redo, limit=limit))
+    describing.report_missing(out, config.plan)
+
+
+@app.command()
+def caption(
+    out: Out,
+    set_: Annotated[list[str], set_option("caption.kind=server", "annotate --recipe open")] = [],  # noqa: B006
+    address: Address = None,
+    inline: Inline = False,
+    redo: Annotated[bool, typer.Option("--redo", help="Also replace captions that a model wrote.")] = False,
+) -> None:
+    """Write a caption for each clip of a run that has none. No label changes. Run it again to resume."""
+    from pipelines import describing
+
+    describing.add(out, "caption", set_, address=address, inline=inline, redo=redo)
+
+
+@app.command()
+def embed(
+    out: Out,
+    set_: Annotated[list[str], set_option("embedding.model=NAME")] = [],  # noqa: B006
+    address: Address = None,
+    inline: Inline = False,
+) -> None:
+    """Give each clip of a run an embedding, for `clips --search` and so that `curate` finds copies. Run it again to resume."""
+    from pipelines import describing
+
+    describing.add(out, "embedding", set_, address=address, inline=inline)
 
 
 @app.command()

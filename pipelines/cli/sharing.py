@@ -21,12 +21,18 @@ def clips(
     out: Out,
     kept: Annotated[bool, typer.Option("--kept", help="Only clips that curate kept.")] = False,
     reason: Annotated[str | None, typer.Option(help="Only clips with this text in one of their reasons.")] = None,
+    search: Annotated[str | None, typer.Option(help="List the clips that best match this description.")] = None,
+    like: Annotated[str | None, typer.Option(help="List the clips that are most like the one with this id.")] = None,
+    top: Annotated[int, typer.Option(min=1, help="How many clips --search and --like list.")] = 10,
     json_: Annotated[bool, typer.Option("--json", help="Print one JSON object per line.")] = False,
 ) -> None:
-    """List the clips of a run: id, verdict, source, reasons."""
+    """List the clips of a run: id, verdict, source, reasons. --search and --like need embeddings: see `worldreel embed`."""
     from pipelines import clips as clips_
 
-    clips_.show(out, kept=kept, reason=reason, as_json=json_)
+    if search is None and like is None:
+        clips_.show(out, kept=kept, reason=reason, as_json=json_)
+    else:
+        clips_.search(out, text=search, like=like, top=top, kept=kept, reason=reason, as_json=json_)
 
 
 @app.command(rich_help_panel=INSPECT)

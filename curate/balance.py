@@ -1,0 +1,38 @@
+"""Balances a selection: caps drop the clips beyond a number in each group, and weights make groups equally frequent."""
+
+from collections.abc import Sequence
+
+import numpy as np
+from jaxtyping import Bool, Float64, UInt64
+
+Groups = UInt64[np.ndarray, " N"]
+"""A hash of each clip's group."""
+
+ROUNDS = 20
+
+
+def beyond_cap(groups: Groups, max_clips: int) -> Bool[np.ndarray, " N"]:
+    """Of clips that are ordered best first: True for those that come after the first `max_clips` of their group."""
+    order = np.argsort(groups, kind="stable")
+    by_group = groups[order]
+    beyond = np.empty(len(groups), bool)
+    beyond[order] = np.arange(len(groups)) - np.searchsorted(by_group, by_group) >= max_clips
+    return beyond
+
+
+def factors(
+    weights: Float64[np.ndarray, " N"], facets: Sequence[Groups], max_factor: float
+) -> Float64[np.ndarray, " N"]:
+    """What to multiply the weights with, so that all groups of each facet have the same total (iterative proportional fitting).
+
+    The sum of the weights stays. No factor exceeds `max_factor`, so very small groups stay less frequent.
+    """
+    codes = [np.unique(groups, return_inverse=True)[1] for groups in facets]
+    factor, total = np.ones(len(weights)), weights.sum()
+    for _ in range(ROUNDS):
+        for code in codes:
+            sums = np.bincount(code, weights * factor)
+            factor = np.minimum(factor * (total / len(sums) / sums)[code], max_factor)
+    for _ in range(ROUNDS):  # what the limit withholds from small groups goes to the others
+        factor = np.minimum(factor * total / (weights * factor).sum(), max_factor)
+    return factor

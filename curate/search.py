@@ -1,0 +1,57 @@
+"""Finds the clips whose embeddings are nearest to a query. It is exact, and holds one index at a time in memory."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from jaxtyping import Bool, Float32, Int64
+
+from shared import shards
+
+
+@dataclass(frozen=True)
+class Matches:
+    rows: pa.Table
+    """`clip_id`, `source`, `caption` and `similarity` (the cosine), the most similar clip first."""
+    num_without: int
+    """Annotated clips that could not be compared, because they have no embedding."""
+
+
+def embeddings(table: pa.Table) -> tuple[Int64[np.ndarray, " M"], Float32[np.ndarray, "M E"]]:
+    """The rows of an index that have an embedding, and their embeddings. Raises ValueError if they differ in size."""
+    column = table["embedding"].combine_chunks()
+    sizes = pc.list_value_length(column).fill_null(0).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
+    rows, size = np.flatnonzero(sizes), int(sizes.max(initial=0))
+    check_size(int(sizes[rows].min(initial=size)), size)
+    return rows, column.flatten().to_numpy().reshape(len(rows), size)
+
+
+def check_size(found: int, expected: int) -> None:
+    if found != expected:
+        raise ValueError(
+            f"embeddings have {found} and {expected} dimensions, expected those of one model; "
+            "`worldreel annotate --redo` with one embedding.model replaces them"
+        )
+
+
+def nearest(
+    out_uri: str,
+    query: Float32[np.ndarray, " E"],
+    count: int,
+    is_wanted: Callable[[pa.ChunkedArray], Bool[np.ndarray, " N"]],
+) -> Matches:
+    """The `count` clips that are most similar to the query, among those whose ids are wanted."""
+    columns = ["clip_id", "source", "caption"]
+    best = pa.schema([*((name, pa.string()) for name in columns), ("similarity", pa.float32())]).empty_table()
+    num_without = 0
+    for table in shards.iter_index(out_uri, [*columns, "status", "embedding"]):
+        rows, vectors = embeddings(table)
+        num_without += table["status"].to_pylist().count("annotated") - len(rows)
+        if len(rows):
+            check_size(vectors.shape[1], len(query))
+            found = table.select(columns).take(rows).append_column("similarity", pa.array(vectors @ query))
+            found = pa.concat_tables([best, found.filter(is_wanted(found["clip_id"]))])
+            best = found.take(pc.sort_indices(found, [("similarity", "descending"), ("clip_id", "ascending")])[:count])  # pyright: ignore
+    return Matches(best, num_without)

@@ -1,0 +1,114 @@
+"""Captions by a server and by transformers. A model that fails costs the caption only."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+
+from annotate.text import server as client
+from annotate.text.transformers import TransformersCaptioner
+from pipelines.recipes import annotate_recipe
+from shared import shards
+from tests import labeling, scene
+from tests.text_models import WORDS, ChatServer, chat_server, completion, save_captioner
+
+FRAMES = np.full((2, 32, 48, 3), 100, np.uint8)
+
+
+@pytest.fixture
+def server() -> Iterator[ChatServer]:
+    with chat_server() as running:
+        yield running
+
+
+@pytest.fixture
+def waits(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    """The client's clock advances only when it sleeps."""
+    slept: list[float] = []
+    monkeypatch.setattr(client, "time", SimpleNamespace(sleep=slept.append, monotonic=lambda: sum(slept)))
+    return slept
+
+
+def load(server: ChatServer, *options: str):
+    return annotate_recipe("embedded", [*server.options, *options]).caption.load_model()
+
+
+def test_the_server_gets_frames_prompt_and_key(server: ChatServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("OPENAI_API_KEY", "sesame\n")
+    found = load(server, "caption.prompt=Say it", "caption.weights_licence=MIT")(FRAMES)
+    assert found == {"caption": "2 images of brightness 100.", "caption_source": "seer (licence: MIT)"}
+    (request,) = server.requests
+    assert (request["path"], request["model"]) == ("/v1/chat/completions", "seer")
+    assert request["authorization"] == "Bearer sesame"
+    assert request["messages"][0]["content"][-1] == {"type": "text", "text": "Say it"}
+
+
+def test_a_busy_server_is_waited_for(server: ChatServer, waits: list[float]) -> None:
+    server.script = [(503, ""), (429, ""), (500, "")]
+    assert load(server)(FRAMES)["caption"]
+    assert waits == [0.5, 3.0, 2.0]
+
+
+def test_a_server_that_stays_down_is_waited_for_once(server: ChatServer, waits: list[float]) -> None:
+    describe, server.script = load(server, "caption.patience_s=3"), [(503, "")] * 6
+    for _ in range(3):
+        with pytest.raises(ValueError, match="answered 503"):
+            describe(FRAMES)
+    assert sum(waits) == 3
+    assert describe(FRAMES)["caption"]
+
+
+@pytest.mark.parametrize(
+    ("reply", "words"),
+    [
+        ((401, "wrong key sesame"), "401 'wrong key \\*\\*\\*'; check OPENAI_API_KEY"),
+        ((200, "<html>"), "expected a chat completion"),
+        (completion(None), "no text"),
+        (completion("<think>Well, ", "length"), "no text"),
+    ],
+)
+def test_a_refusal_is_final_and_hides_the_key(
+    server: ChatServer, monkeypatch: pytest.MonkeyPatch, reply: tuple[int, str], words: str
+) -> None:
+    monkeypatch.setenv("OPENAI_API_KEY", "sesame")
+    server.script = [reply]
+    with pytest.raises(ValueError, match=words):
+        load(server)(FRAMES)
+    assert len(server.requests) == 1
+
+
+def test_an_answer_that_was_cut_off_ends_with_its_last_sentence(server: ChatServer) -> None:
+    server.script = [completion("<think>Hm.</think> A dog\n runs. It is 1.5 m", "length")]
+    assert load(server)(FRAMES)["caption"] == "A dog runs."
+
+
+@pytest.mark.parametrize("url", ["127.0.0.1/v1", "http://me:word@127.0.0.1/v1"])
+def test_an_address_needs_a_scheme_and_holds_no_password(url: str) -> None:
+    with pytest.raises(ValueError, match=r"caption\.url"):
+        annotate_recipe("embedded", ["caption.kind=server", "caption.model=seer", f"caption.url={url}"])
+
+
+def test_the_users_caption_wins(server: ChatServer) -> None:
+    runner, clip = labeling.runner(*server.options), scene.tiny()
+    assert (runner(clip).caption, server.requests) == (clip.caption, [])
+    assert runner(clip.with_(caption="")).caption.startswith("3 images")
+    assert "unknown" in runner.licences(clip.with_(caption="")) - runner.licences(clip)
+
+
+def test_models_that_cannot_be_loaded_cost_no_label(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    options = [f"{key}={{kind: transformers, model: {tmp_path}}}" for key in ("caption", "embedding")]
+    row = shards.index_row(labeling.label(scene.tiny().with_(caption=""), *options))
+    assert (row["caption"], row["embedding"]) == ("", None)
+    assert "depth" in row["annotators"]
+    assert caplog.text.count("transformers cannot load it") == 2
+
+
+@pytest.mark.parametrize("family", ["smolvlm", "llava"])
+def test_a_model_of_transformers_answers_without_the_prompt(tmp_path: Path, family: str) -> None:
+    save_captioner(tmp_path, family)
+    found = TransformersCaptioner(model=str(tmp_path), prompt="a dog " * 9, max_tokens=4).load_model()(FRAMES)
+    assert 1 <= len(found["caption"].split()) <= 4
+    assert set(found["caption"].replace(".", " ").split()) <= set(WORDS)
+    assert found["caption_source"] == f"{tmp_path} (licence: unknown)"
