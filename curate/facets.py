@@ -62,11 +62,12 @@ class Composition:
         """Takes decided rows."""
         table = table.select(["keep", "weight", *map(column, FACETS)]).filter(table["annotated"])
         for facet, counts in self._counts.items():
-            sums = [("keep", "count"), ("keep", "sum"), ("weight", "sum")]
-            for row in table.group_by(column(facet), use_threads=False).aggregate(sums).to_pylist():
-                name = row[column(facet)]
-                count = counts[name if name in counts or len(counts) < MOST_COUNTED else ""]
-                count.update(annotated=row["keep_count"], kept=row["keep_sum"], weight=row["weight_sum"])
+            names = table[column(facet)]
+            counted = list(dict.fromkeys([*counts, *names.unique()[:MOST_COUNTED].to_pylist()]))[:MOST_COUNTED]
+            names = pc.if_else(pc.is_in(names, pa.array(counted, pa.string())), names, "")  # pyright: ignore
+            by_name = table.append_column("name", names).group_by("name", use_threads=False)
+            for row in by_name.aggregate([("keep", "count"), ("keep", "sum"), ("weight", "sum")]).to_pylist():
+                counts[row["name"]].update(annotated=row["keep_count"], kept=row["keep_sum"], weight=row["weight_sum"])
 
     def largest(self) -> dict[str, list[dict[str, Any]]]:
         """By facet, the largest groups with their `name`, `annotated` and `kept` clips and summed `weight`; then all others."""
