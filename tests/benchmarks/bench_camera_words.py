@@ -3,8 +3,8 @@
     python tests/benchmarks/bench_camera_words.py OUT SETS    # an annotated run of videos NAME.mp4, with SETS/NAME/truth.npz
     python tests/benchmarks/bench_camera_words.py             # renders the test scenes and labels them with `embedded`
 
-`truth.npz` has `frames`, `world_from_cam`, `K` and perhaps `depth_frames` and `depth`. Without depth, the run's own is scaled to the
-true trajectory. A clip agrees if the largest motion of each side is among the words of the other.
+`truth.npz` has `frames`, `world_from_cam`, `K` and perhaps `depth_frames` and `depth`. Without depth, the run's own is scaled to
+the true trajectory. A clip agrees if the largest motion of each side is among the words of the other.
 """
 
 import sys

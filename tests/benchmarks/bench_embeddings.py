@@ -1,7 +1,7 @@
 """Search and duplicates on synthetic embeddings: `python tests/benchmarks/bench_embeddings.py FOLDER CLIPS`.
 
-The first call writes the indexes into FOLDER, the second one measures. Clips have 768 dimensions and lie around 2,000 topics, with a
-cosine of 0.5 between topics and of 0.8 within one. Every twentieth clip is a copy of the one before it, at a cosine of 0.96.
+The first call writes the indexes into FOLDER, the second one measures. Clips have 768 dimensions and lie around 2,000 topics, with
+a cosine of 0.5 between topics and of 0.8 within one. Every twentieth clip is a copy of the one before it, at a cosine of 0.96.
 """
 
 import sys
