@@ -22,13 +22,13 @@ NOTICE = (
 )
 ACADEMIC = "GeometryCrafter academic, research and education only"
 STABILITY = "Stability AI Community License"
-CRAFTER_FILES = {
+CRAFTER_FILES: dict[str, Any] = {
     "source": "TencentARC/GeometryCrafter",
     "revision": "2e8eeeecd205018f0937e05f711011505ab61573",
     "licence": ACADEMIC,
     "notice": NOTICE,
 }
-SVD_FILES = {
+SVD_FILES: dict[str, Any] = {
     "source": "stabilityai/stable-video-diffusion-img2vid-xt",
     "revision": "9e43909513c6714f1bc78bcb44d96e733cd242aa",
     "licence": STABILITY,
