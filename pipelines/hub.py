@@ -23,7 +23,10 @@ def repository(dest: str, kind: Kind) -> str | None:
 
 
 def create(name: str, kind: Kind, *, private: bool) -> None:
-    """Make the repository, unless it exists. Done before any other work, because it shows whether the hub will take the rest."""
+    """Make the repository, unless it exists. Done before any other work, because it shows whether the hub will take the rest.
+
+    Raises ValueError if it should be private but exists and is public.
+    """
     from huggingface_hub import HfApi, constants, get_token
 
     if not constants.HF_HUB_OFFLINE and get_token() is None:
@@ -32,6 +35,11 @@ def create(name: str, kind: Kind, *, private: bool) -> None:
         )
     with _explained(name):
         HfApi().create_repo(name, repo_type=kind, private=private or None, exist_ok=True)
+        if private and not HfApi().repo_info(name, repo_type=kind).private:
+            raise ValueError(
+                f"{name}: exists on the hub and is public, but --private was given: make it private in its settings there, "
+                "or choose another name"
+            )
 
 
 def upload(folder: str | Path, name: str, kind: Kind, extra: Mapping[str, bytes] = {}) -> None:

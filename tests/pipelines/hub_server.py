@@ -26,6 +26,8 @@ class Hub(ThreadingHTTPServer):
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.accepts = 1_000_000
         """So many more large files, until it answers that it is out of space."""
+        self.private = set[str]()
+        """Names of the private repositories."""
         (folder / "objects").mkdir(parents=True)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
@@ -54,7 +56,8 @@ class _Request(BaseHTTPRequestHandler):
         if found := re.fullmatch(r"/api/(\w+)/([^/]+/[^/]+)(/revision/[^/]+)?", path):
             if (repository := self.repository(*found.groups()[:2])) is not None:
                 siblings = [{"rfilename": file["path"]} for file in self.tree(repository) if file["type"] == "file"]
-                self.answer(200, {"id": found[2], "sha": self.sha(repository), "siblings": siblings, "tags": []})
+                facts = {"id": found[2], "sha": self.sha(repository), "private": found[2] in self.server.private}
+                self.answer(200, facts | {"siblings": siblings, "tags": []})
         elif found := re.fullmatch(r"/api/(\w+)/([^/]+/[^/]+)/tree/[^/]+/?(.*)", path):
             if (repository := self.repository(*found.groups()[:2])) is not None:
                 recursive = parse_qs(urlsplit(self.path).query).get("recursive", [""])[0].lower() == "true"
@@ -81,7 +84,10 @@ class _Request(BaseHTTPRequestHandler):
             asked = json.loads(body)
             kind = asked.get("type") or "model"
             name = f"{asked['organization']}/{asked['name']}"
-            (self.server.folder / f"{kind}s" / name).mkdir(parents=True, exist_ok=True)
+            folder = self.server.folder / f"{kind}s" / name
+            if not folder.exists() and (asked.get("private") or asked.get("visibility") == "private"):
+                self.server.private.add(name)
+            folder.mkdir(parents=True, exist_ok=True)
             self.answer(200, {"url": f"{self.server.url}/{'datasets/' * (kind == 'dataset')}{name}"})
         elif path == "/api/validate-yaml":
             self.answer(200, {"errors": [], "warnings": []})

@@ -17,6 +17,7 @@ import scene
 from command import refusal, worldreel
 
 from pipelines import publishing, training
+from pipelines.hub import create
 from shared import shards
 
 pytestmark = pytest.mark.filterwarnings("ignore:Use 'content:DeprecationWarning")  # the client's own
@@ -149,3 +150,13 @@ def test_a_refusal_says_what_to_do(hub: hub_server.Hub, out: str, monkeypatch: p
     monkeypatch.setattr(huggingface_hub.constants, "HF_HUB_OFFLINE", True)
     assert "HF_HUB_OFFLINE is set" in refusal("publish", out, dest)
     assert not Path(out, "published").exists()
+
+
+@pytest.mark.parametrize("kind", ["dataset", "model"])
+def test_private_is_refused_for_a_repository_that_is_public(hub: hub_server.Hub, kind: Any) -> None:
+    for _ in range(2):  # an upload is resumed by the same command
+        create("me/hidden", kind, private=True)
+    assert hub.private == {"me/hidden"}
+    create("me/open", kind, private=False)
+    with pytest.raises(ValueError, match="me/open: exists on the hub and is public, but --private was given"):
+        create("me/open", kind, private=True)
