@@ -3,7 +3,7 @@
 #
 #     sbatch --nodes=4 --gpus-per-node=1 pipelines/slurm.sh videos out --recipe open
 #
-# OUT is on a disk that all machines share, or in a bucket. If the job ends before the work, submit it again: it goes on.
+# OUT is on a disk that all machines share, or in a bucket. If the job ends before the work, submit it again: it resumes.
 
 #SBATCH --job-name=worldreel
 #SBATCH --ntasks-per-node=1
@@ -13,6 +13,15 @@
 set -euo pipefail
 ray get-auth-token --generate >/dev/null  # in the home folder, where every machine finds it
 head=$(scontrol show hostnames "$SLURM_JOB_NODELIST" | head -n 1)
+export RAY_SYMMETRIC_RUN_CLUSTER_WAIT_TIMEOUT=${RAY_SYMMETRIC_RUN_CLUSTER_WAIT_TIMEOUT:-600}  # seconds; Ray's 30 are often too few
+# symmetric-run exits with 0 if Ray fails to start, so the command removes this file to show that it has succeeded
+unfinished=$(mktemp "$HOME/.worldreel-job.XXXXXX")
+trap 'rm -f "$unfinished"' EXIT
 # starts Ray everywhere, and the command after the dashes on the first machine
 srun bash -c 'ulimit -n "$(ulimit -Hn)"; exec ray symmetric-run "$@"' ray \
-  --address "$head:${RAY_PORT:-6379}" --min-nodes "$SLURM_JOB_NUM_NODES" -- worldreel annotate "$@" --address auto
+  --address "$head:${RAY_PORT:-6379}" --min-nodes "$SLURM_JOB_NUM_NODES" \
+  -- bash -c 'worldreel annotate "$@" --address auto && rm "$0"' "$unfinished" "$@"
+if [[ -e $unfinished ]]; then
+  echo "worldreel annotate did not run to its end: see Ray's messages above, then submit the job again" >&2
+  exit 1
+fi
