@@ -6,6 +6,8 @@ from typing import Any
 from pipelines.engine import ray_pool
 
 _PATIENCE_S = 120.0
+_SHOW_GPUS = {"RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0"}
+"""Without this, older versions of Ray hide a machine's GPUs from a task that reserves none."""
 
 
 def ask(address: str, question: Callable[..., list[str]], *arguments: Any) -> dict[str, list[str]]:
@@ -18,7 +20,8 @@ def ask(address: str, question: Callable[..., list[str]], *arguments: Any) -> di
         for node in filter(lambda node: node["Alive"], ray.nodes()):
             resources = node["Resources"]
             task = ray.remote(num_cpus=0, max_retries=0)(question).options(
-                scheduling_strategy=NodeAffinitySchedulingStrategy(node["NodeID"], soft=False)
+                scheduling_strategy=NodeAffinitySchedulingStrategy(node["NodeID"], soft=False),
+                runtime_env={"env_vars": _SHOW_GPUS},
             )
             name = f"{node['NodeManagerHostname']} ({node['NodeManagerAddress']})"
             calls[name] = task.remote(resources.get("CPU", 0), resources.get("GPU", 0), *arguments)
