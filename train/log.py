@@ -275,7 +275,11 @@ def _gif(mp4: Path) -> tuple[bytes, int, int]:
 
 
 class _WandB:
-    """Writes to W&B. The name of its run is kept in RUN, so that a resumed training goes on there."""
+    """Writes to W&B. The name of its run is kept in RUN, so that a resumed training continues there.
+
+    The step is logged as a metric and used as the x axis. W&B's own step cannot go back to a checkpoint: it would drop everything
+    up to the step of the crash.
+    """
 
     def __init__(self, run: Path, project: str) -> None:
         import wandb  # pyright: ignore[reportMissingImports]
@@ -285,16 +289,17 @@ class _WandB:
             name.write_text(uuid.uuid4().hex)
         self._wandb = wandb
         self._session = wandb.init(project=project, name=run.name, dir=str(run), id=name.read_text(), resume="allow")
+        self._session.define_metric("*", step_metric="step")
 
     def metrics(self, step: int, record: Record) -> None:
-        self._session.log(dict(record), step=step)
+        self._session.log({**record, "step": step})
 
     def videos(self, step: int, clips: Sequence[tuple[str, Path]]) -> None:
         videos = {
             f"clips/{number}": self._wandb.Video(str(path), caption=prompt, format="mp4")
             for number, (prompt, path) in enumerate(clips)
         }
-        self._session.log(videos, step=step)
+        self._session.log({**videos, "step": step})
 
     def close(self) -> None:
         self._session.finish()

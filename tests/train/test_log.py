@@ -2,6 +2,7 @@
 
 import io
 import json
+from contextlib import closing
 from importlib.util import find_spec
 
 import cv2
@@ -121,6 +122,17 @@ def test_wandb_goes_on_with_the_same_run(tmp_path, monkeypatch):
     sessions = list((tmp_path / "run" / "wandb").glob(f"offline-run-*/run-{name}.wandb"))
     assert len(sessions) == 2
     assert len(list(sessions[0].parent.rglob("*.mp4"))) == 1
+
+
+def test_wandb_takes_steps_that_are_done_again(tmp_path, monkeypatch):
+    """As after a crash, when training resumes from an earlier checkpoint."""
+    wandb = pytest.importorskip("wandb")
+    monkeypatch.setenv("WANDB_MODE", "offline")
+    config = Logging(bar=False, tensorboard=False, wandb="project")
+    with closing(Log(tmp_path, config, first_step=0, last_step=9, writes=True)) as log:
+        for step, loss in ((5, 2.0), (6, 1.5), (3, 1.0)):
+            log.metrics(step, {"loss.total": loss})
+        assert (wandb.run.summary["step"], wandb.run.summary["loss.total"]) == (3, 1.0)
 
 
 def test_wandb_that_cannot_be_is_one_sentence(monkeypatch):
