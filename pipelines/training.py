@@ -61,7 +61,12 @@ def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any
     base = recipe.model.base
     if base in (*bases.FREE, bases.ROOMS):
         return []
-    path = snapshot.find(base, download=fetched)
+    try:
+        path = snapshot.fetch(base, local_files_only=not fetched)
+    except OSError as error:
+        if fetched:
+            raise ValueError(f"{base}: could not be downloaded ({str(error).splitlines()[0]})") from None
+        path = None
     files = [file for pattern in snapshot.PATTERNS for file in path.glob(pattern)] if path else []
     return [
         {

@@ -11,6 +11,7 @@ import torch
 from jaxtyping import Float, Float64, Int64
 from torch import Tensor, nn
 
+from train.bases import snapshot
 from train.config import ModelConfig, TextConfig
 from train.data.noise import Noise
 from train.models import latents
@@ -150,20 +151,22 @@ def pretrained(kind: Any, folder: str | Path, subfolder: str, dtype: torch.dtype
 
     On the device `meta` the weights of a network are not read. Raises ValueError if the part does not exist.
     """
+    config_only = dtype is not None and torch.get_default_device().type == "meta"
     with _explain_missing(folder, subfolder):
+        path = str(snapshot.fetch(folder, [f"{subfolder}/{'config.json' if config_only else '*'}"]))
         if dtype is None:
-            return kind.from_pretrained(str(folder), subfolder=subfolder)
-        if torch.get_default_device().type != "meta":
-            return kind.from_pretrained(str(folder), subfolder=subfolder, torch_dtype=dtype)
+            return kind.from_pretrained(path, subfolder=subfolder)
+        if not config_only:
+            return kind.from_pretrained(path, subfolder=subfolder, torch_dtype=dtype)
         if hasattr(kind, "config_class"):  # a network of transformers
-            return kind(kind.config_class.from_pretrained(str(folder), subfolder=subfolder)).to(dtype)
-        return nn.Module.to(kind.from_config(network_config(kind, folder, subfolder)), dtype)  # that of diffusers warns
+            return kind(kind.config_class.from_pretrained(path, subfolder=subfolder)).to(dtype)
+        return nn.Module.to(kind.from_config(network_config(kind, path, subfolder)), dtype)  # that of diffusers warns
 
 
 def network_config(kind: Any, folder: str | Path, subfolder: str) -> dict[str, Any]:
     """The config of a network of diffusers; `kind` can be any class of diffusers. Raises ValueError if it does not exist."""
     with _explain_missing(folder, subfolder):
-        return kind.load_config(str(folder), subfolder=subfolder)
+        return kind.load_config(str(snapshot.fetch(folder, [f"{subfolder}/config.json"])), subfolder=subfolder)
 
 
 @contextmanager

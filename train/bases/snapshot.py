@@ -1,25 +1,27 @@
-"""Where the files of a published base model are on this machine. Everything else loads a base from that folder."""
+"""Where the files of a published base model are on this machine.
 
+A base is always loaded from a folder. Given a name instead, diffusers and transformers ask the hub even if every file is cached.
+"""
+
+from collections.abc import Sequence
 from pathlib import Path
 
 PARTS = ("transformer", "vae", "text_encoder", "tokenizer", "image_encoder", "image_processor")
 """Subfolders that training reads. Only Wan 2.1 has the last two."""
-PATTERNS = [f"{part}/*" for part in PARTS]
+PATTERNS = tuple(f"{part}/*" for part in PARTS)
 
 
-def find(base: str, *, download: bool = False) -> Path | None:
-    """The folder `base`, or the snapshot of that name in the hub's cache; None if it is not on this machine.
+def fetch(base: str | Path, patterns: Sequence[str] = PATTERNS, *, local_files_only: bool = False) -> Path:
+    """The folder `base`, or else the snapshot of that name in the hub's cache, with the files that match `patterns`.
 
-    With `download`, missing files are fetched, and ValueError is raised instead of returning None.
+    Missing files are downloaded; without a network the cached snapshot is used. Raises OSError if there is none.
     """
     if Path(base).is_dir():
         return Path(base)
     from huggingface_hub import snapshot_download
-    from huggingface_hub.errors import LocalEntryNotFoundError
+    from huggingface_hub.errors import HFValidationError
 
     try:
-        return Path(snapshot_download(base, allow_patterns=PATTERNS, local_files_only=not download))
-    except LocalEntryNotFoundError:
-        if download:
-            raise ValueError(f"{base}: not on this machine, and the hub cannot be reached") from None
-        return None
+        return Path(snapshot_download(str(base), allow_patterns=list(patterns), local_files_only=local_files_only))
+    except HFValidationError:
+        raise FileNotFoundError("it is neither a folder nor a name on the hub") from None

@@ -168,16 +168,20 @@ class Wan(Base):
     def context(
         self, text: Text, extra_parts: Mapping[str, Any], image: Float[Tensor, "B H W 3"]
     ) -> Float[Tensor, "B N D"]:
-        """CLIP's tokens of the square in the middle of the image, padded to the width of the text tokens; then the text."""
+        """CLIP's tokens of the image, padded to the width of the text tokens; then the text.
+
+        As the model's image processor says, CLIP sees either the central square or the whole image resized to a square.
+        """
         if not extra_parts:
             return text
         encoder, processor = extra_parts["image_encoder"], extra_parts["image_processor"]
-        height, width = image.shape[1:3]
-        side = min(height, width)
-        top, left = (height - side) // 2, (width - side) // 2
-        middle = (image[:, top : top + side, left : left + side].movedim(-1, 1) + 1) / 2
+        if processor.do_center_crop and processor.size.get("shortest_edge"):
+            height, width = image.shape[1:3]
+            side = min(height, width)
+            top, left = (height - side) // 2, (width - side) // 2
+            image = image[:, top : top + side, left : left + side]
         size = encoder.config.image_size
-        pixels = F.interpolate(middle, (size, size), mode="bicubic", antialias=True).clamp(0, 1)
+        pixels = F.interpolate((image.movedim(-1, 1) + 1) / 2, (size, size), mode="bicubic", antialias=True).clamp(0, 1)
         mean, std = sent(torch.tensor([processor.image_mean, processor.image_std]), image.device)[:, :, None, None]
         with torch.no_grad():
             states = encoder(((pixels - mean) / std).to(encoder.dtype), output_hidden_states=True).hidden_states[-2]
