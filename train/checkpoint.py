@@ -26,7 +26,7 @@ from torch.distributed.tensor import DTensor
 
 from shared import files
 from train import upgrade
-from train.optimizer import create_state
+from train.optimizer import create_state, restore_quantized
 from train.parallel import World
 
 log = logging.getLogger(__name__)
@@ -93,6 +93,7 @@ class Checkpoints:
             if _is_writer(tensor, self.world):
                 rows[name], local = _local_rows(tensor)
                 if _is_quantized(local):
+                    tensors[f"{name}/scale"] = local.scale.to("cpu", copy=True)
                     local = local.dequantize()
                 tensors[name] = local.detach().to("cpu", copy=True).contiguous()
         future = self._writer.submit(_write, partial / f"rank-{self.world.rank:05d}.safetensors", tensors, rows)
@@ -238,21 +239,30 @@ def _read_rows(tensor: Tensor, name: str, pieces: Pieces, path: Path) -> None:
     """Reads this rank's rows of a tensor from the pieces, which another number of ranks may have written."""
     first, local = _local_rows(tensor)
     rows = torch.empty(local.shape) if _is_quantized(local) else local
-    missing = len(rows)
+    missing, scale = len(rows), None
     for piece_first, file in pieces.get(name, ()):
         piece = file.get_slice(name)
         start, stop = max(first, piece_first), min(first + len(rows), piece_first + piece.get_shape()[0])
         if start < stop:
             rows[start - first : stop - first].copy_(piece[start - piece_first : stop - piece_first])
             missing -= stop - start
+            same_rows = (piece_first, piece.get_shape()[0]) == (first, len(rows))
+            if rows is not local and same_rows and f"{name}/scale" in file.keys():  # noqa: SIM118
+                scale = file.get_tensor(f"{name}/scale")
     if missing:
         raise ValueError(f"{path}: lacks {missing} of {len(rows)} rows of {name}; was the model another one?")
-    if rows is not local:
+    if scale is not None:
+        restore_quantized(local, rows, scale)
+    elif rows is not local:
         local.copy_(rows)
 
 
 def _is_quantized(tensor: Tensor) -> bool:
-    """Whether it is a running mean in 8 bits. Files hold the numbers that it stands for, which any number of ranks can load."""
+    """Whether it is a running mean in 8 bits.
+
+    Files hold the numbers that it stands for, which any number of ranks can load, and the scales of its blocks, with which the same
+    number of ranks restores it exactly.
+    """
     return hasattr(tensor, "codes")
 
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from importlib.util import find_spec
+from typing import Any
 
 import torch
 from torch import Tensor, nn
@@ -46,3 +47,13 @@ def create_state(optimizer: torch.optim.Optimizer, parameters: Iterable[nn.Param
     for parameter in chosen:
         parameter.grad = None
     set_rate(optimizer, learning_rate)
+
+
+def restore_quantized(mean: Any, values: Tensor, scale: Tensor) -> None:
+    """Sets an 8-bit running mean to what it was, from its dequantized values and the scales of its blocks.
+
+    `copy_` would choose new scales, and so round the values again.
+    """
+    mean.scale.copy_(scale)
+    scaled = values.to(mean.device).view(len(scale), -1) / mean.scale[:, None]
+    mean.codes.copy_(torch.bucketize(scaled, (mean.qmap[1:] + mean.qmap[:-1]) / 2).view_as(mean.codes))
