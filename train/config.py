@@ -605,6 +605,10 @@ class TrainRecipe(Config):
     def num_steps(self) -> int:
         return sum(phase.steps for phase in self.phases)
 
+    def num_micro_batches(self, num_ranks: int) -> int:
+        """The number of micro-batches over which each rank accumulates the gradient of a step."""
+        return self.batch * self.parallel.sequence_parallel // num_ranks // self.parallel.micro_batch
+
     def phase_at(self, step: int) -> tuple[int, int, int]:
         """The index of the phase that does this step (counted from 0), the phase's first step, and the first step after it."""
         first = 0

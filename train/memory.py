@@ -28,7 +28,7 @@ def of_step(recipe: TrainRecipe, models: Models, world: World) -> float:
     """Bytes that a training step needs on each device.
 
     The peak is where the VAE encodes the videos, or at one end of the backward pass: that starts with all activations and no
-    gradient, and ends the other way round.
+    gradient, and ends the other way round. From the second micro-batch of a step on, the gradient is there all the time.
     """
     state, gradients = state_bytes(recipe, models), 4.0 * _largest_phase(recipe, models)
     if recipe.parallel.offload:
@@ -36,7 +36,8 @@ def of_step(recipe: TrainRecipe, models: Models, world: World) -> float:
     elif recipe.parallel.mode != "ddp":
         state, gradients = state / world.size, gradients / world.size
     encoding = _vae_peak(recipe, models, world.device, decodes=False) * recipe.parallel.micro_batch
-    at_work = max(state - gradients + max(activation_bytes(recipe, models), encoding), state)
+    absent = gradients if recipe.num_micro_batches(world.size) <= 1 else 0.0
+    at_work = max(state - absent + max(activation_bytes(recipe, models), encoding), state)
     return frozen_bytes(recipe, models, world.device) + at_work
 
 

@@ -180,14 +180,18 @@ def _convert_to_float8(transformer: nn.Module, device: torch.device) -> None:
     if device.type != "cuda" or torch.cuda.get_device_capability(device) < (8, 9):
         raise ValueError(f"parallel.precision=float8 asks for a GPU like H100 or newer, found {device}: use bfloat16")
     try:
-        from torchao.float8 import convert_to_float8_training  # pyright: ignore[reportMissingImports]
+        from torchao import float8  # pyright: ignore[reportMissingImports]
     except ImportError:
         raise ValueError(
             "parallel.precision=float8 asks for the package torchao: pip install 'worldreel[float8]'"
         ) from None
+    # the weight gradient is a product over the tokens, whose number must be a multiple of 16 like the widths
+    config = float8.Float8LinearConfig(pad_inner_dim=True)
     for block in blocks(transformer):
-        convert_to_float8_training(
-            block, module_filter_fn=lambda layer, _: layer.in_features % 16 == layer.out_features % 16 == 0
+        float8.convert_to_float8_training(
+            block,
+            config=config,
+            module_filter_fn=lambda layer, _: layer.in_features % 16 == layer.out_features % 16 == 0,
         )
 
 
@@ -273,14 +277,16 @@ def receive(module: nn.Module, world: World) -> None:
 
 
 def freeze(module: nn.Module, config: Parallel, device: torch.device) -> None:
-    """Freezes a module and casts it to the precision of the arithmetic on `device`; `FLOAT32_PARTS` stay float32."""
+    """Freezes a module and casts it to the precision of the arithmetic on `device`.
+
+    `FLOAT32_PARTS` stay float32, and so do the parts that diffusers keeps in float32, such as rotary tables.
+    """
     module.requires_grad_(False).eval()
     if (dtype := computes_in(config, device)) != torch.float32:
-        float32_parts = [part for name, part in module.named_modules() if name.rpartition(".")[2] in FLOAT32_PARTS]
-        originals = [(parameter, parameter.data) for part in float32_parts for parameter in part.parameters()]
-        nn.Module.to(module, dtype)  # that of diffusers warns
-        for parameter, values in originals:
-            parameter.data = values
+        kept = {*FLOAT32_PARTS, *(getattr(module, "_keep_in_fp32_modules", None) or ())}
+        for name, tensor in (*module.named_parameters(), *module.named_buffers()):
+            if tensor.is_floating_point() and kept.isdisjoint(name.split(".")):
+                tensor.data = tensor.data.to(dtype)
 
 
 @contextmanager
@@ -342,11 +348,15 @@ def _save_or_recompute(_context: Any, operator: Any, *inputs: Any, **_: Any) -> 
     return recomputation.CheckpointPolicy.PREFER_RECOMPUTE
 
 
-def set_gradient_sync(modules: Iterable[nn.Module], sync: bool) -> None:
-    """Whether the next backward pass reduces gradients over the ranks; only the last micro-batch of a step needs it."""
+def set_gradient_sync(modules: Iterable[nn.Module], config: Parallel, *, last: bool) -> None:
+    """Sets whether the next backward pass reduces gradients over the ranks.
+
+    Replicas do so only in the `last` micro-batch of a step. Shards do it in each: until then every device would hold the whole
+    gradient in float32, even with `offload`.
+    """
     for module in modules:
         if isinstance(module, FSDPModule):
-            module.set_requires_gradient_sync(sync)
+            module.set_requires_gradient_sync(last or config.mode != "ddp")
 
 
 def clip(parameters: Iterable[nn.Parameter], largest: float) -> Tensor:

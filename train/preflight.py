@@ -149,10 +149,12 @@ def check_steps(
     for phase in recipe.phases:
         parameters = unfreeze(phase, models, trained)
         loaded = read(stream, root, phase.stage.parts, recipe.reading, positions)
-        with parallel.precision(recipe.parallel, world.device):
-            noise = Noise(seed=recipe.seed, positions=loaded.positions)
-            losses = stages.loss(phase.stage, models, loaded.batch.to(world.device), noise)
-        losses["total"].backward()
+        # a second micro-batch needs more memory: it runs beside the gradient of the first
+        for _ in range(min(2, recipe.num_micro_batches(world.size))):
+            with parallel.precision(recipe.parallel, world.device):
+                noise = Noise(seed=recipe.seed, positions=loaded.positions)
+                losses = stages.loss(phase.stage, models, loaded.batch.to(world.device), noise)
+            losses["total"].backward()
         norm = float(parallel.clip(parameters, recipe.adam.max_norm))
         for module in trained.values():
             module.zero_grad(set_to_none=True)

@@ -5,6 +5,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from statistics import median
 from typing import Any
@@ -12,7 +13,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from train import optimizer, parallel, stages
+from train import optimizer, parallel, stages, update_check
 from train.config import Generator, Joint, Phase, TrainRecipe
 from train.data.noise import Noise
 from train.data.reader import Failure, Loaded
@@ -60,6 +61,7 @@ class Stepper:
         self.optimizer = optimizer.build(
             self.recipe.adam, self.parameters, self.phase.learning_rate, fused=self.world.device.type == "cuda"
         )
+        self._check: update_check.UpdateCheck | None = None
         self.sums = Sums()
         """Of losses and weights since they were last read, see `mean_losses`."""
         self.waited = 0.0
@@ -69,12 +71,12 @@ class Stepper:
 
     def __call__(self, batches: Iterator[Loaded], step: int, phase_step: int, stop: threading.Event) -> StepResult:
         """Does step `step` of the run, which is `phase_step` of the phase (both from 0). `stop` asks this rank to end."""
-        num_micro_batches = self.recipe.batch // self.world.data_size // self.recipe.parallel.micro_batch
+        num_micro_batches = self.recipe.num_micro_batches(self.world.size)
         weight, failures = 0.0, []
         self._micro_batches.clear()
         for index in range(num_micro_batches):
             loaded = self._next(batches)
-            parallel.set_gradient_sync(self.trained.values(), index == num_micro_batches - 1)
+            parallel.set_gradient_sync(self.trained.values(), self.recipe.parallel, last=index == num_micro_batches - 1)
             self._backward(loaded)
             weight += float(loaded.batch.weight.sum())
             failures.extend(loaded.failures)
@@ -110,7 +112,7 @@ class Stepper:
     def _update(self, step: int, phase_step: int, weight: float, learning_rate: float) -> float:
         """Clips and applies the gradient, unless it is a spike or no sample could be read; returns its norm before clipping.
 
-        Raises ValueError if the gradient is not finite.
+        Raises ValueError if the gradient is not finite, or if the update misses a tensor.
         """
         if weight and weight != self.recipe.batch:  # unreadable samples have no weight: divide by that of the others
             for parameter in self.parameters:
@@ -121,12 +123,22 @@ class Stepper:
             raise ValueError(f"step {step}: {self._explain_not_finite(step)}")
         if weight and not self._is_spike(step, norm):
             optimizer.set_rate(self.optimizer, learning_rate)
-            self.optimizer.step()
+            with self._checked(step, phase_step):
+                self.optimizer.step()
             self._update_ema(phase_step)
             self.norms.append(norm)
         for module in self.trained.values():
             module.zero_grad(set_to_none=True)
         return norm
+
+    def _checked(self, step: int, phase_step: int) -> AbstractContextManager[None]:
+        """Checks the first steps of a phase, for which it is known how far Adam moves a weight."""
+        if phase_step == 0:
+            modules = stages.trainable(self.phase.stage, self.models)
+            self._check = update_check.UpdateCheck(modules, self.optimizer, self.world)
+        if self._check is None or phase_step >= update_check.NUM_STEPS:
+            return nullcontext()
+        return self._check.step(f"step {step}: the stage `{self.phase.stage.kind}`")
 
     def _explain_not_finite(self, step: int) -> str:
         """Names the losses that are not finite and their samples; if there are none, all samples of the step."""

@@ -3,6 +3,7 @@
 import io
 import json
 import re
+import shutil
 import sys
 import threading
 from contextlib import nullcontext
@@ -10,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import diffusers
+import huggingface_hub
 import numpy as np
 import pytest
 import ranks
@@ -21,9 +23,10 @@ from PIL import Image
 from safetensors.torch import load_file
 
 from pipelines import publishing_model
-from train import bases, loop, preflight
+from train import bases, loop, parallel, preflight
 from train.bases import base as base_of
-from train.config import ModelConfig, Size, TextConfig
+from train.bases import snapshot
+from train.config import ModelConfig, Parallel, Size, TextConfig
 from train.data import sample
 from train.data.noise import Noise
 from train.generate import Sampler, denoise
@@ -151,7 +154,7 @@ def folder(request, tmp_path_factory) -> Path:
     return folder
 
 
-def _config(folder: Path, **changes) -> ModelConfig:
+def _config(folder: Path | str, **changes) -> ModelConfig:
     return ModelConfig(base=str(folder), text=TextConfig(dtype="float32"), **changes)
 
 
@@ -252,6 +255,49 @@ def test_it_trains_all_stages_and_plain_diffusers_generates_the_same(folder, roo
         ours = (latents.decode(trained.vae, half)[0] / 2 + 0.5).clamp(0, 1).detach().numpy()
         assert getattr(made, name)[0].shape == (9, *SIZE, 3)
         assert np.abs(getattr(made, name)[0] - ours).mean() < 0.01
+
+
+def test_a_cached_base_loads_by_its_name_without_a_network(folder, tmp_path, monkeypatch):
+    """All tests run with HF_HUB_OFFLINE. The cache holds only the files that `weights fetch --training` asks for."""
+    cached, revision = tmp_path / "models--someone--base", "0" * 40
+    for part in snapshot.PARTS:
+        if (folder / part).exists():
+            shutil.copytree(folder / part, cached / "snapshots" / revision / part)
+    (cached / "refs").mkdir()
+    (cached / "refs" / "main").write_text(revision)
+    monkeypatch.setattr(huggingface_hub.constants, "HF_HUB_CACHE", str(tmp_path))
+    by_name, by_folder = parts.build(_config("someone/base")), parts.build(_config(folder))
+    image = torch.zeros(1, *SIZE, 3)
+    assert torch.equal(by_name.context(["a red ball"], image), by_folder.context(["a red ball"], image))
+    assert torch.equal(by_name.dit.proj_out.weight, by_folder.dit.proj_out.weight)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"size": {"shortest_edge": 32}},
+        {"size": {"height": 32, "width": 32}},
+        {"size": {"height": 32, "width": 32}, "do_center_crop": False},
+    ],
+)
+def test_clip_sees_what_the_image_processor_of_wan_shows(options):
+    encoder, processor = _wan()["image_encoder"], transformers.CLIPImageProcessor(crop_size=32, **options)
+    rgb, seen = scene.tiny("orbit").rgb[0, :32], []
+    encoder.register_forward_pre_hook(lambda _, inputs: seen.append(inputs[0]))
+    extra_parts = {"image_encoder": encoder, "image_processor": processor}
+    bases.Wan().context(torch.zeros(1, 4, 32), extra_parts, sample.unit(torch.tensor(rgb))[None])
+    expected = processor(Image.fromarray(rgb), return_tensors="pt")["pixel_values"]
+    assert (seen[0] - expected).abs().mean() < 0.01
+
+
+def test_freezing_keeps_in_float32_what_diffusers_keeps():
+    transformer = _wan()["transformer"]
+    table = transformer.rope.freqs_cos.clone()
+    parallel.freeze(transformer, Parallel(precision="bfloat16"), torch.device("cpu"))
+    assert torch.equal(transformer.rope.freqs_cos, table)
+    assert transformer.blocks[0].scale_shift_table.dtype == torch.float32
+    assert transformer.condition_embedder.time_embedder.linear_1.weight.dtype == torch.float32
+    assert transformer.blocks[0].attn1.to_q.weight.dtype == transformer.dtype == torch.bfloat16
 
 
 def test_nothing_else_in_the_trainer_names_a_base():

@@ -53,6 +53,12 @@ def test_compiled_blocks_give_the_same_losses(root, tmp_path):
     )
 
 
+def test_previews_work_with_offloaded_weights(root, tmp_path):
+    recipe = ranks.generator(1, parallel=Parallel(offload=True), logging=ranks.BASE.logging.changed(sample_every=1))
+    assert test_loop.train(recipe, root, tmp_path).finished
+    assert (tmp_path / "samples" / "00000001.mp4").exists()
+
+
 def test_two_and_two_steps_are_four(root, tmp_path):
     """Bit for bit: at this size no kernel of the step adds in an order of its own."""
     assert test_loop.train(ranks.generator(4), root, tmp_path / "four").finished

@@ -375,6 +375,30 @@ def test_less_memory_is_needed_with_fewer_bits_and_on_a_host():
     assert 64 * 96 * 9 * 3 * 2 < video[9] < video[17]
 
 
+def test_memory_counts_the_gradient_beside_the_activations_of_a_second_micro_batch():
+    built, world = parts.build(ranks.BASE.model), World(rank=0, size=2, device=torch.device("cuda"), group=None)
+    one, two = (memory.of_step(ranks.generator(1, batch=batch), built, world) for batch in (2, 4))
+    assert two - one == 4 * sum(p.numel() for p in built.dit.parameters()) / 2
+
+
+@pytest.mark.parametrize("fault", ["copy", "no_update"])
+def test_a_tensor_that_does_not_learn_stops_the_run_at_its_first_step(root, tmp_path, monkeypatch, fault):
+    """The optimizer holds a copy of the last tensor, or it holds the tensor and leaves it as it is."""
+    build = step.optimizer.build
+
+    def faulty(config, parameters, *args, **kwargs):
+        *others, last = parameters
+        if fault == "copy":
+            return build(config, [*others, torch.nn.Parameter(last.detach().clone())], *args, **kwargs)
+        optimizer = build(config, parameters, *args, **kwargs)
+        optimizer.register_step_pre_hook(lambda *_: setattr(last, "grad", None))
+        return optimizer
+
+    monkeypatch.setattr(step.optimizer, "build", faulty)
+    with pytest.raises(ValueError, match=r"step 0: the stage `generator` did not change 1 of .* dit\.proj_out\.bias"):
+        train(ranks.generator(2), root, tmp_path)
+
+
 def test_activations_are_those_of_the_costliest_phase():
     """Full size: 104 MiB a block and sample for its input alone (training.md, section 3), 25 times as much where all is kept."""
     built, size = parts.build(ranks.BASE.model), Size()
@@ -447,12 +471,14 @@ def test_a_clip_that_does_not_fit_into_memory_ends_no_run(root, four, tmp_path, 
 
 
 def test_running_means_in_8_bits_train_and_resume(root, four, tmp_path):
-    """Close to those in 32 bits, also over a checkpoint, which holds what they stand for."""
+    """Close to those in 32 bits, and bit for bit over a checkpoint."""
     pytest.importorskip("torchao")
     adam = Adam(warmup_steps=3, bits=8)
     with torch.compiler.set_stance("force_eager"):  # to compile takes longer than to train
         train(ranks.generator(2, adam=adam), root, tmp_path)
         train(ranks.generator(4, adam=adam), root, tmp_path)
+        train(ranks.generator(4, adam=adam), root, tmp_path / "uninterrupted")
+    assert_equal(weights(tmp_path), weights(tmp_path / "uninterrupted"))
     assert dict(losses(tmp_path)) == pytest.approx(dict(losses(four)), rel=0.01)
     assert losses(tmp_path)[2:] != losses(four)[2:]
 

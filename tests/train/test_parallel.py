@@ -6,14 +6,18 @@ import shutil
 import pytest
 import ranks
 import torch
+from diffusers.models.transformers.cogvideox_transformer_3d import CogVideoXBlock
 from safetensors.torch import load_file
 from torch import nn
+from torch.distributed.tensor import DTensor
 
-from train import loop, parallel, preview, stages
+from train import loop, parallel, stages, step
 from train.config import Generator, Joint, ModelConfig, Parallel
 from train.data.noise import Noise
 from train.log import read
-from train.models import dpt, parts, sequence
+from train.models import parts, sequence
+
+SHARDED = Parallel(mode="fsdp", activation_checkpointing="none")
 
 
 @pytest.fixture(scope="module")
@@ -100,25 +104,58 @@ def test_validation_ends_though_ranks_do_not_divide_it(two_ranks, one_rank):
     assert found[two_ranks] == pytest.approx(found[one_rank], rel=1e-4)
 
 
-@pytest.mark.parametrize("out_of_memory", [False, True])
-def test_validation_and_previews_at_the_end_of_a_stage_change_no_weight(root, tmp_path, monkeypatch, out_of_memory):
-    """Also if a preview runs out of memory in the middle of the decoder, whose weights are gathered then."""
-    options = {"parallel": Parallel(mode="fsdp", activation_checkpointing="none"), "adam": {"ema_decay": 0.5}}
-    loop.train(ranks.recipe(**options), str(root), str(tmp_path / "plain"))
-    monkeypatch.setattr(preview, "NUM_STEPS", 1)
-    if out_of_memory:
-        forward = dpt.Block.forward
+def test_a_preview_that_runs_out_of_memory_leaves_no_weight_gathered(root, tmp_path, monkeypatch):
+    """It fails in the middle of the sharded transformer, while the averaged weights are in place."""
+    forward = CogVideoXBlock.forward
 
-        def fail_in_previews(self, *inputs):
-            if not torch.is_grad_enabled():
-                raise torch.OutOfMemoryError("out of memory")
-            return forward(self, *inputs)
+    def fail_in_previews(self, **inputs):
+        if not torch.is_grad_enabled():
+            raise torch.OutOfMemoryError("out of memory")
+        return forward(self, **inputs)
 
-        monkeypatch.setattr(dpt.Block, "forward", fail_in_previews)
-    logging = ranks.BASE.logging.changed(validate_every=0 if out_of_memory else 1, num_validation=1, sample_every=1)
-    loop.train(ranks.recipe(**options, logging=logging), str(root), str(tmp_path / "watched"))
-    assert len(list((tmp_path / "watched").glob("samples/*.mp4"))) == (0 if out_of_memory else 3)
-    assert_close(tmp_path / "watched", tmp_path / "plain", 0)
+    monkeypatch.setattr(CogVideoXBlock, "forward", fail_in_previews)
+    recipe = ranks.generator(2, parallel=SHARDED, adam={"ema_decay": 0.5})
+    loop.train(recipe, str(root), str(tmp_path / "plain"))
+    loop.train(recipe.changed(logging=recipe.logging.changed(sample_every=1)), str(root), str(tmp_path / "failing"))
+    assert [event["event"] for event in read(tmp_path / "failing" / "events.jsonl")].count("no_sample") == 2
+    assert_close(tmp_path / "failing", tmp_path / "plain", 0)
+
+
+def test_gradients_are_sharded_after_every_micro_batch(root, tmp_path, monkeypatch):
+    """FSDP2 sets `grad` when it reduces. Until then it keeps the whole gradient elsewhere."""
+    backward, gradients = step.Stepper._backward, []
+
+    def spy(self, loaded):
+        backward(self, loaded)
+        gradients.append({type(parameter.grad) for parameter in self.parameters})
+
+    monkeypatch.setattr(step.Stepper, "_backward", spy)
+    loop.train(ranks.generator(1, parallel=SHARDED), str(root), str(tmp_path))
+    assert gradients == [{DTensor}, {DTensor}]
+
+
+def test_a_model_with_offloaded_weights_computes_on_the_device_of_its_mesh():
+    built = parts.build(ModelConfig())
+    with parallel.join() as world:
+        parallel.place(built.dit, SHARDED.changed(offload=True), world)
+        weight = next(built.dit.parameters())
+        weight.device_mesh._device_type = "cuda"  # as on a machine with a GPU
+        try:
+            assert (weight.device.type, built.device.type) == ("cpu", "cuda")
+        finally:
+            weight.device_mesh._device_type = "cpu"
+
+
+def test_float8_computes_gradients_for_any_number_of_tokens(monkeypatch):
+    """On the device `meta`, which checks shapes as a GPU does."""
+    pytest.importorskip("torchao")
+    monkeypatch.setattr(torch.cuda, "get_device_capability", lambda _: (9, 0))
+    transformer = nn.ModuleDict({"blocks": nn.ModuleList([nn.Sequential(nn.Linear(32, 64, device="meta"))])})
+    parallel._convert_to_float8(transformer, torch.device("cuda"))
+    (layer,) = transformer.blocks[0]
+    assert type(layer) is not nn.Linear
+    layer(torch.empty(257, 32, device="meta", requires_grad=True)).sum().backward()
+    assert layer.weight.grad.shape == (64, 32)
 
 
 def test_half_precision_is_close_and_its_weights_stay_whole(two_ranks):

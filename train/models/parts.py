@@ -13,6 +13,7 @@ import torch
 from jaxtyping import Float, Float64
 from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
+from torch.distributed.tensor import DTensor
 
 from shared import config as config_of
 from shared import files
@@ -49,7 +50,9 @@ class Models:
 
     @property
     def device(self) -> torch.device:
-        return self.dit.device
+        """Where the model computes. With `parallel.offload` its sharded weights are elsewhere, on the host."""
+        weight = next(self.dit.parameters())
+        return torch.device(weight.device_mesh.device_type) if isinstance(weight, DTensor) else weight.device
 
     def latents(self, batch: Batch) -> latents.Latents:
         """The latents of the batch's two videos. They are encoded only if the batch does not contain them."""
