@@ -15,7 +15,8 @@ from pipelines.publishing import clips_of, kept_clips
 from shared import files
 from shared.config import load
 from train import export, upgrade
-from train.config import TrainRecipe
+from train.config import ModelConfig, TrainRecipe
+from train.data import sample
 from train.log import read
 
 _PICTURE = "first.png"
@@ -98,7 +99,7 @@ def _commands(repository: str | None) -> str:
 
 def _in_diffusers(index: Path, recipe: TrainRecipe, repository: str | None) -> str:
     """Code that runs the model without worldreel."""
-    size = recipe.sizes[-1]
+    size, fps = recipe.sizes[-1], load(ModelConfig, index.with_name("model.yaml")).fps or sample.FPS
     has_geometry = isinstance(json.loads(index.read_text())["_class_name"], list)
     download, picture = "", f'"{_PICTURE}"'
     if repository:
@@ -117,7 +118,7 @@ pipeline = DiffusionPipeline.from_pretrained("{repository or "."}", trust_remote
 pipeline.to("cuda" if torch.cuda.is_available() else "cpu")
 made = pipeline(
     image=load_image({picture}),
-    prompt="{_PROMPT}",
+    prompt="{sample.prompt(_PROMPT, fps)}",
     height={size.height},
     width={size.width},
     num_frames={size.frames},

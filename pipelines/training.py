@@ -99,13 +99,14 @@ def generate(
     overlap: int | None = None,
     gate_scene_flow: bool = True,
     render: bool = True,
+    fps: float | None = None,
 ) -> None:
     """Generate a clip and write it as a shard in `out`/shards and as a page in `out`/look. Without `run` the shipped model is used.
 
     `step` names a checkpoint of the run; by default it is the finished model, or the newest checkpoint.
-    `steps` and `guidance` default to the model's own. If there are more `frames` than the model makes at once, they are generated
-    window after window (experimental); the drift between windows is printed, and saved in the clip's scores. The prompts `then`
-    belong to the windows after the first; without `frames` they say how many there are.
+    `steps`, `guidance` and `fps` default to the model's own. If there are more `frames` than the model makes at once, they are
+    generated window after window (experimental); the drift between windows is printed, and saved in the clip's scores. The prompts
+    `then` belong to the windows after the first; without `frames` they say how many there are.
     """
     recipe, models = _load_model(run, step)
     size = stream.size_for(image.shape, recipe.sizes)
@@ -135,6 +136,7 @@ def generate(
                 seed=seed,
                 gate_scene_flow=gate_scene_flow,
                 render=render,
+                fps=fps,
             ),
         )
     for seam, drift in enumerate(drifts, 1):

@@ -176,6 +176,8 @@ class ModelConfig(Config):
     """Default number of denoising steps of a generated clip."""
     guidance: Annotated[float, Field(ge=1)] = 6.0
     """Default strength of guidance by the caption; 1 is off."""
+    fps: Annotated[float, Field(gt=0)] | None = None
+    """Default frame rate of a generated clip. None: the rate that training draws most often, which the exported model then names."""
 
     old_options: ClassVar[OldOptions] = {"learned_positions": ""}  # b531e8c
 

@@ -37,7 +37,8 @@ def folder(run: Path, step: int | None = None) -> Path:
     path = run / f"model-{int(checkpoint.name)}"
     if not path.exists():
         recipe = config.load(TrainRecipe, run / "recipe.yaml")
-        models = parts.build(recipe.model)
+        fps = json.loads((checkpoint / checkpoints.STATE).read_text()).get("fps")  # earlier releases stored none
+        models = parts.build(recipe.model.changed(fps=fps))
         trained = {name: getattr(models, name) for name in stages.networks(recipe.phases, models)}
         averages = copy_weights(trained) if recipe.adam.ema_decay is not None else {}
         checkpoints.Checkpoints.restore(checkpoint, trained, None, averages)

@@ -1,7 +1,7 @@
 """From an image and a prompt to a clip with all labels of the paper: depth, points, cameras, flow, scene flow and a motion mask."""
 
 import hashlib
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 import numpy as np
@@ -31,6 +31,8 @@ class Sampler:
     """Set scene flow to 0 where the motion mask is static (equation 5)."""
     render: bool = True
     """The video that the painter paints, if the model has one. False: that of the VAE, with the same labels."""
+    fps: float | None = field(default=None, repr=False)
+    """The frame rate that the prompt asks for and the clip is written at; None: the model's own."""
 
 
 @torch.no_grad()
@@ -46,15 +48,16 @@ def generate(
     guidance: float = 6.0,
     seed: int = 0,
     render: bool = True,
+    fps: float | None = None,
 ) -> AnnotatedClip:
     """A clip that begins with `image` (resized and center-cropped). The same arguments give the same clip.
 
-    Lengths are in units of the scene, not metric. `Sampler` explains `steps`, `guidance`, `seed` and `render`.
+    Lengths are in units of the scene, not metric. `Sampler` explains the options from `steps` on.
 
     Raises ValueError if the size is not one of the model's.
     """
     models.check_size(frames, height, width)
-    sampler = Sampler(steps=steps, guidance=guidance, seed=seed, render=render)
+    sampler = Sampler(steps=steps, guidance=guidance, seed=seed, render=render, fps=fps)
     first = sample.image(image, height, width).to(models.device)
     z0 = denoise(models, first, prompt, frames, sampler)
     clip_id = clip_id_of(image, prompt, (frames, height, width), sampler)
@@ -74,13 +77,14 @@ def decode(
     A painter makes all of them anew, with the image `first`.
     """
     soft, predicted = models.decoded(z0)
+    fps = sampler.fps or models.fps
     if models.painter is not None:
         survey, painted = models.painter(first[None], z0, soft, predicted)
         rgb = torch.cat((first[None], painted.video[0, 1:])) if sampler.render else soft[0]
-        return painted_labels.annotate(_clip(rgb, clip_id, prompt), survey, painted)
+        return painted_labels.annotate(_clip(rgb, clip_id, prompt, fps), survey, painted)
     geometry = latents.decode(models.vae, z0[:, :, models.base.channels :])[0] if dit.has_geometry(models.dit) else None
     return outputs.annotate(
-        _clip(soft[0], clip_id, prompt),
+        _clip(soft[0], clip_id, prompt, fps),
         predicted,
         geometry,
         min_flow_diagonals=models.config.latent.min_flow_diagonals,
@@ -88,11 +92,11 @@ def decode(
     )
 
 
-def _clip(rgb: Float[Tensor, "T H W 3"], clip_id: str, prompt: str) -> Clip:
+def _clip(rgb: Float[Tensor, "T H W 3"], clip_id: str, prompt: str, fps: float) -> Clip:
     return Clip(
         id=clip_id,
         rgb=((rgb.clamp(-1, 1) + 1) * 127.5).round().byte().cpu().numpy(),
-        fps=sample.FPS,
+        fps=fps,
         source="generated",
         frames=np.arange(len(rgb)),
         caption=prompt,
@@ -114,6 +118,7 @@ def denoise(
     cells = (side // models.base.cell for side in first.shape[:2])
     xt = start = noise.normal("start", (num_latent, models.dit.config.out_channels, *cells), first)
     condition = models.base.image_condition(models.vae, first[None], num_latent, noise, blur=False)
+    prompt = sample.prompt(prompt, sampler.fps or models.fps)
     prompts = [prompt] if sampler.guidance == 1 else [prompt, ""]
     text = models.context(prompts, first.expand(len(prompts), -1, -1, -1))
     condition = condition.expand(len(prompts), -1, -1, -1, -1)
@@ -150,5 +155,5 @@ def _keep_fixed(
 def clip_id_of(image: np.ndarray, prompt: str, size: tuple[int, ...], sampler: Sampler) -> str:
     """A hash of all that decides the clip."""
     digest = hashlib.blake2b(np.ascontiguousarray(image).data, digest_size=12)
-    digest.update(f"{image.shape}/{prompt}/{size}/{sampler}".encode())
+    digest.update(f"{image.shape}/{prompt}/{size}/{sampler}{sampler.fps or ''}".encode())
     return digest.hexdigest()

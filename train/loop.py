@@ -24,7 +24,7 @@ from shared.files import StorageError
 from shared.lock import Lock
 from train import export, parallel, preflight, preview, stages
 from train.checkpoint import Checkpoints
-from train.config import Painter, Phase, TrainRecipe
+from train.config import ModelConfig, Painter, Phase, TrainRecipe
 from train.data import latent_cache, reader, unlabeled
 from train.data.clips import Selection
 from train.data.latent_cache import LatentWriter
@@ -113,7 +113,7 @@ class _Trainer:
         draws = recipe.validation.prompts or recipe.logging.sample_every
         self.examples = preview.examples(recipe, root, self.stream) if draws else []
         preflight.check_sizes(recipe)
-        self.models = _build(recipe, world)
+        self.models = _build(recipe.model.changed(fps=recipe.model.fps or self.stream.fps), world)
         needs_preflight = recipe.preflight and self.resumed_from is None
         if needs_preflight:
             preflight.check_data(recipe, root, self.stream, world)
@@ -140,6 +140,8 @@ class _Trainer:
             files.write_whole(folder / "recipe.yaml", config.save(recipe))
         data = {"data": root, "selection": self.stream.hash, "num_too_short": self.stream.num_too_short}
         self.log.event("start", step=self.step, ranks=world.size, **data)
+        if unused := self.stream.describe_unused():
+            self.log.tell("unused_clips", unused)
         if not recipe.unlabeled and not selection.has_captions():
             self.log.tell("no_captions", "no clip has a caption: the model will not learn to follow prompts")
         if recipe.logging.validate_every and self.validation.stream is None:
@@ -279,6 +281,7 @@ class _Trainer:
             "step": self.step,
             "selection": self.stream.hash,
             "recipe": self.recipe.model_dump(mode="json"),
+            "fps": self.models.config.fps,
             "num_corrupt": self.num_corrupt,
             "norms": list(self.norms),
         }
@@ -303,10 +306,10 @@ def _list_tars(root: str, folder: Path, world: World) -> Path:
     return path
 
 
-def _build(recipe: TrainRecipe, world: World) -> Models:
+def _build(model: ModelConfig, world: World) -> Models:
     """Only the first rank reads and holds weights. The others get them by `_place`."""
     with nullcontext() if world.is_first else torch.device("meta"):
-        return parts.build(recipe.model)
+        return parts.build(model)
 
 
 def _place(recipe: TrainRecipe, models: Models, world: World) -> dict[str, nn.Module]:

@@ -39,6 +39,8 @@ class Example:
 
     image: UInt8[np.ndarray, "H W 3"]
     prompt: str
+    fps: float | None = None
+    """None: the model's own."""
 
 
 def examples(recipe: TrainRecipe, root: str, stream: Stream) -> list[Example]:
@@ -46,7 +48,7 @@ def examples(recipe: TrainRecipe, root: str, stream: Stream) -> list[Example]:
     table = recipe.validation.prompts
     if not table:
         batch = reader.read(stream, root, {"rgb"}, recipe.reading, [0]).batch
-        return [Example(image=batch.rgb[0, 0].numpy(), prompt=batch.captions[0])]
+        return [Example(image=batch.rgb[0, 0].numpy(), prompt=batch.captions[0], fps=stream.row(stream[0])["fps"])]
     found = []
     for row in tables.rows(table, ("image", "prompt")):
         if "image" not in row.cells:
@@ -80,7 +82,13 @@ def write(
         try:
             with parallel.precision(recipe.parallel, world.device):
                 clip = generate(
-                    models, example.image, example.prompt, **size.model_dump(), steps=NUM_STEPS, seed=recipe.seed
+                    models,
+                    example.image,
+                    example.prompt,
+                    **size.model_dump(),
+                    steps=NUM_STEPS,
+                    seed=recipe.seed,
+                    fps=example.fps,
                 )
         except torch.OutOfMemoryError as error:
             reason = str(error)

@@ -73,6 +73,12 @@ def generate(
     frames: Annotated[
         int | None, typer.Option(help="4N + 1; more than the model makes at once are experimental.")
     ] = None,
+    fps: Annotated[
+        float | None,
+        typer.Option(
+            min=1.0, help="Frame rate to ask the model for and to write. Default: that of most training clips."
+        ),
+    ] = None,
     overlap: Annotated[int | None, typer.Option(help="With --frames: frames that two windows share, 4N + 1.")] = None,
     gate: Annotated[
         bool, typer.Option(help="Set scene flow to 0 outside the motion mask; a painter always does.")
@@ -105,6 +111,7 @@ def generate(
         method=sampler,
         guidance=guidance,
         frames=frames,
+        fps=fps,
         overlap=overlap,
         gate_scene_flow=gate,
         render=render,

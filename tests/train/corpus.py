@@ -13,7 +13,16 @@ from shared.members import Store
 KINDS = ("lateral", "orbit", "follow", "many_moving", "dolly", "handheld")
 
 
-def write(root: Path, *, frames: int = 9, height: int = 64, width: int = 96, copies: int = 1, **columns) -> Path:
+def write(
+    root: Path,
+    *,
+    frames: int = 9,
+    height: int = 64,
+    width: int = 96,
+    copies: int = 1,
+    clip_fps: float | None = None,
+    **columns,
+) -> Path:
     """Two shards of `copies` times six clips; `columns` are selection columns, as values or functions of the row's number."""
     store, rows = Store(), []
     clips = [scene.clip(kind, frames=frames, height=height, width=width, focal=0.9 * width) for kind in KINDS]
@@ -23,7 +32,7 @@ def write(root: Path, *, frames: int = 9, height: int = 64, width: int = 96, cop
             items = []
             for clip in half:
                 clip_id = f"{clip.id}x{copy}".replace("/", "-")
-                clip = clip.with_(id=clip_id)
+                clip = clip.with_(id=clip_id, fps=clip_fps or clip.fps)
                 row = shards.index_row(clip, dataset=shard, work_key=clip_id)
                 items.append((clip_id, shards.encode(clip, store), row))
             shards.write_shard(root / "shards", name, items)

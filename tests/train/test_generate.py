@@ -2,18 +2,23 @@
 
 from dataclasses import replace
 
+import corpus
+import cv2
 import examples
 import numpy as np
 import pytest
+import ranks
 import scene
 import torch
+from command import worldreel
 
 from shared import shards
 from shared.clip import Clip
+from train import loop
 from train.config import LatentConfig
 from train.data import sample, stream
 from train.generate import Sampler, denoise, generate
-from train.models import latents, outputs
+from train.models import latents, outputs, parts
 from train.recipes import TINY
 
 SIZE = {"frames": 17, "height": 48, "width": 64}
@@ -139,3 +144,22 @@ def test_a_picture_gets_the_trained_size_of_its_shape(shape, expected):
     recipe = TINY.changed(sizes=[{"frames": t, "height": h, "width": w} for t, h, w in sizes])
     size = stream.size_for((*shape, 3), recipe.sizes)
     assert (size.frames, size.height, size.width) == expected
+
+
+def test_the_frame_rate_of_training_is_that_of_generation(tmp_path, monkeypatch):
+    """For the finished model and for a checkpoint; `--fps` asks for another one."""
+    root, run, read_by_model = corpus.write(tmp_path / "root", height=32, width=48, clip_fps=24.0), tmp_path / "run", []
+    context = parts.Models.context
+    monkeypatch.setattr(parts.Models, "context", lambda *a: read_by_model.extend(a[1]) or context(*a))
+    loop.train(ranks.generator(1), str(root), str(run))
+    assert {text.rpartition("(")[2] for text in read_by_model if text} == {"24 frames a second)"}
+    cv2.imwrite(str(tmp_path / "first.png"), np.zeros((32, 48, 3), np.uint8))
+    for options, fps, text in (
+        ((), 24, "a room (24 frames a second)"),
+        (("--step", 1), 24, "a room (24 frames a second)"),
+        (("--fps", 8), 8, "a room"),
+    ):
+        out = tmp_path / f"made{''.join(map(str, options))}"
+        worldreel("generate", run, out, "--image", tmp_path / "first.png", "--prompt", "a room", "--steps", 1, *options)
+        (clip,) = shards.read_clips(str(out / "shards"))
+        assert (clip.fps, clip.caption, read_by_model[-2:]) == (fps, "a room", [text, ""])

@@ -19,7 +19,7 @@ from shared import buckets, codecs, files
 from shared.config import load
 from shared.lock import Lock
 from tests import bucket_server
-from train import export, loop, memory, preview, step
+from train import dry_run, export, loop, memory, preview, step
 from train.checkpoint import committed
 from train.config import Adam, Parallel, Reading, Size
 from train.generate import generate
@@ -231,6 +231,17 @@ def test_another_selection_is_refused_unless_told(root, four, tmp_path):
 def test_options_that_give_the_step_its_meaning_stay(root, four, change):
     with pytest.raises(ValueError, match=rf"was trained with {next(iter(change))}="):
         train(ranks.generator(5, **change), root, four)
+
+
+def test_kept_clips_that_fit_no_size_are_counted_on_the_terminal(root, tmp_path, capfd):
+    short = shutil.copytree(root, tmp_path / "root")
+    table = pq.read_table(short / "selection.parquet")
+    rows = [row | {"num_frames": 5} if number < 2 else row for number, row in enumerate(table.to_pylist())]
+    pq.write_table(table.from_pylist(rows, schema=table.schema), short / "selection.parquet")
+    sentence = "2 of 6 kept clips are not used, because the shortest size has 9 frames"
+    assert sentence in dry_run.report(ranks.generator(1), str(short), str(tmp_path / "run"), 1)
+    train(ranks.generator(1), short, tmp_path / "run")
+    assert sentence in capfd.readouterr().err
 
 
 def test_without_a_selection_the_command_to_run_is_named(tmp_path):

@@ -211,3 +211,11 @@ def test_a_selection_may_not_name_files_outside_its_folder(tmp_path, shard):
     with pytest.raises(ValueError, match=rf"shard '{shard}' leads out of the folder"):
         Stream(tmp_path, sizes=[SMALL])
     assert Stream(clips.Selection(tmp_path, shards_elsewhere=True), sizes=[SMALL]).num_clips == 2
+
+
+def test_the_frame_rate_is_the_one_that_is_drawn_most():
+    """Clips that are too short do not count, and a mixture decides instead of the numbers of clips."""
+    many, few = selection({"many": 5}, fps=23.976), selection({"few": 2}, fps=16.0)
+    table = pa.concat_tables([many, few, selection({"short": 9}, num_frames=5)])
+    assert Stream(table, sizes=[SMALL]).fps == 23.976
+    assert Stream(table, sizes=[SMALL], mixture={"many": 0.4, "few": 0.6}).fps == 16.0

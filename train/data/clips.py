@@ -17,8 +17,10 @@ from shared.index import SELECTION, checked
 
 MAX_ROWS_IN_MEMORY = 100_000
 """A selection with more rows stays on disk."""
-SUMMARY = ("clip_id", "dataset", "weight", "num_frames", "height", "width", "work_key", "shard", "keep", "split")
-"""Columns that decide which clips are drawn, and when."""
+HASHED = ("clip_id", "dataset", "weight", "num_frames", "height", "width", "work_key", "shard")
+"""Columns that decide a sample."""
+SUMMARY = (*HASHED, "keep", "split", "fps")
+"""Columns that are read of every clip."""
 MAX_CACHED_ROWS = 1000
 """Reading ahead asks for each row several times."""
 
@@ -117,6 +119,7 @@ class Clips:
     shape: Int32[np.ndarray, " n"]
     """Index into `shapes`."""
     weight: Float32[np.ndarray, " n"]
+    fps: Float32[np.ndarray, " n"]
     datasets: tuple[str, ...]
     shapes: tuple[tuple[int, int, int], ...]
     """Frames, height, width."""
@@ -142,19 +145,21 @@ def load_clips(selection: Selection, splits: Sequence[str]) -> Clips:
         packed, which = np.unique(frames << 40 | height << 20 | width, return_inverse=True)
         shape_codes = np.array([shapes.setdefault(int(shape), len(shapes)) for shape in packed], np.int32)
         rows = (chosen + num_rows).astype(np.int32)
-        columns.append((rows, codes[names.indices.to_numpy()], shape_codes[which], weight[chosen].astype(np.float32)))
+        dataset, fps = codes[names.indices.to_numpy()], clips["fps"].to_numpy(zero_copy_only=False).astype(np.float32)
+        columns.append((rows, dataset, shape_codes[which], weight[chosen].astype(np.float32), fps))
         num_rows, num_kept = num_rows + len(batch), num_kept + int(keep.sum())
     if not any(len(rows) for rows, *_ in columns):
         raise ValueError(
             f"{selection.uri or 'the selection'}: no clip to train on; {num_rows} listed, {num_kept} kept, "
             f"none in {', '.join(splits)}"
         )
-    row, dataset, shape, weights = (np.concatenate(column) for column in zip(*columns))
+    row, dataset, shape, weights, fps = (np.concatenate(column) for column in zip(*columns))
     return Clips(
         row=row,
         dataset=dataset,
         shape=shape,
         weight=weights,
+        fps=fps,
         datasets=tuple(datasets),
         shapes=tuple((packed >> 40, packed >> 20 & 0xFFFFF, packed & 0xFFFFF) for packed in shapes),
         digest=digest.digest(),
@@ -163,6 +168,6 @@ def load_clips(selection: Selection, splits: Sequence[str]) -> Clips:
 
 def _to_bytes(batch: pa.RecordBatch) -> bytes:
     """The columns that decide a sample, row by row, so that the digest does not depend on where batches end."""
-    columns = [batch[name].cast(pa.string()) for name in SUMMARY[:-2]]
+    columns = [batch[name].cast(pa.string()) for name in HASHED]
     joined: pa.StringArray = pc.binary_join_element_wise(*columns, "", "\0", null_handling="replace")  # pyright: ignore
     return b"".join(memoryview(buffer) for buffer in joined.buffers()[2:] if buffer is not None)

@@ -20,7 +20,7 @@ from train.config import nearest_size
 
 S = TypeVar("S", bound="_Tensors")
 FPS = 8.0
-"""Frames a second of the clips that the base model was trained on."""
+"""The frame rate that a prompt need not name: that of the paper's base model."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -161,8 +161,12 @@ torch.export.register_dataclass(Predicted)  # FSDP and DDP look for tensors insi
 
 
 def prompt(caption: str, fps: float) -> str:
-    """The caption, with the frame rate appended if it is not the base model's: the same motion then takes other steps."""
-    return caption if abs(fps / FPS - 1) < 0.05 else f"{caption} ({fps:.0f} frames a second)".lstrip()
+    """The text that the model reads, in training and generation: the caption, and the frame rate unless it is `FPS`.
+
+    The same motion takes other steps at another rate. A caption that ends with this rate already is left as it is.
+    """
+    rate = f"({fps:.0f} frames a second)"
+    return caption if abs(fps / FPS - 1) < 0.05 or caption.endswith(rate) else f"{caption} {rate}".lstrip()
 
 
 def check_size(frames: int, height: int, width: int, side: int = 16, detail: int = 1) -> None:

@@ -26,6 +26,7 @@ from train.config import Size
 from train.data.clips import Clips, Selection, load_clips
 from train.data.mixture import Schedule, derive_seed, permute
 from train.data.noise import generator
+from train.data.sample import FPS
 from train.data.unlabeled import WORK_KEY
 
 Split = Literal["train", "validation", "test"]
@@ -79,6 +80,8 @@ class Stream:
         self.num_too_short = len(clips.row) - self.num_clips
         weights = {source: float(clips.weight[i].astype(np.float64).sum()) for source, i in sources.items()}
         self._size_schedule, self._dataset_schedules = _schedules(weights, mixture)
+        self.fps = _most_drawn_fps(clips, mixture, sources)
+        """The frame rate that is drawn most often."""
         self._rows = {
             (dataset, size): _rows_of_epoch(clips, indices)
             for (dataset, size), indices in sources.items()
@@ -120,6 +123,16 @@ class Stream:
         """The size of every sample of this step."""
         return self._sizes[self._size_schedule[step][0]]
 
+    def describe_unused(self) -> str:
+        """A sentence about the kept clips that fit no size; empty if there are none."""
+        if not self.num_too_short:
+            return ""
+        fewest = min(size.frames for size in self._sizes.values())
+        return (
+            f"{self.num_too_short} of {self.num_clips + self.num_too_short} kept clips are not used, because the shortest size "
+            f"has {fewest} frames and they have fewer: add a shorter size to `sizes`"
+        )
+
     def row(self, draw: Draw) -> dict[str, Any]:
         """The selection's row of a draw: its shard, its parts, its caption."""
         return self._selection.row(draw.row)
@@ -156,6 +169,19 @@ def _clips_by_source(clips: Clips, sizes: Sequence[Size]) -> dict[tuple[str, str
             f"no clip has {fewest} frames, the fewest that any size asks for: annotate longer clips, or set sizes"
         )
     return sources
+
+
+def _most_drawn_fps(
+    clips: Clips, mixture: Mapping[str, float] | None, sources: Mapping[tuple[str, str], Int64[np.ndarray, " _"]]
+) -> float:
+    """Rates are compared in whole numbers, as prompts name them; of these clips, the median rate is returned."""
+    used = np.concatenate(list(sources.values()))
+    dataset, weight, fps = clips.dataset[used], clips.weight[used], np.nan_to_num(clips.fps[used], nan=FPS)
+    if mixture:
+        share = np.array([mixture.get(name, 0.0) for name in clips.datasets])
+        weight = weight * share[dataset] / np.bincount(dataset, weight)[dataset]
+    rounded = fps.round().astype(np.int64)
+    return round(float(np.median(fps[rounded == np.bincount(rounded, weight).argmax()])), 3)
 
 
 def _nearest(frames: int, height: int, width: int, sizes: Sequence[Size]) -> int:

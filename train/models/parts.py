@@ -22,7 +22,7 @@ from train import bases, upgrade
 from train.bases.base import Base, pretrained
 from train.config import DecoderConfig, ModelConfig
 from train.data.latent_cache import LatentWriter
-from train.data.sample import Batch, Predicted, check_size
+from train.data.sample import FPS, Batch, Predicted, check_size
 from train.models import detail, dit, latents, lora
 from train.models.dpt import TemporalDPT
 from train.models.painter import Painter
@@ -53,6 +53,11 @@ class Models:
         """Where the model computes. With `parallel.offload` its sharded weights are elsewhere, on the host."""
         weight = next(self.dit.parameters())
         return torch.device(weight.device_mesh.device_type) if isinstance(weight, DTensor) else weight.device
+
+    @property
+    def fps(self) -> float:
+        """The default frame rate of generated clips."""
+        return self.config.fps or FPS
 
     def latents(self, batch: Batch) -> latents.Latents:
         """The latents of the batch's two videos. They are encoded only if the batch does not contain them."""
