@@ -1,13 +1,13 @@
 """The pixel filter marks unreliable pixels of labels as not valid. It is applied when labels are read; shards are not changed.
 
-`curate` writes its options into the selection, and every reader of that selection applies them. Lengths are in pixels of a picture
+`curate` writes its options into the selection, and every reader of that selection applies them. Lengths are in pixels of an image
 whose longer side is 720, whatever the size of the labels.
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from typing import Annotated
+from typing import Annotated, Any
 
 import numpy as np
 from jaxtyping import Bool, Float32
@@ -36,20 +36,25 @@ class PixelFilter(Config):
     """Scene flow is not used where forward and then backward flow end farther than this from the start."""
     uncertainty: Positive | None = None
     """Scene flow is not used where the flow network states a larger uncertainty."""
+    min_confidence: Annotated[float, Field(ge=0, le=1)] = 0.0
+    """Depth is not used where its stored confidence is lower; 0: off. Depth without a confidence is always used."""
+
+    def __repr_args__(self) -> Iterator[tuple[str | None, Any]]:
+        """Checkpoints and latent caches store a hash of the `repr`, so an option added later appears in it only if it is set."""
+        return ((name, value) for name, value in super().__repr_args__() if name != "min_confidence" or value)
 
     @property
     def parts(self) -> frozenset[str]:
         """Members of a clip that the filter needs."""
         flow = {"flow.forward", "motion"}
         needed = {
-            "edge_px": {"depth"},
-            "residual_px": {"depth", "cameras", *flow},
+            "edge_px": {"depth.z"},
+            "residual_px": {"depth.z", "cameras", *flow},
             "cycle_px": {"flow", "key_flow", "motion"},
             "uncertainty": {"flow.uncertainty", "key_flow.uncertainty", *flow},
+            "min_confidence": {"depth.z", "depth.confidence"},
         }
-        return frozenset(
-            part for option, parts in needed.items() if getattr(self, option) is not None for part in parts
-        )
+        return frozenset(part for option, parts in needed.items() if getattr(self, option) for part in parts)
 
     def metadata(self) -> dict[bytes, bytes]:
         """For the schema of a selection; empty if no option is set."""
@@ -83,6 +88,8 @@ def _filter_depth(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
     if clip.depth is None:
         return clip
     valid = clip.depth.valid.copy()
+    if clip.depth.confidence is not None:
+        valid &= clip.depth.confidence >= options.min_confidence
     if options.edge_px is not None:
         reach = max(1, round(options.edge_px / _reference_scale(clip)))
         for frame, z, was_valid in zip(valid, clip.depth.z, clip.depth.valid):

@@ -177,7 +177,7 @@ class ModelConfig(Config):
     guidance: Annotated[float, Field(ge=1)] = 6.0
     """Default strength of guidance by the caption; 1 is off."""
     fps: Annotated[float, Field(gt=0)] | None = None
-    """Default frame rate of a generated clip. None: the rate that training draws most often, which the exported model then names."""
+    """Default frame rate of a generated clip. None: the rate of most training samples, which is stored in the exported model."""
 
     old_options: ClassVar[OldOptions] = {"learned_positions": ""}  # b531e8c
 
@@ -291,7 +291,7 @@ class SelfSupervision(Config):
     smooth_flow: FlowTerm | None = FlowTerm()
 
 
-LATENT = frozenset({"rgb", "depth", "flow.forward", "motion.sky"})
+LATENT = frozenset({"rgb", "depth.z", "flow.forward", "motion.sky"})
 """Parts of a clip that are encoded into latents."""
 LABELS = LATENT | SCENE | MOTION
 """Those, and the labels of the decoder."""

@@ -8,7 +8,7 @@ from shared.config import Config
 
 Weight = Annotated[float, Field(ge=0)]
 
-SCENE = frozenset({"depth", "motion.sky", "points", "cameras"})
+SCENE = frozenset({"depth.z", "motion.sky", "points", "cameras"})
 """Parts of a clip that give depth, points and cameras, and the unit of length."""
 MOTION = frozenset({"motion.dynamic", "motion.key_scene_flow", "motion.key_scene_flow_valid"})
 

@@ -89,3 +89,18 @@ def test_the_trainer_reads_the_options_from_the_selection(tmp_path: Path) -> Non
     before, after = found["all"][1].depth_valid, found["edges"][1].depth_valid
     assert 0.2 < float(after.sum() / before.sum()) < 0.95
     assert not (after & ~before).any()
+
+
+def test_depth_of_low_confidence_is_not_used(clip: AnnotatedClip) -> None:
+    options = PixelFilter(min_confidence=0.5)
+    confidence = np.full_like(clip.depth.z, 0.5)
+    confidence[:, :10] = 0.4
+    filtered = pixel_filter.apply(clip.with_(depth=replace(clip.depth, confidence=confidence)), options).depth
+    assert not filtered.valid[:, :10].any()
+    assert np.array_equal(filtered.valid[:, 10:], clip.depth.valid[:, 10:])
+    assert np.array_equal(pixel_filter.apply(clip, options).depth.valid, clip.depth.valid)
+
+
+def test_hashes_of_released_runs_still_match() -> None:
+    released = "PixelFilter(edge_px=2.0, residual_px=None, cycle_px=None, uncertainty=None)"
+    assert repr(PixelFilter(edge_px=2.0)) == released != repr(PixelFilter(edge_px=2.0, min_confidence=0.5))

@@ -3,15 +3,19 @@
 import os
 import shutil
 import threading
-from dataclasses import fields
+from dataclasses import fields, replace
 from typing import ClassVar
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+import scene
 import torch
 
 from shared import files, shards
+from shared.index import SELECTION
+from shared.pixel_filter import PixelFilter
 from train.config import Decoder, Decoding, Generator, Joint, Reading, Size
 from train.data import reader
 from train.data.clips import Selection
@@ -308,3 +312,21 @@ def test_a_worker_that_dies_is_a_sentence(root):
     dying = Dying(stream, str(root), [Joint()], config, first_step=0, last_step=3, micro_batch=1)
     with pytest.raises(ValueError, match="a decoding worker died"):
         next(reader.batches(dying))
+
+
+@pytest.mark.parametrize("min_confidence", [0.0, 0.5])
+def test_the_confidence_of_depth_is_read_only_if_the_pixel_filter_needs_it(tmp_path, monkeypatch, min_confidence):
+    clip = scene.tiny("orbit")
+    confidence = np.ones_like(clip.depth.z)
+    confidence[:, :10] = 0.25
+    clip = clip.with_(id="clip", depth=replace(clip.depth, confidence=confidence))
+    shards.write_shard(tmp_path, "a", [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip))])
+    (row,) = shards.read_index(tmp_path).to_pylist()
+    schema = SELECTION.with_metadata(PixelFilter(min_confidence=min_confidence).metadata())
+    stream = Stream(pa.Table.from_pylist([row | {"keep": True, "weight": 1.0, "split": "train"}], schema=schema))
+    decode, members = shards.decode, []
+    monkeypatch.setattr(shards, "decode", lambda name, found: members.extend(found) or decode(name, found))
+    batch = reader.read(stream, str(tmp_path), Joint().parts, Reading(), [0]).batch
+    assert ("depth.confidence.wrz" in members) == bool(min_confidence)
+    assert batch.key_valid[0, :, 10:].all()
+    assert batch.key_valid[0, :, :10].any() == (not min_confidence)
