@@ -33,8 +33,8 @@ log = logging.getLogger(__name__)
 
 STATE = "state.json"
 
-Pieces = dict[str, list[tuple[int, Any]]]
-"""For each tensor: the first row of each of its pieces, and the open file that holds the piece."""
+Pieces = dict[str, list[tuple[int, Any, str]]]
+"""For each tensor: the first row of each of its pieces, the open file that holds the piece, and its name there."""
 
 
 class Checkpoints:
@@ -136,7 +136,7 @@ class Checkpoints:
             for file_path in sorted(path.glob("rank-*.safetensors")):
                 file: Any = open_files.enter_context(safe_open(file_path, "pt"))
                 for name, row in json.loads(file.metadata()["rows"]).items():
-                    pieces[name].append((row, file))
+                    pieces[upgrade.checkpoint_name(name)].append((row, file, name))
             if optimizer is not None:
                 named = nn.ModuleDict(dict(trained)).named_parameters()
                 create_state(optimizer, [value for name, value in named if f"optimizer/{name}/step" in pieces])
@@ -240,15 +240,15 @@ def _read_rows(tensor: Tensor, name: str, pieces: Pieces, path: Path) -> None:
     first, local = _local_rows(tensor)
     rows = torch.empty(local.shape) if _is_quantized(local) else local
     missing, scale = len(rows), None
-    for piece_first, file in pieces.get(name, ()):
-        piece = file.get_slice(name)
+    for piece_first, file, stored in pieces.get(name, ()):
+        piece = file.get_slice(stored)
         start, stop = max(first, piece_first), min(first + len(rows), piece_first + piece.get_shape()[0])
         if start < stop:
             rows[start - first : stop - first].copy_(piece[start - piece_first : stop - piece_first])
             missing -= stop - start
             same_rows = (piece_first, piece.get_shape()[0]) == (first, len(rows))
-            if rows is not local and same_rows and f"{name}/scale" in file.keys():  # noqa: SIM118
-                scale = file.get_tensor(f"{name}/scale")
+            if rows is not local and same_rows and f"{stored}/scale" in file.keys():  # noqa: SIM118
+                scale = file.get_tensor(f"{stored}/scale")
     if missing:
         raise ValueError(f"{path}: lacks {missing} of {len(rows)} rows of {name}; was the model another one?")
     if scale is not None:

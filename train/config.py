@@ -159,11 +159,11 @@ class ModelConfig(Config):
     lora_rank: Annotated[int, Field(ge=0)] = 0
     """0 trains all weights of the transformer. Otherwise only adapters of this rank on its attention, and the widened layers."""
     decoder: DecoderConfig | Literal["tiny", "small", "medium", "paper"] = "tiny"
-    painter: bool = False
-    """Add a painter, which renders the given picture through the generated world and joins it with what is new: videos are then as
-    sharp as that picture. It is trained last, by the stage `painter`."""
+    renderer: bool = False
+    """Add a renderer, which warps the first frame through the generated geometry, so that videos are as sharp as that frame. It is
+    not part of the paper's model. The stage `renderer` trains it last."""
     detail: Literal[1, 2] = 1
-    """2: the painter makes twice the frames, height and width that the transformer generates. `sizes` are the painter's."""
+    """2: the renderer makes twice the frames, height and width that the transformer generates. `sizes` are the renderer's."""
     text: TextConfig = TextConfig(kind="bytes", length=16, dtype="float32")
     latent: LatentConfig = LatentConfig()
     dtype: Literal["float32", "bfloat16"] = "float32"
@@ -179,12 +179,15 @@ class ModelConfig(Config):
     fps: Annotated[float, Field(gt=0)] | None = None
     """Default frame rate of a generated clip. None: the rate of most training samples, which is stored in the exported model."""
 
-    old_options: ClassVar[OldOptions] = {"learned_positions": ""}  # b531e8c
+    old_options: ClassVar[OldOptions] = {
+        "learned_positions": "",  # b531e8c
+        "painter": "renderer",  # 4adf171
+    }
 
     @model_validator(mode="after")
     def _agree(self) -> "ModelConfig":
-        if self.detail > 1 and not self.painter:
-            raise ValueError(f"detail={self.detail}: only a painter adds detail, set painter=true")
+        if self.detail > 1 and not self.renderer:
+            raise ValueError(f"detail={self.detail}: only a renderer adds detail, set renderer=true")
         return self
 
     @property
@@ -368,23 +371,23 @@ class SelfSupervised(_Stage):
     supervision: SelfSupervision = SelfSupervision()
 
 
-class Painter(_Stage):
-    """Stage 3. The painter learns from what the model generates, so it knows how far to trust that world."""
+class Rendering(_Stage):
+    """An optional last stage. The renderer learns from generated latents, and so learns how far they can be trusted."""
 
-    kind: Literal["painter"] = "painter"
-    ways_weight: Weight = 0.04
-    """Weight of errors of where things are, in pixels, relative to errors of color."""
-    outline_weight: Weight = 2.0
-    """Weight of errors in the outline of what moves."""
+    kind: Literal["renderer"] = "renderer"
+    track_weight: Weight = 0.04
+    """Weight of the error of point tracks, in pixels, relative to the error of colors."""
+    mask_weight: Weight = 2.0
+    """Weight of the error of the dynamic mask."""
     latent_weight: Weight = 0.0
-    """Above 0 the transformer learns too, from what becomes of its latents, and with this weight from their own errors."""
+    """Above 0 the transformer is trained too: through the renderer, and with this weight on the error of its latents."""
 
     @property
     def parts(self) -> frozenset[str]:
         return LABELS | {"key_flow", "motion.instances"}
 
 
-Stage = Annotated[Autoencoder | Generator | Decoder | Joint | SelfSupervised | Painter, Field(discriminator="kind")]
+Stage = Annotated[Autoencoder | Generator | Decoder | Joint | SelfSupervised | Rendering, Field(discriminator="kind")]
 """Choose one by its `kind`."""
 
 
@@ -582,13 +585,17 @@ class TrainRecipe(Config):
     """Resume although the selection is not the one that the checkpoint was trained on."""
 
     old_options: ClassVar[OldOptions] = {
-        # b531e8c
         **below("model", ModelConfig.old_options),
+        # b531e8c
         "foreign": "unlabeled",
         "parallel.recompute": "parallel.activation_checkpointing",
         "parallel.sequence": "parallel.sequence_parallel",
         # the same, in the unit of today
         "phases.*.stage.decoding.cameras.huber_delta=0.1": "phases.*.stage.decoding.cameras.huber_delta=1.0",
+        # 4adf171
+        "phases.*.stage.kind=painter": "phases.*.stage.kind=renderer",
+        "phases.*.stage.ways_weight": "phases.*.stage.track_weight",
+        "phases.*.stage.outline_weight": "phases.*.stage.mask_weight",
     }
 
     @model_validator(mode="after")
@@ -597,9 +604,9 @@ class TrainRecipe(Config):
             raise ValueError("expected at least one phase and one size")
         if len({str(size) for size in self.sizes}) < len(self.sizes):
             raise ValueError(f"sizes {', '.join(map(str, self.sizes))}: one is there twice")
-        if self.model.detail > 1 and not all(isinstance(phase.stage, Painter) for phase in self.phases):
+        if self.model.detail > 1 and not all(isinstance(phase.stage, Rendering) for phase in self.phases):
             raise ValueError(
-                f"model.detail={self.model.detail}: only the stage `painter` trains at that size; train the others first, with 1"
+                f"model.detail={self.model.detail}: only the stage `renderer` trains at that size; train the others first, with 1"
             )
         return self
 

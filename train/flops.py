@@ -33,7 +33,7 @@ class Transformer:
     side: int = 16
     """Pixels along each side of a token."""
     detail: int = 1
-    """So many times as fine as it generates, a painter makes the video: see `ModelConfig`."""
+    """The renderer's video is so many times as fine as the generated one: see `ModelConfig`."""
     layer_weights: float = 12.0
     """Weights of a layer that multiply every video token, in units of width squared: 4 of attention and 8 of the MLP."""
 

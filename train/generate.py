@@ -12,9 +12,10 @@ from torch import Tensor
 from shared.clip import AnnotatedClip, Clip, num_keys
 from train.data import sample
 from train.data.noise import Noise
-from train.models import diffusion, dit, latents, outputs, painted_labels
-from train.models.detail import coarser
+from train.models import diffusion, dit, latents, outputs
 from train.models.parts import Models
+from train.rendering import labels
+from train.rendering.detail import coarser
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -30,7 +31,7 @@ class Sampler:
     gate_scene_flow: bool = True
     """Set scene flow to 0 where the motion mask is static (equation 5)."""
     render: bool = True
-    """The video that the painter paints, if the model has one. False: that of the VAE, with the same labels."""
+    """Take the renderer's video, if the model has a renderer. False: the VAE's video, with the same labels."""
     fps: float | None = field(default=None, repr=False)
     """The frame rate that the prompt asks for and the clip is written at; None: the model's own."""
 
@@ -74,17 +75,17 @@ def decode(
 ) -> AnnotatedClip:
     """The clip of clean latents: pixels and flow from the VAE, the other labels from the temporal DPT.
 
-    A painter makes all of them anew, with the image `first`.
+    If the model has a renderer, video and labels are rendered from the image `first` instead.
     """
-    soft, predicted = models.decoded(z0)
+    decoded, predicted = models.decoded(z0)
     fps = sampler.fps or models.fps
-    if models.painter is not None:
-        survey, painted = models.painter(first[None], z0, soft, predicted)
-        rgb = torch.cat((first[None], painted.video[0, 1:])) if sampler.render else soft[0]
-        return painted_labels.annotate(_clip(rgb, clip_id, prompt, fps), survey, painted)
+    if models.renderer is not None:
+        world, rendered = models.renderer(first[None], z0, decoded, predicted)
+        rgb = torch.cat((first[None], rendered.video[0, 1:])) if sampler.render else decoded[0]
+        return labels.annotate(_clip(rgb, clip_id, prompt, fps), world, rendered)
     geometry = latents.decode(models.vae, z0[:, :, models.base.channels :])[0] if dit.has_geometry(models.dit) else None
     return outputs.annotate(
-        _clip(soft[0], clip_id, prompt, fps),
+        _clip(decoded[0], clip_id, prompt, fps),
         predicted,
         geometry,
         min_flow_diagonals=models.config.latent.min_flow_diagonals,

@@ -24,7 +24,7 @@ from shared.files import StorageError
 from shared.lock import Lock
 from train import export, parallel, preflight, preview, stages
 from train.checkpoint import Checkpoints
-from train.config import ModelConfig, Painter, Phase, TrainRecipe
+from train.config import ModelConfig, Phase, Rendering, TrainRecipe
 from train.data import latent_cache, reader, unlabeled
 from train.data.clips import Selection
 from train.data.latent_cache import LatentWriter
@@ -209,7 +209,7 @@ class _Trainer:
 
     def _samples(self, phase: Phase, last: int) -> reader.Samples:
         phases = self.recipe.phases if self.recipe.reading.keep else (phase,)
-        paints = any(isinstance(phase.stage, Painter) for phase in phases)  # it needs the pixels, cached or not
+        renders = any(isinstance(phase.stage, Rendering) for phase in phases)  # it needs the pixels, cached or not
         return reader.Samples(
             self.stream,
             self.root,
@@ -222,7 +222,7 @@ class _Trainer:
             world=self.world.data_size,
             device=self.world.device,
             kept=self.samples_in_memory,
-            latents=None if paints else self.latents and self.latents.cache,
+            latents=None if renders else self.latents and self.latents.cache,
         )
 
     def _record_failures(self, result: StepResult) -> None:

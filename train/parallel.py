@@ -38,8 +38,8 @@ MATRIX_PRODUCTS = (torch.ops.aten.mm.default, torch.ops.aten.addmm.default)
 """Operators whose last two arguments are the factors."""
 MAX_GRAPHS = 64
 """Compiled graphs of one kind of block: it needs one for each size, with and without gradients."""
-FLOAT32_PARTS = ("heads", "sharp", "fill", "lens", "path", "steps")
-"""Submodules that compute in float32 whatever the rest does: the last layers of the decoder and of the surveyor."""
+FLOAT32_PARTS = ("heads", "dense_out", "inpaint_out", "intrinsics_out", "pose_out", "motion_out")
+"""Submodules that compute in float32 whatever the rest does: the last layers of the decoder and of the geometry head."""
 
 
 @dataclass(frozen=True, kw_only=True)

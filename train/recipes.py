@@ -10,10 +10,10 @@ from train.config import (
     Joint,
     Logging,
     ModelConfig,
-    Painter,
     Parallel,
     Phase,
     Reading,
+    Rendering,
     Saving,
     Size,
     TextConfig,
@@ -130,22 +130,22 @@ ROOMS_PAINTER = ROOMS.model_copy(
     update={
         "batch": 16,
         "sizes": (Size(frames=17, height=128, width=192),),
-        "model": ROOMS.model.changed(painter=True, detail=2, sampling_steps=1, guidance=1.0),
-        "phases": (Phase(stage=Painter(latent_weight=2.0), steps=5000, learning_rate=1e-3, cooldown=0.6),),
+        "model": ROOMS.model.changed(renderer=True, detail=2, sampling_steps=1, guidance=1.0),
+        "phases": (Phase(stage=Rendering(latent_weight=2.0), steps=5000, learning_rate=1e-3, cooldown=0.6),),
         "parallel": Parallel(micro_batch=4, activation_checkpointing="none"),
     }
 )
-"""Its painter, behind the trained model that `model.base` names, whose transformer learns with it."""
+"""Its renderer, behind the trained model that `model.base` names, whose transformer learns with it."""
 
 ROOMS_ARMS = ROOMS.model_copy(
     update={
         "batch": 8,
-        "model": ROOMS.model.changed(decoder="small", painter=True, sampling_steps=1, guidance=1.0),
+        "model": ROOMS.model.changed(decoder="small", renderer=True, sampling_steps=1, guidance=1.0),
         "phases": (
             Phase(stage=Generator(image_dropout=0.0, least_time=0.5), steps=350, learning_rate=5e-4, cooldown=0.6),
             Phase(stage=Decoder(), steps=350, learning_rate=1e-3, cooldown=0.6),
             Phase(stage=Joint(image_dropout=0.0), steps=20, learning_rate=1e-4, cooldown=0.6),
-            Phase(stage=Painter(), steps=200, learning_rate=1e-3, cooldown=0.6),
+            Phase(stage=Rendering(), steps=200, learning_rate=1e-3, cooldown=0.6),
         ),
         "adam": Adam(warmup_steps=30),
         "parallel": Parallel(micro_batch=8, precision="bfloat16", activation_checkpointing="none"),

@@ -11,12 +11,13 @@ import torch
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from train.config import Autoencoder, Decoder, Generator, Joint, Painter, Phase, SelfSupervised, Stage
+from train.config import Autoencoder, Decoder, Generator, Joint, Phase, Rendering, SelfSupervised, Stage
 from train.data.noise import Noise
 from train.data.sample import Batch, sent, unit
-from train.losses import autoencoder, painting, supervised, terms
+from train.losses import autoencoder, supervised, terms
 from train.models import diffusion, dit, latents, lora
 from train.models.parts import Models
+from train.rendering.losses import weighted_losses as rendering_losses
 
 Losses = dict[str, Tensor]
 
@@ -27,11 +28,11 @@ def trainable(stage: Stage, models: Models) -> dict[str, nn.Module]:
         return {"dpt": models.dpt}
     if isinstance(stage, Autoencoder):
         return {"vae": models.vae}
-    if isinstance(stage, Painter):
-        if models.painter is None:
-            raise ValueError("the stage `painter` has nothing to train: set model.painter=true")
-        painter: dict[str, nn.Module] = {"painter": models.painter}
-        return painter | ({"dit": lora.trainable(models.dit)} if stage.latent_weight else {})
+    if isinstance(stage, Rendering):
+        if models.renderer is None:
+            raise ValueError("the stage `renderer` has nothing to train: set model.renderer=true")
+        renderer: dict[str, nn.Module] = {"renderer": models.renderer}
+        return renderer | ({"dit": lora.trainable(models.dit)} if stage.latent_weight else {})
     transformer: dict[str, nn.Module] = {"dit": lora.trainable(models.dit)}
     if isinstance(stage, Generator):
         return transformer
@@ -63,8 +64,8 @@ def loss(stage: Stage, models: Models, batch: Batch, noise: Noise, total_weight:
         case SelfSupervised():
             losses = terms.self_supervising(stage.supervision, models.dpt(clean(models, batch)), batch)
             total = terms.weighted(stage.supervision, losses)
-        case Painter():
-            losses = painting.painting(stage, models, batch, noise)
+        case Rendering():
+            losses = rendering_losses(stage, models, batch, noise)
             total = _sum(losses)
     return _means(losses, total, batch, total_weight)
 

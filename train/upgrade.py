@@ -1,4 +1,4 @@
-"""Reads models and checkpoints of release b531e8c in today's form. It is needed as long as somebody has one."""
+"""Reads models and checkpoints of earlier releases in today's form: those of b531e8c, and the renderers of 4adf171."""
 
 import json
 import pickle
@@ -46,6 +46,38 @@ _AT_REST = torch.tensor([0.0, 0, 0, 0, 0, 0, 1, 1, 1])
 """The nine numbers of a camera that does not move and sees one radian."""
 
 
+_RENDERER_NAMES = {
+    "join.": "blend.",
+    "surveyor.picture.": "geometry_head.image_encoder.",
+    "surveyor.later.": "geometry_head.motion_encoder.",
+    "surveyor.sharp.": "geometry_head.dense_out.",
+    "surveyor.fill.": "geometry_head.inpaint_out.",
+    "surveyor.lens.": "geometry_head.intrinsics_out.",
+    "surveyor.path.": "geometry_head.pose_out.",
+    "surveyor.steps.": "geometry_head.motion_out.",
+    "surveyor.trust": "geometry_head.dpt_weight",
+}
+"""How the names of a renderer's weights began when it was called `painter`, and how they begin today."""
+
+
+def renderer_folder(model: Path) -> Path:
+    """The folder of a model's renderer."""
+    return model / ("painter" if (model / "painter").is_dir() else "renderer")
+
+
+def renderer_name(stored: str) -> str:
+    """Today's name of one of a renderer's weights."""
+    return next(
+        (new + stored.removeprefix(old) for old, new in _RENDERER_NAMES.items() if stored.startswith(old)), stored
+    )
+
+
+def checkpoint_name(stored: str) -> str:
+    """Today's name of a tensor in a checkpoint."""
+    group, is_old, weight = stored.partition("/painter.")
+    return f"{group}/renderer.{renderer_name(weight)}" if is_old else stored
+
+
 def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dict[str, Tensor]:
     """The weights of a decoder as today's has them, with the same output; those of today as they are.
 
@@ -81,7 +113,7 @@ def todays_model(folder: Path) -> Iterator[Path]:
 
 
 def read_checkpoint(path: Path) -> tuple[dict[str, Tensor], dict[str, Any]] | None:
-    """The tensors of an old checkpoint by today's names, and its state; None if the checkpoint is not an old one."""
+    """The tensors of a checkpoint of b531e8c by today's names, and its state; None if the checkpoint is not an old one."""
     if not (path / ".metadata").exists():
         return None
     state = json.loads((path / "state.json").read_text())

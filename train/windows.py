@@ -1,6 +1,6 @@
 """Experimental: clips longer than the model's window. Each window continues the frames that it shares with the one before.
 
-All windows are put into one world. A model with a painter shows there what earlier frames saw, so what left the picture looks the
+All windows are put into one world. A model with a renderer shows there what earlier frames saw, so what left the view looks the
 same when it comes back; other models forget it. `Drift` measures how well each window continues the one before.
 """
 
@@ -18,9 +18,10 @@ from shared.clip import KEY_STRIDE, AnnotatedClip
 from train import generate
 from train.data import sample
 from train.generate import Sampler, denoise
-from train.models import dit, latents, rendering
-from train.models.detail import coarser
+from train.models import dit, latents
 from train.models.parts import Models
+from train.rendering import splatting
+from train.rendering.detail import coarser
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -74,7 +75,7 @@ def generate_long(
             clip = window
         else:
             drift, window = _align(clip, window, overlap)
-            if sampler.render and models.painter is not None:
+            if sampler.render and models.renderer is not None:
                 window = _recall(clip, window, overlap)
             clip, drifts = join(clip, window, overlap), [*drifts, drift]
         shown = sample.unit(torch.from_numpy(window.rgb[None, -overlap:])).to(models.device)
@@ -132,10 +133,10 @@ def _recall(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> Annota
         parts = clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics
         points = camera.pointmap(*(torch.tensor(part[t : t + 1]).float() for part in parts))
         still = torch.tensor(~clip.motion.dynamic[t])
-        layer = rendering.layer(points[None], still[None], *cameras)
-        shown = warp.sample(torch.cat((torch.tensor(clip.rgb[t]), ~still[..., None]), -1).float(), layer.places()[0])
-        inside = warp.in_bounds(layer.places()[0], *clip.shape[1:])
-        return shown[..., :3].round().byte(), inside, inside & layer.is_there()[0] & (shown[..., 3] == 0)
+        layer = splatting.splat(points[None], still[None], *cameras)
+        shown = warp.sample(torch.cat((torch.tensor(clip.rgb[t]), ~still[..., None]), -1).float(), layer.source_uv()[0])
+        inside = warp.in_bounds(layer.source_uv()[0], *clip.shape[1:])
+        return shown[..., :3].round().byte(), inside, inside & layer.is_covered()[0] & (shown[..., 3] == 0)
 
     rgb, known = torch.tensor(after.rgb), seen_from(after, 0)[1] | torch.tensor(after.motion.dynamic)
     for key in range(0, len(before.rgb) - overlap, KEY_STRIDE):

@@ -81,7 +81,7 @@ def generate(
     ] = None,
     overlap: Annotated[int | None, typer.Option(help="With --frames: frames that two windows share, 4N + 1.")] = None,
     gate: Annotated[
-        bool, typer.Option(help="Set scene flow to 0 outside the motion mask; a painter always does.")
+        bool, typer.Option(help="Set scene flow to 0 outside the motion mask; a renderer always does.")
     ] = True,
     render: Annotated[
         bool,

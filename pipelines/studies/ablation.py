@@ -66,7 +66,7 @@ COLUMNS = {
 }
 """Columns of the table and their measures. The first half is about held-out clips, the second about generated ones."""
 RENDERING, HOW = ("PSNR", "flow gap"), ("unrendered", "rendered", "change")
-"""The second table, of arms with a painter: how near the video is to the true one, and to its own world (`ablation.flow_gap`)."""
+"""The second table, of arms with a renderer: how near the video is to the true one, and to its own world (`ablation.flow_gap`)."""
 RESULT = "ablation.json"
 BASELINE = "(constant baseline)"
 """The row of a prediction that learned nothing: constant depth, a still camera and a still world."""
@@ -155,7 +155,7 @@ def _train_and_measure(
         if not has_decoder:
             of_generated = {name: of_generated[name] for name in of_generated if name in model_evaluation.QUALITY}
         of_generated |= ablation.beside_truth(clip, batch, decoder=has_decoder)
-        if models.painter is not None:
+        if models.renderer is not None:
             soft = ablation.continued(models, batch, steps=steps, seed=index, render=False)
             of_generated |= _by_rendering(
                 batch, (clip, seen), (soft, chain(model_evaluation.pixels_only(soft), Clock()))
@@ -229,10 +229,10 @@ def _copy_shared_stages(folder: Path, recipe: TrainRecipe) -> None:
 def _write(to: Path, rows: Sequence[Mapping[str, Any]], arms: Sequence[str], clips: int) -> None:
     """Write table and numbers of the runs that are done."""
     by_arm = _by_arm(rows, arms)
-    painted = {arm: runs for arm, runs in by_arm.items() if runs and "made PSNR change" in runs[0]}
+    with_renderer = {arm: runs for arm, runs in by_arm.items() if runs and "made PSNR change" in runs[0]}
     lines = _table(by_arm, COLUMNS)
-    if painted:
-        lines += ["", *_table(painted, {f"{one} {how}": f"made {one} {how}" for one in RENDERING for how in HOW})]
+    if with_renderer:
+        lines += ["", *_table(with_renderer, {f"{one} {how}": f"made {one} {how}" for one in RENDERING for how in HOW})]
     files.write_whole(str(to / "ablation.md"), ("\n".join(lines) + "\n").encode())
     files.write_whole(str(to / "ablation.json"), json.dumps({"clips": clips, "rows": list(rows)}, indent=1).encode())
 

@@ -79,7 +79,7 @@ def test_a_generated_clip_is_held_against_the_true_one():
     assert 5 < repeated < found["PSNR"] - 10
 
 
-def test_arms_with_a_painter_say_what_rendering_changes(tmp_path):
+def test_arms_with_a_renderer_say_what_rendering_changes(tmp_path):
     rendered = ablation._by_rendering(
         examples.batch("many_moving"),
         (clip := scene.tiny("many_moving"), clip),
@@ -91,8 +91,8 @@ def test_arms_with_a_painter_say_what_rendering_changes(tmp_path):
     ablation._write(tmp_path, [{"arm": "full", "measures": measures}], ["full"], 2)
     assert "|0.000 ±0.250|" in (tmp_path / "ablation.md").read_text().splitlines()[-1]
     full, plain = (arms_of.recipe_of(ROOMS_ARMS, arm, 0) for arm in ("without_joint", "base_finetuned"))
-    assert [phase.stage.kind for phase in full.phases] == ["generator", "decoder", "painter"]
-    assert not plain.model.painter
+    assert [phase.stage.kind for phase in full.phases] == ["generator", "decoder", "renderer"]
+    assert not plain.model.renderer
 
 
 def test_an_arm_asked_for_later_goes_on_from_what_is_there(tmp_path):

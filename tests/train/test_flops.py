@@ -63,8 +63,8 @@ def test_a_cpu_has_no_peak_to_compare_with():
     assert "mfu" not in Meter(build(ModelConfig()), {"dit"}, torch.device("cpu"), 1).read()
 
 
-def test_a_painter_that_adds_detail_adds_no_tokens() -> None:
+def test_a_renderer_that_adds_detail_adds_no_tokens() -> None:
     with torch.device("meta"):
-        plain, fine = (build(ModelConfig(painter=True, detail=detail)) for detail in (1, 2))
+        plain, fine = (build(ModelConfig(renderer=True, detail=detail)) for detail in (1, 2))
     small, large = Size(frames=9, height=64, width=96), Size(frames=17, height=128, width=192)
     assert per_sample(fine, {"dit"}, large) == per_sample(plain, {"dit"}, small)

@@ -18,7 +18,7 @@ from train.config import (
     Generator,
     Joint,
     ModelConfig,
-    Painter,
+    Rendering,
     SelfSupervised,
     Stage,
 )
@@ -27,22 +27,22 @@ from train.data.noise import Noise
 from train.models import parts
 from train.models.parts import Models
 
-ALL = (Autoencoder(), Generator(), Decoder(), Joint(), SelfSupervised(), Painter(), Painter(latent_weight=1.0))
+ALL = (Autoencoder(), Generator(), Decoder(), Joint(), SelfSupervised(), Rendering(), Rendering(latent_weight=1.0))
 NOISE = Noise(seed=0, positions=(4, 5))
 
 
 @cache
 def _models() -> Models:
     """Past the start, where zero rows would hide what depends on them."""
-    built = parts.build(ModelConfig(seed=3, painter=True))
+    built = parts.build(ModelConfig(seed=3, renderer=True))
     with torch.no_grad():
-        for weight in (*built.dit.proj_out.parameters(), *built.painter.parameters()):
+        for weight in (*built.dit.proj_out.parameters(), *built.renderer.parameters()):
             weight += 0.02 * torch.randn(weight.shape, generator=torch.Generator().manual_seed(0))
     return built
 
 
 def _gradients(stage: Config, of: Models, batch: sample.Batch, noise: Noise, **more) -> dict[str, torch.Tensor]:
-    everything = torch.nn.ModuleDict({"dit": of.dit, "dpt": of.dpt, "vae": of.vae, "painter": of.painter})
+    everything = torch.nn.ModuleDict({"dit": of.dit, "dpt": of.dpt, "vae": of.vae, "renderer": of.renderer})
     everything.requires_grad_(False).zero_grad(set_to_none=True)
     for module in stages.trainable(stage, of).values():
         module.requires_grad_(True)

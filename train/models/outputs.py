@@ -16,7 +16,7 @@ from torch import Tensor
 from shared import align, camera, warp
 from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Clip, Depth, Flow, Motion
 from train.data.sample import Predicted
-from train.models import pose, rendering
+from train.models import pose
 
 SOURCE = "worldreel"
 MIN_DEPTH = 1e-4
@@ -174,6 +174,19 @@ def _depth_of_video(keys: Float[Tensor, "K H W"], video: Float[Tensor, "T H W"],
     return fitted * interpolate(ratio, frames).exp()
 
 
+def project(
+    p_world: Float[Tensor, "B #T N 3"],
+    world_from_cam: Float[Tensor, "B T 4 4"],
+    intrinsics: Float[Tensor, "B T 4"],
+    min_z: float,
+) -> tuple[Float[Tensor, "B T N 2"], Float[Tensor, "B T N"]]:
+    """Pixel coordinates and depth of points in each camera. The coordinates of points nearer than `min_z` mean nothing."""
+    with torch.autocast(p_world.device.type, enabled=False):  # in half precision they would be a pixel off
+        p_cam = (p_world - world_from_cam[:, :, None, :3, 3]) @ world_from_cam[..., :3, :3]
+    in_front = torch.cat((p_cam[..., :2], p_cam[..., 2:].clamp_min(min_z)), dim=-1)
+    return camera.project(in_front, intrinsics[:, :, None]), p_cam[..., 2]
+
+
 def flow_to_next(
     p_world_next: Float[Tensor, "K H W 3"],
     world_from_key: Float[Tensor, "K 4 4"],
@@ -182,7 +195,7 @@ def flow_to_next(
     """Flow to the next of these frames, where the points moved by their scene flow are projected; 0 for those behind the camera."""
     height, width = p_world_next.shape[1:3]
     points = p_world_next[None, :-1].flatten(2, 3)
-    uv, z = rendering.projected(points, world_from_key[None, 1:], intrinsics[None, 1:], MIN_DEPTH)
+    uv, z = project(points, world_from_key[None, 1:], intrinsics[None, 1:], MIN_DEPTH)
     flow = uv[0].unflatten(1, (height, width)) - camera.pixel_centers(height, width, like=uv)
     return torch.where(z[0].view(-1, height, width, 1) > MIN_DEPTH, flow, 0.0)
 

@@ -23,11 +23,12 @@ from train.bases.base import Base, pretrained
 from train.config import DecoderConfig, ModelConfig
 from train.data.latent_cache import LatentWriter
 from train.data.sample import FPS, Batch, Predicted, check_size
-from train.models import detail, dit, latents, lora
+from train.models import dit, latents, lora
 from train.models.dpt import TemporalDPT
-from train.models.painter import Painter
+from train.rendering import detail
+from train.rendering.renderer import Renderer
 
-PARTS = ("vae", "text_encoder", "transformer", "decoder", "painter")
+PARTS = ("vae", "text_encoder", "transformer", "decoder", "renderer")
 WEIGHTS = "diffusion_pytorch_model.safetensors"
 
 
@@ -42,7 +43,7 @@ class Models:
     dit: dit.Transformer
     dpt: TemporalDPT
     alpha_bar: Float64[Tensor, " steps"]
-    painter: Painter | None = None
+    renderer: Renderer | None = None
     extra_parts: Mapping[str, Any] = field(default_factory=dict)
     """Further parts that the base needs, by their folder."""
     cache: LatentWriter | None = None
@@ -90,12 +91,12 @@ class Models:
     def modules(self) -> list[nn.Module]:
         """Every network. With cached captions there is no text encoder."""
         text = [self.text.encoder] if isinstance(self.text, latents.T5) else []
-        painter = [] if self.painter is None else [self.painter]
-        return [self.vae, self.dit, self.dpt, *painter, *text, *self.extra_networks]
+        renderer = [] if self.renderer is None else [self.renderer]
+        return [self.vae, self.dit, self.dpt, *renderer, *text, *self.extra_networks]
 
     def frozen(self, trained: Collection[str]) -> list[nn.Module]:
         """Those of our four networks that are not trained, given the names of those that are."""
-        names = (name for name in ("vae", "dit", "dpt", "painter") if name not in trained)
+        names = (name for name in ("vae", "dit", "dpt", "renderer") if name not in trained)
         return [network for name in names if (network := getattr(self, name)) is not None]
 
     @property
@@ -132,8 +133,8 @@ class Models:
         if "decoder" in only:
             _save_weights(self.dpt, dtype, folder / "decoder")
             (folder / "decoder" / "config.json").write_text(json.dumps(self.dpt.config.model_dump(), indent=2))
-        if "painter" in only and self.painter is not None:
-            _save_weights(self.painter, dtype, folder / "painter")
+        if "renderer" in only and self.renderer is not None:
+            _save_weights(self.renderer, dtype, folder / "renderer")
         files.open_to_readers(folder)
 
     def _save_index(self, folder: Path) -> None:
@@ -172,11 +173,11 @@ def build(config: ModelConfig) -> Models:
         if config.lora_rank:
             transformer = lora.add(transformer, config.lora_rank)
         dpt = TemporalDPT(config.decoder_config, in_channels=base.channels, cell=base.cell)
-        known = Path(config.base) / "painter" / WEIGHTS
-        painter = _painter(config, base, transformer, known if known.exists() else None)
-    if painter is not None and (Path(config.base) / "decoder").is_dir():
-        dpt = _load_decoder(Path(config.base), base)  # a painter learns behind a model that was trained whole
-    return _assemble(config, base, vae, text, transformer, dpt, painter, base.load_extra_parts(config.base))
+        known = upgrade.renderer_folder(Path(config.base)) / WEIGHTS
+        renderer = _renderer(config, base, transformer, known if known.exists() else None)
+    if renderer is not None and (Path(config.base) / "decoder").is_dir():
+        dpt = _load_decoder(Path(config.base), base)  # a renderer learns behind a model that was trained whole
+    return _assemble(config, base, vae, text, transformer, dpt, renderer, base.load_extra_parts(config.base))
 
 
 def text_encoder(config: ModelConfig) -> latents.TextEncoder:
@@ -195,7 +196,7 @@ def load(folder: Path) -> Models:
     if not (folder / "model.yaml").exists():
         raise ValueError(f"{folder} holds no model: model.yaml is missing")
     config = config_of.load(ModelConfig, folder / "model.yaml")
-    needed = ("vae", "transformer", "decoder", *(["painter"] if config.painter else []))
+    needed = ("vae", "transformer", "decoder", *([upgrade.renderer_folder(folder).name] if config.renderer else []))
     missing = [name for name in needed if not (folder / name).is_dir()]
     if missing:
         raise ValueError(f"{folder} lacks {', '.join(missing)}: it was saved without, or not whole")
@@ -204,9 +205,9 @@ def load(folder: Path) -> Models:
     if config.lora_rank:
         transformer = lora.add(transformer, config.lora_rank)
     dpt = _load_decoder(folder, base)
-    painter = _painter(config, base, transformer, folder / "painter" / WEIGHTS)
+    renderer = _renderer(config, base, transformer, upgrade.renderer_folder(folder) / WEIGHTS)
     text = _text(config, base, folder)
-    return _assemble(config, base, vae, text, transformer, dpt, painter, base.load_extra_parts(folder))
+    return _assemble(config, base, vae, text, transformer, dpt, renderer, base.load_extra_parts(folder))
 
 
 def _assemble(
@@ -216,7 +217,7 @@ def _assemble(
     text: Any,
     transformer: Any,
     dpt: TemporalDPT,
-    painter: Painter | None,
+    renderer: Renderer | None,
     extra: Mapping[str, Any],
 ) -> Models:
     base.check(transformer, vae)
@@ -235,7 +236,7 @@ def _assemble(
         dit=transformer,
         dpt=dpt.to(dtype),
         alpha_bar=alpha_bar,
-        painter=painter,
+        renderer=renderer,
         extra_parts=extra,
     )
 
@@ -248,23 +249,22 @@ def _load_decoder(folder: Path, base: Base) -> TemporalDPT:
     return dpt
 
 
-def _painter(config: ModelConfig, base: Base, transformer: Any, weights: Path | None) -> Painter | None:
-    """With the weights of this file; None: new ones."""
-    if not config.painter:
+def _renderer(config: ModelConfig, base: Base, transformer: Any, weights: Path | None) -> Renderer | None:
+    """The model's renderer, if it has one, with the weights of this file or else with new ones."""
+    if not config.renderer:
         return None
     with torch.device("cpu"):  # it is small: every rank can read it
-        painter = Painter(transformer.config.out_channels, config.detail * base.cell, config.detail * KEY_STRIDE)
+        renderer = Renderer(transformer.config.out_channels, config.detail * base.cell, config.detail * KEY_STRIDE)
     if weights is not None:
-        state = load_file(weights)
-        if {name: one.shape for name, one in state.items()} != {
-            n: one.shape for n, one in painter.state_dict().items()
-        }:
+        state = {upgrade.renderer_name(name): value for name, value in load_file(weights).items()}
+        expected = {name: value.shape for name, value in renderer.state_dict().items()}
+        if {name: value.shape for name, value in state.items()} != expected:
             raise ValueError(
-                f"{weights}: is not a painter for model.detail={config.detail}; take the value that its model.yaml names, "
+                f"{weights}: is not a renderer for model.detail={config.detail}; take the value that its model.yaml names, "
                 "or remove its folder to train a new one"
             )
-        painter.load_state_dict(state)
-    return painter
+        renderer.load_state_dict(state)
+    return renderer
 
 
 def _text(config: ModelConfig, base: Base, folder: Path) -> latents.TextEncoder:

@@ -29,7 +29,7 @@ def recipe_of(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
     """`base` with the arm's model and stages.
 
     Each stage takes steps, learning rate and options from the base's phase of the same kind; only the options that define the arm,
-    such as a frozen backbone, differ. The base's painter, if it has one, is trained last.
+    such as a frozen backbone, differ. The base's renderer, if it has one, is trained last.
 
     Raises ValueError for an unknown arm, and for a stage that the base has no phase of.
     """
@@ -37,9 +37,9 @@ def recipe_of(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
         raise ValueError(f"arm {name!r}: expected one of {', '.join(ARMS)}")
     arm = ARMS[name]
     phases = tuple(phase for stage in arm.stages for phase in _phases(base, stage, name))
-    paints = base.model.painter and any(stage.kind != "generator" for stage in arm.stages)  # through a decoder's world
-    phases += tuple(phase for phase in base.phases if paints and phase.stage.kind == "painter")
-    model = base.model.changed(geometry_latent=arm.geometry_latent, painter=paints, seed=seed)
+    renders = base.model.renderer and any(stage.kind != "generator" for stage in arm.stages)  # it needs a trained DPT
+    phases += tuple(phase for phase in base.phases if renders and phase.stage.kind == "renderer")
+    model = base.model.changed(geometry_latent=arm.geometry_latent, renderer=renders, seed=seed)
     return TrainRecipe.model_validate(base.model_dump() | {"model": model, "phases": phases, "seed": seed})
 
 

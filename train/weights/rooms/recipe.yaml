@@ -34,7 +34,7 @@ model:
     head_features: 16
     patch: 1
     reads: geometry
-  painter: true
+  renderer: true
   detail: 2
   text:
     kind: t5
@@ -60,9 +60,9 @@ model:
   guidance: 1.0
 phases:
 - stage:
-    kind: painter
-    ways_weight: 0.04
-    outline_weight: 2.0
+    kind: renderer
+    track_weight: 0.04
+    mask_weight: 2.0
     latent_weight: 2.0
   steps: 5000
   learning_rate: 0.001

@@ -23,7 +23,7 @@ decoder:
   head_features: 16
   patch: 1
   reads: geometry
-painter: true
+renderer: true
 detail: 2
 text:
   kind: t5

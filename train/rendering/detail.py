@@ -1,6 +1,7 @@
-"""Between the size that the transformer generates and that of the painter, which is `model.detail` times as fine.
+"""Converts between the size that the transformer generates and that of the renderer, which is `model.detail` times as large.
 
-Twice the frames, height and width cost the transformer nearly seven times the tokens. The painter has the details from the picture.
+Twice the frames, height and width would cost the transformer nearly seven times the tokens. The renderer takes the details from the
+first frame instead.
 """
 
 from dataclasses import replace
@@ -29,7 +30,7 @@ def finer(video: Float[Tensor, "B T H W C"], detail: int) -> Float[Tensor, "B U 
 
 
 def finer_world(predicted: Predicted, detail: int) -> Predicted:
-    """What the decoder says, at the key frames of the finer video."""
+    """The DPT's output at the latent frames of the finer video."""
     return replace(
         predicted,
         depth=finer(predicted.depth[..., None], detail)[..., 0],

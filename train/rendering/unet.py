@@ -1,4 +1,4 @@
-"""A small U-Net with attention at its coarsest level, which the two networks of the painter share."""
+"""A small U-Net with attention at its coarsest level, used by the renderer and by its geometry head."""
 
 from collections.abc import Sequence
 from itertools import pairwise
@@ -18,32 +18,32 @@ HEAD = 32
 class UNet(nn.Module):
     """Each level has half the resolution of the one before. Its maps have `widths[0]` channels."""
 
-    def __init__(self, channels: int, widths: Sequence[int], *, beside: int = 0, blocks: int = 1) -> None:
-        """`beside` channels are given at the coarsest level."""
+    def __init__(self, channels: int, widths: Sequence[int], *, extra_channels: int = 0, blocks: int = 1) -> None:
+        """`extra_channels` channels are concatenated at the coarsest level."""
         super().__init__()
         self.into = nn.Conv2d(channels, widths[0], 1)
         self.left = nn.ModuleList(_residual(width) for width in widths[:-1])
         self.down = nn.ModuleList(nn.Conv2d(a, b, 2, stride=2) for a, b in pairwise(widths))
-        self.bottom = Whole(widths[-1] + beside, widths[-1], blocks)
+        self.bottom = Bottleneck(widths[-1] + extra_channels, widths[-1], blocks)
         self.up = nn.ModuleList(nn.Conv2d(b, 4 * a, 1) for a, b in pairwise(widths))
         self.right = nn.ModuleList(_residual(width) for width in widths[:-1])
 
     def forward(
-        self, x: Float[Tensor, "N C H W"], *beside: Float[Tensor, "N E h w"]
+        self, x: Float[Tensor, "N C H W"], *extra: Float[Tensor, "N E h w"]
     ) -> tuple[Float[Tensor, "N D H W"], Float[Tensor, "N G h w"]]:
         """The finest map, and the coarsest."""
         x, levels = self.into(x.contiguous(memory_format=torch.channels_last)), []
         for left, down in zip(self.left, self.down):
             levels.append(left(x))
             x = down(levels[-1])
-        x = coarsest = self.bottom(x, *beside)
+        x = coarsest = self.bottom(x, *extra)
         for up, right in zip(reversed(self.up), reversed(self.right)):
             x = right(levels.pop() + F.pixel_shuffle(up(x), 2))
         return x, coarsest
 
 
-class Whole(nn.Module):
-    """Joins maps, so that each cell knows where it is and what all others hold."""
+class Bottleneck(nn.Module):
+    """Concatenates maps and the position of each cell, then attends over all cells."""
 
     def __init__(self, channels: int, width: int, blocks: int) -> None:
         super().__init__()
@@ -52,21 +52,21 @@ class Whole(nn.Module):
 
     def forward(self, *maps: Float[Tensor, "N _ h w"]) -> Float[Tensor, "N D h w"]:
         count, _, rows, columns = maps[0].shape
-        places = (4 * camera.pixel_centers(rows, columns, like=maps[0].float()) / columns - 2).movedim(-1, 0)
-        x = torch.cat((*maps, places.expand(count, -1, -1, -1)), dim=1)
+        positions = (4 * camera.pixel_centers(rows, columns, like=maps[0].float()) / columns - 2).movedim(-1, 0)
+        x = torch.cat((*maps, positions.expand(count, -1, -1, -1)), dim=1)
         x = self.near(self.into(x.contiguous(memory_format=torch.channels_last)))
         return self.blocks(x.movedim(1, -1).flatten(1, 2)).unflatten(1, (rows, columns)).movedim(-1, 1)
 
 
-def zeros(layer: nn.Module) -> nn.Module:
-    """The layer with an output that starts at 0."""
+def zero_init(layer: nn.Module) -> nn.Module:
+    """Initializes a layer to zero and returns it."""
     for parameter in layer.parameters():
         nn.init.zeros_(parameter)
     return layer
 
 
 def _residual(width: int) -> Residual:
-    """It starts as the identity."""
+    """A residual block that starts as the identity."""
     residual = Residual(width)
-    zeros(residual.conv2)
+    zero_init(residual.conv2)
     return residual
