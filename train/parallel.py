@@ -233,20 +233,20 @@ def _shard(module: nn.Module, config: Parallel, world: World) -> None:
     for method in ("encode", "decode"):  # the video VAE is called by these, not by forward
         if hasattr(module, method):
             register_fsdp_forward_method(module, method)
+    # FSDP2 takes the precision of gradients from the weights that are trainable at its first forward pass. If that came while an
+    # earlier stage has the module frozen, as in a preview of a resumed run, its later backward passes would fail.
+    sharded: Any = module.requires_grad_(True)
+    sharded._get_fsdp_state()._lazy_init()
 
 
 def recover(modules: Iterable[nn.Module]) -> None:
     """Reshards networks after an exception, which can leave their weights gathered in the middle of a forward pass."""
     for module in modules:
-        gathered = [part for part in module.modules() if isinstance(part, FSDPModule) and _is_gathered(part)]
-        for part in gathered:
-            part.reshard()
-        if gathered and hasattr(module, "reset_iter_state"):  # older versions of torch lack it
+        for part in module.modules():
+            if isinstance(part, FSDPModule):
+                part.reshard()
+        if hasattr(module, "reset_iter_state"):  # older versions of torch lack it
             module.reset_iter_state()  # pyright: ignore[reportCallIssue]
-
-
-def _is_gathered(module: nn.Module) -> bool:
-    return not all(isinstance(parameter, DTensor) for parameter in module.parameters())
 
 
 def receive(module: nn.Module, world: World) -> None:

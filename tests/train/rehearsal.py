@@ -21,7 +21,7 @@ STEPS = 2
 
 FULL = PAPER.changed(
     model=ModelConfig(),
-    sizes=(Size(frames=9, height=32, width=48),),
+    sizes=(Size(frames=9, height=16, width=32),),
     batch=2 * NUM_RANKS,
     phases=tuple(phase.changed(steps=STEPS) for phase in PAPER.phases),
     adam=PAPER.adam.changed(warmup_steps=1, ema_decay=0.999),
