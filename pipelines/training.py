@@ -73,7 +73,7 @@ def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any
             "option": "`train`: model.base",
             "name": base.rpartition("/")[2],
             "source": base,
-            "file": ", ".join(dict.fromkeys(file.parent.name for file in files) or snapshot.PARTS[:4]),
+            "file": ", ".join(dict.fromkeys(file.parent.name for file in files)) or "its networks and tokenizer",
             "revision": None,
             "megabytes": round((sum(file.stat().st_size for file in files) or PAPER_BASE_BYTES) / 1e6, 1),
             "licence": "see its page on the hub",

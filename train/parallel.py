@@ -230,13 +230,25 @@ def _shard(module: nn.Module, config: Parallel, world: World) -> None:
     for block in [*blocks(module), module]:
         receive(block, world)
         shard(block, mp_policy=policy)
-    for method in ("encode", "decode"):  # the video VAE is called by these, not by forward
-        if hasattr(module, method):
-            register_fsdp_forward_method(module, method)
+    if hasattr(module, "encode"):
+        _register_vae_methods(module)
     # FSDP2 takes the precision of gradients from the weights that are trainable at its first forward pass. If that came while an
     # earlier stage has the module frozen, as in a preview of a resumed run, its later backward passes would fail.
     sharded: Any = module.requires_grad_(True)
     sharded._get_fsdp_state()._lazy_init()
+
+
+def _register_vae_methods(vae: Any) -> None:
+    """Lets FSDP2 gather the weights of a VAE, which is called by `encode` and `decode` instead of `forward`.
+
+    The backward pass gathers them when it reaches a tensor that the method returned. FSDP2 finds none inside the posterior that
+    `encode` returns, so it is shown the posterior's moments too.
+    """
+    encode = vae.encode
+    vae.encode_with_moments = lambda video: (output := encode(video), output.latent_dist.parameters)
+    vae.encode = lambda video: vae.encode_with_moments(video)[0]
+    for method in ("encode_with_moments", "decode"):
+        register_fsdp_forward_method(vae, method)
 
 
 def recover(modules: Iterable[nn.Module]) -> None:

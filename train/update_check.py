@@ -61,7 +61,7 @@ def _must_move(parameter: nn.Parameter, learning_rate: float) -> bool:
         return False
     gradient = _probes(parameter.grad).abs()
     update = learning_rate * gradient / (gradient + ADAM_EPSILON)
-    return bool((update > MIN_RELATIVE_UPDATE * _probes(parameter).abs()).any())
+    return bool((update > MIN_RELATIVE_UPDATE * _probes(parameter).abs().clamp_min(ADAM_EPSILON)).any())
 
 
 def _probes(tensor: Tensor) -> Tensor:

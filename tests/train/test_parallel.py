@@ -12,7 +12,7 @@ from torch import nn
 from torch.distributed.tensor import DTensor
 
 from train import loop, parallel, stages, step
-from train.config import Generator, Joint, ModelConfig, Parallel
+from train.config import Autoencoder, Generator, Joint, ModelConfig, Parallel, Phase, Rendering, Size
 from train.data.noise import Noise
 from train.log import read
 from train.models import parts, sequence
@@ -119,6 +119,22 @@ def test_a_preview_that_runs_out_of_memory_leaves_no_weight_gathered(root, tmp_p
     loop.train(recipe.changed(logging=recipe.logging.changed(sample_every=1)), str(root), str(tmp_path / "failing"))
     assert [event["event"] for event in read(tmp_path / "failing" / "events.jsonl")].count("no_sample") == 2
     assert_close(tmp_path / "failing", tmp_path / "plain", 0)
+
+
+def test_the_stages_beside_the_papers_have_the_same_gradients_when_sharded(root, tmp_path):
+    """The VAE is not called by `forward`, the renderer returns dataclasses, and adapters and heads train inside frozen networks."""
+    others = Autoencoder(), Joint(freeze_backbone=True), Rendering(latent_weight=1.0)
+    recipe = ranks.recipe(
+        batch=1,
+        sizes=(Size(frames=9, height=16, width=32),),
+        model=ModelConfig(renderer=True, lora_rank=2),
+        phases=[Phase(stage=stage, steps=1) for stage in others],
+    )
+    norms = {}
+    for name, config in (("whole", recipe.parallel), ("sharded", SHARDED)):
+        loop.train(recipe.changed(parallel=config), str(root), str(tmp_path / name))
+        norms[name] = [record["grad_norm"] for record in read(tmp_path / name / "metrics.jsonl")]
+    assert norms["sharded"] == pytest.approx(norms["whole"], rel=1e-3)
 
 
 def test_gradients_are_sharded_after_every_micro_batch(root, tmp_path, monkeypatch):

@@ -19,7 +19,7 @@ class UNet(nn.Module):
     """Each level has half the resolution of the one before. Its maps have `widths[0]` channels."""
 
     def __init__(self, channels: int, widths: Sequence[int], *, extra_channels: int = 0, blocks: int = 1) -> None:
-        """`extra_channels` channels are concatenated at the coarsest level."""
+        """`extra_channels` are concatenated at the coarsest level."""
         super().__init__()
         self.into = nn.Conv2d(channels, widths[0], 1)
         self.left = nn.ModuleList(_residual(width) for width in widths[:-1])
