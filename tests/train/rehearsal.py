@@ -21,7 +21,7 @@ STEPS = 2
 
 FULL = PAPER.changed(
     model=ModelConfig(),
-    sizes=(Size(frames=9, height=16, width=32),),
+    sizes=(Size(frames=9, height=16, width=48),),  # any smaller, and the DPT's coarsest map is one pixel
     batch=2 * NUM_RANKS,
     phases=tuple(phase.changed(steps=STEPS) for phase in PAPER.phases),
     adam=PAPER.adam.changed(warmup_steps=1, ema_decay=0.999),
