@@ -1,6 +1,7 @@
 """Resolves uris, connects to buckets, and explains errors of storage.
 
-A uri is a local path, `file://`, `s3://bucket/key` or `gs://bucket/key`. Keys are never percent-decoded.
+A uri is a local path, `file://`, `s3://bucket/key`, `gs://bucket/key`, or an address of `shared.web`. Keys are never
+percent-decoded.
 Buckets are read and written by pyarrow, and configured by environment variables alone:
 
 * s3: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, `AWS_PROFILE` and the rest of the AWS chain;
@@ -74,21 +75,32 @@ class StorageError(Exception):
 def resolve(uri: Uri) -> "tuple[FileSystem, str]":
     """The file system and the path in it. Raises ValueError for other schemes than file, s3 and gs."""
     scheme, path = split(uri)
+    if is_web(uri):
+        raise ValueError(
+            f"{os.fspath(uri)}: an address can only be read, expected a local path, file://, s3:// or gs://"
+        )
     if scheme != "file" and "//" in path:
         raise ValueError(f"{os.fspath(uri)}: has an empty name between two slashes, which cannot be read: rename it")
     return connect(scheme, os.getpid(), settings(scheme)), path
 
 
+def is_web(uri: Uri) -> bool:
+    """True for http:// and https:// addresses."""
+    return os.fspath(uri).startswith(("http://", "https://"))
+
+
 def split(uri: Uri) -> tuple[str, str]:
-    """Scheme (file, s3, gs) and path, local ones absolute."""
+    """Scheme (file, s3, gs, http, https) and path, local ones absolute."""
     text = os.fspath(uri)
     scheme, colon, rest = text.partition("://")
     if not colon:
         return "file", os.path.abspath(text)
     if scheme == "file":
         return "file", unquote(urlsplit(text).path)
+    if is_web(text):
+        return scheme, rest
     if scheme not in ("s3", "gs"):
-        raise ValueError(f"{text}: expected a local path, file://, s3:// or gs://")
+        raise ValueError(f"{text}: expected a local path, file://, s3:// or gs://, or https:// for a video")
     if not rest.strip("/"):
         raise ValueError(f"{text}: names no bucket")
     return scheme, rest.rstrip("/")
@@ -136,7 +148,8 @@ def connect(scheme: str, pid: int, settings: Settings) -> "FileSystem":
 
 def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
     """Calls `action`, again and with growing waits while its error may pass. `verb` (read, write, ...) is for the message."""
-    server = settings(split(uri)[0])
+    scheme, path = split(uri)
+    server = (path.partition("/")[0],) if is_web(uri) else settings(scheme)
     began, wait, is_told = time.monotonic(), FIRST_WAIT_SECONDS, False
     with explain_errors(uri, verb):
         while True:
@@ -181,7 +194,7 @@ def explain_errors(uri: Uri, verb: str) -> Iterator[None]:
 def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
     """The error to raise instead of an OSError."""
     text, name = " ".join(str(error).split()), os.fspath(uri)
-    if split(uri)[0] != "file" and (isinstance(error, FileNotFoundError) or _MISSING_WORDS.search(text)):
+    if split(uri)[0] in ("s3", "gs") and (isinstance(error, FileNotFoundError) or _MISSING_WORDS.search(text)):
         if _has_no_bucket(name):  # unlike a missing file, a missing bucket says nothing about the data
             return StorageError(f"{name}: there is no such bucket")
         return NotFound(f"{name}: no such file or folder")

@@ -28,6 +28,7 @@ from shared.buckets import (
     Uri,
     connect,
     explain_errors,
+    is_web,
     resolve,
     retry,
     settings,
@@ -53,7 +54,7 @@ _TEMPORARY = re.compile(r"^\..+\.tmp-(?P<host>[^-]+)-(?P<pid>\d+)-\d+$")
 
 
 def is_remote(uri: Uri) -> bool:
-    """True for buckets, where each read costs a round trip."""
+    """True for buckets and addresses, where each read costs a round trip."""
     return split(uri)[0] != "file"
 
 
@@ -83,15 +84,21 @@ def absolute(uri: str) -> str:
 
 def exists(uri: Uri) -> bool:
     """Whether there is a file or folder."""
+    if is_web(uri):
+        with contextlib.suppress(NotFound):
+            return size(uri) >= 0
+        return False
     return _stat(uri).type.name != "NotFound"
 
 
 def is_folder(uri: Uri) -> bool:
-    return _stat(uri).type.name == "Directory"
+    return not is_web(uri) and _stat(uri).type.name == "Directory"
 
 
 def size(uri: Uri) -> int:
     """Bytes. Raises NotFound if there is no such file."""
+    if is_web(uri):
+        return _Ranges(uri).seek(0, os.SEEK_END)
     info = _stat(uri)
     if info.type.name != "File":
         raise NotFound(f"{os.fspath(uri)}: no such file" + (", but a folder" if info.type.name == "Directory" else ""))
@@ -100,7 +107,7 @@ def size(uri: Uri) -> int:
 
 def identity(uri: Uri) -> str:
     """Size, and in a bucket the etag: another value means other content. A copy to another folder or machine keeps it."""
-    if not is_remote(uri):
+    if not is_remote(uri) or is_web(uri):
         return str(size(uri))
     handle = _open_remote(uri)
     etag = {name.lower(): value for name, value in handle.metadata().items()}.get("etag", b"")
@@ -114,6 +121,9 @@ def list_files(uri: Uri, suffixes: Collection[str] = ()) -> Iterator[str]:
     Folders are listed when they are reached, so memory holds the names of one folder at each depth and never the whole tree. (On s3
     a name takes 0.7 kB, because pyarrow lists a folder at once. On gs pyarrow lists the whole tree at once.)
     """
+    if is_web(uri):  # a server cannot be listed, and a question mark is no wildcard
+        yield from [os.fspath(uri)] * _has_suffix(urlsplit(os.fspath(uri)).path, suffixes)
+        return
     path = split(uri)[1]
     text = path if os.fspath(uri).startswith("file://") else os.fspath(uri).rstrip("/") or "/"
     if _WILDCARDS.search(text) and not exists(text):
@@ -434,6 +444,8 @@ def _has_suffix(name: str, suffixes: Collection[str]) -> bool:
 
 def _read_at(uri: Uri, offset: int, length: int) -> bytes:
     scheme, path = split(uri)
+    if is_web(uri):
+        return _read_part(_open_remote(uri), offset, length)
     if scheme != "file":
         return _read_part(_remote_handle(scheme, path, os.getpid(), settings(scheme)), offset, length)
     stat = os.stat(path)
@@ -446,6 +458,10 @@ def _read_part(handle: Any, offset: int, length: int) -> bytes:
 
 
 def _open_remote(uri: Uri) -> Any:
+    if is_web(uri):
+        from shared import web  # imported late: few commands need an HTTP client
+
+        return retry(uri, "read", lambda: web.open_file(os.fspath(uri)))
     filesystem, path = resolve(uri)
     return retry(uri, "read", lambda: filesystem.open_input_file(path))
 
