@@ -101,7 +101,7 @@ class SourceMap:
         return (uv - self.window[:2]) / self.window[2:] * size[::-1]
 
     def intrinsics_of_fov(self, horizontal_fov_deg: float) -> tuple[float, float, float, float]:
-        """The source's intrinsics if it is a pinhole whose crop spans this angle. Bars and a second eye are no part of the angle."""
+        """The source's intrinsics if it is a pinhole whose crop spans this angle. Bars are no part of the angle."""
         left, top, right, bottom = self.crop
         fx = (right - left) / 2 / math.tan(math.radians(horizontal_fov_deg / 2))
         return fx, fx * self.pixel_aspect, (left + right) / 2, (top + bottom) / 2
@@ -135,6 +135,11 @@ class SourceMap:
             return cv2.remap(rgb, at_x, at_y, cv2.INTER_CUBIC, borderMode=cv2.BORDER_REPLICATE)
 
         return resample
+
+    @property
+    def shown_size(self) -> tuple[int, float]:
+        """Height and width of the crop with square pixels."""
+        return self.crop[3] - self.crop[1], (self.crop[2] - self.crop[0]) * self.pixel_aspect
 
     @property
     def full_size(self) -> Size:

@@ -288,6 +288,16 @@ def parse_number(text: str, decimal_comma: bool = False) -> float:
     return float(text.replace(",", "."))
 
 
+def parse_numbers(text: str, decimal_comma: bool = False) -> list[float]:
+    """Numbers that blanks, commas or semicolons separate. With `decimal_comma`, a lone `0,1` is one number."""
+    is_one = decimal_comma and re.fullmatch(r"[-+]?\d+,\d+", text)
+    return (
+        [parse_number(word, decimal_comma=True) for word in ([text] if is_one else _split_numbers(text))]
+        if text
+        else []
+    )
+
+
 def _is_number(word: str) -> bool:
     try:
         float(word)

@@ -1,7 +1,8 @@
 """Reads frames of a video by number: exactly those frames, or a ValueError.
 
-A video is a file or a folder of numbered images. `probe` tells what a file holds, `frames` decodes all of it once, `read` returns any frames by number. `scan` decodes all of it to
-small pictures for screening, and checks on the way whether single windows of the file can be read exactly.
+A video is a file or a folder of numbered images. `probe` tells what it holds, `frames` decodes all of it once, `read` returns any
+frames by number. `scan` decodes all of it to small images for screening, and checks on the way whether single windows of the file
+can be read exactly.
 """
 
 import hashlib

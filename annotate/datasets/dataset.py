@@ -183,7 +183,10 @@ class Note:
 
 @runtime_checkable
 class Footage(Listed, Protocol):
-    """A data set of real videos: they are cut and screened like any video, then the data set's labels are added to the clips."""
+    """A data set of real videos: they are cut and screened like any video, then the data set's labels are added to the clips.
+
+    Its videos are not cropped, because its labels cover their whole frames, unless it sets `labels_whole_frames = False`.
+    """
 
     def describe(self, uri: str) -> Note:
         """Raises ValueError with the reason for a video that is left out."""

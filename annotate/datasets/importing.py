@@ -13,6 +13,7 @@ from annotate.datasets.dataset import Facts, Field, Frame, Scene
 from annotate.datasets.fitting import Fit
 from annotate.datasets.flows import Fields, Flows
 from annotate.ingest import cut as cutting
+from annotate.ingest import sampling
 from annotate.ingest.cut import Cut, Span
 from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, Tracks
 from shared.video import Video
@@ -28,7 +29,7 @@ def spans(scene: Scene, cut: Cut, scores: Mapping[str, float], known_as: str = "
     video = as_video(facts, cut.fps, known_as)
     for numbers in facts.shots:
         seconds = numbers / (video.fps * facts.step)
-        windows = cutting.windows(seconds, 0, len(numbers), cut)
+        windows = sampling.windows(seconds, 0, len(numbers), cut)
         windows = replace(windows, frames=[numbers[window] for window in windows.frames])
         found += cutting.spans_of(video, windows, numbers, cut)
     return [replace(span, scores={**span.scores, **scores}, **_hash_picture(scene, span)) for span in found]

@@ -28,6 +28,7 @@ class Panda70M(Choice):
         layout="SHARD/0000001_00002.{mp4,json,txt}, as iejMac/video2dataset writes them",
         brings="captions; filters, scores and shots choose the videos",
     )
+    labels_whole_frames: ClassVar[bool] = False
     filters: tuple[str, ...] = ("desirable",)
     """Values of `desirable_filtering` that are kept; videos without a value are kept too."""
     min_matching_score: Annotated[float, Field(ge=0, le=1)] = 0.43

@@ -7,7 +7,7 @@ clips, and marks the list as complete.
 
 import json
 from collections.abc import Iterator
-from dataclasses import dataclass, fields, replace
+from dataclasses import asdict, dataclass, fields, replace
 from fractions import Fraction
 from typing import Any
 
@@ -16,6 +16,7 @@ import numpy as np
 from annotate.ingest.cut import Span
 from shared import files
 from shared.index import SCORE
+from shared.source_map import SourceMap
 from shared.video import Video
 
 _CLIPS = 4
@@ -115,6 +116,7 @@ def read_span(uri: str, number: int) -> Span:
         frames=np.array(span["frames"], np.int64),
         fps=span["fps"],
         scores=span["scores"],
+        source_map=SourceMap.from_json(span["source_map"]) if span.get("source_map") else None,
         phash=span["phash"],
         reason=span["reason"],
     )
@@ -169,6 +171,7 @@ def _span_to_json(span: Span) -> dict[str, Any]:
         "size": [span.video.height, span.video.width],
         "fps": span.fps,
         "scores": dict(span.scores),
+        "source_map": span.source_map and asdict(span.source_map),
         "phash": span.phash,
         "reason": span.reason,
     }

@@ -43,7 +43,7 @@ class Screen(Config):
     motion2: Range | None = None
     """libvmaf's `integer_motion2`, mean over the clip's source frames, at 640 x 360 at most."""
     letterbox: Range | None = None
-    """Share of the picture that black borders cover."""
+    """Share of the picture that black borders cover, after bars were cropped."""
     cut: Range | None = None
     """The largest change between two frames, relative to the changes around it: above 3 it may be a cut."""
     aspect: Range | None = None
@@ -116,7 +116,6 @@ class Meter:
         samples = self._samples_in(first, last + 1)
         scores = {
             "luminance": float(np.mean(self._luminance[first : last + 1])),
-            "aspect": video.width * video.pixel_aspect / video.height,
             "bitrate": video.bits_per_second / (video.fps * video.height * video.width),
         }
         if len(steps):

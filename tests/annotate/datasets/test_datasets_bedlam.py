@@ -47,7 +47,7 @@ def test_depth_at_the_edges_of_blurred_pictures_is_not_valid(tmp_path: Path) -> 
 def test_depth_at_six_frames_a_second_is_no_clip_at_thirty(tmp_path: Path) -> None:
     miniature.write(tmp_path, depth_every=2)
     scene = imported.only_scene(Bedlam(), tmp_path)
-    (refused,) = importing.spans(scene, imported.cut(30.0, frames=3), {})
+    (refused,) = importing.spans(scene, imported.cut(30.0, frames=3).changed(max_fps=30.0), {})
     assert "too slow" in refused.reason
     (span,) = importing.spans(scene, imported.cut(15.0, frames=3), {})
     assert span.frames.tolist() == [0, 2, 4]

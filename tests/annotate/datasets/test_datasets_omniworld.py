@@ -68,7 +68,7 @@ def test_a_quaternion_far_from_unit_length_marks_a_gap(tmp_path: Path) -> None:
 def test_clips_end_where_splits_end_and_where_numbers_are_skipped(tmp_path: Path) -> None:
     miniature.write(tmp_path, splits=[[0, 1], [2, 4]])
     scene = imported.only_scene(OmniWorld(), tmp_path)
-    spans = importing.spans(scene, imported.cut(24.0, frames=2), {})
+    spans = importing.spans(scene, imported.cut(24.0, frames=2).changed(max_fps=24.0), {})
     assert [(span.frames.tolist(), span.reason.partition(":")[0]) for span in spans] == [
         ([0, 1], ""),
         ([2, 4], "too slow"),

@@ -10,7 +10,8 @@ import pytest
 import videos
 
 from annotate.ingest import cut as cutting
-from annotate.ingest.cut import Cut, Span, load_clip, screen_and_cut, windows
+from annotate.ingest.cut import Cut, Span, load_clip, screen_and_cut
+from annotate.ingest.sampling import windows
 from annotate.ingest.screen import Range, Screen
 from shared import video
 from shared.source_map import SourceMap
@@ -147,9 +148,11 @@ def test_a_source_near_the_rate_gives_every_frame() -> None:
         assert [frames.tolist() for frames in found] == [list(range(49)), list(range(49, 98))]
 
 
-def test_a_slower_source_is_refused_and_no_frame_is_shown_twice() -> None:
-    found = windows(np.arange(200) / 15, 0, 200, Cut(frames=49, fps=24))
-    assert (found.frames, found.reason) == ([], "too slow: 15 frames/s, expected at least 24 (cut.fps)")
+def test_a_slower_source_keeps_its_rate_unless_the_recipe_fixes_one() -> None:
+    found = windows(np.arange(100) / 5, 0, 100, Cut())
+    assert ([frames.tolist() for frames in found.frames], found.fps) == ([list(range(49)), list(range(49, 98))], 5)
+    fixed = windows(np.arange(200) / 15, 0, 200, Cut(fps=24, max_fps=24))
+    assert (fixed.frames, fixed.reason) == ([], "too slow: 15 frames/s, expected at least 24 (cut.fps and cut.max_fps)")
 
 
 @pytest.mark.parametrize(
@@ -348,6 +351,7 @@ def test_pixels_of_anamorphic_video_become_square(tmp_path: Path) -> None:
     videos.write(path, [disk] * 6, fps=24, options=H264, pixel_aspect=Fraction(2, 1))
     cut = Cut(frames=6, fps=24, height=96, width=96)
     (span,) = spans_of(path, cut, frozen=None)
+    assert span.scores["aspect"] == 2
     inside = load_clip(span, cut).rgb[0, ..., 0] > 128
     assert inside.any(axis=0).sum() == pytest.approx(inside.any(axis=1).sum(), abs=3)
 

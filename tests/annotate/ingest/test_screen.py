@@ -1,7 +1,6 @@
 """Each cheap score against something known: a color, a shift, a bar, libvmaf's integers."""
 
 import itertools
-from dataclasses import replace
 from pathlib import Path
 
 import cv2
@@ -123,13 +122,7 @@ def test_a_reason_names_score_value_and_limit() -> None:
 def test_every_gate_has_its_score(some_video: Video) -> None:
     scores = metered([np.roll(texture(), t, axis=1) for t in range(8)]).scores(0, 7, some_video)
     gates = {name for name, field in Screen.model_fields.items() if name != "sample_seconds"}
-    assert gates == {*scores, "upscale"}, "`upscale` alone is known only where the size of the clip is"
-
-
-def test_aspect_is_that_of_the_shown_picture(some_video: Video) -> None:
-    meter = metered([texture()])
-    assert meter.scores(0, 0, some_video)["aspect"] == 1.5
-    assert meter.scores(0, 0, replace(some_video, pixel_aspect=2.0))["aspect"] == 3
+    assert gates == {*scores, "upscale", "aspect"}, "these two need the crop and the size of the clip"
 
 
 def test_bitrate_is_bits_for_each_pixel(some_video: Video) -> None:

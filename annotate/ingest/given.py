@@ -1,0 +1,81 @@
+"""What a list says about how to read one video: a time range, the rate of a folder of frames, and the camera."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+import numpy as np
+
+from shared.config import digest
+from shared.distortion import Model, distort
+from shared.source_map import Size, SourceMap
+from shared.video import Video
+
+ID_DIGITS = 32
+"""Of the id of a clip or video. Those of a row with a time range are followed by the digits of `range_tag`."""
+_ROUNDING_SECONDS = 0.002
+"""Files and lists round times to milliseconds."""
+
+
+def range_tag(start: float, end: float | None) -> str:
+    """Tells the rows of one video apart, in ids and keys. It is empty for a whole video."""
+    return digest([float(start), end], size=4) if start or end is not None else ""
+
+
+def tag_of(clip_id: str) -> str:
+    """The `range_tag` of the row that a clip comes from."""
+    return clip_id[ID_DIGITS:]
+
+
+def frames_between(video: Video, start: float, end: float | None) -> range:
+    """The frames that are shown from `start` until before `end`. Raises ValueError if there is none."""
+    times = np.array((start, np.inf if end is None else end)) - _ROUNDING_SECONDS
+    frames = range(*np.searchsorted(video.seconds, times).tolist())
+    if not frames:
+        asked = f"from {start:g} s" + ("" if end is None else f" to {end:g} s")
+        length = f"{video.seconds[-1] + 1 / video.fps:.2f} s"
+        raise ValueError(f"{video.uri}: has no frame {asked}, expected start and end in seconds within its {length}")
+    return frames
+
+
+@dataclass(frozen=True, kw_only=True)
+class KnownCamera:
+    """The camera that filmed a video, in pixels of the video's upright frames."""
+
+    fov: float | None = None
+    """Horizontal, in degrees. It is used if `fx` is not given."""
+    fx: float | None = None
+    fy: float | None = None
+    cx: float | None = None
+    cy: float | None = None
+    model: Model | None = None
+    """None: a pinhole."""
+    distortion: tuple[float, ...] = ()
+
+    @classmethod
+    def of(cls, values: Mapping[str, Any]) -> "KnownCamera":
+        """From values as JSON holds them."""
+        fields: dict[str, Any] = {**values, "distortion": tuple(values.get("distortion", ()))}
+        return cls(**fields)
+
+    def applied(self, mapping: SourceMap, size: Size) -> SourceMap:
+        """The map with these intrinsics, and undistorted for clips of this size. Raises ValueError if they do not fit the video."""
+        left, top, right, bottom = mapping.crop
+        fx = self.fx or self._focal_of_fov(mapping)
+        cx, cy = (left + right) / 2 if self.cx is None else self.cx, (top + bottom) / 2 if self.cy is None else self.cy
+        if not (0.2 < (cx - left) / (right - left) < 0.8 and 0.2 < (cy - top) / (bottom - top) < 0.8):
+            middle = f"({(left + right) / 2:g}, {(top + bottom) / 2:g})"
+            raise ValueError(f"cx, cy is ({cx:g}, {cy:g}), expected pixels of the video as it is stored, near {middle}")
+        mapping = replace(mapping, intrinsics=(fx, self.fy or fx * mapping.pixel_aspect, cx, cy))
+        return mapping if self.model is None else mapping.undistorted(self.model, self.distortion, size)
+
+    def _focal_of_fov(self, mapping: SourceMap) -> float:
+        """The focal length at which the lens shows half the field of view at the border."""
+        assert self.fov is not None
+        half_width, angle = (mapping.crop[2] - mapping.crop[0]) / 2, np.radians(self.fov / 2)
+        if self.model == "fisheye":  # also beyond 180°, where no pinhole coordinate exists
+            powers = angle ** (3 + 2 * np.arange(len(self.distortion)))
+            return half_width / float(angle + powers @ np.array(self.distortion))
+        if self.model is None:
+            return mapping.intrinsics_of_fov(self.fov)[0]
+        return half_width / float(distort(np.array((np.tan(angle), 0.0)), self.model, self.distortion)[0])

@@ -1,0 +1,221 @@
+"""The layout of a video: which part of its frames shows the scene. It is found once, from a few frames, before the video is cut."""
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+from jaxtyping import Float32, Int16, UInt8
+
+from annotate.flow.dis import Search
+from shared.config import Config
+from shared.source_map import Box, Size
+
+Lumas = Int16[np.ndarray, "N h w"]
+
+_BLACK, _FLAT = 32, 4
+"""Luma up to which a bar is black, and by how much encoding changes a flat color."""
+_MIN_BAR, _MAX_BAR = 0.015, 0.42
+"""Shares of a side. Thinner bars are not worth another crop; portrait video in a landscape frame has bars of 0.34."""
+_RINGING_PX = 8
+"""Encoding disturbs a flat color this far from an edge."""
+_SEAM = 1.6
+"""Where two images meet, luma changes this many times more than within them."""
+_SPLITS = (1 / 2, 1 / 3, 2 / 3)
+_STEREO_WIDTH = 128
+_WIDEST_FRAME = 1.9
+"""A stereo frame that is no wider than this, relative to its height, has eyes that are squeezed to half their size."""
+
+
+class LayoutOptions(Config):
+    """What is done about video that was edited or packaged after it was filmed."""
+
+    crop: bool = True
+    """Crops black bars and blurred padding, and takes the first eye of stereo video."""
+    drop_repeats: bool = True
+    """Drops frames that only repeat the one before, as in 24 frames a second stored as 30."""
+    mask_overlays: bool = True
+    """Masks logos, subtitles, strips, a hood and picture in picture, which then get no labels."""
+    screen_unsupported: bool = True
+    """Screens out 360° video and split screens, which no single pinhole camera explains."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Layout:
+    """Where the scene is in the frames of a video."""
+
+    crop: Box | None = None
+    """None: the whole frame."""
+    stretch: float = 1.0
+    """The factor on the pixels' aspect that undoes the squeezing of an eye."""
+    reason: str = ""
+    """Why the video cannot be used; empty if it can."""
+
+
+def find(frames: Sequence[UInt8[np.ndarray, "h w"]], size: Size, pixel_aspect: float, options: LayoutOptions) -> Layout:
+    """The layout of a video of this size, from the luma of some of its frames, which may have been shrunk."""
+    shown = [luma for luma in frames if np.ptp(luma[::4, ::4]) > 4 * _FLAT]  # fades and blank frames say nothing
+    if not shown or not (options.crop or options.screen_unsupported):
+        return Layout()
+    lumas = np.stack(shown).astype(np.int16)
+    _, height, width = lumas.shape
+    left, top, right, bottom = scene_box(lumas)
+    scene, stretch, reason = lumas[:, top:bottom, left:right], 1.0, ""
+    aspect = size[1] * pixel_aspect / size[0]
+    if _is_stereo(scene.swapaxes(1, 2), side_by_side=True):
+        right, stretch = (left + right) // 2, 2.0 if aspect < _WIDEST_FRAME else 1.0
+        if math.isclose(aspect, 2, rel_tol=0.01):
+            reason = "180° video: two square eyes side by side"
+    elif _is_stereo(scene, side_by_side=False):
+        bottom, stretch = (top + bottom) // 2, 0.5 if aspect > 1.2 else 1.0
+    elif _is_split(scene) or _is_split(scene.swapaxes(1, 2)):
+        reason = "split screen: several videos in one frame"
+    if _is_equirectangular(lumas[:, top:bottom, left:right]):
+        reason = "360° video: its left and right borders meet"
+    if reason and options.screen_unsupported:
+        return Layout(reason=f"{reason}, expected one ordinary view (cut.layout.screen_unsupported)")
+    if not options.crop or (left, top, right, bottom) == (0, 0, width, height):
+        return Layout()
+    x, y = size[1] / width, size[0] / height
+    crop = math.ceil(left * x), math.ceil(top * y), math.floor(right * x + 1e-6), math.floor(bottom * y + 1e-6)
+    return Layout(crop=crop, stretch=stretch)
+
+
+def scene_box(lumas: Lumas) -> Box:
+    """The part of these frames that is neither bars nor blurred padding."""
+    top, bottom = _padding(lumas)
+    left, right = _padding(lumas[:, top:bottom].swapaxes(1, 2))
+    scene = lumas[:, top:bottom, left:right]
+    rows, columns = max(scene.shape[1] // 16, 1), max(scene.shape[2] // 16, 1)
+    corners = (scene[:, ::y, ::x][:, :rows, :columns] for y in (1, -1) for x in (1, -1))
+    if all(np.abs(corner - lumas[0, 0, 0]).mean() <= _FLAT for corner in corners):
+        return 0, 0, lumas.shape[2], lumas.shape[1]  # an object before a plain background
+    return left, top, right, bottom
+
+
+def _padding(lumas: Lumas) -> tuple[int, int]:
+    """The first row of the scene and the one after its last, between bars or blurred padding."""
+    height = lumas.shape[1]
+    lumas = np.ascontiguousarray(lumas[:, :, :: max(lumas.shape[2] // 96, 1)])
+    steps = np.abs(np.diff(lumas, axis=1)).mean((0, 2), dtype=np.float32)
+    (top, top_is_clean), (bottom, bottom_is_clean) = _bar(lumas, steps), _bar(lumas[:, ::-1], steps[::-1])
+    levels = np.median(lumas[:, 0]), np.median(lumas[:, -1])
+    is_pair = top and bottom and abs(levels[0] - levels[1]) <= _FLAT
+    if not (is_pair and (levels[0] <= _BLACK or abs(top - bottom) <= 2)):
+        # By itself, a bar with text is a strip that covers the scene, and a bright one may be the sky or a table.
+        top = top if top_is_clean and levels[0] <= _BLACK else 0
+        bottom = bottom if bottom_is_clean and levels[1] <= _BLACK else 0
+    if not top and not bottom:
+        top = bottom = _blurred_padding(lumas, steps)
+    return top, height - bottom
+
+
+def _bar(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> tuple[int, bool]:
+    """The rows of one flat color at the top that end at a straight edge, and whether nothing is written on them."""
+    height = lumas.shape[1]
+    limit = int(_MAX_BAR * height)
+    off = np.abs(lumas[:, : limit + _RINGING_PX + 4] - np.int16(np.median(lumas[:, 0])))
+    flat = np.quantile((off <= _FLAT).mean(2), 0.2, axis=0, method="lower")  # a title may fill the frame
+    if flat[0] < 0.6 or len(flat) < limit + _RINGING_PX + 4:
+        return 0, False
+    # Text on a bar ends flat rows too, so the edge follows the last flat row that has mostly flat rows before it.
+    is_bar = (flat > 0.9) & (flat.cumsum() > 0.8 * np.arange(1, len(flat) + 1))
+    last = int(np.flatnonzero(is_bar[:limit]).max(initial=0))
+    end = last + 1 + int(steps[last : last + _RINGING_PX + 1].argmax())
+    before, after = off[:, max(end - 2, 0)], off[:, end + 1]
+    is_straight = flat[end + 1 :][:3].max() < 0.6 and before.mean() < 0.3 * after.mean() < steps[end - 1]
+    if not is_straight or np.median(before) > _FLAT or end < max(_MIN_BAR * height, 3):
+        return 0, False
+    return _past_edge(steps, end), bool(flat[: max(end - _RINGING_PX, 1)].min() > 0.95)
+
+
+def _past_edge(steps: Float32[np.ndarray, " S"], row: int) -> int:
+    """The row after an edge, or the next if resizing has mixed it with what is before the edge."""
+    return row + int(steps[row] > 1.5 * steps[row + 1 : row + 4].mean() + 0.15 * steps[row - 1])
+
+
+def _blurred_padding(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> int:
+    """The rows at the top, and as many at the bottom, that have no detail and end at a seam."""
+    height = lumas.shape[1]
+    first, last = max(round(0.05 * height), 6), int(_MAX_BAR * height)
+    if last <= first:
+        return 0
+    widened = np.maximum(steps, np.roll(steps, 1))  # the two sides may differ by a row
+    row = first + 1 + int(np.minimum(steps, widened[::-1])[first:last].argmax())
+    detail = np.abs(np.diff(lumas, 2, axis=1)).mean((0, 2))
+    for of_side, steps_of_side in ((detail, steps), (detail[::-1], steps[::-1])):
+        outside, inside = np.quantile(of_side[: row - 4], 0.9), of_side[row + 2 : height // 2].mean()
+        around = np.median(np.r_[steps_of_side[row - 6 : row - 2], steps_of_side[row + 1 : row + 5]])
+        if outside > min(0.5 * inside, 1.5) or steps_of_side[row - 2 : row + 1].max() < _SEAM * around + 3:
+            return 0
+    if not (_has_seam(lumas, row) or _has_seam(lumas, height - row)):
+        return 0
+    return max(_past_edge(steps, row), _past_edge(steps[::-1], row))
+
+
+def _has_seam(lumas: Lumas, row: int) -> bool:
+    """Whether two images meet at about this row, along most of its length."""
+    if not 8 <= row <= lumas.shape[1] - 8:
+        return False
+    steps = np.abs(np.diff(lumas[:, row - 8 : row + 8], axis=1)).mean(0)
+    parts = np.stack([part.mean(1) for part in np.array_split(steps, 8, axis=1)])
+    is_step = parts[:, 4:11] > _SEAM * np.median(parts, axis=1, keepdims=True) + 1
+    return bool(is_step.mean(0).max() > 0.6)
+
+
+def _is_stereo(lumas: Lumas, *, side_by_side: bool) -> bool:
+    """Whether the upper and lower half show the same, but for a disparity. Frames that are side by side come transposed."""
+    import cv2
+
+    half = lumas.shape[1] // 2
+    if not _has_seam(lumas, half):
+        return False
+    search, similarities = Search(finest_scale=0, patch_stride=4, descents=12, refinements=0), []
+    for luma in lumas[:: max(len(lumas) // 3, 1)].astype(np.uint8):
+        eyes = (eye.T if side_by_side else eye for eye in (luma[:half], luma[-half:]))
+        first, second = (cv2.resize(eye, (_STEREO_WIDTH, 96), interpolation=cv2.INTER_AREA) for eye in eyes)
+        y, x = np.indices(first.shape, np.float32)
+        warped = cv2.remap(second, x + search(first, second)[..., 0], y, cv2.INTER_LINEAR, None, cv2.BORDER_REPLICATE)
+        details = (image - cv2.blur(image.astype(np.float32), (7, 7)) for image in (first, warped))
+        similarities.append(_correlation(*details))
+    return bool(np.median(similarities) > 0.7)
+
+
+def _is_split(lumas: Lumas) -> bool:
+    """Whether a seam stays at a half or a third of the height while unrelated things move on both sides of it."""
+    splits = [round(share * lumas.shape[1]) for share in _SPLITS]
+    for row in splits:
+        if len(lumas) > 2 and min(lumas.shape[1:]) >= 96 and _has_seam(lumas, row):
+            steps = np.abs(np.diff(lumas, axis=1)).mean((0, 2))
+            steps -= np.median(steps)
+            elsewhere = np.abs(np.arange(len(steps))[:, None] - splits).min(1) > 4
+            if steps[elsewhere].max() > 0.5 * steps[row - 4 : row + 3].max():  # one of many, as on a tiled wall
+                continue
+            rows = lumas[:, [row - 10, row - 4, row + 2, row + 8]].astype(np.float32)
+            rows -= rows.mean(0)
+            rows -= rows.mean(2, keepdims=True)  # a change of exposure is no motion
+            far_above, above, below, far_below = rows.swapaxes(0, 1)
+            within = min(_correlation(far_above, above), _correlation(below, far_below))
+            if min(above.std(), below.std()) > _FLAT and _correlation(above, below) < min(0.25, 0.75 * within):
+                return True
+    return False
+
+
+def _is_equirectangular(lumas: Lumas) -> bool:
+    """Whether the right border continues at the left one, and the first and last rows are stretched poles."""
+    _, height, width = lumas.shape
+    if width < 1.5 * height or height < 16:
+        return False
+    left, second, right, inner = (lumas[:, :, column] for column in (0, 1, -1, width // 8))
+    across = np.abs(left - right).mean()
+    if across > 2 * np.abs(left - second).mean() + 1 or across > 0.3 * np.abs(left - inner).mean():
+        return False
+    top, bottom, middle = (
+        np.abs(rows[..., 4:] - rows[..., :-4]).mean() for rows in (lumas[:, 0], lumas[:, -1], lumas[:, 4:-4:8])
+    )
+    return bool(max(top, bottom) < 0.5 * middle)
+
+
+def _correlation(a: np.ndarray, b: np.ndarray) -> float:
+    """Of arrays whose means are 0."""
+    return float((a * b).sum() / (np.sqrt((a * a).sum() * (b * b).sum()) + 1e-6))

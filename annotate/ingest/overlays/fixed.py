@@ -1,0 +1,214 @@
+"""Overlays that stay for a whole clip: logos, strips and tickers, picture in picture, and the hood of a car."""
+
+import itertools
+from collections.abc import Iterator
+
+import cv2
+import numpy as np
+from jaxtyping import Float32, UInt8
+
+from annotate.ingest.overlays import regions
+from annotate.ingest.overlays.regions import Mask, Slices
+
+Image = Float32[np.ndarray, "H W"]
+
+_FRAMES = 12
+_EDGE, _SHARP = 10.0, 24.0
+"""Steps in luma: of an edge, and of the edges of a logo."""
+_CELL_PX = 8
+_MAX_AREA = 0.4
+"""Share of the frame. If more stands still, it is the background."""
+
+
+def find(gray: UInt8[np.ndarray, "T H W"]) -> Mask:
+    """The pixels that are an overlay in every frame."""
+    evidence = _Evidence(gray[np.unique(np.linspace(0, len(gray) - 1, _FRAMES).astype(int))])
+    mask = np.zeros(gray.shape[1:], bool)
+    tickers = mask.copy()
+    for box in _rectangles(evidence):
+        mask[box] |= evidence.moves_around(box)
+        tickers[box] |= box[1] == slice(0, evidence.width) and _scrolls(evidence.frames[(slice(None), *box)])
+    if not evidence.scene_moves(mask, at_least=0.45):
+        return tickers
+    mask |= _hood(evidence, mask)
+    for box, region in regions.components(regions.morphed(evidence.fixed & ~mask, cv2.MORPH_CLOSE, 7, 13), 40):
+        if _is_logo(evidence, box, region):
+            mask[box] |= regions.filled(region)
+    return mask | tickers if mask.mean() <= _MAX_AREA and evidence.scene_moves(mask, at_least=0.6) else tickers
+
+
+class _Evidence:
+    """The edges that stay in place, and the cells of the frame whose edges do not."""
+
+    def __init__(self, frames: UInt8[np.ndarray, "N H W"]) -> None:
+        self.frames = frames
+        self.height, self.width = frames.shape[1:]
+        gx, gy = (np.stack([cv2.Sobel(frame, cv2.CV_32F, dx, 1 - dx, scale=0.25) for frame in frames]) for dx in (1, 0))
+        self.gx, self.gy = gx.mean(0), gy.mean(0)
+        self.early, self.late = (np.stack((gx[part].mean(0), gy[part].mean(0))) for part in (np.s_[:3], np.s_[-3:]))
+        self.strength: Image = cv2.magnitude(self.gx, self.gy)
+        # The scene shows through a transparent logo, so its gradients only agree with their mean.
+        needed = 0.4 * self.strength**2
+        agreeing, edges = np.zeros((2, self.height, self.width), np.uint8)
+        self.steps_x, self.steps_y = np.zeros((2, self.height, self.width), np.float32)
+        """Mean size of the gradients, whatever their sign."""
+        for x, y in zip(gx, gy):
+            agreeing += x * self.gx + y * self.gy > needed
+            x, y = np.abs(x), np.abs(y)
+            edges += x + y > 1.25 * _EDGE
+            self.steps_x += x / len(frames)
+            self.steps_y += y / len(frames)
+        self.fixed: Mask = (self.strength > _EDGE) & (agreeing >= 0.9 * len(frames))
+        self.mostly_fixed: Mask = (self.strength > _EDGE) & (agreeing >= 0.65 * len(frames))
+        """The scene beside a boundary is at times as dark as the overlay."""
+        edge_share = self._cells(edges) / len(frames)
+        self._textured = edge_share > 0.05
+        self._moving = self._textured & (self._cells(self.fixed) < 0.25 * edge_share)
+
+    def _cells(self, image: np.ndarray) -> Image:
+        size = max(self.width // _CELL_PX, 1), max(self.height // _CELL_PX, 1)
+        return cv2.resize(image.astype(np.float32), size, interpolation=cv2.INTER_AREA)
+
+    def scene_moves(self, overlay: Mask, at_least: float) -> bool:
+        """Whether this share of what has texture outside of the overlay moves."""
+        scene = self._textured & (self._cells(overlay) == 0)
+        return bool(scene.mean() > 0.1 and self._moving[scene].mean() >= at_least)
+
+    def moves_around(self, box: Slices) -> bool:
+        """Whether the nearest texture outside of a box moves. It may be far away, as from a logo on a plain sky."""
+        inside = np.zeros((self.height, self.width), bool)
+        inside[regions.around(box, 1)] = True
+        distance = cv2.distanceTransform((self._cells(inside) == 0).view(np.uint8), cv2.DIST_C, 3)
+        outside = self._textured & (distance > 0)
+        if outside.sum() < 32:
+            return False
+        nearest = outside & (distance <= max(np.partition(distance[outside], 31)[31], 3))
+        return bool(self._moving[nearest].mean() >= 0.75)
+
+
+def _is_logo(evidence: _Evidence, box: Slices, region: Mask) -> bool:
+    """Sharp and two-dimensional. In the middle of the frame only text counts: a followed subject stays there too."""
+    rows, columns = box
+    height, width = region.shape
+    edges = evidence.fixed[box] & region
+    y, x = (rows.start + rows.stop) / 2 / evidence.height, (columns.start + columns.stop) / 2 / evidence.width
+    early, late = (gradients[:, rows, columns][:, edges] for gradients in (evidence.early, evidence.late))
+    is_central = 0.25 < y < 0.75 and 0.2 < x < 0.8
+    return bool(
+        min(height, width) >= 5
+        and height < 0.35 * evidence.height
+        and (not is_central or width > 3 * height)
+        and np.count_nonzero(evidence.strength[box][edges] > _SHARP) >= max(24, 0.1 * region.size)
+        and regions.has_corners(evidence.gx[box][edges], evidence.gy[box][edges])
+        and np.corrcoef(early.ravel(), late.ravel())[0, 1] > 0.75
+        and _drift_px(evidence, box, edges) < 0.3  # what is far away moves slowly, but it moves
+        and evidence.moves_around(box)
+    )
+
+
+def _drift_px(evidence: _Evidence, box: Slices, edges: Mask) -> float:
+    """How far these edges move from the first frames to the last, by one step of Lucas and Kanade."""
+    frames = evidence.frames[(slice(None), *box)][:, edges]
+    change = frames[-3:].mean(0) - frames[:3].mean(0)
+    # Sobel's gradients span two pixels. The constant absorbs a change of brightness.
+    terms = np.stack((evidence.gx[box][edges] / 2, evidence.gy[box][edges] / 2, np.ones(len(change))), 1)
+    return float(np.hypot(*np.linalg.lstsq(terms, change)[0][:2]))
+
+
+def _hood(evidence: _Evidence, known: Mask) -> Mask:
+    """All below a wide fixed boundary near the bottom, if it changes much less than the scene above it."""
+    height, width = evidence.height, evidence.width
+    first = round(0.55 * height)
+    change = np.abs(np.diff(evidence.frames[::2, first:].astype(np.int16), axis=0)).mean(0, dtype=np.float32)
+    edges = (evidence.mostly_fixed & ~regions.morphed(known, cv2.MORPH_DILATE, 5, 5))[first:]
+    # In each column, the boundary is the fixed edge at which the change drops most.
+    sums, reach = np.cumsum(cv2.blur(change, (9, 1)), axis=0), 8
+    padded = np.pad(sums, ((reach + 1, 0), (0, 0)), constant_values=np.nan)
+    above = (padded[reach:-1] - padded[: -reach - 1]) / reach
+    below = (sums[-1] - sums) / np.arange(len(sums), 0, -1)[:, None]
+    drop = np.where(edges & (below < 0.5 * above), above - below, 0)[:-4]
+    columns = np.flatnonzero(drop.max(0) > 2)
+    hood = np.zeros((height, width), bool)
+    if len(columns) < 0.5 * width:
+        return hood
+    rows, on_curve = first + drop.argmax(0)[columns], np.ones(len(columns), bool)
+    for tolerance in (16, 8, 4, 3):
+        curve = np.polynomial.Polynomial.fit(columns[on_curve], rows[on_curve], 4)
+        on_curve = np.abs(curve(columns) - rows) <= tolerance
+        if np.count_nonzero(on_curve) < 0.45 * width:
+            return hood
+    across = np.clip(rows[on_curve] + np.arange(-4, 5)[:, None], 0, height - 1)
+    if not _is_exact(evidence.frames[:, across, columns[on_curve]], 4):  # the far edge of a plain floor moves slowly
+        return hood
+    boundary = curve(np.clip(np.arange(width), *columns[on_curve][[0, -1]]))
+    hood = np.arange(height)[:, None] >= boundary - 1
+    is_calm = change[hood[first:]].mean() < 0.5 * change[~hood[first:]].mean() if not hood[first].any() else False
+    is_calm = is_calm and evidence.scene_moves(hood | known, at_least=0.85)  # not a platform before a passing train
+    return hood & (is_calm and evidence.moves_around((slice(int(boundary.min()), height), slice(0, width))))
+
+
+def _rectangles(evidence: _Evidence) -> Iterator[Slices]:
+    """Boxes whose sides are seams or the frame's border. What is in them may move, as a ticker or a second video does."""
+    height, width = evidence.height, evidence.width
+    ys, along_rows = _seams(evidence.steps_y)
+    xs, along_columns = _seams(np.ascontiguousarray(evidence.steps_x.T))
+    for (top, bottom), (left, right) in itertools.product(*(itertools.combinations(at, 2) for at in (ys, xs))):
+        if bottom - top < 8 or right - left < 24 or (bottom - top) * (right - left) > 0.3 * height * width:
+            continue
+        sides = itertools.chain(
+            (along_rows[y, left:right] for y in (top, bottom) if 0 < y < height),
+            (along_columns[x, top:bottom] for x in (left, right) if 0 < x < width),
+        )
+        if bottom - top == height or any(np.count_nonzero(side) < 0.65 * len(side) for side in sides):
+            continue
+        box = slice(top, bottom), slice(left, right)
+        is_exact = all(_is_exact(evidence.frames[:, :, left:right], y) for y in (top, bottom) if 0 < y < height)
+        columns = evidence.frames[:, top:bottom].swapaxes(1, 2)
+        is_exact = is_exact and all(_is_exact(columns, x) for x in (left, right) if 0 < x < width)
+        if is_exact and (right - left < width or _is_strip(evidence, box)):
+            yield box
+
+
+def _is_exact(frames: UInt8[np.ndarray, "N h w"], row: int) -> bool:
+    """Whether the seam at this row is in the same place, to a fraction of a pixel, in every frame and all along its length."""
+    steps = np.abs(np.diff(frames[:, row - 4 : row + 5].astype(np.float32), axis=1))
+    by_frame = steps.mean(2)
+    by_part = np.stack([part.mean((0, 2)) for part in np.array_split(steps, 3, axis=2)])
+    profiles = np.concatenate((by_frame, by_part))
+    usual = np.quantile(profiles, 0.3, axis=1, keepdims=True)
+    is_clear = profiles.max(1) > 1.7 * usual[:, 0] + 2
+    weights = (profiles - usual).clip(min=0) ** 2
+    centers = weights @ np.arange(profiles.shape[1]) / (weights.sum(1) + 1e-6)
+    return bool((is_clear & (np.abs(centers - np.median(centers)) < 0.35)).mean() >= 0.85)
+
+
+def _seams(steps: Image) -> tuple[list[int], Mask]:
+    """The rows with the longest straight seams, between the first and last row; and the pixels that are on a seam."""
+    height = len(steps)
+    padded = np.pad(steps, ((4, 4), (0, 0)), mode="edge")
+    is_seam = steps > 1.4 * np.minimum(padded[:-8], padded[8:]) + 3
+    is_seam &= steps >= 0.8 * np.maximum(np.maximum(padded[2:-6], padded[6:-2]), padded[3:-5])
+    is_seam &= steps > 1.2 * np.maximum(padded[:-8], padded[8:])
+    lines = regions.morphed(regions.morphed(is_seam, cv2.MORPH_OPEN, 1, 5), cv2.MORPH_CLOSE, 1, 7)
+    lengths = (regions.morphed(lines, cv2.MORPH_OPEN, 1, 17) * steps).sum(1)
+    rows: list[int] = []
+    for row in np.argsort(-lengths)[:24].tolist():
+        if lengths[row] > 0 and 4 <= row < height - 4 and len(rows) < 6 and all(abs(row - other) > 2 for other in rows):
+            rows.append(row)
+    return [0, *sorted(rows), height], regions.morphed(lines, cv2.MORPH_DILATE, 3, 1)
+
+
+def _is_strip(evidence: _Evidence, box: Slices) -> bool:
+    """A band at the top or bottom with writing on one color. The sky has no writing, and the ground has many colors."""
+    rows = box[0]
+    if rows.stop > 0.2 * evidence.height and rows.start < 0.7 * evidence.height:
+        return False
+    band = evidence.frames[::3, rows.start + 1 : rows.stop - 1].astype(np.int16)
+    off = np.abs(band - np.median(band))
+    plain = (off < 10).mean((0, 2))
+    return bool(plain.mean() > 0.45 and min(plain[:2].max(), plain[-2:].max()) > 0.6 and (off > 60).mean() > 0.005)
+
+
+def _scrolls(band: UInt8[np.ndarray, "N h w"]) -> bool:
+    """Whether the writing changes along most of a strip."""
+    return bool((np.ptp(band, axis=0).max(0) > 60).mean() > 0.7)

@@ -1,0 +1,63 @@
+"""Finds frames that only repeat the one before: video that was stored at a higher rate than it was filmed at."""
+
+import itertools
+from collections.abc import Sequence
+
+import numpy as np
+from jaxtyping import Bool, Float64, UInt8
+
+_LONGEST_HOLD = 12
+"""A frame that is shown more often than this is a still image."""
+_MOTION = 0.25
+"""Mean change of luma that encoding noise does not explain."""
+_REPEAT, _NOISE = 0.25, 2.0
+"""A repeat changes less than this share of the motion before and after it, and less than this much luma."""
+
+
+def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
+    """Which of these consecutive frames are repeats. None is unless they recur: a single one is a stutter or a pause."""
+    import cv2
+
+    small = [cv2.resize(luma, None, fx=0.5, fy=0.5, interpolation=cv2.INTER_AREA) for luma in lumas]  # less noise
+    changes = np.array([cv2.norm(a, b, cv2.NORM_L1) / a.size for a, b in itertools.pairwise(small)])
+    is_repeat = np.zeros(len(lumas), bool)
+    if np.count_nonzero(changes > _MOTION) < 4:
+        return is_repeat
+    for step, change in enumerate(changes):
+        before, after = changes[max(step - _LONGEST_HOLD, 0) : step], changes[step + 1 : step + 1 + _LONGEST_HOLD]
+        motion = min(_motion(side) for side in (before, after) if len(side) >= min(_LONGEST_HOLD, len(changes) // 2))
+        is_repeat[step + 1] = motion > _MOTION and change < min(_REPEAT * motion, _NOISE)
+    return is_repeat if _is_cadence(is_repeat) else np.zeros_like(is_repeat)
+
+
+def step_seconds(seconds: Float64[np.ndarray, " N"], before: float | None) -> float:
+    """The time between two distinct frames when they were filmed, from the times at which they are first shown.
+
+    `before` is the step of the frames before these. It is kept if it fits, so that a video has one rate.
+    """
+    rate = 1 / float(np.polyfit(np.arange(len(seconds)), seconds, 1)[0])
+    if before is not None and abs(rate * before - 1) < 0.03:
+        return before
+    return 1 / (round(rate) if abs(round(rate) / rate - 1) < 0.01 else rate)
+
+
+def _motion(changes: np.ndarray) -> float:
+    """The change between distinct frames: the second largest, because the largest may be a cut."""
+    return float(np.sort(changes)[-2 if len(changes) > 1 else -1])
+
+
+def _is_cadence(is_repeat: Bool[np.ndarray, " N"]) -> bool:
+    """Whether the distinct frames are spread as evenly as a change of rate leaves them."""
+    distinct = np.flatnonzero(~is_repeat)
+    holds = np.diff(distinct)
+    if np.count_nonzero(holds > 1) < 3:
+        return False
+    counts = np.arange(len(distinct))
+    deviations = distinct - np.polyval(np.polyfit(counts, distinct, 1), counts)
+    if np.abs(deviations).max() < 0.75:
+        return True
+    # Cuts and slow passages break the pattern. Then most of it must still be there, unlike where a recorder stutters.
+    intervals = holds if np.mean(holds > 1) > 0.4 else np.diff(np.flatnonzero(holds > 1))
+    often = np.bincount(intervals)
+    usual = (np.convolve(often, (1, 1)) if intervals is holds else often).max()
+    return bool(usual >= max(0.7 * len(intervals), 5))

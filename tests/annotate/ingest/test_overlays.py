@@ -1,0 +1,85 @@
+"""What is fixed to the frame is masked; what only stands still in the scene is not."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import disturbances
+import numpy as np
+import pytest
+import videos
+from disturbances import overlaid, panning
+
+from annotate.ingest import overlays
+from annotate.ingest.cut import Cut, load_clip, screen_and_cut
+from annotate.ingest.screen import Screen
+from shared import codecs, video
+
+SIZE = (240, 368)
+
+
+@pytest.fixture(scope="module")
+def scene() -> np.ndarray:
+    return panning(21, *SIZE)
+
+
+def found_in(frames: np.ndarray) -> np.ndarray | None:
+    return overlays.find(codecs.decode_rgb(codecs.encode_rgb(frames, 8.0, 23)), 8.0)
+
+
+@pytest.mark.parametrize("overlay", disturbances.OVERLAYS)
+def test_overlays_are_masked(overlay: Callable, scene: np.ndarray) -> None:
+    frames, truth = overlaid(scene, overlay)
+    mask = found_in(frames)
+    assert mask[truth].mean() > 0.95
+    assert (mask & ~truth).mean() < 0.06
+    assert not mask[~truth.any((1, 2))].any(), "a pause between subtitles has no mask"
+
+
+@pytest.mark.parametrize("overlay", [disturbances.subtitles, disturbances.ticker])
+def test_changing_text_is_masked_before_a_static_camera(overlay: Callable, scene: np.ndarray) -> None:
+    frames, truth = overlaid(scene[[0] * 21], overlay)
+    mask = found_in(frames)
+    assert mask[truth].mean() > 0.95
+    assert (mask & ~truth).mean() < 0.06
+
+
+@pytest.mark.parametrize("what", ["pan", "tripod", "passing train", "followed subject", "plain sky", "plain floor"])
+def test_the_scene_is_no_overlay(what: str, scene: np.ndarray) -> None:
+    frames, other = scene.copy(), panning(21, *SIZE, seed=1, pace=(4, 0))
+    match what:
+        case "tripod":
+            frames[:] = scene[0]
+            for t, frame in enumerate(frames):
+                frame[80:200, 10 * t : 10 * t + 90] = other[0, :120, :90]
+        case "passing train":
+            frames[:] = scene[0]
+            frames[:, 50:190] = other[:, 50:190]
+        case "followed subject":
+            y, x = np.indices(SIZE)
+            subject = np.hypot(y - 130, x - 180) < 40
+            frames[:, subject] = other[0, subject]
+        case "plain sky":
+            frames = other
+            frames[:, :44] = 210
+        case "plain floor":
+            frames = other
+            for t, frame in enumerate(frames):
+                frame[190 + t // 7 :] = 40
+    assert found_in(frames) is None
+
+
+def test_bars_of_one_shot_are_masked(scene: np.ndarray) -> None:
+    mask = found_in(disturbances.in_bars(scene[:9, :, :200], 84, 0, 84, 0))
+    assert mask[:, :, :84].all()
+    assert not mask[:, :, 90:278].any()
+
+
+def test_a_clip_has_its_overlay_at_its_own_size(tmp_path: Path) -> None:
+    frames, truth = overlaid(panning(9, 320, 480, pace=(5, 2)), disturbances.logo)
+    cut = Cut(frames=9, height=320, width=480)
+    uri = videos.write(tmp_path / "a.mp4", frames, fps=8, options={"preset": "veryfast"})
+    (span,) = screen_and_cut(video.probe(uri), cut, Screen())
+    mask = load_clip(span, cut).overlay
+    assert mask[truth].all()
+    assert mask.mean() < 2 * truth.mean()
+    assert load_clip(span, cut.changed(layout={"mask_overlays": False})).overlay is None
