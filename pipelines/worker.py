@@ -13,6 +13,7 @@ import cv2
 from annotate.datasets.dataset import Dataset, Footage
 from annotate.ingest import cut as cutting
 from annotate.ingest import cut_list
+from annotate.ingest.given import KnownCamera
 from pipelines import reuse
 from pipelines.engine import packing
 from pipelines.engine.tasks import Task
@@ -56,7 +57,9 @@ class VideoClips:
     truth = ""
 
     def __init__(self, recipe: "AnnotateRecipe", footage: Footage | None = None) -> None:
-        self._recipe, self._footage = recipe, footage
+        self._recipe, self._footage, self._cut = recipe, footage, recipe.cut
+        if footage is not None and getattr(footage, "labels_whole_frames", True):
+            self._cut = recipe.cut.changed(layout=recipe.cut.layout.changed(crop=False))
 
     def cut(self, entry: dict[str, Any], to: str) -> str:
         """Raises ValueError with the reason if the data set excludes the video, or could not download it."""
@@ -66,19 +69,23 @@ class VideoClips:
             note = self._footage.describe(uri)
             caption, scores = note.caption, note.scores
         stated = {"licence": entry["licence"], "caption": caption, "known_as": entry.get("known_as")}
-        whole = video.probe(uri, decoder=self._recipe.cut.decoder, **stated)
+        whole = video.probe(
+            uri, decoder=self._cut.decoder, folder_fps=entry.get("fps") or self._cut.folder_fps, **stated
+        )
         clips = cut_list.Writer(to, entry["dataset"])
 
         def found(spans: list[cutting.Span]) -> None:
             clips.add([replace(span, scores={**span.scores, **scores}) for span in spans])
 
-        whole = cutting.find_clips(whole, self._recipe.cut, self._recipe.screen, found)
+        camera = KnownCamera.of(entry["camera"]) if entry.get("camera") else None
+        start, end = entry.get("start", 0.0), entry.get("end")
+        whole = cutting.find_clips(whole, self._cut, self._recipe.screen, found, start=start, end=end, camera=camera)
         clips.close(whole)
         return whole.unused
 
     def load(self, cut_uri: str, number: int) -> AnnotatedClip:
         span = cut_list.read_span(cut_uri, number)
-        clip = AnnotatedClip.of(cutting.load_clip(span, self._recipe.cut), scores=span.scores)
+        clip = AnnotatedClip.of(cutting.load_clip(span, self._cut), scores=span.scores)
         return clip if self._footage is None else self._footage.complete(clip, span.video)
 
 

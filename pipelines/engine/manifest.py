@@ -73,13 +73,13 @@ class Manifest:
         self._videos_per_shard, self._limit = videos_per_shard, limit
         self._files = list_files(out, run.name)
         self._hashes = np.empty(0, np.uint64)
-        """Of the uris of all videos that are written down, sorted."""
+        """Of the keys of all videos that are written down, sorted."""
         self._entries: Iterator[Entry] | None = None
         """The source, as far as it is not listed yet."""
         self.num_shards = 0
         for uri in self._files:
             rows = list(read(uri))
-            self._add_hashes(hash_uri(entry.uri) for _, entry in rows)
+            self._add_hashes(hash_key(entry.key) for _, entry in rows)
             self.num_shards = rows[-1][0] + 1
 
     @property
@@ -115,11 +115,11 @@ class Manifest:
         return True
 
     def _next_videos(self, count: int) -> dict[int, Entry]:
-        """The next videos of the source that are not written down, by hash; of a video that is listed twice, the first."""
+        """The next videos of the source that are not written down, by hash; of those with the same key, the first."""
         new: dict[int, Entry] = {}
         self._entries = self._entries or self._listing()
         while len(new) < count and (entry := next(self._entries, None)) is not None:
-            key = hash_uri(entry.uri)
+            key = hash_key(entry.key)
             place = np.searchsorted(self._hashes, np.uint64(key))
             if place == len(self._hashes) or self._hashes[place] != key:
                 new.setdefault(key, entry)
@@ -184,6 +184,6 @@ def read(uri: str) -> Iterator[tuple[int, Entry]]:
         yield row.pop("shard"), Entry(**row)
 
 
-def hash_uri(uri: str) -> int:
-    """64 bits that stand for a video."""
-    return int.from_bytes(hashlib.blake2b(uri.encode(errors="surrogateescape"), digest_size=8).digest(), "little")
+def hash_key(key: str) -> int:
+    """64 bits that stand for a video, or for a time range of it."""
+    return int.from_bytes(hashlib.blake2b(key.encode(errors="surrogateescape"), digest_size=8).digest(), "little")

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from annotate.ingest import cut_list
+from annotate.ingest.given import tag_of
 from pipelines.engine.shard import clip_uri, cut_uri, video_key
 from pipelines.sources import Entry
 from shared import files, pulse, shards
@@ -41,7 +42,7 @@ def pack(
     """
     entries = [Entry(**video) for video in videos]
     rows = [row for entry in entries for row in _rows(folder, entry, failed)]
-    stated = {entry.uri: entry.stated for entry in entries}
+    stated = {(entry.uri, entry.tag): entry.stated for entry in entries}
     groups = list(_grouped(rows, clips_per_shard))
     further = (files.join(shards_uri, f"{name}-{number:02d}.parquet") for number in itertools.count(len(groups)))
     for uri in itertools.takewhile(files.exists, further):
@@ -91,7 +92,7 @@ def read_rows(indexes: list[str]) -> list[dict[str, Any]]:
 
 def _rows(folder: str, entry: Entry, failed: dict[str, str]) -> Iterator[dict[str, Any]]:
     """Index rows of the clips of one video, with status and reason. Rows of annotated clips are completed by their artifacts."""
-    key = video_key(entry.uri)
+    key = video_key(entry)
     uri = cut_uri(folder, key)
     # a long video may have given clips before it failed
     clips = cut_list.read(uri) if key not in failed else cut_list.read_begun(uri)
@@ -142,11 +143,11 @@ def _read_clips(folder: str, rows: list[dict[str, Any]]) -> Iterator[tuple[str, 
 
 
 def _restated(
-    clips: Iterator[tuple[str, Mapping[str, bytes], dict[str, Any]]], stated: Mapping[str, dict[str, Any]]
+    clips: Iterator[tuple[str, Mapping[str, bytes], dict[str, Any]]], stated: Mapping[tuple[str, str], dict[str, Any]]
 ) -> Iterator[tuple[str, Mapping[str, bytes], dict[str, Any]]]:
     """The clips with what the source states of their videos, which may have been corrected since they were annotated."""
     for clip_id, members, row in clips:
-        new = stated.get(row["source"], {})
+        new = stated.get((row["source"], tag_of(clip_id)), {})
         if new and row.get("caption_source"):  # a caption of the user wins over a model's; an empty one does not
             new = new | ({"caption_source": ""} if new["caption"] else {"caption": row["caption"]})
         if members and any(row[name] != new.get(name, row[name]) for name in ("caption", "licence")):

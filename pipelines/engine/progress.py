@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
+from annotate.ingest.given import tag_of
 from shared import files, terminal
 
 _MAX_EXAMPLES = 3
@@ -54,14 +55,15 @@ class Progress:
 
     def add_rows(self, rows: Iterable[Mapping[str, Any]]) -> None:
         """Counts rows of the index: clips, and videos that could not be cut."""
-        is_cut: dict[str, bool] = {}
-        unused: dict[str, str] = {}
+        is_cut: dict[tuple[str, str], bool] = {}
+        unused: dict[tuple[str, str], str] = {}
         for row in rows:
             is_clip = row.get("num_frames") is not None
-            is_cut[row["source"]] = is_cut.get(row["source"], True) and is_clip
+            entry = row["source"], tag_of(row.get("clip_id", ""))
+            is_cut[entry] = is_cut.get(entry, True) and is_clip
             self.clips_found += is_clip
             if row["unused"]:
-                unused[row["source"]] = row["unused"]
+                unused[entry] = row["unused"]
             if row["status"] == "annotated":
                 self.annotated += 1
                 self.video_seconds += row["num_frames"] / row["fps"]
@@ -69,9 +71,9 @@ class Progress:
                 self.add_reason(row["status"], row["source"], row["reason"])
         self.videos_cut += sum(is_cut.values())
         self.videos_failed += len(is_cut) - sum(is_cut.values())
-        for source, what in unused.items():
-            if is_cut[source]:
-                self.add_unused(source, what)
+        for entry, what in unused.items():
+            if is_cut[entry]:
+                self.add_unused(entry[0], what)
 
     def add_reason(self, status: Literal["screened", "failed"], source: str, reason: str) -> None:
         """Counts a clip or video that is not annotated. `reason` is `kind: message`, or the limits that its scores are beyond."""

@@ -68,7 +68,7 @@ class OpenShard:
         self.name, self._folders, self._fleet, self._clip_bytes = shard.name, folders, fleet, clip_bytes
         self._progress = progress
         self.folder = files.join(folders.artifacts, shard.name)
-        self.entries: dict[str, Entry] = {video_key(entry.uri): entry for entry in shard.entries}
+        self.entries: dict[str, Entry] = {video_key(entry): entry for entry in shard.entries}
         self.missing: set[str] = set()
         """Keys of videos and clips that are neither finished nor given up."""
         self.failed: dict[str, str] = {}
@@ -227,9 +227,9 @@ def _name(uri: str) -> str:
     return uri.rpartition("/")[2]
 
 
-def video_key(uri: str) -> str:
+def video_key(entry: Entry) -> str:
     """Names a video in artifacts and failures, and in the index if it fails. Hexadecimal, as clip ids are."""
-    return digest(uri)
+    return digest(entry.uri) + entry.tag
 
 
 def cut_uri(folder: str, key: str) -> str:

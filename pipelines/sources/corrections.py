@@ -14,6 +14,7 @@ from typing import Any
 
 import numpy as np
 
+from annotate.ingest.given import tag_of
 from pipelines import sources
 from pipelines.engine import manifest, packing
 from pipelines.engine.manifest import Run
@@ -36,6 +37,10 @@ def apply(listing: Listing, out: str, run: Run) -> None:
         advice = "; run `worldreel curate` again" * files.exists(files.join(out, "selection.parquet"))
         corrected = f"corrected what it states of {number(corrections.num_corrected, 'video')}{advice}"
         print(terminal.plain(f"{source}: {corrected}"), file=sys.stderr)
+    if corrections.num_other_cameras:
+        changed = f"gives other intrinsics or another fps for {number(corrections.num_other_cameras, 'video')}"
+        advice = "this run keeps the first ones; annotate into a new folder to use them"
+        print(terminal.plain(f"{source}: {changed} than when they were listed: {advice}"), file=sys.stderr)
     if (move := corrections.move) is not None:
         if move.is_proven:
             moved = f"{number(corrections.num_moved, 'video')} of {move.before} are here: their clips are kept"
@@ -61,62 +66,66 @@ class _Corrections:
         """Of a video that is listed twice the first counts, as in the manifest."""
         self.move: Move | None = None
         self._has_searched = False
-        self.num_corrected = self.num_moved = 0
+        self.num_corrected = self.num_moved = self.num_other_cameras = 0
 
     def apply(self, entries: Iterator[Entry]) -> None:
         while self._files and (group := list(itertools.islice(entries, manifest.FILE_VIDEOS))):
-            unknown = [entry.uri for entry in group if self._find(entry.uri) is None]
+            unknown = [entry.uri for entry in group if self._find(entry.key) is None]
             if unknown and not self._has_searched:
                 known = (video for uri in self._files for video in manifest.read(uri))
                 self.move = moves.find(unknown, known, self._find_clip, self._run.recipe)
                 self._has_searched = True
             by_file: dict[int, dict[str, Entry]] = {}
             for entry in group:
-                known_uri = entry.uri
-                if self.move is not None and self._find(entry.uri) is None:
-                    known_uri = self.move.uri_before(entry.uri)
-                place = self._find(known_uri)
+                key = entry.key
+                if self.move is not None and self._find(key) is None:
+                    key = replace(entry, uri=self.move.uri_before(entry.uri)).key
+                place = self._find(key)
                 if place is not None and not self._seen[place]:
                     self._seen[place] = True
-                    by_file.setdefault(int(self._file_numbers[place]), {})[known_uri] = entry
+                    by_file.setdefault(int(self._file_numbers[place]), {})[key] = entry
             for file_number, stated in by_file.items():
                 self._correct(self._files[file_number], stated)
 
-    def _find(self, uri: str) -> int | None:
-        """The place of a video among the hashes."""
-        key = np.uint64(manifest.hash_uri(uri))
-        place = int(np.searchsorted(self._hashes, key))
-        return place if place < len(self._hashes) and self._hashes[place] == key else None
+    def _find(self, key: str) -> int | None:
+        """The place of an entry among the hashes."""
+        hashed = np.uint64(manifest.hash_key(key))
+        place = int(np.searchsorted(self._hashes, hashed))
+        return place if place < len(self._hashes) and self._hashes[place] == hashed else None
 
     def _correct(self, uri: str, stated: dict[str, Entry]) -> None:
-        """Corrects one file of the manifest, and the indexes of its shards. `stated` has what the source says, by the known uri."""
+        """Corrects one file of the manifest, and the indexes of its shards. `stated` has what the source says, by the known key."""
         videos, is_changed = list(manifest.read(uri)), False
-        columns: dict[int, dict[str, dict[str, Any]]] = {}
-        """Shard -> source -> columns of the index."""
+        columns: dict[int, dict[tuple[str, str], dict[str, Any]]] = {}
+        """Shard -> source and tag of the time range -> columns of the index."""
         for place, (shard, before) in enumerate(videos):
-            now = stated.get(before.uri, before)
+            now = stated.get(before.key, before)
+            self.num_other_cameras += (now.camera, now.fps) != (before.camera, before.fps)
             first_uri = before.known_as or before.uri
             if now.stated != before.stated:
                 # a score that the source no longer has becomes null
                 new = dict.fromkeys(before.stated) | now.stated
-                columns.setdefault(shard, {}).update({files.printable(name): new for name in (first_uri, before.uri)})
+                columns.setdefault(shard, {}).update(
+                    {(files.printable(name), before.tag): new for name in (first_uri, before.uri)}
+                )
                 self.num_corrected += 1
             if now.uri != before.uri:
                 self.num_moved += 1
             if now.stated != before.stated or now.uri != before.uri:
                 known_as = "" if now.uri == first_uri else first_uri
-                videos[place] = shard, replace(now, known_as=known_as)
+                videos[place] = shard, replace(now, known_as=known_as, camera=before.camera, fps=before.fps)
                 is_changed = True
         for shard, by_source in columns.items():
             self._correct_indexes(shard, by_source)
         if is_changed:
             manifest.write(uri, manifest.read_header(uri), videos)
 
-    def _correct_indexes(self, shard: int, by_source: dict[str, dict[str, Any]]) -> None:
+    def _correct_indexes(self, shard: int, by_source: dict[tuple[str, str], dict[str, Any]]) -> None:
         for index in self._indexes(shard):
             folder, _, name = index.removesuffix(".parquet").rpartition("/")
             rows = shards.read_index(f"{folder}/{name}.tar").select(["clip_id", "source"]).to_pylist()
-            changes = {row["clip_id"]: by_source[row["source"]] for row in rows if row["source"] in by_source}
+            keys = {row["clip_id"]: (row["source"], tag_of(row["clip_id"])) for row in rows}
+            changes = {clip_id: by_source[key] for clip_id, key in keys.items() if key in by_source}
             if changes:
                 shards.update_index(folder, name, changes)
 
@@ -135,4 +144,4 @@ class _Corrections:
 
 
 def _hashes(uri: str) -> Iterator[int]:
-    return (manifest.hash_uri(entry.uri) for _, entry in manifest.read(uri))
+    return (manifest.hash_key(entry.key) for _, entry in manifest.read(uri))

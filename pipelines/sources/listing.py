@@ -1,8 +1,9 @@
-"""SOURCE as a stream of entries: a video, a folder, a glob, a list, tars or a data set, on disk or in a bucket.
+"""SOURCE as a stream of entries: a video, a folder, a glob, a list, tars or a dataset; on disk, in a bucket or at an address.
 
 Entries are never all in memory. Their order is fixed, because the manifest divides them into shards.
 """
 
+import array
 import heapq
 import itertools
 import json
@@ -11,19 +12,19 @@ import re
 import sys
 import tempfile
 import weakref
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Callable, Iterator
 from dataclasses import asdict
+
+import numpy as np
 
 from annotate.datasets.dataset import Dataset, Footage, place_below
 from pipelines.engine.progress import number
 from pipelines.sources import datasets, lists
 from pipelines.sources.lists import Entry
-from shared import files, terminal
+from shared import files, frame_folder, terminal
+from shared.video import SUFFIXES as VIDEO_SUFFIXES
 
-VIDEO_SUFFIXES = (
-    *(".mp4", ".m4v", ".mov", ".mkv", ".webm", ".avi", ".mpg", ".mpeg", ".ts", ".mts", ".m2ts"),
-    *(".3gp", ".flv", ".wmv", ".ogv", ".mxf"),
-)
 ANNOUNCED = 1000
 """So many videos of a folder are looked through for captions before a run starts."""
 _PREFIX = re.compile(r"^([A-Za-z][A-Za-z0-9_-]+):(?!//)(.*)$")
@@ -42,14 +43,25 @@ def entries(source: str, config: Dataset | Footage | None = None) -> Iterator[En
     if described == source:
         listing = lists.read(source)
     else:
-        listing = itertools.chain(lists.read(described) if described else (), _videos(source))
+        listing = _described_first(lists.read(described) if described else iter(()), _videos(source))
     first = next(listing, None)
     if first is None:  # then it may be a data set of tars
-        listing = lists.read_tars(files.list_files(source, (".tar",)), VIDEO_SUFFIXES)
+        listing = lists.read_tars(files.list_files(source, (".tar",)))
         first = next(listing, None)
     if first is None:
-        raise ValueError(f"{source}: holds no video, expected one at least ({', '.join(VIDEO_SUFFIXES[:5])}, ...)")
+        kinds = ", ".join(VIDEO_SUFFIXES[:5])
+        raise ValueError(f"{source}: holds no video, expected one at least ({kinds}, ...) or numbered images")
     return itertools.chain((first,), listing)
+
+
+def _described_first(described: Iterator[Entry], videos: Iterator[Entry]) -> Iterator[Entry]:
+    """The rows of a folder's list, then its videos. One of which the list takes time ranges is not taken whole as well."""
+    in_ranges: set[str] = set()
+    for entry in described:
+        if entry.tag:
+            in_ranges.add(entry.uri)
+        yield entry
+    yield from (entry for entry in videos if entry.uri not in in_ranges)
 
 
 class Listing:
@@ -117,10 +129,26 @@ def check(listing: Listing) -> None:
     if described and (unused := lists.unused_columns(described)):
         found += f"; columns that are not read: {', '.join(unused)}"
     print(terminal.plain(f"{source}: {found}"), file=sys.stderr)
+    if described and (repeated := _repeated_rows(listing.__iter__ if is_list else lambda: lists.read(described))):
+        print(terminal.plain(f"{described}: {repeated}"), file=sys.stderr)
+
+
+def _repeated_rows(rows: Callable[[], Iterator[Entry]]) -> str:
+    """A sentence on the rows that name the same video and time range as an earlier one; empty if there are none."""
+    hashes, counts = np.unique(array.array("q", (hash(entry.key) for entry in rows())), return_counts=True)
+    if not (repeated := set(hashes[counts > 1].tolist())):
+        return ""
+    example = next(entry.uri for entry in rows() if hash(entry.key) in repeated)
+    return (
+        f"{number(int(counts.sum()) - len(counts), 'row')} left out, because an earlier row has the same video and time range "
+        f"(for example {files.printable(example)}); several rows of one video need the columns start and end"
+    )
 
 
 def list_behind(source: str) -> str | None:
     """The list of videos that SOURCE is, or that a folder holds beside its videos."""
+    if files.is_web(source):
+        return source if source.partition("?")[0].lower().endswith(lists.SUFFIXES) else None
     if not files.exists(source):
         return None
     if files.is_folder(source):
@@ -131,14 +159,38 @@ def list_behind(source: str) -> str | None:
 def _videos(source: str) -> Iterator[Entry]:
     """Videos of a folder, a pattern or a file, each with the text beside it as its caption: `clip.mp4`, `clip.txt`."""
     stem, suffix = os.path.splitext(source)
+    if files.is_web(source):
+        files.size(source)  # a wrong address is refused before a run begins
+        return iter([Entry(uri=source)] * (suffix != ".tar"))
     if not files.exists(source) and suffix:  # texts match the same pattern with another suffix
         names = heapq.merge(files.list_files(source, VIDEO_SUFFIXES), files.list_files(f"{stem}.txt", (".txt",)))
     elif not files.exists(source) or files.is_folder(source):
-        names = files.list_files(source, (*VIDEO_SUFFIXES, ".txt"))
+        return lists.with_texts(_with_frame_folders(source))
     else:
         text = f"{stem}.txt"
         names = iter([source] * (suffix != ".tar") + [text] * (text != source and files.exists(text)))
     return lists.with_texts(_pair(names))
+
+
+def _with_frame_folders(source: str) -> Iterator[tuple[str, str | None]]:
+    """The videos below a folder with their texts, then the folders that hold numbered images and no video."""
+    num_images: Counter[str] = Counter()
+    with_videos: set[str] = set()
+
+    def without_images() -> Iterator[str]:
+        for uri in files.list_files(source, (*VIDEO_SUFFIXES, ".txt", *frame_folder.SUFFIXES)):
+            folder, _, name = uri.rpartition("/")
+            if name.lower().endswith(frame_folder.SUFFIXES):
+                num_images[folder] += frame_folder.is_frame(name)
+                continue
+            if not name.lower().endswith(".txt"):
+                with_videos.add(folder)
+            yield uri
+
+    yield from _pair(without_images())
+    for folder, count in num_images.items():
+        if count > 1 and folder not in with_videos:
+            yield folder, text if files.exists(text := f"{folder}.txt") else None
 
 
 def _pair(names: Iterator[str]) -> Iterator[tuple[str, str | None]]:
@@ -176,7 +228,7 @@ def place(source: str) -> str:
     if named is not None and datasets.is_generated(named[0]):
         return ""
     uri = files.absolute(source if named is None else named[1])
-    pattern = re.search(r"[*?\[]", uri)
+    pattern = None if files.is_web(uri) else re.search(r"[*?\[]", uri)
     return uri[: pattern.start()].rpartition("/")[0] if pattern and not files.exists(uri) else uri
 
 

@@ -10,13 +10,16 @@ import math
 import os
 import re
 import sys
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Any
 
+from annotate.ingest.given import range_tag
+from pipelines.sources import columns as reading
 from shared import files, shards, tables, terminal
 from shared.index import SCORE
+from shared.video import SUFFIXES as VIDEO_SUFFIXES
 
 SUFFIXES = (".txt", ".csv", ".tsv", ".jsonl", ".ndjson", ".json", ".parquet", ".xlsx", ".xls", ".ods", ".numbers")
 """Spreadsheet programs' own files are refused with what to do."""
@@ -25,6 +28,7 @@ _MEANINGS = {
     "uri": ("uri", "path", "file_name", "file", "video", "media_path", "video_path", "file_path", "url"),
     "caption": tables.CAPTIONS,
     "licence": ("licence", "license"),
+    **reading.MEANINGS,
 }
 """Names of the columns that are read. If several of one kind hold a value, the first counts."""
 _SCORES = ("aesthetic", "clip_score", "text_area")
@@ -54,6 +58,23 @@ class Entry:
     """The folders of a scene below SOURCE; options of the data set can exclude it by them."""
     known_as: str = ""
     """The uri that it had when it was first annotated, if it was moved since. Its clips keep their ids."""
+    start: float = 0.0
+    end: float | None = None
+    """The seconds of the video that are used; None: to its end."""
+    fps: float | None = None
+    """The rate of a folder of frames; None: the recipe's."""
+    camera: Mapping[str, Any] = field(default_factory=dict)
+    """The fields of `annotate.ingest.given.KnownCamera`; empty if the camera is not known."""
+
+    @property
+    def tag(self) -> str:
+        """Tells the time ranges of one video apart; empty for the whole video. The ids of its clips end with it."""
+        return range_tag(self.start, self.end)
+
+    @property
+    def key(self) -> str:
+        """Entries with the same key are the same work."""
+        return f"{self.uri}#{tag}" if (tag := self.tag) else self.uri
 
     @property
     def stated(self) -> dict[str, Any]:
@@ -97,12 +118,12 @@ def with_texts(videos: Iterable[tuple[str, str | None]]) -> Iterator[Entry]:
             yield from (Entry(uri=video, caption="" if text is None else next(texts)) for video, text in group)
 
 
-def read_tars(uris: Iterable[str], video_suffixes: Collection[str]) -> Iterator[Entry]:
+def read_tars(uris: Iterable[str]) -> Iterator[Entry]:
     """Videos in WebDataset tars. Captions are in a member .txt, the rest in .json, whose names are those of a table's columns."""
     for uri in uris:
         for sample in shards.index_plain_tar(uri):
             members = {f".{part['name'].lower()}": part for part in sample["parts"]}
-            video = next((part for suffix, part in members.items() if suffix in video_suffixes), None)
+            video = next((part for suffix, part in members.items() if suffix in VIDEO_SUFFIXES), None)
             if video is not None:
                 place = files.member(uri, f"{sample['clip_id']}.{video['name']}", video["offset"], video["size"])
                 yield _entry(uri, tables.Row(where=place, cells=_facts_in_tar(uri, place, members) | {"uri": place}))
@@ -121,7 +142,12 @@ def _facts_in_tar(uri: str, place: str, members: Mapping[str, Mapping[str, Any]]
     text = next((suffix for suffix in (".txt", ".caption") if suffix in members), None)
     if text is not None:
         facts["caption"] = read(text)
-    return {name: value for name, value in facts.items() if _is_known(name) and value not in (None, "")}
+    return {name: value for name, value in facts.items() if _is_read_in_tar(name) and value not in (None, "")}
+
+
+def _is_read_in_tar(name: str) -> bool:
+    """Times beside a clip in a tar say where it was cut from, not what to cut from it."""
+    return _meaning(name)[0] not in ("", *reading.TIMES)
 
 
 def _open(uri: str) -> tables.Table:
@@ -130,7 +156,7 @@ def _open(uri: str) -> tables.Table:
 
 @functools.lru_cache(maxsize=1024)
 def _meaning(column: str) -> tuple[str, int]:
-    """What a column holds (uri, caption, licence, score.NAME; "" if it is not read), and its rank among columns of that kind."""
+    """What a column holds (uri, caption, start, score.NAME, ...; "" if it is not read), and its rank among columns of that kind."""
     if column.lower().startswith(SCORE):
         return f"{SCORE}{column[len(SCORE) :]}", 0
     written = tables.column_name(column)
@@ -158,7 +184,7 @@ def _names_videos(uri: str) -> bool:
         first = [_entry(uri, row).uri for row in itertools.islice(table, _ROWS_CHECKED)]
     except ValueError:  # if it is a list, it is refused with the wrong row when it is read
         return any(_meaning(column)[0] == "uri" for column in table.columns)
-    return any(not video.startswith(("http://", "https://")) and files.exists(video) for video in first)
+    return any(not files.is_web(name) and files.exists(name) for name in first)
 
 
 @functools.lru_cache(maxsize=1024)
@@ -171,10 +197,16 @@ def _entry(uri: str, row: tables.Row) -> Entry:
     columns = _columns(tuple(row.cells))
     if "uri" not in columns:
         raise ValueError(f"{row.where}: names no video, expected one of the columns {', '.join(_MEANINGS['uri'])}")
-    video, caption, licence = (_text(row, columns.get(meaning)) for meaning in _MEANINGS)
+    name, caption, licence = (_text(row, columns.get(meaning)) for meaning in ("uri", "caption", "licence"))
+    start, end = reading.time_range(row, columns)
+    may_be_folder = not name.lower().endswith(VIDEO_SUFFIXES) and not files.is_web(name) and "#" not in name
     scores = {meaning[len(SCORE) :]: row.number(name) for meaning, name in columns.items() if meaning.startswith(SCORE)}
     return Entry(
-        uri=_locate(uri, row.where, video),
+        uri=_locate(uri, row.where, name),
+        start=start,
+        end=end,
+        fps=reading.rate(row, columns) if may_be_folder else None,
+        camera=reading.camera(row, columns),
         caption=_checked_caption(row.where, caption),
         licence=licence,
         scores={name: score for name, score in scores.items() if math.isfinite(score)},

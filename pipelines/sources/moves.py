@@ -12,6 +12,7 @@ from annotate.ingest.cut import Cut
 from pipelines.sources import datasets
 from pipelines.sources.lists import Entry
 from shared import files, video
+from shared.source_map import SourceMap
 
 _COMPARED = 3
 """So many videos are compared with their clips before all of a folder count as moved."""
@@ -72,7 +73,8 @@ def _is_from(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any
             whole = importing.as_video(dataset.open(uri).facts, cut.fps, known_as)
         else:
             whole = video.probe(uri, known_as=known_as)
-        return cutting.clip_id(whole, clip["frames"], clip["fps"], cut) == clip["id"]
+        mapping = SourceMap.from_json(clip["source_map"]) if "source_map" in clip else None
+        return clip["id"].startswith(cutting.clip_id(whole, clip["frames"], clip["fps"], cut, mapping))
     except ValueError:
         return False
 

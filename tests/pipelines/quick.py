@@ -5,7 +5,7 @@ As a program: `worldreel annotate` with such workers, in a process of its own th
 
 import json
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -35,10 +35,10 @@ class QuickWorker(worker.Worker):
 class Labels:
     """A flat world in front of a camera at rest: every slot filled, nothing computed."""
 
-    def __init__(self) -> None:
-        self.licences = {"Apache-2.0"}
+    def licences(self, clip: AnnotatedClip) -> set[str]:
+        return {"Apache-2.0"}
 
-    def __call__(self, clip: AnnotatedClip, clock: Clock) -> AnnotatedClip:
+    def __call__(self, clip: AnnotatedClip, clock: Clock, kept: Collection[str] = ()) -> AnnotatedClip:
         misbehave(Path(clip.source))
         t, h, w = clip.shape
         clock.lap("labels")
@@ -63,8 +63,9 @@ class Labels:
             ),
         }
         empty = {slot: part for slot, part in made.items() if getattr(clip, slot) is None}
+        names = [*empty, *["scene_flow"] * ("motion" not in empty and "scene_flow" not in kept)]
         return clip.with_(
-            scores={"brightness": float(clip.rgb.mean())} | {f"made_{slot}": 1.0 for slot in empty}, **empty
+            scores={"brightness": float(clip.rgb.mean())} | {f"made_{name}": 1.0 for name in names}, **empty
         )
 
 

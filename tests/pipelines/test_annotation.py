@@ -333,7 +333,7 @@ def test_another_recipe_is_refused_unless_it_takes_over(
         return Counter(name for clip in clips for name in clip.scores if name.startswith("made_"))
 
     motion = {"max_speed_ratio": 3.0}
-    assert redone(motion=motion) == {"made_motion": 12}  # what does not depend on the change is not made again
+    assert redone(motion=motion) == {"made_scene_flow": 12}  # what does not depend on the change is not made again
     assert all(row["work_key"] != keys[row["clip_id"]] for row in _rows(out))
     cameras = quick.recipe().cameras.model_dump() | {"cpus": 2.0}
     assert redone(motion=motion, cameras=cameras) == {"made_cameras": 12, "made_depth": 12, "made_motion": 12}

@@ -104,7 +104,7 @@ def test_a_bucket_is_listed_as_a_folder_is(bucket: str) -> None:
 
 
 def _shards(out: Path, source: Path, limit: int | None = None) -> list[tuple[str, list[str]]]:
-    run = Run(name="run", source=str(source), recipe={}, version=1)
+    run = Run(name="run", source=str(source), recipe={})
     listed = Manifest(str(out), run, lambda: sources.entries(str(source)), videos_per_shard=2, limit=limit)
     return [(shard.name, [Path(entry.uri).name for entry in shard.entries]) for shard in listed.shards()]
 
@@ -124,7 +124,7 @@ def test_videos_are_listed_again_if_the_manifest_could_not_be_written(
     def refuse(uri: str, content: bytes) -> None:
         raise files.StorageError(f"{uri}: no space left")
 
-    run = Run(name="run", source=str(folder), recipe={}, version=1)
+    run = Run(name="run", source=str(folder), recipe={})
     listed = Manifest(str(tmp_path / "out"), run, lambda: sources.entries(str(folder)), videos_per_shard=2)
     with monkeypatch.context() as full_disk:
         full_disk.setattr(files, "write_whole", refuse)
