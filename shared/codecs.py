@@ -231,7 +231,7 @@ def encode_rgb(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, crf: int = 14) -> 
         if crf != 0:
             stream.codec_context.colorspace = av.video.reformatter.Colorspace.SMPTE170M
             stream.codec_context.color_range = av.video.reformatter.ColorRange.MPEG
-        reformatter = av.video.reformatter.VideoReformatter()  # one for all frames: it is slow to set up
+        reformatter: Any = av.video.reformatter.VideoReformatter()  # one for all frames: it is slow to set up
         for number, image in enumerate(rgb):
             frame = av.VideoFrame.from_ndarray(np.ascontiguousarray(image), format="rgb24")
             if crf != 0:
@@ -371,8 +371,8 @@ def _pack(
     for index in np.ndindex(array.shape[:-2]):
         codes = quantize(array[index])
         codes = _zigzag(_difference(codes)) if delta else codes
-        for place, plane in enumerate(planes):
-            plane[index] = codes >> 8 * place
+        for place in range(len(planes)):
+            planes[place][index] = codes >> 8 * place
     body = _zstd().compress(planes, asbytes=True)
     return json.dumps(header, separators=(",", ":")).encode() + b"\n" + body
 

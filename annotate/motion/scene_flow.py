@@ -89,7 +89,8 @@ class _FromFlow:
         vectors, passed = np.zeros((*valid.shape, 3), np.float32), Counter[str]()
         pairs = [pair for pair, dynamic in enumerate(self._dynamic[starts]) if dynamic.any()]
         found = [self._displacements(flow, pair, passed) for pair in pairs]
-        shares = {test: count / np.count_nonzero(self._dynamic[starts]) for test, count in passed.items()}
+        tested = int(np.count_nonzero(self._dynamic[starts]))
+        shares = {test: count / tested for test, count in passed.items()}
         speeds = [displacements.norm(dim=-1).numpy() for _, displacements in found]
         if count := sum(map(len, speeds)):
             fastest = self._config.max_speed_ratio * np.percentile(np.concatenate(speeds), 99.5)
@@ -100,7 +101,7 @@ class _FromFlow:
                 self._validate(pair * flow.stride, index.numpy()[slow], vectors[pair], valid[pair])
             shares["speed"] = passed["all"] / count
         if pairs:
-            shares["all"] = passed["all"] / np.count_nonzero(self._dynamic[starts])
+            shares["all"] = passed["all"] / tested
         return vectors, valid, shares
 
     def _displacements(
@@ -164,7 +165,7 @@ class _FromFlow:
         nearest = np.pad(passed, BOUNDARY_PX)[v[:, None] + dv, u[:, None] + du].argmax(1)
         source = v + dv[nearest] - BOUNDARY_PX, u + du[nearest] - BOUNDARY_PX
         ratio = self._z[t][v, u] / self._z[t][source]
-        same = np.maximum(ratio, 1 / ratio) < self._config.max_depth_ratio
+        same = (ratio < self._config.max_depth_ratio) & (ratio > 1 / self._config.max_depth_ratio)
         if self._instances is not None:
             same &= self._instances[t][v, u] == self._instances[t][source]
         vectors[v[same], u[same]] = vectors[source][same]
@@ -186,4 +187,4 @@ def _off_edges(z: Float32[np.ndarray, "H W"], mask: Bool[np.ndarray, "H W"], rat
 
 def _tensor(array: np.ndarray) -> Tensor:
     """Without a copy, unless torch needs one."""
-    return torch.from_numpy(np.require(array, requirements="CW"))
+    return torch.from_numpy(np.require(array, requirements=["C", "W"]))

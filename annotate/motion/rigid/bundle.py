@@ -10,15 +10,15 @@ import numpy as np
 from jaxtyping import Bool, Float, Float64
 
 from annotate.motion.rigid.banded import NormalEquations, Residuals
-from annotate.motion.rigid.crops import NEAR, Crops
+from annotate.motion.rigid.crops import COARSE_PX, FINE_PX, NEAR, Crops
 from annotate.motion.rigid.patches import Matches, Patches
 from annotate.motion.rigid.poses import POSE, Poses
 from annotate.motion.rigid.surface import GRID, Surface
 from shared import camera
 
 LEVELS = (
-    (1.7, 2, ((1,), (1,), (1,), (1, 2), (1, 3))),
-    (0.6, 1, ((1, 2), (1, 4), (1, 3, 8), (1, 3, 8))),
+    (COARSE_PX, 2, ((1,), (1,), (1,), (1, 2), (1, 3))),
+    (FINE_PX, 1, ((1, 2), (1, 4), (1, 3, 8), (1, 3, 8))),
 )
 """The blur and the least spacing of samples in pixels, and for each iteration the gaps between the frames that it compares."""
 OVERSHOOT = 1.3
@@ -37,7 +37,7 @@ class Bundle:
 
     def __init__(self, crops: Crops, motion: Float64[np.ndarray, "S 2 3"], known: Bool[np.ndarray, " S"]) -> None:
         self.crops, self.surface = crops, Surface(crops)
-        self._cameras, self._visible = crops.world_from_cam[:, :3, 3], crops.mask.any((1, 2))
+        self._cameras, self._visible = crops.world_from_cam[:, :3, 3], np.asarray(crops.mask.any((1, 2)))
         self._mean_z = _mean(*(array.reshape(len(array), -1) for array in (np.exp(crops.log_z), crops.mask))).clip(1e-9)
         in_world = motion @ crops.world_from_cam[:-1, :3, :3].swapaxes(1, 2)
         centers = camera.transform(crops.world_from_cam, crops.center)

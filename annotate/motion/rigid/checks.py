@@ -16,7 +16,7 @@ GAPS = (1, 4)
 """A pixel is compared with the frames this far before and after it: what is occluded on one side shows on the other."""
 MAX_GAIN = 0.1
 """The share by which the brightness of a pixel may change."""
-IMAGE_BLUR_PX, COST_BLUR_PX = 0.6, 1.5
+COST_BLUR_PX = 1.5
 OUTLIER_COST = 1.0
 """By how much the ln of an outlier's squared color difference exceeds the median of the instance."""
 
@@ -33,7 +33,7 @@ def is_determined(bundle: Bundle, n: int) -> bool:
 
 
 def outliers(bundle: Bundle, n: int, images: Float32[np.ndarray, "F h w 3"]) -> Bool[np.ndarray, "h w"]:
-    """The pixels of the n-th crop that fail the photometric check, such as a swinging limb. `images` have `IMAGE_BLUR_PX`."""
+    """The pixels of the n-th crop that fail the photometric check, such as a swinging limb."""
     crops, mask, points = bundle.crops, bundle.crops.mask[n], _points(bundle, n)
     colors, gray = images[n][mask], np.full(3, 1 / 3, np.float32)
 

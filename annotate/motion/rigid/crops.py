@@ -17,6 +17,8 @@ from shared.clip import AnnotatedClip
 MIN_PIXELS, MAX_PIXELS = 30, 10_000
 """An instance is ignored in frames where it has fewer pixels, and reduced by a whole factor if its median frame has more."""
 MARGIN_PX = 6
+COARSE_PX, FINE_PX = 1.7, 0.6
+"""The blur of the images in which an instance is found, and of those in which it is located precisely."""
 NEAR = 0.05
 """Points that a wrong motion takes nearer to the camera than this share of the instance's depth are projected from there."""
 MAX_RELIEF = 4
@@ -109,9 +111,9 @@ def _shape(
 
     A network's depth says little about the shape of a small instance, so it is `rounded`: to a ball or a rod with this silhouette.
     """
-    log_z, rounding = np.zeros((2, *mask.shape), np.float32)
+    log_z, rounding = np.zeros_like(z), np.zeros_like(z)
     if not mask.any():
-        return mask, log_z, rounding, np.array((0.0, 0, 1)), 1
+        return mask, log_z, rounding, np.array((0.0, 0, 1)), 1.0
     inside = cv2.distanceTransform(np.pad(mask.view(np.uint8), 1), cv2.DIST_L2, 5)[1:-1, 1:-1] - camera.CENTER
     uv, radius, focal, median_z = coordinates(mask), inside.max(), intrinsics[0], float(np.median(z[mask]))
     bulge = np.sqrt(inside[mask] * (2 * radius - inside[mask])) / focal

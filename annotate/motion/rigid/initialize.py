@@ -14,11 +14,9 @@ from jaxtyping import Bool, Float, Float64, Int64
 from torch import Tensor
 
 from annotate import solver
-from annotate.motion.rigid.crops import MIN_PIXELS, NEAR, Crops
+from annotate.motion.rigid.crops import COARSE_PX, FINE_PX, MIN_PIXELS, NEAR, Crops
 from shared import camera, warp
 
-COARSE_PX, FINE_PX = 1.8, 0.7
-"""The blur of the images in which the instance is found, and of those in which it is located precisely."""
 ITERATIONS = 3
 POINTS = 200
 CORRELATED = 12
@@ -72,7 +70,7 @@ def _search(pairs: "_Pairs") -> Unknowns:
     poor = torch.nonzero(misfit > GOOD_FIT)[:, 0]
     some = pairs[poor]
     for from_mask in (True, False) if len(poor) else ():
-        unknowns, cost, _ = attempt(some, some.fit(some.mask_ends) if from_mask else best[(poor - 1).abs() % len(best)])
+        unknowns, cost, _ = attempt(some, some.fit(some.mask_ends) if from_mask else best[(poor - 1).clamp(min=0)])
         best[poor] = torch.where((cost < least[poor])[:, None], unknowns, best[poor])
         least[poor] = torch.minimum(cost, least[poor])
     return best

@@ -10,7 +10,7 @@ from jaxtyping import Bool
 from annotate.instances.classes import DEFORMABLE
 from annotate.motion.rigid import checks
 from annotate.motion.rigid.bundle import Bundle
-from annotate.motion.rigid.crops import Crops, coordinates, crop, sample_points
+from annotate.motion.rigid.crops import FINE_PX, Crops, coordinates, crop, sample_points
 from annotate.motion.rigid.initialize import InitialMotion, initialize
 from annotate.motion.rigid.labels import Pixels, Step, Trajectory
 from shared import camera
@@ -64,7 +64,7 @@ def _adjusted_steps(
     crops, rigid = crops[start:stop], initial.rigid[start : stop - 1]
     bundle = Bundle(crops, initial.motion[start : stop - 1], rigid)
     bundle.adjust()
-    images = crops.blurred(checks.IMAGE_BLUR_PX)
+    images = crops.blurred(FINE_PX)
     pixels = (_pixels(clip, masks, bundle, n, images) for n in range(len(images)))
     for n, (source, target) in enumerate(pairwise(pixels)):
         if source is None:

@@ -90,6 +90,13 @@ def test_scene_flow_keeps_its_precision_far_from_the_origin(truth: AnnotatedClip
     np.testing.assert_allclose(found(far).scene_flow, found(clip).scene_flow, atol=1e-5)
 
 
+@pytest.mark.parametrize("frames", [2, 4])
+def test_a_clip_with_one_latent_frame_has_scene_flow_of_adjacent_frames_only(frames: int) -> None:
+    motion = found(without_scene_flow(scene.tiny(frames=frames)))
+    assert motion.scene_flow.any()
+    assert len(motion.key_scene_flow) == 0
+
+
 def test_each_reason_is_counted(truth: AnnotatedClip) -> None:
     clip = label(without_scene_flow(truth))
     for reason in ("in_bounds", "cycle", "depth_here", "depth_there", "edge_here", "edge_there", "instance", "speed"):
