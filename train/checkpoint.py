@@ -93,7 +93,7 @@ class Checkpoints:
             if _is_writer(tensor, self.world):
                 rows[name], local = _local_rows(tensor)
                 if _is_quantized(local):
-                    tensors[f"{name}/scale"] = local.scale.to("cpu", copy=True)
+                    tensors[f"{name}/scale"] = local.scale.to("cpu", copy=True)  # pyright: ignore
                     local = local.dequantize()
                 tensors[name] = local.detach().to("cpu", copy=True).contiguous()
         future = self._writer.submit(_write, partial / f"rank-{self.world.rank:05d}.safetensors", tensors, rows)
