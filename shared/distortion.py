@@ -3,6 +3,7 @@
 `distort` takes numpy or torch, and is differentiable by the points and by the coefficients, so a solver can estimate them.
 """
 
+import importlib
 from collections.abc import Sequence
 from typing import Any, Literal
 
@@ -23,9 +24,7 @@ _DELTA = 1e-6
 
 def distort(xy: Any, model: Model, coefficients: Sequence[Any] | Any) -> Any:
     """Where the lens shows the points (..., 2) that a pinhole shows at `xy`."""
-    library = np
-    if not isinstance(xy, np.ndarray):
-        import torch as library  # imported late: reading a shard needs no torch
+    library: Any = np if isinstance(xy, np.ndarray) else importlib.import_module("torch")  # shards are read without it
     padded = [*coefficients, *[0.0] * (len(COEFFICIENTS[model]) - len(coefficients))]
     x, y = xy[..., 0], xy[..., 1]
     r2 = x * x + y * y
@@ -39,7 +38,7 @@ def distort(xy: Any, model: Model, coefficients: Sequence[Any] | Any) -> Any:
     radial = (1 + r2 * (k1 + r2 * (k2 + r2 * k3))) / (1 + r2 * (k4 + r2 * (k5 + r2 * k6)))
     moved_x = x * radial + 2 * p1 * x * y + p2 * (r2 + 2 * x * x)
     moved_y = y * radial + p1 * (r2 + 2 * y * y) + 2 * p2 * x * y
-    return library.stack((moved_x, moved_y), -1)  # pyright: ignore
+    return library.stack((moved_x, moved_y), -1)
 
 
 def undistort(

@@ -14,19 +14,19 @@ _NUMBERED = re.compile(r"(?P<before>.*?)(?P<number>\d+(\.\d+)?)(?P<after>\D*)")
 """The last number of a name counts. It may be a time stamp, such as 1305031102.175304.png."""
 
 
-def is_frame(name: str) -> bool:
-    """Whether a file name is that of a numbered image."""
-    return name.lower().endswith(SUFFIXES) and _NUMBERED.fullmatch(name) is not None
+def prefix(name: str) -> str | None:
+    """What stands before the number in the name of a numbered image; None for other files."""
+    parts = _NUMBERED.fullmatch(name) if name.lower().endswith(SUFFIXES) else None
+    return None if parts is None else parts["before"]
 
 
 def list_frames(folder: str) -> dict[str, int]:
     """The bytes of each frame by its name, in the order of their numbers. Raises ValueError unless there is one sequence."""
     sizes = files.sizes(folder)
     by_pattern: dict[str, list[tuple[float, str]]] = defaultdict(list)
-    for name in filter(is_frame, sizes):
-        parts = _NUMBERED.fullmatch(name)
-        assert parts is not None
-        by_pattern[f"{parts['before']}*{parts['after'].rpartition('.')[0]}"].append((float(parts["number"]), name))
+    for name in sizes:
+        if name.lower().endswith(SUFFIXES) and (parts := _NUMBERED.fullmatch(name)):
+            by_pattern[f"{parts['before']}*{parts['after'].rpartition('.')[0]}"].append((float(parts["number"]), name))
     if not by_pattern:
         raise ValueError(f"{folder}: is a directory without numbered images, expected a video file or its frames")
     first, *others = sorted(by_pattern, key=lambda pattern: (-len(by_pattern[pattern]), pattern))

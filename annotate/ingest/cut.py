@@ -28,6 +28,8 @@ _LONG_SHOT_S = 30.0
 """A shot that lasts longer is cut while it goes on, at a rate that suits what is known of it."""
 _LATE_CUT_FRAMES = 3
 """The detectors find a cut at most so many frames late, or those of the shortest shot."""
+_LATE_END_S = 1.0
+"""A range that ends later than this after its video is reported: the list may count frames, or the file may be cut off."""
 _LEAST_KEPT = 0.745
 """Share of a picture that must remain after cropping: 16:9 may become 4:3."""
 _LONGEST_SHAPE = 3.0
@@ -103,6 +105,8 @@ def find_clips(
     seconds = seen.seconds
     for part in parts:
         report(part.rest(seen, seconds))
+    if end is not None and end > video.stated_seconds + _LATE_END_S and not seen.unused:
+        return replace(seen, unused=f"{video.stated_seconds:.2f} to {end:g} s: the list's end is after the video's")
     return seen
 
 

@@ -99,25 +99,26 @@ def _padding(lumas: Lumas) -> tuple[int, int]:
     lumas = np.ascontiguousarray(lumas[:, :, :: max(lumas.shape[2] // 96, 1)])
     steps = np.abs(np.diff(lumas, axis=1)).mean((0, 2), dtype=np.float32)
     (top, top_is_clean), (bottom, bottom_is_clean) = _bar(lumas, steps), _bar(lumas[:, ::-1], steps[::-1])
+    if not top and not bottom:
+        blurred = _blurred_padding(lumas, steps)
+        return blurred, height - blurred
     levels = np.median(lumas[:, 0]), np.median(lumas[:, -1])
     is_pair = top and bottom and abs(levels[0] - levels[1]) <= _FLAT
     if not (is_pair and (levels[0] <= _BLACK or abs(top - bottom) <= 2)):
         # By itself, a bar with text is a strip that covers the scene, and a bright one may be the sky or a table.
         top = top if top_is_clean and levels[0] <= _BLACK else 0
         bottom = bottom if bottom_is_clean and levels[1] <= _BLACK else 0
-    if not top and not bottom:
-        top = bottom = _blurred_padding(lumas, steps)
     return top, height - bottom
 
 
 def _bar(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> tuple[int, bool]:
     """The rows of one flat color at the top that end at a straight edge, and whether nothing is written on them."""
     height = lumas.shape[1]
-    limit = int(_MAX_BAR * height)
-    off = np.abs(lumas[:, : limit + _RINGING_PX + 4] - np.int16(np.median(lumas[:, 0])))
-    flat = np.quantile((off <= _FLAT).mean(2), 0.2, axis=0, method="lower")  # a title may fill the frame
-    if flat[0] < 0.6 or len(flat) < limit + _RINGING_PX + 4:
+    limit, level = int(_MAX_BAR * height), np.int16(np.median(lumas[:, 0]))
+    if height < 24 or (np.abs(lumas[:, 0] - level) <= _FLAT).mean() < 0.6:
         return 0, False
+    off = np.abs(lumas[:, : limit + _RINGING_PX + 4] - level)
+    flat = np.quantile((off <= _FLAT).mean(2), 0.2, axis=0, method="lower")  # a title may fill the frame
     # Text on a bar ends flat rows too, so the edge follows the last flat row that has mostly flat rows before it.
     is_bar = (flat > 0.9) & (flat.cumsum() > 0.8 * np.arange(1, len(flat) + 1))
     last = int(np.flatnonzero(is_bar[:limit]).max(initial=0))
@@ -142,14 +143,14 @@ def _blurred_padding(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> int:
         return 0
     widened = np.maximum(steps, np.roll(steps, 1))  # the two sides may differ by a row
     row = first + 1 + int(np.minimum(steps, widened[::-1])[first:last].argmax())
+    if not (_has_seam(lumas, row) or _has_seam(lumas, height - row)):
+        return 0
     detail = np.abs(np.diff(lumas, 2, axis=1)).mean((0, 2))
     for of_side, steps_of_side in ((detail, steps), (detail[::-1], steps[::-1])):
         outside, inside = np.quantile(of_side[: row - 4], 0.9), of_side[row + 2 : height // 2].mean()
         around = np.median(np.r_[steps_of_side[row - 6 : row - 2], steps_of_side[row + 1 : row + 5]])
         if outside > min(0.5 * inside, 1.5) or steps_of_side[row - 2 : row + 1].max() < _SEAM * around + 3:
             return 0
-    if not (_has_seam(lumas, row) or _has_seam(lumas, height - row)):
-        return 0
     return max(_past_edge(steps, row), _past_edge(steps[::-1], row))
 
 

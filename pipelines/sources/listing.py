@@ -12,7 +12,6 @@ import re
 import sys
 import tempfile
 import weakref
-from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import asdict
 
@@ -174,22 +173,26 @@ def _videos(source: str) -> Iterator[Entry]:
 
 def _with_frame_folders(source: str) -> Iterator[tuple[str, str | None]]:
     """The videos below a folder with their texts, then the folders that hold numbered images and no video."""
-    num_images: Counter[str] = Counter()
+    with_frames: dict[str, None] = {}
     with_videos: set[str] = set()
 
     def without_images() -> Iterator[str]:
+        before = None
         for uri in files.list_files(source, (*VIDEO_SUFFIXES, ".txt", *frame_folder.SUFFIXES)):
             folder, _, name = uri.rpartition("/")
             if name.lower().endswith(frame_folder.SUFFIXES):
-                num_images[folder] += frame_folder.is_frame(name)
+                sequence = folder, frame_folder.prefix(name)
+                if sequence == before and sequence[1] is not None:
+                    with_frames[folder] = None
+                before = sequence
                 continue
             if not name.lower().endswith(".txt"):
                 with_videos.add(folder)
             yield uri
 
     yield from _pair(without_images())
-    for folder, count in num_images.items():
-        if count > 1 and folder not in with_videos:
+    for folder in with_frames:
+        if folder not in with_videos:
             yield folder, text if files.exists(text := f"{folder}.txt") else None
 
 

@@ -33,12 +33,15 @@ def entry_of(folder: Path, header: str, row: str) -> sources.Entry:
 def test_each_row_of_one_video_gives_its_own_clips(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     quick.video(tmp_path / "a.mp4", 0, frames=24)
     listed, out = tmp_path / "list.csv", tmp_path / "out"
-    text = "video,start,end,caption\na.mp4,0,1,one\na.mp4,0:01,2,two\na.mp4,1,,rest\na.mp4,9,10,late\na.mp4,0,1,again\n"
+    text = (
+        "video,start,end,caption\na.mp4,0,1,one\na.mp4,0:01,2,two\na.mp4,1,24,rest\na.mp4,9,10,late\na.mp4,0,1,again\n"
+    )
     listed.write_text(text)
     assert _annotate(listed, out).videos == 4
     expected = [(0, "one"), (8, "two"), (8, "rest"), (13, "rest"), (18, "rest"), (None, "late")]
     assert rows_of(out, "first_frame", "caption") == expected
     assert len(set(rows_of(out, "clip_id"))) == 6
+    assert rows_of(out, "unused")[2] == ("3.00 to 24 s: the list's end is after the video's",)
     assert "has no frame from 9 s to 10 s" in rows_of(out, "reason")[-1][0]
     assert "1 row left out, because an earlier row has the same video and time range" in capsys.readouterr().err
 

@@ -152,21 +152,25 @@ def _rectangles(evidence: _Evidence) -> Iterator[Slices]:
     height, width = evidence.height, evidence.width
     ys, along_rows = _seams(evidence.steps_y)
     xs, along_columns = _seams(np.ascontiguousarray(evidence.steps_x.T))
-    for (top, bottom), (left, right) in itertools.product(*(itertools.combinations(at, 2) for at in (ys, xs))):
-        if bottom - top < 8 or right - left < 24 or (bottom - top) * (right - left) > 0.3 * height * width:
-            continue
-        sides = itertools.chain(
-            (along_rows[y, left:right] for y in (top, bottom) if 0 < y < height),
-            (along_columns[x, top:bottom] for x in (left, right) if 0 < x < width),
-        )
-        if bottom - top == height or any(np.count_nonzero(side) < 0.65 * len(side) for side in sides):
-            continue
-        box = slice(top, bottom), slice(left, right)
-        is_exact = all(_is_exact(evidence.frames[:, :, left:right], y) for y in (top, bottom) if 0 < y < height)
-        columns = evidence.frames[:, top:bottom].swapaxes(1, 2)
-        is_exact = is_exact and all(_is_exact(columns, x) for x in (left, right) if 0 < x < width)
-        if is_exact and (right - left < width or _is_strip(evidence, box)):
-            yield box
+    frames, transposed = evidence.frames, evidence.frames.swapaxes(1, 2)
+    for left, right in itertools.combinations(xs, 2):
+        rows = [y for y in ys if right - left >= 24 and _is_side(frames, along_rows, y, slice(left, right))]
+        for top, bottom in itertools.combinations(rows, 2):
+            box = slice(top, bottom), slice(left, right)
+            if (
+                8 <= bottom - top < height
+                and (bottom - top) * (right - left) <= 0.3 * height * width
+                and all(_is_side(transposed, along_columns, x, box[0]) for x in (left, right))
+                and (right - left < width or _is_strip(evidence, box))
+            ):
+                yield box
+
+
+def _is_side(frames: UInt8[np.ndarray, "N h w"], seams: Mask, row: int, columns: slice) -> bool:
+    if row in (0, len(seams)):
+        return True
+    is_covered = np.count_nonzero(seams[row, columns]) >= 0.65 * (columns.stop - columns.start)
+    return bool(is_covered and _is_exact(frames[:, :, columns], row))
 
 
 def _is_exact(frames: UInt8[np.ndarray, "N h w"], row: int) -> bool:
@@ -175,7 +179,7 @@ def _is_exact(frames: UInt8[np.ndarray, "N h w"], row: int) -> bool:
     by_frame = steps.mean(2)
     by_part = np.stack([part.mean((0, 2)) for part in np.array_split(steps, 3, axis=2)])
     profiles = np.concatenate((by_frame, by_part))
-    usual = np.quantile(profiles, 0.3, axis=1, keepdims=True)
+    usual = np.sort(profiles)[:, 2:3]
     is_clear = profiles.max(1) > 1.7 * usual[:, 0] + 2
     weights = (profiles - usual).clip(min=0) ** 2
     centers = weights @ np.arange(profiles.shape[1]) / (weights.sum(1) + 1e-6)

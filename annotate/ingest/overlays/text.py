@@ -76,7 +76,7 @@ def _scene_moves(edges: Mask, held: Mask, box: Slices, lines: list[tuple[Slices,
     near = regions.around(box, 24)
     num_held, num_edges = np.count_nonzero(scene & held), np.count_nonzero(scene)
     is_still_nearby = np.count_nonzero((scene & held)[near]) > 0.3 * np.count_nonzero(scene[near]) + 30
-    return num_held < 0.25 * num_edges + 20 and not is_still_nearby
+    return bool(num_held < 0.25 * num_edges + 20 and not is_still_nearby)
 
 
 def _matches(gray: UInt8[np.ndarray, "T H W"], start: int, box: Slices, letters: Mask) -> np.ndarray:
