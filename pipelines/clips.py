@@ -62,6 +62,10 @@ def _query(out: str, text: str | None, like: str | None) -> np.ndarray:
     shards.folder_of(out)  # refuses a folder that does not exist
     if not isinstance(model := model_of_run(out, "embedding"), Embedding):
         raise ValueError(f"{out}: has no embeddings to search; {_how_to_embed(out)}")
+    from transformers import logging
+
+    logging.set_verbosity_error()
+    logging.disable_progress_bar()
     return Encoder(model.changed(gpus=0)).of_text(text or "")
 
 

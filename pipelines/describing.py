@@ -131,7 +131,7 @@ def _start(
         raise ValueError(f"{label}.kind is {model.kind}, expected a model")
     if label == "embedding" and recorded and model.model_name() != recorded.model_name():
         raise ValueError(
-            f"{out}: has embeddings of {recorded.model_name()}, which cannot be mixed with others; "
+            f"{out}: was begun with {recorded.model_name()}, whose embeddings cannot be mixed with others; "
             "`worldreel annotate --redo` with another embedding.model replaces them"
         )
     worker = Worker(
