@@ -77,7 +77,7 @@ def _index(vectors: Vectors, ranked: Rows) -> Any:
         index = faiss.IndexFlatL2(size)
     else:
         index = faiss.index_factory(size, f"PCAR{min(size, CODE_SIZE)},IVF{cells}_HNSW32,SQ8")
-        inverted = faiss.downcast_index(faiss.extract_index_ivf(index))
+        inverted: Any = faiss.downcast_index(faiss.extract_index_ivf(index))
         inverted.cp.spherical, inverted.by_residual = True, False  # otherwise cells near the mean take most clips
         inverted.nprobe, inverted.cp.niter, inverted.cp.min_points_per_centroid = PROBED_CELLS, 4, 1
         threads = faiss.omp_get_max_threads()
