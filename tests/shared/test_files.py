@@ -247,7 +247,7 @@ def test_identity_changes_with_the_content_and_not_with_the_place(root: str) -> 
 @pytest.mark.parametrize(
     ("uri", "sentence"),
     [
-        ("http://x/y.mp4", "http://x/y.mp4: expected a local path, file://, s3:// or gs://"),
+        ("ftp://x/y.mp4", "ftp://x/y.mp4: expected a local path, file://, s3:// or gs://"),
         ("s3://", "s3://: names no bucket"),
         ("/proc/none/x", "/proc/none/x: no such file"),
     ],
