@@ -26,7 +26,7 @@ class Duplicates(Config):
 
     max_distance_bits: Annotated[int, Field(ge=0, le=3)] = 3
     """Clips are alike if at most so many of the 64 bits of their perceptual hashes differ."""
-    min_similarity: Annotated[float, Field(gt=0, le=1)] | None = 0.92
+    min_similarity: Annotated[float, Field(gt=0, le=1)] | None = 0.97
     """Clips with embeddings are also alike from this cosine on. The value suits the default embedding.model. None: hashes only."""
     within_source: bool = False
     """Also compare clips of one source, which show different moments."""

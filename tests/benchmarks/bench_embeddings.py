@@ -16,7 +16,7 @@ import pyarrow as pa
 from pyarrow import parquet
 
 from curate import search, select
-from curate.config import CurateRecipe
+from curate.config import CurateRecipe, Duplicates
 from shared.index import FORMAT, INDEX
 
 SIZE, TOPICS, CLIPS_PER_INDEX, COPY_EVERY = 768, 2000, 2000, 20
@@ -67,7 +67,7 @@ def main(out: str, count: int) -> None:
         return
     query = np.ones(SIZE, np.float32)
     measured("search", lambda: search.nearest(out, query, 10, lambda ids: np.ones(len(ids), bool)))
-    measured("curate", lambda: select.curate(out, CurateRecipe()))
+    measured("curate", lambda: select.curate(out, CurateRecipe(duplicates=Duplicates(min_similarity=0.92))))
     selection = select.read_selection(out, ["clip_id", "keep", "reasons"])
     dropped = selection.filter(np.logical_not(selection["keep"].to_numpy())).to_pylist()
     pairs = [sorted((int(row["clip_id"]), int(row["reasons"][0].split()[-1]))) for row in dropped]
