@@ -28,6 +28,7 @@ LABELS = {
     "raw_depth": Label(("raw_depth",), lambda clip: clip.raw_depth is not None, is_stored=False),
     "instances": Label(("instances",), lambda clip: clip.instances is not None, is_stored=False),
     "cameras": Label(("cameras",), lambda clip: clip.cameras is not None),
+    "camera_flags": Label(("cameras",), lambda clip: clip.cameras is not None),
     "dynamic": Label(("motion",), lambda clip: clip.motion is not None),
     "depth": Label(("depth", "points"), lambda clip: clip.depth is not None),
     "scene_flow": Label(("motion",), _has_scene_flow),

@@ -5,12 +5,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from annotate.annotator import Annotator
+from annotate.cameras.flags import FLAGS
 from annotate.depth.alignment import ALIGNMENT
 from annotate.labels import LABELS
 from annotate.stage import Stage
 from shared.config import Config, digest
 
-FIXED = (ALIGNMENT,)
+FIXED = (FLAGS, ALIGNMENT)
 """Stages of every plan. They have no options, and so no key in the recipe."""
 
 

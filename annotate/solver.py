@@ -21,6 +21,13 @@ def cauchy_weight(squared: Array, scale: Array | float) -> Array:
     return 1 / (1 + squared / scale**2)
 
 
+def weighted_median(values: np.ndarray, weights: np.ndarray) -> float:
+    """0 if nothing has weight."""
+    order = np.argsort(values, axis=None)
+    total = np.cumsum(weights.ravel()[order], dtype=np.float64)
+    return float(values.ravel()[order[np.searchsorted(total, total[-1] / 2)]]) if total[-1] > 0 else 0.0
+
+
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Term:
     """N measurements with R components each, in a batch of independent problems with P unknowns each."""

@@ -83,6 +83,11 @@ class Instances:
     sky: Bool[np.ndarray, "T H W"] | None = None
     source: str
 
+    @property
+    def count(self) -> int:
+        """The highest ID."""
+        return max(int(self.ids.max(initial=0)), len(self.classes))
+
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Points:
@@ -111,6 +116,10 @@ class Cameras:
     """given, metadata, self_calibrated, network or prior."""
     focal_rel_ci: float | None = None
     """Relative uncertainty of the focal length; None: unknown."""
+
+    @property
+    def flags(self) -> tuple[str, ...]:
+        return tuple(self.degenerate.split(",")) if self.degenerate else ()
 
     def __post_init__(self) -> None:
         _check_finite("cameras", self.world_from_cam)

@@ -4,6 +4,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
+import numpy as np
+
 from annotate.plan import Plan
 from annotate.runner import Runner
 from pipelines.recipes import annotate_recipe
@@ -28,3 +30,9 @@ def runner(*options: str, recipe: str = "embedded", until: str = "", **loaded: C
 def label(clip: AnnotatedClip, *options: str, **how: Any) -> AnnotatedClip:
     """The clip with the labels that it lacks; see `runner`."""
     return runner(*options, **how)(clip)
+
+
+def rotation_deg(a: np.ndarray, b: np.ndarray) -> np.ndarray:
+    """The angles between the rotations of two stacks of poses."""
+    trace = (a[:, :3, :3].mT @ b[:, :3, :3]).trace(axis1=1, axis2=2)
+    return np.degrees(np.arccos(np.clip((trace - 1) / 2, -1, 1)))

@@ -1,12 +1,8 @@
-"""Cameras from optical flow alone: no weights, no network, one shot in; poses, one focal length and honest flags out.
-
-Keyframes and flows between them, static weights by an epipolar vote, a rotation-only test, dense bundle adjustment with the focal
-length as an unknown, its profile, and the frames between the keyframes. Scale is free: `metric` is False.
-"""
+"""Cameras by dense bundle adjustment on optical flow, with one focal length for the clip. Their scale is free."""
 
 import math
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Annotated, ClassVar, Literal
+from typing import Annotated, ClassVar, Literal
 
 import numpy as np
 from pydantic import Field
@@ -15,23 +11,22 @@ from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.weights import device_of
 from shared.clip import AnnotatedClip, Cameras
 
-if TYPE_CHECKING:  # torch and OpenCV load with the first clip, not with the recipe
-    from annotate.cameras.estimate import Estimate
-
 
 class FlowBA(Annotator):
-    """Dense bundle adjustment on optical flow: no weights, self-calibrated, CPU by default; with `gpus` it solves on one."""
+    """Dense bundle adjustment on optical flow. It starts from a network's depth if the recipe has one, and needs no weights."""
 
-    kind: Literal["flow_ba"] = "flow_ba"
     provides: ClassVar = ("cameras",)
     requires: ClassVar = ("flow",)
     uses: ClassVar = ("raw_depth", "instances")
     is_fallback: ClassVar[bool] = True
+    version: ClassVar[int] = 2
     sure: ClassVar[bool] = True
+
+    kind: Literal["flow_ba"] = "flow_ba"
     long_side_px: Annotated[int, Field(ge=160, le=640)] = 384
-    """Larger clips are reduced to this long side: the method's pixel thresholds were measured at 320."""
+    """Larger clips are reduced to this long side."""
     horizontal_fov_deg: Annotated[float, Field(gt=5, lt=150)] | None = None
-    """Known field of view; None: self-calibrated."""
+    """The known field of view of the source's frames; None: self-calibrated. Intrinsics in a list of videos win over it."""
 
     def load(self) -> Annotate:
         return _FlowBA(self)
@@ -43,41 +38,41 @@ class _FlowBA:
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
         from annotate.cameras.estimate import estimate
-        from annotate.flow.pairs import PairFlows
+        from annotate.cameras.focal import Focal
+        from annotate.cameras.views import FINE, Views
+        from annotate.depth import between
+        from annotate.flow.warping import size_within
+        from shared import camera
 
-        pairs = PairFlows.of(clip.rgb, flow).at_most(self.config.long_side_px)
-        seen = clip.raw_depth.focal_px if clip.raw_depth else None
-        seen = seen and seen * pairs.size[1] / clip.shape[2]
-        found = estimate(pairs, self._known_focal(pairs.size[1]), device_of(self.config.gpus), seen)
-        cameras = to_cameras(found, pairs.size, flow.source)
-        return clip.with_(cameras=enlarged(cameras, pairs.size, clip.shape), scores=_scores(found))
+        views, raw = Views.of(clip, flow, self.config.long_side_px, device_of(self.config.gpus)), clip.raw_depth
+        size, known = views.pairs.size, self._known_intrinsics(clip)
+        if raw is not None and raw.valid.any() and clip.flow is not None:
+            views = replace(views, prior=between.inverse_depth(raw, clip.flow, size_within(size, (2 * FINE) ** 2)))
+        if known is not None:
+            views = replace(views, known_intrinsics=camera.resized(known, clip.shape[1:], size))
+        scale = size[1] / clip.shape[2]
+        given_px = None if known is None else scale * float(known[0])
+        network_px = scale * raw.focal_px if raw is not None and raw.focal_px else None
+        found = estimate(views, Focal.known(given_px, network_px, views.long_side))
+        centered = np.array([found.focal.px, found.focal.px, size[1] / 2, size[0] / 2])
+        intrinsics = camera.resized(centered, size, clip.shape[1:]) if known is None else known
+        cameras = Cameras(
+            world_from_cam=found.world_from_cam,
+            intrinsics=np.tile(intrinsics, (len(clip.rgb), 1)),
+            metric=False,
+            source=f"flow_ba({flow.source})",
+            degenerate="depth_ambiguous" if found.is_ambiguous else None,
+            focal_source=found.focal.source,
+            focal_rel_ci=found.focal.rel_sigma,
+        )
+        return clip.with_(cameras=cameras)
 
-    def _known_focal(self, width: int) -> float | None:
+    def _known_intrinsics(self, clip: AnnotatedClip) -> np.ndarray | None:
         fov = self.config.horizontal_fov_deg
-        return None if fov is None else width / 2 / math.tan(math.radians(fov) / 2)
-
-
-def to_cameras(found: "Estimate", size: tuple[int, int], flow_source: str) -> Cameras:
-    """The estimate as cameras of frames of its own size."""
-    height, width = size
-    intrinsics = np.array([found.focal_px, found.focal_px, width / 2, height / 2])
-    return Cameras(
-        world_from_cam=found.world_from_cam,
-        intrinsics=np.tile(intrinsics, (len(found.world_from_cam), 1)),
-        metric=False,
-        source=f"flow_ba({flow_source})",
-        degenerate=",".join(found.flags) or None,
-        focal_source=found.focal_source,
-        focal_rel_ci=found.focal_rel_ci,
-    )
-
-
-def enlarged(cameras: Cameras, size: tuple[int, int], shape: tuple[int, int, int]) -> Cameras:
-    """The same cameras for frames of another size."""
-    scale = np.array([shape[2] / size[1], shape[1] / size[0]])
-    return replace(cameras, intrinsics=cameras.intrinsics * np.tile(scale, 2))
-
-
-def _scores(found: "Estimate") -> dict[str, float]:
-    """The numbers behind every flag."""
-    return {f"cameras_{name}": float(value) for name, value in found.evidence.items()}
+        if clip.known_intrinsics is not None or fov is None:
+            return clip.known_intrinsics
+        _, height, width = clip.shape
+        if (source := clip.source_map) is not None:  # the clip may show only a part of the frame that the angle is of
+            return source.clip_intrinsics(source.intrinsics_of_fov(fov), (height, width))
+        focal_px = width / 2 / math.tan(math.radians(fov) / 2)
+        return np.array([focal_px, focal_px, width / 2, height / 2])

@@ -13,6 +13,7 @@ from torch import Tensor
 
 from annotate.cameras.bundle import Problem
 from annotate.flow.pairs import PairFlows
+from shared import camera, warp
 
 FEWEST, MOST = 8, 36
 """Keyframes of a clip, frames permitting."""
@@ -22,10 +23,10 @@ LEAST_PX = 24
 """Of the short side, for flow at reduced size."""
 
 
-def node_grid(size: tuple[int, int], long_side_nodes: int) -> tuple[tuple[int, int], Float[Tensor, "N 2"]]:
+def point_grid(size: tuple[int, int], long_side_points: int) -> tuple[tuple[int, int], Float[Tensor, "N 2"]]:
     """A grid of blocks, as square as the size allows, and their centers (u, v) in row order."""
     height, width = size
-    block = max(size) / long_side_nodes
+    block = max(size) / long_side_points
     rows, columns = max(round(height / block), 2), max(round(width / block), 2)
     v, u = torch.meshgrid(
         (torch.arange(rows) + 0.5) * height / rows,
@@ -46,12 +47,12 @@ def of_clip(pairs: PairFlows) -> list[int]:
 def choose(pairs: PairFlows) -> list[int]:
     """First, last, and frames in between about 0.025 of the long side of median flow apart."""
     num_frames, long_side = len(pairs.rgb), max(pairs.size)
-    _, nodes = node_grid(pairs.size, 40)
+    _, points = point_grid(pairs.size, 40)
     keys, t = [0], 1
     while t < num_frames:
-        flow, confidence, _ = pairs.at_nodes(np.array([[keys[-1], t]]), nodes)
+        flow, confidence, _ = pairs.at_points(np.array([[keys[-1], t]]), points)
         moved = flow[0].norm(dim=-1)[confidence[0] > 0.5] / long_side
-        near = len(moved) >= 0.55 * len(nodes) and moved.median() <= 0.04 and moved.quantile(0.8) <= 0.1
+        near = len(moved) >= 0.55 * len(points) and moved.median() <= 0.04 and moved.quantile(0.8) <= 0.1
         if near or t == keys[-1] + 1:
             t += 1
         if not near:
@@ -66,7 +67,7 @@ def choose(pairs: PairFlows) -> list[int]:
 
 
 def around(keys: list[int], t: int) -> list[int]:
-    """Places of the nearest keyframes, at most two to each side; for a keyframe, those beside it and `APART` from it."""
+    """Indices of the nearest keyframes, at most two to each side; for a keyframe, those beside it and `APART` from it."""
     after = int(np.searchsorted(keys, t))
     if keys[after] != t:
         outer = [k for k in (after - 2, after + 1) if 0 <= k < len(keys)]
@@ -76,7 +77,7 @@ def around(keys: list[int], t: int) -> list[int]:
 
 
 def not_beside(keys: list[int], t: int) -> list[int]:
-    """Places of the nearest four keyframes that are not beside t: with those, cameras err by up to half as much again."""
+    """Indices of the nearest four keyframes that are not beside t: with those, cameras err by up to half as much again."""
     far = [k for k, key in enumerate(keys) if abs(key - t) > 1]
     return sorted(far, key=lambda k: abs(keys[k] - t))[:4] if len(far) > 1 else around(keys, t)
 
@@ -88,43 +89,74 @@ def evenly(values: list[int], count: int) -> list[int]:
 
 
 def make_problem(
-    pairs: PairFlows, keys: list[int], edges: Int64[np.ndarray, "E 2"], long_side_nodes: int, device: str = "cpu"
+    pairs: PairFlows,
+    keys: list[int],
+    edges: Int64[np.ndarray, "E 2"],
+    long_side_points: int,
+    intrinsics: Float[np.ndarray, "*frames 4"] | None = None,
 ) -> Problem:
-    """What the flows of these edges say at the nodes; confidence times the texture of the node, pixel by pixel."""
-    grid, nodes = node_grid(pairs.size, long_side_nodes)
+    """What the flows of these edges say at the grid points; the weight is their confidence times the texture there.
+
+    With `intrinsics`, of the clip or of each frame, as a camera would see it that has their median focal length and is centered.
+    """
+    grid, points = point_grid(pairs.size, long_side_points)
     frames = np.array(keys)[edges]
-    flow, confidence, _ = pairs.at_nodes(frames, nodes, exact=True)
+    if intrinsics is None:
+        flow, confidence, _ = pairs.at_points(frames, points, exact=True)
+        target = points + flow
+    else:
+        target, confidence = _seen_by_centered_camera(pairs, frames, points, intrinsics)
     sources = edges[:, 0].tolist()
-    strength = {source: texture(pairs.rgb[keys[source]], nodes) for source in set(sources)}
+    strength = {source: texture(pairs.rgb[keys[source]], points) for source in set(sources)}
+    weight = confidence * torch.stack([strength[source] for source in sources])
     return Problem(
-        nodes=nodes,
-        grid=grid,
-        edges=torch.from_numpy(edges),
-        target=nodes + flow,
-        weight=confidence * torch.stack([strength[source] for source in sources]),
-        size=pairs.size,
-    ).to(device)
+        points=points, grid=grid, edges=torch.from_numpy(edges), target=target, weight=weight, size=pairs.size
+    )
 
 
-def texture(frame: np.ndarray, nodes: Float[Tensor, "N 2"]) -> Float[Tensor, " N"]:
-    """τ / (τ + 0.1 median τ) at the nodes, τ the least eigenvalue of the structure tensor: 0 on a blank wall."""
+def _seen_by_centered_camera(
+    pairs: PairFlows, frames: Int64[np.ndarray, "E 2"], points: Float[Tensor, "N 2"], intrinsics: np.ndarray
+) -> tuple[Float[Tensor, "E N 2"], Float[Tensor, "E N"]]:
+    """The targets of that camera's grid points, and their confidence."""
+    real = points.new_tensor(np.broadcast_to(intrinsics, (len(pairs.rgb), 4)).copy())
+    focal_px, (height, width) = float(np.median(intrinsics[..., 0])), pairs.size
+    centered = points.new_tensor((focal_px, focal_px, width / 2, height / 2))
+    target, confidence = points.new_empty(len(frames), *points.shape), points.new_empty(len(frames), len(points))
+    for first in np.unique(frames[:, 0]):
+        own = frames[:, 0] == first
+        uv = camera.project(camera.rays(points, centered), real[first])
+        flow, sure, _ = pairs.at_points(frames[own], uv, exact=True)
+        target[own] = camera.project(camera.rays(uv + flow, real[frames[own, 1], None]), centered)
+        confidence[own] = sure * warp.in_bounds(uv, height, width)
+    return target, confidence
+
+
+def texture(frame: np.ndarray, points: Float[Tensor, "N 2"]) -> Float[Tensor, " N"]:
+    """τ / (τ + 0.1 median τ) at the points, τ the least eigenvalue of the structure tensor: 0 on a blank wall."""
     gray = cv2.GaussianBlur(cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY), (0, 0), 1)
     least = torch.from_numpy(cv2.cornerMinEigenVal(gray, 9)).clamp(min=0)  # rounding goes below on flat ones
-    column, row = nodes.long().unbind(-1)
-    at_nodes = least[row, column]
-    return at_nodes / (at_nodes + 0.1 * least.median() + 1e-12)
+    column, row = points.long().unbind(-1)
+    at_points = least[row, column]
+    return at_points / (at_points + 0.1 * least.median() + 1e-12)
+
+
+def edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:
+    """The pairs of keyframes that are compared, as indices into `keys`; found once for a clip."""
+    if pairs.keyframe_edges is None:
+        pairs.keyframe_edges = np.concatenate((temporal_edges(pairs, keys), loop_edges(pairs, keys)))
+    return pairs.keyframe_edges
 
 
 def temporal_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:
-    """Keyframes 1, 2 and `APART` apart, both directions; the longer ones where over a quarter of the nodes is confident.
+    """Keyframes 1, 2 and `APART` apart, both directions; the longer ones where over a quarter of the points is confident.
 
-    Those two apart add little to most clips, but without them a mover before a long lens bends the end of the path.
+    Those two apart add little to most clips, but without them a moving object before a long lens bends the end of the path.
     """
     count = len(keys)
     edges = np.array([(a, a + gap) for gap in (1, 2, APART) for a in range(count - gap)], np.int64).reshape(-1, 2)
     edges = np.concatenate((edges, edges[:, ::-1]))
-    _, nodes = node_grid(pairs.size, 20)
-    _, confidence, _ = pairs.at_nodes(np.array(keys)[edges], nodes)
+    _, points = point_grid(pairs.size, 20)
+    _, confidence, _ = pairs.at_points(np.array(keys)[edges], points)
     share = (confidence > 0.5).double().mean(1).numpy()
     apart = np.abs(edges[:, 0] - edges[:, 1])
     return edges[(apart == 1) | (share > 0.25)]
@@ -133,8 +165,8 @@ def temporal_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"
 def loop_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:
     """Keyframes farther apart that see the same again: nearest first, found at quarter size and confirmed at full size."""
     small = pairs.at_most(max(max(pairs.size) // 4, -(-LEAST_PX * max(pairs.size) // min(pairs.size))))
-    _, nodes = node_grid(small.size, 20)
-    moved = _moved(small, keys, nodes)
+    _, points = point_grid(small.size, 20)
+    moved = _moved(small, keys, points)
     taken: list[tuple[int, int]] = []
     for place in np.argsort(moved, axis=None, kind="stable"):
         a, b = divmod(int(place), len(keys))
@@ -144,20 +176,20 @@ def loop_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:
             continue
         pair, both_ways = np.array([[keys[a], keys[b]]]), [(keys[a], keys[b]), (keys[b], keys[a])]
         small.compare(both_ways)
-        flow, _, error = small.at_nodes(pair, nodes)
+        flow, _, error = small.at_points(pair, points)
         if (error < 0.5).double().mean() <= 0.6 or flow.norm(dim=-1).median() >= 0.1 * max(small.size):
             continue
         pairs.compare(both_ways)
-        _, confidence, _ = pairs.at_nodes(pair, node_grid(pairs.size, 20)[1])
+        _, confidence, _ = pairs.at_points(pair, point_grid(pairs.size, 20)[1])
         if confidence.mean() >= 0.5:
             taken.append((a, b))
     both = taken + [(b, a) for a, b in taken]
     return np.array(both, np.int64).reshape(-1, 2)
 
 
-def _moved(small: PairFlows, keys: list[int], nodes: Float[Tensor, "N 2"]) -> Float64[np.ndarray, "K K"]:
+def _moved(small: PairFlows, keys: list[int], points: Float[Tensor, "N 2"]) -> Float64[np.ndarray, "K K"]:
     """Median flow from each keyframe to those farther apart than `APART`, in long sides, frame by frame; others infinite."""
-    moved, start = np.full((len(keys), len(keys)), np.inf), nodes.float().numpy()
+    moved, start = np.full((len(keys), len(keys)), np.inf), points.float().numpy()
     for a in range(len(keys)):
         at = start
         for b in range(a + 1, len(keys)):

@@ -1,4 +1,4 @@
-"""A background that hardly leaves its place, found in the pictures: flow drags it along with a person who fills the view."""
+"""A camera on a tripod or in a steady hand, found by comparing frames: flow drags the background along with a large person."""
 
 import itertools
 
@@ -8,7 +8,9 @@ import torch
 from jaxtyping import Float, Float32, UInt8
 from torch import Tensor
 
-from annotate.cameras import degenerate, keyframes
+from annotate.cameras import bundle, degenerate, epipolar, keyframes, start
+from annotate.cameras.bundle import Fit, State
+from annotate.cameras.views import Views
 
 WINDOW_PX = 15
 """Side of the windows that are compared."""
@@ -17,31 +19,54 @@ MIN_CORRELATION = 0.9
 MIN_VARIANCE = 4.0
 """Of a window's grey levels; what is flatter says nothing."""
 MIN_BORDER_SHARE = 0.08
-"""Measured: .08 to .4 before a steady camera with people who fill the picture, below .03 where the camera travels or pans."""
+"""Measured: 0.08 to 0.4 before a steady camera with people who fill the frame, below 0.03 where the camera travels or pans."""
+STEADY_PX = 0.6
+"""A rotation model that leaves less has no parallax to explain, and a rotation that moves the frame by less is none."""
+
+
+def rotations(views: Views, focal_px: float) -> tuple[State, Fit] | None:
+    """The rotation model of a background that hardly leaves its place, if there is one and the model explains it."""
+    problem, compared = views.coarse, keyframes.evenly(views.keys, 9)
+    if len(compared) < 3:
+        return None
+    weight = None if views.weight is None else views.at_points(views.weight, compared, problem)
+    often, border_share = background(views.pairs.rgb[compared], problem.points, problem.grid, weight)
+    if border_share < MIN_BORDER_SHARE:
+        return None
+    steady = epipolar.weighted(problem, often.to(problem.weight).expand(len(views.keys), -1))
+    state, fit = start.rotating(steady, len(views.keys), focal_px)
+    return (state, fit) if degenerate.median_residual(steady, state) < STEADY_PX else None
+
+
+def is_still(state: State) -> bool:
+    return float(bundle.logarithm(state.rotation @ state.rotation[0].mT).norm(dim=-1).max()) * state.focal < STEADY_PX
 
 
 def background(
-    frames: UInt8[np.ndarray, "K H W 3"], nodes: Float[Tensor, "N 2"], grid: tuple[int, int]
+    frames: UInt8[np.ndarray, "K H W 3"],
+    points: Float[Tensor, "N 2"],
+    grid: tuple[int, int],
+    weight: Float[Tensor, "K N"] | None = None,
 ) -> tuple[Float[Tensor, " N"], float]:
-    """How often each node shows the same at the same place, 0 to 1, and the share of the picture's border that does.
+    """How often each point shows the same at the same place, 0 to 1, and the share of the frame's border that does.
 
     All pairs of frames are compared but neighbors. The share is weighted by texture, and the 20th percentile over the pairs. Where
     it is less in the border's lower half, that counts: before a moving camera the sky stands still, too.
     """
-    column, row = nodes.long().T.cpu().numpy()
+    column, row = points.long().T.cpu().numpy()
     windows = [_window_moments(frame) for frame in frames]
     told = [torch.from_numpy(moments[2][row, column] > MIN_VARIANCE) for moments in windows]
-    textures = [keyframes.texture(frame, nodes.cpu()) * tells for frame, tells in zip(frames, told)]
+    textures = [keyframes.texture(frame, points.cpu()) * tells for frame, tells in zip(frames, told)]
     pairs = [(i, j) for i, j in itertools.combinations(range(len(frames)), 2) if j - i > 1]
     same = torch.stack(
         [torch.from_numpy(_correlation(windows[i], windows[j])[row, column] > MIN_CORRELATION) for i, j in pairs]
     )
-    texture = torch.stack([textures[i] for i, _ in pairs])
+    texture = torch.stack([textures[i] * (1 if weight is None else weight[i]) for i, _ in pairs])
 
     def share(where: Tensor) -> Float[Tensor, " P"]:
         return (texture * same)[:, where].sum(1) / texture[:, where].sum(1).clamp(min=1e-9)
 
-    whole, lower = map(share, degenerate.border_nodes(grid))
+    whole, lower = map(share, degenerate.border_points(grid))
     often = (texture * same).sum(0) / texture.sum(0).clamp(min=1e-9)
     return often, float(torch.quantile(torch.minimum(whole, lower), 0.2))
 

@@ -10,16 +10,16 @@ from jaxtyping import Float, Float32, Int64, UInt8
 from torch import Tensor
 
 from annotate.annotator import FlowModel, PairFlow, Start
-from annotate.flow import points
+from annotate.flow import lucas_kanade
 from shared.clip import KEY_STRIDE
 
 MOST_BETWEEN = 16
 """Frames farther apart move slowly, or see nothing of each other: a search that starts from what lies between would miss that."""
 
 LOOKED_FOR = 40
-"""Places along the long side that are looked for in the last picture."""
+"""Places along the long side that are looked for in the last frame."""
 MANY = 2000
-"""Nodes: so many stand each for itself, as those of depth do; fewer for a camera, in which the noise of each averages out."""
+"""Points: so many stand each for itself, as those of depth do; fewer for a camera, in which the noise of each averages out."""
 
 LONGEST = 30_000
 """Row of places that OpenCV reads at once; it takes less than 32,767."""
@@ -53,7 +53,7 @@ class PairFlows:
 
     A model that searches from a start, as DIS does, is asked for few pairs only: neighbors, neighboring key frames of the video
     encoder, and those that `compare` names. Flow between other frames is read step by step on the way between them. Where every
-    hundredth of a pixel counts, a grid of places is then looked for in the last picture.
+    hundredth of a pixel counts, a grid of places is then looked for in the last frame.
     """
 
     def __init__(self, rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, larger: "PairFlows | None" = None) -> None:
@@ -61,6 +61,7 @@ class PairFlows:
         self.rgb, self.flow, self.source, self._larger = rgb, flow, flow.source, larger
         self.keyframes: list[int] = []
         """Of the cameras, once they are chosen."""
+        self.keyframe_edges: Int64[np.ndarray, "E 2"] | None = None
         self._direct = {t: {t - 1, t + 1} for t in range(len(rgb))}
         """The frames that each is compared with directly."""
         self.compare((t, t + way) for t in range(0, len(rgb), KEY_STRIDE) for way in (-KEY_STRIDE, KEY_STRIDE))
@@ -165,27 +166,27 @@ class PairFlows:
             self._smaller[small] = PairFlows(np.stack(resized), self.flow, larger=self)
         return self._smaller[small]
 
-    def at_nodes(
-        self, pairs: Int64[np.ndarray, "E 2"], nodes: Float[Tensor, "N 2"], *, exact: bool = False
+    def at_points(
+        self, pairs: Int64[np.ndarray, "E 2"], points: Float[Tensor, "N 2"], *, exact: bool = False
     ) -> tuple[Float[Tensor, "E N 2"], Float[Tensor, "E N"], Float[Tensor, "E N"]]:
         """Flow at these (u, v), the confidence 0..1 it deserves, and the forward-backward error in pixels.
 
         Confidence is exp(-(e / (0.5 + 0.02 |F|))²), and 0 where the target lies within a pixel of the border. `exact`: corrected by
-        what is found in the pictures.
+        what is found in the frames.
         """
         if not len(pairs):
-            none = nodes.new_zeros(0, len(nodes))
-            return none[..., None].expand(0, len(nodes), 2), none, none
-        here = nodes.float().cpu().numpy()
+            none = points.new_zeros(0, len(points))
+            return none[..., None].expand(0, len(points), 2), none, none
+        here = points.float().cpu().numpy()
         ways = [tuple(self._way(int(i), int(j))) for i, j in pairs]
         steps = [step for way in ways for step in way]
         self._fields([*steps, *((j, i) for i, j in steps)])  # all that are missing at once
         reached: dict[tuple[Pair, ...], Reached] = {(): (here, np.zeros_like(here))}
         found = zip(*(self._reached(way, reached) for way in ways))
-        ends, missed = (torch.from_numpy(np.stack(of_all)).to(nodes) for of_all in found)
+        ends, missed = (torch.from_numpy(np.stack(of_all)).to(points) for of_all in found)
         if exact and self._takes_start:
             ends = ends + torch.from_numpy(np.stack([self._missed(way, here) for way in ways])).to(ends)
-        flow, error = ends - nodes, length(missed)
+        flow, error = ends - points, length(missed)
         confidence = torch.exp(-((error / (0.5 + 0.02 * length(flow))) ** 2))
         height, width = self.size
         u, v = ends.unbind(-1)
@@ -222,9 +223,9 @@ class PairFlows:
             v, u = np.mgrid[:rows, :columns].astype(np.float32) + 0.5
             here = np.stack((u * self.size[1] / columns, v * self.size[0] / rows), -1).reshape(-1, 2)
             there = self.followed(here, list(way))
-            picture = self._picture(first)
-            other = points.equally_exposed(picture, self._picture(last), here, there)
-            found = points.found_again(picture, other, here, there, abs(last - first))
+            frame = self._picture(first)
+            other = lucas_kanade.equally_exposed(frame, self._picture(last), here, there)
+            found = lucas_kanade.found_again(frame, other, here, there, abs(last - first))
             self._misses[way] = (found - there).reshape(rows, columns, 2)
         return self._misses[way]
 

@@ -1,12 +1,11 @@
 """The bundle adjustment's own arithmetic: derivatives against differences, the eliminated step against the full one."""
 
-import math
 from dataclasses import replace
 
 import pytest
 import torch
 
-from annotate.cameras import bundle, epipolar, estimate, focal, keyframes
+from annotate.cameras import bundle, epipolar, estimate, keyframes
 from annotate.cameras.bundle import Depths, Mixing, Problem, Solve, State
 
 EDGES = torch.tensor([(0, 1), (1, 0), (1, 2), (2, 1), (0, 2), (2, 0)])
@@ -15,11 +14,11 @@ EDGES = torch.tensor([(0, 1), (1, 0), (1, 2), (2, 1), (0, 2), (2, 0)])
 @pytest.fixture
 def state() -> State:
     torch.manual_seed(0)
-    _grid, nodes = keyframes.node_grid((24, 32), 5)
+    _grid, points = keyframes.point_grid((24, 32), 5)
     return State(
         rotation=bundle.rotate(0.05 * torch.randn(3, 3, dtype=torch.float64)),
         translation=0.1 * torch.randn(3, 3, dtype=torch.float64),
-        inverse_depth=0.5 + torch.rand(3, len(nodes), dtype=torch.float64),
+        inverse_depth=0.5 + torch.rand(3, len(points), dtype=torch.float64),
         log_focal=torch.tensor(30.0, dtype=torch.float64).log(),
     )
 
@@ -27,13 +26,13 @@ def state() -> State:
 @pytest.fixture
 def problem(state: State) -> Problem:
     """What the state would see, and a little noise."""
-    grid, nodes = keyframes.node_grid((24, 32), 5)
+    grid, points = keyframes.point_grid((24, 32), 5)
     blank = Problem(
-        nodes=nodes.double(),
+        points=points.double(),
         grid=grid,
         edges=EDGES,
-        target=torch.zeros(len(EDGES), len(nodes), 2, dtype=torch.float64),
-        weight=0.5 + torch.rand(len(EDGES), len(nodes), dtype=torch.float64),
+        target=torch.zeros(len(EDGES), len(points), 2, dtype=torch.float64),
+        weight=0.5 + torch.rand(len(EDGES), len(points), dtype=torch.float64),
         size=(24, 32),
     )
     seen = -bundle.predict(blank, state)[0].mT
@@ -54,11 +53,11 @@ def moved(state: State, step: torch.Tensor, depth_step: torch.Tensor) -> State:
 
 def jacobian(problem: Problem, state: State) -> torch.Tensor:
     """Of all residuals by all unknowns (6 K + 1 camera columns, then K N depths), by central differences."""
-    num_keys, num_nodes = state.inverse_depth.shape
-    count = 6 * num_keys + 1 + num_keys * num_nodes
+    num_keys, num_points = state.inverse_depth.shape
+    count = 6 * num_keys + 1 + num_keys * num_points
 
     def residual(unknowns: torch.Tensor) -> torch.Tensor:
-        depth = unknowns[6 * num_keys + 1 :].view(num_keys, num_nodes)
+        depth = unknowns[6 * num_keys + 1 :].view(num_keys, num_points)
         return bundle.predict(problem, moved(state, unknowns[: 6 * num_keys + 1], depth))[0].flatten()
 
     eye = 1e-6 * torch.eye(count, dtype=torch.float64)
@@ -73,8 +72,8 @@ def dense_weight(problem: Problem, state: State, sigma: float) -> torch.Tensor:
 
 def mixed(depths: Depths) -> torch.Tensor:
     """All rows of what mixes cameras with depths, M x K N."""
-    num_keys, width, num_nodes = depths.mixed.shape
-    full = torch.zeros(6 * num_keys + 2, num_keys, num_nodes, dtype=torch.float64)
+    num_keys, width, num_points = depths.mixed.shape
+    full = torch.zeros(6 * num_keys + 2, num_keys, num_points, dtype=torch.float64)
     for k in range(num_keys):
         for w in range(width):
             full[depths.mixing.columns[k, w], k] += depths.mixed[k, w]
@@ -90,7 +89,7 @@ def test_normal_equations_are_those_of_numerical_derivatives(problem: Problem, s
     full, r = j.T @ (w[:, None] * j), bundle.predict(problem, state)[0].flatten()
     size = len(normal.gradient)
     assert normal.depths is not None
-    torch.testing.assert_close(normal.camera, full[:size, :size], rtol=1e-6, atol=1e-4)
+    torch.testing.assert_close(normal.hessian, full[:size, :size], rtol=1e-6, atol=1e-4)
     torch.testing.assert_close(mixed(normal.depths), full[:size, size:], rtol=1e-6, atol=1e-4)
     torch.testing.assert_close(normal.depths.diagonal.flatten(), full.diagonal()[size:], rtol=1e-6, atol=1e-4)
     torch.testing.assert_close(normal.gradient, j.T[:size] @ (w * r), rtol=1e-6, atol=1e-4)
@@ -106,7 +105,7 @@ def test_eliminating_depths_gives_the_step_of_the_full_system(problem: Problem, 
     columns = torch.arange(6, len(normal.gradient))
     step, depth_step, _ = bundle.solve_step(normal, columns, damping=1e-3)  # else the world's free scale is singular
     assert depth_step is not None
-    damped = normal.camera + torch.diag(1e-3 * normal.camera.diagonal().clamp(min=1e-3) + 1e-6)
+    damped = normal.hessian + torch.diag(1e-3 * normal.hessian.diagonal().clamp(min=1e-3) + 1e-6)
     full = torch.cat(
         (
             torch.cat((damped, mixed(depths)), 1),
@@ -126,9 +125,9 @@ def test_depths_are_mixed_only_with_what_they_see(problem: Problem, state: State
     poses = [[int(c) // 6 for c in row[row < 18][::6]] for row in mixing.columns]
     assert poses == [[0, 1], [1, 0, 2], [2, 1]]
     both = [bundle.normal_equations(chain, state, 0.3, which) for which in (mixing, None)]
-    torch.testing.assert_close(both[0].camera, both[1].camera)
+    torch.testing.assert_close(both[0].hessian, both[1].hessian)
     step, depth_step, _ = bundle.solve_step(both[1], torch.arange(6, 19), 1e-6)
-    expected = torch.linalg.solve(both[1].camera[6:, 6:], both[1].gradient[6:])
+    expected = torch.linalg.solve(both[1].hessian[6:, 6:], both[1].gradient[6:])
     torch.testing.assert_close(step[6:], expected, rtol=1e-3, atol=1e-5)
     assert depth_step is None
 
@@ -139,34 +138,26 @@ def test_solving_finds_the_cameras_that_made_the_flow(problem: Problem, state: S
     start = moved(state, 0.01 * torch.randn(19, dtype=torch.float64), torch.zeros_like(state.inverse_depth))
     start = State(**{**vars(start), "rotation": _first(start.rotation, state), "log_focal": state.log_focal + 0.05})
     start.translation[0] = state.translation[0]
-    how = Solve(iterations=60, focal=True, tolerance=0.0, smoothing=0.0, min_sigma_px=1e-3)
-    found, fit = bundle.solve(exact, start, how)
+    how = Solve(iterations=60, focal_prior=(3.0, 100.0), tolerance=0.0, smoothing=0.0)
+    found, _ = bundle.solve(exact, start, how)
     assert abs(float(found.log_focal - state.log_focal)) < 1e-3
     assert (found.rotation - state.rotation).abs().max() < 1e-3
-    assert fit.sigma_px < 2e-3
+    assert bundle.predict(exact, found)[0].abs().median() < 2e-3
 
 
-def test_a_lens_that_bends_lines_is_found(problem: Problem, state: State) -> None:
-    """Flow through a lens, fitted as a pinhole's: another lens would fit better. Flow without one: none would."""
-    large = replace(state, log_focal=state.log_focal + math.log(10))
-    seen = replace(problem, nodes=10 * problem.nodes, size=(240, 320))
-    straight = replace(
-        seen, target=seen.target * 0 - bundle.predict(replace(seen, target=seen.target * 0), large)[0].mT
-    )
-    prior = (math.log(300), 0.6)
-    for curved in (False, True):
-        through = focal.unbent(straight, -0.08) if curved else straight
-        found, fit = bundle.solve(through, large, Solve(iterations=25, focal=True, focal_prior=prior))
-        shift = focal.lens_shift(through, found, fit, prior)
-        assert shift > 0.01 if curved else shift == 0
+def test_the_prior_holds_depth_without_parallax_and_fades_with_it(problem: Problem, state: State) -> None:
+    """The prior is 20 % too near in every other column, and in a unit of its own."""
+    prior = 3 * state.inverse_depth * (1 + 0.2 * (torch.arange(state.inverse_depth.shape[1]) % 2))
 
+    def share_of_prior(baseline: float) -> float:
+        true = replace(state, translation=baseline * state.translation)
+        exact = replace(problem, target=problem.target - bundle.predict(problem, true)[0].mT, prior=prior)
+        how = Solve(iterations=10, free=torch.zeros(3, dtype=torch.bool), prior_sigma=0.1, tolerance=0.0)
+        ratio = bundle.solve(exact, true, how)[0].inverse_depth / state.inverse_depth
+        return float(ratio[:, 1::2].mean() / ratio[:, ::2].mean() - 1) / 0.2
 
-def test_bending_by_hand(problem: Problem) -> None:
-    """The middle stays; the end of the long side moves by the share, which falls with the cube of the distance."""
-    nodes = problem.nodes.clone()
-    nodes[:4] = torch.tensor([[16.0, 12], [32, 12], [24, 12], [0, 12]], dtype=torch.float64)
-    across = focal.unbent(replace(problem, nodes=nodes), 0.05).nodes[:4, 0]
-    torch.testing.assert_close(across, torch.tensor([16, 32.8, 24.1, -0.8], dtype=torch.float64))
+    assert share_of_prior(1e-3) > 0.95
+    assert share_of_prior(2.0) < 0.1
 
 
 def _first(rotation: torch.Tensor, state: State) -> torch.Tensor:
@@ -177,16 +168,16 @@ def _first(rotation: torch.Tensor, state: State) -> torch.Tensor:
 
 def test_everything_stays_on_the_device(problem: Problem, state: State) -> None:
     """On `meta`, which holds shapes only and, as a GPU does, refuses to be mixed with the CPU."""
-    there = problem.to("meta")
+    there = replace(problem, prior=state.inverse_depth).to("meta")
     start = State.start(there, len(state.rotation), 30.0)
-    how = Solve(iterations=1, focal=True, focal_prior=(3.0, 0.5))
+    how = Solve(iterations=1, focal_prior=(3.0, 0.5), prior_sigma=0.1)
     mixing = Mixing.of(problem.edges, len(state.rotation))
-    mixing = Mixing(columns=mixing.columns.to("meta"), place=mixing.place.to("meta"))
+    mixing = Mixing(columns=mixing.columns.to("meta"), rank=mixing.rank.to("meta"))
     normal = bundle._regularized(bundle.normal_equations(there, start, 0.3, mixing), there, start, how)
     columns = bundle._free_columns(len(state.rotation), how).to("meta")
     step, depth_step, _ = bundle.solve_step(normal, columns, how.damping)
-    found = bundle._moved(start, step, depth_step, how.rescale)
-    between = estimate._with_between(found, [0, 2, 4], [1, 3])
+    found = bundle._moved(start, step, depth_step)
+    between = estimate._interpolated(found, [0, 2, 4], [1, 3])
     static = epipolar.tally(there, there.weight, len(state.rotation))
     for tensor in (*vars(between).values(), static, epipolar.weighted(there, static).weight, between.cam_from_world()):
         assert tensor.is_meta

@@ -1,29 +1,29 @@
-"""When a camera is still although most of the picture moves, and when it is not although much of it stands still."""
+"""When a camera is still although most of the frame moves, and when it is not although much of it stands still."""
 
 import cv2
 import numpy as np
 import pytest
 import torch
 
-from annotate.cameras import degenerate, estimate, keyframes, steady
+from annotate.cameras import degenerate, keyframes, steady
 from annotate.cameras.bundle import Problem, State
-from annotate.cameras.degenerate import Agreement, Evidence
-from annotate.flow.dis import Dis
-from annotate.flow.pairs import PairFlows
+from annotate.cameras.degenerate import Agreement
+from shared.clip import AnnotatedClip
+from tests.labeling import label
 
 SIZE = (240, 320)
-GRID, NODES = keyframes.node_grid(SIZE, 20)
+GRID, POINTS = keyframes.point_grid(SIZE, 20)
 
 
 def seen(flow: np.ndarray) -> Problem:
-    """One edge with this flow at all nodes, pixels to the right."""
-    moved = torch.from_numpy(flow).flatten()[:, None] * NODES.new_tensor([1.0, 0.0])
+    """One edge with this flow at all points, pixels to the right."""
+    moved = torch.from_numpy(flow).flatten()[:, None] * POINTS.new_tensor([1.0, 0.0])
     return Problem(
-        nodes=NODES,
+        points=POINTS,
         grid=GRID,
         edges=torch.tensor([(0, 2)]),
-        target=(NODES + moved)[None],
-        weight=torch.ones(1, len(NODES), dtype=torch.float64),
+        target=(POINTS + moved)[None],
+        weight=torch.ones(1, len(POINTS), dtype=torch.float64),
         size=SIZE,
     )
 
@@ -31,7 +31,7 @@ def seen(flow: np.ndarray) -> Problem:
 @pytest.mark.parametrize(
     ("moves", "static"),
     [
-        (np.s_[3:, 5:], True),  # a face that fills the right and the bottom of the picture
+        (np.s_[3:, 5:], True),  # a face that fills the right and the bottom of the frame
         (np.s_[2:13, 2:18], True),  # a hand with an object
         (np.s_[7:, :], False),  # a landscape below a sky
         (np.s_[:, :], False),
@@ -41,7 +41,7 @@ def test_a_still_border_is_a_still_camera(moves: tuple[slice, slice], static: bo
     flow = np.zeros(GRID)
     flow[moves] = 5
     problem = seen(flow)
-    assert degenerate.is_static(degenerate.median_flow(problem), degenerate.still_border(problem)) is static
+    assert degenerate.is_static(problem) is static
 
 
 def test_what_keeps_pace_does_not_make_the_camera_still() -> None:
@@ -53,32 +53,11 @@ def test_what_keeps_pace_does_not_make_the_camera_still() -> None:
 
 
 @pytest.mark.parametrize(
-    ("turning", "left_px", "flag"), [(0.95, 0.28, "rotation_only"), (0.55, 0.02, None), (0.95, 0.4, None)]
-)
-def test_a_turn_must_explain_about_all(turning: float, left_px: float, flag: str | None) -> None:
-    found = Evidence(
-        flow_px=5.0,
-        still_border=0.0,
-        confident=0.9,
-        rotation_px=left_px,
-        full_px=0.02,
-        spread_px=20.0,
-        agreeing=0.98,
-        agreeing_border=0.98,
-        parted=0.99,
-        turning=turning,
-        sigma_px=0.15,
-        cycle_px=0.1,
-    )
-    assert degenerate.motion_flag(found) == flag
-
-
-@pytest.mark.parametrize(
     ("agreeing", "border", "parted", "doubtful"),
     [
         (0.9, 0.6, 0.85, False),
         (0.56, 0.84, 0.998, False),  # a room behind large movers
-        (0.6, 0.33, 0.98, True),  # a large mover
+        (0.6, 0.33, 0.98, True),  # a large object
         (0.6, 0.81, 0.89, True),  # a compromise between a room and its movers
     ],
 )
@@ -95,9 +74,9 @@ def test_agreement_counts_what_is_near_what_is_said() -> None:
     flow[4:, 10:17] = 9.0
     still = State.start(seen(flow), 3, 300.0, inverse_depth=0.0)
     found = degenerate.agreement(seen(flow), still, 0.15)
-    nodes, moving = len(NODES), (GRID[0] - 4) * 7
-    assert found.agreeing == pytest.approx(1 - 2 * moving / nodes)
-    assert found.parted == pytest.approx((nodes - 2 * moving) / (nodes - moving))
+    points, moving = len(POINTS), (GRID[0] - 4) * 7
+    assert found.agreeing == pytest.approx(1 - 2 * moving / points)
+    assert found.parted == pytest.approx((points - 2 * moving) / (points - moving))
     assert found.agreeing < found.agreeing_border < 1
 
 
@@ -114,7 +93,7 @@ def restless_person(frames: int, travel_px: float = 0.0) -> np.ndarray:
     for t in range(frames):
         du, dv = rng.uniform(-0.5, 0.5, 2)
         du += travel_px * t
-        picture = cv2.remap(
+        frame = cv2.remap(
             background, u + np.float32(du), v + np.float32(dv), cv2.INTER_LINEAR, borderMode=cv2.BORDER_WRAP
         )
         bent = u + 3 * t + 6 * np.sin(v / 25 + t / 2)
@@ -126,22 +105,21 @@ def restless_person(frames: int, travel_px: float = 0.0) -> np.ndarray:
             borderMode=cv2.BORDER_WRAP,
         )
         inside = ((u - 160 - 8 * np.sin(t / 3)) / 125) ** 2 + ((v - 150) / 140) ** 2 < 1
-        rgb.append(np.where(inside[..., None], shape, picture))
+        rgb.append(np.where(inside[..., None], shape, frame))
     return np.stack(rgb).astype(np.uint8)
 
 
 def test_a_restless_person_who_fills_the_picture_does_not_make_the_camera_move() -> None:
     rgb = restless_person(25)
-    found = estimate.estimate(PairFlows.of(rgb, Dis().load()))
-    assert found.flags == ("static_camera",)
-    angles = [np.degrees(np.arccos(np.clip((np.trace(pose[:3, :3]) - 1) / 2, -1, 1))) for pose in found.world_from_cam]
-    assert max(angles) < 0.5
-    assert not found.world_from_cam[:, :3, 3].any()
+    clip = AnnotatedClip(id="person", rgb=rgb, fps=8.0, source="person", frames=np.arange(25))
+    cameras = label(clip, until="camera_flags").cameras
+    assert cameras.flags == ("static_camera",)
+    assert (cameras.world_from_cam == np.eye(4)).all()
 
 
 @pytest.mark.parametrize(("travel_px", "steady_camera"), [(0.0, True), (2.0, False)])
 def test_a_background_is_steady_if_its_border_stays_in_place(travel_px: float, steady_camera: bool) -> None:
     frames = restless_person(25, travel_px)[::3]
-    often, border_share = steady.background(frames, NODES, GRID)
+    often, border_share = steady.background(frames, POINTS, GRID)
     assert (border_share > steady.MIN_BORDER_SHARE) is steady_camera
     assert often.reshape(GRID)[4:, 6:14].mean() < 0.2

@@ -9,29 +9,22 @@ import pytest
 import scene
 import torch
 
-from annotate.cameras import focal, keyframes
-from annotate.cameras.flow_ba import FlowBA
-from annotate.flow.dis import Dis
-from shared.clip import AnnotatedClip, Cameras, RawDepth
+from annotate.cameras import keyframes
+from shared.clip import AnnotatedClip, Cameras, Instances, RawDepth
+from tests.labeling import bare, label, rotation_deg
 
 SMALL = {"frames": 12, "height": 120, "width": 160, "focal": 150.0}
 
 
-def bare(clip: AnnotatedClip) -> AnnotatedClip:
-    """Only the pixels."""
-    return AnnotatedClip(id=clip.id, rgb=clip.rgb, fps=clip.fps, source=clip.source, frames=clip.frames)
+def labeled(clip: AnnotatedClip, *options: str, **given: object) -> Cameras:
+    """From the frames, and from these labels."""
+    return label(bare(clip, **given), *options, until="camera_flags").cameras
 
 
-def labeled(clip: AnnotatedClip, config: FlowBA | None = None) -> Cameras:
-    cameras = (config or FlowBA()).load()(bare(clip), Dis().load()).cameras
-    assert cameras is not None
-    return cameras
-
-
-def turn_deg(a: np.ndarray, b: np.ndarray) -> np.ndarray:
-    """Angles between rotations."""
-    trace = (a[:, :3, :3].mT @ b[:, :3, :3]).trace(axis1=1, axis2=2)
-    return np.degrees(np.arccos(np.clip((trace - 1) / 2, -1, 1)))
+def network(clip: AnnotatedClip, focal_px: float | None = None) -> RawDepth:
+    """The depth of the first and the last frame, compressed and in other units, as a network might give it."""
+    z = clip.depth.z[[0, -1]] ** 0.8 * np.float32([2, 3])[:, None, None]
+    return RawDepth.of_frames(z, [0, len(clip.rgb) - 1], len(clip.rgb), metric=False, source="net", focal_px=focal_px)
 
 
 def off_path(found: Cameras, truth: Cameras) -> float:
@@ -50,8 +43,8 @@ def test_texture_is_a_share_where_rounding_makes_eigenvalues_negative() -> None:
     assert 0 <= strength.min() <= strength.max() <= 1
 
 
-@pytest.mark.release  # small pictures do not show it
-def test_a_mover_before_a_long_lens_does_not_bend_the_end_of_the_path() -> None:
+@pytest.mark.release  # small frames do not show it
+def test_a_object_before_a_long_lens_does_not_bend_the_end_of_the_path() -> None:
     clip = scene.clip("orbit", focal=430.0)
     cameras = labeled(clip)
     assert cameras.degenerate is None
@@ -65,44 +58,73 @@ def test_a_still_camera_is_called_still() -> None:
     assert cameras.focal_source == "prior"
 
 
-def test_a_turning_camera_has_rotations_and_no_translation() -> None:
+def test_a_rotating_camera_has_rotations_and_no_translation() -> None:
     truth = scene.clip("pure_rotation", **SMALL)
     cameras = labeled(truth)
     assert truth.cameras is not None
     assert cameras.degenerate is not None
     assert "rotation_only" in cameras.degenerate
     assert not cameras.world_from_cam[:, :3, 3].any()
-    known = labeled(truth, FlowBA(horizontal_fov_deg=math.degrees(2 * math.atan(80 / 150))))
+    known = labeled(truth, f"cameras.horizontal_fov_deg={math.degrees(2 * math.atan(80 / 150))}")
     assert known.focal_source == "given"
     assert known.intrinsics[0, 0] == pytest.approx(150)
-    assert turn_deg(known.world_from_cam, truth.cameras.world_from_cam).max() < 0.15
+    assert rotation_deg(known.world_from_cam, truth.cameras.world_from_cam).max() < 0.15
 
 
-def test_a_plane_leaves_the_focal_length_in_doubt() -> None:
-    def scores(kind: str) -> tuple[str, float]:
-        found = FlowBA().load()(bare(scene.clip(kind, **SMALL)), Dis().load())
-        assert found.cameras is not None
-        return found.cameras.degenerate or "", found.scores["cameras_plane_share"]
+def test_from_a_networks_depth_a_small_translation_is_estimated(monkeypatch: pytest.MonkeyPatch) -> None:
+    """So small that flow alone takes it for a rotation. There is one start."""
+    world = scene.build("pure_rotation", seed=0, **SMALL)
+    poses = world.stage_from_cam.copy()
+    poses[:, 0, 3] = np.linspace(0, 0.06, len(poses))
+    truth = scene.clip("pure_rotation", **SMALL)
+    truth = truth.with_(rgb=scene.render(replace(world, stage_from_cam=poses), 120, 160))
+    assert not labeled(truth).world_from_cam[:, :3, 3].any()
+    monkeypatch.delattr("annotate.cameras.search.search")
+    found = labeled(truth, raw_depth=network(truth, focal_px=150.0)).world_from_cam[-1, :3, 3]
+    true = poses[0, :3, :3].T @ (poses[-1, :3, 3] - poses[0, :3, 3])
+    assert found @ true > 0.8 * np.linalg.norm(found) * np.linalg.norm(true) > 0
 
-    flags, share = scores("planar")
-    assert "focal_weak" in flags.split(",")
-    assert share > 0.9
-    assert scores("orbit")[1] < 0.8
+
+def test_instances_that_can_move_do_not_count_even_if_they_are_most_of_the_frame() -> None:
+    truth = scene.clip("follow", frames=12, height=120, width=160, focal=400.0)
+    assert truth.motion.dynamic.mean() > 0.55
+    masks = Instances(ids=truth.motion.instances, source="truth")
+    known = {"raw_depth": network(truth), "known_intrinsics": truth.cameras.intrinsics[0]}
+    masked, unmasked = (labeled(truth, **known, **more) for more in ({"instances": masks}, {}))
+    assert off_path(masked, truth.cameras) < 0.1
+    assert not unmasked.world_from_cam[:, :3, 3].any() or off_path(unmasked, truth.cameras) > 0.3
 
 
-@pytest.mark.parametrize(("width", "source"), [(0.01, "self_calibrated"), (0.08, "network")])
-def test_a_networks_focal_length_is_taken_where_flow_holds_it_but_weakly(
-    width: float, source: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """`width`: of the cost's valley. No small scene has a wide one that still holds."""
-    lift = 0.01 * focal.PUSH**2 / width**2
-    valley = focal.Profile(here=0.5, below=0.5 + lift, above=0.5 + lift, noise_ratio=1.0)
-    monkeypatch.setattr(focal, "profile", lambda *_: valley)
-    clip = bare(scene.clip("orbit", **SMALL))
-    depth = RawDepth.of_frames(np.ones((1, 120, 160), np.float32), [0], 12, metric=False, source="net", focal_px=160.0)
-    cameras = FlowBA().load()(clip.with_(depth=depth), Dis().load()).cameras
-    assert cameras.focal_source == source
-    assert (cameras.intrinsics[0, 0] == pytest.approx(160)) == (source == "network")
+def test_an_overlay_does_not_hold_the_camera_still() -> None:
+    truth, overlay = scene.clip("orbit", **SMALL), np.zeros((12, 120, 160), bool)
+    overlay[:, 100:] = True
+    covered = truth.with_(rgb=np.where(overlay[..., None], truth.rgb[0], truth.rgb))
+    assert labeled(covered).flags == ("static_camera",)
+    assert off_path(labeled(covered, overlay=overlay), truth.cameras) < 0.03
+
+
+def test_known_intrinsics_may_be_off_center() -> None:
+    truth = scene.clip("orbit", **SMALL)
+    cropped = AnnotatedClip(id="crop", rgb=truth.rgb[:, 20:, 40:].copy(), fps=8.0, source="crop", frames=truth.frames)
+    known = truth.cameras.intrinsics[0] - (0, 0, 40, 20)
+    cameras = labeled(cropped, known_intrinsics=known)
+    assert (cameras.intrinsics == known).all()
+    assert rotation_deg(cameras.world_from_cam, truth.cameras.world_from_cam).max() < 0.3
+    assert off_path(cameras, truth.cameras) < 0.03
+
+
+@pytest.mark.parametrize(
+    ("kind", "poses_of", "flag"),
+    [("static", "static", "static_camera"), ("pure_rotation", "pure_rotation", "rotation_only"), ("orbit", "orbit", None),
+     ("orbit", "handheld", "poor_fit")],
+)  # fmt: skip
+def test_cameras_of_another_model_get_the_same_flags(kind: str, poses_of: str, flag: str | None) -> None:
+    poses = scene.clip(poses_of, **SMALL).cameras.world_from_cam.copy()
+    poses[:, :3, 3] += np.random.default_rng(0).normal(0, 1e-4, (len(poses), 3))
+    truth = scene.clip(kind, **SMALL)
+    theirs = replace(truth.cameras, world_from_cam=poses, source="external")
+    found = label(bare(truth), until="camera_flags", cameras=lambda clip, flow: clip.with_(cameras=theirs)).cameras
+    assert flag in found.flags if flag else not found.flags, found.flags
 
 
 def test_one_frame_is_a_still_camera() -> None:
@@ -125,13 +147,8 @@ def test_a_blank_clip_does_not_crash() -> None:
     assert labeled(clip).degenerate == "static_camera"
 
 
-def test_truth_is_kept() -> None:
-    clip = scene.tiny()
-    assert FlowBA().load()(clip, Dis().load()) is clip
-
-
-def test_a_large_mover_that_keeps_pace_before_a_long_lens() -> None:
-    """It fills a third of the picture and stands still in it, so it outvotes the room wherever only turns are looked for."""
+def test_a_large_object_that_keeps_pace_before_a_long_lens() -> None:
+    """It fills a third of the frame and stands still in it, so it outvotes the room wherever only rotations are looked for."""
     truth = scene.clip("follow", frames=33, height=120, width=160, focal=215.0)
     assert truth.cameras is not None
     cameras = labeled(truth)
@@ -147,22 +164,12 @@ def test_orbit_at_any_size() -> None:
     cameras = labeled(truth)
     assert cameras.degenerate is None
     assert cameras.intrinsics[0, 0] == pytest.approx(225, rel=0.06)
-    assert turn_deg(cameras.world_from_cam, truth.cameras.world_from_cam).max() < 0.8
+    assert rotation_deg(cameras.world_from_cam, truth.cameras.world_from_cam).max() < 0.8
     assert off_path(cameras, truth.cameras) < 0.02
     twice = np.stack([cv2.resize(frame, (480, 360), interpolation=cv2.INTER_CUBIC) for frame in truth.rgb])
-    large = labeled(replace(bare(truth), rgb=twice), FlowBA(long_side_px=240))
+    large = labeled(replace(bare(truth), rgb=twice), "cameras.long_side_px=240")
     assert large.intrinsics[0, 0] == pytest.approx(2 * cameras.intrinsics[0, 0], rel=0.03)
     assert large.intrinsics[0, 2:].tolist() == [240, 180]
-
-
-def test_a_lens_that_bends_lines_leaves_the_focal_length_in_doubt() -> None:
-    """A pinhole fits what a barrel shows closely, with a focal length that is half as long again."""
-    truth = scene.clip("orbit", frames=16, height=180, width=240, focal=225.0)
-    u, v = scene.centers(180, 240) - np.array([120, 90])[:, None, None]
-    stretch = 1 + 0.12 * (u**2 + v**2) / 120**2
-    at = (u * stretch + 119.5).astype(np.float32), (v * stretch + 89.5).astype(np.float32)
-    seen = np.stack([cv2.remap(frame, *at, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REFLECT) for frame in truth.rgb])
-    assert labeled(replace(bare(truth), rgb=seen)).degenerate == "focal_weak"
 
 
 def test_frames_are_compared_with_keyframes_around_them() -> None:

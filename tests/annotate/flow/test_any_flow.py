@@ -7,22 +7,19 @@ import pytest
 import scene
 
 from annotate.annotator import FlowModel, PairFlow, Start
-from annotate.cameras import degenerate
-from annotate.cameras.flow_ba import FlowBA
-from annotate.depth.multiview import Multiview
-from annotate.flow import slots as flow_slots
+from annotate.cameras.flags import IN_DOUBT, WITHOUT_PARALLAX
 from annotate.flow.dis import Dis
-from annotate.flow.pairs import PairFlows
 from annotate.flow.sea_raft import Loaded, SeaRaft
-from annotate.motion.options import Motion
 from annotate.networks.sea_raft import SeaRAFT
 from shared import members
 from shared.clip import AnnotatedClip
 from shared.store import Store
 from tests import filling
+from tests.labeling import label
 
 FLAGS = {
     "static_camera", "rotation_only", "low_parallax", "focal_weak", "poor_fit", "dynamic_dominated", "flow_unreliable",
+    "depth_ambiguous",
 }  # fmt: skip
 
 
@@ -48,11 +45,7 @@ def labeled(model: FlowModel) -> AnnotatedClip:
     truth = scene.clip("orbit", frames=9, height=128, width=160, focal=150.0)
     frames = truth.frames[::2]  # few, for the network's sake, and yet far apart
     clip = AnnotatedClip(id="any", rgb=truth.rgb[frames], fps=truth.fps / 2, source=truth.source, frames=frames)
-    flow = PairFlows.of(clip.rgb, model)
-    clip = flow_slots.fill_flow(clip, flow)
-    for annotate in (FlowBA().load(), Multiview().load(), Motion().load()):
-        clip = annotate(clip, flow)
-    return clip
+    return label(clip, flow=model)
 
 
 @pytest.fixture(scope="module")
@@ -86,10 +79,8 @@ def test_accuracy_is_what_changes(pair: tuple[AnnotatedClip, AnnotatedClip]) -> 
     classical, neural = pair
     assert classical.cameras is not None
     assert neural.cameras is not None
-    assert not degenerate.is_unusable(classical.cameras.degenerate)
-    assert degenerate.is_unusable(
-        neural.cameras.degenerate
-    )  # flow by weights that know nothing must not pass for cameras
+    assert IN_DOUBT.isdisjoint(classical.cameras.flags)
+    assert not (IN_DOUBT | WITHOUT_PARALLAX).isdisjoint(neural.cameras.flags)  # flow by random weights gives no cameras
 
 
 def test_few_searches_are_made_and_none_twice(pair: tuple[AnnotatedClip, AnnotatedClip]) -> None:

@@ -61,8 +61,10 @@ def test_cameras_and_depth_read_flow_to_hundredths_of_a_pixel(shifted: np.ndarra
 
     light = np.array([1, 0.8, 0.9, 0.7])[:, None, None, None]
     pairs = PairFlows((shifted * light).astype(np.uint8), Inexact())
-    for long_side_nodes, frames in ((20, [0, 1]), (20, [3, 1]), (100, [0, 2])):  # cameras and depth
-        flow, _, _ = pairs.at_nodes(np.array([frames]), keyframes.node_grid(pairs.size, long_side_nodes)[1], exact=True)
+    for long_side_points, frames in ((20, [0, 1]), (20, [3, 1]), (100, [0, 2])):  # cameras and depth
+        flow, _, _ = pairs.at_points(
+            np.array([frames]), keyframes.point_grid(pairs.size, long_side_points)[1], exact=True
+        )
         expected = (frames[1] - frames[0]) * np.array([3, -2])
         assert np.abs(np.median(flow[0].numpy(), axis=0) - expected).max() < 0.02
 

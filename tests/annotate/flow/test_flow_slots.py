@@ -3,8 +3,10 @@
 import numpy as np
 
 from annotate.annotator import PairFlow
+from annotate.flow.dis import Dis
 from annotate.flow.slots import fill_flow
 from shared.clip import AnnotatedClip
+from tests import scene
 
 
 class Numbered:
@@ -52,3 +54,22 @@ def test_short_clips_have_empty_slots():
     alone = fill_flow(clip_of(1), Numbered())
     assert alone.flow.forward.shape == alone.key_flow.backward.shape == (0, 2, 3, 2)
     assert fill_flow(clip_of(3), Numbered()).key_flow.forward.shape == (0, 2, 3, 2)
+
+
+def test_flow_slots_hold_both_ways_and_both_strides() -> None:
+    clip = scene.tiny(frames=10)
+    bare = AnnotatedClip(id=clip.id, rgb=clip.rgb, fps=clip.fps, source=clip.source, frames=clip.frames)
+    filled = fill_flow(bare, Dis().load())
+    assert filled.flow is not None
+    assert filled.key_flow is not None
+    assert filled.flow.forward.shape == (9, 48, 64, 2)
+    assert filled.key_flow.forward.shape == (2, 48, 64, 2)
+    direct = Dis().load()(clip.rgb, np.array([(8, 4)])).flow[0]
+    assert (filled.key_flow.backward[1] == direct).all()
+    assert fill_flow(filled, Dis().load()).flow is filled.flow
+
+
+def test_a_clip_of_one_frame_has_no_flow() -> None:
+    clip = scene.tiny(frames=2)
+    one = AnnotatedClip(id="one", rgb=clip.rgb[:1], fps=8.0, source="x", frames=clip.frames[:1])
+    assert fill_flow(one, Dis().load()).flow is not None

@@ -1,0 +1,25 @@
+"""The stage that says whether cameras of any source are degenerate, or do not fit the flow."""
+
+from annotate.annotator import Annotate
+from annotate.stage import Stage
+
+WITHOUT_PARALLAX = frozenset({"static_camera", "rotation_only"})
+IN_DOUBT = frozenset({"poor_fit", "flow_unreliable", "depth_ambiguous"})
+"""With flags of either kind, triangulation gives no depth."""
+
+
+def _load() -> Annotate:
+    from annotate.cameras.diagnosis import with_flags  # not at the top: it imports torch, which a plan does not need
+
+    return with_flags
+
+
+FLAGS = Stage(
+    name="camera_flags",
+    kind="flow",
+    load=_load,
+    provides=("camera_flags",),
+    requires=("flow", "cameras"),
+    uses=("instances",),
+    is_fallback=True,
+)

@@ -1,0 +1,94 @@
+"""What a clip shows of its cameras: keyframes, the flow between them at grid points, and how much each grid point counts."""
+
+from dataclasses import dataclass, replace
+from functools import cached_property
+
+import cv2
+import numpy as np
+import torch
+from jaxtyping import Float, Float32, Int64
+from torch import Tensor
+
+from annotate.annotator import FlowModel
+from annotate.cameras import degenerate, keyframes
+from annotate.cameras.bundle import Problem
+from annotate.flow import warping
+from annotate.flow.pairs import PairFlows
+from shared.clip import AnnotatedClip
+
+LONG_SIDE_PX = 384
+"""The working size at which thresholds in pixels hold. Stages that use the same size share their flow."""
+COARSE, FINE = 20, 40
+"""Grid points along the long side."""
+MOVABLE_WEIGHT = 0.003
+"""Of instances that can move. It is not 0, because they may be all that a frame shows."""
+SMEAR_PX = 6
+"""How far flow spreads the motion of an object or an overlay beyond its mask."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Views:
+    """Everything is in pixels of `pairs`."""
+
+    pairs: PairFlows
+    weight: Float32[np.ndarray, "T h w"] | None = None
+    """How much each pixel counts, 0 to 1; None: all alike."""
+    prior: Float32[np.ndarray, "T h2 w2"] | None = None
+    """A network's inverse depth; 0 where it is not known."""
+    known_intrinsics: Float[np.ndarray, "*frames 4"] | None = None
+    """Of the clip or of each frame. Bundle adjustment models one centered camera, to which the measurements are then moved."""
+    device: str = "cpu"
+
+    @classmethod
+    def of(cls, clip: AnnotatedClip, flow: FlowModel, long_side_px: int, device: str = "cpu") -> "Views":
+        """Without its overlays and with little weight on what can move."""
+        pairs = PairFlows.of(clip.rgb, flow).at_most(long_side_px)
+        movable = clip.motion.dynamic if clip.motion else clip.instances.ids > 0 if clip.instances else None
+        weight, kernel = None, np.ones((2 * SMEAR_PX + 1,) * 2, np.uint8)
+        for masks, inside in ((movable, MOVABLE_WEIGHT), (clip.overlay, 0.0)):
+            if masks is not None and masks.any():
+                grown = np.stack(
+                    [cv2.dilate(one.view(np.uint8), kernel) for one in warping.resized_mask(masks, pairs.size)]
+                )
+                weight = np.where(grown, np.float32(inside), np.float32(1) if weight is None else weight)
+        return cls(pairs=pairs, weight=weight, device=device)
+
+    @property
+    def long_side(self) -> int:
+        return max(self.pairs.size)
+
+    @cached_property
+    def keys(self) -> list[int]:
+        """The frame numbers of the keyframes."""
+        return keyframes.of_clip(self.pairs)
+
+    @cached_property
+    def edges(self) -> Int64[np.ndarray, "E 2"]:
+        return keyframes.edges(self.pairs, self.keys)
+
+    @cached_property
+    def coarse(self) -> Problem:
+        return self.problem(self.keys, self.edges, COARSE)
+
+    @cached_property
+    def far(self) -> Problem:
+        """The coarse problem's edges between keyframes at least 2 apart: solutions are judged by them."""
+        return self.coarse.only(degenerate.far(self.coarse))
+
+    def problem(self, frames: list[int], edges: Int64[np.ndarray, "E 2"], long_side_points: int) -> Problem:
+        """The measurements of these edges, which index `frames`."""
+        problem = keyframes.make_problem(self.pairs, frames, edges, long_side_points, self.known_intrinsics)
+        if self.weight is not None:
+            weight = self.at_points(self.weight, frames, problem)
+            problem = replace(problem, weight=problem.weight * weight[problem.edges[:, 0]])
+        if self.prior is not None:
+            problem = replace(problem, prior=self.at_points(self.prior, frames, problem))
+        return problem.to(self.device)
+
+    def at_points(
+        self, maps: Float32[np.ndarray, "T h w"], frames: list[int], problem: Problem
+    ) -> Float[Tensor, "K N"]:
+        """The values of maps of any size at the grid points."""
+        scale = np.array(maps.shape[:0:-1]) / self.pairs.size[::-1]
+        column, row = (problem.points.cpu().numpy() * scale).astype(int).T
+        return torch.from_numpy(maps[np.array(frames)[:, None], row, column])

@@ -1,0 +1,110 @@
+"""Follows pixels through the flow of adjacent frames, to carry masks and depth from some frames to the others.
+
+Coordinates here are array indices, as OpenCV reads them: the first pixel's center is at 0.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import pairwise
+
+import cv2
+import numpy as np
+from jaxtyping import Float32
+
+from annotate.flow.pairs import read
+from shared.clip import Flow
+
+Coordinates = tuple[Float32[np.ndarray, "*any"], Float32[np.ndarray, "*any"]]
+"""Columns and rows, in two dimensions."""
+Trust = Float32[np.ndarray, "*any"]
+"""0 to 1: how well forward and backward flow agree all along a track. 0 where it leaves the frame."""
+
+
+def evenly_spaced(num_frames: int, every: int) -> list[int]:
+    """The first frame, the last one, and frames at most `every` apart between them."""
+    count = max(2, -(-(num_frames - 1) // every) + 1) if num_frames > 1 else 1
+    return np.linspace(0, num_frames - 1, count).round().astype(int).tolist()
+
+
+def size_within(size: Sequence[int], num_pixels: int) -> tuple[int, int]:
+    """Height and width of the same shape with at most about so many pixels."""
+    scale = min(1.0, (num_pixels / (size[0] * size[1])) ** 0.5)
+    return round(scale * size[0]), round(scale * size[1])
+
+
+def resized(images: np.ndarray, size: Sequence[int], how: int = cv2.INTER_AREA) -> np.ndarray:
+    """Every image of a stack at this height and width."""
+    if images.shape[1:3] == tuple(size):
+        return images
+    out = np.empty((len(images), *size, *images.shape[3:]), images.dtype)
+    for t, image in enumerate(images):
+        out[t] = cv2.resize(image, (size[1], size[0]), interpolation=how)
+    return out
+
+
+def resized_mask(masks: np.ndarray, size: Sequence[int]) -> np.ndarray:
+    """The same for masks and IDs, by the nearest pixel."""
+    numbers = masks.view(np.uint8) if masks.dtype == bool else masks
+    return resized(numbers, size, cv2.INTER_NEAREST_EXACT).view(masks.dtype)
+
+
+def reduced(flow: Flow, size: tuple[int, int]) -> Flow:
+    """The flow on a smaller grid, in pixels of that grid."""
+    if size == flow.forward.shape[1:3]:
+        return flow
+    scale = np.array((size[1] / flow.forward.shape[2], size[0] / flow.forward.shape[1]), np.float32)
+    forward, backward = (resized(fields, size) * scale for fields in (flow.forward, flow.backward))
+    return replace(flow, forward=forward, backward=backward, uncertainty=None)
+
+
+def pixel_grid(size: Sequence[int]) -> Coordinates:
+    v, u = np.mgrid[: size[0], : size[1]].astype(np.float32)
+    return u, v
+
+
+def moved(flow: Flow, t: int, sign: int, at: Coordinates) -> Coordinates:
+    """Where these points of frame t are in frame t + sign."""
+    step = read(flow.forward[t] if sign > 0 else flow.backward[t - 1], *at)
+    return at[0] + step[..., 0], at[1] + step[..., 1]
+
+
+def followed(flow: Flow, t: int, sign: int, at: Coordinates) -> tuple[Coordinates, Trust]:
+    """The same, and how well the flow back leads to where they began."""
+    u, v = moved(flow, t, sign, at)
+    back, (height, width) = moved(flow, t + sign, -sign, (u, v)), flow.forward.shape[1:3]
+    error, length = ((x - at[0]) ** 2 + (y - at[1]) ** 2 for x, y in (back, (u, v)))
+    inside = (u > -0.5) & (u < width - 0.5) & (v > -0.5) & (v < height - 0.5)
+    return (u, v), inside * np.exp(-error / (0.5 + 0.01 * length))
+
+
+def origins(flow: Flow, start: int, end: int) -> Iterator[tuple[int, Coordinates, Trust]]:
+    """Each frame after `start` up to and including `end`, in either direction, and where `start` shows its pixels."""
+    sign, grid = 1 if end > start else -1, pixel_grid(flow.forward.shape[1:3])
+    tracks = np.dstack((*grid, np.ones_like(grid[0])))
+    for t in range(start + sign, end + sign, sign):
+        before, agrees = followed(flow, t, -sign, grid)
+        tracks = read(tracks, *before)
+        tracks[..., 2] *= agrees
+        u, v, trust = cv2.split(tracks)
+        yield t, (u, v), trust
+
+
+def from_both_sides(
+    flow: Flow, frames: Sequence[int]
+) -> Iterator[tuple[int, list[tuple[int, float, Coordinates, Trust]]]]:
+    """Each frame between these, with the one of them before it and the one after it.
+
+    Of each side: its number, its share in a linear interpolation, and the frame's `origins` there.
+    """
+    for first, last in pairwise(frames):
+        if last - first > 1:
+            after = {t: found for t, *found in origins(flow, last, first + 1)}
+            for t, *before in origins(flow, first, last - 1):
+                share = (t - first) / (last - first)
+                yield t, [(first, 1 - share, *before), (last, share, *after.pop(t))]  # pyright: ignore[reportReturnType]
+
+
+def nearest_values(image: np.ndarray, at: Coordinates) -> np.ndarray:
+    """The values of the nearest pixels, unmixed."""
+    values = cv2.remap(image.astype(np.float32), *at, cv2.INTER_NEAREST, borderMode=cv2.BORDER_REPLICATE)
+    return values.astype(image.dtype)

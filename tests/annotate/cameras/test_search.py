@@ -1,0 +1,123 @@
+"""Which of several solutions is believed, and what is tried where a moving object was taken for the room."""
+
+import math
+from dataclasses import replace
+
+import numpy as np
+import pytest
+import torch
+
+from annotate.cameras import bundle, estimate, keyframes, search, start
+from annotate.cameras.bundle import Fit, Problem, Solve, State
+from annotate.cameras.focal import Focal
+from annotate.cameras.search import Solution
+from annotate.cameras.views import COARSE
+from tests.labeling import rotation_deg
+
+SIZE, KEYS = (240, 320), 6
+
+
+def way(per_key_m: tuple[float, float, float], yaw_deg: float, seed: int) -> State:
+    """Keyframes along a line, turning, before a bumpy surface at about 1."""
+    grid, points = keyframes.point_grid(SIZE, COARSE)
+    k = torch.arange(KEYS, dtype=torch.float64)[:, None]
+    turn = bundle.rotate(math.radians(yaw_deg) * k * torch.tensor([[0.3, 1.0, 0.1]], dtype=torch.float64))
+    rough = torch.rand(KEYS, len(points), dtype=torch.float64, generator=torch.Generator().manual_seed(seed))
+    d = bundle.neighbor_mean(0.2 + 1.6 * rough.float(), grid)
+    return State(
+        rotation=turn,
+        translation=k * torch.tensor([per_key_m], dtype=torch.float64),
+        inverse_depth=d / d.median(),
+        log_focal=torch.tensor(300.0, dtype=torch.float64).log(),
+    )
+
+
+@pytest.fixture
+def room() -> State:
+    return way((-0.06, 0.01, -0.01), 0.8, seed=0)
+
+
+@pytest.fixture
+def moving() -> State:
+    return way((0.03, 0.05, -0.05), -0.6, seed=1)
+
+
+@pytest.fixture
+def problem(room: State, moving: State) -> Problem:
+    """The room, and a moving object over the right 40 % of the frame."""
+    grid, points = keyframes.point_grid(SIZE, COARSE)
+    edges = np.array([(a, b) for a in range(KEYS) for b in range(KEYS) if 1 <= abs(a - b) <= 3], np.int64)
+    blank = torch.zeros(len(edges), len(points), 2)
+    problem = Problem(
+        points=points,
+        grid=grid,
+        edges=torch.from_numpy(edges),
+        target=blank,
+        weight=torch.ones(blank.shape[:2]),
+        size=SIZE,
+    )
+    seen, other = (-bundle.predict(problem, state)[0].mT for state in (room, moving))
+    target = torch.where((points[:, 0] > 0.6 * SIZE[1])[:, None], other, seen)
+    return replace(problem, target=target)
+
+
+GUESS = Focal.known(None, None, max(SIZE))
+
+
+def solution(problem: Problem, state: State, sigma_px: float = 0.15) -> Solution:
+    return Solution.of(problem, state, Fit(sigma_px=sigma_px))
+
+
+def test_a_poor_fit_does_not_forgive_itself(problem: Problem, room: State, moving: State) -> None:
+    poor = solution(problem, replace(room, translation=0.95 * room.translation), sigma_px=4.0)
+    small, good = solution(problem, moving), solution(problem, room)
+    assert search.area(problem, poor.static) > search.area(problem, small.static)
+    assert search.largest(problem, [poor, small]) is small
+    assert search.largest(problem, [small, poor, good]) is good
+
+
+def assert_is_the_room(problem: Problem, found: Solution, room: State) -> None:
+    assert search.area(problem, found.static) == pytest.approx(0.6, abs=0.1)
+    pose, truth = (estimate.world_from_cam(s.cam_from_world().numpy()) for s in (found.state, room))
+    assert rotation_deg(pose, truth).max() < 0.1
+    ahead, true_ahead = (p[1:, :3, 3] / np.linalg.norm(p[1:, :3, 3], axis=1, keepdims=True) for p in (pose, truth))
+    assert (ahead * true_ahead).sum(1).min() > 0.999
+
+
+def test_behind_a_moving_object_the_room_is_found(problem: Problem, room: State, moving: State) -> None:
+    of_object = solution(problem, moving)
+    assert search.area(problem, of_object.static) == pytest.approx(0.4, abs=0.1)
+    assert_is_the_room(problem, search.largest(problem, [of_object, *search.of_parts(problem, of_object, GUESS)]), room)
+
+
+def test_what_moves_least_is_tried_too(problem: Problem, room: State) -> None:
+    """Nothing of the room is among the room's outliers."""
+    found = search.largest(problem, search.of_parts(problem, solution(problem, room), GUESS))
+    assert_is_the_room(problem, found, room)
+
+
+@pytest.mark.parametrize("axis", [1, 0], ids=["ground", "wall"])
+def test_a_scene_that_is_inside_out_is_turned_back_or_flagged(problem: Problem, axis: int) -> None:
+    """Through a long lens, a surface that comes nearer flows almost as one that recedes does. Only ground has a known side."""
+    true = way((-0.003, 0.0, 0.0), 0.03, seed=0)
+    ground = (0.5 + problem.points[:, axis] / SIZE[1 - axis] + 0.3 * true.inverse_depth) / 1.3
+    true = replace(true, inverse_depth=ground, log_focal=true.log_focal + math.log(12))
+    noise = 0.2 * torch.randn(problem.target.shape, generator=torch.Generator().manual_seed(0))
+    problem = replace(problem, target=problem.target - bundle.predict(problem, true)[0].mT + noise)
+    lens = Focal.known(true.focal, None, max(SIZE))
+    mirrored = Solution.of(problem, *start.from_depth(problem, 2 - ground, true.focal))
+    mirrored = search.settled(problem, mirrored, lens)
+    assert np.corrcoef(mirrored.state.inverse_depth.flatten(), ground.flatten())[0, 1] < -0.5
+    found, is_ambiguous = search.unmirrored(problem, mirrored, lens)
+    assert is_ambiguous == (axis == 0)
+    assert is_ambiguous or np.corrcoef(found.state.inverse_depth.flatten(), ground.flatten())[0, 1] > 0.9
+
+
+@pytest.mark.parametrize(("yaw_deg", "source"), [(2.0, "self_calibrated"), (0.0, "network")])
+def test_the_focal_length_is_frozen_where_it_is_not_observable(problem: Problem, yaw_deg: float, source: str) -> None:
+    """A camera that only translates fits any focal length."""
+    true = way((-0.06, 0.01, -0.01), yaw_deg, seed=0)
+    problem = replace(problem, target=problem.target - bundle.predict(problem, true)[0].mT)
+    state, _, found = Focal.known(None, 330.0, max(SIZE)).solve(problem, true, Solve(iterations=12))
+    assert found.source == source
+    assert state.focal == pytest.approx(300 if yaw_deg else 330, rel=0.02 if yaw_deg else 1e-6)
