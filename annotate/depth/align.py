@@ -1,109 +1,159 @@
-"""The step that brings a clip's depth and cameras into one world and one unit. It runs once, after both and before scene flow.
-
-Annotators of depth give what they know (`RawDepth`): z, where it is valid, and whether it is in meters. Later steps only read what
-is decided here.
-"""
+"""Brings a clip's raw depth and its cameras into one unit, and corrects a network's depth by the geometry."""
 
 from dataclasses import replace
 
+import cv2
 import numpy as np
-from jaxtyping import Int32
+import torch
+from jaxtyping import Bool, Float32
 
 from annotate.annotator import FlowModel
-from annotate.cameras import degenerate
-from annotate.depth import between, scale, triangulate
-from annotate.depth.correct import corrected
+from annotate.cameras.views import LONG_SIDE_PX
+from annotate.depth import between, correction
+from annotate.depth.triangulate import Triangulation, triangulate
+from annotate.flow import warping
 from annotate.flow.pairs import PairFlows
-from shared.clip import AnnotatedClip, Cameras, Depth, Motion, RawDepth
+from shared import camera
+from shared.align import lad_scale_shift
+from shared.clip import AnnotatedClip, Cameras, Depth, RawDepth
 
-LONG_SIDE_PX = 384
-"""Size at which the rigid world is tested; the cameras' setting gives it the same flows."""
+SPACING_PX = 4
+"""Of the grid on which depth is compared with triangulation, at the cameras' working size."""
+CERTAIN = 0.1
+"""The relative standard deviation up to which a triangulated point may serve to fit a scale."""
+MIN_POINTS = 100
+"""Fewer such points give no scale."""
 
 
 def align(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
-    """The clip with depth and translations in one unit.
+    """The clip with `depth` in the unit of the camera translations, and without depth under its overlays."""
+    raw, cameras = clip.raw_depth, clip.cameras
+    assert raw is not None
+    assert cameras is not None
+    scores = {} if raw.focal_px is None else {"depth_focal_px": raw.focal_px}
+    is_measured = raw.metric and cameras.metric and not raw.from_network
+    if raw.in_unit_of_cameras or is_measured or len(clip.rgb) < 2 or not raw.valid.any():
+        depth = _masked(raw.plain(), np.full(clip.shape, raw.inverse))
+    else:
+        pairs = PairFlows.of(clip.rgb, flow).at_most(LONG_SIDE_PX)
+        found = triangulate(pairs, cameras, clip.shape[1:], SPACING_PX)
+        if raw.metric and cameras.metric and certain(clip, found).sum() < MIN_POINTS:  # noise must not overrule meters
+            found = replace(found, precision=np.zeros_like(found.precision))
+        depth, log_unit, more = (_corrected if raw.from_network else _rescaled)(clip, raw, found)
+        depth, cameras = _in_one_unit(depth, cameras, log_unit)
+        scores |= more
+    depth = depth if clip.overlay is None else _masked(depth, clip.overlay)
+    return clip.with_(depth=depth, cameras=cameras, scores=scores)
 
-    Depth of a network is corrected frame by frame, and what moves is found on the way. Other depth, such as that of a data set,
-    keeps its shape: only its scale is compared.
-    """
-    depth = clip.raw_depth
-    assert depth is not None
-    assert clip.cameras is not None
-    if not depth.from_network:
-        return _scaled(clip.with_(depth=depth.plain()), depth.plain(), clip.cameras, flow)
-    scores = {} if depth.focal_px is None else {"depth_focal_px": depth.focal_px}
-    if depth.in_unit_of_cameras:
-        return clip.with_(depth=depth.plain(), scores=scores)
-    return _corrected(clip.with_(scores=scores), depth, clip.cameras, flow)
+
+def _masked(depth: Depth, invalid: Bool[np.ndarray, "T H W"]) -> Depth:
+    valid = depth.valid & ~invalid
+    confidence = None if depth.confidence is None else depth.confidence * valid
+    return replace(depth, z=depth.z * valid, valid=valid, confidence=confidence)
 
 
-def one_unit(metric: bool, cameras: Cameras, log_unit: float) -> tuple[Cameras, float]:
-    """The cameras, and what ln z has to lose. `log_unit` is ln of the depth's unit in the cameras'.
-
-    Metric depth lends its meters to cameras that have none; otherwise depth takes their unit.
-    """
-    if not metric or cameras.metric:
-        return cameras, log_unit
+def _in_one_unit(depth: Depth, cameras: Cameras, log_unit: float) -> tuple[Depth, Cameras]:
+    """From depth in the unit of the cameras. Metric depth makes both metric: `log_unit` is ln of meters per unit."""
+    if not depth.metric or cameras.metric:
+        return replace(depth, metric=cameras.metric), cameras
     world_from_cam = cameras.world_from_cam.copy()
     world_from_cam[:, :3, 3] *= np.exp(log_unit)
-    return replace(cameras, world_from_cam=world_from_cam, metric=True), 0.0
-
-
-def _scaled(clip: AnnotatedClip, depth: Depth, cameras: Cameras, flow: FlowModel) -> AnnotatedClip:
-    """By the median ratio of depth to what the cameras triangulate, if they can. The ratio and its spread become scores."""
-    blind = degenerate.is_unusable(cameras.degenerate) or len(clip.rgb) < 2
-    if blind or not depth.valid.any() or (depth.metric and cameras.metric):
-        return clip
-    ratios = scale.log_ratios(clip, PairFlows.of(clip.rgb, flow).at_most(LONG_SIDE_PX))
-    if len(ratios) < scale.ENOUGH:
-        return clip
-    middle = float(np.median(ratios))
-    scores = {"depth_scale": float(np.exp(middle)), "depth_scale_residual": float(np.median(np.abs(ratios - middle)))}
-    cameras, too_much = one_unit(depth.metric, cameras, middle)
-    z = (depth.z / np.exp(too_much)).astype(np.float32)
-    return clip.with_(depth=replace(depth, z=z, metric=cameras.metric), cameras=cameras, scores=scores)
-
-
-def _corrected(clip: AnnotatedClip, raw: RawDepth, cameras: Cameras, flow: FlowModel) -> AnnotatedClip:
-    """What flow contradicts after all corrections is unknown."""
-    if len(clip.rgb) < 2 or not raw.valid.any():
-        valid = raw.valid & (not raw.inverse)
-        return clip.with_(depth=replace(raw.plain(), z=np.where(valid, raw.z, np.float32(0)), valid=valid))
-    pairs = PairFlows.of(clip.rgb, flow).at_most(LONG_SIDE_PX)
-    find = triangulate.without_depth if degenerate.is_unusable(cameras.degenerate) else triangulate.dense
-    seen = find(pairs, cameras, clip.shape)
-    depth = _of_all_frames(raw, clip, seen)
-    if not depth.valid.any():
-        return clip.with_(depth=depth)
-    motion = clip.motion
-    assert motion is not None
-    still = depth.valid & ~motion.dynamic
-    log_z, unit = corrected(clip.with_(depth=depth), seen, still)
-    cameras, too_much = one_unit(depth.metric, cameras, unit)
-    z = np.exp(log_z - too_much)
-    parallax = bool(seen.valid.any())
-    valid = depth.valid & ~triangulate.doubtful(pairs, cameras, z, still & ~seen.valid, parallax=parallax)
-    z = np.where(valid, z, 0).astype(np.float32)
-    return clip.with_(
-        depth=Depth(from_network=True, z=z, valid=valid, metric=cameras.metric, source=depth.source),
-        cameras=cameras,
+    return replace(depth, z=depth.z * np.float32(np.exp(log_unit))), replace(
+        cameras, world_from_cam=world_from_cam, metric=True
     )
 
 
-def _of_all_frames(raw: RawDepth, clip: AnnotatedClip, seen: triangulate.Dense) -> Depth:
-    """z of every frame, from what the network said of those that it saw."""
+def certain(clip: AnnotatedClip, found: Triangulation, rel_sigma: float = CERTAIN) -> Bool[np.ndarray, "T h w"]:
+    """The static points whose inverse depth is well known."""
+    is_sharp = found.inverse_depth * np.sqrt(found.precision) > 1 / rel_sigma
+    return is_sharp & ~found.is_outlier & _static(clip, found.precision.shape[1:])
+
+
+def confidence(
+    rel_sigma: Float32[np.ndarray, "T h w"], valid: Bool[np.ndarray, "T H W"]
+) -> Float32[np.ndarray, "T H W"]:
+    """1 / (1 + σ / 0.1) at the size of the clip. It has 16 levels, so that it is cheap to store."""
+    levels = np.round(16 / (1 + rel_sigma / CERTAIN)).astype(np.float32) / 16
+    return warping.resized(levels, valid.shape[1:], cv2.INTER_NEAREST_EXACT) * valid
+
+
+def _static(clip: AnnotatedClip, grid: tuple[int, ...]) -> Bool[np.ndarray, "T h w"]:
+    """Grid points that have no dynamic pixel and no overlay in their cell or beside it."""
+    assert clip.motion is not None
+    excluded = clip.motion.dynamic if clip.overlay is None else clip.motion.dynamic | clip.overlay
+    cells = warping.resized(excluded.view(np.uint8) * np.uint8(255), grid)
+    return np.stack([cv2.dilate(one, np.ones((3, 3), np.uint8)) == 0 for one in cells])
+
+
+def _rescaled(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tuple[Depth, float, dict[str, float]]:
+    """Depth that keeps its shape, such as a dataset's: only its median ratio to triangulation is taken."""
+    z = warping.resized(raw.z, found.precision.shape[1:], cv2.INTER_NEAREST_EXACT)
+    ratios = np.log((z * found.inverse_depth)[certain(clip, found) & (z > 0)])
+    if len(ratios) < MIN_POINTS:
+        return raw.plain(), 0.0, {}
+    log_unit = float(np.median(ratios))
+    scores = {
+        "depth_scale": float(np.exp(log_unit)),
+        "depth_scale_residual": float(np.median(np.abs(ratios - log_unit))),
+    }
+    return replace(raw.plain(), z=raw.z / np.float32(np.exp(log_unit))), log_unit, scores
+
+
+def _corrected(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tuple[Depth, float, dict[str, float]]:
+    """A network's depth in all frames, corrected on the grid of the triangulation."""
+    assert clip.flow is not None
+    assert clip.cameras is not None
+    size, grid = clip.shape[1:], (found.precision.shape[1], found.precision.shape[2])
     frames = list(range(len(clip.rgb))) if raw.frames is None else list(raw.frames)
     z = raw.z[frames]
     if raw.inverse:
-        z = scale.from_parallax(z, frames, seen)
-    if raw.frames is not None:
-        assert clip.flow is not None
-        z = between.carried(z, frames, clip.flow, _things(clip.motion))
-    return replace(raw.plain(), z=z, valid=z > 0)
+        z = _from_relative(z, found.inverse_depth[frames], certain(clip, found)[frames])
+    if not z.any():
+        return _masked(raw.plain(), raw.valid), 0.0, {}
+    log_z = between.carried(between.without_ramps(between.log_depth(z)), frames, clip.flow, _dynamic_ids(clip))
+    coarse = warping.resized(log_z, grid, cv2.INTER_NEAREST_EXACT)
+    scene = correction.Scene(
+        triangulation=found,
+        static=_static(clip, grid),
+        flow=warping.reduced(clip.flow, grid),
+        world_from_cam=clip.cameras.world_from_cam,
+        intrinsics=camera.resized(clip.cameras.intrinsics, size, grid),
+    )
+    fused, sigma, log_unit = correction.corrected(coarse, scene)
+    change = np.nan_to_num(fused - coarse, nan=-log_unit)
+    z = np.nan_to_num(np.exp(log_z + warping.resized(change, size, cv2.INTER_LINEAR)))
+    known = {"metric": raw.metric, "source": raw.source, "confidence": confidence(sigma, z > 0)}
+    depth = Depth(z=z, valid=z > 0, from_network=True, **known)
+    return depth, log_unit, {}
 
 
-def _things(motion: Motion | None) -> Int32[np.ndarray, "T H W"] | None:
-    """The instances, and as one more what moves without being one."""
-    if motion is None or motion.instances is None:
+def _from_relative(
+    relative: Float32[np.ndarray, "K H W"],
+    triangulated: Float32[np.ndarray, "K h w"],
+    usable: Bool[np.ndarray, "K h w"],
+) -> Float32[np.ndarray, "K H W"]:
+    """z from inverse depth of unknown scale and shift, 0 where not valid. Frames with few points take the others' mean fit."""
+    coarse, fits = warping.resized(relative, usable.shape[1:], cv2.INTER_NEAREST_EXACT), {}
+    for k in np.flatnonzero(usable.sum((1, 2)) >= MIN_POINTS):
+        scale, shift = lad_scale_shift(
+            *(torch.from_numpy(maps[k][usable[k]]).double() for maps in (coarse, triangulated))
+        )
+        if scale > 0:
+            fits[k] = float(scale), float(shift)
+    if not fits:
+        return np.zeros_like(relative)
+    mean = np.mean(list(fits.values()), axis=0)
+    scales, shifts = np.array([fits.get(k, mean) for k in range(len(relative))], np.float32).T[..., None, None]
+    inverse = relative * scales + shifts
+    least = np.median(inverse) / 1000
+    return np.where(inverse > least, 1 / np.maximum(inverse, least), 0).astype(np.float32)
+
+
+def _dynamic_ids(clip: AnnotatedClip) -> np.ndarray | None:
+    """The instances that move at some time, and as one more the dynamic pixels outside them."""
+    motion = clip.motion
+    if motion is None or motion.instances is None or not motion.dynamic.any():
         return None
-    return np.where(motion.dynamic & (motion.instances == 0), motion.instances.max() + 1, motion.instances)
+    moves = np.bincount(motion.instances[motion.dynamic], minlength=motion.instances.max() + 1) > 0
+    ids = motion.instances * moves[motion.instances]
+    return np.where(motion.dynamic & (ids == 0), np.int32(len(moves)), ids)

@@ -1,159 +1,147 @@
-"""Depth of the frames between those that a network saw: flow carries it there from both sides."""
+"""Which frames a depth network sees, and the depth of the frames between them, which flow carries there from both sides."""
 
-from collections.abc import Iterator
 from itertools import pairwise
 
 import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int32
 
+from annotate.flow import warping
 from annotate.flow.pairs import read
 from annotate.nearest import nearest
-from shared.clip import Flow
+from annotate.solver import weighted_median
+from shared.clip import AnnotatedClip, Flow, RawDepth
 
 EVERY_ON_CPU = 16
-"""A small network takes a core 4 to 10 seconds a frame. Depth of movers is as good as with every eighth frame."""
-LITTLE = 1e-3
-"""Weight of a side from which flow does not come back to where it began: better than nothing."""
-RIM = np.ones((5, 5), np.uint8)
-"""Around the outline of a thing a network's depth is that of both sides."""
+"""A small network takes a core 4 to 10 seconds a frame."""
+MIN_COVERED, MIN_GAP = 0.8, 4
+"""The share of a frame that flow must follow to the seen frames around it, unless they are only so many frames apart."""
+EDGE = 0.1
+"""A change of ln z across three pixels that only a depth edge has."""
+DISTRUSTED = 1e-3
+"""The weight of a side whose flow is not consistent: it is still better than nothing."""
+
+LogDepth = Float32[np.ndarray, "T H W"]
+"""ln z, NaN where it is not known."""
 
 
-def seen_frames(num_frames: int, every: int | None, gpus: float = 0) -> list[int]:
-    """Every n-th frame and the last one, evenly spaced. None: all on a GPU, every sixteenth on a CPU."""
-    every = every or (1 if gpus else EVERY_ON_CPU)
-    count = max(2, -(-(num_frames - 1) // every) + 1) if num_frames > 1 else 1
-    return np.linspace(0, num_frames - 1, count).round().astype(int).tolist()
+def seen_frames(clip: AnnotatedClip, every: int | None, gpus: float = 0) -> list[int]:
+    """Every n-th frame and the last one. None: all on a GPU; on a CPU every sixteenth, and more where the view changes fast."""
+    frames = warping.evenly_spaced(len(clip.rgb), every or (1 if gpus else EVERY_ON_CPU))
+    while not every and clip.flow is not None:
+        gaps = [(first, last) for first, last in pairwise(frames) if last - first > MIN_GAP]
+        more = [(first + last) // 2 for first, last in gaps if _covered(clip.flow, first, last) < MIN_COVERED]
+        if not more:
+            break
+        frames = sorted(frames + more)
+    return frames
 
 
-def carried(
-    z: Float32[np.ndarray, "K H W"], frames: list[int], flow: Flow, things: Int32[np.ndarray, "T H W"] | None = None
-) -> Float32[np.ndarray, "T H W"]:
-    """z of all frames from that of some; 0 is not valid.
+def _covered(flow: Flow, first: int, last: int) -> float:
+    """The share of the frame in the middle that flow can follow to the first frame or to the last."""
+    middle, covered = (first + last) // 2, np.zeros(1, bool)
+    for end, sign in ((first, -1), (last, 1)):
+        u, v = warping.pixel_grid(flow.forward.shape[1:3])
+        at, is_followed = (u[4::8, 4::8].copy(), v[4::8, 4::8].copy()), np.ones(1, bool)
+        for t in range(middle, end, sign):
+            at, trust = warping.followed(flow, t, sign, at)
+            is_followed = is_followed & (trust > DISTRUSTED)
+        covered = covered | is_followed
+    return float(covered.mean())
 
-    Between two seen frames, ln z of a point goes linearly from one to the other. Where only one side knows the point, it changes as
-    the rest of the picture does in the median: so nothing jumps where the network's scale does. Flow loses what is small and
-    fast, and leaves it the depth of what is behind: so `things` take depth only from themselves, and their edges are sharp.
+
+def inverse_depth(raw: RawDepth, flow: Flow, size: tuple[int, int]) -> Float32[np.ndarray, "T h w"]:
+    """A network's inverse depth of all frames at this size, with a median of 1; 0 where it is not known.
+
+    The shift of relative inverse depth is a guess: what is farthest gets a quarter of the median.
     """
-    out = np.zeros((flow.forward.shape[0] + 1, *z.shape[1:]), np.float32)
-    if things is not None:
-        z = np.stack([_filled(one, _inner(things[t]), things[t]) * (one > 0) for one, t in zip(z, frames)])
-    out[frames] = z
-    for k, (first, last) in enumerate(pairwise(frames)):
-        before = _walked(z[k], range(first + 1, last), flow, things)
-        after = _walked(z[k + 1], range(last - 1, first, -1), flow, things)
-        for t in range(first + 1, last):
-            out[t] = _blended(before[t], after[t], (t - first) / (last - first))
+    frames = list(range(len(raw.z))) if raw.frames is None else list(raw.frames)
+    z = warping.resized(raw.z[frames], size, cv2.INTER_NEAREST_EXACT)
+    if raw.inverse:
+        z = 1 / (z + np.median(z, (1, 2), keepdims=True) / 3 + 1e-9)
+    inverse = np.nan_to_num(np.exp(-carried(log_depth(z), frames, warping.reduced(flow, size))))
+    return inverse / np.median(inverse[inverse > 0]) if inverse.any() else inverse
+
+
+def log_depth(z: Float32[np.ndarray, "K H W"]) -> Float32[np.ndarray, "K H W"]:
+    return np.log(np.where(z > 0, z, np.float32(np.nan)))
+
+
+def without_ramps(log_z: Float32[np.ndarray, "K H W"]) -> Float32[np.ndarray, "K H W"]:
+    """A network smears depth edges into points that float between near and far: they take the depth of the nearest surface."""
+    out, box = log_z.copy(), np.ones((3, 3), np.uint8)
+    for frame in out:
+        known = np.isfinite(frame)
+        ramp = cv2.morphologyEx(np.nan_to_num(frame), cv2.MORPH_GRADIENT, box) > EDGE
+        if (flat := known & ~ramp).any():
+            distance, index = nearest(flat)
+            smeared = known & ramp & (distance < 4)
+            frame[smeared] = frame.ravel()[index[smeared]]
     return out
 
 
-Carried = tuple[Float32[np.ndarray, "H W"], Float32[np.ndarray, "H W"]]
-"""ln z at a frame's pixels, NaN where unknown, and how far flow can be believed: 0 to 1."""
+def carried(
+    log_z: Float32[np.ndarray, "K H W"], frames: list[int], flow: Flow, ids: Int32[np.ndarray, "T H W"] | None = None
+) -> LogDepth:
+    """ln z of all frames from that of these.
+
+    Between two of them, ln z of a point goes linearly from one to the other. Where only one side shows the point, it changes as the
+    rest of the frame does in the median, so that nothing jumps where the network's scale does. Flow loses what is small and fast,
+    and would leave it the depth of the background: so each of the instances `ids` takes its depth only from itself.
+    """
+    out = np.empty((len(flow.forward) + 1, *log_z.shape[1:]), np.float32)
+    out[frames] = log_z if ids is None else [_sharpened(one, ids[t]) for one, t in zip(log_z, frames)]
+    for t, sides in warping.from_both_sides(flow, frames):
+        values, trusts = [], []
+        for key, _, at, trust in sides:
+            if ids is None:
+                values.append(read(out[key], *at))
+            else:
+                own = warping.nearest_values(ids[key], at) == ids[t]
+                values.append(_own(warping.nearest_values(out[key], at), own, ids[t], out[key], ids[key]))
+                trust = trust * own
+            trusts.append(trust)
+        out[t] = _blended(values, trusts, share=sides[1][1])
+    return out
 
 
-def _walked(z: np.ndarray, frames: range, flow: Flow, things: np.ndarray | None) -> dict[int, Carried]:
-    """The seen frame's z at the pixels of frames ever farther from it."""
-    log_z, ways = np.log(np.where(z > 0, z, np.nan)), origins(frames, flow)
-    if things is None:
-        return {t: (read(log_z, *places), trust) for t, (places, trust) in ways.items()}
-    seen, found = things[frames.start - frames.step], {}
-    middles = np.full(things.max() + 1, np.nan, np.float32)
-    for number in np.unique(seen[z > 0]):
-        middles[number] = np.nanmedian(log_z[seen == number])
-    for t, (places, trust) in ways.items():
-        before, middle = at_nearest(seen, places), middles[things[t]]
-        renamed = np.isnan(middle) | ~np.isin(before, things[t])
-        own = (before == things[t]) | (renamed & (trust > 0.5))
-        found[t] = _filled(np.where(own, at_nearest(log_z, places), middle), own, things[t]), trust * own
-    return found
+def _sharpened(log_z: Float32[np.ndarray, "H W"], ids: Int32[np.ndarray, "H W"]) -> Float32[np.ndarray, "H W"]:
+    """Along the boundary of an instance a network mixes the depths of both sides: there, each side takes that of its interior."""
+    interior = cv2.morphologyEx(ids.astype(np.float32), cv2.MORPH_GRADIENT, np.ones((5, 5), np.uint8)) == 0
+    return np.where(np.isnan(log_z), log_z, _filled(log_z, interior, ids))
 
 
-def _inner(things: Int32[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
-    return cv2.morphologyEx(things.astype(np.float32), cv2.MORPH_GRADIENT, RIM) == 0
+def _own(
+    values: np.ndarray, own: Bool[np.ndarray, "H W"], ids: np.ndarray, seen_log_z: np.ndarray, seen_ids: np.ndarray
+) -> Float32[np.ndarray, "H W"]:
+    """Carried values without those of other instances. An instance that flow has lost takes its median in the seen frame."""
+    values = _filled(values, own, ids)
+    for lost in np.setdiff1d(ids[~own], ids[own]):
+        if np.isfinite(of_instance := seen_log_z[seen_ids == lost]).any():
+            values[ids == lost] = np.nanmedian(of_instance)
+    return values
 
 
 def _filled(
-    values: Float32[np.ndarray, "H W"], right: Bool[np.ndarray, "H W"], things: Int32[np.ndarray, "H W"]
+    values: Float32[np.ndarray, "H W"], right: Bool[np.ndarray, "H W"], ids: Int32[np.ndarray, "H W"]
 ) -> Float32[np.ndarray, "H W"]:
-    """Pixels that are not right take the value of the nearest one of their thing that is, if there is one."""
+    """Pixels that are not right take the value of the nearest one of their instance that is, if there is one."""
     out = values.copy()
-    for number in np.unique(things[~right]):
-        u, v, width, height = cv2.boundingRect((things == number).astype(np.uint8))
-        box = np.s_[v : v + height, u : u + width]
-        own = things[box] == number
+    for instance in np.unique(ids[~right]):
+        left, top, width, height = cv2.boundingRect((ids == instance).view(np.uint8))
+        box = np.s_[top : top + height, left : left + width]
+        own = ids[box] == instance
         if (known := own & right[box]).any():
             out[box][own] = values[box].ravel()[nearest(known)[1][own]]
     return out
 
 
-Places = tuple[Float32[np.ndarray, "*any"], Float32[np.ndarray, "*any"]]
-"""Columns and rows of pixels, from 0, in two dimensions."""
-
-
-def at_nearest(values: np.ndarray, places: Places) -> np.ndarray:
-    """Those of the nearest pixels, unmixed."""
-    return cv2.remap(values.astype(np.float32), *places, cv2.INTER_NEAREST, borderMode=cv2.BORDER_REPLICATE).astype(
-        values.dtype
-    )
-
-
-def origins(frames: range, flow: Flow) -> dict[int, tuple[Places, Float32[np.ndarray, "H W"]]]:
-    """Where the frame before the first of these shows their pixels, and how far that can be believed: 0 to 1."""
-    v, u = np.mgrid[: flow.forward.shape[1], : flow.forward.shape[2]].astype(np.float32)
-    way, way_back, offset = (flow.backward, flow.forward, -1) if frames.step > 0 else (flow.forward, flow.backward, 0)
-    from_here, trust, found = np.stack((u, v), -1), np.ones_like(u), {}
-    for t in frames:
-        ends, agrees = followed((u, v), way[t + offset], way_back[t + offset])
-        from_here, trust = read(from_here, *ends), read(trust, *ends) * agrees
-        found[t] = (from_here[..., 0], from_here[..., 1]), trust
-    return found
-
-
-def from_both_sides(frames: list[int], flow: Flow) -> Iterator[tuple[int, int, Places, Float32[np.ndarray, "H W"]]]:
-    """Each frame between these, twice: with the one of them before or after it, and its `origins` there."""
-    for seen, end in (*pairwise(frames), *pairwise(frames[::-1])):
-        step = 1 if end > seen else -1
-        for t, (places, trust) in origins(range(seen + step, end, step), flow).items():
-            yield t, seen, places, trust
-
-
-def followed(at: Places, way: np.ndarray, way_back: np.ndarray) -> tuple[Places, Float32[np.ndarray, "*any"]]:
-    """Where flow takes these places, and how far it can be believed: 0 to 1, by what the way back says."""
-    step = read(way, *at)
-    ends = (at[0] + step[..., 0], at[1] + step[..., 1])
-    error = np.square(step + read(way_back, *ends)).sum(-1)
-    height, width = way.shape[:2]
-    inside = (ends[0] > -0.5) & (ends[0] < width - 0.5) & (ends[1] > -0.5) & (ends[1] < height - 0.5)
-    return ends, inside * np.exp(-error / (0.5 + 0.01 * np.square(step).sum(-1)))
-
-
-def along(
-    flow: Flow, t: int, steps: int, at: Places, within: Bool[np.ndarray, "T H W"]
-) -> Iterator[tuple[int, Places, Float32[np.ndarray, "*any"]]]:
-    """Frames after or before t, where they show these places of t, and how far it can be believed: 0 to 1.
-
-    Points must stay within a mask of each frame.
-    """
-    sign = 1 if steps > 0 else -1
-    ways, trust = (flow.forward, flow.backward)[::sign], np.ones(at[0].shape, np.float32)
-    for here in range(t, t + steps, sign):
-        if not 0 <= here + sign < len(within):
-            return
-        at, agrees = followed(at, *(way[min(here, here + sign)] for way in ways))
-        trust = trust * agrees * (read(within[here + sign].astype(np.float32), *at) > 0.99)
-        yield here + sign, at, trust
-
-
-def _blended(before: Carried, after: Carried, share: float) -> Float32[np.ndarray, "H W"]:
+def _blended(values: list[np.ndarray], trusts: list[np.ndarray], share: float) -> Float32[np.ndarray, "H W"]:
     """`share`: how far the frame is from the first side to the second."""
-    (first, trust_first), (last, trust_last) = before, after
-    change = last - first
-    both = np.isfinite(change) & (np.minimum(trust_first, trust_last) > 0.5)
-    trend = float(np.median(change[both])) if both.any() else 0.0
-    sides = (
-        (first + share * trend, (1 - share) * (trust_first + LITTLE)),
-        (last - (1 - share) * trend, share * (trust_last + LITTLE)),
-    )
-    weight = sum(np.where(np.isfinite(side), trust, 0) for side, trust in sides)
-    total = sum(np.where(np.isfinite(side), side * trust, 0) for side, trust in sides)
-    return np.where(weight > 0, np.exp(total / np.maximum(weight, 1e-12)), 0).astype(np.float32)
+    change = values[1] - values[0]
+    weights = np.isfinite(change[::4, ::4]) * (trusts[0][::4, ::4] * trusts[1][::4, ::4] + DISTRUSTED)
+    trend = weighted_median(np.nan_to_num(change[::4, ::4]), weights)
+    first, last = values[0] + share * trend, values[1] - (1 - share) * trend
+    early, late = (1 - share) * (trusts[0] + DISTRUSTED), share * (trusts[1] + DISTRUSTED)
+    mixed = (early * first + late * last) / (early + late)
+    return np.where(np.isnan(mixed), np.fmax(first, last), mixed).astype(np.float32)

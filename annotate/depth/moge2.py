@@ -92,7 +92,7 @@ class Loaded:
         from annotate.networks.moge import focal_px
 
         config, num_frames = self._config, len(clip.rgb)
-        frames, size = seen_frames(num_frames, config.every, config.gpus), config.frames_at_once
+        frames, size = seen_frames(clip, config.every, config.gpus), config.frames_at_once
         parts = [frames[start : start + size] for start in range(0, len(frames), size)]
         z, focal = _depth_with_one_focal([maps for part in parts for maps in self._run(clip.rgb[part])])
         focal = focal_px(focal, *clip.shape[1:]) if focal else None

@@ -1,64 +1,55 @@
-"""Depth of static pixels from known cameras and optical flow, and the evidence of what moves.
+"""Depth of static pixels by triangulation alone. What moves, or was not seen from two positions, gets none."""
 
-Poses fixed, every node triangulates its own inverse depth against six neighbors in time. What moves, or was never seen from two
-places, has no depth here: its place stays invalid for a depth network to fill.
-"""
+from functools import partial
+from typing import Annotated, ClassVar, Literal
 
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, ClassVar, Literal
-
+import numpy as np
 from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
+from annotate.cameras import flags
 from shared.clip import AnnotatedClip, RawDepth
-
-if TYPE_CHECKING:  # torch and OpenCV load with the first clip, not with the recipe
-    from annotate.depth.triangulate import Dense
 
 
 class Multiview(Annotator):
-    """Depth of static pixels from the clip's cameras and flow: CPU, no weights, no invention."""
+    """Depth of static pixels from the clip's cameras and flow. It needs no weights."""
+
+    provides: ClassVar = ("raw_depth",)
+    requires: ClassVar = ("flow", "cameras", "camera_flags", "dynamic")
+    is_fallback: ClassVar[bool] = True
+    version: ClassVar[int] = 2
+    sure: ClassVar[bool] = True
 
     kind: Literal["multiview"] = "multiview"
-    provides: ClassVar = ("raw_depth",)
-    requires: ClassVar = ("flow", "cameras", "dynamic")
-    is_fallback: ClassVar[bool] = True
-    sure: ClassVar[bool] = True
     long_side_px: Annotated[int, Field(ge=160, le=640)] = 384
-    """Larger clips are reduced to this long side; the cameras' setting gives it the same flows."""
+    """Larger clips are reduced to this long side. With the value of `cameras`, both share the same flow."""
     max_rel_sigma: Annotated[float, Field(gt=0)] = 0.15
-    """Depth is valid where its own relative standard deviation stays below this."""
+    """Depth is valid where its relative standard deviation is below this."""
 
     def load(self) -> Annotate:
-        return _Multiview(self)
+        return partial(_with_depth, self)
 
 
-@dataclass(frozen=True)
-class _Multiview:
-    config: Multiview
+def _with_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+    import cv2
 
-    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
-        assert clip.cameras is not None
-        from annotate.cameras import degenerate
-        from annotate.depth import triangulate
-        from annotate.flow.pairs import PairFlows
+    from annotate.depth import align, triangulate
+    from annotate.flow import warping
+    from annotate.flow.pairs import PairFlows
 
-        pairs = PairFlows.of(clip.rgb, flow).at_most(self.config.long_side_px)
-        if degenerate.is_unusable(clip.cameras.degenerate) or len(clip.rgb) < 2:
-            found = triangulate.without_depth(pairs, clip.cameras, clip.shape)
-        else:
-            found = triangulate.dense(pairs, clip.cameras, clip.shape, self.config.max_rel_sigma)
-        return _filled(clip, found, f"multiview({flow.source})")
-
-
-def _filled(clip: AnnotatedClip, found: "Dense", source: str) -> AnnotatedClip:
-    assert clip.cameras is not None
+    cameras, size = clip.cameras, clip.shape[1:]
+    assert cameras is not None
     assert clip.motion is not None
-    valid = found.valid & ~clip.motion.dynamic
-    depth = RawDepth(z=found.z * valid, valid=valid, metric=clip.cameras.metric, in_unit_of_cameras=True, source=source)
-    scores = {
-        "depth_valid": float(found.valid.mean()),
-        "depth_residual_px": found.residual_px,
-        "depth_dynamic": float(found.dynamic.mean()),
-    }
-    return clip.with_(raw_depth=depth, scores=scores)
+    z, confidence, scores = np.zeros(clip.shape, np.float32), np.zeros(clip.shape, np.float32), {}
+    if len(clip.rgb) > 1 and (flags.WITHOUT_PARALLAX | flags.IN_DOUBT).isdisjoint(cameras.flags):
+        found = triangulate.triangulate(PairFlows.of(clip.rgb, flow).at_most(config.long_side_px), cameras, size, 2)
+        good = align.certain(clip, found, config.max_rel_sigma)
+        least = found.inverse_depth[good].min(initial=np.inf)  # the median beside invalid points may be near 0
+        d = np.stack([cv2.medianBlur(one, 3) for one in found.inverse_depth]).clip(min=least)
+        share, total = (warping.resized(np.where(good, one, np.float32(0)), size, cv2.INTER_LINEAR) for one in (1, d))
+        np.divide(share, total, out=z, where=(share > 0.5) & ~clip.motion.dynamic)
+        confidence = align.confidence(1 / (d * np.sqrt(found.precision + 1e-30)), z > 0)
+        scores["depth_residual_px"] = found.residual_px
+    known = {"metric": cameras.metric, "source": f"multiview({flow.source})", "confidence": confidence}
+    scores |= {"depth_valid": float(np.mean(z > 0)), "depth_dynamic": float(clip.motion.dynamic.mean())}
+    return clip.with_(raw_depth=RawDepth(z=z, valid=z > 0, in_unit_of_cameras=True, **known), scores=scores)

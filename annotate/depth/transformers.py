@@ -9,11 +9,16 @@ from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.networks.cache import cached
-from annotate.weights import device_of
+from annotate.weights import Network, device_of
 from shared.clip import AnnotatedClip, RawDepth
 
 if TYPE_CHECKING:
     from torch import Tensor
+
+ZOE_DEPTH = Network(
+    name="ZoeDepth", source="Intel/zoedepth-nyu-kitti", num_bytes=1_380_374_404, licence="MIT", build=None
+)
+"""The model that the benchmark on filmed footage was run with."""
 
 
 class Transformers(Annotator):
@@ -66,7 +71,7 @@ class Loaded:
         from annotate.depth.between import seen_frames
 
         config, num_frames = self._config, len(clip.rgb)
-        frames, size = seen_frames(num_frames, config.every, config.gpus), config.frames_at_once
+        frames, size = seen_frames(clip, config.every, config.gpus), config.frames_at_once
         parts = [clip.rgb[frames[start : start + size]] for start in range(0, len(frames), size)]
         z = np.concatenate([self._run(rgb) for rgb in parts])
         source, relative = f"transformers({config.model})", self._relative

@@ -6,15 +6,9 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import scene
-import torch
 
 from annotate.annotator import PairFlow
-from annotate.cameras.flow_ba import FlowBA
-from annotate.depth import triangulate
-from annotate.depth.multiview import Multiview
-from annotate.flow.dis import Dis
-from annotate.flow.pairs import PairFlows
-from shared.clip import AnnotatedClip
+from tests.labeling import bare, label
 
 SIZE = {"frames": 16, "height": 120, "width": 160, "focal": 150.0}
 
@@ -35,10 +29,6 @@ class TrueFlow:
         return PairFlow(flow=np.moveaxis(np.stack(flow), 1, -1).astype(np.float32))
 
 
-def bare(clip: AnnotatedClip) -> AnnotatedClip:
-    return AnnotatedClip(id=clip.id, rgb=clip.rgb, fps=clip.fps, source=clip.source, frames=clip.frames)
-
-
 def relative_error(z: np.ndarray, truth: np.ndarray, valid: np.ndarray) -> float:
     """Mean |z - truth| / truth under the median scale."""
     scale = np.median(truth[valid] / z[valid])
@@ -55,8 +45,7 @@ def test_true_flow_gives_near_exact_cameras_and_depth(kind: str, fov_deg: float 
     So short a dolly tells no focal length, and no depth around the point it goes to.
     """
     truth = scene.clip(kind, seed=0, **SIZE)
-    flow = PairFlows(truth.rgb, TrueFlow(kind))
-    clip = Multiview().load()(FlowBA(horizontal_fov_deg=fov_deg).load()(bare(truth), flow), flow)
+    clip = label(bare(truth), f"cameras.horizontal_fov_deg={fov_deg or 'null'}", flow=TrueFlow(kind))
     assert clip.cameras is not None
     assert truth.cameras is not None
     assert clip.depth is not None
@@ -73,7 +62,7 @@ def test_true_flow_gives_near_exact_cameras_and_depth(kind: str, fov_deg: float 
 
 def test_true_cameras_give_metric_depth_from_estimated_flow() -> None:
     truth = scene.clip("orbit", seed=0, **SIZE)
-    clip = Multiview().load()(bare(truth).with_(cameras=truth.cameras), PairFlows(truth.rgb, Dis().load()))
+    clip = label(bare(truth, cameras=truth.cameras))
     assert clip.depth is not None
     assert truth.depth is not None
     assert truth.motion is not None
@@ -88,62 +77,18 @@ def test_true_cameras_give_metric_depth_from_estimated_flow() -> None:
     assert 0.6 < clip.scores["motion_mask_stability"] <= 1
 
 
-def test_what_keeps_pace_with_the_camera_moves() -> None:
-    """Its flow is that of a thing infinitely far; that it hides what is near gives it away."""
-    truth = scene.clip("follow", seed=0, **SIZE)
-    clip = bare(truth).with_(cameras=truth.cameras)
-    dynamic = triangulate.dense(PairFlows(clip.rgb, TrueFlow("follow")), truth.cameras, clip.shape).dynamic
-    assert truth.motion is not None
-    both = dynamic & truth.motion.dynamic
-    assert both.sum() > 0.7 * (dynamic | truth.motion.dynamic).sum()
-
-
-@pytest.mark.parametrize("flag", ["static_camera", "rotation_only", "poor_fit", "focal_weak,flow_unreliable"])
+@pytest.mark.parametrize(
+    "flag", ["static_camera", "rotation_only", "poor_fit", "depth_ambiguous", "focal_weak,flow_unreliable"]
+)
 def test_no_depth_is_invented(flag: str) -> None:
     truth = scene.tiny("pure_rotation")
-    assert truth.cameras is not None
-    clip = bare(truth).with_(cameras=replace(truth.cameras, degenerate=flag))
-    depth = Multiview().load()(clip, PairFlows(clip.rgb, Dis().load())).depth
-    assert depth is not None
+    depth = label(bare(truth, cameras=replace(truth.cameras, degenerate=flag)), until="alignment").depth
     assert not depth.valid.any()
     assert not depth.z.any()
 
 
-def test_truth_is_kept() -> None:
-    truth = scene.tiny()
-    assert Multiview().load()(truth, Dis().load()) is truth
-
-
-def test_cameras_are_needed() -> None:
-    with pytest.raises(ValueError, match="asks for cameras"):
-        Multiview().load()(bare(scene.tiny()), Dis().load())
-
-
-def test_noise_alone_is_not_beyond_infinity() -> None:
-    """What is far has inverse depths on both sides of zero; farther than that is only what is known to be."""
-    seen = triangulate.Nodes(
-        inverse_depth=torch.tensor([-0.1, -0.1, 0.1]),
-        score=torch.zeros(3),
-        seen=torch.ones(3, dtype=torch.bool),
-        hidden=torch.zeros(3),
-        sigma_px=0.25,
-        curvature=torch.tensor([4.0, 400.0, 400.0]),
-        displacement=torch.zeros(3),
-    )
-    assert triangulate.is_beyond(seen).tolist() == [False, True, False]
-
-
-def test_beside_a_mover_depth_is_that_of_what_is_still() -> None:
-    """Its own, smeared over its rim, is none; that of a wall, or of a box before it, is."""
-    moves, d = np.zeros((20, 40), bool), torch.full((20, 40), 0.5)
-    moves[:, 18:22], d[:, 16:24], d[:10, 12:18] = True, 1.0, 2.0
-    good = torch.from_numpy(~moves).flatten()
-    smeared = triangulate.dragged_along(d.flatten(), good, moves).view(20, 40)
-    assert smeared[15].nonzero()[:, 0].tolist() == [16, 17, 22, 23]
-    assert smeared[4].nonzero()[:, 0].tolist() == [22, 23]
-
-
 def test_a_large_square_clip_gets_depth() -> None:
     truth = scene.clip("lateral", frames=3, height=384, width=384, focal=400.0)
-    found = triangulate.dense(PairFlows(truth.rgb, Dis().load()), truth.cameras, truth.shape)
-    assert relative_error(found.z, truth.depth.z, found.valid) < 0.05
+    depth = label(bare(truth, cameras=truth.cameras, motion=truth.motion), until="alignment").depth
+    assert depth.valid.mean() > 0.4
+    assert relative_error(depth.z, truth.depth.z, depth.valid) < 0.05

@@ -1,19 +1,13 @@
 """A model of the transformers library by its name: here a tiny one with random weights, saved as the hub would serve it."""
 
 from dataclasses import replace
-from importlib.metadata import version
-from importlib.util import find_spec
 
-import numpy as np
 import pytest
 
-from annotate.depth import alignment
-from annotate.depth.scale import from_parallax
-from annotate.depth.transformers import Transformers
-from annotate.depth.triangulate import Dense
+from annotate.depth.transformers import Transformers, _without_padding
 from annotate.flow.dis import Dis
-from annotate.flow.pairs import PairFlows
 from tests import scene
+from tests.labeling import bare, label
 
 
 def dinov2():
@@ -61,9 +55,7 @@ def save(net, folder):
 def test_a_model_labels_a_clip_by_its_name(saved):
     truth = scene.clip("lateral", frames=9, height=120, width=160, focal=150.0)
     cameras = replace(truth.cameras, metric=False)
-    flow = PairFlows(truth.rgb, Dis().load())
-    bare = truth.with_(depth=None, cameras=cameras, motion=None)
-    clip = alignment.join(Transformers(model=saved).load()(bare, flow), flow)
+    clip = label(bare(truth, cameras=cameras), "depth.kind=transformers", f"depth.model={saved}")
     assert clip.depth.source == f"transformers({saved})"
     assert clip.depth.metric
     assert clip.depth.valid.mean() > 0.9
@@ -75,26 +67,7 @@ def test_a_dpt_network_on_dinov2_gives_meters_also_if_it_was_saved_in_half_preci
     sizes = {"reassemble_factors": [1, 0.5], "neck_hidden_sizes": [8, 8], "fusion_hidden_size": 8}
     net = DPTForDepthEstimation(DPTConfig(backbone_config=dinov2(), **sizes))
     clip = scene.clip("lateral", frames=1, height=56, width=70, focal=70.0).with_(depth=None)
-    assert Transformers(model=save(net.half(), tmp_path)).load()(clip, Dis().load()).depth.metric
-
-
-def test_relative_depth_gets_scale_and_shift_from_parallax():
-    z = scene.clip("lateral", frames=9, height=120, width=160, focal=150.0).depth.z
-    known = np.zeros(z.shape, bool)
-    known[:, 40:] = True
-    known[8] = False  # nothing triangulated in the last frame
-    seen = Dense(
-        z=np.where(known, z, 0),
-        valid=known,
-        noise=np.zeros_like(z),
-        dynamic=~known,
-        stability=1.0,
-        residual_px=0.0,
-    )
-    found = from_parallax(np.stack([5 / z[t] + 3 for t in (0, 4, 8)]).astype(np.float32), [0, 4, 8], seen)
-    np.testing.assert_allclose(found, z[[0, 4, 8]], rtol=1e-3)
-    nothing = replace(seen, valid=np.zeros(z.shape, bool))
-    assert not from_parallax(z[:3], [0, 4, 8], nothing).any()
+    assert Transformers(model=save(net.half(), tmp_path)).load()(clip, Dis().load()).raw_depth.metric
 
 
 def test_a_model_that_is_none_is_refused(tmp_path):
@@ -102,31 +75,11 @@ def test_a_model_that_is_none_is_refused(tmp_path):
         Transformers(model=str(tmp_path)).load()
 
 
-@pytest.mark.skipif(find_spec("torchvision") is not None, reason="torchvision is installed")
-@pytest.mark.skipif(version("transformers") < "5", reason="ZoeDepth does without torchvision")
-def test_a_model_without_its_torchvision_is_refused_in_words(tmp_path):
-    from transformers import BeitConfig, ZoeDepthConfig, ZoeDepthForDepthEstimation, ZoeDepthImageProcessor
+def test_zoe_depth_loses_its_padding():
+    """Its processor pads a frame of 50 x 72 by 15 rows and 18 columns on each side."""
+    import torch
 
-    backbone = BeitConfig(
-        image_size=32,
-        patch_size=16,
-        hidden_size=8,
-        num_hidden_layers=1,
-        num_attention_heads=1,
-        intermediate_size=8,
-        use_relative_position_bias=True,
-        reshape_hidden_states=False,
-        out_indices=[1],
-    )
-    config = ZoeDepthConfig(
-        backbone_config=backbone,
-        reassemble_factors=[1],
-        neck_hidden_sizes=[8],
-        fusion_hidden_size=8,
-        bottleneck_features=8,
-        num_relative_features=8,
-    )
-    ZoeDepthForDepthEstimation(config).save_pretrained(tmp_path)
-    ZoeDepthImageProcessor().save_pretrained(tmp_path)
-    with pytest.raises(ValueError, match="needs torchvision: install the version that fits your torch"):
-        Transformers(model=str(tmp_path)).load()
+    padded = torch.zeros(1, 80, 108)
+    padded[:, 15:-15, 18:-18] = 1
+    assert (_without_padding(padded, (50, 72), padded=True) == 1).all()
+    assert _without_padding(padded, (50, 72), padded=False).mean() < 0.5

@@ -1,0 +1,158 @@
+"""Depth in one world from exact depth with the errors that networks make, before still, rotating and moving cameras."""
+
+from dataclasses import replace
+from functools import cache
+
+import cv2
+import numpy as np
+import pytest
+
+from annotate.depth import between
+from annotate.depth.moge2 import Loaded, MoGe2
+from shared.clip import AnnotatedClip, Flow, RawDepth
+from tests import scene
+from tests.labeling import bare, label
+from tests.stand_in import StandIn
+
+FLAGS = {"static": "static_camera", "pure_rotation": "rotation_only"}
+
+
+@cache
+def labeled(kind: str, every: int) -> tuple[AnnotatedClip, AnnotatedClip, np.ndarray]:
+    """The truth, what comes of the network's depth with cameras in another unit, and what the network said."""
+    truth = scene.clip(kind, frames=25, height=120, width=160, focal=150.0)
+    world_from_cam = truth.cameras.world_from_cam.copy()
+    world_from_cam[:, :3, 3] /= 2
+    cameras = replace(truth.cameras, world_from_cam=world_from_cam, metric=False, degenerate=FLAGS.get(kind))
+    network = StandIn(truth.rgb, truth.depth.z, 150.0)
+    clip = label(bare(truth, cameras=cameras), "depth.kind=moge2", depth=Loaded(MoGe2(every=every), network))
+    return truth, clip, network.answer()
+
+
+def joined(truth: AnnotatedClip, z: np.ndarray, inverse: bool = False, **labels: object) -> AnnotatedClip:
+    """The clip with this depth, as a network would give it, in place of the true one."""
+    raw = RawDepth(z=z, valid=truth.depth.valid, metric=not inverse, inverse=inverse, source="network")
+    return label(truth.with_(depth=None, raw_depth=raw, **labels), until="alignment")
+
+
+def abs_rel(z: np.ndarray, truth: np.ndarray, where: np.ndarray) -> float:
+    ratio = z[where] / truth[where]
+    return float(np.abs(ratio / np.median(ratio) - 1).mean())
+
+
+@pytest.mark.parametrize(
+    ("kind", "every"), [("static", 1), ("static", 6), ("pure_rotation", 1), ("lateral", 1), ("lateral", 6)]
+)
+def test_alignment_about_halves_the_networks_error(kind, every):
+    truth, clip, said = labeled(kind, every)
+    still, z = ~truth.motion.dynamic & clip.depth.valid, truth.depth.z
+    assert abs_rel(clip.depth.z, z, still) < 0.55 * abs_rel(said, z, still)
+    assert still.sum() > 0.95 * (~truth.motion.dynamic).sum()
+    scales = [np.median(clip.depth.z[t][still[t]] / z[t][still[t]]) for t in range(len(z))]
+    assert np.std(np.log(scales)) < 0.01
+    assert np.median(scales) == pytest.approx(1, abs=0.05)  # meters, the cameras' too
+    assert clip.cameras.metric
+
+    dynamic_pixels = truth.motion.dynamic[:-1]
+    kept = dynamic_pixels & clip.motion.scene_flow_valid
+    assert kept.sum() > 0.75 * dynamic_pixels.sum()
+    error = np.linalg.norm(clip.motion.scene_flow - truth.motion.scene_flow, axis=-1)[kept].mean()
+    path = np.linalg.norm(truth.motion.scene_flow, axis=-1)[dynamic_pixels].mean() * len(dynamic_pixels)
+    assert error < 0.05 * path
+
+
+def test_depth_does_not_flicker():
+    def flicker(z: np.ndarray) -> float:
+        return float(np.abs(np.diff(np.log(z[:, ~clip.motion.dynamic.any(0)]), axis=0)).mean())
+
+    _, clip, said = labeled("static", 1)
+    assert flicker(clip.depth.z) < flicker(said) / 15
+
+
+def test_true_cameras_keep_their_meters():
+    truth = scene.clip("lateral", frames=9, height=120, width=160, focal=150.0)
+    clip = joined(truth, truth.depth.z / 2)
+    assert np.median(clip.depth.z / truth.depth.z) == pytest.approx(1, abs=0.02)
+    assert np.array_equal(clip.cameras.world_from_cam, truth.cameras.world_from_cam)
+
+
+def test_a_dynamic_object_may_fill_the_frame():
+    truth = scene.clip("lateral", frames=3, height=240, width=368, focal=300.0)
+    everywhere = replace(truth.motion, dynamic=np.ones_like(truth.motion.dynamic))
+    clip = joined(truth, truth.depth.z, motion=everywhere)
+    assert np.median(np.abs(clip.depth.z / truth.depth.z - 1)) < 0.01
+
+
+def test_with_much_parallax_what_the_network_gets_wrong_is_corrected():
+    truth = scene.clip("lateral", frames=25, height=240, width=320, focal=300.0)
+    patch = np.s_[:, 140:220, 80:180]
+    said = truth.depth.z.copy()
+    said[patch] *= 1.5
+    clip = joined(truth, said)
+    assert clip.depth.valid.all()
+    assert np.median(np.abs(clip.depth.z / truth.depth.z - 1)[patch][~truth.motion.dynamic[patch]]) < 0.05
+
+
+def test_wrong_cameras_with_little_parallax_leave_the_networks_depth_alone():
+    """The camera only rotates, but is said to translate a little."""
+    truth = scene.clip("pure_rotation", frames=13, height=120, width=160, focal=150.0)
+    poses = truth.cameras.world_from_cam.copy()
+    poses[:, 0, 3] = np.linspace(0, 0.02, len(poses))
+    clip = joined(truth, truth.depth.z, cameras=replace(truth.cameras, world_from_cam=poses))
+    assert clip.depth.valid.all()
+    assert abs_rel(clip.depth.z, truth.depth.z, clip.depth.valid) < 0.015
+    assert np.median(clip.depth.z / truth.depth.z) == pytest.approx(1, abs=0.02)
+
+
+def test_confidence_is_higher_where_parallax_confirms_the_network():
+    (_, moving, _), (_, still, _) = labeled("lateral", 6), labeled("static", 6)
+    confidence, dynamic = moving.depth.confidence, moving.motion.dynamic
+    assert np.median(confidence[~dynamic]) > max(np.median(confidence[dynamic]), still.depth.confidence.max())
+
+
+def test_an_overlay_has_no_depth():
+    truth, overlay = scene.tiny(), np.zeros((9, 48, 64), bool)
+    overlay[:, 40:] = True
+    assert (joined(truth, truth.depth.z, overlay=overlay).depth.valid == ~overlay).all()
+
+
+@pytest.mark.parametrize(("kind", "has_depth"), [("lateral", True), ("static", False)])
+def test_relative_depth_gets_scale_and_shift_from_parallax(kind: str, has_depth: bool):
+    truth = scene.clip(kind, frames=25, height=120, width=160, focal=150.0)
+    depth = joined(truth, 5 / truth.depth.z + 3, inverse=True).depth
+    assert (depth.valid == has_depth).all()
+    assert not has_depth or np.median(np.abs(depth.z / truth.depth.z - 1)) < 0.02
+
+
+def test_depth_of_a_dataset_keeps_its_shape_and_takes_the_unit_of_metric_cameras():
+    truth = scene.clip("orbit", frames=9, height=120, width=160, focal=150.0)
+    other = RawDepth(z=3 * truth.depth.z, valid=truth.depth.valid, metric=False, from_network=False, source="other")
+    clip = label(truth.with_(depth=None, raw_depth=other), until="alignment")
+    assert clip.depth.metric
+    assert clip.scores["depth_scale"] == pytest.approx(3, rel=0.03)
+    np.testing.assert_allclose(clip.depth.z * clip.scores["depth_scale"], other.z, rtol=1e-5)
+
+
+def test_metric_depth_of_a_dataset_makes_estimated_cameras_metric():
+    truth = scene.clip("orbit", frames=9, height=120, width=160, focal=150.0)
+    clip = label(bare(truth, depth=truth.depth, known_intrinsics=truth.cameras.intrinsics[0]), until="alignment")
+    assert clip.cameras.metric
+    np.testing.assert_allclose(clip.depth.z, truth.depth.z, rtol=1e-5)
+    assert clip.cameras.world_from_cam[-1, 0, 3] == pytest.approx(truth.cameras.world_from_cam[-1, 0, 3], rel=0.03)
+
+
+def test_an_instance_that_flow_loses_keeps_its_depth_and_a_sharp_boundary():
+    v, u = np.mgrid[:60, :80]
+    ball = np.stack([np.hypot(u - 15 - 6 * t, v - 30) < 8 for t in range(9)])
+    true, none = np.log(np.where(ball, 2, 5).astype(np.float32)), np.zeros((8, 60, 80, 2), np.float32)
+    soft, flow = np.stack([cv2.blur(z, (3, 3)) for z in true[::8]]), Flow(forward=none, backward=none, source="lost")
+    assert between.carried(soft, [0, 8], flow)[4][ball[4]] == pytest.approx(np.log(5))
+    np.testing.assert_allclose(between.carried(soft, [0, 8], flow, ball.astype(np.int32)), true, rtol=1e-5)
+
+
+@pytest.mark.parametrize(("step_px", "frames"), [(1, [0, 16]), (6, [0, 8, 16]), (30, [0, 4, 8, 12, 16])])
+def test_a_network_sees_more_frames_where_the_view_changes_fast(step_px: int, frames: list[int]):
+    forward = np.broadcast_to(np.float32([step_px, 0]), (16, 48, 64, 2)).copy()
+    clip = scene.tiny(frames=17).with_(flow=Flow(forward=forward, backward=-forward, source="pan"))
+    assert between.seen_frames(clip, None) == frames
+    assert between.seen_frames(clip, 16) == [0, 16]
