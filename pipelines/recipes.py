@@ -16,6 +16,7 @@ from annotate.cameras.vipe import Vipe
 from annotate.depth.geometry_crafter import GeometryCrafter
 from annotate.depth.moge2 import MoGe2
 from annotate.depth.multiview import Multiview
+from annotate.depth.transformers import ZOE_DEPTH, Transformers
 from annotate.external import External, ExternalFlow
 from annotate.flow.dis import Dis
 from annotate.flow.sea_raft import SeaRaft
@@ -102,29 +103,30 @@ class AnnotateRecipe(Config):
 
 _FULL = Cut(frames=49, fps=8, height=480, width=720)
 """The size and length of clips that CogVideoX-5B-I2V was trained on."""
-_THINGS = Motion(objects="sam2")
+_INSTANCES = Motion(objects="sam2")
+_ZOE_DEPTH = Transformers(model=ZOE_DEPTH.source, weights_licence=ZOE_DEPTH.licence)
 _NETWORKS = ("flow", "depth", "motion", "caption")
 
 ANNOTATE = {
     "embedded": AnnotateRecipe(),
-    "light": AnnotateRecipe(depth=MoGe2(), motion=_THINGS),
+    "light": AnnotateRecipe(depth=MoGe2(), motion=_INSTANCES),
     "open": AnnotateRecipe(
         cut=_FULL,
         flow=SeaRaft(gpus=1),
         depth=MoGe2(variant="L", num_tokens=2500, gpus=1),
-        motion=_THINGS.changed(gpus=1),
+        motion=_INSTANCES.changed(gpus=1),
         caption=TransformersCaptioner(gpus=1),
     ),
     "paper": AnnotateRecipe(
         cut=_FULL,
         flow=SeaRaft(gpus=1),
-        cameras=Vipe(),
+        cameras=Vipe(dense_depth=False),
         depth=GeometryCrafter(),
         motion=Motion(gpus=1),
         caption=TransformersCaptioner(gpus=1),
     ),
 }
-"""`embedded` needs no weights. `light` adds small networks, fast enough for a CPU: depth of still cameras and movers, and outlines.
+"""`embedded` needs no weights. `light` adds small networks, fast enough for a CPU: depth for every pixel, and instances.
 `open` has large networks whose licences allow commercial use. `paper` has the annotators of the paper. Both write
 captions."""
 
@@ -151,22 +153,25 @@ def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[s
 def automatic(out: str, *, fetch: bool = True) -> tuple[AnnotateRecipe | dict[str, Any], str]:
     """The recipe to use if none is named, and a sentence that says why.
 
-    A run that exists in OUT continues with its recipe. A new one gets what `light` has as far as its weights can be
-    had, and what `embedded` has for the rest.
+    A run that exists in OUT continues with its recipe. A new one gets the networks of `light` as far as their weights can be
+    had, ZoeDepth if MoGe-2 cannot, and the methods of `embedded` for the rest.
     """
     saved = files.join(out, "recipe.yaml")
     if files.exists(saved):
         return yaml.safe_load(files.read_bytes(saved)), f"Recipe: the one that {out} began with."
-    light, embedded = ANNOTATE["light"], ANNOTATE["embedded"]
-    depth, objects = (network for _, _, network in weights.needed(light))
-    missing = {network: reason for network in (depth, objects) if (reason := _cannot_be_had(network, fetch))}
-    name, recipe = ("embedded", embedded) if depth in missing else ("light", light)
-    recipe = recipe.changed(motion=embedded.motion if objects in missing else light.motion)
-    without = {depth: "without depth of movers and still cameras", objects: "without outlines of objects"}
-    reasons = [f"{without[network]}, because {reason}" for network, reason in missing.items()]
-    here = [_size(network) for network in (depth, objects) if network not in missing]
-    reasons += [f"with {' and '.join(here)}"] if here else []
-    return recipe, f"Recipe: {name}, {'; '.join(reasons)}."
+    light, notes = ANNOTATE["light"], []
+
+    def can_be_had(network: weights.Network) -> bool:
+        reason = _cannot_be_had(network, fetch)
+        notes.append(f"without {_size(network)}, because {reason}" if reason else f"with {_size(network)}")
+        return not reason
+
+    moge, sam, detector = (network for _, _, network in weights.needed(light))
+    depth = light.depth if can_be_had(moge) else _ZOE_DEPTH if can_be_had(ZOE_DEPTH) else Multiview()
+    motion = Motion() if not can_be_had(sam) else light.motion
+    motion = motion.changed(detector=None) if motion is light.motion and not can_be_had(detector) else motion
+    name = "embedded" if isinstance(depth, Multiview) else "light"
+    return light.changed(depth=depth, motion=motion), f"Recipe: {name}, {'; '.join(notes)}."
 
 
 def _cannot_be_had(network: weights.Network, fetch: bool) -> str:
@@ -174,7 +179,7 @@ def _cannot_be_had(network: weights.Network, fetch: bool) -> str:
     if weights.find(network) is not None:
         return ""
     if not weights.is_offered(network):
-        return f"the weights of {_size(network)} are not here and huggingface.co does not answer"
+        return "its weights are not here and huggingface.co does not offer them"
     if not fetch:
         return ""
     print(f"Fetching weights, once: {_size(network)}.", file=sys.stderr, flush=True)

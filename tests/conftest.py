@@ -26,6 +26,7 @@ os.environ["HF_ENDPOINT"] = "http://127.0.0.1:9"  # nobody there: whatever a tes
 
 LONGEST = (
     "hosts",
+    "rehearsal",
     "parallel",
     "ranks",
     "annotation",

@@ -1,7 +1,23 @@
 """Class names of objects that can move, as detectors trained on COCO, Objects365 and similar datasets spell them."""
 
 DEFORMABLE = frozenset(
-    {"person", "animal", "bird", "cat", "dog", "horse", "sheep", "cow", "elephant", "bear", "zebra", "giraffe", "kite"}
+    {
+        "person",
+        "animal",
+        "bird",
+        "cat",
+        "dog",
+        "horse",
+        "sheep",
+        "cow",
+        "elephant",
+        "bear",
+        "zebra",
+        "giraffe",
+        "kite",
+        "pet",
+        "balloon",
+    }
 )
 """One rigid motion does not describe them."""
 
@@ -17,8 +33,19 @@ _VEHICLES = {
     "train",
     "truck",
     "boat",
+    "vehicle",
 }
-_EQUIPMENT = {"frisbee", "skis", "snowboard", "sports ball", "skateboard", "surfboard", "tennis racket", "baseball bat"}
+_EQUIPMENT = {
+    "frisbee",
+    "skis",
+    "snowboard",
+    "sports ball",
+    "ball",
+    "skateboard",
+    "surfboard",
+    "tennis racket",
+    "baseball bat",
+}
 
 MOVABLE = DEFORMABLE | _VEHICLES | _EQUIPMENT
 """Other objects, such as a cup in a hand, are found by their motion."""

@@ -1,26 +1,102 @@
-"""Where to ask for outlines."""
+"""Instances of what moves and has no class: points where motion is likely prompt SAM."""
+
+from dataclasses import replace
 
 import cv2
 import numpy as np
-from jaxtyping import Bool, Float32
+from jaxtyping import Bool, Float32, Int32
 
-APART = 10
-"""Nodes between points of one region."""
-SHALLOWEST = 1.5
-"""Nodes from a region's rim: what is thinner is noise."""
-MOST_POINTS = (10, 5)
-"""Asked at first in a key frame, and for what has no outline then: each costs a core some .04 s."""
+from annotate.flow import warping
+from annotate.instances.tracking import MIN_QUALITY, Mask, Proposal, Track, Tracker, is_mostly_free
+from shared.clip import Instances
+
+MAX_POINTS = 8
+"""In a keyframe. Each costs a core about 0.03 s."""
+BORDER_CONTACT = 3.0
+"""The square of an object's length along the frame's border over its area, at most. Half a disc has 2.5."""
+WHOLE = 0.3
+"""Of two masks that are nearly as good, the larger is taken: quality times area to this power decides."""
 
 
-def points(region: Bool[np.ndarray, "h w"], most: int = MOST_POINTS[0]) -> Float32[np.ndarray, "N 2"]:
-    """Spread over the region, deepest first, as shares of width and height."""
-    left, found = region.astype(np.uint8), []
-    height, width = region.shape
-    while len(found) < most:
-        depth = cv2.distanceTransform(np.pad(left, 1), cv2.DIST_L2, 3)[1:-1, 1:-1]
-        row, column = np.unravel_index(int(depth.argmax()), depth.shape)
-        if depth[row, column] < SHALLOWEST:
+def without_stuff(odds: Float32[np.ndarray, "T h w"], taken: Bool[np.ndarray, "T h w"]) -> Float32[np.ndarray, "T h w"]:
+    """Log odds of motion without the regions that lie along the frame's border rather than reach in from it.
+
+    They are no objects, but water, or near ground that the cameras explain badly. What is `taken` by an instance stays.
+    """
+    odds = odds.copy()
+    for one, of_instances in zip(odds, taken):
+        count, parts = cv2.connectedComponents(((one > 0) & ~of_instances).view(np.uint8))
+        one[_is_stuff(parts, count)[parts]] *= -1
+    return odds
+
+
+def _is_stuff(parts: np.ndarray, count: int) -> Bool[np.ndarray, " N"]:
+    """For each of the numbered regions; 0 is none."""
+    inner = parts[2:-2, 2:-2]  # SAM's masks often stop short of the border
+    contact = np.bincount(np.concatenate((inner[0], inner[-1], inner[1:-1, 0], inner[1:-1, -1])), minlength=count)
+    contact[0] = 0
+    return contact**2 > BORDER_CONTACT * np.bincount(parts.ravel(), minlength=count)
+
+
+def with_prompted(given: Instances, tracker: Tracker, probability: Float32[np.ndarray, "T h w"]) -> Instances:
+    """The given instances, and after them those of the masks in which most pixels move."""
+    moves = warping.resized(probability, tracker.size, cv2.INTER_LINEAR)
+    given_ids = warping.resized_mask(given.ids, tracker.size)
+
+    def propose(t: int) -> list[Proposal]:
+        taken = given_ids[t] > 0
+        masks = tracker.masks(t, points((moves[t] > 0.5) & ~taken))
+        return [Proposal(logits=masks[k][0]) for k in chosen([(one > 0, iou) for one, iou in masks], moves[t], taken)]
+
+    tracks = tracker.track(propose, lambda t: given_ids[t] > 0)
+    new_ids = [_owner(one, tracker, given_ids) or k for k, one in enumerate(tracks, given.count + 1)]
+    ids = np.array([0, *new_ids], np.int32)[tracker.ids(tracks, given.ids.shape[1:])]
+    classes = (*given.classes, *[""] * (given.count + len(tracks) - len(given.classes)))
+    return replace(given, ids=np.where(given.ids > 0, given.ids, ids), classes=classes)
+
+
+def without_resting(instances: Instances, dynamic: Bool[np.ndarray, "T H W"], num_given: int) -> Instances:
+    """Without the prompted instances that never move, and with IDs that have no gaps."""
+    stays = np.bincount(instances.ids[dynamic], minlength=instances.count + 1) > 0
+    stays[: num_given + 1] = np.arange(num_given + 1) > 0
+    classes = tuple(name for name, kept in zip(instances.classes, stays[1:]) if kept)
+    return replace(instances, ids=(np.cumsum(stays) * stays).astype(np.int32)[instances.ids], classes=classes)
+
+
+def _owner(track: Track, tracker: Tracker, given_ids: Int32[np.ndarray, "T h w"]) -> int:
+    """The instance that a brief track touches throughout, or 0. It is a part that the detector missed for a moment."""
+    if 3 * len(track.logits) > len(tracker.keyframes):
+        return 0
+    touched = {t: given_ids[t][cv2.dilate(one, np.ones((5, 5), np.uint8)) > 0] for t, one in track.logits.items()}
+    always = set.intersection(*(set(np.unique(ids).tolist()) for ids in touched.values())) - {0}
+    return max(sorted(always), key=lambda k: sum((ids == k).sum() for ids in touched.values()), default=0)
+
+
+def points(region: Mask) -> Float32[np.ndarray, "N 2"]:
+    """Points spread over the region, the innermost first, as shares of width and height. Thin strips get none."""
+    left, found, side = region.astype(np.uint8), [], max(region.shape)
+    while len(found) < MAX_POINTS:
+        distance = cv2.distanceTransform(np.pad(left, 1), cv2.DIST_L2, 3)[1:-1, 1:-1]
+        row, column = np.unravel_index(int(distance.argmax()), distance.shape)
+        if distance[row, column] < side / 100:
             break
-        found.append(((column + 0.5) / width, (row + 0.5) / height))
-        cv2.circle(left, (int(column), int(row)), APART, 0, -1)
+        found.append(((column + 0.5) / region.shape[1], (row + 0.5) / region.shape[0]))
+        cv2.circle(left, (int(column), int(row)), side // 16, 0, -1)
     return np.array(found, np.float32).reshape(-1, 2)
+
+
+def chosen(masks: list[tuple[Mask, float]], moves: Float32[np.ndarray, "h w"], taken: Mask) -> list[int]:
+    """The indices of the masks that move, the best first. Each is judged by the part that those before it leave."""
+    good = [
+        k
+        for k, (mask, quality) in enumerate(masks)
+        if quality > MIN_QUALITY and not _is_stuff(mask.view(np.uint8), 2)[1]
+    ]
+    found: list[int] = []
+    while True:
+        fresh = {k: moves[masks[k][0] & ~taken] for k in good if is_mostly_free(masks[k][0], taken)}
+        scores = {k: len(one) ** WHOLE * masks[k][1] * one.mean() for k, one in fresh.items() if one.mean() > 0.5}
+        if not scores:
+            return found
+        found.append(max(scores, key=scores.__getitem__))
+        good, taken = list(scores), taken | masks[found[-1]][0]

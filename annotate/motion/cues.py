@@ -1,17 +1,19 @@
-"""What tells whether a pixel moves: how far flow and pictures around a frame are from those of a still world.
+"""The inputs of the motion network: how far the flow and the frames around a frame are from those of a static scene.
 
-No single depth can be believed: flow is led astray by what repeats, and a plain mover fits at some depth. So three are tried: that
-of the flow, the one at which the pictures agree best, and that of the surroundings. The network of `movers.py` weighs what they
-leave unexplained; whoever changes a cue trains it again. All is on a small grid, whose pixels are nodes.
+No single depth can be trusted: flow is led astray by repeated texture, and a plain object fits at some depth. So three are tried:
+that of the flow, the one at which the frames agree best, and that of the surroundings. Whoever changes a cue must train the network
+again. Everything is on a small grid.
 """
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import cv2
 import numpy as np
 from jaxtyping import Float32, Int8, UInt8
 
+from annotate.flow import warping
 from annotate.flow.pairs import read
+from shared import camera
 from shared.clip import Cameras, Flow
 
 GAPS = (1, 3, 8)
@@ -22,42 +24,37 @@ COUNT = OF_FRAME + 2 * OF_SIDE
 UNIT = 32
 """A cue of 1 as a byte."""
 PLANES = 20
-"""Depths at which pictures are compared."""
+"""Depths at which frames are compared."""
 WINDOW, SURROUNDINGS = 5, 41
-"""Sides in nodes."""
+"""Sides in pixels."""
 DIFFERENT = 40
 """Gray levels: what differs more says no more."""
 UNSEEN = np.float32(-1)
 
 Map = Float32[np.ndarray, "h w"]
-Places = Float32[np.ndarray, "2 h w"]
-Picture = Float32[np.ndarray, "h w 3"]
+Coordinates = Float32[np.ndarray, "2 h w"]
+Image = Float32[np.ndarray, "h w 3"]
 _MEAN = np.full((1, 3), 1 / 3, np.float32)
-
-
-def reduced(flow: Flow, size: tuple[int, int]) -> Flow:
-    """Flow between the nodes of a smaller grid, in nodes."""
-    scale = np.array((size[1] / flow.forward.shape[2], size[0] / flow.forward.shape[1]), np.float32)
-    forward, backward = (
-        np.stack([cv2.resize(one, size[::-1], interpolation=cv2.INTER_AREA) * scale for one in way])
-        for way in (flow.forward, flow.backward)
-    )
-    return replace(flow, forward=forward, backward=backward, uncertainty=None)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _View:
-    """Another frame. It shows a still node of inverse depth d at `far + d * shift`, in homogeneous coordinates."""
+    """Another frame. It shows a static pixel of inverse depth d at `far + d * shift` in its camera."""
 
-    picture: Picture
+    image: Image
     far: Float32[np.ndarray, "3 h w"]
     shift: Float32[np.ndarray, "3 1 1"]
-    ends: Places
-    """Where flow takes the nodes."""
+    intrinsics: Float32[np.ndarray, " 4"]
+    ends: Coordinates
+    """Where flow takes the pixels."""
 
-    def places(self, d: Map | float) -> Places:
-        point = self.far + d * self.shift
-        return point[:2] / np.maximum(point[2], 0.05)
+    def project(self, d: Map | float) -> Coordinates:
+        return _first(camera.project(_last(self.far + d * self.shift), self.intrinsics, near=0.05))
+
+    def linear(self) -> tuple[Coordinates, Coordinates]:
+        """(a, b) with a * d = b for the inverse depth d that explains the flow, in pixels."""
+        ray, focal = _first(camera.rays(_last(self.ends), self.intrinsics))[:2], self.intrinsics[:2, None, None]
+        return focal * (self.shift[:2] - ray * self.shift[2]), focal * (ray * self.far[2] - self.far[:2])
 
 
 class Cues:
@@ -66,11 +63,11 @@ class Cues:
     def __init__(self, rgb: UInt8[np.ndarray, "T H W 3"], cameras: Cameras, flow: Flow) -> None:
         height, width = flow.forward.shape[1:3]
         self._flow, self._world_from_cam = flow, cameras.world_from_cam
-        self._pictures = [cv2.resize(frame, (width, height), interpolation=cv2.INTER_AREA) for frame in rgb]
-        self._smooth = [cv2.GaussianBlur(one.astype(np.float32), (0, 0), 0.6) for one in self._pictures]
-        lenses = cameras.intrinsics * np.tile((width / rgb.shape[2], height / rgb.shape[1]), 2)
-        self._lenses = [np.array(((fx, 0, cx - 0.5), (0, fy, cy - 0.5), (0, 0, 1))) for fx, fy, cx, cy in lenses]
-        self._nodes = np.stack((*np.mgrid[:height, :width][::-1], np.ones((height, width)))).astype(np.float32)
+        self._frames = [cv2.resize(frame, (width, height), interpolation=cv2.INTER_AREA) for frame in rgb]
+        self._smooth = [cv2.GaussianBlur(one.astype(np.float32), (0, 0), 0.6) for one in self._frames]
+        self._intrinsics = camera.resized(cameras.intrinsics, rgb.shape[1:3], (height, width)).astype(np.float32)
+        self._intrinsics[:, 2:] -= camera.CENTER
+        self._pixels = np.stack(warping.pixel_grid((height, width)))
 
     def of(self, t: int) -> Int8[np.ndarray, "C h w"]:
         here, signs = self._smooth[t], self._signs(t)
@@ -78,48 +75,49 @@ class Cues:
         by_flow = _triangulated([view for side in sides for view in side[:-1]])
         most, nearly_all = np.quantile(by_flow[::3, ::3], (0.7, 0.97))
         near = max(float(min(2.5 * most, 1.2 * nearly_all)), 1e-9)
-        parallax = np.mean([_length(side[1].places(near) - side[1].places(0.0)) for side in sides], axis=0)
+        parallax = np.mean([_length(side[1].project(near) - side[1].project(0.0)) for side in sides], axis=0)
         planes = np.linspace(0, near, PLANES if parallax.any() else 1, dtype=np.float32)
         costs = [np.stack([_cost(here, side[1:], float(d)) for d in planes]) for side in sides]
         both = costs[0] + costs[1]
-        by_pictures = planes[both.argmin(0)]
+        by_color = planes[both.argmin(0)]
         levels = (np.clip(by_flow / near, 0, 1) * 255).round().astype(np.uint8)
         around = cv2.medianBlur(levels, SURROUNDINGS) * np.float32(near / 255)
         edges = _gray(cv2.morphologyEx(here, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)))
-        found = [*np.moveaxis(self._pictures[t], -1, 0) / np.float32(64) - 2, _log(edges, 4.0), _log(parallax, 1.0)]
-        found += [2 * by_flow / near, 4 * (by_flow - around) / near, 2 * by_pictures / near, _log(both.min(0), 3.0)]
+        found = [*np.moveaxis(self._frames[t], -1, 0) / np.float32(64) - 2, _log(edges, 4.0), _log(parallax, 1.0)]
+        found += [2 * by_flow / near, 4 * (by_flow - around) / near, 2 * by_color / near, _log(both.min(0), 3.0)]
         for sign, side, cost in zip(signs, sides, costs):
             back = self._step(t + sign, -sign, side[0].ends)
-            found += [_log(cost.min(0), 1.5), _log(_length(back - self._nodes[:2]), 0.1)]
+            found += [_log(cost.min(0), 1.5), _log(_length(back - self._pixels), 0.1)]
             for view in side:
-                found += _unexplained(here, view, np.maximum(by_flow, 0), by_pictures, around)
+                found += _unexplained(here, view, np.maximum(by_flow, 0), by_color, around)
         return np.clip(np.stack(found) * UNIT, -127, 127).round().astype(np.int8)
 
     def inverse_depth(self, t: int) -> tuple[Map, Map]:
-        """At which a still point has the flow of each node, and by how many nodes one unit of it moves such a point."""
+        """At which a static point has the flow of each pixel, and by how many pixels one unit of it moves such a point."""
         sides = [self._views(t, sign, GAPS[:-1]) for sign in self._signs(t)]
-        slopes = [_length(side[-1].shift[:2] - side[-1].ends * side[-1].shift[2]) for side in sides]
-        return _triangulated([view for side in sides for view in side]), np.maximum(*slopes)
+        jacobians = [_length(side[-1].linear()[0]) for side in sides]
+        return _triangulated([view for side in sides for view in side]), np.maximum(*jacobians)
 
     def _signs(self, t: int) -> tuple[int, int]:
         """Of the time before and after. At the ends of the clip the one side stands for both."""
         return -1 if t else 1, 1 if t + 1 < len(self._smooth) else -1
 
-    def _step(self, t: int, sign: int, places: Places) -> Places:
-        way = self._flow.forward[t] if sign > 0 else self._flow.backward[t - 1]
-        return places + np.ascontiguousarray(np.moveaxis(read(way, *places), -1, 0))
+    def _step(self, t: int, sign: int, uv: Coordinates) -> Coordinates:
+        return np.stack(warping.moved(self._flow, t, sign, (uv[0], uv[1])))
 
     def _views(self, t: int, sign: int, gaps: tuple[int, ...] = GAPS) -> list[_View]:
         """One for each gap, as far as the clip goes, at the exposure of frame t."""
-        views, ends, j = [], self._nodes[:2], t
+        views, ends, j = [], self._pixels, t
+        rays = _first(camera.rays(_last(self._pixels), self._intrinsics[t]))
         for gap in gaps:
             while abs(j - t) < gap and 0 <= j + sign < len(self._smooth):
                 ends, j = self._step(j, sign, ends), j + sign
-            pose = self._lenses[j] @ (np.linalg.inv(self._world_from_cam[j]) @ self._world_from_cam[t])[:3]
-            far = np.tensordot((pose[:, :3] @ np.linalg.inv(self._lenses[t])).astype(np.float32), self._nodes, 1)
+            pose = (camera.invert(self._world_from_cam[j]) @ self._world_from_cam[t]).round(9).astype(np.float32)
             gain = np.median((self._smooth[t][::6, ::6] + 1) / (read(self._smooth[j], *ends[:, ::6, ::6]) + 1))
-            shift = pose[:, 3, None, None].round(9).astype(np.float32)
-            views.append(_View(picture=self._smooth[j] * gain, far=far, shift=shift, ends=ends))
+            far, shift = np.tensordot(pose[:3, :3], rays, 1), pose[:3, 3, None, None]
+            views.append(
+                _View(image=self._smooth[j] * gain, far=far, shift=shift, intrinsics=self._intrinsics[j], ends=ends)
+            )
         return views
 
 
@@ -127,29 +125,29 @@ def _triangulated(views: list[_View]) -> Map:
     """The inverse depth that explains the flow best; 0 without parallax."""
     top, bottom = np.zeros_like(views[0].far[0]), np.zeros_like(views[0].far[0])
     for view in views:
-        slope = (view.shift[:2] - view.ends * view.shift[2]) * (_inside(view.ends) + np.float32(0.05))
-        top += (slope * (view.ends * view.far[2] - view.far[:2])).sum(0)
-        bottom += (slope * (view.shift[:2] - view.ends * view.shift[2])).sum(0)
+        (a, b), weight = view.linear(), _inside(view.ends) + np.float32(0.05)
+        top += (a * b).sum(0) * weight
+        bottom += (a * a).sum(0) * weight
     return top / (bottom + 1e-12)
 
 
-def _cost(here: Picture, views: list[_View], d: float) -> Map:
-    """Gray levels by which the views differ around each node, if all is at this inverse depth."""
-    off = [np.minimum(_gray(cv2.absdiff(read(view.picture, *view.places(d)), here)), DIFFERENT) for view in views]
+def _cost(here: Image, views: list[_View], d: float) -> Map:
+    """Gray levels by which the views differ around each pixel, if all is at this inverse depth."""
+    off = [np.minimum(_gray(cv2.absdiff(read(view.image, *view.project(d)), here)), DIFFERENT) for view in views]
     return cv2.blur(np.mean(off, axis=0), (WINDOW, WINDOW))
 
 
-def _unexplained(here: Picture, view: _View, by_flow: Map, by_pictures: Map, around: Map) -> list[Map]:
-    """How far flow misses a still point, and how the view's colors differ along the flow and at each depth.
+def _unexplained(here: Image, view: _View, by_flow: Map, by_color: Map, around: Map) -> list[Map]:
+    """How far flow misses a static point, and how the view's colors differ along the flow and at each depth.
 
     At that of the surroundings brightness and hue stand apart, because a shadow changes only the first.
     """
-    still, behind = view.places(by_flow), view.places(around)
-    found = [np.where(_inside(view.ends), _log(_length(view.ends - still), 0.15), UNSEEN)]
-    for places in (view.ends, still, view.places(by_pictures)):
-        off = _gray(cv2.absdiff(read(view.picture, *places), here))
-        found.append(np.where(_inside(places), _log(off, 2.0), UNSEEN))
-    ratio = np.log((read(view.picture, *behind) + 8) / (here + 8))
+    static, behind = view.project(by_flow), view.project(around)
+    found = [np.where(_inside(view.ends), _log(_length(view.ends - static), 0.15), UNSEEN)]
+    for uv in (view.ends, static, view.project(by_color)):
+        off = _gray(cv2.absdiff(read(view.image, *uv), here))
+        found.append(np.where(_inside(uv), _log(off, 2.0), UNSEEN))
+    ratio = np.log((read(view.image, *behind) + 8) / (here + 8))
     brighter, seen = _gray(ratio), _inside(behind)
     hue = _gray(cv2.absdiff(ratio, cv2.merge([brighter] * 3)))
     return [
@@ -159,16 +157,24 @@ def _unexplained(here: Picture, view: _View, by_flow: Map, by_pictures: Map, aro
     ]
 
 
-def _inside(places: Places) -> np.ndarray:
-    (u, v), (height, width) = places, places.shape[1:]
+def _last(channels_first: np.ndarray) -> np.ndarray:
+    return np.moveaxis(channels_first, 0, -1)
+
+
+def _first(channels_last: np.ndarray) -> np.ndarray:
+    return np.ascontiguousarray(np.moveaxis(channels_last, -1, 0))
+
+
+def _inside(uv: Coordinates) -> np.ndarray:
+    (u, v), (height, width) = uv, uv.shape[1:]
     return (u > -0.5) & (u < width - 0.5) & (v > -0.5) & (v < height - 0.5)
 
 
-def _gray(picture: Picture) -> Map:
-    return cv2.transform(picture, _MEAN)
+def _gray(image: Image) -> Map:
+    return cv2.transform(image, _MEAN)
 
 
-def _length(vectors: Places) -> Map:
+def _length(vectors: Coordinates) -> Map:
     return np.sqrt(vectors[0] ** 2 + vectors[1] ** 2)
 
 

@@ -1,114 +1,120 @@
-"""Which pixels move in the world: those that no rigid world explains, joined with the masks of things that can move."""
+"""The stage that decides which pixels are dynamic.
 
-from dataclasses import replace
+A small network weighs the evidence of motion at every pixel. An instance then moves or rests as a whole, by the evidence within
+it. With SAM, what moves and has no instance yet prompts one, and little else counts: flow also fails on roads and plain walls.
+"""
+
+from dataclasses import dataclass, replace
 
 import cv2
 import numpy as np
-import torch
 from jaxtyping import Bool, Float32
 
-from annotate.annotator import Annotate, FlowModel
-from annotate.cameras import degenerate
-from annotate.depth import triangulate
+from annotate.annotator import FlowModel
+from annotate.cameras import flags
+from annotate.flow import warping
 from annotate.flow.pairs import PairFlows
+from annotate.instances import prompts
+from annotate.instances.segmenter import Segment
+from annotate.instances.tracking import Tracker
 from annotate.labels import has_measured_geometry
-from shared import camera, warp
-from shared.clip import AnnotatedClip, Motion
+from annotate.motion import depth_conflict, evidence, measured, voting
+from annotate.motion.cues import Cues
+from annotate.motion.evidence import SURE, Odds, Weigh
+from annotate.nearest import nearest
+from shared.clip import AnnotatedClip, Flow, Instances, Motion
 
-GROW_PX = 3
-"""Masks of moving instances are grown by this much: they are tight, and the shadow and blur around them move too."""
+MOVES = 1.5
+"""The log odds from which on a pixel moves. The network learned from rendered clips, and is too sure of filmed ones."""
+SURELY, REACH = 4.0, 0.03
+"""A pixel with these log odds is part of a moving instance that is within this share of the long side."""
 
-VANISHED_FRAMES = (1, 2, 4, 8)
-"""How many frames before and after its own a point is looked for."""
-BEHIND = 1.02
-"""A surface is behind a point if its depth is more than this many times that of the point."""
-
-
-def decide(
-    clip: AnnotatedClip, flow: FlowModel, long_side_px: int, still_px: float, finder: Annotate | None
-) -> AnnotatedClip:
-    """The clip with `motion.dynamic`. If it has instances, each is tested."""
-    if finder and clip.instances is None and len(clip.rgb) > 1 and not has_measured_geometry(clip):
-        return finder(clip, flow)
-    not_rigid, scores = _find_not_rigid(clip, flow, long_side_px)
-    if (given := clip.instances) is None:
-        return clip.with_(motion=not_rigid, scores=scores)
-    motion = Motion.of_masks(
-        not_rigid.dynamic, f"{given.source}, {not_rigid.source}", instances=given.ids, sky=given.sky
-    )
-    if clip.depth is not None:
-        motion = replace(motion, dynamic=join(not_rigid.dynamic, clip, motion, still_px))
-    return clip.with_(motion=motion)
+Masks = Bool[np.ndarray, "T H W"]
 
 
-def _find_not_rigid(clip: AnnotatedClip, flow: FlowModel, long_side_px: int) -> tuple[Motion, dict[str, float]]:
-    """Pixels that no rigid world explains, and the score that tells how reliable they are."""
-    assert clip.cameras is not None
-    pairs, source = PairFlows.of(clip.rgb, flow).at_most(long_side_px), f"rigid({flow.source})"
-    if len(clip.rgb) > 1 and has_measured_geometry(clip):
-        assert clip.depth is not None
-        not_rigid = triangulate.against_depth(pairs, clip.cameras, clip.depth.z, clip.depth.valid)
-        return Motion.of_masks(not_rigid | vanished(clip), source), {}
-    unusable = len(clip.rgb) < 2 or degenerate.is_unusable(clip.cameras.degenerate)
-    found = (triangulate.without_depth if unusable else triangulate.dense)(pairs, clip.cameras, clip.shape)
-    return found.motion(source), {"motion_mask_stability": found.stability}
+@dataclass(frozen=True, kw_only=True)
+class FindDynamic:
+    """The options are explained in `annotate.motion.options`."""
 
+    weigh: Weigh
+    segment: Segment | None
+    every: int
+    long_side_px: int
+    still_px: float
 
-def vanished(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"]:
-    """Points that are gone in another frame, which shows a surface behind their place. Needs true depth and cameras."""
-    assert clip.depth is not None
-    assert clip.cameras is not None
-    z, box = torch.from_numpy(clip.depth.z).double(), np.ones((3, 3), np.uint8)
-    nearest_z = torch.from_numpy(np.stack([cv2.erode(frame, box) for frame in clip.depth.z]))[..., None].double()
-    world_from_cam = torch.from_numpy(clip.cameras.world_from_cam)
-    intrinsics = torch.from_numpy(clip.cameras.intrinsics)
-    uv = camera.pixel_centers(*clip.shape[1:])
-    gone = np.zeros(clip.shape, bool)
-    for t in range(clip.shape[0]):
-        p_cam = camera.unproject(uv, z[t], intrinsics[t])
-        for other in (t + sign * gap for gap in VANISHED_FRAMES for sign in (-1, 1)):
-            if not 0 <= other < clip.shape[0]:
-                continue
-            p_other = camera.transform(camera.invert(world_from_cam[other]) @ world_from_cam[t], p_cam)
-            visible = p_other[..., 2] > 1e-6
-            in_front = torch.where(visible[..., None], p_other, torch.ones_like(p_other))
-            uv_other = camera.project(in_front, intrinsics[other])
-            visible &= warp.in_bounds(uv_other, *clip.shape[1:])
-            surface_z = warp.sample(nearest_z[other], uv_other, mode="nearest")[..., 0]
-            gone[t] |= (visible & (surface_z > BEHIND * p_other[..., 2])).numpy()
-        gone[t] = cv2.morphologyEx(gone[t].astype(np.uint8), cv2.MORPH_OPEN, box) > 0
-    return gone & clip.depth.valid
-
-
-def join(
-    not_rigid: Bool[np.ndarray, "T H W"], clip: AnnotatedClip, motion: Motion, still_px: float
-) -> Bool[np.ndarray, "T H W"]:
-    """Moving instances are dynamic as a whole, grown a little; still ones, such as a parked car, are not. Other pixels stay."""
-    assert motion.instances is not None
-    residual, flow_px = _rigid_residual(clip)
-    dynamic = not_rigid.copy()
-    box = np.ones((2 * GROW_PX + 1, 2 * GROW_PX + 1), np.uint8)
-    for instance in np.unique(motion.instances[motion.instances > 0]):
-        mask = motion.instances == instance
-        known = mask[:-1] & np.isfinite(residual)
-        if known.any() and np.median(residual[known]) < max(still_px, 0.05 * np.median(flow_px[known])):
-            dynamic &= ~mask
+    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+        assert clip.flow is not None
+        instances, source = clip.instances, f"motion_unet({flow.source})"
+        if len(clip.rgb) < 2:
+            return clip.with_(motion=_motion(np.zeros(clip.shape, bool), instances, source))
+        pairs = PairFlows.of(clip.rgb, flow).at_most(self.long_side_px)
+        small = warping.reduced(clip.flow, warping.size_within(clip.shape[1:], evidence.NUM_PIXELS))
+        if is_measured := has_measured_geometry(clip):
+            odds = of_objects = np.where(measured.not_rigid(clip, pairs), SURE, -SURE).astype(np.float32)
+            source = f"rigid({flow.source})"
         else:
-            dynamic |= np.stack([cv2.dilate(frame.astype(np.uint8), box) > 0 for frame in mask])
-    return dynamic & ~motion.sky if motion.sky is not None else dynamic
+            odds, of_objects = self._evidence(clip, small)
+
+        def moving(found: Instances, odds: Odds) -> Masks:
+            return voting.moving(clip, pairs, small, found, _probability(odds), self.still_px)
+
+        enlarged = warping.resized(odds, clip.shape[1:], cv2.INTER_LINEAR)
+        if self.segment is not None and not is_measured:
+            given = instances or Instances(ids=np.zeros(clip.shape, np.int32), source="sam2")
+            of_objects = prompts.without_stuff(of_objects, warping.resized_mask(given.ids > 0, odds.shape[1:]))
+            tracker = Tracker(clip, clip.flow, self.segment, self.every)
+            instances = prompts.with_prompted(given, tracker, _probability(of_objects))
+            dynamic = moving(instances, of_objects)
+            instances = prompts.without_resting(instances, dynamic, given.count)
+            surely = warping.resized(np.minimum(odds, of_objects), clip.shape[1:], cv2.INTER_LINEAR) > SURELY
+            dynamic, instances = _with_parts(dynamic, instances, surely)
+        elif instances is not None:
+            dynamic = np.where(instances.ids > 0, moving(instances, of_objects), enlarged > MOVES)
+        else:
+            dynamic = enlarged > MOVES
+        for excluded in (clip.overlay, instances and instances.sky):
+            dynamic = dynamic if excluded is None else dynamic & ~excluded
+        return clip.with_(motion=_motion(dynamic, instances, source), scores=_scores(dynamic, enlarged))
+
+    def _evidence(self, clip: AnnotatedClip, flow: Flow) -> tuple[Odds, Odds]:
+        """The log odds for single pixels, and those for whole objects, where a depth network has a say too."""
+        cameras, raw = clip.cameras, clip.raw_depth
+        assert cameras is not None
+        cues = Cues(clip.rgb, cameras, flow)
+        odds = of_objects = self.weigh(cues, flow)
+        has_parallax = (flags.WITHOUT_PARALLAX | flags.IN_DOUBT | {"dynamic_dominated"}).isdisjoint(cameras.flags)
+        if raw is not None and raw.from_network and not raw.in_unit_of_cameras and has_parallax:
+            of_objects = np.maximum(odds, depth_conflict.weigh(cues, raw, flow, odds < 0))
+        if clip.overlay is not None:
+            hidden = warping.resized_mask(clip.overlay, odds.shape[1:])
+            odds[hidden] = of_objects[hidden] = -SURE
+        return odds, of_objects
 
 
-def _rigid_residual(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "P H W"], Float32[np.ndarray, "P H W"]]:
-    """|F - F_rigid| of adjacent frames in pixels, inf where depth is not valid; and |F|."""
-    assert clip.cameras is not None
-    assert clip.depth is not None
-    assert clip.flow is not None
-    world_from_cam = torch.from_numpy(clip.cameras.world_from_cam)
-    next_from_this = camera.invert(world_from_cam[1:]) @ world_from_cam[:-1]
-    intrinsics = torch.from_numpy(clip.cameras.intrinsics).float()
-    valid = torch.from_numpy(clip.depth.valid[:-1])
-    z = torch.where(valid, torch.from_numpy(clip.depth.z[:-1]), 1.0)
-    rigid, z_next = camera.rigid_flow(z, next_from_this.float(), intrinsics[:-1], intrinsics[1:])
-    flow = torch.from_numpy(clip.flow.forward)
-    residual = torch.where(valid & (z_next > 0), (flow - rigid).norm(dim=-1), torch.inf)
-    return residual.numpy(), flow.norm(dim=-1).numpy()
+def _with_parts(whole: Masks, instances: Instances, surely: Masks) -> tuple[Masks, Instances]:
+    """The moving instances with what surely moves right beside them: masks lose limbs, and lag behind between keyframes."""
+    dynamic, ids = whole.copy(), instances.ids.copy()
+    for t in np.flatnonzero(whole.any((1, 2))):
+        distance, index = nearest(whole[t])
+        part = surely[t] & (ids[t] == 0) & (distance < REACH * max(ids.shape[1:]))
+        dynamic[t] |= part
+        ids[t][part] = ids[t].ravel()[index[part]]
+    return dynamic, replace(instances, ids=ids)
+
+
+def _motion(dynamic: Masks, instances: Instances | None, source: str) -> Motion:
+    if instances is None:
+        return Motion.of_masks(dynamic, source)
+    source = f"{source}, {instances.source}"
+    return Motion.of_masks(dynamic, source, instances=instances.ids, classes=instances.classes, sky=instances.sky)
+
+
+def _scores(dynamic: Masks, odds: Float32[np.ndarray, "T H W"]) -> dict[str, float]:
+    """The IoU of the mask and the evidence, if pixels of which the evidence is not sure count as right."""
+    dynamic, odds, spare = dynamic[:, ::2, ::2], odds[:, ::2, ::2], 0.005  # so that two empty masks agree
+    wrong = np.mean(np.where(dynamic, odds < 0, odds > SURELY))
+    return {"motion_mask_stability": float(1 - wrong / (np.mean(dynamic | (odds > SURELY)) + spare))}
+
+
+def _probability(odds: Odds) -> Float32[np.ndarray, "T h w"]:
+    return 1 / (1 + np.exp(MOVES - odds))

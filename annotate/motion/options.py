@@ -1,84 +1,130 @@
 """The recipe's `motion`: the options of the stages that find instances, dynamic pixels and scene flow."""
 
-from functools import partial
-from typing import Annotated, ClassVar, Literal
+from functools import cache
+from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator
-from annotate.instances import outlines
+from annotate.instances import detector as detectors
+from annotate.instances import segmenter
 from annotate.stage import Stage
 from annotate.weights import Network, device_of
 
-EVERY_ON_CPU = 8
-"""SAM 2.1 takes a core a second or two a frame."""
+EVERY_ON_CPU = 4
+"""The detector and SAM 2.1 together take a core a second and a half a frame."""
 
 
 class Motion(Annotator):
-    """Finds the pixels that a rigid world does not explain, joins them with instances if there are any, and adds scene flow."""
+    """Instances, which pixels are dynamic, and their scene flow."""
 
     kind: Literal["motion"] = "motion"
     long_side_px: Annotated[int, Field(ge=160, le=640)] = 384
-    """Long side at which the rigid world is tested. With the value of `cameras`, both share the same flow."""
+    """The long side at which flow is compared with a static scene. With the value of `cameras`, both share the same flow."""
     still_instance_px: Annotated[float, Field(ge=0)] = 1.5
-    """A movable instance stands still if its median rigid residual is below this, or below 5 % of its flow."""
+    """An instance rests if it moves by fewer pixels than this in four frames, at that long side."""
     max_depth_ratio: Annotated[float, Field(gt=1)] = 1.05
-    """Ratio of the depths around a point, at both ends of its flow, above which there is an edge."""
+    """The ratio of the depths around a point, at either end of its flow, above which it lies on a depth edge."""
     max_uncertainty: Annotated[float, Field(gt=0)] = 1.0
-    """Highest uncertainty of the flow, if the network gives one."""
+    """The highest uncertainty of flow that gives scene flow, if the flow network estimates one."""
     max_speed_ratio: Annotated[float, Field(gt=1)] = 2.0
-    """Scene flow faster than this many times the clip's 99.5th percentile of speed is an error."""
+    """Scene flow that is faster than this many times the clip's 99.5th percentile is an outlier."""
 
     objects: Literal["none", "sam2"] = "none"
-    """`sam2`: things that move get outlines and one number through the clip. `none`: what moves is decided pixel by pixel.
-    Instances that a data set gives are used instead.
+    """`sam2`: objects get a mask and one instance ID through the clip, and move or rest as a whole. `none`: each pixel is judged
+    by itself, unless a dataset or ViPE gives instances.
     """
-    variant: outlines.Variant = "tiny"
-    """Size of the SAM 2.1 network: tiny for a CPU, the others for a GPU."""
+    detector: str | None = detectors.DEFAULT
+    """With `sam2`: a detection model of transformers, by hub id or folder, that finds people, animals and vehicles before the
+    cameras are solved. None: only motion finds instances, and they have no class.
+    """
+    detector_licence: str = "unknown"
+    """The licence of a detector other than the default, by which `curate` decides."""
+    variant: segmenter.Variant = "tiny"
+    """The size of the SAM 2.1 network: tiny for a CPU, the others for a GPU."""
     every: Annotated[int, Field(ge=1)] | None = None
-    """SAM sees every n-th frame, and flow carries outlines to those between. None: all on a GPU, every eighth on a CPU."""
+    """The detector and SAM see every n-th frame, and flow carries masks to those between. None: all on a GPU, every fourth on a
+    CPU.
+    """
     accept_licence: ClassVar[bool] = True
     sure: ClassVar[bool] = True
 
     def networks(self) -> tuple[Network, ...]:
-        """None without objects."""
-        return (outlines.weights_of(self.variant),) if self.objects == "sam2" else ()
+        if self.objects == "none":
+            return ()
+        return segmenter.weights_of(self.variant), *(
+            [detectors.default_weights()] * (self.detector == detectors.DEFAULT)
+        )
 
     def stages(self, key: str) -> tuple[Stage, ...]:
-        options = self.model_dump(mode="json")
-        of_scene_flow = {name: options.pop(name) for name in ("max_depth_ratio", "max_uncertainty", "max_speed_ratio")}
-        dynamic = Stage(
-            name="dynamic",
-            kind="sam2" if self.objects == "sam2" else "pixels",
-            load=self._load_dynamic,
-            provides=("dynamic",),
-            requires=("flow", "cameras"),
-            uses=("instances", "raw_depth"),
+        def options(*names: str) -> dict[str, Any]:
+            return self.model_dump(mode="json", include=set(names))
+
+        load_segment = cache(self._load_segment)  # two stages share one network
+        of_sam = ("objects", "variant", "every", "gpus")
+        instances = Stage(
+            name="instances",
+            kind="detector+sam2",
+            load=lambda: self._load_instances(load_segment()),
+            provides=("instances",),
+            requires=("flow",),
             is_fallback=True,
-            options=options,
+            options=options(*of_sam, "detector"),
+            licence=self.licence if self.detector == detectors.DEFAULT else self.detector_licence,
             gpus=self.gpus,
             networks=self.networks(),
         )
+        detects = self.objects == "sam2" and self.detector is not None
+        dynamic = Stage(
+            name="dynamic",
+            kind="motion_unet+sam2" if self.objects == "sam2" else "motion_unet",
+            load=lambda: self._load_dynamic(load_segment()),
+            provides=("dynamic",),
+            requires=("flow", "cameras", "camera_flags"),
+            uses=("instances", "raw_depth"),
+            is_fallback=True,
+            version=2,
+            options=options(*of_sam, "long_side_px", "still_instance_px"),
+            gpus=self.gpus,
+            networks=() if detects else self.networks(),
+        )
         scene_flow = Stage(
             name="scene_flow",
-            kind="rigid" if self.objects == "sam2" else "flow",
+            kind="flow+rigid" if self.objects == "sam2" else "flow",
             load=self._load_scene_flow,
             provides=("scene_flow",),
             requires=("flow", "cameras", "dynamic", "depth"),
             is_fallback=True,
-            options=of_scene_flow,
+            options=options("objects", "max_depth_ratio", "max_uncertainty", "max_speed_ratio"),
         )
-        return dynamic, scene_flow
+        return *([instances] * detects), dynamic, scene_flow
 
-    def _load_dynamic(self) -> Annotate:
-        """Raises ValueError if the weights cannot be had."""
-        from annotate.motion import dynamic, evidence, things
+    @property
+    def _every(self) -> int:
+        return self.every or (1 if self.gpus else EVERY_ON_CPU)
 
-        finder = None
-        if self.objects == "sam2":
-            device, every = device_of(self.gpus), self.every or (1 if self.gpus else EVERY_ON_CPU)
-            finder = things.Finder(draw=outlines.load(self.variant, device), weigh=evidence.load(device), every=every)
-        return partial(dynamic.decide, long_side_px=self.long_side_px, still_px=self.still_instance_px, finder=finder)
+    def _load_segment(self) -> segmenter.Segment | None:
+        return segmenter.load(self.variant, device_of(self.gpus)) if self.objects == "sam2" else None
+
+    def _load_instances(self, segment: segmenter.Segment | None) -> Annotate:
+        from annotate.instances.detection import DetectInstances
+
+        assert segment is not None
+        assert self.detector is not None
+        detect = detectors.load(self.detector, device_of(self.gpus))
+        return DetectInstances(detect=detect, segment=segment, every=self._every, source=f"sam2({self.detector})")
+
+    def _load_dynamic(self, segment: segmenter.Segment | None) -> Annotate:
+        from annotate.motion import evidence
+        from annotate.motion.dynamic import FindDynamic
+
+        return FindDynamic(
+            weigh=evidence.load(device_of(self.gpus)),
+            segment=segment,
+            every=self._every,
+            long_side_px=self.long_side_px,
+            still_px=self.still_instance_px,
+        )
 
     def _load_scene_flow(self) -> Annotate:
         from annotate.motion.scene_flow import fill_scene_flow

@@ -1,12 +1,9 @@
-"""Segment Anything 2.1 (arXiv 2408.00714) on single frames: outlines of whatever lies under a point, by `transformers`."""
-
-from dataclasses import dataclass
+"""Segment Anything 2.1 (arXiv 2408.00714) on single frames: masks for points and boxes, by `transformers`."""
 
 import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from annotate.instances.outlines import Variant
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
 
 _BACKBONES = {
@@ -15,7 +12,7 @@ _BACKBONES = {
     "base-plus": (112, (2, 3, 16, 3), (12, 16, 20), (8, 4, 14, 7), 14),
     "large": (144, (2, 6, 36, 4), (23, 33, 43), (8, 4, 16, 8), 7),
 }
-"""Channels of the first stage, blocks a stage, those that see the whole picture, windows of the others, size of their positions."""
+"""Channels of the first stage, blocks a stage, those that see the whole frame, windows of the others, size of their positions."""
 _VIDEO_ONLY = (
     "memory_",
     "mask_downsample",
@@ -29,20 +26,10 @@ _VIDEO_ONLY = (
 _MEAN, _DEVIATION = (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
-class Segments:
-    """Three nested answers to each point: a part, a larger part, the whole thing."""
-
-    logits: Float[Tensor, "N 3 h w"]
-    """Above 0 inside, at a quarter of the network's size."""
-    iou: Float[Tensor, "N 3"]
-    """How good the network thinks that each is."""
-
-
 class Sam2(nn.Module):
-    """The image part of SAM 2.1. Positions are interpolated, so that it takes smaller pictures than it was trained on."""
+    """The image part of SAM 2.1. Positions are interpolated, so that it takes smaller images than it was trained on."""
 
-    def __init__(self, variant: Variant = "tiny", size_px: int = 1024) -> None:
+    def __init__(self, variant: str = "tiny", size_px: int = 1024) -> None:
         super().__init__()
         from transformers import Sam2Config, Sam2Model, Sam2VisionConfig
         from transformers.models.sam2.configuration_sam2 import Sam2HieraDetConfig, Sam2PromptEncoderConfig
@@ -77,13 +64,20 @@ class Sam2(nn.Module):
         return self
 
     def embed(self, image: Float[Tensor, "B 3 H W"]) -> list[Tensor]:
-        """What `forward` asks for, of pictures in 0..1 of any size and shape."""
+        """What `forward` asks for, of images in 0..1 of any size and shape."""
         mean, deviation = (image.new_tensor(values)[:, None, None] for values in (_MEAN, _DEVIATION))
         size = (self.size_px, self.size_px)
         image = F.interpolate(image, size=size, mode="bilinear", antialias=True, align_corners=False)
         return self.model.get_image_embeddings((image - mean) / deviation)
 
-    def forward(self, embedded: list[Tensor], points: Float[Tensor, "N K 2"]) -> Segments:
-        """Segments of one embedded picture, each through K points, which are given as shares of its width and height."""
-        found = self.model(image_embeddings=embedded, input_points=points[None] * self.size_px - 0.5)
-        return Segments(logits=found.pred_masks[0], iou=found.iou_scores[0])
+    def forward(
+        self, embedded: list[Tensor], prompts: Float[Tensor, "N C"]
+    ) -> tuple[Float[Tensor, "N M h w"], Float[Tensor, "N M"]]:
+        """Logits of masks, at a quarter of the network's size, and the IoU that it expects of each.
+
+        Prompts are points (C = 2), with three nested masks each, or boxes (C = 4) with one; as shares of width and height.
+        """
+        pixels = prompts[None] * self.size_px - 0.5
+        given = {"input_points": pixels[:, :, None]} if prompts.shape[1] == 2 else {"input_boxes": pixels}
+        found = self.model(image_embeddings=embedded, multimask_output=prompts.shape[1] == 2, **given)
+        return found.pred_masks[0], found.iou_scores[0]

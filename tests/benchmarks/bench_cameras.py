@@ -22,7 +22,7 @@ import torch
 
 sys.path.insert(0, str(Path(__file__).parents[2]))
 from annotate.datasets.simulated import Mujoco
-from annotate.studies import train_movers
+from annotate.studies import train_motion_unet
 from pipelines.studies.evaluate import evaluate_clip
 from pipelines.studies.truth import Truth
 from shared.clip import AnnotatedClip, Cameras
@@ -118,7 +118,7 @@ def _flicker(rgb: np.ndarray) -> np.ndarray:
 
 def compressed(rgb: np.ndarray) -> np.ndarray:
     """Through H.264 at a low rate."""
-    return train_movers.compressed(rgb, crf=34)
+    return train_motion_unet.compressed(rgb, crf=34)
 
 
 def _barrel(rgb: np.ndarray) -> np.ndarray:

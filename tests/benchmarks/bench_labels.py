@@ -28,7 +28,7 @@ sys.path.insert(0, str(Path(__file__).parents[2]))
 from annotate.datasets import movers
 from annotate.datasets.simulated import Mujoco
 from annotate.depth import moge2
-from annotate.studies.train_movers import compressed
+from annotate.studies.train_motion_unet import compressed
 from pipelines.sources import VIDEO_SUFFIXES
 from pipelines.studies import truth as truths
 from pipelines.studies.evaluate import evaluate_clip

@@ -21,7 +21,7 @@ from annotate.annotator import PairFlow
 from annotate.depth import geometry_crafter, moge2
 from annotate.flow import sea_raft
 from annotate.flow.slots import fill_flow
-from annotate.instances import outlines
+from annotate.instances import segmenter
 from annotate.networks.clip_vision import ClipVision
 from annotate.networks.geometry_crafter import Networks
 from annotate.networks.moge import MoGe
@@ -64,8 +64,8 @@ def ways(device: str) -> Iterator[tuple[str, Callable[[], Callable[[AnnotatedCli
         for variant in ("S", "L"):
             config = moge2.MoGe2(variant=variant, precision=precision, frames_at_once=at_once, gpus=gpus)
             yield f"moge2 {variant} {precision}, {at_once} at once", lambda config=config: moge_of(config)
-    for variant in outlines.PUBLISHED:
-        yield f"sam2 {variant}, {outlines.AT_ONCE} points", lambda variant=variant: outlines_of(variant, device)
+    for variant in segmenter.PUBLISHED:
+        yield f"sam2 {variant}, {segmenter.AT_ONCE} points", lambda variant=variant: masks_of(variant, device)
     config = geometry_crafter.GeometryCrafter(
         accept_licence=True, gpus=gpus, precision="float32" if device == "cpu" else "float16"
     )
@@ -92,11 +92,11 @@ def moge_of(config: moge2.MoGe2) -> Callable[[AnnotatedClip], object]:
     return lambda clip: model(clip, Still())
 
 
-def outlines_of(variant: outlines.Variant, device: str) -> Callable[[AnnotatedClip], object]:
+def masks_of(variant: segmenter.Variant, device: str) -> Callable[[AnnotatedClip], object]:
     """Looks at every frame, and asks for what lies under a grid of points."""
-    net = Sam2(variant, outlines.SIZE_ON_CPU_PX if device == "cpu" else outlines.SIZE_PX)
-    draw = outlines.Drawer(net.load_checkpoint(filling.state(net.model)), device)
-    side = int(outlines.AT_ONCE**0.5)
+    net = Sam2(variant, segmenter.SIZE_ON_CPU_PX if device == "cpu" else segmenter.SIZE_PX)
+    draw = segmenter.Segmenter("random", net.load_checkpoint(filling.state(net.model)), device)
+    side = int(segmenter.AT_ONCE**0.5)
     points = ((np.indices((side, side)).reshape(2, -1).T + 0.5) / side).astype(np.float32)
     return lambda clip: [draw(frame)(points) for frame in clip.rgb]
 

@@ -5,6 +5,7 @@ import time
 import pytest
 
 from annotate import weights
+from annotate.depth.transformers import ZOE_DEPTH
 from curate import licences
 from curate.config import Licences
 from pipelines import recipes
@@ -53,13 +54,21 @@ def test_weights_that_can_be_had_are_fetched_once(network, monkeypatch, tmp_path
         assert bool(said) == bool(fetching)
 
 
-def test_outlines_are_taken_though_the_weights_of_depth_cannot_be_had(network, tmp_path):
+def test_masks_are_taken_though_the_weights_of_depth_cannot_be_had(network, tmp_path):
     place = ANNOTATE["light"].motion.networks()[0].place
     place.parent.mkdir(parents=True)
     place.write_bytes(b"weights")
     recipe, why = recipes.automatic(str(tmp_path / "out"))
-    assert recipe == ANNOTATE["embedded"].changed(motion=ANNOTATE["light"].motion)
+    assert recipe == ANNOTATE["embedded"].changed(motion=ANNOTATE["light"].motion.changed(detector=None))
     assert "SAM 2.1 tiny (156 MB, licence Apache-2.0)" in why
+
+
+def test_zoe_depth_is_taken_if_only_its_weights_can_be_had(network, tmp_path):
+    ZOE_DEPTH.place.parent.mkdir(parents=True)
+    ZOE_DEPTH.place.write_bytes(b"weights")
+    recipe, why = recipes.automatic(str(tmp_path / "out"))
+    assert (recipe.depth.model, recipe.depth.terms()) == (ZOE_DEPTH.source, "MIT")
+    assert why.startswith("Recipe: light, without MoGe-2 S")
 
 
 def test_a_run_goes_on_with_what_it_began_with(network, tmp_path):

@@ -1,4 +1,4 @@
-"""Trains the network that tells what moves, on a CPU: `python -m annotate.studies.train_movers FOLDER`.
+"""Trains the network that tells what moves, on a CPU: `python -m annotate.studies.train_motion_unet FOLDER`.
 
 Worlds are rendered into FOLDER, 3 MB each; those that are there are kept. FOLDER/movers.safetensors is the file that ships.
 """
@@ -22,9 +22,10 @@ from scipy.spatial.transform import Rotation
 from torch import Tensor
 from torch.nn import functional as F
 
+from annotate.flow import warping
 from annotate.flow.dis import Dis
 from annotate.motion import cues
-from annotate.networks.movers import SHIPPED, Movers
+from annotate.networks.motion_unet import SHIPPED, MotionUNet
 from annotate.studies import playground
 from shared import files
 from shared.clip import Cameras, Flow
@@ -57,7 +58,7 @@ def examples(number: int) -> Int8[np.ndarray, "N C h w"]:
     rgb = _as_filmed(rng, film.rgb)
     pairs, search = np.arange(len(rgb) - 1)[:, None] + np.arange(2), Dis().load()
     flow = Flow(forward=search(rgb, pairs).flow, backward=search(rgb, pairs[:, ::-1]).flow, source=search.source)
-    seen = cues.Cues(rgb, _as_estimated(rng, film.cameras), cues.reduced(flow, GRID))
+    seen = cues.Cues(rgb, _as_estimated(rng, film.cameras), warping.reduced(flow, GRID))
     true = {t: cv2.resize(mask, GRID[::-1], interpolation=cv2.INTER_AREA) * WHOLE for t, mask in film.moves.items()}
     return np.stack([np.concatenate((seen.of(t), mask[None].round().astype(np.int8))) for t, mask in true.items()])
 
@@ -105,10 +106,10 @@ def _as_estimated(rng: Generator, cameras: Cameras) -> Cameras:
     return replace(cameras, world_from_cam=path, intrinsics=cameras.intrinsics * (zoom, zoom, 1, 1))
 
 
-def trained(worlds: Sequence[Int8[np.ndarray, "N C h w"]], steps: int) -> Movers:
+def trained(worlds: Sequence[Int8[np.ndarray, "N C h w"]], steps: int) -> MotionUNet:
     """From the `examples` of each world."""
     torch.manual_seed(0)
-    net, rng = Movers(), np.random.default_rng(0)
+    net, rng = MotionUNet(), np.random.default_rng(0)
     adam = torch.optim.AdamW(net.parameters(), weight_decay=0.05, fused=True)
     rate = torch.optim.lr_scheduler.OneCycleLR(adam, LEARNING_RATE, steps, pct_start=0.05, anneal_strategy="linear")
     for _ in track(range(steps), "training"):

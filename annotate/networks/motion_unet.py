@@ -1,6 +1,6 @@
 """Our own small U-Net from the cues of a frame (`annotate/motion/cues.py`) to what moves in it.
 
-Its weights lie beside this file; `python -m annotate.studies.train_movers` makes them, of rendered worlds alone.
+Its weights lie beside this file; `python -m annotate.studies.train_motion_unet` makes them, of rendered worlds alone.
 """
 
 from itertools import pairwise
@@ -19,7 +19,7 @@ WIDTHS = (16, 32, 48, 64, 96)
 """Channels from the finest level to the coarsest."""
 
 
-class Movers(nn.Module):
+class MotionUNet(nn.Module):
     """It takes grids of any size."""
 
     def __init__(self) -> None:
@@ -31,7 +31,7 @@ class Movers(nn.Module):
         self.join = nn.ModuleList(_layer(width, width) for width in WIDTHS[:-1])
         self.out = nn.Conv2d(WIDTHS[0], 1, 3, padding=1)
 
-    def load_checkpoint(self, weights: Weights = SHIPPED) -> "Movers":
+    def load_checkpoint(self, weights: Weights = SHIPPED) -> "MotionUNet":
         """Raises ValueError if keys or shapes are not its own."""
         load_strictly(self, *read_state_dict(weights))
         return self.float().eval()

@@ -1,14 +1,14 @@
-"""Things that flow takes for still ones at another depth."""
+"""Objects that flow takes for static ones at another depth."""
 
 from dataclasses import replace
 
 import numpy as np
 import pytest
 
-from annotate.motion import things
+from annotate.flow.dis import Dis
 from shared.clip import AnnotatedClip, RawDepth
 from tests import scene
-from tests.true_outlines import TrueOutlines, telling
+from tests.true_masks import TrueMasks, telling
 
 SIZE = {"frames": 9, "height": 96, "width": 128, "focal": 120.0}
 SEEN = [0, 8]
@@ -35,13 +35,14 @@ def room(speed: float, *, way: float = 0.05, before: float = 0.6, inverse: bool 
         cameras=replace(clip.cameras, world_from_cam=path),
         flow=replace(clip.flow, forward=forward, backward=backward),
         motion=replace(clip.motion, instances=card),
-        depth=RawDepth.of_frames(said[SEEN], SEEN, len(z), metric=False, inverse=inverse, source="network"),
+        depth=None,
+        raw_depth=RawDepth.of_frames(said[SEEN], SEEN, len(z), metric=False, inverse=inverse, source="network"),
     )
 
 
 def found_in_key_frames(clip: AnnotatedClip) -> np.ndarray:
-    """Though flow and pictures say that all is still."""
-    return things.find(clip, telling(np.zeros(clip.shape, bool)), TrueOutlines(clip), every=4).dynamic[::4]
+    """Though flow and frames say that all is still."""
+    return telling(np.zeros(clip.shape, bool), TrueMasks(clip))(clip, Dis().load()).motion.dynamic[::4]
 
 
 @pytest.mark.parametrize("inverse", [False, True])
@@ -51,7 +52,7 @@ def test_what_goes_with_the_camera_or_against_it_moves(speed: float, inverse: bo
     found, card = found_in_key_frames(clip), clip.motion.instances[::4] > 0
     assert found[card].mean() > 0.95
     assert not found[~card].any()
-    assert not found_in_key_frames(clip.with_(depth=None)).any()
+    assert not found_in_key_frames(clip.with_(raw_depth=None)).any()
 
 
 @pytest.mark.parametrize("speed", [0.8, 1.0, 1.7])
@@ -60,22 +61,15 @@ def test_what_a_network_misplaces_as_networks_do_stays_still(speed: float) -> No
     assert not found_in_key_frames(room(speed)).any()
 
 
-def test_what_has_moved_goes_on_moving_by_less_of_a_sign() -> None:
-    clip = room(1.7)
-    card, at_first = clip.motion.instances > 0, np.arange(len(clip.rgb))[:, None, None] < 2
-    found = things.find(clip, telling(card & at_first), TrueOutlines(clip), every=4)
-    assert found.dynamic[-1][card[-1]].mean() > 0.95
-
-
 def test_a_camera_that_hardly_moves_tells_nothing() -> None:
     """The flow of one who passes by smears over a parked bicycle, and is many times its parallax."""
     assert not found_in_key_frames(room(6.0, way=0.008)).any()
 
 
-def test_a_shadow_that_goes_with_the_camera_is_no_thing() -> None:
+def test_a_shadow_that_goes_with_the_camera_is_no_object() -> None:
     clip = room(0.0)
-    ground = np.broadcast_to(clip.depth.z[:, :, :1], clip.shape).copy()
-    assert not found_in_key_frames(clip.with_(depth=replace(clip.depth, z=ground))).any()
+    ground = np.broadcast_to(clip.raw_depth.z[:, :, :1], clip.shape).copy()
+    assert not found_in_key_frames(clip.with_(raw_depth=replace(clip.raw_depth, z=ground))).any()
 
 
 @pytest.mark.parametrize("flag", ["poor_fit", "focal_weak,dynamic_dominated"])

@@ -1,5 +1,6 @@
-"""Outlines of whatever lies under a point, as Segment Anything draws them."""
+"""Masks of the objects at points or in boxes, by Segment Anything 2.1."""
 
+import functools
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
@@ -7,6 +8,7 @@ from typing import TYPE_CHECKING, Literal
 import numpy as np
 from jaxtyping import Float32, UInt8
 
+from annotate.networks.cache import cached
 from annotate.weights import Network, get
 
 if TYPE_CHECKING:  # torch loads with the first clip, not with the recipe
@@ -21,26 +23,26 @@ PUBLISHED = {
 }
 """Revision and bytes of `facebook/sam2.1-hiera-VARIANT`."""
 SIZE_PX, SIZE_ON_CPU_PX = 1024, 448
-"""Pictures are resized to a square of this side. The smaller one takes an eighth of the time, and finds outlines as well: the
-network's windows fill it, while those of 512 px reach far beyond its rim."""
+"""Frames are resized to a square of this side. The smaller one takes an eighth of the time and gives masks as good: the network's
+windows fill it exactly, while those of 512 px need padding."""
 AT_ONCE = 64
-"""Points in one call of the network."""
+"""Prompts in one call of the network."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Outlines:
-    """Three for each point: a part, a larger part, the whole thing."""
+class Masks:
+    """One for each box. Three for each point: a part, a larger part, the whole object."""
 
-    logits: Float32[np.ndarray, "N 3 h w"]
+    logits: Float32[np.ndarray, "N M h w"]
     """Above 0 inside, at the network's own size."""
-    quality: Float32[np.ndarray, "N 3"]
+    quality: Float32[np.ndarray, "N M"]
     """The IoU that the network expects."""
 
 
-Ask = Callable[[Float32[np.ndarray, "N 2"]], Outlines]
-"""Of one picture, for points given as shares of its width and height."""
-Draw = Callable[[UInt8[np.ndarray, "H W 3"]], Ask]
-"""Looks at a picture once; then it can be asked again and again."""
+Ask = Callable[[Float32[np.ndarray, "N C"]], Masks]
+"""The masks of one frame for points (C = 2) or boxes (C = 4), given as shares of its width and height."""
+Segment = Callable[[UInt8[np.ndarray, "H W 3"]], Ask]
+"""Encodes a frame once, when it is first asked about."""
 
 
 def weights_of(variant: Variant) -> Network:
@@ -56,7 +58,7 @@ def weights_of(variant: Variant) -> Network:
     )
 
 
-def load(variant: Variant, device: str) -> Draw:
+def load(variant: Variant, device: str) -> Segment:
     """SAM 2.1. Raises ValueError if its weights cannot be had."""
     import torch
 
@@ -66,7 +68,7 @@ def load(variant: Variant, device: str) -> Draw:
         raise ValueError(f"{error}; motion.objects=none does without it") from None
     with torch.device("meta"):  # random weights would take longer than the real ones
         net = _build(variant, SIZE_ON_CPU_PX if device == "cpu" else SIZE_PX)
-    return Drawer(net.load_checkpoint(path), device)
+    return Segmenter(f"SAM 2.1 {variant} {net.size_px}", net.load_checkpoint(path), device)
 
 
 def _build(variant: Variant, size_px: int) -> "Sam2":
@@ -75,26 +77,29 @@ def _build(variant: Variant, size_px: int) -> "Sam2":
     return Sam2(variant, size_px)
 
 
-class Drawer:
-    """`Draw` by a loaded network."""
+class Segmenter:
+    """`Segment` by a loaded network. `name` identifies its weights and size."""
 
-    def __init__(self, net: "Sam2", device: str) -> None:
-        self._net, self._device = net.to(device).eval(), device
+    def __init__(self, name: str, net: "Sam2", device: str) -> None:
+        self._name, self._net, self._device = name, net.to(device).eval(), device
 
     def __call__(self, rgb: UInt8[np.ndarray, "H W 3"]) -> Ask:
         import torch
 
-        with torch.inference_mode():
+        @functools.cache
+        def embedded() -> list[torch.Tensor]:
             image = torch.tensor(rgb, device=self._device).permute(2, 0, 1)[None].float() / 255
-            embedded = self._net.embed(image)
+            arrays = cached(self._name, [rgb], lambda: [level.cpu().numpy() for level in self._net.embed(image)])
+            return [torch.from_numpy(level) for level in arrays]
 
-        def ask(points: Float32[np.ndarray, "N 2"]) -> Outlines:
-            places = torch.tensor(points, device=self._device)[:, None]
-            with torch.inference_mode():
-                found = [self._net(embedded, part) for part in places.split(AT_ONCE)]
-            return Outlines(
-                logits=torch.cat([part.logits for part in found]).float().cpu().numpy(),
-                quality=torch.cat([part.iou for part in found]).float().cpu().numpy(),
-            )
+        @torch.inference_mode()
+        def predict(prompts: Float32[np.ndarray, "N C"]) -> list[np.ndarray]:
+            levels = [level.to(self._device) for level in embedded()]
+            found = [self._net(levels, part) for part in torch.tensor(prompts, device=self._device).split(AT_ONCE)]
+            return [torch.cat(parts).float().cpu().numpy() for parts in zip(*found)]
+
+        def ask(prompts: Float32[np.ndarray, "N C"]) -> Masks:
+            logits, quality = cached(self._name, [rgb, prompts], lambda: predict(prompts))
+            return Masks(logits=logits, quality=quality)
 
         return ask

@@ -1,4 +1,4 @@
-"""The network that tells what moves, with the weights that ship, on pictures of renderers that it was not trained on."""
+"""The network that tells what moves, with the weights that ship, on frames of renderers that it was not trained on."""
 
 from dataclasses import replace
 
@@ -11,7 +11,7 @@ from annotate.datasets import rooms
 from annotate.flow.dis import Dis
 from annotate.flow.slots import fill_flow
 from annotate.motion import cues, evidence
-from annotate.studies import train_movers
+from annotate.studies import train_motion_unet
 from shared.clip import AnnotatedClip
 from tests import scene
 
@@ -19,13 +19,13 @@ SIZE = {"frames": 7, "height": 120, "width": 160}
 
 
 def moving(clip: AnnotatedClip) -> np.ndarray:
-    """By its pictures and cameras alone."""
+    """By its frames and cameras alone."""
     flow = fill_flow(clip.with_(flow=None), Dis().load()).flow
-    return evidence.load("cpu")(clip.rgb, clip.cameras, flow) > 0
+    return evidence.load("cpu")(cues.Cues(clip.rgb, clip.cameras, flow), flow) > 0
 
 
 @pytest.mark.parametrize("kind", ["orbit", "static"])
-def test_it_finds_the_mover(kind: str) -> None:
+def test_it_finds_the_moving_object(kind: str) -> None:
     clip = scene.clip(kind, focal=150.0, **SIZE)
     found, true = moving(clip), clip.motion.dynamic
     assert (found & true).sum() > 0.85 * (found | true).sum()
@@ -37,8 +37,8 @@ def test_a_still_room_stays_still() -> None:
     assert moving(scene.clip("handheld", focal=150.0, **SIZE).with_(rgb=rgb)).mean() < 1e-3
 
 
-def test_a_shadow_is_no_mover() -> None:
-    """Before a camera that stands still, what changes where the thing never comes is its shadow."""
+def test_a_shadow_does_not_move() -> None:
+    """Before a camera that stands still, what changes where the object never comes is its shadow."""
     captions = ((number, rooms.build(number, **SIZE)[2]) for number in range(200))
     clip = rooms.clip(next(n for n, text in captions if "camera stands still" in text and "bounces to" in text), **SIZE)
     passed = cv2.dilate(clip.motion.dynamic.any(0).astype(np.uint8), np.ones((3, 3), np.uint8)) > 0
@@ -60,9 +60,9 @@ def test_cues_of_the_shortest_clip_are_the_same_in_any_unit(unit: float) -> None
 
 @pytest.mark.release
 def test_training_learns_a_world() -> None:
-    world = train_movers.examples(0)
+    world = train_motion_unet.examples(0)
     found, true = (
-        train_movers.trained([world], 60)(torch.from_numpy(world[:, :-1])).detach().numpy() > 0,
+        train_motion_unet.trained([world], 60)(torch.from_numpy(world[:, :-1])).detach().numpy() > 0,
         world[:, -1] > 50,
     )
     assert (found & true).sum() > 0.7 * (found | true).sum()

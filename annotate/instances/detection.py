@@ -1,0 +1,46 @@
+"""The stage that finds the instances of classes that can move, before the cameras are known."""
+
+from dataclasses import dataclass
+
+import numpy as np
+
+from annotate.annotator import FlowModel
+from annotate.instances.detector import Detect
+from annotate.instances.segmenter import Segment
+from annotate.instances.tracking import MIN_QUALITY, Proposal, Tracker, is_mostly_free
+from shared.clip import AnnotatedClip, Instances
+
+SURE_SCORE = 0.9
+"""A detection with a lower score continues a track, but begins none."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class DetectInstances:
+    """The detector's boxes prompt SAM in every n-th frame."""
+
+    detect: Detect
+    segment: Segment
+    every: int
+    source: str
+
+    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+        assert clip.flow is not None
+        tracker = Tracker(clip, clip.flow, self.segment, self.every)
+        nothing = np.zeros(tracker.size, bool)
+
+        def propose(t: int) -> list[Proposal]:
+            """Without second detections of one object, and without its parts: the driver is part of the car."""
+            found = self.detect(clip.rgb[t])
+            boxes = np.array([one.box for one in found], np.float32).reshape(-1, 4)
+            proposals, taken = [], nothing
+            for one, (logits, quality) in zip(found, tracker.masks(t, boxes)):
+                if quality > MIN_QUALITY and is_mostly_free(logits > 0, taken):
+                    proposals.append(Proposal(logits=logits, name=one.name, is_sure=one.score > SURE_SCORE))
+                    taken = taken | (logits > 0)
+            return proposals
+
+        tracks = tracker.track(propose, lambda t: nothing)
+        classes = tuple(one.name for one in tracks)
+        return clip.with_(
+            instances=Instances(ids=tracker.ids(tracks, clip.shape[1:]), classes=classes, source=self.source)
+        )

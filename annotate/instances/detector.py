@@ -1,0 +1,95 @@
+"""Boxes and classes of the objects that can move, from any detection model of the transformers library."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+from jaxtyping import Float32, UInt8
+
+from annotate.instances.classes import MOVABLE
+from annotate.networks.cache import cached
+from annotate.weights import Network, get
+
+if TYPE_CHECKING:  # torch loads with the first clip, not with the recipe
+    from annotate.networks.detr import Detr
+
+DEFAULT = "facebook/detr-resnet-50"
+SHORT_SIDE_PX, SHORT_SIDE_ON_CPU_PX = 800, 400
+"""The default model sees frames at this size. The smaller one takes a quarter of the time, and misses only small objects."""
+MIN_SCORE = 0.5
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Detection:
+    box: Float32[np.ndarray, " 4"]
+    """Left, top, right and bottom, as shares of the frame's width and height."""
+    name: str
+    score: float
+
+
+Detect = Callable[[UInt8[np.ndarray, "H W 3"]], list[Detection]]
+"""The objects of a frame that can move, the most certain first."""
+
+
+def default_weights() -> Network:
+    return Network(
+        name="DETR ResNet-50",
+        source=DEFAULT,
+        revision="1d5f47bd3bdd2c4bbfa585418ffe6da5028b4c0b",
+        num_bytes=166_587_896,
+        licence="Apache-2.0",
+        build=_build,
+    )
+
+
+def load(model: str, device: str) -> Detect:
+    """`model` is a hub id or a folder. Raises ValueError if it cannot be loaded, or knows no class that can move."""
+    from transformers import AutoImageProcessor, AutoModelForObjectDetection, DetrImageProcessor
+
+    try:
+        if model == DEFAULT:
+            side = SHORT_SIDE_ON_CPU_PX if device == "cpu" else SHORT_SIDE_PX
+            processor = DetrImageProcessor(size={"shortest_edge": side, "longest_edge": 2 * side})
+            net = _build().load_checkpoint(get(default_weights())).model
+        else:
+            processor, net = (
+                AutoImageProcessor.from_pretrained(model),
+                AutoModelForObjectDetection.from_pretrained(model),
+            )
+    except (OSError, ValueError, ImportError) as error:
+        reason = " ".join(str(error).split())[:400]
+        raise ValueError(
+            f"motion.detector={model}: cannot be loaded ({reason}); null does without a detector"
+        ) from None
+    return _Detector(f"{model} {processor.size}", processor, net, device)
+
+
+def _build() -> "Detr":
+    from annotate.networks.detr import Detr
+
+    return Detr()
+
+
+class _Detector:
+    def __init__(self, name: str, processor: Any, net: Any, device: str) -> None:
+        self._name, self._processor, self._net, self._device = name, processor, net.float().to(device).eval(), device
+        self._classes = {int(number): text.lower() for number, text in net.config.id2label.items()}
+        if MOVABLE.isdisjoint(self._classes.values()):
+            raise ValueError(f"motion.detector={net.name_or_path}: knows no class that can move, such as person or car")
+
+    def __call__(self, rgb: UInt8[np.ndarray, "H W 3"]) -> list[Detection]:
+        boxes, labels, scores = cached(self._name, [rgb], lambda: self._predict(rgb))
+        found = (
+            Detection(box=boxes[k].clip(0, 1), name=self._classes[int(labels[k])], score=float(scores[k]))
+            for k in np.argsort(-scores, kind="stable")
+        )
+        return [one for one in found if one.name in MOVABLE]
+
+    def _predict(self, rgb: UInt8[np.ndarray, "H W 3"]) -> list[np.ndarray]:
+        import torch
+
+        with torch.inference_mode():
+            outputs = self._net(**self._processor(images=[rgb], return_tensors="pt").to(self._device))
+            (found,) = self._processor.post_process_object_detection(outputs, MIN_SCORE, target_sizes=[(1, 1)])
+        return [found[name].cpu().numpy() for name in ("boxes", "labels", "scores")]

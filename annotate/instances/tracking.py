@@ -1,0 +1,204 @@
+"""Instances through a clip, from masks in some of its frames.
+
+SAM segments the keyframes. Flow carries a mask to the next keyframe, where it is matched with a mask that was found there, or else
+prompts SAM with its box. The frames between take their masks from the keyframes on both sides.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from itertools import pairwise
+
+import cv2
+import numpy as np
+from jaxtyping import Bool, Float32, Int32, UInt8
+
+from annotate.flow import warping
+from annotate.flow.pairs import read
+from annotate.instances.segmenter import Segment
+from annotate.solver import cauchy_weight
+from shared.clip import Clip, Flow
+
+NUM_PIXELS = 240 * 384
+"""Of the grid on which masks are tracked, at most."""
+CLEAR = 6.0
+"""Logits are clipped here, so that no mask outvotes another by its confidence alone."""
+MIN_PIXELS = 20
+"""Of a mask."""
+MIN_QUALITY = 0.6
+"""The IoU that SAM must expect of a mask."""
+MATCH_IOU, EXTEND_IOU = 0.2, 0.5
+"""The overlap with a carried mask at which a mask that was found by itself is the same instance, and one that was asked for."""
+SAME_COLORS = 0.7
+"""The Bhattacharyya coefficient of color histograms, less the distance in frame widths, at which a lost instance is back."""
+COLOR_NOISE = 8.0
+"""Gray levels by which a pixel may differ from its origin in a keyframe."""
+
+Logits = Float32[np.ndarray, "h w"]
+Mask = Bool[np.ndarray, "h w"]
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Proposal:
+    """A mask in one keyframe."""
+
+    logits: Logits
+    name: str = ""
+    """Its class."""
+    is_sure: bool = True
+    """False: it may continue a track, but not begin one."""
+
+
+@dataclass(eq=False)
+class Track:
+    """One instance."""
+
+    logits: dict[int, Logits] = field(default_factory=dict)
+    """By keyframe."""
+    names: Counter[str] = field(default_factory=Counter)
+
+    @property
+    def name(self) -> str:
+        """The class that it was given most often."""
+        return max(self.names, key=self.names.__getitem__, default="")
+
+
+class Tracker:
+    """For one clip. Masks have the size `size`."""
+
+    def __init__(self, clip: Clip, flow: Flow, segment: Segment, every: int) -> None:
+        self.size = warping.size_within(clip.shape[1:], NUM_PIXELS)
+        self.keyframes = warping.evenly_spaced(len(clip.rgb), every)
+        self._rgb, self._flow = warping.resized(clip.rgb, self.size), warping.reduced(flow, self.size)
+        self._ask = {t: segment(clip.rgb[t]) for t in self.keyframes}
+
+    def masks(self, t: int, prompts: Float32[np.ndarray, "N C"]) -> list[tuple[Logits, float]]:
+        """SAM's masks in a keyframe for points or boxes, with the IoU that it expects of each."""
+        if not len(prompts):
+            return []
+        found = self._ask[t](prompts)
+        logits = found.logits.reshape(-1, *found.logits.shape[2:]).clip(-CLEAR, CLEAR)
+        return list(zip(warping.resized(logits, self.size, cv2.INTER_LINEAR), found.quality.ravel().tolist()))
+
+    def track(self, propose: Callable[[int], Sequence[Proposal]], taken: Callable[[int], Mask]) -> list[Track]:
+        """Tracks of the masks that are proposed in each keyframe. They do not grow into what is `taken` there."""
+        tracks: list[Track] = []
+        for before, t in pairwise([-1, *self.keyframes]):
+            expected = self._carried([one for one in tracks if before in one.logits], before, t)
+            for proposal, track in _matched([one for one in propose(t) if _is_large(one.logits > 0)], expected):
+                if track is None and proposal.is_sure:
+                    track = self._lost(tracks, expected, proposal, t)
+                    tracks += [] if track in tracks else [track]
+                if track is not None:
+                    track.logits[t] = proposal.logits
+                    track.names.update(filter(None, [proposal.name]))
+            self._extend(tracks, expected, t, taken(t))
+        for after, t in pairwise(reversed(self.keyframes)):
+            missing = [one for one in tracks if after in one.logits and t not in one.logits]
+            self._extend(tracks, self._carried(missing, after, t), t, taken(t))
+        return tracks
+
+    def ids(self, tracks: Sequence[Track], size: Sequence[int]) -> Int32[np.ndarray, "T H W"]:
+        """The ID of every pixel of every frame at this size: 1 for the first track, and so on; 0 for none."""
+        ids = np.zeros((len(self._rgb), *size), np.int32)
+        if not tracks:
+            return ids
+        for t in self.keyframes:
+            ids[t] = _strongest({k: one.logits[t] for k, one in enumerate(tracks, 1) if t in one.logits}, size)
+        for t, sides in warping.from_both_sides(self._flow, self.keyframes):
+            weights = [share * self._agreement(t, key, at) for key, share, at, _ in sides]
+            blended: dict[int, Logits] = {}
+            for k, one in enumerate(tracks, 1):
+                if any(key in one.logits for key, *_ in sides):
+                    logits = [read(one.logits[key], *at) if key in one.logits else -1 for key, _, at, _ in sides]
+                    blended[k] = (weights[0] * logits[0] + weights[1] * logits[1]) / (weights[0] + weights[1])
+            ids[t] = _strongest(blended, size)
+        return ids
+
+    def _agreement(self, t: int, key: int, at: warping.Coordinates) -> Float32[np.ndarray, "h w"]:
+        """0 to 1: how much the pixels of frame t look like their origins in a keyframe."""
+        difference = cv2.cvtColor(cv2.absdiff(self._rgb[t], read(self._rgb[key], *at)), cv2.COLOR_RGB2GRAY)
+        return cauchy_weight(cv2.blur(difference.astype(np.float32), (3, 3)) ** 2, COLOR_NOISE)
+
+    def _carried(self, tracks: Sequence[Track], start: int, t: int) -> dict[Track, Mask]:
+        """Where flow takes the masks of one keyframe in another."""
+        if not tracks:
+            return {}
+        *_, (_, at, _) = warping.origins(self._flow, start, t)
+        return {one: read(one.logits[start], *at) > 0 for one in tracks}
+
+    def _extend(self, tracks: Sequence[Track], expected: dict[Track, Mask], t: int, taken: Mask) -> None:
+        """Gives the expected tracks that have no mask in keyframe t the one that SAM finds in their box."""
+        for one in tracks:
+            taken = taken | (one.logits[t] > 0) if t in one.logits else taken
+        asked = [one for one, mask in expected.items() if t not in one.logits and is_mostly_free(mask, taken)]
+        boxes = np.array([_box(expected[one]) for one in asked], np.float32).reshape(-1, 4)
+        for one, (logits, quality) in zip(asked, self.masks(t, boxes)):
+            mask = logits > 0
+            if quality > MIN_QUALITY and iou(mask, expected[one]) > EXTEND_IOU and is_mostly_free(mask, taken):
+                one.logits[t], taken = logits, taken | mask
+
+    def _lost(self, tracks: Sequence[Track], expected: dict[Track, Mask], proposal: Proposal, t: int) -> Track:
+        """The track that was hidden, or that flow lost, and looks like this mask; a new one if there is none."""
+        mask = proposal.logits > 0
+        colors, center = _histogram(self._rgb[t], mask), _center(mask)
+
+        def likeness(one: Track) -> float:
+            last = max(one.logits)
+            before = one.logits[last] > 0
+            shared = np.sqrt(colors * _histogram(self._rgb[last], before)).sum()
+            return float(shared - np.linalg.norm(center - _center(before)))
+
+        scores = {one: likeness(one) for one in tracks if t not in one.logits and one.name == proposal.name}
+        best = max(scores, key=scores.__getitem__, default=None)
+        return best if best is not None and scores[best] > SAME_COLORS else Track()
+
+
+def iou(a: np.ndarray, b: np.ndarray) -> float:
+    return float(np.count_nonzero(a & b) / max(np.count_nonzero(a | b), 1))
+
+
+def is_mostly_free(mask: Mask, taken: Mask) -> bool:
+    """Whether a mask is large enough, and most of it is not taken by others."""
+    return _is_large(mask) and bool(2 * np.count_nonzero(mask & taken) < np.count_nonzero(mask))
+
+
+def _is_large(mask: Mask) -> bool:
+    return bool(np.count_nonzero(mask) >= MIN_PIXELS)
+
+
+def _matched(proposals: Sequence[Proposal], expected: dict[Track, Mask]) -> list[tuple[Proposal, Track | None]]:
+    """Each proposal with the track whose expected mask it overlaps, the best pairs first; those without a track last."""
+    masks = {one: one.logits > 0 for one in proposals}
+    overlaps = {(one, track): iou(masks[one], mask) for one in proposals for track, mask in expected.items()}
+    matches: dict[Proposal, Track | None] = {}
+    for one, track in sorted(overlaps, key=overlaps.__getitem__, reverse=True):
+        if overlaps[one, track] > MATCH_IOU and one not in matches and track not in matches.values():
+            matches[one] = track
+    return [*matches.items(), *((one, None) for one in proposals if one not in matches)]
+
+
+def _strongest(logits: dict[int, Logits], size: Sequence[int]) -> Int32[np.ndarray, "H W"]:
+    """The ID with the highest positive logit. Logits are enlarged before they are compared, so that boundaries are smooth."""
+    ids, best = np.zeros(size, np.int32), np.zeros(size, np.float32)
+    for k, values in logits.items():
+        values = cv2.resize(values, (size[1], size[0]))
+        ids[values > best] = k
+        best = np.maximum(best, values)
+    return ids
+
+
+def _box(mask: Mask) -> Float32[np.ndarray, " 4"]:
+    """As shares of width and height, without stray pixels."""
+    rows, columns = np.nonzero(mask)
+    (left, right), (top, bottom) = (np.percentile(indices, (0.5, 99.5)) for indices in (columns, rows))
+    return (np.array((left, top, right + 1, bottom + 1)) / np.tile(mask.shape[::-1], 2)).astype(np.float32)
+
+
+def _center(mask: Mask) -> np.ndarray:
+    return np.argwhere(mask).mean(0) / max(mask.shape)
+
+
+def _histogram(rgb: UInt8[np.ndarray, "h w 3"], mask: Mask) -> np.ndarray:
+    counts = cv2.calcHist([rgb], [0, 1, 2], mask.view(np.uint8), [8, 8, 8], [0, 256] * 3).ravel()
+    return counts / counts.sum()

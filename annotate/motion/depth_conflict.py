@@ -1,0 +1,56 @@
+"""Evidence of objects that move along the camera's own trajectory, or against it.
+
+To flow they look like static objects at another depth. Only a depth network tells them apart, where it is far from their parallax.
+"""
+
+import cv2
+import numpy as np
+import torch
+from jaxtyping import Bool, Float32
+
+from annotate.flow import warping
+from annotate.flow.pairs import read
+from annotate.motion import evidence
+from annotate.motion.cues import Cues, Map
+from shared import align
+from shared.clip import Flow, RawDepth
+
+FARTHER, NEARER = 0.4, 0.6
+"""By how much ln z of a static object may be larger and smaller by parallax than by the network. Networks take what hangs or
+floats to stand on the ground behind it."""
+RARE = 5.0
+"""The same, at least, in medians of the static scene."""
+NOISE_PX, MIN_PARALLAX_PX = 0.3, 1.0
+"""The error of flow, and the parallax that a static object must have: less is outdone by the flow of whatever passes by."""
+
+
+def weigh(cues: Cues, depth: RawDepth, flow: Flow, static: Bool[np.ndarray, "T h w"]) -> evidence.Odds:
+    """On the grid of the flow, which carries it from the frames that the network saw. `static`: by the other evidence."""
+    frames, shares = list(depth.frames or range(len(static))), np.zeros(static.shape, np.float32)
+    for t, z in zip(frames, warping.resized(depth.z[frames], static.shape[1:], cv2.INTER_NEAREST_EXACT)):
+        shares[t] = _conflict(z if depth.inverse else (z > 0) / z.clip(1e-6), *cues.inverse_depth(t), static[t])
+    for t, sides in warping.from_both_sides(flow, frames):
+        shares[t] = np.maximum(*(read(shares[seen], *at) * np.sqrt(trust) for seen, _, at, trust in sides))
+    return evidence.steadied(evidence.SURE * (2 * shares - 1), flow)
+
+
+def _conflict(network: Map, by_flow: Map, parallax: Map, static: Bool[np.ndarray, "h w"]) -> Float32[np.ndarray, "h w"]:
+    """0 to 1, from two inverse depths. The network's has any scale and shift, and is 0 where it is not known."""
+    noise = NOISE_PX / parallax.clip(1e-9)
+    known = static & (network > 0) & (by_flow > noise)
+    if known.mean() < 0.05:
+        return np.zeros(network.shape, np.float32)
+    scale, shift = align.lad_scale_shift(*(torch.from_numpy(one[known][::11]) for one in (network, by_flow)))
+    expected = (scale * network + shift).clip(0)
+    off = np.log((by_flow.clip(0) + noise) / (expected + noise))
+    threshold = np.where(off < 0, FARTHER, NEARER).clip(RARE * np.median(np.abs(off[known])))
+    is_measurable = _stands_out(expected) & (scale > 0) & (expected * parallax > MIN_PARALLAX_PX)
+    return (np.clip(2 * np.abs(off) / threshold - 1.5, 0, 1) * is_measurable).astype(np.float32)
+
+
+def _stands_out(inverse_z: Map) -> Bool[np.ndarray, "h w"]:
+    """What is 5 % nearer than its surroundings and less than half a frame wide: an object, not a shadow or the ground."""
+    half = max(inverse_z.shape) // 4
+    around = cv2.morphologyEx(np.pad(inverse_z, half, "edge"), cv2.MORPH_OPEN, np.ones((2 * half + 1,) * 2, np.uint8))
+    in_front = inverse_z > 1.05 * around[half:-half, half:-half]
+    return cv2.dilate(in_front.view(np.uint8), np.ones((5, 5), np.uint8)) > 0

@@ -1,0 +1,53 @@
+"""Evidence of motion from depth and cameras that were measured or rendered, which can be trusted at every pixel."""
+
+import cv2
+import numpy as np
+import torch
+from jaxtyping import Bool
+
+from annotate.depth.triangulate import outliers
+from annotate.flow import warping
+from annotate.flow.pairs import PairFlows
+from shared import camera, warp
+from shared.clip import AnnotatedClip
+
+VANISHED_FRAMES = (1, 2, 4, 8)
+"""How many frames before and after its own a point is looked for."""
+BEHIND = 1.02
+"""A surface is behind a point if its depth is more than this many times that of the point."""
+
+
+def not_rigid(clip: AnnotatedClip, pairs: PairFlows) -> Bool[np.ndarray, "T H W"]:
+    """Pixels whose flow is not that of a static point at their depth, and points that vanish."""
+    assert clip.depth is not None
+    assert clip.cameras is not None
+    flows_otherwise = outliers(pairs, clip.cameras, clip.depth.z).astype(np.float32)
+    return (warping.resized(flows_otherwise, clip.shape[1:], cv2.INTER_LINEAR) > 0.5) & clip.depth.valid | vanished(
+        clip
+    )
+
+
+def vanished(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"]:
+    """Points that are gone in another frame, which shows a surface behind where they were."""
+    assert clip.depth is not None
+    assert clip.cameras is not None
+    z, box = torch.from_numpy(clip.depth.z).double(), np.ones((3, 3), np.uint8)
+    nearest_z = torch.from_numpy(np.stack([cv2.erode(frame, box) for frame in clip.depth.z]))[..., None].double()
+    world_from_cam = torch.from_numpy(clip.cameras.world_from_cam)
+    intrinsics = torch.from_numpy(clip.cameras.intrinsics)
+    uv = camera.pixel_centers(*clip.shape[1:])
+    gone = np.zeros(clip.shape, bool)
+    for t in range(clip.shape[0]):
+        p_cam = camera.unproject(uv, z[t], intrinsics[t])
+        for other in (t + sign * gap for gap in VANISHED_FRAMES for sign in (-1, 1)):
+            if not 0 <= other < clip.shape[0]:
+                continue
+            p_other = camera.transform(camera.invert(world_from_cam[other]) @ world_from_cam[t], p_cam)
+            visible = p_other[..., 2] > 1e-6
+            in_front = torch.where(visible[..., None], p_other, torch.ones_like(p_other))
+            uv_other = camera.project(in_front, intrinsics[other])
+            visible &= warp.in_bounds(uv_other, *clip.shape[1:])
+            surface_z = warp.sample(nearest_z[other], uv_other, mode="nearest")[..., 0]
+            gone[t] |= (visible & (surface_z > BEHIND * p_other[..., 2])).numpy()
+        gone[t] = cv2.morphologyEx(gone[t].astype(np.uint8), cv2.MORPH_OPEN, box) > 0
+    return gone & clip.depth.valid

@@ -1,0 +1,70 @@
+"""DETR with a ResNet-50 (arXiv 2005.12872), by `transformers`.
+
+The published configuration names a backbone of timm, which needs torchvision. The ResNet of `transformers` is the same network
+under other key names, so the weights are renamed here.
+"""
+
+import re
+
+from torch import nn
+
+from annotate.networks.loading import Weights, load_strictly, read_state_dict
+
+_COCO = {
+    1: "person",
+    2: "bicycle",
+    3: "car",
+    4: "motorcycle",
+    5: "airplane",
+    6: "bus",
+    7: "train",
+    8: "truck",
+    9: "boat",
+}
+_COCO |= dict(enumerate(("bird", "cat", "dog", "horse", "sheep", "cow", "elephant", "bear", "zebra", "giraffe"), 16))
+_COCO |= dict(enumerate(("frisbee", "skis", "snowboard", "sports ball", "kite", "baseball bat"), 34))
+_COCO |= dict(enumerate(("skateboard", "surfboard", "tennis racket"), 41))
+"""The categories of objects that can move, among COCO's 91."""
+
+_RENAMED = (
+    (r"backbone\.conv_encoder\.", "backbone."),
+    (r"backbone\.model\.conv1", "backbone.model.embedder.embedder.convolution"),
+    (r"backbone\.model\.bn1", "backbone.model.embedder.embedder.normalization"),
+    (r"\.layer(\d)\.", lambda found: f".encoder.stages.{int(found[1]) - 1}.layers."),
+    (r"\.conv(\d)\.", lambda found: f".layer.{int(found[1]) - 1}.convolution."),
+    (r"\.bn(\d)\.", lambda found: f".layer.{int(found[1]) - 1}.normalization."),
+    (r"downsample\.0", "shortcut.convolution"),
+    (r"downsample\.1", "shortcut.normalization"),
+    (r"out_proj", "o_proj"),
+    (r"\.mlp\.fc", ".fc"),
+)
+"""These bring the keys of the published file, and those of every version of `transformers`, to one spelling."""
+
+
+class Detr(nn.Module):
+    def __init__(self) -> None:
+        super().__init__()
+        from transformers import DetrConfig, DetrForObjectDetection, ResNetConfig
+
+        config = DetrConfig(
+            backbone_config=ResNetConfig(out_features=["stage4"]),
+            use_timm_backbone=False,
+            use_pretrained_backbone=False,
+            backbone=None,
+            id2label={number: _COCO.get(number, f"category {number}") for number in range(91)},
+        )
+        self.model = DetrForObjectDetection(config)
+
+    def load_checkpoint(self, weights: Weights) -> "Detr":
+        """Raises ValueError if keys or shapes are not those of the published weights."""
+        state, name = read_state_dict(weights)
+        own = {_spelled(key): key for key in self.model.state_dict()}
+        used = {own.get(_spelled(key), key): state[key] for key in state if not key.endswith("num_batches_tracked")}
+        load_strictly(self.model, used, name)
+        return self
+
+
+def _spelled(key: str) -> str:
+    for pattern, replacement in _RENAMED:
+        key = re.sub(pattern, replacement, key)
+    return key

@@ -1,0 +1,51 @@
+"""In place of the networks that find instances: answers without a mistake."""
+
+import numpy as np
+
+from annotate.instances import segmenter
+from annotate.instances.detector import Detection
+from annotate.motion import evidence
+from annotate.motion.dynamic import FindDynamic
+from shared.clip import AnnotatedClip
+
+
+class TrueMasks:
+    """Segments the scene's instances, and detects those that have a class."""
+
+    def __init__(self, clip: AnnotatedClip, classes: dict[int, str] | None = None) -> None:
+        self.asked, self._known = 0, {rgb.tobytes(): ids for rgb, ids in zip(clip.rgb, clip.motion.instances)}
+        self._classes = classes or {}
+
+    def __call__(self, rgb: np.ndarray) -> segmenter.Ask:
+        ids = self._known[rgb.tobytes()]
+
+        def ask(prompts: np.ndarray) -> segmenter.Masks:
+            self.asked += 1
+            logits = np.stack([np.where(ids == _prompted(ids, one), 6, -6) for one in prompts]).astype(np.float32)[
+                :, None
+            ]
+            return segmenter.Masks(logits=logits, quality=np.full(logits.shape[:2], 0.9, np.float32))
+
+        return ask
+
+    def detect(self, rgb: np.ndarray) -> list[Detection]:
+        ids = self._known[rgb.tobytes()]
+        pixels = {name: np.argwhere(ids == k)[:, ::-1] / ids.shape[::-1] for k, name in self._classes.items()}
+        return [
+            Detection(box=np.float32([*uv.min(0), *uv.max(0)]), name=name, score=0.99)
+            for name, uv in pixels.items()
+            if len(uv)
+        ]
+
+
+def _prompted(ids: np.ndarray, prompt: np.ndarray) -> int:
+    """The ID at a point, or the one that fills most of a box."""
+    left, top, right, bottom = (np.resize(prompt, 4) * np.tile(ids.shape[::-1], 2)).astype(int)
+    inside = np.bincount(ids[top : bottom + 1, left : right + 1].ravel(), minlength=ids.max() + 1)
+    return int(np.argmax(inside**2 / np.bincount(ids.ravel()).clip(min=1)))
+
+
+def telling(moves: np.ndarray, segment: segmenter.Segment | None) -> FindDynamic:
+    """The stage that finds dynamic pixels, with evidence that says this."""
+    odds = np.where(moves, evidence.SURE - 2.5, -3).astype(np.float32)
+    return FindDynamic(weigh=lambda *_: odds.copy(), segment=segment, every=4, long_side_px=384, still_px=1.5)
