@@ -37,7 +37,7 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
     else:
         pairs = PairFlows.of(clip.rgb, flow).at_most(LONG_SIDE_PX)
         found = triangulate(pairs, cameras, clip.shape[1:], SPACING_PX)
-        if raw.metric and cameras.metric and certain(clip, found).sum() < MIN_POINTS:  # noise must not overrule meters
+        if raw.metric and cameras.metric and certain(clip, found).mean() < 0.1:  # noise must not overrule meters
             found = replace(found, precision=np.zeros_like(found.precision))
         depth, log_unit, more = (_corrected if raw.from_network else _rescaled)(clip, raw, found)
         depth, cameras = _in_one_unit(depth, cameras, log_unit)
