@@ -110,6 +110,18 @@ SELECTION = pa.schema(
 )
 """With this table alone the trainer can read the byte ranges of any kept clip."""
 
+LABELS = ("video", "flow", "cameras", "depth", "dynamic", "scene_flow")
+"""The labels that get a verdict of their own."""
+
+TRUST = pa.schema(
+    [
+        ("trusted", pa.list_(pa.string())),  # of LABELS, those that the clip has and no failed check doubts
+        ("partial_weight", pa.float32()),  # `weight` of a clip that is not kept only for doubtful labels; otherwise 0
+        ("quality", pa.float32()),  # from 0 to 1, higher is better
+    ]
+)
+"""The verdict for each label, and the quality score. A selection has these columns unless a release up to 4adf171 wrote it."""
+
 _OUTSIDE = r"^/|^$|://|(^|/)\.\.(/|$)|\x00"
 """Matches names that lead out of the folder that they are joined to."""
 
