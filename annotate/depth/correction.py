@@ -84,8 +84,8 @@ def _scales(log_z: Maps, precision: Maps, scene: Scene) -> Float32[np.ndarray, "
         at, trust = warping.followed(scene.flow, t, 1, grid)
         change = log_z[t] + scene.growth(t, t + 1, log_z[t] - math.log(overall)) - read(log_z[t + 1], *at)
         steps[t] = weighted_median(change, trust * scene.static[t])
-    certainty, differences = weights.mean((1, 2)) + 1e-6, np.diff(np.eye(count), axis=0) / LINK
-    hessian = np.diag(certainty) + differences.T @ differences
+    certainty, differences = weights.mean((1, 2)), np.diff(np.eye(count), axis=0) / LINK
+    hessian = np.diag(certainty + 1e-4) + differences.T @ differences
     scales = np.linalg.solve(hessian, -certainty * anchors + differences.T @ steps / LINK)
     return (scales - np.log(overall)).astype(np.float32)
 
