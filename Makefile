@@ -6,7 +6,7 @@ export PYTHONDONTWRITEBYTECODE :=  # whatever the shell says: tests start a hund
 
 .PHONY: demo test test-all test-lowest lint types tests docs docs-check bench bench-labels bench-filmed chaos gpu clean release
 
-demo: $(VENV)/demo.stamp  ## the whole road on a real video that ships inside a package
+demo: $(VENV)/demo.stamp  ## annotate, curate and train on a filmed video that ships inside a package
 	$(BIN)/worldreel demo demo
 
 test: $(VENV)/dev.stamp  ## what must pass before anything lands, side by side

@@ -19,6 +19,8 @@ nav:
   - Concepts: concepts.md
   - Guide:
       - Annotate: annotate.md
+      - Sources: sources.md
+      - Captions and search: captions.md
       - Curate: curate.md
       - Train: train.md
       - Generate: generate.md
@@ -30,6 +32,8 @@ nav:
       - Configuration: configuration.md
       - The engine: engine.md
       - Extend: extend.md
-      - How depth travels: depth.md
-      - Models in another Python: drivers.md
+      - How the labels are estimated: methods.md
+      - External models: drivers.md
+      - ViPE: vipe.md
+      - Benchmark on filmed footage: benchmark.md
   - Results: results.md

@@ -1,4 +1,4 @@
-"""`worldreel demo`: annotate, curate and train on a short real video, without a GPU, and generate a clip with the shipped model."""
+"""`worldreel demo`: annotate, curate and train on a short filmed video, without a GPU, and generate a synthetic room."""
 
 import importlib.util
 import time
@@ -21,7 +21,9 @@ def demo(folder: str) -> None:
     data, run = str(root / "data"), str(root / "run")
     started = time.monotonic()
     _print_title(f"1/4 annotate  {video.name} -> clips with depth, cameras, flow, scene flow, masks")
-    print(annotation.annotate(str(video), data, recipes.annotate_recipe("embedded", list(CUT))))
+    recipe, why = recipes.automatic(data)
+    print(why, flush=True)
+    print(annotation.annotate(str(video), data, recipes.annotate_recipe(recipe, list(CUT))))
     _print_title("2/4 curate  which clips to keep, and why")
     curation.curate(data, recipes.curate_recipe("default", []))
     look.look(data, None, str(root / "look"))
@@ -52,7 +54,7 @@ def _list_results(root: Path, data: str, run: str, seconds: float) -> None:
     for path, content in (
         (f"{data}/shards", "the shards: plain WebDataset tars, a Parquet index beside each"),
         (f"{data}/report/index.html", "what was kept, what was not, and why"),
-        (f"{root}/look/index.html", "one clip in 4-D: its world to turn around, and all its labels"),
+        (f"{root}/look/index.html", "one clip in 4-D: its scene in 3-D over time, and all its labels"),
         (f"{run}/loss.png", "the losses of the three stages"),
         (f"{run}/model", "the tiny model, in the layout of diffusers"),
         (f"{root}/generated/index.html", "the generated room beside what really happens in it"),
