@@ -200,7 +200,7 @@ class Worker:
         shards.write_artifact(to, clip.id, members, row)
         clock.lap("write")
         num_bytes = sum(map(len, members.values()))
-        return {"wall": clock.wall, "cpu": clock.cpu, "bytes": num_bytes, "video_seconds": clip.shape[0] / clip.fps}
+        return clock.seconds() | {"bytes": num_bytes, "video_seconds": clip.shape[0] / clip.fps}
 
     def _clip_source(self, dataset: str) -> ClipSource:
         if dataset not in self._clip_sources:

@@ -1,19 +1,50 @@
-"""Measures how long each stage of some work takes."""
+"""Measures how long each stage of some work takes, and how much of that time is spent inside networks."""
 
+import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+
+class _Networks(threading.local):
+    cpu = 0.0
+    """The CPU seconds that have passed while this thread was inside `in_network`."""
+
+
+_networks = _Networks()
+
+
+@contextmanager
+def in_network() -> Iterator[None]:
+    """Counts the CPU time of this block as that of a network or flow model. Nested blocks count once."""
+    before, began = _networks.cpu, time.process_time()
+    try:
+        yield
+    finally:
+        _networks.cpu = before + time.process_time() - began
 
 
 class Clock:
-    """Wall and CPU seconds by stage."""
+    """Wall and CPU seconds by stage. `network_cpu` is the part of `cpu` that was spent inside `in_network`."""
 
     def __init__(self) -> None:
         self.wall: dict[str, float] = {}
         self.cpu: dict[str, float] = {}
-        self._last = time.perf_counter(), time.process_time()
+        self.network_cpu: dict[str, float] = {}
+        self._last = _now()
 
     def lap(self, stage: str) -> None:
         """Records the time since the last call as that of this stage."""
-        now = time.perf_counter(), time.process_time()
-        self.wall[stage] = round(now[0] - self._last[0], 4)
-        self.cpu[stage] = round(now[1] - self._last[1], 4)
+        now = _now()
+        for seconds, end, start in zip((self.wall, self.cpu, self.network_cpu), now, self._last):
+            seconds[stage] = round(end - start, 4)
         self._last = now
+
+    def seconds(self) -> dict[str, Any]:
+        """All measurements, under the names that they have in the journal."""
+        return {"wall": self.wall, "cpu": self.cpu, "network_cpu": self.network_cpu}
+
+
+def _now() -> tuple[float, float, float]:
+    return time.perf_counter(), time.process_time(), _networks.cpu

@@ -10,6 +10,7 @@ from pydantic import Field, model_validator
 from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.weights import Loadable, Network, device_of, get
 from shared.clip import AnnotatedClip, RawDepth
+from shared.clock import in_network
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -176,6 +177,7 @@ class Loaded:
         depth = RawDepth(z=z, valid=valid, metric=False, source=source, focal_px=focal_px)
         return clip.with_(raw_depth=depth, scores={"depth_valid": float(valid.mean())})
 
+    @in_network()
     def _run(self, frames: "Tensor") -> "geometry_crafter.Geometry":
         import torch
 

@@ -13,6 +13,7 @@ from pydantic import Field
 from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.weights import Network, device_of, get
 from shared.clip import AnnotatedClip, RawDepth
+from shared.clock import in_network
 
 if TYPE_CHECKING:
     from annotate.networks import moge, moge2
@@ -114,6 +115,7 @@ class Loaded:
         half = len(rgb) // 2
         return self._run(rgb[:half]) + self._run(rgb[half:])
 
+    @in_network()
     def _run_at_once(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> "list[FrameMaps]":
         import torch
 

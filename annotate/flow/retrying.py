@@ -5,6 +5,7 @@ import torch
 from jaxtyping import Int64, UInt8
 
 from annotate.annotator import FlowModel, PairFlow, Start
+from shared.clock import in_network
 
 
 class RetryingFlow:
@@ -16,7 +17,8 @@ class RetryingFlow:
 
     def __call__(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"], *start: Start) -> PairFlow:
         try:
-            return self._model(rgb, pairs, *start)
+            with in_network():
+                return self._model(rgb, pairs, *start)
         except torch.OutOfMemoryError:
             if len(pairs) == 1:
                 raise

@@ -11,6 +11,7 @@ from annotate.flow.pairs import read
 from annotate.motion.cues import Cues
 from annotate.networks.motion_unet import MotionUNet
 from shared.clip import Flow
+from shared.clock import in_network
 
 NUM_PIXELS = 120 * 160
 """Of the grid, at most: objects are then about as large as those that the network learned from."""
@@ -28,10 +29,11 @@ Weigh = Callable[[Cues, Flow], Odds]
 def load(device: str) -> Weigh:
     """With the weights that ship."""
     net = MotionUNet().load_checkpoint().to(device)
+    timed = in_network()(net.forward)
 
     @torch.inference_mode()
     def weigh(cues: Cues, flow: Flow) -> Odds:
-        odds = torch.cat([net(torch.from_numpy(cues.of(t))[None].to(device)) for t in range(len(flow.forward) + 1)])
+        odds = torch.cat([timed(torch.from_numpy(cues.of(t))[None].to(device)) for t in range(len(flow.forward) + 1)])
         return steadied(odds.clamp(-SURE, SURE).cpu().numpy(), flow)
 
     return weigh

@@ -12,12 +12,14 @@ from pathlib import Path
 import numpy as np
 
 from shared import files
+from shared.clock import in_network
 
 VARIABLE = "WORLDREEL_NETWORK_CACHE"
 
 Arrays = Sequence[np.ndarray]
 
 
+@in_network()
 def cached(network: str, inputs: Arrays, compute: Callable[[], Arrays]) -> Arrays:
     """What `compute` returns for these inputs. `network` names the weights and every option that changes the output."""
     folder = os.environ.get(VARIABLE)

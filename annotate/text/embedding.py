@@ -7,6 +7,7 @@ from jaxtyping import Float32
 
 from annotate.text.base import Describe, Describer, Frames, cannot_load
 from annotate.weights import device_of
+from shared.clock import in_network
 
 Vector = Float32[np.ndarray, " E"]
 
@@ -66,7 +67,7 @@ class Encoder:
         import torch
         from torch.nn.functional import normalize
 
-        with torch.inference_mode():
+        with in_network(), torch.inference_mode():
             output = features_of(**inputs.to(self._device))
         features = getattr(output, "pooler_output", output)  # transformers 4 returns the tensor itself
         if not features.isfinite().all():

@@ -5,6 +5,7 @@ from typing import Any, Literal
 from annotate.text.base import Frames, cannot_load
 from annotate.text.caption import Answer, Captioner
 from annotate.weights import device_of
+from shared.clock import in_network
 
 ON_CPU = "HuggingFaceTB/SmolVLM2-256M-Video-Instruct"
 ON_GPU = "HuggingFaceTB/SmolVLM2-2.2B-Instruct"
@@ -43,7 +44,7 @@ class TransformersCaptioner(Captioner):
             has_bos = text.startswith(processor.tokenizer.bos_token or "\0")
             images = [[Image.fromarray(frame) for frame in frames]]
             inputs = processor(text=[text], images=images, add_special_tokens=not has_bos, return_tensors="pt")
-            with torch.inference_mode():
+            with in_network(), torch.inference_mode():
                 (tokens,) = net.generate(**inputs.to(device, dtype), max_new_tokens=self.max_tokens, do_sample=False)
             if not net.config.is_encoder_decoder:
                 tokens = tokens[inputs["input_ids"].shape[1] :]
