@@ -9,7 +9,7 @@ from shared.clock import Clock, in_network
 
 def test_network_time_is_counted_once_and_for_its_own_stage(monkeypatch: pytest.MonkeyPatch) -> None:
     work: list[float] = []
-    monkeypatch.setattr(time, "process_time", lambda: sum(work))
+    monkeypatch.setattr(time, "process_time", lambda: sum(work, 0.0))
 
     @in_network()
     def run_out_of_memory() -> None:
