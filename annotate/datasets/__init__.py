@@ -1,1 +1,1 @@
-"""Data sets that bring truth, one file each: they fill a clip's slots before any annotator does."""
+"""Readers of labeled datasets, one file each. Their labels are added to a clip before any annotator runs."""

@@ -17,12 +17,12 @@ from annotate.datasets.dataset import About, Choice, Exclusion, Frame, Scene
 from shared import files, tables
 
 EDGE_RATIO = 1.1
-"""Neighbors with a larger ratio of their depths lie on two surfaces, unless they are on one steep plane."""
+"""Neighboring pixels whose depth ratio exceeds this lie on different surfaces, unless they are on one steep plane."""
 BACKGROUND = -1
-"""In the place of a person's number: the mask of all pixels that show no person."""
+"""The person ID under which the background mask is kept."""
 
 _COLUMNS = ("x", "y", "z", "yaw", "pitch", "roll", "focal_length", "sensor_width", "sensor_height")
-"""Of the table of cameras."""
+"""The columns of the camera table."""
 
 EXCLUDED = (
     Exclusion(
@@ -39,7 +39,7 @@ EXCLUDED = (
 
 
 class Bedlam(Choice):
-    """Sequences of people."""
+    """Reads BEDLAM; each sequence is a scene."""
 
     kind: Literal["bedlam"] = "bedlam"
     licence: ClassVar[str] = "BEDLAM (non-commercial research, no redistribution)"
@@ -49,14 +49,15 @@ class Bedlam(Choice):
         size="sequences at 1280 x 720; depth at 30 or 6 frames/s",
         layout="SCENE/: png/seq_000000/seq_000000_0000.png, depth/seq_000000/seq_000000_0000_depth.exr, masks/seq_000000/*.png, "
         "ground_truth/camera/seq_000000_camera.csv",
-        brings="metric depth, cameras, persons, dynamic pixels",
+        brings="metric depth, cameras, person masks, dynamic masks",
     )
     fps: Annotated[float, Field(gt=0)] = 30.0
-    """Frames a second of the pictures."""
+    """Frame rate of the images."""
     max_range_m: Annotated[float, Field(gt=0)] = 200.0
-    """Depth beyond this is not valid."""
+    """Depth beyond this distance in meters is marked invalid."""
     edge_px: Annotated[int, Field(ge=0)] = 1
-    """Depth this close to an edge is not valid, because motion blurs the pictures but not the depth."""
+    """Depth within this many pixels of a depth edge is marked invalid, because the images have motion blur and the depth
+    has none."""
     exclude: tuple[Exclusion, ...] = EXCLUDED
 
     def scenes(self, root: str) -> Iterator[str]:
@@ -68,11 +69,11 @@ class Bedlam(Choice):
         depth = files.join(scene, "depth", name)
         depths = reading.frame_files(depth, rf"{name}_(\d+)_depth\.exr")
         if not depths:
-            raise ValueError(f"{depth}: holds no {name}_*_depth.exr, expected depth of the sequence")
+            raise ValueError(f"{depth}: contains no {name}_*_depth.exr, expected the depth maps of the sequence")
         return Sequence(
             uri,
             self,
-            pictures=reading.frame_files(files.join(scene, "png", name), rf"{name}_(\d+)\.(png|jpg)"),
+            images=reading.frame_files(files.join(scene, "png", name), rf"{name}_(\d+)\.(png|jpg)"),
             depths=depths,
             masks=files.join(scene, "masks", name),
             cameras=files.join(scene, "ground_truth/camera", f"{name}_camera.csv"),
@@ -81,7 +82,7 @@ class Bedlam(Choice):
 
 
 def sequences(scene: str, folder: str) -> Iterator[str]:
-    """`scene/seq_000000` and so on."""
+    """Yields the URIs of a scene's sequences: `scene/seq_000000` and so on."""
     for name in reading.folder(files.join(scene, folder)):
         if name.startswith("seq_") and name.endswith("/"):
             yield files.join(scene, name[:-1])
@@ -95,17 +96,17 @@ class Sequence(Scene):
         uri: str,
         config: Any,
         *,
-        pictures: dict[int, str],
+        images: dict[int, str],
         depths: dict[int, str],
         masks: str,
         cameras: str,
         edge_px: int,
     ) -> None:
-        self._pictures, self._depths, self._edge_px = pictures, depths, edge_px
+        self._images, self._depths, self._edge_px = images, depths, edge_px
         self._max_range_m = config.max_range_m
         self._masks = person_masks(masks)
-        numbers = reading.common_frames(uri, "picture and depth", pictures, depths)
-        self.facts = reading.facts(uri, config, pictures, numbers)
+        numbers = reading.common_frames(uri, "both an image and depth", images, depths)
+        self.facts = reading.facts(uri, config, images, numbers)
         self._cameras, self._rows = cameras, list(tables.rows(cameras, _COLUMNS))
         if numbers[-1] >= len(self._rows):
             raise ValueError(f"{cameras}: has {len(self._rows)} rows, expected one for frame {numbers[-1]}")
@@ -115,7 +116,7 @@ class Sequence(Scene):
         z = read_depth(self._depths[number], self._max_range_m)
         world_from_cam, intrinsics = self._camera(number)
         return Frame(
-            rgb=reading.picture(self._pictures[number]),
+            rgb=reading.picture(self._images[number]),
             z=without_edges(z, self._edge_px),
             instances=read_persons(self._masks.get(number, {}), z.shape) if self._masks else None,
             world_from_cam=world_from_cam,
@@ -157,9 +158,9 @@ def read_depth(uri: str, max_range_m: float) -> Float32[np.ndarray, "H W"]:
 
 
 def without_edges(z: Float32[np.ndarray, "H W"], edge_px: int) -> Float32[np.ndarray, "H W"]:
-    """Depth with 0 within `edge_px` of where two surfaces meet.
+    """Sets depth to 0 within `edge_px` pixels of a depth discontinuity.
 
-    Inverse depth is linear over the pixels of a plane, however steep it is. Where it is not, another surface begins.
+    Inverse depth is linear across the pixels of a plane, however steep, so its second difference reveals discontinuities.
     """
     if not edge_px:
         return z
@@ -178,7 +179,7 @@ def without_edges(z: Float32[np.ndarray, "H W"], edge_px: int) -> Float32[np.nda
 
 
 def person_masks(folder: str) -> dict[int, dict[int, list[str]]]:
-    """Frame -> person -> uris of the masks of body, clothing and hair. A person out of view has none.
+    """Maps frame -> person -> URIs of the body, clothing and hair masks. A person who is out of view has no masks.
 
     Files are named `seq_000000_FRAME_PERSON_body.png`, and `seq_000000_FRAME_env.png` for the background.
     """
@@ -192,7 +193,8 @@ def person_masks(folder: str) -> dict[int, dict[int, list[str]]]:
 
 
 def read_persons(masks: dict[int, list[str]], shape: tuple[int, int]) -> Int32[np.ndarray, "H W"]:
-    """The person's number plus one, 0 on the background. If only the background has a mask, all persons are 1."""
+    """Returns instance IDs: the person ID plus one, and 0 for the background. With only a background mask, every person is
+    1."""
     if list(masks) == [BACKGROUND]:
         return (~reading.mask(masks[BACKGROUND][0], above=127)).astype(np.int32)
     ids = np.zeros(shape, np.int32)

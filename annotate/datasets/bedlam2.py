@@ -1,4 +1,4 @@
-"""BEDLAM2: like BEDLAM, but with sharp pictures, half-float depth, and a camera table for each of the two renderings."""
+"""BEDLAM2: like BEDLAM, but with sharp images, half-float depth, and a camera table for each of the two renderings."""
 
 import re
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ from shared import files
 
 
 class Bedlam2(Choice):
-    """Sequences of people, newer."""
+    """Reads BEDLAM2; each sequence is a scene."""
 
     kind: Literal["bedlam2"] = "bedlam2"
     licence: ClassVar[str] = "BEDLAM2 (non-commercial research, no redistribution)"
@@ -22,14 +22,14 @@ class Bedlam2(Choice):
         size="sequences at 1280 x 720 and 30 frames/s",
         layout="SCENE/exr_layers/{image,depth,masks}/seq_000000/seq_000000_0000_{image.png,depth.exr,env.png,00_body.png}, "
         "SCENE/ground_truth/meta_exr_depth_csv/seq_000000_camera.csv",
-        brings="metric depth, cameras, persons, dynamic pixels",
+        brings="metric depth, cameras, person masks, dynamic masks",
     )
     fps: Annotated[float, Field(gt=0)] = 30.0
-    """Frames a second of the pictures."""
+    """Frame rate of the images."""
     max_range_m: Annotated[float, Field(gt=0)] = 200.0
-    """Depth beyond this is not valid; half floats end at 655 m."""
+    """Depth beyond this distance in meters is marked invalid. The stored half floats end at 655 m."""
     edge_px: Annotated[int, Field(ge=0)] = 1
-    """Depth this close to an edge is not valid, if there are only pictures with motion blur."""
+    """If a sequence has only motion-blurred images, depth within this many pixels of a depth edge is marked invalid."""
     exclude: tuple[Exclusion, ...] = (bedlam.EXCLUDED[1],)
 
     def scenes(self, root: str) -> Iterator[str]:
@@ -43,7 +43,7 @@ class Bedlam2(Choice):
         return bedlam.Sequence(
             uri,
             self,
-            pictures=sharp or reading.frame_files(files.join(scene, "png", name), rf"{name}_(\d+)\.(png|jpg)"),
+            images=sharp or reading.frame_files(files.join(scene, "png", name), rf"{name}_(\d+)\.(png|jpg)"),
             depths=reading.frame_files(depth, rf"{name}_(\d+)_depth\.exr"),
             masks=masks,
             cameras=_camera_table(files.join(scene, "ground_truth"), name),
@@ -52,7 +52,7 @@ class Bedlam2(Choice):
 
 
 def _camera_table(folder: str, name: str) -> str:
-    """The table of depth and sharp pictures; else that of the blurred rendering, whose pictures belong to its middle sub-frame."""
+    """Finds the camera table of the sharp rendering, or else that of the middle sub-frame of the motion-blurred rendering."""
     for kind in ("meta_exr_depth_csv", "meta_exr_csv"):
         names = [n for n in reading.folder(files.join(folder, kind)) if n.startswith(f"{name}_") and n.endswith(".csv")]
         names = sorted((n for n in names if "camera" in n), key=_subframe)

@@ -1,7 +1,8 @@
-"""What every data set provides: a data set lists its scenes, and a scene gives its frames, in the conventions of `shared`.
+"""The interface of a dataset: it lists its scenes, and each scene returns its frames in the conventions of `shared`.
 
-Each data set converts its own conventions in its own file. Its frames have the pixel origin in the corner, z along the optical
-axis, OpenCV's axes and `world_from_cam`. To add a data set, write its file and add a line to `pipelines/sources/datasets.py`.
+Each reader converts its dataset's conventions in its own file. Frames have the pixel origin in the corner, z along the
+optical axis, OpenCV's axes and `world_from_cam`. To add a dataset, write its file and add a line to
+`pipelines/sources/datasets.py`.
 """
 
 from abc import ABC, abstractmethod
@@ -22,18 +23,18 @@ from shared.video import Video
 
 @dataclass(frozen=True, kw_only=True)
 class About:
-    """What people need to know before they download a data set."""
+    """What users need to know before they download a dataset."""
 
     title: str
     where: str
     size: str
     layout: str
     brings: str
-    """The labels that come with it."""
+    """The labels that the dataset provides."""
 
 
 class Exclusion(Config):
-    """Scenes that are left out, and the reason."""
+    """Scenes to exclude, and the reason."""
 
     scenes: tuple[str, ...] = ()
     """Folder names below SOURCE, `a` or `a/b`; * matches any characters within a name."""
@@ -48,36 +49,36 @@ class Facts:
     uri: str
     licence: str
     fps: float | None
-    """None: not documented. Then every frame is taken, and the clip gets the recipe's rate."""
+    """None if undocumented. Every frame is then used, and the clip gets the recipe's frame rate."""
     height: int
     width: int
     shots: tuple[Int64[np.ndarray, " N"], ...]
     """Numbers of the existing frames, in ascending order. A clip lies within one shot; a missing number is a gap."""
     metric: bool = True
     static: bool = False
-    """True: nothing in it moves."""
+    """True if nothing in the scene moves."""
     step: int = 1
     """Difference between the numbers of adjacent frames."""
     max_tracks: int = 0
-    """Most tracks that are kept of a clip."""
+    """Maximum number of tracks kept per clip."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Frame:
-    """One frame at the data set's own size. Labels that the data set does not have are None."""
+    """One frame at the dataset's native resolution. Labels that the dataset lacks are None."""
 
     rgb: UInt8[np.ndarray, "H W 3"]
     z: Float32[np.ndarray, "H W"] | None = None
-    """Depth, 0 where it is not known."""
+    """Depth; 0 where it is unknown."""
     sky: Bool[np.ndarray, "H W"] | None = None
     instances: Int32[np.ndarray, "H W"] | None = None
-    """0: cannot move. Other instances can move; whether they do is decided by `movers`."""
+    """Instance IDs. 0 is the static background; `movers` decides which of the other instances actually move."""
     world_from_cam: Float64[np.ndarray, "4 4"] | None = None
-    """In the scene's own world."""
+    """The camera pose in the scene's own world frame."""
     intrinsics: Float64[np.ndarray, " 4"] | None = None
 
     def pointmap(self) -> Float64[np.ndarray, "H W 3"]:
-        """World points of all pixels, for frames with depth and camera."""
+        """Returns the world coordinates of all pixels. The frame must have depth and a camera."""
         assert self.z is not None
         assert self.intrinsics is not None
         assert self.world_from_cam is not None
@@ -86,40 +87,40 @@ class Frame:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Field:
-    """Flow (C = 2) or scene flow (C = 3) from every pixel of one frame to another frame; 0 where not valid."""
+    """Optical flow (C = 2) or scene flow (C = 3) from every pixel of one frame to another frame; 0 where invalid."""
 
     values: Float32[np.ndarray, "H W C"]
     valid: Bool[np.ndarray, "H W"]
     hidden: Bool[np.ndarray, "H W"] | None = None
-    """True where the point is occluded in the other frame, or outside of it; None: not known."""
+    """True where the point is occluded or out of view in the other frame. None if the dataset does not say."""
 
     @classmethod
     def masked(
         cls, values: np.ndarray, valid: Bool[np.ndarray, "H W"], hidden: Bool[np.ndarray, "H W"] | None = None
     ) -> "Field":
-        """The values as float32, set to 0 where not valid."""
+        """Creates a field of float32 values that are 0 where invalid."""
         values = np.where(valid[..., None], values, 0).astype(np.float32, copy=False)
         return cls(values=values, valid=valid, hidden=hidden)
 
     @property
     def visible(self) -> Bool[np.ndarray, "H W"]:
-        """Valid, and not known to be occluded in the other frame."""
+        """True where the field is valid and the point is not known to be occluded in the other frame."""
         return self.valid if self.hidden is None else self.valid & ~self.hidden
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Tracks:
-    """Positions of tracked points, in the scene's world."""
+    """The 3-D positions of tracked points in the scene's world frame."""
 
     p_world: Float64[np.ndarray, "T N 3"]
     visible: Bool[np.ndarray, "T N"]
-    """In view, not occluded, and valid."""
+    """True where the point is valid, in view and not occluded."""
     valid: Bool[np.ndarray, "T N"]
-    """The position is known."""
+    """True where the position is known."""
 
 
 class Scene(ABC):
-    """An open scene: its tables are in memory, its pictures are read when needed. Errors are ValueErrors that name the file."""
+    """An open scene. Its tables are in memory and its images are read on demand. Errors are ValueErrors that name the file."""
 
     facts: Facts
 
@@ -127,11 +128,12 @@ class Scene(ABC):
     def frame(self, number: int) -> Frame: ...
 
     def flow(self, start: int, end: int) -> Field | None:
-        """Optical flow from one frame to another in pixels; None: the data set has none for this pair."""
+        """Returns the optical flow between two frames in pixels, or None if the dataset has none for this pair."""
         return None
 
     def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:
-        """Displacement of each pixel's point from `start` to `end`, in the scene's world. `frame` is the one at `start`."""
+        """Returns each pixel's 3-D displacement from `start` to `end` in the scene's world frame. `frame` is the one at
+        `start`."""
         return None
 
     def tracks(self, numbers: Int64[np.ndarray, " T"]) -> Tracks | None:
@@ -142,7 +144,7 @@ class Scene(ABC):
 
 
 class Listed(Protocol):
-    """What labeled scenes and real videos have in common: options with a `kind`, and a list of scenes."""
+    """What labeled datasets and video datasets have in common: options with a `kind`, and a list of scenes."""
 
     about: ClassVar[About]
     licence: ClassVar[str]
@@ -155,18 +157,18 @@ class Listed(Protocol):
         ...
 
     def scenes(self, root: str) -> Iterator[str]:
-        """Uris of all scenes below a folder or bucket, in a fixed order, without opening them. Videos that could not be
-        downloaded are included."""
+        """Yields the URIs of all scenes below a folder or bucket in a fixed order, without opening them. Videos that failed
+        to download are included."""
         ...
 
     def refuse_excluded(self, uri: str, place: str) -> None:
-        """Raises ValueError with the reason if the scene at this place (see `place_below`) is excluded."""
+        """Raises ValueError with the reason if the scene at this relative path (see `place_below`) is excluded."""
         ...
 
 
 @runtime_checkable
 class Dataset(Listed, Protocol):
-    """A data set whose scenes have labels."""
+    """A dataset whose scenes have labels."""
 
     def open(self, uri: str) -> Scene:
         """Raises ValueError with the reason for a scene that is incomplete or cannot be trusted."""
@@ -175,7 +177,7 @@ class Dataset(Listed, Protocol):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Note:
-    """What a data set of real videos says about one video as a whole."""
+    """The caption and scores that a video dataset provides for one whole video."""
 
     caption: str = ""
     scores: Mapping[str, float] = field(default_factory=dict)
@@ -183,36 +185,36 @@ class Note:
 
 @runtime_checkable
 class Footage(Listed, Protocol):
-    """A data set of real videos: they are cut and screened like any video, then the data set's labels are added to the clips.
+    """A dataset of real videos. They are cut and screened like any video, then the dataset's labels are added to the clips.
 
-    Its videos are not cropped, because its labels cover their whole frames, unless it sets `labels_whole_frames = False`.
+    The videos are not cropped, because the labels cover whole frames, unless the class sets `labels_whole_frames = False`.
     """
 
     def describe(self, uri: str) -> Note:
-        """Raises ValueError with the reason for a video that is left out."""
+        """Returns the video's caption and scores. Raises ValueError with the reason if the video is excluded."""
         ...
 
     def complete(self, clip: AnnotatedClip, video: Video) -> AnnotatedClip:
-        """The clip of this video with the labels that the data set has."""
+        """Returns the clip with the dataset's labels added."""
         ...
 
 
 class Choice(Config):
-    """Options that select scenes of a data set."""
+    """Options that select scenes of a dataset."""
 
     only: tuple[str, ...] = ()
-    """Folders or scenes below the root that are taken, written like exclusions: train, train/a*. Empty: all."""
+    """Folders or scenes below SOURCE to use, written like exclusions: train, train/a*. If empty, all scenes are used."""
     exclude: tuple[Exclusion, ...] = ()
-    """Scenes that are left out, with the reason. Setting it replaces the data set's own list."""
+    """Scenes to exclude, with the reason. Setting this replaces the dataset's default list."""
     exclude_list: str | None = None
-    """A text file with more scenes to leave out, one `a` or `a/b` on each line; # starts a comment."""
+    """A text file with more scenes to exclude, one `a` or `a/b` per line; # starts a comment."""
 
     def takes(self, root: str, uri: str) -> bool:
         """Whether the options select this scene below the root."""
         return not self.only or any(_matches(uri.removeprefix(root), name) for name in self.only)
 
     def refuse_excluded(self, uri: str, place: str) -> None:
-        """Raises ValueError with the reason if one of the exclusions names the scene at this place below SOURCE."""
+        """Raises ValueError with the reason if an exclusion matches this path below SOURCE."""
         for exclusion in (*self.exclude, *_read_exclusions(self.exclude_list)):
             for name in exclusion.scenes:
                 if _matches(place, name):
@@ -220,26 +222,26 @@ class Choice(Config):
 
 
 def place_below(root: str, uri: str) -> str:
-    """The scene's folders below SOURCE, by which it can be excluded.
+    """Returns the scene's path below SOURCE, against which exclusions are matched.
 
-    If there is only one or none, SOURCE's own name is put before it, because SOURCE may be the scene or its folder. Folders
-    above SOURCE do not count: scenes below /data/closeup/ are not close-ups.
+    A path of at most one folder is prefixed with the name of SOURCE, because SOURCE may be the scene or its parent. Folders
+    above SOURCE are ignored: scenes below /data/closeup/ are not close-ups.
     """
     below = uri.removeprefix(root.rstrip("/")).strip("/")
     return below if "/" in below else f"{root.rstrip('/').rpartition('/')[2]}/{below}".rstrip("/")
 
 
 def scene_numbers(kind: str, text: str) -> range:
-    """Numbers of the scenes to generate: `1000` is 0 to 999, `100-199` is 100 to 199."""
+    """Parses which scenes to generate: `1000` is 0 to 999, `100-199` is 100 to 199."""
     first, _, last = text.rpartition("-")
     if not (first or "0").isdigit() or not last.isdigit():
-        raise ValueError(f"{kind}:{text}: expected a number of scenes, or the first and the last: 100-199")
+        raise ValueError(f"{kind}:{text}: expected a number of scenes, or a range such as 100-199")
     return range(int(first), int(last) + 1) if first else range(int(last))
 
 
-def _matches(place: str, pattern: str) -> bool:
-    """Whether consecutive folders of the place match the pattern `a` or `a/b`."""
-    folders, length = place.strip("/").split("/"), pattern.strip("/").count("/") + 1
+def _matches(path: str, pattern: str) -> bool:
+    """Whether consecutive folders of the path match the pattern `a` or `a/b`."""
+    folders, length = path.strip("/").split("/"), pattern.strip("/").count("/") + 1
     runs = ("/".join(folders[i : i + length]) for i in range(len(folders) - length + 1))
     return any(fnmatchcase(run, pattern.strip("/")) for run in runs)
 

@@ -21,11 +21,11 @@ from shared import files
 
 NEAREST_M = 1e-5
 _PACKED_BYTES = 1 << 15
-"""An index of 145,200 frames is kept in memory compressed, in pieces of this size."""
+"""The index (145,200 frames) is kept in memory in compressed chunks of this size."""
 
 
 class DynamicReplica(Choice):
-    """Each of the two cameras of each sequence is a scene."""
+    """Reads Dynamic Replica; each of the two cameras of a sequence is a scene."""
 
     kind: Literal["dynamic_replica"] = "dynamic_replica"
     licence: ClassVar[str] = "Dynamic Replica (own licence, click-through)"
@@ -33,15 +33,15 @@ class DynamicReplica(Choice):
         title="Dynamic Replica",
         where="https://dynamic-stereo.github.io",
         size="524 videos of 300 frames at 1280 x 720, 1.8 TB",
-        layout="{train,valid,test,real}/frame_annotations_{split}.jgz, and the files that it names",
-        brings="metric depth, cameras, flow, instances, dynamic pixels, tracks, scene flow from tracks and flow",
+        layout="{train,valid,test,real}/frame_annotations_{split}.jgz, and the files that it lists",
+        brings="metric depth, cameras, flow, instances, dynamic masks, tracks, scene flow from tracks and flow",
     )
     fps: Annotated[float, Option(gt=0)] = 30.0
-    """Not documented."""
+    """Frame rate to assume; the dataset does not document it."""
     max_tracks: Annotated[int, Option(ge=0)] = 4096
-    """Most tracks kept of a clip, spread evenly over those that are visible in it."""
+    """Maximum number of tracks kept per clip, sampled evenly from the visible ones."""
     cameras: tuple[Literal["left", "right"], ...] = ("left", "right")
-    """Which of the stereo pair; each is a scene of its own."""
+    """Which cameras of the stereo pair to use; each is a separate scene."""
 
     def scenes(self, root: str) -> Iterator[str]:
         for split in reading.scenes_below(root, lambda names: any(map(_is_index, names)), depth=2):
@@ -62,7 +62,7 @@ def _index(split: str) -> str:
 
 
 def _frames_by_scene(index: str) -> dict[str, list[bytes]]:
-    """Scene -> compressed JSON lines, one for each frame. Reading an index takes seconds, so it is read once a process."""
+    """Maps scene -> compressed JSON lines, one per frame. Reading an index takes seconds, so each process reads it once."""
     return _read_index(index, files.identity(index))
 
 
@@ -116,7 +116,7 @@ class _Scene(Scene):
         )
 
     def _uri(self, number: int, name: str, *, required: bool = False) -> str:
-        """Uri of one of a frame's files; "" if it has none."""
+        """Returns the URI of one of a frame's files, or "" if the frame has no such file."""
         value: Any = self._items[number].get(name)
         path = value.get("path") if isinstance(value, dict) else value
         if required and not path:
@@ -124,7 +124,7 @@ class _Scene(Scene):
         return files.join(self._split, path) if path else ""
 
     def _instances(self, number: int) -> Int32[np.ndarray, "H W"] | None:
-        """People and animals. Other things have numbers too, but stand still."""
+        """Returns the instance IDs of people and animals. Other objects have IDs too, but are static."""
         mask, ids = self._uri(number, "mask"), self._uri(number, "instance_id_map_path")
         if not mask:
             return None
@@ -153,14 +153,14 @@ class _Scene(Scene):
             return None
         points, visible = zip(*(_read_tracks(uri) for uri in uris))
         if len({len(p_world) for p_world in points}) != 1:
-            raise ValueError(f"{uris[0]}: the frames of a clip follow different numbers of points")
+            raise ValueError(f"{uris[0]}: the frames of a clip have different numbers of tracked points")
         p_world = np.stack(points)
         valid = np.all(np.isfinite(p_world), axis=-1)
         return Tracks(p_world=np.where(valid[..., None], p_world, 0), visible=np.stack(visible) & valid, valid=valid)
 
 
 def read_half(uri: str) -> Float32[np.ndarray, "H W"]:
-    """A 16-bit PNG that holds the bits of half floats."""
+    """Reads a 16-bit PNG that holds the bits of half floats."""
     return np.ascontiguousarray(reading.uint16(uri)).view(np.float16).astype(np.float32)
 
 
@@ -187,7 +187,7 @@ def _read_tracks(uri: str) -> tuple[Float64[np.ndarray, "N 3"], np.ndarray]:
     """World points of one frame, and which of them are visible."""
     import torch
 
-    # What plain numpy arrays are pickled as. Like tensors, they run no code.
+    # The types that plain numpy arrays need. Like tensors, they run no code when they are loaded.
     kinds = [type(np.dtype(kind)) for kind in (bool, np.uint8, np.int32, np.int64, np.float16, np.float32, np.float64)]
     arrays = [np.ndarray, np.dtype, np.zeros(1).__reduce__()[0], *kinds]
     try:
@@ -196,5 +196,5 @@ def _read_tracks(uri: str) -> tuple[Float64[np.ndarray, "N 3"], np.ndarray]:
         points, visible = np.asarray(loaded["traj_3d_world"]), np.asarray(loaded["verts_inds_vis"])
     except (pickle.UnpicklingError, RuntimeError, KeyError, EOFError) as error:
         reason = str(error).strip().partition("\n")[0] or type(error).__name__
-        raise ValueError(f"{uri}: not tracks that can be read without running their code ({reason})") from None
+        raise ValueError(f"{uri}: cannot be read as tracks without running code from the file ({reason})") from None
     return points.astype(np.float64), visible.astype(bool)

@@ -14,7 +14,7 @@ from annotate.datasets.dataset import Field
 from shared.source_map import SourceMap
 
 _SAME_SURFACE = 1.05
-"""Neighboring depths with a ratio below this are on one surface, and can be interpolated."""
+"""Neighboring depths whose ratio is below this are on one surface and can be interpolated."""
 
 
 @functools.lru_cache(maxsize=4)
@@ -24,14 +24,14 @@ def _resampler(source_size: tuple[int, int], size: tuple[int, int]) -> Callable[
 
 @dataclass(frozen=True, kw_only=True)
 class Fit:
-    """From pictures of `height` x `width` to `to_height` x `to_width`."""
+    """Resizes and crops images and labels from `height` x `width` to `to_height` x `to_width`."""
 
     height: int
     width: int
     to_height: int
     to_width: int
     layer: tuple[int, int] | None = None
-    """Height and width of the labels, if they cover the same picture at another size."""
+    """Height and width of the labels, if they cover the same image at another resolution."""
 
     @property
     def _unchanged(self) -> bool:
@@ -43,7 +43,7 @@ class Fit:
 
     @property
     def scale(self) -> tuple[float, float]:
-        """Of u and v. They may differ a little, because pictures are resized to whole pixels."""
+        """The scale factors of u and v. They may differ slightly, because images are resized to whole pixels."""
         scale = max(self.to_height / self.height, self.to_width / self.width)
         new_width, new_height = (
             max(round(self.width * scale), self.to_width),
@@ -53,7 +53,7 @@ class Fit:
 
     @property
     def corner(self) -> tuple[int, int]:
-        """Left and top of the crop in the resized picture."""
+        """Left and top of the crop in the resized image."""
         scale_x, scale_y = self.scale
         return (round(self.width * scale_x) - self.to_width) // 2, (round(self.height * scale_y) - self.to_height) // 2
 
@@ -65,14 +65,15 @@ class Fit:
         return intrinsics * (scale_x, scale_y, scale_x, scale_y) - (0, 0, left, top)
 
     def nearest(self, values: np.ndarray) -> np.ndarray:
-        """For masks and ids: the value of the source pixel at each pixel's center."""
+        """Nearest-neighbor resampling, for masks and instance IDs."""
         if self._unchanged:
             return values
-        u, v = self._places()
+        u, v = self._source_coordinates()
         return np.ascontiguousarray(values[v.astype(int)[:, None], u.astype(int)])
 
     def depth(self, z: Float32[np.ndarray, "H W"]) -> Float32[np.ndarray, "h w"]:
-        """Bilinear in 1/z, which is exact on planes, if the four pixels around are on one surface; else the nearest."""
+        """Interpolates 1/z bilinearly (exact on planes) where the four source pixels are on one surface; else takes the
+        nearest."""
         if self._unchanged:
             return z
         inverse = 1 / np.where(z > 0, z, 1)
@@ -80,7 +81,7 @@ class Fit:
         return np.where(self._one_surface(z), smooth, self.nearest(z)).astype(np.float32)
 
     def field(self, field: Field, z: Float32[np.ndarray, "H W"] | None, *, pixels: bool) -> Field:
-        """Bilinear within a surface, else the nearest. `pixels`: the vectors are in pixels, and are scaled."""
+        """Interpolates bilinearly within a surface; else takes the nearest. With `pixels`, the vectors are rescaled too."""
         if self._unchanged:
             return field
         valid = self.nearest(field.valid)
@@ -93,7 +94,7 @@ class Fit:
         hidden = None if field.hidden is None else self.nearest(field.hidden)
         return Field.masked(values, valid, hidden)
 
-    def _places(self) -> tuple[Float64[np.ndarray, " w"], Float64[np.ndarray, " h"]]:
+    def _source_coordinates(self) -> tuple[Float64[np.ndarray, " w"], Float64[np.ndarray, " h"]]:
         """u and v of the clip's pixel centers in the source."""
         (scale_x, scale_y), (left, top) = self.scale, self.corner
         height, width = self._size
@@ -104,12 +105,12 @@ class Fit:
     def _bilinear(self, values: np.ndarray) -> np.ndarray:
         import cv2
 
-        u, v = (np.float32(place - 0.5) for place in self._places())
-        across, down = np.meshgrid(u, v)
-        return cv2.remap(values, across, down, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
+        u, v = (np.float32(coordinate - 0.5) for coordinate in self._source_coordinates())
+        map_u, map_v = np.meshgrid(u, v)
+        return cv2.remap(values, map_u, map_v, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
 
     def _one_surface(self, z: Float32[np.ndarray, "H W"]) -> Bool[np.ndarray, "h w"]:
-        u, v = self._places()
+        u, v = self._source_coordinates()
         left, top = np.floor(u - 0.5).astype(int), np.floor(v - 0.5).astype(int)
         columns = np.clip(np.stack((left, left + 1)), 0, self._size[1] - 1)
         rows = np.clip(np.stack((top, top + 1)), 0, self._size[0] - 1)

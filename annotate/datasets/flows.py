@@ -1,4 +1,4 @@
-"""Flow that comes with a data set. What is missing is derived from what is there, then all of it is stored in the clip."""
+"""Optical flow from a dataset. Missing flow is derived from the available labels, then all of it is stored in the clip."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
@@ -13,8 +13,8 @@ from shared import camera, warp
 from shared.clip import KEY_STRIDE, AnnotatedClip, Flow
 
 UNKNOWN_FLOW_PX = 8.0
-"""Uncertainty of flow that the data set does not know. Whoever needs reliable flow skips it."""
-LONGEST_RIGID_PX = 500.0
+"""The uncertainty assigned where the dataset has no flow, so that stages that need reliable flow skip those pixels."""
+MAX_RIGID_FLOW_PX = 500.0
 SMOOTH_PX = 0.5
 """If flow differs by less than this between a pixel and its eight neighbors, they are on one surface and can be interpolated."""
 
@@ -23,12 +23,12 @@ Fields = list[Field | None]
 
 @dataclass(frozen=True)
 class Flows:
-    """Flow and scene flow between the frames of a clip. None: the data set has none for this pair of frames."""
+    """Flow and scene flow between the frames of a clip. An entry is None if the dataset has none for that pair of frames."""
 
     forward: Fields = field(default_factory=list)
     backward: Fields = field(default_factory=list)
     key_forward: Fields = field(default_factory=list)
-    """From each key frame to the next."""
+    """From each latent frame (every fourth frame) to the next."""
     key_backward: Fields = field(default_factory=list)
     scene_flow: Fields = field(default_factory=list)
     """From each frame to the next; from the last frame to the one before."""
@@ -37,8 +37,8 @@ class Flows:
     def complete(self, clip: AnnotatedClip, *, static: bool) -> "Flows":
         """Derives missing flow.
 
-        In a static scene it follows from depth and cameras. Otherwise, flow between key frames follows from flow over the frames
-        between them, and backward flow is forward flow, reversed.
+        In a static scene it follows from depth and cameras. Otherwise, flow between latent frames is chained from the
+        frames between them, and backward flow is the inverse of forward flow.
         """
         if static and clip.depth is not None and clip.cameras is not None:
             return replace(
@@ -56,7 +56,7 @@ class Flows:
             chains = _chain(ahead, self.backward)
             key_forward = [own or chained for own, chained in zip(key_forward, chains)]
         if len(back) == len(ahead) == len(self.forward) and not all(key_backward):
-            end = len(key_backward) * KEY_STRIDE  # frames after the last key frame are not needed
+            end = len(key_backward) * KEY_STRIDE  # frames after the last latent frame are not needed
             chains = _chain(back[:end][::-1], ahead[:end][::-1])[::-1]
             key_backward = [own or chained for own, chained in zip(key_backward, chains)]
         return replace(
@@ -67,14 +67,15 @@ class Flows:
         )
 
     def store(self, clip: AnnotatedClip, source: str) -> AnnotatedClip:
-        """The clip with `flow` and `key_flow`, each if all of its pairs have flow. The fields here become views of them."""
+        """Adds `flow` and `key_flow` to the clip, each only if all its pairs have flow. The fields here become views of
+        them."""
         flow = _to_clip_flow(clip, self.forward, self.backward, 1, source)
         key_flow = _to_clip_flow(clip, self.key_forward, self.key_backward, KEY_STRIDE, source)
         return clip.with_(flow=flow or clip.flow, key_flow=key_flow or clip.key_flow)
 
 
 def _fill_with_rigid(clip: AnnotatedClip, flows: Fields, stride: int, *, ahead: bool) -> Fields:
-    """One pair at a time, because a whole clip in float64 takes gigabytes."""
+    """Fills missing pairs with rigid flow, one at a time, because a whole clip in float64 takes gigabytes."""
     return [flow or _rigid_pair(clip, p, stride, ahead=ahead) for p, flow in enumerate(flows)]
 
 
@@ -87,7 +88,7 @@ def _fill_with_reversed(clip: AnnotatedClip, flows: Fields, opposite: Fields, st
 
 
 def _to_clip_flow(clip: AnnotatedClip, forward: Fields, backward: Fields, stride: int, source: str) -> Flow | None:
-    """None if a pair has no flow. Pixels without flow get that of a rigid scene, and a large uncertainty."""
+    """Returns None if a pair has no flow. Pixels without flow get rigid flow and a large uncertainty."""
     if not forward or not all(forward) or not all(backward):
         return None
     uncertain = np.stack([~flow.visible for flow in forward if flow is not None])
@@ -101,7 +102,7 @@ def _to_clip_flow(clip: AnnotatedClip, forward: Fields, backward: Fields, stride
 
 
 def _stack(clip: AnnotatedClip, flows: Fields, stride: int, *, ahead: bool) -> Float32[np.ndarray, "P H W 2"]:
-    """One array of all flow. The fields become views of it, so that no flow is in memory twice."""
+    """Stacks the flow into one array. The fields become views of it, so that no flow is in memory twice."""
     stacked = np.zeros((len(flows), *clip.shape[1:], 2), np.float32)
     for p, flow in enumerate(flows):
         assert flow is not None
@@ -114,7 +115,7 @@ def _stack(clip: AnnotatedClip, flows: Fields, stride: int, *, ahead: bool) -> F
 
 
 def limit_length(flow: Float32[np.ndarray, "H W 2"]) -> Float32[np.ndarray, "H W 2"]:
-    """Flow no longer than the picture's diagonal. It still leaves the picture; near the camera it would have no bound."""
+    """Clamps flow to the length of the image diagonal. It still leaves the image; near the camera it would be unbounded."""
     longest = np.hypot(*flow.shape[:2])
     length = np.linalg.norm(flow, axis=-1, keepdims=True)
     return flow * np.minimum(1, np.float32(longest) / np.maximum(length, np.float32(1)))
@@ -126,7 +127,7 @@ def _rigid_pair(clip: AnnotatedClip, p: int, stride: int, *, ahead: bool) -> Fie
 
 
 def rigid_flow(clip: AnnotatedClip, start: int, end: int) -> Field:
-    """The flow that a rigid scene would show between two frames of the clip; not valid without depth and cameras."""
+    """Returns the flow that camera motion alone induces between two frames. It is invalid without depth and cameras."""
     if clip.depth is None or clip.cameras is None:
         return Field(values=np.zeros((*clip.shape[1:], 2), np.float32), valid=np.zeros(clip.shape[1:], bool))
     z, valid = torch.from_numpy(clip.depth.z[[start]]).double(), torch.from_numpy(clip.depth.valid[[start]])
@@ -136,13 +137,13 @@ def rigid_flow(clip: AnnotatedClip, start: int, end: int) -> Field:
     flow, z_end = camera.rigid_flow(torch.where(valid, z, 1.0), end_from_start, intrinsics[[start]], intrinsics[[end]])
     valid &= z_end > 0.05 * z
     flow = torch.where(valid[..., None], flow, 0.0)
-    valid &= flow.abs().amax(-1) < LONGEST_RIGID_PX
-    flow = flow.clamp(-LONGEST_RIGID_PX, LONGEST_RIGID_PX).float()
+    valid &= flow.abs().amax(-1) < MAX_RIGID_FLOW_PX
+    flow = flow.clamp(-MAX_RIGID_FLOW_PX, MAX_RIGID_FLOW_PX).float()
     return Field(values=flow[0].numpy(), valid=valid[0].numpy())
 
 
 def reverse(flow: Field, z: Float32[np.ndarray, "H W"]) -> Field:
-    """Flow back from the pixels that flow leads to. Where several pixels lead to one, the nearest surface counts."""
+    """Inverts flow by splatting. Where several pixels land on the same target, the nearest surface wins."""
     starts, ends = follow(flow, z)
     values, valid = np.zeros_like(flow.values), np.zeros_like(flow.valid)
     values[ends], valid[ends] = -flow.values[starts], True
@@ -154,9 +155,9 @@ Pixels = tuple[Int64[np.ndarray, " N"], Int64[np.ndarray, " N"]]
 
 
 def follow(flow: Field, z: Float32[np.ndarray, "H W"]) -> tuple[Pixels, Pixels]:
-    """Pixels, and the pixels that their flow leads to, without those that are hidden or outside there.
+    """Returns source pixels and their flow targets, without the pixels that become occluded or leave the image.
 
-    They are sorted from far to near, so that near ones overwrite far ones when both are written to the same pixel.
+    They are sorted from far to near, so that near pixels overwrite far ones with the same target.
     """
     height, width = z.shape
     row, column = np.nonzero(flow.visible)
@@ -170,7 +171,7 @@ def follow(flow: Field, z: Float32[np.ndarray, "H W"]) -> tuple[Pixels, Pixels]:
 
 
 def _chain(steps: Sequence[Field], returns: Sequence[Field | None]) -> list[Field]:
-    """Flow from each key frame to the next, over the frames between. `returns` lead back from where `steps` lead."""
+    """Chains flow from each latent frame to the next. `returns` holds the reverse flow of each of the `steps`."""
     step_images = [_with_smoothness(flow) for flow in steps]
     return_images = [None if flow is None else _with_smoothness(flow) for flow in returns]
     starts = range(0, len(steps) - KEY_STRIDE + 1, KEY_STRIDE)
@@ -180,23 +181,23 @@ def _chain(steps: Sequence[Field], returns: Sequence[Field | None]) -> list[Fiel
 def _chain_steps(
     first: Field, steps: Sequence[Float32[Tensor, "H W 3"]], returns: Sequence[Float32[Tensor, "H W 3"] | None]
 ) -> Field:
-    """The sum of several steps of flow, where each step is read at the place that the last one led to.
+    """Sums several flow steps, sampling each at the position that the previous step reached.
 
-    Valid if at each of these places the neighbors are on one surface, the point is visible, and the flow back (if there is any)
-    leads back.
+    The result is valid if, at every step, the neighbors are on one surface, the point is visible, and the forward-backward
+    check passes (where there is backward flow).
     """
     centers = camera.pixel_centers(*first.valid.shape).float()
-    places, valid = centers, torch.from_numpy(first.visible)
+    uv, valid = centers, torch.from_numpy(first.visible)
     for number, (step_image, return_image) in enumerate(zip(steps, returns)):
-        step, smooth = _sample(step_image, places) if number else (torch.from_numpy(first.values), valid)
-        ends = places + step
+        step, smooth = _sample(step_image, uv) if number else (torch.from_numpy(first.values), valid)
+        ends = uv + step
         valid = valid & smooth & warp.in_bounds(ends, *valid.shape)
         if return_image is not None:
             back, known = _sample(return_image, ends)
             lengths = step.square().sum(-1) + back.square().sum(-1)
             valid &= ~known | ((step + back).square().sum(-1) < 0.01 * lengths + 0.5)  # as in `warp.cycle`
-        places = torch.where(valid[..., None], ends, centers)
-    values = torch.where(valid[..., None], places - centers, 0.0)
+        uv = torch.where(valid[..., None], ends, centers)
+    values = torch.where(valid[..., None], uv - centers, 0.0)
     return Field(values=values.numpy(), valid=valid.numpy())
 
 
@@ -211,8 +212,8 @@ def _with_smoothness(flow: Field) -> Float32[Tensor, "H W 3"]:
 
 
 def _sample(
-    image: Float32[Tensor, "H W 3"], places: Float32[Tensor, "H W 2"]
+    image: Float32[Tensor, "H W 3"], uv: Float32[Tensor, "H W 2"]
 ) -> tuple[Float32[Tensor, "H W 2"], Bool[Tensor, "H W"]]:
-    """Flow between pixels, and whether all pixels around the place are smooth."""
-    values = warp.sample(image, places)
+    """Samples flow bilinearly, and returns whether all pixels that contribute are smooth."""
+    values = warp.sample(image, uv)
     return values[..., :2], values[..., 2] > 0.999

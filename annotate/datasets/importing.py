@@ -1,4 +1,4 @@
-"""Cuts the scenes of a data set into clips, and loads the clips with the data set's labels."""
+"""Cuts the scenes of a dataset into clips, and loads the clips with the dataset's labels."""
 
 import hashlib
 from collections.abc import Mapping
@@ -20,11 +20,12 @@ from shared.video import Video
 
 _TIME_BASE = Fraction(1, 1_000_000)
 Arrays = dict[str, np.ndarray | None]
-"""The labels of all frames of a clip, by the names of `Frame`; None where any frame lacks them."""
+"""The labels of all frames of a clip, keyed by the field names of `Frame`; None if any frame lacks that label."""
 
 
 def spans(scene: Scene, cut: Cut, scores: Mapping[str, float], known_as: str = "") -> list[Span]:
-    """All clips of a scene in order, each with the scene's `scores`; one refused span for each shot that gives none."""
+    """Returns all clips of a scene in order, each with the scene's `scores`. A shot without a clip yields one rejected
+    span."""
     facts, found = scene.facts, []
     video = as_video(facts, cut.fps, known_as)
     for numbers in facts.shots:
@@ -32,13 +33,13 @@ def spans(scene: Scene, cut: Cut, scores: Mapping[str, float], known_as: str = "
         windows = sampling.windows(seconds, 0, len(numbers), cut)
         windows = replace(windows, frames=[numbers[window] for window in windows.frames])
         found += cutting.spans_of(video, windows, numbers, cut)
-    return [replace(span, scores={**span.scores, **scores}, **_hash_picture(scene, span)) for span in found]
+    return [replace(span, scores={**span.scores, **scores}, **_hash_middle_frame(scene, span)) for span in found]
 
 
 def as_video(facts: Facts, wanted_fps: float, known_as: str = "") -> Video:
-    """The scene described like a video. If its rate is not known, it has the wanted one.
+    """Describes the scene as a video. If its frame rate is unknown, it gets `wanted_fps`.
 
-    `known_as` is the uri that the scene had before it was moved; its clips keep their ids.
+    `known_as` is the URI that the scene had before it was moved, so that its clips keep their IDs.
     """
     numbers, fps = np.concatenate(facts.shots), facts.fps or wanted_fps
     seconds = numbers / (fps * facts.step)
@@ -56,7 +57,7 @@ def as_video(facts: Facts, wanted_fps: float, known_as: str = "") -> Video:
     )
 
 
-def _hash_picture(scene: Scene, span: Span) -> dict[str, int]:
+def _hash_middle_frame(scene: Scene, span: Span) -> dict[str, int]:
     """The perceptual hash of a clip's middle frame, by which duplicates are found."""
     if span.reason:
         return {}
@@ -69,9 +70,9 @@ def _hash_picture(scene: Scene, span: Span) -> dict[str, int]:
 
 
 def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
-    """The clip with all labels of its data set, whose name is their `source`.
+    """Loads the clip with all labels of its dataset. `source` is the dataset's name, which the labels record.
 
-    Raises ValueError that names the file if anything cannot be read or is not plausible.
+    Raises a ValueError that names the file if anything is unreadable or implausible.
     """
     facts = scene.facts
     arrays, flows = _read_frames(scene, span.frames, cut)
@@ -99,7 +100,7 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
 
 
 def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tuple[Arrays, Flows]:
-    """All frames of a clip at its size. Only one at a time is in memory at the data set's size."""
+    """Reads all frames of a clip at the clip's resolution. Only one frame at a time is in memory at the native resolution."""
     facts, known = scene.facts, numbers.tolist()
     height, width = cutting.clip_size(facts.height, float(facts.width), cut)
     fit = Fit(height=facts.height, width=facts.width, to_height=height, to_width=width)
@@ -160,9 +161,9 @@ def _store_frame(arrays: Arrays, frame: Frame, t: int, count: int) -> None:
 
 
 def _with_motion(clip: AnnotatedClip, arrays: Arrays, flows: Flows, scene: Scene, source: str) -> AnnotatedClip:
-    """Adds tracks, moving pixels, and scene flow where it is exact. Annotators complete the rest.
+    """Adds tracks, dynamic masks, and scene flow where it is exact. Annotators complete the rest.
 
-    Pixels count as moving because they move, never because of what they show.
+    A pixel is dynamic because it moves, never because of its semantic class.
     """
     world_from_cam, ids = arrays["world_from_cam"], arrays["instances"]
     if world_from_cam is None:
@@ -204,7 +205,7 @@ def _with_motion(clip: AnnotatedClip, arrays: Arrays, flows: Flows, scene: Scene
 def _select_tracks(
     projected: movers.ProjectedTracks, world_from_first: Float64[np.ndarray, "4 4"], max_tracks: int, source: str
 ) -> Tracks | None:
-    """Tracks that are visible in the clip, in the world of its first camera; None if there are none."""
+    """Returns the tracks that are visible in the clip, in the frame of its first camera; None if there are none."""
     visible = np.flatnonzero(projected.visible.any(0))
     kept = visible[np.linspace(0, len(visible), min(max_tracks, len(visible)), endpoint=False).astype(int)]
     if not len(kept):
@@ -224,10 +225,10 @@ def _stack_scene_flow(
     *,
     static: bool,
 ) -> tuple[Float32[np.ndarray, "P H W 3"], Bool[np.ndarray, "P H W"]]:
-    """Scene flow along the axes of the clip's first camera, and where it is valid.
+    """Returns scene flow along the axes of the clip's first camera, and its validity mask.
 
-    On pixels that stand still it is exactly 0, and valid wherever depth is. In a `static` scene, the fields only say which pixels
-    are valid. Each field is released once it is copied.
+    On static pixels it is exactly 0, and valid wherever depth is. In a `static` scene, the fields only say which pixels are
+    valid. Each field is released once it is copied.
     """
     vectors = np.zeros((*dynamic.shape, 3), np.float32)
     valid = ~dynamic
@@ -245,11 +246,11 @@ def _stack_scene_flow(
 
 
 def _renumber(ids: Int32[np.ndarray, "T H W"]) -> Int32[np.ndarray, "T H W"]:
-    """1, 2, ... in the order of the data set's numbers; 0 stays 0."""
+    """Renumbers instance IDs to 1, 2, ... in the order of the dataset's IDs; 0 stays 0."""
     assert ids.min(initial=0) == 0, "ids are not negative"
     if ids.max() >= 1 << 24:  # too many for a table
-        _, places = np.unique(np.concatenate(([0], ids.ravel())), return_inverse=True)
-        return places[1:].reshape(ids.shape).astype(np.int32)
+        _, indices = np.unique(np.concatenate(([0], ids.ravel())), return_inverse=True)
+        return indices[1:].reshape(ids.shape).astype(np.int32)
     exists = np.zeros(int(ids.max()) + 1, bool)
     for frame in ids:
         exists[frame] = True

@@ -1,10 +1,11 @@
-"""Kubric: simulated objects on a floor, either as published (MOVi, TFDS records) or as Kubric writes a scene (a file a picture).
+"""Kubric: simulated objects on a floor, either as published (MOVi, TFDS records) or as Kubric writes them (one file per
+image).
 
-Depth is the length of rays, flow is (rows, columns), and poses of cameras and objects have OpenGL's axes. Scene flow is exact
+Depth is ray length, flow is (rows, columns), and the poses of cameras and objects have OpenGL's axes. Scene flow is exact
 between any two frames, because every pixel moves with an object whose pose is known.
 
-Take the size that was rendered: in smaller copies depth and flow are a quarter of a pixel off the center. Whether MOVi-F's flow is
-in pixels is not documented; the self-check refuses a scene where it is not.
+Use the rendered resolution: in downscaled copies, depth and flow are a quarter of a pixel off center. It is not documented
+whether MOVi-F's flow is in pixels; the self-check rejects a scene where it is not.
 """
 
 from collections.abc import Iterator
@@ -18,29 +19,29 @@ from annotate.datasets import kubric_records, poses, reading, tfrecord
 from annotate.datasets.dataset import About, Choice, Facts, Field, Frame, Scene
 from shared import files, tables
 
-MOST_STEP_M = 0.1
-"""Largest step of 16-bit depth. If the sky is in view, at 1e10 m, the steps are so large that nothing else has depth."""
+MAX_DEPTH_STEP_M = 0.1
+"""Maximum quantization step of 16-bit depth. With the sky in view, at 1e10 m, the steps are too coarse for anything else."""
 _KINDS = ("rgba", "rgb", "depth", "segmentation", "forward_flow", "backward_flow")
 
 
 class Kubric(Choice):
-    """Each record of a TFDS file, and each folder with a metadata.json, is a scene."""
+    """Reads Kubric; each record of a TFDS file, and each folder with a metadata.json, is a scene."""
 
     kind: Literal["kubric"] = "kubric"
     licence: ClassVar[str] = "Apache-2.0 (code), CC-BY (assets)"
     about: ClassVar[About] = About(
         title="Kubric MOVi",
         where="gs://kubric-public/tfds (https://github.com/google-research/kubric)",
-        size="scenes of 24 frames at 12 a second: take `--set cut.fps=12`; 30 MB a scene at 256 x 256, MOVi-F has 512 x 512",
-        layout="movi_{a,b,c,d,e,f}/SIZE/1.0.0/movi_e-train.tfrecord-00000-of-01024, as many of them as there are; or SCENE/: "
+        size="24 frames per scene at 12 fps (use `--set cut.fps=12`); 30 MB per scene at 256 x 256; MOVi-F is 512 x 512",
+        layout="movi_{a,b,c,d,e,f}/SIZE/1.0.0/movi_e-train.tfrecord-00000-of-01024 (any number of these files); or SCENE/: "
         "rgba_00000.png, depth_00000.{tiff,npy,png}, segmentation_00000.png, {forward,backward}_flow_00000.png, "
         "metadata.json, data_ranges.json",
-        brings="metric depth, cameras, flow, exact scene flow, instances, dynamic pixels",
+        brings="metric depth, cameras, flow, exact scene flow, instances, dynamic masks",
     )
     fps: Annotated[float, Option(gt=0)] = 12.0
-    """Used where no metadata.json has it."""
+    """Frame rate to assume if metadata.json does not give one."""
     max_range_m: Annotated[float, Option(gt=0)] = 1000.0
-    """Depth beyond this is sky."""
+    """Depth beyond this distance in meters is treated as sky."""
 
     def scenes(self, root: str) -> Iterator[str]:
         for folder in reading.scenes_below(root, _holds_scenes):
@@ -60,18 +61,18 @@ def _holds_scenes(names: list[str]) -> bool:
 
 
 class _Folder:
-    """A scene as Kubric writes it: a file for each picture, and metadata.json. `kubric_records.Record` has the same interface.
+    """A scene as Kubric writes it: one file per image, and metadata.json. `kubric_records.Record` has the same interface.
 
-    `camera` has focal_length, sensor_width, and positions and quaternions of every frame; each of `bodies` has positions and
-    quaternions. `name` is where these come from, for errors.
+    `camera` has focal_length, sensor_width, and the positions and quaternions of every frame; each of `bodies` has
+    positions and quaternions. `name` is the file that these come from, for error messages.
     """
 
     def __init__(self, uri: str) -> None:
         self._uri = uri
         self._files = {kind: reading.frame_files(uri, rf"{kind}_(\d+)\.\w+") for kind in _KINDS}
         self._files["rgba"] = self._files["rgba"] or self._files["rgb"]
-        self.numbers = reading.common_frames(uri, "picture and depth", self._files["rgba"], self._files["depth"])
-        self.height, self.width = self.picture(int(self.numbers[0])).shape[:2]
+        self.numbers = reading.common_frames(uri, "both an image and depth", self._files["rgba"], self._files["depth"])
+        self.height, self.width = self.image(int(self.numbers[0])).shape[:2]
         self.name = files.join(uri, "metadata.json")
         metadata = tables.read_json(self.name)
         ranges = files.join(uri, "data_ranges.json")
@@ -83,11 +84,11 @@ class _Folder:
             rates = (metadata.get(part, {}).get("frame_rate") for part in ("metadata", "flags"))
             self.fps = next((float(rate) for rate in rates if rate), None)
 
-    def picture(self, number: int) -> UInt8[np.ndarray, "H W 3"]:
+    def image(self, number: int) -> UInt8[np.ndarray, "H W 3"]:
         return reading.picture(self._files["rgba"][number])
 
     def depth(self, number: int) -> np.ndarray:
-        """H W: floats in meters, or 16-bit numbers that span its range."""
+        """Returns H W: floats in meters, or 16-bit integers that span the depth range."""
         uri = self._files["depth"][number]
         raw = reading.array(uri) if uri.endswith(".npy") else reading.pixels(uri)
         return raw[..., 0] if raw.ndim == 3 else raw
@@ -97,14 +98,14 @@ class _Folder:
         return reading.instance_ids(uri) if uri else None
 
     def flow(self, kind: str, number: int) -> np.ndarray | None:
-        """H W and at least 2 channels, 16-bit numbers that span its range."""
+        """Returns H W and at least 2 channels of 16-bit integers that span the flow range."""
         uri = self._files[kind].get(number)
         return reading.uint16(uri) if uri else None
 
     def range(self, kind: str) -> tuple[float, float]:
-        """The values that 0 and 65535 mean."""
+        """Returns the values that 0 and 65535 stand for."""
         limits: Any = self._ranges.get(kind, self._ranges.get(f"{kind}_range"))
-        with reading.expect(f"{self._uri}: the range of {kind}", "a lowest and a highest value"):
+        with reading.expect(f"{self._uri}: the range of {kind}", "a minimum and a maximum"):
             low, high = (limits["min"], limits["max"]) if isinstance(limits, dict) else limits
             return float(low), float(high)
 
@@ -129,7 +130,7 @@ class _Scene(Scene):
         z = self._ray_lengths(number) / np.linalg.norm(rays, axis=-1)
         sky = ~(np.isfinite(z) & (z < self._config.max_range_m))
         return Frame(
-            rgb=self._stored.picture(number),
+            rgb=self._stored.image(number),
             z=np.where(sky | (z <= 0), 0, z).astype(np.float32),
             sky=sky,
             instances=self._stored.segmentation(number),
@@ -138,18 +139,18 @@ class _Scene(Scene):
         )
 
     def _ray_lengths(self, number: int) -> Float64[np.ndarray, "H W"]:
-        """From the camera to each pixel's point, in meters."""
+        """Returns the distance from the camera to each pixel's point, in meters."""
         raw = self._stored.depth(number)
         if raw.dtype.kind == "f":
             return raw.astype(np.float64)
         low, high = self._stored.range("depth")
-        if high - low > 65535 * MOST_STEP_M:
-            found = f"its depth of 16 bits reaches from {low:.3g} to {high:.3g} m"
-            raise ValueError(f"{self.facts.uri}: {found}, expected steps of {MOST_STEP_M} m at most")
+        if high - low > 65535 * MAX_DEPTH_STEP_M:
+            found = f"its 16-bit depth ranges from {low:.3g} to {high:.3g} m"
+            raise ValueError(f"{self.facts.uri}: {found}, expected steps of {MAX_DEPTH_STEP_M} m at most")
         return self._scale(raw, "depth")
 
     def _scale(self, raw: np.ndarray, kind: str) -> Float64[np.ndarray, "*shape"]:
-        """16-bit numbers to the values that they mean."""
+        """Converts 16-bit integers to the values that they stand for."""
         low, high = self._stored.range(kind)
         return raw / 65535 * (high - low) + low
 
@@ -162,7 +163,7 @@ class _Scene(Scene):
         return Field(values=values, valid=np.ones(values.shape[:2], bool))
 
     def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:
-        """p(end) = P(end) P(start)⁻¹ p(start), where P is the pose of the pixel's object; the background stands still."""
+        """p(end) = P(end) P(start)⁻¹ p(start), where P is the pose of the pixel's object. The background is static."""
         if frame.instances is None:
             return None
         assert frame.z is not None

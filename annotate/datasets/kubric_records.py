@@ -1,7 +1,7 @@
-"""Kubric's MOVi as published: TFDS records, one `tf.train.Example` for each scene (Kubric, challenges/movi/movi_{a..f}.py).
+"""Kubric's MOVi as published: TFDS records, one `tf.train.Example` per scene (Kubric, challenges/movi/movi_{a..f}.py).
 
-Nested features have a slash in their names. Pictures are PNG, flow is 16-bit integers, and a range says which values 0 and 65535
-mean. Records contain the names and types of their features, so `features.json` and `dataset_info.json` are not needed.
+Nested features have a slash in their names. Images are PNG, flow is 16-bit integers, and a range gives the values of 0 and
+65535. Records contain the names and types of their features, so `features.json` and `dataset_info.json` are not needed.
 """
 
 import re
@@ -23,17 +23,17 @@ def is_shard(name: str) -> bool:
 class Record:
     """One scene, with the interface of `kubric._Folder`. It keeps copies of the features it needs, not the whole record.
 
-    Raises ValueError if the record is torn or damaged, or has no pictures, depth or cameras.
+    Raises ValueError if the record is truncated or corrupt, or has no images, depth or cameras.
     """
 
     def __init__(self, uri: str) -> None:
         shard, _, number = uri.rpartition("/")
         self.name = f"{shard}: record {number}"
         example = tfrecord.Example(tfrecord.record(shard, int(number)), self.name)
-        self._pictures, self._depths = (example.byte_strings(name) for name in ("video", "depth"))
-        count = len(self._pictures)
+        self._images, self._depths = (example.byte_strings(name) for name in ("video", "depth"))
+        count = len(self._images)
         self.numbers = np.arange(count)
-        self.height, self.width = self.picture(0).shape[:2]
+        self.height, self.width = self.image(0).shape[:2]
         self._expect("depth", len(self._depths), count)
         self._segmentations = example.byte_strings("segmentations") if "segmentations" in example else None
         if self._segmentations is not None:
@@ -73,10 +73,10 @@ class Record:
     def _expect(self, feature: str, found: int, expected: int) -> None:
         if found != expected:
             message = f"feature {feature} has {found} values, expected {expected}"
-            raise ValueError(f"{self.name}: {message} ({len(self.numbers)} pictures of {self.width} x {self.height})")
+            raise ValueError(f"{self.name}: {message} ({len(self.numbers)} frames of {self.width} x {self.height})")
 
-    def picture(self, number: int) -> UInt8[np.ndarray, "H W 3"]:
-        return reading.decode_picture(self._pictures[number], f"{self.name}: picture {number}")
+    def image(self, number: int) -> UInt8[np.ndarray, "H W 3"]:
+        return reading.decode_rgb(self._images[number], f"{self.name}: frame {number}")
 
     def depth(self, number: int) -> UInt16[np.ndarray, "H W"]:
         name = f"{self.name}: depth {number}"

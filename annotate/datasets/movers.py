@@ -1,4 +1,4 @@
-"""Decides which pixels of a labeled scene move: by scene flow, by tracks, by flow, or by whether things stay in their place."""
+"""Decides which pixels of a labeled scene are dynamic, from scene flow, tracks, optical flow, or depth reprojection."""
 
 from dataclasses import dataclass
 
@@ -12,41 +12,43 @@ from shared import camera, warp
 from shared.clip import KEY_STRIDE, AnnotatedClip
 
 LEAST_M, LEAST_OF_Z = 0.002, 0.002
-"""A pixel moves if its scene flow is longer than this, in meters and as a share of depth; less is rounding."""
+"""A pixel is dynamic if its scene flow exceeds both thresholds, in meters and as a fraction of depth. Less is rounding
+error."""
 TRACK_M, TRACK_OF_Z = 0.010, 0.005
-"""The same for tracks and for rounded depth."""
-LEAST_PX, LEAST_OF_FLOW, TIMES_USUAL = 0.1, 0.01, 15.0
-"""A pixel moves if its flow differs from that of a rigid scene by more than this: in pixels, plus a share of the flow, and as a
-multiple of the usual error. The usual error is the 25th percentile, because in a close-up most pixels move."""
-AGREEMENT = 0.02
-"""A track and a pixel show the same surface if their depths differ by less than this share."""
-STILL_SHARE, STILL_SHARE_SHARP = 0.95, 0.55
-"""An instance moves if fewer of its pixels are found again at their place in the world, to a pixel and exactly.
+"""The same thresholds for tracks and for quantized depth."""
+MIN_RESIDUAL_PX, MIN_RESIDUAL_OF_FLOW, NOISE_FACTOR = 0.1, 0.01, 15.0
+"""A pixel is dynamic if its flow differs from rigid flow by more than a number of pixels plus a fraction of the flow, and
+by more than a multiple of the noise level. The noise level is the 25th percentile of the residual, because most pixels of a
+close-up move."""
+DEPTH_TOLERANCE = 0.02
+"""A track and a pixel show the same surface if their depths differ by less than this fraction."""
+STATIC_FRACTION, STATIC_FRACTION_EXACT = 0.95, 0.55
+"""An instance is dynamic if a smaller fraction of its pixels reprojects onto it: within one pixel, and exactly.
 
-In the tests, walls behind furniture stay above 0.96 and 0.56 while the camera goes around them, and a box that sways by two pixels
-drops to 0.91 and 0.36.
+In the tests, walls behind furniture stay above 0.96 and 0.56 while the camera orbits them, and a box that sways by two
+pixels drops to 0.91 and 0.36.
 """
 _MIN_PIXELS, _MIN_TRACKS = 20, 5
-"""Pixels needed to decide by depth; tracks, or pixels with flow, needed to decide by those."""
+"""The minimum number of pixels for a decision by depth, and of tracks or flow vectors for a decision by those."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class ProjectedTracks:
-    """Tracks and where they are in the pictures of a clip."""
+    """Tracks and their projections into the frames of a clip."""
 
     tracks: Tracks
     uvz: Float64[np.ndarray, "T N 3"]
     visible: Bool[np.ndarray, "T N"]
-    """Visible, and inside the picture."""
+    """True where the point is visible and inside the image."""
     row: Int64[np.ndarray, "T N"]
     column: Int64[np.ndarray, "T N"]
-    """The pixel they are in, (0, 0) where not visible."""
+    """The pixel that contains the point; (0, 0) where it is not visible."""
 
 
 def project_tracks(
     tracks: Tracks, clip: AnnotatedClip, world_from_first: Float64[np.ndarray, "4 4"]
 ) -> ProjectedTracks:
-    """`world_from_first` leads from the clip's world, which is that of its first camera, to the scene's."""
+    """Projects tracks into the clip. `world_from_first` maps the frame of the clip's first camera to the scene's world."""
     assert clip.cameras is not None
     _, height, width = clip.shape
     world_from_cam = torch.from_numpy(world_from_first @ clip.cameras.world_from_cam)
@@ -66,7 +68,8 @@ def project_tracks(
 
 
 def project_in_front(p_cam: torch.Tensor, intrinsics: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-    """Pixel positions, and whether the points are in front of the camera. Those behind it get a position without meaning."""
+    """Returns pixel coordinates, and whether the points are in front of the camera. Points behind it get arbitrary
+    coordinates."""
     in_front = p_cam[..., 2] > 1e-6
     return camera.project(torch.where(in_front[..., None], p_cam, torch.ones_like(p_cam)), intrinsics), in_front
 
@@ -79,7 +82,7 @@ def find_moving(
     *,
     static: bool,
 ) -> Bool[np.ndarray, "T H W"] | None:
-    """Pixels on things that move; None if the labels do not show it, so that annotators have to."""
+    """Returns the dynamic mask, or None if the labels do not determine it and annotators must estimate it."""
     if static:
         return np.zeros(clip.shape, bool)
     if any(flows.scene_flow):
@@ -97,9 +100,9 @@ def find_moving(
         if number in by_tracks:
             moves[number] = by_tracks[number]
         else:
-            where = instances == number
-            others = (instances > 0) & ~where
-            moves[number] = _flow_moves(where, against_rigid, flows.forward) or _leaves_its_place(clip, where, others)
+            mask = instances == number
+            others = (instances > 0) & ~mask
+            moves[number] = _flow_moves(mask, against_rigid, flows.forward) or _fails_reprojection(clip, mask, others)
     return look_up(moves, instances)
 
 
@@ -112,10 +115,10 @@ def look_up(table: np.ndarray, ids: Int32[np.ndarray, "T H W"]) -> np.ndarray:
 
 
 def _flow_moves(
-    where: Bool[np.ndarray, "T H W"], against_rigid: list[Bool[np.ndarray, "H W"] | None], forward: Fields
+    mask: Bool[np.ndarray, "T H W"], against_rigid: list[Bool[np.ndarray, "H W"] | None], forward: Fields
 ) -> bool:
-    """Whether in any frame most of an instance's flow differs from that of a rigid scene."""
-    for here, moves, flow in zip(where, against_rigid, forward):
+    """Whether, in any frame, most of an instance's flow differs from rigid flow."""
+    for here, moves, flow in zip(mask, against_rigid, forward):
         if moves is not None and flow is not None:
             known = here & flow.visible
             if known.sum() >= _MIN_TRACKS and (moves & known).sum() > 0.5 * known.sum():
@@ -124,7 +127,7 @@ def _flow_moves(
 
 
 def _meter(clip: AnnotatedClip) -> float:
-    """A meter in the clip's unit, for thresholds. If the unit is not known, a twentieth of the median depth is taken for it."""
+    """One meter in the clip's unit, for thresholds. If the scale is unknown, a twentieth of the median depth is used."""
     if clip.depth is None or clip.depth.metric or not clip.depth.valid.any():
         return 1.0
     return float(np.median(clip.depth.z[clip.depth.valid])) / 20
@@ -133,10 +136,11 @@ def _meter(clip: AnnotatedClip) -> float:
 def _by_scene_flow(
     clip: AnnotatedClip, flows: Flows, instances: Int32[np.ndarray, "T H W"] | None
 ) -> Bool[np.ndarray, "T H W"]:
-    """Pixels with more scene flow than rounding. Where it is not known, those of an instance that moves elsewhere.
+    """Marks pixels whose scene flow exceeds rounding error. Pixels without scene flow follow the majority of their
+    instance.
 
-    In key frames, scene flow to the next key frame counts too. If the last frame has no scene flow, its moving pixels are those
-    that the flow of the frame before leads to.
+    In latent frames, the scene flow to the next latent frame counts too. If the last frame has no scene flow, its mask is
+    propagated from the previous frame by optical flow.
     """
     meter = _meter(clip)
     z = clip.depth.z if clip.depth is not None else np.zeros(clip.shape, np.float32)
@@ -152,19 +156,19 @@ def _by_scene_flow(
             dynamic[-1] = _carry_to_last(clip, last_flow, dynamic[-2])
         return dynamic
     for number in range(1, int(instances.max(initial=0)) + 1):
-        where = instances == number
+        mask = instances == number
         known = np.stack(
-            [w & field.valid if field is not None else np.zeros_like(w) for w, field in zip(where, flows.scene_flow)]
+            [w & field.valid if field is not None else np.zeros_like(w) for w, field in zip(mask, flows.scene_flow)]
         )
         if known.any() and (dynamic & known).sum() > 0.5 * known.sum():
-            dynamic |= where & ~known
+            dynamic |= mask & ~known
     return dynamic & (instances > 0)
 
 
 def _by_flow(clip: AnnotatedClip, forward: Fields) -> Bool[np.ndarray, "T H W"] | None:
-    """Pixels whose flow differs from that of a rigid scene; None if a frame has no flow.
+    """Marks pixels whose flow differs from rigid flow; returns None if a frame has no flow.
 
-    In the last frame, they are those that the flow of the frame before leads to.
+    The mask of the last frame is propagated from the previous frame by optical flow.
     """
     if clip.shape[0] < 2 or not all(forward):
         return None
@@ -178,7 +182,7 @@ def _by_flow(clip: AnnotatedClip, forward: Fields) -> Bool[np.ndarray, "T H W"] 
 
 
 def _carry_to_last(clip: AnnotatedClip, flow: Field, dynamic: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
-    """Moving pixels of the last frame but one, where their flow leads to in the last frame. Small gaps are filled."""
+    """Propagates the dynamic mask of the second-to-last frame to the last frame by optical flow, and fills small gaps."""
     import cv2
 
     assert clip.depth is not None
@@ -190,15 +194,15 @@ def _carry_to_last(clip: AnnotatedClip, flow: Field, dynamic: Bool[np.ndarray, "
 
 
 def _differs_from_rigid(clip: AnnotatedClip, flow: Field, t: int) -> Bool[np.ndarray, "H W"]:
-    """Pixels of frame t whose flow to the next frame is clearly not that of a rigid scene (see `LEAST_PX`)."""
+    """Marks the pixels of frame t whose forward flow clearly differs from rigid flow (see `MIN_RESIDUAL_PX`)."""
     rigid = rigid_flow(clip, t, t + 1)
     known = rigid.valid & flow.valid
     if not known.any():
         return known
     expected = limit_length(rigid.values)
     error = np.linalg.norm(flow.values - expected, axis=-1)
-    rounding = LEAST_PX + LEAST_OF_FLOW * np.linalg.norm(expected, axis=-1)
-    return known & (error > np.maximum(rounding, TIMES_USUAL * np.quantile(error[known], 0.25)))
+    rounding = MIN_RESIDUAL_PX + MIN_RESIDUAL_OF_FLOW * np.linalg.norm(expected, axis=-1)
+    return known & (error > np.maximum(rounding, NOISE_FACTOR * np.quantile(error[known], 0.25)))
 
 
 def _by_tracks(instances: Int32[np.ndarray, "T H W"], projected: ProjectedTracks) -> dict[int, bool]:
@@ -221,9 +225,9 @@ def _by_tracks(instances: Int32[np.ndarray, "T H W"], projected: ProjectedTracks
 def sparse_scene_flow(
     clip: AnnotatedClip, projected: ProjectedTracks, instances: Int32[np.ndarray, "T H W"] | None, stride: int
 ) -> Fields:
-    """Scene flow from tracks, from frames 0, stride, ... to the next, at pixels whose depth agrees with a visible track.
+    """Returns scene flow from tracks for frames 0, stride, ..., at pixels whose depth agrees with a visible track.
 
-    Pixels at the edge of an instance have none, because a track there may be on the surface next to it.
+    Pixels on an instance boundary get none, because a track there may belong to the adjacent surface.
     """
     assert clip.depth is not None
     tracks, row, column = projected.tracks, projected.row, projected.column
@@ -231,7 +235,9 @@ def sparse_scene_flow(
     for a in range(0, clip.shape[0] - stride, stride):
         pixel = row[a], column[a]
         z = clip.depth.z[a][pixel]
-        good = projected.visible[a] & tracks.valid[a + stride] & (np.abs(z - projected.uvz[a, :, 2]) < AGREEMENT * z)
+        good = (
+            projected.visible[a] & tracks.valid[a + stride] & (np.abs(z - projected.uvz[a, :, 2]) < DEPTH_TOLERANCE * z)
+        )
         if instances is not None:
             good &= _inside_instance(instances[a])[pixel]
         values = np.zeros((*clip.shape[1:], 3), np.float32)
@@ -250,30 +256,33 @@ def _inside_instance(ids: Int32[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
     return cv2.erode(image, box) == cv2.dilate(image, box)
 
 
-def _leaves_its_place(clip: AnnotatedClip, where: Bool[np.ndarray, "T H W"], others: Bool[np.ndarray, "T H W"]) -> bool:
-    """Whether an instance moves: its points, kept in their place in the world, do not lie on it in some other frame."""
+def _fails_reprojection(
+    clip: AnnotatedClip, mask: Bool[np.ndarray, "T H W"], others: Bool[np.ndarray, "T H W"]
+) -> bool:
+    """Whether an instance moves: its points, assumed static, do not reproject onto it in some other frame."""
     import cv2
 
     box = np.ones((3, 3), np.uint8)
-    inner = np.stack([cv2.erode(frame.astype(np.uint8), box) > 0 for frame in where])
-    shown = [t for t in range(len(where)) if inner[t].sum() >= _MIN_PIXELS]
+    inner = np.stack([cv2.erode(frame.astype(np.uint8), box) > 0 for frame in mask])
+    shown = [t for t in range(len(mask)) if inner[t].sum() >= _MIN_PIXELS]
     pairs = [(shown[0], t) for t in shown[1:]] + [(shown[-1], t) for t in shown[:-1]] if shown else []
-    shares = filter(None, (_share_in_place(clip, where, others, inner, a, b) for a, b in pairs))
-    return any(near < STILL_SHARE or exact < STILL_SHARE_SHARP for near, exact in shares)
+    fractions = filter(None, (_reprojected_fraction(clip, mask, others, inner, a, b) for a, b in pairs))
+    return any(near < STATIC_FRACTION or exact < STATIC_FRACTION_EXACT for near, exact in fractions)
 
 
-def _share_in_place(
+def _reprojected_fraction(
     clip: AnnotatedClip,
-    where: Bool[np.ndarray, "T H W"],
+    mask: Bool[np.ndarray, "T H W"],
     others: Bool[np.ndarray, "T H W"],
     inner: Bool[np.ndarray, "T H W"],
     a: int,
     b: int,
 ) -> tuple[float, float] | None:
-    """Share of the instance's inner pixels of frame a that lie on it in frame b: to a pixel, and exactly. None: too few pixels.
+    """Returns the fraction of the instance's inner pixels in frame a that reproject onto it in frame b: within one pixel,
+    and exactly. Returns None if there are too few pixels.
 
-    Pixels do not count if something nearer hides them. Nor do they count near unknown depth of this or another instance, which may
-    hide them. Unknown depth elsewhere is sky: if the pixel falls there, the instance is gone.
+    Occluded pixels do not count, nor do pixels near unknown depth of this or another instance, which may occlude them.
+    Unknown depth elsewhere is sky: if a pixel lands there, the instance has moved.
     """
     import cv2
 
@@ -292,13 +301,13 @@ def _share_in_place(
     # nearest and farthest known depth within a pixel, because edges are rounded to pixels; infinity and 0 if none is known
     box = np.ones((3, 3), np.uint8)
     near, far = cv2.erode(np.where(z[b] > 0, z[b], np.inf).astype(np.float32), box), cv2.dilate(z[b], box)
-    around = cv2.dilate(where[b].astype(np.uint8), box)
-    unknown = (z[b] <= 0) & (cv2.dilate((where[b] | others[b]).astype(np.uint8), np.ones((5, 5), np.uint8)) > 0)
-    images = np.stack((around, near, far, unknown, where[b], z[b]), axis=-1).astype(np.float64)
+    around = cv2.dilate(mask[b].astype(np.uint8), box)
+    unknown = (z[b] <= 0) & (cv2.dilate((mask[b] | others[b]).astype(np.uint8), np.ones((5, 5), np.uint8)) > 0)
+    images = np.stack((around, near, far, unknown, mask[b], z[b]), axis=-1).astype(np.float64)
     around, near, far, unknown, on_it, exact_z = warp.sample(torch.from_numpy(images), uv_b, mode="nearest").unbind(-1)
 
     expected_z = p_b[:, 2]
-    slack = torch.clamp(AGREEMENT * expected_z, min=TRACK_M * _meter(clip))
+    slack = torch.clamp(DEPTH_TOLERANCE * expected_z, min=TRACK_M * _meter(clip))
     found = (around > 0.5) & (near < expected_z + slack) & (far > expected_z - slack)
     hidden = (around < 0.5) & (near < expected_z - slack)
     counted = in_view & ~hidden & (unknown < 0.5)

@@ -1,7 +1,8 @@
 """OmniWorld-Game: recordings of games with depth, estimated cameras, masks of the subject, and captions.
 
-Depth is a 16-bit number: d = raw / 65535, z = d / (1000 - 999 d) / 0.004 scene units of `Metric Scale` meters. Cameras are
-cam_from_world. The data set's flow is not used: it is estimated, forward only, and of unknown scale. Annotators compute flow.
+Depth is a 16-bit integer: d = raw / 65535, z = d / (1000 - 999 d) / 0.004 scene units of `Metric Scale` meters. Cameras are
+cam_from_world. The dataset's flow is not used: it is estimated, forward only, and of unknown scale. Annotators compute
+flow.
 """
 
 import re
@@ -18,32 +19,33 @@ from shared import files, tables
 
 NEAR, FAR = 0.0015, 65500 / 65535
 UNIT = 0.004
-MOST_NORM_ERROR = 0.01
-"""A quaternion whose length differs more from 1 marks a frame without a camera."""
+MAX_NORM_ERROR = 0.01
+"""A quaternion whose norm differs from 1 by more than this marks a frame without a camera."""
 _FOLDERS = ("color", "depth", "camera", "subject_masks", "gdino_mask", "text")
 _UID = re.compile(r"^[0-9a-fA-F]{12}$")
 
 
 class OmniWorld(Choice):
-    """Each game recording is a scene; its splits are shots."""
+    """Reads OmniWorld-Game; each recording is a scene, and its splits are shots."""
 
     kind: Literal["omniworld"] = "omniworld"
     licence: ClassVar[str] = "CC-BY-NC-SA-4.0"
     about: ClassVar[About] = About(
         title="OmniWorld-Game",
         where="https://huggingface.co/datasets/InternRobotics/OmniWorld",
-        size="96,000 clips of 18.5 million frames at 1280 x 720 and 24 frames/s",
+        size="96,000 clips, 18.5 million frames in total, at 1280 x 720 and 24 frames/s",
         layout="{annotations,videos}/OmniWorld-Game/UID/, unpacked: color/000000.png, depth/000000.png, camera/split_0.json, "
         "subject_masks/split_0.json, gdino_mask/000000.png, text/*.json, fps.txt, split_info.json; "
         "metadata/OmniWorld-Game_metadata.csv",
-        brings="depth (metric with the metadata's scale), estimated cameras, instances, dynamic pixels, captions",
+        brings="depth (metric if the metadata gives a scale), estimated cameras, instances, dynamic masks, captions",
     )
     fps: Annotated[float, Field(gt=0)] = 24.0
-    """Used where fps.txt has no number."""
+    """Frame rate to assume if fps.txt does not give one."""
     max_reprojection_error: Annotated[float, Field(gt=0)] | None = None
-    """Splits with a larger `reproj_error_after_refine` are left out; its unit is not documented."""
+    """Splits with a larger `reproj_error_after_refine` are excluded. The dataset does not document its unit."""
     scale_translations: bool = True
-    """Whether `Metric Scale` applies to the cameras too. Self-checks refuse scenes where this is wrong."""
+    """Whether `Metric Scale` also applies to camera translations. The self-check rejects scenes where this setting is
+    wrong."""
     exclude: tuple[Exclusion, ...] = (Exclusion(scenes=("05017c153ac9", "05346c2f4648"), why="reported as broken"),)
 
     def scenes(self, root: str) -> Iterator[str]:
@@ -53,7 +55,7 @@ class OmniWorld(Choice):
         uids: set[str] = set()
         for uri in _recordings(root):
             uid = uri.rpartition("/")[2]
-            if uid not in uids:  # it is there twice: below annotations and below videos
+            if uid not in uids:  # each recording appears twice: below annotations and below videos
                 uids.add(uid)
                 yield uri
 
@@ -62,7 +64,7 @@ class OmniWorld(Choice):
 
 
 def _recordings(root: str, depth: int = 3) -> Iterator[str]:
-    """Folders named by a uid."""
+    """Yields the folders that are named by a UID."""
     for name in reading.folders_in(root):
         if _UID.match(name):
             yield files.join(root, name)
@@ -71,7 +73,7 @@ def _recordings(root: str, depth: int = 3) -> Iterator[str]:
 
 
 def _find_parts(uri: str, depth: int = 3) -> dict[str, str]:
-    """Uris of a scene's folders and files by name. How deep they are depends on how the archives were unpacked."""
+    """Returns the URIs of a scene's folders and files by name. Their nesting depends on how the archives were unpacked."""
     parts: dict[str, str] = {}
     names = reading.folder(uri)
     for name in names:
@@ -89,12 +91,12 @@ class _Scene(Scene):
         above, _, self._uid = uri.rpartition("/")
         root = above.removesuffix("/annotations/OmniWorld-Game").removesuffix("/videos/OmniWorld-Game")
         self._parts: dict[str, str] = {}
-        for place in (self._uid, f"annotations/OmniWorld-Game/{self._uid}", f"videos/OmniWorld-Game/{self._uid}"):
-            self._parts = _find_parts(files.join(root, place)) | self._parts
+        for path in (self._uid, f"annotations/OmniWorld-Game/{self._uid}", f"videos/OmniWorld-Game/{self._uid}"):
+            self._parts = _find_parts(files.join(root, path)) | self._parts
         missing = [name for name in ("color", "depth", "camera", "split_info.json") if name not in self._parts]
         if missing:
             raise ValueError(f"{uri}: has no {', '.join(missing)}; were all of its archives unpacked?")
-        self._pictures, self._depths = (
+        self._images, self._depths = (
             reading.frame_files(self._parts[name], r"(\d+)\.(png|jpg)") for name in ("color", "depth")
         )
         detections = self._parts.get("gdino_mask")
@@ -104,8 +106,8 @@ class _Scene(Scene):
         self._subjects: dict[int, Any] = {}
         shots = self._shots()
         if not shots:
-            raise ValueError(f"{uri}: no frame has picture, depth and a camera with a unit quaternion")
-        height, width = reading.picture(self._pictures[int(shots[0][0])]).shape[:2]
+            raise ValueError(f"{uri}: no frame has an image, depth and a camera with a unit quaternion")
+        height, width = reading.picture(self._images[int(shots[0][0])]).shape[:2]
         self.facts = Facts(
             uri=uri,
             licence=config.licence,
@@ -117,14 +119,14 @@ class _Scene(Scene):
         )
 
     def _shots(self) -> list[Int64[np.ndarray, " N"]]:
-        """The frames of each split that have picture, depth and camera."""
+        """Returns, for each split, the frames that have an image, depth and a camera."""
         uri = self._parts["split_info.json"]
         with reading.expect(uri, "a list of frame numbers for every split"):
             splits = [[int(number) for number in split] for split in tables.read_json(uri)["split"]]
         shots = []
         for k, numbers in enumerate(splits):
             self._read_split(k, numbers)
-            complete = set(numbers) & set(self._cameras) & set(self._pictures) & set(self._depths)
+            complete = set(numbers) & set(self._cameras) & set(self._images) & set(self._depths)
             if complete:
                 shots.append(np.array(sorted(complete), np.int64))
         return shots
@@ -144,7 +146,7 @@ class _Scene(Scene):
             )
             if len(quats) != len(numbers) or len(trans) != len(numbers):
                 raise ValueError(f"{uri}: holds {len(quats)} cameras, split {k} has {len(numbers)} frames")
-        good = np.abs(np.linalg.norm(quats, axis=1) - 1) < MOST_NORM_ERROR
+        good = np.abs(np.linalg.norm(quats, axis=1) - 1) < MAX_NORM_ERROR
         unit = (self._scale or 1.0) if self._config.scale_translations else 1.0
         for i in np.flatnonzero(good & np.isfinite(trans).all(1)):
             world_from_cam = poses.inverse(poses.pose(poses.rotation(quats[i]), trans[i] * unit))
@@ -159,7 +161,7 @@ class _Scene(Scene):
         z = np.where(valid, d / (1000 - 999 * d) / UNIT, 0).astype(np.float32)
         world_from_cam, intrinsics = self._cameras[number]
         return Frame(
-            rgb=reading.picture(self._pictures[number]),
+            rgb=reading.picture(self._images[number]),
             z=z * np.float32(self._scale or 1.0),
             sky=d > FAR,
             instances=self._instances(number, z.shape),
@@ -168,7 +170,7 @@ class _Scene(Scene):
         )
 
     def _instances(self, number: int, shape: tuple[int, int]) -> Int32[np.ndarray, "H W"] | None:
-        """1: the subject, 2: anything else that was detected. Both can move."""
+        """Returns instance IDs: 1 for the subject, 2 for any other detection. Both may move."""
         if not self._subjects and not self._detections:
             return None
         ids = np.zeros(shape, np.int32)
@@ -206,8 +208,8 @@ class _Scene(Scene):
 
 def _metric_scale(root: str, uid: str) -> float | None:
     """Meters per scene unit, from the table of metadata; None if it has none for this recording."""
-    for place in ("metadata/OmniWorld-Game_metadata.csv", "OmniWorld-Game_metadata.csv"):
-        uri = files.join(root, place)
+    for path in ("metadata/OmniWorld-Game_metadata.csv", "OmniWorld-Game_metadata.csv"):
+        uri = files.join(root, path)
         if files.exists(uri):
             for row in tables.rows(uri, ("UID", "Metric Scale")):
                 if uid in row.cells.values() and "Metric Scale" in row.cells:

@@ -16,8 +16,8 @@ from annotate.datasets.dataset import About, Choice, Exclusion, Frame, Scene, Tr
 from shared import files
 
 STEP_M = 1000 / 65535
-MOST_TRAVEL_M = 100.0
-"""Tracks that get farther from their first position are wrong."""
+MAX_TRAVEL_M = 100.0
+"""Tracks that move farther than this from their first position are treated as corrupt."""
 
 EXCLUDED = (
     Exclusion(scenes=("ani_new_2",), why="files are missing"),
@@ -29,7 +29,7 @@ EXCLUDED = (
 
 
 class PointOdyssey(Choice):
-    """Scenes rendered with Blender, with tracks."""
+    """Reads PointOdyssey: scenes rendered with Blender, with point tracks."""
 
     kind: Literal["pointodyssey"] = "pointodyssey"
     licence: ClassVar[str] = "CC-BY-NC-SA-4.0"
@@ -38,14 +38,14 @@ class PointOdyssey(Choice):
         where="https://pointodyssey.com",
         size="159 scenes of about 2,000 frames at 960 x 540",
         layout="{train,val,test}/SCENE/: rgbs/rgb_00000.jpg, depths/depth_00000.png, masks/mask_00000.png, anno.npz",
-        brings="metric depth, cameras, instances, dynamic pixels, tracks, sparse scene flow from them",
+        brings="metric depth, cameras, instances, dynamic masks, tracks, sparse scene flow from the tracks",
     )
     fps: Annotated[float, Field(gt=0)] = 30.0
-    """Not documented."""
+    """Frame rate to assume; the dataset does not document it."""
     max_tracks: Annotated[int, Field(ge=0)] = 4096
-    """Most tracks kept of a clip, spread evenly over those that are visible in it."""
+    """Maximum number of tracks kept per clip, sampled evenly from the visible ones."""
     max_range_m: Annotated[float, Field(gt=0)] = 900.0
-    """Depth beyond this is not valid."""
+    """Depth beyond this distance in meters is marked invalid."""
     exclude: tuple[Exclusion, ...] = EXCLUDED
 
     def scenes(self, root: str) -> Iterator[str]:
@@ -65,19 +65,21 @@ class _Scene(Scene):
             raise ValueError(f"{uri}: has {found}; expected v1.2")
         self._names = reading.npz_names(self._anno)
         if "visibilities" in self._names:
-            raise ValueError(f"{self._anno}: is of v1.0 (it holds visibilities), whose axes are flipped; expected v1.2")
+            raise ValueError(
+                f"{self._anno}: is from v1.0 (it holds visibilities), whose axes are flipped; expected v1.2"
+            )
         tracks = reading.npz_shape(self._anno, "trajs_3d") if "trajs_3d" in self._names else None
         if tracks is None or len(tracks) != 3 or 0 in tracks:
             raise ValueError(
-                f"{self._anno}: trajs_3d is empty or holds objects, expected tracks to test its depth with"
+                f"{self._anno}: trajs_3d is empty or holds Python objects, expected tracks to verify the depth with"
             )
-        self._pictures, self._depths, self._masks = (
+        self._images, self._depths, self._masks = (
             reading.frame_files(files.join(uri, f"{kind}s"), rf"{kind}_(\d+)\.(jpe?g|png)")
             for kind in ("rgb", "depth", "mask")
         )
         masks = [self._masks] if self._masks else []
-        numbers = reading.common_frames(uri, "picture, depth and mask", self._pictures, self._depths, *masks)
-        self.facts = reading.facts(uri, config, self._pictures, numbers, max_tracks=config.max_tracks)
+        numbers = reading.common_frames(uri, "an image, depth and a mask", self._images, self._depths, *masks)
+        self.facts = reading.facts(uri, config, self._images, numbers, max_tracks=config.max_tracks)
         rows = np.arange(numbers[-1] + 1)
         self._world_from_cam = poses.inverse(
             poses.checked(self._anno, reading.npz_rows(self._anno, "extrinsics", rows))
@@ -93,7 +95,7 @@ class _Scene(Scene):
         z = (raw + 0.5) * STEP_M  # half a step makes up for rounding down
         valid = (raw > 0) & (raw < 65535) & (z < self._config.max_range_m)
         return Frame(
-            rgb=reading.picture(self._pictures[number]),
+            rgb=reading.picture(self._images[number]),
             z=np.where(valid, z, 0).astype(np.float32),
             instances=reading.colors_as_ids(reading.picture(self._masks[number])) if self._masks else None,
             world_from_cam=self._world_from_cam[number],
@@ -110,7 +112,7 @@ class _Scene(Scene):
         p_world = np.where(valid[..., None], p_world, 0)
         first = p_world[valid.argmax(0), np.arange(p_world.shape[1])]
         travel_m = np.linalg.norm(p_world - first, axis=-1) * valid
-        valid &= travel_m.max(0) < MOST_TRAVEL_M
+        valid &= travel_m.max(0) < MAX_TRAVEL_M
         return Tracks(
             p_world=p_world, visible=visible.astype(bool) & valid & self._in_view(p_world, numbers), valid=valid
         )
@@ -118,7 +120,7 @@ class _Scene(Scene):
     def _in_view(
         self, p_world: Float64[np.ndarray, "T N 3"], numbers: Int64[np.ndarray, " T"]
     ) -> Bool[np.ndarray, "T N"]:
-        """In front of the camera, and at least a pixel from the border, where things are cut off."""
+        """True for points in front of the camera and at least one pixel from the image border, where objects are cut off."""
         cam_from_world = poses.inverse(self._world_from_cam[numbers])
         p_cam = np.einsum("tij,tnj->tni", cam_from_world[:, :3, :3], p_world) + cam_from_world[:, None, :3, 3]
         z = np.where(p_cam[..., 2] > 0, p_cam[..., 2], np.inf)

@@ -1,4 +1,4 @@
-"""Rotations, poses and points in float64, for the many ways in which data sets write them."""
+"""Rotations, poses and points in float64, for converting the conventions of datasets."""
 
 import numpy as np
 from jaxtyping import Float32, Float64
@@ -8,7 +8,8 @@ BLENDER_FROM_OPENCV = np.diag([1.0, -1.0, -1.0, 1.0])
 
 
 def rotation(quaternion_wxyz: Float64[np.ndarray, "*batch 4"]) -> Float64[np.ndarray, "*batch 3 3"]:
-    """Rotation matrices of quaternions (w, x, y, z), which are normalized. The caller refuses those far from unit length."""
+    """Converts quaternions (w, x, y, z) to rotation matrices after normalizing. The caller rejects those far from unit
+    length."""
     w, x, y, z = np.moveaxis(quaternion_wxyz / np.linalg.norm(quaternion_wxyz, axis=-1, keepdims=True), -1, 0)
     rows = (
         (1 - 2 * (y * y + z * z), 2 * (x * y - w * z), 2 * (x * z + w * y)),
@@ -32,16 +33,17 @@ def inverse(target_from_source: Float64[np.ndarray, "*batch 4 4"]) -> Float64[np
 
 
 def relative_to_first(world_from_cam: Float64[np.ndarray, "T 4 4"]) -> Float64[np.ndarray, "T 4 4"]:
-    """The same cameras in the world of the first one, whose pose is exactly the identity."""
+    """Expresses the poses relative to the first camera, whose pose becomes exactly the identity."""
     first_from_cam = inverse(world_from_cam[0]) @ world_from_cam
     first_from_cam[0], first_from_cam[:, 3] = np.eye(4), (0, 0, 0, 1)
     return first_from_cam
 
 
 def checked(uri: str, poses: np.ndarray) -> Float64[np.ndarray, "*batch 4 4"]:
-    """The poses with exactly orthogonal rotations.
+    """Returns the poses with exactly orthogonal rotations.
 
-    Raises ValueError if R Rᵀ differs from the identity by more than 1e-3, if R mirrors, or if a last row is not (0, 0, 0, 1).
+    Raises ValueError if R Rᵀ differs from the identity by more than 1e-3, if R is a reflection, or if a last row is not (0,
+    0, 0, 1).
     """
     poses = np.asarray(poses, np.float64)
     if not np.isfinite(poses).all():
@@ -49,7 +51,9 @@ def checked(uri: str, poses: np.ndarray) -> Float64[np.ndarray, "*batch 4 4"]:
     rotations = poses[..., :3, :3]
     error = np.abs(rotations @ np.swapaxes(rotations, -1, -2) - np.eye(3)).max(initial=0)
     if error > 1e-3 or (np.linalg.det(rotations) < 0).any():
-        raise ValueError(f"{uri}: holds no rotation, R Rᵀ is {error:.2g} away from the identity or mirrors")
+        raise ValueError(
+            f"{uri}: a pose is not a rotation: R Rᵀ is {error:.2g} from the identity, or R is a reflection"
+        )
     if np.abs(poses[..., 3, :] - (0, 0, 0, 1)).max(initial=0) > 1e-6:
         raise ValueError(f"{uri}: the last row of a pose is not (0, 0, 0, 1)")
     u, _, vt = np.linalg.svd(rotations)

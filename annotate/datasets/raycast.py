@@ -1,12 +1,12 @@
-"""Boxes and balls in a room before a moving camera: where rays meet them, and the exact labels that follow.
+"""Ray casting of boxes and balls in a room, seen by a moving camera, and the exact labels that follow from it.
 
-Nothing here uses `shared.camera`: rays, projections and flow are written again in numpy, so that a mistake in a shared convention
-cannot agree with itself.
+Nothing here uses `shared.camera`: rays, projection and flow are implemented again in numpy, so that they test the shared
+conventions independently.
 
-Each pixel's surface point is known in the frame of the body it lies on. Where the point is at any other time follows from the pose
-of the body, so flow is the true projection even if the point leaves the picture or is hidden.
+Each pixel's surface point is known in the frame of its body. The body's pose gives the point's position at any other time,
+so flow is exact even if the point leaves the image or is occluded.
 
-The stage is the room's world: x right, y down, z forward, in meters.
+The stage is the room's world frame: x right, y down, z forward, in meters.
 """
 
 from dataclasses import dataclass
@@ -18,7 +18,7 @@ from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow, Motion
 
 FPS = 8.0
 BLOCK = 1 << 15
-"""Rays that are followed together. All their numbers fit into a processor's own cache, which makes it three times as fast."""
+"""The number of rays cast together. A block fits into the CPU cache, which makes casting three times as fast."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -29,14 +29,14 @@ class Body:
     """Half the lengths of its sides; for a ball, its radius three times."""
     stage_from_body: np.ndarray
     instance: int = 0
-    """0: part of the room."""
+    """The instance ID; 0 for the static background."""
     round: bool = False
     color: tuple[float, float, float] = (0.5, 0.5, 0.5)
 
 
 @dataclass(frozen=True, kw_only=True)
 class World:
-    """A room whose corners are `low` and `high`, the things in it, and the path of the camera."""
+    """A room with the corners `low` and `high`, the objects in it, and the camera trajectory."""
 
     low: np.ndarray
     high: np.ndarray
@@ -46,7 +46,7 @@ class World:
 
     @property
     def stage_from_body(self) -> np.ndarray:
-        """Poses of the room, which is body 0, and of the things in it: bodies, frames, 4, 4."""
+        """The poses of the room (body 0) and of its objects, with shape bodies, frames, 4, 4."""
         room = np.broadcast_to(np.eye(4), self.stage_from_cam.shape)
         return np.stack([room, *(body.stage_from_body for body in self.bodies)])
 
@@ -68,7 +68,7 @@ class Hits:
 
 
 def annotated(world: World, hits: list[Hits], rgb: np.ndarray, name: str, source: str, caption: str) -> AnnotatedClip:
-    """The clip of rendered frames, with all labels. `hits` belong to the rays through the centers of the pixels."""
+    """Builds a clip with all labels from rendered frames. `hits` belong to the rays through the pixel centers."""
     frames, height, width = rgb.shape[:3]
     keys = range(0, frames, KEY_STRIDE)
     world_from_cam = np.linalg.inv(world.stage_from_cam[0]) @ world.stage_from_cam
@@ -117,18 +117,18 @@ def poses(
 ) -> np.ndarray:
     """stage_from_body: rotated by roll (about z), then pitch (about x), then yaw (about y)."""
     yaw, pitch, roll = (np.radians(np.broadcast_to(a, x.shape)) for a in (yaw_deg, pitch_deg, roll_deg))
-    placed = np.tile(np.eye(4), (len(x), 1, 1))
-    placed[:, :3, :3] = _turn(yaw, 2, 0) @ _turn(pitch, 1, 2) @ _turn(roll, 0, 1)
-    placed[:, :3, 3] = np.stack((x, y, z), axis=1)
-    return placed
+    stage_from_body = np.tile(np.eye(4), (len(x), 1, 1))
+    stage_from_body[:, :3, :3] = _rotation(yaw, 2, 0) @ _rotation(pitch, 1, 2) @ _rotation(roll, 0, 1)
+    stage_from_body[:, :3, 3] = np.stack((x, y, z), axis=1)
+    return stage_from_body
 
 
-def _turn(angle: np.ndarray, a: int, b: int) -> np.ndarray:
-    """Rotation matrices that turn axis a towards axis b."""
-    turn = np.tile(np.eye(3), (len(angle), 1, 1))
-    turn[:, a, a] = turn[:, b, b] = np.cos(angle)
-    turn[:, b, a], turn[:, a, b] = np.sin(angle), -np.sin(angle)
-    return turn
+def _rotation(angle: np.ndarray, a: int, b: int) -> np.ndarray:
+    """Returns matrices that rotate axis a towards axis b."""
+    matrices = np.tile(np.eye(3), (len(angle), 1, 1))
+    matrices[:, a, a] = matrices[:, b, b] = np.cos(angle)
+    matrices[:, b, a], matrices[:, a, b] = np.sin(angle), -np.sin(angle)
+    return matrices
 
 
 def centers(height: int, width: int, samples: int = 1) -> np.ndarray:
@@ -154,7 +154,7 @@ def _cast(world: World, t: int, uv: np.ndarray) -> tuple[np.ndarray, np.ndarray,
     local = along(origin, direction, z)
     squares = (direction**2).sum(0)
     for index, body in enumerate(world.bodies, 1):
-        near = _towards(body, t, origin, direction, squares)  # a body fills a small part of most pictures
+        near = _towards(body, t, origin, direction, squares)  # a body usually covers a small part of the image
         start, heading = to_body(body, t, origin, direction[:, near])
         enter, hit = meet(body, start, heading)
         hit &= enter < z[near]
@@ -175,7 +175,7 @@ def _wall(world: World, origin: np.ndarray, direction: np.ndarray) -> tuple[np.n
 
 
 def _towards(body: Body, t: int, origin: np.ndarray, direction: np.ndarray, squares: np.ndarray) -> np.ndarray:
-    """Numbers of the rays that meet a ball around the body, a little larger than needed. `squares` are of their lengths."""
+    """Returns the indices of the rays that hit the body's padded bounding sphere. `squares` are the rays' squared lengths."""
     to_body = body.stage_from_body[t, :3, 3] - origin
     beside = to_body @ to_body - 1.01 * (body.half_m[0] ** 2 if body.round else body.half_m @ body.half_m)
     if beside <= 0:
@@ -239,7 +239,7 @@ def along(origin: np.ndarray, direction: np.ndarray, distance: np.ndarray) -> np
 
 
 def project(world: World, hits: Hits, t: int) -> tuple[np.ndarray, np.ndarray]:
-    """Where the hit points, which move with their bodies, are at frame t: (2 H W pixels, depth)."""
+    """Projects the hit points, which move with their bodies, into frame t. Returns pixel coordinates (2 H W) and depth."""
     cam_from_stage = np.linalg.inv(world.stage_from_cam[t])
     x, y, z = transform(cam_from_stage @ world.stage_from_body[:, t], hits)
     fx, fy, cx, cy = world.intrinsics
@@ -250,7 +250,7 @@ def transform(target_from_body: np.ndarray, hits: Hits) -> np.ndarray:
     """The hit points in a target frame, each by the transform of its body."""
     local, bodies = hits.local.reshape(3, -1), hits.body.reshape(-1)
     room, *others = target_from_body
-    points = room[:3, :3] @ local + room[:3, 3:]  # for all, because most are on its walls
+    points = room[:3, :3] @ local + room[:3, 3:]  # applied to all points, because most lie on the walls
     for body, pose in enumerate(others, 1):
         on = np.flatnonzero(bodies == body)
         points[:, on] = pose[:3, :3] @ local[:, on] + pose[:3, 3:]
@@ -260,7 +260,7 @@ def transform(target_from_body: np.ndarray, hits: Hits) -> np.ndarray:
 def _scene_flow(world: World, hits: Hits, a: int, b: int) -> np.ndarray:
     """H W 3: displacement of the points of frame a until b, along the axes of the first camera."""
     bodies = world.stage_from_body
-    moved = transform(bodies[:, b] - bodies[:, a], hits)  # exactly 0 on things that stand still
+    moved = transform(bodies[:, b] - bodies[:, a], hits)  # exactly 0 on static objects
     world_from_stage = world.stage_from_cam[0, :3, :3].T
     return np.moveaxis(np.tensordot(world_from_stage, moved, 1), 0, -1).astype(np.float32)
 
@@ -283,7 +283,7 @@ def _stack(arrays: list[np.ndarray], empty: tuple[int, ...]) -> np.ndarray:
 
 
 def _without_rounding(world_from_cam: np.ndarray) -> np.ndarray:
-    """Last rows are exactly (0, 0, 0, 1), and the first pose is exactly the identity."""
+    """Makes the last rows exactly (0, 0, 0, 1) and the first pose exactly the identity."""
     world_from_cam = world_from_cam.copy()
     world_from_cam[:, 3] = (0, 0, 0, 1)
     world_from_cam[0] = np.eye(4)

@@ -1,4 +1,4 @@
-"""Reads files of data sets from a disk or bucket: pictures, arrays, tables, and folders of frames. Errors name the file."""
+"""Reads dataset files from a disk or bucket: images, arrays, tables, and folders of frames. Errors name the file."""
 
 import contextlib
 import gzip
@@ -31,15 +31,15 @@ def expect(uri: str, content: str) -> Iterator[None]:
         message = str(error)
         if uri in message:
             raise ValueError(message) from None
-        raise ValueError(f"{uri}: expected {content} ({type(error).__name__}: {message or 'torn'})") from None
+        raise ValueError(f"{uri}: expected {content} ({type(error).__name__}: {message or 'truncated'})") from None
 
 
 def picture(uri: str) -> UInt8[np.ndarray, "H W 3"]:
-    """A color picture as RGB."""
-    return decode_picture(files.read_bytes(uri), uri)
+    """Reads a color image as RGB."""
+    return decode_rgb(files.read_bytes(uri), uri)
 
 
-def decode_picture(data: bytes, name: str) -> UInt8[np.ndarray, "H W 3"]:
+def decode_rgb(data: bytes, name: str) -> UInt8[np.ndarray, "H W 3"]:
     """Like `picture`, for the bytes of a file; `name` is used in errors."""
     import cv2
 
@@ -47,7 +47,7 @@ def decode_picture(data: bytes, name: str) -> UInt8[np.ndarray, "H W 3"]:
 
 
 def pixels(uri: str) -> np.ndarray:
-    """A picture with its stored bits and channels; colors are in the order RGB or RGBA."""
+    """Reads an image with its stored bit depth and channels; colors are in the order RGB or RGBA."""
     return decode_pixels(files.read_bytes(uri), uri)
 
 
@@ -69,44 +69,45 @@ def _decode(data: bytes, name: str, mode: int) -> np.ndarray:
     except cv2.error:
         image = None
     if image is None:
-        raise ValueError(f"{name}: not a picture that can be decoded")
+        raise ValueError(f"{name}: cannot be decoded as an image")
     return image
 
 
 def uint16(uri: str) -> np.ndarray:
-    """A picture of 16 bits a channel. Raises ValueError for one of 8: it was converted, and its values are lost."""
+    """Reads a 16-bit image. Raises ValueError for an 8-bit image, whose values were lost in a conversion."""
     image = pixels(uri)
     if image.dtype != np.uint16:
-        raise ValueError(f"{uri}: holds {image.dtype}, expected 16 bits a pixel")
+        raise ValueError(f"{uri}: holds {image.dtype}, expected 16 bits per channel")
     return image
 
 
 def mask(uri: str, above: int = 0) -> Bool[np.ndarray, "H W"]:
-    """True where the picture is brighter than `above`, in any of its colors."""
+    """Reads a mask: True where any color channel exceeds `above`."""
     image = pixels(uri)
     return (image if image.ndim == 2 else image[..., :3].max(-1)) > above
 
 
 def instance_ids(uri: str) -> np.ndarray:
-    """The gray values or palette indexes of a picture; of one in colors, a number for each color."""
+    """Reads instance IDs: the gray values or palette indices of an image, or one ID per color."""
     from PIL import Image, UnidentifiedImageError
 
     try:
         with Image.open(io.BytesIO(files.read_bytes(uri))) as image:
             values = np.array(image)
     except (UnidentifiedImageError, OSError) as error:
-        raise ValueError(f"{uri}: not a picture that can be decoded ({type(error).__name__})") from None
+        raise ValueError(f"{uri}: cannot be decoded as an image ({type(error).__name__})") from None
     return values.astype(np.int32) if values.ndim == 2 else colors_as_ids(values[..., :3])
 
 
 def colors_as_ids(rgb: UInt8[np.ndarray, "H W 3"]) -> np.ndarray:
-    """One number for each color, the same in every frame; black is 0."""
+    """Assigns each color an ID that is the same in every frame; black is 0."""
     r, g, b = (rgb[..., k].astype(np.int32) for k in range(3))
     return r << 16 | g << 8 | b
 
 
 def coco_mask(counts: str | Sequence[int], height: int, width: int) -> Bool[np.ndarray, "H W"]:
-    """A COCO mask: lengths of alternating runs of False and True, down the columns. Text is their compressed form."""
+    """Decodes a COCO mask: alternating run lengths of False and True in column-major order. A string is the compressed
+    form."""
     runs = _decompress_runs(counts) if isinstance(counts, str) else np.asarray(counts, np.int64)
     if runs.sum() != height * width or (runs < 0).any():
         raise ValueError(f"a mask of {int(runs.sum())} pixels, expected {height} x {width}")
@@ -115,9 +116,9 @@ def coco_mask(counts: str | Sequence[int], height: int, width: int) -> Bool[np.n
 
 
 def _decompress_runs(text: str) -> np.ndarray:
-    """Each letter holds 5 bits of a number, lowest first, and a 6th that says whether more follow.
+    """Each character holds 5 bits of a number, lowest first, and a sixth bit that says whether more follow.
 
-    From the fourth run on, the number is the difference to the last run but one.
+    From the fourth run on, the number is the difference from the run two positions earlier.
     """
     runs: list[int] = []
     value = shift = 0
@@ -134,7 +135,7 @@ def _decompress_runs(text: str) -> np.ndarray:
 
 
 def exr_channel(uri: str, names: Sequence[str]) -> np.ndarray:
-    """The first of these channels that an OpenEXR file has, or its only channel."""
+    """Reads the first of these channels that an OpenEXR file has, or its only channel."""
     with expect(uri, "an OpenEXR image"):
         channels = exr.read(files.read_bytes(uri))
     by_name = {name.rpartition(".")[2].lower(): values for name, values in channels.items()}
@@ -167,7 +168,8 @@ def npz_shape(uri: str, name: str) -> tuple[int, ...] | None:
 
 
 def npz_rows(uri: str, name: str, rows: Int64[np.ndarray, " T"]) -> np.ndarray:
-    """These rows of an array in an .npz, in any order. Only they are kept in memory, unless the array is stored by columns."""
+    """Reads rows of an array in an .npz, in any order. Only these rows are held in memory, unless the array is
+    column-major."""
     with expect(uri, f"an array {name} with row {int(rows.max(initial=0))}"), _open_npz_member(uri, name) as stream:
         shape, by_columns, dtype = _read_npy_header(stream)
         if dtype.hasobject:
@@ -178,14 +180,14 @@ def npz_rows(uri: str, name: str, rows: Int64[np.ndarray, " T"]) -> np.ndarray:
         if by_columns:
             data = _read_exactly(stream, shape[0] * row_bytes)
             return np.frombuffer(data, dtype).reshape(shape, order="F")[rows]
-        wanted, places = np.unique(rows, return_inverse=True)
+        wanted, indices = np.unique(rows, return_inverse=True)
         values = np.empty((len(wanted), *shape[1:]), dtype)
         next_row = 0
         for i, row in enumerate(wanted.tolist()):
             stream.seek((row - next_row) * row_bytes, io.SEEK_CUR)
             values[i] = np.frombuffer(_read_exactly(stream, row_bytes), dtype).reshape(shape[1:])
             next_row = row + 1
-        return values[places]
+        return values[indices]
 
 
 @contextlib.contextmanager
@@ -211,7 +213,7 @@ def _read_exactly(stream: Any, num_bytes: int) -> bytes:
 
 
 def gzipped_items(uri: str) -> Iterator[dict[str, Any]]:
-    """The objects of a gzipped JSON list, one by one, so that the whole list is never in memory."""
+    """Yields the objects of a gzipped JSON list one by one, so that the whole list is never in memory."""
     decoder = json.JSONDecoder()
     with expect(uri, "a gzipped JSON list"), files.open_input(uri) as packed, gzip.open(packed, "rt") as stream:
         text, at = stream.read(_CHUNK), 0
@@ -245,7 +247,7 @@ def folders_in(uri: str) -> list[str]:
 
 
 def scenes_below(root: str, is_scene: Callable[[list[str]], bool], depth: int = 4) -> Iterator[str]:
-    """Folders whose list of names `is_scene` accepts, in order. Nothing below such a folder is listed."""
+    """Yields, in order, the folders whose listing `is_scene` accepts. Nothing below such a folder is listed."""
     names = files.list_folder(root)
     if is_scene(names):
         yield root.rstrip("/")
@@ -255,20 +257,20 @@ def scenes_below(root: str, is_scene: Callable[[list[str]], bool], depth: int = 
 
 
 def frame_files(uri: str, pattern: str = r".*?(\d+)\.\w+") -> dict[int, str]:
-    """Frame number -> uri, for the files of a folder whose names match a regular expression; its first group is the number."""
+    """Maps frame number -> URI for the files whose names match a regular expression; its first group is the frame number."""
     matches = (re.fullmatch(pattern, name, re.IGNORECASE) for name in folder(uri))
     return dict(sorted((int(match[1]), files.join(uri, match[0])) for match in matches if match))
 
 
 def common_frames(uri: str, parts: str, *frames: Collection[int]) -> Int64[np.ndarray, " N"]:
-    """Numbers of the frames that are in all of these collections. Raises ValueError with the names of the parts if none is."""
+    """Returns the frame numbers that all collections share. Raises a ValueError that names `parts` if there are none."""
     common = sorted(set.intersection(*map(set, frames)))
     if not common:
         raise ValueError(f"{uri}: no frame has {parts}")
     return np.array(common, np.int64)
 
 
-def facts(uri: str, config: Any, pictures: Mapping[int, str], numbers: Int64[np.ndarray, " N"], **more: Any) -> Facts:
-    """Facts of a scene that is one shot with a file for each picture: its size is that of the first, the rest is in `config`."""
-    height, width = picture(pictures[int(numbers[0])]).shape[:2]
+def facts(uri: str, config: Any, images: Mapping[int, str], numbers: Int64[np.ndarray, " N"], **more: Any) -> Facts:
+    """Describes a single-shot scene with one file per image. The size comes from the first image, the rest from `config`."""
+    height, width = picture(images[int(numbers[0])]).shape[:2]
     return Facts(uri=uri, licence=config.licence, fps=config.fps, height=height, width=width, shots=(numbers,), **more)

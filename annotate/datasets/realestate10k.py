@@ -1,7 +1,8 @@
-"""RealEstate10K: cameras of walks through houses. Only text is published; users get the frames themselves and name them by time.
+"""RealEstate10K: camera trajectories through houses. Only text is published; users extract the frames and name them by
+timestamp.
 
-`{id}.txt` is a url, then lines "microseconds fx fy cx cy 0 0 r11 ... t3": intrinsics as fractions of width and height, then
-cam_from_world.
+`{id}.txt` holds a URL, then lines "microseconds fx fy cx cy 0 0 r11 ... t3": intrinsics as fractions of width and height,
+then cam_from_world.
 """
 
 import re
@@ -15,20 +16,20 @@ from annotate.datasets.dataset import About, Choice, Facts, Frame, Scene
 from shared import files, tables
 
 _DOCUMENTS = re.compile(r"^(readme|licen[cs]e|notice|checksum|md5|sha\d)", re.IGNORECASE)
-"""Text files about the data set itself."""
+"""Text files that describe the dataset itself."""
 
 
 class RealEstate10K(Choice):
-    """Each text file is a scene."""
+    """Reads RealEstate10K; each text file is a scene."""
 
     kind: Literal["realestate10k"] = "realestate10k"
     licence: ClassVar[str] = "CC-BY-4.0 (cameras; videos belong to their uploaders)"
     about: ClassVar[About] = About(
         title="RealEstate10K",
         where="https://google.github.io/realestate10k",
-        size="text alone: one file a clip",
+        size="text only, one file per clip",
         layout="{train,test}/ID.txt, and frames as {train,test}/ID/MICROSECONDS.{png,jpg} (or below frames/)",
-        brings="cameras; nothing moves",
+        brings="cameras; static scenes",
     )
 
     def scenes(self, root: str) -> Iterator[str]:
@@ -45,18 +46,18 @@ class _Scene(Scene):
         table = f"{uri}.txt"
         rows = tables.numbers(table)
         if rows.shape[1] != 19:
-            raise ValueError(f"{table}: rows of shape {rows.shape}, expected 19 numbers a line")
-        self._pictures = _find_pictures(uri)
-        rows = rows[np.isin(rows[:, 0].astype(np.int64), list(self._pictures))]
+            raise ValueError(f"{table}: rows of shape {rows.shape}, expected 19 numbers per line")
+        self._images = _find_images(uri)
+        rows = rows[np.isin(rows[:, 0].astype(np.int64), list(self._images))]
         if len(rows) < 2:
-            found = f"{len(self._pictures)} frames, of which {len(rows)} have cameras"
-            raise ValueError(f"{uri}: holds {found}; expected pictures named by their microseconds")
+            found = f"{len(self._images)} frames, of which {len(rows)} have cameras"
+            raise ValueError(f"{uri}: holds {found}; expected images named by their timestamp in microseconds")
         self._times = rows[:, 0].astype(np.int64)
         last = np.broadcast_to(np.array([0.0, 0, 0, 1]), (len(rows), 1, 4))
         cam_from_world = np.concatenate((rows[:, 7:].reshape(-1, 3, 4), last), axis=1)
         self._world_from_cam = poses.inverse(poses.checked(table, cam_from_world))
         step = int(np.median(np.diff(self._times)))
-        height, width = reading.picture(self._pictures[int(self._times[0])]).shape[:2]
+        height, width = reading.picture(self._images[int(self._times[0])]).shape[:2]
         self._intrinsics = rows[:, 1:5] * np.array([width, height, width, height])
         self.facts = Facts(
             uri=uri,
@@ -73,17 +74,17 @@ class _Scene(Scene):
     def frame(self, number: int) -> Frame:
         row = int(np.searchsorted(self._times, number))
         return Frame(
-            rgb=reading.picture(self._pictures[number]),
+            rgb=reading.picture(self._images[number]),
             world_from_cam=self._world_from_cam[row],
             intrinsics=self._intrinsics[row],
         )
 
 
-def _find_pictures(uri: str) -> dict[int, str]:
-    """Uris by time, from the first folder that has any."""
+def _find_images(uri: str) -> dict[int, str]:
+    """Returns image URIs by timestamp, from the first candidate folder that has any."""
     split, _, name = uri.rpartition("/")
-    root, _, half = split.rpartition("/")
-    for folder in (uri, files.join(root, "frames", half, name), files.join(split, "frames", name)):
-        if pictures := reading.frame_files(folder, r"(\d+)\.(png|jpe?g)"):
-            return pictures
+    root, _, split_name = split.rpartition("/")
+    for folder in (uri, files.join(root, "frames", split_name, name), files.join(split, "frames", name)):
+        if images := reading.frame_files(folder, r"(\d+)\.(png|jpe?g)"):
+            return images
     return {}

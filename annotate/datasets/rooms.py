@@ -1,7 +1,7 @@
-"""Rooms computed in closed form: up to three things move, the camera moves, the caption says how, and every label is exact.
+"""Ray-cast rooms with up to three moving objects, a moving camera, a caption that describes the motion, and exact labels.
 
-`rooms:1000` is a thousand rooms; each is made from its number alone. First frame and caption determine all that moves: the camera
-is always as high, and everything goes as far. What a caption does not name stands still.
+`rooms:1000` is a thousand rooms, each generated from its number alone. The first frame and the caption determine all
+motion: the camera height and the distances traveled are fixed, and whatever the caption does not mention is static.
 """
 
 from collections.abc import Iterator
@@ -40,20 +40,20 @@ COLORS = {
     "pink": (0.95, 0.45, 0.68),
     "white": (0.95, 0.95, 0.95),
 }
-WAYS = {"to the left": (-1.0, 0.0), "to the right": (1.0, 0.0), "closer": (0.0, -0.8), "away": (0.0, 0.8)}
-"""Directions of a thing that moves: right and ahead, as the first camera sees it."""
+DIRECTIONS = {"to the left": (-1.0, 0.0), "to the right": (1.0, 0.0), "closer": (0.0, -0.8), "away": (0.0, 0.8)}
+"""Directions of a moving object, as (right, ahead) in the first camera's view."""
 CAMERAS = ("pans left", "pans right", "orbits left", "orbits right", "moves forward", "moves back", "stands still")
 OPPOSITE = {
     one: other
     for pair in (("left", "right"), ("forward", "back"), ("closer", "away"), ("still", "still"))
     for one, other in (pair, pair[::-1])
 }
-EYE_M, WAY_M = 1.5, 1.2
-"""The camera's height above the floor, and how far a thing goes."""
+EYE_M, TRAVEL_M = 1.5, 1.2
+"""The camera's height above the floor, and the distance that an object travels."""
 IN_VIEW = 0.47
-"""How far to the side a thing may end, as a share of its distance."""
+"""How far to the side an object may end up, as a fraction of its distance."""
 FLOOR = 3
-"""Of the room's faces: -x +x ceiling floor -z +z."""
+"""The floor's index among the room's faces: -x, +x, ceiling, floor, -z, +z."""
 SUPERSAMPLING = 2
 _PREFIX = "rooms://"
 
@@ -61,23 +61,23 @@ Turned = Literal["camera", "thing"] | None
 
 
 class Rooms(Choice):
-    """Rooms computed in closed form."""
+    """Generates ray-cast rooms with exact labels."""
 
     kind: Literal["rooms"] = "rooms"
     licence: ClassVar[str] = "CC0-1.0"
     about: ClassVar[About] = About(
         title="Rooms",
-        where="nothing to get: they are computed",
-        size="endless: rooms:1000 makes rooms 0 to 999, rooms:1000-1999 the next thousand",
+        where="generated on the fly; nothing to download",
+        size="unlimited: rooms:1000 generates rooms 0 to 999, rooms:1000-1999 the next thousand",
         layout="rooms:COUNT or rooms:FIRST-LAST",
-        brings="captions, metric depth, cameras, flow, exact scene flow, instances, dynamic pixels",
+        brings="captions, metric depth, cameras, flow, exact scene flow, instances, dynamic masks",
     )
     height: Annotated[int, Option(ge=16)] = 64
-    """Height of a picture in pixels."""
+    """Frame height in pixels."""
     width: Annotated[int, Option(ge=16)] = 96
-    """Width of a picture in pixels."""
+    """Frame width in pixels."""
     frames: Annotated[int, Option(ge=2)] = 9
-    """Number of frames of a room."""
+    """Number of frames per room."""
 
     def scenes(self, root: str) -> Iterator[str]:
         return (f"{_PREFIX}{number:08d}" for number in scene_numbers(self.kind, root))
@@ -124,9 +124,9 @@ class Paint:
 
     colors: np.ndarray
     stripes: np.ndarray
-    """How many there are in a meter, along each axis of the surface's body."""
+    """Stripes per meter along each axis of the surface's body."""
     darker: np.ndarray
-    """By which share they are darker."""
+    """The fraction by which stripes are darker."""
     light: np.ndarray
     """Position of the lamp in the stage."""
     tile_m: float
@@ -134,7 +134,7 @@ class Paint:
 
 
 @dataclass(frozen=True, kw_only=True)
-class _Thing:
+class _Object:
     """A ball or a box that the caption names."""
 
     color: str
@@ -143,44 +143,44 @@ class _Thing:
     """Half of its width."""
     start: tuple[float, float]
     """Meters to the right of the first camera, and ahead."""
-    way: str
+    direction: str
     still: bool
     bounce_m: float
 
-    def places(self, s: np.ndarray) -> np.ndarray:
-        """Right and ahead, at these shares of the clip."""
-        return np.array(self.start)[:, None] + np.outer(WAYS[self.way], s) * WAY_M * (not self.still)
+    def positions(self, s: np.ndarray) -> np.ndarray:
+        """Returns (right, ahead) at these fractions of the clip."""
+        return np.array(self.start)[:, None] + np.outer(DIRECTIONS[self.direction], s) * TRAVEL_M * (not self.still)
 
-    def turned(self) -> "_Thing":
-        return replace(self, way=_opposite(self.way))
+    def reversed(self) -> "_Object":
+        return replace(self, direction=_opposite(self.direction))
 
     def caption(self) -> str:
         verb = "slides" if self.is_box else "bounces" if self.bounce_m else "rolls"
         name = f"{'an' if self.color[0] in 'aeiou' else 'a'} {self.color} {'box' if self.is_box else 'ball'}"
-        return f"{name} stands still" if self.still else f"{name} {verb} {self.way}"
+        return f"{name} stands still" if self.still else f"{name} {verb} {self.direction}"
 
 
 def clip(number: int, *, frames: int = 9, height: int = 64, width: int = 96, turned: Turned = None) -> AnnotatedClip:
-    """Room `number` (see `build`), rendered, with exact metric labels of every kind."""
+    """Renders room `number` (see `build`) with exact metric labels of every kind."""
     world, paint, caption = build(number, frames=frames, height=height, width=width, turned=turned)
     hits = [cast(world, t, centers(height, width)) for t in range(frames)]
     return annotated(world, hits, _render(world, paint, hits), f"room-{number}", f"{_PREFIX}{number:08d}", caption)
 
 
 def build(number: int, *, frames: int, height: int, width: int, turned: Turned = None) -> tuple[World, Paint, str]:
-    """The room, its paint and its caption. Movements last for the whole clip, whatever its number of frames.
+    """Builds the room, its paint and its caption. Motion spans the whole clip, whatever its number of frames.
 
-    `turned`: the same room, but the camera or the thing of the number 1 moves in the opposite direction.
+    `turned` gives the same room with the motion of the camera ("camera") or of instance 1 ("thing") reversed.
     """
     rng = np.random.default_rng(number)
     s = np.linspace(0, 1, frames)
     focal, yaw = width / 2 / np.tan(np.radians(rng.uniform(52, 66)) / 2), rng.uniform(-25, 25)
     low = np.array([-rng.uniform(3.2, 4.5), -rng.uniform(1.2, 1.7), -2.5])
     high = np.array([rng.uniform(3.2, 4.5), EYE_M, rng.uniform(6.2, 7.5)])
-    camera, things = CAMERAS[rng.integers(len(CAMERAS))], _things(rng)
+    camera, objects = CAMERAS[rng.integers(len(CAMERAS))], _objects(rng)
     camera = _opposite(camera) if turned == "camera" else camera
-    things[0] = things[0].turned() if turned == "thing" else things[0]
-    named = [_body(rng, thing, instance, s, yaw) for instance, thing in enumerate(things, 1)]
+    objects[0] = objects[0].reversed() if turned == "thing" else objects[0]
+    named = [_body(rng, obj, instance, s, yaw) for instance, obj in enumerate(objects, 1)]
     world = World(
         low=low,
         high=high,
@@ -188,8 +188,8 @@ def build(number: int, *, frames: int, height: int, width: int, turned: Turned =
         bodies=(*named, *_furniture(rng, frames, yaw)),
         stage_from_cam=_camera_path(camera, s, yaw, pitch=-rng.uniform(9, 15)),
     )
-    clauses = [*(things[n].caption() for n in rng.permutation(len(things))), f"the camera {camera}"]
-    paint, clauses = _paint(rng, world, things, yaw), clauses if rng.random() < 0.85 else clauses[::-1]
+    clauses = [*(objects[n].caption() for n in rng.permutation(len(objects))), f"the camera {camera}"]
+    paint, clauses = _paint(rng, world, objects, yaw), clauses if rng.random() < 0.85 else clauses[::-1]
     return world, paint, ", ".join(one for one in clauses if not one.endswith("still") or rng.random() < 0.5)
 
 
@@ -198,65 +198,69 @@ def _opposite(motion: str) -> str:
     return " ".join((*words, OPPOSITE[direction]))
 
 
-def _things(rng: np.random.Generator) -> list[_Thing]:
-    """Of different colors, side by side in the first frame. The first one moves, and meets no other in either direction."""
+def _objects(rng: np.random.Generator) -> list[_Object]:
+    """Samples objects of different colors, side by side. The first one moves, and collides with no other in either
+    direction."""
     colors = [tuple(COLORS)[n] for n in rng.permutation(len(COLORS))[: rng.choice((1, 2, 3), p=(0.1, 0.6, 0.3))]]
     while True:
-        things = []
+        objects = []
         for color in colors:
-            kind, still, ahead = int(rng.integers(3)), bool(things) and rng.random() < 0.2, rng.uniform(3.3, 4.3)
-            thing = _Thing(
+            kind, still, ahead = int(rng.integers(3)), bool(objects) and rng.random() < 0.2, rng.uniform(3.3, 4.3)
+            obj = _Object(
                 color=color,
                 is_box=kind == 0,
                 size_m=rng.uniform(0.3, 0.44) * (0.85 if kind == 0 else 1),
                 start=(ahead * rng.uniform(-0.36, 0.36), ahead),
-                way=tuple(WAYS)[rng.integers(len(WAYS))],
+                direction=tuple(DIRECTIONS)[rng.integers(len(DIRECTIONS))],
                 still=still,
                 bounce_m=rng.uniform(0.4, 0.7) * (kind == 1 and not still),
             )
-            right, ahead = thing.places(np.ones(1))[:, 0]
-            others = (*things, *(one.turned() for one in things[:1]))
-            if abs(right) > IN_VIEW * ahead or not all(_apart(thing, other) for other in others):
+            right, ahead = obj.positions(np.ones(1))[:, 0]
+            others = (*objects, *(one.reversed() for one in objects[:1]))
+            if abs(right) > IN_VIEW * ahead or not all(_apart(obj, other) for other in others):
                 break
-            things.append(thing)
+            objects.append(obj)
         else:
-            return things
+            return objects
 
 
-def _apart(one: _Thing, other: _Thing) -> bool:
+def _apart(one: _Object, other: _Object) -> bool:
     """Whether the first frame shows most of both, and they never touch."""
-    reach = sum(thing.size_m * (1.3 if thing.is_box else 1) for thing in (one, other))
+    reach = sum(obj.size_m * (1.3 if obj.is_box else 1) for obj in (one, other))
     if abs(one.start[0] / one.start[1] - other.start[0] / other.start[1]) * one.start[1] < 0.8 * reach:
         return False
     s = np.arange(9) / 8
-    return bool(np.hypot(*(one.places(s) - other.places(s))).min() > reach)
+    return bool(np.hypot(*(one.positions(s) - other.positions(s))).min() > reach)
 
 
-def _body(rng: np.random.Generator, thing: _Thing, instance: int, s: np.ndarray, yaw: float) -> Body:
-    half = thing.size_m * np.array((1, rng.uniform(0.8, 1.4) if thing.is_box else 1, 1))
-    up = thing.bounce_m * np.abs(np.sin(np.pi * (1.3 * s + 0.7)))
-    right, ahead = thing.places(s)
-    x, z = _place(right, ahead, yaw)
+def _body(rng: np.random.Generator, obj: _Object, instance: int, s: np.ndarray, yaw: float) -> Body:
+    half = obj.size_m * np.array((1, rng.uniform(0.8, 1.4) if obj.is_box else 1, 1))
+    up = obj.bounce_m * np.abs(np.sin(np.pi * (1.3 * s + 0.7)))
+    right, ahead = obj.positions(s)
+    x, z = _stage_xz(right, ahead, yaw)
     return Body(
         half_m=half,
-        stage_from_body=poses(x, EYE_M - half[1] - up, z, yaw_deg=yaw + rng.uniform(0, 90) * thing.is_box),
-        instance=0 if thing.still else instance,
-        round=not thing.is_box,
-        color=tuple(np.clip(np.array(COLORS[thing.color]) + rng.uniform(-0.05, 0.05, 3), 0, 1)),
+        stage_from_body=poses(x, EYE_M - half[1] - up, z, yaw_deg=yaw + rng.uniform(0, 90) * obj.is_box),
+        instance=0 if obj.still else instance,
+        round=not obj.is_box,
+        color=tuple(np.clip(np.array(COLORS[obj.color]) + rng.uniform(-0.05, 0.05, 3), 0, 1)),
     )
 
 
-def _paint(rng: np.random.Generator, world: World, things: list[_Thing], yaw: float) -> Paint:
-    """Striped wallpaper, tiles and striped things, under a lamp. Stripes run around the axis on which a ball rolls."""
+def _paint(rng: np.random.Generator, world: World, objects: list[_Object], yaw: float) -> Paint:
+    """Samples striped wallpaper, tiles, striped objects and a lamp. Stripes run around the axis on which a ball rolls."""
     wall, floor = (rng.uniform(0.6, 0.92) * (1 - rng.uniform(0, 0.3, 3)) for _ in range(2))
     colors = np.array([wall, *(body.color for body in world.bodies)]).repeat(6, axis=0)
     colors[FLOOR - 1], colors[FLOOR] = 0.9, floor
-    axes = [(0, 1, 0) if one.is_box else np.abs((WAYS[one.way][1] / 0.8, 0, WAYS[one.way][0])) for one in things]
-    axes += [(0, 1, 0)] * (len(world.bodies) - len(things))
+    axes = [
+        (0, 1, 0) if one.is_box else np.abs((DIRECTIONS[one.direction][1] / 0.8, 0, DIRECTIONS[one.direction][0]))
+        for one in objects
+    ]
+    axes += [(0, 1, 0)] * (len(world.bodies) - len(objects))
     stripes = [np.array((1, 0, 1)) * rng.uniform(1, 1.6), *(np.array(axis) * rng.uniform(2.5, 4) for axis in axes)]
     darker = np.repeat([rng.uniform(0.03, 0.08), *rng.uniform(0.12, 0.28, len(axes))], 6)
     darker[FLOOR - 1 : FLOOR + 1] = 0
-    (x,), (z,) = _place(rng.uniform(-0.6, 0.6, 1), rng.uniform(2.4, 3.2, 1), yaw)
+    (x,), (z,) = _stage_xz(rng.uniform(-0.6, 0.6, 1), rng.uniform(2.4, 3.2, 1), yaw)
     light = np.array((x, world.low[1] + 0.1, z))
     return Paint(
         colors=colors, stripes=np.repeat(stripes, 6, 0), darker=darker, light=light, tile_m=rng.uniform(0.8, 1.2)
@@ -264,12 +268,12 @@ def _paint(rng: np.random.Generator, world: World, things: list[_Thing], yaw: fl
 
 
 def _furniture(rng: np.random.Generator, frames: int, yaw: float) -> list[Body]:
-    """Boxes that stand still behind and beside the paths of the things."""
+    """Samples static boxes behind and beside the trajectories of the objects."""
     bodies = []
-    for place in rng.permutation(5)[: rng.integers(2, 5)]:
-        right, ahead = ((-3.0, 5.2), (-1.6, 6.0), (0.0, 6.1), (1.6, 6.0), (3.0, 5.2))[place]
+    for slot in rng.permutation(5)[: rng.integers(2, 5)]:
+        right, ahead = ((-3.0, 5.2), (-1.6, 6.0), (0.0, 6.1), (1.6, 6.0), (3.0, 5.2))[slot]
         half = np.array([rng.uniform(0.25, 0.6), rng.uniform(0.25, 0.9), rng.uniform(0.25, 0.5)])
-        x, z = _place(np.full(frames, right + rng.uniform(-0.3, 0.3)), np.full(frames, ahead), yaw)
+        x, z = _stage_xz(np.full(frames, right + rng.uniform(-0.3, 0.3)), np.full(frames, ahead), yaw)
         pose = poses(x, np.full(frames, EYE_M - half[1]), z, yaw_deg=yaw + rng.uniform(-30, 30))
         bodies.append(Body(half_m=half, stage_from_body=pose, color=tuple(rng.uniform(0.3, 0.8, 3))))
     return bodies
@@ -282,14 +286,14 @@ def _camera_path(motion: str, s: np.ndarray, yaw: float, pitch: float) -> np.nda
     if motion.startswith("pans"):
         return poses(zero, zero, zero, yaw_deg=yaw + sign * 16 * s, pitch_deg=pitch)
     if motion.startswith("orbits"):  # about a point 3.5 m ahead
-        turned = yaw - sign * 22 * s
-        x, z = (3.5 * (a - b) for a, b in zip(_place(zero, zero + 1, yaw), _place(zero, zero + 1, turned)))
-        return poses(x, zero, z, yaw_deg=turned, pitch_deg=pitch)
-    x, z = _place(zero, sign * 1.0 * s, yaw)
+        heading = yaw - sign * 22 * s
+        x, z = (3.5 * (a - b) for a, b in zip(_stage_xz(zero, zero + 1, yaw), _stage_xz(zero, zero + 1, heading)))
+        return poses(x, zero, z, yaw_deg=heading, pitch_deg=pitch)
+    x, z = _stage_xz(zero, sign * 1.0 * s, yaw)
     return poses(x, zero, z, yaw_deg=yaw, pitch_deg=pitch)
 
 
-def _place(right: np.ndarray, ahead: np.ndarray, yaw: np.ndarray | float) -> tuple[np.ndarray, np.ndarray]:
+def _stage_xz(right: np.ndarray, ahead: np.ndarray, yaw: np.ndarray | float) -> tuple[np.ndarray, np.ndarray]:
     """x and z in the stage, from distances to the right of and ahead of a camera at its origin."""
     angle = np.radians(yaw)
     return right * np.cos(angle) + ahead * np.sin(angle), ahead * np.cos(angle) - right * np.sin(angle)
@@ -322,7 +326,7 @@ def _edges(patch: np.ndarray) -> np.ndarray:
 
 
 def _shade(world: World, paint: Paint, t: int, uv: np.ndarray, hits: Hits) -> tuple[np.ndarray, np.ndarray]:
-    """Colors in 0..1 (3, ...) where rays of frame t hit the scene, and a number for each patch without an edge."""
+    """Returns colors in 0..1 (3, ...) where the rays of frame t hit the scene, and an ID for each edge-free patch."""
     origin, direction = rays(world, t, uv)
     point = along(origin, direction, hits.z.astype(np.float32))
     surface = hits.body * 6 + hits.face
@@ -347,9 +351,9 @@ def _shade(world: World, paint: Paint, t: int, uv: np.ndarray, hits: Hits) -> tu
 def _normals(world: World, t: int) -> np.ndarray:
     """Normals of the six faces of every body, in the stage. Those of the room point inwards."""
     sides = np.concatenate([sign * np.eye(3)[axis][None] for axis in range(3) for sign in (-1, 1)])
-    turned = sides @ world.stage_from_body[:, t, :3, :3].transpose(0, 2, 1)
-    turned[0] *= -1
-    return turned.reshape(-1, 3)
+    normals = sides @ world.stage_from_body[:, t, :3, :3].transpose(0, 2, 1)
+    normals[0] *= -1
+    return normals.reshape(-1, 3)
 
 
 def _in_shadow(world: World, t: int, point: np.ndarray, to_light: np.ndarray) -> np.ndarray:

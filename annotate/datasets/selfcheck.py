@@ -1,7 +1,7 @@
-"""Checks whether the depth, cameras, tracks and flow of a scene agree with each other, before any of it is trusted.
+"""Checks that the depth, cameras, tracks and flow of a scene are consistent before any of them is trusted.
 
-A few frames of a scene are enough to find depth in another unit, inverted poses, ray lengths in place of z, or swapped channels of
-flow. The errors become scores of every clip; a scene that fails is refused, and the message contains its error.
+A few frames are enough to detect depth in another unit, inverted poses, ray lengths instead of z, or swapped flow channels.
+The errors become scores of every clip. A scene that fails is rejected with a message that gives its error.
 """
 
 from collections.abc import Callable
@@ -16,20 +16,20 @@ from annotate.datasets.dataset import Field, Frame, Scene
 from annotate.datasets.movers import project_in_front
 from shared import camera, warp
 
-MOST_REPROJECTION = 0.05
-"""Largest relative depth error of static points in another frame. It is the median's if it is known what is static."""
-MOST_TRACKS = 0.02
-"""Largest median relative difference between depth and visible tracks."""
-MOST_FLOW_PX, MOST_FLOW_SHARE = 0.1, 0.1
-"""Largest difference between flow and that of a rigid scene, in pixels or as a share of the flow, for the same points."""
-LEAST_STILL = 0.25
-"""If it is not known what can move, this share of the pixels has to stand still: in a close-up, most pixels move."""
-CLEARLY = 2.0
-"""The data is refused if another interpretation of it fits this many times better."""
-FITS = 0.01
-"""If some points may move, another interpretation also needs a median error below this, or it could fit movers by chance."""
-PLACES = 4
-"""Pairs of frames are compared at this many places of a scene."""
+MAX_REPROJECTION_ERROR = 0.05
+"""Maximum relative depth error of static points reprojected into another frame (the median, if static pixels are known)."""
+MAX_TRACK_ERROR = 0.02
+"""Maximum median relative difference between depth and visible tracks."""
+MAX_FLOW_ERROR_PX, MAX_RELATIVE_FLOW_ERROR = 0.1, 0.1
+"""Maximum difference between flow and rigid flow on static points, in pixels or as a fraction of the flow."""
+MIN_STATIC_FRACTION = 0.25
+"""Without instance masks, at least this fraction of the pixels is assumed static. In a close-up, most pixels move."""
+ALTERNATIVE_RATIO = 2.0
+"""A scene is rejected if another interpretation of its data fits this many times better."""
+MAX_ALTERNATIVE_ERROR = 0.01
+"""If some points may move, the other interpretation also needs a median error below this, or it could fit them by chance."""
+NUM_SAMPLES = 4
+"""Frame pairs are sampled at this many points in a scene."""
 GAP_FRAMES = 8
 _MAX_PIXELS = 8000
 _MIN_PIXELS = 60
@@ -37,10 +37,10 @@ _MIN_PIXELS = 60
 
 @dataclass(frozen=True, kw_only=True)
 class Pair:
-    """Some pixels of one frame that cannot move, if that is known, and another frame that may show them."""
+    """Sampled pixels of one frame (static ones, if those are known), and another frame that may show them."""
 
     picked: Bool[Tensor, "H W"]
-    """Which pixels."""
+    """The mask of the sampled pixels."""
     uv: Float[Tensor, "N 2"]
     z: Float[Tensor, " N"]
     world_from_here: Float[Tensor, "4 4"]
@@ -49,11 +49,11 @@ class Pair:
     intrinsics_there: Float[Tensor, " 4"]
     z_there: Float[Tensor, "H W"]
     valid_there: Float[Tensor, "H W"]
-    known_still: bool
-    """False: some of the pixels may move."""
+    known_static: bool
+    """False if some of the pixels may move."""
 
     def project(self) -> tuple[Float[Tensor, "N 2"], Float[Tensor, " N"], Bool[Tensor, " N"]]:
-        """Where the pixels' points are in the other frame, their depth there, and whether they are in front of it."""
+        """Projects the points into the other frame. Returns pixel coordinates, depth, and whether they are in front of it."""
         there_from_here = camera.invert(self.world_from_there) @ self.world_from_here
         p_there = camera.transform(there_from_here, camera.unproject(self.uv, self.z, self.intrinsics_here))
         uv, in_front = project_in_front(p_there, self.intrinsics_there)
@@ -61,18 +61,18 @@ class Pair:
 
 
 def check(scene: Scene) -> dict[str, float]:
-    """The scene's scores. Raises ValueError with the error if its labels contradict each other."""
+    """Returns the scene's scores. Raises ValueError if its labels are inconsistent."""
     uri, numbers = scene.facts.uri, np.concatenate(scene.facts.shots)
     scores: dict[str, float] = {}
     pairs = [pair for a, b in _choose_frames(scene) if (pair := _pair(scene, a, b)) is not None]
     if pairs:
         scores |= _check_reprojection(uri, pairs)
-    error = _track_error(scene, numbers[np.linspace(0, len(numbers) - 1, min(PLACES, len(numbers))).astype(int)])
+    error = _track_error(scene, numbers[np.linspace(0, len(numbers) - 1, min(NUM_SAMPLES, len(numbers))).astype(int)])
     if error is not None:
         scores["selfcheck_tracks"] = error
-        if error > MOST_TRACKS:
+        if error > MAX_TRACK_ERROR:
             raise ValueError(
-                f"{uri}: its depth is {error:.1%} away from its tracks (median), expected {MOST_TRACKS:.0%} at most"
+                f"{uri}: its depth is {error:.1%} away from its tracks (median), expected {MAX_TRACK_ERROR:.0%} at most"
             )
     error_px = _check_flow(scene)
     if error_px is not None:
@@ -81,17 +81,17 @@ def check(scene: Scene) -> dict[str, float]:
 
 
 def _choose_frames(scene: Scene) -> list[tuple[int, int]]:
-    """Pairs of frames, up to `GAP_FRAMES` apart, at several places."""
+    """Returns frame pairs, up to `GAP_FRAMES` apart, spread over the scene."""
     pairs = []
-    for shot in scene.facts.shots[:: max(1, len(scene.facts.shots) // PLACES)][:PLACES]:
+    for shot in scene.facts.shots[:: max(1, len(scene.facts.shots) // NUM_SAMPLES)][:NUM_SAMPLES]:
         gap = min(GAP_FRAMES, len(shot) - 1)
-        starts = np.linspace(0, len(shot) - 1 - gap, max(1, PLACES // len(scene.facts.shots))).astype(int)
+        starts = np.linspace(0, len(shot) - 1 - gap, max(1, NUM_SAMPLES // len(scene.facts.shots))).astype(int)
         pairs += [(int(shot[s]), int(shot[s + gap])) for s in dict.fromkeys(starts.tolist()) if gap > 0]
     return pairs
 
 
 def _pair(scene: Scene, a: int, b: int) -> Pair | None:
-    """None if a label is missing, or too few pixels have depth."""
+    """Returns None if a label is missing or too few pixels have depth."""
     here, there = scene.frame(a), scene.frame(b)
     if any(x is None for f in (here, there) for x in (f.z, f.world_from_cam, f.intrinsics)):
         return None
@@ -116,12 +116,12 @@ def _pair(scene: Scene, a: int, b: int) -> Pair | None:
         intrinsics_there=_tensor(there.intrinsics),
         z_there=_tensor(there.z),
         valid_there=_tensor(valid_there),
-        known_still=scene.facts.static or can_move is not None,
+        known_static=scene.facts.static or can_move is not None,
     )
 
 
 def _grid(good: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
-    """Evenly spaced pixels, about `_MAX_PIXELS` of them good."""
+    """Returns a regular grid that contains about `_MAX_PIXELS` good pixels."""
     step = max(1, round((good.sum() / _MAX_PIXELS) ** 0.5))
     grid = np.zeros_like(good)
     grid[step // 2 :: step, step // 2 :: step] = True
@@ -129,7 +129,7 @@ def _grid(good: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
 
 
 def _can_move(frame: Frame) -> Bool[np.ndarray, "H W"] | None:
-    """Pixels that can move; None if that is not known, or if nearly all can."""
+    """Returns the mask of pixels that may move; None if that is unknown, or if nearly all may."""
     assert frame.z is not None
     if frame.instances is None or ((frame.z > 0) & (frame.instances == 0)).sum() < _MIN_PIXELS:
         return None
@@ -143,15 +143,15 @@ def _check_reprojection(uri: str, pairs: list[Pair]) -> dict[str, float]:
     if errors is None:
         return {}
     others = {name: _all_errors([change(pair) for pair in pairs]) for name, change in INTERPRETATIONS.items()}
-    limits = {quantile: 1.0} if quantile == 0.5 else {quantile: 1.0, 0.5: FITS}
-    for q, most in limits.items():
+    thresholds = {quantile: 1.0} if quantile == 0.5 else {quantile: 1.0, 0.5: MAX_ALTERNATIVE_ERROR}
+    for q, threshold in thresholds.items():
         fits = ((float(other.quantile(q)), name) for name, other in others.items() if other is not None)
         best, name = min(fits, default=(np.inf, ""))
-        if float(errors.quantile(q)) > CLEARLY * best + 0.003 and best < most:
+        if float(errors.quantile(q)) > ALTERNATIVE_RATIO * best + 0.003 and best < threshold:
             raise ValueError(f"{_describe_error(uri, errors, q)}, and {best:.1%} if {name}")
     error = float(errors.quantile(quantile))
-    if error > MOST_REPROJECTION:
-        raise ValueError(f"{_describe_error(uri, errors, quantile)}, expected {MOST_REPROJECTION:.0%} at most")
+    if error > MAX_REPROJECTION_ERROR:
+        raise ValueError(f"{_describe_error(uri, errors, quantile)}, expected {MAX_REPROJECTION_ERROR:.0%} at most")
     by_shift = {0.0: error}
     for shift_px in (-0.5, 0.5):
         shifted = _all_errors([_shift_center(pair, shift_px) for pair in pairs])
@@ -165,12 +165,12 @@ def _describe_error(uri: str, errors: Float[Tensor, " M"], quantile: float) -> s
 
 
 def _quantile(pairs: list[Pair]) -> float:
-    """The point whose error counts: the median, or where some may move, one that still stands still in a close-up."""
-    return 0.5 if all(pair.known_still for pair in pairs) else LEAST_STILL
+    """The error quantile to judge by: the median, or if some points may move, one that is still static in a close-up."""
+    return 0.5 if all(pair.known_static for pair in pairs) else MIN_STATIC_FRACTION
 
 
 def _name(quantile: float) -> str:
-    return "median" if quantile == 0.5 else f"the best {LEAST_STILL:.0%}"
+    return "median" if quantile == 0.5 else f"the best {MIN_STATIC_FRACTION:.0%}"
 
 
 def _all_errors(pairs: list[Pair]) -> Float[Tensor, " M"] | None:
@@ -197,7 +197,7 @@ def _scale_depth(factor: float) -> Callable[[Pair], Pair]:
     return lambda pair: replace(pair, z=pair.z * factor, z_there=pair.z_there * factor)
 
 
-def _take_depth_for_rays(pair: Pair) -> Pair:
+def _depth_as_ray_length(pair: Pair) -> Pair:
     def ray_length(uv: Tensor, intrinsics: Tensor) -> Tensor:
         return camera.unproject(uv, torch.ones_like(uv[..., 0]), intrinsics).norm(dim=-1)
 
@@ -211,7 +211,7 @@ def _take_depth_for_rays(pair: Pair) -> Pair:
 
 
 def _shift_center(pair: Pair, shift_px: float) -> Pair:
-    """The principal points moved right and down."""
+    """Shifts the principal points right and down."""
     shift = torch.tensor([0.0, 0.0, shift_px, shift_px], dtype=torch.float64)
     here, there = pair.intrinsics_here + shift, pair.intrinsics_there + shift
     return replace(pair, intrinsics_here=here, intrinsics_there=there)
@@ -223,7 +223,7 @@ INTERPRETATIONS: dict[str, Callable[[Pair], Pair]] = {
     "its depth is ten times too small for its poses": _scale_depth(10.0),
     "its depth is a hundred times too large for its poses": _scale_depth(0.01),
     "its depth is a hundred times too small for its poses": _scale_depth(100.0),
-    "its depth is the length of rays": _take_depth_for_rays,
+    "its depth is the length of rays": _depth_as_ray_length,
 }
 
 
@@ -243,9 +243,9 @@ def _track_error(scene: Scene, numbers: np.ndarray) -> float | None:
 
 
 def _track_errors(frame: Frame, p_world: Float64[np.ndarray, "N 3"]) -> np.ndarray:
-    """Against the depth of the track's pixel, or against depth interpolated between pixels, whichever is closer.
+    """Compares each track with the nearest pixel's depth and with interpolated depth, and returns the smaller error.
 
-    Interpolated depth is exact on planes; the depth of a floor changes by percents within a pixel.
+    Interpolated depth is exact on planes; the depth of a floor can change by several percent within a pixel.
     """
     assert frame.z is not None
     p_cam = camera.transform(camera.invert(_tensor(frame.world_from_cam)), torch.from_numpy(p_world))
@@ -261,10 +261,10 @@ def _track_errors(frame: Frame, p_world: Float64[np.ndarray, "N 3"]) -> np.ndarr
 
 
 def _check_flow(scene: Scene) -> float | None:
-    """Distance in pixels between flow and that of a rigid scene, on what cannot move. Raises ValueError if it is too large."""
+    """Returns the distance in pixels between flow and rigid flow on static pixels. Raises ValueError if it is too large."""
     flows: list[tuple[Tensor, Tensor]] = []
     pairs: list[Pair] = []
-    for shot in scene.facts.shots[:PLACES]:
+    for shot in scene.facts.shots[:NUM_SAMPLES]:
         for s in dict.fromkeys(np.linspace(0, max(len(shot) - 2, 0), 2).astype(int).tolist()):
             if len(shot) > 1 and (field := scene.flow(int(shot[s]), int(shot[s + 1]))) is not None:
                 pair = _pair(scene, int(shot[s]), int(shot[s + 1]))
@@ -278,15 +278,15 @@ def _check_flow(scene: Scene) -> float | None:
         return None
     quantile = _quantile(pairs)
     error = float((flow - rigid).norm(dim=-1).quantile(quantile))
-    most = max(MOST_FLOW_PX, MOST_FLOW_SHARE * float(rigid.norm(dim=-1).median()))
-    if error > most:
-        found = f"its flow is {error:.2f} px away from what its depth and cameras show ({_name(quantile)})"
-        raise ValueError(f"{scene.facts.uri}: {found}, expected {most:.2f} at most")
+    threshold = max(MAX_FLOW_ERROR_PX, MAX_RELATIVE_FLOW_ERROR * float(rigid.norm(dim=-1).median()))
+    if error > threshold:
+        found = f"its flow is {error:.2f} px away from the rigid flow of its depth and cameras ({_name(quantile)})"
+        raise ValueError(f"{scene.facts.uri}: {found}, expected {threshold:.2f} at most")
     return error
 
 
 def _flow_and_rigid_flow(field: Field, pair: Pair) -> tuple[Tensor, Tensor]:
-    """Both for the pixels of the pair where flow is valid."""
+    """Returns the dataset's flow and the rigid flow at the pair's pixels with valid flow."""
     uv, _, in_front = pair.project()
     known = torch.from_numpy(field.valid)[pair.picked] & in_front
     return _tensor(field.values)[pair.picked][known], (uv - pair.uv)[known]

@@ -1,8 +1,8 @@
-"""Rooms in which things fall, roll, swing and bend, simulated and rendered with MuJoCo, with exact labels.
+"""Rooms in which objects fall, roll, swing and bend, simulated and rendered with MuJoCo, with exact labels.
 
-`mujoco:100` is a hundred scenes; each is made from its number alone. MuJoCo renders depth and which body each pixel shows. Where
-the pixel's point is at any other time follows from the pose of a rigid body. On cloth and jelly it follows from the triangle that
-the pixel's ray hits: the point keeps its place between the triangle's corners.
+`mujoco:100` is a hundred scenes, each generated from its number alone. MuJoCo renders depth and a body ID per pixel. On a
+rigid body, the pose gives a pixel's point at any other time. On cloth and jelly, the point keeps its barycentric
+coordinates in the triangle that the pixel's ray hits.
 """
 
 import ctypes.util
@@ -25,11 +25,11 @@ TEXELS = 256
 FAR_M = 40.0
 CAMERAS = ("lateral", "orbit", "dolly", "handheld", "static")
 _PREFIX = "mujoco://"
-_NO_SCREEN = "mujoco: cannot draw without a screen ({}): apt install libosmesa6, or libegl1"
+_NO_SCREEN = "mujoco: cannot render without a display ({}): apt install libosmesa6, or libegl1"
 _CACHED_FRAMES = 3
 """Rendered labels are kept for this many frames, because flow between neighbors needs them again."""
 _ON_FACE, _NEAR_FACE = 1e-4, 0.3
-"""How far outside a triangle, as a share of it, a pixel's ray may pass: for rounding, and for pixels that drivers draw at edges."""
+"""Barycentric tolerances for a ray that misses a triangle: for rounding, and for edge pixels that the OpenGL driver draws."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -37,43 +37,44 @@ class _Surfaces:
     """The surfaces that the pixels of one frame show."""
 
     z: Float32[np.ndarray, "H W"]
-    """0 where it is far away."""
+    """Depth; 0 for the far background."""
     geoms: Int64[np.ndarray, "H W"]
-    """Number of the rigid shape; -1: none."""
+    """Index of the rigid shape, or -1."""
     soft: Int64[np.ndarray, "H W"]
-    """Number of the deforming thing; -1: none."""
+    """Index of the deformable object, or -1."""
     faces: Int64[np.ndarray, "H W"]
-    """Number of the triangle, among those of all deforming things; -1: none."""
+    """Index of the triangle among those of all deformable objects, or -1."""
     weights: Float32[np.ndarray, "H W 3"]
-    """Weights of the triangle's corners where the pixel's ray hits it."""
+    """Barycentric coordinates of the point where the pixel's ray hits the triangle."""
 
 
 class Mujoco(Choice):
-    """Simulated scenes with exact labels."""
+    """Generates simulated scenes with exact labels."""
 
     kind: Literal["mujoco"] = "mujoco"
     licence: ClassVar[str] = "CC0-1.0"
     about: ClassVar[About] = About(
         title="MuJoCo",
-        where="pip install mujoco; apt install libosmesa6 where there is no EGL",
-        size="endless: mujoco:100 makes scenes 0 to 99, mujoco:100-199 the next hundred",
+        where="pip install mujoco; without EGL, also apt install libosmesa6",
+        size="unlimited: mujoco:100 generates scenes 0 to 99, mujoco:100-199 the next hundred",
         layout="mujoco:COUNT or mujoco:FIRST-LAST",
-        brings="metric depth, cameras, flow, exact scene flow (of rigid, jointed and deforming things), instances, dynamic pixels",
+        brings="metric depth, cameras, flow, exact scene flow (rigid, articulated and deformable), instances, dynamic masks",
     )
     height: Annotated[int, Option(ge=32)] = 240
-    """Height of the rendered pictures in pixels."""
+    """Height of the rendered frames in pixels."""
     width: Annotated[int, Option(ge=32)] = 368
-    """Width of the rendered pictures in pixels."""
+    """Width of the rendered frames in pixels."""
     frames: Annotated[int, Option(ge=2)] = 150
-    """Length of a scene."""
+    """Number of frames per scene."""
     fps: Annotated[float, Option(gt=0)] = 24.0
-    """Frames a second that are rendered."""
+    """Frame rate of the rendering."""
     supersampling: Annotated[int, Option(ge=1, le=4)] = 2
-    """Each pixel of a picture is the mean of this number squared of samples. Labels are those of the pixel's center."""
+    """Samples per pixel along each axis, for antialiasing. Labels are taken at the pixel center."""
     patterned: bool = False
-    """Bricks, tiles, checks and stripes in place of noise, and hard shadows. They mislead optical flow and motion masks."""
+    """Use repetitive textures (bricks, tiles, checks, stripes) and hard shadows, which mislead optical flow and motion
+    masks."""
     truth: bool = True
-    """False: pictures without labels, to evaluate annotators on."""
+    """Whether to provide ground-truth labels. Without them, the frames can be used to evaluate annotators."""
 
     def scenes(self, root: str) -> Iterator[str]:
         return (f"{_PREFIX}{number:06d}" for number in scene_numbers("mujoco", root))
@@ -83,17 +84,17 @@ class Mujoco(Choice):
 
 
 class MujocoRgb(Mujoco):
-    """The same scenes as pictures without labels: annotate them, and compare with the true labels."""
+    """Generates the same scenes without labels, so that estimated labels can be compared with the ground truth."""
 
     kind: Literal["mujoco_rgb"] = "mujoco_rgb"  # pyright: ignore[reportIncompatibleVariableOverride]
     about: ClassVar[About] = replace(
         Mujoco.about,
-        title="MuJoCo, pictures alone",
+        title="MuJoCo, frames only",
         layout="mujoco_rgb:COUNT or mujoco_rgb:FIRST-LAST",
-        brings="the pictures of mujoco's scenes and no truth: annotators are measured on them (evaluate labels)",
+        brings="the frames of the mujoco scenes without ground truth, for testing annotators (evaluate labels)",
     )
     truth: bool = False
-    """Keep the true labels."""
+    """Whether to provide ground-truth labels."""
 
 
 class _Scene(Scene):
@@ -112,9 +113,9 @@ class _Scene(Scene):
         moves = np.isin(self._model.jnt_type[self._model.dof_jntid], rigid)
         start = np.where(moves, rng.normal(0, 1.5, self._model.nv), 0)
         if not any(self._simulate(start, steps) for steps in STEPS_PER_FRAME):
-            raise ValueError(f"{uri}: its simulation is unstable, expected a steady one; leave this number out")
+            raise ValueError(f"{uri}: its simulation is unstable; exclude this scene number")
         self.first_soft = int(self._model.nbody)
-        """Instances with this number or a higher one deform."""
+        """Instances with this ID or a higher one are deformable."""
         self._renderers: dict[int, Any] = {}
         self._surfaces: dict[int, _Surfaces] = {}
         self.facts = Facts(
@@ -127,7 +128,7 @@ class _Scene(Scene):
         )
 
     def _simulate(self, start: Float64[np.ndarray, " V"], steps: int) -> bool:
-        """Simulates the whole scene with so many steps per frame; False if it becomes unstable."""
+        """Simulates the whole scene with `steps` steps per frame. Returns False if it becomes unstable."""
         mj, model, data = self._mujoco, self._model, self._data
         mj.mj_resetData(model, data)
         model.opt.timestep = 1 / (self._config.fps * steps)
@@ -150,7 +151,7 @@ class _Scene(Scene):
         self._rotations: Float64[np.ndarray, "T G 3 3"] = np.stack(rotations)
         self._corners: Float32[np.ndarray, "T F 3 3"] = np.stack(corners)
         self._owners: Int64[np.ndarray, " F"] = np.repeat(np.arange(model.nflex), drawn.flexfaceused)
-        """Number of the deforming thing that each triangle belongs to."""
+        """Index of the deformable object that each triangle belongs to."""
         return True
 
     def frame(self, number: int) -> Frame:
@@ -168,13 +169,13 @@ class _Scene(Scene):
         )
 
     def _instances(self, surfaces: _Surfaces) -> Int32[np.ndarray, "H W"]:
-        """For rigid shapes, the body that the whole linkage hangs on. Deforming things are numbered after all bodies."""
+        """Returns instance IDs: the root body of a rigid shape's kinematic tree. Deformable objects come after all bodies."""
         roots = self._model.body_rootid[self._model.geom_bodyid[np.maximum(surfaces.geoms, 0)]]
         rigid = np.where(surfaces.geoms >= 0, roots, 0)
         return np.where(surfaces.soft >= 0, self.first_soft + surfaces.soft, rigid).astype(np.int32)
 
     def flow(self, start: int, end: int) -> Field | None:
-        """To where each pixel's point is at the other time, hidden or not."""
+        """Returns the flow to each point's position at `end`, whether or not it is occluded there."""
         if not self._config.truth:
             return None
         z = self._find_surfaces(start).z
@@ -197,12 +198,12 @@ class _Scene(Scene):
         return "things fall, roll, swing and bend in a room"
 
     def _world_points(self, start: int, end: int) -> tuple[Float64[np.ndarray, "H W 3"], Float64[np.ndarray, "H W 3"]]:
-        """The points that the pixels show at `start`, at both times. They move with their rigid shape or with their triangle."""
+        """Returns the points seen at `start`, at both times. They move with their rigid shape or with their triangle."""
         surfaces = self._find_surfaces(start)
         p_start = poses.transform(self._world_from_cam[start], poses.unproject(surfaces.z, self._k))
         g = np.maximum(surfaces.geoms, 0)
-        turn = self._rotations[end] @ self._rotations[start].transpose(0, 2, 1)
-        p_end = self._positions[end][g] + (turn[g] @ (p_start - self._positions[start][g])[..., None])[..., 0]
+        rotation = self._rotations[end] @ self._rotations[start].transpose(0, 2, 1)
+        p_end = self._positions[end][g] + (rotation[g] @ (p_start - self._positions[start][g])[..., None])[..., 0]
         on = surfaces.faces >= 0
         for points, number in ((p_start, start), (p_end, end)):
             corners = self._corners[number][surfaces.faces[on]].astype(np.float64)
@@ -210,7 +211,7 @@ class _Scene(Scene):
         return p_start, p_end
 
     def _pose(self, number: int) -> None:
-        """Puts bodies and camera where they are in this frame."""
+        """Sets the bodies and the camera to their poses in this frame."""
         self._data.qpos[:] = self._states[number]
         pose = self._world_from_cam[number] @ poses.BLENDER_FROM_OPENCV
         quaternion = np.zeros(4)
@@ -233,17 +234,17 @@ class _Scene(Scene):
         z = np.where(((geoms >= 0) | (soft >= 0)) & (z < FAR_M), z, 0).astype(np.float32)
         faces, weights = np.full(z.shape, -1), np.zeros((*z.shape, 3), np.float32)
         cam_from_world = poses.inverse(self._world_from_cam[number])
-        for thing in np.unique(soft[soft >= 0]):
-            triangles = np.flatnonzero(self._owners == thing)
+        for flex in np.unique(soft[soft >= 0]):
+            triangles = np.flatnonzero(self._owners == flex)
             p_cam = poses.transform(cam_from_world, self._corners[number][triangles].astype(np.float64))
-            hit, corners, depth = intersect(p_cam, self._k, soft == thing)
+            hit, corners, depth = intersect(p_cam, self._k, soft == flex)
             on = hit >= 0
             faces[on], weights[on], z[on] = triangles[hit[on]], corners[on], depth[on]
         z[(soft >= 0) & (faces < 0)] = 0
         return _Surfaces(z=z, geoms=geoms, soft=soft, faces=faces, weights=weights)
 
     def render_labels(self) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """Depth, and the number and kind of the object that each pixel shows, as the driver draws them."""
+        """Returns each pixel's depth, object ID and object type, as the OpenGL driver draws them."""
         renderer = self._renderer(1)
         renderer.enable_depth_rendering()
         z = self._render(1).copy()
@@ -275,7 +276,7 @@ class _Scene(Scene):
 
 
 def import_mujoco() -> Any:
-    """The package, set up to render without a screen."""
+    """Imports mujoco, set up for headless rendering."""
     if "MUJOCO_GL" not in os.environ and not os.environ.get("DISPLAY"):
         os.environ["MUJOCO_GL"] = "osmesa" if ctypes.util.find_library("OSMesa") else "egl"
     if importlib.util.find_spec("mujoco") is None:
@@ -294,7 +295,7 @@ def _ignore_warning(warning: str) -> None: ...
 
 
 def _soft_triangles(drawn: Any) -> Float32[np.ndarray, "F 3 3"]:
-    """Corners of all triangles of deforming things, always in the same order."""
+    """Returns the vertices of all triangles of deformable objects, always in the same order."""
     runs = zip(drawn.flexfaceadr, drawn.flexfaceused)
     corners = drawn.flexface.reshape(-1, 3, 3)
     return np.concatenate([np.zeros((0, 3, 3), np.float32), *(corners[first : first + count] for first, count in runs)])
@@ -303,9 +304,9 @@ def _soft_triangles(drawn: Any) -> Float32[np.ndarray, "F 3 3"]:
 def intersect(
     p_cam: Float64[np.ndarray, "F 3 3"], k: Float64[np.ndarray, " 4"], where: Bool[np.ndarray, "H W"]
 ) -> tuple[Int64[np.ndarray, "H W"], Float64[np.ndarray, "H W 3"], Float64[np.ndarray, "H W"]]:
-    """The nearest triangle that each pixel's ray hits (-1: none), the weights of its corners at that point, and z.
+    """Returns the nearest triangle that each pixel's ray hits (or -1), the barycentric coordinates of the hit, and its z.
 
-    With the corners of a triangle as columns of M, a ray r hits its plane at z r = M w, so w = z M⁻¹ r, where the weights sum to 1.
+    With the vertices of a triangle as columns of M, a ray r hits its plane at z r = M w, so w = z M⁻¹ r, where w sums to 1.
     """
     rays = poses.unproject(np.ones(where.shape, np.float32), k)
     uv = p_cam[..., :2] / np.maximum(p_cam[..., 2:], 1e-6) * k[:2] + k[2:]
@@ -334,34 +335,34 @@ def _camera_path(rng: np.random.Generator, frames: int, fps: float) -> Float64[n
     """world_from_cam of every frame, looking at the middle of the room; MuJoCo's z is up."""
     kind = CAMERAS[rng.integers(len(CAMERAS))]
     t = np.arange(frames) / fps - frames / fps / 2
-    turn, away, height = rng.uniform(-np.pi, np.pi), rng.uniform(3.0, 4.2), rng.uniform(0.9, 2.2)
-    pace = rng.choice([-1, 1]) * rng.uniform(0.08, 0.25)
-    angle = turn + (pace * t if kind == "orbit" else 0 * t)
-    radius = away - (abs(pace) * t if kind == "dolly" else 0 * t)
-    side = pace * 1.5 * t if kind == "lateral" else 0 * t
+    azimuth, distance, height = rng.uniform(-np.pi, np.pi), rng.uniform(3.0, 4.2), rng.uniform(0.9, 2.2)
+    speed = rng.choice([-1, 1]) * rng.uniform(0.08, 0.25)
+    angle = azimuth + (speed * t if kind == "orbit" else 0 * t)
+    radius = distance - (abs(speed) * t if kind == "dolly" else 0 * t)
+    side = speed * 1.5 * t if kind == "lateral" else 0 * t
     wobble = _wobble(rng, t) * (0.12 if kind == "handheld" else 0.0)
     out, across = np.stack((np.cos(angle), np.sin(angle)), 1), np.stack((-np.sin(angle), np.cos(angle)), 1)
-    place = (
+    position = (
         np.concatenate((radius[:, None] * out + side[:, None] * across, np.full((frames, 1), height)), axis=1) + wobble
     )
     aim = np.concatenate((side[:, None] * across, np.full((frames, 1), 0.7)), axis=1) + 0.5 * wobble[:, [1, 2, 0]]
-    return np.stack([look_at(p, a) for p, a in zip(place, aim)])
+    return np.stack([look_at(p, a) for p, a in zip(position, aim)])
 
 
 def _wobble(rng: np.random.Generator, t: Float64[np.ndarray, " T"]) -> Float64[np.ndarray, "T 3"]:
-    """Slow sways and small quick ones."""
+    """Returns handheld camera shake: a slow sway plus small, fast oscillations."""
     rates, phases = np.array([0.31, 0.7, 1.9]), rng.uniform(0, 2 * np.pi, (3, 3))
     return np.stack(
         [(np.sin(2 * np.pi * rates * t[:, None] + phase) * (1, 0.5, 0.1)).sum(1) for phase in phases], axis=1
     )
 
 
-def look_at(place: Float64[np.ndarray, " 3"], aim: Float64[np.ndarray, " 3"]) -> Float64[np.ndarray, "4 4"]:
+def look_at(position: Float64[np.ndarray, " 3"], aim: Float64[np.ndarray, " 3"]) -> Float64[np.ndarray, "4 4"]:
     """world_from_cam of a level camera: x right, y down, z ahead."""
-    ahead = (aim - place) / np.linalg.norm(aim - place)
+    ahead = (aim - position) / np.linalg.norm(aim - position)
     right = np.cross(ahead, (0.0, 0.0, 1.0))
     right /= np.linalg.norm(right)
-    return poses.pose(np.stack((right, np.cross(ahead, right), ahead), axis=1), place)
+    return poses.pose(np.stack((right, np.cross(ahead, right), ahead), axis=1), position)
 
 
 def _room(rng: np.random.Generator, k: Float64[np.ndarray, " 4"], config: Mujoco) -> tuple[str, dict[str, bytes]]:
@@ -383,7 +384,7 @@ def _room(rng: np.random.Generator, k: Float64[np.ndarray, " 4"], config: Mujoco
         f'<light pos="{x:.2f} {y:.2f} 4.5" dir="0 0 -1" diffuse="{b} {b} {b}" cutoff="80" castshadow="{str(i == 0).lower()}"/>'
         for i, (b, (x, y)) in enumerate(zip(bright, rng.uniform(-2.5, 2.5, (3, 2))))
     )
-    bodies = "".join(_still(rng, names) for _ in range(rng.integers(2, 5)))
+    bodies = "".join(_static_box(rng, names) for _ in range(rng.integers(2, 5)))
     bodies += "".join(_free(rng, names) for _ in range(rng.integers(5, 11)))
     bodies += "".join(_arm(rng, names) for _ in range(rng.integers(1, 3)))
     bodies += _cloth(rng, names, hangs=bool(rng.random() < 0.6))
@@ -403,11 +404,11 @@ def _texture(rng: np.random.Generator) -> bytes:
     """Colored noise of many sizes, as PNG."""
     import cv2
 
-    picture = np.full((TEXELS, TEXELS, 3), 128.0) + rng.uniform(-60, 60, 3)
+    image = np.full((TEXELS, TEXELS, 3), 128.0) + rng.uniform(-60, 60, 3)
     for cells in (4, 8, 16, 32, 64):
         coarse = rng.normal(0, 1, (cells, cells, 1)) * 0.8 + rng.normal(0, 1, (cells, cells, 3)) * 0.5
-        picture += 42 / cells**0.35 * cv2.resize(coarse, (TEXELS, TEXELS), interpolation=cv2.INTER_CUBIC)
-    return png(picture)
+        image += 42 / cells**0.35 * cv2.resize(coarse, (TEXELS, TEXELS), interpolation=cv2.INTER_CUBIC)
+    return png(image)
 
 
 def _pattern(rng: np.random.Generator) -> bytes:
@@ -428,10 +429,10 @@ def _pattern(rng: np.random.Generator) -> bytes:
     return png(np.where(line[..., None], *colors) + grain[..., None])
 
 
-def png(picture: np.ndarray) -> bytes:
+def png(image: np.ndarray) -> bytes:
     import cv2
 
-    done, data = cv2.imencode(".png", np.clip(picture, 0, 255).astype(np.uint8))
+    done, data = cv2.imencode(".png", np.clip(image, 0, 255).astype(np.uint8))
     assert done
     return data.tobytes()
 
@@ -443,31 +444,31 @@ def _shape(rng: np.random.Generator, low: float, high: float) -> str:
     return f'type="{kind}" size="{size.get(kind, f"{a:.3f} {b:.3f} {c:.3f}")}"'
 
 
-def _place(rng: np.random.Generator, radius: float) -> tuple[float, float]:
+def _floor_position(rng: np.random.Generator, radius: float) -> tuple[float, float]:
     angle, away = rng.uniform(-np.pi, np.pi), radius * rng.uniform(0.1, 1) ** 0.5
     return away * np.cos(angle), away * np.sin(angle)
 
 
-def _still(rng: np.random.Generator, names: list[str]) -> str:
-    (x, y), (a, b, c) = _place(rng, 1.9), rng.uniform(0.15, 0.45, 3)
+def _static_box(rng: np.random.Generator, names: list[str]) -> str:
+    (x, y), (a, b, c) = _floor_position(rng, 1.9), rng.uniform(0.15, 0.45, 3)
     yaw = rng.uniform(0, 360)
-    size, place = f"{a:.3f} {b:.3f} {c:.3f}", f"{x:.3f} {y:.3f} {c:.3f}"
-    return f'<geom type="box" size="{size}" pos="{place}" euler="0 0 {yaw:.1f}" material="{rng.choice(names)}"/>'
+    size, position = f"{a:.3f} {b:.3f} {c:.3f}", f"{x:.3f} {y:.3f} {c:.3f}"
+    return f'<geom type="box" size="{size}" pos="{position}" euler="0 0 {yaw:.1f}" material="{rng.choice(names)}"/>'
 
 
 def _free(rng: np.random.Generator, names: list[str]) -> str:
     """A body that falls, rolls and bumps."""
-    (x, y), z = _place(rng, 1.5), rng.uniform(0.6, 2.4)
-    turn = " ".join(f"{angle:.1f}" for angle in rng.uniform(0, 360, 3))
+    (x, y), z = _floor_position(rng, 1.5), rng.uniform(0.6, 2.4)
+    euler = " ".join(f"{angle:.1f}" for angle in rng.uniform(0, 360, 3))
     return (
-        f'<body pos="{x:.3f} {y:.3f} {z:.3f}" euler="{turn}"><freejoint/>'
+        f'<body pos="{x:.3f} {y:.3f} {z:.3f}" euler="{euler}"><freejoint/>'
         f'<geom {_shape(rng, 0.14, 0.36)} material="{rng.choice(names)}" solref="-2000 -12" friction=".6 .02 .002"/></body>'
     )
 
 
 def _arm(rng: np.random.Generator, names: list[str]) -> str:
     """Two or three links that swing from above."""
-    (x, y), text, ends, before = _place(rng, 1.3), "", "", 0.0
+    (x, y), text, ends, before = _floor_position(rng, 1.3), "", "", 0.0
     for link in range(rng.integers(2, 4)):
         length, thick = rng.uniform(0.3, 0.5), rng.uniform(0.07, 0.12)
         where = f"{x:.3f} {y:.3f} {rng.uniform(1.7, 2.3):.3f}" if link == 0 else f"0 0 {-before:.3f}"
@@ -481,8 +482,8 @@ def _arm(rng: np.random.Generator, names: list[str]) -> str:
 
 
 def _cloth(rng: np.random.Generator, names: list[str], *, hangs: bool) -> str:
-    """A flag that hangs by one edge and swings, or a cloth that falls over the things below."""
-    count, (x, y) = int(rng.integers(10, 14)), _place(rng, 1.0)
+    """Returns a flag that hangs by one edge and swings, or a cloth that falls onto the objects below."""
+    count, (x, y) = int(rng.integers(10, 14)), _floor_position(rng, 1.0)
     spacing = rng.uniform(0.08, 0.11)
     z = rng.uniform(1.7, 2.2) if hangs else rng.uniform(1.1, 1.8)
     tilt = (rng.uniform(15, 80), 0.0) if hangs else tuple(rng.uniform(-25, 25, 2))
@@ -497,12 +498,12 @@ def _cloth(rng: np.random.Generator, names: list[str], *, hangs: bool) -> str:
 
 def _jelly(rng: np.random.Generator, names: list[str], number: int) -> str:
     """A soft block or ball that falls, squashes and wobbles."""
-    (x, y), side = _place(rng, 1.5), rng.uniform(0.1, 0.16)
-    turn = " ".join(f"{angle:.1f}" for angle in rng.uniform(0, 360, 3))
+    (x, y), side = _floor_position(rng, 1.5), rng.uniform(0.1, 0.16)
+    euler = " ".join(f"{angle:.1f}" for angle in rng.uniform(0, 360, 3))
     kind = rng.choice(["grid", "ellipsoid"])
     return (
         f'<flexcomp name="jelly{number}" type="{kind}" dim="3" dof="trilinear" count="5 5 5" '
         f'spacing="{side:.3f} {side:.3f} {side * rng.uniform(0.8, 1.3):.3f}" pos="{x:.3f} {y:.3f} {rng.uniform(0.9, 2.0):.3f}" '
-        f'euler="{turn}" radius=".005" mass="1.5" material="{rng.choice(names)}">'
+        f'euler="{euler}" radius=".005" mass="1.5" material="{rng.choice(names)}">'
         f'<elasticity young="{rng.uniform(1.5e3, 5e3):.0f}" poisson=".3" damping=".02"/><contact selfcollide="none"/></flexcomp>'
     )

@@ -16,7 +16,7 @@ TAG = 202021.25
 
 
 class Sintel(Choice):
-    """Each sequence of the training half."""
+    """Reads MPI Sintel; each sequence of the training split is a scene."""
 
     kind: Literal["sintel"] = "sintel"
     licence: ClassVar[str] = "MPI Sintel (research benchmark)"
@@ -25,21 +25,21 @@ class Sintel(Choice):
         where="http://sintel.is.tue.mpg.de",
         size="23 sequences at 1024 x 436",
         layout="training/{final,clean,depth,camdata_left,flow,occlusions,invalid}/alley_1/frame_0001.{png,dpt,cam,flo}",
-        brings="metric depth, cameras, forward flow, dynamic pixels and scene flow that follow from them",
+        brings="metric depth, cameras, forward flow, and the dynamic masks and scene flow derived from them",
     )
     fps: Annotated[float, Option(gt=0)] = 24.0
-    """Frames a second of the film."""
+    """Frame rate of the film."""
     rendering: Literal["final", "clean"] = "final"
-    """With or without blur, fog and grain. If this one is missing, the other is taken."""
+    """The render pass: final has blur, fog and grain, clean does not. If the chosen pass is missing, the other is used."""
     integer_centers: bool = True
-    """Whether the principal point is measured from the center of the first pixel; not documented."""
+    """Whether the principal point is measured from the center of the first pixel. The dataset does not document this."""
     max_range_m: Annotated[float, Option(gt=0)] = 1000.0
-    """Depth beyond this is not valid."""
+    """Depth beyond this distance in meters is marked invalid."""
 
     def scenes(self, root: str) -> Iterator[str]:
-        for half in reading.scenes_below(root, lambda names: "camdata_left/" in names):
-            names = reading.folder(files.join(half, "camdata_left"))
-            yield from (files.join(half, name[:-1]) for name in names if name.endswith("/"))
+        for split in reading.scenes_below(root, lambda names: "camdata_left/" in names):
+            names = reading.folder(files.join(split, "camdata_left"))
+            yield from (files.join(split, name[:-1]) for name in names if name.endswith("/"))
 
     def open(self, uri: str) -> Scene:
         return _Scene(uri, self)
@@ -47,15 +47,15 @@ class Sintel(Choice):
 
 class _Scene(Scene):
     def __init__(self, uri: str, config: Sintel) -> None:
-        half, _, name = uri.rpartition("/")
+        split, _, name = uri.rpartition("/")
         kinds = ("final", "clean", "depth", "camdata_left", "flow", "occlusions", "invalid")
-        self._files = {kind: reading.frame_files(files.join(half, kind, name)) for kind in kinds}
-        self._pictures = self._files[config.rendering] or self._files["clean"] or self._files["final"]
+        self._files = {kind: reading.frame_files(files.join(split, kind, name)) for kind in kinds}
+        self._images = self._files[config.rendering] or self._files["clean"] or self._files["final"]
         self._config = config
         numbers = reading.common_frames(
-            uri, "picture, depth and camera", self._pictures, self._files["depth"], self._files["camdata_left"]
+            uri, "an image, depth and a camera", self._images, self._files["depth"], self._files["camdata_left"]
         )
-        self.facts = reading.facts(uri, config, self._pictures, numbers)
+        self.facts = reading.facts(uri, config, self._images, numbers)
 
     def frame(self, number: int) -> Frame:
         z = _read_floats(self._files["depth"][number], 1)[..., 0]
@@ -63,14 +63,14 @@ class _Scene(Scene):
         if self._config.integer_centers:
             intrinsics += (0, 0, 0.5, 0.5)
         return Frame(
-            rgb=reading.picture(self._pictures[number]),
+            rgb=reading.picture(self._images[number]),
             z=np.where(np.isfinite(z) & (z > 0) & (z < self._config.max_range_m), z, 0).astype(np.float32),
             world_from_cam=poses.inverse(cam_from_world),
             intrinsics=intrinsics,
         )
 
     def flow(self, start: int, end: int) -> Field | None:
-        """`occlusions` are white where the point is hidden in the next frame, `invalid` where flow is not known."""
+        """`occlusions` is white where the point is occluded in the next frame, and `invalid` where flow is unknown."""
         if end != start + 1 or start not in self._files["flow"]:
             return None
         values = _read_floats(self._files["flow"][start], 2)
@@ -82,9 +82,9 @@ class _Scene(Scene):
 
 
 def _read_floats(uri: str, channels: int) -> np.ndarray:
-    """H W C of a file that holds a tag, width and height, then float32 numbers."""
+    """Reads an H W C array from a file that holds a tag, width and height, then float32 values."""
     data = files.read_bytes(uri)
-    with reading.expect(uri, f"the tag {TAG} and {channels} floats a pixel"):
+    with reading.expect(uri, f"the tag {TAG} and {channels} floats per pixel"):
         tag, width, height = struct.unpack_from("<fii", data)
         if tag != TAG or len(data) != 12 + 4 * channels * width * height:
             raise ValueError(f"tag {tag}, {width} x {height} pixels in {len(data)} bytes")

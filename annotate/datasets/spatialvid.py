@@ -21,7 +21,7 @@ from shared.clip import AnnotatedClip, Cameras, Depth, Motion
 from shared.video import Video
 
 NEAREST, FARTHEST = 1e-3, 1e2
-"""The data set clips depth to this range, so depth at its ends is not known."""
+"""The dataset clamps depth to this range, so depth at either end is unknown."""
 _CAPTIONS = ("scenesummary", "scenedescription", "caption", "videocaption", "summary")
 _SCORES = {
     "motionscore": "motion",
@@ -37,7 +37,7 @@ _SCORES = {
 
 
 class SpatialVID(Choice):
-    """Each video is cut and screened like any other."""
+    """Reads SpatialVID; each video is cut and screened like any other."""
 
     kind: Literal["spatialvid"] = "spatialvid"
     licence: ClassVar[str] = "CC-BY-NC-SA-4.0"
@@ -47,7 +47,7 @@ class SpatialVID(Choice):
         size="2.7 million clips, 7,089 hours",
         layout="videos/group_0001/UUID.mp4, annotations/group_0001/UUID/{poses.npy,intrinsics.npy,indexes.txt,dyn_masks.npz,"
         "caption.json}, depths/group_0001/UUID.zip, data/train/*_metadata.csv",
-        brings="captions, scores, estimated cameras; depth and dynamic pixels at 5 frames/s",
+        brings="captions, scores, estimated cameras; depth and dynamic masks at 5 frames/s",
     )
 
     def scenes(self, root: str) -> Iterator[str]:
@@ -67,11 +67,11 @@ class SpatialVID(Choice):
         fit = Fit(height=video.height, width=video.width, to_height=clip.shape[1], to_width=clip.shape[2])
         cameras = _AnnotatedFrames.read(paths)
         clip = _with_cameras(clip, cameras, fit, video, self.kind)
-        places = cameras.find(clip.frames)
-        if places is None or clip.cameras is None:
+        indices = cameras.find(clip.frames)
+        if indices is None or clip.cameras is None:
             return clip
-        clip = _with_depth(clip, paths, places, fit, len(cameras.frames), self.kind)
-        return _with_masks(clip, paths, places, fit, self.kind)
+        clip = _with_depth(clip, paths, indices, fit, len(cameras.frames), self.kind)
+        return _with_masks(clip, paths, indices, fit, self.kind)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -119,15 +119,15 @@ class _AnnotatedFrames:
             raise ValueError(f"{folder}/poses.npy: a quaternion is not of unit length")
         frames = indexes[:, 1].astype(np.int64)
         if (np.diff(frames) <= 0).any():
-            raise ValueError(f"{folder}/indexes.txt: frame numbers do not rise")
+            raise ValueError(f"{folder}/indexes.txt: frame numbers are not increasing")
         cam_from_world = poses.pose(poses.rotation(rows[:, [6, 3, 4, 5]]), rows[:, :3])
         return cls(frames=frames, world_from_cam=poses.inverse(cam_from_world), intrinsics=intrinsics)
 
     def find(self, frames: Int64[np.ndarray, " T"]) -> Int64[np.ndarray, " T"] | None:
-        """Places of these frames among the annotated ones; None if one of them is not annotated."""
-        places = np.searchsorted(self.frames, frames)
-        inside = places < len(self.frames)
-        return places if inside.all() and (self.frames[places] == frames).all() else None
+        """Returns the indices of these frames among the annotated ones; None if one of them is not annotated."""
+        indices = np.searchsorted(self.frames, frames)
+        inside = indices < len(self.frames)
+        return indices if inside.all() and (self.frames[indices] == frames).all() else None
 
 
 def _with_cameras(clip: AnnotatedClip, cameras: _AnnotatedFrames, fit: Fit, video: Video, source: str) -> AnnotatedClip:
@@ -146,7 +146,7 @@ def _with_cameras(clip: AnnotatedClip, cameras: _AnnotatedFrames, fit: Fit, vide
 def interpolate(
     known: Int64[np.ndarray, " N"], world_from_cam: Float64[np.ndarray, "N 4 4"], wanted: Int64[np.ndarray, " T"]
 ) -> Float64[np.ndarray, "T 4 4"]:
-    """Poses at the wanted frames: positions linearly, rotations evenly about one axis, between the nearest known frames."""
+    """Interpolates poses between the nearest known frames: positions linearly, rotations by slerp."""
     after = np.clip(np.searchsorted(known, wanted), 1, max(len(known) - 1, 1))
     if len(known) == 1:
         return np.repeat(world_from_cam, len(wanted), axis=0)
@@ -157,13 +157,13 @@ def interpolate(
     import cv2
 
     for i in range(len(wanted)):
-        turn = cv2.Rodrigues(np.ascontiguousarray(a[i, :3, :3].T @ b[i, :3, :3]))[0]
-        out[i, :3, :3] = a[i, :3, :3] @ cv2.Rodrigues(turn * weight[i])[0]
+        rotation_vector = cv2.Rodrigues(np.ascontiguousarray(a[i, :3, :3].T @ b[i, :3, :3]))[0]
+        out[i, :3, :3] = a[i, :3, :3] @ cv2.Rodrigues(rotation_vector * weight[i])[0]
     return out
 
 
 def _with_depth(
-    clip: AnnotatedClip, paths: _Paths, places: Int64[np.ndarray, " T"], fit: Fit, num_annotated: int, source: str
+    clip: AnnotatedClip, paths: _Paths, indices: Int64[np.ndarray, " T"], fit: Fit, num_annotated: int, source: str
 ) -> AnnotatedClip:
     if not files.exists(paths.depth):
         return clip
@@ -175,7 +175,7 @@ def _with_depth(
         names = sorted(name for name in archive.namelist() if name.endswith(".exr"))
         if len(names) != num_annotated:
             raise ValueError(f"{paths.depth}: holds {len(names)} depth maps, expected {num_annotated}")
-        maps = [_read_depth(archive, names[place]) for place in places]
+        maps = [_read_depth(archive, names[index]) for index in indices]
     size = next((z.shape for z in maps if z is not None), None)
     if size is None:
         return clip
@@ -186,7 +186,7 @@ def _with_depth(
 
 
 def _read_depth(archive: zipfile.ZipFile, name: str) -> Float32[np.ndarray, "H W"] | None:
-    """None if the file cannot be read; the other frames keep their depth."""
+    """Returns None if the file cannot be read; the other frames keep their depth."""
     try:
         channels = exr.read(archive.read(name))
         inverse = (channels["Z"] if len(channels) != 1 else next(iter(channels.values()))).astype(np.float32)
@@ -198,12 +198,12 @@ def _read_depth(archive: zipfile.ZipFile, name: str) -> Float32[np.ndarray, "H W
 
 
 def _with_masks(
-    clip: AnnotatedClip, paths: _Paths, places: Int64[np.ndarray, " T"], fit: Fit, source: str
+    clip: AnnotatedClip, paths: _Paths, indices: Int64[np.ndarray, " T"], fit: Fit, source: str
 ) -> AnnotatedClip:
     uri = files.join(paths.annotations, "dyn_masks.npz")
     if not files.exists(uri):
         return clip
-    masks = _read_masks(uri, places)
+    masks = _read_masks(uri, indices)
     fit = replace(fit, layer=masks[0].shape)
     pairs = (clip.shape[0] - 1, *clip.shape[1:])
     motion = Motion(
@@ -215,18 +215,18 @@ def _with_masks(
     return clip.with_(motion=motion)
 
 
-def _read_masks(uri: str, places: Int64[np.ndarray, " T"]) -> list[Bool[np.ndarray, "H W"]]:
-    """They are stored as sparse matrices."""
+def _read_masks(uri: str, indices: Int64[np.ndarray, " T"]) -> list[Bool[np.ndarray, "H W"]]:
+    """Reads dynamic masks, which are stored as sparse matrices."""
     from scipy.sparse import csr_array
 
     with reading.expect(uri, "sparse masks"), np.load(io.BytesIO(files.read_bytes(uri)), allow_pickle=False) as arrays:
         size = tuple(int(n) for n in arrays["shape"][-2:])
-        rows = (tuple(arrays[f"f_{place}_{part}"] for part in ("data", "indices", "indptr")) for place in places)
+        rows = (tuple(arrays[f"f_{index}_{part}"] for part in ("data", "indices", "indptr")) for index in indices)
         return [csr_array(row, shape=size).toarray() != 0 for row in rows]
 
 
 def _select_caption(entry: Any) -> str:
-    """The first of `_CAPTIONS` that there is, else the longest text."""
+    """Returns the first of `_CAPTIONS` that the entry has, or else its longest text."""
     if isinstance(entry, str):
         return entry
     texts = {tables.column_name(name): text for name, text in entry.items() if isinstance(text, str)}

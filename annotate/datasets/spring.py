@@ -1,8 +1,8 @@
-"""Spring: a film in stereo, with disparity at two times, flow both ways and cameras, from which exact scene flow follows.
+"""Spring: a stereo film with disparity at two times, forward and backward flow, and cameras, which give exact scene flow.
 
-Disparity and flow are HDF5 files at twice the pictures' size, in pixels of the pictures: each pixel has four values, a quarter of
-a pixel off its center. If the four show one surface, their mean is the value at the center; otherwise the first is taken, as in
-the data set's own evaluation.
+Disparity and flow are HDF5 files at twice the image resolution, in image pixels: each pixel has four values, a quarter of a
+pixel off its center. If the four show one surface, their mean is the value at the center; otherwise the first is used, as
+in the dataset's own evaluation.
 """
 
 import io
@@ -23,7 +23,7 @@ ONE_SURFACE = 1.05
 
 
 class Spring(Choice):
-    """The left camera of each scene of the training half."""
+    """Reads Spring; the left camera of each training scene is used."""
 
     kind: Literal["spring"] = "spring"
     licence: ClassVar[str] = "CC-BY-4.0"
@@ -33,15 +33,15 @@ class Spring(Choice):
         size="37 training scenes at 1920 x 1080",
         layout="train/0001/{frame_left,disp1_left,disp2_FW_left,flow_FW_left,flow_BW_left}/KIND_0001.{png,dsp5,flo5}, "
         "train/0001/cam_data/{intrinsics,extrinsics}.txt",
-        brings="metric depth, cameras, flow, scene flow, dynamic pixels",
+        brings="metric depth, cameras, flow, scene flow, dynamic masks",
     )
     fps: Annotated[float, Option(gt=0)] | None = None
-    """Not documented; None takes every frame, at the recipe's rate."""
+    """Frame rate to assume; the dataset does not document it. If unset, every frame is used at the recipe's frame rate."""
     max_range_m: Annotated[float, Option(gt=0)] = 1000.0
-    """Depth beyond this is not valid."""
+    """Depth beyond this distance in meters is marked invalid."""
     disparity_step_px: Annotated[float, Option(ge=0)] = 0.0
-    """Error of disparity in addition to the rounding of its stored numbers. Points stand still if they move by less than three
-    times the error of depth that follows from both."""
+    """Disparity error in pixels, in addition to the rounding of the stored values. A point is static if it moves by less
+    than three times the resulting depth error."""
 
     def scenes(self, root: str) -> Iterator[str]:
         return reading.scenes_below(root, lambda names: "frame_left/" in names and "cam_data/" in names)
@@ -56,20 +56,20 @@ class _Scene(Scene):
             return reading.frame_files(files.join(uri, f"{kind}_left"))
 
         self._config = config
-        self._pictures, self._disparities = frames("frame"), frames("disp1")
-        # by the step between the two frames
+        self._images, self._disparities = frames("frame"), frames("disp1")
+        # keyed by the step between the two frames
         self._flows = {1: frames("flow_FW"), -1: frames("flow_BW")}
         self._next_disparities = {1: frames("disp2_FW"), -1: frames("disp2_BW")}
         self._last_flow: dict[str, Field] = {}
         self._last_smooth: dict[int, Bool[np.ndarray, "H W"]] = {}
-        parts = "picture and disparity (disp1_left), which the test half does not bring"
-        numbers = reading.common_frames(uri, parts, self._pictures, self._disparities)
-        self.facts = reading.facts(uri, config, self._pictures, numbers)
+        parts = "both an image and disparity (disp1_left); the test split has no disparity"
+        numbers = reading.common_frames(uri, parts, self._images, self._disparities)
+        self.facts = reading.facts(uri, config, self._images, numbers)
         intrinsics, extrinsics = (files.join(uri, f"cam_data/{name}.txt") for name in ("intrinsics", "extrinsics"))
         self._k, rows = tables.numbers(intrinsics), tables.numbers(extrinsics)
         if self._k.shape[1:] != (4,) or rows.shape[1:] != (16,) or len(self._k) != len(rows):
             raise ValueError(
-                f"{uri}/cam_data: {self._k.shape} intrinsics and {rows.shape} extrinsics, expected 4 and 16 a row"
+                f"{uri}/cam_data: {self._k.shape} intrinsics and {rows.shape} extrinsics, expected 4 and 16 per row"
             )
         self._world_from_cam = poses.inverse(poses.checked(extrinsics, rows.reshape(-1, 4, 4)))
         if numbers[-1] > len(rows):
@@ -79,7 +79,7 @@ class _Scene(Scene):
         """Frames count from 1, rows of cameras from 0."""
         disparity, _ = self._read(self._disparities[number], "disparity", number)
         return Frame(
-            rgb=reading.picture(self._pictures[number]),
+            rgb=reading.picture(self._images[number]),
             z=self._z(disparity, self._k[number - 1, 0]),
             world_from_cam=self._world_from_cam[number - 1],
             intrinsics=self._k[number - 1],
@@ -100,7 +100,7 @@ class _Scene(Scene):
         return self._last_flow[uri]
 
     def _read(self, uri: str, key: str, number: int) -> tuple[np.ndarray, float]:
-        """An array of frame `number` at the pictures' size as float32, and the largest relative error of its stored numbers."""
+        """Reads an array of frame `number` as float32 at the image resolution. Also returns its relative rounding error."""
         height, width = self.facts.height, self.facts.width
         stored = read_hdf5(uri, key)
         rounding = float(np.finfo(stored.dtype).eps) / 2 if np.issubdtype(stored.dtype, np.floating) else 0.0
@@ -108,7 +108,7 @@ class _Scene(Scene):
             return stored.astype(np.float32), rounding
         if stored.shape[:2] != (2 * height, 2 * width):
             found = f"{stored.shape[1]} x {stored.shape[0]}"
-            raise ValueError(f"{uri}: {key} of {found}, expected that of its picture, {width} x {height}, or twice it")
+            raise ValueError(f"{uri}: {key} of {found}, expected the image size, {width} x {height}, or twice that")
         mean = 0.25 * sum(part.astype(np.float32) for part in _four_values(stored))
         first = stored[::2, ::2].astype(np.float32)
         smooth = self._one_surface(number, stored if uri == self._disparities[number] else None)
@@ -116,7 +116,7 @@ class _Scene(Scene):
         return np.where(smooth, mean, first), rounding
 
     def _one_surface(self, number: int, disparity: np.ndarray | None) -> Bool[np.ndarray, "H W"]:
-        """Pixels of a frame whose four disparities are similar. The last frame's answer is kept."""
+        """Marks the pixels whose four disparities are similar. The result for the most recent frame is cached."""
         if number not in self._last_smooth:
             if disparity is None:
                 disparity = read_hdf5(self._disparities[number], "disparity")
@@ -126,7 +126,7 @@ class _Scene(Scene):
         return self._last_smooth[number]
 
     def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:
-        """A pixel's point at `end` follows from where its flow leads and from the disparity it has there."""
+        """A pixel's point at `end` follows from its flow target and from its disparity at that time."""
         uri, flow = self._next_disparities.get(end - start, {}).get(start), self.flow(start, end)
         if uri is None or flow is None:
             return None
@@ -155,5 +155,5 @@ def read_hdf5(uri: str, key: str) -> np.ndarray:
 
 
 def _four_values(stored: np.ndarray) -> list[np.ndarray]:
-    """The values of every pixel, of an array at twice the size."""
+    """Returns the four samples of every pixel from an array at twice the resolution."""
     return [stored[down::2, right::2] for down in (0, 1) for right in (0, 1)]

@@ -1,4 +1,4 @@
-"""TartanAir, first edition: flights through static scenes. Poses are those of a body with x forward, y right, z down."""
+"""TartanAir, first version: flights through static scenes. Poses are those of a body with x forward, y right, z down."""
 
 import re
 from abc import abstractmethod
@@ -18,7 +18,7 @@ CAM_FROM_BODY = np.array([[0.0, 1, 0, 0], [0, 0, 1, 0], [1, 0, 0, 0], [0, 0, 0, 
 
 
 class TartanAir(Choice):
-    """Each trajectory is a scene."""
+    """Reads TartanAir; each trajectory is a scene."""
 
     kind: Literal["tartanair"] = "tartanair"
     licence: ClassVar[str] = "CC-BY-4.0"
@@ -28,10 +28,10 @@ class TartanAir(Choice):
         size="flights through many environments at 640 x 480",
         layout="ENV/{Easy,Hard}/P000/: image_left/000000_left.png, depth_left/000000_left_depth.npy, pose_left.txt, "
         "flow/000000_000001_{flow,mask}.npy",
-        brings="metric depth, cameras, flow; nothing moves",
+        brings="metric depth, cameras, flow; static scenes",
     )
     fps: Annotated[float, Option(gt=0)] | None = None
-    """Not documented; None takes every frame, at the recipe's rate."""
+    """Frame rate to assume; the dataset does not document it. If unset, every frame is used at the recipe's frame rate."""
     exclude: tuple[Exclusion, ...] = (Exclusion(scenes=("amusement",), why="the depth of its sky is corrupt"),)
 
     def scenes(self, root: str) -> Iterator[str]:
@@ -41,7 +41,7 @@ class TartanAir(Choice):
         return _Scene(
             uri,
             self,
-            pictures=reading.frame_files(files.join(uri, "image_left"), r"(\d+)_left\.(png|jpg)"),
+            images=reading.frame_files(files.join(uri, "image_left"), r"(\d+)_left\.(png|jpg)"),
             depths=reading.frame_files(files.join(uri, "depth_left"), r"(\d+)_left_depth\.npy"),
             flows=files.join(uri, "flow"),
             trajectory=files.join(uri, "pose_left.txt"),
@@ -49,28 +49,28 @@ class TartanAir(Choice):
 
 
 class Flight(Scene):
-    """A scene of either edition. `flows` is a folder, `trajectory` a file of poses."""
+    """A scene of either TartanAir version. `flows` is a folder, `trajectory` a file of poses."""
 
     def __init__(
-        self, uri: str, config: Any, *, pictures: dict[int, str], depths: dict[int, str], flows: str, trajectory: str
+        self, uri: str, config: Any, *, images: dict[int, str], depths: dict[int, str], flows: str, trajectory: str
     ) -> None:
-        self._pictures, self._depths = pictures, depths
+        self._images, self._depths = images, depths
         self._flows = _flow_files(flows)
         self._world_from_cam = _read_trajectory(trajectory)
-        frames = (pictures, depths, range(len(self._world_from_cam)))
-        numbers = reading.common_frames(uri, "picture, depth and pose", *frames)
-        self.facts = reading.facts(uri, config, pictures, numbers, static=True)
+        frames = (images, depths, range(len(self._world_from_cam)))
+        numbers = reading.common_frames(uri, "an image, depth and a pose", *frames)
+        self.facts = reading.facts(uri, config, images, numbers, static=True)
 
     @abstractmethod
     def read_depth(self, uri: str) -> Float32[np.ndarray, "H W"]: ...
 
     def frame(self, number: int) -> Frame:
-        """Pictures of both editions are 90 degrees wide."""
+        """Both versions have a horizontal field of view of 90 degrees."""
         z = self.read_depth(self._depths[number])
         sky = ~(z < SKY_M)
         height, width = self.facts.height, self.facts.width
         return Frame(
-            rgb=reading.picture(self._pictures[number]),
+            rgb=reading.picture(self._images[number]),
             z=np.where(sky | ~(z > 0), 0, z).astype(np.float32),
             sky=sky,
             world_from_cam=self._world_from_cam[number],
@@ -83,7 +83,7 @@ class _Scene(Flight):
         return reading.array(uri).astype(np.float32)
 
     def flow(self, start: int, end: int) -> Field | None:
-        """The mask marks pixels that move after all, and those that are hidden in the next frame."""
+        """The dataset's mask marks the few pixels that do move, and those that are occluded in the next frame."""
         uris = self._flows.get((start, end), {})
         if "flow.npy" not in uris:
             return None
@@ -94,13 +94,13 @@ class _Scene(Flight):
         return Field.masked(values, valid)
 
     def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:
-        """0, and not valid where the mask of flow is set."""
+        """Scene flow is 0, and invalid where the flow mask is set."""
         field = self.flow(start, end)
         return None if field is None else Field(values=np.zeros((*field.valid.shape, 3), np.float32), valid=field.valid)
 
 
 def _flow_files(folder: str) -> dict[tuple[int, int], dict[str, str]]:
-    """Uris by their two frames and the end of their names: `000003_000004_flow.npy` is `flow.npy` of (3, 4)."""
+    """Indexes flow files by frame pair and suffix: `000003_000004_flow.npy` is `flow.npy` of (3, 4)."""
     uris: dict[tuple[int, int], dict[str, str]] = {}
     for name in reading.folder(folder):
         if match := re.match(r"^(\d+)_(\d+)_(\w+\.\w+)$", name):
@@ -112,7 +112,7 @@ def _read_trajectory(uri: str) -> Float64[np.ndarray, "N 4 4"]:
     """world_from_cam, from lines tx ty tz qx qy qz qw of world_from_body."""
     rows = tables.numbers(uri)
     if rows.shape[1] != 7:
-        raise ValueError(f"{uri}: rows of shape {rows.shape}, expected 7 numbers a line")
+        raise ValueError(f"{uri}: rows of shape {rows.shape}, expected 7 numbers per line")
     if np.abs(np.linalg.norm(rows[:, 3:], axis=1) - 1).max(initial=0) > 0.01:
         raise ValueError(f"{uri}: a quaternion is not of unit length")
     world_from_body = poses.pose(poses.rotation(rows[:, [6, 3, 4, 5]]), rows[:, :3])

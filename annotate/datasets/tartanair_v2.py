@@ -1,4 +1,4 @@
-"""TartanAir-V2: like TartanAir, with square pictures. Depth is a float32 in the four bytes of a PNG's pixel."""
+"""TartanAir-V2: like TartanAir, with square images. Depth is a float32 stored in the four bytes of a PNG pixel."""
 
 import io
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ FLOW_ZERO, FLOW_STEPS_PER_PX = 32768, 64
 
 
 class TartanAirV2(Choice):
-    """The left front camera of each trajectory."""
+    """Reads TartanAir-V2; the left front camera of each trajectory is a scene."""
 
     kind: Literal["tartanair_v2"] = "tartanair_v2"
     licence: ClassVar[str] = "CC-BY-4.0"
@@ -26,10 +26,10 @@ class TartanAirV2(Choice):
         size="flights through many environments at 640 x 640",
         layout="ENV/Data_{easy,hard}/P000/: image_lcam_front/000000_lcam_front.png, "
         "depth_lcam_front/000000_lcam_front_depth.png, pose_lcam_front.txt, flow_lcam_front/000000_000001_flow.{png,npz}",
-        brings="metric depth, cameras, flow; nothing moves",
+        brings="metric depth, cameras, flow; static scenes",
     )
     fps: Annotated[float, Option(gt=0)] | None = None
-    """Not documented; None takes every frame, at the recipe's rate."""
+    """Frame rate to assume; the dataset does not document it. If unset, every frame is used at the recipe's frame rate."""
 
     def scenes(self, root: str) -> Iterator[str]:
         return reading.scenes_below(root, lambda names: "pose_lcam_front.txt" in names)
@@ -39,7 +39,7 @@ class TartanAirV2(Choice):
         return _Scene(
             uri,
             self,
-            pictures=reading.frame_files(image, r"(\d+)_lcam_front\.(png|jpg)"),
+            images=reading.frame_files(image, r"(\d+)_lcam_front\.(png|jpg)"),
             depths=reading.frame_files(depth, r"(\d+)_lcam_front_depth\.png"),
             flows=flows,
             trajectory=files.join(uri, "pose_lcam_front.txt"),
@@ -55,7 +55,7 @@ class _Scene(tartanair.Flight):
         return np.ascontiguousarray(rgba[..., [2, 1, 0, 3]]).view("<f4")[..., 0]
 
     def flow(self, start: int, end: int) -> Field | None:
-        """An .npz holds flow both ways, a .png only forward."""
+        """An .npz holds forward and backward flow, a .png only forward flow."""
         uris = self._flows.get((min(start, end), max(start, end)), {})
         if "flow.npz" in uris:
             return _read_npz_flow(uris["flow.npz"], "flow_fwd" if start < end else "flow_bwd")

@@ -18,7 +18,7 @@ _HEAD = struct.Struct("<QI")
 _MASK = 0xA282EAD8
 _POLYNOMIAL = 0x82F63B78
 _LANES, _LANE_BYTES = 4096, 64
-"""numpy computes the checksum of a block in so many parts (lanes) at once."""
+"""The checksum of a block is vectorized over this many lanes of this many bytes."""
 _BLOCK_BYTES = _LANES * _LANE_BYTES
 _KINDS = {1: "bytes", 2: "float32", 3: "int64"}
 _DECODED_BYTES = 1 << 20
@@ -26,7 +26,7 @@ _DECODED_BYTES = 1 << 20
 
 
 def count(uri: str) -> int:
-    """The number of records in a file, from their headers. If the file is damaged, the first damaged record is the last counted."""
+    """Counts the records of a file from their headers. In a damaged file, the first damaged record is the last one counted."""
     records = 0
     try:
         for _ in _locate_records(uri):
@@ -37,13 +37,13 @@ def count(uri: str) -> int:
 
 
 def record(uri: str, number: int) -> memoryview:
-    """The data of one record. Raises ValueError with file and record if it is missing, torn, or fails its checksum."""
+    """Returns the data of one record. Raises ValueError if the record is missing, is truncated, or fails its checksum."""
     for i, (offset, length) in enumerate(_locate_records(uri)):
         if i < number:
             continue
         data = memoryview(files.read_up_to(uri, offset, length + 4))
         if len(data) < length + 4:
-            raise ValueError(f"{uri}: record {number} is torn, {len(data)} of its {length + 4} bytes are there")
+            raise ValueError(f"{uri}: record {number} is truncated, found {len(data)} of its {length + 4} bytes")
         if _masked_crc32c(data[:length]) != int.from_bytes(data[length:], "little"):
             raise ValueError(f"{uri}: record {number} fails its checksum, the file is damaged")
         return data[:length]
@@ -55,10 +55,12 @@ def _locate_records(uri: str) -> Iterator[tuple[int, int]]:
     at = number = 0
     while head := files.read_up_to(uri, at, _HEAD.size):
         if len(head) < _HEAD.size:
-            raise ValueError(f"{uri}: record {number} is torn, its head has {len(head)} of {_HEAD.size} bytes")
+            raise ValueError(f"{uri}: record {number} is truncated, its header has {len(head)} of {_HEAD.size} bytes")
         length, checksum = _HEAD.unpack(head)
         if _masked_crc32c(memoryview(head)[:8]) != checksum:
-            raise ValueError(f"{uri}: the length of record {number} fails its checksum, expected a sound TFRecord file")
+            raise ValueError(
+                f"{uri}: the length of record {number} fails its checksum, expected an intact TFRecord file"
+            )
         yield at + _HEAD.size, length
         at += _HEAD.size + length + 4
         number += 1
@@ -70,7 +72,7 @@ def _masked_crc32c(data: memoryview) -> int:
 
 
 def crc32c(data: bytes | memoryview) -> int:
-    """The CRC of RFC 3720. Half a GB a second for long data."""
+    """Computes the CRC of RFC 3720, at about 0.5 GB/s for long inputs."""
     blocks = len(data) // _BLOCK_BYTES
     state = 0xFFFFFFFF
     if blocks:
@@ -120,7 +122,7 @@ def _over_zeros(num_bytes: int) -> UInt32[np.ndarray, "4 256"]:
     """For each byte of a state, the state that it becomes after so many zeros."""
     if num_bytes == 1:
         values = np.arange(256, dtype=np.uint32)
-        states = np.stack([values << 8 * place for place in range(4)])
+        states = np.stack([values << 8 * byte for byte in range(4)])
         return _table(8)[states & 0xFF] ^ states >> 8
     half = _over_zeros(num_bytes // 2)
     twice = _advance(half, half)
@@ -129,7 +131,7 @@ def _over_zeros(num_bytes: int) -> UInt32[np.ndarray, "4 256"]:
 
 def _advance(over: UInt32[np.ndarray, "4 256"], states: UInt32[np.ndarray, "*shape"]) -> UInt32[np.ndarray, "*shape"]:
     """The states after the zeros that `over` is the table of."""
-    first, second, third, fourth = (over[place][states >> 8 * place & 0xFF] for place in range(4))
+    first, second, third, fourth = (over[byte][states >> 8 * byte & 0xFF] for byte in range(4))
     return first ^ second ^ third ^ fourth
 
 
@@ -142,13 +144,12 @@ class Example:
         try:
             for features in _messages(data):
                 for entry in _messages(features):
-                    parts = dict(
-                        _fields(entry)
-                    )  # 1: the name; 2: a message whose only field is the list, numbered by type
+                    # Field 1 is the name; field 2 is a message whose only field is the list, numbered by type.
+                    parts = dict(_fields(entry))
                     for kind, values in _fields(parts[2]):
                         self._features[bytes(parts[1]).decode()] = kind, values
         except (ValueError, KeyError):
-            raise ValueError(f"{source}: is no tf.train.Example") from None
+            raise ValueError(f"{source}: is not a tf.train.Example") from None
 
     def __contains__(self, name: object) -> bool:
         """Whether the feature exists and is not empty."""
@@ -233,7 +234,7 @@ def _decode_integers(packed: memoryview) -> Iterator[Int64[np.ndarray, " N"]]:
         part, at = data[at : at + int(last[-1]) + 1], at + int(last[-1]) + 1
         lengths = last - first + 1
         values = np.zeros(len(last), np.uint64)
-        for place in range(int(lengths.max())):
-            there = lengths > place
-            values[there] |= (part[first[there] + place] & 0x7F).astype(np.uint64) << np.uint64(7 * place)
+        for byte in range(int(lengths.max())):
+            present = lengths > byte
+            values[present] |= (part[first[present] + byte] & 0x7F).astype(np.uint64) << np.uint64(7 * byte)
         yield values.view(np.int64)

@@ -19,7 +19,7 @@ MOST_SCENE_FLOW_M = 10.0
 
 
 class VirtualKitti2(Choice):
-    """Each camera of each variation of each scene."""
+    """Reads Virtual KITTI 2; each camera of each variation of a drive is a scene."""
 
     kind: Literal["virtual_kitti2"] = "virtual_kitti2"
     licence: ClassVar[str] = "CC-BY-NC-SA-3.0"
@@ -29,12 +29,12 @@ class VirtualKitti2(Choice):
         size="5 scenes in 10 variations at 1242 x 375",
         layout="Scene01/clone/frames/{rgb,depth,instanceSegmentation,forwardFlow,backwardFlow,forwardSceneFlow}/Camera_0/, "
         "Scene01/clone/{intrinsic,extrinsic}.txt",
-        brings="metric depth, cameras, flow, scene flow, instances, dynamic pixels",
+        brings="metric depth, cameras, flow, scene flow, instances, dynamic masks",
     )
     fps: Annotated[float, Option(gt=0)] = 10.0
-    """Frames a second of the pictures."""
+    """Frame rate of the images."""
     cameras: tuple[str, ...] = ("Camera_0", "Camera_1")
-    """Folders of the stereo pair; each is a scene of its own."""
+    """Which cameras of the stereo pair to use; each is a separate scene."""
 
     def scenes(self, root: str) -> Iterator[str]:
         for variation in reading.scenes_below(root, lambda names: "frames/" in names):
@@ -53,24 +53,24 @@ class _Scene(Scene):
         def frames(kind: str) -> dict[int, str]:
             return reading.frame_files(files.join(variation, "frames", kind, camera))
 
-        self._pictures, self._depths, self._masks = frames("rgb"), frames("depth"), frames("instanceSegmentation")
-        # by the step between the two frames
+        self._images, self._depths, self._masks = frames("rgb"), frames("depth"), frames("instanceSegmentation")
+        # keyed by the step between the two frames
         self._flows = {1: frames("forwardFlow"), -1: frames("backwardFlow")}
         self._scene_flows = {1: frames("forwardSceneFlow"), -1: frames("backwardSceneFlow")}
         number = int(camera.rpartition("_")[2])
         self._cam_from_world = _read_camera_rows(files.join(variation, "extrinsic.txt"), number, 16)
         self._k = _read_camera_rows(files.join(variation, "intrinsic.txt"), number, 4)
         numbers = reading.common_frames(
-            uri, "picture, depth and camera", self._pictures, self._depths, self._cam_from_world, self._k
+            uri, "an image, depth and a camera", self._images, self._depths, self._cam_from_world, self._k
         )
-        self.facts = reading.facts(uri, config, self._pictures, numbers)
+        self.facts = reading.facts(uri, config, self._images, numbers)
 
     def frame(self, number: int) -> Frame:
         raw = reading.uint16(self._depths[number])
         sky = raw >= SKY_CM
         mask = self._masks.get(number)
         return Frame(
-            rgb=reading.picture(self._pictures[number]),
+            rgb=reading.picture(self._images[number]),
             z=np.where(sky, 0, raw / 100).astype(np.float32),
             sky=sky,
             instances=reading.instance_ids(mask) if mask else None,

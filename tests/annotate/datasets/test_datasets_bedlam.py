@@ -33,7 +33,7 @@ def test_four_persons_are_four_instances(tmp_path: Path) -> None:
     np.testing.assert_array_equal(clip.motion.dynamic, true.clip.motion.dynamic)
 
 
-def test_depth_at_the_edges_of_blurred_pictures_is_not_valid(tmp_path: Path) -> None:
+def test_depth_at_the_edges_of_blurred_images_is_not_valid(tmp_path: Path) -> None:
     miniature.write(tmp_path)
     clip = imported.clip(Bedlam(), tmp_path, 30.0)
     dynamic, valid = clip.motion.dynamic, clip.depth.valid
@@ -114,7 +114,7 @@ def test_a_missing_or_strange_exr_is_refused_by_name(tmp_path: Path) -> None:
         imported.clip(Bedlam(), tmp_path, 30.0)
     for path in (folder / "depth/seq_000001").iterdir():
         path.unlink()
-    with pytest.raises(ValueError, match=r"holds no seq_000001_\*_depth.exr"):
+    with pytest.raises(ValueError, match=r"contains no seq_000001_\*_depth.exr"):
         imported.only_scene(Bedlam(), tmp_path)
 
 
@@ -127,7 +127,7 @@ def test_depth_may_be_packed_otherwise(tmp_path: Path) -> None:
     assert imported.point_error_mm(clip, drawing.true(), least_valid=0.5) < 0.01
 
 
-def test_bedlam2_prefers_sharp_pictures_and_their_cameras(tmp_path: Path) -> None:
+def test_bedlam2_prefers_sharp_images_and_their_cameras(tmp_path: Path) -> None:
     miniature.write2(tmp_path)
     clip, true = imported.clip(Bedlam2(), tmp_path, 30.0), drawing.true()
     assert imported.point_error_mm(clip, true) < 3.5
@@ -144,7 +144,7 @@ def test_every_sequence_of_bedlam2_is_listed(tmp_path: Path) -> None:
     assert uris == ["a/seq_000000", "a/seq_000003", "b/seq_000000"]
 
 
-def test_bedlam2_without_sharp_pictures_erodes_edges(tmp_path: Path) -> None:
+def test_bedlam2_without_sharp_images_erodes_edges(tmp_path: Path) -> None:
     miniature.write2(tmp_path, sharp=False)
     clip = imported.clip(Bedlam2(), tmp_path, 30.0)
     np.testing.assert_array_equal(clip.rgb, 255 - drawing.true().clip.rgb)

@@ -101,7 +101,7 @@ def test_flow_with_its_halves_swapped_is_refused_with_the_figure(tmp_path: Path)
         swapped = np.concatenate((true.clip.flow.forward[t, ..., 1], true.clip.flow.forward[t, ..., 0]), axis=1)
         path = folder / f"000001-3_obj_left/flow_forward/000001-3_obj_left-{t:04d}.png"
         drawing.image(path, drawing.half_bits(swapped))
-    with pytest.raises(ValueError, match=r"flow is \d\.\d+ px away from what its depth and cameras show"):
+    with pytest.raises(ValueError, match=r"flow is \d\.\d+ px away from the rigid flow of its depth and cameras"):
         selfcheck.check(imported.only_scene(LEFT, tmp_path))
 
 
@@ -109,7 +109,7 @@ def test_tracks_that_would_run_code_are_refused(tmp_path: Path) -> None:
     folder = miniature.write(tmp_path)
     path = folder / "000001-3_obj_left/trajectories/000001-3_obj_left-0000.pth"
     torch.save({"traj_3d_world": Path("x")}, path)
-    with pytest.raises(ValueError, match=r"0000.pth: not tracks that can be read without running their code"):
+    with pytest.raises(ValueError, match=r"0000.pth: cannot be read as tracks without running code from the file"):
         selfcheck.check(imported.only_scene(LEFT, tmp_path))
 
 

@@ -74,7 +74,7 @@ def test_labels_of_another_size_are_those_of_a_rendering_at_this_size(height: in
     assert np.percentile(scene_flow, 95) < 0.001
 
 
-def test_what_is_cropped_keeps_its_place() -> None:
+def test_cropping_preserves_pixel_coordinates() -> None:
     clip, true = _clip(Rendered(48, 64), 48, 40), drawing.true().clip
     np.testing.assert_array_equal(clip.rgb, true.rgb[:, :, 12:52])
     np.testing.assert_allclose(clip.depth.z, true.depth.z[:, :, 12:52], rtol=1e-6)

@@ -39,7 +39,7 @@ def test_a_video_gets_its_cameras_depth_and_masks(tmp_path: Path) -> None:
     assert note.scores == {"spatialvid_motion": 3.5, "spatialvid_aesthetic": 4.25, "spatialvid_move_dist": 0.1}
 
 
-def test_depth_of_another_size_lies_where_the_picture_is(tmp_path: Path) -> None:
+def test_depth_of_another_size_is_aligned_with_the_image(tmp_path: Path) -> None:
     uri = str(miniature.write(tmp_path, depth_size=2))
     true = drawing.true(height=96, width=128)
     clip = _clip(uri, 30.0, drawing.FRAMES, 48, 64)
@@ -64,12 +64,12 @@ def test_cameras_are_interpolated_between_annotated_frames(tmp_path: Path) -> No
     assert at_five.motion is not None
 
 
-def test_a_depth_map_that_cannot_be_read_keeps_its_place(tmp_path: Path) -> None:
+def test_an_unreadable_depth_map_does_not_shift_the_others(tmp_path: Path) -> None:
     clip = _clip(str(miniature.write(tmp_path, torn=2)), 30.0, drawing.FRAMES)
     assert clip.depth.valid.any(axis=(1, 2)).tolist() == [True, True, False, True, True]
 
 
-def test_depth_that_the_data_set_clips_is_not_known(tmp_path: Path) -> None:
+def test_depth_that_the_dataset_clamps_is_unknown(tmp_path: Path) -> None:
     """Nearer than 1 mm, farther than 100 m; inverse depth of nothing is 0 or not a number."""
     uri = str(miniature.write(tmp_path))
     inverse = np.full((96, 128), 0.2, np.float16)
@@ -92,7 +92,7 @@ def test_lists_of_different_length_are_refused(tmp_path: Path) -> None:
         _clip(str(uri), 30.0, drawing.FRAMES)
 
 
-def test_rotations_turn_evenly_the_short_way() -> None:
+def test_rotations_are_interpolated_along_the_shortest_arc() -> None:
     turned = np.eye(4)
     angle = np.radians(80)
     turned[:2, :2] = [[np.cos(angle), -np.sin(angle)], [np.sin(angle), np.cos(angle)]]
@@ -111,7 +111,7 @@ def test_rotations_turn_evenly_the_short_way() -> None:
             r"download ended with failed_to_download \(private\)",
         ),
         ({"desirable_filtering": "2_tiny_camera_movement"}, "filter says 2_tiny_camera_movement"),
-        ({"matching_score": 0.42}, "match by 0.42"),
+        ({"matching_score": 0.42}, "matching score is 0.42"),
         ({"shot_boundary_detection": [["0", "1"], ["1", "2"]]}, "holds 2 shots"),
     ],
 )

@@ -82,7 +82,7 @@ CASES = [
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: "-".join([case.kind, *case.config]))
-def test_every_layout_gives_its_truth_back(case: Case, tmp_path: Path) -> None:
+def test_every_layout_returns_its_ground_truth(case: Case, tmp_path: Path) -> None:
     case.write(tmp_path, case.world, **case.config)
     dataset = DATASETS[case.kind]
     uri = next(iter(dataset.scenes(str(tmp_path))))

@@ -23,7 +23,7 @@ def golden() -> str:
     return uri
 
 
-def test_a_record_of_tensorflow_datasets_gives_its_truth_back(golden: str) -> None:
+def test_a_record_of_tensorflow_datasets_returns_its_ground_truth(golden: str) -> None:
     scene = Kubric().open(golden)
     scores = selfcheck.check(scene)
     assert scores["selfcheck_reprojection"] < 1e-4
@@ -113,7 +113,7 @@ def test_every_record_is_a_scene_and_nothing_else_is(tmp_path: Path) -> None:
     assert [uri for uri in uris if Kubric(only=("*-train.*",)).takes(str(tmp_path), uri)] == uris[:3]
     assert Kubric().open(uris[4]).frame(0).rgb.shape == (24, 32, 3)
     with pytest.raises(
-        ValueError, match=r"validation\.tfrecord-00000-of-00002: record 2 is torn, \d+ of its \d+ bytes"
+        ValueError, match=r"validation\.tfrecord-00000-of-00002: record 2 is truncated, found \d+ of its \d+ bytes"
     ):
         Kubric().open(uris[5])
 
@@ -121,11 +121,11 @@ def test_every_record_is_a_scene_and_nothing_else_is(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("damage", "told"),
     [
-        (lambda data: data[:-2], r"record 1 is torn, \d+ of its \d+ bytes are there"),
-        (lambda data: data[: len(data) // 2 + 6], "record 1 is torn, its head has 6 of 12 bytes"),
+        (lambda data: data[:-2], r"record 1 is truncated, found \d+ of its \d+ bytes"),
+        (lambda data: data[: len(data) // 2 + 6], "record 1 is truncated, its header has 6 of 12 bytes"),
         (lambda data: data[:-9] + b"?" + data[-8:], "record 1 fails its checksum"),
         (lambda data: data[: len(data) // 2] + b"\1" + data[len(data) // 2 + 1 :], "the length of record 1 fails"),
-        (lambda data: data[: len(data) // 2] + movi.record(b"no message"), r"record 1: is no tf\.train\.Example"),
+        (lambda data: data[: len(data) // 2] + movi.record(b"no message"), r"record 1: is not a tf\.train\.Example"),
         (lambda data: data[: len(data) // 2], "has no record 1"),
     ],
 )
@@ -163,7 +163,7 @@ def _with(name: str, value: movi.Feature) -> movi.Change:
         (_with("forward_flow", np.zeros(3, np.float32)), "feature forward_flow holds float32, expected int64"),
         (
             _with("forward_flow", np.zeros(9, int)),
-            r"forward_flow has 9 values, expected 6144 \(4 pictures of 32 x 24\)",
+            r"forward_flow has 9 values, expected 6144 \(4 frames of 32 x 24\)",
         ),
         (_with("forward_flow", np.full(6144, 65536)), "forward_flow holds numbers of more than 16 bits"),
         (_with("depth", [b"PNG"] * 3), "depth has 3 values, expected 4"),
@@ -171,7 +171,7 @@ def _with(name: str, value: movi.Feature) -> movi.Change:
         (_with("camera/quaternions", np.zeros(15, np.float32)), "camera/quaternions has 15 values, expected 16"),
         (_with("camera/quaternions", np.full(16, 2, np.float32)), "a quaternion is not of unit length"),
         (_with("instances/quaternions", np.zeros(15, np.float32)), "instances/quaternions has 15 values, expected 48"),
-        (_with("video", [b"no picture"] * 4), "picture 0: not a picture that can be decoded"),
+        (_with("video", [b"no picture"] * 4), "frame 0: cannot be decoded as an image"),
     ],
 )
 def test_a_record_that_lacks_something_is_refused(change: movi.Change, told: str, tmp_path: Path) -> None:
@@ -196,7 +196,7 @@ def test_depth_of_other_bits_or_size_is_refused(image: np.ndarray, told: str, tm
 def test_a_sky_that_takes_all_16_bits_leaves_no_depth(tmp_path: Path) -> None:
     """Blender's sky is 1e10 m away: what is near would all be at one distance, and a camera that stands finds nothing wrong."""
     shard = movi.write(tmp_path, World(num_frames=2, width=32, height=24, focal=27.0), sky_m=1e10)
-    with pytest.raises(ValueError, match=r"its depth of 16 bits reaches from \d.* to 1e\+10 m"):
+    with pytest.raises(ValueError, match=r"its 16-bit depth ranges from \d.* to 1e\+10 m"):
         Kubric().open(f"{shard}/0").frame(0)
 
 

@@ -45,7 +45,7 @@ def test_depth_ten_times_off_is_refused_with_the_figure(tmp_path: Path) -> None:
         selfcheck.check(imported.only_scene(OmniWorld(), tmp_path))
 
 
-def test_poses_the_other_way_round_are_refused(tmp_path: Path) -> None:
+def test_inverted_poses_are_refused(tmp_path: Path) -> None:
     pose = drawing.true().world_from_cam
     quats = [drawing.quaternion_wxyz(p[:3, :3]).tolist() for p in pose]
     miniature.write(tmp_path, quats=quats, trans=(pose[:, :3, 3] / miniature.METERS_A_UNIT).tolist())

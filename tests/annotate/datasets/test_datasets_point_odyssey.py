@@ -111,7 +111,7 @@ def test_half_a_step_makes_up_for_truncation(tmp_path: Path) -> None:
         ({"trajs_3d": np.array([None])}, "trajs_3d is empty"),
         ({"trajs_3d": None}, "trajs_3d is empty"),
         ({"visibilities": np.zeros(5)}, "v1.0"),
-        ({"extrinsics": np.tile(np.eye(4), (5, 1, 1)) * 2}, "no rotation"),
+        ({"extrinsics": np.tile(np.eye(4), (5, 1, 1)) * 2}, "not a rotation"),
     ],
 )
 def test_a_scene_that_cannot_be_trusted_is_refused(tmp_path: Path, changes: dict[str, object], message: str) -> None:

@@ -50,13 +50,13 @@ def test_captions_say_what_moves_and_how_the_camera_goes():
     assert found == set(ways)
 
 
-def test_a_turned_room_differs_by_its_camera_alone():
+def test_reversing_the_camera_changes_nothing_else():
     as_is, turned = rooms.clip(1), rooms.clip(1, turned="camera")
     assert np.array_equal(as_is.rgb[0], turned.rgb[0])
     assert not np.array_equal(as_is.rgb[-1], turned.rgb[-1])
 
 
-def test_things_go_where_the_caption_says_and_one_can_be_turned_around():
+def test_objects_move_as_the_caption_says_and_one_can_be_reversed():
     counts = set()
     for number in range(30):
         world, _, caption = rooms.build(number, frames=9, height=64, width=96)

@@ -48,7 +48,7 @@ def test_all_is_known(clip: AnnotatedClip) -> None:
     assert clip.rgb.std() > 20
 
 
-def test_flow_of_key_frames_is_the_truth_too(clip: AnnotatedClip) -> None:
+def test_flow_between_latent_frames_is_exact_too(clip: AnnotatedClip) -> None:
     """Where points end that ride on the world or on a mover, seen by the camera four frames later; and nothing still moves."""
     assert clip.key_flow.source == "mujoco"
     points, cam = clip.pointmap(), clip.cameras
@@ -64,7 +64,7 @@ def test_flow_of_key_frames_is_the_truth_too(clip: AnnotatedClip) -> None:
         assert not clip.motion.key_scene_flow[q][~clip.motion.dynamic[t]].any()
 
 
-def test_flow_beyond_the_picture_is_bounded() -> None:
+def test_flow_beyond_the_image_is_bounded() -> None:
     """A point that passes the camera has flow without bound, which no codec keeps; its way out of the picture stays."""
     long, short = (6000.0, 8000.0), (3.0, 4.0)
     found = limit_length(np.array([[long, short] * 2] * 3, np.float32))  # a picture of 3 x 4
@@ -164,7 +164,7 @@ def test_a_machine_that_cannot_draw_is_told_what_to_install(environment: dict[st
     done = subprocess.run([sys.executable, "-c", code], env=os.environ | environment, capture_output=True, text=True)
     assert done.returncode == 1
     last = done.stderr.strip().splitlines()[-1]
-    assert last.startswith("ValueError: mujoco: cannot draw without a screen")
+    assert last.startswith("ValueError: mujoco: cannot render without a display")
     assert last.endswith("apt install libosmesa6, or libegl1")
 
 
@@ -183,7 +183,7 @@ def test_patterns_are_another_paint_on_the_same_kind_of_world() -> None:
     assert (patterned.instances > 0).any()
 
 
-def test_pictures_alone_for_annotators_to_be_measured_on() -> None:
+def test_frames_without_labels_for_evaluating_annotators() -> None:
     plain = MujocoRgb(height=96, width=128, frames=12)
     assert plain.kind == "mujoco_rgb"
     frame = plain.open("mujoco://000003").frame(6)

@@ -176,7 +176,7 @@ def test_where_all_has_a_number_poses_are_checked_all_the_same(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("kind", ["sintel", "spring"])
-def test_a_close_up_of_movers_is_not_refused(kind: str, tmp_path: Path) -> None:
+def test_a_close_up_of_dynamic_objects_is_not_refused(kind: str, tmp_path: Path) -> None:
     world = CloseUp(num_frames=4, width=96, height=64)
     assert world.dynamic.mean() > 0.5
     WRITERS[kind][0](tmp_path, world)
@@ -232,7 +232,7 @@ def _every_second(path: Path) -> None:
         file[key] = values
 
 
-def test_spring_at_the_size_of_its_pictures(tmp_path: Path) -> None:
+def test_spring_at_the_size_of_its_images(tmp_path: Path) -> None:
     extra_sets.spring(tmp_path, MINI)
     for path in [*tmp_path.rglob("*.dsp5"), *tmp_path.rglob("*.flo5")]:
         _every_second(path)
@@ -330,7 +330,7 @@ def test_every_frame_has_its_own_focal_length(kind: str, tmp_path: Path) -> None
     np.testing.assert_allclose(found[:, 2:], np.tile(world.intrinsics[2:], (world.num_frames, 1)), rtol=1e-6)
 
 
-def test_spring_without_a_way_back_knows_what_moves_in_the_last_frame(tmp_path: Path) -> None:
+def test_spring_without_backward_flow_knows_what_moves_in_the_last_frame(tmp_path: Path) -> None:
     extra_sets.spring(tmp_path, MINI)
     for path in [*tmp_path.rglob("*_BW_*.dsp5"), *tmp_path.rglob("*_BW_*.flo5")]:
         path.unlink()
