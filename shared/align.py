@@ -11,7 +11,7 @@ from torch import Tensor
 
 
 def median_scale(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) -> float:
-    """median(reference / depth): robust to outliers (of an even number, the lower of the two middle values)."""
+    """Returns median(reference / depth), which is robust to outliers. For an even count it takes the lower middle value."""
     _check_not_empty(depth)
     return float((reference / depth).median())
 
@@ -25,10 +25,10 @@ def lad_scale(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) -> flo
 
 
 def lad_scale_shift(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) -> tuple[float, float]:
-    """The (s, t) that minimize Σ |s·depth + t - reference|.
+    """Returns the (s, t) that minimize Σ |s·depth + t - reference|.
 
-    For a given s the best t is the median residual, and the remaining cost is convex in s, so its slope is bisected
-    to nine digits. A depth that does not vary keeps s = 1.
+    For a given s the best t is the median residual. The remaining cost is convex in s, so its subgradient is bisected to
+    nine digits. Constant depth keeps s = 1.
     """
     _check_not_empty(depth)
     d, g = depth.double(), reference.double()
@@ -36,19 +36,19 @@ def lad_scale_shift(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) 
     if float(d.max() - d.min()) <= 1e-12 * float(d.abs().max()):
         return 1.0, float((g - d).median())
     low, high = -spread, spread
-    while _slope(d, g, low) > 0:
+    while _subgradient(d, g, low) > 0:
         low *= 2
-    while _slope(d, g, high) < 0:
+    while _subgradient(d, g, high) < 0:
         high *= 2
     while high - low > 1e-9 * max(abs(low), abs(high), 1e-3 * spread):
         middle = (low + high) / 2
-        slope = _slope(d, g, middle)
-        low, high = (middle if slope <= 0 else low), (middle if slope >= 0 else high)
+        gradient = _subgradient(d, g, middle)
+        low, high = (middle if gradient <= 0 else low), (middle if gradient >= 0 else high)
     s = (low + high) / 2
     return s, float((g - s * d).median())
 
 
-def _slope(d: Tensor, g: Tensor, s: float) -> float:
+def _subgradient(d: Tensor, g: Tensor, s: float) -> float:
     """A subgradient in s of Σ |g - s d - t| at the best t, which is the residual of one of the points."""
     residual = g - s * d
     t, index = residual.median(0)

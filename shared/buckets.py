@@ -1,11 +1,11 @@
-"""Resolves uris, connects to buckets, and explains errors of storage.
+"""Resolves URIs, connects to buckets, and explains storage errors.
 
-A uri is a local path, `file://`, `s3://bucket/key`, `gs://bucket/key`, or an address of `shared.web`. Keys are never
+A URI is a local path, `file://`, `s3://bucket/key`, `gs://bucket/key`, or a URL (see `shared.web`). Keys are never
 percent-decoded.
 Buckets are read and written by pyarrow, and configured by environment variables alone:
 
 * s3: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, `AWS_PROFILE` and the rest of the AWS chain;
-  `AWS_REGION` or `AWS_DEFAULT_REGION`; `AWS_ENDPOINT_URL_S3` or `AWS_ENDPOINT_URL` for other servers of the protocol.
+  `AWS_REGION` or `AWS_DEFAULT_REGION`; `AWS_ENDPOINT_URL_S3` or `AWS_ENDPOINT_URL` for other S3-compatible servers.
 * gs: `GOOGLE_APPLICATION_CREDENTIALS` and the rest of Google's chain; `STORAGE_EMULATOR_HOST` for an emulator (anonymous).
 """
 
@@ -28,17 +28,17 @@ if TYPE_CHECKING:
     from pyarrow.fs import FileSystem
 
 PATIENCE_SECONDS = 300.0
-"""How long every command waits for a bucket whose server is busy or out of reach. S3 answers "slow down" for minutes until it has
-made room for more requests."""
+"""How long a command retries a bucket whose server is busy or unreachable. S3 can answer "slow down" for minutes while it
+scales up."""
 patience_seconds = PATIENCE_SECONDS
-"""That of this process. Workers of `annotate` have less, because the scheduler waits for them."""
+"""The retry time of this process. Workers of `annotate` have less, because the scheduler waits for them."""
 BRIEF_SECONDS = 4.0
-"""For disks, and for servers that have never answered: their address may be wrong."""
+"""The retry time for disks, and for servers that have never answered, whose address may be wrong."""
 FIRST_WAIT_SECONDS = 0.2
-"""Between the first two attempts, plus or minus a half; doubled after each, up to `MAX_WAIT_SECONDS`."""
+"""The wait after the first attempt, with 50 % jitter. It doubles after each attempt, up to `MAX_WAIT_SECONDS`."""
 MAX_WAIT_SECONDS = 20.0
 
-_GOOGLE_TIMEOUT_SECONDS = 5.0  # of each attempt; by default its client tries for a quarter of an hour
+_GOOGLE_TIMEOUT_SECONDS = 5.0  # per attempt; by default the client retries for 15 minutes
 
 Uri = str | os.PathLike[str]
 Settings = tuple[str | None, ...]
@@ -46,7 +46,7 @@ T = TypeVar("T")
 
 _TRANSIENT_ERRNOS = {errno.EAGAIN, errno.EINTR, errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.ECONNRESET}
 _BUSY_WORDS = re.compile(r"SLOW_DOWN|THROTTLING|INTERNAL_FAILURE|HTTP status (5\d\d|429)", re.I)
-"""A server has answered, and asks to wait."""
+"""Matches errors in which a server asks the client to back off."""
 _TRANSIENT_WORDS = re.compile(
     r"REQUEST_TIMEOUT|NETWORK_CONNECTION|UNAVAILABLE|curlCode|connection reset|broken pipe|timed? ?out|DEADLINE_EXCEEDED",
     re.I,
@@ -65,15 +65,14 @@ class NotFound(ValueError):
 
 
 class StorageError(Exception):
-    """Storage is unavailable: access denied, disk full, server out of reach, no such bucket. The data is not at fault: try again
-    later.
+    """Storage is unavailable: access denied, disk full, server unreachable, no such bucket. The data is not at fault.
 
-    It is neither a ValueError nor an OSError, so that code which handles bad data does not catch it.
+    This is neither a ValueError nor an OSError, so that code which handles bad data does not catch it.
     """
 
 
 def resolve(uri: Uri) -> "tuple[FileSystem, str]":
-    """The file system and the path in it. Raises ValueError for other schemes than file, s3 and gs."""
+    """Returns the file system and the path in it. Raises ValueError for schemes other than file, s3 and gs."""
     scheme, path = split(uri)
     if is_web(uri):
         raise ValueError(
@@ -90,7 +89,7 @@ def is_web(uri: Uri) -> bool:
 
 
 def split(uri: Uri) -> tuple[str, str]:
-    """Scheme (file, s3, gs, http, https) and path, local ones absolute."""
+    """Returns the scheme (file, s3, gs, http, https) and the path. Local paths are made absolute."""
     text = os.fspath(uri)
     scheme, colon, rest = text.partition("://")
     if not colon:
@@ -147,10 +146,10 @@ def connect(scheme: str, pid: int, settings: Settings) -> "FileSystem":
 
 
 def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
-    """Calls `action`, again and with growing waits while its error may pass. `verb` (read, write, ...) is for the message."""
+    """Calls `action`, and retries transient errors with exponential back-off. `verb` (read, write, ...) is for the message."""
     scheme, path = split(uri)
     server = (path.partition("/")[0],) if is_web(uri) else settings(scheme)
-    began, wait, is_told = time.monotonic(), FIRST_WAIT_SECONDS, False
+    began, wait, has_warned = time.monotonic(), FIRST_WAIT_SECONDS, False
     with explain_errors(uri, verb):
         while True:
             try:
@@ -161,15 +160,15 @@ def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
                 waited, patience = time.monotonic() - began, _patience(server, error)
                 if waited >= patience:
                     raise
-                if waited > BRIEF_SECONDS and not is_told:
-                    is_told = True
+                if waited > BRIEF_SECONDS and not has_warned:
+                    has_warned = True
                     print(f"{explain(uri, verb, error)}; trying again for {patience / 60:.0f} min", file=sys.stderr)
             time.sleep(min(wait * random.uniform(0.5, 1.5), max(patience - waited, 0.0)))
             wait = min(2 * wait, MAX_WAIT_SECONDS)
 
 
 def _patience(server: Settings, error: OSError) -> float:
-    """For how many seconds an operation that fails in this way is tried again."""
+    """Returns for how many seconds an operation that fails with this error is retried."""
     if isinstance(error, FileNotFoundError | PermissionError):
         return 0.0
     if server and _BUSY_WORDS.search(str(error)):
@@ -201,7 +200,7 @@ def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
     if isinstance(error, FileNotFoundError | NotADirectoryError | IsADirectoryError) and verb != "write":
         return NotFound(f"{name}: no such file or folder")
     if isinstance(error, PermissionError) or error.errno == errno.EROFS or _DENIED_WORDS.search(text):
-        return StorageError(f"{name}: no right to {verb} it (check permissions or credentials)")
+        return StorageError(f"{name}: no permission to {verb} it (check permissions or credentials)")
     reason = error.strerror if error.errno and error.strerror and len(error.strerror) < 80 else text
     return StorageError(f"{name}: cannot {verb} it: {reason}")
 

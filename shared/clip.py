@@ -1,7 +1,7 @@
 """The value that passes through every stage: a clip with its labels.
 
-A `Clip` has pixels and their source. An `AnnotatedClip` also has at most one `Depth`, `Cameras`, `Flow`, ... Annotators fill the
-slots that are empty; data sets with ground truth fill some of them.
+A `Clip` has pixels and their source. An `AnnotatedClip` also has at most one `Depth`, `Cameras`, `Flow`, ... Datasets with
+ground truth provide some of these labels, and annotators add the missing ones.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,11 +14,12 @@ from jaxtyping import Bool, Float32, Float64, Int32, Int64, UInt8
 from shared.source_map import SourceMap
 
 KEY_STRIDE = 4
-"""Frames for each latent frame. Key frames are 0, 4, ...: the last frames of the causal groups of the video VAE."""
+"""Video frames per latent frame. The `key_` labels belong to frames 0, 4, ...: the last of each causal group of the video
+VAE."""
 
 
 def num_keys(frames: int) -> int:
-    """Key frames of a clip of so many frames: as many as it has latent frames."""
+    """Returns the number of latent frames of a clip with this many frames."""
     return (frames - 1) // KEY_STRIDE + 1
 
 
@@ -29,12 +30,12 @@ class Depth:
     z: Float32[np.ndarray, "T H W"]
     valid: Bool[np.ndarray, "T H W"]
     metric: bool
-    """True: meters. False: one unknown unit for the clip, the same as the cameras' translations."""
+    """True if z is in meters. Otherwise the clip has one unknown unit, which the camera translations share."""
     source: str
     from_network: bool = False
     """Whether its shape is a network's estimate, which geometry may correct. Other depth is only ever rescaled."""
     confidence: Float32[np.ndarray, "T H W"] | None = None
-    """0 to 1; None: the method gives none."""
+    """From 0 to 1; None if the method gives no confidence."""
 
     def __post_init__(self) -> None:
         _check_finite("depth", self.z)
@@ -50,25 +51,25 @@ class RawDepth(Depth):
 
     from_network: bool = True
     frames: Sequence[int] | None = None
-    """The frames that the network saw, if not all: `z` of the others is 0, and flow carries depth there."""
+    """The frames that the network saw, if not all. `z` is 0 in the others, and is propagated there by optical flow."""
     inverse: bool = False
     """`z` is inverse depth of unknown scale and shift, which only parallax can resolve."""
     in_unit_of_cameras: bool = False
     """`z` was computed from the clip's cameras, or together with them: there is nothing to align."""
     focal_px: float | None = None
-    """The focal length that the network found, in pixels of the clip."""
+    """The focal length that the network estimated, in pixels of the clip."""
 
     @classmethod
     def of_frames(
         cls, z: Float32[np.ndarray, "K H W"], frames: Sequence[int], num_frames: int, **facts: Any
     ) -> "RawDepth":
-        """From the maps of these frames of a clip; 0 is not valid."""
+        """Creates raw depth from the depth maps of some frames of a clip; 0 is invalid."""
         of_all = np.zeros((num_frames, *z.shape[1:]), np.float32)
         of_all[list(frames)] = z
         return cls(z=of_all, valid=of_all > 0, frames=frames, **facts)
 
     def plain(self) -> Depth:
-        """Without what only the alignment reads."""
+        """Returns a `Depth` without the fields that only the alignment reads."""
         return Depth(z=self.z, valid=self.valid, metric=self.metric, source=self.source, confidence=self.confidence)
 
 
@@ -111,11 +112,12 @@ class Cameras:
     metric: bool
     source: str
     degenerate: str | None = None
-    """Why the cameras may be wrong: flags such as `rotation_only` or `focal_weak`, joined by commas; None: no reason."""
+    """Why the cameras may be wrong: flags such as `rotation_only` or `focal_weak`, joined by commas. None if there is no
+    flag."""
     focal_source: str = "given"
-    """given, metadata, self_calibrated, network or prior."""
+    """Where the focal length comes from: given, metadata, self_calibrated, network or prior."""
     focal_rel_ci: float | None = None
-    """Relative uncertainty of the focal length; None: unknown."""
+    """Relative uncertainty of the focal length; None if unknown."""
 
     @property
     def flags(self) -> tuple[str, ...]:
@@ -134,13 +136,13 @@ class Cameras:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Flow:
-    """Optical flow between neighboring frames (stride 1), or between neighboring key frames (stride 4)."""
+    """Optical flow between adjacent frames (stride 1), or between adjacent latent frames (stride 4)."""
 
     forward: Float32[np.ndarray, "P H W 2"]
     backward: Float32[np.ndarray, "P H W 2"]
     stride: int = 1
     uncertainty: Float32[np.ndarray, "P H W"] | None = None
-    """Of the forward flow, as the network gives it: 0 is certain. None: the method gives none."""
+    """Uncertainty of the forward flow as the network gives it; 0 is certain. None if the method gives none."""
     source: str
 
     def __post_init__(self) -> None:
@@ -157,7 +159,7 @@ class Motion:
     scene_flow: Float32[np.ndarray, "P H W 3"]
     scene_flow_valid: Bool[np.ndarray, "P H W"]
     key_scene_flow: Float32[np.ndarray, "Q H W 3"] | None = None
-    """From each key frame to the next; None: not computed."""
+    """Scene flow from each latent frame to the next; None if it was not computed."""
     key_scene_flow_valid: Bool[np.ndarray, "Q H W"] | None = None
     sky: Bool[np.ndarray, "T H W"] | None = None
     instances: Int32[np.ndarray, "T H W"] | None = None
@@ -180,7 +182,7 @@ class Motion:
         classes: Sequence[str] = (),
         sky: Bool[np.ndarray, "T H W"] | None = None,
     ) -> "Motion":
-        """Masks whose scene flow is not known yet."""
+        """Creates motion labels from masks whose scene flow is not known yet."""
         steps = (len(dynamic) - 1, *dynamic.shape[1:])
         return cls(
             dynamic=dynamic,
@@ -195,14 +197,14 @@ class Motion:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Tracks:
-    """Points of surfaces, followed through all frames."""
+    """The 3-D trajectories of surface points through all frames."""
 
     p_world: Float32[np.ndarray, "T N 3"]
-    """World-frame, in the unit of the cameras; 0 where not valid."""
+    """Positions in the world frame, in the unit of the cameras; 0 where not valid."""
     visible: Bool[np.ndarray, "T N"]
-    """Valid, inside the picture and not hidden."""
+    """True where the point is valid, inside the image and not occluded."""
     valid: Bool[np.ndarray, "T N"]
-    """The position is known."""
+    """True where the position is known."""
     source: str
 
     def __post_init__(self) -> None:
@@ -221,7 +223,7 @@ class Clip:
     rgb: UInt8[np.ndarray, "T H W 3"]
     fps: float
     source: str
-    """Uri of the video or scene."""
+    """URI of the video or scene."""
     frames: Int64[np.ndarray, " T"]
     """Frame numbers in the source."""
     caption: str = ""
@@ -229,9 +231,9 @@ class Clip:
     """The model that wrote the caption; empty if it came with the video."""
     licence: str = ""
     overlay: Bool[np.ndarray, "T H W"] | None = None
-    """Pixels that do not show the scene, such as a logo or subtitles; None: there are none."""
+    """Pixels that do not show the scene, such as a logo or subtitles; None if there are none."""
     known_intrinsics: Float64[np.ndarray, " 4"] | None = None
-    """fx, fy, cx, cy of these frames, if the user gave the camera's."""
+    """fx, fy, cx, cy of these frames, if the user gave the camera's calibration."""
     source_map: SourceMap | None = None
     """Where the pixels are in the source video; `shared.source_map.load_frames` reads them again at any size. None for scenes of
     datasets, generated clips, and clips of releases up to 4adf171."""
@@ -251,11 +253,11 @@ class AnnotatedClip(Clip):
     cameras: Cameras | None = None
     flow: Flow | None = None
     key_flow: Flow | None = None
-    """Between key frames, `KEY_STRIDE` apart."""
+    """Optical flow between latent frames, which are `KEY_STRIDE` frames apart."""
     motion: Motion | None = None
     tracks: Tracks | None = None
     embedding: Float32[np.ndarray, " E"] | None = None
-    """Of the frames, with length 1. It is stored in the index."""
+    """A unit-length embedding of the frames. It is stored in the index."""
     raw_depth: RawDepth | None = None
     instances: Instances | None = None
     scores: Mapping[str, float] = field(default_factory=dict)
@@ -269,7 +271,7 @@ class AnnotatedClip(Clip):
                 raise ValueError(f"{self.id}: {name} has stride {flow.stride}, expected {stride}")
         for name, array, expected in self._expected_shapes():
             if array is not None and array.shape != expected:
-                raise ValueError(f"{self.id}: {name} is {array.shape}, the frames ask for {expected}")
+                raise ValueError(f"{self.id}: {name} is {array.shape}, but the frames require {expected}")
 
     def _expected_shapes(self) -> Iterator[tuple[str, np.ndarray | None, tuple[int, ...]]]:
         """Name, array and expected shape of every label."""
@@ -321,7 +323,7 @@ class AnnotatedClip(Clip):
         Raises ValueError if the clip has no cameras, or neither points nor depth.
         """
         if self.cameras is None or (self.points is None and self.depth is None):
-            raise ValueError(f"{self.id}: a pointmap asks for cameras, and depth or points")
+            raise ValueError(f"{self.id}: a pointmap requires cameras, and depth or points")
         import torch  # imported late: reading an index needs no torch
 
         from shared import camera

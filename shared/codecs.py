@@ -29,7 +29,7 @@ import pyarrow as pa
 from jaxtyping import Bool, Float32, Float64, Int32, UInt8, UInt16
 
 VERSION = 1
-"""Of the compact members. Readers refuse a newer one."""
+"""The format version of compact members. Readers refuse a newer one."""
 
 LOG_STEP = 1e-3
 FLOW_STEP_PX, FINE_FLOW_STEP_PX = 1 / 64, 1 / 1024
@@ -39,8 +39,8 @@ _MIN_LOG_STEP = 1e-7  # the precision of f32
 _HALF_EXPONENT = 14  # f16 ends at 65504, just under 2^16: room for rounding up
 _MIN_EXPONENT = -126  # of f32
 _TRACK_EXPONENT = 22  # differences, doubled by their zigzag, stay well within 32 bits
-_TRIAL_STRIDE = 8  # one pair of scene flow in so many is packed on trial
-_UNCERTAINTY_BITS = 3  # of f16's ten that are rounded away
+_TRIAL_STRIDE = 8  # every eighth pair of scene flow is compressed as a trial
+_UNCERTAINTY_BITS = 3  # mantissa bits that are rounded away, of f16's ten
 _MAX_EXPONENT = math.log(np.finfo(np.float32).max)
 _GOP = 12
 _U2 = np.dtype(np.uint16)
@@ -120,12 +120,12 @@ def encode_scene_flow(scene_flow: Float32[np.ndarray, "P H W 3"]) -> bytes:
 
 
 def encode_points(p_cam: Float32[np.ndarray, "T H W 3"]) -> bytes:
-    """With the same error as scene flow."""
+    """Encodes points as f16, with the same error bound as scene flow."""
     return _pack_half(p_cam, _half_step(p_cam), delta=True)
 
 
 def encode_tracks(p_world: Float32[np.ndarray, "T N 3"]) -> bytes:
-    """The error is at most 2^-22 of the largest coordinate. 0 stays exactly 0. Points that stand still take almost no space."""
+    """Encodes tracks to within 2^-22 of the largest coordinate. 0 stays exactly 0, and static points take almost no space."""
     largest = _largest_magnitude(p_world)
     step = math.ldexp(1.0, math.frexp(largest)[1] - _TRACK_EXPONENT) if largest else 1.0
     codes = np.rint(p_world.astype(np.float64) / step).astype(np.int32)
@@ -146,7 +146,7 @@ def encode_uncertainty(uncertainty: Float32[np.ndarray, "P H W"]) -> bytes:
 
 
 def decode_half(data: bytes) -> Float32[np.ndarray, "*shape"]:
-    """Scene flow, points or uncertainty."""
+    """Decodes scene flow, points or uncertainty."""
     planes, header = _unpack(data, "half")
     codes = np.empty(header.shape, np.uint16)
     if header.delta:
@@ -160,7 +160,7 @@ def decode_half(data: bytes) -> Float32[np.ndarray, "*shape"]:
 
 
 def encode_mask(true: Bool[np.ndarray, "*shape"]) -> bytes:
-    """Exact."""
+    """Encodes a mask losslessly."""
     return _pack(np.packbits(true), "bits", shape=true.shape)
 
 
@@ -170,7 +170,7 @@ def decode_mask(data: bytes) -> Bool[np.ndarray, "*shape"]:
 
 
 def encode_instances(instances: Int32[np.ndarray, "T H W"]) -> bytes:
-    """Exact."""
+    """Encodes instance IDs losslessly."""
     return _pack(instances, "int32")
 
 
@@ -180,7 +180,7 @@ def decode_instances(data: bytes) -> Int32[np.ndarray, "T H W"]:
 
 
 def encode_cameras(world_from_cam: Float64[np.ndarray, "T 4 4"], intrinsics: Float64[np.ndarray, "T 4"]) -> bytes:
-    """Exact, an npz."""
+    """Encodes cameras losslessly as an npz file."""
     file = io.BytesIO()
     np.savez(file, world_from_cam=world_from_cam, intrinsics=intrinsics)
     return file.getvalue()
@@ -195,7 +195,7 @@ def decode_cameras(data: bytes) -> tuple[Float64[np.ndarray, "T 4 4"], Float64[n
 
 
 def encode_plain(array: np.ndarray) -> bytes:
-    """Exact, an npy that any tool opens."""
+    """Encodes an array losslessly as an npy file, which any tool can open."""
     file = io.BytesIO()
     np.save(file, np.ascontiguousarray(array), allow_pickle=False)
     return file.getvalue()
@@ -364,15 +364,15 @@ def _pack(
     step: float = 1.0,
     offset: float = 0.0,
 ) -> bytes:
-    """`quantize` gives the codes of one image. It runs here, because a single image fits the processor's cache."""
+    """Quantizes and compresses an array. `quantize` is applied to one image at a time, which fits into the CPU cache."""
     shape = array.shape if shape is None else shape
     header = {"wrz": VERSION, "kind": kind, "shape": shape, "delta": delta, "step": step, "offset": offset}
     planes = np.empty((_DTYPES[kind].itemsize, *array.shape), np.uint8)
     for index in np.ndindex(array.shape[:-2]):
         codes = quantize(array[index])
         codes = _zigzag(_difference(codes)) if delta else codes
-        for place in range(len(planes)):
-            planes[place][index] = codes >> 8 * place
+        for byte in range(len(planes)):
+            planes[byte][index] = codes >> 8 * byte
     body = _zstd().compress(planes, asbytes=True)
     return json.dumps(header, separators=(",", ":")).encode() + b"\n" + body
 

@@ -1,6 +1,6 @@
-"""Turns decoded frames into the pictures that they stand for: SDR of BT.709, upright, without the comb of interlaced video.
+"""Converts decoded frames to displayable images: BT.709 SDR, upright and deinterlaced.
 
-Colors are named by the numbers of ITU-T H.273, which FFmpeg uses too.
+Color properties use the code points of ITU-T H.273, as FFmpeg does.
 """
 
 import functools
@@ -17,8 +17,8 @@ _RGB, _BT709, _UNKNOWN, _RESERVED, _BT601, _BT2020 = 0, 1, 2, 3, 6, 9
 _LINEAR, _SRGB, _PQ, _HLG = 8, 13, 16, 18
 _FULL_RANGE = 2
 
-_STRANGE_MATRICES = {8: "YCgCo", 11: "Y'D'zD'x", 14: "ICtCp", 15: "IPT", 16: "YCgCo", 17: "YCgCo"}
-_STRANGE_CURVES = {9: "logarithmic light", 10: "logarithmic light", 17: "the light of digital cinema (SMPTE 428)"}
+_UNSUPPORTED_MATRICES = {8: "YCgCo", 11: "Y'D'zD'x", 14: "ICtCp", 15: "IPT", 16: "YCgCo", 17: "YCgCo"}
+_UNSUPPORTED_CURVES = {9: "logarithmic light", 10: "logarithmic light", 17: "the light of digital cinema (SMPTE 428)"}
 _DOLBY_VISION_TAGS = {"dvh1", "dvhe", "dva1", "dvav", "dav1"}
 
 _BT709_FROM_BT2020 = ((1.6605, -0.5876, -0.0728), (-0.1246, 1.1329, -0.0083), (-0.0182, -0.1006, 1.1187))
@@ -26,24 +26,24 @@ _BT709_FROM_P3 = ((1.2249, -0.2247, 0.0), (-0.0420, 1.0420, 0.0), (-0.0197, -0.0
 _WIDE_GAMUTS = {9: _BT709_FROM_BT2020, 11: _BT709_FROM_P3, 12: _BT709_FROM_P3}
 """Matrices for linear light. Other primaries are so near to those of BT.709 that players ignore them."""
 _WHITE_NITS = 203
-"""The white of a sheet of paper in HDR (ITU-R BT.2408) becomes the white of SDR. What is brighter is cut off, as by zscale."""
+"""HDR reference white (ITU-R BT.2408) is mapped to SDR white. Brighter values are clipped, as in zscale."""
 _SDR_GAMMA = 2.4
 _WHITE_OF_SWSCALE = 65283
-"""What it makes of white in Y'CbCr, as RGB of 16 bits."""
+"""The 16-bit RGB value to which swscale converts Y'CbCr white."""
 _ROWS = 16
-"""So many are converted at once, because they fit into the processor's cache."""
+"""The number of rows converted at once, chosen to fit into the CPU cache."""
 
 _TAGS = {"color_primaries": _UNKNOWN, "color_trc": _UNKNOWN, "colorspace": _UNKNOWN, "color_range": 0}
-"""What frames and codecs call them, and the number for what is not known."""
+"""The attribute names of color tags in frames and codecs, and the value that means "unspecified" for each."""
 
 
 def tags(context: av.VideoCodecContext) -> dict[str, int]:
-    """The colors that the container states, if the context has not decoded yet."""
+    """Returns the container's color tags. Call it before the context decodes a frame."""
     return {name: getattr(context, name) for name in _TAGS}
 
 
 def complete(frame: av.VideoFrame, stated: dict[str, int]) -> bool:
-    """Gives a frame the tags that only its container has. Returns whether it lacked one."""
+    """Copies the container's color tags to a frame that lacks them. Returns whether any was missing."""
     missing = {name: stated[name] for name, unknown in _TAGS.items() if getattr(frame, name) == unknown != stated[name]}
     for name, value in missing.items():
         setattr(frame, name, value)
@@ -51,45 +51,45 @@ def complete(frame: av.VideoFrame, stated: dict[str, int]) -> bool:
 
 
 def refusal(frame: av.VideoFrame, codec_tag: str) -> str:
-    """Why the colors of a video cannot be read, from its first frame; "" if they can."""
+    """Names the unsupported color format of a video, from its first frame; "" if the format is supported."""
     is_dolby_vision = codec_tag in _DOLBY_VISION_TAGS or frame.side_data.get("DOVI_RPU_BUFFER") is not None
     if is_dolby_vision and frame.color_trc == _UNKNOWN:
         return "Dolby Vision without a base layer in HDR10, HLG or SDR (profile 5)"
-    return _STRANGE_MATRICES.get(frame.colorspace) or _STRANGE_CURVES.get(frame.color_trc) or ""
+    return _UNSUPPORTED_MATRICES.get(frame.colorspace) or _UNSUPPORTED_CURVES.get(frame.color_trc) or ""
 
 
 def is_plain(frame: av.VideoFrame) -> bool:
-    """True: every decoder gives the same colors. The frame is progressive 8-bit SDR, and names its matrix or is small."""
+    """Whether every decoder gives the same colors: the frame is progressive 8-bit SDR, and names its matrix or is small."""
     return not (
         frame.interlaced_frame
         or frame.format.is_rgb
         or frame.format.components[0].bits > 8
-        or _needs_light(frame)
+        or _needs_linear_light(frame)
         or _is_limited_gray(frame)
         or _matrix(frame) not in (frame.colorspace, _BT601)
     )
 
 
 def upright(frame: av.VideoFrame, rotation: int, is_mirrored: bool = False) -> UInt8[np.ndarray, "H W 3"]:
-    """RGB of a frame, if need be mirrored from left to right, and then turned by `rotation` counter-clockwise degrees."""
+    """Converts a frame to RGB, mirrors it horizontally if asked, then rotates it counter-clockwise by `rotation` degrees."""
     frame.colorspace = _matrix(frame)
-    rgb = _between_rows(_rgb(_top_field(frame)), frame.height) if frame.interlaced_frame else _rgb(frame)
-    return _turn(rgb, rotation, is_mirrored)
+    rgb = _interpolate_rows(_rgb(_top_field(frame)), frame.height) if frame.interlaced_frame else _rgb(frame)
+    return _orient(rgb, rotation, is_mirrored)
 
 
-def _turn(picture: np.ndarray, rotation: int, is_mirrored: bool) -> np.ndarray:
-    return np.ascontiguousarray(np.rot90(picture[:, ::-1] if is_mirrored else picture, rotation // 90))
+def _orient(image: np.ndarray, rotation: int, is_mirrored: bool) -> np.ndarray:
+    return np.ascontiguousarray(np.rot90(image[:, ::-1] if is_mirrored else image, rotation // 90))
 
 
 class Shrink:
-    """Makes small upright pictures of frames, without converting them to RGB at full size."""
+    """Makes upright thumbnails of frames without converting them to RGB at full size."""
 
     def __init__(self, pixels: int, rotation: int, is_mirrored: bool = False) -> None:
         self._pixels, self._rotation, self._is_mirrored = pixels, rotation, is_mirrored
         self._swscale = VideoReformatter()
 
     def __call__(self, frame: av.VideoFrame) -> tuple[UInt8[np.ndarray, "h w"], UInt8[np.ndarray, "h2 w2 3"], float]:
-        """Luma at up to `pixels` pixels, BGR at half its size, and the mean luminance (0 to 255) of the picture."""
+        """Returns luma with at most `pixels` pixels, BGR at half that size, and the frame's mean luminance (0 to 255)."""
         frame.colorspace = _matrix(frame)
         scale = (self._pixels / (frame.width * frame.height)) ** 0.5
         height, width = frame.height, frame.width
@@ -97,7 +97,7 @@ class Shrink:
             height, width = (max(round(side * scale / 4) * 4, 8) for side in (height, width))
         if frame.interlaced_frame:
             frame = _top_field(frame)
-        if _needs_light(frame) or _is_limited_gray(frame):
+        if _needs_linear_light(frame) or _is_limited_gray(frame):
             small = self._swscale.reformat(frame, width, height, interpolation="AREA", threads=1)
             frame = av.VideoFrame.from_ndarray(_rgb(small), format="rgb24")
             small = frame.reformat(format="yuv420p", dst_color_range="MPEG", threads=1)
@@ -105,17 +105,17 @@ class Shrink:
             small = self._swscale.reformat(
                 frame, width, height, "yuv420p", interpolation="AREA", dst_color_range="MPEG", threads=1
             )
-        y, u, v = (_turn(_plane(small, index), self._rotation, self._is_mirrored) for index in range(3))
+        y, u, v = (_orient(_plane(small, index), self._rotation, self._is_mirrored) for index in range(3))
         half = max(y.shape[1] // 4 * 2, 8), max(y.shape[0] // 4 * 2, 8)
         return y, _bgr(y, u, v, half), _luminance(y, u, v, frame.colorspace == _BT709)
 
 
 _WORTH_SHRINKING = 0.9
-"""Pictures whose sides would keep more than this part are not shrunk."""
+"""A frame is only shrunk if the scale factor is below this."""
 
 
 def _matrix(frame: av.VideoFrame) -> int:
-    """The matrix that the frame names, or else the one that players take."""
+    """Returns the color matrix that the frame names, or else the one that players assume."""
     if frame.format.is_rgb or frame.colorspace not in (_RGB, _UNKNOWN, _RESERVED):
         return frame.colorspace
     if frame.color_trc in (_PQ, _HLG):
@@ -123,18 +123,18 @@ def _matrix(frame: av.VideoFrame) -> int:
     return _BT709 if frame.width >= 1280 or frame.height > 576 else _BT601
 
 
-def _needs_light(frame: av.VideoFrame) -> bool:
-    """True: HDR, or SDR with a wide gamut, whose colors are converted as linear light."""
+def _needs_linear_light(frame: av.VideoFrame) -> bool:
+    """Whether the frame is HDR or wide-gamut SDR, whose colors must be converted in linear light."""
     return frame.color_trc in (_LINEAR, _PQ, _HLG) or frame.color_primaries in _WIDE_GAMUTS
 
 
 def _is_limited_gray(frame: av.VideoFrame) -> bool:
-    """swscale takes 16 to 235 for 0 to 255 if there are no colors."""
+    """Whether the frame is limited-range gray, which swscale wrongly treats as full range."""
     return len(frame.format.components) == 1 and frame.color_range != _FULL_RANGE and not frame.format.has_palette
 
 
 def _rgb(frame: av.VideoFrame) -> UInt8[np.ndarray, "H W 3"]:
-    if _needs_light(frame):
+    if _needs_linear_light(frame):
         return _sdr(frame.to_ndarray(format="rgb48le", threads=1), frame.color_trc, frame.color_primaries)
     rgb = frame.to_ndarray(format="rgb24", threads=1)
     return cv2.LUT(rgb, _FULL_FROM_LIMITED) if _is_limited_gray(frame) else rgb
@@ -144,7 +144,7 @@ _FULL_FROM_LIMITED = np.clip((np.arange(256) - 16) * 255 / 219 + 0.5, 0, 255).as
 
 
 def _sdr(rgb: UInt16[np.ndarray, "H W 3"], curve: int, primaries: int) -> UInt8[np.ndarray, "H W 3"]:
-    """Converts light, in which colors mix as in the world, and not its signal."""
+    """Converts HDR or wide-gamut RGB to BT.709 SDR, in linear light."""
     if primaries == _UNKNOWN and curve in (_PQ, _HLG):
         primaries = _BT2020
     sdr = np.empty(rgb.shape, np.uint8)
@@ -159,7 +159,7 @@ def _sdr(rgb: UInt16[np.ndarray, "H W 3"], curve: int, primaries: int) -> UInt8[
 
 @functools.cache
 def _light(curve: int) -> Float32[np.ndarray, " 65536"]:
-    """Linear light by the signal of a transfer curve (ITU-R BT.2100). SDR's white is the square of 65535."""
+    """Returns a lookup table from signal to linear light for a transfer curve (ITU-R BT.2100). SDR white is 65535²."""
     signal = np.minimum(np.arange(65536) / _WHITE_OF_SWSCALE, 1)
     if curve == _PQ:
         root = signal ** (1 / 78.84375)
@@ -177,7 +177,7 @@ def _light(curve: int) -> Float32[np.ndarray, " 65536"]:
 
 @functools.cache
 def _signal(curve: int) -> UInt8[np.ndarray, " 65536"]:
-    """SDR by the square root of light, which has enough steps near black. What was sRGB stays sRGB."""
+    """Returns a lookup table from the square root of light, which is fine enough near black, to SDR. sRGB input stays sRGB."""
     light = (np.arange(65536) / 65535) ** 2
     signal = light ** (1 / _SDR_GAMMA)
     if curve == _SRGB:
@@ -186,7 +186,7 @@ def _signal(curve: int) -> UInt8[np.ndarray, " 65536"]:
 
 
 def _top_field(frame: av.VideoFrame) -> av.VideoFrame:
-    """Every second row: those that were filmed at one moment."""
+    """Returns the top field of an interlaced frame: every second row, all captured at the same time."""
     field = _field_filter(frame.width, frame.height, frame.format.name)
     field.push(frame)
     return field.vpull()
@@ -203,8 +203,8 @@ def _field_filter(width: int, height: int, pixel_format: str) -> Graph:
     return graph
 
 
-def _between_rows(rgb: UInt8[np.ndarray, "h W 3"], height: int) -> UInt8[np.ndarray, "H W 3"]:
-    """Puts the mean of two rows between them."""
+def _interpolate_rows(rgb: UInt8[np.ndarray, "h W 3"], height: int) -> UInt8[np.ndarray, "H W 3"]:
+    """Restores the full height of a field by inserting the mean of each two adjacent rows."""
     rows = np.repeat(rgb, 2, axis=0)[:height]
     rows[1 : 2 * len(rgb) - 1 : 2] = cv2.addWeighted(rgb[:-1], 0.5, rgb[1:], 0.5, 0)
     return rows
@@ -218,7 +218,7 @@ def _plane(frame: av.VideoFrame, index: int) -> UInt8[np.ndarray, "h w"]:
 def _bgr(
     y: UInt8[np.ndarray, "h w"], u: UInt8[np.ndarray, "hc wc"], v: UInt8[np.ndarray, "hc wc"], size: tuple[int, int]
 ) -> UInt8[np.ndarray, "h2 w2 3"]:
-    """BGR at `size` (width, height, both even). It treats BT.709 as BT.601, which is good enough to compare pictures."""
+    """Returns BGR at `size` (width, height, both even). It treats BT.709 as BT.601, which is good enough to compare frames."""
     width, height = size
     planes = ((y, width, height), (u, width // 2, height // 2), (v, width // 2, height // 2))
     small = [cv2.resize(plane, (w, h), interpolation=cv2.INTER_AREA).ravel() for plane, w, h in planes]

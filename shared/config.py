@@ -25,11 +25,11 @@ R = TypeVar("R", bound="Config")
 log = logging.getLogger(__name__)
 
 MAX_BYTES = 256 << 10
-"""Of a recipe's file. The longest that ships has 20 kB."""
+"""Maximum size of a recipe file. The largest built-in recipe has 20 kB."""
 MAX_DEPTH = 20
-"""Levels of nested options."""
+"""Maximum nesting depth of options."""
 MAX_VALUES = 20_000
-"""In a recipe, with its aliases filled in."""
+"""Maximum number of values in a recipe, with its aliases expanded."""
 _PARSING = threading.Lock()
 """Python 3.11 fails if two threads parse source at the same time, and clip pages are written by several."""
 
@@ -39,7 +39,7 @@ class Config(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
     old_options: ClassVar[OldOptions] = {}
-    """For a whole recipe: what `load` replaces."""
+    """The options of earlier releases that `load` replaces. Only whole recipes set this."""
 
     def changed(self: R, **updates: Any) -> R:
         """A validated copy (pydantic's own `model_copy` does not validate)."""
@@ -71,7 +71,7 @@ def load(model: type[R], base: R | Path | dict[str, Any], overrides: Sequence[st
 
 
 def _validate(model: type[R], name: str, tree: dict[str, Any], advise: bool) -> R:
-    """The recipe of these options. Old ones are replaced in `tree` only if it is not valid as it is."""
+    """Validates the options. Those of earlier releases are replaced in `tree` only if it is invalid as it is."""
     try:
         return model.model_validate(tree)
     except ValidationError:
@@ -104,7 +104,7 @@ def dump(recipe: Config) -> str:
 
 
 def save(recipe: Config) -> bytes:
-    """The same as a file, with the version that wrote it."""
+    """Returns the content of a recipe file: the YAML, and the version that wrote it."""
     return f"# worldreel {version()}\n{dump(recipe)}".encode()
 
 
@@ -115,7 +115,7 @@ def dump_with_help(recipe: Config) -> str:
 
 @cache
 def meanings(model: type[Config]) -> dict[str, str]:
-    """The docstring below each option. Pydantic would collect them at every import, which takes longer than all else there."""
+    """Returns the docstring below each option. Pydantic could collect them too, but would slow down every import."""
     found: dict[str, str] = {}
     for part in reversed([part for part in model.__mro__ if issubclass(part, Config)]):
         with _PARSING:
@@ -130,12 +130,12 @@ def meanings(model: type[Config]) -> dict[str, str]:
 
 def _help_lines(recipe: Config, schema: dict[str, Any], indent: str, kinds: str = "") -> Iterator[str]:
     """`kinds` names the alternatives to the recipe's own `kind`."""
-    groups, told = schema.get("$defs", {}), meanings(type(recipe))
+    groups, descriptions = schema.get("$defs", {}), meanings(type(recipe))
     for name, field in type(recipe).model_fields.items():
         value, option = getattr(recipe, name), schema["properties"][name]
         listed = isinstance(value, tuple) and any(_is_group(entry) for entry in value)
         below: tuple[Any, ...] = value if listed else (value,)
-        meaning = told.get(name) or (type(value).__doc__ if _is_group(value) else "") or ""
+        meaning = descriptions.get(name) or (type(value).__doc__ if _is_group(value) else "") or ""
         if not _is_group(below[0]):
             allowed = kinds if name == "kind" and kinds else _describe_values(option, groups)
             default = field.get_default(call_default_factory=True)
@@ -161,7 +161,7 @@ def _is_group(value: Any) -> bool:
 
 
 def _to_inline_yaml(value: Any) -> str:
-    """A value as YAML on one line, without limits that are not set."""
+    """Formats a value as one line of YAML, omitting fields that are unset."""
 
     def plain(value: Any) -> Any:
         if isinstance(value, Config):
@@ -194,13 +194,13 @@ def _describe_values(schema: dict[str, Any], groups: dict[str, Any]) -> str:
         return " or ".join(map(str, schema.get("enum") or [schema["const"]]))
     if schema.get("type") == "array" and "items" in schema:
         return f"list of {_describe_values(schema['items'], groups)}"
-    least, most = schema.get("minimum"), schema.get("maximum")
-    if least is not None and most is not None:
-        return f"{least:g} to {most:g}"
+    minimum, maximum = schema.get("minimum"), schema.get("maximum")
+    if minimum is not None and maximum is not None:
+        return f"{minimum:g} to {maximum:g}"
     bounds = {
-        "from": least,
+        "from": minimum,
         "above": schema.get("exclusiveMinimum"),
-        "up to": most,
+        "up to": maximum,
         "below": schema.get("exclusiveMaximum"),
     }
     text = " and ".join(f"{word} {bound:g}" for word, bound in bounds.items() if bound is not None)
@@ -240,8 +240,8 @@ def _parse_yaml(text: str, where: str) -> Any:
         mark, problem = getattr(error, "problem_mark", None), str(getattr(error, "problem", "it cannot be read"))
         if "nesting" in problem:
             raise ValueError(too_deep) from None
-        place = f" in line {mark.line + 1}" if mark is not None else ""
-        raise ValueError(f"{where}: not YAML ({problem}{place})") from None
+        location = f" in line {mark.line + 1}" if mark is not None else ""
+        raise ValueError(f"{where}: not YAML ({problem}{location})") from None
     nodes, count = [(tree, 0)], 0
     while nodes:
         node, depth = nodes.pop()
@@ -280,7 +280,9 @@ def _key(node: dict[str, Any] | list[Any], name: str, override: str) -> Any:
     if isinstance(node, dict):
         return name
     if not name.isdecimal() or int(name) >= len(node):
-        raise ValueError(f"--set {override}: {name} is none of the {len(node)} places of a list, expected 0 and on")
+        raise ValueError(
+            f"--set {override}: {name} is not an index of this list of {len(node)} entries; indices start at 0"
+        )
     return int(name)
 
 
@@ -291,7 +293,7 @@ def _explain(model: type[Config], tree: dict[str, Any], error: ValidationError) 
         near = _find_similar(path, [option for option in _list_options(model.model_json_schema()) if option != path])
         return f"unknown option {path}" + (f", did you mean {near}?" if near else "")
     if first["type"] == "union_tag_not_found":
-        return f"{path}: expected a `kind` that says which"
+        return f"{path}: expected a `kind` that selects the method"
     found = first.get("input")
     shown = f", found {repr(found)[:100]}" if not isinstance(found, dict | BaseModel) else ""
     more = f" (and {error.error_count() - 1} more)" if error.error_count() > 1 else ""
@@ -314,10 +316,10 @@ def _option_path(tree: Any, loc: tuple[int | str, ...]) -> str:
 
 
 def _find_similar(path: str, options: list[str]) -> str | None:
-    """The option whose name is most similar to the last part of `path`. If several have that name, the whole path decides.
+    """Returns the option whose name is most similar to the last part of `path`. The whole path breaks ties.
 
-    It must be a typing error, or have a word more or less. The limit of 0.75 misses one typing error in fifty; a lower one would
-    take `device` for `decoder`.
+    The name must look like a typo, or differ by whole words. The threshold of 0.75 misses one typo in fifty; a lower one
+    would suggest `decoder` for `device`.
     """
     name, similar = path.rpartition(".")[2], {}
     for option in options:

@@ -1,4 +1,4 @@
-"""Reads video files with PyAV: what a file holds, and its frames, exactly or not at all. `colors` makes pictures of them.
+"""Reads video files with PyAV: their metadata, and their frames, exactly or not at all. `colors` converts frames to RGB.
 
 After a seek a decoder may return the wrong frame, and a damaged file may decode to wrong pixels without an error. So every window
 of frames is checked against the presentation timestamps (pts) of the file's packets, and decoding is strict (`err_detect=explode`).
@@ -22,13 +22,13 @@ from shared import buckets, colors, files, pulse
 
 MAX_SIDE_PX = 8192
 MAX_PIXELS = 8192 * 4320
-"""Larger pictures are refused before decoding: an 8K frame with its reference frames already takes a gigabyte."""
+"""Larger frames are refused before decoding: an 8K frame with its reference frames already takes a gigabyte."""
 
 _FORMATS = "mov,mp4,m4a,3gp,3g2,mj2,matroska,webm,avi,mpegts,mpeg,mpegvideo,flv,asf,ogg,mxf,m4v,h264,hevc,obu,ivf"
-"""Other demuxers of FFmpeg read playlists (which name other files), still pictures and text as videos."""
+"""The allowed demuxers. FFmpeg's others would read playlists (which name other files), still images and text as videos."""
 _WITHOUT_INDEX = ("mpegts", "mpeg", "mpegvideo", "h264", "hevc", "obu", "m4v")
 _BACK_OFF_SECONDS = (0.0, 1.0, 2.0, 4.0, 8.0, 16.0, None)
-"""Each attempt seeks further ahead of the wanted frames. None: decode from the beginning, without a seek."""
+"""How far before the wanted frames each attempt seeks. None decodes from the beginning, without a seek."""
 _LATE_STREAM = IndexError
 """PyAV raises it at the end of the file, after all packets, if a stream was found that is not in the header."""
 _PACKETS_UNTIL_A_FRAME = 300
@@ -37,32 +37,32 @@ _LOCAL_BUFFER_BYTES = 1 << 15
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Facts:
-    """What the packets of a file and its first frame tell."""
+    """The metadata of a video, from its packets and its first frame."""
 
     time_base: Fraction
     fps: float | None
-    """As the container states it."""
+    """The frame rate that the container states."""
     coded_height: int
     coded_width: int
     rotation: int
-    """Counter-clockwise degrees that turn the coded picture upright: 0, 90, 180 or 270."""
+    """The counter-clockwise rotation in degrees that makes the coded frame upright: 0, 90, 180 or 270."""
     is_mirrored: bool
-    """True: left and right of the coded picture are exchanged before it is turned."""
+    """Whether the coded frame is mirrored horizontally before it is rotated."""
     pixel_aspect: float
     """Width of a coded pixel over its height."""
     is_plain: bool
-    """True: every decoder gives the right picture of the first frame."""
+    """Whether every decoder gives the same, correct image for the first frame."""
     num_packets: int
     pts: Int64[np.ndarray, " N"]
-    """Of every frame, in the order in which they are shown; with gaps or repetitions if not `indexed`."""
+    """The timestamps of all frames in presentation order. They have gaps or repetitions if not `indexed`."""
     indexed: bool
-    """True: every packet has a different pts."""
+    """Whether every packet has a different pts."""
     plain_seeks: bool
-    """True: the container has an index, and no frame is shown before the key frame that it depends on (closed GOPs)."""
+    """Whether the container has an index and closed GOPs: no frame is shown before the key frame that it depends on."""
     promised_seconds: float | None
     actual_seconds: float
     num_bytes: int
-    """Of the video stream's packets."""
+    """The total size of the video stream's packets."""
     digest: str
     """Hash of the packets' times and sizes. It changes if the file is replaced by another video."""
 
@@ -71,7 +71,7 @@ class Facts:
 def open_video(uri: str) -> Iterator[tuple[av.container.InputContainer, av.VideoStream]]:
     """Opens the container and the video stream that ffmpeg would choose, for strict decoding in one thread.
 
-    Raises ValueError, one sentence, if the file is no video, and StorageError if it cannot be read.
+    Raises ValueError, one sentence, if the file is not a video, and StorageError if it cannot be read.
     """
     with contextlib.ExitStack() as stack:
         try:
@@ -87,11 +87,11 @@ def open_video(uri: str) -> Iterator[tuple[av.container.InputContainer, av.Video
         stream = max(shown, key=_priority)
         context = stream.codec_context
         if context is None:
-            raise ValueError(f"{uri}: no decoder for its video stream, expected a codec that PyAV brings")
+            raise ValueError(f"{uri}: no decoder for its video stream, expected a codec that PyAV supports")
         if max(context.width, context.height) > MAX_SIDE_PX or context.width * context.height > MAX_PIXELS:
             raise ValueError(
-                f"{uri}: declares pictures of {context.width} x {context.height}, "
-                f"expected at most {MAX_SIDE_PX} px a side and {MAX_PIXELS} px in all"
+                f"{uri}: declares frames of {context.width} x {context.height}, "
+                f"expected at most {MAX_SIDE_PX} px per side and {MAX_PIXELS} px in all"
             )
         context.options = {"err_detect": "explode", "max_pixels": str(MAX_PIXELS)}
         context.thread_count = 1  # with more threads a truncated file ends without an error
@@ -106,7 +106,7 @@ def _priority(stream: av.VideoStream) -> int:
 
 
 def inspect(uri: str) -> Facts:
-    """Reads every packet of the file and decodes its first frame. Raises ValueError, one sentence, if it is no video."""
+    """Reads every packet of the file and decodes its first frame. Raises ValueError, one sentence, if it is not a video."""
     with open_video(uri) as (container, stream):
         packets, first, stated = _Packets(container, stream), None, colors.tags(stream.codec_context)
         for packet in packets:
@@ -143,10 +143,10 @@ def inspect(uri: str) -> Facts:
 def decode_all(
     uri: str, *, rough: bool = False, on_damage: Callable[[], Any] = lambda: None
 ) -> Iterator[av.VideoFrame]:
-    """Every frame that can be decoded exactly, in the order of the decoder. The picture size may change in the middle.
+    """Yields every frame that can be decoded exactly, in the decoder's order. The frame size may change mid-stream.
 
-    At damage it calls `on_damage`, and goes on at the next key frame. `rough` skips deblocking of frames that no other frame
-    depends on, which is invisible in small pictures.
+    At damaged data it calls `on_damage` and resumes at the next key frame. `rough` skips deblocking of non-reference
+    frames, which is invisible in thumbnails.
     """
     with open_video(uri) as (container, stream):
         if rough:
@@ -157,8 +157,10 @@ def decode_all(
 def _decode(
     container: av.container.InputContainer, stream: av.VideoStream, on_damage: Callable[[], Any]
 ) -> Iterator[av.VideoFrame]:
-    """The leading frames of a key frame are stored after it and shown before it. They may depend on what came before: so where
-    decoding begins, it is no damage if they cannot be decoded, and after damage they are left out.
+    """Decodes frames, and resumes at the next key frame after damage.
+
+    The leading frames of a key frame are stored after it and shown before it, and may depend on earlier frames. So they do
+    not count as damage if they fail where decoding begins, and they are skipped after damage.
     """
     stated = colors.tags(stream.codec_context)
     key_pts: int | None = None
@@ -186,9 +188,9 @@ def _decode(
 def decode_window(
     uri: str, index: Int64[np.ndarray, " N"], first: int, last: int, take: Callable[[int, av.VideoFrame], Any]
 ) -> bool:
-    """Calls `take(number, frame)` for frames `first` to `last`. False if they cannot be decoded exactly.
+    """Calls `take(number, frame)` for frames `first` to `last`. Returns False if they cannot be decoded exactly.
 
-    A failed attempt is repeated from further ahead, so `take` may get a number more than once: the last call counts.
+    A failed attempt is repeated from an earlier position, so `take` may get a number more than once: the last call counts.
     """
     wanted = index[first : last + 1]
     for back_seconds in _BACK_OFF_SECONDS:
@@ -202,7 +204,8 @@ def decode_window(
 
 
 def decode_keyframes(uri: str, earliest: int, times: list[int]) -> Iterator[av.VideoFrame]:
-    """The last key frame before each of these rising times, each once, and none before `earliest`. Damaged ones are left out."""
+    """Yields the last key frame before each of these increasing times, each once, and none before `earliest`. Skips damaged
+    ones."""
     with open_video(uri) as (container, stream):
         stated = colors.tags(stream.codec_context)
         for time in times:
@@ -245,10 +248,11 @@ class _Packets:
         self.num_bytes, self.closed_gops = 0, True
         self.digest = hashlib.blake2b(digest_size=16)
         self._times: dict[int, tuple[int, int]] = {}
-        """Of each stream: the least start and the last end of its packets, in its time base."""
+        """For each stream, the earliest start and the latest end of its packets, in its time base."""
 
     def __iter__(self) -> Iterator[av.Packet]:
-        """Packets of the video stream, at last the empty one that flushes the decoder. Ends early if the file is torn."""
+        """Yields the video packets, ending with the empty one that flushes the decoder. Stops early if the file is
+        truncated."""
         # if the stream states no duration, that of the container counts, which is that of its longest stream
         streams = [self._stream] if self._stream.duration else list(self._container.streams)
         key_pts: int | None = None
@@ -269,7 +273,7 @@ class _Packets:
                 yield packet
 
     def _note_time(self, packet: av.Packet) -> None:
-        """In whole numbers: fractions took most of the time that a film's packets take."""
+        """Records a packet's time as integers, because fractions would dominate the time that scanning takes."""
         if (start := packet.pts) is not None:
             end = start + (packet.duration or 0)
             first, last = self._times.get(packet.stream_index, (start, end))
@@ -336,7 +340,7 @@ def _first_frame(packet: av.Packet) -> av.VideoFrame | None:
 
 
 def _orientation(uri: str, frame: av.VideoFrame) -> tuple[int, bool]:
-    """`rotation` and `is_mirrored` of `Facts`."""
+    """Returns `rotation` and `is_mirrored` of `Facts`."""
     matrix = frame.side_data.get("DISPLAYMATRIX")
     if matrix is None:
         return 0, False
@@ -344,5 +348,5 @@ def _orientation(uri: str, frame: av.VideoFrame) -> tuple[int, bool]:
     is_mirrored = a * d < b * c
     degrees = round(math.degrees(math.atan2(b, -a) if is_mirrored else math.atan2(-b, a)), 1)
     if degrees % 90:
-        raise ValueError(f"{uri}: its pictures are to be turned by {degrees:g} degrees, expected a multiple of 90")
+        raise ValueError(f"{uri}: its metadata gives a rotation of {degrees:g} degrees, expected a multiple of 90")
     return int(degrees) % 360, is_mirrored

@@ -10,9 +10,9 @@ from jaxtyping import Float64, Int64, UInt8
 from shared import buckets, files
 
 _AT_ONCE = 8
-"""Frames that are decoded before they are resized."""
+"""The number of frames decoded at once, before they are resized."""
 _SAME_SECONDS = 0.002
-"""decord gives times in single precision."""
+"""The tolerance for timestamps, which decord gives in single precision."""
 
 
 def read(
@@ -29,19 +29,19 @@ def read(
         import decord
     except ImportError:
         raise ValueError(
-            "decoder: decord asks for the package decord (Linux on x86-64 only): pip install decord, or decoder: pyav"
+            "decoder: decord requires the package decord (Linux on x86-64 only): pip install decord, or decoder: pyav"
         ) from None
     source = buckets.split(uri)[1] if files.has_path(uri) else files.open_input(uri)
     try:
         reader = decord.VideoReader(source, ctx=decord.cpu(0), num_threads=1)
         _check_times(uri, seconds, reader, wanted)
-        pictures = []
+        frames = []
         for start in range(0, len(wanted), _AT_ONCE):
             batch = reader.get_batch(wanted[start : start + _AT_ONCE].tolist()).asnumpy()
-            pictures += [fit(rgb) if fit else rgb for rgb in batch]
+            frames += [fit(rgb) if fit else rgb for rgb in batch]
     except (decord.DECORDError, RuntimeError) as error:
         raise ValueError(f"{uri}: decord fails ({str(error).splitlines()[-1].strip()}): use decoder: pyav") from None
-    return np.stack(pictures)
+    return np.stack(frames)
 
 
 def _check_times(uri: str, seconds: Float64[np.ndarray, " T"], reader: Any, wanted: Int64[np.ndarray, " N"]) -> None:

@@ -1,4 +1,4 @@
-"""Reads and writes OpenEXR, which many data sets use for depth."""
+"""Reads and writes OpenEXR, which many datasets use for depth."""
 
 import io
 import tempfile
@@ -8,7 +8,7 @@ import OpenEXR
 
 
 def read(data: bytes) -> dict[str, np.ndarray]:
-    """Channels of the first part by name, each H W, as stored. Raises ValueError if the data is damaged or no OpenEXR."""
+    """Channels of the first part by name, each H W, as stored. Raises ValueError if the data is damaged or not OpenEXR."""
     if data[:4] != b"\x76\x2f\x31\x01":
         raise ValueError("not an OpenEXR file")
     try:
@@ -19,7 +19,7 @@ def read(data: bytes) -> dict[str, np.ndarray]:
 
 
 def write(channels: dict[str, np.ndarray]) -> bytes:
-    """Channels, each H W, float16 or float32, as one file."""
+    """Encodes channels, each H W in float16 or float32, as one file."""
     header = {"compression": OpenEXR.ZIP_COMPRESSION, "type": OpenEXR.scanlineimage}
     with tempfile.NamedTemporaryFile(suffix=".exr") as file:  # the library writes to paths only
         OpenEXR.File(header, {name: np.ascontiguousarray(pixels) for name, pixels in channels.items()}).write(file.name)

@@ -1,9 +1,9 @@
-"""The same functions for local files and buckets: list, read ranges, write whole or not at all.
+"""The same functions for local files and buckets: listing, range reads and atomic writes.
 
-For uris, and the environment variables that configure buckets, see `shared.buckets`.
+For URIs, and the environment variables that configure buckets, see `shared.buckets`.
 
-Errors are one sentence that begins with the uri: `NotFound`, a ValueError, if there is no such file, and `StorageError` if storage
-is unavailable. Operations that fail with a transient error are tried again first.
+Errors are one sentence that begins with the URI: `NotFound`, a ValueError, if there is no such file, and `StorageError` if
+storage is unavailable. Transient errors are retried first.
 """
 
 import contextlib
@@ -39,10 +39,10 @@ if TYPE_CHECKING:
     from pyarrow.fs import FileInfo
 
 READ_AHEAD_BYTES = 1 << 20
-"""`open_input` reads this much at once from a bucket. While a reader goes straight on, it reads twice as much each time."""
+"""`open_input` reads this much at once from a bucket, and doubles the amount as long as reads are sequential."""
 MAX_READ_AHEAD_BYTES = 16 << 20
 OPEN_HANDLES = 128
-"""For range reads, in each process."""
+"""The number of handles that each process keeps open for range reads."""
 STALE_SECONDS = 3600.0
 """After this time without a change, a temporary file of another machine counts as abandoned."""
 
@@ -54,12 +54,12 @@ _TEMPORARY = re.compile(r"^\..+\.tmp-(?P<host>[^-]+)-(?P<pid>\d+)-\d+$")
 
 
 def is_remote(uri: Uri) -> bool:
-    """True for buckets and addresses, where each read costs a round trip."""
+    """True for buckets and URLs, where each read costs a round trip."""
     return split(uri)[0] != "file"
 
 
 def member(tar: str, name: str, offset: int, size: int) -> str:
-    """The uri of a file within a tar, which `open_input` opens: `a.tar/clip.mp4#512+20480`."""
+    """The URI of a file within a tar, which `open_input` opens: `a.tar/clip.mp4#512+20480`."""
     return f"{tar}/{name}#{offset}+{size}"
 
 
@@ -69,14 +69,14 @@ def has_path(uri: Uri) -> bool:
 
 
 def join(folder: Uri, *names: str) -> str:
-    """The uri of a name below a folder. If the first name is absolute (a path or a uri), the folder is ignored."""
+    """Returns the URI of a name below a folder. If the first name is absolute (a path or a URI), the folder is ignored."""
     if names and (names[0].startswith("/") or "://" in names[0]):
         return "/".join(names)
     return "/".join([os.fspath(folder).rstrip("/"), *names])
 
 
 def absolute(uri: str) -> str:
-    """A local path from the root of the disk, without `file://`. Uris of buckets stay as they are."""
+    """Returns an absolute local path without `file://`. Bucket URIs are unchanged."""
     if uri.startswith("file://"):
         uri = unquote(urlsplit(uri).path)
     return uri if "://" in uri else os.path.abspath(os.path.expanduser(uri))
@@ -96,7 +96,7 @@ def is_folder(uri: Uri) -> bool:
 
 
 def size(uri: Uri) -> int:
-    """Bytes. Raises NotFound if there is no such file."""
+    """Returns the size in bytes. Raises NotFound if there is no such file."""
     if is_web(uri):
         return _Ranges(uri).seek(0, os.SEEK_END)
     info = _stat(uri)
@@ -106,7 +106,8 @@ def size(uri: Uri) -> int:
 
 
 def identity(uri: Uri) -> str:
-    """Size, and in a bucket the etag: another value means other content. A copy to another folder or machine keeps it."""
+    """Returns a fingerprint of the content: the size, plus the ETag in a bucket. A copy to another folder or machine keeps
+    it."""
     if not is_remote(uri) or is_web(uri):
         return str(size(uri))
     handle = _open_remote(uri)
@@ -115,7 +116,7 @@ def identity(uri: Uri) -> str:
 
 
 def list_files(uri: Uri, suffixes: Collection[str] = ()) -> Iterator[str]:
-    """Uris of the files below a folder, sorted; of a file itself; or of all files that match a pattern with * ? [ ] **.
+    """URIs of the files below a folder, sorted; of a file itself; or of all files that match a pattern with * ? [ ] **.
 
     Suffixes (`.mp4`) match in upper and lower case. Names that begin with a dot are skipped. Local files are returned as paths.
     Folders are listed when they are reached, so memory holds the names of one folder at each depth and never the whole tree. (On s3
@@ -155,7 +156,7 @@ def sizes(folder: Uri) -> dict[str, int]:
 
 
 def printable(uri: Uri) -> str:
-    """The uri as valid text: bytes of a file name that are not UTF-8 become `\\xff`."""
+    """The URI as valid text: bytes of a file name that are not UTF-8 become `\\xff`."""
     return os.fsencode(uri).decode(errors="backslashreplace")
 
 
@@ -177,7 +178,7 @@ def read_range(uri: Uri, offset: int, length: int) -> bytes:
     """Bytes [offset, offset + length), through a handle that stays open. Safe to call from several threads.
 
     Use it for files that are written once: if another process replaces an object in a bucket, the handle keeps the old size. Raises
-    ValueError if the file is shorter: it is torn, or the offsets are those of another file.
+    ValueError if the file is shorter: it is truncated, or the offsets are those of another file.
     """
     data = read_up_to(uri, offset, length)
     if len(data) != length:
@@ -191,7 +192,7 @@ def read_up_to(uri: Uri, offset: int, length: int) -> bytes:
 
 
 def write_whole(uri: Uri, content: bytes | Callable[[BinaryIO], None]) -> None:
-    """Writes a file that exists whole or not at all, even if the writer is killed. Creates folders as needed.
+    """Writes a file atomically: it is complete or absent, even if the writer is killed. Creates folders as needed.
 
     Locally it writes a temporary file beside it, syncs and renames it. To a bucket it sends everything in one call, and the object
     appears when that is complete; if `content` is a function, it writes to a local temporary file first.
@@ -208,7 +209,7 @@ def new_folder(path: str) -> Iterator[Path]:
     """A local folder to fill, which appears at `path` when the block ends without an error. Raises ValueError if `path` exists."""
     folder = Path(path)
     if folder.exists():
-        raise ValueError(f"{path}: is there already, expected the name of a new folder")
+        raise ValueError(f"{path}: already exists, expected the name of a new folder")
     partial = folder.with_name(f"{folder.name}.partial-{os.getpid()}")
     try:
         partial.mkdir(parents=True)
@@ -219,13 +220,13 @@ def new_folder(path: str) -> Iterator[Path]:
 
 
 def open_to_readers(folder: Path) -> None:
-    """Gives files in a folder the rights that the folder has. safetensors writes files that only their owner can read."""
+    """Gives weight files the permissions of their folder, because safetensors writes files that only their owner can read."""
     for path in folder.rglob("*.safetensors"):
         path.chmod(path.parent.stat().st_mode & 0o666)
 
 
 def remove(uri: Uri) -> None:
-    """Removes a file if it is there."""
+    """Removes a file if it exists."""
     filesystem, path = resolve(uri)
 
     def delete() -> None:
@@ -238,7 +239,7 @@ def remove(uri: Uri) -> None:
 
 
 def remove_folder(uri: Uri) -> None:
-    """Removes a folder with all that it holds, if it is there."""
+    """Removes a folder and its contents if it exists."""
     filesystem, path = resolve(uri)
 
     def delete() -> None:
@@ -324,7 +325,7 @@ class _Ranges(io.RawIOBase):
         self._uri, self._handle, self._position = uri, handle, 0
         self._size = self._handle.size()
         self._ahead, self._ahead_from = b"", 0
-        """The bytes that were read last, and the place of the first of them."""
+        """The read-ahead buffer, and its offset in the file."""
 
     def readable(self) -> bool:
         return True
@@ -347,20 +348,20 @@ class _Ranges(io.RawIOBase):
         return data
 
     def readinto(self, buffer: Any) -> int:
-        place = self._position - self._ahead_from
-        if not 0 <= place < len(self._ahead):
-            ahead = min(2 * len(self._ahead), MAX_READ_AHEAD_BYTES) if place == len(self._ahead) else 0
+        start = self._position - self._ahead_from
+        if not 0 <= start < len(self._ahead):
+            ahead = min(2 * len(self._ahead), MAX_READ_AHEAD_BYTES) if start == len(self._ahead) else 0
             length = max(len(buffer), ahead)
             self._ahead = retry(self._uri, "read", lambda: _read_part(self._handle, self._position, length))
-            self._ahead_from, place = self._position, 0
-        data = self._ahead[place : place + len(buffer)]
+            self._ahead_from, start = self._position, 0
+        data = self._ahead[start : start + len(buffer)]
         buffer[: len(data)] = data
         self._position += len(data)
         return len(data)
 
 
 def _stat(uri: Uri) -> "FileInfo":
-    """Of a file within a tar: that of the tar."""
+    """Returns file information. For a file within a tar, it is that of the tar."""
     within = _MEMBER.fullmatch(os.fspath(uri))
     filesystem, path = resolve(within["tar"] if within else uri)
     return retry(uri, "read", lambda: filesystem.get_file_info(path))
@@ -480,20 +481,20 @@ class _LocalFile:
     """An open file. It is closed when nobody uses it any more, so dropping it from the cache does not interrupt a read."""
 
     def __init__(self, path: str) -> None:
-        self._number = -1
-        self._number = os.open(path, os.O_RDONLY)
+        self._descriptor = -1
+        self._descriptor = os.open(path, os.O_RDONLY)
 
     def read_at(self, length: int, offset: int) -> bytes:
         # os.pread allocates `length` bytes, however short the file is
-        length = min(length, max(0, os.fstat(self._number).st_size - offset))
-        data = os.pread(self._number, length, offset)
-        while len(data) < length and (more := os.pread(self._number, length - len(data), offset + len(data))):
+        length = min(length, max(0, os.fstat(self._descriptor).st_size - offset))
+        data = os.pread(self._descriptor, length, offset)
+        while len(data) < length and (more := os.pread(self._descriptor, length - len(data), offset + len(data))):
             data += more
         return data
 
     def __del__(self) -> None:
-        if self._number >= 0:
-            os.close(self._number)
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
 
 
 def _write_local(path: str, content: bytes | Callable[[BinaryIO], None]) -> None:
@@ -514,11 +515,11 @@ def _write_local(path: str, content: bytes | Callable[[BinaryIO], None]) -> None
 
 
 def _sync_folder(folder: str) -> None:
-    number = os.open(folder, os.O_RDONLY)
+    descriptor = os.open(folder, os.O_RDONLY)
     try:
-        os.fsync(number)
+        os.fsync(descriptor)
     finally:
-        os.close(number)
+        os.close(descriptor)
 
 
 def _write_remote(uri: Uri, content: bytes | Callable[[BinaryIO], None]) -> None:

@@ -15,13 +15,13 @@ _NUMBERED = re.compile(r"(?P<before>.*?)(?P<number>\d+(\.\d+)?)(?P<after>\D*)")
 
 
 def prefix(name: str) -> str | None:
-    """What stands before the number in the name of a numbered image; None for other files."""
+    """Returns the text before the number in the name of a numbered image; None for other files."""
     parts = _NUMBERED.fullmatch(name) if name.lower().endswith(SUFFIXES) else None
     return None if parts is None else parts["before"]
 
 
 def list_frames(folder: str) -> dict[str, int]:
-    """The bytes of each frame by its name, in the order of their numbers. Raises ValueError unless there is one sequence."""
+    """Returns each frame's file size by name, in numeric order. Raises ValueError unless there is exactly one sequence."""
     sizes = files.sizes(folder)
     by_pattern: dict[str, list[tuple[float, str]]] = defaultdict(list)
     for name in sizes:
@@ -36,7 +36,7 @@ def list_frames(folder: str) -> dict[str, int]:
 
 
 def read(folder: str, identity: str, number: int) -> UInt8[np.ndarray, "H W 3"]:
-    """RGB of one frame, upright. The folder is listed once for each `identity`. Raises ValueError if the file is no image."""
+    """RGB of one frame, upright. The folder is listed once for each `identity`. Raises ValueError if the file is not an image."""
     import cv2
 
     names = _names(folder, identity)

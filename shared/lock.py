@@ -26,7 +26,7 @@ HEARTBEAT_SECONDS = 10.0
 LATE_SECONDS = 30.0
 """If the last successful heartbeat is older, `check` makes sure that nobody has taken over."""
 STALE_SECONDS = 60.0
-"""Without a heartbeat for so long, others take a writer for dead."""
+"""After this long without a heartbeat, other writers consider a writer dead."""
 _POLL_SECONDS = 1.0
 _OBJECT_BYTES = 1000
 """Every heartbeat is padded to this size, because a reader may get the size before a heartbeat and the content after it. And if a
@@ -112,7 +112,7 @@ _lock_files: set[int] = set()
 
 
 def _close_in_child() -> None:
-    """Otherwise a forked child would hold the lock after the death of its parent."""
+    """Closes inherited lock files, so that a forked child does not hold the lock after its parent dies."""
     for file in _lock_files:
         os.close(file)
     _lock_files.clear()
@@ -125,11 +125,11 @@ class _BucketLock:
     def __init__(self, folder: str, user: str) -> None:
         self._folder, self._user = folder, user
         self._content = _this_process() | {"holds": False, "heartbeats": 0}
-        """Of this writer's object."""
+        """The content of this writer's object."""
         name = f"lock.{socket.gethostname()}-{os.getpid()}-{time.time_ns():x}"
         self._uri = files.join(folder, name)
         self._last_heartbeat = 0.0
-        """Time of the last one that was written."""
+        """The time of the last successful heartbeat."""
         self._released = threading.Event()
         self._writing = threading.Lock()
 
@@ -213,7 +213,7 @@ def _this_process() -> dict[str, Any]:
 
 
 def _is_running(holder: dict[str, Any]) -> bool | None:
-    """Whether the holder's process runs; None if it is on another machine, of which only heartbeats tell."""
+    """Whether the holder's process is running; None if it is on another machine, where only heartbeats can tell."""
     if holder["machine"] != _identify(os.getpid())["machine"]:
         return None
     return _identify(holder["pid"]) == {name: holder[name] for name in ("machine", "began")}

@@ -60,7 +60,8 @@ _COMPACT: dict[str, tuple[Callable[..., bytes], Callable[[bytes], np.ndarray]]] 
 """slot.field -> encoder, decoder."""
 
 _ORDER = ("json", "cameras", "rgb", *_COMPACT)
-"""Of members in the tar. What training reads (frames, overlay, forward flow, depth, dynamic pixels, key scene flow) comes first."""
+"""The order of members in the tar. What training reads (frames, overlay, forward flow, depth, dynamic masks, key scene
+flow) comes first."""
 
 _FINE = {"flow.forward", "flow.backward", "depth.z"}
 """Members whose encoder has an option for ground truth."""
@@ -145,7 +146,7 @@ def decode(clip_id: str, members: Mapping[str, bytes]) -> AnnotatedClip:
 
 def ordered(suffixes: Iterable[str]) -> list[str]:
     """Members in the order of the tar; unknown ones last, by name."""
-    rank = {stem: place for place, stem in enumerate(_ORDER)}
+    rank = {stem: index for index, stem in enumerate(_ORDER)}
     return sorted(suffixes, key=lambda suffix: (rank.get(_stem(suffix), len(rank)), suffix))
 
 
@@ -180,14 +181,14 @@ def unseal(data: bytes) -> dict[str, Any]:
         facts = json.loads(data)
         seal = facts.pop("seal")
     except (ValueError, KeyError, AttributeError, TypeError):
-        raise ValueError("json is torn, corrupt or not of worldreel") from None
+        raise ValueError("json is truncated, corrupt or not written by worldreel") from None
     if checksum(_canonical(facts)) != seal:
         raise ValueError("json is corrupt: its checksum differs")
     return facts
 
 
 def restate(data: bytes, caption: str, licence: str) -> bytes:
-    """The member `json` of a clip with another caption and licence."""
+    """Returns a clip's `json` member with its caption and licence replaced."""
     facts = unseal(data)
     written = {"caption_source": ""} if facts.get("caption_source") and caption != facts["caption"] else {}
     return seal(facts | {"caption": caption, "licence": licence} | written)
@@ -220,7 +221,7 @@ def _stem(suffix: str) -> str:
 
 
 def _arrays(slot: str, part: Any) -> dict[str, np.ndarray]:
-    """The arrays of a slot that become members, by `slot.field`. Cameras are one member, encoded apart."""
+    """Returns the arrays of a slot that become members, by `slot.field`. Cameras are one member and are encoded separately."""
     if slot == "cameras":
         return {}
     if slot == "depth":  # `valid` is not stored: it is where z is above 0

@@ -1,7 +1,7 @@
-"""The usual error metrics of labels against ground truth. Each function returns its numbers by name.
+"""The standard error metrics of labels against ground truth. Each function returns its values by name.
 
-The caller aligns the prediction first (`shared.align`), except for cameras, whose metrics include the alignment. Shares are between
-0 and 1, lengths in the unit of the truth, angles in degrees.
+The caller aligns the prediction first (`shared.align`), except for cameras, whose metrics include the alignment. Fractions
+are between 0 and 1, lengths are in the unit of the ground truth, and angles are in degrees.
 """
 
 import torch
@@ -11,11 +11,12 @@ from torch import Tensor
 from shared import align
 
 STILL = 1e-3
-"""A camera counts as still if its path is shorter than this part of the scene's depth: a similarity would fit noise."""
+"""A camera counts as static if its trajectory is shorter than this fraction of the scene's depth: a similarity would fit
+noise."""
 
 
 def psnr(predicted: UInt8[Tensor, "T H W 3"], truth: UInt8[Tensor, "T H W 3"]) -> float:
-    """Mean over frames, in decibels. Equal frames count as an error of a tenth of a gray level."""
+    """Returns the mean PSNR over frames in decibels. Identical frames count as an error of a tenth of a gray level."""
     errors = (predicted.double() - truth).square().mean((1, 2, 3))
     return float((10 * (255**2 / errors.clamp_min(1e-2)).log10()).mean())
 
@@ -32,7 +33,7 @@ def depth(predicted: Float[Tensor, " N"], truth: Float[Tensor, " N"]) -> dict[st
         "sq_rel": _mean(error.square() / truth),
         "rmse": _mean(error.square()) ** 0.5,
         "log_rmse": _mean(log_error.square()) ** 0.5,
-        **{f"delta_{k}": _share(ratio < 1.25**k) for k in (1, 2, 3)},
+        **{f"delta_{k}": _fraction(ratio < 1.25**k) for k in (1, 2, 3)},
     }
 
 
@@ -65,18 +66,18 @@ def cameras(
 def pairwise_auc(
     predicted: Float64[Tensor, "T 4 4"], truth: Float64[Tensor, "T 4 4"], limit_deg: int = 30, *, fold: bool = False
 ) -> float:
-    """Area under the share of camera pairs whose rotation and translation direction are both within τ = 1..`limit_deg` degrees.
+    """Area under the fraction of camera pairs whose rotation and translation direction are both within τ = 1..`limit_deg` degrees.
 
     Directions are those of second_from_first, as in VGGT. `fold`: opposite directions count as equal, also as in VGGT; a mirrored
     path then scores as well as the true one.
     """
     first, second = torch.triu_indices(len(truth), len(truth), offset=1)
-    ours, true = (torch.linalg.inv(poses[second]) @ poses[first] for poses in (predicted, truth))
-    turned = angle_deg(ours[:, :3, :3].transpose(1, 2) @ true[:, :3, :3])
-    cosine = torch.cosine_similarity(ours[:, :3, 3], true[:, :3, 3], dim=-1, eps=1e-12)
-    apart = (cosine.abs() if fold else cosine).clamp(-1, 1).acos().rad2deg()
-    worst = torch.maximum(turned, apart)
-    return sum(_share(worst <= tau) for tau in range(1, limit_deg + 1)) / limit_deg
+    estimated, true = (torch.linalg.inv(poses[second]) @ poses[first] for poses in (predicted, truth))
+    rotation_error = angle_deg(estimated[:, :3, :3].transpose(1, 2) @ true[:, :3, :3])
+    cosine = torch.cosine_similarity(estimated[:, :3, 3], true[:, :3, 3], dim=-1, eps=1e-12)
+    direction_error = (cosine.abs() if fold else cosine).clamp(-1, 1).acos().rad2deg()
+    worst = torch.maximum(rotation_error, direction_error)
+    return sum(_fraction(worst <= tau) for tau in range(1, limit_deg + 1)) / limit_deg
 
 
 def path_length(world_from_cam: Float64[Tensor, "T 4 4"]) -> float:
@@ -93,7 +94,7 @@ def angle_deg(rotation: Float64[Tensor, "*batch 3 3"]) -> Float64[Tensor, "*batc
 
 
 def flow(predicted: Float[Tensor, "N 2"], truth: Float[Tensor, "N 2"]) -> dict[str, float]:
-    """EPE, the shares with more than 1 px (`px1`), KITTI's Fl (> 3 px and > 5 %), and Spring's WAUC in percent."""
+    """EPE, the fraction of errors above 1 px (`px1`), KITTI's Fl (> 3 px and > 5 %), and Spring's WAUC in percent."""
     error, length = (predicted - truth).norm(dim=-1).double(), truth.norm(dim=-1).double()
     steps = torch.arange(1, 101, dtype=torch.float64)
     weights = 1 - (steps - 1) / 100
@@ -101,27 +102,28 @@ def flow(predicted: Float[Tensor, "N 2"], truth: Float[Tensor, "N 2"]) -> dict[s
     within = torch.searchsorted(sorted_error, steps / 20, right=True) / max(len(error), 1)
     return {
         "epe": _mean(error),
-        "px1": _share(error > 1),
-        "fl": _share((error > 3) & (error > 0.05 * length)),
+        "px1": _fraction(error > 1),
+        "fl": _fraction((error > 3) & (error > 0.05 * length)),
         "wauc": float(100 * (weights * within).sum() / weights.sum()),
     }
 
 
 def scene_flow(predicted: Float[Tensor, "N 3"], truth: Float[Tensor, "N 3"]) -> dict[str, float]:
-    """EPE3D, Acc3DS (< 0.05 m or 5 %), Acc3DR (< 0.1 m or 10 %), outliers (> 0.3 m or 10 %), and APD at .03/.05/.1/.3 m.
+    """EPE3D, Acc3DS (< 0.05 m or 5 %), Acc3DR (< 0.1 m or 10 %), outliers (> 0.3 m or 10 %), and APD at 0.03, 0.05, 0.1,
+    0.3 m.
 
-    `of_length` is EPE3D as a share of the mean length.
-    Give it moving points only: still ones have no relative error, and would dominate the mean.
+    `of_length` is EPE3D as a fraction of the mean length. Pass dynamic points only: static ones have no relative error, and
+    would dominate the mean.
     """
     error, length = (predicted - truth).norm(dim=-1).double(), truth.norm(dim=-1).double()
     relative = error / length.clamp(min=1e-12)
     return {
         "epe3d": _mean(error),
         "of_length": _mean(error) / max(_mean(length), 1e-12),
-        "acc3d_strict": _share((error < 0.05) | (relative < 0.05)),
-        "acc3d_relaxed": _share((error < 0.1) | (relative < 0.1)),
-        "outliers": _share((error > 0.3) | (relative > 0.1)),
-        "apd": sum(_share(error <= limit) for limit in (0.03, 0.05, 0.1, 0.3)) / 4,
+        "acc3d_strict": _fraction((error < 0.05) | (relative < 0.05)),
+        "acc3d_relaxed": _fraction((error < 0.1) | (relative < 0.1)),
+        "outliers": _fraction((error > 0.3) | (relative > 0.1)),
+        "apd": sum(_fraction(error <= threshold) for threshold in (0.03, 0.05, 0.1, 0.3)) / 4,
     }
 
 
@@ -137,9 +139,9 @@ def mask(predicted: Bool[Tensor, "*any"], truth: Bool[Tensor, "*any"]) -> dict[s
 
 
 def points(predicted: Float[Tensor, "N 3"], truth: Float[Tensor, "N 3"]) -> dict[str, float]:
-    """GeometryCrafter's relative point error, the mean of |p - g| / max(|g|, 0.01), and the share of points below 0.25."""
+    """GeometryCrafter's relative point error, the mean of |p - g| / max(|g|, 0.01), and the fraction of points below 0.25."""
     relative = (predicted - truth).norm(dim=-1).double() / truth.norm(dim=-1).double().clamp(min=0.01)
-    return {"rel": _mean(relative), "delta": _share(relative < 0.25)}
+    return {"rel": _mean(relative), "delta": _fraction(relative < 0.25)}
 
 
 def _steps(world_from_cam: Float64[Tensor, "T 4 4"]) -> Float64[Tensor, "P 4 4"]:
@@ -155,5 +157,5 @@ def _rms(values: Tensor) -> float:
     return _mean(values.square()) ** 0.5
 
 
-def _share(where: Tensor) -> float:
-    return _mean(where.double())
+def _fraction(mask: Tensor) -> float:
+    return _mean(mask.double())

@@ -28,7 +28,7 @@ _TRUCK, _PAN = 0, 4
 THRESHOLDS = np.array([0.03, 0.03, 0.03, *np.radians([3, 3, 3]), 0.05])
 """The smallest motion over a whole clip that is named."""
 MIN_SHARE = 0.3
-"""A motion is not named if it is less than this share of the largest one."""
+"""A motion is not named if it is less than this fraction of the largest one."""
 REVERSAL = np.radians(10)
 """A camera that goes at least this far in both directions of an axis gets both words."""
 MIN_ORBIT = np.radians(8)
@@ -42,7 +42,7 @@ SMOOTHING_S = 0.75
 
 DIRECTIONS = (("left", "right"), ("up", "down"), ("closer", "away"))
 MIN_DISPLACEMENT = 0.08
-"""An instance that gets less far than this share of its distance from the camera moves `in_place`."""
+"""An instance that moves less than this fraction of its distance from the camera moves `in_place`."""
 DEPTH_WEIGHT = 0.5
 """Displacement along the optical axis counts less, because the depth of dynamic instances is the least certain."""
 
@@ -92,7 +92,7 @@ def _trajectory(cameras: Cameras, depth: float) -> Trajectory:
 
 
 def _smoothed(trajectory: Trajectory, fps: float) -> Trajectory:
-    """By a parabola through the frames around each frame (Savitzky-Golay). SciPy takes a second to import in every worker."""
+    """Smooths with a quadratic Savitzky-Golay filter. SciPy's would take a second to import in every worker."""
     count = len(trajectory)
     window = min(count, max(5, round(SMOOTHING_S * fps) | 1))
     powers = np.vander(np.arange(window, dtype=float), 3)
@@ -108,7 +108,7 @@ def _motions(trajectory: Trajectory) -> list[str]:
     reverses = np.minimum(forward, backward) >= REVERSAL
     amounts = np.where(reverses, (backward, forward), (-net, net))
     is_named = amounts >= np.maximum(THRESHOLDS, MIN_SHARE * amounts.max())
-    named = sorted(zip(*np.nonzero(is_named)), key=lambda place: -amounts[place])
+    named = sorted(zip(*np.nonzero(is_named)), key=lambda index: -amounts[index])
     words = [AXES[axis][side] for side, axis in named]
     truck, pan = net[_TRUCK], net[_PAN]
     is_orbit = abs(pan) >= MIN_ORBIT and ORBIT_RADII[0] <= -truck / pan <= ORBIT_RADII[1]

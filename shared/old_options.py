@@ -1,4 +1,4 @@
-"""Options that earlier releases had, and what is written for them today."""
+"""Maps the options of earlier releases to their current names."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -6,14 +6,15 @@ from typing import Any
 import yaml
 
 OldOptions = Mapping[str, str]
-"""An old option -> today's: another path, or `path=value path=value`, or nothing if it has no effect any more.
+"""Maps an old option to its replacement: another path, or `path=value path=value`, or nothing if it no longer has an
+effect.
 
-`path=value` on the left stands for this value alone, and `*` for every index of a list, on both sides.
+`path=value` on the left matches this value only, and `*` matches every index of a list, on both sides.
 """
 
 
 def below(group: str, old_options: OldOptions) -> OldOptions:
-    """The same options as those of a larger recipe, which has them in this group."""
+    """Returns the mapping for a larger recipe that nests these options in `group`."""
     return {f"{group}.{old}": " ".join(f"{group}.{part}" for part in new.split()) for old, new in old_options.items()}
 
 

@@ -1,4 +1,4 @@
-"""Reads a picture that somebody gives, as a browser would show it."""
+"""Reads a user's image as a browser would show it."""
 
 import io
 import warnings
@@ -10,9 +10,9 @@ from PIL import Image, ImageCms, ImageOps
 
 
 def read(path: str) -> UInt8[np.ndarray, "H W 3"]:
-    """RGB of an image file, upright, in the colors of sRGB, on white where it is transparent.
+    """Reads an image file as upright sRGB, composited on white where it is transparent.
 
-    Raises ValueError if it is no image, or too large by its header.
+    Raises ValueError if it is not an image, or if its header declares too many pixels.
     """
     from pillow_heif import register_heif_opener
 
@@ -26,15 +26,15 @@ def read(path: str) -> UInt8[np.ndarray, "H W 3"]:
         ):
             return np.array(_opaque(_in_srgb(_in_8_bits(ImageOps.exif_transpose(image)))))
     except (Image.DecompressionBombWarning, Image.DecompressionBombError):
-        most = (Image.MAX_IMAGE_PIXELS or 0) // 1_000_000
-        raise ValueError(f"{path}: too large, expected an image of at most {most} million pixels") from None
+        megapixels = (Image.MAX_IMAGE_PIXELS or 0) // 1_000_000
+        raise ValueError(f"{path}: too large, expected an image of at most {megapixels} million pixels") from None
     except (OSError, SyntaxError, ValueError) as error:  # Pillow raises SyntaxError for some damaged files
         reason = " ".join(str(error).split())
         raise ValueError(f"{path}: not an image that can be read ({reason}), expected PNG, JPEG, HEIC, ...") from None
 
 
 def _in_8_bits(image: Image.Image) -> Image.Image:
-    """Pillow would cut off 16-bit gray at 255."""
+    """Scales 16-bit gray to 8 bits, which Pillow would clip at 255."""
     if not image.mode.startswith(("I", "F")):
         return image
     gray = np.array(image).astype(np.float32)

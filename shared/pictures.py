@@ -1,4 +1,4 @@
-"""Draws labels as pictures, with the same colors in the report, the viewer and the training log."""
+"""Visualizes labels, with the same colors in the report, the viewer and the training log."""
 
 import cv2
 import numpy as np
@@ -28,7 +28,7 @@ def flow(pixels: Float32[np.ndarray, "P H W 2"], largest: float | None = None) -
 
 
 def points(p_world: Float32[np.ndarray, "T H W 3"], valid: Bool[np.ndarray, "T H W"]) -> UInt8[np.ndarray, "T H W 3"]:
-    """x, y and z as red, green and blue, each from its 2nd to its 98th percentile over the clip. Still points keep their color."""
+    """x, y and z as red, green and blue, each from its 2nd to its 98th percentile over the clip. Static points keep their color."""
     if not valid.any():
         return np.broadcast_to(UNKNOWN, p_world.shape).copy()
     low, high = np.percentile(p_world[valid], (2, 98), axis=0)
@@ -46,7 +46,7 @@ def marked(rgb: UInt8[np.ndarray, "T H W 3"], where: Bool[np.ndarray, "T H W"]) 
 def things(
     rgb: UInt8[np.ndarray, "T H W 3"], instances: Int32[np.ndarray, "T H W"], dynamic: Bool[np.ndarray, "T H W"]
 ) -> UInt8[np.ndarray, "T H W 3"]:
-    """As `marked`, with a color for each thing."""
+    """Like `marked`, with a color for each instance."""
     gray = marked(rgb, np.zeros_like(dynamic))
     colors = np.stack(
         [(255, 40, 180), *(thing_color(number) for number in range(1, int(instances.max(initial=0)) + 1))]
@@ -56,7 +56,7 @@ def things(
 
 
 def thing_color(number: int) -> UInt8[np.ndarray, " 3"]:
-    """Neighboring numbers look as different as colors can."""
+    """Returns the color of an instance ID. Consecutive IDs get very different hues."""
     hue = np.uint8(number * 0.618 % 1 * 180)
     return cv2.cvtColor(np.array([[[hue, 170, 255]]], np.uint8), cv2.COLOR_HSV2RGB)[0, 0]
 

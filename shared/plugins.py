@@ -1,4 +1,4 @@
-"""Finds the annotators, checks, losses and data sets that other installed packages add to worldreel.
+"""Finds the annotators, checks, losses and datasets that other installed packages add to worldreel.
 
 A package registers a class under the group `worldreel.depth`, `.flow`, `.cameras`, `.stages`, `.datasets`, `.checks` or
 `.losses`; see `docs/extend.md`.
@@ -21,7 +21,7 @@ M = TypeVar("M", bound=type[Config])
 
 
 _entry_points = cache(entry_points)
-"""Read once: that opens a file of every installed package."""
+"""Cached, because reading entry points opens a file of every installed package."""
 
 
 @cache
@@ -34,7 +34,7 @@ def installed(group: str) -> dict[str, type[Config]]:
             classes[entry.name] = entry.load()
         except Exception as error:
             raise ValueError(
-                f"package {package}: {entry.value} cannot be loaded ({error}); mend or remove it"
+                f"package {package}: {entry.value} cannot be loaded ({error}); fix or uninstall it"
             ) from error
         if not isinstance(classes[entry.name], type) or not issubclass(classes[entry.name], Config):
             raise ValueError(f"package {package}: {entry.value} is not a class derived from shared.config.Config")
@@ -81,9 +81,9 @@ def defined_in(package: str, base: type[Config]) -> list[type[Config]]:
 def with_installed(
     group: str, switched_on: bool, ours: Mapping[str, type[Config]] = MappingProxyType({})
 ) -> Callable[[M], M]:
-    """A class decorator that adds an optional field for each class in `ours` and each installed one of the group.
+    """A class decorator that adds an optional field for each class in `ours` and each installed class of the group.
 
-    `switched_on`: not None by default.
+    With `switched_on`, the fields default to an instance instead of None.
     """
 
     def extend(model: M) -> M:

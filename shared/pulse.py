@@ -1,4 +1,4 @@
-"""What a process shows of its work to whoever limits its time: that it moves on, and that it waits for storage."""
+"""The signals by which a process tells its watchdog that it is making progress, or that it is waiting for storage."""
 
 from typing import TYPE_CHECKING
 
@@ -6,11 +6,11 @@ if TYPE_CHECKING:
     from mmap import mmap
 
 signs: "bytearray | mmap" = bytearray(2)
-"""WAITS is 1 while this process waits for storage; MOVES changes with every step of its work. If another process limits its time,
-this is memory that both share."""
+"""WAITS is 1 while this process waits for storage; MOVES changes with every step of its work. If another process enforces a
+timeout, this is memory that both share."""
 WAITS, MOVES = 0, 1
 
 
 def move_on() -> None:
-    """Call it for every frame, packet or clip of a task that may be of any length."""
+    """Reports progress. Call it for every frame, packet or clip of a task of unbounded length."""
     signs[MOVES] = (signs[MOVES] + 1) % 256

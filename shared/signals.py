@@ -9,7 +9,7 @@ from typing import Any
 
 @contextmanager
 def handled(number: signal.Signals, action: Callable[[], Any]) -> Iterator[None]:
-    """Calls `action` when this signal arrives. Only a main thread can do so: in others nothing changes."""
+    """Calls `action` when this signal arrives. Outside the main thread, which alone can handle signals, it does nothing."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return

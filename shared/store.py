@@ -11,9 +11,10 @@ class Store(Config):
     """How clips are written."""
 
     codec: Literal["compact", "plain"] = "compact"
-    """compact: small, with the errors that shared/codecs.py states; ground-truth depth and flow have smaller ones.
-    plain: exact npy that any tool opens, ten times as large."""
+    """compact: small files with bounded quantization error (see shared/codecs.py), finer for ground-truth depth and flow.
+    plain: lossless npy files that any tool can open, ten times as large."""
     pointmaps: Literal["derived", "dense"] = "derived"
-    """derived: points are stored only if a data set has its own. dense: camera-frame points of every clip, for other readers."""
+    """derived: pointmaps are computed from depth and cameras, and stored only if a dataset has its own. dense: store
+    camera-frame points for every clip, for other readers."""
     rgb_crf: Annotated[int, Field(ge=0, le=51)] = 14
-    """H.264 quality: 0 is exact, 14 is hardly distinguishable from it. `plain` is always exact."""
+    """H.264 constant rate factor: 0 is lossless, 14 is visually lossless. The `plain` codec is always lossless."""

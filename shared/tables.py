@@ -19,11 +19,11 @@ from jaxtyping import Float64
 from shared import files
 
 MAX_CELL = 100_000
-"""Characters in one cell."""
+"""Maximum number of characters in one cell."""
 MAX_LINE = 1_000_000
-"""Characters in one line."""
+"""Maximum number of characters in one line."""
 MAX_DOCUMENT = 100 << 20
-"""Bytes of a file that is read at once, such as a list in JSON. Longer lists are written as JSON Lines or Parquet."""
+"""Maximum size of a file that is read at once, such as a JSON list. Longer lists must be JSON Lines or Parquet."""
 
 CAPTIONS = ("caption", "text", "prompt")
 """Names of columns with captions of videos. If several hold a value, the first counts."""
@@ -40,7 +40,7 @@ _NOT_WESTERN = re.compile(
 _SEPARATORS = ",;\t"
 _TITLE_LINES = 20
 _HEADER_LENGTH = 10_000
-"""The header of a table is searched in so many lines, and so many of their characters."""
+"""The header is searched for in this many lines, and in this many characters of each."""
 _NO_VALUE = frozenset(
     ("", "#N/A", "#NA", "<NA>", "N/A", "NA", "NULL", "NaN", "None", "n/a", "nan", "null", "\\N", "```")
 )
@@ -58,7 +58,7 @@ class Row:
     """Semicolons separate the cells, as spreadsheets write them where a comma separates decimals."""
 
     def number(self, column: str) -> float:
-        """Raises ValueError if the cell holds no number, or one that can be read in two ways."""
+        """Returns a cell as a number. Raises ValueError if it is not a number, or is ambiguous."""
         value = self.cells[column]
         try:
             return parse_number(value, self.decimal_comma) if isinstance(value, str) else float(value)
@@ -119,12 +119,12 @@ class Table:
                 yield Row(where=where, cells=_checked(where, values), decimal_comma=separator == ";")
 
     def _parse(self, text: Iterator[str], separator: str, above: int) -> Iterator[tuple[str, list[str]]]:
-        """Place and cells of every row. `above` is the number of lines that were left out before."""
+        """Yields the location and cells of every row. `above` is the number of lines that were skipped before."""
         rows = csv.reader(text, delimiter=separator, skipinitialspace=True, strict=True)
         try:
             for cells in rows:
-                place = f"row of {self._holding}" if self._holding else f"line {above + rows.line_num}"
-                yield f"{self.uri}, {place}", [cell.strip() for cell in cells]
+                location = f"row of {self._holding}" if self._holding else f"line {above + rows.line_num}"
+                yield f"{self.uri}, {location}", [cell.strip() for cell in cells]
         except csv.Error as error:
             if "field limit" in str(error):
                 reason = f"holds a longer text than {MAX_CELL:,} characters, the most in a cell"
@@ -190,7 +190,7 @@ def rows(uri: str, columns: Sequence[str], holding: str = "") -> Iterator[Row]:
 
 
 def lines(uri: str) -> Iterator[str]:
-    """The lines of a text, one at a time, with their ends. Raises ValueError for a file that is no text."""
+    """The lines of a text, one at a time, with their ends. Raises ValueError for a file that is not text."""
     with files.open_input(uri) as stream:
         start = stream.peek(4)[:4]
         if start in _SPREADSHEETS:
@@ -230,7 +230,7 @@ def numbers(uri: str) -> Float64[np.ndarray, "N C"]:
             continue
         words = _split_numbers(text)
         if not rows and words[0][:1].isalpha() and not _is_number(words[0]):
-            continue  # a header, in which some data sets have numbers too
+            continue  # a header, in which some datasets have numbers too
         try:
             row = [parse_number(word, decimal_comma=True) for word in words]
         except ValueError as error:
@@ -244,7 +244,7 @@ def numbers(uri: str) -> Float64[np.ndarray, "N C"]:
 
 
 def read_text(uri: str, max_bytes: int = MAX_DOCUMENT) -> str:
-    """A whole text. Raises ValueError if it is no text, or larger than `max_bytes`."""
+    """A whole text. Raises ValueError if it is not text, or larger than `max_bytes`."""
     if (size := files.size(uri)) > max_bytes:
         raise ValueError(f"{uri}: has {size >> 10:,} kB, expected {max_bytes >> 10:,} kB at most")
     data = files.read_bytes(uri)
@@ -265,8 +265,8 @@ def parse_json(content: str, where: str) -> Any:
     try:
         return json.loads(content)
     except json.JSONDecodeError as error:
-        place = f"line {error.lineno}, character {error.colno}" if error.lineno > 1 else f"character {error.colno}"
-        raise ValueError(f"{where}: not JSON ({error.msg} at {place})") from None
+        location = f"line {error.lineno}, character {error.colno}" if error.lineno > 1 else f"character {error.colno}"
+        raise ValueError(f"{where}: not JSON ({error.msg} at {location})") from None
     except RecursionError:
         raise ValueError(f"{where}: nested too deeply for JSON that people write") from None
 
@@ -356,7 +356,7 @@ def _checked(where: str, cells: dict[str, Any]) -> dict[str, Any]:
 
 
 def _reason(error: Exception) -> str:
-    """The end of a sentence about a value that is no number."""
+    """The end of a sentence about a value that is not a number."""
     message = str(error)
     return message if message.startswith(("which", "expected")) else "expected a number"
 

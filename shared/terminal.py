@@ -5,7 +5,7 @@ import re
 import shlex
 
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ud800-\udfff\ufeff]")
-"""Characters that color a terminal, begin a line, turn or hide what follows; and bytes of file names that are no text."""
+"""Characters that color a terminal, begin a line, or reverse or hide what follows; and file name bytes that are not text."""
 
 
 def plain(text: str) -> str:

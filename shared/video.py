@@ -1,8 +1,8 @@
 """Reads frames of a video by number: exactly those frames, or a ValueError.
 
-A video is a file or a folder of numbered images. `probe` tells what it holds, `frames` decodes all of it once, `read` returns any
-frames by number. `scan` decodes all of it to small images for screening, and checks on the way whether single windows of the file
-can be read exactly.
+A video is a file or a folder of numbered images. `probe` returns its metadata, `frames` decodes all of it once, and `read`
+returns any frames by number. `scan` decodes all of it to thumbnails for screening, and also checks whether single windows
+of the file can be read exactly.
 """
 
 import hashlib
@@ -25,16 +25,16 @@ Decoder = Literal["pyav", "decord"]
 """pyav: frames are verified by their presentation time. decord: refused for files where it is not exact."""
 
 Fit = Callable[[np.ndarray], np.ndarray]
-"""Resizes each picture as soon as it is decoded, so that memory never holds a whole window of large pictures."""
+"""Resizes each frame as soon as it is decoded, so that memory never holds a whole window at full resolution."""
 
 SUFFIXES = (
     *(".mp4", ".m4v", ".mov", ".mkv", ".webm", ".avi", ".mpg", ".mpeg", ".ts", ".mts", ".m2ts"),
     *(".3gp", ".flv", ".wmv", ".ogv", ".mxf"),
 )
 FOLDER_FPS = 24.0
-"""The rate of a folder of frames, unless another is given."""
+"""The default frame rate of a folder of frames."""
 SCAN_PIXELS = 640 * 360
-"""The largest size of pictures from `scan`."""
+"""The maximum size of the thumbnails from `scan`."""
 _FALLBACK_FPS = 25.0
 _ROUNDING_SECONDS = 0.1
 
@@ -45,32 +45,32 @@ class Video:
 
     uri: str
     fps: float
-    """Mean rate; for the time of each frame see `seconds`."""
+    """The mean frame rate; for the time of each frame see `seconds`."""
     height: int
     width: int
     num_frames: int
     identity: str
-    """Hash of the uri and of the packets' times and sizes. It changes if the file is replaced by another video."""
+    """Hash of the URI and of the packets' times and sizes. It changes if the file is replaced by another video."""
     licence: str = ""
     caption: str = ""
     sequential: bool = False
-    """True: windows cannot be verified, so frames are counted from the start of the file."""
+    """Whether frames must be counted from the start of the file, because windows cannot be verified."""
     unused: str = ""
-    """What of the file gives no frames and why, such as "10.25 of 13.00 s: damaged at frame 33"; "" if all of it was read."""
+    """How much of the file gives no frames and why, such as "10.25 of 13.00 s: damaged at frame 33"; "" if all was read."""
     stated_seconds: float = 0.0
-    """The duration of the video's packets, and of what is missing after them by the duration that the file states."""
+    """The duration that the file states, or that of its packets if it is longer."""
     decoder: Decoder = "pyav"
     pixel_aspect: float = 1.0
     """Width of a pixel over its height: not 1 only for anamorphic files."""
     bits_per_second: float = 0.0
-    """Of the video stream."""
+    """The bit rate of the video stream."""
     rotation: int = 0
     is_mirrored: bool = False
-    """True: left and right of the coded pictures are exchanged before they are turned."""
+    """Whether the coded frames are mirrored horizontally before they are rotated."""
     plain_seeks: bool = True
-    """True: decoders that do not check where a seek ends also find the right frame."""
+    """Whether decoders that do not verify their seeks also find the right frame."""
     is_folder: bool = False
-    """True: a folder of numbered images."""
+    """Whether the video is a folder of numbered images."""
     time_base: Fraction = Fraction(1, 1_000_000)
     pts: Int64[np.ndarray, " N"]
     """Presentation time of every frame, in `time_base`."""
@@ -83,14 +83,14 @@ class Video:
 
 @dataclass(frozen=True, eq=False)
 class Picture:
-    """A small upright picture of one frame."""
+    """An upright thumbnail of one frame."""
 
     number: int
     seconds: float
     size: tuple[int, int]
     """Height and width of the frame."""
     is_first: bool
-    """True: nothing leads to it from the frame before, because the size changes here or frames are lost to damage."""
+    """Whether continuity with the previous frame is broken, because the size changes here or frames are lost to damage."""
     luma: UInt8[np.ndarray, "h w"]
     """At most as many pixels as 640 x 360, never enlarged; 16 is black, 235 white."""
     bgr: UInt8[np.ndarray, "h2 w2 3"]
@@ -98,11 +98,11 @@ class Picture:
     luminance: float
     """Mean of 0.2126 R + 0.7152 G + 0.0722 B, 0 to 255."""
     as_announced: bool = True
-    """True: so far the decoder has given exactly the frames that `probe` found."""
+    """Whether the decoder has so far returned exactly the frames that `probe` found."""
 
 
 def is_frame_folder(uri: str) -> bool:
-    """Whether `probe` takes the uri for a folder of frames."""
+    """Whether `probe` treats the URI as a folder of frames."""
     return not uri.lower().endswith(SUFFIXES) and files.is_folder(uri)
 
 
@@ -117,27 +117,27 @@ def probe(
 ) -> Video:
     """Reads every packet of a file and decodes its first frame.
 
-    `known_as` is the uri that a video had before it was moved; it keeps its identity.
-    Raises ValueError, one sentence, if the file is missing, is no video, or has no frame.
+    `known_as` is the URI that a video had before it was moved; it keeps its identity.
+    Raises ValueError, one sentence, if the file is missing, is not a video, or has no frame.
     """
     from shared import decoding
 
     if is_frame_folder(uri):
         return replace(_probe_folder(uri, known_as or uri, folder_fps), licence=licence, caption=caption)
     facts = decoding.inspect(uri)
-    fps, turned = _choose_fps(facts), facts.rotation % 180 == 90
+    fps, is_transposed = _choose_fps(facts), facts.rotation % 180 == 90
     video = Video(
         uri=uri,
         fps=fps,
-        height=facts.coded_width if turned else facts.coded_height,
-        width=facts.coded_height if turned else facts.coded_width,
+        height=facts.coded_width if is_transposed else facts.coded_height,
+        width=facts.coded_height if is_transposed else facts.coded_width,
         num_frames=facts.num_packets,
         identity=hashlib.blake2b(f"{known_as or uri} {facts.digest}".encode(), digest_size=16).hexdigest(),
         licence=licence,
         caption=caption,
         sequential=not facts.indexed,
         decoder=decoder if facts.is_plain else "pyav",
-        pixel_aspect=1 / facts.pixel_aspect if turned else facts.pixel_aspect,
+        pixel_aspect=1 / facts.pixel_aspect if is_transposed else facts.pixel_aspect,
         bits_per_second=8 * facts.num_bytes / facts.actual_seconds if facts.actual_seconds > 0 else 0.0,
         rotation=facts.rotation,
         is_mirrored=facts.is_mirrored,
@@ -181,7 +181,7 @@ def frames(video: Video) -> Iterator[tuple[int, UInt8[np.ndarray, "H W 3"]]]:
 
 
 def scan(video: Video, show: Callable[[Picture], Any]) -> Video:
-    """Calls `show` with a small picture of every frame, and returns the video with what that has shown.
+    """Calls `show` with a thumbnail of every frame, and returns the video with its metadata corrected by the scan.
 
     If the decoder returns exactly the frames that the packets announce, any window can be read. Otherwise the video becomes
     `sequential`. Damaged frames are left out, and `unused` says what is lost. Raises ValueError if no frame can be decoded.
@@ -210,7 +210,7 @@ def scan(video: Video, show: Callable[[Picture], Any]) -> Video:
 
 
 def scan_range(video: Video, wanted: range, show: Callable[[Picture], Any]) -> Video:
-    """Like `scan`, for some consecutive frames. Where the file can be sought in, nothing else is decoded.
+    """Like `scan`, for some consecutive frames. If the file is seekable, nothing else is decoded.
 
     Frames keep the numbers that `probe` gave them, even if some are lost to damage.
     """
@@ -243,7 +243,8 @@ def scan_range(video: Video, wanted: range, show: Callable[[Picture], Any]) -> V
 
 
 def glimpses(video: Video, within: range, count: int) -> Iterator[UInt8[np.ndarray, "h w"]]:
-    """Small luma, as from `scan`, of up to `count` frames spread over a range. They are those that cost least to decode."""
+    """Yields luma thumbnails, as from `scan`, of up to `count` frames spread over a range: those that are cheapest to
+    decode."""
     from shared import colors, decoding
 
     numbers = np.linspace(within.start, within.stop - 1, count + 1).astype(int)[1:]
@@ -271,10 +272,10 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
         from shared import decord_reader
 
         if video.sequential or not video.plain_seeks:
-            why = "not seekable" if video.sequential else "a container without an index or open groups of pictures"
+            why = "not seekable" if video.sequential else "a container without an index or open GOPs"
             raise ValueError(f"{video.uri}: {why}, where decord gives wrong frames: use decoder: pyav")
         return decord_reader.read(video.uri, video.seconds, wanted, fit)
-    pictures: dict[int, np.ndarray] = {}
+    images: dict[int, np.ndarray] = {}
     needed = set(wanted.tolist())
 
     def take(number: int, frame: "av.VideoFrame") -> None:
@@ -283,7 +284,7 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
             if rgb.shape[:2] != (video.height, video.width):
                 size = f"{rgb.shape[1]} x {rgb.shape[0]}"
                 raise ValueError(f"{video.uri}: frame {number} is {size}, expected {video.width} x {video.height}")
-            pictures[number] = fit(rgb) if fit else rgb
+            images[number] = fit(rgb) if fit else rgb
 
     first, last = min(needed), max(needed)
     if video.is_folder:
@@ -291,7 +292,7 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
             take(number, _image(video, number))
     elif video.sequential or not decoding.decode_window(video.uri, video.pts, first, last, take):
         _decode_up_to(video, first, last, take)
-    return np.stack([pictures[number] for number in wanted.tolist()])
+    return np.stack([images[number] for number in wanted.tolist()])
 
 
 def _decode_all(video: Video, **options: Any) -> "Iterator[av.VideoFrame]":
@@ -320,7 +321,7 @@ def _decode_up_to(video: Video, first: int, last: int, take: Callable[[int, Any]
 
     for number, frame in enumerate(decoding.decode_all(video.uri)):
         if not video.sequential and number >= first and frame.pts != video.pts[number]:
-            raise ValueError(f"{video.uri}: frame {number} comes out of place, expected the order of its packets")
+            raise ValueError(f"{video.uri}: frame {number} is decoded out of order, expected the order of its packets")
         take(number, frame)
         if number == last:
             return
@@ -361,7 +362,8 @@ def _duration(video: Video) -> float:
 
 
 def _describe_loss(video: Video, begins_late: bool, damaged: set[int]) -> str:
-    """`damaged`: numbers of the frames before which something is damaged; that of the end may be among them."""
+    """Describes how much of the video is lost. `damaged` holds the frame numbers that follow damage, possibly one past the
+    end."""
     seconds, step = video.seconds, 1 / video.fps
     gaps = [float(seconds[number] - seconds[number - 1]) - step for number in damaged if 0 < number < video.num_frames]
     lost = video.stated_seconds - _duration(video) + sum(max(gap, 0) for gap in gaps)

@@ -53,8 +53,7 @@ def targets(flow: Float[Tensor, "P H W 2"]) -> Float[Tensor, "P H W 2"]:
 
 
 def cycle_error(forward: Float[Tensor, "P H W 2"], backward: Float[Tensor, "P H W 2"]) -> Float[Tensor, "P H W"]:
-    """|F(x) + B(x + F(x))| in pixels: the distance from a pixel to its place after flow there and back. inf if F leaves the
-    image."""
+    """Returns the forward-backward error |F(x) + B(x + F(x))| in pixels; inf where F leaves the image."""
     return cycle(forward, backward, camera.pixel_centers(*forward.shape[1:3], like=forward))[0]
 
 

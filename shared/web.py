@@ -1,7 +1,7 @@
-"""Reads files at http:// and https:// addresses: in ranges where the server allows it, else from a temporary copy.
+"""Reads files at http:// and https:// URLs: in ranges where the server allows it, else from a temporary copy.
 
-An answer that concerns one address (it is gone, forbidden, or its host does not exist) is a `NotFound`, so that a dead link costs
-only its own row. Everything else is an OSError that `buckets.retry` waits for.
+A failure that concerns one URL (it is gone or forbidden, or its host does not exist) is a `NotFound`, so that a dead link
+costs only its own row. Everything else is an OSError that `buckets.retry` retries.
 """
 
 import contextlib
@@ -24,24 +24,24 @@ from shared.buckets import NotFound
 
 _TIMEOUT_SECONDS = 30.0
 _CHUNK_BYTES = 1 << 20
-_PASSING = (408, 425, 429)
-"""Statuses below 500 that ask to try again."""
+_TRANSIENT_STATUSES = (408, 425, 429)
+"""HTTP statuses below 500 that ask for a retry."""
 
 
 class File:
-    """The file at an address, with the methods of an open file of pyarrow."""
+    """The file at a URL, with the methods of an open pyarrow file."""
 
     def __init__(self, address: str) -> None:
         self._address, self._copy = address, None
-        with _request(address, "bytes=0-0") as answer:
-            if answer.status == 206 and (total := re.search(r"/(\d+)$", answer.headers.get("Content-Range", ""))):
+        with _request(address, "bytes=0-0") as response:
+            if response.status == 206 and (total := re.search(r"/(\d+)$", response.headers.get("Content-Range", ""))):
                 self._size = int(total[1])
                 return
-            if answer.status == 200:
-                self._download(answer)
+            if response.status == 200:
+                self._download(response)
                 return
-        with _request(address, None) as answer:  # it is empty, or the server does not know its size
-            self._download(answer)
+        with _request(address, None) as response:  # it is empty, or the server does not know its size
+            self._download(response)
 
     def size(self) -> int:
         return self._size
@@ -49,30 +49,30 @@ class File:
     def read_at(self, length: int, offset: int) -> bytes:
         if self._copy is not None:
             return os.pread(self._copy.fileno(), length, offset)
-        with _request(self._address, f"bytes={offset}-{offset + length - 1}") as answer:
-            stated = answer.headers.get("Content-Range", "")
-            if answer.status != 206 or not re.fullmatch(rf"bytes {offset}-\d+/{self._size}", stated):
+        with _request(self._address, f"bytes={offset}-{offset + length - 1}") as response:
+            stated = response.headers.get("Content-Range", "")
+            if response.status != 206 or not re.fullmatch(rf"bytes {offset}-\d+/{self._size}", stated):
                 open_file.cache_clear()
                 raise OSError("the file has changed on the server while it was read")
-            data = answer.read()
+            data = response.read()
         # some servers send less than the range that was asked for
         return data + self.read_at(length - len(data), offset + len(data)) if 0 < len(data) < length else data
 
-    def _download(self, answer: http.client.HTTPResponse) -> None:
+    def _download(self, response: http.client.HTTPResponse) -> None:
         self._copy = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as this object
         weakref.finalize(self, self._copy.close)
-        while chunk := answer.read(_CHUNK_BYTES):
+        while chunk := response.read(_CHUNK_BYTES):
             self._copy.write(chunk)
             pulse.move_on()
-        if answer.length:
-            raise http.client.IncompleteRead(b"", answer.length)
+        if response.length:
+            raise http.client.IncompleteRead(b"", response.length)
         self._copy.flush()
         self._size = self._copy.tell()
 
 
 @functools.lru_cache(maxsize=2)
 def open_file(address: str) -> File:
-    """A video is opened several times in a row, and should be downloaded once."""
+    """Opens a URL. It is cached, because a video is opened several times in a row and should be downloaded once."""
     return File(address)
 
 
@@ -82,16 +82,16 @@ def _request(address: str, byte_range: str | None) -> Iterator[http.client.HTTPR
     try:
         request = urllib.request.Request(quote(address, safe="%/:=&?~#+!$,;'@()*[]"), headers=headers)
         try:
-            answer = urllib.request.urlopen(request, timeout=_TIMEOUT_SECONDS)
+            response = urllib.request.urlopen(request, timeout=_TIMEOUT_SECONDS)
         except urllib.error.HTTPError as error:
             if error.code != 416 or not byte_range:  # the range is beyond the end
                 raise
-            answer = error
-        with answer:
-            yield answer  # pyright: ignore[reportReturnType]
+            response = error
+        with response:
+            yield response  # pyright: ignore[reportReturnType]
     except urllib.error.HTTPError as error:
         error.close()
-        if error.code >= 500 or error.code in _PASSING:
+        if error.code >= 500 or error.code in _TRANSIENT_STATUSES:
             raise OSError(f"the server is unavailable (HTTP status {error.code})") from None
         raise NotFound(f"{address}: the server answers {error.code} {error.reason}, expected a file") from None
     except http.client.InvalidURL as error:

@@ -27,12 +27,12 @@ def refused(act: Callable[[], Any]) -> str:
         (
             "depth",
             {"z": (4, 24, 32), "valid": (4, 24, 32)},
-            "a1b2c3d4: depth is (4, 24, 32), the frames ask for (9, 24, 32)",
+            "a1b2c3d4: depth is (4, 24, 32), but the frames require (9, 24, 32)",
         ),
         (
             "depth",
             {"z": (9, 24, 31), "valid": (9, 24, 31)},
-            "a1b2c3d4: depth is (9, 24, 31), the frames ask for (9, 24, 32)",
+            "a1b2c3d4: depth is (9, 24, 31), but the frames require (9, 24, 32)",
         ),
         ("flow", {"forward": (9, 24, 32, 2), "backward": (9, 24, 32, 2), "uncertainty": None}, "a1b2c3d4: flow is (9,"),
         ("flow", {"stride": 4}, "a1b2c3d4: flow has stride 4, expected 1"),
@@ -45,7 +45,7 @@ def refused(act: Callable[[], Any]) -> str:
         (
             "cameras",
             {"world_from_cam": 8, "intrinsics": 8},
-            "a1b2c3d4: cameras is (8, 4, 4), the frames ask for (9, 4, 4)",
+            "a1b2c3d4: cameras is (8, 4, 4), but the frames require (9, 4, 4)",
         ),
         ("motion", {"dynamic": (8, 24, 32), "sky": None, "instances": None}, "a1b2c3d4: dynamic is (8, 24, 32)"),
         (
@@ -58,7 +58,11 @@ def refused(act: Callable[[], Any]) -> str:
             {"key_scene_flow": (1, 24, 32, 3), "key_scene_flow_valid": (1, 24, 32)},
             "a1b2c3d4: key scene flow is (1,",
         ),
-        ("tracks", {"p_world": 8, "visible": 8, "valid": 8}, "a1b2c3d4: tracks is (8, 11, 3), the frames ask for (9,"),
+        (
+            "tracks",
+            {"p_world": 8, "visible": 8, "valid": 8},
+            "a1b2c3d4: tracks is (8, 11, 3), but the frames require (9,",
+        ),
     ],
 )
 def test_slots_agree_with_the_frames(make_clip: MakeClip, slot: str, change: dict[str, Any], sentence: str) -> None:
@@ -156,9 +160,9 @@ for act in (lambda: Depth(z=z, valid=valid, metric=True, source='x'),
     assert done.stdout.splitlines() == [
         "depth from x: valid is (5, 4, 1), z is (5, 4, 6)",
         "tracks from x: visible is (5, 7), valid is (4, 7), p_world is (5, 7, 3)",
-        "a: backward flow is (3, 4, 6, 2), the frames ask for (4, 4, 6, 2)",
-        "a: scene_flow_valid is (5, 4, 6), the frames ask for (4, 4, 6)",
-        "a: frame numbers is (4,), the frames ask for (5,)",
+        "a: backward flow is (3, 4, 6, 2), but the frames require (4, 4, 6, 2)",
+        "a: scene_flow_valid is (5, 4, 6), but the frames require (4, 4, 6)",
+        "a: frame numbers is (4,), but the frames require (5,)",
     ]
 
 
@@ -181,8 +185,8 @@ def test_slots_are_filled_and_scores_added(make_clip: MakeClip) -> None:
 
 def test_a_pointmap_needs_what_it_is_made_of(make_clip: MakeClip) -> None:
     clip = make_clip()
-    assert "a1b2c3d4: a pointmap asks for cameras" in refused(lambda: clip.with_(cameras=None).pointmap())
-    assert "a1b2c3d4: a pointmap asks for cameras" in refused(lambda: clip.with_(depth=None).pointmap())
+    assert "a1b2c3d4: a pointmap requires cameras" in refused(lambda: clip.with_(cameras=None).pointmap())
+    assert "a1b2c3d4: a pointmap requires cameras" in refused(lambda: clip.with_(depth=None).pointmap())
 
 
 def test_a_pointmap_by_hand(make_clip: MakeClip) -> None:

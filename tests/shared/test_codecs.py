@@ -152,7 +152,7 @@ def test_tracks_keep_their_error_and_what_is_not_valid(shape: tuple[int, int], s
 
 
 @pytest.mark.parametrize("bad", [np.nan, np.inf, 3e38])
-def test_tracks_refuse_what_is_no_place(bad: float) -> None:
+def test_tracks_refuse_invalid_positions(bad: float) -> None:
     p_world = np.zeros((2, 3, 3), np.float32)
     p_world[1, 2, 0] = bad
     with pytest.raises(ValueError, match=r"1 values are not finite|reaches 3e\+38, expected less than 1\.7e38"):

@@ -71,7 +71,7 @@ def test_a_saved_recipe_loads_back_equal(recipe: Recipe, tmp_path: Path) -> None
             "recipe: depth.window: input should be greater than or equal to 1, found 0",
         ),
         ({"depth": {"kind": "slow"}}, "'slow' found using 'kind'"),
-        ({"depth": {"window": 4}}, "recipe: depth: expected a `kind` that says which"),
+        ({"depth": {"window": 4}}, "recipe: depth: expected a `kind` that selects the method"),
         ({"fps": "many"}, "recipe: fps: input should be a valid number"),
         ({"fps": "many", "name": 5}, "(and 1 more)"),
     ],
@@ -94,7 +94,7 @@ def test_what_is_far_off_is_not_suggested(name: str, meant: str | None) -> None:
     assert refused({name: 4}).endswith(f"unknown option {name}" + (f", did you mean {meant}?" if meant else ""))
 
 
-def test_a_near_name_is_suggested_with_the_way_to_it() -> None:
+def test_a_near_name_is_suggested_with_its_full_path() -> None:
     assert refused({"flow": None}).endswith("unknown option flow, did you mean checks.flow?")
     assert refused({"checks": {"rigid": {"kind": "fine", "levl": 1}}}).endswith("did you mean checks.rigid.level?")
     wrong = "depth.kind=fine", "depth.window=4"
@@ -140,8 +140,8 @@ def test_set_changes_one_option(overrides: list[str], expected: Recipe | None) -
         ("depth.kind=slow", "'slow' found using 'kind'"),
         ("depth.windw=8", "unknown option depth.windw"),
         ("sizes=[1", "--set sizes=[1: not YAML"),
-        ("sizes.2=1", "--set sizes.2=1: 2 is none of the 2 places of a list, expected 0 and on"),
-        ("sizes.x=1", "--set sizes.x=1: x is none of the 2 places of a list, expected 0 and on"),
+        ("sizes.2=1", "--set sizes.2=1: 2 is not an index of this list of 2 entries; indices start at 0"),
+        ("sizes.x=1", "--set sizes.x=1: x is not an index of this list of 2 entries; indices start at 0"),
         ("sizes.0.x=1", "--set sizes.0.x=1: sizes.0 is a value, not a group of options"),
         ("fps=", "fps: input should be a valid number, found None"),
         ("a..b=1", "unknown option a"),

@@ -236,7 +236,7 @@ def test_an_output_is_checked_by_writing(root: str) -> None:
     assert not files.exists(root) or list(files.list_files(root)) == []
 
 
-def test_identity_changes_with_the_content_and_not_with_the_place(root: str) -> None:
+def test_identity_changes_with_the_content_and_not_with_the_path(root: str) -> None:
     other = b"two" if files.is_remote(root) else b"three"  # on a disk only the size counts
     for name, content in (("a", b"one"), ("b", b"one"), ("c", other)):
         files.write_whole(files.join(root, name), content)
@@ -268,7 +268,7 @@ def test_what_is_missing_or_forbidden_is_one_sentence(root: str, bucket: str) ->
         files.write_whole("s3://not-a-bucket/x", b"")
     with pytest.raises(files.StorageError, match="not-a-bucket/x: there is no such bucket"):
         files.read_bytes("s3://not-a-bucket/x")  # a file that is missing is the data's fault, a bucket is not
-    with pytest.raises(files.StorageError, match=r"/proc/x: (no right to write it|cannot write it)"):
+    with pytest.raises(files.StorageError, match=r"/proc/x: (no permission to write it|cannot write it)"):
         files.write_whole("/proc/x", b"")
     files.write_whole(files.join(root, "file"), b"")
     if not files.is_remote(root):
@@ -409,10 +409,10 @@ def test_a_server_that_stays_busy_is_given_up(moody: type[Moody], monkeypatch: p
 def test_missing_rights_are_said_at_once(moody: type[Moody]) -> None:
     moody.failures[:] = [403] * 1000
     with pytest.raises(
-        files.StorageError, match=r"^s3://b/y: no right to write it \(check permissions or credentials\)$"
+        files.StorageError, match=r"^s3://b/y: no permission to write it \(check permissions or credentials\)$"
     ):
         files.write_whole("s3://b/y", b"content")
-    with pytest.raises(files.StorageError, match=r"^s3://b/x: no right to read it"):
+    with pytest.raises(files.StorageError, match=r"^s3://b/x: no permission to read it"):
         files.read_range("s3://b/x", 5, 10)
     assert len(moody.requests) < 6
 

@@ -150,7 +150,7 @@ def test_a_still_camera_is_flagged_and_not_scaled() -> None:
     assert metrics.cameras(without_depth, without_depth, scene_depth=0.0)["near_still"] == 1
 
 
-def test_angles_near_none_and_half_a_turn() -> None:
+def test_angles_near_0_and_180_degrees() -> None:
     angles = (1e-7, 0.1, 90.0, 179.9999)
     for angle in angles:
         rotation = Rotation.from_rotvec((0, np.radians(angle), 0)).as_matrix()

@@ -18,7 +18,7 @@ def test_pixels_are_those_stored(tmp_path: Path) -> None:
     assert np.array_equal(photo.read(str(tmp_path / "x.png")), PICTURE)
 
 
-def test_a_phone_held_upright_gives_an_upright_picture(tmp_path: Path) -> None:
+def test_a_phone_held_upright_gives_an_upright_image(tmp_path: Path) -> None:
     exif = Image.Exif()
     exif[0x0112] = 6  # turn by 90 degrees clockwise
     Image.fromarray(PICTURE).save(tmp_path / "x.png", exif=exif)
@@ -68,7 +68,7 @@ def test_the_color_profile_is_heard(tmp_path: Path) -> None:
         assert np.abs(photo.read(str(tmp_path / "x.png")).astype(int) - expected).max() <= 1
 
 
-def test_what_is_no_picture_or_too_large_is_refused_in_one_sentence(tmp_path: Path) -> None:
+def test_what_is_not_an_image_or_too_large_is_refused_in_one_sentence(tmp_path: Path) -> None:
     def chunk(name: bytes, data: bytes) -> bytes:
         return struct.pack(">I", len(data)) + name + data + struct.pack(">I", zlib.crc32(name + data))
 

@@ -104,7 +104,7 @@ def test_a_table_is_the_same_however_it_was_saved(table: str, tmp_path: Path) ->
         (b'{"name": "a.mp4"}\n7\n', "line 2: holds 7, expected an object"),
     ],
 )
-def test_what_is_ambiguous_or_broken_is_refused_with_its_place(tmp_path: Path, content: bytes, message: str) -> None:
+def test_what_is_ambiguous_or_broken_is_refused_with_its_location(tmp_path: Path, content: bytes, message: str) -> None:
     path = tmp_path / "list.csv"
     path.write_bytes(content)
     with pytest.raises(ValueError, match=str(path)) as refusal:

@@ -112,7 +112,7 @@ def test_rates_and_times_are_those_written(write: Write) -> None:
 
 
 @pytest.mark.parametrize("matrix", [(0, 1, -1, 0), (-1, 0, 0, -1), (0, -1, 1, 0)])
-def test_pictures_are_turned_as_the_file_asks(write: Write, matrix: tuple[float, float, float, float]) -> None:
+def test_frames_are_rotated_as_the_file_asks(write: Write, matrix: tuple[float, float, float, float]) -> None:
     path = write("h264_b_frames.mp4")
     videos.turn(path, matrix)
     capture = cv2.VideoCapture(str(path))
@@ -137,7 +137,7 @@ def test_pictures_are_turned_as_the_file_asks(write: Write, matrix: tuple[float,
         ((0, -1, -1, 0), lambda rgb: rgb[::-1, ::-1].transpose(1, 0, 2)),
     ],
 )
-def test_mirrored_pictures_are_shown_as_players_do(
+def test_mirrored_frames_are_shown_as_players_do(
     write: Write, matrix: tuple[int, int, int, int], seen: Callable[[np.ndarray], np.ndarray]
 ) -> None:
     path = write("h264_b_frames.mp4", count=3)
@@ -152,7 +152,7 @@ def test_mirrored_pictures_are_shown_as_players_do(
 def test_odd_angles_are_refused(write: Write) -> None:
     path = write("h264_b_frames.mp4", count=3)
     videos.turn(path, (0.7071, 0.7071, -0.7071, 0.7071))
-    with pytest.raises(ValueError, match="turned by -45 degrees"):
+    with pytest.raises(ValueError, match="rotation of -45 degrees"):
         video.probe(str(path))
 
 
@@ -280,7 +280,7 @@ def test_what_is_no_video_is_refused_in_one_sentence(tmp_path: Path, write: Writ
         assert "\n" not in str(refusal.value)
 
 
-def test_absurd_sizes_are_refused_before_a_picture_is_made(write: Write) -> None:
+def test_absurd_sizes_are_refused_before_a_frame_is_decoded(write: Write) -> None:
     path = write("msmpeg4.avi")
     videos.declare_size(path, 16, 70000)
     with pytest.raises(ValueError, match="70000 x 16"):
@@ -308,7 +308,7 @@ def test_another_file_under_the_same_name_has_another_identity(write: Write) -> 
     assert video.probe(str(write("h264_b_frames.mp4", count=COUNT - 1))).identity != first
 
 
-def test_small_pictures_come_with_their_times(write: Write) -> None:
+def test_thumbnails_come_with_their_times(write: Write) -> None:
     seen: list[video.Picture] = []
     video.scan(video.probe(str(write("variable_rate.mp4"))), seen.append)
     assert [picture.number for picture in seen] == list(range(COUNT))
@@ -328,7 +328,7 @@ def test_small_pictures_come_with_their_times(write: Write) -> None:
         {"size": (63, 97), "pixel_format": "yuv444p"},
     ],
 )
-def test_small_pictures_show_what_the_large_ones_show(how: dict, write: Write) -> None:
+def test_thumbnails_show_what_the_frames_show(how: dict, write: Write) -> None:
     found, seen = video.probe(str(write("h264_b_frames.mp4", count=3, **how))), []
     video.scan(found, seen.append)
     for (_, rgb), small in zip(video.frames(found), seen):
@@ -362,7 +362,7 @@ EXACT_WITH_DECORD = (
     "msmpeg4.avi",
 )
 REFUSED_WITH_DECORD = {
-    "open_gop.mp4": "open groups",
+    "open_gop.mp4": "open GOPs",
     "stream.ts": "without an index",
     "bare.h264": "not seekable",
     "av1.mp4": "decord fails",
@@ -402,7 +402,7 @@ def test_missing_decord_names_the_command(write: Write, monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("kind", ["h264_b_frames.mp4", "vp9.webm", "stream.ts", "msmpeg4.avi"])
-def test_mutated_files_end_in_pictures_or_in_one_sentence(kind: str, write: Write) -> None:
+def test_mutated_files_end_in_frames_or_in_one_sentence(kind: str, write: Write) -> None:
     sound = write(kind, count=24)
     data, mutant = sound.read_bytes(), sound.with_name(f"mutant{sound.suffix}")
     random = np.random.default_rng(3)
