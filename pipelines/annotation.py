@@ -15,7 +15,7 @@ from pipelines import old_runs, preflight, reuse, sources, status
 from pipelines.engine import manifest, packing
 from pipelines.engine.journal import Journal
 from pipelines.engine.manifest import Manifest, Run, Shard
-from pipelines.engine.pool import InlinePool, LocalPool, WorkerPool, fit_workers, this_machine
+from pipelines.engine.pool import InlinePool, LocalPool, Machine, WorkerPool, fit_workers, this_machine
 from pipelines.engine.progress import Display, Progress, number
 from pipelines.engine.scheduler import Scheduler
 from pipelines.engine.shard import Folders, artifacts_folder, failure_files, read_failures, remove_leftovers
@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 _BYTES_PER_PIXEL = 150
 """Memory per pixel of every frame while a clip is annotated: frames, labels and intermediate results."""
+_PROCESS_BYTES = 2 << 30
+"""What a worker with torch and a CUDA context holds before it loads a network, both in the machine's memory and on the GPU."""
 _WORKER = "pipelines.worker:Worker"
 
 
@@ -87,7 +89,7 @@ def annotate(
     recipe = for_source(recipe, source)
     listing = sources.Listing(source, recipe.source)
     try:
-        sources.check(listing)
+        sources.check(listing, writes_captions=any("caption" in stage.provides for stage in recipe.plan.stages))
     except files.NotFound:
         if not files.exists(files.join(out, "recipe.yaml")):  # a run whose videos are all done needs no source
             raise
@@ -134,7 +136,7 @@ def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) 
     if run is None and not redo and (run := next((run for run in runs if run.recipe == options), None)):
         changed = ", ".join(name for name, version in versions.items() if run.versions.get(name) != version)
         print(
-            f"{out} was begun with other versions of these stages: {changed}. Finished clips keep their labels; "
+            f"{out} was started with other versions of these stages: {changed}. Finished clips keep their labels; "
             "--redo labels them again.",
             file=sys.stderr,
         )
@@ -182,23 +184,27 @@ def _pool_starter(
     place = sources.place(source)
     local = (uri for uri in (place, files.join(folders.out, "recipe.yaml")) if uri and files.has_path(uri))
     shared = () if address is None else tuple(filter(files.exists, local))
-    annotates, assists = (
-        worker(recipe, annotates=heavy, source=place, earlier=reused, shared=shared) for heavy in (True, False)
-    )
+    arguments: dict[str, Any] = {"source": place, "earlier": reused, "shared": shared}
 
     def start() -> WorkerPool:
         if inline:
-            return InlinePool(annotates)
+            return InlinePool(worker(recipe, annotates=True, **arguments))
         if address is None:
-            machine = this_machine(with_gpus=annotates.gpus > 0)
-            return LocalPool(fit_workers(annotates, assists, recipe.fleet, [machine], grows=False))
+            return LocalPool(workers(recipe, None, **arguments))
         from pipelines.engine.ray_pool import RayPool
 
         pool = RayPool(address)
-        pool.workers = fit_workers(annotates, assists, recipe.fleet, pool.machines(), grows=True)
+        pool.workers = workers(recipe, pool.machines(), **arguments)
         return pool
 
     return start
+
+
+def workers(recipe: "AnnotateRecipe", cluster: list[Machine] | None, **arguments: Any) -> list[Worker]:
+    """The workers for the machines of a cluster, or without one for this machine. Raises ValueError if they do not fit."""
+    annotator, assistant = (worker(recipe, annotates=annotates, **arguments) for annotates in (True, False))
+    machines = [this_machine(with_gpus=annotator.gpus > 0)] if cluster is None else cluster
+    return fit_workers(annotator, assistant, recipe.fleet, machines, grows=cluster is not None)
 
 
 def worker(recipe: "AnnotateRecipe", *, annotates: bool, **arguments: Any) -> Worker:
@@ -216,8 +222,29 @@ def worker(recipe: "AnnotateRecipe", *, annotates: bool, **arguments: Any) -> Wo
         threads=threads,
         cpus=cpus,
         gpus=max(annotator.gpus for annotator in recipe.annotators) if annotates else 0.0,
+        # the scheduler lets the clips in flight take half of a machine's memory
+        memory_bytes=max(_PROCESS_BYTES + _clip_bytes(recipe), 2 * _clip_bytes(recipe)),
+        gpu_bytes=_gpu_bytes(recipe),
         limits=recipe.fleet,
     )
+
+
+def _clip_bytes(recipe: "AnnotateRecipe") -> int:
+    return recipe.cut.frames * recipe.cut.height * recipe.cut.width * _BYTES_PER_PIXEL
+
+
+def _gpu_bytes(recipe: "AnnotateRecipe") -> int:
+    """An estimate of a worker's GPU memory from the size of its weights; 0 if that of a network is not known.
+
+    Dense networks need about twice their weights for activations. A captioner needs few, and runs in half precision.
+    """
+    total = _PROCESS_BYTES
+    for annotator in filter(lambda annotator: annotator.gpus, recipe.annotators):
+        sizes = [network.num_bytes for stage in annotator.stages("") for network in stage.networks]
+        if annotator is not recipe.motion and not (sizes and all(sizes)):  # the motion network ships, and is small
+            return 0
+        total += int(sum(sizes) * (0.6 if annotator is recipe.caption else 3))
+    return total
 
 
 def _annotate_remaining(
@@ -231,7 +258,7 @@ def _annotate_remaining(
     display: Display,
 ) -> Progress:
     """Run the scheduler on all shards that are not committed yet."""
-    fleet, cut = recipe.fleet, recipe.cut
+    fleet, clip_bytes = recipe.fleet, _clip_bytes(recipe)
     committed = packing.committed_shards(folders.shards)
     remove_leftovers(folders.artifacts, set(committed))
     progress, journal = Progress(), Journal(folders.out)
@@ -240,6 +267,8 @@ def _annotate_remaining(
         for rows in readers.map(packing.read_rows, own_shards):
             progress.add_rows(rows)
     progress.shards_committed = len(own_shards)
+    if own_shards:
+        progress.keep_timing(folders.out)
 
     def entries() -> Iterator[Entry]:
         try:
@@ -251,7 +280,6 @@ def _annotate_remaining(
             return iter(())
 
     videos = Manifest(folders.out, run, entries, videos_per_shard=fleet.videos_per_shard, limit=limit)
-    clip_bytes = cut.frames * cut.height * cut.width * _BYTES_PER_PIXEL
 
     def start() -> WorkerPool:
         pool = start_pool()

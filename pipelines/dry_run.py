@@ -1,11 +1,28 @@
-"""`worldreel annotate --dry-run`: what a run would do."""
+"""`worldreel annotate --dry-run`: the stages that would run, what they download, and a forecast for the whole source."""
 
 from annotate import weights
 from annotate.plan import Plan
 from annotate.stage import Stage
+from annotate.weights import Network
+from pipelines import forecast, recipes, sources
+from shared import files, terminal
 
 
-def describe(plan: Plan) -> str:
+def show(source: str, out: str, recipe: recipes.AnnotateRecipe, *, limit: int | None, on_cluster: bool) -> None:
+    """Prints the plan at once, and then the forecast, which takes some seconds. The plan needs no readable source."""
+    source = sources.canonical(source)
+    recipe = recipes.for_source(recipe, source)
+    missing = [network for stage in recipe.plan.stages for network in _missing(stage)]
+    downloads = f"{_size(missing)}, once on each machine" if missing else "none"
+    print(f"{_table(recipe.plan)}\n\nDownloads: {downloads}.", flush=True)
+    try:
+        lines = list(forecast.lines(source, files.absolute(out), recipe, limit=limit, on_cluster=on_cluster))
+    except ValueError as error:
+        lines = [f"There is no forecast of time and disk space: {error}"]
+    print("\n".join(map(terminal.plain, lines)))
+
+
+def _table(plan: Plan) -> str:
     """A table with a line for each stage, in the order in which they run."""
     rows = [("stage", "kind", "provides", "device", "downloads")]
     for stage in plan.stages:
@@ -20,9 +37,20 @@ def describe(plan: Plan) -> str:
 
 
 def _downloads(stage: Stage) -> str:
-    """Two networks are named, more are counted: `worldreel weights list` has them all."""
-    missing = [network for network in stage.networks if weights.find(network) is None]
+    """Up to two networks are named; more are only counted."""
+    missing = _missing(stage)
     if not missing:
         return "on this machine" if stage.networks else "none"
     names = " and ".join(network.name for network in missing) if len(missing) <= 2 else f"{len(missing)} networks"
-    return f"{names} ({sum(network.num_bytes for network in missing) / 1e6:.0f} MB)"
+    return f"{names} ({_size(missing)})"
+
+
+def _missing(stage: Stage) -> list[Network]:
+    return [network for network in stage.networks if weights.find(network) is None]
+
+
+def _size(networks: list[Network]) -> str:
+    sizes = [network.num_bytes for network in networks]
+    if all(sizes):
+        return forecast.size(sum(sizes))
+    return f"more than {forecast.size(sum(sizes))}" if any(sizes) else "size unknown"

@@ -60,6 +60,7 @@ def lines(progress: Progress, is_running: bool) -> list[str]:
     return [
         *progress.lines(),
         state,
+        *filter(None, [progress.bottleneck()]),
         *failures,
         *([_DETAILS] if failures else []),
         *unused,

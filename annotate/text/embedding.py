@@ -5,8 +5,8 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 from jaxtyping import Float32
 
-from annotate.text.base import Describe, Describer, Frames, cannot_load
-from annotate.weights import device_of
+from annotate.text.base import Describe, Describer, Frames, cannot_load, hub_weights
+from annotate.weights import Network, device_of
 from shared.clock import in_network
 
 Vector = Float32[np.ndarray, " E"]
@@ -25,6 +25,9 @@ class Embedding(Describer):
 
     def model_name(self) -> str:
         return self.model
+
+    def downloads(self) -> tuple[Network, ...]:
+        return hub_weights(self.model, self.revision, self.terms())
 
     def failed(self) -> dict[str, Any]:
         return {"embedding": np.zeros(0, np.float32)}

@@ -2,9 +2,9 @@
 
 from typing import Any, Literal
 
-from annotate.text.base import Frames, cannot_load
+from annotate.text.base import Frames, cannot_load, hub_weights
 from annotate.text.caption import Answer, Captioner
-from annotate.weights import device_of
+from annotate.weights import Network, device_of
 from shared.clock import in_network
 
 ON_CPU = "HuggingFaceTB/SmolVLM2-256M-Video-Instruct"
@@ -24,6 +24,9 @@ class TransformersCaptioner(Captioner):
 
     def model_name(self) -> str:
         return self.model or (ON_GPU if self.gpus else ON_CPU)
+
+    def downloads(self) -> tuple[Network, ...]:
+        return hub_weights(self.model_name(), self.revision, self.terms())
 
     def load_answer(self) -> Answer:
         import torch

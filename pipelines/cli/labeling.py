@@ -44,7 +44,9 @@ def annotate(
         bool, typer.Option("--redo", help="Use a changed recipe or newer stages; redo only what changed.")
     ] = False,
     limit: Annotated[int | None, typer.Option(help="Take at most this many videos.")] = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only print the stages that would run.")] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only print the stages, and forecast time, disk space and downloads.")
+    ] = False,
 ) -> None:
     """Cut videos into clips, label them, and write WebDataset shards. Run it again to continue where it stopped."""
     from pipelines import annotation, describing, recipes
@@ -56,9 +58,9 @@ def annotate(
     elsewhere = recipes.without_gpu(recipe, out, on_cluster=address is not None)
     config = recipes.annotate_recipe(base, [*elsewhere, *set_], source)
     if dry_run:
-        from pipelines.dry_run import describe
+        from pipelines.dry_run import show
 
-        print(describe(config.plan))
+        show(source, out, config, limit=limit, on_cluster=address is not None)
         return
     print(annotation.annotate(source, out, config, inline=inline, address=address, retry=retry, redo=redo, limit=limit))
     describing.report_missing(out, config.plan)

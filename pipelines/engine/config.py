@@ -18,9 +18,9 @@ class Fleet(Config):
 
     workers: Annotated[int, Field(ge=1)] | None = None
     """Processes that annotate; None: as many as fit."""
-    workers_per_gpu: Annotated[int, Field(ge=1)] = 2
-    """Each loads its own copy of the models: while one decodes or encodes, another uses the GPU. Set 1 if the GPU's memory holds
-    the models only once."""
+    workers_per_gpu: Annotated[int, Field(ge=1)] | None = None
+    """How many workers share a GPU. Each loads its own copy of the networks, and one uses the GPU while the others do their CPU
+    work. None: as many as the cores, the memory and the GPU's memory allow; two on a cluster, and for networks of unknown size."""
     cpu_workers: Annotated[int, Field(ge=1)] | None = None
     """Processes that cut, screen and pack beside workers with GPUs; None: one for each CPU left. Without GPUs, workers do all."""
     cpus: Annotated[float, Field(gt=0)] | None = None

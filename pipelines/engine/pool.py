@@ -9,11 +9,16 @@ from typing import Any, Protocol, runtime_checkable
 
 from pipelines.engine import worker_process
 from pipelines.engine.config import Fleet
-from pipelines.engine.guard import Guard, describe_machine
+from pipelines.engine.guard import Guard, describe_machine, memory_gib
 from pipelines.engine.tasks import Done, Outcome, Task, Worker
 
 Machine = dict[str, float]
-"""Its resources by Ray's names: CPU, GPU."""
+"""The resources of a machine under Ray's names: `CPU`, `GPU`, and `memory` in bytes. This machine also has `gpu_memory`, the bytes
+of its smallest GPU, which Ray does not report."""
+
+_WORKERS_PER_UNKNOWN_GPU = 2
+_USABLE_SHARE = 0.8
+"""The share of a GPU machine's cores and memory that is given to annotating workers. The rest cuts videos and packs shards."""
 
 
 @runtime_checkable
@@ -84,30 +89,41 @@ class LocalPool:
 
 
 def this_machine(*, with_gpus: bool) -> Machine:
-    """The CPUs and GPUs that this process may use. GPUs are counted only on request, because that loads torch."""
-    return {"CPU": float(len(os.sched_getaffinity(0))), "GPU": float(len(_visible_gpus())) if with_gpus else 0.0}
+    """The resources that this process may use. GPUs are counted only on request, because that imports torch."""
+    machine = {"CPU": float(len(os.sched_getaffinity(0))), "GPU": 0.0, "memory": memory_gib() * 2**30}
+    if with_gpus and (gpus := _visible_gpus()):
+        machine |= {"GPU": float(len(gpus)), "gpu_memory": _gpu_memory()}
+    return machine
 
 
 def fit_workers(
     annotator: Worker, assistant: Worker, fleet: Fleet, machines: list[Machine], *, grows: bool
 ) -> list[Worker]:
-    """As many annotators as the machines have room for; beside GPUs also assistants, which cut and pack on the CPUs left. Without
-    GPUs, the last annotator begins as an assistant.
+    """As many annotating workers as fit on the machines. On GPU machines, assistants cut and pack on the remaining cores; without
+    GPUs, the last annotating worker begins as an assistant.
 
-    `grows`: the cluster may add machines, so `fleet.workers` may be more than fit now. Raises ValueError, one sentence, if no
-    worker fits, or fewer than `fleet.workers`.
+    If the cluster `grows`, `fleet.workers` may exceed what fits now. Otherwise this raises ValueError if no worker fits, or fewer
+    than `fleet.workers`.
     """
-    cpus, gpus = fleet.cpus or annotator.cpus, annotator.gpus / fleet.workers_per_gpu
+    cpus = fleet.cpus or annotator.cpus
+    per_gpu = fleet.workers_per_gpu or min(
+        (_workers_per_gpu(annotator, cpus, machine) for machine in machines if machine.get("GPU")),
+        default=_WORKERS_PER_UNKNOWN_GPU,
+    )
+    gpus = annotator.gpus / per_gpu
     fit = sum(_count_fitting(machine, cpus, gpus) for machine in machines)
-    needed = f"a worker asks for {cpus:g} CPUs and {gpus:g} GPUs"
+    needed = f"a worker needs {cpus:g} CPUs and {gpus:.2g} GPUs"
     available = ", ".join(f"{m.get('CPU', 0):g} CPUs and {m.get('GPU', 0):g} GPUs" for m in machines)
     if fit == 0 and not grows:
         raise ValueError(
-            f"{needed}, but there is: {available}; use smaller annotators, fleet.cpus, or --address of a cluster"
+            f"{needed}, but only these are available: {available}; choose a smaller recipe, lower fleet.cpus, or give the "
+            "--address of a cluster"
         )
     if fleet.workers and fleet.workers > fit and not grows:
+        advice = f"raise fleet.workers_per_gpu (now {per_gpu}) if the GPU has the memory, " if gpus else ""
         raise ValueError(
-            f"fleet.workers is {fleet.workers} and {needed}, but only {fit} fit: {available}; lower it or fleet.cpus"
+            f"fleet.workers is {fleet.workers} and {needed}, but only {fit} fit on {available}; "
+            f"{advice}lower fleet.workers, or lower fleet.cpus"
         )
     count = fleet.workers or max(fit, 1)
     annotator = replace(annotator, cpus=cpus, gpus=gpus)
@@ -122,9 +138,26 @@ def fit_workers(
     return [annotator] * count + [assistant] * num_assistants
 
 
+def _workers_per_gpu(worker: Worker, cpus: float, machine: Machine) -> int:
+    """How many workers can share the GPUs that one of them asks for. More workers keep a GPU busier, as long as they fit."""
+    if not (worker.gpu_bytes and machine.get("gpu_memory")):
+        return _WORKERS_PER_UNKNOWN_GPU
+    per_machine = _USABLE_SHARE * min(machine["CPU"] / cpus, machine["memory"] / worker.memory_bytes)
+    per_gpu = min(per_machine / machine["GPU"], machine["gpu_memory"] / worker.gpu_bytes)
+    return max(1, math.floor(per_gpu * worker.gpus))
+
+
 def _count_fitting(machine: Machine, cpus: float, gpus: float) -> int:
     by_cpu = machine.get("CPU", 0.0) / cpus
-    return math.floor(min(by_cpu, machine.get("GPU", 0.0) / gpus) if gpus else by_cpu)
+    return math.floor(1e-6 + (min(by_cpu, machine.get("GPU", 0.0) / gpus) if gpus else by_cpu))
+
+
+def _gpu_memory() -> float:
+    """The bytes of the smallest GPU; 0 if torch sees none."""
+    import torch
+
+    numbers = range(torch.cuda.device_count() if torch.cuda.is_available() else 0)
+    return float(min((torch.cuda.get_device_properties(number).total_memory for number in numbers), default=0))
 
 
 def _visible_gpus() -> list[str]:

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from annotate.ingest.given import tag_of
+from pipelines.engine.tasks import Done
 from shared import files, terminal
 
 _MAX_EXAMPLES = 3
@@ -47,7 +48,11 @@ class Progress:
     shards: int = 0
     shards_committed: int = 0
     stage_seconds: dict[str, float] = field(default_factory=dict)
-    """Time that workers spent on each stage in this run."""
+    """The time that workers spent on each stage, and on cutting and packing."""
+    timed_clips: int = 0
+    """The number of clips whose time is in `stage_seconds`."""
+    timed_bytes: int = 0
+    """Their size."""
     clips_per_second: float = 0.0
     """In this run."""
     complete: bool = False
@@ -90,6 +95,30 @@ class Progress:
         self.videos_partly_used += 1
         if len(self.unused) < _MAX_UNUSED:
             self.unused[source] = what
+
+    def add_time(self, kind: str, done: Done) -> None:
+        """Counts the time of a finished task of this kind."""
+        for stage, seconds in done.value.get("wall", {kind: done.seconds}).items():
+            self.stage_seconds[stage] = self.stage_seconds.get(stage, 0.0) + seconds
+        if kind == "annotate":
+            self.timed_clips += 1
+            self.timed_bytes += done.value["bytes"]
+
+    def keep_timing(self, out: str) -> None:
+        """Takes over the times that were measured before the run was resumed."""
+        with suppress(ValueError):
+            if (before := self.read(out)).timed_clips:
+                self.stage_seconds = before.stage_seconds
+                self.timed_clips, self.timed_bytes = before.timed_clips, before.timed_bytes
+
+    def bottleneck(self) -> str:
+        """A sentence that names the stages which take the most time; empty before the first clip."""
+        if not (self.timed_clips and (total := sum(self.stage_seconds.values()))):
+            return ""
+        slowest = Counter(self.stage_seconds).most_common(3)
+        first, *others = (f"{stage} ({100 * seconds / total:.0f} %)" for stage, seconds in slowest)
+        followed = f", followed by {' and '.join(others)}" if others else ""
+        return f"A clip takes a worker {total / self.timed_clips:.1f} s. The bottleneck is {first}{followed}."
 
     @property
     def clips_settled(self) -> int:
@@ -225,11 +254,17 @@ class Display:
 
 
 def left(seconds: float) -> str:
-    """`about 12 min left`, `about 3.5 h left`."""
-    minutes = seconds / 60
-    return f"about {minutes / 60:.1f} h left" if minutes > 90 else f"about {minutes:.0f} min left"
+    """For example `about 12 min left`."""
+    return f"about {duration(seconds)} left"
 
 
-def number(count: int, thing: str) -> str:
-    """`1 video`, `2 videos`."""
-    return f"{count} {thing}" if count == 1 else f"{count} {thing}s"
+def duration(seconds: float) -> str:
+    """For example `40 s`, `12 min` or `3.5 hours`."""
+    if seconds < 90:
+        return f"{seconds:.0f} s"
+    return f"{seconds / 60:.0f} min" if seconds < 90 * 60 else f"{seconds / 3600:,.1f} hours"
+
+
+def number(count: int, noun: str) -> str:
+    """For example `1 video` or `2 videos`."""
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

@@ -43,6 +43,7 @@ _SENT = (
     "HF_ENDPOINT",
     "HF_HUB_OFFLINE",
     "HF_TOKEN",
+    "OPENAI_API_KEY",
 )
 """Environment variables of the driver that every worker gets: Ray starts workers with those of `ray start`."""
 

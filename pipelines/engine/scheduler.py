@@ -266,6 +266,7 @@ class Scheduler:
         shard = self._open[task.shard]
         self._journal.write("done", task=task.kind, key=task.key, seconds=round(outcome.seconds, 3), **value)
         self._count_failure("")
+        self._progress.add_time(task.kind, outcome)
         if task.kind == "cut":
             self._refused_videos = 0
             self._add_tasks(shard, self.retry_storage(lambda: shard.add_clips(task.key)))
@@ -273,8 +274,6 @@ class Scheduler:
                 self._progress.add_unused(pending.uri, unused)
         elif task.kind == "annotate":
             shard.finish_clip(task.key, value["bytes"], value["video_seconds"])
-            stages = self._progress.stage_seconds
-            stages |= {stage: stages.get(stage, 0.0) + seconds for stage, seconds in value["wall"].items()}
             self._add_tasks(shard, [])
         elif value["missing"]:
             self._add_tasks(shard, [redo for clip_id in value["missing"] for redo in shard.redo_clip(clip_id)])

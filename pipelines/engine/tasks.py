@@ -143,4 +143,8 @@ class Worker:
     """Of torch and other libraries. The recipe fixes it, so that sums do not depend on the machine."""
     cpus: float = 1.0
     gpus: float = 0.0
+    memory_bytes: int = 0
+    """An estimate of the memory that it needs while it annotates a clip."""
+    gpu_bytes: int = 0
+    """An estimate of the GPU memory that it needs; 0 if that is not known."""
     limits: Fleet = field(default_factory=Fleet)

@@ -26,6 +26,7 @@ from shared.video import SUFFIXES as VIDEO_SUFFIXES
 
 ANNOUNCED = 1000
 """So many videos of a folder are looked through for captions before a run starts."""
+_NO_CAPTION = "no video has a caption, which training needs for prompts; `worldreel caption OUT` writes them afterwards"
 _PREFIX = re.compile(r"^([A-Za-z][A-Za-z0-9_-]+):(?!//)(.*)$")
 
 
@@ -107,7 +108,7 @@ class Listing:
         return entry
 
 
-def check(listing: Listing) -> None:
+def check(listing: Listing, *, writes_captions: bool) -> None:
     """Refuses a source that `entries` refuses, and says how many captions it has and which columns of a list are not read.
 
     A list is read to its end, so that a wrong row does not stop a run after days. Of a folder the first videos are looked at.
@@ -124,7 +125,11 @@ def check(listing: Listing) -> None:
     which = "" if is_list or num_videos < ANNOUNCED else "the first "
     found = f"{number(num_captions, 'caption')} for {which}{number(num_videos, 'video')}"
     if not num_captions:
-        found = "no video has a caption, from which a model learns to follow prompts"
+        found = (
+            f"the recipe writes the captions of {which}{number(num_videos, 'video')}"
+            if writes_captions
+            else _NO_CAPTION
+        )
     if described and (unused := lists.unused_columns(described)):
         found += f"; columns that are not read: {', '.join(unused)}"
     print(terminal.plain(f"{source}: {found}"), file=sys.stderr)

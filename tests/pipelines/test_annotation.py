@@ -24,10 +24,11 @@ import pytest
 import quick
 import yaml
 
+from annotate.cameras.flow_ba import FlowBA
 from annotate.ingest import cut_list
 from curate import select
 from curate.config import CurateRecipe
-from pipelines import annotation, look, status
+from pipelines import annotation, cli, look, status
 from pipelines.engine import manifest, scheduler
 from pipelines.engine.pool import InlinePool
 from pipelines.engine.tasks import Failure, FailureKind, Outcome, Task
@@ -36,6 +37,8 @@ from shared import codecs, files, shards
 from shared.config import load
 from shared.lock import Lock
 from shared.video import Video
+from tests import scene
+from tests.command import SMALL
 from tests.videos import blank
 
 _NAMES = ("a", "b", "c", "d", "e", "f")
@@ -337,6 +340,46 @@ def test_another_recipe_is_refused_unless_it_takes_over(
     assert all(row["work_key"] != keys[row["clip_id"]] for row in _rows(out))
     cameras = quick.recipe().cameras.model_dump() | {"cpus": 2.0}
     assert redone(motion=motion, cameras=cameras) == {"made_cameras": 12, "made_depth": 12, "made_motion": 12}
+
+
+def test_a_run_that_resumes_with_newer_stages_says_so_and_redo_labels_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    video, out = tmp_path / "video.mp4", tmp_path / "out"
+    video.write_bytes(codecs.encode_rgb(scene.clip("lateral", frames=9, height=96, width=128, focal=120.0).rgb, 24.0))
+
+    def command(*more: str) -> tuple[str, list[dict[str, Any]]]:
+        """What the command warns of, and the events of all clips so far."""
+        arguments = ["worldreel", "annotate", str(video), str(out), "--recipe=embedded", "--inline", *SMALL, *more]
+        monkeypatch.setattr(sys, "argv", arguments)
+        assert cli.run() == 0
+        return capsys.readouterr().err, [event for event in _journal(out) if "cpu" in event]
+
+    _, (first,) = command()
+    assert first["network_cpu"].keys() == first["cpu"].keys()
+    assert all(first["network_cpu"][stage] <= seconds for stage, seconds in first["cpu"].items())
+    assert first["network_cpu"]["flow"] > 0 == first["network_cpu"]["encode"]
+    before, (row,) = _bytes(out), _rows(out)
+    monkeypatch.setattr(FlowBA, "version", FlowBA.version + 1)
+    said, clips = command()
+    assert "other versions of these stages: cameras. Finished clips keep their labels; --redo" in said
+    assert (clips, _bytes(out)) == ([first], before)
+    _, (_, second) = command("--redo")
+    assert {"cameras", "scene_flow"} <= second["cpu"].keys()
+    assert "flow" not in second["cpu"]
+    assert [again["work_key"] != row["work_key"] for again in _rows(out)] == [True]
+    said, clips = command()
+    assert "other versions" not in said
+    assert len(clips) == 2
+
+
+@pytest.mark.parametrize("kind", ["none", "transformers"])
+def test_missing_captions_are_reported_unless_the_recipe_writes_them(
+    film: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], kind: str
+) -> None:
+    _annotate(film, tmp_path / "out", quick.recipe().changed(caption={"kind": kind}))
+    said = capsys.readouterr().err
+    assert ("no video has a caption" in said) == ("`worldreel caption OUT`" in said) == (kind == "none")
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from pipelines.engine import pool, ray_pool
 from pipelines.engine.pool import Machine
 from pipelines.engine.ray_pool import RayPool
 from pipelines.engine.tasks import RULES, Failure, Worker
-from pipelines.recipes import AnnotateRecipe
+from pipelines.recipes import AnnotateRecipe, annotate_recipe
 
 
 def _fitting(machines: list[Machine], gpus: float = 0.0, grows: bool = False, **fleet: Any) -> list[Worker]:
@@ -41,9 +41,14 @@ def test_workers_are_counted_by_machine() -> None:
 @pytest.mark.parametrize(
     ("machines", "options", "message"),
     [
-        ([{"CPU": 2.0}], {"gpus": 1.0}, "asks for 1 CPUs and 0.5 GPUs, but there is: 2 CPUs and 0 GPUs"),
-        ([{"CPU": 2.0}, {"CPU": 2.0}], {"cpus": 4.0}, "asks for 4 CPUs"),
-        ([{"CPU": 2.0}], {"workers": 3}, r"fleet.workers is 3 .* only 2 fit"),
+        ([{"CPU": 2.0}], {"gpus": 1.0}, "needs 1 CPUs and 0.5 GPUs, but only these are available: 2 CPUs and 0 GPUs"),
+        ([{"CPU": 2.0}, {"CPU": 2.0}], {"cpus": 4.0}, "needs 4 CPUs"),
+        ([{"CPU": 2.0}], {"workers": 3}, r"fleet.workers is 3 .* only 2 fit on 2 CPUs and 0 GPUs; lower fleet.workers"),
+        (
+            [{"CPU": 16.0, "GPU": 1.0}],
+            {"gpus": 1.0, "workers": 8},
+            r"only 2 fit .* raise fleet.workers_per_gpu \(now 2\)",
+        ),
     ],
 )
 def test_what_does_not_fit_is_said_before_the_start(
@@ -51,6 +56,35 @@ def test_what_does_not_fit_is_said_before_the_start(
 ) -> None:
     with pytest.raises(ValueError, match=message):
         _fitting(machines, **options)
+
+
+@pytest.mark.parametrize(
+    ("recipe", "options", "cores", "memory_gib", "gpus", "gpu_gib", "expected"),
+    [
+        ("open", [], 16, 128, 1, 80, 6),  # the GPU's memory is the limit
+        ("open", [], 16, 128, 1, 44, 3),
+        ("open", ["caption.kind=none"], 16, 128, 1, 80, 11),
+        ("open", [], 8, 128, 2, 80, 6),  # the cores are
+        ("open", [], 16, 16, 1, 80, 2),  # the machine's memory is
+        ("paper", [], 16, 128, 1, 44, 1),
+        ("open", [], 16, 128, 1, 8, 1),
+        ("open", ["caption.model=someone/model"], 16, 128, 1, 80, 2),  # its size is not known
+        ("open", ["fleet.workers_per_gpu=7"], 16, 128, 1, 8, 7),
+    ],
+)
+def test_workers_on_gpus_follow_from_cores_memory_and_gpu_memory(
+    recipe: str, options: list[str], cores: int, memory_gib: int, gpus: int, gpu_gib: int, expected: int
+) -> None:
+    machine = {"CPU": float(cores), "GPU": float(gpus), "memory": memory_gib * 2.0**30, "gpu_memory": gpu_gib * 2.0**30}
+    workers = annotation.workers(annotate_recipe(recipe, options), [machine])
+    assert sum("annotate" in worker.kinds for worker in workers) == expected
+    assert sum(worker.gpus for worker in workers) == pytest.approx(gpus)
+    assert len(workers) == cores
+
+
+def test_the_key_of_a_caption_server_is_sent_to_a_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("OPENAI_API_KEY", "not-a-real-key")
+    assert ray_pool.runtime_env()["env_vars"]["OPENAI_API_KEY"] == "not-a-real-key"
 
 
 def test_what_is_shipped_to_a_cluster_is_our_packages_alone() -> None:

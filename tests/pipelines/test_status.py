@@ -3,6 +3,7 @@
 import io
 import json
 import re
+from collections import Counter
 from pathlib import Path
 from typing import BinaryIO
 
@@ -15,6 +16,7 @@ from pipelines.engine.pool import InlinePool
 from pipelines.engine.progress import Display, Progress
 from shared import files, shards
 from shared.lock import Lock
+from tests.command import worldreel
 
 
 @pytest.fixture(scope="module")
@@ -75,6 +77,16 @@ def test_people_and_programs_are_told_the_same(out: Path, capsys: pytest.Capture
     assert "complete" in text
     status.show(str(out), as_json=True)
     assert json.loads(capsys.readouterr().out)["annotated"] == 6
+
+
+def test_the_bottleneck_is_the_stage_with_the_most_time_over_all_resumed_runs(out: Path) -> None:
+    events = [json.loads(line) for line in (out / "journal.jsonl").read_text().splitlines()]
+    seconds = sum((Counter(event["wall"]) for event in events if "wall" in event), Counter())
+    ((slowest, _),) = seconds.most_common(1)
+    progress = Progress.read(str(out))
+    assert progress.timed_clips == 6
+    assert progress.stage_seconds[slowest] == pytest.approx(seconds[slowest])
+    assert f"The bottleneck is {slowest} (" in worldreel("status", out)
 
 
 def test_metrics_are_in_prometheus_format(out: Path) -> None:
