@@ -1,6 +1,6 @@
 """`worldreel annotate`: SOURCE -> manifest -> clips -> shards.
 
-It can be killed at any time; the same command continues where it stopped.
+It can be killed at any time; the same command resumes where it stopped.
 """
 
 import sys
@@ -39,13 +39,13 @@ _WORKER = "pipelines.worker:Worker"
 
 @dataclass(frozen=True, kw_only=True)
 class Summary:
-    """Counts over all runs in the same folder."""
+    """Counts of a run, including the work that was done before it was resumed."""
 
     videos: int
     annotated: int
     screened: int
     failed: int
-    """Clips and videos; each has a row in the index with the reason."""
+    """The clips and videos that failed; each has a row in the index with the reason."""
     videos_partly_used: int
     out: str
 
@@ -75,7 +75,7 @@ def annotate(
     console: "Console | None" = None,
     start_pool: Callable[[], WorkerPool] | None = None,
 ) -> Summary:
-    """Cut, screen and annotate every video of SOURCE into shards under OUT; continue where an earlier run ended.
+    """Cut, screen and annotate every video of SOURCE into shards under OUT; resume if OUT holds a run.
 
     `retry` (`failed`, `quarantined`) repeats such clips of earlier runs. `redo` allows a recipe that differs from that of earlier
     runs. `start_pool` replaces the recipe's workers. Raises ValueError or StorageError, one sentence, if the run cannot start or
@@ -112,7 +112,7 @@ def annotate(
             packing.remove_run(folders.shards, earlier.name)
             manifest.remove(out, earlier)
         for folder in (out, folders.shards, files.join(out, "manifest")):
-            files.sweep(folder)  # partial files of killed workers and drivers
+            files.sweep(folder)  # partial files of killed workers and schedulers
     return _summary(progress, source, out)
 
 
@@ -128,7 +128,7 @@ def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) 
         earlier_recipe = config.load(type(recipe), yaml.safe_load(files.read_bytes(uri))).model_dump(mode="json")
         if difference := _first_difference(earlier_recipe, recipe.model_dump(mode="json")):
             raise ValueError(
-                f"{out}: was annotated with another recipe ({difference}); choose another folder, or --redo to take this one over"
+                f"{out}: was annotated with another recipe ({difference}); choose another folder, or add --redo to relabel it"
             )
     files.write_whole(uri, config.save(recipe))
     versions = recipe.plan.versions()
@@ -276,7 +276,7 @@ def _annotate_remaining(
         except files.NotFound:
             if not 0 < videos.num_shards == progress.shards_committed:
                 raise
-            print(f"{listing.source} is gone; all videos that were found in it before are done", file=sys.stderr)
+            print(f"{listing.source} no longer exists; all videos that were found in it are annotated", file=sys.stderr)
             return iter(())
 
     videos = Manifest(folders.out, run, entries, videos_per_shard=fleet.videos_per_shard, limit=limit)
@@ -321,9 +321,9 @@ def _annotate_remaining(
 def _summary(progress: Progress, source: str, out: str) -> Summary:
     if progress.annotated == 0:
         reasons = (progress.screened + progress.failed).most_common(3)
-        why = "; ".join(f"{times} {reason}" for reason, times in reasons) or "nothing was found in them"
+        why = "; ".join(f"{times} {reason}" for reason, times in reasons) or "no clip was found"
         example = f", for example {progress.examples[reasons[0][0]][0]}" if reasons else ""
-        raise ValueError(f"{source}: {number(progress.videos, 'video')} gave not one annotated clip ({why}{example})")
+        raise ValueError(f"{source}: {number(progress.videos, 'video')} gave no annotated clip ({why}{example})")
     return Summary(
         videos=progress.videos,
         annotated=progress.annotated,

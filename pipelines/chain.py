@@ -34,9 +34,9 @@ class Chain:
         return self._runner.licences(clip)
 
     def trial(self) -> None:
-        """Run all annotators on a small synthetic clip, so that errors of the set-up show before real clips are annotated.
+        """Run all annotators on a small synthetic clip, so that setup errors appear before real clips are annotated.
 
-        Not if nothing has to be set up. Raises ValueError, one sentence, with the stage's name.
+        It is skipped if the recipe needs no weights and no GPU. Raises ValueError, one sentence, with the stage's name.
         """
         if not any(weights.needed(self._recipe)) and all(a.sure and not a.gpus for a in self._recipe.annotators):
             return

@@ -1,4 +1,4 @@
-"""`worldreel check-cluster`: what would go wrong on each machine of a cluster after an hour, told in a minute."""
+"""`worldreel check-cluster`: finds the problems of each machine of a cluster before a run starts."""
 
 import importlib.metadata
 import os
@@ -14,9 +14,9 @@ if TYPE_CHECKING:
     from pipelines.recipes import AnnotateRecipe
 
 _PACKAGES = ("av", "numpy", "opencv-python-headless", "pyarrow", "scenedetect-headless", "torch", "transformers")
-"""Those on which labels depend."""
-_LEAST_OPEN_FILES = 4096
-_LEAST_SHM_GIB = 1.0
+"""The packages on which labels depend."""
+_MIN_OPEN_FILES = 4096
+_MIN_SHM_GIB = 1.0
 
 
 def check(address: str, name: str, recipe: "AnnotateRecipe", *, source: str | None, out: str | None) -> None:
@@ -27,7 +27,9 @@ def check(address: str, name: str, recipe: "AnnotateRecipe", *, source: str | No
         mark = files.join(out, f"worldreel-cluster-check-{os.getpid()}")
         files.write_whole(mark, b"")
     try:
-        found = machines.ask(address, look, name, recipe.model_dump(mode="json"), _versions(), source, out, mark)
+        found = machines.ask(
+            address, find_problems, name, recipe.model_dump(mode="json"), _versions(), source, out, mark
+        )
     finally:
         if mark is not None:
             files.remove(mark)
@@ -39,7 +41,7 @@ def check(address: str, name: str, recipe: "AnnotateRecipe", *, source: str | No
         raise ValueError(f"{bad} of {len(found)} machines are not ready")
 
 
-def look(
+def find_problems(
     cpus: float,
     gpus: float,
     name: str,
@@ -49,14 +51,14 @@ def look(
     out: str | None,
     mark: str | None,
 ) -> list[str]:
-    """What is wrong on this machine. Without CPUs for Ray it only hosts the driver, and needs no weights."""
+    """The problems of this machine. If it offers Ray no CPUs, it only hosts the scheduler and needs no weights."""
     from pipelines.recipes import AnnotateRecipe
 
     problems = []
     for package, version in _versions().items():
         if version != versions[package]:
             problems.append(
-                f"{package} is {version or 'missing'}, and {versions[package]} where the run starts: install the same"
+                f"{package} is {version or 'missing'} here, but {versions[package]} where the run starts; install that version"
             )
     checks = [preflight.check_codecs]
     if cpus:
@@ -79,26 +81,30 @@ def look(
                 f"Ray counts {gpus:g} GPUs, but torch {torch.__version__} sees none: install its CUDA build"
             )
     open_files, shm = resource.getrlimit(resource.RLIMIT_NOFILE)[0], _shm_gib()
-    if open_files < _LEAST_OPEN_FILES:
+    if open_files < _MIN_OPEN_FILES:
         problems.append(f"only {open_files} files may be open at once: run `ulimit -n 65536` before `ray start`")
-    if shm < _LEAST_SHM_GIB:
+    if shm < _MIN_SHM_GIB:
         problems.append(f"/dev/shm has {shm:.2f} GiB, too little for training: docker run --shm-size=16g")
     return problems
 
 
 def _check_source(source: str) -> None:
     if not files.exists(source):
-        raise ValueError(f"{source}: is not here; every machine needs it at the same place, or in a bucket")
+        raise ValueError(
+            f"{source}: does not exist on this machine; every machine needs it at the same path, or in a bucket"
+        )
 
 
 def _check_out(out: str, mark: str) -> None:
     if not files.exists(mark):
-        raise ValueError(f"{out}: is another folder than where the run starts; use a disk that all share, or a bucket")
+        raise ValueError(
+            f"{out}: is not the folder that the starting machine sees; use a shared file system or a bucket"
+        )
     files.check_writable(out)
 
 
 def _versions() -> dict[str, str]:
-    """Of this machine's packages; "" for one that is missing."""
+    """The versions of this machine's packages; "" for one that is missing."""
     found = {}
     for name in _PACKAGES:
         try:

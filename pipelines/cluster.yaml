@@ -1,15 +1,15 @@
-# A Ray cluster on AWS for `worldreel annotate`: a small head, and spot machines with GPUs that come when asked for and may vanish.
+# A Ray cluster on AWS for `worldreel annotate`: a small head, and GPU spot instances that start on demand and may be preempted.
 #
 #     pip install 'worldreel[cluster]'        # here, from this checkout: pip install '.[cluster]'
 #     ray up pipelines/cluster.yaml
 #     ray attach pipelines/cluster.yaml
 #     cd worldreel && source .venv/bin/activate
-#     export AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=...       # of the buckets: every worker gets them from this shell
+#     export AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=...       # for the buckets; every worker gets them from this shell
 #     worldreel check-cluster --recipe open --out s3://clips
 #     worldreel annotate s3://videos s3://clips --recipe open --address auto --set fleet.workers=32
 #
-# The driver runs on the head and loses nothing if it is killed. A machine that vanishes costs its clips no attempt. Our own code is
-# sent along with each run; what is installed below are its dependencies.
+# The scheduler runs on the head and loses nothing if it is killed. A preempted machine costs its clips no attempt. The code of
+# worldreel is sent with each run; the commands below install its dependencies.
 
 cluster_name: worldreel
 max_workers: 16
@@ -31,7 +31,7 @@ available_node_types:
       BlockDeviceMappings:
         - DeviceName: /dev/sda1
           Ebs: {VolumeSize: 200, VolumeType: gp3}
-    resources: {CPU: 0}  # the driver's alone
+    resources: {CPU: 0}  # no worker runs on the head
   gpu:
     min_workers: 0
     max_workers: 16

@@ -6,7 +6,7 @@
 #     COPY --chown=ray . worldreel
 #     RUN pip install --editable './worldreel[cluster]' && worldreel weights fetch --recipe open
 #
-# The keys of the buckets are in a secret that every machine reads:
+# The credentials for the buckets are in a secret that every machine reads:
 #
 #     kubectl create secret generic buckets --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=...
 #     kubectl apply -f pipelines/kuberay.yaml
@@ -25,7 +25,7 @@ spec:
   enableInTreeAutoscaling: true
   headGroupSpec:
     rayStartParams:
-      num-cpus: "0"  # the driver's alone
+      num-cpus: "0"  # no worker runs on the head
     template:
       spec:
         containers:

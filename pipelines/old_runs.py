@@ -1,4 +1,4 @@
-"""Lets `annotate` and `status` go on with runs that earlier releases began.
+"""Lets `annotate` and `status` resume and read runs that earlier releases started.
 
 b531e8c had OUT/plan for OUT/manifest, with blocks for shards, and OUT/spool for OUT/artifacts; it kept no progress.
 """

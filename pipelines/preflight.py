@@ -8,7 +8,7 @@ import numpy as np
 from shared import files
 
 _DECODERS = ("h264", "hevc", "vp9", "mpeg4", "mpeg2video")
-_SMALLEST_FREE_GIB = 1.0
+_MIN_FREE_GIB = 1.0
 
 
 def check_room(folder: str, clip_bytes: int, workers: int) -> None:
@@ -18,10 +18,10 @@ def check_room(folder: str, clip_bytes: int, workers: int) -> None:
     with files.explain_errors(folder, "write"):
         os.makedirs(folder, exist_ok=True)
     free = shutil.disk_usage(folder).free / 2**30
-    needed = max(_SMALLEST_FREE_GIB, 4 * workers * clip_bytes / 2**30 / 10)
+    needed = max(_MIN_FREE_GIB, 4 * workers * clip_bytes / 2**30 / 10)
     if free < needed:
         raise ValueError(
-            f"{folder}: {free:.1f} GiB are free, expected {needed:.1f} at least; set fleet.scratch to a larger disk"
+            f"{folder}: {free:.1f} GiB are free, expected at least {needed:.1f}; set fleet.scratch to a larger disk"
         )
 
 
@@ -46,7 +46,7 @@ def check_codecs() -> None:
         ) from None
     if decoded.shape != rgb.shape or np.abs(decoded.astype(int) - rgb).mean() > 8:
         raise ValueError(
-            "this build of PyAV writes H.264 that it does not read back; install PyAV's own wheel: pip install av"
+            "this build of PyAV writes H.264 that it cannot read back; install PyAV's own wheel: pip install av"
         )
 
 

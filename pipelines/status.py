@@ -9,10 +9,10 @@ from shared import files, terminal
 from shared.lock import is_locked
 
 _DETAILS = (
-    "all reasons: rows with status failed in shards/*.parquet; the last output of their workers: failures/; when the cause is "
-    "mended, run the same command again with --retry failed"
+    "All reasons are in shards/*.parquet, in the rows with the status failed, and the last output of their workers is in "
+    "failures/. After fixing the cause, run the same command again with --retry failed."
 )
-_MEND = "to use the rest, replace them by whole copies and run the same command again with --retry failed"
+_REPAIR = "To use the rest, replace these videos with intact copies and run the same command again with --retry failed."
 
 
 def command(out: str) -> str:
@@ -22,9 +22,9 @@ def command(out: str) -> str:
 
 def holds_training(out: str) -> bool:
     """Whether the folder is that of a training run."""
-    begins = (Path(out) / "checkpoints").is_dir()
-    begun = all((Path(out) / name).is_file() for name in ("events.jsonl", "recipe.yaml"))
-    return (begins or begun) and not (Path(out) / "shards").exists()
+    has_checkpoints = (Path(out) / "checkpoints").is_dir()
+    has_started = all((Path(out) / name).is_file() for name in ("events.jsonl", "recipe.yaml"))
+    return (has_checkpoints or has_started) and not (Path(out) / "shards").exists()
 
 
 def show(out: str, *, as_json: bool = False) -> None:
@@ -45,18 +45,18 @@ def show(out: str, *, as_json: bool = False) -> None:
 
 def lines(progress: Progress, is_running: bool) -> list[str]:
     """The progress in words."""
-    state = "stopped before its end: run the same command again"
+    state = "The run stopped before its end; run the same command again to resume."
     if is_running:
-        state = f"at work, {progress.clips_per_second * 60:.1f} clips/min, {progress.time_left()}"
+        state = f"The run is in progress: {progress.clips_per_second * 60:.1f} clips/min, {progress.time_left()}."
     elif progress.complete:
-        state = "complete"
+        state = "The run is complete."
     failures = [
         f"failed, {kind}: {times}, for example {'; '.join(progress.examples[kind])}"
         for kind, times in progress.failed.most_common(5)
     ]
-    unused = [f"not used of {files.printable(uri)}: {what}" for uri, what in progress.unused.items()]
+    unused = [f"unused part of {files.printable(uri)}: {what}" for uri, what in progress.unused.items()]
     if more := progress.videos_partly_used - len(unused):
-        unused.append(f"and {more} more: rows with `unused` in shards/*.parquet")
+        unused.append(f"The column `unused` in shards/*.parquet names {more} more.")
     return [
         *progress.lines(),
         state,
@@ -64,5 +64,5 @@ def lines(progress: Progress, is_running: bool) -> list[str]:
         *failures,
         *([_DETAILS] if failures else []),
         *unused,
-        *([_MEND] if unused else []),
+        *([_REPAIR] if unused else []),
     ]

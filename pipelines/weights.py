@@ -22,7 +22,7 @@ def fetch(recipe: Config) -> list[dict[str, Any]]:
     needed = list(weights.needed(recipe))
     for option, annotator, network in needed:
         if network.notice and not annotator.accept_licence:
-            raise ValueError(f"{network.notice} Set {option}.accept_licence=true if that suits you.")
+            raise ValueError(f"{network.notice} Set {option}.accept_licence=true if you accept these terms.")
     rows = []
     for option, _, network in needed:
         if weights.find(network) is None:
@@ -63,9 +63,9 @@ def show(rows: list[dict[str, Any]]) -> None:
         print(f"{row['name']}  ({row['option']}; {row['megabytes']:g} MB; {row['licence']})")
         in_repository = "" if "://" in row["source"] else f" {row['file']} at {row['revision'] or 'any revision'}"
         print(f"  from  {row['source']}{in_repository}")
-        print(f"  here  {row['path'] or 'not yet; it belongs at ' + row['place']}")
+        print(f"  here  {row['path'] or 'not downloaded; to install it by hand, put it at ' + row['place']}")
     if not rows:
-        print("this recipe needs no weights")
+        print("This recipe needs no weights.")
 
 
 def _row(option: str, network: Network, path: Path | None) -> dict[str, Any]:

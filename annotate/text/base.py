@@ -53,7 +53,7 @@ class Describer(Annotator):
     """The base class of models that describe a clip from a few of its frames."""
 
     sure: ClassVar[bool] = True
-    """A trial would tell nothing, because failures are not raised."""
+    """A trial run would show nothing, because failures are not raised."""
     incidental: ClassVar[tuple[str, ...]] = ("cpus", "gpus")
     """Options that `--redo` may change without computing the label again."""
 

@@ -1,4 +1,4 @@
-"""One embedding a clip, in a space that it shares with text: for search, and to find copies."""
+"""One embedding for each clip, in a space that it shares with text. It serves search and the detection of duplicates."""
 
 from typing import Any, ClassVar, Literal
 

@@ -34,9 +34,9 @@ class ServerCaptioner(Captioner):
     model: str
     """The name under which the server offers the model."""
     timeout_s: Annotated[float, Field(gt=0)] = 120.0
-    """For one request."""
+    """The time limit of one request."""
     patience_s: Annotated[float, Field(ge=0)] = 120.0
-    """How long a worker waits in all for one caption while the server is busy (429), failing (5xx) or out of reach."""
+    """How long a worker keeps retrying one caption while the server is busy (429), failing (5xx) or unreachable."""
 
     @field_validator("url")
     @classmethod
@@ -68,9 +68,9 @@ class _Client:
         self._config, self._url = config, f"{config.url.rstrip('/')}/chat/completions"
         self._key = os.environ.get(KEY_VARIABLE, "").strip()
         if not (self._key.isascii() and self._key.isprintable()):
-            raise ValueError(f"{KEY_VARIABLE} holds characters that no key has; set it again")
+            raise ValueError(f"{KEY_VARIABLE} holds non-ASCII or unprintable characters; set it again")
         self._is_down = False
-        """After the patience has run out, each clip gets one attempt until the server is back, so that labeling goes on."""
+        """After the patience has run out, each clip gets one attempt until the server is back, so that labeling continues."""
 
     def __call__(self, frames: Frames) -> tuple[str, bool]:
         """Raises ValueError, one sentence without the key, if the server gives no answer."""

@@ -63,7 +63,7 @@ def run() -> int:
         print(f"worldreel: {error.filename or 'input or output'}: {error.strerror or error}", file=sys.stderr)
         return 1
     if status == _INTERRUPTED:
-        print("worldreel: interrupted; run the same command again to go on", file=sys.stderr)
+        print("worldreel: interrupted; run the same command again to resume", file=sys.stderr)
     return status or 0
 
 

@@ -42,7 +42,12 @@ app = _Commands(
     pretty_exceptions_enable=False,
     help="Turn videos into clips with depth, cameras, flow, scene flow and motion masks, and train a WorldReel model on them.",
 )
-INSPECT, MEASURE, STUDY, CONFIGURE = "See and share clips", "Measure quality", "Experiments", "Options and downloads"
+INSPECT, MEASURE, STUDY, CONFIGURE = (
+    "Inspect and share clips",
+    "Measure quality",
+    "Experiments",
+    "Options and downloads",
+)
 """Groups of commands in `worldreel --help`."""
 evaluate_app = _Commands(no_args_is_help=True, help="Measure labels or generated clips.")
 app.add_typer(evaluate_app, name="evaluate", rich_help_panel=MEASURE)
@@ -61,20 +66,24 @@ Source = Annotated[
     str,
     typer.Argument(
         help="A video, a folder, a glob pattern, a list of videos (.txt, .csv, .jsonl, .parquet), an s3:// or gs:// address, or a "
-        "data set as KIND:FOLDER (see `worldreel datasets`)."
+        "dataset as KIND:FOLDER (see `worldreel datasets`)."
     ),
 ]
 Out = Annotated[str, typer.Argument(help="The folder of the annotated run: a path, s3:// or gs://.")]
 Run = Annotated[str, typer.Argument(help="The folder of the training run.")]
-Clip = Annotated[str | None, typer.Argument(help="The clip's id. Default: the least doubtful one that curate kept.")]
+Clip = Annotated[
+    str | None, typer.Argument(help="The ID of the clip. Default: the most reliable clip that curate kept.")
+]
 SetAnnotate = Annotated[list[str], set_option("cut.fps=12", "annotate")]
 SetCurate = Annotated[list[str], set_option("keep=pass", "curate")]
 SetTrain = Annotated[list[str], set_option("batch=4", "train")]
 SetSweep = Annotated[list[str], set_option("strictness='[0,1,2]'")]
 SetProtocol = Annotated[list[str], set_option("depth.fit=none")]
 CurateWith = Annotated[str, typer.Option("--recipe", help="The recipe of `curate`: default, or a .yaml file.")]
-JudgeWith = "The annotators that label the generated pixels: a recipe of `annotate`."
-Address = Annotated[str | None, typer.Option(help="Address of a Ray cluster that is running. Default: this machine.")]
+JudgeWith = "The recipe of `annotate` that labels the generated videos."
+Address = Annotated[
+    str | None, typer.Option(help="The address of a running Ray cluster. Default: work on this machine.")
+]
 Json = Annotated[str | None, typer.Option("--json", help="Also write all numbers to this JSON file.")]
 
 
@@ -91,4 +100,4 @@ def _options(
         bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Print the version and exit.")
     ] = False,
 ) -> None:
-    """Options of no command."""
+    """The options that belong to no command."""

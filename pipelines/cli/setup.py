@@ -21,7 +21,7 @@ def config_(
     recipe: Annotated[str | None, typer.Option(help="One of the command's recipes, or a .yaml file.")] = None,
     set_: Annotated[list[str], set_option("cut.fps=12")] = [],  # noqa: B006
 ) -> None:
-    """Print all options of a recipe with meaning, range and default, as YAML to save, edit and use with --recipe."""
+    """Print all options of a recipe with their meaning, range and default, as YAML that you can edit and pass to --recipe."""
     from pipelines import recipes
 
     print(recipes.explained(command, recipe, set_), end="")
@@ -29,9 +29,9 @@ def config_(
 
 @app.command(rich_help_panel=CONFIGURE)
 def datasets(
-    name: Annotated[str | None, typer.Argument(help="Show this data set only, with its options.")] = None,
+    name: Annotated[str | None, typer.Argument(help="Show this dataset only, with its options.")] = None,
 ) -> None:
-    """List the data sets that `annotate` and `audit` read: how to name them, where to get them, licence, size, layout."""
+    """List the datasets that `annotate` and `audit` read: their names, addresses, licences, sizes and layouts."""
     from pipelines.sources import datasets as datasets_
 
     datasets_.show(name)
@@ -39,15 +39,17 @@ def datasets(
 
 @app.command("check-cluster", rich_help_panel=CONFIGURE)
 def check_cluster(
-    address: Annotated[str, typer.Option(help="Address of the Ray cluster: auto on one of its machines.")] = "auto",
+    address: Annotated[
+        str, typer.Option(help="The address of the Ray cluster; auto works on its own machines.")
+    ] = "auto",
     recipe: Annotated[
         str, typer.Option(help="The recipe that will run there: embedded, light, open, paper, or a .yaml file.")
     ] = "embedded",
     set_: SetAnnotate = [],  # noqa: B006
-    source: Annotated[str | None, typer.Option(help="The videos: can every machine read them?")] = None,
-    out: Annotated[str | None, typer.Option(help="The folder of the run: can every machine write to it?")] = None,
+    source: Annotated[str | None, typer.Option(help="Also check that every machine sees these videos.")] = None,
+    out: Annotated[str | None, typer.Option(help="Also check that every machine can write to this folder.")] = None,
 ) -> None:
-    """Check every machine of a cluster before a run: packages, weights, keys, disks, limits."""
+    """Check the packages, weights, credentials, disks and system limits of every machine of a cluster."""
     from pipelines import check_cluster as check
     from pipelines import recipes
 
@@ -97,10 +99,10 @@ def weights_fetch(
     recipe: WeightsRecipe = "paper",
     set_: SetAnnotate = [],  # noqa: B006
     training: Annotated[
-        bool, typer.Option("--training", help="Also the base model that `train` starts from: 21 GB.")
+        bool, typer.Option("--training", help="Also download the base model that `train` starts from (21 GB).")
     ] = False,
 ) -> None:
-    """Download the networks that are missing. Some licences must first be accepted with --set; the refusal says how."""
+    """Download the networks that are missing. Some licences must first be accepted with --set; the error message says how."""
     from pipelines import recipes, weights
     from pipelines.studies import judges
 

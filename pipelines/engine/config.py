@@ -1,4 +1,4 @@
-"""How a run is spread over machines. No option here changes a label; the first two decide how clips are grouped into shards."""
+"""The options `fleet`: how a run uses its machines. They change no label; the first two decide which clips share a shard."""
 
 from typing import Annotated
 
@@ -12,42 +12,42 @@ class Fleet(Config):
     """Workers, their limits, and when a run stops."""
 
     videos_per_shard: Annotated[int, Field(ge=1)] = 16
-    """Videos that are committed together."""
+    """The number of videos whose clips are committed together as one shard."""
     clips_per_shard: Annotated[int, Field(ge=1)] = 64
     """A shard with more annotated clips than this becomes several tar files."""
 
     workers: Annotated[int, Field(ge=1)] | None = None
-    """Processes that annotate; None: as many as fit."""
+    """The number of processes that annotate clips. None: as many as fit."""
     workers_per_gpu: Annotated[int, Field(ge=1)] | None = None
     """How many workers share a GPU. Each loads its own copy of the networks, and one uses the GPU while the others do their CPU
     work. None: as many as the cores, the memory and the GPU's memory allow; two on a cluster, and for networks of unknown size."""
     cpu_workers: Annotated[int, Field(ge=1)] | None = None
-    """Processes that cut, screen and pack beside workers with GPUs; None: one for each CPU left. Without GPUs, workers do all."""
+    """The number of further processes that cut videos and pack shards when the workers use GPUs. None: one for each free core."""
     cpus: Annotated[float, Field(gt=0)] | None = None
-    """Of one worker; None: what its annotators need."""
+    """The cores that each worker reserves. None: as many as its stages ask for."""
     recycle_after: Annotated[int, Field(ge=1)] = 500
-    """After so many tasks a worker process is replaced by a fresh one, because libraries leak memory."""
+    """A worker process is restarted after this many tasks, because libraries leak memory."""
 
     clip_timeout_s: Annotated[float, Field(gt=0)] = 1800.0
-    """For annotating one clip. After that its worker is killed."""
+    """The time limit for annotating one clip. After it, the worker is killed and the attempt has failed."""
     video_timeout_s: Annotated[float, Field(gt=0)] = 3600.0
-    """While a video is cut or a shard is packed: the longest time in which nothing moves on. Long videos may take longer."""
+    """How long cutting a video or packing a shard may make no progress. The whole task may take longer."""
     start_timeout_s: Annotated[float, Field(gt=0)] = 900.0
-    """For a worker to load its models."""
+    """The time limit for a worker to load its models."""
     worker_gib: Annotated[float, Field(gt=0)] = 32.0
-    """A worker process that takes more (or more than 80 % of its machine's memory) is killed: the clip is at fault."""
+    """A worker that uses more memory than this, or more than 80 % of its machine's, is killed, and the attempt has failed."""
     in_flight_gib: Annotated[float, Field(gt=0)] | None = None
-    """Estimated memory of all tasks that run at once on a machine; None: half of its memory. One task always runs."""
+    """The limit on the estimated memory of a machine's concurrent tasks. None: half of its memory. One task always runs."""
     scratch: str | None = None
-    """Folder where finished clips wait for their shard. None: OUT/artifacts, or `~/.cache/worldreel` if OUT is a bucket and there
-    is no cluster."""
+    """The folder in which finished clips wait until their shard is packed. None: OUT/artifacts, or `~/.cache/worldreel` if OUT is
+    a bucket and there is no cluster."""
     scratch_gib: Annotated[float, Field(gt=0)] = 200.0
-    """While finished clips that wait for their shard take more than this, no new shard is begun."""
+    """No new shard is started while the finished clips in the scratch folder take more space than this."""
 
     attempts: Annotated[int, Field(ge=1)] = 3
-    """After so many crashes, timeouts or errors a clip is quarantined. A refusal (not a video) is final at once."""
+    """A clip is quarantined after this many crashes, timeouts or errors. Invalid input, such as a corrupt file, is not retried."""
     storage_patience_s: Annotated[float, Field(ge=0)] = PATIENCE_SECONDS
-    """How long a run waits for storage that denies access, is full, busy or out of reach. Then it stops, and the same command goes
-    on."""
+    """How long a run waits for storage that denies access or is full, busy or unreachable. Then it stops, and the same command
+    resumes it."""
     max_failure_share: Annotated[float, Field(gt=0, le=1)] = 0.5
-    """If more than this share of the last 50 tasks fail in the same way, the run is aborted and says which."""
+    """If more than this share of the last 50 tasks fail in the same way, the run is aborted and names the failure."""

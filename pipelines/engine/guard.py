@@ -1,4 +1,4 @@
-"""The guard of one worker process: the only witness of what a clip does to it. What follows is decided elsewhere (`tasks.RULES`).
+"""The guard supervises one worker process and reports why it failed. `tasks.RULES` decides what a failure costs.
 
 It gives the process one task at a time, so that a death has one cause, and limits its time and memory. A guard is the parent of its
 process, because only a parent learns which signal ended a process, and can kill it while it holds the interpreter lock.
@@ -23,13 +23,14 @@ from pipelines.engine.tasks import LOG_BYTES, TIME_LIMITS, Done, Failure, Outcom
 from shared import files, pulse
 
 _POLL_S = 0.25
-"""Between two checks of memory and clock."""
+"""The interval between two checks of memory and time."""
 _STORAGE_TIMEOUT_S = 900.0
-"""For a single read or write."""
+"""The time limit of a single read or write."""
 _EXTERNAL_SIGNALS = {signal.SIGKILL, signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
 """A process that ends by one of these was killed from outside: programs do not raise them by their own fault."""
-_MOST_OF_IT = 0.5
-"""Of a machine's memory. The system ends the process that is largest, which may be one of many that fill the memory together."""
+_MOST_OF_MEMORY = 0.5
+"""A process that the kernel kills is blamed only if it held this share of the machine's memory. The kernel picks the largest
+process, which may be one of many that fill the memory together."""
 _RUN_ENDS = Failure(kind="killed", message="the run ends")
 
 
@@ -40,12 +41,12 @@ class Guard:
         self._worker, self._environment = worker, environment or {}
         self._process: subprocess.Popen[bytes] | None = None
         self._loaded = worker
-        """What the current process is."""
+        """The description of the current process."""
         self._num_tasks = 0
-        """Of the current process."""
+        """The number of tasks that the current process has run."""
         self._max_mib = int(min(worker.limits.worker_gib, 0.8 * memory_gib()) * 1024)
         self._held_mib = 0
-        """What the process held when it was last looked at."""
+        """The memory of the process at the last check."""
         self._log = tempfile.TemporaryFile()  # noqa: SIM115
         self._log_start = 0
         """Where the output of the current task begins."""
@@ -62,7 +63,7 @@ class Guard:
         return self._load(self._worker.at_first or self._worker)
 
     def _load(self, worker: Worker) -> Outcome:
-        """Makes the process, a new one if there is none, what is described here."""
+        """Loads this worker in the current process, or in a new one if there is none."""
         if self._process is None:
             self._spawn()
         self._loaded = worker
@@ -73,7 +74,7 @@ class Guard:
         return dataclasses.replace(outcome, starting=True)
 
     def run(self, task: Task) -> Outcome:
-        """Runs one task, in a new process if there is none or if it has served its time."""
+        """Runs one task, in a new process if there is none or if it has reached `fleet.recycle_after`."""
         if self._num_tasks >= self._worker.limits.recycle_after:
             self._kill()
         is_ready = self._process is not None and task.kind in self._loaded.kinds
@@ -127,7 +128,7 @@ class Guard:
     def _ask(self, message: Worker | Task, name: str, timeout_s: float, option: str) -> Outcome:
         """Sends a message to the process and returns its answer, or the reason why there is none.
 
-        `option` of `fleet` limits the time in which the process neither moves on nor waits for storage.
+        `option` of `fleet` limits the time in which the process neither makes progress nor waits for storage.
         """
         self._log_start = self._log.seek(0, os.SEEK_END)
         self._signs[pulse.WAITS] = 0
@@ -170,7 +171,7 @@ class Guard:
         self._kill()
         status = process.returncode
         if status == -signal.SIGKILL and _count_oom_kills() > oom_kills_before:
-            filled_it = self._held_mib > _MOST_OF_IT * memory_gib() * 1024
+            filled_it = self._held_mib > _MOST_OF_MEMORY * memory_gib() * 1024
             reason = f"{name} was killed by the system, which had no memory left; it held {self._held_mib} MiB"
             return Failure(
                 kind="out of memory" if filled_it else "no memory left", message=reason, log=self._read_log()
@@ -178,7 +179,7 @@ class Guard:
         if -status in _EXTERNAL_SIGNALS:
             return Failure(kind="killed", message=f"{name}: its worker was killed by {signal.Signals(-status).name}")
         cause = signal.Signals(-status).name if status < 0 else f"exit status {status}"
-        return Failure(kind="crash", message=f"{name} ended its worker by {cause}", log=self._read_log())
+        return Failure(kind="crash", message=f"{name} crashed its worker with {cause}", log=self._read_log())
 
     def _read_log(self) -> str:
         """The end of what the process wrote during the current task."""
@@ -225,7 +226,7 @@ def describe_machine() -> dict[str, Any]:
 
 
 def memory_gib() -> float:
-    """Of this machine, or of the container that this process runs in."""
+    """The memory of this machine, or of the container that this process runs in."""
     total = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     with contextlib.suppress(OSError, ValueError):
         total = min(total, int(Path("/sys/fs/cgroup/memory.max").read_text()))

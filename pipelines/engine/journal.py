@@ -11,9 +11,9 @@ from typing import Any
 from shared import files
 
 _BUCKET_S = 10.0
-"""Between two objects."""
+"""The interval between two objects in a bucket."""
 _MAX_LINES = 10_000
-"""That are kept while storage is unavailable; later ones are dropped."""
+"""This many lines are buffered while storage is unavailable; later ones are dropped."""
 
 
 class Journal:

@@ -1,10 +1,10 @@
 """The manifest: which videos are in which shard. It is written before the work, so that shards do not change when the source does.
 
-`OUT/manifest/RUN-000000.jsonl` and so on: a header, then one line for each video. The source is listed while the work goes on, a
-file for every 10,000 videos. The next run works on what is written down, then lists the source again for new videos. A file changes
-only if the source says something else of its videos (`pipelines/sources/corrections.py`).
+`OUT/manifest/RUN-000000.jsonl` and so on: a header, then one line for each video. The source is listed during the run, with one
+file for every 10,000 videos. A resumed run finishes the recorded videos, then lists the source again for new ones. A file changes
+only if the source corrects or moves its videos (`pipelines/sources/corrections.py`).
 
-RUN is a hash of source and recipe. OUT holds one run, or two while a changed recipe takes over (`--redo`).
+RUN is a hash of source and recipe. OUT holds one run, or two while a changed recipe replaces the old one (`--redo`).
 """
 
 import hashlib
@@ -21,7 +21,7 @@ from shared import files
 from shared.config import digest
 
 FILE_VIDEOS = 10_000
-"""In one file of the manifest, at most."""
+"""The maximum number of videos in one file of the manifest."""
 _FORMAT = 2
 
 
@@ -44,7 +44,7 @@ class Run:
     recipe: dict[str, Any]
     """The options that labels depend on."""
     versions: dict[str, int] = field(default_factory=dict)
-    """Of the stages, when the run began. Releases up to 4adf171 stored none."""
+    """The version of each stage when the run started. Releases up to 4adf171 stored none."""
     keys: dict[str, str] = field(default_factory=dict)
     """The cache key of each label."""
 
@@ -55,7 +55,7 @@ class Run:
 
 
 class Manifest:
-    """The shards of one run: first those that are written down, then the rest of the source, which is listed on demand.
+    """The shards of one run: first those that are recorded, then the rest of the source, which is listed on demand.
 
     Memory holds one file of the manifest at a time, and 8 bytes for each video.
     """
@@ -73,9 +73,9 @@ class Manifest:
         self._videos_per_shard, self._limit = videos_per_shard, limit
         self._files = list_files(out, run.name)
         self._hashes = np.empty(0, np.uint64)
-        """Of the keys of all videos that are written down, sorted."""
+        """The sorted hashes of the keys of all recorded videos."""
         self._entries: Iterator[Entry] | None = None
-        """The source, as far as it is not listed yet."""
+        """The rest of the source, which is not recorded yet."""
         self.num_shards = 0
         for uri in self._files:
             rows = list(read(uri))
@@ -84,7 +84,7 @@ class Manifest:
 
     @property
     def num_videos(self) -> int:
-        """Written down so far."""
+        """The number of videos that are recorded so far."""
         return len(self._hashes)
 
     def shards(self, retry: Callable[[Callable[[], Any]], Any] = lambda action: action()) -> Iterator[Shard]:
@@ -115,13 +115,13 @@ class Manifest:
         return True
 
     def _next_videos(self, count: int) -> dict[int, Entry]:
-        """The next videos of the source that are not written down, by hash; of those with the same key, the first."""
+        """The next videos of the source that are not recorded, by hash. Of several with the same key, the first is taken."""
         new: dict[int, Entry] = {}
         self._entries = self._entries or self._listing()
         while len(new) < count and (entry := next(self._entries, None)) is not None:
             key = hash_key(entry.key)
-            place = np.searchsorted(self._hashes, np.uint64(key))
-            if place == len(self._hashes) or self._hashes[place] != key:
+            position = np.searchsorted(self._hashes, np.uint64(key))
+            if position == len(self._hashes) or self._hashes[position] != key:
                 new.setdefault(key, entry)
         return new
 
@@ -159,7 +159,7 @@ def list_files(out: str, run: str = "") -> list[str]:
 
 
 def write(uri: str, run: Run, videos: Iterable[tuple[int, Entry]]) -> None:
-    """Writes one file of the manifest: number of the shard, and video."""
+    """Writes one file of the manifest from pairs of shard number and video."""
     lines: list[dict[str, Any]] = [{"format": _FORMAT, **asdict(run)}]
     for shard, entry in videos:
         lines.append({"shard": shard, **{name: value for name, value in asdict(entry).items() if value}})
@@ -172,13 +172,13 @@ def read_header(uri: str) -> Run:
     with files.open_input(uri) as file:
         header = json.loads(file.readline())
     if (version := header.pop("format")) != _FORMAT:
-        raise ValueError(f"{uri}: a manifest of format {version}, expected {_FORMAT}: update worldreel")
+        raise ValueError(f"{uri}: the manifest has format {version}, expected {_FORMAT}; update worldreel")
     header.pop("version", None)  # releases up to 4adf171 had one for all stages
     return Run(**header)
 
 
 def read(uri: str) -> Iterator[tuple[int, Entry]]:
-    """Number of the shard, and video."""
+    """The pairs of shard number and video in one file of the manifest."""
     for line in files.read_bytes(uri).splitlines()[1:]:
         row = json.loads(line)
         yield row.pop("shard"), Entry(**row)

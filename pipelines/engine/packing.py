@@ -36,7 +36,7 @@ def pack(
     failed: dict[str, str],
     clips_per_shard: int,
 ) -> dict[str, Any]:
-    """Writes a shard of which every clip is annotated, screened out or in `failed` (key -> reason).
+    """Writes a shard whose clips are all annotated, screened out or in `failed` (key -> reason).
 
     If an artifact has vanished or is damaged, it is removed, its clip is returned as `missing`, and the shard is not committed.
     """
@@ -145,7 +145,7 @@ def _read_clips(folder: str, rows: list[dict[str, Any]]) -> Iterator[tuple[str, 
 def _restated(
     clips: Iterator[tuple[str, Mapping[str, bytes], dict[str, Any]]], stated: Mapping[tuple[str, str], dict[str, Any]]
 ) -> Iterator[tuple[str, Mapping[str, bytes], dict[str, Any]]]:
-    """The clips with what the source states of their videos, which may have been corrected since they were annotated."""
+    """The clips with the source's current captions, licences and scores, which may have been corrected since annotation."""
     for clip_id, members, row in clips:
         new = stated.get((row["source"], tag_of(clip_id)), {})
         if new and row.get("caption_source"):  # a caption of the user wins over a model's; an empty one does not

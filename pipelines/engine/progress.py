@@ -15,20 +15,20 @@ from shared import files, terminal
 
 _MAX_EXAMPLES = 3
 _MAX_UNUSED = 100
-_BEYOND_LIMIT = re.compile(r"(?P<score>\w+) \S+ is (?P<side>below|above) (?P<limit>[^\s;]+)")
+_BEYOND_THRESHOLD = re.compile(r"(?P<score>\w+) \S+ is (?P<side>below|above) (?P<threshold>[^\s;]+)")
 """How `annotate.ingest.screen` says why a clip is screened out: without the measured value, all such clips have the same reason."""
 _MAX_NAMED = 4
 """If more workers are busy, their number is shown instead of their files."""
 _LIVE_S, _LINE_S, _FILE_S = 0.5, 15.0, 15.0
-"""Between two updates of a terminal, of a log, and of the files in OUT."""
+"""The intervals between updates of a terminal, of a log, and of the files in OUT."""
 
 
 @dataclass(kw_only=True)
 class Progress:
-    """Counts over all runs in OUT, except where a field says otherwise."""
+    """Counts of a run, including the work that was done before it was resumed."""
 
     videos: int = 0
-    """In the manifest so far."""
+    """The videos in the manifest so far."""
     videos_cut: int = 0
     videos_failed: int = 0
     clips_found: int = 0
@@ -40,11 +40,11 @@ class Progress:
     examples: dict[str, list[str]] = field(default_factory=dict)
     """The first few messages for each reason and kind of failure."""
     videos_partly_used: int = 0
-    """Cut, but damaged, truncated or unreadable from some frame on."""
+    """Videos that were cut, but are damaged, truncated or unreadable from some frame on."""
     unused: dict[str, str] = field(default_factory=dict)
-    """What of such a video could not be used, and why, by its uri; the first hundred."""
+    """For the first hundred such videos, by URI: which part could not be used, and why."""
     video_seconds: float = 0.0
-    """Of annotated clips."""
+    """The total duration of the annotated clips."""
     shards: int = 0
     shards_committed: int = 0
     stage_seconds: dict[str, float] = field(default_factory=dict)
@@ -54,9 +54,9 @@ class Progress:
     timed_bytes: int = 0
     """Their size."""
     clips_per_second: float = 0.0
-    """In this run."""
+    """The throughput since the run was last started."""
     complete: bool = False
-    """Everything is committed."""
+    """Whether all shards are committed."""
 
     def add_rows(self, rows: Iterable[Mapping[str, Any]]) -> None:
         """Counts rows of the index: clips, and videos that could not be cut."""
@@ -81,10 +81,10 @@ class Progress:
                 self.add_unused(entry[0], what)
 
     def add_reason(self, status: Literal["screened", "failed"], source: str, reason: str) -> None:
-        """Counts a clip or video that is not annotated. `reason` is `kind: message`, or the limits that its scores are beyond."""
+        """Counts a clip or video that is not annotated. `reason` is `kind: message`, or the thresholds that its scores violate."""
         kind, _, message = reason.partition(": ")
-        if beyond := _BEYOND_LIMIT.match(reason):
-            kind, message = f"{beyond['score']} {beyond['side']} {beyond['limit']}", reason
+        if beyond := _BEYOND_THRESHOLD.match(reason):
+            kind, message = f"{beyond['score']} {beyond['side']} {beyond['threshold']}", reason
         (self.screened if status == "screened" else self.failed)[kind] += 1
         examples = self.examples.setdefault(kind, [])
         if len(examples) < _MAX_EXAMPLES:
@@ -144,7 +144,7 @@ class Progress:
         yield f"{self.shards_committed} of {number(self.shards, 'shard')} committed"
 
     def time_left(self) -> str:
-        """An estimate from the pace and the share of clips kept so far."""
+        """An estimate from the throughput and the share of clips kept so far."""
         clips_left = self.clips_expected - self.clips_settled
         if clips_left <= 0 and self.videos_cut + self.videos_failed >= self.videos:
             return "no clip left"
@@ -205,8 +205,7 @@ class Display:
         """What the run waits for."""
 
     def update(self, progress: Progress, doing: Sequence[str], workers: int, *, last: bool = False) -> None:
-        """Call it often: it shows and writes only every few seconds, and at the `last` call. `doing`: a phrase for each busy
-        worker."""
+        """Shows and writes the progress every few seconds, and at the `last` call. `doing` has a phrase for each busy worker."""
         now = time.monotonic()
         if self._annotated_before is None:
             self._annotated_before = progress.annotated
@@ -221,7 +220,7 @@ class Display:
             activity = [f"{len(doing)} of {workers} workers busy"] if len(doing) > _MAX_NAMED else [*doing]
             if not doing and not annotated and not last:
                 activity = ["workers are starting"]
-            if annotated >= 2 * workers:  # the first clip of each worker includes its start
+            if annotated and annotated >= 2 * workers:  # the first clip of each worker includes its start
                 activity += [f"{progress.clips_per_second * 60:.1f} clips/min", progress.time_left()]
             self._show(progress, ", ".join(activity))
         if last or now - self._written >= _FILE_S:
@@ -235,7 +234,7 @@ class Display:
         counts = progress.lines() if has_begun else [number(progress.videos, "video")]
         lines = [*counts, *filter(None, [activity, self.trouble])]
         if not self._console.is_terminal:
-            if lines != self._logged:  # a log says what is new
+            if lines != self._logged:  # a log gets a line only if something has changed
                 self._console.print("; ".join(lines), highlight=False, soft_wrap=True)
             self._logged = lines
             return

@@ -57,7 +57,7 @@ class _Rank:
 
 
 def _own_address() -> str:
-    """Of this machine in the cluster."""
+    """The address of this machine in the cluster."""
     import ray
 
     return ray.util.get_node_ip_address()
@@ -99,7 +99,9 @@ def _train_on(ray: Any, recipe: TrainRecipe, out: str, run: str, ranks: int | No
     group = ray.util.placement_group([per_rank] * ranks, strategy="PACK")
     try:
         if not group.wait(timeout_seconds=60):
-            raise ValueError(f"the cluster has no room for {ranks} ranks now: others use its {', '.join(per_rank)}s")
+            raise ValueError(
+                f"the cluster has no room for {ranks} ranks now, because other jobs use its {', '.join(per_rank)}s"
+            )
         actors = _start_actors(ray, group, per_rank, ranks)
         host, port = ray.get(actors[0].find_address.remote())
         common = {"MASTER_ADDR": host, "MASTER_PORT": str(port), "WORLD_SIZE": str(ranks), "LOCAL_RANK": "0"}
@@ -111,7 +113,7 @@ def _train_on(ray: Any, recipe: TrainRecipe, out: str, run: str, ranks: int | No
         return _wait_for(ray, calls, actors)
     except ray.exceptions.RayActorError as error:
         reason = " ".join(str(error).split())[:200]
-        raise ValueError(f"a rank died ({reason}): run the same command again to go on") from None
+        raise ValueError(f"a rank died ({reason}): run the same command again to resume") from None
     finally:
         ray.util.remove_placement_group(group)  # and its actors
 
@@ -132,7 +134,7 @@ def _start_actors(ray: Any, group: Any, per_rank: dict[str, float], ranks: int) 
 
 
 def _wait_for(ray: Any, calls: list[Any], actors: list[Any]) -> Outcome:
-    """Waits for all ranks, and passes a signal on to them. If one fails, all end: the others would wait for it for ever."""
+    """Waits for all ranks, and passes a signal on to them. If one fails, all end: the others would wait for it forever."""
     signaled, stopping = threading.Event(), False
     handlers = {number: signal.signal(number, lambda *_: signaled.set()) for number in (signal.SIGTERM, signal.SIGINT)}
     running, outcomes = calls, []

@@ -18,12 +18,12 @@ from pipelines.engine.tasks import Failure, Outcome, Task, Worker
 
 _CLIENT = "ray://"
 _HEAD_FAILED = "Initialization failure from server"
-"""A head starts a process for every driver that is elsewhere. A busy one gives up after half a minute, or loses it at once."""
+"""A head starts a process for every remote client. On a busy head that can time out after half a minute, or fail at once."""
 _PATIENCE_S = 600.0
-"""For a head that is gone. A machine takes minutes to start."""
+"""How long a run waits for a lost head. A machine takes minutes to start."""
 _POLL_S = 5.0
 _ROOT = Path(__file__).resolve().parents[2]
-"""Of our packages. Ray's processes import from the folder in which it is started: a user's may hold a `train.py`."""
+"""The folder of our packages. Ray's processes import from the folder in which it is started, and a user's may hold a `train.py`."""
 _OBJECT_STORE_BYTES = 80_000_000
 """The minimum that Ray accepts. Only paths and numbers pass through the object store."""
 _FOLDERS = ("GOOGLE_APPLICATION_CREDENTIALS", "HF_HOME", "HF_HUB_CACHE", "TORCH_HOME", "WORLDREEL_WEIGHTS")
@@ -45,13 +45,13 @@ _SENT = (
     "HF_TOKEN",
     "OPENAI_API_KEY",
 )
-"""Environment variables of the driver that every worker gets: Ray starts workers with those of `ray start`."""
+"""Environment variables of the scheduler that every worker gets: Ray starts workers with those of `ray start`."""
 
 
 class RayPool:
     """One actor for each worker: its guard, on the machine where the worker runs.
 
-    If the head is started anew, the cluster is a new one that knows nothing of these actors, and the pool starts them there.
+    If the head is restarted, the cluster is a new one that knows nothing of these actors, and the pool starts them there.
     """
 
     def __init__(self, address: str | None, workers: Sequence[Worker] = ()) -> None:
@@ -92,7 +92,7 @@ class RayPool:
     def _connect_again(self) -> None:
         """Waits until the head is back. Raises ValueError if it stays away."""
         self._actors.clear()
-        print(f"--address {self._address}: the head of the cluster is gone, waiting for it", file=sys.stderr)
+        print(f"--address {self._address}: the head of the cluster is unreachable; waiting for it", file=sys.stderr)
         end = time.monotonic() + _PATIENCE_S
         while True:
             self._ray.shutdown()
@@ -101,7 +101,7 @@ class RayPool:
                 return
             except ValueError as error:
                 if time.monotonic() > end:
-                    raise ValueError(f"{error}; nothing is lost: run the same command again to go on") from None
+                    raise ValueError(f"{error}; nothing is lost: run the same command again to resume") from None
             time.sleep(_POLL_S)
 
     def _outcome(self, call: Callable[[], Any]) -> Future[Outcome]:
@@ -113,7 +113,7 @@ class RayPool:
                 outcome.set_result(done.result())
             except self._ray.exceptions.OutOfMemoryError as error:
                 # Ray ends the task that began last, not the one that fills the memory
-                message = f"its machine had no memory left, and Ray ended its worker ({_first_words(error)})"
+                message = f"its machine had no memory left, and Ray ended its worker ({_summary(error)})"
                 outcome.set_result(Failure(kind="no memory left", message=message))
             except Exception as error:
                 outcome.set_result(_vanished(error))
@@ -126,14 +126,14 @@ class RayPool:
 
 
 def _vanished(error: Exception) -> Failure:
-    why = _first_words(error)
-    if "WrongClusterID" in why:  # only a driver that is elsewhere can connect to another cluster
-        why = "the head of the cluster was started anew: run the same command again to go on"
-    return Failure(kind="vanished", message=f"its worker and guard vanished ({why})")
+    why = _summary(error)
+    if "WrongClusterID" in why:  # only a remote client can connect to a new cluster
+        why = "the head of the cluster was restarted: run the same command again to resume"
+    return Failure(kind="vanished", message=f"its worker was lost together with its machine or Ray actor ({why})")
 
 
 class _Guard(Guard):
-    """A guard on another machine than the driver's."""
+    """A guard on another machine than the scheduler's."""
 
     def __init__(self, worker: Worker) -> None:
         forget_missing_folders()
@@ -141,7 +141,7 @@ class _Guard(Guard):
 
 
 def forget_missing_folders() -> None:
-    """Forgets folders of the driver that this machine does not have: then its own defaults count."""
+    """Unsets the scheduler's variables that name paths which this machine lacks, so that its own defaults apply."""
     for name in _FOLDERS:
         if not os.path.exists(os.environ.get(name, "/")):
             del os.environ[name]
@@ -181,7 +181,7 @@ def connect(address: str | None) -> tuple[Any, bool]:
 
 
 def runtime_env() -> dict[str, Any]:
-    """Ships our five packages to the machines of a cluster, which have the dependencies already, and the driver's keys."""
+    """Ships our five packages to the machines of a cluster, which have the dependencies already, and the scheduler's keys."""
     return {
         "py_modules": [str(_ROOT / name) for name in ("annotate", "curate", "pipelines", "shared", "train")],
         "env_vars": {name: os.environ[name] for name in _SENT if os.environ.get(name)},
@@ -197,10 +197,10 @@ def explain(error: Exception) -> str:
         )
     said = str(error).strip()
     cause = said.splitlines()[-1] if "Traceback" in said else said  # the head sends its own
-    return f"no Ray cluster answers ({_first_words(cause)})"
+    return f"no Ray cluster answers ({_summary(cause)})"
 
 
-def _first_words(error: Exception | str) -> str:
+def _summary(error: Exception | str) -> str:
     return " ".join(str(error).split())[:200]
 
 
@@ -212,7 +212,7 @@ def _check_address(address: str) -> None:
     host, colon, port = address.removeprefix(_CLIENT).rpartition(":")
     if "/" in host or not colon or not port.isdigit():
         raise ValueError(
-            f"--address {address}: expected auto or HOST:6379 on a machine of the cluster, ray://HOST:10001 from elsewhere"
+            f"--address {address}: expected auto or HOST:6379 on a machine of the cluster, or ray://HOST:10001 from outside"
         )
     if from_elsewhere and importlib.util.find_spec("grpc") is None:
         raise ValueError(f"--address {address}: needs Ray's client: pip install 'worldreel[cluster]'")

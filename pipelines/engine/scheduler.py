@@ -7,7 +7,7 @@
             done     the task's file exists; a shard of which nothing is missing is packed
             failure  retry the task, quarantine its clip, or set it aside for the next run
 
-An attempt is written down only after it failed, so the death of the driver or of a machine costs no attempt.
+An attempt is recorded only after it has failed, so losing the scheduler or a machine costs no attempt.
 """
 
 import contextlib
@@ -45,13 +45,13 @@ T = TypeVar("T")
 
 _POLL_S = 0.25
 _LOOK_S = 2.0
-"""Between two looks for the first clips of videos that are still being cut, if no worker waits for them. Most take less time."""
+"""The interval between searches for the first clips of videos that are still being cut, while no worker is idle."""
 _MAX_OPEN_SHARDS = 64
 _RECENT_TASKS = 50
-"""Among which one kind of failure must not exceed `max_failure_share`."""
+"""The number of recent tasks to which `fleet.max_failure_share` applies."""
 _MAX_REFUSED_VIDEOS = 1000
-"""In a row. Many, because a folder may hold many files that are no videos."""
-_GO_ON = "{}; nothing is lost or marked failed: run the same command again to go on"
+"""The run ends after this many refusals in a row. It is large, because a folder may hold many files that are not videos."""
+_RESUME = "{}; nothing is lost or marked failed: run the same command again to resume"
 _ACTIVITY: dict[TaskKind, str] = {"cut": "cutting", "annotate": "annotating", "pack": "packing"}
 
 
@@ -70,7 +70,7 @@ class Scheduler:
         journal: Journal,
         check_lock: Callable[[], None],
     ) -> None:
-        """`clip_bytes` is the estimated memory for annotating one clip; `check_lock` raises if another driver has taken over."""
+        """`clip_bytes` is the estimated memory for annotating one clip; `check_lock` raises if another scheduler has taken over."""
         self._start_pool, self._folders, self._fleet, self._clip_bytes = start_pool, folders, fleet, clip_bytes
         self._progress, self._display, self._journal, self._check_lock = progress, display, journal, check_lock
         self._pool: WorkerPool
@@ -78,7 +78,7 @@ class Scheduler:
         self._open: dict[str, OpenShard] = {}
         self._todo: dict[TaskKind, list[Pending]] = {kind: [] for kind in get_args(TaskKind)}
         self._alone: list[Pending] = []
-        """Tasks that need a machine for themselves."""
+        """Tasks that need a machine to themselves."""
         self._paused: list[tuple[float, Callable[[], None]]] = []
         """What is tried again, and when."""
         self._set_aside: list[str] = []
@@ -90,7 +90,7 @@ class Scheduler:
         """Name and memory of the machine of each worker that has started."""
         self._storage_down_since: float | None = None
         self._failed_starts: Counter[FailureKind] = Counter()
-        """Since a worker started last."""
+        """The failed starts since the last successful one."""
         self._recent_failures: deque[str] = deque(maxlen=_RECENT_TASKS)
         """For each of the last tasks, the kind of its failure, or "" if it did not fail."""
         self._refused_videos = 0
@@ -121,14 +121,16 @@ class Scheduler:
                 return
             self._give_tasks()
             if not self._running and not self._paused:  # only tasks that were set aside are left
-                raise files.StorageError(_GO_ON.format(self._set_aside[0]) + f" ({len(self._set_aside)} tasks wait)")
+                raise files.StorageError(
+                    _RESUME.format(self._set_aside[0]) + f" (waiting tasks: {len(self._set_aside)})"
+                )
             if not self._running:  # all that is left waits for storage
                 time.sleep(_POLL_S)
             for future in wait(self._running, _POLL_S, FIRST_COMPLETED).done:
                 self._handle(*self._running.pop(future), future.result())
             self._update_display()
 
-    # What is done next
+    # Choosing the next task
 
     def _open_shards(self, shards: Iterator[Shard]) -> None:
         """Opens shards until two tasks wait for each worker, or finished clips take too much disk."""
@@ -185,13 +187,13 @@ class Scheduler:
         self._looked = now
         cuts = [p.task for _, p in self._running.values() if p and p.task.kind == "cut" and now - p.began > pause]
         for shard, tasks in itertools.groupby(sorted(cuts, key=lambda task: task.shard), key=lambda task: task.shard):
-            with contextlib.suppress(files.StorageError):  # there is a next time
+            with contextlib.suppress(files.StorageError):  # the next search tries again
                 self._add_tasks(self._open[shard], self._open[shard].add_first_clips([task.key for task in tasks]))
 
     def _next_task(self, worker: int) -> Pending | None:
-        """A random task of the most urgent kind. Random, so that a clip that kills every driver does not block the others.
+        """A random task of the most urgent kind. Random, so that a clip that kills every scheduler does not block the others.
 
-        A task that needs a machine for itself gets the largest one, as soon as no clip is annotated there.
+        A task that needs a machine to itself gets the largest one, as soon as no clip is annotated there.
         """
         kinds, neighbors = self._workers[worker].kinds, self._neighbors(worker)
         if self._workers[worker].at_first and any(pending is None for _, pending in self._running.values()):
@@ -303,13 +305,13 @@ class Scheduler:
         self._count_failure("" if failure.kind == "refused" else failure.kind)
         self._refused_videos += task.kind == "cut" and failure.kind == "refused"
         if self._refused_videos >= _MAX_REFUSED_VIDEOS:
-            raise ValueError(f"the last {self._refused_videos} videos were refused, see `worldreel status`")
+            raise ValueError(f"the last {self._refused_videos} videos were refused; `worldreel status` says why")
 
     def _retry_lost(self, pending: Pending, failure: Failure) -> None:
         """Tries a task again that is not to blame, unless that happens every time."""
         rule, task = RULES[failure.kind], pending.task
-        pending.accidents[failure.kind] += 1
-        times = pending.accidents[failure.kind]
+        pending.blameless_failures[failure.kind] += 1
+        times = pending.blameless_failures[failure.kind]
         self._journal.write("lost", task=task.kind, key=task.key, kind=failure.kind, message=failure.message)
         if rule.attempts is None or times < rule.attempts:
             self._later(wait_before(failure.kind, times), lambda: self._add_task(pending))
@@ -330,8 +332,8 @@ class Scheduler:
         if now - pending.waits_since > self._fleet.storage_patience_s:
             self._set_aside.append(message)
             return
-        pending.accidents["storage"] += 1
-        self._later(wait_before("storage", pending.accidents["storage"]), lambda: self._add_task(pending))
+        pending.blameless_failures["storage"] += 1
+        self._later(wait_before("storage", pending.blameless_failures["storage"]), lambda: self._add_task(pending))
 
     def _check_patience(self, message: str) -> None:
         """Reports that storage is unavailable. Raises StorageError if nothing has succeeded for `storage_patience_s`."""
@@ -339,10 +341,10 @@ class Scheduler:
         self._storage_down_since = self._storage_down_since or now
         self._report_storage_trouble(message)
         if now - self._storage_down_since > self._fleet.storage_patience_s:
-            raise files.StorageError(_GO_ON.format(message))
+            raise files.StorageError(_RESUME.format(message))
 
     def _later(self, seconds: float, action: Callable[[], None]) -> None:
-        """Calls the action after about so many seconds: not all at once, if many wait for the same thing."""
+        """Calls the action after about this many seconds, with jitter, so that waiting tasks do not all retry at once."""
         self._paused.append((time.monotonic() + seconds * random.uniform(0.5, 1.0), action))
 
     def _count_failure(self, kind: str) -> None:
@@ -353,8 +355,8 @@ class Scheduler:
         for worst, times in Counter(filter(None, self._recent_failures)).most_common(1):
             if times > self._fleet.max_failure_share * _RECENT_TASKS:
                 raise ValueError(
-                    f"run aborted: {times} of the last {_RECENT_TASKS} tasks failed in the same way ({worst}), see "
-                    "`worldreel status`; when the cause is mended, go on with --retry quarantined"
+                    f"run aborted: {times} of the last {_RECENT_TASKS} tasks failed in the same way ({worst}); see "
+                    "`worldreel status`, fix the cause, and resume with --retry quarantined"
                 )
 
     # Workers
@@ -391,7 +393,7 @@ class Scheduler:
                 return action()
             except files.StorageError as error:
                 if time.monotonic() - began > self._fleet.storage_patience_s:
-                    raise files.StorageError(_GO_ON.format(error)) from None
+                    raise files.StorageError(_RESUME.format(error)) from None
                 self._report_storage_trouble(str(error))
                 self._update_display()
             time.sleep(pause)
@@ -399,7 +401,7 @@ class Scheduler:
 
     def _report_storage_trouble(self, message: str) -> None:
         self._journal.write("storage unavailable", message=message)
-        self._display.trouble = f"storage unavailable, trying again: {message}"
+        self._display.trouble = f"storage is unavailable, retrying: {message}"
 
     def _update_display(self) -> None:
         tasks = [pending for _, pending in self._running.values() if pending]

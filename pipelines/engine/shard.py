@@ -74,15 +74,15 @@ class OpenShard:
         self.failed: dict[str, str] = {}
         """Why videos and clips are given up, by key."""
         self.waiting_bytes = 0
-        """Of finished clips."""
+        """The size of the finished clips."""
         self._clips: dict[str, tuple[str, str, int]] = {}
-        """Of each clip id: the key of its video, the file that describes it, and its place in the list of that video's clips."""
+        """For each clip ID: the key of its video, the file that describes it, and its index in the list of that video's clips."""
         self._num_clips: Counter[str] = Counter()
         """How many clips of each video are known, by its key."""
         self._sizes: dict[str, int] = {}
         """Bytes of the artifacts that earlier runs left, by file name."""
         self._failures: dict[str, list[Failure]] = {}
-        """Of earlier runs, by key."""
+        """The failures from before the run was resumed, by key."""
 
     def open(self) -> list[Pending]:
         """Reads what earlier runs left, and returns the tasks that remain."""
@@ -176,7 +176,7 @@ class OpenShard:
         return self._add_clip(clip_id)
 
     def pack_task(self) -> Pending:
-        """The task that writes the shard. Nothing of it may be missing."""
+        """The task that writes the shard. None of its clips may be missing."""
         arguments = {
             "name": self.name,
             "folder": self.folder,
@@ -188,7 +188,7 @@ class OpenShard:
         return Pending(task=self._task("pack", self.name, arguments), uri=self.name)
 
     def record_failure(self, pending: Pending, failure: Failure) -> bool:
-        """Uses up an attempt and writes that down. True if it was the last one: the video or clip is given up."""
+        """Records a failed attempt. True if it was the last one: the video or clip is given up."""
         failures = [*pending.failures, failure]
         uri = files.join(self._folders.failures, self.name, f"{pending.task.key}.json")
         attempts = [{"kind": each.kind, "message": each.message, "log": each.log} for each in failures]

@@ -31,17 +31,17 @@ class Rule:
     """What a failure of one kind costs, and when its task is tried again."""
 
     blames: bool = False
-    """True: the video or clip is at fault. The attempt is written down and counts in later runs, too."""
+    """Whether the failure counts against the video or clip. Such an attempt is recorded, and still counts after resuming."""
     attempts: int | None = None
-    """After so many failures of this kind the task is given up. None: `fleet.attempts`; for storage, `fleet.storage_patience_s`."""
+    """The task is given up after this many such failures. None: `fleet.attempts`; for storage, `fleet.storage_patience_s`."""
     then: FailureKind | None = None
     """What further failures count as. None: the task is set aside, and the next run tries it again."""
     wait_s: float = 0.0
-    """Before the second attempt. Doubled before each further one, up to `MAX_WAIT_S`."""
+    """The wait before the second attempt. It doubles before each further one, up to `MAX_WAIT_S`."""
     alone: bool = False
-    """True: the next attempt has a machine for itself."""
+    """Whether the next attempt gets a machine to itself."""
     starts: int = 10
-    """So many failures of this kind in a row while a worker starts end the run. No video or clip is blamed for them."""
+    """The run ends if a worker fails to start this many times in a row. No video or clip is blamed."""
 
 
 RULES: dict[FailureKind, Rule] = {
@@ -60,16 +60,16 @@ MAX_WAIT_S = 30.0
 
 @dataclass(frozen=True, kw_only=True)
 class Task:
-    """One thing to do: cut and screen a video, annotate a clip, or pack a shard."""
+    """One unit of work: cut and screen a video, annotate a clip, or pack a shard."""
 
     kind: TaskKind
     key: str
-    """Of the video, the clip or the shard."""
+    """The key of the video, the clip or the shard."""
     shard: str
     arguments: dict[str, Any] = field(default_factory=dict)
     timeout_s: float
     num_bytes: int = 0
-    """Estimated memory."""
+    """An estimate of the memory that it needs."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -82,7 +82,7 @@ class Done:
 
 @dataclass(frozen=True, kw_only=True)
 class Failure:
-    """What a guard or a pool saw. `RULES` says what follows from it."""
+    """A failure that a guard or a pool observed. `RULES` says what follows from it."""
 
     kind: FailureKind
     message: str
@@ -90,7 +90,7 @@ class Failure:
     log: str = ""
     """The worker's last output, or the traceback."""
     starting: bool = False
-    """True: the worker could not load its models, so the task was not tried."""
+    """Whether the worker failed while it loaded its models, so that the task was not tried."""
 
 
 Outcome = Done | Failure
@@ -102,15 +102,15 @@ class Pending:
 
     task: Task
     uri: str
-    """Of the video."""
+    """The URI of the video."""
     failures: list[Failure] = field(default_factory=list)
-    """Those that blame it, of earlier runs too."""
-    accidents: Counter[FailureKind] = field(default_factory=Counter)
+    """The failures that count against it, including those from before the run was resumed."""
+    blameless_failures: Counter[FailureKind] = field(default_factory=Counter)
     """How often it failed in this run through no fault of its own."""
     waits_since: float | None = None
     """When storage became unavailable for it."""
     alone: bool = False
-    """Its next attempt needs a machine for itself."""
+    """Whether its next attempt needs a machine to itself."""
     began: float = 0.0
     """When its last attempt began."""
 
@@ -121,7 +121,7 @@ def is_given_up(failures: list[Failure], fleet: Fleet) -> bool:
 
 
 def wait_before(kind: FailureKind, times: int) -> float:
-    """Seconds before the next attempt, after so many failures of this kind."""
+    """Seconds before the next attempt, after this many failures of this kind."""
     return min(RULES[kind].wait_s * 2.0 ** (times - 1), MAX_WAIT_S)
 
 
@@ -137,10 +137,10 @@ class Worker:
     kinds: frozenset[TaskKind] = frozenset(("pack", "annotate", "cut"))
     """Tasks that it accepts."""
     at_first: "Worker | None" = None
-    """What it is until it gets a task that this one does not accept. Without models it begins to cut at once, and the first clips
-    are there when other workers have loaded theirs."""
+    """A lighter worker that the process runs until it gets a task which that one does not accept. It has no models, so it starts
+    cutting at once, and the first clips are ready when the other workers have loaded their models."""
     threads: int = 1
-    """Of torch and other libraries. The recipe fixes it, so that sums do not depend on the machine."""
+    """The threads of torch and other libraries. The recipe fixes it, so that sums do not depend on the machine."""
     cpus: float = 1.0
     gpus: float = 0.0
     memory_bytes: int = 0

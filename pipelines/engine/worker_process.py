@@ -21,7 +21,7 @@ _PR_SET_PDEATHSIG = 1
 _BROKEN_DEVICE = "AcceleratorError"
 """Torch's exception after which no CUDA kernel runs in this process any more."""
 _STORAGE_ERRORS = {errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.EROFS, errno.ENOTCONN}
-"""Raised by libraries that write files themselves."""
+"""Errors of storage, as libraries that write files themselves raise them."""
 
 
 def main(pipe: connection.Connection) -> None:
@@ -47,7 +47,7 @@ def load(description: Worker) -> tuple[Callable[[Task], dict[str, Any]] | None, 
 
 
 def attempt(worker: Callable[[Task], dict[str, Any]], task: Task) -> Outcome:
-    """Runs one task. An exception becomes an outcome, unless the process cannot go on after it."""
+    """Runs one task. An exception becomes an outcome, unless the process cannot continue after it."""
     try:
         return Done(value=worker(task))
     except Exception as error:

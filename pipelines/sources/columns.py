@@ -25,10 +25,10 @@ _MODELS: dict[str, Model] = {
     **dict.fromkeys(("rationalpolynomial", "radial", "simpleradial", "pinhole", "simplepinhole"), "radial_tangential"),
     **dict.fromkeys(("fisheye", "opencvfisheye", "equidistant", "kannalabrandt"), "fisheye"),
 }
-"""As OpenCV, COLMAP, ROS and Kalibr call them."""
+"""The distortion models, by the names that OpenCV, COLMAP, ROS and Kalibr use."""
 _CLOCK = re.compile(r"(?:(\d+):)?(\d+):([0-5]?\d(?:[.,]\d+)?)")
 _MIN_FOCAL_PX = 16.0
-"""A smaller value is in millimeters or in shares of the width."""
+"""A smaller value must be in millimeters, or a fraction of the width."""
 
 
 def time_range(row: tables.Row, columns: Mapping[str, str]) -> tuple[float, float | None]:
@@ -42,13 +42,13 @@ def time_range(row: tables.Row, columns: Mapping[str, str]) -> tuple[float, floa
 
 
 def rate(row: tables.Row, columns: Mapping[str, str]) -> float | None:
-    """Frames a second, as a number or as a fraction such as 30000/1001."""
+    """The frame rate, given as a number or as a fraction such as 30000/1001."""
     if "fps" not in columns:
         return None
     fraction = re.fullmatch(r"(\d+)/([1-9]\d*)", str(row.cells[columns["fps"]]))
     fps = int(fraction[1]) / int(fraction[2]) if fraction else _number(row, columns["fps"], "fps")
     if fps is not None and fps <= 0:
-        raise ValueError(f"{row.where}: fps is {fps:g}, expected frames a second above 0")
+        raise ValueError(f"{row.where}: fps is {fps:g}, expected a frame rate above 0")
     return fps
 
 

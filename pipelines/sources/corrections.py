@@ -1,7 +1,7 @@
 """Brings a run up to date with its source: captions, licences and scores that were corrected, and videos that were moved.
 
-No label is made again, and no tar changes: the index beside a tar has the last word on a clip's caption, licence and scores. Whole
-indexes are replaced first, then the manifest, so that a correction that was interrupted is made again.
+No label is recomputed and no tar changes: for a clip's caption, licence and scores, the index overrides the tar beside it. Whole
+indexes are replaced first, then the manifest, so that an interrupted correction is repeated.
 """
 
 import contextlib
@@ -29,23 +29,23 @@ def apply(listing: Listing, out: str, run: Run) -> None:
     """Corrects what the manifest and the indexes of a run say of its videos, and says how many were corrected or moved."""
     source = listing.source
     if sources.parse_dataset(source) is not None and source == run.source:
-        return  # a data set states captions for each clip, so there is nothing to correct
+        return  # a dataset states captions for each clip, so there is nothing to correct
     corrections = _Corrections(out, run)
     with contextlib.suppress(files.NotFound):  # the run refuses it itself, if anything is left to do
         corrections.apply(iter(listing))
     if corrections.num_corrected:
         advice = "; run `worldreel curate` again" * files.exists(files.join(out, "selection.parquet"))
-        corrected = f"corrected what it states of {number(corrections.num_corrected, 'video')}{advice}"
+        corrected = f"updated the captions, licences or scores of {number(corrections.num_corrected, 'video')}{advice}"
         print(terminal.plain(f"{source}: {corrected}"), file=sys.stderr)
     if corrections.num_other_cameras:
         changed = f"gives other intrinsics or another fps for {number(corrections.num_other_cameras, 'video')}"
-        advice = "this run keeps the first ones; annotate into a new folder to use them"
+        advice = "this run keeps the old values; annotate into a new folder to use the new ones"
         print(terminal.plain(f"{source}: {changed} than when they were listed: {advice}"), file=sys.stderr)
     if (move := corrections.move) is not None:
         if move.is_proven:
-            moved = f"{number(corrections.num_moved, 'video')} of {move.before} are here: their clips are kept"
+            moved = f"{number(corrections.num_moved, 'video')} moved here from {move.before}; their clips are kept"
         else:
-            moved = f"has videos named as those that were in {move.before}; no clip proves that they are the same, so they are new"
+            moved = f"has videos with the same names as those in {move.before}; no clip proves a match, so they count as new"
         print(terminal.plain(f"{move.now}: {moved}"), file=sys.stderr)
 
 
@@ -61,9 +61,9 @@ class _Corrections:
         numbers = np.repeat(np.arange(len(by_file)), list(map(len, by_file)))
         order = np.argsort(hashes)
         self._hashes, self._file_numbers = hashes[order], numbers[order]
-        """Of every video in the manifest: its hash, and the number of its file."""
+        """The hash of every video in the manifest, and the number of its file."""
         self._seen = np.zeros(len(hashes), bool)
-        """Of a video that is listed twice the first counts, as in the manifest."""
+        """If a video is listed twice, its first entry counts, as in the manifest."""
         self.move: Move | None = None
         self._has_searched = False
         self.num_corrected = self.num_moved = self.num_other_cameras = 0
@@ -80,25 +80,25 @@ class _Corrections:
                 key = entry.key
                 if self.move is not None and self._find(key) is None:
                     key = replace(entry, uri=self.move.uri_before(entry.uri)).key
-                place = self._find(key)
-                if place is not None and not self._seen[place]:
-                    self._seen[place] = True
-                    by_file.setdefault(int(self._file_numbers[place]), {})[key] = entry
+                position = self._find(key)
+                if position is not None and not self._seen[position]:
+                    self._seen[position] = True
+                    by_file.setdefault(int(self._file_numbers[position]), {})[key] = entry
             for file_number, stated in by_file.items():
                 self._correct(self._files[file_number], stated)
 
     def _find(self, key: str) -> int | None:
-        """The place of an entry among the hashes."""
+        """The position of an entry among the hashes."""
         hashed = np.uint64(manifest.hash_key(key))
-        place = int(np.searchsorted(self._hashes, hashed))
-        return place if place < len(self._hashes) and self._hashes[place] == hashed else None
+        position = int(np.searchsorted(self._hashes, hashed))
+        return position if position < len(self._hashes) and self._hashes[position] == hashed else None
 
     def _correct(self, uri: str, stated: dict[str, Entry]) -> None:
         """Corrects one file of the manifest, and the indexes of its shards. `stated` has what the source says, by the known key."""
         videos, is_changed = list(manifest.read(uri)), False
         columns: dict[int, dict[tuple[str, str], dict[str, Any]]] = {}
         """Shard -> source and tag of the time range -> columns of the index."""
-        for place, (shard, before) in enumerate(videos):
+        for position, (shard, before) in enumerate(videos):
             now = stated.get(before.key, before)
             self.num_other_cameras += (now.camera, now.fps) != (before.camera, before.fps)
             first_uri = before.known_as or before.uri
@@ -113,7 +113,7 @@ class _Corrections:
                 self.num_moved += 1
             if now.stated != before.stated or now.uri != before.uri:
                 known_as = "" if now.uri == first_uri else first_uri
-                videos[place] = shard, replace(now, known_as=known_as, camera=before.camera, fps=before.fps)
+                videos[position] = shard, replace(now, known_as=known_as, camera=before.camera, fps=before.fps)
                 is_changed = True
         for shard, by_source in columns.items():
             self._correct_indexes(shard, by_source)
@@ -133,7 +133,7 @@ class _Corrections:
         return self._committed.get(f"{self._run.name}-{shard:06d}", [])
 
     def _find_clip(self, shard: int, entry: Entry) -> dict[str, Any] | None:
-        """What the tar says of an annotated clip of this video."""
+        """The `json` member of an annotated clip of this video."""
         sources = {files.printable(uri) for uri in (entry.uri, entry.known_as)}
         for index in self._indexes(shard):
             folder = index.rpartition("/")[0]

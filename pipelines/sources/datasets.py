@@ -1,4 +1,4 @@
-"""`worldreel datasets`, and the list of all data sets that can be a SOURCE."""
+"""`worldreel datasets`, and the list of all datasets that can be a SOURCE."""
 
 import re
 from collections.abc import Iterator
@@ -46,22 +46,22 @@ Source = Annotated[
     | Rooms,
     Kinds("datasets"),
 ]
-"""The options of one data set. To add a data set, write its class in annotate/datasets and name it here."""
+"""The options of one dataset. To add a dataset, write its class in annotate/datasets and name it here."""
 
 DATASETS: dict[str, Dataset | Footage] = {dataset.kind: dataset for dataset in (cls() for cls in kinds(Source))}
-"""Every data set with its default options, by kind."""
+"""Every dataset with its default options, by kind."""
 
 _ALIASES = {"vkitti2": "virtual_kitti2", "movi": "kubric", "re10k": "realestate10k", "panda": "panda70m"}
 _KINDS = {kind.replace("_", ""): kind for kind in DATASETS} | _ALIASES
 
 
 def kind_of(name: str) -> str | None:
-    """The kind of the data set with this name; `-`, `_` and capitals do not matter. None if there is none."""
+    """The kind of the dataset with this name; `-`, `_` and capitals do not matter. None if there is none."""
     return _KINDS.get(re.sub("[_-]", "", name.lower()))
 
 
 def with_options(kind: str, options: dict[str, Any] | None) -> Dataset | Footage | None:
-    """The data set of this kind with the options of a recipe's `source`; None for `video`."""
+    """The dataset of this kind with the options of a recipe's `source`; None for `video`."""
     default = DATASETS.get(kind)
     return type(default).model_validate(options) if isinstance(default, Config) and options else default
 
@@ -72,19 +72,19 @@ def is_generated(kind: str) -> bool:
 
 
 def scenes(dataset: Dataset | Footage, root: str) -> Iterator[str]:
-    """Uris of the scenes below a folder or bucket that the data set's options select."""
+    """Uris of the scenes below a folder or bucket that the dataset's options select."""
     return (uri for uri in dataset.scenes(root) if dataset.takes(root, uri))
 
 
 def show(name: str | None = None) -> None:
-    """Print how to name each data set, where to get it, its licence, size, labels and layout; with `name`, of one, and its options.
+    """Print how to name each dataset, where to get it, its licence, size, labels and layout; with `name`, of one, and its options.
 
-    Raises ValueError if no data set has this name.
+    Raises ValueError if no dataset has this name.
     """
     if name is not None:
         kind = kind_of(name.partition(":")[0])
         if kind is None:
-            raise ValueError(f"there is no data set {name!r}; `worldreel datasets` lists them")
+            raise ValueError(f"there is no dataset {name!r}; `worldreel datasets` lists them")
         _show(DATASETS[kind])
         _show_options(DATASETS[kind])
         return
@@ -98,10 +98,10 @@ def _show(dataset: Dataset | Footage) -> None:
     print(f"{dataset.kind}: {about.title}")
     rows = {
         "source": f"worldreel annotate {dataset.kind}:{'COUNT' if is_generated(dataset.kind) else 'FOLDER'} OUT",
-        "get it": about.where,
+        "download": about.where,
         "licence": dataset.licence,
         "size": about.size,
-        "brings": about.brings,
+        "labels": about.brings,
         "layout": about.layout,
     }
     for title, value in rows.items():
@@ -113,10 +113,10 @@ def _show_options(dataset: Dataset | Footage) -> None:
     assert isinstance(dataset, Config)
     values = dataset.model_dump(mode="json")
     print("  options    (besides the recipe's cut.fps, cut.height, cut.width and cut.max_clips_per_shot)")
-    told = meanings(type(dataset))
+    descriptions = meanings(type(dataset))
     for name in type(dataset).model_fields:
         if name != "kind":
             value = yaml.safe_dump(values[name], default_flow_style=True, width=10_000).split("\n...")[0].strip()
             print(f"    --set source.{name}={value}")
-            if name in told:
-                print(f"        {' '.join(told[name].split())}")
+            if name in descriptions:
+                print(f"        {' '.join(descriptions[name].split())}")

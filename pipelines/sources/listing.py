@@ -25,13 +25,13 @@ from shared import files, frame_folder, terminal
 from shared.video import SUFFIXES as VIDEO_SUFFIXES
 
 ANNOUNCED = 1000
-"""So many videos of a folder are looked through for captions before a run starts."""
+"""This many videos of a folder are checked for captions before a run starts."""
 _NO_CAPTION = "no video has a caption, which training needs for prompts; `worldreel caption OUT` writes them afterwards"
 _PREFIX = re.compile(r"^([A-Za-z][A-Za-z0-9_-]+):(?!//)(.*)$")
 
 
 def entries(source: str, config: Dataset | Footage | None = None) -> Iterator[Entry]:
-    """The entries of SOURCE in a fixed order; `config` has the options of its data set, None: the defaults.
+    """The entries of SOURCE in a fixed order; `config` has the options of its dataset, None: the defaults.
 
     A video can come twice, from a list in its folder and from the folder: the first counts.
     Raises ValueError, one sentence, if there are no entries.
@@ -45,17 +45,17 @@ def entries(source: str, config: Dataset | Footage | None = None) -> Iterator[En
     else:
         listing = _described_first(lists.read(described) if described else iter(()), _videos(source))
     first = next(listing, None)
-    if first is None:  # then it may be a data set of tars
+    if first is None:  # then it may be a dataset of tars
         listing = lists.read_tars(files.list_files(source, (".tar",)))
         first = next(listing, None)
     if first is None:
         kinds = ", ".join(VIDEO_SUFFIXES[:5])
-        raise ValueError(f"{source}: holds no video, expected one at least ({kinds}, ...) or numbered images")
+        raise ValueError(f"{source}: holds no video, expected video files ({kinds}, ...) or numbered images")
     return itertools.chain((first,), listing)
 
 
 def _described_first(described: Iterator[Entry], videos: Iterator[Entry]) -> Iterator[Entry]:
-    """The rows of a folder's list, then its videos. One of which the list takes time ranges is not taken whole as well."""
+    """The rows of a folder's list, then its videos. A video with time ranges in the list is not also taken whole."""
     in_ranges: set[str] = set()
     for entry in described:
         if entry.tag:
@@ -65,7 +65,7 @@ def _described_first(described: Iterator[Entry], videos: Iterator[Entry]) -> Ite
 
 
 class Listing:
-    """The entries of a SOURCE for any number of readers, of whom the first lists it: that takes minutes for a large bucket."""
+    """The entries of a SOURCE for any number of readers. It is listed only once, which takes minutes for a large bucket."""
 
     def __init__(self, source: str, config: Dataset | Footage | None = None) -> None:
         self.source, self._config = source, config
@@ -81,16 +81,16 @@ class Listing:
         return self._read()
 
     def _read(self) -> Iterator[Entry]:
-        place = 0
+        offset = 0
         for num_read in itertools.count():
             if num_read < self._num_known:
-                self._known.seek(place)
+                self._known.seek(offset)
                 entry = Entry(**json.loads(self._known.readline()))
-                place = self._known.tell()
+                offset = self._known.tell()
             elif (entry := self._next()) is None:
                 return
             else:
-                place = self._known.tell()
+                offset = self._known.tell()
             yield entry
 
     def _next(self) -> Entry | None:
@@ -111,7 +111,7 @@ class Listing:
 def check(listing: Listing, *, writes_captions: bool) -> None:
     """Refuses a source that `entries` refuses, and says how many captions it has and which columns of a list are not read.
 
-    A list is read to its end, so that a wrong row does not stop a run after days. Of a folder the first videos are looked at.
+    A list is read to its end, so that a wrong row does not stop a run after days. In a folder, the first videos are checked.
     """
     source, found_entries = listing.source, iter(listing)
     if parse_dataset(source) is not None:  # it states captions for each clip
@@ -211,21 +211,21 @@ def _pair(names: Iterator[str]) -> Iterator[tuple[str, str | None]]:
 
 
 def parse_dataset(source: str) -> tuple[str, str] | None:
-    """(Kind, root) of a SOURCE that names a data set, such as `pointodyssey:/data/po`; None for other sources.
+    """(Kind, root) of a SOURCE that names a dataset, such as `pointodyssey:/data/po`; None for other sources.
 
-    Raises ValueError if no data set has this name.
+    Raises ValueError if no dataset has this name.
     """
     match = _PREFIX.match(source)
     if match is None:
         return None
     kind = datasets.kind_of(match[1])
     if kind is None:
-        raise ValueError(f"{source}: there is no data set {match[1]!r}; `worldreel datasets` lists them")
+        raise ValueError(f"{source}: there is no dataset {match[1]!r}; `worldreel datasets` lists them")
     return kind, match[2]
 
 
 def canonical(source: str) -> str:
-    """SOURCE with an absolute path and the proper name of its data set, as the manifest stores it."""
+    """SOURCE with an absolute path and the proper name of its dataset, as the manifest stores it."""
     named = parse_dataset(source)
     return files.absolute(source) if named is None else f"{named[0]}:{_absolute_root(*named)}"
 

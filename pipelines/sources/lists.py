@@ -38,9 +38,9 @@ _ROWS_CHECKED = 20
 """One of the first rows of metadata must name a video that exists."""
 _PROMPTS = ("prompts.txt", "prompt.txt", "captions.txt")
 _READ_AT_ONCE = 64
-"""Texts beside videos. In a bucket each takes a round trip."""
-_told: set[str] = set()
-"""Folders with texts that are no captions. Each is told once."""
+"""The number of caption files that are read in parallel. In a bucket each takes a round trip."""
+_reported: set[str] = set()
+"""The folders whose text files were reported not to be captions. Each is reported once."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -51,11 +51,11 @@ class Entry:
     caption: str = ""
     licence: str = ""
     dataset: str = "video"
-    """`video`, or the kind of the data set that the scene belongs to."""
+    """`video`, or the kind of the dataset that the scene belongs to."""
     scores: Mapping[str, float] = field(default_factory=dict)
     """Scores from the list, for every clip of the video. `curate` treats them like measured ones."""
     place: str = ""
-    """The folders of a scene below SOURCE; options of the data set can exclude it by them."""
+    """The folders of a scene below SOURCE; options of the dataset can exclude it by them."""
     known_as: str = ""
     """The uri that it had when it was first annotated, if it was moved since. Its clips keep their ids."""
     start: float = 0.0
@@ -68,7 +68,7 @@ class Entry:
 
     @property
     def tag(self) -> str:
-        """Tells the time ranges of one video apart; empty for the whole video. The ids of its clips end with it."""
+        """Distinguishes the time ranges of one video; empty for the whole video. The ids of its clips end with it."""
         return range_tag(self.start, self.end)
 
     @property
@@ -78,7 +78,7 @@ class Entry:
 
     @property
     def stated(self) -> dict[str, Any]:
-        """Columns of the index that the source states for all clips of a video. Data sets state them for each clip."""
+        """Columns of the index that the source states for all clips of a video. Datasets state them for each clip."""
         if self.dataset != "video":
             return {}
         scores = {SCORE + name: score for name, score in self.scores.items()}
@@ -130,7 +130,7 @@ def read_tars(uris: Iterable[str]) -> Iterator[Entry]:
 
 
 def _facts_in_tar(uri: str, place: str, members: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
-    """What the members beside a video say of it."""
+    """The metadata in the members beside a video."""
 
     def read(suffix: str) -> str:
         part = members[suffix]
@@ -214,7 +214,7 @@ def _entry(uri: str, row: tables.Row) -> Entry:
 
 
 def _text(row: tables.Row, column: str | None) -> str:
-    """A text, or the first of a list of texts: some data sets have several captions for a video."""
+    """A text, or the first of a list of texts: some datasets have several captions for a video."""
     value: Any = row.cells.get(column) if column else None
     if isinstance(value, list):
         value = value[0] if value else ""
@@ -253,9 +253,7 @@ def _locate(uri: str, where: str, name: str) -> str:
     """The uri of a video that a list names."""
     name = name.strip()
     if re.match(r"[A-Za-z]:[\\/]|\\\\", name):
-        raise ValueError(
-            f"{where}: {name} is a path of Windows, expected the path on this machine (in WSL: /mnt/c/...)"
-        )
+        raise ValueError(f"{where}: {name} is a Windows path, expected the path on this machine (in WSL: /mnt/c/...)")
     if "/" not in name:
         name = name.replace("\\", "/")
     if name.startswith("$"):
@@ -268,9 +266,9 @@ def _read_caption(uri: str) -> str:
     try:
         return _checked_caption(uri, tables.read_text(uri))
     except ValueError as error:
-        if (folder := uri.rpartition("/")[0]) not in _told:
-            _told.add(folder)
-            print(terminal.plain(f"{error}; such texts are not taken as captions"), file=sys.stderr)
+        if (folder := uri.rpartition("/")[0]) not in _reported:
+            _reported.add(folder)
+            print(terminal.plain(f"{error}; such files are not used as captions"), file=sys.stderr)
         return ""
 
 

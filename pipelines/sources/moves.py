@@ -1,4 +1,4 @@
-"""Recognizes videos, and scenes of data sets, that were moved to another folder after they were annotated."""
+"""Recognizes videos, and scenes of datasets, that were moved to another folder after they were annotated."""
 
 import itertools
 from collections import Counter
@@ -15,9 +15,9 @@ from shared import files, video
 from shared.source_map import SourceMap
 
 _COMPARED = 3
-"""So many videos are compared with their clips before all of a folder count as moved."""
-_MOST_NAMES = 10_000
-"""So many videos of the same name are looked at."""
+"""This many videos are compared with their clips before the whole folder counts as moved."""
+_MAX_SAME_NAME = 10_000
+"""At most this many videos with matching names are examined."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -27,7 +27,7 @@ class Move:
     before: str
     now: str
     is_proven: bool
-    """Their clips are of these videos. Names alone prove nothing."""
+    """Whether the stored clips were shown to come from these videos. Names alone prove nothing."""
 
     def uri_before(self, uri: str) -> str:
         """Where a video was before it was moved; the same uri if it was not."""
@@ -43,13 +43,13 @@ def find(
 ) -> Move | None:
     """Looks for earlier videos with the names of unknown ones.
 
-    `known` has the videos of a manifest with their shards, `find_clip` gives what a tar says of one of their clips, `recipe` is the
-    one of the run.
+    `known` has the videos of a manifest with their shards, `find_clip` gives the `json` member of one of their clips, and `recipe`
+    is the recipe of the run.
     """
     by_name = _by_name(unknown)
     depth = next(iter(by_name)).count("/")
     pairs = ((shard, entry, by_name[name]) for shard, entry in known if (name := _end(entry.uri, depth)) in by_name)
-    same_name = list(itertools.islice(pairs, _MOST_NAMES))
+    same_name = list(itertools.islice(pairs, _MAX_SAME_NAME))
     if not same_name:
         return None
     (before, now), _ = Counter(_folders(entry.uri, uri) for _, entry, uri in same_name).most_common(1)[0]

@@ -297,7 +297,7 @@ def test_what_of_a_damaged_video_is_not_used_is_told_everywhere(
     status.show(str(out))
     shown = capsys.readouterr().out
     assert "used only in part" in shown
-    assert f"not used of {damaged}: {told}" in shown
+    assert f"unused part of {damaged}: {told}" in shown
     assert select.curate(str(out), CurateRecipe(duplicates=None), dry_run=True).partly_used == {str(damaged): told}
     assert _annotate(videos, out) == summary
     damaged.write_bytes(whole)
@@ -406,7 +406,7 @@ def test_no_clip_at_all_is_a_failed_run(tmp_path: Path) -> None:
     for name in ("a.mp4", "b.mp4"):
         (tmp_path / "in").mkdir(exist_ok=True)
         (tmp_path / "in" / name).write_bytes(b"\0" * 1000)
-    with pytest.raises(ValueError, match=r"2 videos gave not one annotated clip \(2 refused, for example .*[ab].mp4"):
+    with pytest.raises(ValueError, match=r"2 videos gave no annotated clip \(2 refused, for example .*[ab].mp4"):
         _annotate(tmp_path / "in", tmp_path / "out")
     assert _status(tmp_path / "out") == {"failed": 2}
 

@@ -76,7 +76,7 @@ def test_a_cluster_is_checked_before_a_run(
     monkeypatch.setattr(sys, "argv", ["worldreel", *check, "--recipe", "open", "--source", "/not/there"])
     assert cli.run() == 1
     told = capsys.readouterr()
-    assert "/not/there: is not here" in told.out
+    assert "/not/there: does not exist on this machine" in told.out
     assert "SEA-RAFT M" in told.out
     assert "1 of 1 machines are not ready" in told.err
     assert not list(tmp_path.iterdir())

@@ -50,13 +50,13 @@ def test_a_corrected_list_corrects_the_index_and_leaves_the_labels(
     assert facts(out) == [("a", "A man walks", "CC0-1.0", None)] * 2 + [("b", "", "CC-BY-4.0", None)] * 2
     assert shards.read_index(str(out))["score.clip_score"].to_pylist().count(0.25) == 2
     said = capsys.readouterr().err
-    assert "corrected what it states of 2 videos" in said
+    assert "updated the captions, licences or scores of 2 videos" in said
     assert f"{listed}: 1 caption for 2 videos" in said
     assert {path.name: path.read_bytes() for path in (out / "shards").glob("*.tar")} == tars
     assert sorted(clip.caption for clip in shards.read_clips(str(out))) == ["", "", "A man walks", "A man walks"]
 
     _annotate(listed, out)
-    assert "corrected what" not in capsys.readouterr().err
+    assert "updated the captions" not in capsys.readouterr().err
 
 
 def test_a_run_that_goes_on_lists_its_source_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -141,7 +141,7 @@ def test_videos_that_were_moved_keep_their_clips(
     summary = _annotate(elsewhere / "list.csv", out)
     assert (summary.videos, summary.annotated) == (2, 4)
     assert sorted(shards.read_index(str(out))["clip_id"].to_pylist()) == before
-    assert f"{elsewhere}: 2 videos of {tmp_path} are here: their clips are kept" in capsys.readouterr().err
+    assert f"{elsewhere}: 2 videos moved here from {tmp_path}; their clips are kept" in capsys.readouterr().err
 
     moved = elsewhere / "list.csv"
     moved.write_text(moved.read_text().replace("says", "caption"))
@@ -159,7 +159,7 @@ def test_other_videos_of_the_same_names_are_new(
     for seed, name in enumerate("ab"):
         quick.video(tmp_path / "other" / f"{name}.mp4", seed + 5)
     assert _annotate(tmp_path / "other", out).annotated == 8
-    assert f"other: has videos named as those that were in {tmp_path}; no clip proves that" in capsys.readouterr().err
+    assert f"other: has videos with the same names as those in {tmp_path}; no clip" in capsys.readouterr().err
 
 
 def captions_in_tars(folder: Path) -> list[str]:

@@ -96,7 +96,7 @@ def test_a_data_set_that_was_moved_keeps_its_clips(tmp_path: Path, capsys: pytes
     before = run(tmp_path / "data")
     (tmp_path / "data").rename(tmp_path / "elsewhere")
     assert run(tmp_path / "elsewhere") == before
-    assert f"of {tmp_path}/data are here: their clips are kept" in capsys.readouterr().err
+    assert f"moved here from {tmp_path}/data; their clips are kept" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("kind", ["pointodyssey", "dynamic_replica", "spatialvid", "spring", "realestate10k"])
@@ -154,7 +154,7 @@ def test_how_a_source_names_a_data_set(tmp_path: Path, monkeypatch: pytest.Monke
     assert sources.parse_dataset("s3://bucket/videos") is None
     assert sources.parse_dataset("/data/a:b.mp4") is None
     assert sources.canonical("pointodyssey:data") == f"pointodyssey:{tmp_path}/data"
-    with pytest.raises(ValueError, match=r"there is no data set 'odyssey'; `worldreel datasets` lists them"):
+    with pytest.raises(ValueError, match=r"there is no dataset 'odyssey'; `worldreel datasets` lists them"):
         sources.entries("odyssey:/data")
     (tmp_path / "empty").mkdir()
     with pytest.raises(ValueError, match=r"holds no scene of PointOdyssey v1.2, expected \{train,val,test\}"):
@@ -212,5 +212,5 @@ def test_the_config_of_one_data_set_are_listed(capsys: pytest.CaptureFixture[str
     told = capsys.readouterr().out
     for name in ("only", "exclude", "exclude_list", "edge_px", "max_range_m", "fps"):
         assert f"--set source.{name}=" in told
-    with pytest.raises(ValueError, match="there is no data set"):
+    with pytest.raises(ValueError, match="there is no dataset"):
         datasets.show("nosuch")

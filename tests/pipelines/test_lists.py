@@ -146,7 +146,7 @@ def test_a_list_of_names_as_people_type_them(folder: Path, monkeypatch: pytest.M
         f"{folder}/sub/i.mp4",
     ]
     (folder / "list.txt").write_text("C:\\videos\\a.mp4\n")
-    with pytest.raises(ValueError, match=r"line 1: .* is a path of Windows"):
+    with pytest.raises(ValueError, match=r"line 1: .* is a Windows path"):
         sources.entries(str(folder / "list.txt"))
 
 
@@ -170,7 +170,7 @@ def test_a_text_that_cannot_be_a_caption_is_told_and_left(folder: Path, capsys: 
     (folder / "b.txt").write_bytes(b"\0\1\2")
     assert captions(folder) == captions(folder) == {"a.mp4": "", "b.mp4": ""}
     (told,) = capsys.readouterr().err.splitlines()
-    assert "such texts are not taken as captions" in told
+    assert "such files are not used as captions" in told
 
 
 def test_a_wrong_row_is_found_before_anything_is_written(folder: Path) -> None:
