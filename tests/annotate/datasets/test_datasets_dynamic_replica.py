@@ -12,8 +12,7 @@ from miniatures import dynamic_replica as miniature
 
 from annotate.datasets import reading, selfcheck
 from annotate.datasets.dynamic_replica import DynamicReplica, camera_of
-from annotate.flow.dis import Dis
-from annotate.motion.options import Motion
+from tests import labeling
 
 LEFT = DynamicReplica(cameras=("left",))
 
@@ -57,7 +56,7 @@ def test_poses_do_not_depend_on_the_code_under_test() -> None:
 def test_scene_flow_by_true_flow_is_true(tmp_path: Path) -> None:
     miniature.write(tmp_path, tracks=False)
     clip, true = imported.clip(LEFT, tmp_path, 30.0), drawing.true()
-    done = Motion().load()(clip, Dis().load())
+    done = labeling.label(clip)
     assert done.motion.scene_flow_valid[done.motion.dynamic[:-1]].mean() > 0.2
     assert imported.scene_flow_error_mm(done, true) < 25
     error = np.linalg.norm(done.motion.scene_flow - true.clip.motion.scene_flow, axis=-1)

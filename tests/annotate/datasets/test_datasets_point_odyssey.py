@@ -10,9 +10,8 @@ from miniatures import point_odyssey as miniature
 
 from annotate.datasets import importing, selfcheck
 from annotate.datasets.point_odyssey import PointOdyssey
-from annotate.flow.dis import Dis
-from annotate.motion.options import Motion
 from shared import shards
+from tests import labeling
 
 
 def test_a_scene_comes_back_as_it_was_written(tmp_path: Path) -> None:
@@ -33,7 +32,7 @@ def test_what_moves_is_told_by_its_tracks(tmp_path: Path) -> None:
     np.testing.assert_array_equal(clip.motion.dynamic, true.clip.motion.dynamic)
     known = clip.motion.scene_flow_valid & clip.motion.dynamic[:-1]
     assert known.sum() > 20, "tracks lend their displacement to the pixels that they lie on"
-    # a track is up to half a pixel away from the center of its pixel, on a body that turns
+    # a track is up to half a pixel away from the center of its pixel, on a body that rotates
     assert imported.scene_flow_error_mm(clip, true) < 3
 
 
@@ -157,7 +156,7 @@ def test_a_missing_frame_is_a_gap(tmp_path: Path) -> None:
 def test_annotators_complete_scene_flow_and_keep_what_tracks_know(tmp_path: Path) -> None:
     miniature.write(tmp_path)
     clip, true = imported.clip(PointOdyssey(), tmp_path, 30.0), drawing.true()
-    done = Motion().load()(clip.with_(flow=true.clip.flow, key_flow=true.clip.key_flow), Dis().load())
+    done = labeling.label(clip.with_(flow=true.clip.flow, key_flow=true.clip.key_flow))
     known = clip.motion.scene_flow_valid
     np.testing.assert_array_equal(done.motion.scene_flow[known], clip.motion.scene_flow[known])
     np.testing.assert_array_equal(done.motion.dynamic, true.clip.motion.dynamic)
