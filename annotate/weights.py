@@ -1,4 +1,4 @@
-"""Finds the weights of networks: a file, the weights folder, a cache, the hub or a URL. `depth.transformers` has its own way."""
+"""Finds network weights in a file, the weights folder, a cache, the hub or at a URL. `depth.transformers` finds its own."""
 
 import contextlib
 import os
@@ -22,7 +22,7 @@ class Loadable(Protocol):
 
 
 def folder() -> Path:
-    """Holds weights that a person put there, or that come from elsewhere than the hub.
+    """Returns the folder for weights that a user provides, or that do not come from the hub.
 
     It is WORLDREEL_WEIGHTS, by default ~/.cache/worldreel/weights.
     """
@@ -48,9 +48,9 @@ class Network:
     num_bytes: int
     licence: str
     notice: str = ""
-    """Terms that a person has to accept first; empty: none."""
+    """Terms that the user has to accept first; empty if there are none."""
     build: Callable[[], Loadable] | None
-    """Makes the empty network; None: an external model loads the weights."""
+    """Builds the network without weights; None if an external model loads them."""
 
     @property
     def is_url(self) -> bool:
@@ -63,7 +63,7 @@ class Network:
 
     @property
     def place(self) -> Path:
-        """Where a person can put the file, or for a hub id with a `cache`, the repository's folder of another hub cache."""
+        """The path where a user can put the file. For a hub ID with a `cache`, it is the repository's folder in that cache."""
         if self.cache is not None:
             return self.cache / (self.file if self.is_url else f"models--{self.source.replace('/', '--')}")
         return Path(self.source) if self.is_file else folder() / self.source / self.file
@@ -79,14 +79,14 @@ class HasNetworks(Protocol):
 
 
 def needed(recipe: Config) -> Iterator[tuple[str, HasNetworks, Network]]:
-    """Every network of the recipe's annotators, after the name of the option and the annotator that needs it."""
+    """Yields (option name, annotator, network) for every network that the recipe's annotators need."""
     for option, value in recipe:
         if isinstance(value, HasNetworks):
             yield from ((option, value, network) for network in value.networks())
 
 
 def find(network: Network) -> Path | None:
-    """The file if this machine has it. Needs no internet connection."""
+    """Returns the weights file if this machine has it. Needs no internet connection."""
     for name in filter(None, (network.place.name, network.other_file)):
         if (path := network.place.with_name(name)).is_file():
             return path
@@ -102,9 +102,9 @@ def find(network: Network) -> Path | None:
 
 
 def get(network: Network) -> Path:
-    """The file, downloaded if this machine does not have it.
+    """Returns the weights file, and downloads it if this machine does not have it.
 
-    Raises ValueError, with the command to run and the place to put the file, if that fails.
+    If that fails, raises ValueError with the command to run and the path at which to put the file.
     """
     if (path := find(network)) is not None:
         return path
@@ -118,8 +118,8 @@ def get(network: Network) -> Path:
             ("its server", network.source) if network.is_url else ("the hub", f"{network.file} of {network.source}")
         )
         raise ValueError(
-            f"{network.name}: not on this machine, and {server} did not give it ({reason}): run `worldreel weights fetch` "
-            f"with a network, or put {what} at {network.place}"
+            f"{network.name}: not on this machine, and {server} did not provide it ({reason}): run `worldreel weights fetch` "
+            f"with an internet connection, or put {what} at {network.place}"
         ) from None
 
 
@@ -139,20 +139,20 @@ def _from_url(network: Network) -> Path:
         raise ConnectionError("HF_HUB_OFFLINE forbids downloads")
 
     def download(file: BinaryIO) -> None:
-        with urllib.request.urlopen(network.source, timeout=60) as answer:
-            if answer.headers.get_content_type() == "text/html":  # as Google Drive does when its quota is used up
+        with urllib.request.urlopen(network.source, timeout=60) as response:
+            if response.headers.get_content_type() == "text/html":  # as Google Drive does when its quota is used up
                 raise ValueError("it answered with a web page")
-            while chunk := answer.read(1 << 20):
+            while chunk := response.read(1 << 20):
                 file.write(chunk)
-            if answer.length:
-                raise ValueError(f"the download ended {answer.length} bytes early")
+            if response.length:
+                raise ValueError(f"the download ended {response.length} bytes early")
 
     files.write_whole(str(network.place), download)
     return network.place
 
 
 def is_offered(network: Network, seconds: float = 5.0) -> bool:
-    """Whether the hub offers the file. No answer within so many seconds, the look-up of its address included, means no."""
+    """Whether the hub offers the file. No answer within `seconds`, including the DNS lookup, means no."""
     from huggingface_hub import constants, get_hf_file_metadata, hf_hub_url
 
     if network.is_file or constants.HF_HUB_OFFLINE:
@@ -164,7 +164,7 @@ def is_offered(network: Network, seconds: float = 5.0) -> bool:
             url = hf_hub_url(network.source, network.file, revision=network.revision)
             answers.append(get_hf_file_metadata(url, timeout=seconds))
 
-    # in a thread, because the system's look-up of an address knows no timeout
+    # This runs in a thread, because the system's DNS lookup has no timeout.
     thread = threading.Thread(target=ask, daemon=True)
     thread.start()
     thread.join(seconds)
@@ -172,9 +172,10 @@ def is_offered(network: Network, seconds: float = 5.0) -> bool:
 
 
 def check(network: Network, path: Path) -> None:
-    """Compares keys and shapes of a file with the network, without reading its numbers. Raises ValueError naming what differs.
+    """Compares a file's keys and shapes with the network, without reading its values. Raises ValueError naming what
+    differs.
 
-    Of an external model's weights, only the format of the file is checked.
+    For an external model's weights, only the file format is checked.
     """
     import torch
 
@@ -197,13 +198,13 @@ def check(network: Network, path: Path) -> None:
 
 
 def _is_torch_file(path: Path) -> bool:
-    """A whole zip archive, or the older format of `torch.save`, which begins like a pickle."""
+    """Whether the file is a complete zip archive, or has the older format of `torch.save`, which begins like a pickle."""
     with path.open("rb") as file:
         return file.read(2) == b"\x80\x02" or zipfile.is_zipfile(file)
 
 
 def device_of(gpus: float) -> str:
-    """The device of an annotator that needs this share of a GPU. Raises ValueError if there is none."""
+    """Returns the device for an annotator that needs this fraction of a GPU. Raises ValueError if there is none."""
     import torch
 
     if gpus <= 0:

@@ -11,44 +11,44 @@ from annotate.annotator import Annotator, FlowModel, PairFlow, Start
 
 
 class Dis(Annotator):
-    """Flow by dense inverse search, on the CPU."""
+    """Optical flow by dense inverse search (DIS), on the CPU."""
 
     kind: Literal["dis"] = "dis"
     sure: ClassVar[bool] = True
     finest_scale: Annotated[int, Field(ge=0, le=5)] = 0
-    """Flow is searched down to 1/2^this of the size, then enlarged: 1 takes half the time, with a third more error.
-
-    Small pictures use a finer one.
-    """
+    """The finest pyramid level searched; flow is upsampled from 1/2^this of the size. 1 takes half the time, with a third
+    more error. Small frames use a finer level."""
     patch_stride: Annotated[int, Field(ge=1, le=8)] = 5
-    """Pixels from one patch of 8 x 8 to the next, at each scale."""
+    """Distance in pixels between adjacent 8 x 8 patches, at each pyramid level."""
     descents: Annotated[int, Field(ge=1)] = 16
-    """Most steps of a patch's search, at each scale."""
+    """Maximum number of gradient descent iterations per patch, at each pyramid level."""
     refinements: Annotated[int, Field(ge=0)] = 2
-    """Variational steps after the search, at each scale."""
+    """Number of variational refinement iterations, at each pyramid level."""
     threads: Annotated[int, Field(ge=1)] = 1
-    """OpenCV's, in this worker; more than one may change the last bits."""
+    """Number of OpenCV threads per worker. More than one may change the last bits of the result."""
 
     def load(self) -> FlowModel:
         return _Loaded(self)
 
 
 _PATCH_PX = 8
-"""Side of the patches that are searched. A scale with a side below it crashes OpenCV, not always with an exception."""
+"""The patch size. A pyramid level with a shorter side crashes OpenCV, not always with an exception."""
 
 
 DRIFT_PX = 1.0
-"""What is found farther than this from the start, times the root of the frames between, is the next tile of a repeated texture."""
+"""A match farther than this from the initial guess, times the square root of the frame gap, is taken for the next tile of a
+repeated texture, and rejected."""
 
 
 class Search:
-    """The search itself, on gray pictures."""
+    """Runs DIS on grayscale images."""
 
     def __init__(self, finest_scale: int, patch_stride: int, descents: int, refinements: int) -> None:
         self._options = patch_stride, descents, refinements
         self._finest_scale = finest_scale
         self._dis: dict[bool, Any] = {}
-        """One for calls with a start, one for those without: OpenCV keeps a start, and crashes where it does not fit later on."""
+        """One instance for calls with an initial flow and one for calls without: OpenCV keeps the initial flow, and crashes
+        if it does not fit a later call."""
         self._shapes: dict[bool, tuple[int, ...]] = {}
 
     def __call__(
@@ -57,24 +57,25 @@ class Search:
         second: UInt8[np.ndarray, "H W"],
         start: Float32[np.ndarray, "H W 2"] | None = None,
     ) -> Float32[np.ndarray, "H W 2"]:
-        """Flow in pixels from the first to the second. Nothing is kept between calls, so their order cannot matter.
+        """Returns the flow from `first` to `second` in pixels. No state is kept between calls, so their order does not
+        matter.
 
-        `start` is overwritten.
+        `start` is the initial flow, and is overwritten.
         """
         height, width = first.shape
         if min(height, width) < 2 * _PATCH_PX:
-            raise ValueError(f"pictures of {width} x {height}, expected at least {2 * _PATCH_PX} px a side for flow")
-        starts = start is not None
-        if self._shapes.get(starts) != first.shape:
-            self._dis[starts], self._shapes[starts] = self._made(), first.shape
-            self._dis[starts].setUseSpatialPropagation(not starts)  # from a good start it only costs time
-        dis, finest = self._dis[starts], min(self._finest_scale, int(math.log2(min(height, width) / _PATCH_PX)))
+            raise ValueError(f"frames of {width} x {height}, expected at least {2 * _PATCH_PX} px per side for flow")
+        has_start = start is not None
+        if self._shapes.get(has_start) != first.shape:
+            self._dis[has_start], self._shapes[has_start] = self._create(), first.shape
+            self._dis[has_start].setUseSpatialPropagation(not has_start)  # with a good initial flow it only costs time
+        dis, finest = self._dis[has_start], min(self._finest_scale, int(math.log2(min(height, width) / _PATCH_PX)))
         dis.setFinestScale(finest)
-        if starts:  # coarser scales would only lose it
+        if has_start:  # coarser levels would only blur the initial flow
             dis.setCoarsestScale(finest)
         return dis.calc(first, second, start)
 
-    def _made(self) -> Any:
+    def _create(self) -> Any:
         import cv2  # a recipe that names `Dis` needs no OpenCV
 
         patch_stride, descents, refinements = self._options
@@ -110,6 +111,6 @@ class _Loaded:
                 continue
             out[...] = self._search(gray[first], gray[second], guess.copy())
             u, v = np.moveaxis(out - guess, -1, 0)
-            elsewhere = u * u + v * v > DRIFT_PX**2 * abs(second - first)
-            out[elsewhere] = guess[elsewhere]
+            drifted = u * u + v * v > DRIFT_PX**2 * abs(second - first)
+            out[drifted] = guess[drifted]
         return PairFlow(flow=flow)

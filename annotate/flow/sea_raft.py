@@ -16,7 +16,7 @@ NUM_BYTES = {"S": 35_600_000, "M": 78_800_000, "L": 78_800_000}
 
 
 class SeaRaft(Annotator):
-    """Flow by a mixture of Laplace distributions (arXiv 2405.14793), official weights."""
+    """Optical flow by SEA-RAFT (arXiv 2405.14793), with the official weights."""
 
     licence: ClassVar[str] = "BSD-3-Clause"
     accept_licence: ClassVar[bool] = True
@@ -25,27 +25,28 @@ class SeaRaft(Annotator):
     variant: Literal["S", "M", "L"] = "M"
     """S is 1.7 times as fast as M; L is M's weights with 12 iterations instead of 4."""
     weights: str | None = None
-    """A hub id or a file (.safetensors or .pth); without, the generalist of the variant."""
+    """A Hugging Face ID or a file (.safetensors or .pth). If unset, the variant's general-purpose weights are used."""
     weights_licence: str = "unknown"
-    """Of your own weights: `curate` judges by it."""
+    """The licence of your own weights, which `curate` checks."""
     scale: Annotated[int, Field(ge=-3, le=3)] = 0
-    """Frames are resized by 2^scale first: -1 with the Spring weights at 1080p. Raised for frames too small for the network."""
+    """Frames are resized by 2^scale first; use -1 with the Spring weights at 1080p. It is raised for frames that are too
+    small."""
     pairs_at_once: Annotated[int, Field(ge=1)] = 4
-    """More fill a large GPU better."""
+    """Number of frame pairs per batch. Larger batches use a large GPU better."""
     max_volume_mib: Annotated[int, Field(ge=1)] = 4096
-    """Correlation kept at once; a pair that needs more is computed in rows, with the same numbers."""
+    """Memory limit of the correlation volume. A pair that needs more is computed in chunks of rows, with the same result."""
     precision: Literal["float32", "bfloat16"] = "float32"
-    """Of convolutions; correlation, coordinates and up-sampling are float32 always."""
+    """Precision of the convolutions. Correlation, coordinates and upsampling always use float32."""
     channels_last: bool = True
-    """Memory layout of convolutions: faster on most devices, the same result."""
+    """Use the channels-last memory layout, which is faster on most devices and gives the same result."""
     compiled: bool = False
-    """torch.compile: minutes once per frame size, for long runs on a GPU."""
+    """Use torch.compile. It takes minutes once per frame size, and pays off in long runs on a GPU."""
 
     def terms(self) -> str:
         return self.weights_licence if self.weights else self.licence
 
     def networks(self) -> tuple[Network, ...]:
-        """The one file it needs."""
+        """Returns the one weights file that it needs."""
         name = f"Tartan-C-T-TSKH432x960-{'S' if self.variant == 'S' else 'M'}"
         return (
             Network(
@@ -59,7 +60,7 @@ class SeaRaft(Annotator):
         )
 
     def load(self) -> FlowModel:
-        """Raises ValueError if the weights cannot be had, or are of another network or variant."""
+        """Loads the network. Raises ValueError if the weights are unavailable, or belong to another network or variant."""
         net = self._build().load_checkpoint(get(self.networks()[0]))
         return Loaded(self, net)
 
@@ -70,7 +71,7 @@ class SeaRaft(Annotator):
 
 
 class Loaded:
-    """The `FlowModel`: on the GPU if the options ask for one."""
+    """SEA-RAFT as a `FlowModel`, on the GPU if the options ask for one."""
 
     def __init__(self, config: SeaRaft, net: "SeaRAFT") -> None:
         import torch
@@ -100,7 +101,7 @@ class Loaded:
         flow = np.empty((len(pairs), height, width, 2), np.float32)
         uncertain = np.empty((len(pairs), height, width), np.float32)
         frames = torch.tensor(rgb).permute(0, 3, 1, 2)
-        for places, pixels, info in self._video(frames, pairs):
-            flow[places] = pixels.permute(0, 2, 3, 1).cpu().numpy()
-            uncertain[places] = uncertainty(info).cpu().numpy()
+        for positions, pixels, info in self._video(frames, pairs):
+            flow[positions] = pixels.permute(0, 2, 3, 1).cpu().numpy()
+            uncertain[positions] = uncertainty(info).cpu().numpy()
         return PairFlow(flow=flow, uncertainty=uncertain)

@@ -1,4 +1,4 @@
-"""Fills a clip's flow slots: the pairs of adjacent frames and those of key frames, forward and backward."""
+"""Computes a clip's flow labels, forward and backward: between adjacent frames and between adjacent latent frames."""
 
 import numpy as np
 from jaxtyping import Int64

@@ -1,1 +1,1 @@
-"""The torch modules of published annotators, loading the published checkpoints."""
+"""Torch modules that reimplement published networks and load their official checkpoints."""

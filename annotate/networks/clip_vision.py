@@ -1,4 +1,4 @@
-"""CLIP's image embeddings as Stable Video Diffusion computes them: the model of transformers, after a resizing of its own."""
+"""CLIP image embeddings as Stable Video Diffusion computes them: the `transformers` model, after SVD's own resizing."""
 
 import torch
 import torch.nn.functional as F
@@ -43,7 +43,7 @@ class ClipVision(nn.Module):
         self.model = CLIPVisionModelWithProjection(config).eval()
 
     def load_checkpoint(self, weights: Weights) -> "ClipVision":
-        """The official safetensors. Raises ValueError naming the keys that differ."""
+        """Loads the official safetensors. Raises ValueError naming the keys that differ."""
         state, name = read_state_dict(weights)
         load_strictly(self.model, {key: tensor for key, tensor in state.items() if key != OLD_BUFFER}, name)
         embeddings = self.model.vision_model.embeddings

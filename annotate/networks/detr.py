@@ -38,7 +38,7 @@ _RENAMED = (
     (r"out_proj", "o_proj"),
     (r"\.mlp\.fc", ".fc"),
 )
-"""These bring the keys of the published file, and those of every version of `transformers`, to one spelling."""
+"""Substitutions that normalize the keys of the published file and of every version of `transformers`."""
 
 
 class Detr(nn.Module):
@@ -58,13 +58,15 @@ class Detr(nn.Module):
     def load_checkpoint(self, weights: Weights) -> "Detr":
         """Raises ValueError if keys or shapes are not those of the published weights."""
         state, name = read_state_dict(weights)
-        own = {_spelled(key): key for key in self.model.state_dict()}
-        used = {own.get(_spelled(key), key): state[key] for key in state if not key.endswith("num_batches_tracked")}
+        own = {_normalized_key(key): key for key in self.model.state_dict()}
+        used = {
+            own.get(_normalized_key(key), key): state[key] for key in state if not key.endswith("num_batches_tracked")
+        }
         load_strictly(self.model, used, name)
         return self
 
 
-def _spelled(key: str) -> str:
+def _normalized_key(key: str) -> str:
     for pattern, replacement in _RENAMED:
         key = re.sub(pattern, replacement, key)
     return key

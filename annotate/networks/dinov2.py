@@ -30,7 +30,7 @@ class DINOv2(nn.Module):
     def forward(
         self, image: Float[Tensor, "B 3 H W"], blocks: Sequence[int]
     ) -> tuple[list[Float[Tensor, "B C h w"]], Float[Tensor, "B C"]]:
-        """Normalized patch features after each of these blocks, and the class token after the last. Sides divide by 14."""
+        """Normalized patch features after each of these blocks, and the class token after the last. Sides are multiples of 14."""
         patches = self.patch_embed(image)
         height, width = patches.shape[2:]
         tokens = torch.cat((self.cls_token.expand(len(patches), -1, -1), patches.flatten(2).mT), dim=1)

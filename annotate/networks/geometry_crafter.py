@@ -1,4 +1,4 @@
-"""GeometryCrafter (arXiv 2504.01016): a point map of every frame of a video, consistent in time, from a prior of each frame.
+"""GeometryCrafter (arXiv 2504.01016): temporally consistent point maps of a video, from a per-frame prior.
 
 Conventions of this file, the paper's own: a grid g runs from -1 at the center of the first pixel to 1 at that of the last;
 x/z = fx·g_x, and θ = √(fx² + fy²). Everything outside the networks is float32. A video has one unknown scale.
@@ -16,7 +16,7 @@ from torch import Tensor, nn
 
 LATENT_SCALE = 0.18215
 TIME_IDS = (7.0, 127.0, 0.02)
-"""Frames a second, motion bucket and noise augmentation, as in training. No noise is added."""
+"""Frame rate, motion bucket and noise augmentation, as in training. No noise is added."""
 SIGMA_MAX, SIGMA_MIN, RHO = 700.0, 0.002, 7
 DETERM_TIMESTEP = 1.6378
 MAX_LOG_Z = 10.0
@@ -127,8 +127,8 @@ def blended(
         return new
     if not overlap:
         return torch.cat((so_far, new))
-    share = torch.linspace(0, 1, overlap, dtype=new.dtype, device=new.device).view(-1, 1, 1, 1)
-    faded = new[:overlap] * share + so_far[-overlap:] * (1 - share)
+    weight = torch.linspace(0, 1, overlap, dtype=new.dtype, device=new.device).view(-1, 1, 1, 1)
+    faded = new[:overlap] * weight + so_far[-overlap:] * (1 - weight)
     return torch.cat((so_far[:-overlap], faded, new[overlap:]))
 
 
@@ -166,7 +166,7 @@ class Networks:
 
 @torch.inference_mode()
 def encode(networks: Networks, frames: Float[Tensor, "T 3 H W"], size: tuple[int, int], frames_at_once: int) -> Encoded:
-    """CLIP embeddings and latents of a video in 0..1 and of its prior, processed at `size`, whose sides divide by 64."""
+    """CLIP embeddings and latents of a video in 0..1 and of its prior, processed at `size`, whose sides are multiples of 64."""
     if size[0] % 64 or size[1] % 64:
         raise ValueError(f"GeometryCrafter was asked to process {size[0]}×{size[1]}, expected sides that divide by 64")
     points, valid = networks["prior"](frames)

@@ -1,4 +1,4 @@
-"""Published weights into networks. Nothing is unpickled, and keys and shapes must match exactly."""
+"""Loads published weights into networks. No code is unpickled, and keys and shapes must match exactly."""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -37,7 +37,8 @@ def read_state_dict(weights: Weights, device: str = "cpu") -> tuple[dict[str, An
 
 
 def read_shapes(path: Path) -> dict[str, Any]:
-    """The same on the meta device: shapes and dtypes without numbers, to check a file of any size at once."""
+    """Reads a state dict onto the meta device: shapes and dtypes without values, so that a file of any size is checked
+    quickly."""
     if path.suffix != ".safetensors" or not path.is_file():
         return read_state_dict(path, "meta")[0]
     try:
@@ -47,7 +48,7 @@ def read_shapes(path: Path) -> dict[str, Any]:
 
 
 def load_strictly(net: Net, state: Mapping[str, Tensor], name: str) -> Net:
-    """The network, with the tensors copied into it and cast to its dtype. Keys and shapes must be equal, both ways.
+    """Copies the tensors into the network, cast to its dtype. Both must have exactly the same keys and shapes.
 
     A network on the meta device gets its memory here, so that the largest one never exists twice.
     """
@@ -61,7 +62,7 @@ def load_strictly(net: Net, state: Mapping[str, Tensor], name: str) -> Net:
 
 
 def _check_keys(net: nn.Module, state: Mapping[str, Tensor], name: str) -> None:
-    """Raises ValueError naming up to three keys that are missing, left over, or of another shape or kind of number."""
+    """Raises ValueError naming up to three keys that are missing, unexpected, or of another shape or dtype."""
     own = net.state_dict()
     shared = [(key, state[key], own[key]) for key in sorted(own.keys() & state.keys())]
     shapes = [

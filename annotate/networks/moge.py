@@ -26,7 +26,7 @@ SOLVER_SIDE = 64
 
 
 class Inferred(NamedTuple):
-    """Maps at the size of the images. Outside `valid` the numbers mean nothing and may be below 0."""
+    """Maps at the size of the images. Outside `valid` the values are meaningless and may be negative."""
 
     points: Float[Tensor, "B H W 3"]
     z: Float[Tensor, "B H W"]
@@ -62,7 +62,7 @@ class MoGe(nn.Module):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "MoGe":
-        """The official `model.pt` (configuration and weights), or its weights. Raises ValueError naming keys that differ."""
+        """Loads the official `model.pt` (configuration and weights), or its weights. Raises ValueError naming keys that differ."""
         state, name = read_state_dict(weights)
         return load_strictly(self, state.get("model", state), name)
 
@@ -166,8 +166,8 @@ def samples(points: Float[Tensor, "B H W 3"], valid: Bool[Tensor, "B H W"]) -> S
     """The pixels nearest to an even grid."""
     height, width = valid.shape[1:]
     uv = uv_grid(height, width, width / height, points)[None]
-    uv, points, valid_share = (_thin_out(maps).cpu() for maps in (uv, points, valid[..., None].float()))
-    return Samples(uv[0], points, valid_share[..., 0] > 0)
+    uv, points, valid_float = (_subsample(maps).cpu() for maps in (uv, points, valid[..., None].float()))
+    return Samples(uv[0], points, valid_float[..., 0] > 0)
 
 
 def solve(
@@ -180,7 +180,7 @@ def solve(
 def solve_samples(
     samples: Samples, focal: Float[np.ndarray, " B"] | float | None = None
 ) -> tuple[Float[Tensor, " B"], Float[Tensor, " B"]]:
-    """As `solve`. MINPACK's lm runs with the official options, because where it stops is part of the result."""
+    """Like `solve`. MINPACK's lm runs with the official options, because its stopping point affects the result."""
     uv, points, valid = (part.numpy() for part in samples)
     known = [None] * len(points) if focal is None else np.broadcast_to(np.asarray(focal, np.float64), len(points))
     solved = [_solve_image(uv[keep], p[keep], f) for p, keep, f in zip(points, valid, known)]
@@ -188,7 +188,7 @@ def solve_samples(
     return focals, shifts
 
 
-def _thin_out(maps: Float[Tensor, "B H W C"]) -> Float[Tensor, "B 64 64 C"]:
+def _subsample(maps: Float[Tensor, "B H W C"]) -> Float[Tensor, "B 64 64 C"]:
     small = F.interpolate(maps.permute(0, 3, 1, 2), size=(SOLVER_SIDE, SOLVER_SIDE), mode="nearest")
     return small.permute(0, 2, 3, 1)
 

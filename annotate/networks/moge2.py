@@ -1,7 +1,7 @@
 """MoGe version 2 (arXiv 2507.02546): points in meters, normals and validity from one image. Conventions as in `moge`.
 
 DINOv2's features go through a convolutional pyramid of five levels, 1 to 16 pixels a patch (the neck), and from there through one
-more pyramid each for points, normals and validity. The class token tells how many meters the unit of the points is.
+more pyramid each for points, normals and validity. The class token gives the metric scale of the points.
 """
 
 import math
@@ -28,7 +28,7 @@ BACKBONES = {
 LEVELS = (256, 128, 64, 32)
 """Channels of the pyramid above its first level, which is as wide as the backbone."""
 TOKENS = (1200, 3600)
-"""The least and the most patches that it was trained with."""
+"""The minimum and maximum number of patches that it was trained with."""
 VALID = 0.5
 """Probability above which a pixel is valid."""
 
@@ -51,7 +51,7 @@ class MoGe2(nn.Module):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "MoGe2":
-        """The official `model.pt` (configuration and weights), or its weights. Raises ValueError naming keys that differ."""
+        """Loads the official `model.pt` (configuration and weights), or its weights. Raises ValueError naming keys that differ."""
         state, name = read_state_dict(weights)
         # only the configuration tells which of the backbone's blocks are read: their indices, or how many of the last ones
         blocks = state.get("model_config", {}).get("encoder", {}).get("intermediate_layers")
@@ -63,7 +63,7 @@ class MoGe2(nn.Module):
     def forward(
         self, image: Float[Tensor, "B 3 H W"], num_tokens: int, *, normals: bool = True
     ) -> tuple[Float[Tensor, "B H W 3"], Float[Tensor, "B H W 3"] | None, Float[Tensor, "B H W"], Float[Tensor, " B"]]:
-        """Points up to a shift of z, normals towards the camera, the probability to be valid, and meters a unit; RGB in 0..1.
+        """Points up to a shift of z, normals towards the camera, the probability of being valid, and the metric scale; RGB in 0..1.
 
         The image is resized to about `num_tokens` patches. `normals=False` saves a fifth of the time.
         """
@@ -74,7 +74,9 @@ class MoGe2(nn.Module):
 
         def run_head(head: Pyramid) -> Float[Tensor, "B H W C"]:
             last = head(levels)[-1]
-            with torch.autocast(last.device.type, enabled=False):  # half precision rounds log z: surfaces become stairs
+            with torch.autocast(
+                last.device.type, enabled=False
+            ):  # half precision would quantize log z into visible steps
                 maps = head.output_blocks[-1](last.float())
             return F.interpolate(maps, size=size, mode="bilinear").permute(0, 2, 3, 1)
 

@@ -1,6 +1,6 @@
-"""Our own small U-Net from the cues of a frame (`annotate/motion/cues.py`) to what moves in it.
+"""A small U-Net that predicts the dynamic mask of a frame from its motion cues (`annotate/motion/cues.py`).
 
-Its weights lie beside this file; `python -m annotate.studies.train_motion_unet` makes them, of rendered worlds alone.
+Its weights are beside this file. `python -m annotate.studies.train_motion_unet` trains them, on rendered scenes only.
 """
 
 from itertools import pairwise
@@ -20,7 +20,7 @@ WIDTHS = (16, 32, 48, 64, 96)
 
 
 class MotionUNet(nn.Module):
-    """It takes grids of any size."""
+    """A fully convolutional U-Net for grids of any size."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -32,17 +32,19 @@ class MotionUNet(nn.Module):
         self.out = nn.Conv2d(WIDTHS[0], 1, 3, padding=1)
 
     def load_checkpoint(self, weights: Weights = SHIPPED) -> "MotionUNet":
-        """Raises ValueError if keys or shapes are not its own."""
+        """Loads the weights. Raises ValueError if their keys or shapes differ from the network's."""
         load_strictly(self, *read_state_dict(weights))
         return self.float().eval()
 
     def forward(self, seen: Int8[Tensor, "B C h w"]) -> Float[Tensor, "B h w"]:
-        """Log odds that each node moves."""
+        """Returns, for each grid point, the log odds that it is dynamic."""
         levels = [self.into(seen.contiguous(memory_format=torch.channels_last) / cues.UNIT)]
         for down in self.down:
             levels.append(down(levels[-1]))
         x = levels.pop()
-        x = F.relu(x + self.whole(x.mean((2, 3), keepdim=True)))  # what is off everywhere is the fault of the cameras
+        x = F.relu(
+            x + self.whole(x.mean((2, 3), keepdim=True))
+        )  # a residual that is everywhere comes from camera errors
         for up, join, fine in zip(reversed(self.up), reversed(self.join), reversed(levels)):
             x = F.interpolate(up(x), scale_factor=2.0)[..., : fine.shape[2], : fine.shape[3]] + fine
             x = x + join(x)

@@ -45,7 +45,7 @@ class PointmapVAE(nn.Module):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "PointmapVAE":
-        """The official safetensors. Raises ValueError naming the keys that differ."""
+        """Loads the official safetensors. Raises ValueError naming the keys that differ."""
         return load_strictly(self, *read_state_dict(weights))
 
     def encode(
@@ -70,12 +70,12 @@ class SVDEncoder(nn.Module):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "SVDEncoder":
-        """The official safetensors of the whole VAE, whose decoder is left out. Raises ValueError naming the keys that differ."""
+        """Loads the encoder from the official safetensors of the whole VAE. Raises ValueError naming the keys that differ."""
         state, name = read_state_dict(weights)
         return load_strictly(self, {key: t for key, t in state.items() if not key.startswith("decoder.")}, name)
 
     def forward(self, images: Float[Tensor, "T 3 H W"]) -> Float[Tensor, "T 8 h w"]:
-        """Images in -1..1, whose sides divide by 8."""
+        """Encodes images in -1..1 whose sides are multiples of 8."""
         return self.quant_conv(self.encoder(images))
 
 
@@ -85,7 +85,7 @@ def _encoder(inputs: int, widths: Any, layers: int, *, double_z: bool) -> Encode
 
 
 class Decoder(TemporalDecoder):
-    """Stable Video Diffusion's temporal decoder, with three heads (θ, log z, validity) in place of the one for pictures."""
+    """Stable Video Diffusion's temporal decoder, with three heads (θ, log z, validity) instead of the RGB head."""
 
     def __init__(self, widths: Any, layers: int) -> None:
         super().__init__(LATENT_CHANNELS, block_out_channels=widths, layers_per_block=layers)

@@ -12,7 +12,8 @@ _BACKBONES = {
     "base-plus": (112, (2, 3, 16, 3), (12, 16, 20), (8, 4, 14, 7), 14),
     "large": (144, (2, 6, 36, 4), (23, 33, 43), (8, 4, 16, 8), 7),
 }
-"""Channels of the first stage, blocks a stage, those that see the whole frame, windows of the others, size of their positions."""
+"""Per variant: channels of the first stage, blocks per stage, global attention blocks, window sizes, position embedding
+size."""
 _VIDEO_ONLY = (
     "memory_",
     "mask_downsample",
@@ -22,7 +23,7 @@ _VIDEO_ONLY = (
     "no_object_pointer",
     "occlusion_spatial_embedding_parameter",
 )
-"""What the published weights have for its memory of a video, which is not used here."""
+"""Key prefixes of the video memory in the published weights, which is not used here."""
 _MEAN, _DEVIATION = (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)
 
 
@@ -34,7 +35,7 @@ class Sam2(nn.Module):
         from transformers import Sam2Config, Sam2Model, Sam2VisionConfig
         from transformers.models.sam2.configuration_sam2 import Sam2HieraDetConfig, Sam2PromptEncoderConfig
 
-        channels, blocks, whole, windows, positions = _BACKBONES[variant]
+        channels, blocks, global_blocks, windows, positions = _BACKBONES[variant]
         stages = [channels * 2**stage for stage in range(4)]
         heads = channels // 96 if variant in ("tiny", "small") else 2
         backbone = Sam2HieraDetConfig(
@@ -43,7 +44,7 @@ class Sam2(nn.Module):
             blocks_per_stage=list(blocks),
             embed_dim_per_stage=stages,
             num_attention_heads_per_stage=[heads * 2**stage for stage in range(4)],
-            global_attention_blocks=list(whole),
+            global_attention_blocks=list(global_blocks),
             window_size_per_stage=list(windows),
             window_positional_embedding_background_size=[positions, positions],
         )
@@ -64,7 +65,7 @@ class Sam2(nn.Module):
         return self
 
     def embed(self, image: Float[Tensor, "B 3 H W"]) -> list[Tensor]:
-        """What `forward` asks for, of images in 0..1 of any size and shape."""
+        """Computes the embeddings that `forward` needs, for images in 0..1 of any size and aspect."""
         mean, deviation = (image.new_tensor(values)[:, None, None] for values in (_MEAN, _DEVIATION))
         size = (self.size_px, self.size_px)
         image = F.interpolate(image, size=size, mode="bilinear", antialias=True, align_corners=False)
@@ -73,9 +74,10 @@ class Sam2(nn.Module):
     def forward(
         self, embedded: list[Tensor], prompts: Float[Tensor, "N C"]
     ) -> tuple[Float[Tensor, "N M h w"], Float[Tensor, "N M"]]:
-        """Logits of masks, at a quarter of the network's size, and the IoU that it expects of each.
+        """Returns mask logits at a quarter of the network's size, and the predicted IoU of each mask.
 
-        Prompts are points (C = 2), with three nested masks each, or boxes (C = 4) with one; as shares of width and height.
+        Prompts are points (C = 2), with three nested masks each, or boxes (C = 4) with one, as fractions of width and
+        height.
         """
         pixels = prompts[None] * self.size_px - 0.5
         given = {"input_points": pixels[:, :, None]} if prompts.shape[1] == 2 else {"input_boxes": pixels}

@@ -1,4 +1,4 @@
-"""SEA-RAFT (arXiv 2405.14793): optical flow as a mixture of Laplace distributions, with the official keys and numbers.
+"""SEA-RAFT (arXiv 2405.14793): optical flow as a mixture of Laplace distributions, with the official keys and outputs.
 
 Axes: B pairs, C channels, H W pixels, h w cells of 8x8 pixels, Q = h·w query cells.
 Inside the network flow is in cells, that is, in units of 8 pixels; the results are in pixels.
@@ -22,9 +22,10 @@ ITERATIONS: dict[str, int] = {"S": 4, "M": 4, "L": 12}
 LEVELS = 4
 """Resolutions of the correlation: each has half the one before."""
 RADIUS = 4
-"""Cells around the end of the flow, each way, at which the correlation is looked up."""
+"""The lookup radius of the correlation around the flow target, in cells."""
 SMALLEST_SIDE = 121
-"""Pixels. Below it the fourth level of the correlation is a single cell, with which the official program fails."""
+"""The minimum image side in pixels. Below it the fourth correlation level is a single cell, on which the official code
+fails."""
 LN_EPS = 1e-6
 
 
@@ -50,7 +51,7 @@ class SeaRAFT(nn.Module):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "SeaRAFT":
-        """The official `.pth` (both names of shared tensors) or safetensors (one of them), or such a state dict.
+        """Loads the official `.pth` (both names of shared tensors) or safetensors (one of them), or such a state dict.
 
         Raises ValueError naming the keys that are missing, left over, or of the other variant.
         """
@@ -73,7 +74,7 @@ class SeaRAFT(nn.Module):
     def predictions(
         self, image1: Num[Tensor, "B 3 H W"], image2: Num[Tensor, "B 3 H W"]
     ) -> list[tuple[Float[Tensor, "B 2 H W"], Float[Tensor, "B 4 H W"]]]:
-        """What `forward` gives, of the first guess and of every refinement: a sequence loss needs them all."""
+        """Returns the output of `forward` for the initial prediction and every refinement, as a sequence loss needs."""
         size = (image1.shape[-2], image1.shape[-1])
         image1, image2 = self.prepare(image1, self.scale), self.prepare(image2, self.scale)
         return [self.finish(*self.upsample(*cells), size, self.scale) for cells in self._predict_cells(image1, image2)]
@@ -174,7 +175,7 @@ class Correlation:
     """Dot products of every cell of image 1 with every cell of image 2 at four resolutions, looked up around a flow.
 
     Always in float32. If they do not fit into `max_volume_mib`, they are not kept: each look-up computes them again, some rows of
-    queries at a time, with the same numbers.
+    queries at a time, with the same result.
     """
 
     def __init__(
@@ -230,13 +231,13 @@ class Correlation:
 
 
 def _read_taps(volume: Tensor, x: Float[Tensor, "B R"], y: Float[Tensor, "B R"], radius: int) -> Float[Tensor, "B R N"]:
-    """The volume at (x, y) and up to `radius` cells away, each way: bilinear, 0 outside.
+    """The volume at (x, y) and up to `radius` cells away along each axis: bilinear, 0 outside.
 
     All taps of a query lie at the same fraction of a cell, so each cell is fetched once and mixed along x, then along y.
     """
     height, width = volume.shape[2:]
     offsets = torch.arange(-radius, radius + 2, device=x.device)
-    # beyond these limits all cells are outside: a wild flow must not overflow the integers
+    # Beyond these bounds all cells are outside. Clamping keeps extreme flow from overflowing the integers.
     left = x.floor().clamp(-2 * radius, width + 2 * radius)
     top = y.floor().clamp(-2 * radius, height + 2 * radius)
     columns, rows = left.long()[..., None, None] + offsets[:, None], top.long()[..., None, None] + offsets

@@ -11,7 +11,7 @@ from annotate.networks.loading import Weights, load_strictly, read_state_dict
 
 
 class SVDUNet(UNetSpatioTemporalConditionModel):
-    """8 input channels for GeometryCrafter's `determ`, 12 for `diff`. The sides of the latents divide by 8."""
+    """8 input channels for GeometryCrafter's `determ`, 12 for `diff`. The sides of the latents are multiples of 8."""
 
     def __init__(
         self,
@@ -38,7 +38,7 @@ class SVDUNet(UNetSpatioTemporalConditionModel):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "SVDUNet":
-        """The official safetensors. Raises ValueError naming the keys that differ, or the other variant."""
+        """Loads the official safetensors. Raises ValueError naming the keys that differ, or the other variant."""
         state, name = read_state_dict(weights)
         first = state.get("conv_in.weight")
         if first is not None and first.shape[1] != self.conv_in.in_channels:
@@ -55,7 +55,7 @@ class SVDUNet(UNetSpatioTemporalConditionModel):
         images: Float[Tensor, "B T E"],
         time_ids: Float[Tensor, "B 3"],
     ) -> Float[Tensor, "B T 4 h w"]:
-        """`images` are CLIP embeddings; `time_ids` are frames a second, motion bucket and noise augmentation."""
+        """`images` are CLIP embeddings; `time_ids` are frame rate, motion bucket and noise augmentation."""
         self._images = images.flatten(0, 1)[:, None]
         return super().forward(sample, timestep, images[:, :1], time_ids, return_dict=False)[0]
 

@@ -1,1 +1,1 @@
-"""Networks that only measurements use."""
+"""Networks and tools for evaluation and for training the motion U-Net. Annotation does not use them."""

@@ -1,7 +1,7 @@
-"""AMT-S (arXiv 2304.09790): the frame halfway between two, with the official keys and numbers.
+"""AMT-S (arXiv 2304.09790): interpolates the frame halfway between two, with the official keys and outputs.
 
-Flow from the middle frame to both pictures is guessed at the coarsest resolution and corrected up to the finest, by the correlation
-of the pictures around its ends. The finest resolution gives three flows; the pictures are warped by each and mixed.
+Flow from the middle frame to both inputs is predicted at the coarsest resolution and refined up to the finest, using their
+correlation around the flow targets. The finest resolution gives three flows; the inputs are warped by each and blended.
 Axes: B pairs, C channels, H W pixels, h w cells of 8x8 pixels.
 """
 
@@ -16,19 +16,19 @@ from annotate.networks.loading import Weights, load_strictly, read_state_dict
 from annotate.networks.sea_raft import LEVELS, Correlation
 
 CHANNELS = 20, 32, 44, 56
-"""Of features at a half, a quarter, an eighth and a sixteenth of the size."""
+"""Feature channels at a half, a quarter, an eighth and a sixteenth of the size."""
 SIDE = 20
 """Channels that a residual block also processes on their own."""
 FLOWS = 3
 RADIUS = 3
-"""Cells around the end of the flow, each way, at which the correlation is looked up."""
+"""The lookup radius of the correlation around the flow target, in cells."""
 MAX_VOLUME_MIB = 4096
 SMALLEST_SIDE = 128
-"""Pixels. Below it the coarsest level of the correlation is a single cell."""
+"""The minimum image side in pixels. Below it the coarsest correlation level is a single cell."""
 
 
 class AMT(nn.Module):
-    """Two pictures in 0..1 to the one between them."""
+    """Interpolates the frame between two frames in 0..1."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -51,25 +51,25 @@ class AMT(nn.Module):
         return load_strictly(self, state.get("state_dict", state), name)
 
     def forward(self, first: Float[Tensor, "B 3 H W"], second: Float[Tensor, "B 3 H W"]) -> Float[Tensor, "B 3 H W"]:
-        """Raises ValueError for pictures that are too small for the network."""
+        """Raises ValueError for frames that are too small for the network."""
         height, width = first.shape[2:]
         if min(height, width) < SMALLEST_SIDE:
             raise ValueError(f"AMT was given {height}x{width} pixels, expected at least {SMALLEST_SIDE} a side")
         rows, columns = -height % 16, -width % 16
         left, top = columns // 2, rows // 2
         padding = (left, columns - left, top, rows - top)
-        between = self._interpolate(*(F.pad(picture, padding, mode="replicate") for picture in (first, second)))
+        between = self._interpolate(*(F.pad(image, padding, mode="replicate") for image in (first, second)))
         return between[..., top : top + height, left : left + width]
 
     def _interpolate(self, first: Tensor, second: Tensor) -> Float[Tensor, "B 3 H W"]:
         mean = torch.cat((first, second), 2).mean((1, 2, 3), keepdim=True)
-        pictures = first - mean, second - mean
-        features1, features2 = self.feat_encoder(torch.cat(pictures)).chunk(2)
+        images = first - mean, second - mean
+        features1, features2 = self.feat_encoder(torch.cat(images)).chunk(2)
         correlations = (
             Correlation(features1, features2, MAX_VOLUME_MIB, radius=RADIUS),
             Correlation(features2, features1, MAX_VOLUME_MIB, radius=RADIUS),
         )
-        pyramids = [self.encoder(picture) for picture in pictures]
+        pyramids = [self.encoder(image) for image in images]
         coarsest = torch.cat([pyramid[3] for pyramid in pyramids], 1)
         time = torch.full_like(coarsest[:, :1], 0.5)
         flows, features = self.decoder4(torch.cat((coarsest, time), 1)).split((4, CHANNELS[2]), 1)
@@ -80,18 +80,18 @@ class AMT(nn.Module):
             flows = change + 2 * _resize(flows, 2)
             flows, features = _correct(update, correlations, flows, features, 2 ** (3 - level))
         decoded = self.decoder1(_decoder_input(features, pyramids, 0, flows))
-        *changes, share, residual = decoded.split((2 * FLOWS, 2 * FLOWS, FLOWS, 3 * FLOWS), 1)
+        *changes, blend, residual = decoded.split((2 * FLOWS, 2 * FLOWS, FLOWS, 3 * FLOWS), 1)
         warped = []
-        for picture, change, flow in zip(pictures, changes, flows.chunk(2, 1)):
+        for image, change, flow in zip(images, changes, flows.chunk(2, 1)):
             finest = change + 2 * _resize(flow, 2).repeat(1, FLOWS, 1, 1)
-            warped.append(torch.stack([_warp(picture, one) for one in finest.split(2, 1)], 1))
-        share = share.sigmoid()[:, :, None]
-        candidates = share * warped[0] + (1 - share) * warped[1] + mean[:, None] + residual.unflatten(1, (FLOWS, 3))
+            warped.append(torch.stack([_warp(image, one) for one in finest.split(2, 1)], 1))
+        blend = blend.sigmoid()[:, :, None]
+        candidates = blend * warped[0] + (1 - blend) * warped[1] + mean[:, None] + residual.unflatten(1, (FLOWS, 3))
         return (candidates.mean(1) + self.comb_block(candidates.flatten(1, 2))).clamp(0, 1)
 
 
 def _decoder_input(features: Tensor, pyramids: list[list[Tensor]], level: int, flows: Tensor) -> Tensor:
-    """The features so far, those of both pictures warped by the flows, and the flows."""
+    """The features so far, those of both frames warped by the flows, and the flows."""
     warped = [_warp(pyramid[level], flow) for pyramid, flow in zip(pyramids, flows.chunk(2, 1))]
     return torch.cat((features, *warped, flows), 1)
 
@@ -101,7 +101,7 @@ def _correct(
 ) -> tuple[Tensor, Tensor]:
     """Flows and features, corrected by the correlation. Their resolution is `factor` times that of cells of 8 pixels.
 
-    If things move evenly, flow from one picture to the other is twice that from the middle frame.
+    Under linear motion, flow from one frame to the other is twice that from the middle frame.
     """
     coarse = _resize(flows, 1 / factor) / factor
     to_first, to_second = coarse.chunk(2, 1)
@@ -114,12 +114,12 @@ def _resize(maps: Tensor, factor: int | float) -> Tensor:
     return maps if factor == 1 else F.interpolate(maps, scale_factor=factor, mode="bilinear", align_corners=False)
 
 
-def _warp(picture: Float[Tensor, "B C h w"], flow: Float[Tensor, "B 2 h w"]) -> Float[Tensor, "B C h w"]:
-    """The picture sampled where the flow leads; beyond the border, its nearest pixel."""
+def _warp(image: Float[Tensor, "B C h w"], flow: Float[Tensor, "B 2 h w"]) -> Float[Tensor, "B C h w"]:
+    """Samples the image at the flow targets, replicating the border."""
     y, x = (torch.arange(side, device=flow.device, dtype=flow.dtype) for side in flow.shape[2:])
     ends = torch.stack((x + flow[:, 0], y[:, None] + flow[:, 1]), -1)
-    sides = ends.new_tensor([picture.shape[3] - 1, picture.shape[2] - 1])
-    return F.grid_sample(picture, 2 * ends / sides - 1, align_corners=True, padding_mode="border")
+    sides = ends.new_tensor([image.shape[3] - 1, image.shape[2] - 1])
+    return F.grid_sample(image, 2 * ends / sides - 1, align_corners=True, padding_mode="border")
 
 
 class Update(nn.Module):

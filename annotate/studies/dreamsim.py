@@ -1,6 +1,6 @@
 """DINO's vision transformer (arXiv 2104.14294) and DreamSim (arXiv 2306.09344), both from their published files.
 
-DreamSim is three such transformers with low-rank adapters; its features tell how similar two pictures look to a person.
+DreamSim is three such transformers with low-rank adapters; its features tell how similar two images look to a person.
 """
 
 import json
@@ -46,13 +46,13 @@ class ViT(nn.Module):
         """The official file, or its state dict."""
         return load_strictly(self, *read_state_dict(weights))
 
-    def forward(self, picture: Float[Tensor, "B 3 H W"]) -> Float[Tensor, "B C"]:
-        """The class token after the last norm; pictures in 0..1."""
-        return self.norm(self.token(picture))
+    def forward(self, image: Float[Tensor, "B 3 H W"]) -> Float[Tensor, "B C"]:
+        """The class token after the last norm; images in 0..1."""
+        return self.norm(self.token(image))
 
-    def token(self, picture: Float[Tensor, "B 3 H W"]) -> Float[Tensor, "B C"]:
+    def token(self, image: Float[Tensor, "B 3 H W"]) -> Float[Tensor, "B C"]:
         """The class token before the last norm."""
-        patches = self.patch_embed((picture - self.get_buffer("mean")) / self.get_buffer("std"))
+        patches = self.patch_embed((image - self.get_buffer("mean")) / self.get_buffer("std"))
         tokens = torch.cat((self.cls_token.expand(len(patches), -1, -1), patches.flatten(2).mT), 1)
         tokens = self.pos_drop(tokens + resize_positions(self.pos_embed, *patches.shape[2:]))
         for block in self.blocks:
@@ -82,10 +82,10 @@ class DreamSim(nn.Module):
         )
         self.eval()
 
-    def forward(self, picture: Float[Tensor, "B 3 224 224"]) -> Float[Tensor, "B C"]:
-        """Features with mean 0 and length 1; pictures in 0..1."""
-        features = [self.parts["dino"].token(picture)]  # pyright: ignore[reportCallIssue]
-        features += [self.parts[kind](picture) @ self.get_buffer(f"to_{kind}") for kind in PARTS]
+    def forward(self, image: Float[Tensor, "B 3 224 224"]) -> Float[Tensor, "B C"]:
+        """Features with mean 0 and length 1; images in 0..1."""
+        features = [self.parts["dino"].token(image)]  # pyright: ignore[reportCallIssue]
+        features += [self.parts[kind](image) @ self.get_buffer(f"to_{kind}") for kind in PARTS]
         joined = torch.cat(features, 1)
         return F.normalize(joined - joined.mean(1, keepdim=True), dim=1)
 

@@ -1,6 +1,6 @@
-"""Trains the network that tells what moves, on a CPU: `python -m annotate.studies.train_motion_unet FOLDER`.
+"""Trains the dynamic mask U-Net on a CPU: `python -m annotate.studies.train_motion_unet FOLDER`.
 
-Worlds are rendered into FOLDER, 3 MB each; those that are there are kept. FOLDER/movers.safetensors is the file that ships.
+Scenes are rendered into FOLDER, 3 MB each; existing ones are reused. The result is FOLDER/motion_unet.safetensors.
 """
 
 import io
@@ -32,19 +32,19 @@ from shared.clip import Cameras, Flow
 
 GRID, CROP = (playground.HEIGHT // 2, playground.WIDTH // 2), (80, 96)
 BATCH, LEARNING_RATE = 8, 4e-3
-WHOLE = 100
-"""A node that moves as a whole, as a byte."""
+FULLY_DYNAMIC = 100
+"""The int8 label of a grid point whose pixels are all dynamic."""
 
 
 def main(folder: Path, worlds: int = 1800, steps: int = 24_000) -> None:
-    """Renders the worlds that are missing, then trains from random weights."""
+    """Renders the missing scenes, then trains from random weights."""
     paths = [rendered(folder, number) for number in track(range(worlds), "rendering")]
     weights = trained([np.load(path, mmap_mode="r") for path in paths], steps).half().state_dict()
     save_file({name: value.contiguous() for name, value in weights.items()}, folder / SHIPPED.name)
 
 
 def rendered(folder: Path, number: int) -> Path:
-    """The file with the examples of a world."""
+    """Returns the file with the examples of a scene, and renders it if it is missing."""
     path = folder / f"{number:06d}.npy"
     if not path.exists():
         files.write_whole(path, lambda file: np.save(file, examples(number)))
@@ -52,19 +52,21 @@ def rendered(folder: Path, number: int) -> Path:
 
 
 def examples(number: int) -> Int8[np.ndarray, "N C h w"]:
-    """Cues of some frames of a world, and as the last channel what moves."""
+    """Returns the cues of some frames of a scene, with the dynamic mask as the last channel."""
     rng = np.random.default_rng(number)
     film = playground.film(rng, [int(rng.integers(2)), 4, 6, 8, 10])
     rgb = _as_filmed(rng, film.rgb)
     pairs, search = np.arange(len(rgb) - 1)[:, None] + np.arange(2), Dis().load()
     flow = Flow(forward=search(rgb, pairs).flow, backward=search(rgb, pairs[:, ::-1]).flow, source=search.source)
     seen = cues.Cues(rgb, _as_estimated(rng, film.cameras), warping.reduced(flow, GRID))
-    true = {t: cv2.resize(mask, GRID[::-1], interpolation=cv2.INTER_AREA) * WHOLE for t, mask in film.moves.items()}
+    true = {
+        t: cv2.resize(mask, GRID[::-1], interpolation=cv2.INTER_AREA) * FULLY_DYNAMIC for t, mask in film.moves.items()
+    }
     return np.stack([np.concatenate((seen.of(t), mask[None].round().astype(np.int8))) for t, mask in true.items()])
 
 
 def _as_filmed(rng: Generator, rgb: UInt8[np.ndarray, "T H W 3"]) -> UInt8[np.ndarray, "T H W 3"]:
-    """With the tones, blur, changing exposure, noise and compression of a camera, and with soft shadows that wander."""
+    """Simulates a camera's tone curve, blur, exposure changes, noise and compression, and adds drifting soft shadows."""
     blur, noise = rng.choice([0.2, 0.2, 0.2, 0.5, 1.1]), rng.choice([0, 0, 1, 2, 4])
     gains = rng.uniform(0.7, 1.5) * np.exp(rng.normal(0, rng.choice([0, 0, 0.015]), len(rgb)).cumsum())
     light = np.exp(rng.normal(0, rng.choice([0, 0, 0.005, 0.02]), (len(rgb), 5, 7)).cumsum(0)) * gains[:, None, None]
@@ -80,7 +82,7 @@ def _as_filmed(rng: Generator, rgb: UInt8[np.ndarray, "T H W 3"]) -> UInt8[np.nd
 
 
 def compressed(rgb: UInt8[np.ndarray, "T H W 3"], crf: int) -> UInt8[np.ndarray, "T H W 3"]:
-    """Through H.264. Left to choose by the processor, the encoder gives other pixels each time on one with AVX-512."""
+    """Compresses and decodes frames with H.264. Without `cpu-independent`, x264 is not deterministic on CPUs with AVX-512."""
     buffer = io.BytesIO()
     with av.open(buffer, "w", format="mp4") as out:
         stream: Any = out.add_stream("libx264", rate=8, options={"crf": str(crf), "x264-params": "cpu-independent=1"})
@@ -94,12 +96,13 @@ def compressed(rgb: UInt8[np.ndarray, "T H W 3"], crf: int) -> UInt8[np.ndarray,
 
 
 def _as_estimated(rng: Generator, cameras: Cameras) -> Cameras:
-    """A little off, and at times more: that must not set the whole world in motion."""
+    """Adds pose and focal length errors, sometimes large ones, so that the network learns not to mark the whole scene
+    dynamic."""
     error, path = rng.choice([0.1, 0.2, 0.5, 1, 2, 7]), cameras.world_from_cam.copy()
-    turn = rng.normal(0, 1.5e-4 * error, (len(path), 3)).cumsum(0)
-    path[:, :3, :3] = path[:, :3, :3] @ Rotation.from_rotvec(turn).as_matrix()
+    drift = rng.normal(0, 1.5e-4 * error, (len(path), 3)).cumsum(0)
+    path[:, :3, :3] = path[:, :3, :3] @ Rotation.from_rotvec(drift).as_matrix()
     path[:, :3, 3] += rng.normal(0, 0.002 * error * np.ptp(path[:, :3, 3]), (len(path), 3))
-    if np.ptp(path[:, :3, 3]) < rng.uniform(0, 0.1):  # a short way is taken for a turn
+    if np.ptp(path[:, :3, 3]) < rng.uniform(0, 0.1):  # a short translation is mistaken for a rotation
         aside = np.cross((0, 0, 1), path[:, :3, 3]) / 5
         path[:, :3, :3], path[:, :3, 3] = Rotation.from_rotvec(aside).as_matrix() @ path[:, :3, :3], 0
     zoom = np.exp(rng.normal(0, 0.004 * error))
@@ -107,23 +110,23 @@ def _as_estimated(rng: Generator, cameras: Cameras) -> Cameras:
 
 
 def trained(worlds: Sequence[Int8[np.ndarray, "N C h w"]], steps: int) -> MotionUNet:
-    """From the `examples` of each world."""
+    """Trains the network on the `examples` of each scene."""
     torch.manual_seed(0)
     net, rng = MotionUNet(), np.random.default_rng(0)
     adam = torch.optim.AdamW(net.parameters(), weight_decay=0.05, fused=True)
     rate = torch.optim.lr_scheduler.OneCycleLR(adam, LEARNING_RATE, steps, pct_start=0.05, anneal_strategy="linear")
     for _ in track(range(steps), "training"):
-        batch = torch.from_numpy(np.stack([_varied(rng, worlds[n]) for n in rng.integers(len(worlds), size=BATCH)]))
+        batch = torch.from_numpy(np.stack([_augmented(rng, worlds[n]) for n in rng.integers(len(worlds), size=BATCH)]))
         adam.zero_grad()
-        _loss(net(batch[:, :-1]), batch[:, -1] / WHOLE).backward()
+        _loss(net(batch[:, :-1]), batch[:, -1] / FULLY_DYNAMIC).backward()
         torch.nn.utils.clip_grad_norm_(net.parameters(), 1.0)
         adam.step()
         rate.step()
     return net.eval()
 
 
-def _varied(rng: Generator, world: Int8[np.ndarray, "N C h w"]) -> Int8[np.ndarray, "C y x"]:
-    """A part of one example, mirrored or not, with colors and the direction of time exchanged at random."""
+def _augmented(rng: Generator, world: Int8[np.ndarray, "N C h w"]) -> Int8[np.ndarray, "C y x"]:
+    """Returns a random crop of one example, with random mirroring, color permutation and time reversal."""
     sides = rng.permutation(np.arange(cues.OF_FRAME, cues.COUNT).reshape(2, -1)).ravel()
     channels = [*rng.permutation(3), *range(3, cues.OF_FRAME), *sides, cues.COUNT]
     rows, columns = (slice(at := rng.integers(side - part + 1), at + part) for side, part in zip(GRID, CROP))
@@ -131,7 +134,7 @@ def _varied(rng: Generator, world: Int8[np.ndarray, "N C h w"]) -> Int8[np.ndarr
 
 
 def _loss(odds: Float[Tensor, "B h w"], true: Float[Tensor, "B h w"]) -> Float[Tensor, ""]:
-    """Cross entropy, and what the IoU of each picture lacks, so that small movers count too."""
+    """Cross entropy plus a soft IoU loss per frame, so that small dynamic objects count too."""
     found, few = odds.sigmoid(), 50
     both = (found * true).sum((1, 2))
     iou = (both + few) / ((found + true).sum((1, 2)) - both + few)

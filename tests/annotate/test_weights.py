@@ -99,7 +99,7 @@ def test_the_hubs_cache_is_found_without_a_network(tmp_path, monkeypatch, offlin
     assert weights.get(network) == snapshot / "model.pt"
 
 
-def test_missing_weights_are_one_sentence_with_the_command_and_the_place(offline):
+def test_missing_weights_are_one_sentence_with_the_command_and_the_path(offline):
     with pytest.raises(ValueError, match="SEA-RAFT S: not on this machine") as refused:
         SeaRaft(variant="S").load()
     sentence = str(refused.value)
@@ -149,7 +149,7 @@ def test_fetch_asks_for_the_licence_before_anything_is_downloaded(offline):
         ValueError, match=r"academic, research and education use only .* Set depth\.accept_licence=true"
     ):
         command.fetch(Recipe(depth=GeometryCrafter()))
-    with pytest.raises(ValueError, match="not on this machine, and the hub did not give it"):
+    with pytest.raises(ValueError, match="not on this machine, and the hub did not provide it"):
         command.fetch(Recipe(flow=Dis(), depth=GeometryCrafter(accept_licence=True)))
 
 

@@ -1,4 +1,4 @@
-"""Flow against a picture shifted by a known amount."""
+"""Flow between copies of an image that are shifted by a known amount."""
 
 import cv2
 import numpy as np
@@ -69,7 +69,7 @@ def test_cameras_and_depth_read_flow_to_hundredths_of_a_pixel(shifted: np.ndarra
         assert np.abs(np.median(flow[0].numpy(), axis=0) - expected).max() < 0.02
 
 
-def test_a_small_picture_leaves_no_trace(shifted: np.ndarray) -> None:
+def test_a_small_frame_leaves_no_trace(shifted: np.ndarray) -> None:
     pairs = np.array([[0, 1]])
     model = Dis().load()
     model(np.ascontiguousarray(shifted[:, ::4, ::4]), pairs)
@@ -88,7 +88,7 @@ def test_one_thread_unless_asked_for_more() -> None:
 
 
 @pytest.mark.parametrize("size", [(16, 16), (16, 64), (16, 640), (640, 16), (17, 300), (31, 500), (24, 24)])
-def test_small_and_thin_pictures_have_flow_and_tiny_ones_a_sentence(size: tuple[int, int]) -> None:
+def test_small_and_thin_frames_have_flow_and_tiny_ones_a_sentence(size: tuple[int, int]) -> None:
     rgb = np.random.default_rng(0).integers(0, 255, (2, *size, 3), dtype=np.uint8)
     flow = Dis(finest_scale=3).load()(rgb, np.array([[0, 1]])).flow
     assert np.isfinite(flow).all()
@@ -96,8 +96,8 @@ def test_small_and_thin_pictures_have_flow_and_tiny_ones_a_sentence(size: tuple[
         Dis().load()(rgb[:, :15], np.array([[0, 1]]))
 
 
-def test_pictures_may_grow_after_a_start_was_given():
-    """A worker tries its models on small pictures, then meets clips of many shapes; OpenCV crashed."""
+def test_frames_may_grow_after_a_start_was_given():
+    """A worker tries its models on small frames, then meets clips of many shapes; OpenCV crashed."""
     options = Dis()
     search = Search(options.finest_scale, options.patch_stride, options.descents, options.refinements)
     for height, width in ((32, 48), (96, 144), (240, 368)):

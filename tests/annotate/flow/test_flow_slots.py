@@ -56,7 +56,7 @@ def test_short_clips_have_empty_slots():
     assert fill_flow(clip_of(3), Numbered()).key_flow.forward.shape == (0, 2, 3, 2)
 
 
-def test_flow_slots_hold_both_ways_and_both_strides() -> None:
+def test_flow_slots_hold_both_directions_and_both_strides() -> None:
     clip = scene.tiny(frames=10)
     bare = AnnotatedClip(id=clip.id, rgb=clip.rgb, fps=clip.fps, source=clip.source, frames=clip.frames)
     filled = fill_flow(bare, Dis().load())

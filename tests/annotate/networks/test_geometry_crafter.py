@@ -45,7 +45,7 @@ def filled(net):
 
 
 def stand_in(frames: Tensor) -> gc.Points:
-    """Points in closed form in MoGe's place."""
+    """A stand-in for MoGe that returns points in closed form."""
     height, width = frames.shape[2:]
     u, v = torch.linspace(-1, 1, width), torch.linspace(-1, 1, height)[:, None]
     z = 2 + 1.5 * frames.mean(1) + 0.5 * v + 0.25 * u**2
@@ -253,7 +253,7 @@ def test_euler_steps_against_diffusers_scheduler():
 
 
 class Velocity(nn.Module):
-    """A function of all inputs in the UNet's place."""
+    """A stand-in for the UNet that depends on all inputs."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -280,7 +280,7 @@ def test_windows_cover_a_video_and_fade_into_each_other():
 
 @pytest.mark.parametrize("overlap", [0, 2])
 def test_diff_reuses_its_noise_over_windows(overlap):
-    """The second window's noise is the first's, turned by the overlap; where the official program fails (no overlap), too."""
+    """The second window's noise is the first's, rolled by the overlap; where the official program fails (no overlap), too."""
     encoded = gc.Encoded(torch.zeros(7, 32), torch.zeros(7, 4, 8, 8), torch.zeros(7, 4, 8, 8))
     noise = filling.noise("noise", (4, 4, 8, 8))
     networks = gc.Networks({"unet": Velocity}, False)
@@ -359,7 +359,7 @@ def test_one_network_at_a_time_is_kept():
 
 
 class SkyAt(nn.Module):
-    """MoGe's place in the prior, with frames in which nothing is valid."""
+    """A stand-in for MoGe as the prior, with frames in which nothing is valid."""
 
     def __init__(self, empty: tuple[int, ...]) -> None:
         super().__init__()

@@ -79,7 +79,7 @@ def test_nothing_valid_is_said_not_solved():
 
 
 def test_focal_units_agree():
-    """A quarter turn sees as far to the side as ahead; half the width is the focal length then."""
+    """At a field of view of 90 degrees, the focal length is half the width."""
     focal = moge.focal_of_fov(math.pi / 2, aspect=1.5)
     assert moge.focal_px(focal, 100, 150) == pytest.approx(75)
 

@@ -71,7 +71,7 @@ def test_intermediates_are_the_official_ones(net):
 
 
 def negative_log_likelihood(flow: Tensor, info: Tensor, truth: Tensor) -> Tensor:
-    """Of the truth under the predicted mixture, as the paper trains it; the second component is a unit Laplace."""
+    """The paper's loss of the ground truth under the predicted mixture; the second component is a unit Laplace."""
     weights, log_scales = info[:, :2], torch.stack((info[:, 2].clamp(0, 10), torch.zeros_like(info[:, 2])), dim=1)
     error = (truth - flow).abs()[:, None]
     log_laplace = -np.log(2) - log_scales[:, :, None] - error * torch.exp(-log_scales[:, :, None])
