@@ -1,4 +1,4 @@
-"""`worldreel evaluate labels`: errors of a run's labels against the truth, per clip and in total."""
+"""`worldreel evaluate labels`: errors of a run's labels against ground truth, per clip and in total."""
 
 import json
 import math
@@ -53,13 +53,13 @@ def print_labels(
 
 
 def evaluate_labels(pred_uri: str, truth_uri: str) -> tuple[str, dict[str, Any]]:
-    """Compare annotated shards with shards of true labels or .npz truth files.
+    """Compare annotated shards with ground truth from shards or .npz files.
 
     Returns a table, and {clips: {clip id: metrics}, total, unmatched, matched_by}.
 
-    A clip is compared with the truth of a source with the same file name that has all its frames (`matched_by` name). Only if no
-    name of a clip is among those of the truth, and there are as many clips as truths, they are compared in order. Raises ValueError
-    if no clip can be compared.
+    A clip is compared with the ground truth of the source that has the same file name and all its frames (`matched_by`
+    name). If no name matches and both sides have the same number of clips, they are compared in order. Raises ValueError if
+    no clip can be compared.
     """
     clips: dict[str, dict[str, Any]] = {}
     unmatched: list[str] = []
@@ -84,7 +84,7 @@ def evaluate_labels(pred_uri: str, truth_uri: str) -> tuple[str, dict[str, Any]]
 
 
 def evaluate_clip(clip: AnnotatedClip, truth: Truth) -> dict[str, float]:
-    """Every metric that labels and truth allow, with names such as `depth.median.abs_rel`."""
+    """Compute every metric that the labels and the ground truth allow, with names such as `depth.median.abs_rel`."""
     truth = truth.for_clip(clip)
     values: dict[str, float] = {}
     for measure in (_depth, _cameras, _points, _flow, _dynamic, _scene_flow):
@@ -123,7 +123,7 @@ def _depth(clip: AnnotatedClip, truth: Truth) -> dict[str, float]:
     if pair is None or truth.valid is None:
         return {}
     z, true_z, both = pair
-    values = {"depth.coverage": _share(both, truth.valid), "depth.pixels": float(both.sum())}
+    values = {"depth.coverage": _fraction(both, truth.valid), "depth.pixels": float(both.sum())}
     if both.any():
         p, g = _tensor(z[both]), _tensor(true_z[both])
         values |= _prefixed("depth.median", metrics.depth(align.median_scale(p, g) * p, g))
@@ -133,7 +133,7 @@ def _depth(clip: AnnotatedClip, truth: Truth) -> dict[str, float]:
         values |= _prefixed("depth.affine", metrics.depth(scale * p + shift, g))
     if truth.dynamic is not None:
         static = both & ~truth.dynamic
-        values["static_depth.coverage"] = _share(static, truth.valid & ~truth.dynamic)
+        values["static_depth.coverage"] = _fraction(static, truth.valid & ~truth.dynamic)
         if static.any():
             p, g = _tensor(z[static]), _tensor(true_z[static])
             values |= _prefixed("static_depth", metrics.depth(align.median_scale(p, g) * p, g))
@@ -143,16 +143,16 @@ def _depth(clip: AnnotatedClip, truth: Truth) -> dict[str, float]:
 def _cameras(clip: AnnotatedClip, truth: Truth) -> dict[str, float]:
     if clip.cameras is None or truth.world_from_cam is None or len(truth.frames) < 2:
         return {}
-    ours, theirs = _tensor(clip.cameras.world_from_cam), _tensor(truth.world_from_cam)
+    predicted, reference = _tensor(clip.cameras.world_from_cam), _tensor(truth.world_from_cam)
     depths = _depth_pair(clip, truth)
-    if depths is not None and (both := depths[2]).any():  # depth gives the scale, also for a camera that stands still
-        ours[:, :3, 3] *= align.median_scale(_tensor(depths[0][both]), _tensor(depths[1][both]))
-    scene_depth = metrics.path_length(theirs)
+    if depths is not None and (both := depths[2]).any():  # depth gives the scale, even for a static camera
+        predicted[:, :3, 3] *= align.median_scale(_tensor(depths[0][both]), _tensor(depths[1][both]))
+    scene_depth = metrics.path_length(reference)
     if truth.z is not None and truth.valid is not None and truth.valid.any():
         scene_depth = float(np.median(truth.z[truth.valid]))
-    values = metrics.cameras(ours, theirs, scene_depth=scene_depth)
-    if not values["near_still"]:  # a camera that stands still has no direction of travel
-        values["auc30"] = metrics.pairwise_auc(ours, theirs)
+    values = metrics.cameras(predicted, reference, scene_depth=scene_depth)
+    if not values["near_still"]:  # a static camera has no direction of travel
+        values["auc30"] = metrics.pairwise_auc(predicted, reference)
     if truth.intrinsics is not None:
         ratio = clip.cameras.intrinsics[:, :2].mean(1) / truth.intrinsics[:, :2].mean(1)
         values["focal_error_percent"] = 100 * float(np.abs(ratio - 1).mean())
@@ -170,11 +170,11 @@ def _points(clip: AnnotatedClip, truth: Truth) -> dict[str, float]:
 def _flow(clip: AnnotatedClip, truth: Truth) -> dict[str, float]:
     if clip.flow is None or truth.flow is None or not len(truth.pairs):
         return {}
-    ours, theirs = _tensor(clip.flow.forward[_pair_numbers(clip, truth)]), _tensor(truth.flow)
-    values = _prefixed("flow", metrics.flow(ours.reshape(-1, 2), theirs.reshape(-1, 2)))
+    predicted, reference = _tensor(clip.flow.forward[_pair_numbers(clip, truth)]), _tensor(truth.flow)
+    values = _prefixed("flow", metrics.flow(predicted.reshape(-1, 2), reference.reshape(-1, 2)))
     if truth.visible is not None:
         visible = _tensor(truth.visible)
-        values |= _prefixed("flow.visible", metrics.flow(ours[visible], theirs[visible]))
+        values |= _prefixed("flow.visible", metrics.flow(predicted[visible], reference[visible]))
     return values
 
 
@@ -190,16 +190,16 @@ def _scene_flow(clip: AnnotatedClip, truth: Truth) -> dict[str, float]:
     numbers = _pair_numbers(clip, truth)
     points = _point_pair(clip, truth)
     scale = align.least_squares_scale(*points) if points is not None else 1.0
-    ours, theirs = scale * _tensor(clip.motion.scene_flow[numbers]), _tensor(truth.scene_flow)
-    known = np.ones(theirs.shape[:3], bool) if truth.scene_flow_valid is None else truth.scene_flow_valid
+    predicted, reference = scale * _tensor(clip.motion.scene_flow[numbers]), _tensor(truth.scene_flow)
+    known = np.ones(reference.shape[:3], bool) if truth.scene_flow_valid is None else truth.scene_flow_valid
     moving = truth.dynamic[np.searchsorted(truth.frames, truth.pairs[:, 0])]
     valid = clip.motion.scene_flow_valid[numbers] & known
-    values = {"kept": _share(valid & moving, known & moving)}
+    values = {"kept": _fraction(valid & moving, known & moving)}
     if (valid & moving).any():
-        values |= metrics.scene_flow(ours[_tensor(valid & moving)], theirs[_tensor(valid & moving)])
+        values |= metrics.scene_flow(predicted[_tensor(valid & moving)], reference[_tensor(valid & moving)])
     static = _tensor(valid & ~moving)
     if static.any():
-        length = ours[static].norm(dim=-1)
+        length = predicted[static].norm(dim=-1)
         values |= {"static_epe3d": float(length.mean()), "static_zero": float((length == 0).double().mean())}
     return _prefixed("scene_flow", values)
 
@@ -229,7 +229,7 @@ def _point_pair(clip: AnnotatedClip, truth: Truth) -> tuple[Tensor, Tensor] | No
 
 
 def _pair_numbers(clip: AnnotatedClip, truth: Truth) -> np.ndarray:
-    """The positions of the truth's pairs among the clip's pairs of neighboring frames."""
+    """The indices of the ground truth's pairs among the clip's pairs of adjacent frames."""
     return np.searchsorted(clip.frames[:-1], truth.pairs[:, 0])
 
 
@@ -237,7 +237,7 @@ def _tensor(array: np.ndarray) -> Tensor:
     return torch.tensor(array)  # a copy: arrays of clips may be read-only
 
 
-def _share(part: np.ndarray, whole: np.ndarray) -> float:
+def _fraction(part: np.ndarray, whole: np.ndarray) -> float:
     return float(part.sum() / max(whole.sum(), 1))
 
 
@@ -254,9 +254,9 @@ def _table(result: dict[str, Any]) -> str:
     rows.append([f"total of {len(result['clips'])}", *_cells(result["total"]), ""])
     lines = [protocol_evaluation.text_table(rows)]
     if result["matched_by"] == "order":
-        lines.append("no file name agrees: taken in order")
+        lines.append("no file names match, so clips were compared in order")
     if result["unmatched"]:
-        lines.append(f"without truth: {', '.join(result['unmatched'])}")
+        lines.append(f"without ground truth: {', '.join(result['unmatched'])}")
     return "\n".join(lines)
 
 

@@ -34,13 +34,13 @@ class FileOptions(Config):
     disparity: bool = False
     """The predicted depth is disparity."""
     predicted_png: float = 1000.0
-    """Values of predicted 16-bit PNG depth per unit of the truth."""
+    """For predicted depth in 16-bit PNG files: the stored value of one ground-truth unit."""
     true_png: float = 1000.0
-    """Values of true 16-bit PNG depth per unit: 256 for KITTI, 5000 for TUM and Bonn."""
+    """For ground-truth depth in 16-bit PNG files: the stored value of one unit. It is 256 for KITTI, 5000 for TUM and Bonn."""
 
 
 def evaluate(pred: str, true: str, name: str, overrides: Sequence[str] = ()) -> tuple[str, dict[str, Any]]:
-    """Compare all videos that both places have.
+    """Compare all videos that have both a prediction and ground truth.
 
     Returns a table with one row per protocol, and {protocol: {rules, sequences, total}}. `name` is one of
     `PROTOCOLS`, or `all`; `overrides` are `path=value` for options of the protocol or, after `files.`, of `FileOptions`.
@@ -53,7 +53,7 @@ def evaluate(pred: str, true: str, name: str, overrides: Sequence[str] = ()) -> 
     chosen = {each: load(Protocol, protocols.PROTOCOLS[each], rules) for each in names}
     results = {each: _evaluate_protocol(pred, true, protocol, options) for each, protocol in chosen.items()}
     if not any(result["total"] for result in results.values()):
-        raise ValueError(f"{pred}: has no label that --protocol {name} measures and {true} knows")
+        raise ValueError(f"{pred}: has no label that --protocol {name} measures and for which {true} has ground truth")
     return _table(results), results
 
 
@@ -74,7 +74,7 @@ def _evaluate_protocol(pred: str, true: str, protocol: Protocol, options: FileOp
 
 
 def _pairs(pred: str, true: str, protocol: Protocol, options: FileOptions) -> Iterator[tuple[Labels, Labels]]:
-    """Predicted and true labels of each video, frame for frame. Raises ValueError if no video is in both places."""
+    """Predicted and ground-truth labels of each video, frame for frame. Raises ValueError if no video has both."""
     predicted = sequences.find_videos(pred, options.predicted_png)
     truth_set = truth.TruthSet(true) if sequences.is_run_or_truth_files(true) else None
     true_videos = {} if truth_set else sequences.find_videos(true, options.true_png)
@@ -95,7 +95,7 @@ def _pairs(pred: str, true: str, protocol: Protocol, options: FileOptions) -> It
             is_any_matched = True
             yield _select_frames(labels, true_labels, protocol)
     if not is_any_matched:
-        raise ValueError(f"{pred}: none of its videos ({', '.join([*predicted][:3])}, ...) is known in {true}")
+        raise ValueError(f"{pred}: none of its videos ({', '.join([*predicted][:3])}, ...) has ground truth in {true}")
 
 
 def _select_frames(labels: Labels, true: Labels, protocol: Protocol) -> tuple[Labels, Labels]:
@@ -105,7 +105,7 @@ def _select_frames(labels: Labels, true: Labels, protocol: Protocol) -> tuple[La
         frames = np.array(protocol.frames.get(true.name, frames))[: protocol.max_frames]
         if frames.max() >= true.num_frames:
             raise ValueError(
-                f"{true.name}: the truth has {true.num_frames} frames, the protocol asks for {frames.max()}"
+                f"{true.name}: the ground truth has {true.num_frames} frames, but the protocol needs frame {frames.max()}"
             )
     if labels.num_frames == true.num_frames:
         labels = labels.select(frames)
@@ -134,10 +134,11 @@ def _measure(labels: Labels, true: Labels, protocol: Protocol, options: FileOpti
     return values
 
 
-def _cameras(ours: torch.Tensor, theirs: torch.Tensor, rule: protocols.CameraRule) -> dict[str, float]:
-    values = metrics.cameras(ours, theirs, scene_depth=0.0)
+def _cameras(predicted: torch.Tensor, reference: torch.Tensor, rule: protocols.CameraRule) -> dict[str, float]:
+    values = metrics.cameras(predicted, reference, scene_depth=0.0)
     pairs = {
-        f"auc{limit}": metrics.pairwise_auc(ours, theirs, limit, fold=rule.fold_direction) for limit in rule.auc_deg
+        f"auc{threshold}": metrics.pairwise_auc(predicted, reference, threshold, fold=rule.fold_direction)
+        for threshold in rule.auc_deg
     }
     return {name: values[name] for name in ("ate", "rpe_translation", "rpe_rotation_deg")} | pairs
 

@@ -24,10 +24,10 @@ Values = Float[Tensor, " _"]
 
 
 class DepthRule(Config):
-    """How predicted depth is compared with true depth."""
+    """How predicted depth is compared with ground-truth depth."""
 
     space: Literal["depth", "disparity"] = "depth"
-    """Space in which the prediction is fitted. Errors are always those of depth."""
+    """The space in which the prediction is aligned. Errors are always computed on depth."""
     fit: Literal[
         "none",
         "median",
@@ -43,33 +43,34 @@ class DepthRule(Config):
     fit. reweighted_scale: ten steps towards l1_scale, as in CUT3R and Pi3. centered_median: VGGT-Omega's scale and shift by
     medians."""
     per_frame: bool = False
-    """Fit each frame separately, not the whole sequence at once."""
+    """Align each frame separately instead of the whole sequence at once."""
     over_min: Annotated[float, Field(ge=0)] = 0.0
-    """Only pixels whose true depth is above this count, in the unit of the truth."""
+    """Only pixels whose ground-truth depth is above this count, in the unit of the ground truth."""
     below_max: Positive | None = None
-    """Only pixels whose true depth is below this count; None: all."""
+    """Only pixels whose ground-truth depth is below this count. If unset, there is no upper bound."""
     clip_before: tuple[float, float | None] | None = None
     """Bounds to which the prediction is clipped before the fit."""
     clip_after: tuple[float, float | None] | None = None
     """Bounds to which the prediction is clipped after the fit."""
     width: Annotated[int, Field(ge=14)] | None = None
-    """The truth is first resized to this width (nearest pixel, height a multiple of 14); None: not resized."""
+    """If set, the ground truth is first resized to this width (nearest neighbor, height a multiple of 14)."""
     resize: Literal["bilinear", "cubic", "antialiased"] = "bilinear"
-    """How the prediction is resized to the truth."""
+    """How the prediction is resized to the ground truth."""
     average: Literal["pixels", "frames"] = "pixels"
-    """Within a sequence: over all its pixels, or over the means of its frames."""
+    """How errors are averaged within a sequence: over all its pixels, or over the means of its frames."""
     weigh_by_pixels: bool = False
-    """True: the mean over sequences is weighted by their valid pixels."""
+    """Weight the mean over sequences by their numbers of valid pixels."""
     min_pixels: Annotated[int, Field(ge=1)] = 1
     """Frames with fewer valid pixels are left out."""
 
 
 class CameraRule(Config):
-    """How predicted camera paths are compared: by ATE and relative pose errors after a similarity, and by the AUC of pairs."""
+    """How camera trajectories are compared: by ATE and relative pose errors after Sim(3) alignment, and by the AUC of
+    pairs."""
 
     auc_deg: tuple[int, ...] = (30,)
     fold_direction: bool = True
-    """True: opposite directions of travel count as equal, as in VGGT and Pi3. False: a mirrored path scores 0."""
+    """Count opposite directions of travel as equal, as VGGT and Pi3 do. Otherwise a mirrored trajectory scores 0."""
 
 
 class MaskRule(Config):
@@ -78,7 +79,7 @@ class MaskRule(Config):
     skip_ends: bool = True
     """Leave out the first and last frame, as DAVIS-2016 does."""
     boundary: Positive = 0.008
-    """Distance up to which boundaries match, as a part of the image's diagonal."""
+    """The distance up to which boundaries match, as a fraction of the image diagonal."""
 
 
 class Protocol(Config):
@@ -88,11 +89,11 @@ class Protocol(Config):
     cameras: CameraRule | None = CameraRule()
     masks: MaskRule | None = MaskRule()
     sequences: tuple[str, ...] = ()
-    """Only these are scored, if the truth has any of them; empty: all."""
+    """Only these sequences are scored, if the ground truth has any of them. If empty, all are scored."""
     frames: Mapping[str, tuple[int, ...]] = {}
     """Indices of the frames that count, by sequence; of other sequences all frames count."""
     max_frames: Annotated[int, Field(ge=1)] | None = None
-    """Only the first frames of a sequence count."""
+    """Only this many frames at the start of a sequence count."""
 
 
 _SINTEL_14 = (
@@ -161,7 +162,7 @@ PROTOCOLS: dict[str, Protocol] = {
     ),
     "davis": Protocol(depth=None, cameras=None),
 }
-"""Depth limits are those for Sintel. Those for other data sets are in the papers, and can be set as options."""
+"""The depth ranges are those for Sintel. The papers give those for other datasets, which can be set as options."""
 
 
 class DepthScore:
@@ -193,33 +194,34 @@ class DepthScore:
             valid &= cv2.resize(known.astype(np.uint8), truth.shape[::-1], interpolation=cv2.INTER_NEAREST) > 0
         if valid.sum() < rule.min_pixels:
             return
-        ours = torch.from_numpy(_resize(predicted, truth.shape, rule.resize)[valid])
+        estimate = torch.from_numpy(_resize(predicted, truth.shape, rule.resize)[valid])
         if disparity != (rule.space == "disparity"):
-            ours = _invert(ours)
-        self._frames.append((_clip(ours, rule.clip_before), torch.from_numpy(truth[valid])))
+            estimate = _invert(estimate)
+        self._frames.append((_clip(estimate, rule.clip_before), torch.from_numpy(truth[valid])))
 
     def numbers(self) -> dict[str, float]:
-        """`metrics.depth`, the number of scored pixels, and their share of those with truth. Raises ValueError without any."""
+        """Returns `metrics.depth`, the number of scored pixels, and their fraction of those with ground truth. Raises
+        ValueError if there are none."""
         if not self._frames:
-            raise ValueError("no frame has true depth within the protocol's limits")
+            raise ValueError("no frame has ground-truth depth within the protocol's range")
         frames = [self._align(frame) for frame in self._frames] if self._rule.per_frame else self._align_together()
         if self._rule.average == "pixels":
             frames = [_concatenate(frames)]
-        errors = [metrics.depth(ours, true) for ours, true in frames]
+        errors = [metrics.depth(estimate, true) for estimate, true in frames]
         pixels = sum(len(true) for _, true in frames)
         means = {name: float(np.mean([error[name] for error in errors])) for name in errors[0]}
         return {**means, "pixels": float(pixels), "coverage": pixels / self._true_pixels}
 
     def _align_together(self) -> list[tuple[Values, Values]]:
-        ours, true = self._align(_concatenate(self._frames))
+        estimate, true = self._align(_concatenate(self._frames))
         lengths = [len(frame) for frame, _ in self._frames]
-        return list(zip(ours.split(lengths), true.split(lengths)))
+        return list(zip(estimate.split(lengths), true.split(lengths)))
 
     def _align(self, frame: tuple[Values, Values]) -> tuple[Values, Values]:
-        ours, true = (values.double() for values in frame)
+        estimate, true = (values.double() for values in frame)
         inverse = self._rule.space == "disparity"
-        scale, shift = _fit(self._rule.fit, ours, 1 / (true + 1e-8) if inverse else true)
-        moved = scale * ours + shift
+        scale, shift = _fit(self._rule.fit, estimate, 1 / (true + 1e-8) if inverse else true)
+        moved = scale * estimate + shift
         return _clip(_invert(moved.clamp(min=1e-3)) if inverse else moved, self._rule.clip_after), true
 
 
@@ -241,16 +243,16 @@ def region_and_boundary(
     return {"J": region, "F": boundary, "J&F": (region + boundary) / 2}
 
 
-def _boundary_score(predicted: Bool[np.ndarray, "H W"], truth: Bool[np.ndarray, "H W"], part: float) -> float:
-    """F of the boundaries. Pixels match if they are not further apart than `part` of the diagonal."""
-    reach = int(np.ceil(part * np.hypot(*truth.shape)))
+def _boundary_score(predicted: Bool[np.ndarray, "H W"], truth: Bool[np.ndarray, "H W"], fraction: float) -> float:
+    """The boundary F-score. Pixels match if they are at most `fraction` of the diagonal apart."""
+    reach = int(np.ceil(fraction * np.hypot(*truth.shape)))
     y, x = np.ogrid[-reach : reach + 1, -reach : reach + 1]
     disk = (x * x + y * y <= reach * reach).astype(np.uint8)
-    ours, theirs = _boundary_pixels(predicted), _boundary_pixels(truth)
-    if not ours.any() or not theirs.any():
-        return float(ours.any() == theirs.any())
-    precision = float((cv2.dilate(theirs, disk) & ours).sum() / ours.sum())
-    recall = float((cv2.dilate(ours, disk) & theirs).sum() / theirs.sum())
+    estimate, theirs = _boundary_pixels(predicted), _boundary_pixels(truth)
+    if not estimate.any() or not theirs.any():
+        return float(estimate.any() == theirs.any())
+    precision = float((cv2.dilate(theirs, disk) & estimate).sum() / estimate.sum())
+    recall = float((cv2.dilate(estimate, disk) & theirs).sum() / theirs.sum())
     return 2 * precision * recall / (precision + recall) if precision + recall else 0.0
 
 
@@ -260,44 +262,44 @@ def _boundary_pixels(mask: Bool[np.ndarray, "H W"]) -> np.ndarray:
     return ((mask ^ padded[:-1, 1:]) | (mask ^ padded[1:, :-1]) | (mask ^ padded[1:, 1:])).astype(np.uint8)
 
 
-def _fit(fit: str, ours: Values, true: Values) -> tuple[float, float]:
-    """(Scale, shift) that fit `ours` to `true`."""
+def _fit(fit: str, estimate: Values, true: Values) -> tuple[float, float]:
+    """Returns the (scale, shift) that align `estimate` with `true`."""
     if fit == "none":
         return 1.0, 0.0
     if fit == "median":
-        return float(true.median() / ours.median()), 0.0
+        return float(true.median() / estimate.median()), 0.0
     if fit == "l1_scale":
-        return align.lad_scale(ours, true), 0.0
+        return align.lad_scale(estimate, true), 0.0
     if fit == "l1":
-        return align.lad_scale_shift(ours, true)
+        return align.lad_scale_shift(estimate, true)
     if fit == "least_squares":
-        spread = ours - ours.mean()
+        spread = estimate - estimate.mean()
         scale = float((spread * true).sum() / spread.square().sum())
-        return scale, float(true.mean() - scale * ours.mean())
+        return scale, float(true.mean() - scale * estimate.mean())
     if fit == "centered_median":
-        centered, true_centered = (x.numpy() - np.median(x.numpy()) + 1e-8 for x in (ours, true))
+        centered, true_centered = (x.numpy() - np.median(x.numpy()) + 1e-8 for x in (estimate, true))
         scale = float(np.median(true_centered / centered))
-        return scale, float(np.median(true.numpy() - scale * ours.numpy()))
-    return _adam_l1(ours, true) if fit == "adam_l1" else (_reweighted_scale(ours, true), 0.0)
+        return scale, float(np.median(true.numpy() - scale * estimate.numpy()))
+    return _adam_l1(estimate, true) if fit == "adam_l1" else (_reweighted_scale(estimate, true), 0.0)
 
 
-def _reweighted_scale(ours: Values, true: Values) -> float:
-    scale = true.mean() / ours.mean()
+def _reweighted_scale(estimate: Values, true: Values) -> float:
+    scale = true.mean() / estimate.mean()
     for _ in range(10):
-        weight = 1 / ((scale * ours - true).abs() + 1e-8)
-        scale = (weight * ours * true).sum() / (weight * ours.square()).sum()
+        weight = 1 / ((scale * estimate - true).abs() + 1e-8)
+        scale = (weight * estimate * true).sum() / (weight * estimate.square()).sum()
     return max(float(scale), 1e-3)
 
 
-def _adam_l1(ours: Values, true: Values) -> tuple[float, float]:
+def _adam_l1(estimate: Values, true: Values) -> tuple[float, float]:
     """1,000 steps of 1e-4 from (ratio of medians, 0) in float32. Ends early when the error changes by less than 1e-6."""
-    ours, true = ours.float(), true.float()
-    fit = torch.tensor([float(true.median() / ours.median()), 0.0])
+    estimate, true = estimate.float(), true.float()
+    fit = torch.tensor([float(true.median() / estimate.median()), 0.0])
     optimizer, before = torch.optim.Adam([fit], lr=1e-4), None
     for _ in range(1000):
-        residual = fit[0] * ours + fit[1] - true
+        residual = fit[0] * estimate + fit[1] - true
         sign = residual.sign()
-        fit.grad = torch.stack(((sign * ours).sum(), sign.sum()))
+        fit.grad = torch.stack(((sign * estimate).sum(), sign.sum()))
         optimizer.step()
         error = float(residual.abs().sum())
         if before is not None and abs(before - error) < 1e-6:
@@ -307,14 +309,14 @@ def _adam_l1(ours: Values, true: Values) -> tuple[float, float]:
 
 
 def _resize(
-    values: Float32[np.ndarray, "h w"], shape: tuple[int, ...], way: Literal["bilinear", "cubic", "antialiased"]
+    values: Float32[np.ndarray, "h w"], shape: tuple[int, ...], method: Literal["bilinear", "cubic", "antialiased"]
 ) -> Float32[np.ndarray, "H W"]:
     if values.shape == shape:
         return values
-    if way == "antialiased":
+    if method == "antialiased":
         tensor = torch.from_numpy(np.ascontiguousarray(values))[None, None]
         return F.interpolate(tensor, shape, mode="bilinear", align_corners=False, antialias=True)[0, 0].numpy()
-    return cv2.resize(values, shape[::-1], interpolation=cv2.INTER_CUBIC if way == "cubic" else cv2.INTER_LINEAR)
+    return cv2.resize(values, shape[::-1], interpolation=cv2.INTER_CUBIC if method == "cubic" else cv2.INTER_LINEAR)
 
 
 def _invert(values: Values) -> Values:
@@ -327,5 +329,5 @@ def _clip(values: Values, bounds: tuple[float, float | None] | None) -> Values:
 
 
 def _concatenate(frames: list[tuple[Values, Values]]) -> tuple[Values, Values]:
-    ours, true = zip(*frames)
-    return torch.cat(ours), torch.cat(true)
+    estimate, true = zip(*frames)
+    return torch.cat(estimate), torch.cat(true)

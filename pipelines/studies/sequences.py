@@ -1,4 +1,4 @@
-"""Labels of whole videos at their own size, from an annotated run, a data set, truth files, or a folder that others published.
+"""Labels of whole videos at their own size, from an annotated run, a dataset, .npz files, or a folder that others published.
 
 Such a folder has one folder per video, with any of these: depth as `*.npy`, `*.npz` or `*.exr`, or in `depth/` also as 16-bit
 `*.png`; one trajectory of TUM, KITTI or COLMAP as `*.txt`; `masks/*.png` (or MonST3R's `dynamic_mask_*.png`). Files are sorted
@@ -23,9 +23,9 @@ from shared import files, shards
 from shared.clip import AnnotatedClip
 
 Depth = tuple[Float32[np.ndarray, "H W"], Bool[np.ndarray, "H W"] | None]
-"""Depth, and where it is valid; None: wherever it is above 0."""
+"""Depth and its validity mask. Without a mask, depth is valid wherever it is above 0."""
 _TRAJECTORY = r"(?i)(truth|traj|pose|images).*\.txt$"
-"""Preferred among the texts of a folder: data sets also list pictures and measurements in texts."""
+"""Preferred names of trajectory files, because datasets also list images and measurements in text files."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -38,7 +38,7 @@ class Labels:
     world_from_cam: Float64[np.ndarray, "T 4 4"] | None = None
     mask: Callable[[int], Bool[np.ndarray, "H W"]] | None = None
     clip: AnnotatedClip | None = None
-    """Set for labels of an annotated run. Its frames are cut and resized, and the truth has to follow them."""
+    """Set for the labels of an annotated run. Its frames are cut and resized, and the ground truth has to match them."""
 
     def select(self, frames: Int64[np.ndarray, " N"]) -> "Labels":
         """The labels of these frames only, by position."""
@@ -52,7 +52,7 @@ class Labels:
 
 
 def find_videos(uri: str, values_per_unit: float) -> dict[str, Callable[[], Labels]]:
-    """For each video of a place a function that reads its labels, by name. Raises ValueError if there is none.
+    """Map the name of each video at `uri` to a function that reads its labels. Raises ValueError if there is none.
 
     `values_per_unit` is the scale of depth in 16-bit PNG files.
     """
@@ -60,7 +60,7 @@ def find_videos(uri: str, values_per_unit: float) -> dict[str, Callable[[], Labe
     if named := sources.parse_dataset(uri):
         dataset = datasets.DATASETS[named[0]]
         if not isinstance(dataset, Dataset):
-            raise ValueError(f"{uri}: {named[0]} has no true labels")
+            raise ValueError(f"{uri}: {named[0]} has no ground truth")
         videos = {
             truth.stem(scene): partial(_from_scene, dataset, scene) for scene in datasets.scenes(dataset, named[1])
         }
@@ -76,7 +76,7 @@ def find_videos(uri: str, values_per_unit: float) -> dict[str, Callable[[], Labe
 
 
 def is_run_or_truth_files(uri: str) -> bool:
-    """Whether a place is an annotated run, or holds truth files (see `pipelines.studies.truth`)."""
+    """Whether `uri` is an annotated run, or holds ground-truth files (see `pipelines.studies.truth`)."""
     if sources.parse_dataset(uri) is not None:
         return False
     names = reading.folder(uri) if files.is_folder(uri) else [uri]

@@ -16,7 +16,7 @@ def read(uri: str) -> Float64[np.ndarray, "T 4 4"]:
     """world_from_cam of every frame.
 
     TUM has lines of time, position and quaternion with the real part last; KITTI has the first three rows of world_from_cam;
-    COLMAP's `images.txt` has cam_from_world, and is sorted by the names of the pictures. Raises ValueError for other lines.
+    COLMAP's `images.txt` has cam_from_world, and is sorted by the image names. Raises ValueError for other lines.
     """
     images = [match for line in tables.lines(uri) if (match := _COLMAP_IMAGE.match(line))]
     if images:

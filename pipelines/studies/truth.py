@@ -1,8 +1,8 @@
-"""True labels of clips, from shards of a data set or from truth files, cut and resized like the clip that is compared with them.
+"""Ground truth from a dataset's shards or from .npz files, cut and resized like the clip that is compared with it.
 
-A truth file is an `.npz` named as its video. Its arrays: `shape` (T, H, W), `depth_delta` (u16, see `_depth`), `valid`, `dynamic`
-and `visible` as packed bits, `world_from_cam` (T, 4, 4), `intrinsics` (fx, fy, cx, cy), and for the pairs that start at `frames`:
-`flow_forward`, `scene_flow`.
+A ground-truth file is an `.npz` named like its video. Its arrays: `shape` (T, H, W), `depth_delta` (u16, see `_depth`),
+`valid`, `dynamic` and `visible` as packed bits, `world_from_cam` (T, 4, 4), `intrinsics` (fx, fy, cx, cy), and for the
+pairs that start at `frames`: `flow_forward`, `scene_flow`.
 """
 
 import io
@@ -24,7 +24,7 @@ from shared.clip import AnnotatedClip
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Truth:
-    """True labels of some frames of a source. Flow and scene flow lead from the first to the second frame of each pair."""
+    """Ground truth for some frames of a source. Flow and scene flow lead from the first to the second frame of each pair."""
 
     name: str
     """The source's file name without folder and suffix."""
@@ -44,7 +44,7 @@ class Truth:
         return bool(np.isin(clip.frames, self.frames).all())
 
     def for_clip(self, clip: AnnotatedClip) -> "Truth":
-        """The truth of the clip's frames at the clip's size, in the world of the clip's first camera."""
+        """The ground truth of the clip's frames at the clip's size, in the frame of the clip's first camera."""
         return self._select_pairs(clip)._select_frames(clip)._resize(*clip.shape[1:])
 
     def _select_pairs(self, clip: AnnotatedClip) -> "Truth":
@@ -88,17 +88,17 @@ class Truth:
 
 
 class TruthSet:
-    """All truth of a run or of a folder of truth files, by the name of its source. One clip at a time is in memory."""
+    """All ground truth of a run or of a folder of .npz files, by the name of its source. One clip at a time is in memory."""
 
     def __init__(self, uri: str) -> None:
         self._uri = uri
         self._entries: dict[str, list[Any]] = {}
-        """Uris of truth files, or rows of an index."""
+        """URIs of ground-truth files, or rows of an index."""
         for entry in list(files.list_files(uri, (".npz",))) or list(self._rows()):
             name = stem(entry if isinstance(entry, str) else entry["source"])
             self._entries.setdefault(name, []).append(entry)
         if not self._entries:
-            raise ValueError(f"{uri}: holds no truth, expected annotated shards or .npz truth files")
+            raise ValueError(f"{uri}: holds no ground truth, expected annotated shards or .npz files")
 
     def __len__(self) -> int:
         return sum(map(len, self._entries.values()))
@@ -131,7 +131,7 @@ def stem(uri: str) -> str:
 
 
 def from_clip(clip: AnnotatedClip) -> Truth:
-    """The labels of a clip, taken as true."""
+    """Use the labels of a clip as ground truth."""
     depth, cameras, motion = clip.depth, clip.cameras, clip.motion
     return Truth(
         name=stem(clip.source),
@@ -149,15 +149,15 @@ def from_clip(clip: AnnotatedClip) -> Truth:
 
 
 def from_npz(path: str | Path) -> Truth:
-    """Read a truth file. Raises ValueError that names the array that is missing or has the wrong shape."""
+    """Read a ground-truth file. Raises a ValueError that names the array that is missing or has the wrong shape."""
     data = files.read_bytes(str(path))
     try:
         with zipfile.ZipFile(io.BytesIO(data)), np.load(io.BytesIO(data), allow_pickle=False) as arrays:
             return _truth(stem(str(path)), {name: arrays[name] for name in arrays.files})
     except KeyError as missing:
-        raise ValueError(f"{path}: holds no array {missing}, expected a truth file") from None
+        raise ValueError(f"{path}: holds no array {missing}, expected a ground-truth file") from None
     except (ValueError, zipfile.BadZipFile, zlib.error) as error:
-        raise ValueError(f"{path}: not a truth file: {error}") from None
+        raise ValueError(f"{path}: not a ground-truth file: {error}") from None
 
 
 def _truth(name: str, arrays: dict[str, np.ndarray]) -> Truth:
@@ -181,7 +181,7 @@ def _truth(name: str, arrays: dict[str, np.ndarray]) -> Truth:
 
 
 def _check_shapes(arrays: dict[str, np.ndarray], shape: tuple[int, ...], pairs: int) -> None:
-    """Missing bits would otherwise be read as zeros."""
+    """Check the shapes of all arrays, because missing bits would otherwise be read as zeros."""
     if len(shape) != 3:
         raise ValueError(f"shape is {shape}, expected frames, height and width")
     frames, *size = shape

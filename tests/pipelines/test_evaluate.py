@@ -1,4 +1,4 @@
-"""Labels against truth: nothing is wrong with the truth itself, and each planted error shows in its number."""
+"""Labels against ground truth: the ground truth itself has no error, and each planted error shows in its metric."""
 
 import json
 from dataclasses import replace
@@ -22,7 +22,7 @@ def write(folder: Path, *clips: AnnotatedClip) -> str:
 
 
 def npz(folder: Path, clip: AnnotatedClip) -> Path:
-    """The clip's truth in the layout of truth files; 1.5e-4 in log depth is their step."""
+    """The clip's labels in the layout of ground-truth files, whose step is 1.5e-4 in log depth."""
     shape = clip.shape
     q = np.round((np.log(clip.depth.z.astype(np.float64)) + 3) / 1.5e-4).astype(np.int64)
     delta = np.diff(q, axis=-1, prepend=0).astype(np.uint16)
@@ -49,7 +49,7 @@ def numbers(clip: AnnotatedClip, true: AnnotatedClip) -> dict[str, float]:
     return evaluate.evaluate_clip(clip, truth.from_clip(true))
 
 
-def test_the_truth_has_no_error(tmp_path: Path) -> None:
+def test_the_ground_truth_has_no_error(tmp_path: Path) -> None:
     clips = [scene.tiny("orbit"), scene.tiny("many_moving")]
     table, found = evaluate.evaluate_labels(write(tmp_path / "a", *clips), write(tmp_path / "b", *clips))
     total = found["total"]
@@ -103,7 +103,7 @@ def test_coverage_counts_what_is_valid() -> None:
     assert found["depth.coverage"] == pytest.approx(0.75)
 
 
-def test_truth_files_are_matched_by_name_and_frames(tmp_path: Path) -> None:
+def test_ground_truth_files_are_matched_by_name_and_frames(tmp_path: Path) -> None:
     whole, other = scene.tiny("orbit", frames=17), scene.tiny("dolly", frames=9)
     folder = tmp_path / "truth"
     folder.mkdir()
@@ -139,7 +139,7 @@ def test_truth_files_are_matched_by_name_and_frames(tmp_path: Path) -> None:
 
 
 def test_one_agreeing_name_is_enough_for_names_to_decide(tmp_path: Path) -> None:
-    """The first clip has no truth: it must not be held against the second one's."""
+    """The first clip has no ground truth, and must not be compared with that of the second."""
     first, second = scene.tiny("dolly"), scene.tiny("orbit")
     folder = tmp_path / "truth"
     folder.mkdir()
@@ -156,12 +156,12 @@ def test_foreign_names_are_taken_in_order_only_if_there_are_as_many(tmp_path: Pa
     table, found = evaluate.evaluate_labels(run, write(tmp_path / "true", *clips))
     assert found["total"]["depth.median.abs_rel"] < 1e-6
     assert found["matched_by"] == "order"
-    assert table.endswith("no file name agrees: taken in order")
+    assert table.endswith("no file names match, so clips were compared in order")
     with pytest.raises(ValueError, match="none of 2 clips has its source"):
         evaluate.evaluate_labels(run, write(tmp_path / "one", clips[0]))
 
 
-def test_a_resized_prediction_meets_resized_truth() -> None:
+def test_a_resized_prediction_meets_resized_ground_truth() -> None:
     """A camera of 1.5 times the resolution, cropped to 64 columns: the same world, seen by a finer grid."""
     small = scene.clip("orbit", frames=5, height=48, width=64, focal=60.0)
     large = scene.clip("orbit", frames=5, height=72, width=96, focal=90.0)
@@ -195,7 +195,7 @@ def test_a_still_camera_is_flagged(tmp_path: Path) -> None:
 def test_nothing_to_compare_is_refused(tmp_path: Path) -> None:
     run = write(tmp_path / "a", scene.tiny("orbit"))
     (tmp_path / "empty").mkdir()
-    with pytest.raises(ValueError, match="holds no truth"):
+    with pytest.raises(ValueError, match="holds no ground truth"):
         evaluate.evaluate_labels(run, str(tmp_path / "empty"))
     with pytest.raises(ValueError, match="none of 1 clips"):
         evaluate.evaluate_labels(run, write(tmp_path / "b", scene.tiny("dolly", frames=5)))
@@ -205,21 +205,21 @@ def test_nothing_to_compare_is_refused(tmp_path: Path) -> None:
         evaluate.evaluate_labels(run, str(tmp_path / "bad"))
 
 
-def test_a_truth_file_whose_arrays_disagree_is_refused(tmp_path: Path) -> None:
+def test_a_ground_truth_file_whose_arrays_disagree_is_refused(tmp_path: Path) -> None:
     """Bits that are missing would be taken for zeros, and the figures would be wrong without a word."""
     path = npz(tmp_path, scene.tiny("orbit"))
     whole = dict(np.load(path))
     for name in ("valid", "dynamic", "visible", "world_from_cam", "intrinsics", "scene_flow"):
         np.savez(path, **{**whole, name: whole[name][:1]})
-        with pytest.raises(ValueError, match=rf"orbit-0.npz: not a truth file: {name} has the shape"):
+        with pytest.raises(ValueError, match=rf"orbit-0.npz: not a ground-truth file: {name} has the shape"):
             truth.from_npz(path)
     for data in (path.read_bytes()[:2000], b"text"):
         path.write_bytes(data)
-        with pytest.raises(ValueError, match="not a truth file: File is not a zip file"):
+        with pytest.raises(ValueError, match="not a ground-truth file: File is not a zip file"):
             truth.from_npz(path)
 
 
-def test_a_truth_file_agrees_with_itself(tmp_path: Path) -> None:
+def test_a_ground_truth_file_agrees_with_itself(tmp_path: Path) -> None:
     """Its depth and cameras, as we read them, give its own flow on static pixels."""
     found = truth.from_npz(npz(tmp_path, scene.tiny("orbit")))
     fx, fy, cx, cy = found.intrinsics[0]
