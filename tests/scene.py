@@ -1,7 +1,7 @@
-"""Closed-form rooms for tests, with walls and boxes of fine texture; rays and exact truth are those of `annotate.datasets.raycast`.
+"""Closed-form rooms for tests, with walls and boxes of fine texture; rays and ground truth come from `annotate.datasets.raycast`.
 
 clip = scene.clip("orbit")                      # 49 frames, 240 x 320, f = 300 px
-clip = scene.tiny()                             # 9 frames, 48 x 64: for tests that only need something true
+clip = scene.tiny()                             # 9 frames, 48 x 64: for tests that only need consistent labels
 seen = scene.visible("orbit")                   # does the forward flow's target show the same surface?
 """
 
@@ -18,13 +18,13 @@ KINDS = (
     "lateral",  # sideways
     "orbit",  # around the middle of the room
     "dolly",  # forward
-    "follow",  # sideways, and the mover keeps pace: it hardly moves in the image
-    "handheld",  # a walk by hand: six wobbling degrees of freedom
+    "follow",  # sideways, with the object moving along: it hardly moves in the image
+    "handheld",  # a handheld walk that shakes in all six degrees of freedom
     "low_texture",  # lateral, with walls of 4 grey levels' contrast
     "planar",  # lateral in front of one slanted wall
     "pure_rotation",  # pan and tilt about the camera's center
     "static",  # camera still
-    "many_moving",  # lateral, with about 47 % of the pixels on movers
+    "many_moving",  # lateral, with about 47 % of the pixels on dynamic objects
 )
 SUPERSAMPLING = 2
 TEXTURE_M = 12.0
@@ -47,7 +47,8 @@ def tiny(kind: str = "lateral", *, frames: int = 9, seed: int = 0) -> AnnotatedC
 def clip(
     kind: str, *, frames: int = 49, height: int = 240, width: int = 320, focal: float = 300.0, seed: int = 0
 ) -> AnnotatedClip:
-    """Rendered frames with every slot filled by exact, metric truth. Cached: leave its arrays as they are."""
+    """Returns rendered frames with exact metric ground truth for every label. The result is cached: do not modify its
+    arrays."""
     world = build(kind, frames=frames, height=height, width=width, focal=focal, seed=seed)
     return annotated(
         world,
@@ -96,7 +97,7 @@ def build(kind: str, *, frames: int, height: int, width: int, focal: float, seed
     return Textured(
         low=low,
         high=high,
-        bodies=(*furniture, *_movers(kind, i, stage_from_cam, rng)),
+        bodies=(*furniture, *_dynamic_objects(kind, i, stage_from_cam, rng)),
         stage_from_cam=stage_from_cam,
         intrinsics=(focal, focal, width / 2, height / 2),
         contrast=4.0 if kind == "low_texture" else 34.0,
@@ -106,17 +107,17 @@ def build(kind: str, *, frames: int, height: int, width: int, focal: float, seed
 
 def _camera(kind: str, i: np.ndarray, rng: np.random.Generator) -> np.ndarray:
     """stage_from_cam of every frame; `i` counts frames from the middle one."""
-    zero, pace = np.zeros_like(i), rng.uniform(0.9, 1.1)
+    zero, speed = np.zeros_like(i), rng.uniform(0.9, 1.1)
     if kind in ("static", "pure_rotation"):
-        turning = kind == "pure_rotation"
-        yaw, pitch = 0.3 * pace * i, 2.0 * np.sin(i / 12)
-        return poses(zero, zero, zero, yaw_deg=yaw * turning, pitch_deg=pitch * turning)
-    # without turning, no focal length can be told from another; the first camera looks along the stage's axes
+        rotates = kind == "pure_rotation"
+        yaw, pitch = 0.3 * speed * i, 2.0 * np.sin(i / 12)
+        return poses(zero, zero, zero, yaw_deg=yaw * rotates, pitch_deg=pitch * rotates)
+    # Without rotation the focal length is unobservable. The first camera looks along the stage's axes.
     yaw, pitch = 2.5 * (np.sin(i / 9) - np.sin(i[0] / 9)), 1.2 * (np.sin(i / 13) - np.sin(i[0] / 13))
     if kind == "dolly":
-        return poses(zero, zero, 0.03 * pace * i, yaw_deg=yaw, pitch_deg=pitch)
+        return poses(zero, zero, 0.03 * speed * i, yaw_deg=yaw, pitch_deg=pitch)
     if kind == "orbit":
-        angle = np.radians(0.6 * pace * i)
+        angle = np.radians(0.6 * speed * i)
         x, z = -4.0 * np.sin(angle), 4.0 - 4.0 * np.cos(angle)
         return poses(x, 0.1 * np.sin(i / 15), z, yaw_deg=np.degrees(angle))
     if kind == "handheld":
@@ -124,7 +125,7 @@ def _camera(kind: str, i: np.ndarray, rng: np.random.Generator) -> np.ndarray:
         x, y, z = 0.18 * wobble[0] + 0.008 * i, 0.12 * wobble[1], 0.18 * wobble[2] + 0.006 * i
         return poses(x, y, z, yaw_deg=3 * wobble[3], pitch_deg=2 * wobble[4], roll_deg=1.5 * wobble[5])
     slant = 18.0 if kind == "planar" else 0.0
-    return poses(0.03 * pace * i, zero, zero, yaw_deg=yaw + slant, pitch_deg=pitch)
+    return poses(0.03 * speed * i, zero, zero, yaw_deg=yaw + slant, pitch_deg=pitch)
 
 
 def _wobble(i: np.ndarray, rng: np.random.Generator) -> np.ndarray:
@@ -134,19 +135,21 @@ def _wobble(i: np.ndarray, rng: np.random.Generator) -> np.ndarray:
 
 
 def _furniture(frames: int, rng: np.random.Generator) -> tuple[Body, ...]:
-    """Three still boxes, so that depth has steps."""
-    places = ((-2.3, 0.9, 5.2), (2.2, 0.6, 6.0), (0.6, -1.4, 6.6))
+    """Three static boxes, so that depth has discontinuities."""
+    positions = ((-2.3, 0.9, 5.2), (2.2, 0.6, 6.0), (0.6, -1.4, 6.6))
     halves = ((0.6, 0.7, 0.5), (0.7, 1.0, 0.5), (0.9, 0.5, 0.4))
     boxes = []
-    for place, half in zip(places, halves):
-        x, y, z = np.array(place) + rng.uniform(-0.15, 0.15, 3)
+    for position, half in zip(positions, halves):
+        x, y, z = np.array(position) + rng.uniform(-0.15, 0.15, 3)
         pose = poses(*(np.full(frames, c) for c in (x, y, z)), yaw_deg=np.full(frames, rng.uniform(-40, 40)))
         boxes.append(Body(half_m=np.array(half), stage_from_body=pose, instance=0))
     return tuple(boxes)
 
 
-def _movers(kind: str, i: np.ndarray, stage_from_cam: np.ndarray, rng: np.random.Generator) -> tuple[Body, ...]:
-    """One box that sways and turns; one that keeps pace with the camera; or four large ones."""
+def _dynamic_objects(
+    kind: str, i: np.ndarray, stage_from_cam: np.ndarray, rng: np.random.Generator
+) -> tuple[Body, ...]:
+    """One box that sways and rotates; one that moves with the camera; or four large ones."""
     half, phase = np.array([0.5, 0.5, 0.5]), rng.uniform(-0.4, 0.4)
     if kind == "follow":
         start = np.array([0.25, 0.15, 3.2])
@@ -154,23 +157,27 @@ def _movers(kind: str, i: np.ndarray, stage_from_cam: np.ndarray, rng: np.random
         pose = poses(x, y, z, yaw_deg=np.full_like(i, 25.0), pitch_deg=np.full_like(i, 15.0))
         return (Body(half_m=half, stage_from_body=pose, instance=1),)
     if kind == "many_moving":
-        places = ((-1.25, -0.1, 3.4), (0.1, 0.45, 2.9), (1.3, -0.2, 3.5), (0.0, -0.95, 3.9))
-        return tuple(_swaying(half * 1.03, place, i, k, rng.uniform(0, 2 * np.pi)) for k, place in enumerate(places, 1))
-    place = (0.9, 0.1, 3.3) if kind == "planar" else (-0.2, 0.1, 3.3)
-    return (_swaying(half, place, i, 1, phase),)
+        positions = ((-1.25, -0.1, 3.4), (0.1, 0.45, 2.9), (1.3, -0.2, 3.5), (0.0, -0.95, 3.9))
+        return tuple(
+            _swaying(half * 1.03, position, i, k, rng.uniform(0, 2 * np.pi)) for k, position in enumerate(positions, 1)
+        )
+    position = (0.9, 0.1, 3.3) if kind == "planar" else (-0.2, 0.1, 3.3)
+    return (_swaying(half, position, i, 1, phase),)
 
 
-def _swaying(half: np.ndarray, place: tuple[float, float, float], i: np.ndarray, instance: int, phase: float) -> Body:
+def _swaying(
+    half: np.ndarray, position: tuple[float, float, float], i: np.ndarray, instance: int, phase: float
+) -> Body:
     angle, sign = 2 * np.pi * i / 64 + phase, 1 - 2 * (instance % 2)
-    x = place[0] + 0.55 * sign * np.sin(angle)
-    y = place[1] + 0.15 * np.sin(1.7 * angle)
-    z = place[2] + 0.25 * np.cos(angle)
+    x = position[0] + 0.55 * sign * np.sin(angle)
+    y = position[1] + 0.15 * np.sin(1.7 * angle)
+    z = position[2] + 0.25 * np.cos(angle)
     pose = poses(x, y, z, yaw_deg=30 + 1.2 * sign * i, pitch_deg=20 + 0.5 * i)
     return Body(half_m=half, stage_from_body=pose, instance=instance)
 
 
 def render(world: Textured, height: int, width: int) -> np.ndarray:
-    """T H W 3: the mean of `SUPERSAMPLING`² rays a pixel."""
+    """T H W 3: the mean of `SUPERSAMPLING`² rays per pixel."""
     texel_m, atlas = _textures(world, world.intrinsics[0])
     size = atlas.shape[1] - 1
     uv = centers(height, width, SUPERSAMPLING).astype(np.float32)
@@ -189,7 +196,8 @@ def render(world: Textured, height: int, width: int) -> np.ndarray:
 
 
 def _textures(world: Textured, focal: float) -> tuple[float, np.ndarray]:
-    """(Meters a texel, one periodic texture a body, stacked): noise without wavelengths below 2.5 pixels at 6 m."""
+    """Returns meters per texel, and one periodic texture per body, stacked: noise without wavelengths below 2.5 pixels at 6
+    m."""
     texel_m = 2.5 * 6.0 / focal / 4
     size = 2 ** max(5, round(np.log2(TEXTURE_M / texel_m)))
     rng = np.random.default_rng([world.seed, 77])

@@ -26,7 +26,7 @@ def write(root: Path, scene: str = "20221011_1_250_batch01hand", name: str = "se
 
 
 def write2(root: Path, scene: str = "20240416_1_250_room", name: str = "seq_000000", *, sharp: bool = True) -> Path:
-    """One sequence of BEDLAM2; the camera table of the blurred rendering is another one's."""
+    """One sequence of BEDLAM2. The camera table of the blurred rendering belongs to another scene, so using it fails."""
     true = drawing.true()
     folder = root / scene
     for t in range(len(true.z)):
@@ -62,9 +62,9 @@ def table(true: drawing.Truth) -> str:
     sensor_height = focal / true.k[1, 1] * drawing.HEIGHT
     hfov = np.degrees(2 * np.arctan(sensor_width / 2 / focal))
     for t, pose in enumerate(true.world_from_cam):
-        right, down, forward, place = (np.array([v[2], v[0], -v[1]]) for v in pose[:3].T)
+        right, down, forward, position = (np.array([v[2], v[0], -v[1]]) for v in pose[:3].T)
         yaw, pitch = np.arctan2(forward[1], forward[0]), np.arcsin(forward[2])
         roll = np.arctan2(-right[2], -down[2])
-        numbers = (*(100 * place), *np.degrees([yaw, pitch, roll]), focal, sensor_width, sensor_height, hfov)
+        numbers = (*(100 * position), *np.degrees([yaw, pitch, roll]), focal, sensor_width, sensor_height, hfov)
         rows.append(f"seq_{t:04d}," + ",".join(f"{number:.12g}" for number in numbers))
     return "\n".join(rows) + "\n"

@@ -1,7 +1,7 @@
-"""One exact scene for every miniature, and the files that miniatures are made of.
+"""One exact scene for all miniature datasets, and writers for their file formats.
 
-What is written here follows the documentation of the formats, not what the importers expect. The scene's cameras stand anywhere in
-the world, not at its origin, so that an importer has to bring them home.
+The writers follow the documentation of the formats, not what the importers expect. The scene's cameras do not start at the
+origin, so that an importer has to normalize them.
 """
 
 import gzip
@@ -22,7 +22,7 @@ BODIES = {"lateral": 1, "many_moving": 4}
 
 @dataclass(frozen=True, kw_only=True)
 class Truth:
-    """The scene's truth in a world of its own."""
+    """The scene's ground truth in an arbitrary world frame."""
 
     clip: AnnotatedClip
     world_from_cam: np.ndarray
@@ -73,7 +73,7 @@ def true(
     width: int = WIDTH,
     focal: float | None = None,
 ) -> Truth:
-    """The scene, seen from cameras that start turned and away from the origin."""
+    """The scene, seen from cameras that start rotated and away from the origin."""
     size = {"frames": frames, "height": height, "width": width, "focal": focal or FOCAL * width / WIDTH, "seed": seed}
     clip = scene.clip(kind, **size)
     start = np.eye(4)
@@ -91,7 +91,7 @@ def true(
 
 
 def image(path: Path, pixels: np.ndarray) -> None:
-    """A picture in the order of its file: RGB, or one channel; .jpg or .png, 8 or 16 bits."""
+    """Writes an RGB or single-channel image as .jpg or .png, with 8 or 16 bits."""
     path.parent.mkdir(parents=True, exist_ok=True)
     if pixels.ndim == 3:
         pixels = pixels[..., [2, 1, 0, *range(3, pixels.shape[2])]]
@@ -134,10 +134,10 @@ def quaternion_wxyz(rotation: np.ndarray) -> np.ndarray:
 
 
 def tracks(true: Truth, every: int = 3) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """(T N 3 in the scene's world, T N visible, N instance): pixels of the first frame, followed by the truth of every step.
+    """Tracks pixels of the first frame. Returns points (T N 3, in the scene's world), visibility (T N) and instance IDs
+    (N).
 
-    A track rides on its surface, so its position after each step is that of the first frame plus the displacement of its body;
-    it is visible where the picture shows the same depth.
+    A track moves with its body, and is visible where the frame shows the same depth.
     """
     frames = len(true.z)
     rows, columns = (grid.ravel() for grid in np.mgrid[1:HEIGHT:every, 1:WIDTH:every])
@@ -151,16 +151,16 @@ def tracks(true: Truth, every: int = 3) -> tuple[np.ndarray, np.ndarray, np.ndar
 
 
 def _moved(true: Truth, p_world: np.ndarray, instance: np.ndarray, t: int) -> np.ndarray:
-    """By the rigid motion of each body between t and t + 1, found from its pixels' true scene flow."""
+    """Moves points by the rigid motion of each body from t to t + 1, which is fitted to its ground-truth scene flow."""
     moved = p_world.copy()
     for number in np.unique(instance[instance > 0]):
         where = true.instances[t] == number
         a = true.p_world[t][where]
         b = a + true.scene_flow[t][where]
         u, _, vt = np.linalg.svd((a - a.mean(0)).T @ (b - b.mean(0)))
-        turn = vt.T @ np.diag([1, 1, np.sign(np.linalg.det(vt.T @ u.T))]) @ u.T
+        rotation = vt.T @ np.diag([1, 1, np.sign(np.linalg.det(vt.T @ u.T))]) @ u.T
         mine = instance == number
-        moved[mine] = (p_world[mine] - a.mean(0)) @ turn.T + b.mean(0)
+        moved[mine] = (p_world[mine] - a.mean(0)) @ rotation.T + b.mean(0)
     return moved
 
 

@@ -73,14 +73,14 @@ KINDS = (
 
 
 def _ids(true: drawing.Truth, t: int) -> np.ndarray:
-    """Furniture has a number too: 9 for the left third of the room. It is not in the mask."""
+    """Furniture has an instance ID too: 9, for the left third of the room. It is not in the mask."""
     ids = true.instances[t].astype(np.uint8)
     ids[:, : drawing.WIDTH // 3][ids[:, : drawing.WIDTH // 3] == 0] = 9
     return ids
 
 
 def viewpoint(true: drawing.Truth, t: int, format_: str) -> dict[str, Any]:
-    """PyTorch3D: p_cam = p_world R + T, x to the left and y up; focal and center in halves of the picture."""
+    """PyTorch3D: p_cam = p_world R + T, x to the left and y up; focal and center in half image sizes."""
     flip = np.diag([-1.0, -1.0, 1.0])
     cam = flip @ true.cam_from_world[t, :3]
     half = np.array([drawing.WIDTH, drawing.HEIGHT]) / 2

@@ -1,4 +1,4 @@
-"""Six smaller data sets as their documentation says they are laid out."""
+"""Six smaller datasets as their documentation says they are laid out."""
 
 import struct
 from pathlib import Path
@@ -68,7 +68,7 @@ def _in_camera(true: drawing.Truth, t: int) -> np.ndarray:
 
 
 def spring(root: Path) -> drawing.Truth:
-    """Numbers from 1; maps of twice the size, in pixels of the pictures."""
+    """Frames count from 1. Maps have twice the resolution, and values in image pixels."""
     true = drawing.true()
     folder, focal = root / "train/0001", true.k[0, 0]
     for t in range(len(true.z)):
@@ -126,7 +126,7 @@ def _bytes(path: Path, data: bytes) -> None:
 
 
 def still(height: int = drawing.HEIGHT, width: int = drawing.WIDTH) -> drawing.Truth:
-    """TartanAir's 90 degrees, moved through a room without its mover's motion."""
+    """A forward move through the room with TartanAir's field of view of 90 degrees."""
     return drawing.true("dolly", height=height, width=width, focal=width / 2)
 
 
@@ -141,7 +141,7 @@ def _ned(true: drawing.Truth) -> str:
 
 
 def tartanair(root: Path, env: str = "office") -> drawing.Truth:
-    """The moving box is masked, as what is dynamic."""
+    """The moving box is masked as dynamic."""
     true = still()
     folder = root / env / "Easy/P001"
     for t in range(len(true.z)):
@@ -188,7 +188,7 @@ def _npy(path: Path, values: np.ndarray) -> None:
 
 
 def kubric(root: Path, *, depth: str = "png", swapped: bool = True, rays: bool = True) -> drawing.Truth:
-    """`depth`: 16 bits with a range, or floats; `swapped` and `rays` are how it is: (rows, columns), and lengths of rays."""
+    """`depth`: 16 bits with a range, or floats; The real format has `swapped` flow (rows, columns) and `rays` (lengths)."""
     true = drawing.true("many_moving")
     folder = root / "movi_a/0"
     slant = np.linalg.norm(true.rays(), axis=-1) if rays else 1.0
@@ -234,7 +234,7 @@ def _poses(poses: np.ndarray) -> dict[str, Any]:
 
 
 def _body(true: drawing.Truth, number: int) -> np.ndarray:
-    """world_from_body of one mover: its steps are those that its true scene flow shows."""
+    """Returns world_from_body of one dynamic object, fitted to its ground-truth scene flow."""
     poses = [np.eye(4)]
     for t in range(len(true.z) - 1):
         where = true.instances[t] == number
@@ -249,13 +249,13 @@ def _body(true: drawing.Truth, number: int) -> np.ndarray:
 
 
 def realestate10k(root: Path, *, frames: bool = True) -> drawing.Truth:
-    """Text with K in shares, and the frames that people fetched themselves."""
+    """Writes the text file, with intrinsics as fractions of the image size, and the frames that users extract themselves."""
     true = drawing.true("dolly")
-    share = (true.k[0, 0] / drawing.WIDTH, true.k[1, 1] / drawing.HEIGHT, 0.5, 0.5)
+    fractions = (true.k[0, 0] / drawing.WIDTH, true.k[1, 1] / drawing.HEIGHT, 0.5, 0.5)
     lines = ["https://www.youtube.com/watch?v=x"]
     for t, pose in enumerate(true.cam_from_world):
         time = 5_000_000 + round(t * 1e6 / 30)
-        lines.append(f"{time} " + " ".join(f"{n:.12g}" for n in (*share, 0, 0, *pose[:3].ravel())))
+        lines.append(f"{time} " + " ".join(f"{n:.12g}" for n in (*fractions, 0, 0, *pose[:3].ravel())))
         if frames:
             drawing.image(root / f"train/00a1/{time}.png", true.clip.rgb[t])
     drawing.text(root / "train/00a1.txt", "\n".join(lines) + "\n")

@@ -1,4 +1,4 @@
-"""What tests of importers share: a scene cut and loaded as a worker would, and its distance from the truth."""
+"""Helpers for importer tests: load a scene as a worker would, and measure its distance from the ground truth."""
 
 from pathlib import Path
 
@@ -44,14 +44,14 @@ def pose_error(clip: AnnotatedClip, true: drawing.Truth) -> float:
 
 
 def flow_error_px(clip: AnnotatedClip, true: drawing.Truth, where: np.ndarray | None = None) -> float:
-    """The worst of both directions (forward only where `where` says)."""
+    """The largest error of the forward flow, over the pixels in `where` if it is given."""
     assert clip.flow is not None
     ahead = np.linalg.norm(clip.flow.forward - true.clip.flow.forward, axis=-1)
     return float(ahead[where].max() if where is not None else ahead.max())
 
 
 def track_error_mm(clip: AnnotatedClip, true: drawing.Truth) -> float:
-    """The worst distance of a valid track from the true one of the same place; every true one that is seen must be there."""
+    """The largest distance of a valid track from its ground truth. Every visible ground-truth track must be present."""
     assert clip.tracks is not None
     p_world, visible, _ = drawing.tracks(true)
     seen = visible.any(0)
@@ -63,7 +63,7 @@ def track_error_mm(clip: AnnotatedClip, true: drawing.Truth) -> float:
 
 
 def scene_flow_error_mm(clip: AnnotatedClip, true: drawing.Truth) -> float:
-    """The worst at valid pixels; static ones must be exactly 0."""
+    """The largest error at valid pixels. Static pixels must be exactly 0."""
     assert clip.motion is not None
     valid = clip.motion.scene_flow_valid
     assert valid.any()

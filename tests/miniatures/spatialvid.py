@@ -24,8 +24,8 @@ def write(root: Path, *, every: int = 1, depth_size: int = 1, torn: int | None =
     notes.mkdir(parents=True)
     np.save(notes / "poses.npy", np.concatenate((cam[:, :3, 3], quats[:, [1, 2, 3, 0]]), axis=1))
     height, width = true.z.shape[1:]
-    share = np.array([true.k[0, 0] / width, true.k[1, 1] / height, true.k[0, 2] / width, true.k[1, 2] / height])
-    np.save(notes / "intrinsics.npy", np.tile(share, (len(known), 1)))
+    fractions = np.array([true.k[0, 0] / width, true.k[1, 1] / height, true.k[0, 2] / width, true.k[1, 2] / height])
+    np.save(notes / "intrinsics.npy", np.tile(fractions, (len(known), 1)))
     drawing.text(notes / "indexes.txt", "".join(f"{k} {frame}\n" for k, frame in enumerate(known)))
     drawing.document(notes / "caption.json", {"SceneSummary": "a box sways in a room", "CameraMotion": "to the right"})
     _masks(notes / "dyn_masks.npz", true.instances[known] > 0)
@@ -71,14 +71,14 @@ def movie(path: Path, rgb: np.ndarray) -> None:
 def panda(root: Path, key: str, *, video: bool = True, **facts: Any) -> None:
     """One clip of Panda-70M as video2dataset leaves it."""
     stem = root / "00000" / key
-    told = {
+    defaults = {
         "caption": "a box sways",
         "matching_score": 0.5,
         "status": "success",
         "desirable_filtering": "desirable",
         "shot_boundary_detection": [["0:00:00.000", "0:00:01.000"]],
     }
-    drawing.document(stem.with_suffix(".json"), told | facts)
+    drawing.document(stem.with_suffix(".json"), defaults | facts)
     drawing.text(stem.with_suffix(".txt"), "a box sways")
     drawing.document(root / "00000_stats.json", {"successes": 1})
     if video:

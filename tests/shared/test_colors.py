@@ -66,7 +66,7 @@ def test_one_color_stored_in_many_ways_is_one_color(kind: str, tmp_path: Path) -
     assert np.abs(np.array(exact[0]) - RED).max() <= 2
     assert (
         np.abs(np.array(small) - RED).max() <= 16
-    )  # of BT.709, which is taken for BT.601 in pictures that are only compared
+    )  # of BT.709, which is taken for BT.601 in thumbnails that are only compared
 
 
 def test_tags_of_the_container_count_where_the_frames_have_none(tmp_path: Path) -> None:
@@ -119,7 +119,7 @@ def test_colors_that_cannot_be_read_are_refused_by_name(
 
 @pytest.mark.parametrize("is_flagged", [True, False])
 def test_a_frame_of_two_moments_is_shown_as_one(is_flagged: bool, tmp_path: Path) -> None:
-    """The picture moves to the side and has no horizontal edges."""
+    """The image moves to the side and has no horizontal edges."""
 
     def woven(number: int) -> np.ndarray:
         rows = [videos.picture(2 * number + moment, 1, 96)[0] for moment in range(2)]

@@ -20,7 +20,7 @@ def test_pixels_are_those_stored(tmp_path: Path) -> None:
 
 def test_a_phone_held_upright_gives_an_upright_image(tmp_path: Path) -> None:
     exif = Image.Exif()
-    exif[0x0112] = 6  # turn by 90 degrees clockwise
+    exif[0x0112] = 6  # rotate by 90 degrees clockwise
     Image.fromarray(PICTURE).save(tmp_path / "x.png", exif=exif)
     assert np.array_equal(photo.read(str(tmp_path / "x.png")), np.rot90(PICTURE, -1))
 
@@ -31,7 +31,7 @@ def test_an_iphone_writes_heic(tmp_path: Path) -> None:
     colors = np.zeros((64, 96, 3), np.uint8)
     colors[:, :48], colors[:, 48:] = (200, 40, 40), (40, 60, 200)
     exif = Image.Exif()
-    exif[0x0112] = 6  # turn by 90 degrees clockwise
+    exif[0x0112] = 6  # rotate by 90 degrees clockwise
     from_pillow(Image.fromarray(colors)).save(tmp_path / "x.HEIC", quality=95, exif=exif.tobytes())
     assert np.abs(photo.read(str(tmp_path / "x.HEIC")).astype(int) - np.rot90(colors, -1)).mean() < 3
 

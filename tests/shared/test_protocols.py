@@ -12,7 +12,7 @@ from shared import metrics
 
 @pytest.fixture(scope="module")
 def videos() -> list[tuple[np.ndarray, np.ndarray]]:
-    """Two sequences of (smaller, noisy prediction with another scale; truth with holes and far pixels)."""
+    """Two sequences of (smaller, noisy prediction with another scale; ground truth with holes and far pixels)."""
     random, found = np.random.default_rng(0), []
     for frames in (4, 6):
         truth = np.stack([cv2.GaussianBlur(random.uniform(1, 90, (42, 56)), (0, 0), 3) for _ in range(frames)])
@@ -53,7 +53,7 @@ def test_depthcrafter(videos: list[tuple[np.ndarray, np.ndarray]]) -> None:
 
 
 def test_vggt_omega(videos: list[tuple[np.ndarray, np.ndarray]]) -> None:
-    """Scale and shift of every frame from medians, on truth that is 518 wide."""
+    """Scale and shift of every frame from medians, on ground truth that is 518 pixels wide."""
     rows = []
     for predicted, truth in videos:
         frames = []

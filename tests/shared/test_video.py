@@ -125,7 +125,7 @@ def test_frames_are_rotated_as_the_file_asks(write: Write, matrix: tuple[float, 
     seen: list[video.Picture] = []
     video.scan(found, seen.append)
     gray = cv2.cvtColor(truth[33], cv2.COLOR_RGB2GRAY).astype(float)
-    assert np.abs(seen[33].luma - (16 + gray * 219 / 255)).mean() < 3, "the small pictures are turned differently"
+    assert np.abs(seen[33].luma - (16 + gray * 219 / 255)).mean() < 3, "the thumbnails are rotated differently"
 
 
 @pytest.mark.parametrize(
@@ -303,7 +303,7 @@ def test_files_are_closed_again(write: Write) -> None:
 def test_another_file_under_the_same_name_has_another_identity(write: Write) -> None:
     path = write("h264_b_frames.mp4")
     first = video.probe(str(path)).identity
-    path.write_bytes(path.read_bytes())  # not encoded anew: this encoder may give other bytes for the same pictures
+    path.write_bytes(path.read_bytes())  # not encoded anew: this encoder may give other bytes for the same frames
     assert video.probe(str(path)).identity == first
     assert video.probe(str(write("h264_b_frames.mp4", count=COUNT - 1))).identity != first
 

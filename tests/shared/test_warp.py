@@ -79,5 +79,5 @@ def test_true_flow_passes_where_seen_and_fails_where_hidden() -> None:
     size = {"frames": 3, "height": 96, "width": 128, "focal": 120.0}
     clip, seen = scene.clip("many_moving", **size), scene.visible("many_moving", **size)
     ok = warp.cycle_ok(torch.from_numpy(clip.flow.forward), torch.from_numpy(clip.flow.backward)).numpy()
-    assert ok[seen].mean() > 0.985  # bilinear backward flow is wrong beside edges of movers
+    assert ok[seen].mean() > 0.985  # bilinear backward flow is wrong at the boundaries of dynamic objects
     assert ok[~seen].mean() < 0.5

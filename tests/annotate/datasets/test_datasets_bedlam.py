@@ -54,7 +54,7 @@ def test_depth_at_six_frames_a_second_is_no_clip_at_thirty(tmp_path: Path) -> No
 
 
 def test_unreal_axes_by_hand() -> None:
-    """No turn: forward is Unreal's x, our z. A yaw of 90 degrees turns to Unreal's y, which is our x; a pitch lifts the view."""
+    """Without rotation, forward is Unreal's x, our z. A yaw of 90 degrees faces Unreal's y, our x; a pitch lifts the view."""
     still = unreal_pose(np.array([100.0, 200.0, 300.0]), 0.0, 0.0, 0.0)
     np.testing.assert_allclose(still, [[1, 0, 0, 2], [0, 1, 0, -3], [0, 0, 1, 1], [0, 0, 0, 1]], atol=1e-12)
     np.testing.assert_allclose(unreal_pose(np.zeros(3), np.pi / 2, 0.0, 0.0)[:3, 2], [1, 0, 0], atol=1e-12)

@@ -39,7 +39,7 @@ def test_virtual_kittis_scene_flow_loses_the_cameras_motion(tmp_path: Path) -> N
     np.testing.assert_array_equal(clip.motion.instances > 0, true.instances > 0)
     np.testing.assert_array_equal(clip.motion.dynamic[:-1], true.clip.motion.dynamic[:-1])
     assert clip.motion.scene_flow_valid[true.clip.motion.dynamic[:-1]].all()
-    # a step of 0.3 mm, and points that turn with cameras are rounded to centimeters
+    # a step of 0.3 mm, and points that rotate with cameras are rounded to centimeters
     assert imported.scene_flow_error_mm(clip, true) < 1.0
 
 
@@ -74,10 +74,10 @@ def test_sintel(tmp_path: Path) -> None:
     assert imported.point_error_mm(clip, true) < 0.01
     assert imported.pose_error(clip, true) < 1e-5
     hidden = clip.flow.uncertainty > 0
-    assert hidden.sum() == 2 * len(hidden), "one pixel is hidden, one leaves the picture"
+    assert hidden.sum() == 2 * len(hidden), "one pixel is hidden, one leaves the image"
     assert imported.flow_error_px(clip, true, ~hidden) < 1e-5
     error = np.linalg.norm(clip.flow.backward - true.clip.flow.backward, axis=-1)
-    assert np.median(error) < 0.2, "the way back is the way there, turned round"
+    assert np.median(error) < 0.2, "backward flow is the inverse of forward flow"
     off = imported.only_scene(Sintel(integer_centers=False), tmp_path).frame(1)
     np.testing.assert_allclose(off.intrinsics[2:] + 0.5, true.clip.cameras.intrinsics[0, 2:])
 
@@ -129,7 +129,7 @@ def test_kubric(tmp_path: Path, depth: str) -> None:
 
 
 def test_kubrics_flow_is_rows_first(tmp_path: Path) -> None:
-    """An export that turned it round is refused with the figure."""
+    """An export with the opposite convention is refused, with its error."""
     extras.kubric(tmp_path, swapped=False)
     with pytest.raises(ValueError, match=r"flow is \d\.\d+ px away"):
         selfcheck.check(imported.only_scene(Kubric(), tmp_path))

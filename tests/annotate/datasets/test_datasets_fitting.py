@@ -1,4 +1,4 @@
-"""Labels at another size than their data set's, against the same world rendered at that size: half a pixel off would show."""
+"""Resized labels are compared with the same scene rendered at that size, which reveals a half-pixel offset."""
 
 import numpy as np
 import pytest

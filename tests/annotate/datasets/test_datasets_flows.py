@@ -1,4 +1,4 @@
-"""Flow of a data set: flow between key frames follows from the frames between, and true labels decide what moves."""
+"""Flow of a dataset: flow between latent frames is chained from the frames between, and ground truth decides what moves."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""SpatialVID and Panda-70M: real video, cut as any other, with what the data sets know of it."""
+"""SpatialVID and Panda-70M: real video, cut like any other, with the datasets' labels."""
 
 import zipfile
 from pathlib import Path

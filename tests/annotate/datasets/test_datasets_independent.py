@@ -122,7 +122,7 @@ def _assert_points(clip: AnnotatedClip, case: Case, first_from_world: np.ndarray
 
 
 def _assert_flow(clip: AnnotatedClip, case: Case, more_px: float) -> None:
-    """Where the surface is seen in both frames; a set without a way back brings the way there, turned round."""
+    """Where the surface is seen in both frames; without backward flow, forward flow is inverted."""
     both_ways = case.kind not in ("tartanair", "sintel") and not (case.kind == "tartanair_v2" and not case.config)
     for t in range(case.world.num_frames - 1):
         flow, _, visible, _ = case.world.flow(t, t + 1)

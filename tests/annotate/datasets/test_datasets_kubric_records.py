@@ -48,7 +48,7 @@ def test_a_record_of_tensorflow_datasets_returns_its_ground_truth(golden: str) -
 
 
 def test_the_tests_own_writer_writes_what_tensorflow_datasets_does(golden: str) -> None:
-    """Names, kinds and numbers; pictures are packed otherwise, and of a quaternion's two signs each machine takes its own."""
+    """Names, kinds and numbers; images are compressed differently, and the sign of a quaternion depends on the machine."""
     shard = golden.rpartition("/")[0]
     found = tfrecord.Example(tfrecord.record(shard, 0), "the golden record")
     for name, values in movi.features(WORLD).items():

@@ -16,7 +16,7 @@ from shared.clip import AnnotatedClip
 
 
 class Exact(Scene):
-    """The true scene, with one thing planted."""
+    """The exact scene with one planted error."""
 
     def __init__(self, kind: str = "orbit", change: Callable[[Frame], Frame] | None = None, **flow: bool) -> None:
         self._true, self._change, self._flow = drawing.true(kind, frames=17), change or (lambda frame: frame), flow
@@ -97,7 +97,7 @@ def test_another_reading_that_fits_is_named(change: Callable[[Frame], Frame], sa
 @pytest.mark.parametrize("kind", ["dolly", "many_moving"])
 @pytest.mark.parametrize("change", [_times(10), _times(0.1), _times(100), _rays, _inverted])
 def test_wrong_readings_are_refused_where_nothing_tells_what_moves(kind: str, change: Callable[[Frame], Frame]) -> None:
-    """That the truth passes says `test_a_close_up_of_movers_is_not_refused`."""
+    """`test_a_close_up_of_dynamic_objects_is_not_refused` shows that the correct data passes."""
     with pytest.raises(ValueError, match="away from"):
         selfcheck.check(Untracked(kind, lambda frame: replace(change(frame), instances=None)))
 
@@ -143,7 +143,7 @@ class Thing:
 
 
 def _filmed(*things: Thing, background_m: float = 5.0) -> tuple[AnnotatedClip, np.ndarray]:
-    """The clip and the numbers of the things, 1, 2, ...; later ones hide earlier ones. A background at 0 m is sky."""
+    """The clip and the instance IDs, 1, 2, ...; later ones hide earlier ones. A background at 0 m is sky."""
     clip = drawing.true("static", frames=9).clip
     z, ids = np.full(clip.shape, background_m, np.float32), np.zeros(clip.shape, np.int32)
     for number, thing in enumerate(things, 1):

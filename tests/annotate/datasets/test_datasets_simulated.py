@@ -1,4 +1,4 @@
-"""Simulated scenes: their truth held against their own pictures, and against what a wrong pose would make of it."""
+"""Simulated scenes: their ground truth is checked against their own frames, and against labels from a wrong pose."""
 
 import importlib.util
 import os
@@ -20,7 +20,7 @@ SMALL = Mujoco(height=96, width=128, frames=12)
 
 @pytest.fixture(scope="module", autouse=True)
 def _drawn() -> None:
-    """These tests ask for the package and for a way to draw without a screen."""
+    """These tests need the package and headless rendering."""
     if importlib.util.find_spec("mujoco") is None:
         pytest.skip("the extra `mujoco` is not installed")
     try:
@@ -49,7 +49,7 @@ def test_all_is_known(clip: AnnotatedClip) -> None:
 
 
 def test_flow_between_latent_frames_is_exact_too(clip: AnnotatedClip) -> None:
-    """Where points end that ride on the world or on a mover, seen by the camera four frames later; and nothing still moves."""
+    """Checks where static and dynamic points are seen four frames later, and that static points do not move."""
     assert clip.key_flow.source == "mujoco"
     points, cam = clip.pointmap(), clip.cameras
     for q, t in enumerate((0, 4)):
@@ -65,15 +65,15 @@ def test_flow_between_latent_frames_is_exact_too(clip: AnnotatedClip) -> None:
 
 
 def test_flow_beyond_the_image_is_bounded() -> None:
-    """A point that passes the camera has flow without bound, which no codec keeps; its way out of the picture stays."""
+    """A point that passes the camera has unbounded flow, which no codec can store; the clamped flow still leaves the image."""
     long, short = (6000.0, 8000.0), (3.0, 4.0)
-    found = limit_length(np.array([[long, short] * 2] * 3, np.float32))  # a picture of 3 x 4
+    found = limit_length(np.array([[long, short] * 2] * 3, np.float32))  # an image of 3 x 4
     np.testing.assert_allclose(found[0, 0], (3.0, 4.0), rtol=1e-6)
     np.testing.assert_array_equal(found[0, 1], short)
 
 
 def test_flow_leads_to_the_same_color(clip: AnnotatedClip) -> None:
-    """The picture at the end of the flow looks like the start: far better than with none, and than half a pixel off."""
+    """The image at the flow target matches the source far better than without flow, or with flow half a pixel off."""
     u, v = np.meshgrid(np.arange(128, dtype=np.float32), np.arange(96, dtype=np.float32))
 
     def difference(t: int, shift: float, length: float) -> float:
@@ -89,7 +89,7 @@ def test_flow_leads_to_the_same_color(clip: AnnotatedClip) -> None:
 
 
 def test_scene_flow_is_what_flow_and_depth_say(clip: AnnotatedClip) -> None:
-    """Equation 5 with nearest depth at the target, where both frames show the same body: two ways to one vector."""
+    """Equation 5 with nearest depth at the target, where both frames show the same body: two derivations of one vector."""
     points, errors = clip.pointmap(), []
     for t in range(8):
         row, column = np.nonzero(clip.motion.dynamic[t])

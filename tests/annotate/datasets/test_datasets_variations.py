@@ -1,4 +1,4 @@
-"""Trees as other people may write or unpack them: the same truth in files that differ in what the layouts leave open."""
+"""Folders as other people may write or unpack them: the same ground truth in files that differ where the layouts allow."""
 
 import gzip
 import json
@@ -53,7 +53,7 @@ class Low(World):
 
 @dataclass(frozen=True)
 class CloseUp(World):
-    """Movers on most of the picture."""
+    """Dynamic objects cover most of the image."""
 
     BOXES = (
         ((-2.0, 2.4, 0.5), (0.3, 0.25, 0.5)),

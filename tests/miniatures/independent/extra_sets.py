@@ -1,4 +1,4 @@
-"""The other sets with truth, written from their documentation: one function a layout, `name(root, world, ...)`."""
+"""The other labeled datasets, written from their documentation: one function per layout, `name(root, world, ...)`."""
 
 import json
 import struct
@@ -30,7 +30,7 @@ def tartanair(root: Path, world: World, *, env: str = "office") -> None:
 
 
 def tartanair_v2(root: Path, world: World, *, env: str = "ArchVizTinyHouseDay", npz: bool = False) -> None:
-    """Depth as the bytes of a float32 in four channels; flow as u16 PNG or as npz of both ways."""
+    """Depth as the bytes of a float32 in four channels; flow as u16 PNG or as npz of both directions."""
     folder = root / env / "Data_easy" / "P000"
     for t in range(world.num_frames):
         files.image(folder / f"image_lcam_front/{t:06d}_lcam_front.png", world.rgb[t])
@@ -83,17 +83,19 @@ def kubric(root: Path, world: World, *, scene: str = "0", depth: str = "tiff") -
     )
     lengths = np.where(world.sky, 1e10 if depth == "tiff" else 60.0, world.z * rays)
     ranges: dict = {}
-    for way in ("forward", "backward"):
+    for direction in ("forward", "backward"):
         flows = []
         for t in range(world.num_frames):
-            other = t + 1 if way == "forward" else t - 1
+            other = t + 1 if direction == "forward" else t - 1
             inside = 0 <= other < world.num_frames
             flows.append(world.flow(t, other)[0][..., ::-1] if inside else np.zeros((*world.z.shape[1:], 2)))
         low, high = float(np.min(flows)), float(np.max(flows))
-        ranges[f"{way}_flow"] = {"min": low, "max": high}
+        ranges[f"{direction}_flow"] = {"min": low, "max": high}
         for t, flow in enumerate(flows):
             raw = np.round((flow - low) / (high - low) * 65535).astype(np.uint16)
-            files.image(folder / f"{way}_flow_{t:05d}.png", np.concatenate((raw, np.zeros_like(raw[..., :1])), axis=-1))
+            files.image(
+                folder / f"{direction}_flow_{t:05d}.png", np.concatenate((raw, np.zeros_like(raw[..., :1])), axis=-1)
+            )
     for t in range(world.num_frames):
         files.image(
             folder / f"rgba_{t:05d}.png",
@@ -132,21 +134,21 @@ def kubric(root: Path, world: World, *, scene: str = "0", depth: str = "tiff") -
 
 
 def spring(root: Path, world: World, *, scene: str = "0001") -> None:
-    """Disparity and flow in HDF5 at twice the size: pixel (i, j) of the picture is sample (2i, 2j)."""
+    """Disparity and flow in HDF5 at twice the size: pixel (i, j) of the image is sample (2i, 2j)."""
     folder = root / "train" / scene
     for t in range(world.num_frames):
         n = t + 1
         files.image(folder / f"frame_left/frame_left_{n:04d}.png", world.rgb[t])
         _h5(folder / f"disp1_left/disp1_left_{n:04d}.dsp5", "disparity", _disparity(world, world.z[t]))
-        for way, other in (("FW", t + 1), ("BW", t - 1)):
+        for direction, other in (("FW", t + 1), ("BW", t - 1)):
             if not 0 <= other < world.num_frames:
                 continue
             flow, defined, _, _ = world.flow(t, other)
             flow = np.where(defined[..., None], flow, np.nan)
-            _h5(folder / f"flow_{way}_left/flow_{way}_left_{n:04d}.flo5", "flow", flow)
+            _h5(folder / f"flow_{direction}_left/flow_{direction}_left_{n:04d}.flo5", "flow", flow)
             z = world.project(world.at(world.points[t], world.ids[t], t, other), other)[1]
             disparity = _disparity(world, np.where(defined, z, np.inf))
-            _h5(folder / f"disp2_{way}_left/disp2_{way}_left_{n:04d}.dsp5", "disparity", disparity)
+            _h5(folder / f"disp2_{direction}_left/disp2_{direction}_left_{n:04d}.dsp5", "disparity", disparity)
     rows = [" ".join(f"{value:.12g}" for value in world.intrinsics)] * world.num_frames
     files.text(folder / "cam_data/intrinsics.txt", "\n".join(rows) + "\n")
     rows = [" ".join(f"{value:.12g}" for value in pose.ravel()) for pose in world.cam_from_world]
@@ -190,18 +192,18 @@ def _vkitti_frame(frames: Path, world: World, t: int, camera: str, size: np.ndar
     files.image(
         frames / f"instanceSegmentation/{camera}/instancegt_{t:05d}.png", np.maximum(world.ids[t], 0).astype(np.uint8)
     )
-    for way, other in (("forward", t + 1), ("backward", t - 1)):
+    for direction, other in (("forward", t + 1), ("backward", t - 1)):
         if not 0 <= other < world.num_frames:
             continue
         flow, defined, _, _ = world.flow(t, other)
         scaled = np.round((flow / (size - 1) + 1) / 2 * 65535).clip(0, 65535)
         blue = np.where(defined, 65535, 0)
-        files.image(frames / f"{way}Flow/{camera}/flow_{t:05d}.png", np.dstack((scaled, blue)).astype(np.uint16))
+        files.image(frames / f"{direction}Flow/{camera}/flow_{t:05d}.png", np.dstack((scaled, blue)).astype(np.uint16))
         onward = world.at(world.points[t], world.ids[t], t, other)
         here = world.points[t] @ world.cam_from_world[t, :3, :3].T + world.cam_from_world[t, :3, 3]
         there = onward @ world.cam_from_world[other, :3, :3].T + world.cam_from_world[other, :3, 3]
         scaled = np.round(((there - here).clip(-10, 10) / 10 + 1) / 2 * 65535)
-        files.image(frames / f"{way}SceneFlow/{camera}/sceneFlow_{t:05d}.png", scaled.astype(np.uint16))
+        files.image(frames / f"{direction}SceneFlow/{camera}/sceneFlow_{t:05d}.png", scaled.astype(np.uint16))
 
 
 def sintel(root: Path, world: World, *, sequence: str = "alley_1") -> None:

@@ -1,4 +1,4 @@
-"""File formats that no library here writes as the data sets do."""
+"""Writers for file formats that no installed library writes as the datasets do."""
 
 import struct
 import zlib
@@ -57,10 +57,10 @@ def exr(channels: dict[str, np.ndarray], *, compressed: bool = True) -> bytes:
         packed = _zipped(data) if compressed else data
         packed = packed if len(packed) < len(data) else data
         blocks.append(struct.pack("<ii", top, len(packed)) + packed)
-    places, at = b"", len(head) + 8 * len(blocks)
+    offsets, at = b"", len(head) + 8 * len(blocks)
     for block in blocks:
-        places, at = places + struct.pack("<Q", at), at + len(block)
-    return head + places + b"".join(blocks)
+        offsets, at = offsets + struct.pack("<Q", at), at + len(block)
+    return head + offsets + b"".join(blocks)
 
 
 def _zipped(data: bytes) -> bytes:

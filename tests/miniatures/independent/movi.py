@@ -22,11 +22,11 @@ def sample(world: World, *, sky_m: float = 60.0) -> dict[str, Any]:
     right, down = ((world.centers() - (cx, cy)) / (fx, fy)).transpose(2, 0, 1)
     lengths = np.where(world.sky, sky_m, world.z * np.sqrt(right**2 + down**2 + 1))
     coded = {"depth": _coded(lengths[..., None])}
-    for way, step in (("forward_flow", 1), ("backward_flow", -1)):
+    for name, step in (("forward_flow", 1), ("backward_flow", -1)):
         frames = range(world.num_frames)
         zero = np.zeros((world.height, world.width, 2))
         uv = [world.flow(t, t + step)[0] if t + step in frames else zero for t in frames]
-        coded[way] = _coded(np.stack(uv)[..., ::-1])
+        coded[name] = _coded(np.stack(uv)[..., ::-1])
     opengl = world.world_from_cam @ np.diag((1.0, -1.0, -1.0, 1.0))
     boxes = [np.stack([world.box_pose(box, t) for t in range(world.num_frames)]) for box in (1, 2, 3)]
     return {
@@ -55,26 +55,26 @@ def _coded(values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
 
 
 def _poses(poses: np.ndarray) -> dict[str, np.ndarray]:
-    turns = np.stack([quaternion(pose[:3, :3]) for pose in poses])
-    return {"positions": poses[:, :3, 3].astype(np.float32), "quaternions": turns.astype(np.float32)}
+    quaternions = np.stack([quaternion(pose[:3, :3]) for pose in poses])
+    return {"positions": poses[:, :3, 3].astype(np.float32), "quaternions": quaternions.astype(np.float32)}
 
 
 def features(world: World, **config: float) -> dict[str, Feature]:
     """The sample as TFDS flattens it: images as PNG, tensors as runs of their numbers, one object's after the other's."""
-    told = sample(world, **config)
-    flat: dict[str, Feature] = {"background": [told["background"].encode()]}
+    nested = sample(world, **config)
+    flat: dict[str, Feature] = {"background": [nested["background"].encode()]}
     for group in ("metadata", "camera"):
-        for name, value in told[group].items():
+        for name, value in nested[group].items():
             text = isinstance(value, str)
             flat[f"{group}/{name}"] = [value.encode()] if text else _numbers(np.atleast_1d(value).ravel())
     for name in ("positions", "quaternions"):
-        flat[f"instances/{name}"] = np.concatenate([one[name].ravel() for one in told["instances"]])
+        flat[f"instances/{name}"] = np.concatenate([one[name].ravel() for one in nested["instances"]])
     flat["instances/bboxes/ragged_flat_values"] = np.linspace(0, 1, 24, dtype=np.float32)
     flat["instances/bboxes/ragged_row_lengths_0"] = np.array((3, 2, 1))
     for name in ("video", "segmentations", "depth"):
-        flat[name] = [png(image) for image in told[name]]
+        flat[name] = [png(image) for image in nested[name]]
     for name in ("forward_flow", "backward_flow"):
-        flat[name] = told[name].ravel().astype(np.int64)
+        flat[name] = nested[name].ravel().astype(np.int64)
     return flat
 
 
@@ -106,7 +106,7 @@ def record(data: bytes) -> bytes:
 
 
 def masked(data: bytes) -> int:
-    """CRC-32C, byte by byte, turned right by 15 bits, plus a constant."""
+    """CRC-32C, byte by byte, rotated right by 15 bits, plus a constant."""
     crc = 0xFFFFFFFF
     for byte in data:
         crc = _TABLE[(crc ^ byte) & 255] ^ (crc >> 8)

@@ -1,4 +1,4 @@
-"""The paper's synthetic sets and BEDLAM2, written from their documentation: one function a layout, `name(root, world, ...)`."""
+"""The paper's synthetic datasets and BEDLAM2, written from their documentation: one function per layout."""
 
 import gzip
 import io
@@ -14,7 +14,7 @@ PALETTE = np.array([(0, 0, 0), (190, 20, 30), (20, 200, 60), (40, 60, 220), (230
 
 
 def point_odyssey(root: Path, world: World, *, split: str = "train", scene: str = "ani", num_tracks: int = 800) -> None:
-    """u16 depth floored at 1000/65535 m, sky 65535; `extrinsics` is cam_from_world; one colour an object; tracks."""
+    """u16 depth floored at 1000/65535 m, sky 65535; `extrinsics` is cam_from_world; one color per object; tracks."""
     folder = root / split / scene
     raw = np.floor(np.where(world.sky, 1.0, np.minimum(world.z, 999.0) / 1000) * 65535)
     for t in range(world.num_frames):
@@ -146,15 +146,15 @@ def _replica_frame(base: Path, world: World, t: int, camera: str, name: str, seq
     files.image(base / paths["mask"], np.where(world.ids[t] >= 2, 255, 0).astype(np.uint8))
     files.image(base / paths["ids"], np.maximum(world.ids[t], 0).astype(np.uint8))
     flows = {}
-    for way, other in (("forward", t + 1), ("backward", t - 1)):
-        key, flow_path = f"flow_{way}", f"{sequence}/flow_{way}/{stem}.png"
+    for direction, other in (("forward", t + 1), ("backward", t - 1)):
+        key, flow_path = f"flow_{direction}", f"{sequence}/flow_{direction}/{stem}.png"
         if not 0 <= other < world.num_frames:
             flows |= {key: {"path": None}, key + "_mask": {"path": None}}
             continue
         flow, defined, visible, _ = world.flow(t, other)
         bits = np.concatenate((flow[..., 0], flow[..., 1]), axis=1).astype(np.float16).view(np.uint16)
         files.image(base / flow_path, bits)
-        mask_path = f"{sequence}/flow_{way}_mask/{stem}.png"
+        mask_path = f"{sequence}/flow_{direction}_mask/{stem}.png"
         files.image(base / mask_path, np.where(defined & visible, 255, 0).astype(np.uint8))
         flows |= {key: {"path": flow_path}, key + "_mask": {"path": mask_path}}
     half = np.array((world.width, world.height)) / 2
@@ -200,13 +200,13 @@ def _replica_tracks(path: Path, world: World, t: int) -> None:
 def omniworld(
     root: Path, world: World, *, uid: str = "0a1b2c3d4e5f", metric_scale: float = 25.0, first: int = 0
 ) -> None:
-    """Everything of a uid in one folder below `annotations`, pictures below `videos`; depths in scene units, one split."""
-    folder, pictures = (root / top / "OmniWorld-Game" / uid for top in ("annotations", "videos"))
+    """Everything of a uid in one folder below `annotations`, images below `videos`; depths in scene units, one split."""
+    folder, images = (root / top / "OmniWorld-Game" / uid for top in ("annotations", "videos"))
     frames = [first + t for t in range(world.num_frames)]
     for t, number in enumerate(frames):
         units = np.where(world.sky[t], np.inf, world.z[t]) / metric_scale * 0.004
         inverse = np.where(world.sky[t], 1.0, 1000 / (999 + 1 / np.where(world.sky[t], 1.0, units)))
-        files.image(pictures / f"color/{number:06d}.png", world.rgb[t])
+        files.image(images / f"color/{number:06d}.png", world.rgb[t])
         files.image(folder / f"depth/{number:06d}.png", np.round(inverse * 65535).astype(np.uint16))
         files.image(folder / f"gdino_mask/{number:06d}.png", np.where(world.ids[t] == 3, 255, 0).astype(np.uint8))
     masks = {f"{n:06d}.png": {"mask_rle": coco_rle(world.ids[t] == 2)} for t, n in enumerate(frames)}

@@ -1,4 +1,4 @@
-"""An exact world, ray-traced in float64: a textured room, a box that stands, two boxes that move, a camera that turns and rolls.
+"""An exact world, ray-traced in float64: a textured room, a static box, two moving boxes, a camera that pans and rolls.
 
 Written without a look at the importers or at the other miniatures, so that a misreading of a layout would have to be made twice.
 World: right-handed, x east, y north, z up, metres. Cameras: OpenCV axes, corner-origin pixels.
@@ -54,7 +54,7 @@ class World:
 
     @cached_property
     def intrinsics(self) -> np.ndarray:
-        """(fx, fy, cx, cy): the principal point is the middle of the picture."""
+        """(fx, fy, cx, cy): the principal point is the image center."""
         return np.array([self.focal, self.focal, self.width / 2, self.height / 2])
 
     @property
@@ -69,8 +69,10 @@ class World:
         poses = []
         for t in range(self.num_frames):
             s = t if self.camera_moves else 0
-            turn = rotation("z", 4 - 1.3 * s) @ rotation("x", -6 + 0.5 * s) @ looking_north @ rotation("z", 3 + 0.7 * s)
-            poses.append(rigid(turn, (0.1 + 0.06 * s, -2.6 + 0.04 * s, 1.4 - 0.02 * s)))
+            orientation = (
+                rotation("z", 4 - 1.3 * s) @ rotation("x", -6 + 0.5 * s) @ looking_north @ rotation("z", 3 + 0.7 * s)
+            )
+            poses.append(rigid(orientation, (0.1 + 0.06 * s, -2.6 + 0.04 * s, 1.4 - 0.02 * s)))
         return np.array(poses)
 
     @cached_property
@@ -96,7 +98,7 @@ class World:
         return np.stack(np.meshgrid(np.arange(self.width) + 0.5, np.arange(self.height) + 0.5), axis=-1)
 
     def cast(self, t: int, uv: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """What is seen at places (... x 2) of frame t: depth along the optical axis (inf: sky), id, world point."""
+        """What is seen at pixel coordinates (... x 2) of frame t: depth along the optical axis (inf: sky), id, world point."""
         fx, fy, cx, cy = self.intrinsics
         rays = np.stack(((uv[..., 0] - cx) / fx, (uv[..., 1] - cy) / fy, np.ones(uv.shape[:-1])), axis=-1)
         direction, origin = rays @ self.world_from_cam[t, :3, :3].T, self.world_from_cam[t, :3, 3]
@@ -117,13 +119,13 @@ class World:
 
     def _box(self, box: int, t: int, origin: np.ndarray, direction: np.ndarray) -> np.ndarray:
         box_from_world = np.linalg.inv(self.box_pose(box, t))
-        start, way, half = (
+        start, heading, half = (
             moved(box_from_world, origin),
             direction @ box_from_world[:3, :3].T,
             np.array(self.BOXES[box - 1][1]),
         )
         with np.errstate(divide="ignore", invalid="ignore"):
-            one, other = (-half - start) / way, (half - start) / way
+            one, other = (-half - start) / heading, (half - start) / heading
         enter, leave = np.minimum(one, other).max(axis=-1), np.maximum(one, other).min(axis=-1)
         return np.where((enter < leave) & (enter > 0), enter, np.inf)
 
@@ -219,8 +221,8 @@ class World:
         colour = np.full((*ids.shape, 3), 0.0)
         for channel, phase in enumerate((0.0, 1.7, 3.1)):
             waves = [
-                np.sin(frequency * (local @ way) + phase + 2 * ids)
-                for frequency, way in zip(
+                np.sin(frequency * (local @ axis) + phase + 2 * ids)
+                for frequency, axis in zip(
                     (6.0, 9.0, 13.0, 21.0), ((1, 0.3, 0.9), (-0.4, 1, 0.8), (0.8, -0.7, 1), (0.5, 1, -1))
                 )
             ]
