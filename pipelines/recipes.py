@@ -39,7 +39,7 @@ from shared.old_options import OldOptions
 from shared.plugins import Kinds, defined_in, with_installed
 from shared.store import Store
 from train.config import TrainRecipe
-from train.recipes import MEDIUM, PAPER, ROOMS, ROOMS_ARMS, ROOMS_DECODER, ROOMS_PAINTER, ROOMS_VAE, SMALL, TINY
+from train.recipes import MEDIUM, PAPER, ROOMS, ROOMS_ARMS, ROOMS_DECODER, ROOMS_RENDERER, ROOMS_VAE, SMALL, TINY
 
 R = TypeVar("R", bound=Config)
 
@@ -231,7 +231,8 @@ TRAIN = {
     "rooms-vae": ROOMS_VAE,
     "rooms": ROOMS,
     "rooms-decoder": ROOMS_DECODER,
-    "rooms-painter": ROOMS_PAINTER,
+    "rooms-renderer": ROOMS_RENDERER,
+    "rooms-painter": ROOMS_RENDERER,  # its name up to 4adf171
     "rooms-arms": ROOMS_ARMS,
 }
 

@@ -9,7 +9,6 @@ import numpy as np
 from jaxtyping import UInt8
 
 import train as train_package
-from curate.select import read_selection
 from pipelines import hub, look, rooms
 from pipelines.engine import ranks as ray_ranks
 from pipelines.engine.progress import number
@@ -19,7 +18,8 @@ from shared.config import load
 from train import bases, dry_run, export, loop, parallel, windows
 from train.bases import snapshot
 from train.config import Size, TrainRecipe
-from train.data import sample, stream
+from train.data import prompts, stream
+from train.data.clips import Selection
 from train.generate import Sampler
 from train.generate import generate as make
 from train.models import latents, parts
@@ -172,12 +172,10 @@ def save_clip(clip: AnnotatedClip, out: str) -> None:
 
 
 def cache_text(out: str, folder: str, recipe: TrainRecipe) -> None:
-    """Write the embedding of every caption of the kept clips, and of the empty caption, with the text encoder of the recipe."""
-    table = read_selection(out, ["caption", "fps", "keep"])
-    if table is None:
-        raise ValueError(f"{out} has no selection: run `worldreel curate {out}` first")
-    rows = table.to_pylist()
-    captions = sorted({sample.prompt(row["caption"] or "", row["fps"]) for row in rows if row["keep"]})
+    """Write the text embedding of every prompt that training with this recipe can draw, and of the empty prompt."""
+    selection = Selection(out, shards_elsewhere=True)  # no shard is read
+    options = {"partial_clips": recipe.partial_clips, "motion_words": recipe.motion_words > 0}
+    captions = sorted(prompts.of_selection(selection, **options))
     latents.cache_text(parts.text_encoder(recipe.model), captions, Path(folder))
     print(
         f"{number(len(captions), 'caption')} in {folder}; train with --set model.text.kind=cached --set model.text.folder={folder}"

@@ -563,7 +563,12 @@ class TrainRecipe(Config):
     unlabeled: bool = False
     """Train on plain WebDataset tars of videos and captions, without labels, instead of a selection."""
     splits: tuple[Literal["train", "validation", "test"], ...] = ("train",)
-    """Parts of the selection that are trained on."""
+    """The splits of the selection that are trained on."""
+    partial_clips: bool = False
+    """Also train on clips that `curate` did not keep only because some of their labels are in doubt. Those labels get no loss."""
+    motion_words: Share = 0.0
+    """The probability that a sample's caption is followed by its camera motion and object motion in words, such as "Camera: truck
+    left, slow, steady. Objects: dog moves left." A prompt can then ask for them."""
     model: ModelConfig = ModelConfig()
     phases: tuple[Phase, ...]
     adam: Adam = Adam()

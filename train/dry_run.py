@@ -38,8 +38,7 @@ def report(recipe: TrainRecipe, root: str, run: str, gpus: int, table: pa.Table 
     steps_by_size = Counter(stream.size(step) for step in range(1000))
     sizes = ", ".join(f"{size} in {count / 10:.0f} % of the steps" for size, count in steps_by_size.most_common())
     lines = [f"data    {root}: {stream.num_clips} clips; {sizes}"]
-    if unused := stream.describe_unused():
-        lines.append(f"        {unused}")
+    lines += [f"        {note}" for note in (stream.describe_unused(), stream.describe_partial()) if note]
     lines.append(_describe_base(recipe.model.base))
     with torch.device("meta"):
         models = parts.build(recipe.model)

@@ -21,6 +21,7 @@ from torch import nn
 
 from shared import config, files, signals
 from shared.files import StorageError
+from shared.index import WORDS
 from shared.lock import Lock
 from train import export, parallel, preflight, preview, stages
 from train.checkpoint import Checkpoints
@@ -140,13 +141,29 @@ class _Trainer:
             files.write_whole(folder / "recipe.yaml", config.save(recipe))
         data = {"data": root, "selection": self.stream.hash, "num_too_short": self.stream.num_too_short}
         self.log.event("start", step=self.step, ranks=world.size, **data)
-        if unused := self.stream.describe_unused():
-            self.log.tell("unused_clips", unused)
-        if not recipe.unlabeled and not selection.has_captions():
-            self.log.tell("no_captions", "no clip has a caption: the model will not learn to follow prompts")
+        self._warn_about_data(selection)
         if recipe.logging.validate_every and self.validation.stream is None:
             self.log.tell(
                 "no_validation", "no clip of the validation split has a size of the recipe: its losses are left out"
+            )
+
+    def _warn_about_data(self, selection: Selection) -> None:
+        """Says which clips are left out or masked, and which text the selection lacks."""
+        recipe = self.recipe
+        if unused := self.stream.describe_unused():
+            self.log.tell("unused_clips", unused)
+        if partial := self.stream.describe_partial():
+            self.log.tell("partial_clips", partial)
+        if not recipe.unlabeled and not selection.has("caption", recipe.partial_clips):
+            self.log.tell(
+                "no_captions",
+                "no clip has a caption, so the model will not learn to follow descriptions of a scene: "
+                f"run `worldreel caption {self.root}`, then `worldreel curate {self.root}`",
+            )
+        if recipe.motion_words and not any(selection.has(name, recipe.partial_clips) for name in WORDS.names):
+            self.log.tell(
+                "no_motion_words",
+                f"motion_words={recipe.motion_words:g} has no effect, because no clip of the selection has motion words",
             )
 
     def _tell_changes(self, before: dict[str, Any]) -> None:

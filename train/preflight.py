@@ -54,6 +54,8 @@ def open_stream(recipe: TrainRecipe, selection: Selection) -> Stream:
         sizes=recipe.sizes,
         mixture=recipe.mixture,
         splits=recipe.splits,
+        partial_clips=recipe.partial_clips,
+        motion_words=recipe.motion_words,
     )
 
 
@@ -70,7 +72,7 @@ def check_resumed(recipe: TrainRecipe, stream: Stream, path: Path, state: Mappin
     if state["selection"] not in (stream.hash, None) and not recipe.allow_other_selection:
         raise ValueError(
             f"{path}: was trained on another selection ({state['selection'][:8]}, now {stream.hash[:8]}); "
-            "set allow_other_selection=true, or take another folder"
+            "if you changed partial_clips, change it back; otherwise set allow_other_selection=true, or use another folder"
         )
     return before
 

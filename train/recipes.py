@@ -80,6 +80,7 @@ PAPER = TrainRecipe(
     ),
     parallel=Parallel(compile=True),
     latent_cache="latents",
+    partial_clips=True,
 )
 """The paper's training: eight GPUs, batch 8, 49x480x720."""
 
@@ -126,7 +127,7 @@ ROOMS_DECODER = ROOMS.model_copy(
 )
 """Its decoder. It learns from clean latents, so it can be trained beside the generator. More, smaller steps suit it better."""
 
-ROOMS_PAINTER = ROOMS.model_copy(
+ROOMS_RENDERER = ROOMS.model_copy(
     update={
         "batch": 16,
         "sizes": (Size(frames=17, height=128, width=192),),

@@ -81,6 +81,8 @@ def _joint(stage: Joint, models: Models, batch: Batch, noise: Noise) -> tuple[Lo
         geometry = geometry + stage.dpt_weight * terms.weighted(stage.decoding, decoding)
     if regularizing:
         geometry = geometry + stage.reg_weight * terms.weighted(stage.regularizing, regularizing)
+    if models.dpt.config.reads == "geometry":  # without depth and flow, the decoder has read pure noise
+        geometry = geometry * (batch.has_depth & batch.has_flow)
     if stage.weigh_by_signal:
         geometry = denoised.signal * geometry
     return denoised.losses | decoding | regularizing, _sum(denoised.losses) + geometry
@@ -120,9 +122,9 @@ def denoise(stage: Generator | Joint, models: Models, batch: Batch, noise: Noise
     ).tolist()  # drawn on the host: a device would have to be waited for
     captions = ["" if draw < stage.caption_dropout else caption for draw, caption in zip(draws, batch.captions)]
     v = dit.predict(models.dit, xt, image, models.context(captions, first), t)
-    losses = {"diffusion_rgb": supervised.diffusion(v[:, :, :channels], target[:, :, :channels])}
+    losses = {"diffusion_rgb": supervised.diffusion(v[:, :, :channels], target[:, :, :channels], batch.overlay)}
     if dit.has_geometry(models.dit):
-        geometry_loss = supervised.diffusion(v[:, :, channels:], target[:, :, channels:])
+        geometry_loss = supervised.diffusion(v[:, :, channels:], target[:, :, channels:], batch.overlay)
         losses["diffusion_geometry"] = geometry_loss * has_geometry
     if models.base.min_noise:
         damping = ((1 - signal) / models.base.min_noise).clamp(max=1).to(x0.dtype)

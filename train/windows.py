@@ -200,12 +200,17 @@ def _entries(clip: AnnotatedClip, frames: int) -> dict[int, int]:
 
 
 def _with_arrays(make: Callable[..., np.ndarray], *clips: AnnotatedClip) -> AnnotatedClip:
-    """The first clip, with each of its arrays made of that array of all clips."""
+    """The first clip, with each array replaced by `make` of that array of all clips; None if one of them lacks the array."""
     labels = {}
     for slot in ("depth", "cameras", "flow", "key_flow", "motion"):
         parts = [getattr(clip, slot) for clip in clips]
         if parts[0] is not None:
-            names = [name for name, array in vars(parts[-1]).items() if isinstance(array, np.ndarray)]
-            labels[slot] = replace(parts[0], **{name: make(*(getattr(one, name) for one in parts)) for name in names})
+            names = [name for name, array in vars(parts[0]).items() if isinstance(array, np.ndarray)]
+            arrays = {name: [getattr(one, name) for one in parts] for name in names}
+            made = {name: None if any(a is None for a in each) else make(*each) for name, each in arrays.items()}
+            labels[slot] = replace(parts[0], **made)
     rgb = make(*(clip.rgb for clip in clips))
-    return replace(clips[0], rgb=rgb, frames=np.arange(len(rgb)), **labels)
+    overlay = None
+    if any(clip.overlay is not None for clip in clips):
+        overlay = make(*(np.zeros(clip.shape, bool) if clip.overlay is None else clip.overlay for clip in clips))
+    return replace(clips[0], rgb=rgb, overlay=overlay, frames=np.arange(len(rgb)), **labels)

@@ -86,14 +86,19 @@ def test_the_loss_on_v_is_the_weighted_loss_on_x0():
     a = diffusion.alpha_bar()[[1, 300, 700, 990]]
     xt, v = diffusion.noised(x0, eps, a), diffusion.velocity(x0, eps, a)
     published = (diffusion.x0_of(xt, guess, a) - x0).square().flatten(1).mean(1) / (1 - a)
-    assert torch.allclose(supervised.diffusion(guess, v), published, rtol=1e-12)
+    assert torch.allclose(supervised.diffusion(guess, v, _no_overlay(v)), published, rtol=1e-12)
 
 
 def test_a_perfect_model_scores_zero_at_every_time():
     a = diffusion.alpha_bar()
     x0, eps = _draw(1000, 2), _draw(2, 1000).reshape(1000, 2)
     v = diffusion.velocity(x0, eps, a)
-    assert supervised.diffusion(v[:, :, None, None, None], v[:, :, None, None, None]).max() == 0
+    v = v[:, :, None, None, None]
+    assert supervised.diffusion(v, v, _no_overlay(v)).max() == 0
+
+
+def _no_overlay(latent: torch.Tensor) -> torch.Tensor:
+    return torch.zeros_like(latent[:, :, 0], dtype=torch.bool)
 
 
 def test_half_precision_is_refused():

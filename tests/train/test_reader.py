@@ -107,12 +107,12 @@ def test_a_caption_that_was_corrected_since_the_tar_was_written_counts(root):
 
 
 def test_a_selection_knows_whether_any_clip_has_a_caption(root):
-    assert Selection(root).has_captions()
+    assert Selection(root).has("caption")
     table = pq.read_table(root / "selection.parquet")
     column = table.column_names.index("caption")
     for nothing in ("", None):
         captions = pa.array([nothing] * len(table), pa.string())
-        assert not Selection(table.set_column(column, "caption", captions)).has_captions()
+        assert not Selection(table.set_column(column, "caption", captions)).has("caption")
 
 
 def test_a_prompt_tells_a_rate_that_is_not_the_base_models():

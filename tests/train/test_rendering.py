@@ -24,7 +24,7 @@ from train.data import sample
 from train.data.noise import Noise
 from train.generate import Sampler, decode, denoise, generate
 from train.models import parts
-from train.recipes import ROOMS_PAINTER, TINY
+from train.recipes import ROOMS_RENDERER, TINY
 from train.rendering import losses, splatting
 from train.rendering.renderer import Renderer
 
@@ -89,7 +89,7 @@ def test_a_renderer_adds_detail():
     with pytest.raises(ValueError, match=r"16N \+ 1 frames.* the nearest is 17x64x64"):
         generate(models, image, "a room", frames=9, height=48, width=64)
     with pytest.raises(ValueError, match="only the stage `renderer` trains at that size"):
-        ROOMS_PAINTER.changed(phases=TINY.phases)
+        ROOMS_RENDERER.changed(phases=TINY.phases)
 
 
 def test_a_generated_clip_begins_with_the_given_image(tmp_path):
@@ -112,7 +112,7 @@ def test_a_generated_clip_begins_with_the_given_image(tmp_path):
 
 def test_in_the_half_precision_of_a_gpu_it_renders_the_same_world():
     models, half = parts.load(SHIPPED / "model"), Parallel(precision="bfloat16")
-    image, size = photo.read(str(SHIPPED / "room.png")), ROOMS_PAINTER.sizes[0].model_dump()
+    image, size = photo.read(str(SHIPPED / "room.png")), ROOMS_RENDERER.sizes[0].model_dump()
     exact = generate(models, image, "the camera orbits left", **size, steps=1, guidance=1.0)
     for module in models.modules:
         parallel.freeze(module, half, models.device)
@@ -123,7 +123,7 @@ def test_in_the_half_precision_of_a_gpu_it_renders_the_same_world():
 
 
 def test_a_renderer_continues_from_that_of_its_base():
-    config = ROOMS_PAINTER.model.changed(base=str(SHIPPED / "model"))
+    config = ROOMS_RENDERER.model.changed(base=str(SHIPPED / "model"))
     kept = parts.load(SHIPPED / "model").renderer.state_dict()
     assert all(torch.equal(value, kept[name]) for name, value in parts.build(config).renderer.state_dict().items())
     with pytest.raises(ValueError, match=r"is not a renderer for model\.detail=1"):
@@ -135,7 +135,7 @@ def test_a_released_model_generates_what_it_did(tmp_path):
     model = shutil.copytree(SHIPPED / "model", tmp_path / "model")
     (model / "renderer").rename(model / "painter")
     (model / "model.yaml").write_text((model / "model.yaml").read_text().replace("renderer:", "painter:"))
-    image, size = photo.read(str(SHIPPED / "room.png")), ROOMS_PAINTER.sizes[0].model_dump()
+    image, size = photo.read(str(SHIPPED / "room.png")), ROOMS_RENDERER.sizes[0].model_dump()
     prompt = "a red ball rolls to the left, the camera pans right"
     clip = generate(parts.load(model), image, prompt, **size, steps=1, guidance=1.0)
     last = clip.rgb[-1], clip.depth.z[-1], clip.motion.dynamic[-1], clip.flow.forward[-1], clip.motion.scene_flow[-1]

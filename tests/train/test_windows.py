@@ -122,3 +122,15 @@ def test_overlaps_fill_latent_frames():
             width=64,
             sampler=Sampler(steps=1),
         )
+
+
+def test_overlay_and_depth_confidence_are_cut_and_joined_with_the_frames():
+    plain = _part(0, 17)
+    overlay = np.random.default_rng(0).random(plain.shape) < 0.1
+    clip = plain.with_(overlay=overlay, depth=replace(plain.depth, confidence=overlay.astype(np.float32)))
+    short = windows.shortened(clip, 9)
+    assert np.array_equal(short.overlay, overlay[:9])
+    assert np.array_equal(short.depth.confidence, overlay[:9])
+    joined = windows.join(clip, _part(12, 25), 5)
+    assert np.array_equal(joined.overlay, np.concatenate((overlay, np.zeros_like(overlay[:8]))))
+    assert joined.depth.confidence is None

@@ -1,7 +1,7 @@
 """The clips of a selection: a few numbers of each stay in memory, the rest is read when a clip is drawn."""
 
 import hashlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -13,14 +13,14 @@ import pyarrow.parquet as pq
 from jaxtyping import Float32, Int32
 
 from shared import files
-from shared.index import SELECTION, checked
+from shared.index import LABELS, SELECTION, TRUST, WORDS, checked
 
 MAX_ROWS_IN_MEMORY = 100_000
 """A selection with more rows stays on disk."""
 HASHED = ("clip_id", "dataset", "weight", "num_frames", "height", "width", "work_key", "shard")
 """Columns that decide a sample."""
-SUMMARY = (*HASHED, "keep", "split", "fps")
-"""Columns that are read of every clip."""
+SUMMARY = (*HASHED, "keep", "split", "fps", "trusted", "partial_weight")
+"""Columns that are read for every clip."""
 MAX_CACHED_ROWS = 1000
 """Reading ahead asks for each row several times."""
 
@@ -45,7 +45,7 @@ class Selection:
         self._cached_rows: dict[int, dict[str, Any]] = {}
         if isinstance(selection, pa.Table):
             table: Any = selection
-            self._table, self.metadata = table, table.schema.metadata
+            self._table, self._schema, self.metadata = table, table.schema, table.schema.metadata
             return
         self.uri = find(str(selection))
         self._identity = files.identity(self.uri)
@@ -55,33 +55,30 @@ class Selection:
                 f"{self.uri}: no column {', '.join(sorted(missing))}, expected a selection written by curate"
             )
         self.metadata: Mapping[bytes, bytes] | None = schema.metadata
+        self._schema = pa.schema([*SELECTION, *(field for field in (*WORDS, *TRUST) if field.name in schema.names)])
         if self._parquet().metadata.num_rows <= MAX_ROWS_IN_MEMORY:
-            self._table = self._parquet().read(SELECTION.names).cast(SELECTION.with_metadata(schema.metadata))
+            self._table = self._parquet().read(self._schema.names).cast(self._schema)
 
     def __getstate__(self) -> dict[str, Any]:
         return vars(self) | {"_file": None, "_cached_rows": {}}
 
-    def batches(self) -> Iterator[pa.RecordBatch]:
-        """The columns `SUMMARY` of all rows."""
+    def batches(self, columns: Sequence[str] = SUMMARY) -> Iterator[pa.RecordBatch]:
+        """All rows, with those of these columns that the selection has."""
+        columns = [name for name in columns if name in self._schema.names]
         if self._table is not None:
-            batches = iter(self._table.select(SUMMARY).to_batches())
+            batches = iter(self._table.select(columns).to_batches())
         else:
-            batches = self._parquet().iter_batches(columns=SUMMARY)
+            batches = self._parquet().iter_batches(columns=columns)
         for batch in batches:
             if self.uri and not self._elsewhere:
                 checked(pa.Table.from_batches([batch]), self.uri)
             yield batch
 
-    def has_captions(self) -> bool:
-        """Whether any clip that `curate` kept has a caption."""
-        columns = ["keep", "caption"]
-        batches = (
-            self._table.select(columns).to_batches()
-            if self._table is not None
-            else self._parquet().iter_batches(columns=columns)
-        )
-        return any(
-            caption for batch in batches for caption in batch.filter(batch["keep"])["caption"].unique().to_pylist()
+    def has(self, column: str, partial_clips: bool = False) -> bool:
+        """Whether any clip that can be drawn has a value in this column that is not empty."""
+        return column in self._schema.names and any(
+            any(batch[column].filter(sampling_weights(batch, partial_clips) > 0).to_pylist())
+            for batch in self.batches((column, "keep", "weight", "partial_weight", "trusted"))
         )
 
     def row(self, number: int) -> dict[str, Any]:
@@ -97,7 +94,7 @@ class Selection:
         file, group = self._parquet(), 0
         while number >= (rows := file.metadata.row_group(group).num_rows):
             number, group = number - rows, group + 1
-        return file.read_row_group(group, SELECTION.names).slice(number, 1).cast(SELECTION).to_pylist()[0]
+        return file.read_row_group(group, self._schema.names).slice(number, 1).cast(self._schema).to_pylist()[0]
 
     def _parquet(self) -> pq.ParquetFile:
         if self._file is None:
@@ -125,20 +122,49 @@ class Clips:
     """Frames, height, width."""
     digest: bytes
     """A hash of the clips, their weights and their labels. It does not depend on how the selection is cut into batches."""
+    num_partial: int
+    """Clips of these splits that were not kept but have some trusted labels, whether they are drawn or not."""
 
 
-def load_clips(selection: Selection, splits: Sequence[str]) -> Clips:
-    """The clips of these splits that `curate` kept. Raises ValueError if there is none."""
+def untrusted(trusted: Collection[str] | None) -> frozenset[str]:
+    """The labels that a value of the column `trusted` leaves out. A selection without the column trusts all."""
+    return frozenset() if trusted is None else frozenset(LABELS).difference(trusted)
+
+
+def sampling_weights(batch: pa.RecordBatch, partial_clips: bool) -> Float32[np.ndarray, " n"]:
+    """How often each row is drawn: `weight` if it is kept, otherwise `partial_weight` or 0. A clip needs a trusted video."""
+    keep, weight = (batch[name].to_numpy(zero_copy_only=False) for name in ("keep", "weight"))
+    has_partial = partial_clips and "partial_weight" in batch.schema.names
+    otherwise = batch["partial_weight"].fill_null(0.0).to_numpy() if has_partial else 0.0
+    weights = np.where(keep, weight, otherwise).astype(np.float32)
+    if "trusted" in batch.schema.names:
+        weights *= _per_trusted(batch, lambda trusted: trusted is None or "video" in trusted).astype(bool)
+    return weights
+
+
+def _per_trusted(batch: pa.RecordBatch, function: Callable[[list[str] | None], Any]) -> np.ndarray:
+    """A function of each row's `trusted`. Millions of rows have only a few distinct values, so it is called once for each."""
+    joined = pc.binary_join(batch["trusted"], ",").dictionary_encode(null_encoding="encode")  # pyright: ignore
+    values = [function(None if names is None else names.split(",")) for names in joined.dictionary.to_pylist()]
+    return np.array(values, object)[joined.indices.to_numpy()]
+
+
+def load_clips(selection: Selection, splits: Sequence[str], partial_clips: bool = False) -> Clips:
+    """The clips of these splits that `curate` kept; with `partial_clips`, also those that have only some trusted labels.
+
+    Raises ValueError if there is none.
+    """
     digest, datasets, shapes = hashlib.blake2b(digest_size=16), dict[str, int](), dict[int, int]()
     columns: list[tuple[np.ndarray, ...]] = []
-    num_rows = num_kept = 0
+    num_rows = num_kept = num_partial = 0
     for batch in selection.batches():
-        weight = batch["weight"].to_numpy(zero_copy_only=False)
-        keep = batch["keep"].to_numpy(zero_copy_only=False) & (weight > 0)
+        weight = sampling_weights(batch, partial_clips)
         in_splits = pc.is_in(batch["split"], value_set=pa.array(splits, pa.string()))  # pyright: ignore
-        chosen = np.flatnonzero(keep & in_splits.to_numpy(zero_copy_only=False))
+        in_splits, keep = (column.to_numpy(zero_copy_only=False) for column in (in_splits, batch["keep"]))
+        num_partial += int(((sampling_weights(batch, True) > 0) & ~keep & in_splits).sum())
+        chosen = np.flatnonzero((weight > 0) & in_splits)
         clips = batch.take(pa.array(chosen))
-        digest.update(_to_bytes(clips))
+        digest.update(_to_bytes(clips, weight[chosen]))
         names = clips["dataset"].dictionary_encode()
         codes = np.array([datasets.setdefault(name, len(datasets)) for name in names.dictionary.to_pylist()], np.int32)
         frames, height, width = (clips[name].to_numpy().astype(np.int64) for name in ("num_frames", "height", "width"))
@@ -146,12 +172,13 @@ def load_clips(selection: Selection, splits: Sequence[str]) -> Clips:
         shape_codes = np.array([shapes.setdefault(int(shape), len(shapes)) for shape in packed], np.int32)
         rows = (chosen + num_rows).astype(np.int32)
         dataset, fps = codes[names.indices.to_numpy()], clips["fps"].to_numpy(zero_copy_only=False).astype(np.float32)
-        columns.append((rows, dataset, shape_codes[which], weight[chosen].astype(np.float32), fps))
-        num_rows, num_kept = num_rows + len(batch), num_kept + int(keep.sum())
+        columns.append((rows, dataset, shape_codes[which], weight[chosen], fps))
+        num_rows, num_kept = num_rows + len(batch), num_kept + int((keep & (weight > 0)).sum())
     if not any(len(rows) for rows, *_ in columns):
         raise ValueError(
             f"{selection.uri or 'the selection'}: no clip to train on; {num_rows} listed, {num_kept} kept, "
             f"none in {', '.join(splits)}"
+            + (f"; set partial_clips=true to use {num_partial} that have some trusted labels" if num_partial else "")
         )
     row, dataset, shape, weights, fps = (np.concatenate(column) for column in zip(*columns))
     return Clips(
@@ -163,11 +190,16 @@ def load_clips(selection: Selection, splits: Sequence[str]) -> Clips:
         datasets=tuple(datasets),
         shapes=tuple((packed >> 40, packed >> 20 & 0xFFFFF, packed & 0xFFFFF) for packed in shapes),
         digest=digest.digest(),
+        num_partial=num_partial,
     )
 
 
-def _to_bytes(batch: pa.RecordBatch) -> bytes:
+def _to_bytes(batch: pa.RecordBatch, weight: Float32[np.ndarray, " n"]) -> bytes:
     """The columns that decide a sample, row by row, so that the digest does not depend on where batches end."""
-    columns = [batch[name].cast(pa.string()) for name in HASHED]
-    joined: pa.StringArray = pc.binary_join_element_wise(*columns, "", "\0", null_handling="replace")  # pyright: ignore
+    columns = [(pa.array(weight) if name == "weight" else batch[name]).cast(pa.string()) for name in HASHED]
+    masked: Any = ""  # a kept clip adds nothing, so that checkpoints of earlier releases resume after a new `curate`
+    if "trusted" in batch.schema.names:
+        names = _per_trusted(batch, lambda trusted: ",".join(sorted(untrusted(trusted))))
+        masked = pa.array(np.where(batch["keep"].to_numpy(zero_copy_only=False), "", names), pa.string())
+    joined: pa.StringArray = pc.binary_join_element_wise(*columns, masked, "\0", null_handling="replace")  # pyright: ignore
     return b"".join(memoryview(buffer) for buffer in joined.buffers()[2:] if buffer is not None)

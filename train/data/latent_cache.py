@@ -3,13 +3,13 @@
 FOLDER/{identity}/{name}.clip holds one window: the posteriors of both videos, and the first frame. Some bases encode that again
 under fresh noise at every step; for the others its latent is there too. `identity` is a hash of the VAE's weights and precision,
 the options of the geometry video and the pixel filter. `name` is a hash of the window, its size, and the clip's record, which has
-the checksum of every member. So a changed clip, VAE or option leads to another file, and nothing stale can be read. Files are
-whole or absent, with checksums. Any number of processes may share the folder.
+the checksum of every member (the overlay too), and the labels that are not trusted. So a changed clip, verdict, VAE or option leads
+to another file, and nothing stale can be read. Files are written atomically and have checksums. Processes may share the folder.
 """
 
 import hashlib
 import logging
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -50,12 +50,13 @@ class LatentCache:
     folder: Path
     identity: str
 
-    def name(self, record: Mapping[str, bytes], start: int, size: Size) -> str:
+    def name(self, record: Mapping[str, bytes], start: int, size: Size, untrusted: Collection[str] = ()) -> str:
         """The name of the window of `size` from frame `start` on. `record` is the members that identify the whole clip."""
         digest = hashlib.blake2b(f"{self.identity}/{start}/{size}".encode(), digest_size=16)
         for suffix, data in sorted(record.items()):
             digest.update(f"/{suffix}/{len(data)}/".encode())
             digest.update(data)
+        digest.update(",".join(sorted(untrusted)).encode())
         return digest.hexdigest()
 
     def read(self, name: str) -> CachedWindow | None:

@@ -26,7 +26,7 @@ from shared import pixel_filter, shards
 from shared.clip import AnnotatedClip
 from shared.files import StorageError
 from train.config import Reading, Size, Stage
-from train.data import unlabeled
+from train.data import masking, unlabeled
 from train.data.latent_cache import CachedWindow, LatentCache
 from train.data.sample import Batch, Encoded, Sample, collate, from_clip, placeholder
 from train.data.stream import Draw, Stream
@@ -117,7 +117,8 @@ class Fetched:
 class Fetcher:
     """Reads members, by byte range, from the shards or from the local cache of them. Threads may share it.
 
-    `parts` are read of each clip; only `parts_beside_latents` if the window's latents are cached.
+    It reads `parts` of each clip, or only `parts_beside_latents` if the window's latents are cached. It always reads the overlay,
+    because every loss needs it.
     """
 
     def __init__(
@@ -136,9 +137,9 @@ class Fetcher:
         try:
             if self.latents is None:
                 return Fetched(members=self._read(row, self.parts))
-            # No part: of a shard this reads `json` alone, which has the checksums of all members; of other tars the whole sample.
+            # From a shard this reads the overlay and `json`, which has the checksums of all members; from other tars, everything.
             members = self._read(row, frozenset())
-            name = self.latents.name(members, draw.start, draw.size)
+            name = self.latents.name(members, draw.start, draw.size, draw.untrusted)
             cached = self.latents.read(name) if use_latents else None
             parts = self.parts if cached is None else self.parts_beside_latents
             if parts and not draw.unlabeled:
@@ -148,7 +149,7 @@ class Fetcher:
             return Fetched(error=error)
 
     def _read(self, row: Mapping[str, Any], wanted: frozenset[str]) -> Members:
-        parts = None if row["work_key"] == unlabeled.WORK_KEY else tuple(sorted(wanted))
+        parts = None if row["work_key"] == unlabeled.WORK_KEY else tuple(sorted(wanted | {"overlay"}))
         if self.cache is None:
             return shards.read_members(self.root, row, parts)
         identity = repr((self.root, parts, row["shard"], row["clip_id"], row["work_key"], row["parts"]))
@@ -259,8 +260,12 @@ def _load(stream: Stream, draws: list[Draw], fetched: list[Fetched], fetcher: Fe
 
 
 def _collate(draws: list[Draw], samples: list[tuple[Sample, Failure | None]]) -> Loaded:
+    """Motion words are added only here, because a sample that is kept in memory gets them in some of its draws only."""
+    prompted = [
+        replace(sample, caption=draw.motion_prompt or sample.caption) for draw, (sample, _) in zip(draws, samples)
+    ]
     return Loaded(
-        batch=collate([sample for sample, _ in samples]),
+        batch=collate(prompted),
         positions=tuple(draw.position for draw in draws),
         failures=tuple(failure for _, failure in samples if failure is not None),
     )
@@ -274,7 +279,8 @@ def _decode(stream: Stream, draw: Draw, fetched: Fetched) -> tuple[Sample, Failu
     try:
         if fetched.error is not None:
             raise fetched.error
-        clip = pixel_filter.apply(_decode_clip(stream, draw, fetched), stream.pixel_filter)
+        clip = masking.without_labels(_decode_clip(stream, draw, fetched), draw.untrusted)
+        clip = pixel_filter.apply(clip, stream.pixel_filter)
         sample = from_clip(clip, *size, start=draw.start, first_frame=first_frame)
         if cached is not None:
             sample = replace(sample, has_depth=cached.has_depth, has_flow=cached.has_flow)

@@ -15,8 +15,9 @@ from torch import Tensor
 from torch.nn import functional as F
 
 from shared import camera, warp
-from shared.clip import KEY_STRIDE, AnnotatedClip, Flow, Motion
+from shared.clip import KEY_STRIDE, AnnotatedClip, Flow, Motion, num_keys
 from train.config import nearest_size
+from train.data import masking
 
 S = TypeVar("S", bound="_Tensors")
 FPS = 8.0
@@ -63,8 +64,8 @@ class Encoded:
 class _Tensors:
     """The tensors of a `Sample` (without the axis B) and of a `Batch`.
 
-    A label that the clip lacks is zero, and its `has_` flag is False. If the window's latents come from the cache, `rgb`, `depth`
-    and `flow` are not read: they have one frame (T = 1, P = 0), and only its `rgb` is filled in.
+    A label that is missing or not trusted is zero, and its `has_` flag is False. If the window's latents come from the cache,
+    `rgb`, `depth` and `flow` are not read: they have one frame (T = 1, P = 0), and only its `rgb` is filled in.
     """
 
     rgb: UInt8[Tensor, "*B T H W 3"]
@@ -91,6 +92,8 @@ class _Tensors:
     """False for the last key frame, which has no next one."""
     instances: Int32[Tensor, "*B K H W"]
     """The number of the thing at each pixel, 0 for none. Read only for who asks for `motion.instances`."""
+    overlay: Bool[Tensor, "*B K H W"]
+    """Pixels that do not show the scene in some frame of the latent frame. They are gray in `rgb`, and must get no loss."""
     scale: Float32[Tensor, "*B"]
     """Lengths times `scale` are in the clip's unit."""
     weight: Float32[Tensor, "*B"]
@@ -248,6 +251,7 @@ def from_clip(
             f"{clip.id}: a window of {frames} frames from frame {start} was asked for, of {len(clip.rgb)} frames;"
             f" windows start at multiples of {KEY_STRIDE}"
         )
+    clip = masking.without_overlay(clip)
     crop = _Crop(height=height, width=width, source=clip.shape[1:])
     keys = slice(start, start + frames, KEY_STRIDE)
     key_pairs = slice(start // KEY_STRIDE, (start + frames - 1) // KEY_STRIDE)
@@ -259,14 +263,16 @@ def from_clip(
     dynamic, scene_flow, scene_flow_valid = _motion(clip.motion, crop, keys, key_pairs, first_from_world)
     scale = _mean_length(points if clip.cameras is not None else key_depth[..., None], key_valid)
     world_from_cam[:, :3, 3] /= scale.double()
-    has_cameras = torch.tensor(clip.cameras is not None)
+    has_cameras, has_depth = torch.tensor(clip.cameras is not None), key_valid.any()
+    overlay = _overlay(clip, crop, start, frames)
+    key_flow_valid = _flow_valid(clip.key_flow, crop, key_pairs)
     return Sample(
         rgb=crop.rgb(clip.rgb[window]) if first_frame is None else first_frame[None],
         depth=_depth(clip, crop, window),
         depth_valid=torch.from_numpy(crop.nearest(depth_valid[window])),
         flow=_flow(clip.flow, crop, slice(window.start, window.stop - 1)),
         key_flow=_flow(clip.key_flow, crop, key_pairs),
-        key_flow_valid=_flow_valid(clip.key_flow, crop, key_pairs),
+        key_flow_valid=key_flow_valid if clip.overlay is None else key_flow_valid & ~overlay[:-1],
         key_depth=_divide(key_depth, scale),
         key_valid=key_valid,
         points=_divide(points, scale),
@@ -274,11 +280,12 @@ def from_clip(
         intrinsics=intrinsics.float(),
         dynamic=dynamic,
         scene_flow=_divide(scene_flow, scale),
-        scene_flow_valid=scene_flow_valid & has_cameras,
+        scene_flow_valid=scene_flow_valid & has_cameras & has_depth,  # without depth, lengths have no unit
         instances=_instances(clip.motion, crop, keys, dynamic.shape),
+        overlay=overlay,
         scale=scale,
         weight=torch.ones(()),
-        has_depth=key_valid.any(),
+        has_depth=has_depth,
         has_flow=torch.tensor(clip.flow is not None),
         has_key_flow=torch.tensor(clip.key_flow is not None),
         has_cameras=has_cameras,
@@ -360,6 +367,15 @@ def _depth_valid(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"]:
     return clip.depth.valid if sky is None else clip.depth.valid & ~sky
 
 
+def _overlay(clip: AnnotatedClip, crop: _Crop, start: int, frames: int) -> Bool[Tensor, "K H W"]:
+    """The union of the overlay over each latent frame's frames. It is resized like the colors, so that no thin line is lost."""
+    if clip.overlay is None:
+        return torch.zeros((), dtype=torch.bool).expand(num_keys(frames), crop.height, crop.width)
+    window = clip.overlay[start : start + frames]
+    groups = np.concatenate((window[:1], window[1:].reshape(-1, KEY_STRIDE, *window.shape[1:]).any(1)))
+    return crop.rgb(groups[..., None] * np.uint8(255))[..., 0] > 0
+
+
 def _cameras(
     clip: AnnotatedClip, crop: _Crop, keys: slice
 ) -> tuple[Float64[Tensor, "K 4 4"], Float64[Tensor, "K 4"], Float64[Tensor, "4 4"]]:
@@ -368,10 +384,10 @@ def _cameras(
     Without cameras: the identity, and a focal length equal to the image's width.
     """
     if clip.cameras is None:
-        num_keys = len(clip.rgb[keys])
+        count = len(clip.rgb[keys])
         intrinsics = torch.tensor([crop.width, crop.width, crop.width / 2, crop.height / 2], dtype=torch.float64)
         identity = torch.eye(4, dtype=torch.float64)
-        return identity.repeat(num_keys, 1, 1), intrinsics.repeat(num_keys, 1), identity
+        return identity.repeat(count, 1, 1), intrinsics.repeat(count, 1), identity
     world_from_cam = torch.from_numpy(clip.cameras.world_from_cam[keys].copy())
     first_from_world = camera.invert(world_from_cam[0])
     intrinsics = torch.from_numpy(crop.intrinsics(clip.cameras.intrinsics[keys]))
@@ -428,8 +444,7 @@ def _motion(
     motion: Motion | None, crop: _Crop, keys: slice, key_pairs: slice, first_from_world: Float64[Tensor, "4 4"]
 ) -> tuple[Bool[Tensor, "K H W"], Float32[Tensor, "K H W 3"], Bool[Tensor, "K H W"]]:
     """What moves, its scene flow in the frame of the first camera, and where that is valid; the last key frame has none."""
-    num_keys = key_pairs.stop - key_pairs.start + 1
-    dynamic = torch.zeros((num_keys, crop.height, crop.width), dtype=torch.bool)
+    dynamic = torch.zeros((key_pairs.stop - key_pairs.start + 1, crop.height, crop.width), dtype=torch.bool)
     scene_flow, valid = _zeros(*dynamic.shape, 3), torch.zeros_like(dynamic)
     if motion is None:
         return dynamic, scene_flow, valid

@@ -23,7 +23,8 @@ from torch import Tensor
 from shared.clip import KEY_STRIDE
 from shared.pixel_filter import PixelFilter
 from train.config import Size
-from train.data.clips import Clips, Selection, load_clips
+from train.data import prompts
+from train.data.clips import Clips, Selection, load_clips, untrusted
 from train.data.mixture import Schedule, derive_seed, permute
 from train.data.noise import generator
 from train.data.sample import FPS
@@ -48,7 +49,11 @@ class Draw:
     row: int
     """Row number in the selection."""
     unlabeled: bool
-    """The clip lies in a tar that worldreel did not write."""
+    """The clip is in a tar that worldreel did not write."""
+    untrusted: frozenset[str] = frozenset()
+    """The labels that must not be trained on."""
+    motion_prompt: str | None = None
+    """The prompt with motion words, if this sample gets it instead of the plain caption."""
 
 
 class Stream:
@@ -56,7 +61,8 @@ class Stream:
 
     `batch` is the global batch: step s holds the positions s * batch to (s + 1) * batch - 1. `mixture` gives the share of each data
     set; those it does not name are left out. Without it, shares follow the summed weights of the clips. A clip is trained at the
-    size nearest to its shape; without `sizes`, at the largest legal size within it. Raises ValueError if nothing can be drawn.
+    size nearest to its shape; without `sizes`, at the largest legal size within it. `partial_clips` and `motion_words` are
+    the options of `TrainRecipe`. Raises ValueError if nothing can be drawn.
     """
 
     def __init__(
@@ -68,11 +74,14 @@ class Stream:
         sizes: Sequence[Size] | None = None,
         mixture: Mapping[str, float] | None = None,
         splits: Sequence[Split] = ("train",),
+        partial_clips: bool = False,
+        motion_words: float = 0.0,
     ) -> None:
         self._selection = selection if isinstance(selection, Selection) else Selection(selection)
-        clips = load_clips(self._selection, splits)
+        clips = load_clips(self._selection, splits, partial_clips)
         self.pixel_filter = PixelFilter.of(self._selection.metadata)
-        self.seed, self.batch = seed, batch
+        self.seed, self.batch, self._motion_words = seed, batch, motion_words
+        self._partial_clips, self.num_partial = partial_clips, clips.num_partial
         sizes = _largest_sizes(clips) if sizes is None else sizes
         self._sizes = {str(size): size for size in sizes}
         sources = _clips_by_source(clips, sizes)
@@ -111,7 +120,12 @@ class Stream:
             start=self._first_frame(position, row["num_frames"] - self._sizes[size].frames),
             row=row_number,
             unlabeled=row["work_key"] == WORK_KEY,
+            untrusted=untrusted(row.get("trusted")),
+            motion_prompt=prompts.with_motion(row) if self._gets_motion_words(position) else None,
         )
+
+    def _gets_motion_words(self, position: int) -> bool:
+        return float(torch.rand((), generator=generator(self.seed, position, "motion_words"))) < self._motion_words
 
     def _first_frame(self, position: int, spare_frames: int) -> int:
         num_starts = spare_frames // KEY_STRIDE + 1
@@ -132,6 +146,16 @@ class Stream:
             f"{self.num_too_short} of {self.num_clips + self.num_too_short} kept clips are not used, because the shortest size "
             f"has {fewest} frames and they have fewer: add a shorter size to `sizes`"
         )
+
+    def describe_partial(self) -> str:
+        """A sentence about the clips that were not kept but have some trusted labels; empty if there are none."""
+        if not self.num_partial:
+            return ""
+        clips = "1 clip" if self.num_partial == 1 else f"{self.num_partial} clips"
+        found = f"curate trusts some labels of {clips} that it did not keep"
+        if self._partial_clips:
+            return f"{found}: those labels are trained on too, and the others are masked"
+        return f"{found}: set partial_clips=true to train on those labels too"
 
     def row(self, draw: Draw) -> dict[str, Any]:
         """The selection's row of a draw: its shard, its parts, its caption."""

@@ -4,9 +4,11 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
+from shared.clip import KEY_STRIDE
 from train.config import Autoencoder
 from train.data.noise import Noise
 from train.data.sample import Batch, unit
+from train.losses.reduce import masked_mean
 from train.models import latents
 from train.models.parts import Models
 
@@ -22,4 +24,5 @@ def reconstruction(stage: Autoencoder, models: Models, batch: Batch, noise: Nois
     posterior = models.vae.encode(video.permute(0, 4, 1, 2, 3)).latent_dist
     latent = posterior.mean + posterior.std * noise.normal("posterior", tuple(posterior.mean.shape[1:]), posterior.mean)
     error = models.vae.decode(latent).sample.float().permute(0, 2, 3, 4, 1) - video
-    return (error.abs() + SQUARED_WEIGHT * error.square()).flatten(1).mean(1)
+    overlay = batch.overlay.repeat_interleave(KEY_STRIDE, dim=1)[:, KEY_STRIDE - 1 :]
+    return masked_mean(error.abs() + SQUARED_WEIGHT * error.square(), ~overlay[..., None].expand_as(error))

@@ -89,5 +89,5 @@ def _static_and_visible(batch: Batch, pairs: Int64[Tensor, "B N 2"], max_depth_g
     static = (batch.key_valid & ~batch.dynamic).to(z.dtype)
     static_in_both = (select(static, source) > 0) & (sample_frames(static, target, uv) > 0.999)
     gap = (sample_frames(batch.key_depth, target, uv) - z).abs()
-    has_labels = (batch.has_cameras & batch.has_depth)[:, None, None, None]
+    has_labels = (batch.has_cameras & batch.has_depth & batch.has_motion)[:, None, None, None]
     return inside & static_in_both & (gap < max_depth_gap * z) & has_labels

@@ -61,9 +61,11 @@ def agreement(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
     uv = camera.pixel_centers(height, width, like=predicted.depth)
     p_cam = camera.unproject(uv, predicted.depth, intrinsics[:, :, None, None])
     lifted = camera.transform(world_from_cam[:, :, None, None], p_cam)
-    points = (predicted.points - lifted).abs().sum(-1).flatten(1).mean(1)
-    static = masked_mean(predicted.scene_flow.abs().sum(-1), ~batch.dynamic)
-    scale = lifted.norm(dim=-1).flatten(1).mean(1).clamp_min(1e-6).log().square()
+    scene = ~batch.overlay
+    points = masked_mean((predicted.points - lifted).abs().sum(-1), scene)
+    is_static = scene & ~batch.dynamic & batch.has_motion[:, None, None, None]
+    static = masked_mean(predicted.scene_flow.abs().sum(-1), is_static)
+    scale = masked_mean(lifted.norm(dim=-1), scene).clamp_min(1e-6).log().square()
     identity = F.pad(predicted.camera.new_ones(1), (6, 0))
     first = (predicted.camera[:, 0, :7] - identity).square().mean(-1)
     return (points + static + scale + first) * batch.has_key_flow
@@ -87,5 +89,5 @@ def _flow_target(batch: Batch) -> Float[Tensor, "B Q H W 2"]:
 
 
 def reliable_flow(batch: Batch) -> Bool[Tensor, "B Q H W"]:
-    """Pixels at which forward and backward key flow agree."""
-    return batch.key_flow_valid & batch.has_key_flow[:, None, None, None]
+    """Pixels at which forward and backward key flow agree. Without a motion mask there are none: any pixel might be dynamic."""
+    return batch.key_flow_valid & (batch.has_key_flow & batch.has_motion)[:, None, None, None]

@@ -4,7 +4,7 @@ Depth, points and scene flow are in units of the scene; points and scene flow ar
 """
 
 import torch
-from jaxtyping import Float
+from jaxtyping import Bool, Float
 from torch import Tensor
 from torch.nn import functional as F
 
@@ -13,12 +13,16 @@ from train.losses.reduce import masked_mean
 from train.models import pose
 
 
-def diffusion(predicted_v: Float[Tensor, "B F C h w"], target_v: Float[Tensor, "B F C h w"]) -> Float[Tensor, " B"]:
-    """mean (v̂ - v)² of one latent.
+def diffusion(
+    predicted_v: Float[Tensor, "B F C h w"], target_v: Float[Tensor, "B F C h w"], overlay: Bool[Tensor, "B K H W"]
+) -> Float[Tensor, " B"]:
+    """mean (v̂ - v)² of one latent, over the cells that contain no pixel of the overlay.
 
     It equals the published form, mean (ẑ0 - z0)² / (1 - alpha_bar), without computing that weight, which reaches 1176.
     """
-    return (predicted_v - target_v).square().flatten(1).mean(1)
+    frames, _, rows, columns = target_v.shape[1:]
+    covered = F.adaptive_max_pool3d(overlay[:, None].float(), (frames, rows, columns)).transpose(1, 2)
+    return masked_mean((predicted_v - target_v).square(), (covered == 0).expand_as(target_v))
 
 
 def depth(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
@@ -41,14 +45,20 @@ def cameras(predicted: Predicted, batch: Batch, huber_delta: float = 1.0) -> Flo
     target = pose.encode(batch.world_from_cam, batch.intrinsics, height, width).to(predicted.camera.dtype)
     error = (predicted.camera - target) / pose.row(target, *pose.SPREAD)
     loss = F.huber_loss(error, torch.zeros_like(error), reduction="none", delta=huber_delta)
-    return masked_mean(loss, batch.has_cameras[:, None, None].expand_as(loss))
+    return (loss * known_camera_values(batch)).flatten(1).mean(1)
+
+
+def known_camera_values(batch: Batch) -> Bool[Tensor, "B 1 9"]:
+    """Which of a camera's nine numbers have a label. The translation needs depth too, which defines the unit of length."""
+    is_translation = torch.arange(9, device=batch.has_cameras.device) < 3
+    return (batch.has_cameras[:, None] & (batch.has_depth[:, None] | ~is_translation))[:, None]
 
 
 def mask(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
-    """mean binary cross entropy of the motion mask over all pixels of the key frames."""
+    """mean binary cross entropy of the motion mask over the pixels of the key frames that show the scene."""
     target = batch.dynamic.to(predicted.dynamic_logit.dtype)
     loss = F.binary_cross_entropy_with_logits(predicted.dynamic_logit, target, reduction="none")
-    return masked_mean(loss, batch.has_motion[:, None, None, None].expand_as(loss))
+    return masked_mean(loss, batch.has_motion[:, None, None, None] & ~batch.overlay)
 
 
 def scene_flow(predicted: Predicted, batch: Batch, foreground: float = 9.0) -> Float[Tensor, " B"]:

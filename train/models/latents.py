@@ -210,7 +210,9 @@ class CachedText:
     def _read(self, caption: str) -> Float[Tensor, "L D"]:
         path = _text_path(self.folder, caption)
         if not path.exists():
-            raise ValueError(f"{self.folder} holds no embedding of {caption!r}: cache the captions first")
+            raise ValueError(
+                f"{self.folder} holds no embedding of {caption!r}: run `worldreel cache-text` with this run's options"
+            )
         return load_file(path)["embedding"]
 
 

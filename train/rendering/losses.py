@@ -41,10 +41,11 @@ def weighted_losses(stage: Rendering, models: Models, batch: Batch, noise: Noise
     logit = torch.cat((geometry.dynamic_logit[:, None], rendered.dynamic_logit), dim=1)
     depth, valid, dynamic = (_first_twice(label) for label in (batch.key_depth, batch.key_valid, batch.dynamic))
     mask_loss = F.binary_cross_entropy_with_logits(logit, dynamic.float(), reduction="none")
+    colors = torch.where(batch.overlay[..., None], video[:, keys], rendered.video)  # the overlay has no error
     losses = {
-        "color": _color(rendered.video, video[:, keys]) + _blur(rendered.video, video[:, keys], batch.dynamic),
+        "color": _color(colors, video[:, keys]) + _blur(colors, video[:, keys], batch.dynamic),
         "depth": masked_mean((log_z - depth.clamp_min(outputs.MIN_DEPTH).log()).abs(), valid),
-        "mask": stage.mask_weight * mask_loss.flatten(1).mean(1) * batch.has_motion,
+        "mask": stage.mask_weight * masked_mean(mask_loss, ~_first_twice(batch.overlay)) * batch.has_motion,
         "motion": _cameras(geometry, batch) + _scene_flow(geometry, batch),
         "tracks": stage.track_weight * (_tracks(geometry, batch) + _centers(geometry, batch) / 2),
     }
@@ -73,7 +74,8 @@ def _latent(models: Models, z: Float[Tensor, "B F Z h w"], batch: Batch) -> Floa
     """The squared error of the generated latents; of the geometry latent only if the clip has its labels."""
 
     def error(generated: Tensor, video: Tensor) -> Tensor:
-        return supervised.diffusion(generated, latents.encode(models.vae, coarser(video, models.config.detail)).mean)
+        target = latents.encode(models.vae, coarser(video, models.config.detail)).mean
+        return supervised.diffusion(generated, target, batch.overlay)
 
     channels = models.base.channels
     total = error(z[:, :, :channels], unit(batch.rgb))
@@ -109,7 +111,7 @@ def _target_cameras(batch: Batch) -> Float[Tensor, "B T 9"]:
 
 def _cameras(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
     error = (geometry.camera - _target_cameras(batch)) / pose.row(geometry.camera, *pose.SPREAD)
-    return error.abs().flatten(1).mean(1) * batch.has_cameras
+    return (error.abs() * supervised.known_camera_values(batch)).flatten(1).mean(1)
 
 
 def _scene_flow(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
