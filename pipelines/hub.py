@@ -18,7 +18,7 @@ def repository(dest: str, kind: Kind) -> str | None:
         return None
     name = dest.removeprefix(_PREFIXES[kind]).rstrip("/")
     if not dest.startswith(_PREFIXES[kind]) or not _NAME.fullmatch(name):
-        raise ValueError(f"{dest}: is no place for a {kind} on the hub, expected {_PREFIXES[kind]}USER/NAME")
+        raise ValueError(f"{dest}: is not the address of a {kind} on the hub, expected {_PREFIXES[kind]}USER/NAME")
     return name
 
 
@@ -67,7 +67,7 @@ def model_folder(run: str) -> Path:
     if not folder.exists() and _NAME.fullmatch(name):
         from huggingface_hub import snapshot_download
 
-        with _explained(name, f"{run} is no folder on this machine either"):
+        with _explained(name, f"{run} is not a folder on this machine either"):
             folder = Path(snapshot_download(name))
     if not (folder / "recipe.yaml").exists():
         raise ValueError(f"{folder}: holds no recipe.yaml, expected the folder of a `worldreel train` run")
@@ -100,11 +100,11 @@ def _explained(name: str, advice: str = "") -> Iterator[None]:
         if constants.HF_HUB_OFFLINE:
             why = "the hub was not asked, because HF_HUB_OFFLINE is set"
         elif isinstance(error, RepositoryNotFoundError):
-            why = "the hub has none of this name, or your token may not read it"
+            why = "the hub has no repository of this name, or your token may not read it"
         elif status == 401:
             why = "the hub does not know your token: log in with `hf auth login`, or set HF_TOKEN"
         elif status == 403:
-            why = f"your token may not do this ({why}): take one with write access to {name.partition('/')[0]}"
+            why = f"your token may not do this ({why}): use one with write access to {name.partition('/')[0]}"
         elif status is None:
             why = f"the hub at {constants.ENDPOINT} cannot be reached ({why})"
         else:

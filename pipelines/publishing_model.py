@@ -6,21 +6,24 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import yaml
 
 from curate.select import read_selection
+from curate.sorted_rows import hash_texts
 from pipelines import hub, training
 from pipelines.data_card import table
-from pipelines.publishing import clips_of, kept_clips
+from pipelines.publishing import clips_of
 from shared import files
 from shared.config import load
 from train import export, upgrade
 from train.config import ModelConfig, TrainRecipe
 from train.data import sample
+from train.data.clips import Selection, sampling_weights
 from train.log import read
 
-_PICTURE = "first.png"
-"""A picture beside the model, so that the code of the card has one to begin with. It is computed, so everybody may have it."""
+_IMAGE = "first.png"
+"""An image that is published with the model, for the example in its card. It is rendered, so it may be redistributed."""
 _PROMPT = "a red ball rolls to the left, the camera pans right"
 
 
@@ -36,7 +39,7 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
     with upgrade.todays_model(export.folder(Path(run), step)) as model:
         card = _card(Path(run), model, recipe, Path(dest).name, repository)
         extra = {
-            _PICTURE: (training.SHIPPED / "room.png").read_bytes(),
+            _IMAGE: (training.SHIPPED / "room.png").read_bytes(),
             "recipe.yaml": (Path(run) / "recipe.yaml").read_bytes(),
             "README.md": card.encode(),
         }
@@ -68,8 +71,8 @@ def _card(run: Path, model: Path, recipe: TrainRecipe, folder: str, repository: 
 {yaml.safe_dump(about, sort_keys=False)}---
 # {(repository or folder).rpartition("/")[2]}
 
-From one picture and a sentence this model makes a video of {recipe.sizes[-1].frames} frames with depth, points, cameras,
-scene flow and a mask of what moves. It was trained with worldreel from `{base}`, for {step:,} steps;
+From one image and a prompt, this model generates a video of {recipe.sizes[-1].frames} frames with depth, pointmaps, cameras,
+scene flow and a dynamic mask. It was trained with worldreel from `{base}`, for {step:,} steps;
 `recipe.yaml` holds every option.
 
 ## Use it
@@ -78,20 +81,20 @@ scene flow and a mask of what moves. It was trained with worldreel from `{base}`
 {_commands(repository)}
 ```
 
-makes the video with all labels, and a page that shows it in 3-D.
+This generates the video with all labels, and a page that shows it in 3-D.
 {_in_diffusers(index, recipe, repository) if index.exists() else ""}
 ## What it was trained on
 
 {table("stage", "steps", stages)}
 
-{_data(run)}
+{_data(run, recipe)}
 """
 
 
 def _commands(repository: str | None) -> str:
-    generate = f'worldreel generate {repository or "."} new --image {_PICTURE} --prompt "{_PROMPT}"'
+    generate = f'worldreel generate {repository or "."} new --image {_IMAGE} --prompt "{_PROMPT}"'
     return (
-        f"hf download {repository} {_PICTURE} --local-dir .\n{generate}"
+        f"hf download {repository} {_IMAGE} --local-dir .\n{generate}"
         if repository
         else f"{generate}  # in this folder"
     )
@@ -101,11 +104,11 @@ def _in_diffusers(index: Path, recipe: TrainRecipe, repository: str | None) -> s
     """Code that runs the model without worldreel."""
     size, fps = recipe.sizes[-1], load(ModelConfig, index.with_name("model.yaml")).fps or sample.FPS
     has_geometry = isinstance(json.loads(index.read_text())["_class_name"], list)
-    download, picture = "", f'"{_PICTURE}"'
+    download, image = "", f'"{_IMAGE}"'
     if repository:
         download = "\nfrom huggingface_hub import hf_hub_download"
-        picture = f'hf_hub_download("{repository}", {picture})'
-    made = "video, geometry = made.frames[0], made.geometry[0]  # the colors of the second are depth, and optical flow in x and y"
+        image = f'hf_hub_download("{repository}", {image})'
+    made = "video, geometry = made.frames[0], made.geometry[0]  # the channels of geometry: depth, flow in x, flow in y"
     return f"""
 Without worldreel, diffusers makes the video{" and its geometry" if has_geometry else ""}:
 
@@ -117,7 +120,7 @@ from diffusers.utils import load_image{download}
 pipeline = DiffusionPipeline.from_pretrained("{repository or "."}", trust_remote_code=True)
 pipeline.to("cuda" if torch.cuda.is_available() else "cpu")
 made = pipeline(
-    image=load_image({picture}),
+    image=load_image({image}),
     prompt="{sample.prompt(_PROMPT, fps)}",
     height={size.height},
     width={size.width},
@@ -128,12 +131,16 @@ made = pipeline(
 """
 
 
-def _data(run: Path) -> str:
+def _data(run: Path, recipe: TrainRecipe) -> str:
     """The licences of the clips that the model was trained on, if the run's data can still be read."""
     out = next((str(event["data"]) for event in reversed(read(run / "events.jsonl")) if "data" in event), None)
     if out is None or read_selection(out, ["keep"]) is None:
         return "What it was trained on could not be read when this card was written."
-    rows = clips_of(out, kept_clips(out), Counter(), commercial=False)
+    batches = Selection(out, shards_elsewhere=True).batches()  # no shard is read
+    drawn = [
+        hash_texts(batch["clip_id"].filter(sampling_weights(batch, recipe.partial_clips) > 0)) for batch in batches
+    ]
+    rows = clips_of(out, np.sort(np.concatenate(drawn)), Counter(), commercial=False)
     return table(
-        "licence of the pictures it was trained on", "clips", Counter(row["licence"] or "not stated" for row in rows)
+        "licence of the videos it was trained on", "clips", Counter(row["licence"] or "not stated" for row in rows)
     )

@@ -112,7 +112,7 @@ def generate(
     size = stream.size_for(image.shape, recipe.sizes)
     steps = models.config.sampling_steps if steps is None else steps
     if overlap is None:
-        # a single step starts from noise alone: it sees one frame, not how things moved before
+        # a single step starts from noise alone: it sees one frame, not how objects moved before
         overlap = 1 if steps == 1 else min(9, size.frames - 4)
     num_windows = 1 + len(then) if frames is None else windows.count(frames, size.frames, overlap)
     if num_windows <= len(then):

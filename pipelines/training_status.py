@@ -56,18 +56,20 @@ def _records(path: Path) -> list[log.Record]:
 
 
 def lines(run: Path, found: dict[str, Any]) -> list[str]:
-    """The same in words."""
+    """The result of `facts` as lines of text."""
     if found["steps"] is None:
         return [
-            "at work: it loads the model and tries every part" if found["at_work"] else "stopped before its first step"
+            "running: it is loading the model and checking the setup"
+            if found["at_work"]
+            else "stopped before its first step"
         ]
     if found["step"] == 0:
-        return [f"0 of {found['steps']} steps, " + ("at work" if found["at_work"] else "stopped before its first step")]
-    state = "stopped before its end: run the same command again"
+        return [f"0 of {found['steps']} steps, " + ("running" if found["at_work"] else "stopped before its first step")]
+    state = "stopped before its end: run the same command again to resume"
     if found["step"] >= found["steps"]:
         state = f"complete; the model is {run}/model"
     elif found["at_work"]:
-        state = "at work"
+        state = "running"
         if found["seconds_left"] is not None:
             state += f", {found['samples_per_second']:.2g} samples/s, {left(found['seconds_left'])}"
     progress = f"{found['step']} of {found['steps']} steps"

@@ -26,18 +26,18 @@ Positive = Annotated[float, Field(gt=0)]
 
 
 class PixelFilter(Config):
-    """Each option marks more pixels as not valid; None: it does nothing."""
+    """Each option marks more pixels as invalid. An option that is null does nothing."""
 
     edge_px: Positive | None = None
-    """Depth is not used if it is nearer than this to a depth step (neighbors that differ by 15 %)."""
+    """Depth is not used within this many pixels of a depth discontinuity, where neighbors differ by more than 15 %."""
     residual_px: Positive | None = None
-    """Depth of a still pixel is not used if the flow that follows from it and the cameras differs by more from the flow label."""
+    """The depth of a static pixel is not used if its reprojection differs from the optical flow by more than this many pixels."""
     cycle_px: Positive | None = None
-    """Scene flow is not used where forward and then backward flow end farther than this from the start."""
+    """Scene flow is not used where the forward-backward error of the optical flow is larger than this many pixels."""
     uncertainty: Positive | None = None
-    """Scene flow is not used where the flow network states a larger uncertainty."""
+    """Scene flow is not used where the flow network's uncertainty is above this threshold."""
     min_confidence: Annotated[float, Field(ge=0, le=1)] = 0.0
-    """Depth is not used where its stored confidence is lower; 0: off. Depth without a confidence is always used."""
+    """Depth is not used where its stored confidence is below this threshold. Depth without a confidence is always used."""
 
     def __repr_args__(self) -> Iterator[tuple[str | None, Any]]:
         """Checkpoints and latent caches store a hash of the `repr`, so an option added later appears in it only if it is set."""

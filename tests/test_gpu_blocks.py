@@ -10,7 +10,7 @@ def test_a_step_of_each_base(base: str, capsys: pytest.CaptureFixture[str]) -> N
     bench_step.main(["--base", base, "--ways", "full", "float8", "--steps", "1"])
     said = capsys.readouterr().out
     assert "s/step" in said
-    assert "float8: parallel.precision=float8 asks for a GPU" in said
+    assert "float8: parallel.precision=float8 needs an H100" in said
 
 
 def test_a_network_that_labels_video(capsys: pytest.CaptureFixture[str]) -> None:

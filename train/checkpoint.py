@@ -1,4 +1,4 @@
-"""Checkpoints: every rank writes its part while training goes on, and any number of ranks can load them.
+"""Checkpoints: every rank writes its part while training continues, and any number of ranks can load them.
 
 RUN/checkpoints/{step:08d}/ holds one safetensors file for each rank, with that rank's rows of each tensor, and `state.json`: the
 step, which is all of the stream's state, the hash of the selection, and the recipe. Beside each file lies its checksum, as
@@ -63,14 +63,14 @@ class Checkpoints:
             if not reasons:
                 if self.world.is_first:
                     for other, reason in damaged.items():
-                        log.warning("event=checkpoint_damaged %s; going on from %s", reason, path.name)
+                        log.warning("event=checkpoint_damaged %s; resuming from %s", reason, path.name)
                         other.rename(other.with_suffix(".damaged"))
                 self.world.wait()
                 return path, json.loads((path / STATE).read_text())
             damaged[path] = reasons[0]
         if damaged:
             newest = next(iter(damaged.values()))
-            raise ValueError(f"{newest}, and no older checkpoint is whole: remove {self.folder} to begin anew")
+            raise ValueError(f"{newest}, and no older checkpoint is intact: remove {self.folder} to start again")
         return None
 
     def save(
@@ -82,7 +82,7 @@ class Checkpoints:
         *,
         wait: bool = False,
     ) -> None:
-        """Copies weights and optimizer to the host, and writes them while training goes on.
+        """Copies weights and optimizer to the host, and writes them while training continues.
 
         `state["step"]` names the checkpoint. `wait` returns only when all is written.
         """
@@ -174,7 +174,7 @@ def find(folder: Path, step: int | None) -> Path:
         if not damage:
             return path
     steps = ", ".join(str(int(path.name)) for path in paths) or "none"
-    asked = "a whole checkpoint" if step is None else f"one of step {step}"
+    asked = "a complete checkpoint" if step is None else f"a checkpoint of step {step}"
     raise ValueError(f"{folder}: expected {asked}, found {damage or f'those of {steps}'}")
 
 
@@ -250,7 +250,7 @@ def _read_rows(tensor: Tensor, name: str, pieces: Pieces, path: Path) -> None:
             if rows is not local and same_rows and f"{stored}/scale" in file.keys():  # noqa: SIM118
                 scale = file.get_tensor(f"{stored}/scale")
     if missing:
-        raise ValueError(f"{path}: lacks {missing} of {len(rows)} rows of {name}; was the model another one?")
+        raise ValueError(f"{path}: lacks {missing} of {len(rows)} rows of {name}; was it saved with a different model?")
     if scale is not None:
         restore_quantized(local, rows, scale)
     elif rows is not local:

@@ -20,7 +20,7 @@ from train.config import Logging
 Record = dict[str, float | int | str]
 SMOOTHING = 0.9
 GIF_PX = 640
-"""Videos in TensorBoard are animated pictures, which grow large: none is wider than this."""
+"""Videos in TensorBoard are GIFs, which grow large, so none is wider than this."""
 
 
 class Tracker(Protocol):
@@ -61,7 +61,7 @@ def check(config: Logging) -> None:
 
     if os.environ.get("WANDB_MODE", "online") == "online" and not wandb.login(prompt=False):
         raise ValueError(
-            "logging.wandb names a project, but W&B does not know you: run `wandb login`, or set WANDB_MODE=offline"
+            "logging.wandb names a project, but you are not logged in to W&B: run `wandb login`, or set WANDB_MODE=offline"
         )
 
 
@@ -172,7 +172,7 @@ def read(path: Path) -> list[Record]:
 def plot(metrics: Path, png: Path) -> None:
     """Draws a panel for each phase: its losses over steps, thin lines as logged and thick ones smoothed, on a logarithmic axis.
 
-    A phase has one from its second step on: a single value makes no line. Before that there is no picture.
+    A phase has one from its second step on: a single value makes no line. Before that there is no plot.
     """
     phases = {phase: curves for phase, curves in _curves(read(metrics)).items() if max(map(len, curves.values())) > 1}
     if not phases:
@@ -244,7 +244,7 @@ class _TensorBoard:
         self._writer.flush()
 
     def videos(self, step: int, clips: Sequence[tuple[str, Path]]) -> None:
-        """As torch's own `add_video` does, which asks for one more package to write a GIF."""
+        """As torch's own `add_video` does, which needs one more package to write a GIF."""
         from tensorboard.compat.proto.summary_pb2 import Summary, SummaryMetadata  # pyright: ignore
 
         for number, (prompt, path) in enumerate(clips):
@@ -261,7 +261,7 @@ class _TensorBoard:
 
 
 def _gif(mp4: Path) -> tuple[bytes, int, int]:
-    """An animated picture, its width and its height."""
+    """A GIF, its width and its height."""
     from PIL import Image
 
     frames = [Image.fromarray(frame) for frame in codecs.decode_rgb(mp4.read_bytes())]

@@ -1,4 +1,4 @@
-"""A training run, in the order in which things happen.
+"""A training run, in the order of its steps.
 
 The state of a run is its weights, its optimizer and one integer, the step. The step determines the phase, the samples (`Stream`),
 their noise (`Noise`) and the learning rate. So a resumed run does what an uninterrupted one would have done, on any number of
@@ -144,7 +144,8 @@ class _Trainer:
         self._warn_about_data(selection)
         if recipe.logging.validate_every and self.validation.stream is None:
             self.log.tell(
-                "no_validation", "no clip of the validation split has a size of the recipe: its losses are left out"
+                "no_validation",
+                "no validation losses are logged, because the validation split has no clip that is long enough",
             )
 
     def _warn_about_data(self, selection: Selection) -> None:
@@ -171,7 +172,9 @@ class _Trainer:
         changed = config.differences(before, self.recipe.model_dump(mode="json"))
         if changed:
             shown = "; ".join(f"{option} was {old}, is {new}" for option, (old, new) in changed.items())
-            self.log.tell("options_changed", f"from step {self.step} on with other options: {shown}", step=self.step)
+            self.log.tell(
+                "options_changed", f"resuming at step {self.step} with changed options: {shown}", step=self.step
+            )
 
     def run_phases(self) -> Outcome:
         """Trains until the last step, or until the run is asked to stop; exports the model at the end."""
@@ -182,7 +185,7 @@ class _Trainer:
         self.checkpoints.finish()
         if self.step < last_step:
             self.log.event("stopped", step=self.step)
-            message = f"stopped at step {self.step} of {last_step} and saved; run the same command again to go on"
+            message = f"stopped at step {self.step} of {last_step} and saved; run the same command again to resume"
             return Outcome(step=self.step, finished=False, message=message)
         path = export.save(self.models, self.trained, self.ema, self.folder, self.step, self.world)
         self.log.event("finished", step=self.step, model=str(path))
@@ -290,7 +293,9 @@ class _Trainer:
             self.log.videos(self.step, made)
         except torch.OutOfMemoryError as error:
             self.log.tell(
-                "no_sample", f"step {self.step}: no clip was made, for want of memory ({error})", step=self.step
+                "no_sample",
+                f"step {self.step}: no clip was generated, because memory ran out ({error})",
+                step=self.step,
             )
 
     def _save(self, stepper: Stepper) -> None:

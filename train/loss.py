@@ -9,18 +9,18 @@ from shared.config import Config
 Weight = Annotated[float, Field(ge=0)]
 
 SCENE = frozenset({"depth.z", "motion.sky", "points", "cameras"})
-"""Parts of a clip that give depth, points and cameras, and the unit of length."""
+"""The parts of a clip that give depth, points and cameras, and the unit of length."""
 MOTION = frozenset({"motion.dynamic", "motion.key_scene_flow", "motion.key_scene_flow_valid"})
 
 
 class Term(Config):
     """A loss that has nothing to tune but its weight.
 
-    One that is added is called with (`train.data.sample.Predicted`, `train.data.sample.Batch`) and gives one number a sample.
+    A loss of your own is called with a `Predicted` and a `Batch` (see `train.data.sample`), and returns one number for each sample.
     """
 
     weight: Weight = 1.0
-    """Factor of this loss in the sum."""
+    """The weight of this loss in the total."""
 
     parts: ClassVar[frozenset[str]] = SCENE | MOTION
-    """Parts of a clip, by their names in a shard, that are read for this loss."""
+    """The parts of a clip, by their names in a shard, that are read for this loss."""

@@ -11,9 +11,9 @@ from train.config import Adam
 
 
 def check(config: Adam) -> None:
-    """Raises ValueError if the package is missing that the options ask for."""
+    """Raises ValueError if the options need a package that is missing."""
     if config.bits == 8 and find_spec("torchao") is None:
-        raise ValueError("adam.bits=8 asks for the package torchao: pip install 'worldreel[float8]'")
+        raise ValueError("adam.bits=8 needs the package torchao: pip install 'worldreel[float8]'")
 
 
 def build(

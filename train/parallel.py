@@ -178,12 +178,12 @@ def _convert_to_float8(transformer: nn.Module, device: torch.device) -> None:
     Raises ValueError for a device that cannot, and without the package torchao.
     """
     if device.type != "cuda" or torch.cuda.get_device_capability(device) < (8, 9):
-        raise ValueError(f"parallel.precision=float8 asks for a GPU like H100 or newer, found {device}: use bfloat16")
+        raise ValueError(f"parallel.precision=float8 needs an H100 or newer GPU, found {device}: use bfloat16")
     try:
         from torchao import float8  # pyright: ignore[reportMissingImports]
     except ImportError:
         raise ValueError(
-            "parallel.precision=float8 asks for the package torchao: pip install 'worldreel[float8]'"
+            "parallel.precision=float8 needs the package torchao: pip install 'worldreel[float8]'"
         ) from None
     # the weight gradient is a product over the tokens, whose number must be a multiple of 16 like the widths
     config = float8.Float8LinearConfig(pad_inner_dim=True)

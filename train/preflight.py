@@ -38,7 +38,7 @@ TRIES = 3
 
 
 def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:
-    """Everything that can be known without data and model. Raises ValueError for the first thing that cannot work."""
+    """Checks what can be known without data and model. Raises ValueError for the first problem."""
     parallel.check(recipe, num_ranks)
     check_trackers(recipe.logging)
     optimizer.check(recipe.adam)
@@ -100,7 +100,7 @@ def free_bytes(folder: Path) -> int:
 
 
 def check_data(recipe: TrainRecipe, root: str, stream: Stream, world: World) -> None:
-    """Reads one sample of every data set at every size. Raises ValueError for a source without a readable clip."""
+    """Reads one sample of every dataset at every size. Raises ValueError for a source without a readable clip."""
     parts = frozenset[str]().union(*(phase.stage.parts for phase in recipe.phases))
     for dataset, size in stream.sources()[world.rank :: world.size]:
         for number in range(TRIES):
@@ -120,7 +120,7 @@ def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
     log.info("event=memory needs_gib=%.1f has_gib=%.1f", needed, available)
     if needed > available:
         raise ValueError(
-            f"weights, gradients, optimizer and activations take {needed:.0f} GiB a device, which has {available:.0f}: "
+            f"weights, gradients, optimizer and activations take {needed:.0f} GiB on each GPU, which has {available:.0f}: "
             "use more ranks with parallel.mode=fsdp, adam.bits=8, parallel.offload, model.lora_rank, "
             "parallel.activation_checkpointing=full or parallel.sequence_parallel"
         )

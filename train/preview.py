@@ -44,7 +44,7 @@ class Example:
 
 
 def examples(recipe: TrainRecipe, root: str, stream: Stream) -> list[Example]:
-    """The rows of `validation.prompts`, or the run's first sample. Raises ValueError for a picture that cannot be read."""
+    """The rows of `validation.prompts`, or the run's first sample. Raises ValueError for an image that cannot be read."""
     table = recipe.validation.prompts
     if not table:
         batch = reader.read(stream, root, {"rgb"}, recipe.reading, [0]).batch
@@ -52,7 +52,7 @@ def examples(recipe: TrainRecipe, root: str, stream: Stream) -> list[Example]:
     found = []
     for row in tables.rows(table, ("image", "prompt")):
         if "image" not in row.cells:
-            raise ValueError(f"{row.where}: names no image, expected the picture that the video starts with")
+            raise ValueError(f"{row.where}: names no image, expected the image that the video starts with")
         image = photo.read(os.path.join(os.path.dirname(table), str(row.cells["image"])))
         found.append(Example(image=image, prompt=str(row.cells.get("prompt", ""))))
     return found
@@ -145,7 +145,7 @@ def _page(folder: Path, prompts: Sequence[str]) -> str:
 
 
 def _draw(clip: AnnotatedClip, path: Path) -> None:
-    """Draws six rows of pictures as `path`.png, and the six videos side by side as `path`.mp4."""
+    """Draws six rows of images as `path`.png, and the six videos side by side as `path`.mp4."""
     path.parent.mkdir(parents=True, exist_ok=True)
     videos = draw_labels(clip)
     shown = np.linspace(0, len(clip.rgb) - 1, NUM_COLUMNS).round().astype(int)
@@ -155,7 +155,7 @@ def _draw(clip: AnnotatedClip, path: Path) -> None:
 
 
 def draw_labels(clip: AnnotatedClip) -> list[UInt8[np.ndarray, "T H W 3"]]:
-    """Videos of RGB, depth, flow, points, length of scene flow, and what moves. Labels of frame pairs repeat the last one."""
+    """Videos of RGB, depth, flow, points, length of scene flow, and the dynamic mask. Labels of frame pairs repeat the last one."""
     assert clip.depth is not None  # a generated clip has every label
     assert clip.motion is not None
     speed = np.linalg.norm(clip.motion.scene_flow, axis=-1).astype(np.float32)

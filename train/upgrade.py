@@ -162,7 +162,7 @@ class _Reader(dcp.FileSystemReader):
             with path.open("rb") as file:
                 metadata = _Harmless(file).load()
         except Exception as error:  # damaged bytes can raise nearly everything
-            raise ValueError(f"{path}: is no checkpoint of an earlier release ({error})") from None
+            raise ValueError(f"{path}: is not a checkpoint of an earlier release ({error})") from None
         metadata.storage_meta = StorageMeta(load_id=self.load_id)
         return metadata
 

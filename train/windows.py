@@ -123,18 +123,20 @@ def _encode_overlap(
 
 
 def _recall(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> AnnotatedClip:
-    """The later window, in the earlier one's world. Still things that its first frame does not reach look as they first did."""
+    """The later window, in the earlier one's world. Static regions outside its first frame get their earlier colors."""
     assert after.cameras is not None and after.motion is not None  # noqa: PT018
     cameras = [torch.tensor(one[None]).float() for one in (after.cameras.world_from_cam, after.cameras.intrinsics)]
 
     def seen_from(clip: AnnotatedClip, t: int) -> tuple[Tensor, Tensor, Tensor]:
-        """Its colors in each frame of the window, where it reaches, and where it shows what stands still."""
+        """Its colors in each frame of the window, where it reaches, and where it shows static pixels."""
         assert clip.depth is not None and clip.cameras is not None and clip.motion is not None  # noqa: PT018
         parts = clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics
         points = camera.pointmap(*(torch.tensor(part[t : t + 1]).float() for part in parts))
-        still = torch.tensor(~clip.motion.dynamic[t])
-        layer = splatting.splat(points[None], still[None], *cameras)
-        shown = warp.sample(torch.cat((torch.tensor(clip.rgb[t]), ~still[..., None]), -1).float(), layer.source_uv()[0])
+        static = torch.tensor(~clip.motion.dynamic[t])
+        layer = splatting.splat(points[None], static[None], *cameras)
+        shown = warp.sample(
+            torch.cat((torch.tensor(clip.rgb[t]), ~static[..., None]), -1).float(), layer.source_uv()[0]
+        )
         inside = warp.in_bounds(layer.source_uv()[0], *clip.shape[1:])
         return shown[..., :3].round().byte(), inside, inside & layer.is_covered()[0] & (shown[..., 3] == 0)
 

@@ -17,11 +17,11 @@ from pipelines.cli.common import (
 def train(
     out: Out,
     run: Run,
-    recipe: Annotated[str, typer.Option(help="tiny, small, medium, paper, or a .yaml file.")] = "tiny",
+    recipe: Annotated[str, typer.Option(help="The recipe: tiny, small, medium, paper, or a .yaml file.")] = "tiny",
     set_: SetTrain = [],  # noqa: B006
-    address: Annotated[str | None, typer.Option(help="Ray cluster to train on. Default: this machine.")] = None,
+    address: Annotated[str | None, typer.Option(help="The Ray cluster to train on. Default: this machine.")] = None,
     ranks: Annotated[
-        int | None, typer.Option(min=1, help="Processes, one per GPU. Default: all GPUs of the cluster.")
+        int | None, typer.Option(min=1, help="The number of processes, one per GPU. Default: all GPUs of the cluster.")
     ] = None,
     dry_run: Annotated[bool, typer.Option(help="Only print the data, memory and time it would take.")] = False,
 ) -> None:
@@ -53,7 +53,7 @@ def generate(
             "write.",
         ),
     ],
-    image: Annotated[str, typer.Option(help="The picture that the video starts with.")],
+    image: Annotated[str, typer.Option(help="The image that the video starts with.")],
     prompt: Annotated[str, typer.Option(help="What happens in the video.")] = "",
     then: Annotated[
         list[str] | None, typer.Option(help="What happens next, in further frames (experimental). Can be repeated.")
@@ -63,29 +63,37 @@ def generate(
         typer.Option(min=1, help="Use the checkpoint of this step. Default: the finished model, or the newest."),
     ] = None,
     seed: Annotated[int, typer.Option(help="The same seed gives the same video.")] = 0,
-    steps: Annotated[int | None, typer.Option(min=1, help="Denoising steps. Default: the model's own.")] = None,
+    steps: Annotated[
+        int | None, typer.Option(min=1, help="The number of denoising steps. Default: the model's own.")
+    ] = None,
     sampler: Annotated[
         Literal["ddim", "dpm"], typer.Option(help="ddim is deterministic; dpm adds noise at every step.")
     ] = "ddim",
     guidance: Annotated[
-        float | None, typer.Option(min=1.0, help="Classifier-free guidance, 1: off. Default: the model's own.")
+        float | None,
+        typer.Option(min=1.0, help="The scale of classifier-free guidance; 1 turns it off. Default: the model's own."),
     ] = None,
     frames: Annotated[
-        int | None, typer.Option(help="4N + 1; more than the model makes at once are experimental.")
+        int | None,
+        typer.Option(help="The number of frames, 4N + 1. More than the model was trained on is experimental."),
     ] = None,
     fps: Annotated[
         float | None,
         typer.Option(
-            min=1.0, help="Frame rate to ask the model for and to write. Default: that of most training clips."
+            min=1.0, help="The frame rate to ask the model for and to write. Default: that of most training clips."
         ),
     ] = None,
-    overlap: Annotated[int | None, typer.Option(help="With --frames: frames that two windows share, 4N + 1.")] = None,
+    overlap: Annotated[
+        int | None, typer.Option(help="The number of frames that consecutive windows of a long video share, 4N + 1.")
+    ] = None,
     gate: Annotated[
         bool, typer.Option(help="Set scene flow to 0 outside the motion mask; a renderer always does.")
     ] = True,
     render: Annotated[
         bool,
-        typer.Option(help="Render the picture through the generated world, which keeps it sharp, if the model can."),
+        typer.Option(
+            help="If the model has a renderer, warp the image through the generated geometry for a sharper video."
+        ),
     ] = True,
 ) -> None:
     """Generate a video with depth, pointmaps, cameras, scene flow and motion masks from one image and a prompt."""
@@ -95,14 +103,14 @@ def generate(
     *run, out = run_and_out
     if len(run) > 1:
         raise typer.BadParameter(f"expected [RUN] OUT, found {len(run_and_out)} folders")
-    picture = photo.read(image)
+    first_frame = photo.read(image)
     model = str(hub.model_folder(run[0])) if run else None
-    from pipelines import training  # it takes seconds to load, and a bad picture or folder is refused at once
+    from pipelines import training  # it takes seconds to load, and a bad image or folder is refused at once
 
     training.generate(
         model,
         out,
-        picture,
+        first_frame,
         prompt,
         then=then or (),
         step=step,

@@ -69,7 +69,7 @@ RENDERING, HOW = ("PSNR", "flow gap"), ("unrendered", "rendered", "change")
 """The second table, of arms with a renderer: how near the video is to the true one, and to its own world (`ablation.flow_gap`)."""
 RESULT = "ablation.json"
 BASELINE = "(constant baseline)"
-"""The row of a prediction that learned nothing: constant depth, a still camera and a still world."""
+"""The row of a prediction that learned nothing: constant depth, a static camera and a static scene."""
 
 
 def ablate(
@@ -168,8 +168,8 @@ def _train_and_measure(
             means[f"{name} error"] = float(np.std([one[name] for one in per_clip], ddof=1) / len(per_clip) ** 0.5)
         means["made latent FVD"] = evaluate.frechet(true_features, generated_features)
     if has_decoder:
-        pictures = [ablation.maps(models, batch) for batch in batches[:: max(1, len(batches) // 4)][:4]]
-        cv2.imwrite(str(folder / "maps.png"), np.concatenate(pictures)[..., ::-1])
+        images = [ablation.maps(models, batch) for batch in batches[:: max(1, len(batches) // 4)][:4]]
+        cv2.imwrite(str(folder / "maps.png"), np.concatenate(images)[..., ::-1])
     record = {"recipe": dump(recipe), "clips": clips, "steps": steps, "measures": means, "each": per_clip}
     files.write_whole(str(folder / RESULT), json.dumps(record, indent=1).encode())
     return means
@@ -194,7 +194,7 @@ def _held_out(out: str, recipe: TrainRecipe, clips: int) -> list[Batch]:
     try:
         stream = Stream(out, seed=0, batch=1, sizes=recipe.sizes, splits=("test",))
     except ValueError as error:
-        raise ValueError(f"{out}: nothing to measure on in the test split ({error}); curate with splits.test") from None
+        raise ValueError(f"{out}: the test split has no clip to evaluate ({error}); curate with splits.test") from None
     count = min(clips, stream.num_clips)
     return [reader.read(stream, out, LABELS, recipe.reading, [position]).batch for position in range(count)]
 
@@ -205,8 +205,11 @@ def _read_result(folder: Path, recipe: TrainRecipe, clips: int, steps: int | Non
     if not path.exists():
         return None
     record = json.loads(path.read_text())
-    if (record["recipe"], record["clips"], record["steps"]) != (dump(recipe), clips, steps):
-        raise ValueError(f"{path}: was measured under another recipe, clips or steps; take another folder")
+    before = load(TrainRecipe, yaml.safe_load(record["recipe"]))  # an earlier release wrote fewer options
+    if (dump(before), record["clips"], record["steps"]) != (dump(recipe), clips, steps):
+        raise ValueError(
+            f"{path}: was measured with another recipe, or another number of clips or steps; use another folder"
+        )
     return record["measures"]
 
 

@@ -1,4 +1,4 @@
-"""The published networks with which `worldreel evaluate model` measures picture quality, as in VBench: download and loading."""
+"""The published networks with which `worldreel evaluate model` measures video quality, as in VBench: download and loading."""
 
 import zipfile
 from collections.abc import Mapping
@@ -48,7 +48,9 @@ class Judge:
             try:
                 download_url_to_file(url, str(partial))
             except OSError as error:
-                raise ValueError(f"{self.name}: {url} cannot be had ({error}); put the file at {target}") from None
+                raise ValueError(
+                    f"{self.name}: {url} could not be downloaded ({error}); put the file at {target}"
+                ) from None
             if target.suffix == ".zip":
                 with zipfile.ZipFile(partial) as archive:
                     archive.extractall(target.parent)

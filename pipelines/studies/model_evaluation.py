@@ -64,7 +64,7 @@ class Networks:
     fvd_frames: int = 16
     """FVD uses this many first frames of each clip."""
     images: str | None = None
-    """A folder of the pictures that the videos were made from, with the videos' names. Default: the first frames."""
+    """A folder of the images that the videos were made from, with the videos' names. Default: the first frames."""
 
     def __post_init__(self) -> None:
         if (self.fid or self.fvd) and self.real is None:
@@ -127,9 +127,11 @@ def _print_tables(results: dict[str, Any]) -> None:
     clips = [clip for result in results.values() for clip in result["clips"].values()]
     count = sum("log_rmse" in clip["measures"] for clip in clips)
     print(
-        f"geometry: of {count} of {len(clips)} clips (the others have no depth, or their pixels show the annotators none)"
+        f"geometry: measured on {count} of {len(clips)} clips (the others have no depth, or the annotators found none)"
     )
-    print("signatures: from the clip's own flow, depth, cameras and scene flow; all else from labels of its pixels")
+    print(
+        "signatures: computed from the clip's own labels; everything else from labels that were estimated from its frames"
+    )
 
 
 def _print_refusals(results: dict[str, Any]) -> None:
@@ -156,24 +158,22 @@ def _read_clips(folder: str) -> Iterator[AnnotatedClip]:
 
 def _read_video(uri: str) -> AnnotatedClip:
     facts = video.probe(uri)
-    pictures = [frame for _, frame in video.frames(facts)]
-    sizes = dict.fromkeys(f"{picture.shape[1]} x {picture.shape[0]}" for picture in pictures)
-    if len(pictures) < 2 or len(sizes) > 1:
-        found = (
-            f"{number(len(pictures), 'frame')} of {' and '.join(sizes)}" if pictures else "no frame that can be decoded"
-        )
-        raise ValueError(f"{uri}: holds {found}, expected at least 2 of one size; convert it, or take it away")
-    rgb = np.stack(pictures)
+    frames = [frame for _, frame in video.frames(facts)]
+    sizes = dict.fromkeys(f"{frame.shape[1]} x {frame.shape[0]}" for frame in frames)
+    if len(frames) < 2 or len(sizes) > 1:
+        found = f"{number(len(frames), 'frame')} of {' and '.join(sizes)}" if frames else "no frame that can be decoded"
+        raise ValueError(f"{uri}: holds {found}, expected at least 2 of one size; convert it, or remove it")
+    rgb = np.stack(frames)
     name = uri.rpartition("/")[2].rpartition(".")[0].replace(".", "-")
     return AnnotatedClip(id=name, rgb=rgb, fps=facts.fps, source=uri, frames=np.arange(len(rgb)))
 
 
 def _find_image(folder: str, name: str) -> UInt8[np.ndarray, "H W 3"]:
-    """Raises ValueError if the folder has no picture with this name."""
+    """Raises ValueError if the folder has no image with this name."""
     path = next(iter(sorted(Path(folder).glob(f"{glob.escape(name)}.*"))), None)
     if path is None:
         raise ValueError(
-            f"{folder}: has no picture {name}.png or .jpg, expected the one that the video {name} was made from"
+            f"{folder}: has no image {name}.png or .jpg, expected the one that the video {name} was made from"
         )
     return photo.read(str(path))
 
@@ -277,8 +277,8 @@ def _print_judges(options: Networks, recipe: AnnotateRecipe) -> None:
     for option, network in judges.JUDGES.items():
         path = getattr(options, option)
         if path is None:
-            how = "`worldreel weights fetch --recipe evaluate` brings it"
-            print(f"no {network.columns}: {network.name} is not here, {how}")
+            how = "`worldreel weights fetch --recipe evaluate` downloads it"
+            print(f"no {network.columns}: {network.name} is not on this machine; {how}")
         else:
             print(f"{option}: {Path(path).name}, weights {networks.weight_hash(path)}")
     missing = [name for name, path in (("FVD", options.fvd), ("FID", options.fid)) if path is None]

@@ -22,7 +22,7 @@ from shared import metrics
 from shared.clip import KEY_STRIDE, AnnotatedClip
 
 SHOWN, COLUMNS = 10, 5
-"""Rooms in the pictures, and those side by side in the one that moves."""
+"""The number of rooms that are shown, and how many of them are side by side in the animation."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -43,19 +43,19 @@ class Score:
     depth_log_rmse: float
     """After alignment by one scale per clip."""
     scene_flow: float
-    """Error of the things' steps from key frame to key frame, as a share of their length: 1 if they are said to stand still."""
+    """The error of the objects' scene flow between key frames, relative to its length. Predicting no motion gives 1."""
     camera_deg: float
     """Error of the last camera's rotation."""
     still_camera_deg: float
     """The same for a camera that does not rotate, which is the mean of the training data."""
     obeys: float
-    """1 if a prompt with the opposite camera motion gives a video closer to the room filmed that way; nan for a still camera."""
+    """1 if a prompt with the opposite camera motion gives a video closer to the room filmed that way; nan for a static camera."""
     thing_obeys: float = float("nan")
-    """1 if one thing goes the opposite way when the caption says so: its flow is nearer to that of the room where it does."""
+    """1 if an object reverses its direction when the caption says so: its flow is nearer to that of the room where it does."""
     others_px: float = float("nan")
-    """By how many pixels the other things that move then go elsewhere, from the first frame to the last. In truth by none."""
+    """How many pixels the other dynamic objects then deviate, from the first frame to the last. The ground truth is 0."""
     rest_px: float = float("nan")
-    """The same for all that stands still."""
+    """The same for the static pixels."""
 
 
 def score(generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndarray, AnnotatedClip] | None) -> Score:
@@ -88,8 +88,8 @@ def score(generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndar
 def redirected(
     generated: AnnotatedClip, other: AnnotatedClip, true: AnnotatedClip, true_other: AnnotatedClip
 ) -> dict[str, float]:
-    """`other` is generated from the same frame, but its caption turns the thing of the number 1 around."""
-    things, other_things = (clip.motion.instances[:-1:KEY_STRIDE] for clip in (true, true_other))
+    """`other` is generated from the same frame, but its caption reverses the direction of instance 1."""
+    ids, other_ids = (clip.motion.instances[:-1:KEY_STRIDE] for clip in (true, true_other))
 
     def apart(one: AnnotatedClip, another: AnnotatedClip, where: Bool[np.ndarray, "Q H W"]) -> float:
         """The median distance between their flows, summed over the key frames."""
@@ -97,11 +97,11 @@ def redirected(
         medians = [np.median(distance[here]) for distance, here in zip(distances, where) if here.any()]
         return float(np.sum(medians)) if medians else float("nan")
 
-    turned, same = (things == 1) & (other_things == 1), things == other_things
+    turned, same = (ids == 1) & (other_ids == 1), ids == other_ids
     return {
         "thing_obeys": float(apart(other, true_other, turned) < apart(other, true, turned)),
-        "others_px": apart(generated, other, same & (things > 1)),
-        "rest_px": apart(generated, other, same & (things == 0)),
+        "others_px": apart(generated, other, same & (ids > 1)),
+        "rest_px": apart(generated, other, same & (ids == 0)),
     }
 
 
@@ -154,7 +154,7 @@ def evaluate(run: str | None, to: str, *, count: int = 50, render: bool = True) 
 
 
 def _animate(shown: Sequence[tuple[AnnotatedClip, AnnotatedClip]], to: Path) -> None:
-    """Generated rooms as moving pictures, each above the true one."""
+    """An animation of generated rooms, each above the true one."""
     columns = [np.concatenate((generated.rgb, true.rgb), axis=1) for generated, true in shown]
     rows = [np.concatenate(columns[start : start + COLUMNS], axis=2) for start in range(0, len(columns), COLUMNS)]
     width = max(row.shape[2] for row in rows)
@@ -170,8 +170,8 @@ def _draw_row(generated: AnnotatedClip, true: AnnotatedClip) -> UInt8[np.ndarray
     scale = np.median(true.depth.z / generated.depth.z)
     depths = [(z - nearest) / (farthest - nearest) for z in (generated.depth.z[0] * scale, true.depth.z[0])]
     masks = [clip.motion.dynamic[-1].astype(float) for clip in (generated, true)]
-    pictures = [true.rgb[0], *generated.rgb[keys], *true.rgb[keys], *map(_colored, depths), *map(_colored, masks)]
-    return np.concatenate([np.pad(picture, ((0, 2), (0, 2), (0, 0)), constant_values=255) for picture in pictures], 1)
+    panels = [true.rgb[0], *generated.rgb[keys], *true.rgb[keys], *map(_colored, depths), *map(_colored, masks)]
+    return np.concatenate([np.pad(panel, ((0, 2), (0, 2), (0, 0)), constant_values=255) for panel in panels], 1)
 
 
 def _colored(values: np.ndarray) -> UInt8[np.ndarray, "H W 3"]:
@@ -181,6 +181,6 @@ def _colored(values: np.ndarray) -> UInt8[np.ndarray, "H W 3"]:
 def _titles(width: int) -> UInt8[np.ndarray, "20 w 3"]:
     """A strip with the titles of the 13 columns."""
     strip, column = np.full((20, width, 3), 255, np.uint8), width // 13
-    for number, title in ((0, "given"), (1, "generated"), (5, "true"), (9, "depth, true"), (11, "moves, true")):
+    for number, title in ((0, "given"), (1, "generated"), (5, "true"), (9, "depth, true"), (11, "mask, true")):
         cv2.putText(strip, title, (number * column + 2, 14), cv2.FONT_HERSHEY_SIMPLEX, 0.42, (0, 0, 0), 1, cv2.LINE_AA)
     return strip

@@ -62,7 +62,7 @@ def test_all_arms_one_table_nothing_twice(root, tmp_path):
     results = {path: path.stat().st_mtime_ns for path in tmp_path.glob(f"*/{ablation.RESULT}")}
     assert _ablate(root, tmp_path) == found
     assert {path: path.stat().st_mtime_ns for path in tmp_path.glob(f"*/{ablation.RESULT}")} == results
-    with pytest.raises(ValueError, match="measured under another recipe"):
+    with pytest.raises(ValueError, match="measured with another recipe"):
         _ablate(root, tmp_path, batch=1)
 
 
@@ -142,5 +142,5 @@ def test_an_arm_keeps_the_config_of_the_recipe_and_sets_its_own():
 
 def test_without_held_out_clips_there_is_nothing_to_measure(tmp_path):
     root = corpus.write(tmp_path, copies=1)
-    with pytest.raises(ValueError, match="nothing to measure on in the test split"):
+    with pytest.raises(ValueError, match="the test split has no clip to evaluate"):
         _ablate(str(root), tmp_path / "to")

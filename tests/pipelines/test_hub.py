@@ -125,7 +125,7 @@ def test_a_model_is_used_by_its_name(hub: hub_server.Hub, trained: Path, tmp_pat
     exec(code(arrived / "README.md").replace("num_frames=9", "num_frames=9, num_inference_steps=1"), names)
     assert names["video"].shape == names["geometry"].shape == (9, 64, 96, 3)
     image = "--image", arrived / "first.png"
-    assert "someone/word: the hub has none of this name" in refusal(
+    assert "someone/word: the hub has no repository of this name" in refusal(
         "generate", "someone/word", tmp_path / "new", *image
     )
 
@@ -141,7 +141,7 @@ def test_a_refusal_says_what_to_do(hub: hub_server.Hub, out: str, monkeypatch: p
     monkeypatch.setenv("HF_TOKEN", "wrong")
     assert "does not know your token: log in with `hf auth login`" in refusal("publish", out, dest)
     monkeypatch.setenv("HF_TOKEN", "reader")
-    assert "take one with write access to someone" in refusal("publish", out, dest)
+    assert "use one with write access to someone" in refusal("publish", out, dest)
     monkeypatch.delenv("HF_TOKEN")
     assert "no token for the hub was found" in refusal("publish", out, dest)
     monkeypatch.setenv("HF_TOKEN", "secret")

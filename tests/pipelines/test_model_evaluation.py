@@ -58,7 +58,7 @@ def test_every_column_of_the_papers_tables(made, network, tmp_path, capsys):
     assert "|method|dynamic|object dynamic|m.s.|i2v-s|i2v-b|s.c.|b.c.|FVD|FID|" in printed
     assert "|method|log_rmse|delta_1.25|ate|rte|rre_deg|length|rotation_deg|" in printed
     assert "FVD: 2 real clips, covariance with N - 1, weights " in printed
-    assert "no m.s.: AMT-S is not here, `worldreel weights fetch --recipe evaluate` brings it" in printed
+    assert "no m.s.: AMT-S is not on this machine; `worldreel weights fetch --recipe evaluate` downloads it" in printed
     assert "reference: flow_ba cameras" in printed
     assert json.loads((tmp_path / "x.json").read_text())[made]["total"] == total
 
@@ -89,7 +89,7 @@ def test_videos_of_any_model_beside_ours(made, network, tmp_path, capsys, monkey
     printed = capsys.readouterr().out
     assert "|theirs|" in printed
     assert "|made|" in printed
-    assert "no geometry: geometry asks for depth and cameras" in printed
+    assert "no geometry: the geometry metrics need depth and cameras" in printed
 
 
 def test_distances_ask_for_real_clips(network):

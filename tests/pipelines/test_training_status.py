@@ -39,7 +39,10 @@ def test_a_run_can_be_saved_before_it_is_measured(
 ) -> None:
     monkeypatch.setattr(training_status, "is_locked", lambda _: locked)
     found = told(tmp_path, checkpoint=3)
-    assert found[:2] == ["3 of 50 steps", "at work" if locked else "stopped before its end: run the same command again"]
+    assert found[:2] == [
+        "3 of 50 steps",
+        "running" if locked else "stopped before its end: run the same command again to resume",
+    ]
 
 
 def test_what_was_unusual_is_counted(tmp_path: Path) -> None:
@@ -50,5 +53,5 @@ def test_what_was_unusual_is_counted(tmp_path: Path) -> None:
 def test_a_run_that_still_loads_its_model_is_a_training(tmp_path: Path) -> None:
     (tmp_path / "checkpoints").mkdir()
     with Lock(tmp_path, "training"):
-        assert worldreel("status", tmp_path) == "at work: it loads the model and tries every part\n"
+        assert worldreel("status", tmp_path) == "running: it is loading the model and checking the setup\n"
     assert worldreel("status", tmp_path) == "stopped before its first step\n"

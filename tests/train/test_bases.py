@@ -242,7 +242,7 @@ def test_it_trains_all_stages_and_plain_diffusers_generates_the_same(folder, roo
     assert loop.train(recipe, str(root), str(tmp_path / "run"), stop).step == 1
     assert loop.train(recipe, str(root), str(tmp_path / "run")).finished
     publishing_model.publish(str(tmp_path / "run"), str(tmp_path / "model"))
-    assert "licence of the pictures it was trained on" in (tmp_path / "model" / "README.md").read_text()
+    assert "licence of the videos it was trained on" in (tmp_path / "model" / "README.md").read_text()
     assert str(folder) not in (tmp_path / "model" / "transformer" / "config.json").read_text()
     trained = parts.load(tmp_path / "model")
     steps = 1 if isinstance(trained.base, bases.Wan) else 3

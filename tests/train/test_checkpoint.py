@@ -156,7 +156,7 @@ def test_a_damaged_checkpoint_is_set_aside_for_the_one_before(saved, tmp_path, c
 def test_a_run_does_not_begin_anew_by_itself(saved, tmp_path):
     for name in ("00000001", "00000002"):
         flipped(tmp_path / name / "state.json")
-    with pytest.raises(ValueError, match=r"00000002/state.json is damaged, and no older checkpoint is whole"):
+    with pytest.raises(ValueError, match=r"00000002/state.json is damaged, and no older checkpoint is intact"):
         saved[0].latest()
     assert len(committed(tmp_path)) == 2
 

@@ -245,7 +245,7 @@ def test_without_depth_object_motion_is_unknown_not_zero():
     assert evaluate.is_object_dynamic(blind) is None
     assert set(evaluate.video_quality(blind)) == {"dynamic"}
     still = replace(clip.cameras, degenerate="static_camera")
-    with pytest.raises(ValueError, match="tell no depth, their cameras are flagged static_camera"):
+    with pytest.raises(ValueError, match="its frames, whose cameras are flagged static_camera"):
         evaluate.geometry(clip, blind.with_(cameras=still))
 
 

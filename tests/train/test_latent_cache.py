@@ -208,7 +208,7 @@ def test_a_full_folder_takes_no_more_and_keeps_what_it_has(tmp_path):
 def test_a_disk_that_cannot_be_written_does_not_stop_the_run(root, tmp_path, caplog):
     (tmp_path / "cache").write_text("a file where the folder should be")
     assert train(root, tmp_path / "run", tmp_path / "cache", phases=ranks.generator(2).phases)
-    assert "latent_cache takes no more" in caplog.text
+    assert "nothing more is written to latent_cache" in caplog.text
 
 
 def test_a_torn_label_beside_kept_latents_weighs_nothing(root, tmp_path):

@@ -145,7 +145,7 @@ def test_wandb_that_cannot_be_is_one_sentence(monkeypatch):
         for name in "WANDB_API_KEY", "WANDB_MODE":
             monkeypatch.delenv(name, raising=False)
         monkeypatch.setenv("WANDB_BASE_URL", "http://127.0.0.1:9")  # nobody there, and nobody has a key for it
-        with pytest.raises(ValueError, match="does not know you: run `wandb login`"):
+        with pytest.raises(ValueError, match="not logged in to W&B: run `wandb login`"):
             check(Logging(wandb="project"))
 
 

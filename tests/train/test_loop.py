@@ -119,7 +119,7 @@ def test_two_and_two_steps_are_four(root, four, tmp_path):
     found = export.folder(tmp_path, 2) / "transformer" / "diffusion_pytorch_model.safetensors"
     assert_equal(load_file(found), after_two)
     assert found.stat().st_mode & 0o777 == found.parent.stat().st_mode & 0o666  # colleagues can read it
-    with pytest.raises(ValueError, match="expected one of step 3, found those of 2, 4"):
+    with pytest.raises(ValueError, match="expected a checkpoint of step 3, found those of 2, 4"):
         export.folder(tmp_path, 3)
 
 
@@ -198,7 +198,7 @@ def test_a_resumed_run_says_which_options_changed(root, tmp_path, capfd):
     train(ranks.generator(2, adam=Adam(warmup_steps=3, weight_decay=0.5)), root, tmp_path)
     (event,) = events(tmp_path, "options_changed")
     assert event["message"] == (
-        "from step 1 on with other options: phases.0.steps was 1, is 2; adam.weight_decay was 0.0001, is 0.5"
+        "resuming at step 1 with changed options: phases.0.steps was 1, is 2; adam.weight_decay was 0.0001, is 0.5"
     )
     assert event["message"] in capfd.readouterr().err
 

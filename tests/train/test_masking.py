@@ -12,7 +12,7 @@ import ranks
 import scene
 import torch
 
-from pipelines import training
+from pipelines import publishing_model, training
 from shared import shards
 from shared.clip import AnnotatedClip
 from shared.index import LABELS, SELECTION, TRUST, WORDS
@@ -159,7 +159,7 @@ def _with_overlay() -> AnnotatedClip:
     return _clip().with_(overlay=overlay)
 
 
-def test_nothing_under_an_overlay_changes_a_gradient(tmp_path):
+def test_nothing_under_an_overlay_changes_a_gradient():
     right = wrong = _with_overlay()
     for label in ("video", "flow", "depth", "dynamic", "scene_flow"):
         wrong = _corrupted(wrong, label, right.overlay)
@@ -237,6 +237,12 @@ def test_cached_text_has_every_prompt_of_the_run(tmp_path):
     assert len(list(folder.iterdir())) == 5  # both captions with and without words, and the empty prompt
     model = recipe.model.changed(text=recipe.model.text.changed(kind="cached", folder=str(folder)))
     assert loop.train(recipe.changed(model=model), root, str(tmp_path / "run")).finished
+
+
+def test_the_model_card_counts_the_licences_of_partial_clips(tmp_path):
+    root = _write(tmp_path / "out", _clip().with_(licence="CC-BY-4.0"), _partial("depth"))
+    loop.train(ranks.generator(1, batch=1, partial_clips=True), root, str(tmp_path / "run"))
+    assert "CC-BY-4.0" in publishing_model.publish(str(tmp_path / "run"), str(tmp_path / "model"), dry_run=True)
 
 
 def test_a_run_says_which_text_is_missing(tmp_path):

@@ -298,5 +298,5 @@ def test_a_group_that_is_there_is_joined_and_left_alone():
 
 
 def test_float8_is_refused_where_no_device_has_it(root, tmp_path):
-    with pytest.raises(ValueError, match="asks for a GPU like H100"):
+    with pytest.raises(ValueError, match="needs an H100"):
         loop.train(ranks.recipe(parallel=Parallel(precision="float8")), str(root), str(tmp_path))

@@ -293,7 +293,7 @@ def test_a_batch_that_cannot_be_sent_never_hangs_the_trainer(root):
     lost = Unsendable(
         stream, str(root), [Joint()], Reading(workers=1, threads=1), first_step=0, last_step=3, micro_batch=1
     )
-    with pytest.raises(ValueError, match="a decoding worker died, perhaps for want of memory or of room in /dev/shm"):
+    with pytest.raises(ValueError, match="a decoding worker died, perhaps because memory or /dev/shm is full"):
         next(reader.batches(lost))
 
 

@@ -171,7 +171,7 @@ def test_refusals_are_one_sentence(tmp_path):
         Stream(selection({"a": 2}), sizes=[Size()])
     with pytest.raises(ValueError, match="no clip has the 9 frames and 16 pixels"):
         Stream(selection({"a": 2}, num_frames=8))
-    with pytest.raises(ValueError, match="mixture names z; clips are there of a"):
+    with pytest.raises(ValueError, match="mixture names z, but the selection has clips of a"):
         Stream(selection({"a": 2}), sizes=[SMALL], mixture={"z": 1.0})
     with pytest.raises(ValueError, match="batch of 6 does not divide among 4 ranks"):
         Stream(selection({"a": 2}), sizes=[SMALL], batch=6).positions(0, 0, 4)
@@ -182,7 +182,9 @@ def test_refusals_are_one_sentence(tmp_path):
 @pytest.mark.parametrize("wrong", [{"frames": 48}, {"width": 360, "height": 240}, {"height": 250}])
 def test_sizes_the_model_cannot_take_name_the_nearest_that_it_can(wrong):
     """240 x 360 is the trap: one model returns 44 of its 45 columns without a word."""
-    with pytest.raises(ValueError, match=r"expected 8N\+1 frames and sides of 16M, the nearest is \d+x\d+x\d+"):
+    with pytest.raises(
+        ValueError, match=r"expected 8N\+1 frames and sides that are multiples of 16, the nearest is \d+x\d+x\d+"
+    ):
         Size(**wrong)
 
 

@@ -143,7 +143,7 @@ class Base(ABC):
 
     def divide_tokens(self, transformer: nn.Module, group: Any, ranks: int) -> None:
         """Turns on sequence parallelism, in place. Raises ValueError if the base does not support it."""
-        raise ValueError("parallel.sequence_parallel: there is none for this base, set it to 1")
+        raise ValueError("parallel.sequence_parallel: this base model does not support it, set it to 1")
 
 
 def pretrained(kind: Any, folder: str | Path, subfolder: str, dtype: torch.dtype | None = None) -> Any:

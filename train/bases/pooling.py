@@ -16,7 +16,7 @@ from torch import Tensor
 COLORS = 3
 SIGNALS = 4 * COLORS
 GAIN = 2.0
-"""Factor of the latent, which gives it a deviation near 1 for usual pictures and depth."""
+"""Factor of the latent, which gives it a deviation near 1 for usual images and depth."""
 CONSTANT = 20.0
 """Signals are at most 1, so the norm's divisor varies by less than a percent."""
 LOG_VARIANCE = -6.0

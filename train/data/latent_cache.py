@@ -120,7 +120,7 @@ class LatentWriter:
         try:
             self._written_bytes += self.cache.write(name, clip_id, window)
         except (ValueError, StorageError) as error:
-            log.warning("latent_cache takes no more: %s", error)
+            log.warning("nothing more is written to latent_cache: %s", error)
             self._folder_bytes = self._max_bytes
         if self._written_bytes > self._max_bytes // 64:
             self._measure_folder()  # other processes write there, too

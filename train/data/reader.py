@@ -323,8 +323,8 @@ def batches(samples: Samples, *, pin: bool = False) -> Generator[Loaded, None, N
         if "exited unexpectedly" not in str(error):
             raise
         raise ValueError(
-            f"a decoding worker died, perhaps for want of memory or of room in {SHARED_MEMORY}: run the same command again "
-            "to go on, with fewer reading.workers"
+            f"a decoding worker died, perhaps because memory or {SHARED_MEMORY} is full: run the same command again "
+            "to resume, with fewer reading.workers"
         ) from error
 
 

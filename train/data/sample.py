@@ -91,7 +91,7 @@ class _Tensors:
     scene_flow_valid: Bool[Tensor, "*B K H W"]
     """False for the last key frame, which has no next one."""
     instances: Int32[Tensor, "*B K H W"]
-    """The number of the thing at each pixel, 0 for none. Read only for who asks for `motion.instances`."""
+    """The instance ID of each pixel, 0 for none. It is read only if a loss names `motion.instances` in its `parts`."""
     overlay: Bool[Tensor, "*B K H W"]
     """Pixels that do not show the scene in some frame of the latent frame. They are gray in `rgb`, and must get no loss."""
     scale: Float32[Tensor, "*B"]
@@ -177,7 +177,7 @@ def check_size(frames: int, height: int, width: int, side: int = 16, detail: int
     legal = nearest_size(frames, height, width, side, detail)
     if legal != (frames, height, width):
         raise ValueError(
-            f"{frames}x{height}x{width}: the model asks for {8 * detail}N + 1 frames, at least {8 * detail + 1}, and sides that "
+            f"{frames}x{height}x{width}: the model needs {8 * detail}N + 1 frames, at least {8 * detail + 1}, and sides that "
             f"are multiples of {side * detail}; the nearest is {'x'.join(map(str, legal))}"
         )
 
@@ -297,7 +297,7 @@ def from_clip(
 
 
 def image(rgb: UInt8[np.ndarray, "h w 3"], height: int, width: int) -> Float32[Tensor, "H W 3"]:
-    """A picture in -1..1, resized and cropped as the frames of a clip are."""
+    """An image in -1..1, resized and cropped as the frames of a clip are."""
     return unit(_Crop(height=height, width=width, source=(rgb.shape[0], rgb.shape[1])).rgb(rgb[None])[0])
 
 
@@ -443,7 +443,7 @@ def _flow_valid(flow: Flow | None, crop: _Crop, pairs: slice) -> Bool[Tensor, "P
 def _motion(
     motion: Motion | None, crop: _Crop, keys: slice, key_pairs: slice, first_from_world: Float64[Tensor, "4 4"]
 ) -> tuple[Bool[Tensor, "K H W"], Float32[Tensor, "K H W 3"], Bool[Tensor, "K H W"]]:
-    """What moves, its scene flow in the frame of the first camera, and where that is valid; the last key frame has none."""
+    """The dynamic mask, scene flow in the frame of the first camera, and where that is valid; the last key frame has none."""
     dynamic = torch.zeros((key_pairs.stop - key_pairs.start + 1, crop.height, crop.width), dtype=torch.bool)
     scene_flow, valid = _zeros(*dynamic.shape, 3), torch.zeros_like(dynamic)
     if motion is None:

@@ -1,6 +1,6 @@
 """The training stream: a pure function of (seed, position). Its whole state is one integer, the step.
 
-    position -> step -> size (one per step, so that ranks do equal work) -> data set -> number of the draw -> epoch -> clip
+    position -> step -> size (one per step, so that ranks do equal work) -> dataset -> number of the draw -> epoch -> clip
 
 Every arrow is closed form. So a run can start at any step at no cost, and the samples of a step do not depend on the number of
 ranks or workers.
@@ -42,7 +42,7 @@ class Draw:
     clip_id: str
     dataset: str
     epoch: int
-    """How many times all clips of the data set were drawn at this size before."""
+    """How many times all clips of the dataset were drawn at this size before."""
     size: Size
     start: int
     """The first frame of the window: any key frame that leaves room for `size.frames`."""
@@ -59,10 +59,9 @@ class Draw:
 class Stream:
     """The kept clips of a selection in an endless, exactly repeatable order: `stream[position]` is the `Draw` at that position.
 
-    `batch` is the global batch: step s holds the positions s * batch to (s + 1) * batch - 1. `mixture` gives the share of each data
-    set; those it does not name are left out. Without it, shares follow the summed weights of the clips. A clip is trained at the
-    size nearest to its shape; without `sizes`, at the largest legal size within it. `partial_clips` and `motion_words` are
-    the options of `TrainRecipe`. Raises ValueError if nothing can be drawn.
+    `batch` is the global batch: step s holds the positions s * batch to (s + 1) * batch - 1. Datasets that `mixture` does not name
+    are left out. Without `sizes`, a clip is trained at the largest legal size within it. The other arguments are options of
+    `TrainRecipe`. Raises ValueError if nothing can be drawn.
     """
 
     def __init__(
@@ -169,17 +168,17 @@ class Stream:
         return range(step * self.batch + rank * per_rank, step * self.batch + (rank + 1) * per_rank)
 
     def sources(self) -> list[tuple[str, Size]]:
-        """Every data set at every size it is trained at."""
+        """Every dataset at every size it is trained at."""
         return [(dataset, self._sizes[size]) for dataset, size in sorted(self._rows)]
 
     def position_of(self, dataset: str, size: Size, number: int) -> int:
-        """The position at which a data set is drawn for the `number`-th time (from 0) at this size."""
+        """The position at which a dataset is drawn for the `number`-th time (from 0) at this size."""
         nth_step, place = divmod(self._dataset_schedules[str(size)].turn(dataset, number), self.batch)
         return self._size_schedule.turn(str(size), nth_step) * self.batch + place
 
 
 def _clips_by_source(clips: Clips, sizes: Sequence[Size]) -> dict[tuple[str, str], Int64[np.ndarray, " N"]]:
-    """Indices of the clips of every (data set, size). A clip has one size, or none if it has too few frames for all of them."""
+    """Indices of the clips of every (dataset, size). A clip has one size, or none if it has too few frames for all of them."""
     size_of_shape = np.array([_nearest(*shape, sizes) for shape in clips.shapes])
     sources = {
         (dataset, str(size)): indices
@@ -190,7 +189,7 @@ def _clips_by_source(clips: Clips, sizes: Sequence[Size]) -> dict[tuple[str, str
     if not sources:
         fewest = min(size.frames for size in sizes)
         raise ValueError(
-            f"no clip has {fewest} frames, the fewest that any size asks for: annotate longer clips, or set sizes"
+            f"no clip has {fewest} frames, which the shortest entry of `sizes` needs: annotate longer clips, or set sizes"
         )
     return sources
 
@@ -220,9 +219,9 @@ def _nearest(frames: int, height: int, width: int, sizes: Sequence[Size]) -> int
     return min((number for number, size in enumerate(sizes) if size.frames <= frames), key=distance, default=-1)
 
 
-def size_for(picture: Sequence[int], sizes: Sequence[Size]) -> Size:
-    """The size nearest to a picture's shape (H, W, ...), then with most frames."""
-    return sizes[_nearest(max(size.frames for size in sizes), picture[0], picture[1], sizes)]
+def size_for(image_shape: Sequence[int], sizes: Sequence[Size]) -> Size:
+    """The size nearest to an image's shape (H, W, ...), then with most frames."""
+    return sizes[_nearest(max(size.frames for size in sizes), image_shape[0], image_shape[1], sizes)]
 
 
 def _largest_sizes(clips: Clips) -> list[Size]:
@@ -231,7 +230,7 @@ def _largest_sizes(clips: Clips) -> list[Size]:
         ((t - 1) // 8 * 8 + 1, h // 16 * 16, w // 16 * 16) for t, h, w in clips.shapes if t >= 9 and h >= 16 and w >= 16
     }
     if not legal:
-        raise ValueError("no clip has the 9 frames and 16 pixels a side that the smallest size asks for")
+        raise ValueError("no clip has the 9 frames and 16 pixels a side that the smallest size needs")
     return [Size(frames=t, height=h, width=w) for t, h, w in sorted(legal)]
 
 
@@ -255,16 +254,18 @@ def _repeats(weights: Float64[np.ndarray, " n"]) -> Int64[np.ndarray, " n"]:
 def _schedules(
     weights: Mapping[tuple[str, str], float], mixture: Mapping[str, float] | None
 ) -> tuple[Schedule, dict[str, Schedule]]:
-    """The size of each step, and for each size the data sets of its samples, from the summed weights of every (data set, size).
+    """The size of each step, and for each size the datasets of its samples, from the summed weights of every (dataset, size).
 
-    With w_k the share of data set k and f_kb the part of it that size b trains, size b gets sum_k w_k f_kb of the steps, and in
-    them data set k gets samples by w_k f_kb. Then overall shares stay w_k, and a data set's sizes end their epochs together.
+    With w_k the share of dataset k and f_kb the part of it that size b trains, size b gets sum_k w_k f_kb of the steps, and in
+    them dataset k gets samples by w_k f_kb. Then overall shares stay w_k, and a dataset's sizes end their epochs together.
     """
     total: dict[str, float] = defaultdict(float)
     for (dataset, _), weight in weights.items():
         total[dataset] += weight
     if missing := set(mixture or {}) - set(total):
-        raise ValueError(f"mixture names {', '.join(sorted(missing))}; clips are there of {', '.join(sorted(total))}")
+        raise ValueError(
+            f"mixture names {', '.join(sorted(missing))}, but the selection has clips of {', '.join(sorted(total))}"
+        )
     share = mixture or total
     by_size: dict[str, dict[str, float]] = defaultdict(dict)
     for (dataset, size), weight in weights.items():

@@ -1,4 +1,4 @@
-"""The loss of the video VAE: it learns to reconstruct pictures and geometry videos."""
+"""The loss of the video VAE: it learns to reconstruct RGB videos and geometry videos."""
 
 import torch
 from jaxtyping import Float

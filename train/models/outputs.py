@@ -24,7 +24,7 @@ MIN_DEPTH = 1e-4
 MIN_SPEED = 0.005
 """In units of the scene, from key frame to key frame. The labels call slower points static."""
 MIN_SHARE = 0.002
-"""Of the picture: smaller parts of a mask are not things."""
+"""A connected component of a mask is an object only if it covers this fraction of the image."""
 
 
 def annotate(
@@ -105,21 +105,21 @@ def invert_flow(flow: Float[Tensor, "P H W 2"], num_rounds: int = 5) -> Float[Te
 def _with_missing(
     scene_flow: Float[Tensor, "K H W 3"], points: Float[Tensor, "K H W 3"], dynamic: Bool[Tensor, "K H W"]
 ) -> Float[Tensor, "K H W 3"]:
-    """Scene flow also for things that the mask calls moving and a decoder that has not learned it calls still.
+    """Fills in the scene flow of objects that the mask calls dynamic, but for which the decoder predicts no motion.
 
-    Such a thing goes as a whole, from its middle to that of the nearest thing in the next key frame.
+    Such an object is translated as a whole, from its center to the center of the nearest object in the next key frame.
     """
     scene_flow = scene_flow.clone()
     for k in range(len(points) - 1):
-        ends = [points[k + 1][thing].median(0).values for thing in _things(dynamic[k + 1])]
-        for thing in _things(dynamic[k]) if ends else ():
-            if scene_flow[k][thing].norm(dim=-1).median() < MIN_SPEED:
-                steps = torch.stack(ends) - points[k][thing].median(0).values
-                scene_flow[k][thing] = steps[steps.norm(dim=-1).argmin()]
+        ends = [points[k + 1][mask].median(0).values for mask in _objects(dynamic[k + 1])]
+        for mask in _objects(dynamic[k]) if ends else ():
+            if scene_flow[k][mask].norm(dim=-1).median() < MIN_SPEED:
+                steps = torch.stack(ends) - points[k][mask].median(0).values
+                scene_flow[k][mask] = steps[steps.norm(dim=-1).argmin()]
     return scene_flow
 
 
-def _things(dynamic: Bool[Tensor, "H W"]) -> list[Bool[Tensor, "H W"]]:
+def _objects(dynamic: Bool[Tensor, "H W"]) -> list[Bool[Tensor, "H W"]]:
     """The connected parts of a mask, without specks and across gaps of two pixels."""
     wide = cv2.dilate(dynamic.numpy().astype(np.uint8), np.ones((3, 3), np.uint8))
     count, labels = cv2.connectedComponents(wide)

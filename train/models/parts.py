@@ -186,7 +186,7 @@ def text_encoder(config: ModelConfig) -> latents.TextEncoder:
     Raises ValueError if the config says that captions are cached already.
     """
     if config.text.kind == "cached":
-        raise ValueError("model.text.kind is cached: caching asks for t5 or bytes")
+        raise ValueError("model.text.kind is cached: set it to t5 or bytes to write the cache")
     base = bases.find(config.base)
     return _text(config, base, Path(config.base)) if base.needs_files else build(config).text
 
@@ -199,7 +199,7 @@ def load(folder: Path) -> Models:
     needed = ("vae", "transformer", "decoder", *([upgrade.renderer_folder(folder).name] if config.renderer else []))
     missing = [name for name in needed if not (folder / name).is_dir()]
     if missing:
-        raise ValueError(f"{folder} lacks {', '.join(missing)}: it was saved without, or not whole")
+        raise ValueError(f"{folder} lacks {', '.join(missing)}: the model was not saved or copied completely")
     base = bases.find(folder)
     vae, transformer = base.networks(folder, config)
     if config.lora_rank:

@@ -158,7 +158,7 @@ def features(models: Models, rgb: UInt8[np.ndarray, "T H W 3"]) -> Float[Tensor,
 
 @torch.no_grad()
 def maps(models: Models, batch: Batch) -> UInt8[np.ndarray, "H W 3"]:
-    """A picture of the middle key frame of one clip. Columns: RGB, depth, motion mask, length of scene flow.
+    """An image of the middle key frame of one clip. Columns: RGB, depth, motion mask, length of scene flow.
 
     Rows: the labels, the decoder's output for the clean latent, and for the latent that the transformer predicts from a noisy one.
     """

@@ -23,7 +23,7 @@ from train.models import latents, outputs, pose
 MIN_KNOWN = 0.5
 """Object motion is unknown if the share of pixels with depth is smaller."""
 MIN_CAMERA_PATH = 0.02
-"""Length of the camera's path, in median depths, below which the camera counts as still."""
+"""Length of the camera's path, in median depths, below which the camera counts as static."""
 MAX_FLOW_GAP = 0.01
 """In image diagonals; see `signatures`."""
 MAX_DEPTH_GAP = 0.05
@@ -86,7 +86,7 @@ def object_flow(clip: AnnotatedClip) -> tuple[Float[np.ndarray, "P H W 2"], Bool
     Raises ValueError for a clip without depth, cameras and flow.
     """
     if clip.depth is None or clip.cameras is None or clip.flow is None:
-        raise ValueError(f"{clip.id}: object motion asks for depth, cameras and flow")
+        raise ValueError(f"{clip.id}: object motion needs depth, cameras and flow")
     world_from_cam = torch.tensor(clip.cameras.world_from_cam)
     next_from_this = camera.invert(world_from_cam[1:]) @ world_from_cam[:-1]
     intrinsics, valid = torch.tensor(clip.cameras.intrinsics), torch.tensor(clip.depth.valid[:-1])
@@ -121,7 +121,7 @@ def consistency(features: Features) -> float:
 def faithfulness(image: Float[Tensor, "1 D"], features: Features) -> float:
     """Image-to-video subject (DINO) or background (DreamSim): 0.4 max_i cos(x0, i)⁺ + 0.3 mean + 0.3 min of cos(i, i+1)⁺.
 
-    `image` holds the features of the picture that the video was made from.
+    `image` holds the features of the image that the video was made from.
     """
     unit = F.normalize(features.double(), dim=-1)
     to_image = (unit @ F.normalize(image.double(), dim=-1)[0]).clamp_min(0)
@@ -177,14 +177,14 @@ def geometry(clip: AnnotatedClip, reference: AnnotatedClip) -> dict[str, float]:
 
     Depth is compared after the clip's median scale, and after a scale and shift (`_fitted`); cameras after a similarity: ATE, and
     RTE and RRE from frame to frame. `length` (in median depths) and `rotation_deg` are the motion of the reference's camera,
-    because a camera that stands still is easy to match. Raises ValueError if no depth can be compared.
+    because a static camera is easy to match. Raises ValueError if no depth can be compared.
     """
     if clip.depth is None or clip.cameras is None or reference.depth is None or reference.cameras is None:
-        raise ValueError(f"{clip.id}: geometry asks for depth and cameras of the clip and of its reference")
+        raise ValueError(f"{clip.id}: the geometry metrics need depth and cameras of the clip and of its reference")
     both = torch.from_numpy(clip.depth.valid & reference.depth.valid)
     if not reference.depth.valid.any() and reference.cameras.degenerate:
         raise ValueError(
-            f"{clip.id}: its pixels tell no depth, their cameras are flagged {reference.cameras.degenerate}"
+            f"{clip.id}: depth cannot be estimated from its frames, whose cameras are flagged {reference.cameras.degenerate}"
         )
     if not both.any():
         raise ValueError(f"{clip.id}: clip and reference share no pixel with valid depth")
@@ -281,7 +281,7 @@ def signatures(clip: AnnotatedClip) -> Signatures:
     the camera's path in median depths.
     """
     if clip.depth is None or clip.cameras is None or clip.flow is None or clip.motion is None:
-        raise ValueError(f"{clip.id}: the signatures of failure ask for depth, cameras, flow and motion")
+        raise ValueError(f"{clip.id}: the failure signatures need depth, cameras, flow and motion")
     if not clip.depth.valid.any():
         raise ValueError(f"{clip.id}: has no pixel with valid depth, expected some to measure lengths by")
     flow_gap, depth_gap = _key_gaps(clip)
@@ -330,7 +330,7 @@ def video_quality(
 ) -> dict[str, float]:
     """The columns of Table 1 for one clip, as far as the networks and the clip's flow are given.
 
-    `image` is the picture that the clip was made from; by default its first frame.
+    `image` is the image that the clip was made from; by default its first frame.
     VBench takes CLIP for background consistency (`background`) and DreamSim for i2v background (`image_background`).
     """
     scores: dict[str, float] = {}
@@ -364,7 +364,7 @@ def _key_gaps(clip: AnnotatedClip) -> tuple[float, float]:
     assert clip.cameras is not None
     assert clip.motion is not None
     if clip.key_flow is None or clip.motion.key_scene_flow is None:
-        raise ValueError(f"{clip.id}: geometric consistency asks for key flow and key scene flow")
+        raise ValueError(f"{clip.id}: geometric consistency needs key flow and key scene flow")
     keys = slice(None, None, KEY_STRIDE)
     world_from_cam = torch.tensor(clip.cameras.world_from_cam[keys])
     intrinsics = torch.tensor(clip.cameras.intrinsics[keys])

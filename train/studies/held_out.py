@@ -38,6 +38,6 @@ def measure(model: Path, recipe: TrainRecipe, root: str, selection: pa.Table, ma
                 predicted = models.dpt(stages.clean(models, loaded.batch.to(models.device)))
                 errors.append(evaluate.prediction(predicted.cpu(), loaded.batch))
     if not errors:
-        raise ValueError(f"{root}: none of the clips held out could be read")
+        raise ValueError(f"{root}: none of the held-out clips could be read")
     means = evaluate.averaged(errors)
     return {name: means[name] for name in MEASURES if name in means}

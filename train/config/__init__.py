@@ -1,0 +1,42 @@
+"""Every option of training. This package imports nothing heavy. The built-in recipes are in `train.recipes`."""
+
+# ruff: noqa: F401
+
+from train.config.losses import (
+    NORM,
+    CamerasTerm,
+    Decoding,
+    DepthConsistencyTerm,
+    FlowTerm,
+    MaskTerm,
+    Regularizing,
+    ReprojectionTerm,
+    SceneFlowTerm,
+    SceneTerm,
+    SelfSupervision,
+    SmoothFlowTerm,
+)
+from train.config.model import (
+    PAPER_MODEL,
+    SIZES,
+    DecoderConfig,
+    LatentConfig,
+    ModelConfig,
+    Size,
+    TextConfig,
+    nearest_size,
+)
+from train.config.run import Adam, Logging, Parallel, Phase, Reading, Saving, TrainRecipe, Validating
+from train.config.stages import (
+    ARMS,
+    LABELS,
+    LATENT,
+    Arm,
+    Autoencoder,
+    Decoder,
+    Generator,
+    Joint,
+    Rendering,
+    SelfSupervised,
+    Stage,
+)

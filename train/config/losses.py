@@ -1,0 +1,103 @@
+"""The options of the losses."""
+
+from typing import Annotated, ClassVar
+
+from pydantic import Field
+
+from shared.config import Config
+from shared.plugins import with_installed
+from train.loss import SCENE, Term, Weight
+
+
+class SceneTerm(Term):
+    """A loss of depth or points."""
+
+    parts: ClassVar[frozenset[str]] = SCENE
+
+
+class CamerasTerm(SceneTerm):
+    huber_delta: Annotated[float, Field(gt=0)] = 1.0
+    """The threshold of the Huber loss, in units of the usual spread of each camera parameter (`train.models.pose.SPREAD`)."""
+
+
+class MaskTerm(Term):
+    """A loss of the motion mask."""
+
+    parts: ClassVar[frozenset[str]] = frozenset({"motion.dynamic"})
+
+
+class SceneFlowTerm(Term):
+    weight: Weight = 5.0
+    """The weight of this loss in the total."""
+    foreground: Weight = 9.0
+    """The extra weight of dynamic pixels; static pixels have the weight 1."""
+
+
+NORM = (480 * 720) ** -0.5
+"""‖x‖₂ / ‖x‖₁ of a constant map at the paper's size. The paper sums norms in L_reg and absolute differences in L_dpt. Here both are
+means, which do not depend on the size, and this factor on the weights of L_reg keeps the paper's balance.
+
+If the paper's norms are means too, their weights would be 1, which is 49 and 588 times as much. On a small model of rooms, over
+three seeds (`tests/benchmarks/bench_joint.py`), the depth error is then 1.6 times as large. With this factor, depth and masks are
+as good as without L_reg, and camera errors are 8 % lower. That model predicts no scene flow, so it says nothing of `smooth_flow`.
+"""
+
+
+class DepthConsistencyTerm(Term):
+    weight: Weight = 12 * NORM
+    """The weight of this loss in the total. The default matches the paper's sum over 12 pairs for each latent frame. A weight of 1
+    flattens the scene."""
+    num_random_pairs: Annotated[int, Field(ge=0)] = 8
+    """The number of random pairs of latent frames for each clip, in addition to all neighboring pairs."""
+    max_depth_gap: Annotated[float, Field(gt=0)] = 0.05
+    """A point counts as occluded if its labeled depths in the two frames differ by more than this fraction."""
+
+    parts: ClassVar[frozenset[str]] = SCENE | {"motion.dynamic"}
+
+
+class SmoothFlowTerm(Term):
+    """A loss of differences in the scene flow of dynamic pixels."""
+
+    parts: ClassVar[frozenset[str]] = frozenset({"motion.dynamic", "motion.key_scene_flow_valid"})
+
+
+class FlowTerm(Term):
+    """A loss that needs optical flow and the motion mask only."""
+
+    parts: ClassVar[frozenset[str]] = frozenset({"cameras", "key_flow", "motion.dynamic"})
+
+
+class ReprojectionTerm(FlowTerm):
+    huber_delta_diagonals: Annotated[float, Field(gt=0)] = 0.005
+    """The threshold of the Huber loss on the flow error, as a fraction of the image diagonal."""
+
+
+@with_installed("losses", switched_on=False)
+class Decoding(Config):
+    """L_dpt = L_depth + L_pc + L_cam + L_mask + 5 L_flow (equation 2). A loss that is set to null is left out."""
+
+    depth: SceneTerm | None = SceneTerm()
+    points: SceneTerm | None = SceneTerm()
+    cameras: CamerasTerm | None = CamerasTerm()
+    mask: MaskTerm | None = MaskTerm()
+    scene_flow: SceneFlowTerm | None = SceneFlowTerm()
+
+
+class Regularizing(Config):
+    """L_reg = L_reg(depth) + L_reg(flow) (equation 3)."""
+
+    depth_consistency: DepthConsistencyTerm | None = DepthConsistencyTerm()
+    smooth_flow: SmoothFlowTerm | None = SmoothFlowTerm(weight=NORM)
+
+
+class SelfSupervision(Config):
+    """Losses without labels of depth, points or scene flow: they need only optical flow and the motion mask found with it."""
+
+    reprojection: ReprojectionTerm | None = ReprojectionTerm()
+    """Optical flow must equal the motion of the projected points, which includes scene flow at dynamic pixels."""
+    static_depth: FlowTerm | None = FlowTerm()
+    """Static pixels that optical flow matches must have the same position in the world."""
+    agreement: FlowTerm | None = FlowTerm()
+    """Points must equal the unprojected depth, static pixels must have no scene flow, and the mean distance must be 1."""
+    mask: MaskTerm | None = MaskTerm()
+    smooth_flow: FlowTerm | None = FlowTerm()

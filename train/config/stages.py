@@ -1,0 +1,129 @@
+"""The stages of training, and the arms of the ablation that are made of them."""
+
+from typing import Annotated, Literal
+
+from pydantic import Field
+
+from shared.config import Config
+from train.config.losses import Decoding, Regularizing, SelfSupervision
+from train.config.model import Share
+from train.loss import MOTION, SCENE, Term, Weight
+
+LATENT = frozenset({"rgb", "depth.z", "flow.forward", "motion.sky"})
+"""Parts of a clip that are encoded into latents."""
+LABELS = LATENT | SCENE | MOTION
+"""The parts of `LATENT`, and the labels of the decoder."""
+
+
+class _Stage(Config):
+    """The base class of all stages."""
+
+    @property
+    def parts_beside_latents(self) -> frozenset[str]:
+        """Parts of a clip that are read even if its latents are cached: what the losses of the decoder name."""
+        losses = (loss for _, group in self if isinstance(group, Config) for _, loss in group)
+        return frozenset[str]().union(*(loss.parts for loss in losses if isinstance(loss, Term)))
+
+    @property
+    def parts(self) -> frozenset[str]:
+        """Parts of a clip that the stage reads."""
+        return LATENT | self.parts_beside_latents
+
+
+class Autoencoder(_Stage):
+    """Stage 0. The video VAE of the base `rooms` learns to reconstruct RGB videos and geometry videos."""
+
+    kind: Literal["autoencoder"] = "autoencoder"
+    geometry_share: Share = 0.35
+    """The fraction of samples that train the VAE on their geometry video. The others train it on their RGB frames."""
+
+
+class _Denoising(_Stage):
+    """The base class of the stages that train the transformer."""
+
+    caption_dropout: Share = 0.1
+    """The fraction of samples that are trained without their caption."""
+    image_dropout: Share = 0.05
+    """The fraction of samples that are trained without their first frame."""
+    least_time: Share = 0.0
+    """The lowest diffusion timestep that is trained, as a fraction of all. With 1, only pure noise is trained, for a model that
+    samples in one step."""
+
+
+class Generator(_Denoising):
+    """Stage 1a. The transformer learns to denoise both latents: L_diff (equation 1)."""
+
+    kind: Literal["generator"] = "generator"
+
+
+class Decoder(_Stage):
+    """Stage 1b. The decoder learns geometry and motion from clean latents: L_dpt (equation 2)."""
+
+    kind: Literal["decoder"] = "decoder"
+    decoding: Decoding = Decoding()
+
+
+class Joint(_Denoising):
+    """Stage 2. Transformer and decoder are trained end to end: L = L_diff + 0.1 L_dpt + 0.5 L_reg (equation 4)."""
+
+    kind: Literal["joint"] = "joint"
+    decoding: Decoding = Decoding()
+    regularizing: Regularizing = Regularizing()
+    dpt_weight: Weight = 0.1
+    """The weight of the decoder's losses."""
+    reg_weight: Weight = 0.5
+    """The weight of the regularizers."""
+    weigh_by_signal: bool = True
+    """Multiply the decoder's losses and the regularizers by alpha_bar. At high noise the predicted latent is a blurred mean, and
+    its geometry is meaningless."""
+    freeze_backbone: bool = False
+    """Freeze the decoder except for its heads, as the paper does. Gradients still reach the transformer."""
+
+
+class SelfSupervised(_Stage):
+    """The decoder learns from video alone: from optical flow and a motion mask, without other labels."""
+
+    kind: Literal["self_supervised"] = "self_supervised"
+    supervision: SelfSupervision = SelfSupervision()
+
+
+class Rendering(_Stage):
+    """An optional last stage. The renderer learns from generated latents, and so learns how far they can be trusted."""
+
+    kind: Literal["renderer"] = "renderer"
+    track_weight: Weight = 0.04
+    """The weight of the error of point tracks, in pixels, relative to the color error."""
+    mask_weight: Weight = 2.0
+    """The weight of the error of the dynamic mask."""
+    latent_weight: Weight = 0.0
+    """The weight of the mean squared error of the latents. Above 0, the transformer is fine-tuned as well."""
+
+    @property
+    def parts(self) -> frozenset[str]:
+        return LABELS | {"key_flow", "motion.instances"}
+
+
+Stage = Annotated[Autoencoder | Generator | Decoder | Joint | SelfSupervised | Rendering, Field(discriminator="kind")]
+"""Choose one by its `kind`."""
+
+
+class Arm(Config):
+    """One row of the ablation: a model and its stages. Options that a stage does not set are those of the recipe."""
+
+    geometry_latent: bool = True
+    stages: tuple[Stage, ...] = (Generator(), Decoder(), Joint())
+
+
+ARMS = {
+    "full": Arm(),
+    "base_finetuned": Arm(geometry_latent=False, stages=(Generator(),)),
+    "without_geometry_latent": Arm(geometry_latent=False),
+    "without_joint": Arm(stages=(Generator(), Decoder())),
+    "frozen_backbone": Arm(stages=(Generator(), Decoder(), Joint(freeze_backbone=True))),
+    "self_supervised": Arm(stages=(Generator(), SelfSupervised())),
+    **{
+        f"reg_weight_{weight:g}": Arm(stages=(Generator(), Decoder(), Joint(reg_weight=weight)))
+        for weight in (0.0, 0.05, 0.5, 5.0)
+    },
+}
+"""The paper's arms, a sweep of the weight of its regularizers, and training without labels."""
