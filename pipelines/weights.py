@@ -63,7 +63,7 @@ def show(rows: list[dict[str, Any]]) -> None:
         print(f"{row['name']}  ({row['option']}; {row['megabytes']:g} MB; {row['licence']})")
         in_repository = "" if "://" in row["source"] else f" {row['file']} at {row['revision'] or 'any revision'}"
         print(f"  from  {row['source']}{in_repository}")
-        print(f"  here  {row['path'] or 'not downloaded; to install it by hand, put it at ' + row['place']}")
+        print(f"  here  {row['path'] or 'not downloaded yet; it belongs at ' + row['place']}")
     if not rows:
         print("This recipe needs no weights.")
 
