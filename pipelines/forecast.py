@@ -7,6 +7,7 @@ import itertools
 import tempfile
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, replace
+from statistics import fmean
 
 import numpy as np
 
@@ -22,11 +23,11 @@ from pipelines.worker import Worker
 from shared import files, video
 
 _SAMPLE_VIDEOS = 20
-_TRIAL_FRAMES = 17
-"""The length of the clip that is labeled to measure the cost of a frame."""
+_TRIAL_PIXELS, _MIN_TRIAL_FRAMES = 49 * 240 * 368, 17
+"""One clip is labeled to measure the cost. If it has more pixels than this it is shortened, so that a dry run stays quick."""
 _TRIAL_SECONDS = 10.0
 """How much of a video is searched for that clip."""
-_ADVICE = "For a measurement of the whole recipe, annotate with --limit 20, then repeat this dry run."
+_ADVICE = "For a better forecast, annotate with --limit 20, then repeat this dry run."
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -55,7 +56,7 @@ def lines(source: str, out: str, recipe: AnnotateRecipe, *, limit: int | None, o
         if not usable:
             raise ValueError(f"{source}: none of {number(len(sample), 'sampled video')} is readable and long enough")
         num_clips = num_videos * len(frames) / len(sample)
-        cost = _cost_in_run(progress, out) if progress.timed_clips else _cost_of_trial(usable, recipe, np.mean(frames))
+        cost = _cost_in_run(progress, out) if progress.timed_clips else _cost_of_trial(usable, recipe, fmean(frames))
         basis = (
             f"The number of clips follows from the length of {number(len(sample), 'video')}; "
             "shot changes and screening will change it."
@@ -122,19 +123,19 @@ def _cost_in_run(progress: Progress, out: str) -> _Cost:
 
 
 def _cost_of_trial(entries: list[Entry], recipe: AnnotateRecipe, mean_frames: float) -> _Cost:
-    """The cost of one short clip, scaled to the mean length. A dry run loads no published network and calls no server, so a recipe
+    """The cost of one clip, scaled to the mean length. A dry run loads no published network and calls no server, so a recipe
     that has any is timed with the methods of `embedded` in their place."""
     embedded = AnnotateRecipe(source=recipe.source, cut=recipe.cut, screen=recipe.screen, store=recipe.store)
     is_complete = _methods(recipe) == _methods(embedded)
-    trial = (recipe if is_complete else embedded).changed(
-        cut=recipe.cut.changed(frames=min(recipe.cut.frames, _TRIAL_FRAMES))
-    )
+    cut = recipe.cut
+    affordable = max(_TRIAL_PIXELS // (cut.height * cut.width), _MIN_TRIAL_FRAMES)
+    trial = (recipe if is_complete else embedded).changed(cut=cut.changed(frames=min(cut.frames, affordable)))
     worker = Worker(**annotation.worker(trial, annotates=True).arguments)
     for entry in entries:
         with contextlib.suppress(ValueError), tempfile.TemporaryDirectory() as folder:
             frames, seconds, num_bytes = _label_first_clip(worker, entry, folder)
             basis = f"Time and disk space are scaled from one clip of {frames} frames that was labeled on this machine"
-            basis += "." if is_complete else f" without the recipe's networks. {_ADVICE}"
+            basis += ("." if is_complete else " without the recipe's networks.") + f" {_ADVICE}"
             scale = mean_frames / frames
             return _Cost(seconds=seconds * scale, num_bytes=num_bytes * scale, basis=basis, is_complete=is_complete)
     raise ValueError(f"no clip in the first {_TRIAL_SECONDS:g} s of the sampled videos could be labeled. {_ADVICE}")

@@ -82,7 +82,7 @@ def test_networks_are_not_loaded_and_the_forecast_says_so(videos: Path, tmp_path
     assert "Downloads: more than " in said
     assert "Clips: about 2 from 2 videos." in said
     assert "plus the networks" in said
-    assert "--limit 20" in said
+    assert "without the recipe's networks" in said
     assert [path.name for path in tmp_path.iterdir()] == ["in"]
 
 
