@@ -1,16 +1,42 @@
-"""The command `worldreel`, and a way to use its packages beside others with the same names.
+"""The Python API of worldreel: `read_clips`, `label` and `ClipDataset`. Each is imported when it is first used.
 
-`annotate`, `curate`, `pipelines`, `shared` and `train` are common names. An installation keeps them in a folder of their own, where
-Python looks last, so that they hide no other package. Importing this module makes it look there first.
+`annotate`, `curate`, `pipelines`, `shared` and `train` are common names. An installation keeps these packages in a folder of their
+own, where Python looks last, so that they hide no other package. Importing this module makes Python look there first.
 """
 
 import sys
+from importlib import import_module
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
+if TYPE_CHECKING:
+    from pipelines.api import label, read_clips
+    from pipelines.clip_dataset import ClipDataset
+    from shared.clip import AnnotatedClip
+
+__all__ = ["AnnotatedClip", "ClipDataset", "label", "read_clips"]
+_MODULES = {
+    "AnnotatedClip": "shared.clip",
+    "ClipDataset": "pipelines.clip_dataset",
+    "label": "pipelines.api",
+    "read_clips": "pipelines.api",
+}
+
+
+def __getattr__(name: str) -> Any:
+    if name not in _MODULES:
+        raise AttributeError(f"module 'worldreel' has no attribute {name!r}")
+    return getattr(import_module(_MODULES[name]), name)
+
+
+def __dir__() -> list[str]:
+    return __all__
+
 
 def main() -> None:
+    """The command `worldreel`."""
     from pipelines import cli
 
     cli.main()

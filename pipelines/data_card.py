@@ -1,4 +1,4 @@
-"""The README.md of a published data set. Its code runs as it stands, for somebody who has nothing but the card."""
+"""The README.md of a published dataset. Its code runs as it stands, for somebody who has nothing but the card."""
 
 import re
 from collections import Counter
@@ -12,9 +12,9 @@ from shared import terminal
 
 Codec = Literal["compact", "plain"]
 _ARRAYS = {
-    "depth": "frames, height, width; z in the clip's unit, 0: not valid",
-    "flow.forward": "pairs, height, width, 2; pixels to the next frame",
-    "motion.dynamic": "frames, height, width; True where something moves by itself",
+    "depth": "frames, height, width; along the optical axis, in the unit of the poses; 0 is unknown",
+    "flow.forward": "pairs, height, width, 2; optical flow to the next frame, in pixels",
+    "motion.dynamic": "frames, height, width; True at dynamic objects",
 }
 """What the card reads, if clips have it."""
 
@@ -49,12 +49,12 @@ class Published:
 
 
 def labels(row: Mapping[str, Any]) -> tuple[str, ...]:
-    """The members of a clip, without their endings."""
+    """The members of a clip, without their file extensions."""
     return tuple(sorted(part["name"].rpartition(".")[0] for part in row["parts"] if part["name"] != "json"))
 
 
 def write(published: Published, title: str, repository: str | None, codec: Codec) -> str:
-    """The card of a data set that goes to a repository of the hub, or stays the folder that the card is in."""
+    """The card of a dataset that goes to a repository of the hub, or stays the folder that the card is in."""
     about = {
         "pretty_name": title,
         "tags": ["video", "depth-estimation", "optical-flow", "camera-pose", "4d", "webdataset"],
@@ -65,10 +65,11 @@ def write(published: Published, title: str, repository: str | None, codec: Codec
 {yaml.safe_dump(about, sort_keys=False)}---
 # {as_markdown(title)}
 
-{published.clips:,} video clips ({published.seconds / 60:,.1f} minutes) with depth, cameras, flow, scene flow and motion masks,
-made with worldreel. {published.num_bytes / 2**30:.2f} GiB in the compact codec; plain arrays take about ten times as much.
+{published.clips:,} video clips ({published.seconds / 60:,.1f} minutes) with depth, cameras, optical flow, scene flow and
+motion masks, labelled with worldreel. They take {published.num_bytes / 2**30:.2f} GiB in the compact codec.
+Plain arrays take about ten times as much.
 
-{"![Picture, depth and moving pixels](previews.jpg)" if has_previews else ""}
+{"![Frames with their depth and dynamic pixels](previews.jpg)" if has_previews else ""}
 
 ## Load it
 
@@ -78,9 +79,9 @@ made with worldreel. {published.num_bytes / 2**30:.2f} GiB in the compact codec;
 
 {table("labels", "clips", {", ".join(group): count for group, count in published.groups.items()})}
 
-{table("made by", "clips", published.annotators)}
+{table("label and its annotator", "clips", published.annotators)}
 
-{table("licence of the pixels", "clips", published.licences)}
+{table("licence of the video", "clips", published.licences)}
 
 {table("left out because", "clips", published.left_out) if published.left_out else "No annotated clip was left out."}
 """
@@ -96,7 +97,7 @@ def _usage(group: tuple[str, ...], repository: str | None, codec: Codec) -> str:
     lines = ['video = clip["rgb.mp4"]["bytes"]  # an MP4 file']
     if "cameras" in group:
         lines += [
-            'poses = np.array(clip["cameras.npz"]["world_from_cam"])  # frames, 4, 4; OpenCV axes',
+            'poses = np.array(clip["cameras.npz"]["world_from_cam"])  # frames, 4, 4; camera to world, OpenCV axes',
             'intrinsics = np.array(clip["cameras.npz"]["intrinsics"])  # frames, 4; fx fy cx cy in pixels',
         ]
     imports, read, ending = "", "np.array", "npy"
@@ -130,7 +131,7 @@ for clip in webdataset.WebDataset(shard, shardshuffle=False):
     print(clip["__key__"], list(clip))
 ```
 
-With worldreel, `shared.shards.read_clips(FOLDER)` reads a copy of this folder as whole clips."""
+With worldreel installed, `worldreel.read_clips(FOLDER)` reads a copy of this folder as whole clips."""
 
 
 def table(title: str, count: str, rows: Mapping[str, int]) -> str:

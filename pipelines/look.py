@@ -1,5 +1,9 @@
-"""`worldreel look`: one clip as a web page that opens from disk, without a server or a network."""
+"""`worldreel look`: one clip or shot as a web page that opens from disk, without a server or a network."""
 
+import functools
+import io
+import sys
+from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -14,8 +18,9 @@ from curate.find import find_row, find_selected
 from curate.pages import clip_page
 from curate.pages.cloud import cloud
 from curate.select import read_selection
-from pipelines import status
+from pipelines import chosen, shots, status
 from pipelines.engine.shard import artifacts_folder, find_waiting
+from pipelines.export import ply as ply_files
 from shared import files, shards, terminal
 from shared.clip import AnnotatedClip
 from shared.config import load
@@ -23,6 +28,8 @@ from shared.members import decode
 
 MOST_POINTS = 400_000
 """The most points that the viewer of a laptop rotates smoothly."""
+MAX_SHOT_FRAMES = 200
+"""The page of a longer shot shows every n-th frame."""
 
 
 def look(
@@ -30,19 +37,26 @@ def look(
     clip_id: str | None,
     to: str,
     *,
+    shot: bool = False,
     beside: str | None = None,
     ply: str | None = None,
     rerun: str | None = None,
 ) -> Path:
-    """Write a clip of a run, by default the least doubtful one that is kept, as `to`/index.html and return the path of the page.
+    """Write a clip of a run, or with `shot` its whole shot, as `to`/index.html, and return the path of the page.
 
-    `beside` is another run that has the same clip, such as its truth. `ply` and `rerun` are files for other viewers.
+    `beside` is another run that has the same clip, such as its ground truth. `ply` and `rerun` are files for other viewers.
     Raises ValueError if a run does not have the clip.
     """
-    row, clip = find_clip(out, clip_id)
+    if shot:
+        whole = find_shot(out, clip_id, join=True)
+        row, clip = whole.rows[0], _as_clip(whole)
+    else:
+        row, clip = find_clip(out, clip_id)
     clips = {"": clip}
     if beside is not None:
-        clips = {Path(out).name: clip, Path(beside).name: find_clip(beside, row["clip_id"])[1]}
+        clips = {Path(out).name: clip, Path(beside).name: _as_clip(find_shot(beside, row["clip_id"], join=shot))}
+    if clip.id != row["clip_id"]:  # scores and verdicts belong to single clips
+        row = shards.index_row(clip, annotator_licences=row["annotator_licences"] or ())
     if ply is not None:
         files.write_whole(ply, as_ply(clip))
     if rerun is not None:
@@ -56,15 +70,15 @@ def look(
 
 
 def show(clip: AnnotatedClip, to: str, *, truth: AnnotatedClip | None = None) -> Path:
-    """Write the same page for a clip in memory, such as a generated one, optionally with the true clip beside it."""
+    """Write the same page for a clip in memory, such as a generated one, optionally with its ground truth beside it."""
     clips = {"": clip} if truth is None else {"generated": clip, "true": truth}
     return _write(clips, to, shards.index_row(clip), None, CurateRecipe())
 
 
 def find_clip(out: str, clip_id: str | None) -> tuple[dict[str, Any], AnnotatedClip]:
-    """The index row and the clip with this id; without an id, of the least doubtful one, or before `curate` the first.
+    """The index row and the clip with this ID. The default is the kept clip with the fewest warnings, or before `curate` the first.
 
-    While a run is at work, clips whose shard is not complete are found too: that of a long video is so only at its end.
+    While a run is annotated, finished clips are found even if their shard is not complete yet.
     """
     try:
         row = find_row(out, clip_id or _default_id(out))
@@ -74,6 +88,27 @@ def find_clip(out: str, clip_id: str | None) -> tuple[dict[str, Any], AnnotatedC
         found_id, members, row = shards.read_artifact(waiting)
         return row, decode(found_id, members)
     return row, shards.read_clip(shards.folder_of(out), row)
+
+
+def find_shot(out: str, clip_id: str | None, *, join: bool) -> shots.Shot:
+    """The clip of `find_clip`, alone or joined with the consecutive clips of its shot. Refused joins are printed."""
+    row, clip = find_clip(out, clip_id)
+    found = shots.Shot(rows=[row], read=lambda row, parts: clip)
+    if not join:
+        return found
+    rows = (
+        other for other in chosen.clips_of(out, None, Counter(), commercial=False) if other["source"] == row["source"]
+    )
+    for run in filter(lambda run: shots.has_clip(run, clip.id), shots.consecutive(rows)):
+        for shot in shots.joined(run, functools.partial(shards.read_clip, shards.folder_of(out))):
+            if shot.refusal:
+                print(terminal.plain(shot.refusal), file=sys.stderr)
+            found = shot if shots.has_clip(shot.rows, clip.id) else found
+    return found
+
+
+def _as_clip(shot: shots.Shot) -> AnnotatedClip:
+    return shots.overview(shot, MAX_SHOT_FRAMES) if shot.joins else next(shot.clips())
 
 
 def _find_waiting(out: str, clip_id: str | None) -> str | None:
@@ -87,11 +122,11 @@ def _find_waiting(out: str, clip_id: str | None) -> str | None:
 
 
 def _default_id(out: str) -> str:
-    """Of the kept clip with the fewest doubts; if none is kept, of the first annotated one."""
+    """The ID of the kept clip with the fewest warnings; if none is kept, that of the first annotated one."""
     selection = read_selection(out, ["clip_id", "keep", "reasons"])
     if selection is not None and len(kept := selection.filter(selection["keep"])):
-        doubts = pc.list_value_length(kept["reasons"])  # pyright: ignore[reportAttributeAccessIssue]
-        return kept["clip_id"][int(np.argmin(doubts.to_numpy()))].as_py()
+        warnings = pc.list_value_length(kept["reasons"])  # pyright: ignore[reportAttributeAccessIssue]
+        return kept["clip_id"][int(np.argmin(warnings.to_numpy()))].as_py()
     for table in shards.iter_index(out, ["clip_id", "status"]):
         if len(annotated := table.filter(pc.equal(table["status"], "annotated"))):  # pyright: ignore[reportAttributeAccessIssue]
             return annotated["clip_id"][0].as_py()
@@ -99,7 +134,7 @@ def _default_id(out: str) -> str:
 
 
 def points(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "N 3"], UInt8[np.ndarray, "N 3"]]:
-    """Position in the world and color of about `MOST_POINTS` pixels: static ones of all frames, moving ones of frame 0 only."""
+    """Position in the world and color of about `MOST_POINTS` pixels: static ones of all frames, dynamic ones of frame 0 only."""
     p_world, rgb = clip.pointmap(), clip.rgb
     geometry = clip.depth if clip.points is None else clip.points
     assert geometry is not None  # else there is no pointmap
@@ -113,13 +148,9 @@ def points(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "N 3"], UInt8[np.nd
 
 def as_ply(clip: AnnotatedClip) -> bytes:
     """The clip's points as a binary PLY."""
-    p, color = points(clip)
-    rows = np.empty(len(p), [("p", "<f4", 3), ("color", "u1", 3)])
-    rows["p"], rows["color"] = p, color
-    axes = "".join(f"property float {axis}\n" for axis in "xyz")
-    colors = "".join(f"property uchar {channel}\n" for channel in ("red", "green", "blue"))
-    head = f"ply\nformat binary_little_endian 1.0\nelement vertex {len(rows)}\n{axes}{colors}end_header\n"
-    return head.encode() + rows.tobytes()
+    file = io.BytesIO()
+    ply_files.write(file, [points(clip)])
+    return file.getvalue()
 
 
 def write_rerun(clip: AnnotatedClip, path: str) -> None:
@@ -130,22 +161,22 @@ def write_rerun(clip: AnnotatedClip, path: str) -> None:
     try:
         import rerun as rr  # pyright: ignore[reportMissingImports]
     except ImportError:
-        raise ValueError("--rerun asks for the package rerun-sdk: pip install 'worldreel[rerun]'") from None
+        raise ValueError("--rerun needs the package rerun-sdk: pip install 'worldreel[rerun]'") from None
     file = rr.RecordingStream("worldreel", recording_id=clip.id)
     file.save(path)
     scene, (_, height, width) = cloud(clip), clip.shape
-    for t, picture in enumerate(clip.rgb):
+    for t, image in enumerate(clip.rgb):
         file.set_time("frame", sequence=t)
         if clip.cameras is not None:
             pose, (fx, fy, cx, cy) = clip.cameras.world_from_cam[t], clip.cameras.intrinsics[t]
             file.log("world/camera", rr.Transform3D(translation=pose[:3, 3], mat3x3=pose[:3, :3]))
-            lens = rr.Pinhole(focal_length=(fx, fy), principal_point=(cx, cy), width=width, height=height)
-            file.log("world/camera", lens)
-        file.log("world/camera/picture", rr.Image(picture).compress(jpeg_quality=90))
+            pinhole = rr.Pinhole(focal_length=(fx, fy), principal_point=(cx, cy), width=width, height=height)
+            file.log("world/camera", pinhole)
+        file.log("world/camera/image", rr.Image(image).compress(jpeg_quality=90))
         if clip.depth is not None:
             file.log("world/camera/depth", rr.DepthImage(clip.depth.z[t], meter=1.0))
         if clip.motion is not None:
-            file.log("world/camera/moves", rr.SegmentationImage(clip.motion.dynamic[t].astype("uint8")))
+            file.log("world/camera/dynamic", rr.SegmentationImage(clip.motion.dynamic[t].astype("uint8")))
         if scene is None:
             continue
         for layer in scene.layers:

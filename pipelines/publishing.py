@@ -5,18 +5,14 @@ import json
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import cv2
 import numpy as np
 
-from curate import licences
-from curate.config import Licences
-from curate.select import read_selection
-from curate.sorted_rows import hash_texts
 from pipelines import data_card, hub
+from pipelines.chosen import Row, clips_of, kept_clips, why_none
 from pipelines.data_card import Codec, Published
-from shared import files, pictures, read_member, shards, terminal
+from shared import files, pictures, read_member, shards
 from shared.index import INDEX
 from shared.members import restate
 
@@ -25,7 +21,6 @@ PREVIEWS = 6
 _NAMES = {"json": "worldreel.txt"}
 """The JSON member of clips differs in its fields, which loaders of tables reject. It is published as text."""
 _SHARD_COLUMNS = ("format", "shard", "parts")
-Row = dict[str, Any]
 
 
 def publish(
@@ -41,7 +36,7 @@ def publish(
     """Write DEST/shards, DEST/README.md and previews, and upload them if DEST is `hf://datasets/USER/NAME`.
 
     `kept`: only clips that `curate` kept. `commercial`: only clips whose pixels and annotators are known to allow commercial use.
-    `dry_run`: nothing is written and nobody is asked. An interrupted call continues when it is repeated.
+    `dry_run`: nothing is written and the hub is not contacted. An interrupted call resumes when it is repeated.
     Raises ValueError if no clip is left, if DEST holds other clips, or if the hub refuses.
     """
     repository = hub.repository(dest, "dataset")
@@ -51,8 +46,7 @@ def publish(
     for row in clips_of(out, kept_hashes, published.left_out, commercial=commercial):
         published.add(row)
     if not published.clips:
-        reasons = "; ".join(f"{n} {reason}" for reason, n in published.left_out.most_common(3)) or "it has none"
-        raise ValueError(f"{out}: no clip can be published ({reasons})")
+        raise ValueError(f"{out}: no clip can be published ({why_none(published.left_out)})")
     title = (repository or folder.rstrip("/")).rpartition("/")[2]
     published.card = data_card.write(published, title, repository, codec)
     if dry_run:
@@ -71,32 +65,6 @@ def publish(
     if repository:
         hub.upload(folder, repository, "dataset")
     return published
-
-
-def kept_clips(out: str) -> np.ndarray:
-    """Sorted hashes of the ids of kept clips. Raises ValueError if nothing was curated."""
-    selection = read_selection(out, ["clip_id", "keep"])
-    if selection is None:
-        raise ValueError(f"{out}: has no selection, run `{terminal.command('worldreel', 'curate', out)}` first")
-    return np.sort(hash_texts(selection.filter(selection["keep"])["clip_id"]))
-
-
-def clips_of(out: str, kept: np.ndarray | None, left_out: Counter[str], *, commercial: bool) -> Iterator[Row]:
-    """Index rows of the clips to publish, each clip once. The reasons why others are left out are counted in `left_out`."""
-    rule = Licences(commercial_ok=commercial)
-    seen: set[int] = set()
-    for table in shards.iter_index(out):
-        hashes = hash_texts(table["clip_id"])
-        for row, key in zip(table.to_pylist(), hashes.tolist()):
-            if row["status"] != "annotated" or key in seen:
-                continue
-            seen.add(key)
-            if kept is not None and not np.isin(np.uint64(key), kept):
-                left_out["not kept by `worldreel curate`"] += 1
-            elif why := licences.refusal(rule, row["licence"], row["annotator_licences"] or ()):
-                left_out[why] += 1
-            else:
-                yield row
 
 
 def _write_table(out: str, folder: str, name: str, rows: Iterator[Row], codec: str) -> None:
@@ -125,7 +93,11 @@ def _item(out: str, row: Row, codec: str) -> tuple[str, dict[str, bytes], Row]:
     if codec == "plain":
         members = shards.encode(shards.decode(row["clip_id"], members), shards.Store(codec="plain"))
     names = ("clip_id", "source", "caption", "licence", "dataset", "fps", "num_frames", "height", "width")
-    facts = {name: row[name] for name in names} | {"annotator_licences": list(row["annotator_licences"] or ())}
+    facts = {name: row[name] for name in names}
+    facts |= {
+        "caption_source": row["caption_source"] or "",
+        "annotator_licences": list(row["annotator_licences"] or ()),
+    }
     members["facts.json"] = json.dumps(facts).encode()
     columns = {name: value for name, value in row.items() if name in INDEX.names and name not in _SHARD_COLUMNS}
     scores = {name: value for name, value in row.items() if name not in INDEX.names and value is not None}
@@ -133,15 +105,15 @@ def _item(out: str, row: Row, codec: str) -> tuple[str, dict[str, bytes], Row]:
 
 
 def _previews(folder: str) -> bytes:
-    """Picture, depth and moving pixels of the middle frame of a few clips, as JPEG; empty if no clip has all three."""
+    """The middle frame of a few clips with its depth and dynamic pixels, as JPEG. It is empty if no clip has all three."""
     lines = []
     for clip in shards.read_clips(folder, ("rgb", "depth", "motion.dynamic")):
         if clip.depth is None or clip.motion is None:
             continue
         t = slice(clip.shape[0] // 2, clip.shape[0] // 2 + 1)
         depth = pictures.depth(clip.depth.z[t], clip.depth.valid[t])[0]
-        moving = pictures.marked(clip.rgb[t], clip.motion.dynamic[t])[0]
-        line = np.concatenate((clip.rgb[t][0], depth, moving), axis=1)
+        dynamic = pictures.marked(clip.rgb[t], clip.motion.dynamic[t])[0]
+        line = np.concatenate((clip.rgb[t][0], depth, dynamic), axis=1)
         lines.append(cv2.resize(line, (960, round(line.shape[0] * 960 / line.shape[1])), interpolation=cv2.INTER_AREA))
         if len(lines) == PREVIEWS:
             break

@@ -7,10 +7,16 @@ import typer
 from pipelines.cli.common import INSPECT, Clip, Out, app
 from shared import terminal
 
+Kept = Annotated[bool, typer.Option("--kept", help="Only clips that curate kept.")]
+Commercial = Annotated[bool, typer.Option("--commercial", help="Only clips licensed for commercial use.")]
+Shot = Annotated[
+    bool, typer.Option("--shot", help="Join consecutive clips of a shot into one trajectory and one scale.")
+]
+
 
 @app.command(rich_help_panel=INSPECT)
 def status(out: Out, json_: Annotated[bool, typer.Option("--json", help="Print JSON, for programs.")] = False) -> None:
-    """Show how far an annotation or a training is, while it works or afterwards."""
+    """Show the progress of an annotation or a training, while it runs or afterwards."""
     from pipelines import status as status_
 
     status_.show(out, as_json=json_)
@@ -19,14 +25,14 @@ def status(out: Out, json_: Annotated[bool, typer.Option("--json", help="Print J
 @app.command(rich_help_panel=INSPECT)
 def clips(
     out: Out,
-    kept: Annotated[bool, typer.Option("--kept", help="Only clips that curate kept.")] = False,
+    kept: Kept = False,
     reason: Annotated[str | None, typer.Option(help="Only clips with this text in one of their reasons.")] = None,
     search: Annotated[str | None, typer.Option(help="List the clips that best match this description.")] = None,
-    like: Annotated[str | None, typer.Option(help="List the clips that are most like the one with this id.")] = None,
+    like: Annotated[str | None, typer.Option(help="List the clips that are most like the one with this ID.")] = None,
     top: Annotated[int, typer.Option(min=1, help="How many clips --search and --like list.")] = 10,
     json_: Annotated[bool, typer.Option("--json", help="Print one JSON object per line.")] = False,
 ) -> None:
-    """List the clips of a run: id, verdict, source, reasons. --search and --like need embeddings: see `worldreel embed`."""
+    """List the clips of a run: ID, verdict, source, reasons. --search and --like need embeddings: see `worldreel embed`."""
     from pipelines import clips as clips_
 
     if search is None and like is None:
@@ -40,24 +46,65 @@ def look(
     out: Out,
     clip: Clip = None,
     to: Annotated[str, typer.Option(help="The folder to write.")] = "look",
-    beside: Annotated[str | None, typer.Option(help="Another run with the same clip, such as its truth.")] = None,
+    shot: Shot = False,
+    beside: Annotated[
+        str | None, typer.Option(help="Another run with the same clip, such as its ground truth.")
+    ] = None,
     ply: Annotated[str | None, typer.Option(help="Also write the points to this .ply file.")] = None,
     rerun: Annotated[str | None, typer.Option(help="Also write all labels to this .rrd file, for rerun.")] = None,
 ) -> None:
-    """Write a web page that shows one clip: its 3-D world, its labels as videos, its verdict. Opens without a server."""
+    """Write a web page that shows a clip or shot in 3-D, with its labels as videos and its verdict. It opens without a server."""
     from pipelines import look as look_
 
-    look_.look(out, clip, to, beside=beside, ply=ply, rerun=rerun)
+    look_.look(out, clip, to, shot=shot, beside=beside, ply=ply, rerun=rerun)
 
 
 @app.command(rich_help_panel=INSPECT)
 def export(
-    out: Out, clip: Clip = None, to: Annotated[str, typer.Option(help="The new folder to write.")] = "export"
+    out: Out,
+    clip: Annotated[
+        str | None,
+        typer.Argument(
+            help="The ID of one clip. Default: all clips with --format, otherwise the one that `look` shows."
+        ),
+    ] = None,
+    to: Annotated[str, typer.Option(help="The folder to write. With --format it may be s3:// or gs://.")] = "export",
+    format_: Annotated[
+        Literal["realestate10k", "vipe", "npz", "control", "colmap", "nerfstudio"] | None,
+        typer.Option(
+            "--format",
+            metavar="NAME",
+            help="realestate10k (for CameraCtrl and VideoX-Fun), vipe (for GEN3C), npz (plain arrays), control (videos for VACE "
+            "and Cosmos-Transfer), colmap, or nerfstudio.",
+        ),
+    ] = None,
+    kept: Kept = False,
+    commercial: Commercial = False,
+    shot: Shot = False,
+    size: Annotated[
+        str | None,
+        typer.Option(
+            help="WIDTHxHEIGHT (resized, then cropped at the center), source (the resolution of the source video) or stored (the "
+            "frames in the shards). Default: source with --format, otherwise stored."
+        ),
+    ] = None,
+    workers: Annotated[int | None, typer.Option(min=1, help="The number of processes. Default: one per CPU.")] = None,
 ) -> None:
-    """Write one clip for other tools: COLMAP model, nerfstudio transforms.json, PNG images, PNG and EXR depth, .flo flow."""
+    """Write clips in the format of another tool. Run it again to resume.
+
+    Without --format, write one clip with all its labels: COLMAP model, nerfstudio transforms.json, PNG, EXR and .flo files.
+    """
+    if format_ is None and (kept or commercial):
+        raise ValueError(
+            "--kept and --commercial choose many clips, which need a --format; see `worldreel export --help`"
+        )
     from pipelines import exporting
 
-    exporting.export(out, clip, to)
+    if format_ is None:
+        exporting.export(out, clip, to, size=size or "stored", shot=shot)
+    else:
+        choice = {"kept": kept, "commercial": commercial, "shot": shot}
+        exporting.export_all(out, to, format_, clip_id=clip, size=size or "source", workers=workers, **choice)
 
 
 @app.command(rich_help_panel=INSPECT)
@@ -66,23 +113,24 @@ def publish(
     dest: Annotated[
         str, typer.Argument(help="A folder; hf://datasets/USER/NAME for clips, hf://USER/NAME for a model.")
     ],
-    kept: Annotated[bool, typer.Option("--kept", help="Only clips that curate kept.")] = False,
-    commercial: Annotated[bool, typer.Option("--commercial", help="Only clips licensed for commercial use.")] = False,
+    kept: Kept = False,
+    commercial: Commercial = False,
     codec: Annotated[
-        Literal["compact", "plain"], typer.Option(help="plain: exact numpy arrays, ten times as large.")
+        Literal["compact", "plain"],
+        typer.Option(help="How labels are stored. plain writes NumPy arrays, which are ten times as large."),
     ] = "compact",
     step: Annotated[
-        int | None, typer.Option(min=1, help="Of a training run: publish the checkpoint of this step.")
+        int | None, typer.Option(min=1, help="For a training run, publish the checkpoint of this step.")
     ] = None,
     private: Annotated[
-        bool, typer.Option("--private", help="On the hub: make a repository that only you see.")
+        bool, typer.Option("--private", help="Make a private repository on the Hugging Face Hub.")
     ] = False,
     dry_run: Annotated[
         bool,
-        typer.Option("--dry-run", help="Only print what would be published, as its card says it. Needs no account."),
+        typer.Option("--dry-run", help="Only print the card of what would be published. This needs no account."),
     ] = False,
 ) -> None:
-    """Write a run's clips as a data set, or a trained model, with a card. Others can load it without worldreel."""
+    """Write a run's clips as a dataset, or a trained model, with a card. Others can load it without worldreel."""
     from pipelines import publishing, status
 
     if status.holds_training(out):

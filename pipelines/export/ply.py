@@ -1,0 +1,24 @@
+"""Colored points as a binary PLY file."""
+
+import io
+import shutil
+import tempfile
+from collections.abc import Iterable
+
+import numpy as np
+
+
+def write(file: io.BufferedIOBase, batches: Iterable[tuple[np.ndarray, np.ndarray]]) -> None:
+    """Takes batches of positions and RGB colors. They wait on disk, because the header states their number."""
+    count = 0
+    with tempfile.TemporaryFile() as body:
+        for positions, colors in batches:
+            rows = np.empty(len(positions), [("p", "<f4", 3), ("color", "u1", 3)])
+            rows["p"], rows["color"] = positions, colors
+            body.write(rows.tobytes())
+            count += len(rows)
+        properties = [*(f"float {axis}" for axis in "xyz"), *(f"uchar {name}" for name in ("red", "green", "blue"))]
+        header = "".join(f"property {one}\n" for one in properties)
+        file.write(f"ply\nformat binary_little_endian 1.0\nelement vertex {count}\n{header}end_header\n".encode())
+        body.seek(0)
+        shutil.copyfileobj(body, file)

@@ -1,0 +1,141 @@
+"""What every format is given: a clip or a joined shot as frames at the size of the export. Memory holds one clip at a time."""
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Literal
+
+import numpy as np
+from jaxtyping import Bool, Float32, Float64, Int32, UInt8
+
+from pipelines.export.source import SourceReader
+from pipelines.shots import Shot
+from pipelines.view import View
+from shared import pulse
+from shared.clip import AnnotatedClip, Depth
+from shared.source_map import Size
+
+SizeChoice = Size | Literal["source", "stored"]
+_PARTS = ("rgb", "overlay", "cameras", "depth", "flow.forward", "motion.dynamic", "motion.sky", "motion.instances")
+
+
+@dataclass(frozen=True, eq=False)
+class Frame:
+    """One frame with its labels, which are resized when they are asked for."""
+
+    number: int
+    """Its position in the sequence."""
+    rgb: UInt8[np.ndarray, "H W 3"]
+    clip: AnnotatedClip
+    t: int
+    """Its position in the clip."""
+    view: View
+
+    @property
+    def world_from_cam(self) -> Float64[np.ndarray, "4 4"]:
+        assert self.clip.cameras is not None
+        return self.clip.cameras.world_from_cam[self.t]
+
+    @property
+    def intrinsics(self) -> Float64[np.ndarray, " 4"]:
+        assert self.clip.cameras is not None
+        return self.view.intrinsics(self.clip.cameras.intrinsics[self.t])
+
+    @property
+    def depth(self) -> Float32[np.ndarray, "H W"]:
+        """0 where it is unknown."""
+        if (depth := self.clip.depth) is None:
+            return np.zeros(self.view.size, np.float32)
+        return self.view.depth(depth.z[self.t] * depth.valid[self.t])
+
+    @property
+    def flow(self) -> Float32[np.ndarray, "H W 2"] | None:
+        """To the next frame. The last frame of each clip has none."""
+        flow = self.clip.flow
+        return None if flow is None or self.t == len(flow.forward) else self.view.flow(flow.forward[self.t])
+
+    @property
+    def dynamic(self) -> Bool[np.ndarray, "H W"]:
+        return self._or_zeros(self.clip.motion and self.clip.motion.dynamic, bool)
+
+    @property
+    def sky(self) -> Bool[np.ndarray, "H W"]:
+        return self._or_zeros(self.clip.motion and self.clip.motion.sky, bool)
+
+    @property
+    def overlay(self) -> Bool[np.ndarray, "H W"]:
+        return self._or_zeros(self.clip.overlay, bool)
+
+    @property
+    def instances(self) -> Int32[np.ndarray, "H W"]:
+        return self._or_zeros(self.clip.motion and self.clip.motion.instances, np.int32)
+
+    def _or_zeros(self, label: np.ndarray | None, dtype: type) -> np.ndarray:
+        return np.zeros(self.view.size, dtype) if label is None else self.view.nearest(label[self.t])
+
+
+class Sequence:
+    """`notes` collects what the user should know about the export of this shot."""
+
+    def __init__(self, shot: Shot, size: SizeChoice, sources: SourceReader, *, even: bool) -> None:
+        """`even` crops a row or a column if that makes the size even, as H.264 video needs it."""
+        self.shot, self.name, self.num_frames = shot, shot.name, shot.num_frames
+        first = shot.read(shot.rows[0], ("rgb",))
+        self.fps, self.caption, self.source = first.fps, first.caption, first.source
+        self.notes: list[str] = []
+        if len({row["fps"] for row in shot.rows}) > 1:
+            self.notes.append(f"its clips differ in frame rate, and all are exported at {self.fps:g} frames per second")
+        self._sources = None if size == "stored" else sources
+        stored = full = first.shape[1:]
+        try:
+            full = self._sources.full_size(first) if self._sources else stored
+        except ValueError as error:
+            self._without_source(error)
+        if isinstance(size, str):
+            self.view = View(stored, full, (full[0] // 2 * 2, full[1] // 2 * 2) if even else full)
+        else:
+            self.view = View.covering(stored, size)
+
+    def has(self, label: str) -> bool:
+        """Whether every clip has this slot, such as `depth`."""
+        slots = {label, "points"} if label == "depth" else {label}
+        return all(slots & set(dict(row["annotators"])) for row in self.shot.rows)
+
+    def clips(self, parts: Collection[str] = _PARTS) -> Iterator[AnnotatedClip]:
+        """The clips at their stored size. A clip that stores points in place of depth gets its depth from them."""
+        has_depth = all("depth" in dict(row["annotators"]) for row in self.shot.rows)
+        for clip in self.shot.clips(parts if has_depth else (*parts, "points")):
+            if clip.depth is None and (points := clip.points) is not None:
+                z = np.where(points.valid, points.p_cam[..., 2].clip(min=0), np.float32(0))
+                clip = clip.with_(depth=Depth(z=z, valid=z > 0, metric=points.metric, source=points.source))
+            yield clip
+
+    def frames(self) -> Iterator[Frame]:
+        start = 0
+        for clip in self.clips():
+            for t, image in enumerate(self._rgb(clip)):
+                pulse.move_on()
+                yield Frame(start + t, self.view.rgb(image), clip, t, self.view)
+            start += len(clip.rgb)
+
+    def _rgb(self, clip: AnnotatedClip) -> UInt8[np.ndarray, "T H W 3"]:
+        try:
+            return self._sources.frames(clip, self.view.resized) if self._sources else clip.rgb
+        except ValueError as error:
+            self._without_source(error)
+            return clip.rgb
+
+    def _without_source(self, error: ValueError) -> None:
+        self._sources = None
+        self.notes.append(f"it has the stored frames, because its source cannot be read again ({error})")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Format:
+    write: Callable[[Sequence, Path], None]
+    """Writes the files of a sequence into a folder that stands for the root of the export."""
+    requires: tuple[str, ...]
+    """The labels without which a clip cannot be exported."""
+    has_video: bool = True
+    lists: Mapping[str, Callable[[str, str], dict[str, Any]]] = field(default_factory=dict)
+    """JSON files that list all sequences: by file name, a function that makes an entry from a name and a caption."""

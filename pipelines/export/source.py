@@ -1,0 +1,50 @@
+"""Reads the frames of clips again from their source videos."""
+
+import functools
+from dataclasses import replace
+
+import cv2
+import numpy as np
+from jaxtyping import UInt8
+
+from shared import source_map, video
+from shared.clip import Clip
+from shared.source_map import Size
+
+_THUMBNAIL = (32, 32)
+_MAX_DIFFERENCE = 12.0
+"""The mean difference between the thumbnails of a frame and of its stored copy, in gray levels."""
+
+
+class SourceReader:
+    """Remembers the last video that it probed. Probing reads the whole file, and a long video has many clips."""
+
+    def __init__(self) -> None:
+        self._probe = functools.lru_cache(maxsize=1)(video.probe)
+
+    def full_size(self, clip: Clip) -> Size:
+        """The size at which the clip has the resolution of its source. Raises ValueError if the source cannot be read."""
+        one = Clip(
+            id=clip.id,
+            rgb=clip.rgb[:1],
+            fps=clip.fps,
+            source=clip.source,
+            frames=clip.frames[:1],
+            source_map=clip.source_map,
+        )
+        return self.frames(one, None).shape[1:3]
+
+    def frames(self, clip: Clip, size: Size | None) -> UInt8[np.ndarray, "T H W 3"]:
+        """As `source_map.load_frames`. Raises ValueError also if the source shows something else than the stored frames."""
+        mapping, first = clip.source_map, int(clip.frames[0])
+        if mapping is not None and (probed := self._probe(clip.source)).pts[first : first + 1].tolist() == [
+            mapping.first_pts
+        ]:
+            probed = replace(probed, height=mapping.source_size[0], width=mapping.source_size[1])
+            rgb = video.read(probed, clip.frames, mapping.resampler(size or mapping.full_size))
+        else:
+            rgb = source_map.load_frames(clip, size)
+        read, stored = (cv2.resize(frames[0], _THUMBNAIL, interpolation=cv2.INTER_AREA) for frames in (rgb, clip.rgb))
+        if cv2.absdiff(read, stored).mean() > _MAX_DIFFERENCE:
+            raise ValueError(f"{clip.source}: is another video now, expected the one that clip {clip.id} was cut from")
+        return rgb

@@ -1,0 +1,56 @@
+"""File types that several formats share. Videos are written frame by frame, so that memory does not grow with their length."""
+
+import json
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from fractions import Fraction
+from pathlib import Path
+from typing import Any
+
+import av
+import cv2
+import numpy as np
+from av.video.reformatter import ColorRange, Colorspace, VideoReformatter
+
+from pipelines.export.sequence import Sequence
+
+_X264 = {"crf": "14", "preset": "veryfast", "threads": "1"}
+
+
+def new_file(path: Path) -> Path:
+    """The path, after its folder was made."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    return path
+
+
+@contextmanager
+def video(path: Path, sequence: Sequence) -> Iterator[Callable[[np.ndarray], None]]:
+    """Gives a function that appends an RGB or gray frame to an H.264 video, in the color space that readers assume (BT.601)."""
+    with av.open(str(new_file(path)), "w", options={"fflags": "+bitexact"}) as container:
+        stream: Any = container.add_stream("libx264", Fraction(sequence.fps).limit_denominator(1001), _X264)
+        (stream.height, stream.width), stream.pix_fmt = sequence.view.size, "yuv420p"
+        stream.codec_context.colorspace, stream.codec_context.color_range = Colorspace.SMPTE170M, ColorRange.MPEG
+        reformatter = VideoReformatter()
+
+        def append(image: np.ndarray) -> None:
+            frame = av.VideoFrame.from_ndarray(
+                image if image.ndim == 3 else cv2.cvtColor(image, cv2.COLOR_GRAY2RGB), "rgb24"
+            )
+            frame = reformatter.reformat(frame, format="yuv420p", dst_colorspace="ITU601", dst_color_range="MPEG")
+            container.mux(stream.encode(frame))
+
+        yield append
+        container.mux(stream.encode(None))
+
+
+def png(image: np.ndarray) -> bytes:
+    """Of an RGB image, or of one channel with 8 or 16 bits."""
+    return cv2.imencode(".png", image[..., ::-1] if image.ndim == 3 else image)[1].tobytes()
+
+
+def write_json(path: Path, value: Any) -> None:
+    new_file(path).write_text(json.dumps(value, indent=1))
+
+
+def numbers(values: Iterable[Any]) -> str:
+    return " ".join(f"{value:.9g}" for value in values)
