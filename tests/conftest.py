@@ -80,8 +80,9 @@ def annotated(once: Once) -> Path:
 
         source = folder / "videos"
         source.mkdir()
-        clip = scene.clip("follow", frames=20, height=96, width=128, focal=120.0)
-        good = codecs.encode_rgb(clip.rgb, 24.0, crf=14)
+        clip = scene.clip("follow", frames=60, height=96, width=128, focal=120.0)
+        # every third frame: with less parallax, the room cannot be told from its mirror image in depth
+        good = codecs.encode_rgb(clip.rgb[::3].copy(), 24.0, crf=14)
         (source / "good.mp4").write_bytes(good)
         (source / "truncated.mp4").write_bytes(good[: len(good) // 2])
         (source / "empty.mp4").write_bytes(b"")
