@@ -25,6 +25,7 @@ nav:
       - Train: train.md
       - Generate: generate.md
       - Audit, publish, compare: audit.md
+      - From a bucket to a model: bucket-to-model.md
       - Clusters and buckets: clusters.md
       - Troubleshooting: troubleshooting.md
   - Reference:

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import threading
 import urllib.request
 import zipfile
@@ -12,6 +13,14 @@ from typing import Any, BinaryIO, Protocol, runtime_checkable
 
 from shared import files
 from shared.config import Config
+
+_DOWNLOADS = {
+    "Intel/zoedepth-nyu-kitti": ("model.safetensors", 1_380_374_404),
+    "HuggingFaceTB/SmolVLM2-256M-Video-Instruct": ("model.safetensors", 1_025_998_224),
+    "HuggingFaceTB/SmolVLM2-2.2B-Instruct": ("model.safetensors.index.json", 9_000_000_000),
+    "google/siglip2-base-patch16-224": ("model.safetensors", 1_500_800_904),
+}
+"""For each model of transformers that is a default: a file that shows that it was downloaded, and the bytes of its weights."""
 
 
 @runtime_checkable
@@ -83,6 +92,19 @@ def needed(recipe: Config) -> Iterator[tuple[str, HasNetworks, Network]]:
     for option, value in recipe:
         if isinstance(value, HasNetworks):
             yield from ((option, value, network) for network in value.networks())
+
+
+def hub_weights(model: str, revision: str | None, licence: str) -> tuple[Network, ...]:
+    """The weights that transformers downloads for a model: none for a folder, and with 0 bytes if their size is not known."""
+    if Path(model).is_dir() or not re.fullmatch(r"(\w[\w.-]*/)?\w[\w.-]*", model):
+        return ()
+    file, num_bytes = _DOWNLOADS.get(model, ("config.json", 0))
+    name = model.rpartition("/")[2]
+    return (
+        Network(
+            name=name, source=model, file=file, revision=revision, num_bytes=num_bytes, licence=licence, build=None
+        ),
+    )
 
 
 def find(network: Network) -> Path | None:

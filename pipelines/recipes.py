@@ -55,7 +55,7 @@ class AnnotateRecipe(Config):
     """Options of `worldreel annotate`."""
 
     source: datasets.Source | None = None
-    """Options of the data set that SOURCE names; None: videos, or the data set's defaults."""
+    """Options of the dataset that SOURCE names; None: videos, or the dataset's defaults."""
     cut: Cut = Cut()
     screen: Screen = Screen()
     flow: FlowChoice = Dis()
@@ -132,7 +132,7 @@ captions."""
 
 
 def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[str]:
-    """Options with which `open` runs on this machine though it has no GPU, and a run in OUT goes on where it began.
+    """Options with which `open` runs on this machine though it has no GPU, and a run in OUT resumes on the device that it began on.
 
     They come before those of `--set`. On a cluster, other machines have the GPUs.
     """
@@ -197,17 +197,17 @@ def _size(network: weights.Network) -> str:
 def annotate_recipe(
     name_or_file: str | dict[str, Any] | AnnotateRecipe, overrides: Sequence[str], source: str = ""
 ) -> AnnotateRecipe:
-    """A built-in recipe, a YAML file or a value, with `--set` overrides. `source.NAME=VALUE` sets one of SOURCE's data set."""
+    """A built-in recipe, a YAML file or a value, with `--set` overrides. `source.NAME=VALUE` sets one of SOURCE's dataset."""
     named = sources.parse_dataset(source)
     if named is None and (wrong := next((o for o in overrides if o.startswith("source.")), "")):
-        raise ValueError(f"--set {wrong}: SOURCE names no data set, so it has no such option")
+        raise ValueError(f"--set {wrong}: SOURCE names no dataset, so it has no such option")
     kind = [f"source.kind={named[0]}"] if named else []
     base = _base(name_or_file, ANNOTATE) if isinstance(name_or_file, str) else name_or_file
     return load(AnnotateRecipe, base, [*kind, *overrides], advise=isinstance(name_or_file, str))
 
 
 def for_source(recipe: AnnotateRecipe, source: str) -> AnnotateRecipe:
-    """The recipe with `source` set to the options of the data set that SOURCE names, or to None for videos."""
+    """The recipe with `source` set to the options of the dataset that SOURCE names, or to None for videos."""
     named = sources.parse_dataset(source)
     if named is None or recipe.source is None or recipe.source.kind != named[0]:
         default = datasets.DATASETS[named[0]] if named else None
@@ -248,7 +248,7 @@ def recipe_of_run(run: str, name_or_file: str, overrides: Sequence[str]) -> Trai
     if isinstance(base, TrainRecipe) and saved.exists():
         base = saved
         if os.environ.get("RANK", "0") == "0":
-            print(f"{run} goes on with the options that it began with ({saved}), and those of --set", file=sys.stderr)
+            print(f"{run} resumes with the options that it began with ({saved}), and those of --set", file=sys.stderr)
     return load(TrainRecipe, base, overrides)
 
 

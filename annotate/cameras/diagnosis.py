@@ -68,6 +68,7 @@ def _diagnosed(clip: AnnotatedClip, cameras: Cameras, flow: FlowModel) -> tuple[
 
 def _with_depth(views: Views, cameras: Cameras, focal_px: float) -> tuple[State, Fit]:
     """The keyframes' poses in the unit of the median depth, and the depth that fits them best."""
+    assert views.known_intrinsics is not None
     unit = triangulate.median_depth(views.pairs, cameras.world_from_cam, views.known_intrinsics)
     poses = torch.from_numpy(camera.invert(cameras.world_from_cam[views.keys]))
     state = State(

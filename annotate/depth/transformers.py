@@ -1,6 +1,7 @@
 """Any depth model of the transformers library, by its hub id: Depth Anything, Depth Pro, ZoeDepth, DPT and what comes next."""
 
 import math
+from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 
 import numpy as np
@@ -9,15 +10,14 @@ from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.networks.cache import cached
-from annotate.weights import Network, device_of
+from annotate.stage import Stage
+from annotate.weights import device_of, hub_weights
 from shared.clip import AnnotatedClip, RawDepth
 
 if TYPE_CHECKING:
     from torch import Tensor
 
-ZOE_DEPTH = Network(
-    name="ZoeDepth", source="Intel/zoedepth-nyu-kitti", num_bytes=1_380_374_404, licence="MIT", build=None
-)
+(ZOE_DEPTH,) = hub_weights("Intel/zoedepth-nyu-kitti", None, "MIT")
 """The model that the benchmark on filmed footage was run with."""
 
 
@@ -44,6 +44,10 @@ class Transformers(Annotator):
 
     def terms(self) -> str:
         return self.weights_licence
+
+    def stages(self, key: str) -> tuple[Stage, ...]:
+        networks = hub_weights(self.model, self.revision, self.terms())
+        return tuple(replace(stage, networks=networks) for stage in super().stages(key))
 
     def load(self) -> Annotate:
         """Raises ValueError if the model cannot be loaded, or does not estimate depth."""

@@ -1,10 +1,8 @@
 """What captions and embeddings share: a model looks at a few frames, and the clip is kept if it fails."""
 
 import logging
-import re
 from collections.abc import Callable
 from dataclasses import replace
-from pathlib import Path
 from typing import Annotated, Any, ClassVar, Literal
 
 import numpy as np
@@ -30,12 +28,6 @@ LICENCES = {
     "Qwen/Qwen3-VL-8B-Instruct": "Apache-2.0",
     "google/siglip2-base-patch16-224": "Apache-2.0",
 }
-_DOWNLOADS = {
-    "HuggingFaceTB/SmolVLM2-256M-Video-Instruct": ("model.safetensors", 1_025_998_224),
-    "HuggingFaceTB/SmolVLM2-2.2B-Instruct": ("model.safetensors.index.json", 9_000_000_000),
-    "google/siglip2-base-patch16-224": ("model.safetensors", 1_500_800_904),
-}
-"""For each default model: a file that shows that it was downloaded, and the bytes of its weights."""
 
 
 class Off(Annotator):
@@ -105,19 +97,6 @@ class Describer(Annotator):
                 return clip.with_(**self.failed())
 
         return annotate
-
-
-def hub_weights(model: str, revision: str | None, licence: str) -> tuple[Network, ...]:
-    """The weights that transformers downloads for a model: none for a folder, and with 0 bytes if their size is not known."""
-    if Path(model).is_dir() or not re.fullmatch(r"(\w[\w.-]*/)?\w[\w.-]*", model):
-        return ()
-    file, num_bytes = _DOWNLOADS.get(model, ("config.json", 0))
-    name = model.rpartition("/")[2]
-    return (
-        Network(
-            name=name, source=model, file=file, revision=revision, num_bytes=num_bytes, licence=licence, build=None
-        ),
-    )
 
 
 def cannot_load(option: str, model: str, error: Exception) -> ValueError:

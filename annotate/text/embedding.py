@@ -5,8 +5,8 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 from jaxtyping import Float32
 
-from annotate.text.base import Describe, Describer, Frames, cannot_load, hub_weights
-from annotate.weights import Network, device_of
+from annotate.text.base import Describe, Describer, Frames, cannot_load
+from annotate.weights import Network, device_of, hub_weights
 from shared.clock import in_network
 
 Vector = Float32[np.ndarray, " E"]

@@ -2,9 +2,9 @@
 
 from typing import Any, Literal
 
-from annotate.text.base import Frames, cannot_load, hub_weights
+from annotate.text.base import Frames, cannot_load
 from annotate.text.caption import Answer, Captioner
-from annotate.weights import Network, device_of
+from annotate.weights import Network, device_of, hub_weights
 from shared.clock import in_network
 
 ON_CPU = "HuggingFaceTB/SmolVLM2-256M-Video-Instruct"

@@ -198,7 +198,7 @@ def test_config_of_a_data_set_choose_scenes_and_are_saved(tmp_path: Path) -> Non
     nothing = recipes.annotate_recipe("embedded", ["source.only=[test]"], source)
     with pytest.raises(ValueError, match=r"holds no scene of PointOdyssey v1.2 that `only` names \(test\)"):
         sources.entries(source, nothing.source)
-    with pytest.raises(ValueError, match="SOURCE names no data set"):
+    with pytest.raises(ValueError, match="SOURCE names no dataset"):
         recipes.annotate_recipe("embedded", ["source.only=[test]"], "videos/")
     with pytest.raises(ValueError, match=r"unknown option source\.onyl, did you mean source\.only"):
         recipes.annotate_recipe("embedded", ["source.onyl=[test]"], source)
