@@ -1,11 +1,12 @@
-"""Dense bundle adjustment on optical flow: poses, one inverse depth a grid point and one focal length, by Schur complement.
+"""Dense bundle adjustment on optical flow: poses, focal lengths and one inverse depth a grid point, by Schur complement.
 
 Every keyframe carries the same grid of N points. For an edge i -> j and a ray x of i, with d its inverse depth,
 
-    Y = R_ij x + t_ij d,   p = (Y1, Y2) / Y3,   residual r = target - (f p + center).
+    Y = R_ij x + t_ij d,   p = (Y1, Y2) / Y3,   residual r = target - (f_j p + center).
 
-The unknowns of a keyframe are (v, w), applied as R <- e^w R, t <- e^w t + v; one ln f comes last. Poses are `cam_from_world` here,
-because the update acts on that. Points have single precision; the cameras and their reduced system have double.
+The unknowns of a keyframe are (v, w, s), applied as R <- e^w R, t <- e^w t + v, f <- e^s f; the zoom s is free only on request. One
+ln f that all keyframes share comes last. Poses are `cam_from_world` here, because the update acts on that. Points have
+single precision; the cameras and their reduced system have double.
 """
 
 import math
@@ -30,6 +31,10 @@ PRIOR_OUTLIER = 0.5
 MIN_SIGMA_PX = 0.15
 CONFIDENT = 0.3
 """Weight above which the flow at a point counts as confident."""
+OWN = 7
+"""The unknowns of one keyframe."""
+ZOOM_SIGMA = 1e-3
+"""The standard deviation of the change of a zoom's speed from one frame to the next, in ln f a frame."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -46,9 +51,9 @@ class Problem:
     prior: Float[Tensor, "K N"] | None = None
     """A network's inverse depth, each keyframe in a unit of its own; 0 where it is not known."""
 
-    def intrinsics(self, focal: Tensor) -> Float[Tensor, " 4"]:
+    def intrinsics(self, focal: Float[Tensor, " E"]) -> Float[Tensor, "E 1 4"]:
         """With square pixels and the principal point in the middle."""
-        return torch.cat((focal.expand(2), focal.new_tensor((self.size[1] / 2, self.size[0] / 2))))
+        return torch.stack((focal, focal, *(torch.full_like(focal, side / 2) for side in self.size[::-1])), -1)[:, None]
 
     def to(self, device: str) -> "Problem":
         """The same on another device; what is solved for follows."""
@@ -67,7 +72,7 @@ class State:
     rotation: Float[Tensor, "K 3 3"]
     translation: Float[Tensor, "K 3"]
     inverse_depth: Float[Tensor, "K N"]
-    log_focal: Float[Tensor, ""]
+    log_focal: Float[Tensor, " K"]
 
     @classmethod
     def start(cls, problem: Problem, num_keyframes: int, focal: float, inverse_depth: float = 1.0) -> "State":
@@ -78,13 +83,18 @@ class State:
             rotation=rotation,
             translation=rotation.new_zeros(num_keyframes, 3),
             inverse_depth=problem.points.new_full((num_keyframes, num_points), inverse_depth),
-            log_focal=rotation.new_tensor(focal).log(),
+            log_focal=rotation.new_full((num_keyframes,), math.log(focal)),
         )
 
     @property
     def focal(self) -> float:
-        """Pixels."""
-        return float(self.log_focal.exp())
+        """Pixels; the geometric mean over a zoom."""
+        return float(self.log_focal.mean().exp())
+
+    @property
+    def zoom(self) -> float:
+        """The longest focal length over the shortest."""
+        return float((self.log_focal.max() - self.log_focal.min()).exp())
 
     def cam_from_world(self) -> Float[Tensor, "K 4 4"]:
         """Poses as matrices."""
@@ -104,6 +114,8 @@ class Solve:
     depths: bool = True
     focal_prior: tuple[float, float] | None = None
     """Mean and standard deviation of ln f; None: the focal length stays."""
+    zoom_frames: list[int] | None = None
+    """The frame number of each keyframe, if each free one has a focal length of its own, which changes smoothly over time."""
     prior_sigma: float | None = None
     """Relative standard deviation of the problem's prior on inverse depth; None: it is not used."""
     damping: float = 1e-6
@@ -127,14 +139,14 @@ class Fit:
 class Linear:
     """The residuals of every edge and the Jacobians of their predictions, both times the roots of their weights.
 
-    Columns are v_j, w_j, ln f; `depth` is that of the point's own d. Pose i needs no columns of its own, because
-    J_i = J_j `adjoint`.
+    Columns are v_j, w_j, s_j, ln f; `depth` is that of the point's own d. Keyframe i needs no columns of its own, because
+    they are these times `adjoint`.
     """
 
     residual: Float[Tensor, "E 2 N"]
-    columns: Float[Tensor, "E 7 2 N"]
+    columns: Float[Tensor, "E 8 2 N"]
     depth: Float[Tensor, "E 2 N"]
-    adjoint: Float[Tensor, "E 6 6"]
+    adjoint: Float[Tensor, "E 8 7"]
 
 
 def cross_matrix(v: Float[Tensor, "*batch 3"]) -> Float[Tensor, "*batch 3 3"]:
@@ -158,9 +170,10 @@ def logarithm(rotation: Float[Tensor, "K 3 3"]) -> Float[Tensor, "K 3"]:
     return torch.where(sine > 1e-9, vector * angle / sine.clamp(min=1e-9), vector)
 
 
-def rays(problem: Problem, focal: Tensor) -> Float[Tensor, "3 N"]:
-    """Directions of the points with z = 1."""
-    return camera.rays(problem.points, problem.intrinsics(focal)).mT.contiguous()
+def rays(problem: Problem, state: State) -> Float[Tensor, "E 3 N"]:
+    """Directions of the points in the first keyframe of each edge, with z = 1."""
+    intrinsics = problem.intrinsics(state.log_focal.exp().to(problem.points))
+    return camera.rays(problem.points, intrinsics).mT.contiguous()[problem.edges[:, 0]]
 
 
 def relative(state: State, edges: Int[Tensor, "E 2"]) -> tuple[Float[Tensor, "E 3 3"], Float[Tensor, "E 3"]]:
@@ -177,10 +190,9 @@ Predicted = tuple[Float[Tensor, "E 2 N"], Float[Tensor, "E 3 N"]]
 def predict(problem: Problem, state: State) -> Predicted:
     """Residuals, and the points in the second camera in units of their depth in the first."""
     rotation, translation = (part.to(problem.points) for part in relative(state, problem.edges))
-    focal = state.log_focal.exp().to(problem.points)
-    x = rays(problem, focal)
+    focal = state.log_focal.exp().to(problem.points)[problem.edges[:, 1]]
     d = state.inverse_depth[problem.edges[:, 0]]
-    y = torch.addcmul(rotation @ x, translation[..., None], d[:, None])
+    y = torch.addcmul(rotation @ rays(problem, state), translation[..., None], d[:, None])
     return (-camera.project(y.mT, problem.intrinsics(focal), NEAR) + problem.target).mT, y
 
 
@@ -192,24 +204,24 @@ def in_front(predicted: Predicted) -> Bool[Tensor, "E N"]:
 def linearize(problem: Problem, state: State, predicted: Predicted, weight: Float[Tensor, "E N"]) -> Linear:
     """Residuals, and the derivatives of the prediction: with A = (f/z) [1 0 -p1; 0 1 -p2], those of Y times A.
 
-    dY is d v_j + w_j x Y for pose j, t_ij for d, and -R_ij (x1, x2, 0) for ln f, which scales f p besides.
+    dY is d v_j + w_j x Y for pose j, t_ij for d, and -R_ij (x1, x2, 0) for ln f, which like s_j scales f p besides.
     `predicted`: what `predict` says of this state.
     """
     residual, y = predicted
     rotation, translation = relative(state, problem.edges)
     adjoint = _from_first_pose(rotation, translation)
     rotation, translation = rotation.to(weight), translation.to(weight)
-    focal, root = state.log_focal.exp().to(weight), weight.sqrt()
-    x = rays(problem, focal)
+    focal, root = state.log_focal.exp().to(weight)[problem.edges[:, 1]], weight.sqrt()
+    x, root_focal = rays(problem, state), root * focal[:, None]
     z = y[:, 2].clamp(min=NEAR)
-    p, scale = y[:, :2] / z[:, None], root * focal / z
+    p, scale = y[:, :2] / z[:, None], root_focal / z
     scaled_p = scale[:, None] * p
 
     def seen(motion: Float[Tensor, "E 3 #N"]) -> Float[Tensor, "E 2 N"]:
         return camera.projected_motion(y.mT, motion.mT, problem.intrinsics(focal), NEAR).mT * root[:, None]
 
     scaled_d, scaled_y = scale * state.inverse_depth[problem.edges[:, 0]], scale[:, None] * y
-    columns = x.new_zeros(len(y), 7, 2, y.shape[2])
+    columns = x.new_zeros(len(y), OWN + 1, 2, y.shape[2])
     columns[:, 0, 0] = columns[:, 1, 1] = scaled_d
     columns[:, 2] = -scaled_d[:, None] * p
     columns[:, 3] = -scaled_p * y[:, 1:2]
@@ -217,7 +229,8 @@ def linearize(problem: Problem, state: State, predicted: Predicted, weight: Floa
     columns[:, 4] = scaled_p * y[:, :1]
     columns[:, 4, 0] += scaled_y[:, 2]
     columns[:, 5, 0], columns[:, 5, 1] = -scaled_y[:, 1], scaled_y[:, 0]
-    columns[:, 6] = (root * focal)[:, None] * p - seen(rotation[:, :, :2] @ x[:2])
+    columns[:, 6] = root_focal[:, None] * p
+    columns[:, 7] = columns[:, 6] - seen(rotation[:, :, :2] @ x[:, :2])
     return Linear(
         residual=root[:, None] * residual,
         columns=columns,
@@ -226,11 +239,12 @@ def linearize(problem: Problem, state: State, predicted: Predicted, weight: Floa
     )
 
 
-def _from_first_pose(rotation: Float[Tensor, "E 3 3"], translation: Float[Tensor, "E 3"]) -> Float[Tensor, "E 6 6"]:
-    """The (v_j, w_j) that moves points as (v_i, w_i) does: w_j = -R w_i, v_j = -R v_i - t x R w_i."""
-    adjoint = rotation.new_zeros(len(rotation), 6, 6)
-    adjoint[:, :3, :3] = adjoint[:, 3:, 3:] = -rotation
-    adjoint[:, :3, 3:] = -cross_matrix(translation) @ rotation
+def _from_first_pose(rotation: Float[Tensor, "E 3 3"], translation: Float[Tensor, "E 3"]) -> Float[Tensor, "E 8 7"]:
+    """What moves points as (v_i, w_i, s_i) does: w_j = -R w_i, v_j = -R v_i - t x R w_i, s_j = -s_i, ln f = s_i."""
+    adjoint = rotation.new_zeros(len(rotation), OWN + 1, OWN)
+    adjoint[:, :3, :3] = adjoint[:, 3:6, 3:6] = -rotation
+    adjoint[:, :3, 3:6] = -cross_matrix(translation) @ rotation
+    adjoint[:, 6, 6], adjoint[:, 7, 6] = -1, 1
     return adjoint
 
 
@@ -254,7 +268,7 @@ def noise_px(squared: Tensor, weight: Tensor, least: float) -> float:
     return float((1.2 * (confident if len(confident) else squared).median().sqrt()).clamp(least, 4.0))
 
 
-def _cost(problem: Problem, predicted: Predicted, sigma_px: float) -> float:
+def cost(problem: Problem, predicted: Predicted, sigma_px: float) -> float:
     """The weighted mean of the Cauchy cost ln(1 + |r|²/σ²)."""
     residual, _ = predicted
     each = torch.where(in_front(predicted), torch.log1p(dot(residual, residual) / sigma_px**2), BEHIND_COST)
@@ -275,13 +289,12 @@ class Mixing:
 
     @classmethod
     def of(cls, edges: Int[Tensor, "E 2"], num_keys: int) -> "Mixing":
-        """W = 7 + 6 times the most edges that a keyframe has."""
+        """W = 8 + 7 times the most edges that a keyframe has."""
         i, j = edges.T
         rank = ((i[:, None] == i).tril(-1)).sum(1)
-        six, size = torch.arange(6, device=i.device), 6 * num_keys + 1
-        others = i.new_full((num_keys, int(rank.max()) + 1, 6), size)
-        others[i, rank] = 6 * j[:, None] + six
-        own = 6 * torch.arange(num_keys, device=i.device)[:, None] + six
+        own, size = torch.arange(OWN * num_keys, device=i.device).view(-1, OWN), OWN * num_keys + 1
+        others = i.new_full((num_keys, int(rank.max()) + 1, OWN), size)
+        others[i, rank] = own[j]
         return cls(columns=torch.cat((own, own[:, :1] * 0 + size - 1, others.flatten(1)), 1), rank=rank)
 
 
@@ -309,17 +322,17 @@ class Normal:
 def normal_equations(
     problem: Problem, state: State, sigma_px: float | Tensor, mixing: Mixing | None, predicted: Predicted | None = None
 ) -> Normal:
-    """Of the reweighted least squares; M = 6 K + 1 columns, ln f last. Without `mixing` the depths stay."""
+    """Of the reweighted least squares; M = 7 K + 1 columns, ln f last. Without `mixing` the depths stay."""
     predicted = predicted or predict(problem, state)
     weight = (
         problem.weight * in_front(predicted) * cauchy_weight(dot(predicted[0], predicted[0]), sigma_px) / sigma_px**2
     )
     linear = linearize(problem, state, predicted, weight)
     i, j = problem.edges.T
-    size = 6 * len(state.rotation) + 1
-    six = torch.arange(6, device=i.device)
-    where = torch.cat((6 * i[:, None] + six, 6 * j[:, None] + six, i[:, None] * 0 + size - 1), 1)  # E 13
-    both = _both_poses(linear.adjoint)
+    size = OWN * len(state.rotation) + 1
+    own = torch.arange(size - 1, device=i.device).view(-1, OWN)
+    where = torch.cat((own[i], own[j], i[:, None] * 0 + size - 1), 1)
+    both = torch.cat((linear.adjoint, torch.eye(OWN + 1).to(linear.adjoint).expand(len(i), -1, -1)), 2)
     columns = linear.columns.flatten(2)
     blocks = both.mT @ (columns @ columns.mT).to(both) @ both
     right = both.mT @ (columns @ linear.residual.flatten(1)[..., None]).to(both)
@@ -337,24 +350,15 @@ def _of_depths(linear: Linear, i: Int[Tensor, " E"], mixing: Mixing) -> Depths:
     new, num_points = linear.depth.new_zeros, linear.depth.shape[2]
     products = dot(linear.columns, linear.depth[:, None])
     mixed = new(num_keys, width, num_points)
-    mixed[:, :6].index_add_(0, i, linear.adjoint.mT.to(products) @ products[:, :6])
-    mixed[:, 6].index_add_(0, i, products[:, 6])
-    mixed[:, 7:].unflatten(1, (-1, 6))[i, mixing.rank] = products[:, :6]
+    mixed[:, :OWN].index_add_(0, i, linear.adjoint.mT.to(products) @ products)
+    mixed[:, OWN].index_add_(0, i, products[:, OWN])
+    mixed[:, OWN + 1 :].unflatten(1, (-1, OWN))[i, mixing.rank] = products[:, :OWN]
     return Depths(
         mixing=mixing,
         mixed=mixed,
         diagonal=new(num_keys, num_points).index_add_(0, i, dot(linear.depth, linear.depth)),
         gradient=new(num_keys, num_points).index_add_(0, i, dot(linear.depth, linear.residual)),
     )
-
-
-def _both_poses(adjoint: Float[Tensor, "E 6 6"]) -> Float[Tensor, "E 7 13"]:
-    """Columns v_i, w_i, v_j, w_j, ln f in terms of v_j, w_j, ln f."""
-    both = adjoint.new_zeros(len(adjoint), 7, 13)
-    both[:, :6, :6] = adjoint
-    both[:, torch.arange(6), torch.arange(6, 12)] = 1
-    both[:, 6, 12] = 1
-    return both
 
 
 def solve_step(
@@ -398,17 +402,17 @@ def solve(problem: Problem, state: State, how: Solve) -> tuple[State, Fit]:
     mixing = Mixing.of(problem.edges, len(state.rotation)) if how.depths else None
     predicted = predict(problem, state)
     sigma = _noise(problem, predicted)
-    last, system = _cost(problem, predicted, sigma), None
+    last, system = cost(problem, predicted, sigma), None
     for iteration in range(how.iterations):
         if iteration and iteration % 3 == 0:
             renewed = _noise(problem, predicted)
-            last, sigma = (last if renewed == sigma else _cost(problem, predicted, renewed)), renewed
+            last, sigma = (last if renewed == sigma else cost(problem, predicted, renewed)), renewed
         width = _noise_per_edge(problem, predicted) if how.noise_per_edge else sigma
         normal = _regularized(normal_equations(problem, state, width, mixing, predicted), problem, state, how)
         step, depth_step, system = solve_step(normal, columns, how.damping)
         state = _moved(state, step, depth_step)
         predicted = predict(problem, state)
-        now = _cost(problem, predicted, sigma)
+        now = cost(problem, predicted, sigma)
         if abs(last - now) < how.tolerance * last:
             break
         last = now
@@ -426,19 +430,26 @@ def _last_std(system: Float[Tensor, "F F"]) -> float:
 
 def _free_columns(num_keys: int, how: Solve) -> Int[Tensor, " F"]:
     free = how.free if how.free is not None else torch.arange(num_keys) > 0
-    pose = free[:, None].repeat(1, 6)
+    pose = free[:, None].repeat(1, OWN)
     pose[:, :3] &= how.translations
+    pose[:, 6] &= how.zoom_frames is not None
     return torch.cat((pose.flatten(), torch.tensor([how.focal_prior is not None]))).nonzero()[:, 0]
 
 
 def _regularized(normal: Normal, problem: Problem, state: State, how: Solve) -> Normal:
-    """With the prior on the focal length, and the smoothing of inverse depth."""
-    hessian, gradient, depths = normal.hessian, normal.gradient, normal.depths
+    """With the priors on the focal length and the zoom, and the smoothing of inverse depth."""
+    hessian, gradient, depths = normal.hessian.clone(), normal.gradient.clone(), normal.depths
+    zooms = slice(OWN - 1, None, OWN)
     if how.focal_prior is not None:
         mean, std = how.focal_prior
-        hessian, gradient = hessian.clone(), gradient.clone()
-        hessian[-1, -1] += 1 / std**2
-        gradient[-1] += (mean - state.log_focal) / std**2
+        of_mean = torch.zeros_like(gradient)
+        of_mean[zooms], of_mean[-1] = 1 / len(state.log_focal), 1
+        hessian += of_mean[:, None] * of_mean / std**2
+        gradient += of_mean * (mean - state.log_focal.mean()) / std**2
+    if how.zoom_frames is not None:
+        bending = _bending(hessian.new_tensor(how.zoom_frames)) / ZOOM_SIGMA**2
+        hessian[zooms, zooms] += bending
+        gradient[zooms] -= bending @ state.log_focal
     if depths is not None:
         smooth = how.smoothing * depths.diagonal.median()
         away = neighbor_mean(state.inverse_depth, problem.grid) - state.inverse_depth
@@ -446,6 +457,14 @@ def _regularized(normal: Normal, problem: Problem, state: State, how: Solve) -> 
             depths = _with_prior(depths, problem.prior, state.inverse_depth, how.prior_sigma)
         depths = replace(depths, diagonal=depths.diagonal + smooth + 1e-6, gradient=depths.gradient + smooth * away)
     return Normal(hessian=hessian, gradient=gradient, depths=depths)
+
+
+def _bending(times: Float[Tensor, " K"]) -> Float[Tensor, "K K"]:
+    """The quadratic form that integrates the squared second derivative of values at these times, which may be in any order."""
+    times, order = times.sort()
+    speed = torch.eye(len(times)).to(times)[order].diff(dim=0) / times.diff()[:, None]
+    change = speed.diff(dim=0)
+    return change.mT @ (change / ((times[2:] - times[:-2]) / 2)[:, None])
 
 
 def _with_prior(depths: Depths, prior: Float[Tensor, "K N"], d: Float[Tensor, "K N"], sigma: float) -> Depths:
@@ -466,12 +485,12 @@ def _with_prior(depths: Depths, prior: Float[Tensor, "K N"], d: Float[Tensor, "K
 
 def _moved(state: State, step: Float[Tensor, " M"], depth_step: Float[Tensor, "K N"] | None) -> State:
     """The state after a limited step, with the world's free scale fixed."""
-    pose = step[:-1].view(-1, 6)
+    pose = step[:-1].view(-1, OWN)
     pose = pose * (0.3 / pose.abs().max().clamp(min=0.3))
-    update = rotate(pose[:, 3:])
+    update = rotate(pose[:, 3:6])
     rotation = update @ state.rotation
     translation = (update @ state.translation[..., None])[..., 0] + pose[:, :3]
-    log_focal = state.log_focal + step[-1].clamp(-0.15, 0.15)
+    log_focal = state.log_focal + pose[:, 6] + step[-1].clamp(-0.15, 0.15)
     if depth_step is None:
         return replace(state, rotation=rotation, translation=translation, log_focal=log_focal)
     longest = 0.5 * state.inverse_depth.clamp(min=1)

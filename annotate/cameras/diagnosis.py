@@ -11,6 +11,7 @@ from annotate.cameras import bundle, degenerate, epipolar, start
 from annotate.cameras.bundle import Fit, Solve, State
 from annotate.cameras.search import COMMON_NOISE_PX
 from annotate.cameras.views import LONG_SIDE_PX, Views
+from annotate.cameras.zoom import MIN_ZOOM
 from annotate.depth import triangulate
 from shared import camera
 from shared.clip import AnnotatedClip, Cameras
@@ -30,6 +31,8 @@ def with_flags(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
     flags, scores = _diagnosed(clip, cameras, flow) if len(clip.rgb) > 1 else (["static_camera"], {})
     if "static_camera" not in flags and (cameras.focal_rel_ci or 0) > WEAK_FOCAL:
         flags.append("focal_weak")
+    if cameras.intrinsics[:, 0].max() >= MIN_ZOOM * cameras.intrinsics[:, 0].min():
+        flags.append("zoom")
     joined = ",".join(dict.fromkeys([*flags, *cameras.flags]))
     scores = {f"cameras_{name}": value for name, value in scores.items()}
     return clip.with_(cameras=replace(cameras, degenerate=joined or None), scores=scores)
@@ -75,7 +78,7 @@ def _with_depth(views: Views, cameras: Cameras, focal_px: float) -> tuple[State,
         rotation=poses[:, :3, :3],
         translation=poses[:, :3, 3] / unit,
         inverse_depth=torch.ones(len(poses), len(views.coarse.points)),
-        log_focal=poses.new_tensor(math.log(focal_px)),
+        log_focal=poses.new_full((len(poses),), math.log(focal_px)),
     )
     how = Solve(iterations=6, free=torch.zeros(len(poses), dtype=torch.bool))
     state, _ = bundle.solve(views.coarse, state, how)

@@ -1,4 +1,4 @@
-"""From flow to poses and a focal length. Everything is in pixels at the working size of `Views`.
+"""From flow to poses and focal lengths. Everything is in pixels at the working size of `Views`.
 
 With a network's depth there is one start, from that depth. Without it, `search.py` tries several. The keyframes are solved on a
 coarse grid, then on a fine one, and the frames between them last.
@@ -12,7 +12,7 @@ import torch.nn.functional as F
 from jaxtyping import Float, Float64
 from torch import Tensor
 
-from annotate.cameras import bundle, degenerate, epipolar, keyframes, search, start, steady
+from annotate.cameras import bundle, degenerate, epipolar, keyframes, search, start, steady, zoom
 from annotate.cameras.bundle import Solve, State
 from annotate.cameras.focal import Focal
 from annotate.cameras.search import Solution
@@ -28,21 +28,26 @@ FADE_PX = 0.5
 class Estimate:
     world_from_cam: Float64[np.ndarray, "T 4 4"]
     focal: Focal
+    zoom: Float64[np.ndarray, " T"]
+    """Each frame's focal length over `focal`."""
     is_ambiguous: bool = False
     """Whether the scene may be inside out."""
 
 
 def estimate(views: Views, focal: Focal) -> Estimate:
     """The cameras of a clip. `focal` is what is known before."""
-    still = Estimate(world_from_cam=np.tile(np.eye(4), (len(views.pairs.rgb), 1, 1)), focal=focal)
-    if len(views.pairs.rgb) == 1 or degenerate.is_static(views.far):
+    num_frames = len(views.pairs.rgb)
+    still = Estimate(world_from_cam=np.tile(np.eye(4), (num_frames, 1, 1)), focal=focal, zoom=np.ones(num_frames))
+    if num_frames == 1 or degenerate.is_static(views.far):
         return still
     if (steadied := steady.rotations(views, focal.px)) is not None:
         found = Solution.of(views.coarse, *steadied)
         return still if steady.is_still(found.state) else _rotating(views, found, focal, calibrate=False)
+    found = search.search(views, focal) if views.prior is None else _from_prior(views, focal)
+    if (zooming := zoom.on_a_tripod(views, found, focal)) is not None:
+        return _rotating(views, *zooming)
     if views.prior is not None:
-        return _moving(views, _from_prior(views, focal), focal)
-    found = search.search(views, focal)
+        return _moving(views, found, focal)
     rotating = Solution.of(views.coarse, *start.rotating(views.coarse, len(views.keys), focal.px, focal))
     if degenerate.only_rotates(views.far, rotating.state, found.state, found.fit.sigma_px):
         return _rotating(views, rotating, focal)
@@ -70,6 +75,8 @@ def _moving(views: Views, found: Solution, focal: Focal) -> Estimate:
     """A coarse solution with its final focal length, refined on the fine grid."""
     coarse, fine = views.coarse, views.problem(views.keys, views.edges, FINE)
     how = Solve(iterations=12, prior_sigma=_prior_sigma(views, found))
+    if (zooming := zoom.while_moving(views, found, focal, how)) is not None:
+        found, how = zooming, replace(how, zoom_frames=views.keys)
     state, fit, found_focal = focal.solve(epipolar.weighted(coarse, found.static), found.state, how)
     static = _enlarged(epipolar.by_residual(coarse, state, fit.sigma_px), coarse.grid, fine.grid)
     state = replace(state, inverse_depth=_enlarged(state.inverse_depth, coarse.grid, fine.grid))
@@ -77,26 +84,26 @@ def _moving(views: Views, found: Solution, focal: Focal) -> Estimate:
     if found_focal is not focal:
         how = focal.loosely(how)
     state, _ = bundle.solve(epipolar.weighted(fine, static), state, how)
-    return Estimate(
-        world_from_cam=_all_frames(views, state, static, FINE, how), focal=replace(found_focal, px=state.focal)
-    )
+    return _all_frames(views, state, static, FINE, how, found_focal)
 
 
 def _rotating(views: Views, found: Solution, focal: Focal, *, calibrate: bool = True) -> Estimate:
     """The rotation model, solved once more on its inliers."""
     inliers, how = epipolar.weighted(views.coarse, found.static), start.ROTATING
     state = found.state
+    if state.zoom > 1:
+        how = replace(how, zoom_frames=views.keys)
     if calibrate:
         state, _, focal = focal.solve(inliers, state, how)
-    poses = _all_frames(views, state, found.static, COARSE, how)
-    poses[:, :3, 3] = 0
-    return Estimate(world_from_cam=poses, focal=focal)
+    estimated = _all_frames(views, state, found.static, COARSE, how, focal)
+    estimated.world_from_cam[:, :3, 3] = 0
+    return estimated
 
 
 def _all_frames(
-    views: Views, state: State, static: Float[Tensor, "K N"], long_side_points: int, how: Solve
-) -> Float64[np.ndarray, "T 4 4"]:
-    """The poses of all frames: each one between keyframes is solved against the depth of the four keyframes around it."""
+    views: Views, state: State, static: Float[Tensor, "K N"], long_side_points: int, how: Solve, focal: Focal
+) -> Estimate:
+    """The cameras of all frames: each one between keyframes is solved against the depth of the four keyframes around it."""
     keys = views.keys
     between = sorted(set(range(len(views.pairs.rgb))) - set(keys))
     if between:
@@ -104,8 +111,14 @@ def _all_frames(
         problem = epipolar.weighted(views.problem([*keys, *between], edges, long_side_points), static)
         free = torch.arange(len(keys) + len(between)) >= len(keys)
         resect = Solve(iterations=8, free=free, translations=how.translations, depths=False, noise_per_edge=True)
+        resect = replace(resect, zoom_frames=how.zoom_frames and [*keys, *between])
         state, _ = bundle.solve(problem, _interpolated(state, keys, between), resect)
-    return world_from_cam(state.cam_from_world().cpu().numpy()[np.argsort([*keys, *between])])
+    order = np.argsort([*keys, *between])
+    return Estimate(
+        world_from_cam=world_from_cam(state.cam_from_world().cpu().numpy()[order]),
+        focal=replace(focal, px=state.focal),
+        zoom=state.log_focal.exp().cpu().numpy()[order] / state.focal,
+    )
 
 
 def _interpolated(state: State, keys: list[int], between: list[int]) -> State:
@@ -121,6 +134,7 @@ def _interpolated(state: State, keys: list[int], between: list[int]) -> State:
         state,
         rotation=torch.cat((state.rotation, rotation)),
         translation=torch.cat((state.translation, translation)),
+        log_focal=torch.cat((state.log_focal, torch.lerp(state.log_focal[a], state.log_focal[b], share[:, 0]))),
         inverse_depth=torch.cat((state.inverse_depth, state.inverse_depth[:1].expand(len(between), -1))),
     )
 

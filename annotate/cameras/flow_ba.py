@@ -1,4 +1,4 @@
-"""Cameras by dense bundle adjustment on optical flow, with one focal length for the clip. Their scale is free."""
+"""Cameras by dense bundle adjustment on optical flow, with one focal length for the clip unless it zooms. Their scale is free."""
 
 import math
 from dataclasses import dataclass, replace
@@ -19,7 +19,7 @@ class FlowBA(Annotator):
     requires: ClassVar = ("flow",)
     uses: ClassVar = ("raw_depth", "instances")
     is_fallback: ClassVar[bool] = True
-    version: ClassVar[int] = 2
+    version: ClassVar[int] = 3
     sure: ClassVar[bool] = True
 
     kind: Literal["flow_ba"] = "flow_ba"
@@ -54,11 +54,12 @@ class _FlowBA:
         given_px = None if known is None else scale * float(known[0])
         network_px = scale * raw.focal_px if raw is not None and raw.focal_px else None
         found = estimate(views, Focal.known(given_px, network_px, views.long_side))
-        centered = np.array([found.focal.px, found.focal.px, size[1] / 2, size[0] / 2])
-        intrinsics = camera.resized(centered, size, clip.shape[1:]) if known is None else known
+        centered = np.array([(px, px, size[1] / 2, size[0] / 2) for px in found.focal.px * found.zoom])
         cameras = Cameras(
             world_from_cam=found.world_from_cam,
-            intrinsics=np.tile(intrinsics, (len(clip.rgb), 1)),
+            intrinsics=camera.resized(centered, size, clip.shape[1:])
+            if known is None
+            else np.tile(known, (len(clip.rgb), 1)),
             metric=False,
             source=f"flow_ba({flow.source})",
             degenerate="depth_ambiguous" if found.is_ambiguous else None,

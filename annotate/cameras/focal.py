@@ -50,4 +50,4 @@ def _refocused(state: State, focal_px: float) -> State:
     """The state with another focal length. A longer lens sees the same expansion as a longer way forward."""
     translation = state.translation.clone()
     translation[:, 2] *= focal_px / state.focal
-    return replace(state, log_focal=state.log_focal.new_tensor(math.log(focal_px)), translation=translation)
+    return replace(state, log_focal=state.log_focal + math.log(focal_px / state.focal), translation=translation)

@@ -19,7 +19,7 @@ def state() -> State:
         rotation=bundle.rotate(0.05 * torch.randn(3, 3, dtype=torch.float64)),
         translation=0.1 * torch.randn(3, 3, dtype=torch.float64),
         inverse_depth=0.5 + torch.rand(3, len(points), dtype=torch.float64),
-        log_focal=torch.tensor(30.0, dtype=torch.float64).log(),
+        log_focal=torch.tensor((30.0, 32.0, 34.0), dtype=torch.float64).log(),
     )
 
 
@@ -41,24 +41,24 @@ def problem(state: State) -> Problem:
 
 def moved(state: State, step: torch.Tensor, depth_step: torch.Tensor) -> State:
     """The update as the module's head defines it, written out once more."""
-    turn = torch.linalg.matrix_exp(bundle.cross_matrix(step[:-1].view(-1, 6)[:, 3:]))
-    shift = step[:-1].view(-1, 6)[:, :3]
+    turn = torch.linalg.matrix_exp(bundle.cross_matrix(step[:-1].view(-1, 7)[:, 3:6]))
+    shift = step[:-1].view(-1, 7)[:, :3]
     return State(
         rotation=turn @ state.rotation,
         translation=(turn @ state.translation[..., None])[..., 0] + shift,
         inverse_depth=state.inverse_depth + depth_step,
-        log_focal=state.log_focal + step[-1],
+        log_focal=state.log_focal + step[6::7] + step[-1],
     )
 
 
 def jacobian(problem: Problem, state: State) -> torch.Tensor:
-    """Of all residuals by all unknowns (6 K + 1 camera columns, then K N depths), by central differences."""
+    """Of all residuals by all unknowns (7 K + 1 camera columns, then K N depths), by central differences."""
     num_keys, num_points = state.inverse_depth.shape
-    count = 6 * num_keys + 1 + num_keys * num_points
+    count = 7 * num_keys + 1 + num_keys * num_points
 
     def residual(unknowns: torch.Tensor) -> torch.Tensor:
-        depth = unknowns[6 * num_keys + 1 :].view(num_keys, num_points)
-        return bundle.predict(problem, moved(state, unknowns[: 6 * num_keys + 1], depth))[0].flatten()
+        depth = unknowns[7 * num_keys + 1 :].view(num_keys, num_points)
+        return bundle.predict(problem, moved(state, unknowns[: 7 * num_keys + 1], depth))[0].flatten()
 
     eye = 1e-6 * torch.eye(count, dtype=torch.float64)
     return torch.stack([(residual(-e) - residual(e)) / 2e-6 for e in eye], 1)
@@ -73,7 +73,7 @@ def dense_weight(problem: Problem, state: State, sigma: float) -> torch.Tensor:
 def mixed(depths: Depths) -> torch.Tensor:
     """All rows of what mixes cameras with depths, M x K N."""
     num_keys, width, num_points = depths.mixed.shape
-    full = torch.zeros(6 * num_keys + 2, num_keys, num_points, dtype=torch.float64)
+    full = torch.zeros(7 * num_keys + 2, num_keys, num_points, dtype=torch.float64)
     for k in range(num_keys):
         for w in range(width):
             full[depths.mixing.columns[k, w], k] += depths.mixed[k, w]
@@ -102,7 +102,7 @@ def test_eliminating_depths_gives_the_step_of_the_full_system(problem: Problem, 
     normal = bundle.normal_equations(problem, state, 0.3, Mixing.of(problem.edges, 3))
     depths = normal.depths
     assert depths is not None
-    columns = torch.arange(6, len(normal.gradient))
+    columns = torch.arange(7, len(normal.gradient))
     step, depth_step, _ = bundle.solve_step(normal, columns, damping=1e-3)  # else the world's free scale is singular
     assert depth_step is not None
     damped = normal.hessian + torch.diag(1e-3 * normal.hessian.diagonal().clamp(min=1e-3) + 1e-6)
@@ -111,36 +111,37 @@ def test_eliminating_depths_gives_the_step_of_the_full_system(problem: Problem, 
             torch.cat((damped, mixed(depths)), 1),
             torch.cat((mixed(depths).T, torch.diag(depths.diagonal.flatten())), 1),
         )
-    )[6:, 6:]
-    right = torch.cat((normal.gradient, depths.gradient.flatten()))[6:]
+    )[7:, 7:]
+    right = torch.cat((normal.gradient, depths.gradient.flatten()))[7:]
     expected = torch.linalg.solve(full, right)
-    torch.testing.assert_close(torch.cat((step[6:], depth_step.flatten())), expected, rtol=1e-7, atol=1e-9)
-    assert (step[:6] == 0).all()
+    torch.testing.assert_close(torch.cat((step[7:], depth_step.flatten())), expected, rtol=1e-7, atol=1e-9)
+    assert (step[:7] == 0).all()
 
 
 def test_depths_are_mixed_only_with_what_they_see(problem: Problem, state: State) -> None:
     """A chain of keyframes: what has no edge is left out, and depths that stay change nothing for the cameras."""
     chain = problem.only(torch.tensor([True, True, True, True, False, False]))
     mixing = Mixing.of(chain.edges, 3)
-    poses = [[int(c) // 6 for c in row[row < 18][::6]] for row in mixing.columns]
+    poses = [[int(c) // 7 for c in row[row < 21][::7]] for row in mixing.columns]
     assert poses == [[0, 1], [1, 0, 2], [2, 1]]
     both = [bundle.normal_equations(chain, state, 0.3, which) for which in (mixing, None)]
     torch.testing.assert_close(both[0].hessian, both[1].hessian)
-    step, depth_step, _ = bundle.solve_step(both[1], torch.arange(6, 19), 1e-6)
-    expected = torch.linalg.solve(both[1].hessian[6:, 6:], both[1].gradient[6:])
-    torch.testing.assert_close(step[6:], expected, rtol=1e-3, atol=1e-5)
+    step, depth_step, _ = bundle.solve_step(both[1], torch.arange(7, 22), 1e-6)
+    expected = torch.linalg.solve(both[1].hessian[7:, 7:], both[1].gradient[7:])
+    torch.testing.assert_close(step[7:], expected, rtol=1e-3, atol=1e-5)
     assert depth_step is None
 
 
 def test_solving_finds_the_cameras_that_made_the_flow(problem: Problem, state: State) -> None:
     seen = problem.target + bundle.predict(problem, state)[0].mT * -1
     exact = Problem(**{**vars(problem), "target": seen})
-    start = moved(state, 0.01 * torch.randn(19, dtype=torch.float64), torch.zeros_like(state.inverse_depth))
-    start = State(**{**vars(start), "rotation": _first(start.rotation, state), "log_focal": state.log_focal + 0.05})
+    step = 0.01 * torch.randn(22, dtype=torch.float64)
+    start = moved(state, step, torch.zeros_like(state.inverse_depth))
+    start = State(**{**vars(start), "rotation": _first(start.rotation, state), "log_focal": start.log_focal + 0.05})
     start.translation[0] = state.translation[0]
-    how = Solve(iterations=60, focal_prior=(3.0, 100.0), tolerance=0.0, smoothing=0.0)
+    how = Solve(iterations=60, focal_prior=(3.0, 100.0), tolerance=0.0, smoothing=0.0, zoom_frames=[0, 32, 62])
     found, _ = bundle.solve(exact, start, how)
-    assert abs(float(found.log_focal - state.log_focal)) < 1e-3
+    assert (found.log_focal - state.log_focal).abs().max() < 1e-3
     assert (found.rotation - state.rotation).abs().max() < 1e-3
     assert bundle.predict(exact, found)[0].abs().median() < 2e-3
 
@@ -170,7 +171,7 @@ def test_everything_stays_on_the_device(problem: Problem, state: State) -> None:
     """On `meta`, which holds shapes only and, as a GPU does, refuses to be mixed with the CPU."""
     there = replace(problem, prior=state.inverse_depth).to("meta")
     start = State.start(there, len(state.rotation), 30.0)
-    how = Solve(iterations=1, focal_prior=(3.0, 0.5), prior_sigma=0.1)
+    how = Solve(iterations=1, focal_prior=(3.0, 0.5), prior_sigma=0.1, zoom_frames=[0, 2, 4])
     mixing = Mixing.of(problem.edges, len(state.rotation))
     mixing = Mixing(columns=mixing.columns.to("meta"), rank=mixing.rank.to("meta"))
     normal = bundle._regularized(bundle.normal_equations(there, start, 0.3, mixing), there, start, how)

@@ -28,7 +28,7 @@ def way(per_key_m: tuple[float, float, float], yaw_deg: float, seed: int) -> Sta
         rotation=turn,
         translation=k * torch.tensor([per_key_m], dtype=torch.float64),
         inverse_depth=d / d.median(),
-        log_focal=torch.tensor(300.0, dtype=torch.float64).log(),
+        log_focal=torch.full((KEYS,), 300.0, dtype=torch.float64).log(),
     )
 
 

@@ -1,0 +1,47 @@
+"""Whether the lens zooms. A zoom looks much like a step forward, so it is taken only if it is large and explains clearly more."""
+
+from dataclasses import replace
+
+from annotate.cameras import bundle, degenerate, epipolar, search, start
+from annotate.cameras.bundle import Solve
+from annotate.cameras.focal import Focal
+from annotate.cameras.search import Solution
+from annotate.cameras.views import Views
+
+MIN_ZOOM = 1.08
+"""The longest focal length over the shortest. Errors of the flow and focus breathing stay below."""
+MAX_COST = 0.98
+"""Of the cost with one focal length. Most of either is the noise of the flow."""
+
+
+def on_a_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solution, Focal] | None:
+    """The rotation model with a zoom, if it explains as much as a moving camera, to which such a zoom is a flat scene that nears.
+
+    A pan and zoom over a photo fits it only with a very long lens, which then replaces what was known of the focal length.
+    """
+    if focal.is_given:
+        return None
+    problem, how = views.coarse, replace(start.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
+    state = bundle.State.start(problem, len(views.keys), focal.px, inverse_depth=0.0)
+    for is_free in (False, True):
+        state, fit = bundle.solve(problem, state, focal.loosely(replace(how, iterations=30)) if is_free else how)
+        if state.zoom < MIN_ZOOM:
+            break
+        if degenerate.only_rotates(views.far, state, moving.state, moving.fit.sigma_px):
+            calibrated = replace(focal, px=state.focal, source="self_calibrated")
+            return Solution.of(problem, state, fit), calibrated if is_free else focal
+    return None
+
+
+def while_moving(views: Views, constant: Solution, focal: Focal, how: Solve) -> Solution | None:
+    """The solution with a zoom, if it is clearly better than this one with a constant focal length."""
+    if focal.is_given:
+        return None
+    problem, how = views.coarse, focal.loosely(replace(how, tolerance=1e-3))
+    inliers = epipolar.weighted(problem, epipolar.by_residual(problem, constant.state, search.COMMON_NOISE_PX))
+    state, fit = bundle.solve(inliers, constant.state, replace(how, zoom_frames=views.keys))
+    if state.zoom < MIN_ZOOM:
+        return None
+    rival, _ = bundle.solve(inliers, constant.state, how)
+    ours, theirs = (bundle.cost(inliers, bundle.predict(inliers, one), fit.sigma_px) for one in (state, rival))
+    return Solution.of(problem, state, fit) if ours < MAX_COST * theirs else None

@@ -1,0 +1,55 @@
+"""A zoom is told from a step forward, with and without a network's depth."""
+
+from dataclasses import replace
+
+import cv2
+import numpy as np
+import pytest
+import scene
+from disturbances import panning
+
+from shared.clip import AnnotatedClip, Cameras, RawDepth
+from tests.labeling import bare, label
+
+SIZE = {"frames": 13, "height": 180, "width": 240, "focal": 170.0}
+ZOOM = 1.3 ** (0.5 - 0.5 * np.cos(np.linspace(0, np.pi, 13)))
+"""It speeds up and slows down."""
+
+
+def zoomed(images: np.ndarray) -> np.ndarray:
+    height, width = images.shape[1:3]
+    maps = (cv2.getRotationMatrix2D(((width - 1) / 2, (height - 1) / 2), 0, zoom) for zoom in ZOOM)
+    return np.stack([cv2.warpAffine(image, to, (width, height)) for image, to in zip(images, maps)])
+
+
+def cameras_of(truth: AnnotatedClip, rgb: np.ndarray, z: np.ndarray | None = None) -> Cameras:
+    raw = None if z is None else RawDepth(z=z, valid=z > 0, metric=False, source="net")
+    return label(replace(bare(truth, raw_depth=raw), rgb=rgb), until="camera_flags").cameras
+
+
+def zoom_of(cameras: Cameras) -> np.ndarray:
+    return cameras.intrinsics[:, 0] / cameras.intrinsics[0, 0]
+
+
+@pytest.mark.parametrize("has_depth", [False, True])
+@pytest.mark.parametrize("kind", ["static", "pure_rotation", "orbit"])
+def test_each_frame_of_a_zoom_has_its_focal_length(kind: str, has_depth: bool) -> None:
+    truth = scene.clip(kind, **SIZE)
+    cameras = cameras_of(truth, zoomed(truth.rgb), zoomed(truth.depth.z) if has_depth else None)
+    assert "zoom" in cameras.flags
+    assert zoom_of(cameras) == pytest.approx(ZOOM, rel=0.03)
+    assert cameras.world_from_cam[:, :3, 3].any() == (kind == "orbit")
+
+
+def test_a_pan_and_zoom_over_a_photo_has_no_translation() -> None:
+    cameras = cameras_of(scene.clip("static", **SIZE), zoomed(panning(13, 180, 240)))
+    assert {"zoom", "rotation_only"} <= set(cameras.flags)
+    assert zoom_of(cameras) == pytest.approx(ZOOM, rel=0.01)
+    assert not cameras.world_from_cam[:, :3, 3].any()
+
+
+def test_a_step_forward_is_no_zoom() -> None:
+    truth = scene.clip("dolly", **SIZE)
+    cameras = cameras_of(truth, truth.rgb)
+    assert (zoom_of(cameras) == 1).all()
+    assert cameras.world_from_cam[-1, 2, 3] > 0
