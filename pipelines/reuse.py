@@ -2,6 +2,7 @@
 
 import functools
 import itertools
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -69,6 +70,16 @@ def fill(clip: AnnotatedClip, earlier: Earlier, shard: str, keys: Mapping[str, s
         parts["motion"] = Motion.of_masks(motion.dynamic, motion.source, **masks)
     scores = {name: score for name, score in old.scores.items() if name.partition("_")[0] in parts}
     return clip.with_(scores=scores, **parts), [name for name in kept if LABELS[name].slots[0] in parts]
+
+
+def text_licences(clip: AnnotatedClip, earlier: Earlier) -> set[str]:
+    """Of the models whose caption and embedding a filled clip has kept. The recipe need not have those models."""
+    from pipelines.describing import model_of_run  # not at the top: it imports the recipes
+
+    licences = set(re.findall(r" \(licence: (.*)\)$", clip.caption_source))
+    if clip.embedding is not None and (model := model_of_run(earlier.shards_uri.rpartition("/")[0], "embedding")):
+        licences.add(model.terms())
+    return licences
 
 
 def _with_text(clip: AnnotatedClip, row: dict[str, Any], earlier: Earlier, keys: Mapping[str, str]) -> AnnotatedClip:

@@ -190,7 +190,9 @@ class Worker:
         clock.lap("decode")
         licences, kept = self._chain.licences(clip), []
         if self._earlier is not None:
-            clip, kept = reuse.fill(clip, reuse.Earlier(**self._earlier), shard, reuse.label_keys(self._recipe))
+            earlier = reuse.Earlier(**self._earlier)
+            clip, kept = reuse.fill(clip, earlier, shard, reuse.label_keys(self._recipe))
+            licences |= reuse.text_licences(clip, earlier)
             clock.lap("reuse")
         clip = self._chain(clip, clock, kept)
         key = reuse.work_key(clip.id, self._recipe)

@@ -1,10 +1,14 @@
 """Which labels a changed recipe keeps."""
 
+from pathlib import Path
+
+import numpy as np
 import pytest
+import scene
 
 from annotate.depth.multiview import Multiview
 from pipelines.recipes import annotate_recipe
-from pipelines.reuse import Earlier, kept_labels, label_keys
+from pipelines.reuse import Earlier, kept_labels, label_keys, text_licences
 
 
 def kept(name: str, *changes: str, keys: dict[str, str] | None = None) -> set[str]:
@@ -34,3 +38,13 @@ def test_a_new_version_of_a_stage_redoes_its_labels_and_those_after_it(monkeypat
 
 def test_nothing_is_kept_of_a_release_that_stored_no_keys() -> None:
     assert kept("embedded", keys={}) == set()
+
+
+def test_a_kept_caption_or_embedding_keeps_the_licence_of_its_model(tmp_path: Path) -> None:
+    (tmp_path / "embedding.yaml").write_text(
+        "embedding: {kind: transformers, model: mine, weights_licence: CC-BY-NC-4.0}"
+    )
+    earlier, clip = Earlier(shards_uri=str(tmp_path / "shards"), run="", keys={}), scene.tiny()
+    assert text_licences(clip, earlier) == set()
+    described = clip.with_(caption_source="a (b) (licence: Custom (v2))", embedding=np.ones(1, np.float32))
+    assert text_licences(described, earlier) == {"Custom (v2)", "CC-BY-NC-4.0"}
