@@ -58,7 +58,8 @@ class VideoClips:
 
     def __init__(self, recipe: "AnnotateRecipe", footage: Footage | None = None) -> None:
         self._recipe, self._footage, self._cut = recipe, footage, recipe.cut
-        if footage is not None and getattr(footage, "labels_whole_frames", True):
+        self._keeps_frames = footage is not None and getattr(footage, "labels_whole_frames", True)
+        if self._keeps_frames:
             self._cut = recipe.cut.changed(layout=recipe.cut.layout.changed(crop=False))
 
     def cut(self, entry: dict[str, Any], to: str) -> str:
@@ -85,7 +86,9 @@ class VideoClips:
 
     def load(self, cut_uri: str, number: int) -> AnnotatedClip:
         span = cut_list.read_span(cut_uri, number)
-        clip = AnnotatedClip.of(cutting.load_clip(span, self._cut), scores=span.scores)
+        clip = AnnotatedClip.of(
+            cutting.load_clip(span, self._cut, undistort=not self._keeps_frames), scores=span.scores
+        )
         return clip if self._footage is None else self._footage.complete(clip, span.video)
 
 

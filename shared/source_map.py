@@ -40,6 +40,8 @@ class SourceMap:
     """fx, fy, cx, cy of the source frame, if they are known."""
     distortion_model: distortions.Model | None = None
     distortion: tuple[float, ...] = ()
+    is_estimated: bool = False
+    """Intrinsics and distortion were fitted to the clip. They undistort it, but their focal length need not be the camera's."""
     first_pts: int | None = None
     """The presentation time of the clip's first frame, by which it is recognized when it is read again."""
 
@@ -101,9 +103,13 @@ class SourceMap:
         return (uv - self.window[:2]) / self.window[2:] * size[::-1]
 
     def intrinsics_of_fov(self, horizontal_fov_deg: float) -> tuple[float, float, float, float]:
-        """The source's intrinsics if it is a pinhole whose crop spans this angle. Bars are no part of the angle."""
+        """The source's intrinsics, once undistorted, if its crop spans this angle. Bars are no part of the angle."""
         left, top, right, bottom = self.crop
-        fx = (right - left) / 2 / math.tan(math.radians(horizontal_fov_deg / 2))
+        half_width = (right - left) / 2
+        if self.is_estimated and self.intrinsics is not None:  # an equidistant fisheye
+            angle = min(half_width / self.intrinsics[0], math.radians(89))
+            half_width = self.intrinsics[0] * math.tan(angle)
+        fx = half_width / math.tan(math.radians(horizontal_fov_deg / 2))
         return fx, fx * self.pixel_aspect, (left + right) / 2, (top + bottom) / 2
 
     def clip_intrinsics(self, of_source: tuple[float, float, float, float], size: Size) -> Float64[np.ndarray, " 4"]:
@@ -135,6 +141,10 @@ class SourceMap:
             return cv2.remap(rgb, at_x, at_y, cv2.INTER_CUBIC, borderMode=cv2.BORDER_REPLICATE)
 
         return resample
+
+    @property
+    def given_intrinsics(self) -> tuple[float, float, float, float] | None:
+        return None if self.is_estimated else self.intrinsics
 
     @property
     def shown_size(self) -> tuple[int, float]:

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 from jaxtyping import Float64, Int64
 
-from annotate.ingest import given, overlays
+from annotate.ingest import given, overlays, wide_lens
 from annotate.ingest.given import KnownCamera
 from annotate.ingest.layout import Layout
 from annotate.ingest.options import Cut
@@ -218,11 +218,22 @@ class _Part:
         return replace(span, scores=scores, phash=self._meter.phash(first, last), reason=reason)
 
 
-def load_clip(span: Span, cut: Cut) -> Clip:
-    """The clip with its pixels at `clip_size`, and its overlay. Raises ValueError if exactly these frames cannot be decoded."""
+def load_clip(span: Span, cut: Cut, *, undistort: bool = True) -> Clip:
+    """The clip with its pixels at `clip_size`, and its overlay. Without `undistort`, no distortion is estimated.
+
+    Raises ValueError if exactly these frames cannot be decoded, or if they show a lens that is too wide to undistort.
+    """
     video = span.video
     mapping = span.source_map or _source_map(video, (video.height, video.width), Layout(), None, cut)
-    size = clip_size(*mapping.shown_size, cut)
+    clip = _read_clip(span, cut, mapping)
+    if not (undistort and cut.layout.undistort) or mapping.intrinsics is not None:
+        return clip
+    undistorted = wide_lens.undistorted(clip)
+    return clip if undistorted is None else _read_clip(span, cut, undistorted)
+
+
+def _read_clip(span: Span, cut: Cut, mapping: SourceMap) -> Clip:
+    video, size, known = span.video, clip_size(*mapping.shown_size, cut), mapping.given_intrinsics
     rgb = videos.read(video, span.frames, mapping.resampler(size))
     return Clip(
         id=span.id,
@@ -233,7 +244,7 @@ def load_clip(span: Span, cut: Cut) -> Clip:
         caption=video.caption,
         licence=video.licence,
         overlay=overlays.find(rgb, span.fps) if cut.layout.mask_overlays else None,
-        known_intrinsics=None if mapping.intrinsics is None else mapping.clip_intrinsics(mapping.intrinsics, size),
+        known_intrinsics=None if known is None else mapping.clip_intrinsics(known, size),
         source_map=replace(mapping, first_pts=int(video.pts[span.frames[0]])),
     )
 
@@ -270,8 +281,11 @@ def spans_of(
 def clip_id(video: Video, frames: list[int], fps: float, cut: Cut, mapping: SourceMap | None = None) -> str:
     """The same clip of the same video has the same id in every run. Another crop or camera gives another id."""
     content = f"{video.identity} {frames} {cut.frames} {fps!r} {cut.height} {cut.width}"
-    if mapping is not None and (mapping.intrinsics or mapping.crop != (0, 0, *mapping.source_size[::-1])):
-        content += f" {mapping.crop} {mapping.intrinsics} {mapping.distortion_model} {mapping.distortion}"
+    if mapping is not None and (mapping.given_intrinsics or mapping.crop != (0, 0, *mapping.source_size[::-1])):
+        model = None if mapping.is_estimated else mapping.distortion_model  # it is estimated after the clip has its id
+        content += f" {mapping.crop} {mapping.given_intrinsics} {model} {mapping.distortion}"
     if not cut.layout.mask_overlays:
         content += " without overlays"
+    if not cut.layout.undistort:
+        content += " distorted"
     return hashlib.blake2b(content.encode(), digest_size=given.ID_DIGITS // 2).hexdigest()

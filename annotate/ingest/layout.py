@@ -36,6 +36,8 @@ class LayoutOptions(Config):
     """Drops frames that only repeat the one before, as in 24 frames a second stored as 30."""
     mask_overlays: bool = True
     """Masks logos, subtitles, strips, a hood and picture in picture, which then get no labels."""
+    undistort: bool = True
+    """Estimates the distortion of a wide lens in each clip without known intrinsics, and removes it if it is strong."""
     screen_unsupported: bool = True
     """Screens out 360° video and split screens, which no single pinhole camera explains."""
 

@@ -1,0 +1,59 @@
+"""Strong distortion is found and removed; mild distortion and a pinhole are left alone."""
+
+from dataclasses import asdict
+from pathlib import Path
+
+import cv2
+import numpy as np
+import pytest
+import videos
+from disturbances import panning
+
+from annotate.ingest.cut import Cut, clip_id, load_clip, screen_and_cut
+from annotate.ingest.screen import Screen
+from shared import video
+from shared.source_map import SourceMap, load_frames
+
+HEIGHT, WIDTH = 160, 240
+CUT = Cut(frames=13, min_frames=13, fps=24, height=HEIGHT, width=WIDTH)
+
+
+def filmed(path: Path, angle_deg: float) -> video.Video:
+    """An equidistant fisheye of this angle that moves and rotates in a textured sphere."""
+    focal = WIDTH / np.radians(angle_deg)
+    xy = (np.stack(np.meshgrid(np.arange(WIDTH), np.arange(HEIGHT)), -1) + 0.5 - (WIDTH / 2, HEIGHT / 2)) / focal
+    off_axis = np.linalg.norm(xy, axis=-1, keepdims=True)
+    rays = np.concatenate((xy * np.sinc(off_axis / np.pi), np.cos(off_axis)), -1)
+    (texture,), frames = panning(1, 500, 700), []
+    for t in np.arange(13) / focal:
+        turned, center = rays @ cv2.Rodrigues(t * np.array((1.5, 0, 0)))[0], (0, 0.5, -0.2) + t * np.array((2.0, 0, 0))
+        along = turned @ center
+        x, y, z = np.moveaxis(center + turned * (np.sqrt(along**2 + 1 - center @ center) - along)[..., None], -1, 0)
+        at = np.stack((np.arctan2(x, z), np.arcsin(y.clip(-1, 1))), -1) * focal + (350, 250)
+        frames.append(cv2.remap(texture, at.astype(np.float32), None, cv2.INTER_CUBIC))
+    return video.probe(videos.write(path / "a.mp4", frames, options={"crf": "10"}))
+
+
+def test_a_fisheye_is_undistorted_and_maps_back_to_its_source(tmp_path: Path) -> None:
+    (span,) = screen_and_cut(filmed(tmp_path, 130), CUT, Screen())
+    clip = load_clip(span, CUT)
+    mapping = SourceMap.from_json(asdict(clip.source_map))
+    assert mapping.intrinsics[0] == pytest.approx(WIDTH / np.radians(130), rel=0.06)
+    assert mapping.intrinsics_of_fov(130.0)[0] == pytest.approx(mapping.intrinsics[0], rel=0.2)
+    assert clip.known_intrinsics is None
+    assert np.array_equal(load_frames(clip, (HEIGHT, WIDTH)), clip.rgb)
+    assert clip_id(span.video, span.frames.tolist(), span.fps, CUT, mapping) == clip.id
+    off = CUT.changed(layout={"undistort": False})
+    assert load_clip(span, off).source_map.distortion_model is None
+    assert clip_id(span.video, span.frames.tolist(), span.fps, off) != clip.id
+
+
+def test_mild_distortion_is_left_alone(tmp_path: Path) -> None:
+    (span,) = screen_and_cut(filmed(tmp_path, 60), CUT, Screen())
+    assert load_clip(span, CUT).source_map.distortion_model is None
+
+
+def test_a_lens_that_is_too_wide_is_refused_by_name(tmp_path: Path) -> None:
+    (span,) = screen_and_cut(filmed(tmp_path, 195), CUT, Screen())
+    with pytest.raises(ValueError, match=r"a\.mp4: has a fisheye lens of about \d+°"):
+        load_clip(span, CUT)
