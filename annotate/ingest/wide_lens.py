@@ -80,7 +80,8 @@ def _tracked(rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W
     grays = [cv2.resize(cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY), size, interpolation=cv2.INTER_AREA) for frame in rgb]
     scene = None
     if overlay is not None:
-        scene = cv2.erode(cv2.resize((~overlay.any(0)).view(np.uint8), size), np.ones((15, 15), np.uint8))
+        never_covered = np.array(~overlay.any(0), np.uint8)
+        scene = cv2.erode(cv2.resize(never_covered, size), np.ones((15, 15), np.uint8))
     pairs = []
     for first in np.unique(np.linspace(0, len(rgb) - 1, _STARTS).round().astype(int)):
         frames = grays[first:] if first < len(rgb) / 2 else grays[first::-1]
