@@ -9,9 +9,9 @@ from miniatures import drawing
 
 from annotate.datasets.dataset import Field
 from annotate.datasets.flows import Flows
-from annotate.flow.dis import Dis
-from annotate.motion import dynamic
+from annotate.motion import measured
 from shared.clip import AnnotatedClip, Flow
+from tests.labeling import label
 
 SIZE = {"frames": 9, "height": 96, "width": 128}
 
@@ -85,15 +85,15 @@ def test_a_still_world_needs_no_flow() -> None:
 @pytest.mark.parametrize(("kind", "least"), [("orbit", 0.8), ("many_moving", 0.55)])
 def test_true_depth_and_cameras_say_what_moves(kind: str, least: float) -> None:
     clip = scene.clip(kind, frames=9, height=120, width=184)
-    mask = dynamic.decide(_bare(clip), Dis().load(), 384, 1.5).motion.dynamic
+    mask = label(_bare(clip), until="dynamic").motion.dynamic
     assert (mask & clip.motion.dynamic).sum() > least * (mask | clip.motion.dynamic).sum()
 
 
 def test_a_point_that_another_frame_sees_through_has_moved() -> None:
     clip = drawing.true("many_moving", **SIZE).clip
-    gone = dynamic.vanished(clip)
+    gone = measured.vanished(clip)
     assert (gone & ~clip.motion.dynamic).sum() < 0.01 * gone.sum()
     assert (gone & clip.motion.dynamic).sum() > 0.3 * clip.motion.dynamic.sum()
-    assert not dynamic.vanished(scene.clip("pure_rotation", **SIZE))[
+    assert not measured.vanished(scene.clip("pure_rotation", **SIZE))[
         ~scene.clip("pure_rotation", **SIZE).motion.dynamic
     ].any()
