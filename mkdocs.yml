@@ -22,6 +22,7 @@ nav:
       - Sources: sources.md
       - Captions and search: captions.md
       - Curate: curate.md
+      - Export: export.md
       - Train: train.md
       - Generate: generate.md
       - Audit, publish, compare: audit.md
@@ -29,6 +30,7 @@ nav:
       - Clusters and buckets: clusters.md
       - Troubleshooting: troubleshooting.md
   - Reference:
+      - Python API: python.md
       - Data format: data-format.md
       - Configuration: configuration.md
       - The engine: engine.md
