@@ -23,7 +23,7 @@ _REQUIRED = {"cameras", "depth", "flow"}
 
 class ClipDataset(Dataset[dict[str, Any]]):
     """All items have the same keys and shapes, so a plain `DataLoader` can batch them. A `DistributedSampler` divides them among
-    ranks, which all see the same order. The dataset holds no open file, so loader workers may be forked or spawned."""
+    ranks, which all see the same order."""
 
     def __init__(
         self,

@@ -179,7 +179,7 @@ class _Report:
         if len(self.captions) < self.new + self.old:
             lines.append(f"The clips are joined into {number(len(self.captions), 'shot')}.")
         if self.notes > SHOWN_NOTES:
-            lines.append(f"{number(self.notes - SHOWN_NOTES, 'more note')} are in {files.join(to, RECORDS)}.")
+            lines.append(f"All {self.notes} notes are in the records under {files.join(to, RECORDS)}.")
         if self.others:
             lines.append(
                 f"The files of {number(len(self.others), 'clip')} that this command did not choose remain there."
@@ -212,7 +212,8 @@ class Exporter:
 
     def __init__(self, *, folder: str, to: str, format_name: str, size: str) -> None:
         self._read, self._to = functools.partial(shards.read_clip, folder), to
-        self._format, self._size, self._sources = _format(format_name), _parse_size(size), SourceReader()
+        self._format, self._sources = _format(format_name), SourceReader()
+        self._size: SizeChoice = _parse_size(size)
 
     def __call__(self, task: Task) -> dict[str, Any]:
         written = [self._write(shot) for shot in shots.joined(task.arguments["rows"], self._read)]

@@ -98,7 +98,7 @@ def _matches(
     earlier: AnnotatedClip, later: AnnotatedClip
 ) -> tuple[Float64[np.ndarray, "N 2"], Float64[np.ndarray, "N 2"]]:
     """Pixel coordinates in the two frames at the border that show the same static points."""
-    flows = Dis().load()(np.stack((earlier.rgb[-1], later.rgb[0])), np.array([(0, 1), (1, 0)]), None)
+    flows = Dis().load()(np.stack((earlier.rgb[-1], later.rgb[0])), np.array([(0, 1), (1, 0)]))
     forward, backward = torch.from_numpy(flows.flow).split(1)
     usable = warp.cycle_ok(forward, backward)[0].numpy() & static_with_depth(earlier, -1)
     uv = np.argwhere(usable)[:, ::-1] + camera.CENTER

@@ -74,5 +74,5 @@ def _sample(flow: Float32[np.ndarray, "H W 2"], uv: Float64[np.ndarray, "N 2"]) 
 
 
 def _is_inside(uv: Float64[np.ndarray, "N 2"], view: View) -> np.ndarray:
-    shown = view.pixels(uv)
-    return ((shown >= 0) & (shown < view.size[::-1])).all(1)
+    u, v = view.pixels(uv).T
+    return (u >= 0) & (u < view.size[1]) & (v >= 0) & (v < view.size[0])

@@ -33,10 +33,10 @@ def video(path: Path, sequence: Sequence) -> Iterator[Callable[[np.ndarray], Non
         reformatter = VideoReformatter()
 
         def append(image: np.ndarray) -> None:
-            frame = av.VideoFrame.from_ndarray(
-                image if image.ndim == 3 else cv2.cvtColor(image, cv2.COLOR_GRAY2RGB), "rgb24"
+            frame = av.VideoFrame.from_ndarray(image if image.ndim == 3 else np.dstack([image] * 3), "rgb24")
+            frame = reformatter.reformat(
+                frame, format="yuv420p", dst_colorspace=Colorspace.ITU601, dst_color_range=ColorRange.MPEG
             )
-            frame = reformatter.reformat(frame, format="yuv420p", dst_colorspace="ITU601", dst_color_range="MPEG")
             container.mux(stream.encode(frame))
 
         yield append
