@@ -1,7 +1,7 @@
-"""What a check is: scores that are measured once, and limits on them that people may change at any time.
+"""What a check is: scores that are measured once, and thresholds on them that users may change at any time.
 
 `measure` runs when a clip is annotated, and its scores are stored with the clip. `curate.verdicts` compares
-them with the limits.
+them with the thresholds.
 """
 
 from abc import abstractmethod
@@ -12,6 +12,7 @@ import numpy as np
 from jaxtyping import Bool, Float
 
 from shared.config import Config
+from shared.index import LABELS
 
 if TYPE_CHECKING:
     from curate.view import View
@@ -21,9 +22,16 @@ Side = Literal["below", "above"]
 OUTCOMES: tuple[Outcome, ...] = ("pass", "flag", "fail")
 """From best to worst."""
 
+SCENE_FLOW = ("scene_flow",)
+MASKS = ("dynamic", *SCENE_FLOW)
+DEPTH = ("depth", *SCENE_FLOW)
+GEOMETRY = ("cameras", *DEPTH)
+FLOW = ("flow", "dynamic", *GEOMETRY)
+"""Values for `Check.doubts`: each is a label, with the labels that are computed from it."""
+
 
 class Limit(Config):
-    """What a score may be. A clip without the score is not judged by it."""
+    """The thresholds of a score. A clip without the score is not judged by it."""
 
     fail_below: float | None = None
     flag_below: float | None = None
@@ -55,14 +63,18 @@ class Check(Config):
     """Derive a check from this class. It has a `Limit` (or None) for every score that may decide."""
 
     complaint: ClassVar[str]
-    """What is wrong with a clip beyond the limits: a clause in plain words."""
+    """What is wrong with a clip beyond the thresholds: a clause in plain words."""
+    doubts: ClassVar[tuple[str, ...]] = LABELS
+    """The labels that are not trusted in a clip that fails. By default these are all, with the video itself."""
+    doubts_by_score: ClassVar[Mapping[str, tuple[str, ...]]] = {}
+    """Exceptions from `doubts`."""
     advice: ClassVar[Mapping[str, str]] = {}
     """Score -> what to do about the clips that it rejects."""
     notices: ClassVar[Mapping[str, tuple[str, ...]]] = {}
     """Score -> the errors that it exists for, by their names in `curate.studies.corrupt`. `worldreel calibrate` tries how many of
-    them the limit rejects."""
+    them the threshold rejects."""
     is_confidence: ClassVar[bool] = False
-    """Whether the limits say how sure labels are: `worldreel sweep` makes them all stricter or looser by one factor."""
+    """Whether the scores measure errors of labels. They then grade the quality, and `worldreel sweep` scales their thresholds."""
 
     @staticmethod
     @abstractmethod
@@ -76,8 +88,13 @@ def is_beyond(scores: Float[np.ndarray, " N"], side: Side, bound: float) -> Bool
 
 
 def limits(check: Config | None) -> dict[str, Limit]:
-    """The limits of a check by score, without those that are switched off; none if the whole check is."""
+    """The thresholds of a check by score, without those that are switched off; none if the whole check is."""
     return {name: limit for name, limit in check or () if isinstance(limit, Limit)}
+
+
+def doubted_labels(check: Config, score: str) -> tuple[str, ...]:
+    """The labels that a failure of this score puts in doubt. The checks of older plug-ins do not derive from `Check`."""
+    return check.doubts_by_score.get(score, check.doubts) if isinstance(check, Check) else LABELS
 
 
 def rejecting_bounds(checks: Config) -> Iterator[tuple[str, str, Side, float]]:

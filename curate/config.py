@@ -11,18 +11,18 @@ from shared.pixel_filter import PixelFilter
 
 
 class PerSource(Config):
-    """Other limits for some clips. The first entry that matches a clip's data set and source decides."""
+    """Other thresholds for some clips. The first entry that matches a clip's dataset and source decides."""
 
     dataset: str = "*"
-    """A glob for the data set's kind: `video`, `point_odyssey`."""
+    """A glob for the dataset's kind: `video`, `point_odyssey`."""
     source: str = "*"
     """A glob for the uri: `s3://bucket/drone/*`."""
     set: dict[str, float | None]
-    """Limits by path: {rigid_flow.rigid_flow_px.fail_above: 4}."""
+    """Thresholds by path: {rigid_flow.rigid_flow_px.fail_above: 4}."""
 
 
 class Duplicates(Config):
-    """Clips that look alike. Of several, one stays: rather with a caption, then without doubts, then with the larger picture."""
+    """Clips that look alike. One of them is kept: preferably one with a caption, then one without flags, then the largest."""
 
     max_distance_bits: Annotated[int, Field(ge=0, le=3)] = 3
     """Clips are alike if at most so many of the 64 bits of their perceptual hashes differ."""
@@ -41,7 +41,16 @@ class Balance(Config):
     max_factor: Annotated[float, Field(ge=1)] = 10.0
     """The most that a clip's weight is multiplied by, so that a few rare clips are not learned by heart."""
     max_clips: dict[Facet, Annotated[int, Field(ge=1)]] = Field(default_factory=dict)
-    """Keep at most so many clips of each group, rather those without doubts: {source: 20, camera_motion: 5000}."""
+    """Keep at most so many clips of each group, preferably unflagged ones of high quality: {source: 20, camera_motion: 5000}."""
+
+
+class Best(Config):
+    """Keeps only the clips of the highest quality, of all splits together. No clip is then used in part."""
+
+    clips: Annotated[int, Field(ge=1)] | None = None
+    """Keep at most this many clips."""
+    hours: Annotated[float, Field(gt=0)] | None = None
+    """Keep at most this many hours."""
 
 
 class Licences(Config):
@@ -73,7 +82,7 @@ class Report(Config):
     clips: Annotated[int, Field(ge=0)] = 200
     """Clips in the gallery, drawn by hash: half kept and half dropped, if there are enough of both."""
     pictures: Annotated[int, Field(ge=0)] = 12
-    """Clips of the gallery that have pictures and a page of their own; 0 reads no shard."""
+    """Clips of the gallery that have a preview and a page of their own; 0 reads no shard."""
     sample: Annotated[int, Field(ge=100)] = 20_000
     """Clips whose scores make the histograms, drawn by hash."""
 
@@ -87,19 +96,22 @@ class CurateRecipe(Config):
     """The worst outcome that is kept."""
     flagged_weight: Annotated[float, Field(gt=0, le=1)] = 0.5
     """How often flagged clips are drawn, compared with those that passed."""
+    partial_weight: Annotated[float, Field(ge=0, le=1)] = 0.5
+    """The same for clips that are not kept only because some labels are in doubt. A trainer may use their trusted labels."""
+    best: Best = Best()
     min_frames: Annotated[int, Field(ge=1)] = 1
     """Shorter clips are not kept."""
     fps: Annotated[float, Field(gt=0)] | None = None
     """Keep only clips of this rate, give or take 5 %: steps of 1/8 s and of 1/24 s are not the same motion. None: any rate."""
     licences: Licences = Licences()
     reviews: str | None = None
-    """A file saved by the report's gallery. What a person said of a clip overrules the limits of scores."""
+    """A file saved by the report's gallery. What a person said of a clip overrules the thresholds."""
     duplicates: Duplicates | None = Duplicates()
     balance: Balance = Balance()
     pixels: PixelFilter = PixelFilter()
     """Which pixels of the kept clips the trainer uses; see `shared.pixel_filter`."""
     mixture: dict[str, Annotated[float, Field(gt=0)]] = Field(default_factory=dict)
-    """Share of each data set among the drawn clips; data sets that are not named are left out. Empty: all clips are drawn alike."""
+    """Share of each dataset among the drawn clips; datasets that are not named are left out. Empty: all clips are drawn alike."""
     splits: Splits = Splits()
     evaluation_clips: Annotated[int, Field(ge=0)] = 500
     """Size of the `general` (any) and `complex` (most motion) evaluation sets, drawn from the validation split."""
@@ -116,5 +128,5 @@ class CurateRecipe(Config):
 
 
 def checks_for(checks: Checks, entry: PerSource) -> Checks:
-    """The checks with the entry's limits. Raises ValueError for a limit that does not exist."""
+    """The checks with the entry's thresholds. Raises ValueError for one that does not exist."""
     return load(Checks, checks, [f"{path}={'null' if bound is None else bound}" for path, bound in entry.set.items()])

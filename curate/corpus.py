@@ -1,4 +1,4 @@
-"""What depends on all clips at once: duplicates, balance, and how often each dataset is drawn. Holds some 60 bytes a clip."""
+"""What depends on all clips at once: duplicates, balance, the best clips, and the mixture. Holds some 70 bytes a clip."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -10,10 +10,10 @@ from jaxtyping import Bool, Float32, Int8, Int64, UInt64
 
 from curate import balance, duplicates, facets, search
 from curate.check import OUTCOMES
-from curate.config import CurateRecipe, Duplicates
+from curate.config import Best, CurateRecipe, Duplicates
 from curate.similar import Embeddings
 from curate.sorted_rows import distinct_texts, hash_texts
-from curate.verdicts import FAIL
+from curate.verdicts import JudgedTable
 
 Hashes = UInt64[np.ndarray, " N"]
 Columns = dict[str, np.ndarray]
@@ -38,19 +38,20 @@ class Corpus:
     def close(self) -> None:
         self._embeddings.close()
 
-    def add(self, table: pa.Table, clip: Hashes, source: Hashes, level: Int8[np.ndarray, " N"]) -> None:
-        """Remember the clips that no threshold rejects."""
-        alive, config = np.flatnonzero(level < FAIL), self._recipe.balance
+    def add(self, judged: JudgedTable, clip: Hashes, source: Hashes, quality: Float32[np.ndarray, " N"]) -> None:
+        """Remember the clips that may be used, as a whole or in part."""
+        table, level, usable = judged.table, judged.levels(), judged.usable(self._recipe.keep)
+        alive, config = np.flatnonzero(usable), self._recipe.balance
         position = np.full(len(table), -1)
         if "embedding" in table.column_names:
             rows, vectors = search.embeddings(table)
-            is_alive = level[rows] < FAIL
+            is_alive = usable[rows]
             position[rows[is_alive]] = self._embeddings.add(vectors[is_alive])
         groups = {
             facets.column(facet): hash_texts(facets.groups(table, facet))[alive]
             for facet in (*config.by, *config.max_clips)
         }
-        needed = ["clip_id", "dataset", "phash", "caption", "caption_source", "height", "width"]
+        needed = ["clip_id", "dataset", "phash", "caption", "caption_source", "height", "width", "num_frames", "fps"]
         table = table.select(needed).take(pa.array(alive)).combine_chunks()
         phash = table["phash"]
         names, places = distinct_texts(table["dataset"])
@@ -62,7 +63,9 @@ class Corpus:
             "has_phash": phash.is_valid().to_numpy(zero_copy_only=False),
             "embedding": position[alive].astype(np.int32),
             "level": level[alive],
-            "faults": _faults(table, level[alive]),
+            "quality": quality[alive],
+            "seconds": (table["num_frames"].to_numpy() / table["fps"].to_numpy()).astype(np.float32),
+            "faults": _faults(table, level[alive], level[alive] > OUTCOMES.index(self._recipe.keep)),
             "dataset": np.array(codes, np.int32)[places],
         }
         for name, values in (columns | groups).items():
@@ -76,14 +79,17 @@ class Corpus:
         """
         columns = {name: np.concatenate(self._columns.pop(name)) for name in list(self._columns)}  # frees each at once
         recipe, level = self._recipe, columns["level"]
-        kept = level <= OUTCOMES.index(recipe.keep)
+        is_whole = level <= OUTCOMES.index(recipe.keep)
+        used = is_whole | ~np.isin(columns["clip"], columns["clip"][is_whole])  # a clip may be in two shards
         if recipe.duplicates is not None:
-            self._reject_duplicates(columns, kept, recipe.duplicates)
+            self._reject_duplicates(columns, used, is_whole, recipe.duplicates)
         self._ids.clear()
         for facet, max_clips in recipe.balance.max_clips.items():
-            rows = _ranked(kept, columns["clip"], level)
+            rows = _ranked(used, columns["clip"], -columns["quality"], level)
             beyond = rows[balance.beyond_cap(columns[facets.column(facet)][rows], max_clips)]
-            self._reject(columns, kept, beyond, f"balance: more than {max_clips} clips have its {facet}")
+            self._reject(columns, used, beyond, f"balance: more than {max_clips} clips have its {facet}")
+        kept = used & is_whole
+        self._keep_best(columns, kept, recipe.best)
         weight = np.where(level > 0, recipe.flagged_weight, 1.0) * kept
         if recipe.balance.by and kept.any():
             rows = _ranked(kept, columns["clip"])
@@ -114,11 +120,18 @@ class Corpus:
         factors[rows] *= self._balanced[1][places]
         return factors
 
-    def _reject_duplicates(self, columns: Columns, kept: Bool[np.ndarray, " N"], config: Duplicates) -> None:
-        """First by perceptual hash, then by embedding among the clips that are left."""
+    def _keep_best(self, columns: Columns, kept: Bool[np.ndarray, " N"], best: Best) -> None:
+        for amount, unit, size in ((best.clips, "clips", 1.0), (best.hours, "hours", columns["seconds"] / 3600)):
+            if amount is not None:
+                rows = _ranked(kept, columns["clip"], -columns["quality"])
+                total = np.broadcast_to(size, kept.shape)[rows].cumsum(dtype=np.float64)
+                self._reject(columns, kept, rows[total > amount], f"best: not among the best {amount:.10g} {unit}")
+
+    def _reject_duplicates(self, columns: Columns, kept: np.ndarray, is_whole: np.ndarray, config: Duplicates) -> None:
+        """First by perceptual hash, then by embedding among the clips that are left. A whole clip never yields to a partial one."""
 
         def reject(rows: np.ndarray, original: np.ndarray) -> None:
-            is_copy = original >= 0
+            is_copy = (original >= 0) & (is_whole[rows[original]] | ~is_whole[rows])
             self._reject(columns, kept, rows[is_copy], "duplicates: looks like ", rows[original[is_copy]])
 
         rows = np.flatnonzero(columns["has_phash"] & kept)
@@ -157,11 +170,13 @@ def _find(hashes: UInt64[np.ndarray, " K"], clip: Hashes) -> tuple[Int64[np.ndar
     return rows, places[rows]
 
 
-def _faults(table: pa.Table, level: Int8[np.ndarray, " N"]) -> Int64[np.ndarray, " N"]:
-    """Smaller for the better one of two copies: no caption is worst, then a model's caption, then doubts, then smaller frames."""
+def _faults(table: pa.Table, level: Int8[np.ndarray, " N"], is_partial: np.ndarray) -> Int64[np.ndarray, " N"]:
+    """Smaller for the better one of two copies. From the worst: doubtful labels, no caption, a model's, flags, small frames."""
     has_caption, is_by_model = (
         pc.greater(pc.utf8_length(table[name]), 0).fill_null(False).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
         for name in ("caption", "caption_source")
     )
     height, width = (table[name].fill_null(0).to_numpy().astype(np.int64) for name in ("height", "width"))
-    return (len(OUTCOMES) * (2 * ~has_caption + is_by_model) + level.astype(np.int64)) * 2**40 - height * width
+    return (
+        len(OUTCOMES) * (4 * is_partial + 2 * ~has_caption + is_by_model) + level.astype(np.int64)
+    ) * 2**40 - height * width

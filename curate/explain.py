@@ -19,10 +19,11 @@ from shared.index import SCORE
 _COMPLAINTS = {
     "duplicates": "looks like another clip",
     "balance": "there are enough clips of its kind",
+    "best": "other clips have a higher quality",
     "licences": "the licence does not allow it",
     "min_frames": "too short",
     "fps": "another frame rate",
-    "mixture": "its data set is not in the mixture",
+    "mixture": "its dataset is not in the mixture",
     "review": "a person said so",
 }
 """Of the gates that are no checks."""
@@ -30,7 +31,7 @@ _COMPLAINTS = {
 
 @dataclass(frozen=True, kw_only=True)
 class ExplainedScore:
-    """One score of a clip with its limits."""
+    """One score of a clip with its thresholds."""
 
     name: str
     value: float | None = None
@@ -52,7 +53,7 @@ class ExplainedCheck:
 
 
 def explain(out_uri: str, clip_id: str, recipe: CurateRecipe) -> str:
-    """Every score, limit and verdict of a clip under this recipe, and its row of the present selection.
+    """Every score, threshold and verdict of a clip under this recipe, and its row of the present selection.
 
     Raises ValueError if the run has no such clip.
     """
@@ -70,11 +71,12 @@ def explain(out_uri: str, clip_id: str, recipe: CurateRecipe) -> str:
     else:
         kept = f"kept, weight {selected['weight']:g}, split {selected['split']}" if selected["keep"] else "not kept"
         lines += [f"selection: {selected['outcome']}, {kept}", *(f"  {reason}" for reason in selected["reasons"])]
+        lines += [f"{name}: {value}" for name, value in trust_rows(selected)]
     return "\n".join(map(terminal.plain, lines))
 
 
 def explained_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[ExplainedCheck]:
-    """Every check that is switched on, then the scores that no limit judges."""
+    """Every check that is switched on, then the scores that no threshold judges."""
     scores = {
         name.removeprefix(SCORE): value for name, value in row.items() if name.startswith(SCORE) and value is not None
     }
@@ -113,8 +115,20 @@ def explained_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[E
 def plain_verdict(selected: Mapping[str, Any]) -> str:
     """Whether a row of the selection is kept, for people."""
     if not selected["keep"]:
-        return "Dropped"
-    return "Kept" if selected["outcome"] == "pass" else "Kept, with doubts"
+        return "Usable in part" if selected.get("partial_weight") else "Dropped"
+    return "Kept" if selected["outcome"] == "pass" else "Kept, flagged"
+
+
+def trust_rows(selected: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """The quality and the trusted labels of a row of the selection, as names and values; none for an older selection."""
+    if selected.get("quality") is None:
+        return []
+    return [("quality", f"{selected['quality']:.2f}"), ("trusted labels", label_words(selected["trusted"]))]
+
+
+def label_words(labels: Iterable[str]) -> str:
+    """The column `trusted` for people."""
+    return ", ".join(labels).replace("dynamic", "masks").replace("_", " ") or "none"
 
 
 def plain_reasons(reasons: Iterable[str]) -> dict[str, str]:

@@ -7,6 +7,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from shared import files, shards, terminal
+from shared.index import TRUST
 
 
 def find_row(out_uri: str, clip_id: str) -> dict[str, Any]:
@@ -31,7 +32,16 @@ def find_selected(out_uri: str, clip_id: str) -> dict[str, Any] | None:
     uri = files.join(out_uri, "selection.parquet")
     if not files.exists(uri):
         return None
-    columns = ["clip_id", "keep", "outcome", "reasons", "weight", "split", "shard"]
+    columns = [
+        "clip_id",
+        "keep",
+        "outcome",
+        "reasons",
+        "weight",
+        "split",
+        "shard",
+        *TRUST.names,
+    ]  # older selections lack TRUST
     with files.open_input(uri) as file:  # without threads: one that still reads when Python ends would abort it
         selection = parquet.ParquetFile(file)
         for group in range(selection.num_row_groups):

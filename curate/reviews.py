@@ -1,8 +1,12 @@
 """What a person said of clips in the report's gallery. `curate` obeys it."""
 
+from curate.check import DEPTH, GEOMETRY, MASKS
 from shared import tables
+from shared.index import LABELS
 
-MARKS = ("keep", "drop", "wrong depth", "wrong camera", "wrong mask")
+DOUBTS = {"drop": LABELS, "wrong depth": DEPTH, "wrong camera": GEOMETRY, "wrong mask": MASKS}
+"""The labels that each mark rejects."""
+MARKS = ("keep", *DOUBTS)
 """What a person can say of a clip; all but the first drop it."""
 
 

@@ -1,8 +1,8 @@
-"""From scores and limits to a selection: which clips are kept, how often they are drawn, and why the others are not.
+"""From scores and thresholds to a selection: which clips are kept, how often they are drawn, and why the others are not.
 
 One pass over the indexes judges every clip by its own row, and gives the rows to a sort by the clip's hash. Then follows what
 depends on all clips (duplicates, balance, mixture), and the sorted rows are written. No shard is opened. Memory stays bounded:
-some 60 bytes a clip and the sort's share. The same clips give the same selection, whatever files and order they come in.
+some 70 bytes a clip and the sort's share. The same clips give the same selection, whatever files and order they come in.
 """
 
 from collections import deque
@@ -14,18 +14,19 @@ from typing import Any, BinaryIO
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from jaxtyping import Float32, UInt64
+from jaxtyping import Bool, Float32, UInt64
 
 from curate import facets, reviews, verdicts
 from curate.check import OUTCOMES
-from curate.config import CurateRecipe, Splits
+from curate.config import Best, CurateRecipe, Splits
 from curate.corpus import Corpus
+from curate.quality import quality
 from curate.sorted_rows import SortedRows, hash_texts
 from curate.summary import Evaluation, Sample, Summary
 from curate.verdicts import FAIL, JudgedTable
 from shared import files, shards
 from shared.config import save
-from shared.index import SCORE, SELECTION, WORDS
+from shared.index import INDEX, LABELS, SCORE, SELECTION, TRUST, WORDS
 
 BATCH = 50_000
 """Rows that are judged at once, from as many indexes as it takes."""
@@ -33,8 +34,8 @@ BATCH_BYTES = 32 << 20
 """Embeddings make rows ten times as large."""
 ROW_GROUP = 5_000
 """The trainer reads this many rows to get one of them, if a selection is too large for its memory."""
-_SCHEMA = pa.schema([*SELECTION, *WORDS])
-_COPIED = [name for name in _SCHEMA.names if name not in ("keep", "weight", "outcome", "reasons", "split", "shard")]
+_SCHEMA = pa.schema([*SELECTION, *WORDS, *TRUST])
+_COPIED = [name for name in _SCHEMA.names if name in INDEX.names and name != "shard"]
 _COMPLEXITY = {"parallax": 1.0, "rot_angle_rad": 1.0, "motion_strength": 30.0}
 """How much moves in 3-D: the camera's path in median depths, its rotation in radians, and 30 frames of object motion."""
 
@@ -44,7 +45,7 @@ def curate(out_uri: str, recipe: CurateRecipe, dry_run: bool = False, to: str | 
 
     `dry_run` writes nothing.
 
-    Raises ValueError if there is no annotated clip, or a data set of the mixture has no clip that is kept.
+    Raises ValueError if there is no annotated clip, or a dataset of the mixture has no clip that is kept.
     """
     summary, sample = Summary(), Sample(recipe.report.sample)
     with SortedRows() as rows, closing(Corpus(recipe)) as corpus:
@@ -53,8 +54,9 @@ def curate(out_uri: str, recipe: CurateRecipe, dry_run: bool = False, to: str | 
             source = hash_texts(judged.table["source"], salt=f"{recipe.splits.seed}:")
             summary.count(judged)
             sample.add(clip, judged)
-            corpus.add(judged.table, clip, source, judged.levels())
-            rows.add(clip, _selection_rows(judged, source))
+            graded = quality(judged, recipe)
+            corpus.add(judged, clip, source, graded)
+            rows.add(clip, _with_columns(_selection_rows(judged, source, recipe), quality=graded))
         if not summary.status["annotated"]:
             if not summary.found:
                 raise ValueError(f"{out_uri}: holds no clips: run `worldreel annotate` first")
@@ -124,7 +126,7 @@ def _joined(tables: list[pa.Table]) -> pa.Table:
     return pa.concat_tables(tables, promote_options="default").combine_chunks()
 
 
-def _selection_rows(judged: JudgedTable, source: UInt64[np.ndarray, " N"]) -> pa.Table:
+def _selection_rows(judged: JudgedTable, source: UInt64[np.ndarray, " N"], recipe: CurateRecipe) -> pa.Table:
     """The columns of the selection that need no other clip, and those that `_decide` needs for the rest."""
     table = judged.table.select([name for name in _COPIED if name in judged.table.column_names])
     return _with_columns(
@@ -132,11 +134,18 @@ def _selection_rows(judged: JudgedTable, source: UInt64[np.ndarray, " N"]) -> pa
         shard=pc.binary_join_element_wise("shards", judged.table["shard"], "/"),  # pyright: ignore[reportAttributeAccessIssue]
         level=judged.levels(),
         reasons=judged.reasons(),
+        trusted=_label_lists(judged.trusted(recipe.keep)),
+        usable=judged.usable(recipe.keep),
         source_hash=source,
         complexity=_complexity(judged.table),
         annotated=judged.annotated(),
         **{facets.column(facet): facets.groups(judged.table, facet) for facet in facets.FACETS},
     )
+
+
+def _label_lists(chosen: Bool[np.ndarray, "N L"]) -> pa.ListArray:
+    offsets = pa.array(np.r_[0, chosen.sum(axis=1).cumsum()], pa.int32())
+    return pa.ListArray.from_arrays(offsets, pa.array(LABELS).take(pa.array(np.nonzero(chosen)[1])))
 
 
 def _complexity(table: pa.Table) -> Float32[np.ndarray, " N"]:
@@ -165,18 +174,21 @@ def _decided_tables(
 
 def _decide(clip: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, recipe: CurateRecipe) -> pa.Table:
     level, reasons = table["level"].to_numpy().copy(), table["reasons"]
+    usable = table["usable"].to_numpy() & (recipe.best == Best())
     if rejections := list(corpus.rejections(clip)):
         texts = reasons.to_pylist()
         for row, reason in rejections:
-            level[row] = FAIL
-            texts[row].append(reason)
+            texts[row].insert(len(texts[row]) if level[row] == FAIL else 0, reason)  # the main reason is the first
+            level[row], usable[row] = FAIL, False
         reasons = pa.array(texts, pa.list_(pa.string()))
     keep = level <= OUTCOMES.index(recipe.keep)
     weight = np.where(level > 0, np.float32(recipe.flagged_weight), np.float32(1)) * keep
+    factors = corpus.factors(clip, table["dataset"])
     return _with_columns(
         table,
         keep=keep,
-        weight=weight * corpus.factors(clip, table["dataset"]),
+        weight=weight * factors,
+        partial_weight=np.float32(recipe.partial_weight) * (usable & ~keep) * factors,
         outcome=np.array(OUTCOMES)[level],
         reasons=reasons,
         split=_split(table["source_hash"].to_numpy(), recipe.splits),

@@ -35,12 +35,14 @@ class Summary:
     outcome: Counter[str] = field(default_factory=Counter)
     """pass, flag or fail, of all clips in the end."""
     kept: int = 0
+    partial: int = 0
+    """Clips that are not kept, but whose trusted labels a trainer may use."""
     kept_frames: Counter[float] = field(default_factory=Counter)
     """Frames a second -> frames."""
     kept_captions: int = 0
     """Kept clips that have a caption."""
     kept_of: Counter[str] = field(default_factory=Counter)
-    """Data set -> kept clips."""
+    """Dataset -> kept clips."""
     split: Counter[str] = field(default_factory=Counter)
     """Split -> kept clips."""
     evaluation: dict[str, list[str]] = field(default_factory=dict)
@@ -78,6 +80,7 @@ class Summary:
             self.outcome[OUTCOMES[level]] += int(number)
         kept = table.filter(table["keep"])
         self.kept += len(kept)
+        self.partial += int(np.count_nonzero(table["partial_weight"].to_numpy()))
         for fps, frames in zip(kept["fps"].to_pylist(), kept["num_frames"].to_pylist()):
             self.kept_frames[fps] += frames
         self.kept_captions += len(kept) - kept["caption"].fill_null("").to_pylist().count("")
@@ -102,6 +105,10 @@ class Summary:
         for gate, number in self.failed_by.most_common():
             lines.append(f"  {number} rejected by {gate}" + (f": {help_}" if (help_ := advice(gate)) else ""))
         lines += [f"  {n} flagged by {gate}" for gate, n in self.flagged_by.most_common()]
+        if self.partial:
+            lines += [
+                f"{self.partial} more are usable in part: the column `trusted` of the selection names their good labels"
+            ]
         lines += ["splits: " + ", ".join(f"{n} {name}" for name, n in sorted(self.split.items()))] if self.kept else []
         if self.kept_captions < self.kept:
             lack = f"{self.kept - self.kept_captions} of the kept clips lack a caption"
@@ -110,7 +117,9 @@ class Summary:
             )
             lines += [f"{lack}; `{terminal.command('worldreel', 'caption', out)}` writes them"]
         if self.newly_kept is not None:
-            lines += [f"against the selection before: {self.newly_kept} newly kept, {self.newly_dropped} newly dropped"]
+            lines += [
+                f"compared with the previous selection: {self.newly_kept} newly kept, {self.newly_dropped} newly dropped"
+            ]
         return lines
 
     def numbers(self) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Whether clips pass: verdicts on the rows of an index, each by itself, with the worst outcome and every reason.
+"""Whether clips pass: verdicts on each row of an index, with the worst outcome, every reason, and the labels to trust.
 
 Everything that says what a check thinks of a clip asks here.
 """
@@ -14,15 +14,24 @@ import pyarrow.compute as pc
 from jaxtyping import Bool, Int8, Int64
 
 from curate import licences
-from curate.check import OUTCOMES, Outcome, Side, limits
+from curate.check import OUTCOMES, Outcome, Side, doubted_labels, limits
 from curate.checks import Checks
 from curate.config import CurateRecipe, checks_for
+from curate.reviews import DOUBTS
 from curate.sorted_rows import distinct_texts
 from shared.config import Config
-from shared.index import SCORE
+from shared.index import LABELS, SCORE
 
 Rows = Int64[np.ndarray, " N"]
 FAIL = OUTCOMES.index("fail")
+_SLOTS = {
+    "flow": ("flow",),
+    "cameras": ("cameras",),
+    "depth": ("depth", "points"),
+    "dynamic": ("motion",),
+    "scene_flow": ("motion",),
+}
+"""A clip has a label if the column `annotators` names one of these."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -35,6 +44,8 @@ class Finding:
     rows: Rows
     reasons: list[str]
     """One for each row."""
+    doubts: tuple[str, ...] = ()
+    """The labels that it is about; none if it says nothing about labels, as a wrong licence."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -60,16 +71,37 @@ class JudgedTable:
         return np.bincount(np.concatenate([np.zeros(0, np.int64), *rejected]), minlength=len(self.table))
 
     def reasons(self) -> pa.ListArray:
-        """All reasons of each row."""
-        rows = np.concatenate([np.zeros(0, np.int64), *(finding.rows for finding in self.findings)])
-        texts = pa.array([text for finding in self.findings for text in finding.reasons], pa.string())
+        """All reasons of each row, the main one first: those that reject, and among them causes before their effects."""
+        findings = sorted(self.findings, key=lambda finding: finding.outcome != "fail")
+        rows = np.concatenate([np.zeros(0, np.int64), *(finding.rows for finding in findings)])
+        texts = pa.array([text for finding in findings for text in finding.reasons], pa.string())
         ends = np.cumsum(np.r_[0, np.bincount(rows, minlength=len(self.table))])
         by_row = texts.take(pa.array(np.argsort(rows, kind="stable")))
         return pa.ListArray.from_arrays(pa.array(ends, pa.int32()), by_row)
 
+    def trusted(self, keep: Outcome) -> Bool[np.ndarray, "N L"]:
+        """For each of `LABELS`: True if the clip has it, and no finding that is worse than `keep` doubts it."""
+        trusted = np.repeat(self.annotated()[:, None], len(LABELS), axis=1)
+        for label, slots in _SLOTS.items():
+            sources = [pc.map_lookup(self.table["annotators"], slot, "first") for slot in slots]  # pyright: ignore
+            trusted[:, LABELS.index(label)] &= np.any([source.is_valid().to_numpy() for source in sources], axis=0)
+        for finding in self._worse_than(keep):
+            trusted[finding.rows] &= ~np.isin(LABELS, finding.doubts)
+        return trusted
+
+    def usable(self, keep: Outcome) -> Bool[np.ndarray, " N"]:
+        """True for the clips that pass, and for those that fail only because some labels are in doubt."""
+        usable = np.ones(len(self.table), bool)
+        for finding in self._worse_than(keep):
+            usable[finding.rows] &= bool(finding.doubts) and "video" not in finding.doubts
+        return usable
+
+    def _worse_than(self, keep: Outcome) -> list[Finding]:
+        return [finding for finding in self.findings if OUTCOMES.index(finding.outcome) > OUTCOMES.index(keep)]
+
 
 def judge(table: pa.Table, recipe: CurateRecipe, reviews: Mapping[str, str] | None = None) -> JudgedTable:
-    """Judge every clip by its own row. `reviews` (clip id to a person's mark) overrule the limits of scores."""
+    """Judge every clip by its own row. `reviews` (clip id to a person's mark) overrule the thresholds."""
     findings = [*_judge_facts(table, recipe)]
     for checks, rows in checks_of_rows(table, recipe):
         findings += judge_scores(table, checks, rows)
@@ -82,7 +114,7 @@ def columns(recipe: CurateRecipe) -> set[str]:
     """The columns of an index by which this recipe judges."""
     every = [recipe.checks, *(checks_for(recipe.checks, entry) for entry in recipe.per_source)]
     scores = {SCORE + score for checks in every for _, check in checks for score in limits(check)}
-    facts = {"clip_id", "status", "reason", "source", "dataset", "num_frames", "fps"}
+    facts = {"clip_id", "status", "reason", "source", "dataset", "num_frames", "fps", "annotators"}
     return scores | facts | ({"licence", "annotator_licences"} if _judges_licences(recipe) else set())
 
 
@@ -94,7 +126,7 @@ def column(table: pa.Table, score: str) -> np.ndarray:
 
 
 def checks_of_rows(table: pa.Table, recipe: CurateRecipe) -> Iterator[tuple[Checks, Rows]]:
-    """Each clip is judged by the limits of the first `per_source` entry that matches it, or by those of the recipe."""
+    """Each clip is judged by the thresholds of the first `per_source` entry that matches it, or by those of the recipe."""
     rest = np.arange(len(table))
     for entry in recipe.per_source:
         matches = _matches(table, "dataset", entry.dataset) & _matches(table, "source", entry.source)
@@ -110,13 +142,17 @@ def judge_scores(table: pa.Table, checks: Config, rows: Rows) -> Iterator[Findin
             values = column(table, score)[rows]
             for outcome, side, bound, beyond in limit.decisions(values):
                 reasons = [_reason(name, score, side, bound, value) for value in values[beyond].tolist()]
-                yield Finding(outcome=outcome, gate=f"{name}.{score}", rows=rows[beyond], reasons=reasons)
+                gate, doubts = f"{name}.{score}", doubted_labels(check, score)
+                yield Finding(outcome=outcome, gate=gate, rows=rows[beyond], reasons=reasons, doubts=doubts)
 
 
 def _apply_reviews(table: pa.Table, findings: list[Finding], reviews: Mapping[str, str]) -> list[Finding]:
     marks = np.array([reviews.get(clip_id, "") for clip_id in table["clip_id"].to_pylist()], object)
-    dropped = np.flatnonzero((marks != "") & (marks != "keep"))
-    reviewed = [_rejection("review", dropped, [f"review: a person said {mark}" for mark in marks[dropped]])]
+    reviewed = []
+    for mark, doubts in DOUBTS.items():
+        rows = np.flatnonzero(marks == mark)
+        reasons = [f"review: a person said {mark}"] * len(rows)
+        reviewed.append(Finding(outcome="fail", gate="review", rows=rows, reasons=reasons, doubts=doubts))
     for finding in findings:
         is_score = "." in finding.gate
         stays = [not is_score or mark != "keep" for mark in marks[finding.rows]]

@@ -18,7 +18,7 @@ from shared.clip import AnnotatedClip, Flow
 POINTS = 4096
 """Grid points a frame, about."""
 REFERENCE_SIDE_PX = 720
-"""Scores in pixels are for a picture with this longer side, whatever the size of the labels."""
+"""Scores in pixels are for an image with this longer side, whatever the size of the labels."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -39,7 +39,7 @@ class Cycle:
 
     forward: Float64[Tensor, "P N 2"]
     error_px: Float64[Tensor, "P N"]
-    """Distance from the start after going there and back; inf where the flow leaves the image."""
+    """Distance from the start after going there and back; inf where the flow leaves the image or starts under an overlay."""
     agrees: Bool[Tensor, "P N"]
 
 
@@ -75,6 +75,11 @@ class View:
         """Why the cameras may be wrong, such as `rotation_only`."""
         return ((self.clip.cameras and self.clip.cameras.degenerate) or "").split(",")
 
+    @property
+    def is_depth_estimated(self) -> bool:
+        """Whether the depth states a confidence, as that of our annotators does. Ground truth states none."""
+        return self.clip.depth is not None and self.clip.depth.confidence is not None
+
     @cached_property
     def depth(self) -> tuple[np.ndarray, np.ndarray] | None:
         """(z, valid) of every pixel, from depth or from points."""
@@ -94,12 +99,19 @@ class View:
         return torch.where(valid, z.double(), 0)
 
     @cached_property
+    def scene(self) -> Bool[Tensor, "T N"]:
+        """False under overlays, such as a logo or subtitles."""
+        if self.clip.overlay is None:
+            return torch.ones(self.num_frames, len(self.uv), dtype=torch.bool)
+        return ~self.grid(self.clip.overlay)
+
+    @cached_property
     def still(self) -> Bool[Tensor, "T N"]:
-        """True where nothing moves and there is no sky; everywhere without labels of motion."""
+        """True where nothing moves and there is neither sky nor an overlay."""
         motion = self.clip.motion
         if motion is None:
-            return torch.ones(self.num_frames, len(self.uv), dtype=torch.bool)
-        return ~self.grid(motion.dynamic if motion.sky is None else motion.dynamic | motion.sky)
+            return self.scene
+        return self.scene & ~self.grid(motion.dynamic if motion.sky is None else motion.dynamic | motion.sky)
 
     @cached_property
     def median_depth(self) -> float | None:
@@ -118,14 +130,15 @@ class View:
 
     @cached_property
     def cycle(self) -> dict[int, Cycle]:
-        """The clip's flows by stride: 1 from frame to frame, 4 from key frame to key frame."""
+        """The clip's flows by stride: 1 from frame to frame, 4 between latent frames."""
         return {flow.stride: self._cycle(flow) for flow in (self.clip.flow, self.clip.key_flow) if flow is not None}
 
     def _cycle(self, flow: Flow) -> Cycle:
         forward = self.grid(flow.forward)
         backward = torch.from_numpy(np.require(flow.backward, requirements="W"))  # torch warns of read-only arrays
         error, agrees = warp.cycle(forward, backward, self.uv.float())
-        return Cycle(forward=forward.double(), error_px=error.double(), agrees=agrees)
+        scene = self.scene[:: flow.stride][: len(forward)]
+        return Cycle(forward=forward.double(), error_px=error.double().where(scene, math.inf), agrees=agrees & scene)
 
     def landing(self, stride: int, every: int = 1) -> Landing | None:
         """Frames 0, every, 2 every, ... seen `stride` frames later; None without depth or cameras."""

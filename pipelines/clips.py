@@ -9,6 +9,7 @@ import numpy as np
 import pyarrow as pa
 
 from shared import files, shards, terminal
+from shared.index import TRUST
 
 
 def show(out: str, *, kept: bool = False, reason: str | None = None, as_json: bool = False) -> None:
@@ -91,7 +92,8 @@ def _read_selection(uri: str) -> Iterator[dict[str, Any]]:
     from pyarrow import parquet
 
     with files.open_input(uri) as file:
-        for batch in parquet.ParquetFile(file).iter_batches(columns=["clip_id", "source", "keep", "reasons"]):
+        columns = ["clip_id", "source", "keep", "reasons", *TRUST.names]  # older selections lack TRUST
+        for batch in parquet.ParquetFile(file).iter_batches(columns=columns):
             for row in batch.to_pylist():
                 yield {"verdict": "kept" if row.pop("keep") else "dropped", **row}
 

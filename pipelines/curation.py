@@ -39,7 +39,7 @@ def _write_report(out: str, summary: Summary, recipe: CurateRecipe) -> str:
     cards = gallery.cards(out, recipe)
     if damaged := [card.damage for card in cards if card.damage]:
         print(
-            f"the report lacks pictures of {len(damaged)} of its clips: {terminal.plain(damaged[0])}", file=sys.stderr
+            f"the report lacks previews of {len(damaged)} of its clips: {terminal.plain(damaged[0])}", file=sys.stderr
         )
     uri = files.join(out, "report", "index.html")
     files.write_whole(uri, report.page(out, summary, recipe, scores, cards).encode())

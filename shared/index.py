@@ -59,7 +59,7 @@ INDEX = pa.schema(
         ("reason", pa.string()),  # why it was screened out or failed; empty otherwise
         ("source", pa.string()),  # uri of the video or scene
         ("unused", pa.string()),  # what of the source gave no frames, and why; empty if all of it could be read
-        ("dataset", pa.string()),  # "video", or the data set's kind
+        ("dataset", pa.string()),  # "video", or the dataset's kind
         ("first_frame", pa.int64()),  # in the source
         ("last_frame", pa.int64()),
         ("num_frames", pa.int32()),
@@ -72,14 +72,14 @@ INDEX = pa.schema(
             pa.string(),
         ),  # the model that wrote it, and its licence; empty or null if it came with the video
         ("licence", pa.string()),  # of the pixels
-        ("annotators", pa.map_(pa.string(), pa.string())),  # slot -> name of the annotator or data set
+        ("annotators", pa.map_(pa.string(), pa.string())),  # slot -> name of the annotator or dataset
         ("annotator_licences", pa.list_(pa.string())),
         ("degenerate", pa.string()),  # the cameras' flags; null if none
         ("metric", pa.bool_()),
         ("things", THINGS),  # what moves, the largest first; null if the clip has no instances
         *zip(WORDS.names, WORDS.types),
         ("embedding", pa.list_(pa.float32())),  # of length 1; null unless the recipe asks for it
-        ("phash", pa.int64()),  # perceptual hash of a picture near the middle; null where there is none
+        ("phash", pa.int64()),  # perceptual hash of a frame near the middle; null where there is none
         ("work_key", pa.string()),  # hash of clip, recipe and models: another value means other labels
         ("format", pa.int32()),
         ("shard", pa.string()),  # file name of the tar beside this index
@@ -94,7 +94,7 @@ SELECTION = pa.schema(
         ("source", pa.string()),
         ("dataset", pa.string()),
         ("keep", pa.bool_()),
-        ("weight", pa.float32()),  # how often, relative to the other clips of its data set; 0 where not kept
+        ("weight", pa.float32()),  # how often, relative to the other clips of its dataset; 0 where not kept
         ("outcome", pa.string()),  # pass, flag or fail: the worst verdict
         ("reasons", pa.list_(pa.string())),
         ("split", pa.string()),  # train, validation or test: a hash of the source decides

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, ClassVar
 import numpy as np
 from jaxtyping import Float64
 
-from curate.check import Check, Limit
+from curate.check import GEOMETRY, Check, Limit
 
 if TYPE_CHECKING:
     from curate.view import View
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 Centers = Float64[np.ndarray, "N 3"]
 
 ANOMALY = 0.03
-"""SpatialVID's limit for the error of an extrapolated center, in its units."""
+"""SpatialVID's threshold for the error of an extrapolated center, in its units."""
 DISTANCES = (0.08, 0.28, 0.92, 2.41)
 """Path lengths from which `dist_level` is 1 (slight), 2, 3, 4."""
 STILL = 3e-3
@@ -26,14 +26,14 @@ STILL = 3e-3
 
 
 class CameraPath(Check):
-    """The camera does not jump, jerk, or turn faster than a hand can."""
+    """The camera does not rotate too fast to be tracked. It may shake: `rigid_flow` notices jitter that the frames do not show."""
 
-    complaint: ClassVar[str] = "the camera jumps, jerks or turns faster than a hand can"
-    notices: ClassVar = {"pose_anomaly": ("center_jitter",), "pose_jerk": ("center_jitter",)}
-    pose_anomaly: Limit | None = Limit(flag_above=0, fail_above=3)
+    complaint: ClassVar[str] = "the camera rotates too fast to be tracked"
+    doubts: ClassVar = GEOMETRY
+    pose_anomaly: Limit | None = None
     """How often two extrapolations in a row, at 5 Hz, miss the next center by 6 % of the near depth."""
-    pose_jerk: Limit | None = Limit(flag_above=1.2, fail_above=2.2)
-    """95th percentile of acceleration over median speed, per frame; not measured for still cameras."""
+    pose_jerk: Limit | None = None
+    """95th percentile of acceleration over median speed, per frame; not measured for static cameras. Handheld ones score high."""
     pose_turn_deg: Limit | None = Limit(fail_above=10.0)
     """The largest rotation between two frames."""
     parallax: Limit | None = None

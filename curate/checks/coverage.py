@@ -1,8 +1,8 @@
-"""How much of the picture has labels."""
+"""How much of a frame has labels."""
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import Check, Limit
+from curate.check import DEPTH, Check, Limit
 
 if TYPE_CHECKING:
     from curate.view import View
@@ -12,13 +12,17 @@ class Coverage(Check):
     """Enough pixels have a depth to learn from."""
 
     complaint: ClassVar[str] = "too few pixels have a depth"
+    doubts: ClassVar = DEPTH
     advice: ClassVar = {
-        "is_without_parallax": "a camera that stands still or only turns shows no depth; `annotate --recipe light` gives it"
+        "is_without_parallax": "a static or rotating camera gives no parallax; `annotate --recipe light` has a depth network",
+        "static_cover": "triangulation needs texture and parallax; `annotate --recipe light` has a depth network",
     }
     depth_cover: Limit | None = Limit(fail_below=0.2, flag_below=0.5)
-    """Share of pixels with valid depth."""
+    """Share of pixels with valid depth, outside overlays."""
+    static_cover: Limit | None = Limit(fail_below=0.6)
+    """Share of static pixels with valid depth, without the sky. Only estimated depth has it: ground truth may be sparse."""
     is_without_parallax: Limit | None = Limit(fail_above=0)
-    """1 if no pixel has a depth because the camera stands still or only turns: flow then shows no depth, a depth network does."""
+    """1 if no pixel has a depth because the camera is static or only rotates. Such a clip needs a depth network."""
     uncertainty: Limit | None = None
     """Mean uncertainty of the forward flow, as its network estimates it."""
     uncertain: Limit | None = None
@@ -28,11 +32,13 @@ class Coverage(Check):
     def measure(view: "View") -> dict[str, float]:
         scores = {}
         if view.depth is not None:
-            cover = float(view.depth[1].mean())
+            cover = float((view.depth[1] if view.clip.overlay is None else view.depth[1][~view.clip.overlay]).mean())
             if not cover and {"static_camera", "rotation_only"}.intersection(view.camera_flags):
                 scores["is_without_parallax"] = 1.0
             else:
                 scores["depth_cover"] = cover
+                if view.is_depth_estimated and view.still.any():
+                    scores["static_cover"] = float(view.grid(view.depth[1])[view.still].double().mean())
         if view.clip.flow is not None and view.clip.flow.uncertainty is not None:
             uncertainty = view.grid(view.clip.flow.uncertainty)
             scores["uncertainty"] = float(uncertainty.mean())

@@ -1,27 +1,35 @@
-"""The doubts that the camera annotator has about its own cameras."""
+"""The flags that annotation gave the cameras."""
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import Check, Limit
+from curate.check import FLOW, GEOMETRY, Check, Limit
 
 if TYPE_CHECKING:
     from curate.view import View
 
 _REJECT = Limit(fail_above=0)
-_FLAG = Limit(flag_above=0)
 
 
 class Degenerate(Check):
-    """1 where the annotator raised a flag, else 0. Wrong poses are rejected; good poses of limited use are flagged."""
+    """1 where the annotator raised a flag, else 0. Flags that mean wrong poses reject the clip."""
 
-    complaint: ClassVar[str] = "the camera's movement is doubtful or tells too little"
+    complaint: ClassVar[str] = "the cameras are not well determined"
+    doubts: ClassVar = GEOMETRY
+    doubts_by_score: ClassVar = {"is_dynamic_dominated": ("dynamic", *GEOMETRY), "is_flow_unreliable": FLOW}
     is_poor_fit: Limit | None = _REJECT
+    """The cameras leave much more error than the flow has noise."""
     is_dynamic_dominated: Limit | None = _REJECT
+    """The cameras may follow an object instead of the background."""
     is_flow_unreliable: Limit | None = _REJECT
-    is_static_camera: Limit | None = _FLAG
-    is_rotation_only: Limit | None = _FLAG
-    is_low_parallax: Limit | None = _FLAG
-    is_focal_weak: Limit | None = _FLAG
+    """Too little of the flow between keyframes is consistent."""
+    is_depth_ambiguous: Limit | None = _REJECT
+    """The scene explains the flow as well when near and far are exchanged, so it may be inside out."""
+    is_static_camera: Limit | None = None
+    """This and the next two are information: if they leave a clip without depth, `coverage` rejects it."""
+    is_rotation_only: Limit | None = None
+    is_low_parallax: Limit | None = None
+    is_focal_weak: Limit | None = Limit(flag_above=0)
+    """The camera moves, but its focal length is little more than a guess."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 
-from curate.check import Check, Limit
+from curate.check import DEPTH, Check, Limit
 from shared import pixel_filter
 
 if TYPE_CHECKING:
@@ -24,11 +24,13 @@ wide moves like the one behind it, and its pixels prove nothing."""
 class DepthEdges(Check):
     """Beside a depth step, pixels of a surface that is drawn too wide move with the surface on the other side."""
 
-    complaint: ClassVar[str] = "depth is wrong beside edges"
+    complaint: ClassVar[str] = "depth is wrong at object boundaries"
+    doubts: ClassVar = DEPTH
     notices: ClassVar = {"edge_outliers": ("wide_edges",)}
     is_confidence: ClassVar[bool] = True
     edge_outliers: Limit | None = Limit(flag_above=0.25, fail_above=0.33)
-    """Share of wrong pixels among the still ones near a depth step where the two sides move apart, from key frame to key frame."""
+    """Share of wrong pixels among the static ones near a depth step where the two sides move apart, over four frames.
+    It is not measured for estimated depth: on filmed clips, the flow's own errors at boundaries put it above 0.5."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
@@ -36,7 +38,7 @@ class DepthEdges(Check):
         from curate.checks.rigid_flow import residual
 
         error, explained = residual(view, 4)
-        if not explained.any():
+        if view.is_depth_estimated or not explained.any():
             return {}
         log_ratio, stored = log_ratios(view, 4, every=4)
         judged = explained & _near_step(view) & _moves_apart(view)
@@ -48,7 +50,7 @@ class DepthEdges(Check):
 
 
 def _near_step(view: "View") -> "Tensor":
-    """P N: True within `REACH_PX` of a depth step, in every key frame but the last."""
+    """P N: True within `REACH_PX` of a depth step, in every latent frame but the last."""
     assert view.depth is not None
     z, valid = view.depth
     frames = range(0, view.num_frames - 4, 4)

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import Check, Limit
+from curate.check import DEPTH, Check, Limit
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -11,9 +11,10 @@ if TYPE_CHECKING:
 
 
 class DepthReprojection(Check):
-    """Median of max(z'/z, z/z') - 1 over still pixels, k frames later. The median ignores the points that are hidden there."""
+    """Median of max(z'/z, z/z') - 1 over static pixels, k frames later. The median ignores the points that are hidden there."""
 
-    complaint: ClassVar[str] = "the depth of still things changes from frame to frame"
+    complaint: ClassVar[str] = "the depth of static points changes from frame to frame"
+    doubts: ClassVar = DEPTH
     notices: ClassVar = dict.fromkeys(
         ("depth_ratio_1", "depth_ratio_4", "depth_ratio_8", "depth_ratio_worst"), ("scale_flicker",)
     )
@@ -42,9 +43,10 @@ class ScaleDrift(Check):
     """Standard deviation over frames of the log scale between depth and cameras, chained over steps of four frames."""
 
     complaint: ClassVar[str] = "the scale of depth drifts against the camera"
+    doubts: ClassVar = DEPTH
     notices: ClassVar = {"scale_drift": ("scale_drift",)}
     is_confidence: ClassVar[bool] = True
-    scale_drift: Limit | None = Limit(flag_above=0.05, fail_above=0.09)
+    scale_drift: Limit | None = Limit(flag_above=0.02, fail_above=0.03)
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

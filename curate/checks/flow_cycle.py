@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import Check, Limit
+from curate.check import FLOW, Check, Limit
 
 if TYPE_CHECKING:
     from curate.view import View
@@ -11,10 +11,11 @@ if TYPE_CHECKING:
 class FlowCycle(Check):
     """Forward and backward flow agree for most pixels that stay in the image."""
 
-    complaint: ClassVar[str] = "flow there and back do not agree"
+    complaint: ClassVar[str] = "forward and backward flow disagree"
+    doubts: ClassVar = FLOW
     notices: ClassVar = {"fb_ok": ("flow_noise",), "fb_ok_worst": ("flow_noise",)}
     is_confidence: ClassVar[bool] = True
-    fb_ok: Limit | None = Limit(fail_below=0.5, flag_below=0.75)
+    fb_ok: Limit | None = Limit(fail_below=0.5, flag_below=0.7)
     """Share of pixels with |F(x) + B(x + F)| < max(1, 0.01 |F| + 0.5) px at 720 wide."""
     fb_ok_worst: Limit | None = Limit(fail_below=0.25)
     """The same for the worst pair of frames: a frame out of order spoils two pairs."""

@@ -1,23 +1,23 @@
-"""Whether the focal length is plausible and constant."""
+"""Whether the focal length is plausible."""
 
 from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 
-from curate.check import Check, Limit
+from curate.check import GEOMETRY, Check, Limit
 
 if TYPE_CHECKING:
     from curate.view import View
 
 
 class Focal(Check):
-    """The field of view is that of a common lens, and does not zoom."""
+    """The field of view is that of a common lens. A zoom is no error: if it is wrong, `rigid_flow` notices."""
 
-    complaint: ClassVar[str] = "the focal length is doubtful"
-    notices: ClassVar = {"focal_drift": ("zoom",)}
-    focal_drift: Limit | None = Limit(flag_above=0.1, fail_above=0.3)
-    """(max - min) / median over the frames."""
-    fov_deg: Limit | None = Limit(fail_below=14.0, flag_below=25.0, flag_above=100.0, fail_above=130.0)
+    complaint: ClassVar[str] = "the focal length is implausible"
+    doubts: ClassVar = GEOMETRY
+    focal_drift: Limit | None = None
+    """The zoom: (max - min) / median of the focal length over the frames."""
+    fov_deg: Limit | None = Limit(fail_below=14.0, flag_below=18.0, flag_above=100.0, fail_above=130.0)
     """Field of view along the longer side."""
     focal_rel_ci: Limit | None = Limit(flag_above=0.2)
     """Relative uncertainty of a self-calibrated focal length."""

@@ -1,21 +1,25 @@
-"""How much of the picture moves, and whether the mask of it is reliable. By default the scores flag clips, and reject none."""
+"""How much of a frame moves, and whether the mask of it is reliable."""
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import Check, Limit
+from curate.check import MASKS, Check, Limit
 
 if TYPE_CHECKING:
     from curate.view import View
 
 
+_TINY_MASK = 0.005
+"""This share of the frame is added to the union of two masks, so that a few flickering pixels count little."""
+
+
 class Motion(Check):
     """Share and strength of object motion."""
 
-    complaint: ClassVar[str] = "most of the picture moves"
+    complaint: ClassVar[str] = "most of the frame is dynamic"
     dyn_ratio: Limit | None = Limit(flag_above=0.6)
-    """Share of moving pixels. Above the limit, few pixels are left to estimate cameras from."""
+    """Share of dynamic pixels. Above the threshold, few pixels are left to estimate cameras from."""
     motion_strength: Limit | None = None
-    """CamVid-30K's: median displacement of moving pixels beyond the camera's, over the image's longer side, per frame."""
+    """CamVid-30K's: median displacement of dynamic pixels beyond the camera's, over the image's longer side, per frame."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
@@ -25,15 +29,31 @@ class Motion(Check):
 
 
 class Mask(Check):
-    """The annotator of masks measures the score. Clips of data sets and of earlier runs have none and are not judged by it."""
+    """The dynamic masks agree with the flow, and with the evidence from which they were made."""
 
-    complaint: ClassVar[str] = "the mask of what moves is doubtful"
+    complaint: ClassVar[str] = "the dynamic masks are doubtful"
+    doubts: ClassVar = MASKS
+    is_confidence: ClassVar[bool] = True
     motion_mask_stability: Limit | None = Limit(flag_below=0.6)
-    """How well two masks agree: of pixels, a stricter and a looser one; of things, the evidence and the outlines."""
+    """The IoU of the dynamic masks and the evidence of motion at single pixels. The annotator of the masks measures it."""
+    mask_flicker: Limit | None = Limit(fail_above=0.1)
+    """1 - IoU of each mask and the next one, warped back by the flow. Masks that lose parts of an object, or that mark errors of
+    the flow, do not follow the pixels."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
-        return {}
+        import torch
+
+        from shared import warp
+
+        motion, cycle = view.clip.motion, view.cycle.get(1)
+        if motion is None or cycle is None or not len(cycle.forward):
+            return {}
+        now = view.grid(motion.dynamic[:-1])
+        masks = torch.tensor(motion.dynamic[1:, ..., None], dtype=torch.float32)
+        then = warp.sample(masks, (view.uv + cycle.forward).float())[..., 0] > 0.5
+        differing, union = (float((pixels & cycle.agrees).double().mean()) for pixels in (now ^ then, now | then))
+        return {"mask_flicker": differing / (union + _TINY_MASK)}
 
 
 def _strength(view: "View") -> float | None:

@@ -1,6 +1,6 @@
-"""Scores of the pictures themselves, from screening, from models or from columns of the input list.
+"""Scores of the frames themselves, from screening, from models or from columns of the input list.
 
-They come with the clip and are judged here once more, so that their limits can change after annotation.
+They come with the clip and are judged here once more, so that their thresholds can change after annotation.
 """
 
 from typing import TYPE_CHECKING, ClassVar
@@ -12,9 +12,9 @@ if TYPE_CHECKING:
 
 
 class Picture(Check):
-    """Quality of the pictures. The scores come with the clip; this check measures none."""
+    """Image quality. The scores come with the clip; this check measures none."""
 
-    complaint: ClassVar[str] = "the pictures themselves are poor"
+    complaint: ClassVar[str] = "the image quality is poor"
     luminance: Limit | None = Limit(flag_below=20.0, flag_above=200.0)
     """Mean gray level."""
     contrast: Limit | None = None
@@ -28,11 +28,11 @@ class Picture(Check):
     frozen: Limit | None = Limit(flag_above=0.5)
     """Share of steps that change nothing."""
     letterbox: Limit | None = Limit(flag_above=0.1)
-    """Share of the picture under black borders."""
+    """Share of the frame under black borders."""
     cut: Limit | None = Limit(flag_above=5.0)
     """Largest change over the changes around it: a missed cut."""
     text_area: Limit | None = None
-    """Share of the picture under text; a column of the list of videos, like the two below: `annotate` has no model for them."""
+    """Share of the frame under text; a column of the list of videos, like the two below: `annotate` has no model for them."""
     aesthetic: Limit | None = None
     """Score of CLIP ViT-L/14 with the LAION head; SpatialVID keeps 4.0 and more."""
     clip_score: Limit | None = None

@@ -1,8 +1,8 @@
-"""Whether still pixels move as depth and cameras predict."""
+"""Whether static pixels move as depth and cameras predict."""
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import Check, Limit
+from curate.check import GEOMETRY, Check, Limit
 
 if TYPE_CHECKING:
     from jaxtyping import Bool
@@ -15,31 +15,36 @@ OFF_PX = 4.0
 
 
 class RigidFlow(Check):
-    """|F - F_rigid(D, K, T)| of still pixels with consistent forward and backward flow, in px at 720 wide."""
+    """|F - F_rigid(D, K, T)| of static pixels with consistent forward and backward flow, in px at 720 wide."""
 
-    complaint: ClassVar[str] = "still things do not move as depth and camera say"
+    complaint: ClassVar[str] = "depth and cameras do not explain the flow of static pixels"
+    doubts: ClassVar = GEOMETRY
     notices: ClassVar = {
         "rigid_flow_px": ("turn_jitter", "flow_noise"),
-        "rigid_flow_worst_px": ("turn_jitter", "swapped_poses", "flow_noise"),
-        "rigid_key_px": ("turn_jitter",),
+        "rigid_flow_worst_px": ("turn_jitter", "center_jitter", "swapped_poses", "flow_noise"),
+        "rigid_key_px": ("turn_jitter", "zoom"),
         "rigid_outliers": ("turn_jitter",),
         "rigid_patches": ("missed_movers",),
     }
+    doubts_by_score: ClassVar = dict.fromkeys(("rigid_patches", "estimated_patches"), ("dynamic", *GEOMETRY))
     is_confidence: ClassVar[bool] = True
     rigid_flow_px: Limit | None = Limit(flag_above=1.0, fail_above=2.0)
     """Median, from frame to frame."""
-    rigid_flow_p90_px: Limit | None = Limit(flag_above=5.0)
+    rigid_flow_p90_px: Limit | None = Limit(flag_above=10.0)
     """90th percentile."""
     rigid_flow_worst_px: Limit | None = Limit(flag_above=2.0, fail_above=3.2)
     """Median of the worst pair of frames."""
-    rigid_key_px: Limit | None = Limit(flag_above=1.2, fail_above=2.2)
-    """Median, from key frame to key frame: four times the parallax, so a wrong unit or focal length shows."""
+    rigid_key_px: Limit | None = Limit(flag_above=1.8, fail_above=2.2)
+    """Median, over four frames: four times the parallax, so a wrong unit or focal length shows."""
     rigid_outliers: Limit | None = Limit(flag_above=0.05, fail_above=0.1)
-    """Share of pixels off by more than 4 px and 5 % of their flow, from key frame to key frame."""
+    """Share of pixels off by more than 4 px and 5 % of their flow, over four frames."""
     rigid_patches: Limit | None = Limit(flag_above=0.002, fail_above=0.004)
-    """Share of the picture in the middle of 3 x 3 grid points (a twentieth of its side) that are all such outliers: movers that the
-    mask missed. Estimated flow errs in ribbons along silhouettes, which make no patch; `rigid_outliers` cannot tell them from
-    missed movers."""
+    """Share of the frame in the middle of 3 x 3 grid points (a twentieth of its side) that are all such outliers: dynamic objects
+    that the mask missed. Estimated flow errs in ribbons along silhouettes, which make no patch."""
+    estimated_outliers: Limit | None = Limit(flag_above=0.3, fail_above=0.5)
+    """Takes the place of `rigid_outliers` for estimated depth. That is inexact in places, where its confidence is low."""
+    estimated_patches: Limit | None = Limit(flag_above=0.05, fail_above=0.1)
+    """Takes the place of `rigid_patches` for estimated depth."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
@@ -56,8 +61,9 @@ class RigidFlow(Check):
             length = view.to_reference * view.cycle[4].forward.norm(dim=-1)
             outliers = usable & (error > (0.05 * length).clamp(min=OFF_PX))
             scores["rigid_key_px"] = median(error[usable])
-            scores["rigid_outliers"] = float(outliers[usable].double().mean())
-            scores["rigid_patches"] = float(_patches(outliers.unflatten(1, view.grid_shape)).double().mean())
+            kind = "estimated" if view.is_depth_estimated else "rigid"
+            scores[f"{kind}_outliers"] = float(outliers[usable].double().mean())
+            scores[f"{kind}_patches"] = float(_patches(outliers.unflatten(1, view.grid_shape)).double().mean())
         return scores
 
 
@@ -76,7 +82,7 @@ def residual(view: "View", stride: int) -> "tuple[Tensor, Tensor]":
 
 
 def _patches(outliers: "Bool[Tensor, 'P h w']") -> "Bool[Tensor, 'P h w']":
-    """True where all 3 x 3 points around are outliers; beyond the picture's edge there are none."""
+    """True where all 3 x 3 points around are outliers; beyond the frame's edge there are none."""
     import torch.nn.functional as F
 
     return -F.max_pool2d(-F.pad(outliers.double(), (1, 1, 1, 1)), 3, stride=1) > 0.5

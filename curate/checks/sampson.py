@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import Check, Limit
+from curate.check import GEOMETRY, Check, Limit
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -14,11 +14,12 @@ class Sampson(Check):
     """Root of the Sampson error (x'ᵀFx)² / ((Fx)₁² + (Fx)₂² + (Fᵀx')₁² + (Fᵀx')₂²), in px at 720 wide."""
 
     complaint: ClassVar[str] = "the cameras do not fit the flow"
+    doubts: ClassVar = GEOMETRY
     notices: ClassVar = {"sampson_px": ("turn_jitter",)}
     is_confidence: ClassVar[bool] = True
     sampson_px: Limit | None = Limit(flag_above=0.8, fail_above=1.2)
-    """Median over still matches between key frames. A bound of 1.5 px lets more than 5 % of turned cameras pass."""
-    sampson_p90_px: Limit | None = Limit(flag_above=5.0)
+    """Median over static matches that are four frames apart."""
+    sampson_p90_px: Limit | None = Limit(flag_above=10.0)
     """90th percentile."""
 
     @staticmethod

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import Check, Limit
+from curate.check import SCENE_FLOW, Check, Limit
 
 if TYPE_CHECKING:
     from curate.view import View
@@ -10,21 +10,22 @@ if TYPE_CHECKING:
 
 FAST_PX = 20.0
 """Per frame at 720 wide. Errors of faster motion are judged relative to it: in pixels, scene flow that is 5 % off was rejected
-where movers are fast. Chosen on `mujoco:100-111`: with 20, an error of 5 % stays below 1.2 px and one of 100 % above 3.7."""
+where objects are fast. Chosen on `mujoco:100-111`: with 20, an error of 5 % stays below 1.2 px and one of 100 % above 3.7."""
 
 
 class SceneFlow(Check):
     """The motion of objects in 3-D agrees with their motion in the image."""
 
-    complaint: ClassVar[str] = "3-D motion does not fit the motion in the image"
+    complaint: ClassVar[str] = "scene flow does not agree with optical flow"
+    doubts: ClassVar = SCENE_FLOW
     notices: ClassVar = {"sf_reproj_px": ("wrong_scene_flow",), "sf_static": ("leaking_scene_flow",)}
     sf_reproj_px: Limit | None = Limit(flag_above=1.2, fail_above=2.5)
-    """Median |π(X + SF) - (u + F)| of valid moving pixels, in px at 720 wide. For motion n > 1 times as fast as 20 px a frame it is
-    divided by n."""
+    """Median |π(X + SF) - (u + F)| of valid dynamic pixels, in px at 720 wide. For motion n > 1 times as fast as 20 px a frame it
+    is divided by n."""
     sf_static: Limit | None = Limit(fail_above=0)
-    """The largest scene flow of pixels that do not move, over median depth: exactly 0."""
+    """The largest scene flow of static pixels, over median depth. It must be exactly 0."""
     sf_kept: Limit | None = Limit(flag_below=0.3)
-    """Share of moving pixels with a depth that have valid scene flow; without a depth network movers have none."""
+    """Share of the dynamic pixels with a depth that have valid scene flow, if those are more than 1 % of all pixels."""
     sf_speed: Limit | None = Limit(flag_above=0.3)
     """99th percentile of valid scene flow over median depth, per frame."""
 
@@ -42,7 +43,9 @@ class SceneFlow(Check):
         with_depth = moving if view.z is None else moving & (view.z[:-1] > 0)
         return {
             "sf_static": float(still.max()) if still.numel() else None,
-            "sf_kept": float((valid & with_depth).sum() / with_depth.sum()) if with_depth.any() else None,
+            "sf_kept": float((valid & with_depth).sum() / with_depth.sum())
+            if with_depth.double().mean() > 0.01
+            else None,
             "sf_speed": quantile(length[valid & moving], 0.99),
             "sf_reproj_px": _reprojection_px(view),
         }

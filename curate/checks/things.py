@@ -1,4 +1,4 @@
-"""How many things move, and how large they are: for data sets in which one thing moves, or nothing fills the picture."""
+"""How many instances move, and how large they are: for datasets with one dynamic object, or without close-ups."""
 
 from typing import TYPE_CHECKING, ClassVar
 
@@ -10,13 +10,13 @@ if TYPE_CHECKING:
 
 
 class Things(Check):
-    """Things that move. Clips whose masks know no things are not judged; `annotate` finds them with `motion.objects=sam2`."""
+    """Dynamic instances. Clips without instances are not judged; `annotate` finds them with `motion.objects=sam2`."""
 
-    complaint: ClassVar[str] = "too many or too large things move"
+    complaint: ClassVar[str] = "the dynamic objects are too many or too large"
     num_movers: Limit | None = None
-    """Number of things that move at some time."""
+    """Number of instances that move at some time."""
     largest_mover: Limit | None = None
-    """Share of the picture that the largest of them fills at most."""
+    """Share of the frame that the largest of them fills at most."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

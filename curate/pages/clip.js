@@ -10,7 +10,7 @@ const things = { hidden: new Set(), stopped: new Map(), alone: 0 };  // by their
 const DRAW_MS = 50;  // what a picture may take while things move
 
 const LAYERS = {
-  world: ["World", "#8d93a5"], movers: ["Movers", "#ffffff"], guess: ["Movers, distance guessed", "#c9a5ff"],
+  world: ["World", "#8d93a5"], movers: ["Dynamic objects", "#ffffff"], guess: ["Dynamic objects, distance guessed", "#c9a5ff"],
   flow: ["Scene flow", "#5ae1ff"], tracks: ["Tracks", "#9dffa8"], camera: ["Camera", "#ffb040"],
 };
 
@@ -367,7 +367,7 @@ const switched = new Map(CLIPS.flatMap(({ cloud }) => (cloud ? cloud.layers.filt
 for (const [thing, color] of CLIPS.length > 1 ? [] : switched) {
   const group = $("things").appendChild(document.createElement("span"));
   group.style.setProperty("--dot", color);
-  group.append(document.createElement("i"), `Thing ${thing}`);
+  group.append(document.createElement("i"), `Instance ${thing}`);
   const actions = {
     hide: () => things.hidden.delete(thing) || !things.hidden.add(thing),
     alone: () => (things.alone = things.alone === thing ? 0 : thing),
@@ -377,7 +377,7 @@ for (const [thing, color] of CLIPS.length > 1 ? [] : switched) {
     const button = group.appendChild(document.createElement("button"));
     Object.assign(button, { textContent: name, ariaPressed: "false" });
     button.dataset.action = name;
-    button.ariaLabel = `${name}: thing ${thing}`;
+    button.ariaLabel = `${name}: instance ${thing}`;
     button.onclick = () => {
       const pressed = button.ariaPressed === "false";
       if (name === "alone") for (const other of document.querySelectorAll("#things [data-action=alone]")) other.ariaPressed = "false";

@@ -13,13 +13,13 @@ from jaxtyping import UInt8
 from markupsafe import Markup
 
 from curate.config import CurateRecipe
-from curate.explain import ExplainedScore, explained_checks, object_words, plain_reasons, plain_verdict
+from curate.explain import ExplainedScore, explained_checks, object_words, plain_reasons, plain_verdict, trust_rows
 from curate.pages.cloud import Cloud, cloud
 from shared import codecs, pictures, terminal
 from shared.clip import AnnotatedClip
 
 LARGEST_PANEL = 640
-"""Pixels of the longer side of a label's picture."""
+"""Pixels of the longer side of a label's panel."""
 
 
 def _visible(value: Any) -> Any:
@@ -58,6 +58,7 @@ def page(
         }
         for check in explained_checks(row, recipe)
     ]
+    label_rows = [*trust_rows(selected or {}), *_label_table(row)]
     return pages.get_template("clip.html").render(
         title=f"{row['source'].rpartition('/')[2] or row['clip_id']}, frames {row['first_frame']} to {row['last_frame']}",
         verdict=selected
@@ -68,7 +69,7 @@ def page(
         },
         names=names,
         back=back,
-        tables=[{"title": "Clip", "rows": _clip_table(row)}, {"title": "Labels", "rows": _label_table(row)}],
+        tables=[{"title": "Clip", "rows": _clip_table(row)}, {"title": "Labels", "rows": label_rows}],
         checks=[check for check in checks if check["scores"]],
         scripts=[Markup(script) for script in scripts],
     )
@@ -113,18 +114,18 @@ def _note(clip: AnnotatedClip, world: Cloud | None) -> str:
         missing = "cameras" if clip.cameras is None else "pixel with a depth"
         flags = clip.cameras.degenerate if clip.cameras else None
         cause = f" ({_words(flags)})" if flags else ""
-        return f"No 3-D view: this clip has no {missing}{cause}. Its videos are all there is to see."
+        return f"No 3-D view: this clip has no {missing}{cause}. Only its videos are shown."
     if any(layer.name == "guess" for layer in world.layers):
-        return "Hatched: movers without a depth, put on the ground below them. Their distance is a guess."
+        return "Hatched: dynamic objects without depth, placed on the ground below them. Their distance is a guess."
     return ""
 
 
 def mosaic(clip: AnnotatedClip, largest: int) -> tuple[UInt8[np.ndarray, "T H W 3"], list[str]]:
-    """Picture, depth, flow and movers in one video, so that they always show the same frame; and the names of the four.
+    """Video, depth, flow and masks in one video, so that they always show the same frame; and the names of the four.
 
     `largest` is the longer side of each, in pixels.
     """
-    panels, blank = {"Picture": clip.rgb}, np.broadcast_to(pictures.UNKNOWN, clip.rgb.shape)
+    panels, blank = {"Video": clip.rgb}, np.broadcast_to(pictures.UNKNOWN, clip.rgb.shape)
     if clip.depth is not None and clip.depth.valid.any():
         panels["Depth: red is near"] = pictures.depth(clip.depth.z, clip.depth.valid)
     else:
@@ -136,7 +137,7 @@ def mosaic(clip: AnnotatedClip, largest: int) -> tuple[UInt8[np.ndarray, "T H W 
         panels["No flow"] = blank
     if clip.motion is not None:
         masks = clip.motion
-        panels["What moves"] = (
+        panels["Dynamic masks"] = (
             pictures.marked(clip.rgb, masks.dynamic)
             if masks.instances is None
             else pictures.things(clip.rgb, masks.instances, masks.dynamic)
@@ -158,7 +159,7 @@ def mosaic(clip: AnnotatedClip, largest: int) -> tuple[UInt8[np.ndarray, "T H W 
 def _clip_table(row: Mapping[str, Any]) -> list[tuple[str, str]]:
     rows = [
         ("source", row["source"]),
-        ("frames", f"{row['num_frames']} at {row['fps']:g} a second, {row['width']} × {row['height']}"),
+        ("frames", f"{row['num_frames']} at {row['fps']:g} fps, {row['width']} × {row['height']}"),
         ("caption", row["caption"]),
         ("caption by", row.get("caption_source")),
         ("camera motion", ", ".join(row.get("camera_motion") or ())),
@@ -172,7 +173,7 @@ def _clip_table(row: Mapping[str, Any]) -> list[tuple[str, str]]:
 def _label_table(row: Mapping[str, Any]) -> list[tuple[str, str]]:
     rows = [(slot.replace("_", " "), source) for slot, source in dict(row["annotators"] or {}).items()]
     if row["degenerate"]:
-        rows.append(("doubts about cameras", _words(row["degenerate"])))
+        rows.append(("camera flags", _words(row["degenerate"])))
     if row["metric"] is not None:
         rows.append(("unit", "meters" if row["metric"] else "unknown, the same for depth and cameras"))
     return [*rows, ("licences", ", ".join(row["annotator_licences"] or ()) or "unknown")]

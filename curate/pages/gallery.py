@@ -1,4 +1,4 @@
-"""The clips that the report shows: a sample of the selection, some of them with pictures and a page of their own."""
+"""The clips that the report shows: a sample of the selection, some of them with a preview and a page of their own."""
 
 import hashlib
 import re
@@ -10,17 +10,17 @@ from itertools import chain, zip_longest
 from typing import Any
 
 from curate.config import CurateRecipe
-from curate.explain import object_words, plain_reasons, plain_verdict
+from curate.explain import label_words, object_words, plain_reasons, plain_verdict
 from curate.find import index_rows
 from curate.pages import clip_page
 from shared import codecs, files, shards
-from shared.index import WORDS
+from shared.index import TRUST, WORDS
 
 MOST_ROWS = 20_000
 """Rows of the selection that are searched for the gallery's clips. They are in the order of a hash: the first are a fair sample."""
 THUMBNAIL = 224
-"""Pixels of the longer side of one label's picture."""
-PAGES = 1
+"""Pixels of the longer side of one label's panel."""
+PAGES = 2
 """Version of the data of the pages. Increase it to write all files anew."""
 THREADS = 2
 """Clips in memory at once."""
@@ -39,7 +39,10 @@ class Card:
     gates: tuple[str, ...]
     """What the reasons begin with, for the filter."""
     reasons: Mapping[str, str]
-    """In plain words, with the scores that cause them."""
+    """In plain words, the main one first, with the scores that cause them."""
+    quality: float
+    trusted: str
+    """The labels that may be used of a clip that is usable in part; otherwise empty."""
     caption: str
     camera_motion: list[str]
     object_motion: list[str]
@@ -52,11 +55,11 @@ class Card:
     labels: bool = True
     """False for clips that were screened out or failed: there is nothing to look at."""
     damage: str = ""
-    """Why there are no pictures of a clip that was chosen to have some."""
+    """Why there is no preview of a clip that was chosen to have one."""
 
 
 def cards(out_uri: str, recipe: CurateRecipe) -> list[Card]:
-    """A sample of the selection, clips with pictures first. Writes their files into OUT/report/clips, or reuses them."""
+    """A sample of the selection, in order of quality. Writes their files into OUT/report/clips, or reuses them."""
     rows = _sample(out_uri, recipe.report.clips)
     with_pictures = _choose_pictures(rows, recipe.report.pictures)
     folder = files.join(out_uri, "report", "clips")
@@ -64,7 +67,7 @@ def cards(out_uri: str, recipe: CurateRecipe) -> list[Card]:
     for uri in files.list_files(folder, (".mp4", ".js", ".html")) if files.exists(folder) else ():
         if uri.rpartition("/")[2].rpartition(".")[0] not in names.values():
             files.remove(uri)
-    ordered = [*with_pictures, *(row for row in rows if row["clip_id"] not in names | damage)]
+    ordered = sorted(rows, key=lambda row: -row["quality"])
     return [_card(row, names.get(row["clip_id"]), damage.get(row["clip_id"], "")) for row in ordered]
 
 
@@ -78,6 +81,8 @@ def _card(row: Mapping[str, Any], picture: str | None, damage: str) -> Card:
         verdict=plain_verdict(row),
         gates=tuple(dict.fromkeys(reason.partition(":")[0] for reason in row["reasons"])),
         reasons=plain_reasons(row["reasons"]),
+        quality=row["quality"],
+        trusted=label_words(row["trusted"]) if row["partial_weight"] else "",
         caption=row["caption"] or "",
         camera_motion=row["camera_motion"] or [],
         object_motion=object_words(instances),
@@ -95,7 +100,7 @@ def _sample(out_uri: str, number: int) -> list[dict[str, Any]]:
 
     rows: list[dict[str, Any]] = []
     columns = ["clip_id", "source", "keep", "outcome", "reasons", "width", "height", "work_key", "shard", "parts"]
-    columns += ["caption", *WORDS.names]
+    columns += ["caption", *WORDS.names, *TRUST.names]
     with files.open_input(files.join(out_uri, "selection.parquet")) as file:
         for batch in parquet.ParquetFile(file).iter_batches(1000, columns=columns):
             rows += batch.to_pylist()
@@ -109,7 +114,7 @@ def _sample(out_uri: str, number: int) -> list[dict[str, Any]]:
 
 
 def _choose_pictures(rows: list[dict[str, Any]], number: int) -> list[dict[str, Any]]:
-    """Kept and dropped clips in turn, and the dropped ones by reason in turn, so that each reason has its pictures."""
+    """Kept and dropped clips in turn, and the dropped ones by reason in turn, so that each reason has a preview."""
     by_reason = defaultdict(list)
     for row in rows:
         if row["parts"]:

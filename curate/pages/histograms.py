@@ -1,4 +1,4 @@
-"""Each score's distribution and limits as inline SVG, and what moving a limit would keep."""
+"""Each score's distribution and thresholds as inline SVG, and what moving a threshold would keep."""
 
 import io
 from dataclasses import dataclass
@@ -44,7 +44,9 @@ def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
     num_rejecting = np.zeros(len(sample), int)
     for _, score, side, bound in rejecting_bounds(recipe.checks):
         num_rejecting += is_beyond(verdicts.column(sample, score), side, bound)
-    otherwise_rejected = (sample["level"].to_numpy() == FAIL) & (num_rejecting == 0)  # licences, limits of one source
+    otherwise_rejected = (sample["level"].to_numpy() == FAIL) & (
+        num_rejecting == 0
+    )  # licences, thresholds of one source
     histograms = []
     for name, check in recipe.checks:
         for score, limit in limits(check).items():

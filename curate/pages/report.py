@@ -1,4 +1,4 @@
-"""The page that explains a selection: a gallery to review, the run statistics, and every score with its limits."""
+"""The page that explains a selection: a gallery to review, the run statistics, and every score with its thresholds."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -23,6 +23,7 @@ _FACETS = {
     "class": "Class of the largest dynamic instance",
     "source": "Source video",
 }
+_FLAGGED = {"flag": "Flagged clips are kept with a lower weight.", "pass": "This recipe does not keep flagged clips."}
 
 
 def page(
@@ -30,8 +31,8 @@ def page(
 ) -> str:
     """The whole page as HTML."""
     annotated = summary.status["annotated"]
-    dropped = ("Why clips are dropped", "A clip may be beyond several limits.", _gates(summary, "fail"))
-    doubtful = ("What raises doubts", f"Kept is what is at worst {recipe.keep}.", _gates(summary, "flag"))
+    dropped = ("Why clips are not kept", "A clip may be beyond several thresholds.", _gates(summary, "fail"))
+    doubtful = ("Why clips are flagged", _FLAGGED[recipe.keep], _gates(summary, "flag"))
     return pages.get_template("report.html").render(
         out=out,
         facts=[
@@ -39,6 +40,7 @@ def page(
             (f"{annotated:,}", "annotated"),
             (f"{summary.kept:,}", "kept"),
             _duration(summary.kept_hours),
+            *([(f"{summary.partial:,}", "more usable in part")] if summary.partial else []),
             *([(f"{len(summary.partly_used):,}", "videos used only in part")] if summary.partly_used else []),
         ],
         every=sum(summary.outcome.values()),
@@ -50,7 +52,7 @@ def page(
         composition=[(_FACETS[facet], _shares(groups)) for facet, groups in summary.composition.items()],
         marks=list(zip(MARKS, "kxdcm")),
         statistics=[("From found to kept", "", _steps(summary)), dropped, doubtful],
-        tables=[("Data sets", summary.kept_of), ("Splits", summary.split)],
+        tables=[("Datasets", summary.kept_of), ("Splits", summary.split)],
         change=(summary.newly_kept, summary.newly_dropped) if summary.newly_kept is not None else None,
         sample=len(summary.sample) if summary.sample is not None else 0,
         histograms=[(histogram, Markup(histogram.svg)) for histogram in histograms],
@@ -88,7 +90,7 @@ def _gates(summary: Summary, outcome: str) -> Iterator[Bar]:
     counts: Mapping[str, int] = summary.failed_by if outcome == "fail" else summary.flagged_by
     for gate, number in sorted(counts.items(), key=lambda item: (-item[1], item[0])):
         alone = summary.failed_only_by.get(gate) if outcome == "fail" else None
-        note = gate if alone is None else f"{gate} · {alone:,} by nothing else"
+        note = gate if alone is None else f"{gate} · {alone:,} for this reason alone"
         yield _bar(complaint(gate), note, number, summary.status["annotated"], outcome)
 
 

@@ -1,4 +1,4 @@
-"""Compares the verdicts with what a person said of the same clips, and learns the limits that would agree best."""
+"""Compares the verdicts with what a person said of the same clips, and learns the thresholds that would agree best."""
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
@@ -18,14 +18,14 @@ from curate.verdicts import FAIL, JudgedTable
 FOLDS = 5
 MOST_LIMITS = 6
 LEAST_CLIPS = 20
-"""No limits are learned from fewer clips."""
+"""No thresholds are learned from fewer clips."""
 
 Bound = tuple[str, str, Side]
-"""Check, score and side of a limit that rejects."""
+"""Check, score and side of a threshold that rejects."""
 
 
 def page(judged: JudgedTable, reviews: Mapping[str, str], recipe: CurateRecipe, command: str) -> str:
-    """How often verdicts and the person agree, in total and for each check, and which limits would agree best; as Markdown."""
+    """How often verdicts and the person agree, in total and for each check, and which thresholds would agree best; as Markdown."""
     marks = np.array([reviews[clip_id] for clip_id in judged.table["clip_id"].to_pylist()])
     bad, dropped = marks != "keep", judged.levels() == FAIL
     agrees = dropped == bad
@@ -35,13 +35,21 @@ def page(judged: JudgedTable, reviews: Mapping[str, str], recipe: CurateRecipe, 
         f"Of {len(marks)} reviewed clips the verdict agrees with the person on {agrees.sum()}, {_share(agrees)}: "
         f"{(~dropped & ~bad).sum()} both keep, {(dropped & bad).sum()} both drop; "
         f"{(dropped & ~bad).sum()} good ones are dropped, {(~dropped & bad).sum()} bad ones are kept.",
+        details(judged, marks, recipe, "the person"),
+    ]
+    return "\n\n".join(parts) + "\n"
+
+
+def details(judged: JudgedTable, marks: np.ndarray, recipe: CurateRecipe, reference: str) -> str:
+    """The sections about single checks and thresholds. Each clip has one of `MARKS`, and `reference` names who gave them."""
+    parts = [
         "## Each check",
         "How many of the clips with each mark it rejects.",
         markdown.table(("check", *MARKS), _rejected_marks(judged, marks, recipe)),
-        "## The limits that would agree best",
-        _best_limits(judged, bad, agrees, recipe),
+        "## The thresholds that would agree best",
+        _best_limits(judged, marks != "keep", recipe, reference),
     ]
-    return "\n\n".join(parts) + "\n"
+    return "\n\n".join(parts)
 
 
 def _rejected_marks(judged: JudgedTable, marks: np.ndarray, recipe: CurateRecipe) -> Iterator[Sequence[str]]:
@@ -54,12 +62,10 @@ def _rejected_marks(judged: JudgedTable, marks: np.ndarray, recipe: CurateRecipe
             yield name, *(str((rejected == mark).sum()) for mark in MARKS)
 
 
-def _best_limits(
-    judged: JudgedTable, bad: Bool[np.ndarray, " N"], agrees: Bool[np.ndarray, " N"], recipe: CurateRecipe
-) -> str:
+def _best_limits(judged: JudgedTable, bad: Bool[np.ndarray, " N"], recipe: CurateRecipe, reference: str) -> str:
     if len(bad) < LEAST_CLIPS or bad.all() or not bad.any():
-        return f"They are learned from at least {LEAST_CLIPS} clips, some kept and some dropped by the person."
-    scores = _scores(judged.table, recipe)
+        return f"They are learned from at least {LEAST_CLIPS} clips, some good and some bad according to {reference}."
+    scores, agrees = _scores(judged.table, recipe), (judged.levels() == FAIL) == bad
     fold = hash_texts(judged.table["source"]) % FOLDS  # clips of one source are alike: never on both sides
     agrees_held_out = np.zeros(len(bad), bool)
     for number in range(FOLDS):
@@ -69,22 +75,22 @@ def _best_limits(
             agrees_held_out[test] = (rejects(scores, bounds) == bad)[test]
     gain, differ = agrees_held_out.mean() - agrees.mean(), (agrees_held_out != agrees).mean()
     text = (
-        f"Cross-validated by source they agree with the person on {_share(agrees_held_out)}; "
-        f"the limits now on {_share(agrees)}. "
+        f"Cross-validated by source they agree with {reference} on {_share(agrees_held_out)}; "
+        f"the present thresholds on {_share(agrees)}. "
     )
     if gain <= 0:
-        return text + "No other limits are better: keep those that there are."
+        return text + "No other thresholds are better: keep the present ones."
     needed = math.ceil(4 * differ / gain**2)
-    text += f"To tell a gain of {100 * gain:.0f} points from chance takes about {needed} reviewed clips; there are {len(bad)}."
+    text += f"To tell a gain of {100 * gain:.0f} points from chance takes about {needed} clips; there are {len(bad)}."
     best = fit_bounds(scores, bad)
     options = "\n".join(f"--set checks.{c}.{s}.fail_{side}={value:.4g}" for (c, s, side), value in best.items())
-    return f"{text} All other limits that reject are left out:\n\n```\n{options or 'none'}\n```"
+    return f"{text} These figures hold if no other threshold rejects:\n\n```\n{options or 'none'}\n```"
 
 
 def fit_bounds(scores: Mapping[Bound, Float64[np.ndarray, " N"]], bad: Bool[np.ndarray, " N"]) -> dict[Bound, float]:
     """The bounds that together reject most of the bad and fewest of the good clips, chosen greedily."""
     bounds: dict[Bound, float] = {}
-    least_gain = max(1, len(bad) // 100)  # a limit that settles fewer clips is learned from noise
+    least_gain = max(1, len(bad) // 100)  # a threshold that settles fewer clips is learned from noise
     while len(bounds) < MOST_LIMITS:
         rejected = rejects(scores, bounds)
         steps = [

@@ -1,7 +1,7 @@
-"""Are the labels of a clip right? They are compared with flow that was measured in its own pictures.
+"""Are the labels of a clip right? They are compared with flow that was measured in its own frames.
 
 If depth or cameras are wrong, the flow that they predict for still pixels differs from the measured flow. The cause is found by
-trying repairs: the one that makes labels and pictures agree tells what was wrong. Masks, flow and the order of frames have tests of
+trying repairs: the one that makes labels and frames agree tells what was wrong. Masks, flow and the order of frames have tests of
 their own. Labels and measured flow have one size; some 160 pixels of width are enough.
 """
 
@@ -16,7 +16,7 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float32, Float64, Int64
 
-from curate.studies.edits import scale_depth, scale_focal, with_poses
+from curate.studies.edits import scale_depth, scale_focal, sliced_depth, with_poses
 from shared import camera
 from shared.clip import AnnotatedClip, Flow
 
@@ -35,7 +35,7 @@ FEW_PAIRS = 6
 CERTAIN, FAR_PX = 1.5, 3.0
 """Labels belong to another frame if its flow fits them better by this many standard errors; and the largest misfit that counts."""
 LEAST_OVERLAP = ((0.05, 0.6), (0.01, 0.4))
-"""(Area, IoU): a mask with this share of the picture is not of these pictures if it overlaps less with what moves. Small and slow
+"""(Area, IoU): a mask with this share of the frame is not of these frames if it overlaps less with what moves. Small and slow
 things are seen badly."""
 CONTRADICTS = 4
 """Something moves if colors differ by so many of 255 levels more along the camera's flow than along the measured flow."""
@@ -46,11 +46,11 @@ CAMERA_GOES = re.compile(
     r"(left|right|up|down)\b",
     re.I,
 )
-"""What a caption says of the camera, where pictures can tell whether it is true."""
+"""What a caption says of the camera, where frames can tell whether it is true."""
 FLOW_OF = {"left": (0, 1.0), "right": (0, -1.0), "up": (1, 1.0), "down": (1, -1.0)}
 """The component of flow, and its sign, when a camera goes there."""
 MOVES_PX = 0.4
-"""With less median flow, the pictures say nothing about depth and cameras."""
+"""With less median flow, the frames say nothing about depth and cameras."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -157,7 +157,7 @@ def _longest(measured: Measured) -> Measured:
 
 
 def _geometry(clip: AnnotatedClip, measured: Measured) -> Finding | None:
-    """The repair of cameras or of units that explains the pictures best; None if there is none, or no need of one."""
+    """The repair of cameras or of units that explains the frames best; None if there is none, or no need of one."""
     before = _agreement(clip, measured) or 0.0
     repairs: dict[str, Repair] = {}
     factors: dict[str, float] = {}
@@ -180,8 +180,8 @@ def _geometry(clip: AnnotatedClip, measured: Measured) -> Finding | None:
         return None
     factor = factors.get(best)
     return Finding(
-        cause=best if factor is None else f"{best}: {factor:.2f} times what the pictures say",
-        evidence=f"agreement with measured flow rises from {before:.2f} to {scores[best]:.2f} when it is mended",
+        cause=best if factor is None else f"{best}: {factor:.2f} times what the frames show",
+        evidence=f"agreement with measured flow rises from {before:.2f} to {scores[best]:.2f} when it is repaired",
         factor=factor,
         repair=repairs[best],
     )
@@ -286,7 +286,7 @@ def _depth_jump(clip: AnnotatedClip, measured: Measured) -> Finding | None:
 
 
 def _shifted_frames(clip: AnnotatedClip, measured: Measured) -> Finding | None:
-    """Labels predict how pictures move from frame to frame. If they fit the frame before or after better, they are one off."""
+    """Labels predict how pixels move from frame to frame. If they fit the frame before or after better, they are one off."""
     misfits = _misfits(clip, measured)
     if len(misfits) < 5:
         return None
@@ -299,7 +299,7 @@ def _shifted_frames(clip: AnnotatedClip, measured: Measured) -> Finding | None:
     own, other = misfits.mean(0)[[1, 2 * best]]
     return Finding(
         cause=f"shifted frames: labels belong to the frame one {word}",
-        evidence=f"the flow that they tell is {other / own:.2f} times as far from that picture's as from that of theirs",
+        evidence=f"their flow differs {other / own:.2f} times as much from that frame's flow as from their own frame's",
         factor=float(by),
         repair=partial(_shift_labels, by=by),
     )
@@ -333,13 +333,13 @@ def _misfits(clip: AnnotatedClip, measured: Measured) -> Float64[np.ndarray, "N 
 
 
 def _shift_pairs(measured: Measured, by: int, num_frames: int) -> Measured:
-    """Measured flow of the pictures that `_shift_labels` leaves."""
+    """Measured flow of the frames that `_shift_labels` leaves."""
     pairs = measured.pairs - max(by, 0)
     return replace(measured, pairs=pairs).take((pairs.min(1) >= 0) & (pairs.max(1) < num_frames - 1))
 
 
 def _shift_labels(clip: AnnotatedClip, by: int) -> AnnotatedClip:
-    """Give each picture the labels of the frame before it (`by` 1) or after it (-1). One frame at an end is lost."""
+    """Give each frame the labels of the one before it (`by` 1) or after it (-1). One frame at an end is lost."""
     count = clip.shape[0] - 1
     pictures, labels = (slice(1, None), slice(0, count)) if by > 0 else (slice(0, count), slice(1, None))
     pairs = slice(0, count - 1) if by > 0 else slice(1, None)
@@ -356,12 +356,13 @@ def _shift_labels(clip: AnnotatedClip, by: int) -> AnnotatedClip:
             **dict.fromkeys(("key_scene_flow", "key_scene_flow_valid", "sky", "instances")),
         )
     if clip.depth is not None:
-        parts["depth"] = replace(clip.depth, z=clip.depth.z[labels], valid=clip.depth.valid[labels])
+        parts["depth"] = sliced_depth(clip.depth, labels)
     if clip.cameras is not None:
         poses = _from_first(clip.cameras.world_from_cam[labels])
         poses[:, 3] = (0, 0, 0, 1)
         parts["cameras"] = replace(clip.cameras, world_from_cam=poses, intrinsics=clip.cameras.intrinsics[labels])
-    return replace(clip, rgb=clip.rgb[pictures], frames=clip.frames[pictures], **parts)
+    overlay = None if clip.overlay is None else clip.overlay[pictures]
+    return replace(clip, rgb=clip.rgb[pictures], frames=clip.frames[pictures], overlay=overlay, **parts)
 
 
 def _flow_unit(clip: AnnotatedClip, measured: Measured) -> Finding | None:
@@ -382,7 +383,7 @@ def _flow_unit(clip: AnnotatedClip, measured: Measured) -> Finding | None:
     if abs(factor - 1) < 0.12 or spread > max(0.35 * abs(factor), 0.1):
         return None
     return Finding(
-        cause=f"flow length: {factor:.2f} times that in the pictures",
+        cause=f"flow length: {factor:.2f} times that in the frames",
         evidence=f"along measured flow, half of the pixels lie within {spread:.2f} of that",
         factor=float(factor),
         repair=partial(_scale_flow, factor=1 / factor) if abs(factor) > 0.02 else None,
@@ -399,7 +400,7 @@ def _scale_flow(clip: AnnotatedClip, factor: float) -> AnnotatedClip:
 
 
 def _foreign_mask(clip: AnnotatedClip, measured: Measured) -> Finding | None:
-    """Depth and cameras do not explain the flow of what moves. A mask that marks other pixels is not of these pictures."""
+    """Depth and cameras do not explain the flow of what moves. A mask that marks other pixels is not of these frames."""
     if clip.motion is None or clip.depth is None or clip.cameras is None or not clip.motion.dynamic.any():
         return None
     num_both, num_marked, num_moving = 0, 0, 0
@@ -419,7 +420,7 @@ def _foreign_mask(clip: AnnotatedClip, measured: Measured) -> Finding | None:
     if num_both >= least_overlap * (num_marked + num_moving - num_both):
         return None
     return Finding(
-        cause="motion mask: it marks other things than those that move",
+        cause="motion mask: it marks other objects than those that move",
         evidence=f"{num_both / num_marked:.0%} of its pixels move against the camera, "
         f"and it holds {num_both / num_moving:.0%} of those that do",
     )
@@ -433,7 +434,7 @@ def _color_difference(picture: np.ndarray, other: np.ndarray, flow: np.ndarray) 
 
 
 def _foreign_caption(clip: AnnotatedClip, measured: Measured) -> Finding | None:
-    """The caption says that the camera goes one way, and the pictures move as if it went the other."""
+    """The caption says that the camera goes one way, and the frames move as if it went the other."""
     if (match := CAMERA_GOES.search(clip.caption)) is None:
         return None
     axis, sign = FLOW_OF[match[1].lower()]
@@ -442,5 +443,5 @@ def _foreign_caption(clip: AnnotatedClip, measured: Measured) -> Finding | None:
         return None
     return Finding(
         cause="caption: it is of another clip",
-        evidence=f'it says "{match[0]}", and the pictures move the other way, by {-np.median(flow):.1f} px in four frames',
+        evidence=f'it says "{match[0]}", and the frames move the other way, by {-np.median(flow):.1f} px in four frames',
     )

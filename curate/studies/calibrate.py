@@ -106,7 +106,7 @@ def observe(clips: Iterable[AnnotatedClip], seed: int = 0) -> Observations:
                 if changed(clip, corrupted):
                     rows.append(measure.scores(corrupted))
     if not observations.true:
-        raise ValueError("calibration asks for clips with truth, found none")
+        raise ValueError("calibration asks for clips with ground truth, found none")
     return observations
 
 
@@ -130,9 +130,9 @@ def page(observations: Observations, checks: Checks, command: str) -> str:
         markdown.percent(1 - rejected_share(rows, checks)) for rows in (observations.true, observations.all_mild)
     )
     sources = f", {min(observations.sources)} to {max(observations.sources)}" if observations.sources else ""
-    return f"""# How good the gates are
+    return f"""# How well the checks find corrupted labels
 
-Made by `{command}` from {len(observations.true)} clips with exact truth{sources}. Their labels are corrupted one way at a
+Made by `{command}` from {len(observations.true)} clips with exact ground truth{sources}. Their labels are corrupted one way at a
 time: *mild* is what we still want to train on, *harmful* teaches something false. Pixels are at 720 wide.
 
 Of untouched clips {true_kept} are kept; of those with a mild error {mild_kept}.
@@ -145,11 +145,11 @@ Of untouched clips {true_kept} are kept; of those with a mild error {mild_kept}.
 of the clips are rejected: what is weaker may pass. Not caught at 95 %: {missed}. A clip whose labels an error leaves as they were
 (the order of a still camera's poses) is not counted.
 
-## Each gate
+## Each threshold
 
 Precision and recall are of the harmful errors that a score exists for, against untouched and mildly wrong clips in equal number.
-Any bound between the one for 95 % precision (the strictest) and the one for 95 % recall (the loosest) does on these clips. The
-bounds that ship lie between, nearer to the loose end, because real labels err in more ways than these.
+Any threshold between the one for 95 % precision (the strictest) and the one for 95 % recall (the loosest) does on these clips. The
+thresholds that ship lie between, nearer to the loose end, because real labels err in more ways than these.
 
 {markdown.table(_GATE_HEAD, _gate_rows(observations, checks))}
 """

@@ -179,7 +179,7 @@ def _poses(clip: AnnotatedClip) -> Float64[np.ndarray, "T 4 4"]:
 
 
 def _with_scene_flow(clip: AnnotatedClip, change: Callable[[np.ndarray], np.ndarray]) -> AnnotatedClip:
-    """From frame to frame, and from key frame to key frame where there is one."""
+    """From frame to frame, and between latent frames where there is one."""
     assert clip.motion is not None
     flows = {"scene_flow": clip.motion.scene_flow, "key_scene_flow": clip.motion.key_scene_flow}
     changed = {name: change(flow).astype(np.float32) for name, flow in flows.items() if flow is not None}

@@ -5,7 +5,7 @@ from dataclasses import replace
 import numpy as np
 from jaxtyping import Float64
 
-from shared.clip import AnnotatedClip
+from shared.clip import AnnotatedClip, Depth
 
 
 def scale_depth(clip: AnnotatedClip, factor: float | np.ndarray) -> AnnotatedClip:
@@ -22,6 +22,12 @@ def scale_focal(clip: AnnotatedClip, factor: float | np.ndarray) -> AnnotatedCli
     intrinsics = clip.cameras.intrinsics.copy()
     intrinsics[:, :2] *= np.reshape(factor, (-1, 1))
     return clip.with_(cameras=replace(clip.cameras, intrinsics=intrinsics))
+
+
+def sliced_depth(depth: Depth, where: slice | tuple[slice, ...]) -> Depth:
+    """Some of its frames, rows and columns."""
+    confidence = None if depth.confidence is None else depth.confidence[where]
+    return replace(depth, z=depth.z[where], valid=depth.valid[where], confidence=confidence)
 
 
 def with_poses(clip: AnnotatedClip, world_from_cam: Float64[np.ndarray, "T 4 4"]) -> AnnotatedClip:

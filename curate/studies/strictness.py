@@ -1,4 +1,4 @@
-"""One factor for all limits on label errors: what the paper's sweep of confidence thresholds varies."""
+"""One factor for all thresholds on label errors: what the paper's sweep of confidence thresholds varies."""
 
 from typing import TypeVar
 
@@ -9,9 +9,9 @@ C = TypeVar("C", bound=Config)
 
 
 def tightened(checks: C, times: float) -> C:
-    """The checks with limits of confidence that are `times` as strict: 2 allows half the error, 0.5 twice; 0 switches them off.
+    """The checks with thresholds on label errors that are `times` as strict: 2 allows half the error, 0.5 twice; 0 turns them off.
 
-    Upper limits are errors and are divided by `times`. Lower limits are shares of right pixels: their distance to 1 is divided.
+    Upper thresholds are errors and are divided by `times`. Lower ones are shares of right pixels: their distance to 1 is divided.
     """
     changes = {}
     for name, check in checks:

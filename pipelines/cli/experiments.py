@@ -29,7 +29,7 @@ def ablate(
     at_once: Annotated[int, typer.Option(min=1, help="Number of runs to train at the same time.")] = 1,
     set_: SetTrain = [],  # noqa: B006
 ) -> None:
-    """Train the variants of the paper's ablation and compare them on held-out clips. Run it again to continue."""
+    """Train the variants of the paper's ablation and compare them on held-out clips. Run it again to resume."""
     from pipelines import recipes
     from pipelines.studies import ablation
 
@@ -39,7 +39,7 @@ def ablate(
         recipes.train_recipe(recipe, set_),
         arms.split(","),
         [int(seed) for seed in seeds.split(",")],
-        recipes.annotate_recipe(annotators, recipes.without_gpu(annotators)),
+        recipes.annotate_recipe(annotators, [*recipes.without_gpu(annotators), "caption.kind=none"]),
         clips=clips,
         steps=steps,
         at_once=at_once,
@@ -53,7 +53,7 @@ def sweep(
     recipe: Annotated[str, typer.Option(help="default, or a .yaml file such as FOLDER/sweep.yaml.")] = "default",
     set_: SetSweep = [],  # noqa: B006
 ) -> None:
-    """Train on clips selected by limits of different strictness, and compare the models. Run it again to continue."""
+    """Train on clips selected by thresholds of different strictness, and compare the models. Run it again to resume."""
     from pipelines.studies import sweep as sweep_
 
     sweep_.sweep(out, folder, sweep_.sweep_recipe(recipe, set_))

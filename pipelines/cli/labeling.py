@@ -27,7 +27,7 @@ def annotate(
     recipe: Annotated[
         str,
         typer.Option(
-            help="embedded, light, open, paper, or a .yaml file; auto: light if it can be had, else embedded."
+            help="embedded, light, open, paper, or a .yaml file; auto: light if its weights are available, else embedded."
         ),
     ] = "auto",
     set_: SetAnnotate = [],  # noqa: B006
@@ -48,7 +48,7 @@ def annotate(
         bool, typer.Option("--dry-run", help="Only print the stages, and forecast time, disk space and downloads.")
     ] = False,
 ) -> None:
-    """Cut videos into clips, label them, and write WebDataset shards. Run it again to continue where it stopped."""
+    """Cut videos into clips, label them, and write WebDataset shards. Run it again to resume."""
     from pipelines import annotation, describing, recipes
 
     base: Any = recipe

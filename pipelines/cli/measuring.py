@@ -22,7 +22,7 @@ from pipelines.cli.common import (
 
 @app.command(rich_help_panel=MEASURE)
 def audit(
-    source: Annotated[str, typer.Argument(help="A data set (KIND:FOLDER), or the folder of an annotated run.")],
+    source: Annotated[str, typer.Argument(help="A dataset (KIND:FOLDER), or the folder of an annotated run.")],
     report: Annotated[str, typer.Argument(help="The folder to write the findings and their page to.")],
     sample: Annotated[int | None, typer.Option(min=1, help="Audit only this many clips, always the same ones.")] = None,
     repair: Annotated[str | None, typer.Option(help="Also write correct and repaired clips to this folder.")] = None,
@@ -37,11 +37,19 @@ def audit(
 
 @app.command(rich_help_panel=MEASURE)
 def calibrate(
-    clips: Annotated[str, typer.Argument(help="A run with true labels; with --truth or --reviews, estimated ones.")],
-    truth: Annotated[str | None, typer.Option(help="A run with the true labels: compare verdicts with errors.")] = None,
+    clips: Annotated[str, typer.Argument(help="An annotated run. Without an option below: one with ground truth.")],
+    truth: Annotated[str | None, typer.Option(help="Compare the verdicts with the ground truth of this run.")] = None,
     reviews: Annotated[
         str | None, typer.Option(help="Reviews saved from the report: compare verdicts with them.")
     ] = None,
+    filmed: Annotated[
+        str | None,
+        typer.Option(
+            help="Compare them with filmed ground truth in this folder: DAVIS, TUM RGB-D, 7-Scenes, KITTI, your own."
+        ),
+    ] = None,
+    static: Annotated[list[str], typer.Option(help="With --filmed: a pattern of sequences where nothing moves.")] = [],  # noqa: B006
+    held_out: Annotated[list[str], typer.Option(help="With --filmed: a pattern of sequences to count apart.")] = [],  # noqa: B006
     to: Annotated[str | None, typer.Option(help="Also write the page to this Markdown file.")] = None,
     recipe: CurateWith = "default",
     set_: SetCurate = [],  # noqa: B006
@@ -51,7 +59,13 @@ def calibrate(
     from pipelines.studies import calibration
 
     config = recipes.curate_recipe(recipe, set_)
-    if reviews is not None:
+    if sum(option is not None for option in (truth, reviews, filmed)) > 1:
+        raise ValueError("several of --truth, --reviews and --filmed are given, expected at most one")
+    if filmed is None and (static or held_out):
+        raise ValueError("--static and --held-out name filmed sequences, expected --filmed FOLDER with them")
+    if filmed is not None:
+        calibration.compare_with_filmed(clips, filmed, config, to, static=static, held_out=held_out)
+    elif reviews is not None:
         calibration.compare_with_reviews(clips, reviews, config, to)
     elif truth is not None:
         calibration.compare_with_truth(clips, truth, config, to)
@@ -73,7 +87,7 @@ def evaluate_labels(
     truth: Annotated[
         str,
         typer.Argument(
-            help="The true labels: a run's folder, .npz truth files, a data set (sintel:FOLDER), or a folder with one folder "
+            help="The ground truth: a run's folder, .npz files, a dataset (sintel:FOLDER), or a folder with one folder "
             "per video."
         ),
     ],
@@ -84,7 +98,7 @@ def evaluate_labels(
     set_: SetProtocol = [],  # noqa: B006
     json_: Json = None,
 ) -> None:
-    """Compare depth, cameras, flow, scene flow and motion masks with true labels, per clip and in total."""
+    """Compare depth, cameras, flow, scene flow and motion masks with ground truth, per clip and in total."""
     from pipelines.studies import evaluate
 
     evaluate.print_labels(pred, truth, json_, protocol=protocol, overrides=set_)
@@ -107,10 +121,10 @@ def evaluate_model(
     real: Annotated[str | None, typer.Option(help="Shards or videos of real clips, for FID and FVD.")] = None,
     fvd_frames: Annotated[int, typer.Option(min=1, help="FVD looks at this many first frames of each clip.")] = 16,
     images: Annotated[
-        str | None, typer.Option(help="The pictures that the videos start from, named as the videos.")
+        str | None, typer.Option(help="The images that the videos start from, named as the videos.")
     ] = None,
 ) -> None:
-    """Measure motion, picture quality and geometry of generated clips, in the layout of the paper's tables.
+    """Measure motion, image quality and geometry of generated clips, in the layout of the paper's tables.
 
     `worldreel weights fetch --recipe evaluate` downloads the networks that some columns need.
     """
@@ -128,7 +142,7 @@ def evaluate_model(
         fvd_frames=fvd_frames,
         images=images,
     )
-    judges = recipes.annotate_recipe(recipe, [*recipes.without_gpu(recipe), *set_])
+    judges = recipes.annotate_recipe(recipe, [*recipes.without_gpu(recipe), "caption.kind=none", *set_])
     model_evaluation.evaluate_model(generated, judges, json_, options=options)
 
 

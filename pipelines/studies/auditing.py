@@ -1,4 +1,4 @@
-"""`worldreel audit`: find wrong labels of a data set or a run, by comparing them with flow measured in each clip's frames.
+"""`worldreel audit`: find wrong labels of a dataset or a run, by comparing them with flow measured in each clip's frames.
 
 REPORT has the layout of an annotated run: its index has one row per clip with the findings, its selection keeps the clips with
 correct labels, and its pages show the others. Work is done shard by shard; finished shards are not done again.
@@ -24,6 +24,7 @@ from curate.pages import gallery, report
 from curate.sorted_rows import hash_texts
 from curate.studies import audit
 from curate.studies.audit import Audit, Measured
+from curate.studies.edits import sliced_depth
 from curate.summary import Summary
 from pipelines import sources
 from pipelines.engine import parallel
@@ -39,7 +40,7 @@ FRAMES, WIDTH = 13, 160
 STEPS = (1, 4)
 """Flow is measured between frames this far apart."""
 CUT = Cut(frames=17, fps=8.0, max_clips_per_shot=1)
-"""How clips are cut from the scenes of a data set."""
+"""How clips are cut from the scenes of a dataset."""
 _SEPARATOR = " | "
 """Between verdict and findings in the `reason` of an index row."""
 
@@ -51,7 +52,7 @@ class _Part:
     name: str
     source: str
     items: Sequence[str]
-    """Uris of a data set's scenes, or SHARD/CLIP_ID for the clips of a run."""
+    """Uris of a dataset's scenes, or SHARD/CLIP_ID for the clips of a run."""
     report: str
     repair: str | None
 
@@ -65,7 +66,7 @@ def run(
     workers: int | None = None,
     address: str | None = None,
 ) -> Summary:
-    """Audit SOURCE, a data set (`KIND:FOLDER`) or the folder of an annotated run. Write the findings to the folder `to`.
+    """Audit SOURCE, a dataset (`KIND:FOLDER`) or the folder of an annotated run. Write the findings to the folder `to`.
 
     `sample` audits only this many clips, chosen by a hash of their names. `repair` is a folder for shards of the clips with correct
     labels or errors that can be repaired with certainty. Runs in `workers` processes of this machine, or on the Ray cluster at
@@ -155,7 +156,7 @@ def _audit_part(part: _Part) -> None:
 
 
 def _read_clips(part: _Part) -> Iterator[tuple[str, str, AnnotatedClip | ValueError]]:
-    """Each item with the name of its data set and the clip, or the error if the clip cannot be read."""
+    """Each item with the name of its dataset and the clip, or the error if the clip cannot be read."""
     if (named := sources.parse_dataset(part.source)) is not None:
         for uri in part.items:
             try:
@@ -191,8 +192,10 @@ def _reduce(clip: AnnotatedClip) -> AnnotatedClip:
     height, width = clip.rgb[0, at, at].shape[:2]
     rgb = np.stack([cv2.resize(frame, (width, height), interpolation=cv2.INTER_AREA) for frame in clip.rgb[frames]])
     small: dict[str, Any] = dict.fromkeys(("points", "key_flow", "tracks"))
+    if clip.overlay is not None:
+        small["overlay"] = clip.overlay[frames, at, at]
     if clip.depth is not None:
-        small["depth"] = replace(clip.depth, z=clip.depth.z[frames, at, at], valid=clip.depth.valid[frames, at, at])
+        small["depth"] = sliced_depth(clip.depth, (frames, at, at))
     if clip.cameras is not None:
         poses, lens = clip.cameras.world_from_cam[frames], clip.cameras.intrinsics[frames] / step
         small["cameras"] = replace(clip.cameras, world_from_cam=poses, intrinsics=lens)
@@ -242,7 +245,7 @@ def _select(to: str) -> Summary:
                         continue
                     verdict, *reasons = row["reason"].split(_SEPARATOR)
                     if verdict == "doubtful":
-                        reasons = ["depth and cameras explain the pictures badly: nothing tells why"]
+                        reasons = ["depth and cameras explain the measured flow badly, and no cause was found"]
                     outcome = outcomes[verdict]
                     counted = summary.failed_by if outcome == "fail" else summary.flagged_by
                     counted.update(reason.partition(":")[0] for reason in reasons)

@@ -1,7 +1,9 @@
 """`worldreel calibrate`: how well the checks find wrong labels, on corrupted true labels or on the errors of annotators."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from pathlib import Path
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -25,15 +27,15 @@ def corrupt_and_measure(clips: str, recipe: CurateRecipe, to: str | None) -> str
             if missing or row["dataset"] == "video":
                 why = f"has no {' or '.join(missing)}" if missing else f"has estimated labels ({labels['depth']})"
                 raise ValueError(
-                    f"{clips}: clip {row['clip_id']} {why}, expected the true labels of a data set; to judge estimated ones, "
-                    "name the truth: --truth TRUE"
+                    f"{clips}: clip {row['clip_id']} {why}, expected the ground truth of a dataset; to judge estimated labels, "
+                    "give --truth TRUE or --filmed FOLDER"
                 )
     observed = calibrate.observe(shards.read_clips(clips))
     return _print_page(calibrate.page(observed, recipe.checks, f"worldreel calibrate {clips}"), to)
 
 
 def compare_with_truth(clips: str, truth: str, recipe: CurateRecipe, to: str | None) -> str:
-    """Judge estimated labels by their stored scores, and print how well the verdicts agree with the errors against the truth.
+    """Judge estimated labels by their stored scores, and print how well the verdicts agree with the errors against ground truth.
 
     Raises ValueError if there is truth of none of the clips.
     """
@@ -51,8 +53,29 @@ def compare_with_truth(clips: str, truth: str, recipe: CurateRecipe, to: str | N
     return _print_page(usable.page(verdicts.judge(rows, recipe), errors_in_order, recipe, Usable(), origin), to)
 
 
+def compare_with_filmed(
+    clips: str, folder: str, recipe: CurateRecipe, to: str | None, *, static: Sequence[str], held_out: Sequence[str]
+) -> str:
+    """Print how well the verdicts agree with the ground truth of filmed datasets, and which thresholds would agree best.
+
+    `static` and `held_out` are shell patterns of sequences. Raises ValueError if no clip of the run has ground truth.
+    """
+    from pipelines.studies.filmed import calibration, layouts
+
+    sequences = layouts.find(Path(folder))
+    static, held_out = (layouts.matching(list(sequences), patterns) for patterns in (static, held_out))
+    found = {clip: (name, right) for clip, name, right in calibration.right_labels(Path(clips), sequences, static)}
+    if not found:
+        raise ValueError(f"{folder}: has ground truth for no clip of {clips}, expected poses, depth or masks")
+    rows = _index_rows(clips, found)
+    names, labels = zip(*(found[clip_id] for clip_id in rows["clip_id"].to_pylist()))
+    command = f"worldreel calibrate {clips} --filmed {folder}"
+    page = calibration.page(verdicts.judge(rows, recipe), labels, np.isin(names, held_out), recipe, command)
+    return _print_page(page, to)
+
+
 def compare_with_reviews(clips: str, file: str, recipe: CurateRecipe, to: str | None) -> str:
-    """Print how well the verdicts agree with a person's reviews, and which limits would agree best.
+    """Print how well the verdicts agree with a person's reviews, and which thresholds would agree best.
 
     Raises ValueError if the run has none of the reviewed clips.
     """

@@ -1,4 +1,4 @@
-"""`worldreel sweep`: do stricter limits on label errors give a better model? It selects, trains and measures once per point.
+"""`worldreel sweep`: do stricter thresholds on label errors give a better model? It selects, trains and measures once per point.
 
 Every point of the sweep is a folder with its selection, its training run and, when it is done, its result. The same command
 continues an interrupted sweep. All points are measured on the same held-out clips, on which none is trained.
@@ -49,7 +49,7 @@ class SweepRecipe(Config):
     """What is varied, and how each point selects, trains and is measured."""
 
     strictness: Annotated[tuple[Annotated[float, Field(ge=0)], ...], Field(min_length=1)] = (0.0, 0.5, 1.0, 2.0)
-    """Factors by which limits on label errors are stricter than those of `curate`; 0: no such limits."""
+    """Factors by which thresholds on label errors are stricter than those of `curate`; 0: no such thresholds."""
     vary: dict[str, tuple[float | None, ...]] = Field(default_factory=dict)
     """Further options of `curate` to vary, by path: {pixels.residual_px: [1, 3, null]}. Every combination is a point."""
     control: bool = False
@@ -244,10 +244,10 @@ def _draw(table: pa.Table, number: int, seed: int) -> pa.Table:
 
 
 def _table(results: list[dict[str, Any]]) -> str:
-    """A row for each set of limits, with the mean over seeds and ± half of their range."""
+    """A row for each set of thresholds, with the mean over seeds and ± half of their range."""
     names = _measure_names(results)
     arrows = [f"{name} {'↑' if name in HIGHER_IS_BETTER else '↓'}" for name in names]
-    header = ("limits", "training clips", "seeds", *arrows, "")
+    header = ("thresholds", "training clips", "seeds", *arrows, "")
     lines = [header, ("---",) * len(header)]
     for label, rows in _by_label(results).items():
         cells = [_cell([row["measures"][name] for row in rows if name in row["measures"]]) for name in names]
@@ -263,7 +263,7 @@ def _cell(values: list[float]) -> str:
 
 
 def _plot(path: Path, results: list[dict[str, Any]]) -> None:
-    """One panel per measure. In it, each set of limits has a point for the mean over seeds and a line for their range."""
+    """One panel per measure. In it, each set of thresholds has a point for the mean over seeds and a line for their range."""
     groups = _by_label(results)
     names = ["training clips", *_measure_names(results)]
     columns = min(4, len(names))

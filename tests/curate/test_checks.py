@@ -118,6 +118,16 @@ def zooming(clip: AnnotatedClip) -> AnnotatedClip:
     return with_cameras(clip, intrinsics=clip.cameras.intrinsics * np.concatenate((zoom, zoom, zoom**0, zoom**0), 1))
 
 
+def flickering_masks(clip: AnnotatedClip) -> AnnotatedClip:
+    dynamic = clip.motion.dynamic.copy()
+    dynamic[::4] = False
+    return clip.with_(motion=replace(clip.motion, dynamic=dynamic))
+
+
+def estimated(clip: AnnotatedClip) -> AnnotatedClip:
+    return clip.with_(depth=replace(clip.depth, confidence=clip.depth.valid * np.float32(0.5)))
+
+
 def holes(clip: AnnotatedClip) -> AnnotatedClip:
     valid = np.zeros_like(clip.depth.valid)
     valid[:, ::10] = True
@@ -136,13 +146,16 @@ def holes(clip: AnnotatedClip) -> AnnotatedClip:
         ("rigid_flow", missed_movers),
         ("scale_drift", lambda clip: scaled_depth(clip, np.linspace(1, 1.8, 17))),
         ("sampson", inverted_poses),
-        ("camera_path", jittered_poses),
+        ("rigid_flow", jittered_poses),
         ("camera_path", one_turned_camera),
-        ("focal", zooming),
+        ("rigid_flow", zooming),
         ("coverage", holes),
         ("scene_flow", wrong_scene_flow),
         ("scene_flow", leaking_scene_flow),
         ("degenerate", lambda clip: with_cameras(clip, degenerate="focal_weak,poor_fit")),
+        ("degenerate", lambda clip: with_cameras(clip, degenerate="depth_ambiguous")),
+        ("mask", flickering_masks),
+        ("rigid_flow", lambda clip: estimated(longer_focal(clip))),
     ],
 )
 def test_each_check_rejects_its_error(check: str, change: Change) -> None:
@@ -185,6 +198,31 @@ def test_missed_movers_make_patches_and_tight_masks_make_none() -> None:
     assert missed["rigid_patches"] > 0.1
     assert judge(missed)["rigid_flow"][0] == "fail"
     assert measure.scores(clip)["rigid_patches"] == 0
+
+
+def test_only_estimated_depth_must_cover_most_static_pixels() -> None:
+    clip = true("orbit")
+    valid = clip.depth.valid & (np.arange(128) % 20 < 11)
+    sparse = clip.with_(depth=replace(clip.depth, valid=valid, z=clip.depth.z * valid))
+    assert "coverage" not in judge(measure.scores(sparse))
+    assert judge(measure.scores(estimated(sparse)))["coverage"][0] == "fail"
+    assert judge(measure.scores(estimated(clip))) == {}
+
+
+def test_overlays_are_not_judged() -> None:
+    """A banner over the lower half has no depth, and its flow is noise."""
+    clip = true("orbit")
+    overlay = np.broadcast_to(np.arange(96)[:, None] >= 40, clip.shape).copy()
+    forward = np.where(overlay[1:, ..., None], np.float32(3), clip.flow.forward)
+    depth = replace(clip.depth, valid=clip.depth.valid & ~overlay, z=clip.depth.z * ~overlay)
+    covered = estimated(clip.with_(flow=replace(clip.flow, forward=forward), depth=depth))
+    assert {"coverage", "flow_cycle"} <= judge(measure.scores(covered)).keys()
+    assert judge(measure.scores(covered.with_(overlay=overlay))) == {}
+
+
+def test_shaking_zooming_and_resting_cameras_pass() -> None:
+    scores = {"pose_jerk": 5.0, "pose_anomaly": 9.0, "focal_drift": 1.0, "fov_deg": 22.0}
+    assert judge(scores | {"is_static_camera": 1.0, "is_rotation_only": 1.0}) == {}
 
 
 def test_edges_are_judged_where_things_move_apart() -> None:
@@ -269,6 +307,7 @@ def test_pixel_scores_are_of_a_picture_720_wide() -> None:
 
 def test_judge_takes_the_worst_and_tells_why() -> None:
     off = dict.fromkeys(("rigid_flow_worst_px", "rigid_key_px", "rigid_outliers", "rigid_patches"))
+    off |= dict.fromkeys(("estimated_outliers", "estimated_patches"))
     check = Checks().rigid_flow.changed(rigid_flow_px=Limit(flag_above=1, fail_above=2), **off)
     assert list(limits(check)) == ["rigid_flow_px", "rigid_flow_p90_px"]
     checks = Checks().model_copy(update={"rigid_flow": check})

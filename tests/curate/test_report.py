@@ -101,7 +101,7 @@ def test_damaged_clips_cost_their_pictures(out: str, tmp_path: Path, capsys: pyt
         tar.write(bytes([byte ^ 255]))
     (tmp_path / "shards" / "a-000001.tar").unlink()
     assert curation.curate(str(tmp_path), ALL).kept == 3
-    assert "lacks pictures of 3 of its clips: " in capsys.readouterr().err
+    assert "lacks previews of 3 of its clips: " in capsys.readouterr().err
     page = Path(tmp_path, "report", "index.html").read_text()
     assert page.count("<video") == 1
     assert re.search(rf"cannot be read: [^<]*a-000000.tar: clip {whole['clip_id']}: flow.forward.\w+ is corrupt", page)

@@ -53,7 +53,7 @@ def test_each_clip_has_its_reason(tmp_path: Path) -> None:
         tmp_path,
         [
             row("good", score_rigid_flow_px=0.3),
-            row("flagged", score_fb_ok=0.7),
+            row("flagged", score_fb_ok=0.65),
             row("wrong", score_rigid_flow_px=9.0, score_fb_ok=0.1),
             row("screened", status="screened", reason="luminance 1 below 4"),
             {"clip_id": "failed", "status": "failed", "reason": "it is no video"},
@@ -69,7 +69,7 @@ def test_each_clip_has_its_reason(tmp_path: Path) -> None:
     ]
     assert (clips["wrong"]["outcome"], clips["wrong"]["weight"]) == ("fail", 0.0)
     assert (clips["flagged"]["outcome"], clips["flagged"]["weight"]) == ("flag", 0.5)
-    assert clips["flagged"]["reasons"] == ["flow_cycle: fb_ok is 0.7, below 0.75"]
+    assert clips["flagged"]["reasons"] == ["flow_cycle: fb_ok is 0.65, below 0.7"]
     assert (clips["good"]["outcome"], clips["good"]["weight"], clips["good"]["reasons"]) == ("pass", 1.0, [])
     assert clips["screened"]["reasons"] == ["screened: luminance 1 below 4"]
     assert clips["failed"]["reasons"] == ["failed: it is no video"]
@@ -98,7 +98,7 @@ def test_rows_that_know_nothing_but_their_failure(tmp_path: Path) -> None:
 
 
 def test_keep_pass_drops_what_is_flagged(tmp_path: Path) -> None:
-    out = write(tmp_path, [row("good"), row("flagged", score_fb_ok=0.7)])
+    out = write(tmp_path, [row("good"), row("flagged", score_fb_ok=0.65)])
     select.curate(out, curate_recipe(ALL, ["keep=pass"]))
     assert [name for name, r in selected(out).items() if r["keep"]] == ["good"]
 
@@ -144,7 +144,7 @@ def test_licences(tmp_path: Path) -> None:
 
 def test_mixture_sets_how_often(tmp_path: Path) -> None:
     real = [row(f"r{i}", dataset="video") for i in range(6)]
-    made = [row(f"m{i}", dataset="kubric", score_fb_ok=0.7 if i == 0 else 1.0) for i in range(3)]
+    made = [row(f"m{i}", dataset="kubric", score_fb_ok=0.65 if i == 0 else 1.0) for i in range(3)]
     out = write(tmp_path, real + made + [row("other", dataset="else")])
     select.curate(out, curate_recipe(ALL, ["mixture={video: 1, kubric: 1}"]))
     clips = selected(out)

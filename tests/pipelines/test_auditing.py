@@ -34,6 +34,16 @@ ERRORS: dict[str, Callable[[AnnotatedClip], AnnotatedClip]] = {
 }
 
 
+def test_overlays_and_confidence_are_cut_with_the_frames() -> None:
+    true = scene.tiny("orbit", frames=auditing.FRAMES + 2)
+    confidence = np.random.default_rng(0).random(true.shape, np.float32)
+    clip = true.with_(overlay=confidence > 0.99, depth=replace(true.depth, confidence=confidence))
+    reduced, shifted = auditing._reduce(clip), audit._shift_labels(clip, 1)
+    np.testing.assert_array_equal(reduced.depth.confidence > 0.99, reduced.overlay)
+    np.testing.assert_array_equal(shifted.depth.confidence, confidence[:-1])
+    np.testing.assert_array_equal(shifted.overlay, clip.overlay[1:])
+
+
 def test_true_labels_are_sound() -> None:
     result = auditing.examine(true_clip())
     assert result.verdict == "sound"

@@ -10,8 +10,9 @@ import scene
 from curate import measure
 from curate.config import CurateRecipe
 from pipelines.studies import calibration
-from shared import shards
+from shared import codecs, shards
 from shared.clip import AnnotatedClip
+from tests.command import refusal, worldreel
 
 
 def write(folder: Path, clips: list[AnnotatedClip], part: int) -> str:
@@ -42,6 +43,26 @@ def test_verdicts_are_held_against_the_truth(tmp_path: Path, capsys: pytest.Capt
     assert to.read_text() == page
     said = capsys.readouterr().out
     assert said.index("total of 3") < said.index("# How good the verdicts are")
+
+
+def test_verdicts_are_compared_with_filmed_ground_truth(tmp_path: Path) -> None:
+    """One clip is right, one has drifting depth, and one has depth that is bent where no check can see it."""
+    factors = {"orbit": 1, "dolly": np.linspace(1, 2, 9)[:, None, None], "static": np.linspace(0.5, 2, 64)}
+    clips = []
+    for kind, factor in factors.items():
+        true, folder = scene.tiny(kind, frames=9), tmp_path / "data" / kind
+        folder.mkdir(parents=True)
+        (folder / "video.mp4").write_bytes(codecs.encode_rgb(true.rgb, 8.0))
+        np.savez(folder / "truth.npz", frames=true.frames, depth=true.depth.z, dynamic=true.motion.dynamic)
+        depth = replace(true.depth, z=(true.depth.z * factor).astype(np.float32))
+        clips.append(replace(true, depth=depth, source=str(folder / "video.mp4")))
+    run = write(tmp_path / "run", clips, 2)
+    page = worldreel("calibrate", run, "--filmed", tmp_path / "data", "--held-out", "sta*")
+    assert "| held out | 1 | 0 | 1 | 0 of 1 | 0 of 0 | 0 of 0 | – |" in page
+    assert "| others | 2 | 1 | 1 | 1 of 1 | 1 of 1 | 0 of 1 | 1 |" in page
+    assert "| depth | 1 of 2 | 1 of 1 |" in page
+    assert "| dynamic | 3 of 3 | 3 of 3 |" in page
+    assert "expected --filmed" in refusal("calibrate", run, "--held-out", "sta*")
 
 
 def test_truth_of_other_clips_is_refused(tmp_path: Path) -> None:
