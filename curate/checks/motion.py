@@ -8,8 +8,8 @@ if TYPE_CHECKING:
     from curate.view import View
 
 
-_TINY_MASK = 0.005
-"""This share of the frame is added to the union of two masks, so that a few flickering pixels count little."""
+MIN_MASK = 0.02
+"""Masks that cover a smaller share of the clip are not judged for flicker: a few stray pixels always flicker, and do little harm."""
 
 
 class Motion(Check):
@@ -36,7 +36,7 @@ class Mask(Check):
     is_confidence: ClassVar[bool] = True
     motion_mask_stability: Limit | None = Limit(flag_below=0.6)
     """The IoU of the dynamic masks and the evidence of motion at single pixels. The annotator of the masks measures it."""
-    mask_flicker: Limit | None = Limit(fail_above=0.1)
+    mask_flicker: Limit | None = Limit(fail_above=0.08)
     """1 - IoU of each mask and the next one, warped back by the flow. Masks that lose parts of an object, or that mark errors of
     the flow, do not follow the pixels."""
 
@@ -47,13 +47,14 @@ class Mask(Check):
         from shared import warp
 
         motion, cycle = view.clip.motion, view.cycle.get(1)
-        if motion is None or cycle is None or not len(cycle.forward):
+        if motion is None or cycle is None or not len(cycle.forward) or motion.dynamic.mean() < MIN_MASK:
             return {}
         now = view.grid(motion.dynamic[:-1])
         masks = torch.tensor(motion.dynamic[1:, ..., None], dtype=torch.float32)
         then = warp.sample(masks, (view.uv + cycle.forward).float())[..., 0] > 0.5
-        differing, union = (float((pixels & cycle.agrees).double().mean()) for pixels in (now ^ then, now | then))
-        return {"mask_flicker": differing / (union + _TINY_MASK)}
+        judged = cycle.agrees | (now & cycle.error_px.isfinite())  # not the background that an object is about to cover
+        union = int(((now | then) & judged).sum())
+        return {"mask_flicker": int(((now ^ then) & judged).sum()) / union} if union else {}
 
 
 def _strength(view: "View") -> float | None:
