@@ -19,8 +19,8 @@ class Focal(Check):
     """The zoom: (max - min) / median of the focal length over the frames."""
     fov_deg: Limit | None = Limit(fail_below=14.0, flag_below=18.0, flag_above=100.0, fail_above=130.0)
     """Field of view along the longer side."""
-    focal_rel_ci: Limit | None = Limit(flag_above=0.2)
-    """Relative uncertainty of a self-calibrated focal length."""
+    focal_rel_ci: Limit | None = None
+    """Relative uncertainty of a self-calibrated focal length. `degenerate.is_focal_weak` flags it where it matters."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:

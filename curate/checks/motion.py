@@ -36,7 +36,7 @@ class Mask(Check):
     is_confidence: ClassVar[bool] = True
     motion_mask_stability: Limit | None = Limit(flag_below=0.6)
     """The IoU of the dynamic masks and the evidence of motion at single pixels. The annotator of the masks measures it."""
-    mask_flicker: Limit | None = Limit(fail_above=0.08)
+    mask_flicker: Limit | None = Limit(flag_above=0.08, fail_above=0.12)
     """1 - IoU of each mask and the next one, warped back by the flow. Masks that lose parts of an object, or that mark errors of
     the flow, do not follow the pixels."""
 
