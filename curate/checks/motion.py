@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 
 MIN_MASK = 0.02
-"""Masks that cover a smaller share of the clip are not judged for flicker: a few stray pixels always flicker, and do little harm."""
+"""Masks that cover a smaller share of the clip are not judged for flicker: stray pixels always flicker, and do little harm."""
 
 
 class Motion(Check):
