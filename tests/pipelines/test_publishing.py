@@ -1,5 +1,6 @@
 """What `worldreel publish` writes into a folder. How others load it: test_hub.py."""
 
+import json
 import tarfile
 from dataclasses import replace
 from pathlib import Path
@@ -35,6 +36,16 @@ def test_clips_with_other_labels_are_a_table_of_their_own(out: str, tmp_path: Pa
     card = Path(dest, "README.md").read_text()
     assert "| CC0 | 2 |" in card
     assert Path(dest, "previews.jpg").stat().st_size > 1000
+
+
+def test_the_facts_say_which_model_wrote_a_caption(tmp_path: Path) -> None:
+    clip = replace(scene.tiny("orbit"), caption_source="a captioner")
+    shards.write_shard(
+        tmp_path / "shards", "a-00", [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip))]
+    )
+    publishing.publish(str(tmp_path), str(tmp_path / "data"))
+    with tarfile.open(tmp_path / "data" / "shards" / "clips-000000.tar") as tar:
+        assert json.load(tar.extractfile(f"{clip.id}.facts.json"))["caption_source"] == "a captioner"
 
 
 def test_licences_are_text_in_the_card() -> None:
