@@ -80,7 +80,7 @@ def page(
 
 
 def _labels(judged: JudgedTable, labels: Sequence[Labels], recipe: CurateRecipe) -> Iterator[tuple[str, str, str]]:
-    by_label = dict(zip(LABELS, judged.trusted(recipe.keep).T))
+    by_label: dict[str, np.ndarray] = dict(zip(LABELS, judged.trusted(recipe.keep).T))
     for label in _MEASURED_BY:
         trusted = by_label[label][[label in one for one in labels]]
         right = np.array([one[label] for one in labels if label in one], bool)
