@@ -40,7 +40,7 @@ class Card:
     """What the reasons begin with, for the filter."""
     reasons: Mapping[str, str]
     """In plain words, the main one first, with the scores that cause them."""
-    quality: float
+    quality: float | None
     trusted: str
     """The labels that may be used of a clip that is usable in part; otherwise empty."""
     caption: str
@@ -67,7 +67,7 @@ def cards(out_uri: str, recipe: CurateRecipe) -> list[Card]:
     for uri in files.list_files(folder, (".mp4", ".js", ".html")) if files.exists(folder) else ():
         if uri.rpartition("/")[2].rpartition(".")[0] not in names.values():
             files.remove(uri)
-    ordered = sorted(rows, key=lambda row: -row["quality"])
+    ordered = sorted(rows, key=lambda row: -(row["quality"] or 0))
     return [_card(row, names.get(row["clip_id"]), damage.get(row["clip_id"], "")) for row in ordered]
 
 
@@ -103,7 +103,7 @@ def _sample(out_uri: str, number: int) -> list[dict[str, Any]]:
     columns += ["caption", *WORDS.names, *TRUST.names]
     with files.open_input(files.join(out_uri, "selection.parquet")) as file:
         for batch in parquet.ParquetFile(file).iter_batches(1000, columns=columns):
-            rows += batch.to_pylist()
+            rows += [dict.fromkeys(columns) | row for row in batch.to_pylist()]  # that of an audit lacks some
             num_kept = sum(row["keep"] for row in rows)
             if len(rows) >= MOST_ROWS or min(num_kept, len(rows) - num_kept) >= number // 2:
                 break
