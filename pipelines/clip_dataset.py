@@ -4,7 +4,6 @@ import os
 import warnings
 from collections import Counter
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Literal
 
 import numpy as np
@@ -76,9 +75,7 @@ class ClipDataset(Dataset[dict[str, Any]]):
 
     def __getitem__(self, index: int) -> dict[str, Any]:
         (row,) = self._rows.slice(range(len(self))[index], 1).to_pylist()
-        # PyAV keeps a color converter for each thread. A forked worker would inherit it without its helper threads, and hang.
-        with ThreadPoolExecutor(1) as new_thread:
-            clip = new_thread.submit(shards.read_clip, self._out, row, _PARTS).result()
+        clip = shards.read_clip(self._out, row, _PARTS)
         assert clip.cameras is not None
         tensors = {name: torch.tensor(array) for name, array in self._arrays(clip).items()}
         return {"id": clip.id, "caption": clip.caption, "fps": clip.fps, "metric": clip.cameras.metric, **tensors}

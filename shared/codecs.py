@@ -253,13 +253,15 @@ chroma interpolation every frame gets one or two levels too dark."""
 def decode_rgb(mp4: bytes | BinaryIO, first: int = 0, count: int | None = None) -> UInt8[np.ndarray, "T H W 3"]:
     """Decodes `count` frames (None: all) from `first` on. Nothing before the last key frame in front of `first` is decoded."""
     import av
+    from av.video.reformatter import VideoReformatter
 
     frames: list[np.ndarray] = []
+    converter = VideoReformatter()  # a forked process inherits PyAV's own without its threads, and would hang
     try:
         with av.open(io.BytesIO(mp4) if isinstance(mp4, bytes) else mp4, "r") as container:
             for number, frame in _decode_from(container, first):
                 if number >= first:
-                    frames.append(frame.reformat(format="rgb24", interpolation=_SCALER).to_ndarray())
+                    frames.append(converter.reformat(frame, format="rgb24", interpolation=_SCALER).to_ndarray())
                 if count is not None and len(frames) == count:
                     break
     except (av.FFmpegError, IndexError, OverflowError) as error:
