@@ -19,7 +19,7 @@ from tests.labeling import label
 
 FLAGS = {
     "static_camera", "rotation_only", "low_parallax", "focal_weak", "poor_fit", "dynamic_dominated", "flow_unreliable",
-    "depth_ambiguous",
+    "depth_ambiguous", "zoom",
 }  # fmt: skip
 
 
