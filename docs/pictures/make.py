@@ -1,6 +1,6 @@
-"""The README's picture: a page of `worldreel look` as an animation, its view swaying once while the clip plays once.
+"""The README's animation: a page of `worldreel look` as an animation, its view swaying once while the clip plays once.
 
-worldreel annotate mujoco:3 rooms && worldreel look rooms --to room
+worldreel annotate mujoco_rgb:1 rooms && worldreel look rooms --to room
 python docs/pictures/make.py room/index.html docs/pictures/look.webp
 """
 
