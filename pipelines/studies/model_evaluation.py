@@ -284,4 +284,5 @@ def _print_judges(options: Networks, recipe: AnnotateRecipe) -> None:
     missing = [name for name, path in (("FVD", options.fvd), ("FID", options.fid)) if path is None]
     if missing:
         print(f"no {' and '.join(missing)}: give {', '.join(f'--{name.lower()}' for name in missing)} and --real")
-    print(f"reference: {recipe.cameras.kind} cameras, {recipe.depth.kind} depth, {recipe.flow.kind} flow")
+    stages = recipe.model_dump(include={"cameras", "depth", "flow"})
+    print("reference: " + ", ".join(f"{stages[name]['kind']} {name}" for name in ("cameras", "depth", "flow")))
