@@ -12,7 +12,7 @@ from pipelines.recipes import AnnotateRecipe
 from shared.clip import Cameras
 from tests import labeling, scene
 
-TRUTH = scene.clip("lateral", frames=5, height=96, width=128, focal=120.0)
+TRUTH = scene.clip("lateral", frames=9, height=96, width=128, focal=120.0)
 UNIT = 3.0
 
 
@@ -43,7 +43,7 @@ class Network(Annotator):
                 return clip
             assert (clip.cameras is not None) == self.needs_cameras
             z = UNIT * TRUTH.depth.z[::2]
-            return clip.with_(depth=RawDepth.of_frames(z, (0, 2, 4), 5, metric=False, source=self.kind))
+            return clip.with_(depth=RawDepth.of_frames(z, (0, 2, 4, 6, 8), 9, metric=False, source=self.kind))
 
         return annotate
 

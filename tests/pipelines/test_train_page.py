@@ -32,7 +32,7 @@ OURS = {
     "--step 4000": "--step 1 --steps 1",
 }
 """What a page can name and a test cannot have."""
-ELSEWHERE = {"weights": "test_hub", "ablate": "test_ablation", "sweep": "test_sweep"}
+ELSEWHERE = {"weights": "test_hub", "ablate": "test_ablation", "sweep": "test_sweep", "caption": "test_describing"}
 """Commands that load gigabytes or train many models, and the file that runs them on less."""
 
 

@@ -303,7 +303,7 @@ def test_freezing_keeps_in_float32_what_diffusers_keeps():
 def test_nothing_else_in_the_trainer_names_a_base():
     """But for the recipe that chooses one."""
     root = Path(loop.__file__).parent
-    files = [path for path in root.rglob("*.py") if path.parent.name != "bases" and path.name != "config.py"]
+    files = [path for path in root.rglob("*.py") if path.parent.name not in ("bases", "config")]
     named = {path.name for path in files if re.search(r"cogvideo|\bwan\b", path.read_text(), re.IGNORECASE)}
     assert named == set()
 
