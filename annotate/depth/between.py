@@ -26,7 +26,7 @@ LogDepth = Float32[np.ndarray, "T H W"]
 
 
 def seen_frames(clip: AnnotatedClip, every: int | None, gpus: float = 0) -> list[int]:
-    """Every n-th frame and the last one. None: all on a GPU; on a CPU every sixteenth, and more where the view changes fast."""
+    """Evenly spaced frames, at most `every` apart. None: all on a GPU; on a CPU 16 apart, closer where the view changes fast."""
     frames = warping.evenly_spaced(len(clip.rgb), every or (1 if gpus else EVERY_ON_CPU))
     while not every and clip.flow is not None:
         gaps = [(first, last) for first, last in pairwise(frames) if last - first > MIN_GAP]

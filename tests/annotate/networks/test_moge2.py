@@ -129,7 +129,7 @@ def test_flow_carries_depth_to_the_frames_between():
     off = np.abs(between.carried(clip.raw_depth.z[[0, 8]], [0, 8], truth.flow) / truth.depth.z - 1)
     assert np.median(off[4]) < 0.005
     assert (off[4] > 0.05).mean() < 0.05
-    assert between.seen_frames(bare, 6) == [0, 6, 8]
+    assert between.seen_frames(bare, 6) == [0, 4, 8]
 
 
 def test_frames_and_clips_in_which_nothing_is_valid_have_no_depth():
