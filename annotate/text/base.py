@@ -1,6 +1,7 @@
 """What captions and embeddings share: a model looks at a few frames, and the clip is kept if it fails."""
 
 import logging
+from abc import abstractmethod
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Annotated, Any, ClassVar, Literal
@@ -54,12 +55,13 @@ class Describer(Annotator):
     weights_licence: str | None = None
     """The licence on the model's card, by which `curate` decides. None: unknown, except for the models that the manual names."""
 
+    @abstractmethod
     def model_name(self) -> str:
-        raise NotImplementedError
+        """The name of the model, as the options give it."""
 
+    @abstractmethod
     def load_model(self) -> Describe:
         """Raises ValueError, one sentence, if the model cannot be loaded."""
-        raise NotImplementedError
 
     def failed(self) -> dict[str, Any]:
         """The fields of a clip on which the model failed."""

@@ -1,6 +1,7 @@
 """What all captioners share: the prompt, and how an answer becomes a caption."""
 
 import re
+from abc import abstractmethod
 from collections.abc import Callable
 from typing import Annotated, Any, ClassVar
 
@@ -24,8 +25,9 @@ class Captioner(Describer):
     max_tokens: Annotated[int, Field(ge=1)] = 96
     """A longer answer is cut off after its last whole sentence."""
 
+    @abstractmethod
     def load_answer(self) -> Answer:
-        raise NotImplementedError
+        """Loads the model, or connects to its server."""
 
     def load_model(self) -> Describe:
         answer = self.load_answer()
