@@ -25,13 +25,13 @@ from shared.video import Video
 
 _MIN_SIDE_PX = 32
 _LONG_SHOT_S = 30.0
-"""A shot that lasts longer is cut while it goes on, at a rate that suits what is known of it."""
+"""A shot that lasts longer is cut before it ends, at a rate that suits what is known of it."""
 _LATE_CUT_FRAMES = 3
 """The detectors find a cut at most so many frames late, or those of the shortest shot."""
 _LATE_END_S = 1.0
 """A range that ends later than this after its video is reported: the list may count frames, or the file may be cut off."""
 _LEAST_KEPT = 0.745
-"""Share of a picture that must remain after cropping: 16:9 may become 4:3."""
+"""Share of a frame that must remain after cropping: 16:9 may become 4:3."""
 _LONGEST_SHAPE = 3.0
 """Clips are at most 3:1 or 1:3; longer sources are cropped."""
 
@@ -50,7 +50,7 @@ class Span:
     source_map: SourceMap | None = None
     """None: the whole frame is resized and cut at the center."""
     phash: int = 0
-    """Signed 64-bit perceptual hash of a picture near the middle: duplicates differ in few bits."""
+    """Signed 64-bit perceptual hash of a frame near the middle: duplicates differ in few bits."""
     reason: str = ""
     """Why it is refused; empty: it is to be annotated."""
 
@@ -147,7 +147,7 @@ class _Part:
         self._start, self._is_begun = 0, False
         """Of the current shot, without the clips that were found in it; and whether there are any."""
         self._look_at = picture.seconds + _LONG_SHOT_S
-        """The time at which a shot that still goes on is cut as far as it is known."""
+        """The time at which a shot that has not ended is cut as far as it is known."""
         self._meter = Meter(min(screen.sample_seconds, cut.frames / cut.fps / 2), cut.fps)
 
     def add(self, picture: videos.Picture, shift: float) -> None:
@@ -252,7 +252,7 @@ def _read_clip(span: Span, cut: Cut, mapping: SourceMap) -> Clip:
 def clip_size(shown_height: int, shown_width: float, cut: Cut) -> tuple[int, int]:
     """Height and width of the clips of a source: the recipe's size, turned upright for portrait sources.
 
-    If cropping to it would lose more than a quarter of the picture, clips keep the shape of the source, at the area of the recipe's
+    If cropping to it would lose more than a quarter of the frame, clips keep the shape of the source, at the area of the recipe's
     size, with sides in multiples of 16.
     """
     if cut.height >= cut.width:

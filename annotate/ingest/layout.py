@@ -185,7 +185,7 @@ def _is_stereo(lumas: Lumas, *, side_by_side: bool) -> bool:
 
 
 def _is_split(lumas: Lumas) -> bool:
-    """Whether a seam stays at a half or a third of the height while unrelated things move on both sides of it."""
+    """Whether a seam stays at a half or a third of the height while unrelated scenes move on both sides of it."""
     splits = [round(share * lumas.shape[1]) for share in _SPLITS]
     for row in splits:
         if len(lumas) > 2 and min(lumas.shape[1:]) >= 96 and _has_seam(lumas, row):
