@@ -83,12 +83,19 @@ def resized(
 
 
 def plane_homographies(
-    target_from_source: Float[np.ndarray, "4 4"], source: Float[np.ndarray, " 4"], target: Float[np.ndarray, " 4"]
-) -> Float[np.ndarray, "2 3 3"]:
+    target_from_source: Float[np.ndarray, "*#batch 4 4"],
+    source: Float[np.ndarray, "*#batch 4"],
+    target: Float[np.ndarray, "*#batch 4"],
+) -> Float[np.ndarray, "*batch 2 3 3"]:
     """(A, B): A + d B takes the pixels of the plane z = 1 / d from the camera with the intrinsics `source` to `target`."""
-    of_source, of_target = (np.array([[fx, 0, cx], [0, fy, cy], [0, 0, 1]]) for fx, fy, cx, cy in (source, target))
-    motions = np.stack((target_from_source[:3, :3], np.outer(target_from_source[:3, 3], (0, 0, 1))))
-    return of_target @ motions @ np.linalg.inv(of_source)
+    motions = np.stack((target_from_source[..., :3, :3], target_from_source[..., :3, 3:] * (0, 0, 1)), -3)
+    return _matrix(target)[..., None, :, :] @ motions @ np.linalg.inv(_matrix(source))[..., None, :, :]
+
+
+def _matrix(intrinsics: Float[np.ndarray, "*batch 4"]) -> Float[np.ndarray, "*batch 3 3"]:
+    matrix = np.tile(np.eye(3), (*intrinsics.shape[:-1], 1, 1))
+    matrix[..., (0, 1, 0, 1), (0, 1, 2, 2)] = intrinsics
+    return matrix
 
 
 def transform(

@@ -2,19 +2,20 @@
 
 No single depth can be trusted: flow is led astray by repeated texture, and a plain object fits at some depth. So three are tried:
 that of the flow, the one at which the frames agree best, and that of the surroundings. Whoever changes a cue must train the network
-again. Everything is on a small grid.
+again. Everything is on a small grid, on the network's device, and batched as in `neighbors`.
 """
 
-from dataclasses import dataclass
-from functools import reduce
+from collections.abc import Sequence
 
 import cv2
 import numpy as np
-from jaxtyping import Float32, Float64, Int8, UInt8
+import torch
+from jaxtyping import Float32, Int8, UInt8
+from torch import Tensor
 
 from annotate.flow import warping
-from annotate.flow.pairs import read
-from shared import camera
+from annotate.motion import filters
+from annotate.motion.neighbors import Coordinates, Maps, Neighbors, Tracks, inside, length
 from shared.clip import Cameras, Flow
 
 GAPS = (1, 3, 8)
@@ -30,168 +31,107 @@ WINDOW, SURROUNDINGS = 5, 41
 """Sides in pixels."""
 DIFFERENT = 40
 """Gray levels: what differs more says no more."""
-UNSEEN = np.float32(-1)
+UNSEEN = -1.0
 
-Map = Float32[np.ndarray, "h w"]
-Coordinates = Float32[np.ndarray, "2 h w"]
-Image = Float32[np.ndarray, "h w 3"]
-_MEAN = np.full((1, 3), 1 / 3, np.float32)
-
-
-@dataclass(frozen=True, kw_only=True, eq=False)
-class _View:
-    """Another frame. It shows a static pixel of inverse depth d at `far + d * shift` in its camera."""
-
-    image: Image
-    far: Float32[np.ndarray, "3 h w"]
-    shift: Float32[np.ndarray, "3 1 1"]
-    intrinsics: Float32[np.ndarray, " 4"]
-    homographies: Float64[np.ndarray, "2 3 3"]
-    """The first plus d times the second takes pixels to the view's, if all of them have the inverse depth d."""
-    ends: Coordinates
-    """Where flow takes the pixels."""
-
-    def project(self, d: Map | float) -> Coordinates:
-        return _first(camera.project(_last(self.far + d * self.shift), self.intrinsics, near=0.05))
-
-    def linear(self) -> tuple[Coordinates, Coordinates]:
-        """(a, b) with a * d = b for the inverse depth d that explains the flow, in pixels."""
-        ray, focal = _first(camera.rays(_last(self.ends), self.intrinsics))[:2], self.intrinsics[:2, None, None]
-        return focal * (self.shift[:2] - ray * self.shift[2]), focal * (ray * self.far[2] - self.far[:2])
+Colors = Float32[Tensor, "B #S #G h w 4"]
+"""RGB, and a fourth channel of zeros: such pixels are sampled twice as fast."""
+OfNeighbors = Float32[Tensor, "B S G h w"]
 
 
 class Cues:
     """Of a clip of two frames or more, on the grid of this flow."""
 
-    def __init__(self, rgb: UInt8[np.ndarray, "T H W 3"], cameras: Cameras, flow: Flow) -> None:
-        height, width = flow.forward.shape[1:3]
-        self._flow, self._world_from_cam = flow, cameras.world_from_cam
-        self._frames = warping.resized(rgb, (height, width))
-        self._smooth = [cv2.GaussianBlur(one.astype(np.float32), (0, 0), 0.6) for one in self._frames]
-        self._intrinsics = camera.resized(cameras.intrinsics, rgb.shape[1:3], (height, width)).astype(np.float32)
-        self._intrinsics[:, 2:] -= camera.CENTER
-        self._pixels = np.stack(warping.pixel_grid((height, width)))
+    def __init__(self, rgb: UInt8[np.ndarray, "T H W 3"], cameras: Cameras, flow: Flow, device: str = "cpu") -> None:
+        frames = warping.resized(rgb, flow.forward.shape[1:3])
+        smooth = np.zeros((*frames.shape[:3], 4), np.float32)
+        smooth[..., :3] = frames
+        for one in smooth:
+            cv2.GaussianBlur(one, (0, 0), 0.6, one)
+        self._frames, self._smooth = torch.tensor(frames, device=device), torch.from_numpy(smooth).to(device)
+        self._tracks = Tracks(flow, cameras, rgb.shape[1:3], device)
+        self._num_planes = PLANES if np.ptp(cameras.world_from_cam[:, :3, 3], axis=0).any() else 1
 
-    def of(self, t: int) -> Int8[np.ndarray, "C h w"]:
-        here, signs = self._smooth[t], self._signs(t)
-        sides = [self._views(t, sign) for sign in signs]
-        by_flow = _triangulated([view for side in sides for view in side[:-1]])
-        most, nearly_all = np.quantile(by_flow[::3, ::3], (0.7, 0.97))
-        near = max(float(min(2.5 * most, 1.2 * nearly_all)), 1e-9)
-        parallax = np.mean([_length(side[1].project(near) - side[1].project(0.0)) for side in sides], axis=0)
-        planes = np.linspace(0, near, PLANES if parallax.any() else 1, dtype=np.float32)
-        costs = [_costs(here, side[1:], planes) for side in sides]
-        both = costs[0] + costs[1]
-        least = both.min(0)
-        by_color = near - ((both == least) * (near - planes)[:, None, None]).max(0)  # of the first; `argmin` is slow
-        levels = (np.clip(by_flow / near, 0, 1) * 255).round().astype(np.uint8)
-        around = cv2.medianBlur(levels, SURROUNDINGS) * np.float32(near / 255)
-        edges = _gray(cv2.morphologyEx(here, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)))
-        found = [*np.moveaxis(self._frames[t], -1, 0) / np.float32(64) - 2, _log(edges, 4.0), _log(parallax, 1.0)]
-        found += [2 * by_flow / near, 4 * (by_flow - around) / near, 2 * by_color / near, _log(least, 3.0)]
-        for sign, side, cost in zip(signs, sides, costs):
-            back = self._step(t + sign, -sign, side[0].ends)
-            found += [_log(cost.min(0), 1.5), _log(_length(back - self._pixels), 0.1)]
-            for view in side:
-                found += _unexplained(here, view, np.maximum(by_flow, 0), by_color, around)
-        return np.stack([np.rint(np.clip(one * UNIT, -127, 127)).astype(np.int8) for one in found])
-
-    def inverse_depth(self, t: int) -> tuple[Map, Map]:
-        """At which a static point has the flow of each pixel, and by how many pixels one unit of it moves such a point."""
-        sides = [self._views(t, sign, GAPS[:-1]) for sign in self._signs(t)]
-        jacobians = [_length(side[-1].linear()[0]) for side in sides]
-        return _triangulated([view for side in sides for view in side]), np.maximum(*jacobians)
-
-    def _signs(self, t: int) -> tuple[int, int]:
-        """Of the time before and after. At the ends of the clip the one side stands for both."""
-        return -1 if t else 1, 1 if t + 1 < len(self._smooth) else -1
-
-    def _step(self, t: int, sign: int, uv: Coordinates) -> Coordinates:
-        return np.stack(warping.moved(self._flow, t, sign, (uv[0], uv[1])))
-
-    def _views(self, t: int, sign: int, gaps: tuple[int, ...] = GAPS) -> list[_View]:
-        """One for each gap, as far as the clip goes, at the exposure of frame t."""
-        views, ends, j = [], self._pixels, t
-        rays = _first(camera.rays(_last(self._pixels), self._intrinsics[t]))
-        for gap in gaps:
-            while abs(j - t) < gap and 0 <= j + sign < len(self._smooth):
-                ends, j = self._step(j, sign, ends), j + sign
-            pose = (camera.invert(self._world_from_cam[j]) @ self._world_from_cam[t]).round(9).astype(np.float32)
-            gain = np.median((self._smooth[t][::6, ::6] + 1) / (read(self._smooth[j], *ends[:, ::6, ::6]) + 1))
-            far, shift = np.tensordot(pose[:3, :3], rays, 1), pose[:3, 3, None, None]
-            homographies = camera.plane_homographies(pose, self._intrinsics[t], self._intrinsics[j])
-            image, intrinsics = self._smooth[j] * gain, self._intrinsics[j]
-            views.append(
-                _View(image=image, far=far, shift=shift, intrinsics=intrinsics, homographies=homographies, ends=ends)
-            )
-        return views
+    def of(self, frames: Sequence[int]) -> Int8[Tensor, "B C h w"]:
+        others, here = self._tracks.neighbors(frames, GAPS), self._smooth[list(frames)]
+        comparison = _Comparison(self._smooth, here, others)
+        by_flow = others[:-1].triangulated()
+        most, nearly_all = (by_flow[:, ::3, ::3].flatten(1).quantile(share, 1) for share in (0.7, 0.97))
+        near = torch.minimum(2.5 * most, 1.2 * nearly_all).clamp(min=1e-9)[:, None, None]
+        parallax = length(others[1:2].project(near) - others[1:2].project(0 * near)).mean((1, 2))
+        by_color, least, least_of_sides = _plane_sweep(comparison, near, self._num_planes)
+        levels = (by_flow / near).clamp(0, 1).mul(255).round().to(torch.uint8)
+        around = filters.median(levels, SURROUNDINGS) * near / 255
+        edges = _gray(filters.spread(here))
+        of_frame = [*(self._frames[list(frames)] / 64 - 2).unbind(-1), _log(edges, 4.0), _log(parallax, 1.0)]
+        of_frame += [2 * by_flow / near, 4 * (by_flow - around) / near, 2 * by_color / near, _log(least, 3.0)]
+        of_sides = [_log(least_of_sides, 1.5), _log(self._tracks.cycle_error(frames, others), 0.1)]
+        of_neighbors = _unexplained(comparison, by_flow.clamp(min=0), by_color, around)
+        sides = torch.cat((_bytes(of_sides), _bytes(of_neighbors).flatten(2, 3)), 2)
+        return torch.cat((_bytes(of_frame), sides.flatten(1, 2)), 1)
 
 
-def _triangulated(views: list[_View]) -> Map:
-    """The inverse depth that explains the flow best; 0 without parallax."""
-    top, bottom = np.zeros_like(views[0].far[0]), np.zeros_like(views[0].far[0])
-    for view in views:
-        (a, b), weight = view.linear(), _inside(view.ends) + np.float32(0.05)
-        top += (a * b).sum(0) * weight
-        bottom += (a * a).sum(0) * weight
-    return top / (bottom + 1e-12)
+class _Comparison:
+    """Frames and their neighbors, which are brought to their exposure."""
+
+    def __init__(self, images: Float32[Tensor, "T h w 4"], here: Float32[Tensor, "B h w 4"], others: Neighbors) -> None:
+        self.here, self.others = here[:, None, None], others
+        seen = filters.sample(images, others.frames, others.ends[..., ::6, ::6])
+        gain = ((self.here[..., ::6, ::6, :3] + 1) / (seen[..., :3] + 1)).flatten(3).median(-1).values
+        self._images = images[torch.from_numpy(others.frames.ravel())].mul_(gain.view(-1, 1, 1, 1))
+        self._which = np.arange(others.frames.size).reshape(others.frames.shape)
+
+    def colors(self, uv: Coordinates) -> Colors:
+        return filters.sample(self._images, self._which, uv)
+
+    def difference(self, uv: Coordinates) -> OfNeighbors:
+        """In gray levels."""
+        return _gray(self.colors(uv).sub_(self.here).abs_())
+
+    def cost(self, d: Float32[Tensor, "B 1 1"]) -> Float32[Tensor, "B S h w"]:
+        """The difference around each pixel if all is at this inverse depth. The adjacent frames have too little parallax."""
+        far, by_depth = self.others.homographies[:, :, 1:].unbind(3)
+        colors = filters.warped(self._images, self._which[:, :, 1:], far + d[:, None, None] * by_depth)
+        return filters.mean(_gray(colors.sub_(self.here).abs_()).clamp_(max=DIFFERENT).mean(2), WINDOW)
 
 
-def _costs(here: Image, views: list[_View], planes: Float32[np.ndarray, " D"]) -> Float32[np.ndarray, "D h w"]:
-    """Gray levels by which the views differ around each pixel, if all is at each of these inverse depths."""
-    how = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
+def _plane_sweep(
+    comparison: _Comparison, near: Float32[Tensor, "B 1 1"], num_planes: int
+) -> tuple[Maps, Maps, Float32[Tensor, "B S h w"]]:
+    """The inverse depth from 0 to `near` at which the frames differ least around each pixel, by how many gray levels they
+    differ there, and by how many each side does at its own best depth."""
+    planes = [near * share for share in np.linspace(0, 1, num_planes).tolist()]
+    of_sides = torch.stack([comparison.cost(d) for d in planes])
+    both = of_sides.sum(2)
+    least = both.amin(0)
+    # of the first plane with the least cost; `argmin` takes five times as long
+    by_color = near - ((least - both).sign_().add_(1) * (near - torch.stack(planes))).amax(0)
+    return by_color, least, of_sides.amin(0)
 
-    def difference(view: _View, d: float) -> Map:
-        homography = view.homographies[0] + d * view.homographies[1]
-        seen = cv2.warpPerspective(
-            view.image, homography, here.shape[1::-1], flags=how, borderMode=cv2.BORDER_REPLICATE
-        )
-        return np.minimum(_gray(cv2.absdiff(seen, here)), DIFFERENT)
 
-    totals = (reduce(np.add, (difference(view, d) for view in views)) for d in planes.tolist())
-    return np.stack([cv2.blur(total, (WINDOW, WINDOW)) / len(views) for total in totals])
-
-
-def _unexplained(here: Image, view: _View, by_flow: Map, by_color: Map, around: Map) -> list[Map]:
-    """How far flow misses a static point, and how the view's colors differ along the flow and at each depth.
+def _unexplained(comparison: _Comparison, by_flow: Maps, by_color: Maps, around: Maps) -> list[OfNeighbors]:
+    """How far flow misses a static point, and how the neighbors' colors differ along the flow and at each depth.
 
     At that of the surroundings brightness and hue stand apart, because a shadow changes only the first.
     """
-    static, behind = view.project(by_flow), view.project(around)
-    found = [np.where(_inside(view.ends), _log(_length(view.ends - static), 0.15), UNSEEN)]
-    for uv in (view.ends, static, view.project(by_color)):
-        off = _gray(cv2.absdiff(read(view.image, *uv), here))
-        found.append(np.where(_inside(uv), _log(off, 2.0), UNSEEN))
-    ratio = np.log((read(view.image, *behind) + 8) / (here + 8))
-    brighter, seen = _gray(ratio), _inside(behind)
-    hue = _gray(cv2.absdiff(ratio, cv2.merge([brighter] * 3)))
-    return [
-        *found,
-        seen * np.copysign(_log(np.abs(brighter), 0.04), brighter),
-        np.where(seen, _log(hue, 0.015), UNSEEN),
-    ]
+    others = comparison.others
+    static, behind, by_ends = others.project(by_flow), others.project(around), inside(others.ends)
+    found = [_log(length(others.ends - static), 0.15).where(by_ends, UNSEEN)]
+    found += [_log(comparison.difference(others.ends), 2.0).where(by_ends, UNSEEN)]
+    for uv in (static, others.project(by_color)):
+        found.append(_log(comparison.difference(uv), 2.0).where(inside(uv), UNSEEN))
+    ratio = comparison.colors(behind).add_(8).div_(comparison.here + 8).log_()
+    brighter, seen = _gray(ratio), inside(behind)
+    hue = _gray(ratio.sub_(brighter[..., None]).abs_())
+    return [*found, _log(brighter.abs(), 0.04).copysign_(brighter).mul_(seen), _log(hue, 0.015).where(seen, UNSEEN)]
 
 
-def _last(channels_first: np.ndarray) -> np.ndarray:
-    return np.moveaxis(channels_first, 0, -1)
+def _gray(colors: Float32[Tensor, "*batch 4"]) -> Float32[Tensor, " *batch"]:
+    return (colors[..., 0] + colors[..., 1]).add_(colors[..., 2]).div_(3)  # five times as fast as `mean`
 
 
-def _first(channels_last: np.ndarray) -> np.ndarray:
-    return np.ascontiguousarray(np.moveaxis(channels_last, -1, 0))
+def _log(values: Tensor, noise: float) -> Tensor:
+    return (values / noise).add_(1).log_()
 
 
-def _inside(uv: Coordinates) -> np.ndarray:
-    (u, v), (height, width) = uv, uv.shape[1:]
-    return (u > -0.5) & (u < width - 0.5) & (v > -0.5) & (v < height - 0.5)
-
-
-def _gray(image: Image) -> Map:
-    return cv2.transform(image, _MEAN)
-
-
-def _length(vectors: Coordinates) -> Map:
-    return np.sqrt(vectors[0] ** 2 + vectors[1] ** 2)
-
-
-def _log(values: Map, noise: float) -> Map:
-    return np.log(1 + values / noise)
+def _bytes(cues: list[Float32[Tensor, "*batch h w"]]) -> Int8[Tensor, "*batch C h w"]:
+    return torch.stack([(one * UNIT).clamp_(-127, 127).round_().to(torch.int8) for one in cues], -3)

@@ -12,9 +12,9 @@ from annotate.cameras.keyframes import evenly
 from annotate.flow import warping
 from annotate.flow.pairs import read
 from annotate.motion import evidence
-from annotate.motion.cues import Cues, Map
+from annotate.motion.neighbors import Tracks, length
 from shared import align
-from shared.clip import Flow, RawDepth
+from shared.clip import Cameras, Flow, RawDepth
 
 FARTHER, NEARER = 0.4, 0.6
 """By how much ln z of a static object may be larger and smaller by parallax than by the network. Networks take what hangs or
@@ -25,17 +25,28 @@ NOISE_PX, MIN_PARALLAX_PX = 0.3, 1.0
 """The error of flow, and the parallax that a static object must have: less is outdone by the flow of whatever passes by."""
 EVERY = 4
 """About one frame in so many is compared, at most: a conflict lasts as long as the object keeps its motion."""
+GAPS = (1, 3)
+"""The frames before and after from which parallax is measured."""
+
+Map = Float32[np.ndarray, "h w"]
 
 
-def weigh(cues: Cues, depth: RawDepth, flow: Flow, static: Bool[np.ndarray, "T h w"]) -> evidence.Odds:
+def weigh(cameras: Cameras, depth: RawDepth, flow: Flow, static: Bool[np.ndarray, "T h w"]) -> evidence.Odds:
     """On the grid of the flow, which carries it from frames that the network saw. `static`: by the other evidence."""
     frames, shares = list(depth.frames or range(len(static))), np.zeros(static.shape, np.float32)
     frames = evenly(frames, 2 + len(static) // EVERY)
+    tracks = Tracks(flow, cameras, depth.z.shape[1:])
     for t, z in zip(frames, warping.resized(depth.z[frames], static.shape[1:], cv2.INTER_NEAREST_EXACT)):
-        shares[t] = _conflict(z if depth.inverse else (z > 0) / z.clip(1e-6), *cues.inverse_depth(t), static[t])
+        shares[t] = _conflict(z if depth.inverse else (z > 0) / z.clip(1e-6), *_parallax(tracks, t), static[t])
     for t, sides in warping.from_both_sides(flow, frames, static.shape[1:]):
         shares[t] = np.maximum(*(read(shares[seen], *at) * np.sqrt(trust) for seen, _, at, trust in sides))
     return evidence.steadied(evidence.SURE * (2 * shares - 1), range(len(shares)), flow)
+
+
+def _parallax(tracks: Tracks, t: int) -> tuple[Map, Map]:
+    """The inverse depth at which a static point has the flow of each pixel, and by how many pixels one unit of it moves it."""
+    others = tracks.neighbors([t], GAPS)
+    return others.triangulated()[0].numpy(), length(others[-1:].linear()[0]).amax((0, 1, 2)).numpy()
 
 
 def _conflict(network: Map, by_flow: Map, parallax: Map, static: Bool[np.ndarray, "h w"]) -> Float32[np.ndarray, "h w"]:

@@ -19,7 +19,6 @@ from annotate.instances.segmenter import Segment
 from annotate.instances.tracking import Tracker
 from annotate.labels import has_measured_geometry
 from annotate.motion import depth_conflict, evidence, measured, voting
-from annotate.motion.cues import Cues
 from annotate.motion.evidence import SURE, Odds, Weigh
 from annotate.nearest import nearest
 from shared.clip import AnnotatedClip, Flow, Instances, Motion
@@ -81,11 +80,10 @@ class FindDynamic:
         """The log odds for single pixels, and those for whole objects, where a depth network has a say too."""
         cameras, raw = clip.cameras, clip.raw_depth
         assert cameras is not None
-        cues = Cues(clip.rgb, cameras, flow)
-        odds = of_objects = self.weigh(cues, flow)
+        odds = of_objects = self.weigh(clip.rgb, cameras, flow)
         has_parallax = (flags.WITHOUT_PARALLAX | flags.IN_DOUBT | {"dynamic_dominated"}).isdisjoint(cameras.flags)
         if raw is not None and raw.from_network and not raw.in_unit_of_cameras and has_parallax:
-            of_objects = np.maximum(odds, depth_conflict.weigh(cues, raw, flow, odds < 0))
+            of_objects = np.maximum(odds, depth_conflict.weigh(cameras, raw, flow, odds < 0))
         if clip.overlay is not None:
             hidden = warping.resized_mask(clip.overlay, odds.shape[1:])
             odds[hidden] = of_objects[hidden] = -SURE

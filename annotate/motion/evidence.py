@@ -1,10 +1,11 @@
 """How likely each pixel is to move: what the network says of its frame, and of the same point in the frames around."""
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 import numpy as np
 import torch
-from jaxtyping import Float32
+from jaxtyping import Float32, UInt8
 
 from annotate.flow import warping
 from annotate.flow.pairs import read
@@ -12,7 +13,8 @@ from annotate.flow.warping import DISTRUSTED
 from annotate.motion.cues import Cues
 from annotate.networks.motion_unet import MotionUNet
 from annotate.networks.sharing import shareable
-from shared.clip import Flow
+from shared import camera
+from shared.clip import Cameras, Flow
 from shared.clock import in_network
 
 NUM_PIXELS = 120 * 160
@@ -21,22 +23,28 @@ SURE = 6.0
 """The largest log odds that one frame may give."""
 MEMORY = 0.6
 """What a frame counts in the next one, where flow is consistent."""
+BATCH = 8
+"""Frames at a time on a GPU. A CPU takes one, which fits its cache."""
 
 Odds = Float32[np.ndarray, "T h w"]
 """The logarithm of the odds that a pixel moves."""
-Weigh = Callable[[Cues, Flow], Odds]
+Weigh = Callable[[UInt8[np.ndarray, "T H W 3"], Cameras, Flow], Odds]
 """On the grid of the flow."""
 
 
 @shareable
-def _load_network(device: str) -> Callable[[np.ndarray], np.ndarray]:
-    """From the cues of a frame to its log odds. The cues are CPU work, which must not take the GPU's turn."""
-    net = MotionUNet().load_checkpoint().to(device)
+def _load_network(device: str) -> Callable[..., Float32[np.ndarray, "K h w"]]:
+    """From a clip to the log odds of some of its frames. The cues are computed on the same device."""
+    net, batch = MotionUNet().load_checkpoint().to(device), 1 if device == "cpu" else BATCH
 
-    @in_network()
     @torch.inference_mode()
-    def predict(cues: np.ndarray) -> np.ndarray:
-        return net(torch.from_numpy(cues)[None].to(device))[0].clamp(-SURE, SURE).cpu().numpy()
+    def predict(rgb: np.ndarray, cameras: Cameras, flow: Flow, frames: list[int]) -> np.ndarray:
+        cues, odds = Cues(rgb, cameras, flow, device), []
+        for start in range(0, len(frames), batch):
+            seen = cues.of(frames[start : start + batch])
+            with in_network():
+                odds.append(net(seen))
+        return torch.cat(odds).clamp(-SURE, SURE).cpu().numpy()
 
     return predict
 
@@ -45,9 +53,10 @@ def load(device: str, every: int = 1) -> Weigh:
     """With the weights that ship. The network sees every n-th frame."""
     predict = _load_network(device)
 
-    def weigh(cues: Cues, flow: Flow) -> Odds:
-        frames = warping.evenly_spaced(len(flow.forward) + 1, every)
-        return steadied(np.stack([predict(cues.of(t)) for t in frames]), frames, flow)
+    def weigh(rgb: np.ndarray, cameras: Cameras, flow: Flow) -> Odds:
+        frames, grid = warping.evenly_spaced(len(rgb), every), flow.forward.shape[1:3]
+        cameras = replace(cameras, intrinsics=camera.resized(cameras.intrinsics, rgb.shape[1:3], grid))
+        return steadied(predict(warping.resized(rgb, grid), cameras, flow, frames), frames, flow)
 
     return weigh
 

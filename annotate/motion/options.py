@@ -85,7 +85,7 @@ class Motion(Annotator):
             requires=("flow", "cameras", "camera_flags"),
             uses=("instances", "raw_depth"),
             is_fallback=True,
-            version=4,
+            version=5,
             options=options(*of_sam, "long_side_px", "still_instance_px"),
             gpus=self.gpus,
             is_shareable=True,

@@ -13,6 +13,8 @@ PART = 0.35
 """An instance moves if this share of it does."""
 WINDOW = 8
 """Frames before and after over which it is judged."""
+NUM_PIXELS = 60 * 80
+"""Of the grid on which speed is measured, roughly."""
 
 
 def moving(
@@ -26,6 +28,7 @@ def moving(
     """The pixels of the instances in the frames in which they move. `still_px`: per `KEY_STRIDE` frames, at the size of `pairs`."""
     if not (count := instances.count):
         return np.zeros(clip.shape, bool)
+    flow = warping.reduced(flow, warping.divided(flow.forward.shape[1:3], NUM_PIXELS))
     speed_px = _speed(clip, pairs, flow) * KEY_STRIDE * max(pairs.size) / max(flow.forward.shape[1:3])
     votes = probability * warping.resized_mask(speed_px > still_px, probability.shape[1:])
     ids = warping.resized_mask(instances.ids, probability.shape[1:])

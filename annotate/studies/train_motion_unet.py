@@ -62,7 +62,7 @@ def examples(number: int) -> Int8[np.ndarray, "N C h w"]:
     true = {
         t: cv2.resize(mask, GRID[::-1], interpolation=cv2.INTER_AREA) * FULLY_DYNAMIC for t, mask in film.moves.items()
     }
-    return np.stack([np.concatenate((seen.of(t), mask[None].round().astype(np.int8))) for t, mask in true.items()])
+    return np.stack([np.concatenate((seen.of([t])[0], mask[None].round().astype(np.int8))) for t, mask in true.items()])
 
 
 def _as_filmed(rng: Generator, rgb: UInt8[np.ndarray, "T H W 3"]) -> UInt8[np.ndarray, "T H W 3"]:

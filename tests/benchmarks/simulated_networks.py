@@ -24,8 +24,8 @@ from annotate.flow.dis import Dis
 from annotate.flow.pairs import PairFlows
 from annotate.flow.sea_raft import SeaRaft
 from annotate.instances import detector, segmenter
+from annotate.motion import evidence
 from annotate.networks import sharing
-from annotate.networks.motion_unet import MotionUNet
 from pipelines import chain, worker
 from shared.clip import AnnotatedClip
 from shared.clock import in_network
@@ -55,21 +55,29 @@ def total_wait_s(folder: Path) -> float:
 
 
 def load_networks(**arguments: Any) -> sharing.Host:
-    """The real network process with the simulated networks. The motion network has no published latency, and gets no wait."""
+    """The real network process with the simulated networks.
+
+    The motion network and its cues have no published latency, and get no wait.
+    """
     networks = _Networks(Path(os.environ[FOLDER]))
     _replace(SeaRaft, lambda config: networks)
     _replace(moge2.MoGe2, lambda config: moge2.Loaded(config, _Depth(networks)))
     _replace(detector, lambda *_: networks.detect)
     _replace(segmenter, lambda *_: networks.segment)
-    forward, known = MotionUNet.forward, {}
-
-    def forward_once(net: MotionUNet, cues: torch.Tensor) -> torch.Tensor:
-        if (key := hash(cues.numpy().tobytes())) not in known:
-            known[key] = forward(net, cues)
-        return known[key]
-
-    MotionUNet.forward = forward_once
+    load = evidence._load_network.__wrapped__
+    evidence._load_network = sharing.shareable(functools.wraps(load)(lambda device: _once_for_each_size(load(device))))
     return worker.load_networks(**arguments)
+
+
+def _once_for_each_size(predict: Callable[..., np.ndarray]) -> Callable[..., np.ndarray]:
+    known: dict[tuple[int, ...], np.ndarray] = {}
+
+    def remembered(rgb: np.ndarray, *others: Any) -> np.ndarray:
+        if rgb.shape not in known:
+            known[rgb.shape] = predict(rgb, *others)
+        return known[rgb.shape]
+
+    return remembered
 
 
 def _replace(owner: Any, load: Callable[..., Any]) -> None:

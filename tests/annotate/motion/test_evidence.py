@@ -10,7 +10,7 @@ import torch
 from annotate.datasets import rooms
 from annotate.flow.dis import Dis
 from annotate.flow.slots import fill_flow
-from annotate.motion import cues, evidence
+from annotate.motion import cues, evidence, filters
 from annotate.studies import train_motion_unet
 from shared.clip import AnnotatedClip
 from tests import scene
@@ -21,7 +21,7 @@ SIZE = {"frames": 7, "height": 120, "width": 160}
 def moving(clip: AnnotatedClip, every: int = 1) -> np.ndarray:
     """By its frames and cameras alone."""
     flow = fill_flow(clip.with_(flow=None), Dis().load()).flow
-    return evidence.load("cpu", every)(cues.Cues(clip.rgb, clip.cameras, flow), flow) > 0
+    return evidence.load("cpu", every)(clip.rgb, clip.cameras, flow) > 0
 
 
 @pytest.mark.parametrize(("kind", "every"), [("orbit", 1), ("orbit", 2), ("static", 2)])
@@ -53,9 +53,35 @@ def test_cues_of_the_shortest_clip_are_the_same_in_any_unit(unit: float) -> None
     path = clip.cameras.world_from_cam.copy()
     path[:, :3, 3] *= unit
     one, other = (
-        cues.Cues(clip.rgb, one, clip.flow).of(0) for one in (clip.cameras, replace(clip.cameras, world_from_cam=path))
+        cues.Cues(clip.rgb, one, clip.flow).of([0]).numpy()
+        for one in (clip.cameras, replace(clip.cameras, world_from_cam=path))
     )
     assert (np.abs(one.astype(int) - other) > 1).mean() < 0.01
+
+
+def test_cues_are_the_same_in_a_batch_and_without_opencv(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As a GPU computes them."""
+    clip = scene.clip("orbit", frames=5, height=48, width=64, focal=60.0)
+    seen = cues.Cues(clip.rgb, clip.cameras, clip.flow)
+    singly = torch.cat([seen.of([t]) for t in (0, 2, 4)])
+    monkeypatch.setattr(filters, "_has_opencv", lambda _: False)
+    differs = (seen.of([0, 2, 4]).int() - singly).abs() > 1
+    assert differs.float().mean((0, 2, 3)).max() < 0.01
+
+
+def test_cues_never_leave_their_device() -> None:
+    """Tensors of the meta device have no values to copy, and do not mix with those of the CPU."""
+    clip = scene.tiny(frames=3)
+    found = cues.Cues(clip.rgb, clip.cameras, clip.flow, "meta").of([0, 1])
+    assert (found.device.type, found.shape) == ("meta", (2, cues.COUNT, *clip.shape[1:]))
+
+
+@pytest.mark.gpu
+@pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a GPU")
+def test_a_gpu_finds_what_a_cpu_finds() -> None:
+    clip = scene.clip("orbit", focal=150.0, **SIZE)
+    on_cpu, on_gpu = (evidence.load(device)(clip.rgb, clip.cameras, clip.flow) > 0 for device in ("cpu", "cuda"))
+    assert (on_cpu != on_gpu).mean() < 1e-3
 
 
 @pytest.mark.release

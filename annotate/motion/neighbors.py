@@ -1,0 +1,117 @@
+"""Where the frames before and after a frame show its pixels: by flow, and as static points at some depth.
+
+Everything is on the grid of the flow, for a batch of B frames, with S = 2 sides in time and G frames on each side. Coordinates are
+array indices: the first pixel's center is at 0.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+import torch
+from jaxtyping import Bool, Float32, Int64
+from torch import Tensor
+
+from annotate.motion import filters
+from shared import camera
+from shared.clip import Cameras, Flow
+
+NEAR = 0.05
+"""Points that come nearer to a camera than this share of their own depth are projected from there."""
+
+Maps = Float32[Tensor, "B h w"]
+Coordinates = Float32[Tensor, "B S G 2 h w"]
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Neighbors:
+    """They show a static pixel of inverse depth d at `far + d * shift` in their cameras."""
+
+    frames: Int64[np.ndarray, "B S G"]
+    far: Float32[Tensor, "B S G 3 h w"]
+    shift: Float32[Tensor, "B S G 3 1 1"]
+    intrinsics: Float32[Tensor, "B S G 1 1 4"]
+    homographies: Float32[Tensor, "B S G 2 3 3"]
+    """The first plus d times the second takes pixels to the neighbor's, if all of them have the inverse depth d."""
+    ends: Coordinates
+    """Where flow takes the pixels."""
+
+    def __getitem__(self, gaps: slice) -> "Neighbors":
+        return Neighbors(**{name: value[:, :, gaps] for name, value in vars(self).items()})
+
+    def project(self, d: Float32[Tensor, "B #h #w"]) -> Coordinates:
+        p_cam = torch.addcmul(self.far, self.shift, d[:, None, None, None])
+        return camera.project(p_cam.movedim(-3, -1), self.intrinsics, NEAR).movedim(-1, -3)
+
+    def linear(self) -> tuple[Coordinates, Coordinates]:
+        """(a, b) with a * d = b for the inverse depth d that explains the flow, in pixels."""
+        focal, center = self.intrinsics.movedim(-1, -3).split(2, -3)
+        offset = self.ends - center
+        (shift_xy, shift_z), (far_xy, far_z) = self.shift.split(2, -3), self.far.split(2, -3)
+        return focal * shift_xy - offset * shift_z, offset * far_z - focal * far_xy
+
+    def triangulated(self) -> Maps:
+        """The inverse depth that explains the flow best; 0 without parallax."""
+        (a, b), weight = self.linear(), (inside(self.ends) + 0.05)[:, :, :, None]
+        weighted = a * weight
+        return (weighted * b).sum((1, 2, 3)) / ((weighted * a).sum((1, 2, 3)) + 1e-12)
+
+
+class Tracks:
+    """The flow and the cameras of a clip of two frames or more, on a device. `size` is that to which the intrinsics refer."""
+
+    def __init__(self, flow: Flow, cameras: Cameras, size: tuple[int, ...], device: str = "cpu") -> None:
+        grid = flow.forward.shape[1:3]
+        self._world_from_cam, self._last = cameras.world_from_cam, len(flow.forward)
+        self._intrinsics = camera.resized(cameras.intrinsics, size, grid) - (0, 0, camera.CENTER, camera.CENTER)
+        self._steps = torch.from_numpy(np.concatenate((flow.forward, flow.backward))).to(device)
+        self.pixels = (camera.pixel_centers(*grid, like=self._steps) - camera.CENTER).movedim(-1, 0).contiguous()
+
+    def neighbors(self, frames: Sequence[int], gaps: Sequence[int]) -> Neighbors:
+        """So many frames away, as far as the clip goes. At the ends of the clip the one side stands for both."""
+        first, signs = np.array(frames)[:, None], self._signs(frames)
+        at, ends = self.pixels.expand(*signs.shape, -1, -1, -1), []
+        for gap in range(max(gaps)):
+            at = self._moved(at, first + gap * signs, signs)
+            ends += [at] * (gap + 1 in gaps)
+        others = (first[..., None] + signs[..., None] * gaps).clip(0, self._last)
+        # rounded, so that a camera that stands still has no parallax at all
+        poses = (camera.invert(self._world_from_cam[others]) @ self._world_from_cam[first, None]).round(9)
+        homographies = camera.plane_homographies(poses, self._intrinsics[first, None], self._intrinsics[others])
+        other_from_first = self.pixels.new_tensor(poses)
+        rays = camera.rays(self.pixels.flatten(1).T, self.pixels.new_tensor(self._intrinsics[first])).mT
+        return Neighbors(
+            frames=others,
+            far=(other_from_first[..., :3, :3] @ rays[:, None, None]).unflatten(-1, self.pixels.shape[1:]),
+            shift=other_from_first[..., :3, 3, None, None],
+            intrinsics=self.pixels.new_tensor(self._intrinsics[others, None, None]),
+            homographies=self.pixels.new_tensor(homographies),
+            ends=torch.stack(ends, 2),
+        )
+
+    def cycle_error(self, frames: Sequence[int], adjacent: Neighbors) -> Float32[Tensor, "B S h w"]:
+        """By how many pixels the flow back from the adjacent frames misses its start."""
+        back = self._moved(adjacent.ends[:, :, 0], adjacent.frames[:, :, 0], -self._signs(frames))
+        return length(back - self.pixels)
+
+    def _signs(self, frames: Sequence[int]) -> Int64[np.ndarray, "B S"]:
+        return np.array([(-1 if t else 1, 1 if t < self._last else -1) for t in frames])
+
+    def _moved(
+        self, at: Float32[Tensor, "B S 2 h w"], frames: Int64[np.ndarray, "B S"], signs: Int64[np.ndarray, "B S"]
+    ) -> Float32[Tensor, "B S 2 h w"]:
+        """Where these points are one frame later or earlier. Beyond the ends of the clip they stay."""
+        pairs = np.minimum(frames, frames + signs)
+        exists = (pairs >= 0) & (pairs < self._last)
+        step = filters.sample(self._steps, exists * (pairs + (signs < 0) * self._last), at).movedim(-1, -3)
+        return torch.addcmul(at, step, at.new_tensor(exists[..., None, None, None]))
+
+
+def inside(uv: Float32[Tensor, "*batch 2 h w"]) -> Bool[Tensor, "*batch h w"]:
+    (u, v), (height, width) = uv.unbind(-3), uv.shape[-2:]
+    return torch.maximum((u - (width - 1) / 2).abs_() - width / 2, (v - (height - 1) / 2).abs_() - height / 2) < 0
+
+
+def length(vectors: Float32[Tensor, "*batch 2 h w"]) -> Float32[Tensor, "*batch h w"]:
+    u, v = vectors.unbind(-3)
+    return torch.addcmul(u * u, v, v).sqrt_()
