@@ -19,7 +19,7 @@ class FlowBA(Annotator):
     requires: ClassVar = ("flow",)
     uses: ClassVar = ("raw_depth", "instances")
     is_fallback: ClassVar[bool] = True
-    version: ClassVar[int] = 4
+    version: ClassVar[int] = 5
     sure: ClassVar[bool] = True
 
     kind: Literal["flow_ba"] = "flow_ba"

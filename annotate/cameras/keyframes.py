@@ -137,7 +137,7 @@ def texture(frame: np.ndarray, points: Float[Tensor, "N 2"]) -> Float[Tensor, " 
     least = torch.from_numpy(cv2.cornerMinEigenVal(gray, 9)).clamp(min=0)  # rounding goes below on flat ones
     column, row = points.long().unbind(-1)
     at_points = least[row, column]
-    return at_points / (at_points + 0.1 * least.median() + 1e-12)
+    return at_points / (at_points + 0.1 * least[::4, ::4].median() + 1e-12)
 
 
 def edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:
@@ -163,28 +163,33 @@ def temporal_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"
 
 
 def loop_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:
-    """Keyframes farther apart that see the same again: nearest first, found at quarter size and confirmed at full size."""
+    """Keyframes farther apart that see the same again: nearest first, found at quarter size and confirmed at full size.
+
+    A refuted pair rules out those beside it, and their number is limited: there are as many pairs as keyframes squared.
+    """
     small = pairs.at_most(max(max(pairs.size) // 4, -(-LEAST_PX * max(pairs.size) // min(pairs.size))))
     _, points = point_grid(small.size, 20)
     moved = _moved(small, keys, points)
     taken: list[tuple[int, int]] = []
+    refuted: list[tuple[int, int]] = []
     for index in np.argsort(moved, axis=None, kind="stable"):
         a, b = divmod(int(index), len(keys))
-        if moved[a, b] >= 0.15:  # roughly
+        if moved[a, b] >= 0.15 or len(refuted) == len(keys):
             break
-        if not _is_new(a, b, taken):
-            continue
-        pair, both_ways = np.array([[keys[a], keys[b]]]), [(keys[a], keys[b]), (keys[b], keys[a])]
-        small.compare(both_ways)
-        flow, _, error = small.at_points(pair, points)
-        if (error < 0.5).double().mean() <= 0.6 or flow.norm(dim=-1).median() >= 0.1 * max(small.size):
-            continue
-        pairs.compare(both_ways)
-        _, confidence, _ = pairs.at_points(pair, point_grid(pairs.size, 20)[1])
-        if confidence.mean() >= 0.5:
-            taken.append((a, b))
+        if _is_new(a, b, taken) and not _is_beside(a, b, refuted):
+            (taken if _see_the_same(pairs, small, keys[a], keys[b]) else refuted).append((a, b))
     both = taken + [(b, a) for a, b in taken]
     return np.array(both, np.int64).reshape(-1, 2)
+
+
+def _see_the_same(pairs: PairFlows, small: PairFlows, first: int, last: int) -> bool:
+    pair, both_ways = np.array([[first, last]]), [(first, last), (last, first)]
+    small.compare(both_ways)
+    flow, _, error = small.at_points(pair, point_grid(small.size, 20)[1])
+    if (error < 0.5).double().mean() <= 0.6 or flow.norm(dim=-1).median() >= 0.1 * max(small.size):
+        return False
+    pairs.compare(both_ways)
+    return bool(pairs.at_points(pair, point_grid(pairs.size, 20)[1])[1].mean() >= 0.5)
 
 
 def _moved(small: PairFlows, keys: list[int], points: Float[Tensor, "N 2"]) -> Float64[np.ndarray, "K K"]:
@@ -202,4 +207,8 @@ def _moved(small: PairFlows, keys: list[int], points: Float[Tensor, "N 2"]) -> F
 def _is_new(a: int, b: int, taken: list[tuple[int, int]]) -> bool:
     """At most three loops a keyframe, and none beside one that is there."""
     crowded = any(sum(k in pair for pair in taken) >= 3 for k in (a, b))
-    return not crowded and all(abs(a - c) + abs(b - d) >= 3 for c, d in taken)
+    return not crowded and not _is_beside(a, b, taken)
+
+
+def _is_beside(a: int, b: int, others: list[tuple[int, int]]) -> bool:
+    return any(abs(a - c) + abs(b - d) < 3 for c, d in others)

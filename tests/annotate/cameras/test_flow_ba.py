@@ -10,6 +10,8 @@ import scene
 import torch
 
 from annotate.cameras import keyframes
+from annotate.flow.dis import Dis
+from annotate.flow.pairs import PairFlows
 from shared.clip import AnnotatedClip, Cameras, Instances, RawDepth
 from tests.labeling import bare, label, rotation_deg
 
@@ -33,6 +35,14 @@ def off_path(found: Cameras, ground_truth: Cameras) -> float:
     scale = (center * true_center).sum() / (center**2).sum()
     path = np.linalg.norm(np.diff(true_center, axis=0), axis=1).sum()
     return float(np.linalg.norm(scale * center - true_center, axis=1).max() / path)
+
+
+def test_the_search_for_loops_grows_with_the_keyframes_not_with_their_pairs(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Noise before a still camera: every two frames look like a loop by their flow, and none is confirmed."""
+    rgb, tried = np.random.default_rng(0).integers(0, 255, (30, 48, 64, 3), np.uint8), []
+    monkeypatch.setattr(keyframes, "_see_the_same", lambda *arguments: tried.append(arguments))
+    assert not len(keyframes.loop_edges(PairFlows(rgb, Dis().load()), list(range(30))))
+    assert 10 < len(tried) <= 30
 
 
 def test_texture_is_a_share_where_rounding_makes_eigenvalues_negative() -> None:
