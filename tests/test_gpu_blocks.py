@@ -22,15 +22,15 @@ def test_a_network_that_labels_video(capsys: pytest.CaptureFixture[str]) -> None
 
 def test_the_throughput_of_annotation(capsys: pytest.CaptureFixture[str]) -> None:
     without_networks = ["--recipe=embedded", "--inline"]
-    bench_overlap.main(["--real", "--size", "5", "64", "96", "--clips", "2", *without_networks])
+    bench_overlap.main(["--real", "--size", "5", "64", "96", "--clips", "3", *without_networks])
     said = capsys.readouterr().out
-    assert "2 clips, 1 workers" in said
+    assert "3 clips, 1 workers" in said
     assert re.search(r"Measured: \d+\.\d clips/min", said)
 
 
 @pytest.mark.release
 def test_the_simulation_of_annotation_says_what_it_is(capsys: pytest.CaptureFixture[str]) -> None:
-    bench_overlap.main(["--size", "5", "64", "96", "--clips", "2", "--set=fleet.workers=1"])
+    bench_overlap.main(["--size", "5", "64", "96", "--clips", "3", "--set=fleet.workers=1"])
     said = capsys.readouterr().out
     assert said.startswith("SIMULATION")
     assert 0 < float(re.findall(r"over the slower side: ([\d.]+)", said)[0]) <= 1

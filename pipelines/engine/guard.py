@@ -10,6 +10,7 @@ import contextlib
 import dataclasses
 import mmap
 import os
+import queue
 import re
 import signal
 import socket
@@ -17,7 +18,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from multiprocessing import connection
 from pathlib import Path
 from typing import Any
@@ -49,6 +50,20 @@ class _Attempt:
     worked_s: float = 0.0
     """Since its last progress. Waiting for storage or for a turn in the network process does not count."""
     num_calls: int = 0
+    began: float = dataclasses.field(default_factory=time.monotonic)
+
+
+@dataclasses.dataclass(order=True)
+class _Waiting:
+    """A call that waits for the network process. That of the oldest task goes first.
+
+    In the order of their arrival, the clips of a group would stay in step: all wait for the networks, then all need a core.
+    """
+
+    began: float
+    call: Call = dataclasses.field(compare=False)
+    attempt: _Attempt = dataclasses.field(compare=False)
+    outcome: Future[Outcome] = dataclasses.field(compare=False, default_factory=Future)
 
 
 class Guard:
@@ -65,6 +80,7 @@ class Guard:
         if networks is not None:
             self._mailboxes.append(calls.new_mailbox())
             networks._mailboxes.append(self._mailboxes[0])
+        self._waiting = queue.PriorityQueue[_Waiting]()
         self._process: subprocess.Popen[bytes] | None = None
         self._loaded = worker
         """The description of the current process."""
@@ -111,6 +127,20 @@ class Guard:
         outcome = self._ask(task, _Attempt(f"{task.kind} {task.key}", task.timeout_s, TIME_LIMITS[task.kind]))
         seconds = time.monotonic() - began
         return dataclasses.replace(outcome, seconds=seconds) if isinstance(outcome, Done) else outcome
+
+    def _wait_for_turn(self, call: Call, attempt: _Attempt) -> Outcome:
+        """Runs a call in this network process when its turn comes. Any thread may use this."""
+        waiting = _Waiting(attempt.began, call, attempt)
+        self._waiting.put(waiting)
+        self.thread.submit(self._serve_oldest)
+        return waiting.outcome.result()
+
+    def _serve_oldest(self) -> None:
+        oldest = self._waiting.get()
+        try:
+            oldest.outcome.set_result(self._serve(oldest.call, oldest.attempt))
+        except Exception as error:
+            oldest.outcome.set_exception(error)
 
     def _serve(self, call: Call, attempt: _Attempt) -> Outcome:
         """Runs one call in this network process. The process is replaced first if it died, has leaked, or is due."""
@@ -211,7 +241,7 @@ class Guard:
     def _forward(self, call: Call, attempt: _Attempt) -> Failure | None:
         """Queues a call for the network process. If it fails there, the worker is killed, so that no stage can ignore that."""
         assert self._networks is not None
-        outcome = self._networks.thread.submit(self._networks._serve, call, attempt).result()
+        outcome = self._networks._wait_for_turn(call, attempt)
         if isinstance(outcome, Failure):
             self._kill()
             return outcome

@@ -1,13 +1,13 @@
 """A SIMULATION of `open` on one GPU: how well the CPU stages of several clips overlap with the shared networks.
 
-    python tests/benchmarks/bench_overlap.py                                 # two minutes on two cores
-    python tests/benchmarks/bench_overlap.py --size 49 480 720 --clips 16    # the size of the recipe
+    python tests/benchmarks/bench_overlap.py                                 # three minutes on two cores
+    python tests/benchmarks/bench_overlap.py --size 49 480 720 --clips 20    # the size of the recipe
     python tests/benchmarks/bench_overlap.py --real [--videos FOLDER]        # no simulation: the networks themselves, on a GPU
 
 `worldreel annotate` labels copies of one rendered clip with a moving box. The engine and the CPU stages are real, but the networks
 are replaced by waits of their published latency (`simulated_networks.py` cites them), and there is no captioner. The throughput is
-measured from the start of the first clip to the end of the last, and compared with what the slower side allows: the waits, or the
-CPU stages on the cores that other programs left free. Further arguments go to the command.
+that of a long run: each worker's first clip and its last are left out. It is compared with what the slower side allows: the
+waits, or the CPU stages on the cores that other programs left free. Further arguments go to the command.
 """
 
 import argparse
@@ -44,7 +44,7 @@ SIMULATED += ["depth.every=1", "motion.every=1", "caption.kind=none", "fleet.sha
 def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--size", type=int, nargs=3, default=(17, 240, 368), metavar=("FRAMES", "HEIGHT", "WIDTH"))
-    parser.add_argument("--clips", type=int, default=24, help="the number of videos; a rendered one gives one clip")
+    parser.add_argument("--clips", type=int, default=32, help="the number of videos; a rendered one gives one clip")
     parser.add_argument("--latency", type=float, default=1.0, help="a factor on all waits: 0.25 is a faster GPU")
     parser.add_argument("--real", action="store_true")
     parser.add_argument("--videos", help="with --real: your own videos instead of the rendered clip")
@@ -112,17 +112,22 @@ class _FreeCores(threading.Thread):
 def _report(events: list[dict[str, Any]], free: _FreeCores, total_wait_s: float | None) -> None:
     clips = [event for event in events if event["event"] == "done" and event["task"] == "annotate"]
     workers = {event["worker"] for event in events if event["event"] == "worker started"}
-    began, ended = min(clip["time"] - clip["seconds"] for clip in clips), clips[-1]["time"]
+    if len(clips) < 3 * len(workers):
+        raise SystemExit(
+            f"{len(clips)} clips are too few for {len(workers)} workers: raise --clips to {3 * len(workers)}"
+        )
+    before, *steady = clips[len(workers) - 1 : -len(workers)]
+    began, ended = before["time"], steady[-1]["time"]
 
     def per_clip(name: str) -> float:
-        return sum(sum(clip.get(name, {}).values()) for clip in clips) / len(clips)
+        return sum(sum(clip.get(name, {}).values()) for clip in steady) / len(steady)
 
     cpu_s, busy_s, cores = (
         per_clip("cpu") - per_clip("network_cpu"),
         per_clip("network_wall"),
         free.between(began, ended),
     )
-    measured = 60 * len(clips) / (ended - began)
+    measured = 60 * len(steady) / (ended - began)
     print(f"{len(clips)} clips, {len(workers)} workers, {cores:.2f} free cores of {len(os.sched_getaffinity(0))}.")
     print(f"A clip: {cpu_s:.2f} CPU seconds beside the networks, {busy_s:.2f} s in the network process.")
     print(f"Measured: {measured:.1f} clips/min.")

@@ -11,7 +11,7 @@ export PYTHONPATH=$PWD PYTHONUNBUFFERED=1 OUT=build/gpu BENCH=tests/benchmarks
 
 worldreel() { python -m pipelines.cli "$@"; }
 
-tests() { python -m pytest -n 0 -rs tests/train/test_cuda.py; }
+tests() { python -m pytest -n 0 -rs tests/train/test_cuda.py tests/annotate/motion/test_evidence.py; }
 
 steps() { python $BENCH/bench_step.py --ways diffusers full eager compiled; }
 
@@ -25,11 +25,11 @@ networks() { python $BENCH/bench_networks.py; }
 
 # Clips a minute of `open` with two workers that each load the networks. VIDEOS=FOLDER labels your footage, not a rendered clip.
 annotation() {
-  python $BENCH/bench_overlap.py --real --size 49 480 720 --clips 6 ${VIDEOS:+--videos "$VIDEOS"} --set fleet.share_networks=false
+  python $BENCH/bench_overlap.py --real --size 49 480 720 --clips 8 ${VIDEOS:+--videos "$VIDEOS"} --set fleet.share_networks=false
 }
 
 # The same at the defaults: the networks are loaded once, and all cores feed them. It says how busy they are.
-overlap() { python $BENCH/bench_overlap.py --real --size 49 480 720 --clips 16 ${VIDEOS:+--videos "$VIDEOS"}; }
+overlap() { python $BENCH/bench_overlap.py --real --size 49 480 720 --clips 60 ${VIDEOS:+--videos "$VIDEOS"}; }
 
 # The model that ships, 16 times as large. Each call resumes the last one.
 rooms() {

@@ -57,7 +57,7 @@ def _queue_behind(pool: LocalPool, key: str, folder: Path) -> tuple[Future[Outco
     first = pool.submit(0, task(key, inside=folder))
     wait_for((folder / "in_network").exists)
     (folder / "in_worker.go").touch()
-    wait_for(pool._network_guards[0].thread._work_queue.qsize)
+    wait_for(pool._network_guards[0]._waiting.qsize)
     return first, neighbor
 
 
@@ -100,6 +100,23 @@ def test_the_clock_of_a_clip_has_its_own_time_in_the_networks(pool: LocalPool, t
     assert worked["cpu"]["model"] >= worked["network_cpu"]["model"] >= 0.2 > waited["cpu"]["model"]
     assert worked["wall"]["model"] >= worked["network_wall"]["model"] >= 0.2
     assert waited["queued"] >= 0.2
+
+
+def test_the_oldest_clip_is_served_first_whichever_asked_first(tmp_path: Path) -> None:
+    old, young, blocker = folders = [tmp_path / name for name in ("old", "young", "blocker")]
+    with closing(LocalPool(group(3))) as pool:
+        for number, folder in enumerate(folders):
+            folder.mkdir()
+            pool.submit(number, task(folder.name, between=folder, inside=folder))
+            wait_for((folder / "in_worker").exists)
+        (blocker / "in_worker.go").touch()
+        wait_for((blocker / "in_network").exists)
+        for count, folder in enumerate((young, old), 1):
+            (folder / "in_worker.go").touch()
+            wait_for(lambda count=count: pool._network_guards[0]._waiting.qsize() == count)
+        (blocker / "in_network.go").touch()
+        wait_for(lambda: (old / "in_network").exists() or (young / "in_network").exists())
+        assert not (young / "in_network").exists()
 
 
 def test_the_network_process_gets_a_core_before_its_workers(pool: LocalPool) -> None:
