@@ -3,6 +3,7 @@
 import contextlib
 import ctypes
 import errno
+import gc
 import importlib
 import mmap
 import os
@@ -14,11 +15,13 @@ from dataclasses import replace
 from multiprocessing import connection
 from typing import Any
 
-from pipelines.engine import calls
+from pipelines.engine import calls, heap
 from pipelines.engine.tasks import LOG_BYTES, Call, Done, Failure, Outcome, Task, Worker
 from shared import buckets, pulse
 
 _PR_SET_PDEATHSIG = 1
+_IDLE_S = 2.0
+"""After waiting this long for work, the process gives its free memory back to the system."""
 _BROKEN_DEVICE = "AcceleratorError"
 """Torch's exception after which no CUDA kernel runs in this process any more."""
 _STORAGE_ERRORS = {errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.EROFS, errno.ENOTCONN}
@@ -31,14 +34,19 @@ def main(pipe: connection.Connection) -> None:
     answer = calls.Callee()
     with contextlib.suppress(EOFError):
         while True:
+            if not pipe.poll(_IDLE_S):
+                heap.release()
             message = pipe.recv()
             if isinstance(message, Worker):
                 worker, outcome = load(message)
+                gc.freeze()  # later collections then skip the modules and models
             elif isinstance(message, Call):
                 outcome = answer(worker, message)
             else:
                 outcome = attempt(worker, message)
             pipe.send(outcome)
+            if isinstance(message, Task):
+                gc.collect()  # it counts objects, not bytes, and would let reference cycles hold the arrays of many clips
 
 
 def load(description: Worker) -> tuple[Callable[[Task], dict[str, Any]] | None, Outcome]:
@@ -83,6 +91,7 @@ def _die_with(parent: int) -> None:
 
 if __name__ == "__main__":
     _die_with(int(sys.argv[1]))
+    heap.keep()
     # this process has read its own path; an external model that inherited it would import worldreel's torch
     os.environ["PYTHONPATH"] = sys.argv[4]
     buckets.patience_seconds = buckets.BRIEF_SECONDS  # the scheduler waits, and gives others their turn

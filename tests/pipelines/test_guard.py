@@ -182,3 +182,15 @@ def test_the_users_files_are_never_imported(tmp_path: Path, monkeypatch: pytest.
         assert isinstance(guard.start(), Done)
     finally:
         guard.close()
+
+
+def test_a_worker_reuses_the_memory_of_earlier_clips_and_gives_it_back_when_idle() -> None:
+    guard = Guard(_worker())
+    try:
+        for _ in range(5):
+            assert isinstance(guard.run(_task("cycle_a")), Done)
+        assert 200 < guard._used_mib() < 400
+        while guard._used_mib() > 200:
+            time.sleep(0.1)
+    finally:
+        guard.close()

@@ -78,6 +78,9 @@ def misbehave(video: Path) -> None:
                 dead.touch()
                 os.kill(driver, signal.SIGKILL)
                 time.sleep(10)
+        case "cycle":  # as a clip's flow cache refers to its smaller copies, and they to it
+            cycle: list[Any] = [b"x" * (200 << 20)]
+            cycle.append(cycle)
         case "nod":
             time.sleep(random.uniform(0.0, 0.5))  # so that clips end in any order
         case "nap":
