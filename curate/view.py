@@ -155,10 +155,20 @@ class View:
     def depth_at(self, frames: Tensor, uv: Float64[Tensor, "P N 2"]) -> Float64[Tensor, "P N"]:
         """The labeled depth at these positions, interpolated in 1/z (exact on planes); 0 where a neighbor is not valid."""
         assert self.depth is not None
-        z, valid = (images[frames.numpy()] for images in self.depth)
-        inverse = np.divide(1, z, out=np.zeros_like(z), where=valid)
-        sampled = warp.sample(torch.from_numpy(np.stack((inverse, valid.astype(z.dtype)), -1)), uv.float()).double()
-        return torch.where(sampled[..., 1] > 0.999, 1 / sampled[..., 0].clamp(min=1e-12), 0)
+        pixels, weights = self.around(frames, uv)
+        z, valid = (torch.from_numpy(images[pixels]) for images in self.depth)
+        inverse = (weights * torch.where(valid, 1 / z, 0)).sum(0)
+        return torch.where((weights * valid).sum(0) > 0.999, 1 / inverse.clamp(min=1e-12), 0)
+
+    def around(
+        self, frames: Tensor, uv: Float64[Tensor, "P N 2"]
+    ) -> tuple[tuple[np.ndarray, ...], Float64[Tensor, "4 P N"]]:
+        """The indices of the four pixels around these positions, and their weights in a bilinear interpolation."""
+        u, v = (uv.nan_to_num() - camera.CENTER).unbind(-1)
+        u, v = u.clamp(0, self.width - 1), v.clamp(0, self.height - 1)
+        columns, rows = torch.stack((u, u.ceil()) * 2), torch.stack((v, v, v.ceil(), v.ceil()))
+        weights = torch.stack([row * column for row in (1 - v.frac(), v.frac()) for column in (1 - u.frac(), u.frac())])
+        return (frames[:, None].numpy(), rows.long().numpy(), columns.long().numpy()), weights
 
 
 def median(values: Tensor) -> float | None:

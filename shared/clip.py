@@ -340,5 +340,9 @@ class AnnotatedClip(Clip):
 
 
 def _check_finite(name: str, array: np.ndarray | None) -> None:
-    if array is not None and not np.isfinite(array).all():
+    if array is None:
+        return
+    with np.errstate(all="ignore"):  # the sum of squares takes half the time, but may overflow
+        is_finite = np.isfinite(np.vdot(array, array)) or np.isfinite(array).all()
+    if not is_finite:
         raise ValueError(f"{name} holds {np.count_nonzero(~np.isfinite(array))} values that are not finite")

@@ -112,5 +112,5 @@ class _Loaded:
             out[...] = self._search(gray[first], gray[second], guess.copy())
             u, v = np.moveaxis(out - guess, -1, 0)
             drifted = u * u + v * v > DRIFT_PX**2 * abs(second - first)
-            out[drifted] = guess[drifted]
+            cv2.copyTo(guess, drifted.view(np.uint8), out)
         return PairFlow(flow=flow)

@@ -148,7 +148,7 @@ class PairFlows:
         long-range flow can."""
         if not 2 <= abs(last - first) <= MAX_CHAINED_GAP:
             return None
-        v, u = np.mgrid[: self.size[0], : self.size[1]].astype(np.float32)
+        v, u = (axis.astype(np.float32) for axis in np.ogrid[: self.size[0], : self.size[1]])
         total, *others = self._fields(self._steps_between(first, last))
         for step in others:
             total = total + read(step, u + total[..., 0], v + total[..., 1])

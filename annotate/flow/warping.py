@@ -6,6 +6,7 @@ Coordinates here are array indices, as OpenCV reads them: the first pixel's cent
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import pairwise
+from weakref import WeakKeyDictionary
 
 import cv2
 import numpy as np
@@ -23,6 +24,9 @@ NUM_PIXELS = 120 * 180
 """Of the grid on which tracks are followed from frame to frame. Flow has little finer detail, and chaining blurs that."""
 DISTRUSTED = 1e-3
 """The weight of a track whose flow is not consistent: it is still better than nothing."""
+
+_reduced = WeakKeyDictionary[Flow, dict[tuple[int, int], Flow]]()
+"""By size. Four stages follow tracks on the same grid."""
 
 
 def evenly_spaced(num_frames: int, every: int) -> list[int]:
@@ -64,10 +68,12 @@ def reduced(flow: Flow, size: tuple[int, int] | None = None) -> Flow:
     size = size or divided(flow.forward.shape[1:3], NUM_PIXELS)
     if size == flow.forward.shape[1:3]:
         return flow
+    if (known := _reduced.setdefault(flow, {})).get(size):
+        return known[size]
     forward, backward = (np.empty((len(flow.forward), *size, 2), np.float32) for _ in range(2))
     for t in range(len(forward)):
         forward[t], backward[t] = reduced_field(flow.forward[t], size), reduced_field(flow.backward[t], size)
-    return replace(flow, forward=forward, backward=backward, uncertainty=None)
+    return known.setdefault(size, replace(flow, forward=forward, backward=backward, uncertainty=None))
 
 
 def pixel_grid(size: Sequence[int]) -> Coordinates:

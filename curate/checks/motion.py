@@ -44,14 +44,12 @@ class Mask(Check):
     def measure(view: "View") -> dict[str, float]:
         import torch
 
-        from shared import warp
-
         motion, cycle = view.clip.motion, view.cycle.get(1)
         if motion is None or cycle is None or not len(cycle.forward) or motion.dynamic.mean() < MIN_MASK:
             return {}
         now = view.grid(motion.dynamic[:-1])
-        masks = torch.tensor(motion.dynamic[1:, ..., None], dtype=torch.float32)
-        then = warp.sample(masks, (view.uv + cycle.forward).float())[..., 0] > 0.5
+        pixels, weights = view.around(torch.arange(1, view.num_frames), view.uv + cycle.forward)
+        then = (weights * torch.from_numpy(motion.dynamic[pixels])).sum(0) > 0.5
         judged = cycle.agrees | (now & cycle.error_px.isfinite())  # not the background that an object is about to cover
         union = int(((now | then) & judged).sum())
         return {"mask_flicker": int(((now ^ then) & judged).sum()) / union} if union else {}
