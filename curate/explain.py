@@ -152,7 +152,7 @@ def plain_reasons(reasons: Iterable[str]) -> dict[str, str]:
 def object_words(instances: Iterable[Mapping[str, Any]]) -> list[str]:
     """The column `object_motion` for people, each phrase once: `dog left`, `object away`."""
     phrases = (f"{instance['class'] or 'object'} {instance['direction']}".strip() for instance in instances)
-    return list(dict.fromkeys(phrases))
+    return list(dict.fromkeys(phrase.replace("_", " ") for phrase in phrases))
 
 
 def complaint(gate: str) -> str:

@@ -4,6 +4,7 @@ import math
 
 from curate.checks import Checks
 from shared.clip import AnnotatedClip
+from shared.index import FORMER_SCORES
 
 
 def scores(clip: AnnotatedClip) -> dict[str, float]:
@@ -12,4 +13,5 @@ def scores(clip: AnnotatedClip) -> dict[str, float]:
 
     view = View(clip)
     measured = {name: score for _, check in Checks() for name, score in check.measure(view).items()}
+    measured |= {old: measured.get(new) for old, new in FORMER_SCORES.items()}
     return {name: score for name, score in measured.items() if score is not None and math.isfinite(score)}

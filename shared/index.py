@@ -4,6 +4,8 @@ Each score has its own column `score.NAME`, float32 and null where a clip has no
 without reading a shard.
 """
 
+from collections.abc import Collection
+
 import pyarrow as pa
 
 FORMAT = 1
@@ -22,23 +24,24 @@ PARTS = pa.list_(
 )
 
 _FLOATS = pa.list_(pa.float32())
-INSTANCES = pa.list_(
-    pa.struct(
-        [
-            ("number", pa.int32()),
-            ("first", pa.int32()),
-            ("last", pa.int32()),
-            ("share", pa.float32()),
-            ("box", _FLOATS),
-            ("size", pa.float32()),
-            ("path", pa.list_(_FLOATS)),
-            ("way", pa.float32()),
-            ("turn_deg", pa.float32()),
-            ("rigid", pa.float32()),
-        ]
-    )
-)
-"""See `shared.instances.Instance`. Its `id`, `path_length` and `rotation_deg` are stored as `number`, `way` and `turn_deg`."""
+_INSTANCE = [
+    ("id", pa.int32()),
+    ("first", pa.int32()),
+    ("last", pa.int32()),
+    ("share", pa.float32()),
+    ("box", _FLOATS),
+    ("size", pa.float32()),
+    ("path", pa.list_(_FLOATS)),
+    ("path_length", pa.float32()),
+    ("rotation_deg", pa.float32()),
+    ("rigid", pa.float32()),
+]
+"""See `shared.instances.Instance`."""
+
+FORMER_SCORES = {"num_movers": "num_dynamic_instances", "largest_mover": "largest_dynamic_share"}
+_FORMER_FIELDS = {"id": "number", "path_length": "way", "rotation_deg": "turn_deg"}
+_FORMER_COLUMNS = {"things": "instances"} | {SCORE + old: SCORE + new for old, new in FORMER_SCORES.items()}
+"""Names up to release 4adf171. Other programs read indexes directly, so these are written under both names."""
 
 WORDS = pa.schema(
     [
@@ -76,7 +79,8 @@ INDEX = pa.schema(
         ("annotator_licences", pa.list_(pa.string())),
         ("degenerate", pa.string()),  # the cameras' flags; null if none
         ("metric", pa.bool_()),
-        ("things", INSTANCES),  # the dynamic instances, the largest first; null if the clip has no instances
+        ("instances", pa.list_(pa.struct(_INSTANCE))),  # the dynamic ones, the largest first; null if the clip has none
+        ("things", pa.list_(pa.struct([(_FORMER_FIELDS.get(name, name), kind) for name, kind in _INSTANCE]))),
         *zip(WORDS.names, WORDS.types),
         ("embedding", pa.list_(pa.float32())),  # of length 1; null unless the recipe asks for it
         ("phash", pa.int64()),  # perceptual hash of a frame near the middle; null where there is none
@@ -124,6 +128,23 @@ TRUST = pa.schema(
 
 _OUTSIDE = r"^/|^$|://|(^|/)\.\.(/|$)|\x00"
 """Matches names that lead out of the folder that they are joined to."""
+
+
+def former_names(columns: Collection[str]) -> list[str]:
+    """Under which an older index has some of these columns."""
+    return [old for old, new in _FORMER_COLUMNS.items() if new in columns]
+
+
+def with_both_names(table: pa.Table) -> pa.Table:
+    """The table with each renamed column under its former and its present name. The present one wins if it has values."""
+    for old, new in _FORMER_COLUMNS.items():
+        there = [name for name in (new, old) if name in table.column_names and table[name].null_count < len(table)]
+        if there:
+            name = old if there[0] == new else new
+            kind = pa.float32() if name.startswith(SCORE) else INDEX.field(name).type
+            values, place = table[there[0]].combine_chunks().view(kind), table.schema.get_field_index(name)
+            table = table.append_column(name, values) if place < 0 else table.set_column(place, name, values)
+    return table
 
 
 def checked(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.Table:

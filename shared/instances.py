@@ -42,10 +42,8 @@ class Instance:
     """The share of its scene flow that one rigid motion per frame explains: 1 if it does not deform."""
 
     def row(self) -> dict[str, Any]:
-        """Returns its entry in the index, with the stored names of the fields and with lists as JSON has them."""
-        stored = {"id": "number", "path_length": "way", "rotation_deg": "turn_deg"}
-        row = {stored.get(name, name): value for name, value in vars(self).items()}
-        return row | {"box": list(self.box), "path": [center and list(center) for center in self.path]}
+        """Returns its entry in the index, with lists as JSON has them."""
+        return vars(self) | {"box": list(self.box), "path": [center and list(center) for center in self.path]}
 
 
 def dynamic_instances(clip: AnnotatedClip) -> list[Instance]:

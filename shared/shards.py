@@ -18,7 +18,7 @@ import pyarrow as pa
 
 from shared import files
 from shared.clip import AnnotatedClip
-from shared.index import FORMAT, INDEX, SCORE, checked
+from shared.index import FORMAT, INDEX, SCORE, checked, former_names, with_both_names
 from shared.instances import dynamic_instances
 from shared.members import checksums, decode, is_part, ordered, seal, unseal
 from shared.members import encode as encode  # for callers of this module
@@ -84,7 +84,7 @@ def motion_columns(clip: AnnotatedClip) -> dict[str, Any]:
     return {
         "camera_motion": camera_motion(clip),
         "object_motion": list(object_motion(clip, instances)) if has_instances else None,
-        "things": [instance.row() for instance in instances] if has_instances else None,
+        "instances": [instance.row() for instance in instances] if has_instances else None,
     }
 
 
@@ -131,6 +131,7 @@ def update_index(folder: files.Uri, name: str, changes: Mapping[str, Mapping[str
         table = table.drop_columns([column]) if column in table.column_names else table
         kind = pa.float32() if column.startswith(SCORE) else INDEX.field(column).type
         table = table.append_column(column, pa.array(values, kind))
+    table = with_both_names(table)
     table = table.select([*INDEX.names, *sorted(set(table.column_names) - set(INDEX.names))])
     files.write_whole(index_uri, _to_parquet(table, {key: facts[key].decode() for key in (_FORMAT, _SHA256, _BYTES)}))
 
@@ -386,7 +387,7 @@ def _make_table(shard: str, rows: list[Row]) -> pa.Table:
             columns[field.name] = pa.array([row.get(field.name) for row in rows], field.type)
         except (pa.ArrowInvalid, pa.ArrowTypeError, OverflowError) as error:
             raise ValueError(f"{shard}: index column {field.name}: {error}") from None
-    return pa.table(columns, schema=schema)
+    return with_both_names(pa.table(columns, schema=schema))
 
 
 def _to_parquet(table: pa.Table, facts: Mapping[bytes, str]) -> bytes:
@@ -401,7 +402,7 @@ def _to_parquet(table: pa.Table, facts: Mapping[bytes, str]) -> bytes:
 def _read_table(uri: str, columns: Collection[str] | None = None) -> pa.Table:
     file, facts = _open_index(uri)
     try:
-        names = None if columns is None else [*columns]
+        names = None if columns is None else [*dict.fromkeys([*columns, *former_names(columns)])]
         table = file.read(names, use_threads=file.metadata.num_rows > MANY_ROWS).replace_schema_metadata()
     except (pa.ArrowException, OSError) as error:
         raise _torn(uri, error) from None
@@ -409,6 +410,9 @@ def _read_table(uri: str, columns: Collection[str] | None = None) -> pa.Table:
     for place, name in enumerate(name for name in INDEX.names if columns is None or name in columns):
         if name not in there:  # the index is older than this column
             table = table.add_column(place, INDEX.field(name), pa.nulls(len(table), INDEX.field(name).type))
+    table = with_both_names(table)
+    if columns is not None:
+        table = table.select([name for name in table.column_names if name in columns])
     return checked(table, uri, int(facts[_BYTES]))
 
 

@@ -58,7 +58,7 @@ def corrected(log_z: Maps, scene: Scene) -> tuple[Maps, Maps, float]:
     `log_z` is NaN where it is not known, and stays so.
     """
     known = np.isfinite(log_z)
-    log_z = np.where(known, log_z, np.nanmedian(log_z[:, ::4, ::4])).astype(np.float32)
+    log_z = np.where(known, log_z, _median(log_z, known)).astype(np.float32)
     found = scene.triangulation
     usable = known & scene.static & ~found.is_outlier
     precision = found.precision * usable / np.float32(FLOW_BIAS**2)
@@ -68,6 +68,10 @@ def corrected(log_z: Maps, scene: Scene) -> tuple[Maps, Maps, float]:
     for t in range(len(log_z)):
         log_z[t], sigma[t] = _fused(log_z[t], found.inverse_depth[t], precision[t], scene.static[t])
     return np.where(known, _steadied(log_z, known, scene), np.nan), sigma, -float(np.median(scales))
+
+
+def _median(log_z: Maps, known: Masks) -> float:
+    return float(np.median(log_z[known][::16])) if known.any() else 0.0
 
 
 def _scales(log_z: Maps, precision: Maps, scene: Scene) -> Float32[np.ndarray, " T"]:

@@ -12,6 +12,7 @@ from typing import Any
 from pydantic import model_validator
 
 from shared.config import Config
+from shared.index import FORMER_SCORES
 from shared.plugins import with_installed
 
 _FIRST = (
@@ -56,10 +57,16 @@ class Checks(Config):
     @classmethod
     def _with_former_names(cls, options: Any) -> Any:
         """Merges them into today's. `old_options` would replace all thresholds of a check where `--set` names one."""
-        if not isinstance(options, dict):
-            return options
-        current = {name: value for name, value in options.items() if name not in FORMER_NAMES}
-        return _merged(current, {new: options[old] for old, new in FORMER_NAMES.items() if old in options})
+        return _renamed(options)
+
+
+def _renamed(options: Any, names: dict[str, str] = FORMER_NAMES) -> Any:
+    """The options of the checks, or with other `names` those of one check."""
+    if not isinstance(options, dict):
+        return options
+    options = options | {key: _renamed(options[key], FORMER_SCORES) for key in {"things", "instances"} & set(options)}
+    current = {name: value for name, value in options.items() if name not in names}
+    return _merged(current, {new: options[old] for old, new in names.items() if old in options})
 
 
 def _merged(options: Any, changes: Any) -> Any:

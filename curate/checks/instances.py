@@ -13,9 +13,9 @@ class Instances(Check):
     """Dynamic instances. Clips without instances are not judged; `annotate` finds them with `motion.objects=sam2`."""
 
     complaint: ClassVar[str] = "the dynamic objects are too many or too large"
-    num_movers: Thresholds | None = None
+    num_dynamic_instances: Thresholds | None = None
     """Number of instances that move at some time."""
-    largest_mover: Thresholds | None = None
+    largest_dynamic_share: Thresholds | None = None
     """Share of the frame that the largest of them fills at most."""
 
     @staticmethod
@@ -24,4 +24,4 @@ class Instances(Check):
             return {}
         areas, (_, height, width) = dynamic_areas(view.clip), view.clip.shape
         largest = max((int(area.max()) for area in areas.values()), default=0)
-        return {"num_movers": float(len(areas)), "largest_mover": largest / (height * width)}
+        return {"num_dynamic_instances": float(len(areas)), "largest_dynamic_share": largest / (height * width)}

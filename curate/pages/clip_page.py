@@ -162,7 +162,7 @@ def _clip_table(row: Mapping[str, Any]) -> list[tuple[str, str]]:
         ("frames", f"{row['num_frames']} at {row['fps']:g} fps, {row['width']} × {row['height']}"),
         ("caption", row["caption"]),
         ("caption by", row.get("caption_source")),
-        ("camera motion", ", ".join(row.get("camera_motion") or ())),
+        ("camera motion", ", ".join(row.get("camera_motion") or ()).replace("_", " ")),
         ("object motion", ", ".join(object_words(row.get("object_motion") or ()))),
         ("licence", row["licence"] or "unknown"),
         ("ID", row["clip_id"]),

@@ -16,7 +16,7 @@ KNOTS, CLOTH = 24, 4
 
 class Frames(NamedTuple):
     rgb: np.ndarray
-    things: np.ndarray
+    instances: np.ndarray
     """The instance ID at each pixel; the cloth has `CLOTH`."""
     world_from_cam: np.ndarray
     z: np.ndarray
@@ -51,12 +51,12 @@ def room(seed: int) -> Frames:
         hit = np.array(mi.render(scene, integrator=where, spp=1))
         points, index, pose = hit[..., -4:-1], hit[..., -1].round().astype(int), simulated.look_at(eye, aim)
         numbers = [0, *(max(int(shape.id().removeprefix("shape")) + 1 - len(still), 0) for shape in scene.shapes())]
-        things, steps = np.array(numbers, np.int32)[index], np.zeros_like(points)
+        instances, steps = np.array(numbers, np.int32)[index], np.zeros_like(points)
         later = _shapes(mi, np.random.default_rng(seed), t + 1.0)[1]
         for number, (now, then) in enumerate(zip(dynamic[:-1], later), 1):
             move = np.array((then["to_world"] @ now["to_world"].inverse()).matrix) - np.eye(4)
-            steps[things == number] = points[things == number] @ move[:3, :3].T + move[:3, 3]
-        frames.append((rgb, things, pose, ((points - eye) @ pose[:3, 2] * (index > 0)).astype(np.float32), steps))
+            steps[instances == number] = points[instances == number] @ move[:3, :3].T + move[:3, 3]
+        frames.append((rgb, instances, pose, ((points - eye) @ pose[:3, 2] * (index > 0)).astype(np.float32), steps))
     return Frames(*map(np.stack, zip(*frames)))
 
 

@@ -102,5 +102,8 @@ def test_options_and_reasons_of_earlier_releases_keep_their_meaning() -> None:
     new = ["checks.image.luminance.fail_below=5", "checks.instances=null", "report.previews=3"]
     assert curate_recipe(ALL, old) == curate_recipe(ALL, new) != ALL
     of_source = PerSource(set={"things.num_movers.fail_above": 1})
-    assert checks_for(ALL.checks, of_source) == curate_recipe(ALL, ["checks.instances.num_movers.fail_above=1"]).checks
+    assert (
+        checks_for(ALL.checks, of_source)
+        == curate_recipe(ALL, ["checks.instances.num_dynamic_instances.fail_above=1"]).checks
+    )
     assert list(plain_reasons(["picture: cut is 9, above 5"])) == ["The image quality is poor"]

@@ -25,7 +25,7 @@ def write(folder: Path, clips: list[AnnotatedClip], part: int) -> str:
 
 
 def test_verdicts_are_held_against_the_truth(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Of three clips one has no mover in its mask, and one a depth that no picture contradicts: a bend of still pixels."""
+    """Of three clips one has no dynamic object in its mask, and one a depth that no frame contradicts: a bend of static pixels."""
     truth = [
         replace(scene.clip(kind, frames=9, height=72, width=96, focal=90.0), source=f"{kind}.mp4")
         for kind in ("orbit", "many_moving", "static")
