@@ -25,7 +25,7 @@ from torch.distributed.fsdp import (
     fully_shard,
     register_fsdp_forward_method,
 )
-from torch.distributed.tensor import DTensor
+from torch.distributed.tensor import DTensor, Partial
 from torch.utils import checkpoint as recomputation
 
 from train import bases
@@ -375,10 +375,21 @@ def set_gradient_sync(modules: Iterable[nn.Module], config: Parallel, *, last: b
             module.set_requires_gradient_sync(last or config.mode != "ddp")
 
 
+@torch.no_grad()
 def clip(parameters: Iterable[nn.Parameter], largest: float) -> Tensor:
-    """Scales gradients to a global norm of at most `largest` and returns the norm before. Call it once a step, on the sum."""
-    norm = nn.utils.clip_grad_norm_(list(parameters), largest)
-    return norm.full_tensor() if isinstance(norm, DTensor) else norm
+    """Scales gradients to a global norm of at most `largest` and returns the norm before. Call it once a step, on the sum.
+
+    It works on the shards themselves: `clip_grad_norm_` takes seconds to find out how hundreds of sharded norms are stacked.
+    """
+    parameters = list(parameters)
+    gradients = [parameter.grad for parameter in parameters if parameter.grad is not None]
+    if not gradients or not isinstance(first := gradients[0], DTensor):
+        return nn.utils.clip_grad_norm_(parameters, largest)
+    shards = [local(gradient) for gradient in gradients]
+    summed = [Partial() if placement.is_shard() else placement for placement in first.placements]
+    norm = DTensor.from_local(nn.utils.get_total_norm(shards) ** 2, first.device_mesh, summed).full_tensor().sqrt()
+    torch._foreach_mul_(shards, (largest / (norm + 1e-6)).clamp(max=1).to(shards[0].device))
+    return norm
 
 
 def whole(tensor: Tensor) -> Tensor:

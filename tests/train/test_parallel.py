@@ -75,6 +75,12 @@ def test_two_ranks_train_what_one_trains(two_ranks, one_rank):
     assert losses(two_ranks / "stages") == pytest.approx(losses(one_rank / "stages"), rel=2e-5)
 
 
+def test_replicas_and_shards_have_the_gradient_norm_of_one_rank(two_ranks, one_rank):
+    expected = read(one_rank / "stages" / "metrics.jsonl")[0]["grad_norm"]
+    for name in ("stages", "replicas", "offloaded"):
+        assert read(two_ranks / name / "metrics.jsonl")[0]["grad_norm"] == pytest.approx(expected, rel=2e-4), name
+
+
 def test_muon_orthogonalizes_whole_matrices_on_two_ranks(root, two_ranks, tmp_path):
     loop.train(ranks.RECIPES["muon"], str(root), str(tmp_path))
     one, two = ([step["loss.total"] for step in read(run / "metrics.jsonl")] for run in (tmp_path, two_ranks / "muon"))
