@@ -179,6 +179,7 @@ def plot(metrics: Path, png: Path) -> None:
         return
     from matplotlib.backends.backend_agg import FigureCanvasAgg
     from matplotlib.figure import Figure  # not pyplot: it keeps global state and looks for a display
+    from matplotlib.ticker import LogLocator
 
     width = max(5.0, 4.5 * len(phases))
     figure = Figure(figsize=(width, 5))
@@ -192,7 +193,10 @@ def plot(metrics: Path, png: Path) -> None:
             panel.plot(steps, values, linewidth=0.6, alpha=0.4, color=color)
             panel.plot(steps, _smooth(values), linewidth=1.8, color=color, label=name)
         panel.set(xlabel="step", ylabel="loss", yscale="log")
-        panel.set_title(phase, y=1.0)  # a fixed height, which takes as long to find as all else
+        panel.minorticks_off()
+        panel.yaxis.set_major_locator(LogLocator(subs=(1, 3)))
+        panel.yaxis.set_major_formatter("{x:g}")  # typesetting powers of ten takes longer than all else
+        panel.set_title(phase, y=1.0)  # a fixed height, which is slow to find
         panel.legend(fontsize="small")
     aside = png.with_name(f".{png.name}.partial")
     with aside.open("wb") as file:

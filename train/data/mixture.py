@@ -2,6 +2,7 @@
 
 import hashlib
 from collections.abc import Mapping
+from functools import lru_cache
 
 import numpy as np
 
@@ -28,17 +29,7 @@ class Schedule:
         if len(weight) > PERIOD:
             raise ValueError(f"a mixture of {len(weight)} names: expected at most {PERIOD}")
         share = np.maximum(weight / weight.sum(), 1 / PERIOD)
-        share /= share.sum()
-        self.slot = np.empty(PERIOD, np.int64)
-        """The name of each turn, as an index into `names`."""
-        self.before = np.empty((PERIOD, len(weight)), np.int64)
-        """How many turns of the period each name had before the slot."""
-        self.count = np.zeros(len(weight), np.int64)
-        """How many turns each name has in a whole period."""
-        for place in range(PERIOD):
-            self.before[place] = self.count
-            self.slot[place] = np.argmax(share * (place + 1) - self.count)
-            self.count[self.slot[place]] += 1
+        self.slot, self.before, self.count = _dealt(tuple(share / share.sum()))
 
     def __getitem__(self, turn: int) -> tuple[str, int]:
         """The name at this turn, and how many turns it had before."""
@@ -51,6 +42,18 @@ class Schedule:
         index = self.names.index(name)
         periods, nth = divmod(number, int(self.count[index]))
         return periods * PERIOD + int(np.flatnonzero(self.slot == index)[nth])
+
+
+@lru_cache(maxsize=16)
+def _dealt(shares: tuple[float, ...]) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """The index of the name in each slot, how many turns each name had before each slot, and how many it has in a period."""
+    share, count = np.array(shares), np.zeros(len(shares), np.int64)
+    slot, before = np.empty(PERIOD, np.int64), np.empty((PERIOD, len(shares)), np.int64)
+    for place in range(PERIOD):
+        before[place] = count
+        slot[place] = np.argmax(share * (place + 1) - count)
+        count[slot[place]] += 1
+    return slot, before, count
 
 
 def derive_seed(*parts: object) -> int:

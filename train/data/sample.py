@@ -219,7 +219,7 @@ class _Crop:
     def intrinsics(self, intrinsics: np.ndarray) -> np.ndarray:
         return intrinsics * np.tile(self.scale_uv, 2) - np.concatenate((np.zeros(2), self.offset_uv))
 
-    def rgb(self, rgb: np.ndarray) -> UInt8[Tensor, "T H W 3"]:
+    def rgb(self, rgb: np.ndarray) -> UInt8[Tensor, "T H W C"]:
         """Antialiased; frames that have the size already are not resampled."""
         ox, oy = self.offset_uv
         if self.resized == self.source:
