@@ -18,6 +18,7 @@ Every decoder raises ValueError, one sentence, for bytes that are not a member o
 import io
 import json
 import math
+import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from fractions import Fraction
@@ -311,10 +312,8 @@ def _half_step(array: Float32[np.ndarray, "*shape"]) -> float:
 
 
 def _pack_half(array: Float32[np.ndarray, "*shape"], step: float, delta: bool = False, drop_bits: int = 0) -> bytes:
-    import torch  # imported late: readers do not need it. It converts to f16 ten times as fast as numpy.
-
     def quantize(image: np.ndarray) -> np.ndarray:
-        half = torch.from_numpy(image * np.float32(1 / step)).half().numpy().view(np.uint16)
+        half = _as_half(image * np.float32(1 / step)).view(np.uint16)
         if drop_bits:
             half = (half + np.uint16(1 << (drop_bits - 1))) & np.uint16(~((1 << drop_bits) - 1) & 0xFFFF)
         if delta:  # codes in the order of their values
@@ -322,6 +321,12 @@ def _pack_half(array: Float32[np.ndarray, "*shape"], step: float, delta: bool = 
         return half
 
     return _pack(_planar(array), "half", quantize, delta=delta, step=step)
+
+
+def _as_half(image: Float32[np.ndarray, "*shape"]) -> np.ndarray:
+    """torch gives the same bits ten times as fast as numpy, but is not worth importing for this alone."""
+    torch = sys.modules.get("torch")
+    return torch.from_numpy(image).half().numpy() if torch else image.astype(np.float16)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -45,8 +45,8 @@ class Cues:
         frames = warping.resized(rgb, flow.forward.shape[1:3])
         smooth = np.zeros((*frames.shape[:3], 4), np.float32)
         smooth[..., :3] = frames
-        for one in smooth:
-            cv2.GaussianBlur(one, (0, 0), 0.6, one)
+        for t in range(len(smooth)):
+            smooth[t] = cv2.GaussianBlur(smooth[t], (0, 0), 0.6)
         self._frames, self._smooth = torch.tensor(frames, device=device), torch.from_numpy(smooth).to(device)
         self._tracks = Tracks(flow, cameras, rgb.shape[1:3], device)
         self._num_planes = PLANES if np.ptp(cameras.world_from_cam[:, :3, 3], axis=0).any() else 1

@@ -1,9 +1,12 @@
-"""Lets a busy process reuse the memory that it has freed. It needs glibc, and does nothing with another C library.
+"""Makes a worker's memory management cheap. `keep` and `release` need glibc, and do nothing with another C library.
 
 By default every large array gets fresh pages, which the kernel must map and clear: a tenth or more of a clip's CPU time.
 """
 
+import contextlib
 import ctypes
+import gc
+from collections.abc import Iterator
 
 _M_TRIM_THRESHOLD, _M_MMAP_MAX = -1, -4
 _NEVER = -1
@@ -20,3 +23,15 @@ def release() -> None:
     """Gives the free memory back to the system."""
     if hasattr(libc := ctypes.CDLL(None), "malloc_trim"):
         libc.malloc_trim(0)
+
+
+@contextlib.contextmanager
+def lasting() -> Iterator[None]:
+    """For loading modules and models: the garbage collector does not search them, neither now nor later."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()

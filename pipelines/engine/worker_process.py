@@ -38,8 +38,8 @@ def main(pipe: connection.Connection) -> None:
                 heap.release()
             message = pipe.recv()
             if isinstance(message, Worker):
-                worker, outcome = load(message)
-                gc.freeze()  # later collections then skip the modules and models
+                with heap.lasting():
+                    worker, outcome = load(message)
             elif isinstance(message, Call):
                 outcome = answer(worker, message)
             else:
