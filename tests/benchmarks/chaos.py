@@ -5,6 +5,7 @@ clip marked failed, no clip finished twice, nothing left behind:
 
 * drivers: killed while clips are being annotated, again and again, until one gets through
 * workers: killed under a driver that lives
+* networks: the same, with a network process that the workers share and that is killed too
 * two drivers: the second is refused, the first continues
 * bucket: source and output on a loopback S3 server that for a while denies, has lost its bucket, is busy, or answers slowly
 * training: the same server is busy in the middle of a training
@@ -74,15 +75,21 @@ class Chaos:
         yield from self.compare(out)
 
     def workers(self) -> Iterator[str]:
-        out, kills = self.folder / "workers", 0
-        driver = drive(self.videos, out)
+        yield from self._kill_children("workers", "{}")
+
+    def networks(self) -> Iterator[str]:
+        yield from self._kill_children("networks", '{"share_networks": true}')
+
+    def _kill_children(self, name: str, fleet: str) -> Iterator[str]:
+        out, kills = self.folder / name, 0
+        driver = drive(self.videos, out, fleet=fleet)
         while driver.poll() is None:
             time.sleep(self.random.uniform(0.2, 1.0))
             found = _workers_of(driver.pid)
             if found and kills < self.options.kills and _worker_started(out, driver):
                 os.kill(self.random.choice(found), signal.SIGKILL)
                 kills += 1
-        print(f"workers: {kills} killed")
+        print(f"{name}: {kills} processes killed")
         yield from self.compare(out)
 
     def two_drivers(self) -> Iterator[str]:
@@ -201,18 +208,18 @@ class Chaos:
             yield f"{out.name}: finished twice: {twice}"
 
 
-def command(source: Path | str, out: Path | str) -> list[str]:
-    return [sys.executable, str(KIT / "quick.py"), str(source), str(out), "{}"]
+def command(source: Path | str, out: Path | str, fleet: str = "{}") -> list[str]:
+    return [sys.executable, str(KIT / "quick.py"), str(source), str(out), fleet]
 
 
 def environment() -> dict[str, str]:
     return os.environ | {"PYTHONPATH": str(ROOT), "OMP_NUM_THREADS": "1"}
 
 
-def drive(source: Path | str, out: Path | str, log: Path | None = None) -> "subprocess.Popen[bytes]":
+def drive(source: Path | str, out: Path | str, log: Path | None = None, fleet: str = "{}") -> "subprocess.Popen[bytes]":
     """A driver in a process of its own."""
     with open(log or f"{out}.log", "ab") as file:
-        return subprocess.Popen(command(source, out), env=environment(), stdout=file, stderr=file)
+        return subprocess.Popen(command(source, out, fleet), env=environment(), stdout=file, stderr=file)
 
 
 def _worker_started(out: Path, driver: "subprocess.Popen[bytes]") -> bool:
@@ -245,7 +252,7 @@ def _bytes(out: Path) -> dict[str, bytes]:
 
 def main() -> int:
     """Runs all and prints a summary."""
-    names = ("drivers", "workers", "two_drivers", "bucket", "training", "full_disk", "mutants")
+    names = ("drivers", "workers", "networks", "two_drivers", "bucket", "training", "full_disk", "mutants")
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--kills", type=int, default=20)
     parser.add_argument("--mutants", type=int, default=60)

@@ -13,7 +13,9 @@ from typing import Any
 import numpy as np
 from wild import misbehave
 
+from annotate.networks import sharing
 from pipelines import annotation, worker
+from pipelines.engine import calls
 from pipelines.engine.pool import LocalPool
 from pipelines.engine.ray_pool import RayPool
 from pipelines.engine.tasks import Worker
@@ -29,17 +31,37 @@ class QuickWorker(worker.Worker):
     """The real worker with `Labels` in the annotators' place."""
 
     def _load(self, threads: int) -> worker.Annotators:
-        return Labels()
+        with sharing.loading_through(sharing.Client(calls.caller) if calls.caller else None):
+            return Labels()
+
+
+@sharing.shareable
+def _load_network() -> Callable[[str, np.ndarray], float]:
+    def brightness(source: str, rgb: np.ndarray) -> float:
+        misbehave(Path(source))
+        return float(rgb.mean())
+
+    return brightness
+
+
+def load_networks() -> sharing.Host:
+    host = sharing.Host()
+    with sharing.loading_through(host):
+        _load_network()
+    return host
 
 
 class Labels:
     """A flat world in front of a camera at rest: every slot filled, nothing computed."""
 
+    def __init__(self) -> None:
+        self._network = _load_network()
+
     def licences(self, clip: AnnotatedClip) -> set[str]:
         return {"Apache-2.0"}
 
     def __call__(self, clip: AnnotatedClip, clock: Clock, kept: Collection[str] = ()) -> AnnotatedClip:
-        misbehave(Path(clip.source))
+        brightness = self._network(clip.source, clip.rgb)
         t, h, w = clip.shape
         clock.lap("labels")
         flow, key_flow = (_flow(n, h, w, stride) for n, stride in ((t - 1, 1), ((t - 1) // 4, 4)))
@@ -64,9 +86,7 @@ class Labels:
         }
         empty = {slot: part for slot, part in made.items() if getattr(clip, slot) is None}
         names = [*empty, *["scene_flow"] * ("motion" not in empty and "scene_flow" not in kept)]
-        return clip.with_(
-            scores={"brightness": float(clip.rgb.mean())} | {f"made_{name}": 1.0 for name in names}, **empty
-        )
+        return clip.with_(scores={"brightness": brightness} | {f"made_{name}": 1.0 for name in names}, **empty)
 
 
 def _flow(pairs: int, height: int, width: int, stride: int) -> Flow:
@@ -92,9 +112,10 @@ def recipe(**fleet: Any) -> AnnotateRecipe:
 
 
 def quick_worker(recipe: AnnotateRecipe, source: str = "") -> Worker:
-    return replace(
-        annotation.worker(recipe, annotates=True, source=source), factory="quick:QuickWorker", path=(str(HERE),)
-    )
+    real = annotation.worker(recipe, annotates=True, source=source)
+    quick = replace(real, factory="quick:QuickWorker", path=(str(HERE),))
+    networks = replace(quick, factory="quick:load_networks", arguments={})
+    return replace(quick, networks=networks if recipe.fleet.share_networks else None)
 
 
 def pool(recipe: AnnotateRecipe, count: int = 2) -> Callable[[], LocalPool]:
