@@ -5,6 +5,7 @@ clip = scene.tiny()                             # 9 frames, 48 x 64: for tests t
 seen = scene.visible("orbit")                   # does the forward flow's target show the same surface?
 """
 
+from copy import deepcopy
 from dataclasses import dataclass
 from functools import lru_cache
 
@@ -43,7 +44,7 @@ def tiny(kind: str = "lateral", *, frames: int = 9, seed: int = 0) -> AnnotatedC
     return clip(kind, frames=frames, height=48, width=64, focal=60.0, seed=seed)
 
 
-@lru_cache(maxsize=6)
+@lru_cache(maxsize=16)
 def clip(
     kind: str, *, frames: int = 49, height: int = 240, width: int = 320, focal: float = 300.0, seed: int = 0
 ) -> AnnotatedClip:
@@ -199,15 +200,22 @@ def _textures(world: Textured, focal: float) -> tuple[float, np.ndarray]:
     """Returns meters per texel, and one periodic texture per body, stacked: noise without wavelengths below 2.5 pixels at 6
     m."""
     texel_m = 2.5 * 6.0 / focal / 4
+    contrasts = (max(world.contrast, 14.0) if instance else world.contrast for instance in world.instances)
+    return texel_m, np.concatenate([_texture(world.seed, texel_m, n, one) for n, one in enumerate(contrasts)])
+
+
+@lru_cache(maxsize=128)
+def _texture(seed: int, texel_m: float, number: int, contrast: float) -> np.ndarray:
+    color, noise, _ = _drawn(seed, texel_m, number)
+    return np.pad(np.clip(color + contrast * noise, 0, 255).astype(np.uint8), ((0, 1), (0, 1), (0, 0)), mode="wrap")
+
+
+@lru_cache(maxsize=32)
+def _drawn(seed: int, texel_m: float, number: int) -> tuple[np.ndarray, np.ndarray, np.random.Generator]:
+    """The color and the noise of a body, and the random generator after them: the next body draws from it."""
+    rng = deepcopy(_drawn(seed, texel_m, number - 1)[2]) if number else np.random.default_rng([seed, 77])
     size = 2 ** max(5, round(np.log2(TEXTURE_M / texel_m)))
-    rng = np.random.default_rng([world.seed, 77])
-    layers = []
-    for instance in world.instances:
-        contrast = max(world.contrast, 14.0) if instance else world.contrast
-        color = 128 + rng.uniform(-30, 30, 3)
-        layer = np.clip(color + contrast * _noise(size, texel_m, rng), 0, 255)
-        layers.append(np.pad(layer.astype(np.uint8), ((0, 1), (0, 1), (0, 0)), mode="wrap"))
-    return texel_m, np.concatenate(layers)
+    return 128 + rng.uniform(-30, 30, 3), _noise(size, texel_m, rng), rng
 
 
 def _noise(size: int, texel_m: float, rng: np.random.Generator) -> np.ndarray:

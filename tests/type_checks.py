@@ -5,6 +5,7 @@ pytest's option `--jaxtyping-packages` decorates every function with `jaxtyping.
 
 import dataclasses
 import inspect
+import re
 from functools import partial, wraps
 from importlib.machinery import SourceFileLoader
 from types import CodeType
@@ -12,12 +13,15 @@ from typing import Any
 from unittest.mock import patch
 
 import jaxtyping
+from beartype import BeartypeConf, beartype
 from jaxtyping import _import_hook
 
 ALWAYS = 2
 """So many first calls of a function are checked, then those whose number is a power of two."""
 
 _check = jaxtyping.jaxtyped
+_beartype = beartype(conf=BeartypeConf(is_pep484_tower=True))
+"""An int is a float, as for pyright. Otherwise a test that passes 1 for 1.0 fails only if that call happens to be checked."""
 
 
 def jaxtyped(decorated: Any = None, *, typechecker: Any) -> Any:
@@ -38,10 +42,19 @@ def jaxtyped(decorated: Any = None, *, typechecker: Any) -> Any:
         calls += 1
         if calls > ALWAYS and calls & (calls - 1):
             return decorated(*args, **kwargs)
-        checked = checked or _check(decorated, typechecker=typechecker)
+        checked = checked or _with_checks(decorated)
         return checked(*args, **kwargs)
 
     return call
+
+
+def _with_checks(function: Any) -> Any:
+    """jaxtyping takes three times as long to prepare as its type checker. Only shapes and names in quotes need it."""
+    is_plain = not any(
+        isinstance(hint, str) or re.search(r"jaxtyping|ForwardRef|\['|, '", repr(hint))
+        for hint in getattr(function, "__annotations__", {}).values()
+    )
+    return _beartype(function) if is_plain else _check(function, typechecker=_beartype)
 
 
 def _get_code(loader: Any, name: str) -> CodeType | None:

@@ -18,7 +18,7 @@ from curate.studies.corrupt import CORRUPTIONS
 from curate.studies.strictness import tightened
 from shared.clip import AnnotatedClip, Cameras
 from shared.config import Config
-from shared.index import SCORE
+from shared.index import FORMER_SCORES, SCORE
 
 CHECKS = Checks()
 SIZE = {"frames": 17, "height": 96, "width": 128, "focal": 120.0}
@@ -259,7 +259,7 @@ def test_checks_are_checks_and_scores_have_one_home() -> None:
     names = [score for _, check in Checks() for score in type(check).model_fields]
     assert len(names) == len(set(names))
     described = {"dist_level"}
-    assert set(scores) <= set(names) | described
+    assert set(scores) <= {*names, *described, *FORMER_SCORES}
 
 
 def test_partly_filled_clips_have_fewer_scores() -> None:

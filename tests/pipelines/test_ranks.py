@@ -25,7 +25,7 @@ import corpus
 
 RECIPE = TrainRecipe(
     batch=2,
-    sizes=(Size(frames=9, height=32, width=48),),
+    sizes=(Size(frames=9, height=16, width=48),),
     phases=(Phase(stage=Generator(), steps=3, learning_rate=1e-2),),
     adam=Adam(warmup_steps=0),
     reading=Reading(workers=0, threads=1, ahead=1),

@@ -8,12 +8,13 @@ import subprocess
 import sys
 from pathlib import Path
 
+from pipelines.engine import heap
 from train.config import Adam, Decoder, Generator, Joint, Logging, Parallel, Phase, Reading, Saving, Size, TrainRecipe
 
 BASE = TrainRecipe(
     seed=3,
     batch=2,
-    sizes=(Size(frames=9, height=32, width=48),),
+    sizes=(Size(frames=9, height=16, width=48),),
     splits=("train", "validation"),
     phases=tuple(Phase(stage=stage, steps=1, learning_rate=1e-2) for stage in (Generator(), Decoder(), Joint())),
     adam=Adam(warmup_steps=3),
@@ -71,7 +72,8 @@ def launch(ranks: int, root: Path, folder: Path, *jobs: str) -> None:
 def main(root: str, folder: str, *jobs: str) -> None:
     import torch
 
-    from train import loop, parallel
+    with heap.lasting():
+        from train import loop, parallel
 
     torch.set_num_threads(1)
     with parallel.join():  # once: ranks cannot leave and meet again at the same port

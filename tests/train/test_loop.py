@@ -288,7 +288,7 @@ def test_too_many_unreadable_samples_end_the_run(root, tmp_path, monkeypatch):
     with pytest.raises(ValueError, match=r"4 of 4 samples could not be read, more than reading.max_corrupt=0.01"):
         train(ranks.generator(4), folder, tmp_path / "run")
     assert events(tmp_path / "run", "failed")
-    with pytest.raises(ValueError, match=r"no clip of a at 9x32x48 can be read: .*checksum"):
+    with pytest.raises(ValueError, match=r"no clip of a at 9x16x48 can be read: .*checksum"):
         train(ranks.generator(4, preflight=True), folder, tmp_path / "run2")
 
 
@@ -500,6 +500,6 @@ def test_generated_clips_are_drawn_on_the_way(root, four, tmp_path):
     train(ranks.generator(2, logging=logging), root, tmp_path)
     video, image, _ = sorted((tmp_path / "samples").iterdir())
     assert (video.name, image.name) == ("00000002.mp4", "00000002.png")
-    assert cv2.imread(str(image)).shape == (6 * 32, 5 * 48, 3)
-    assert codecs.decode_rgb(video.read_bytes()).shape == (9, 3 * 32, 2 * 48, 3)
+    assert cv2.imread(str(image)).shape == (6 * 16, 5 * 48, 3)
+    assert codecs.decode_rgb(video.read_bytes()).shape == (9, 3 * 16, 2 * 48, 3)
     assert losses(tmp_path) == losses(four)[:2]

@@ -18,9 +18,9 @@ from train.log import read
 
 @pytest.fixture(scope="module")
 def tars(tmp_path_factory):
-    """Three videos with captions in two tars, one of them no video, and a sample that only has a image."""
+    """Three videos with captions in two tars, one of them no video, and a sample that only has an image."""
     folder = tmp_path_factory.mktemp("foreign")
-    rgb = scene.clip("orbit", frames=9, height=32, width=48, focal=40.0).rgb
+    rgb = scene.clip("orbit", frames=9, height=16, width=48, focal=40.0).rgb
     for number, names in enumerate((("one", "two"), ("three", "image"))):
         with webdataset.TarWriter(str(folder / f"other-{number}.tar")) as writer:
             for name in names:
