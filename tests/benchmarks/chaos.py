@@ -81,14 +81,17 @@ class Chaos:
         yield from self._kill_children("networks", '{"share_networks": true}')
 
     def _kill_children(self, name: str, fleet: str) -> Iterator[str]:
-        out, kills = self.folder / name, 0
+        """At most one for each finished task: a run rightly ends if its workers never get through their start."""
+        out, kills, finished = self.folder / name, 0, 0
         driver = drive(self.videos, out, fleet=fleet)
         while driver.poll() is None:
             time.sleep(self.random.uniform(0.2, 1.0))
             found = _workers_of(driver.pid)
             if found and kills < self.options.kills and _worker_started(out, driver):
-                os.kill(self.random.choice(found), signal.SIGKILL)
-                kills += 1
+                before, finished = finished, (out / "journal.jsonl").read_text().count('"done"')
+                if finished > before:
+                    os.kill(self.random.choice(found), signal.SIGKILL)
+                    kills += 1
         print(f"{name}: {kills} processes killed")
         yield from self.compare(out)
 
