@@ -136,13 +136,15 @@ def former_names(columns: Collection[str]) -> list[str]:
 
 
 def with_both_names(table: pa.Table) -> pa.Table:
-    """The table with each renamed column under its former and its present name. The present one wins if it has values."""
+    """The table with each renamed column under its former and its present name. A resumed run may have rows of both kinds."""
+    import pyarrow.compute as pc
+
     for old, new in _FORMER_COLUMNS.items():
-        there = [name for name in (new, old) if name in table.column_names and table[name].null_count < len(table)]
-        if there:
-            name = old if there[0] == new else new
+        there = [table[name].combine_chunks() for name in (new, old) if name in table.column_names]
+        for name in (new, old) if there else ():
             kind = pa.float32() if name.startswith(SCORE) else INDEX.field(name).type
-            values, place = table[there[0]].combine_chunks().view(kind), table.schema.get_field_index(name)
+            values = pc.coalesce(*(column.view(kind) for column in there))  # pyright: ignore[reportAttributeAccessIssue]
+            place = table.schema.get_field_index(name)
             table = table.append_column(name, values) if place < 0 else table.set_column(place, name, values)
     return table
 

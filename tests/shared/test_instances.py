@@ -54,3 +54,11 @@ def test_an_index_with_the_former_names_is_read_under_the_present_ones(tmp_path)
     parquet.write_table(written.drop_columns(names), tmp_path / "a.parquet")
     (table,) = shards.iter_index(str(tmp_path), names)
     assert table.to_pylist() == written.select(names).to_pylist()
+
+
+def test_a_shard_may_hold_clips_that_an_earlier_release_annotated(tmp_path) -> None:
+    row = shards.index_row(scene.tiny("lateral"))
+    earlier = {name: value for name, value in row.items() if name != "instances"} | {"things": [{"number": 7}]}
+    shards.write_shard(str(tmp_path), "a", [("old", {}, earlier | {"clip_id": "old"}), (row["clip_id"], {}, row)])
+    rows = parquet.read_table(tmp_path / "a.parquet").to_pylist()
+    assert [(one["instances"][0]["id"], one["things"][0]["number"]) for one in rows] == [(7, 7), (1, 1)]
