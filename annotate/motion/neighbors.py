@@ -12,6 +12,7 @@ import torch
 from jaxtyping import Bool, Float32, Int64
 from torch import Tensor
 
+from annotate.flow import pairs
 from annotate.motion import filters
 from shared import camera
 from shared.clip import Cameras, Flow
@@ -101,9 +102,9 @@ class Tracks:
         self, at: Float32[Tensor, "B S 2 h w"], frames: Int64[np.ndarray, "B S"], signs: Int64[np.ndarray, "B S"]
     ) -> Float32[Tensor, "B S 2 h w"]:
         """Where these points are one frame later or earlier. Beyond the ends of the clip they stay."""
-        pairs = np.minimum(frames, frames + signs)
-        exists = (pairs >= 0) & (pairs < self._last)
-        step = filters.sample(self._steps, exists * (pairs + (signs < 0) * self._last), at).movedim(-1, -3)
+        earlier = np.minimum(frames, frames + signs)
+        exists = (earlier >= 0) & (earlier < self._last)
+        step = filters.sample(self._steps, exists * (earlier + (signs < 0) * self._last), at).movedim(-1, -3)
         return torch.addcmul(at, step, at.new_tensor(exists[..., None, None, None]))
 
 
@@ -113,5 +114,4 @@ def inside(uv: Float32[Tensor, "*batch 2 h w"]) -> Bool[Tensor, "*batch h w"]:
 
 
 def length(vectors: Float32[Tensor, "*batch 2 h w"]) -> Float32[Tensor, "*batch h w"]:
-    u, v = vectors.unbind(-3)
-    return torch.addcmul(u * u, v, v).sqrt_()
+    return pairs.length(vectors.movedim(-3, -1))
