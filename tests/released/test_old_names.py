@@ -2,6 +2,7 @@
 
 import warnings
 from importlib import import_module
+from pathlib import Path
 
 import pytest
 
@@ -44,7 +45,48 @@ DOCUMENTED = {
         train.models.dit: widen
         train.models.dpt: TemporalDPT
     """,
+    "4adf171": """
+        annotate.annotator: Annotator
+        annotate.datasets.dataset: About Choice Facts Frame Scene
+        annotate.networks.moge2: MoGe2
+        curate.check: Check Limit
+        shared: files
+        shared.clip: Depth
+        shared.files: list_files open_input
+        shared.read_member: read_member
+        shared.shards: read_clips
+        train.loop: train
+        train.loss: Term
+    """,
+    "aa97915": """
+        annotate.annotator: Annotator RawDepth
+        annotate.datasets.dataset: About Choice Facts Frame Scene
+        annotate.drivers.protocol: serve
+        annotate.labels: LABELS
+        annotate.networks: clip_vision geometry_crafter
+        annotate.networks.moge: MoGe
+        annotate.networks.pointmap_vae: PointmapVAE
+        annotate.networks.sea_raft: SeaRAFT
+        annotate.networks.sharing: shareable
+        annotate.networks.svd_unet: SVDUNet
+        curate.check: Check Thresholds
+        pipelines.engine: ray_pool
+        pipelines.recipes: AnnotateRecipe DepthChoice
+        shared: files video
+        shared.clip: RawDepth
+        shared.source_map: load_frames
+        train.config.losses: Decoding
+        train.loop: train
+        train.loss: Term
+        train.models.dit: widen
+        worldreel: AnnotatedClip ClipDataset label read_clips
+    """,
 }
+PATHS = """
+    annotate/drivers/protocol.py pipelines/cluster.yaml pipelines/kuberay.yaml pipelines/slurm.sh shared/read_member.py
+    train/weights/rooms/room.png
+"""
+"""Files that a manual told users to copy, or to pass to a command."""
 
 
 @pytest.mark.parametrize(
@@ -54,8 +96,16 @@ def test_a_documented_name_can_be_imported(line: str):
     module, names = line.split(": ")
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)
-        for name in names.split():
-            assert getattr(import_module(module), name) is not None
+        exec(f"from {module} import {', '.join(names.split())}", {})
+
+
+def test_every_stored_release_has_its_names_listed():
+    assert set(DOCUMENTED) == {path.name.partition(".")[0] for path in Path(__file__).parent.glob("*.tar.xz")}
+
+
+@pytest.mark.parametrize("path", PATHS.split())
+def test_a_documented_file_stays_where_it_was(path: str):
+    assert (Path(__file__).parents[2] / path).is_file()
 
 
 def test_an_old_name_is_the_new_one_and_says_so():
