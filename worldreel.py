@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Any
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 if TYPE_CHECKING:
-    from pipelines.api import label, read_clips
-    from pipelines.clip_dataset import ClipDataset
+    from pipelines.api.clip_dataset import ClipDataset
+    from pipelines.api.clips import label, read_clips
     from shared.clip import AnnotatedClip
 
 __all__ = ["AnnotatedClip", "ClipDataset", "label", "read_clips"]
 _MODULES = {
     "AnnotatedClip": "shared.clip",
-    "ClipDataset": "pipelines.clip_dataset",
-    "label": "pipelines.api",
-    "read_clips": "pipelines.api",
+    "ClipDataset": "pipelines.api.clip_dataset",
+    "label": "pipelines.api.clips",
+    "read_clips": "pipelines.api.clips",
 }
 
 

@@ -14,8 +14,8 @@ import numpy as np
 from jaxtyping import Float32, Int64, UInt8
 
 from annotate import labels
+from annotate.networks.weights import HasNetworks
 from annotate.stage import Stage
-from annotate.weights import HasNetworks
 from shared.clip import AnnotatedClip
 from shared.clip import RawDepth as RawDepth  # plug-ins import it from here
 from shared.config import Config

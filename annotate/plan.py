@@ -6,7 +6,7 @@ from typing import Any
 
 from annotate.annotator import Annotator
 from annotate.cameras.flags import FLAGS
-from annotate.depth.alignment import ALIGNMENT
+from annotate.depth.stage import ALIGNMENT
 from annotate.labels import LABELS
 from annotate.stage import Stage
 from shared.config import Config, digest

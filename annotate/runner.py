@@ -11,7 +11,7 @@ from annotate.labels import LABELS
 from annotate.plan import Plan
 from annotate.stage import Stage
 from shared.clip import AnnotatedClip
-from shared.clock import Clock
+from shared.process.clock import Clock
 
 
 class Runner:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from annotate.weights import Network
+from annotate.networks.weights import Network
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

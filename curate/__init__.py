@@ -1,4 +1,4 @@
-"""Which clips, which pixels, how often: reads indexes, decides, explains, and touches no pixel."""
+"""Selects the clips to train on. `checks` measure scores once; `select` applies thresholds to them and gives the reasons."""
 
 import sys
 
@@ -13,8 +13,8 @@ sys.meta_path.insert(
             # up to 4adf171
             "curate.check": {"Limit": "curate.check.Thresholds"},
             # b531e8c and 71253f1
-            "curate.corrupt": {"*": "curate.studies.corrupt"},
-            "curate.usable": {"*": "curate.studies.usable"},
+            "curate.corrupt": {"*": "pipelines.evaluate.thresholds.corrupt"},
+            "curate.usable": {"*": "pipelines.evaluate.thresholds.usable"},
         }
     ),
 )

@@ -1,6 +1,6 @@
 """What a check is: scores that are measured once, and thresholds on them that users may change at any time.
 
-`measure` runs when a clip is annotated, and its scores are stored with the clip. `curate.verdicts` compares
+`measure` runs when a clip is annotated, and its scores are stored with the clip. `curate.verdicts.rules` compares
 them with the thresholds.
 """
 
@@ -12,10 +12,10 @@ import numpy as np
 from jaxtyping import Bool, Float
 
 from shared.config import Config
-from shared.index import LABELS
+from shared.shards.index import LABELS
 
 if TYPE_CHECKING:
-    from curate.view import View
+    from curate.label_grid import View
 
 Outcome = Literal["pass", "flag", "fail"]
 Side = Literal["below", "above"]
@@ -71,8 +71,8 @@ class Check(Config):
     advice: ClassVar[Mapping[str, str]] = {}
     """Score -> what to do about the clips that it rejects."""
     notices: ClassVar[Mapping[str, tuple[str, ...]]] = {}
-    """Score -> the errors that it exists for, by their names in `curate.studies.corrupt`. `worldreel calibrate` tries how many of
-    them the threshold rejects."""
+    """Score -> the errors that it exists for, by their names in `pipelines.evaluate.thresholds.corrupt`. `worldreel calibrate`
+    tries how many of them the threshold rejects."""
     is_confidence: ClassVar[bool] = False
     """Whether the scores measure errors of labels. They then grade the quality, and `worldreel sweep` scales their thresholds."""
 

@@ -5,10 +5,10 @@ from typing import Annotated, ClassVar, Literal
 from pydantic import Field, model_validator
 
 from curate.checks import Checks
-from curate.facets import Facet
+from curate.corpus.facets import Facet
 from shared.config import Config, load
-from shared.old_options import OldOptions
-from shared.pixel_filter import PixelFilter
+from shared.config.old_options import OldOptions
+from shared.labels.pixel_filter import PixelFilter
 
 
 class PerSource(Config):
@@ -112,7 +112,7 @@ class CurateRecipe(Config):
     duplicates: Duplicates | None = Duplicates()
     balance: Balance = Balance()
     pixels: PixelFilter = PixelFilter()
-    """Which pixels of the kept clips the trainer uses; see `shared.pixel_filter`."""
+    """Which pixels of the kept clips the trainer uses; see `shared.labels.pixel_filter`."""
     mixture: dict[str, Annotated[float, Field(gt=0)]] = Field(default_factory=dict)
     """Share of each dataset among the drawn clips; datasets that are not named are left out. Empty: all clips are drawn alike."""
     splits: Splits = Splits()

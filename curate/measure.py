@@ -4,12 +4,12 @@ import math
 
 from curate.checks import Checks
 from shared.clip import AnnotatedClip
-from shared.index import FORMER_SCORES
+from shared.shards.index import FORMER_SCORES
 
 
 def scores(clip: AnnotatedClip) -> dict[str, float]:
     """The scores of every check, without those that need a label which the clip lacks."""
-    from curate.view import View
+    from curate.label_grid import View
 
     view = View(clip)
     measured = {name: score for _, check in Checks() for name, score in check.measure(view).items()}

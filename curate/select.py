@@ -16,17 +16,18 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import Bool, Float32, UInt64
 
-from curate import facets, reviews, verdicts
 from curate.check import OUTCOMES
 from curate.config import Best, CurateRecipe, Splits
-from curate.corpus import Corpus
-from curate.quality import quality
-from curate.sorted_rows import SortedRows, hash_texts
-from curate.summary import Evaluation, Sample, Summary
-from curate.verdicts import FAIL, JudgedTable
+from curate.corpus import facets
+from curate.corpus.ranking import Corpus
+from curate.corpus.sorted_rows import SortedRows, hash_texts
+from curate.report.summary import Evaluation, Sample, Summary
+from curate.verdicts import reviews, rules
+from curate.verdicts.quality import quality
+from curate.verdicts.rules import FAIL, JudgedTable
 from shared import files, shards
 from shared.config import save
-from shared.index import INDEX, LABELS, SCORE, SELECTION, TRUST, WORDS
+from shared.shards.index import INDEX, LABELS, SCORE, SELECTION, TRUST, WORDS
 
 BATCH = 50_000
 """Rows that are judged at once, from as many indexes as it takes."""
@@ -98,11 +99,11 @@ def _judged_tables(out_uri: str, recipe: CurateRecipe) -> Iterator[JudgedTable]:
         "caption_source",
         *facets.COLUMNS,
         *(["embedding"] if recipe.duplicates and recipe.duplicates.min_similarity else []),
-        *verdicts.columns(recipe),
+        *rules.columns(recipe),
         *(SCORE + score for score in _COMPLEXITY),
     }
     for index in _batches(shards.iter_index(out_uri, columns)):
-        yield verdicts.judge(index, recipe, marks)
+        yield rules.judge(index, recipe, marks)
 
 
 def _batches(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
@@ -149,7 +150,7 @@ def _label_lists(chosen: Bool[np.ndarray, "N L"]) -> pa.ListArray:
 
 
 def _complexity(table: pa.Table) -> Float32[np.ndarray, " N"]:
-    terms = [np.float32(weight) * np.nan_to_num(verdicts.column(table, score)) for score, weight in _COMPLEXITY.items()]
+    terms = [np.float32(weight) * np.nan_to_num(rules.column(table, score)) for score, weight in _COMPLEXITY.items()]
     return np.stack(terms).sum(axis=0)
 
 

@@ -1,4 +1,4 @@
-"""The commands, one file for each, and the engine that runs annotation on many workers. Only this package imports all others."""
+"""The commands, one folder each, and the engine that runs them on many workers. Only this package imports all others."""
 
 import sys
 from pathlib import Path

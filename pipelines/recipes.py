@@ -9,7 +9,6 @@ from typing import Annotated, Any, ClassVar, TypeVar
 import yaml
 from pydantic import model_validator
 
-from annotate import weights
 from annotate.annotator import Annotator
 from annotate.cameras.flow_ba import FlowBA
 from annotate.cameras.vipe import Vipe
@@ -17,12 +16,13 @@ from annotate.depth.geometry_crafter import GeometryCrafter
 from annotate.depth.moge2 import MoGe2
 from annotate.depth.multiview import Multiview
 from annotate.depth.transformers import ZOE_DEPTH, Transformers
-from annotate.external import External, ExternalFlow
+from annotate.external.annotators import External, ExternalFlow
 from annotate.flow.dis import Dis
 from annotate.flow.sea_raft import SeaRaft
 from annotate.ingest.cut import Cut
 from annotate.ingest.screen import Screen
 from annotate.motion.options import Motion
+from annotate.networks import weights
 from annotate.plan import Plan, of_recipe
 from annotate.text.base import Off
 from annotate.text.embedding import Embedding
@@ -31,15 +31,15 @@ from annotate.text.transformers import TransformersCaptioner
 from curate.config import CurateRecipe
 from pipelines import sources
 from pipelines.engine.config import Fleet
-from pipelines.engine.pool import this_machine
+from pipelines.engine.workers.pool import this_machine
 from pipelines.sources import datasets
 from shared import config, files
 from shared.config import Config, load
-from shared.old_options import OldOptions
+from shared.config.old_options import OldOptions
+from shared.config.store import Store
 from shared.plugins import Kinds, defined_in, with_installed
-from shared.store import Store
 from train.config import TrainRecipe
-from train.recipes import (
+from train.config.recipes import (
     MEDIUM,
     PAPER,
     ROOMS,

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from jaxtyping import Float64, UInt8
 
-from shared import distortion as distortions
 from shared import video as videos
+from shared.geometry import distortion as distortions
 
 if TYPE_CHECKING:
     from shared.clip import Clip

@@ -15,7 +15,7 @@ import cv2
 import pytest
 import torch
 
-from tests import type_checks
+from tests.support import type_checks
 
 torch.set_num_threads(1)
 cv2.setNumThreads(1)
@@ -34,7 +34,7 @@ LONGEST = (
     "rehearsal",
     "parallel",
     "ranks",
-    "annotation",
+    "run",
     "cli",
     "ablation",
     "sweep",
@@ -91,9 +91,9 @@ def annotated(once: Once) -> Path:
     """
 
     def make(folder: Path) -> None:
-        from shared import codecs
-        from tests import scene, videos
-        from tests.command import SMALL, worldreel
+        from shared.shards import codecs
+        from tests.support import scene, videos
+        from tests.support.command import SMALL, worldreel
 
         source = folder / "videos"
         source.mkdir()
@@ -114,7 +114,7 @@ def trained(once: Once, annotated: Path) -> Path:
     """`data`, the run above with a selection, and `run`, a model trained on it with a step a stage. Shared like `annotated`."""
 
     def make(folder: Path) -> None:
-        from tests.command import ONE_STEP_EACH, worldreel
+        from tests.support.command import ONE_STEP_EACH, worldreel
 
         shutil.copytree(annotated / "data", folder / "data")
         worldreel("curate", folder / "data", "--set=keep=flag")

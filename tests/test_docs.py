@@ -12,7 +12,7 @@ import typer
 
 from pipelines import cli, recipes
 from shared import read_member, shards
-from tests import scene
+from tests.support import scene
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").glob("*.md"))]

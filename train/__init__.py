@@ -9,7 +9,7 @@ sys.meta_path.insert(
     OldNames(
         {
             # b531e8c
-            "train.recipe": {"Keeping": "train.config.Saving", "*": "train.recipes"},
+            "train.recipe": {"Keeping": "train.config.Saving", "*": "train.config.recipes"},
             "train.losses": {"Losses": "train.config.Decoding", "Term": "train.loss.Term"},
         }
     ),

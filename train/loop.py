@@ -19,25 +19,29 @@ import pyarrow.parquet as pq
 import torch
 from torch import nn
 
-from shared import config, files, signals
+from shared import config, files
 from shared.files import StorageError
-from shared.index import WORDS
-from shared.lock import Lock
-from train import export, parallel, preflight, preview, stages
-from train.checkpoint import Checkpoints
+from shared.files.lock import Lock
+from shared.process import signals
+from shared.shards.index import WORDS
+from train.checkpoint import export
+from train.checkpoint.checkpoints import Checkpoints
 from train.config import Autoencoder, ModelConfig, Phase, Rendering, TrainRecipe
+from train.config.recipes import PAPER, TINY
 from train.data import latent_cache, reader, unlabeled
 from train.data.clips import Selection
 from train.data.latent_cache import LatentWriter
 from train.data.stream import Stream
-from train.flops import Meter
-from train.log import Log
 from train.models import latents, parts
 from train.models.parts import Models
-from train.parallel import World
-from train.recipes import PAPER, TINY
-from train.step import SPIKE_WINDOW, Stepper, StepResult, mean_losses
-from train.validation import Validation
+from train.monitoring import preview
+from train.monitoring.flops import Meter
+from train.monitoring.log import Log
+from train.monitoring.validation import Validation
+from train.preflight import checks as preflight
+from train.step import parallel, stages
+from train.step.parallel import World
+from train.step.update import SPIKE_WINDOW, Stepper, StepResult, mean_losses
 
 __all__ = ["PAPER", "TINY", "Outcome", "TrainRecipe", "train"]
 

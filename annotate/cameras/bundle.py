@@ -17,8 +17,8 @@ import torch.nn.functional as F
 from jaxtyping import Bool, Float, Int
 from torch import Tensor
 
-from annotate.solver import cauchy_weight
 from shared import camera
+from shared.geometry.solver import cauchy_weight
 
 NEAREST = 100.0
 """The largest inverse depth, in medians: rocks in front of a mountainside come close to it."""

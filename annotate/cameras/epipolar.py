@@ -13,7 +13,7 @@ from torch import Tensor
 
 from annotate.cameras import bundle
 from annotate.cameras.bundle import CONFIDENT, Problem, State
-from annotate.solver import cauchy_weight
+from shared.geometry.solver import cauchy_weight
 
 THRESHOLD_PX = 0.6
 FEWEST_POINTS = 60

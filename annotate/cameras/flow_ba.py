@@ -8,7 +8,7 @@ import numpy as np
 from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
-from annotate.weights import device_of
+from annotate.networks.weights import device_of
 from shared.clip import AnnotatedClip, Cameras
 
 

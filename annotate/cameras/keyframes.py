@@ -13,7 +13,8 @@ from torch import Tensor
 
 from annotate.cameras.bundle import Problem
 from annotate.flow.pairs import PairFlows
-from shared import camera, warp
+from shared import camera
+from shared.geometry import warp
 
 FEWEST, MOST = 8, 36
 """Keyframes of a clip, frames permitting."""

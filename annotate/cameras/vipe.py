@@ -9,12 +9,13 @@ from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import Field, field_validator
 
-from annotate import drivers, weights
+from annotate import drivers
 from annotate.annotator import Annotate, Annotator
-from annotate.cameras import vipe_weights
-from annotate.cameras.vipe_weights import NOTICE
+from annotate.external import vipe_weights
+from annotate.external.vipe_weights import NOTICE
+from annotate.networks import weights
 from annotate.networks.sharing import shareable
-from annotate.weights import Network
+from annotate.networks.weights import Network
 
 
 class Vipe(Annotator):
@@ -72,7 +73,7 @@ class Vipe(Annotator):
 
         Raises ValueError if the licence is not accepted, ViPE is not installed, or weights cannot be had.
         """
-        from annotate.cameras.vipe_session import Session
+        from annotate.external.vipe_session import Session
 
         self.check()
         if not self.command:
@@ -88,7 +89,7 @@ class Vipe(Annotator):
 
     def _check_installed(self) -> None:
         """Before gigabytes are downloaded for it."""
-        from annotate.drivers.process import users_environment
+        from annotate.external.process import users_environment
 
         probe = [self.python, "-c", "import sys; sys.path = [p for p in sys.path if p]; import vipe.config"]
         try:

@@ -1,1 +1,1 @@
-"""Readers of labeled datasets, one file each. Their labels are added to a clip before any annotator runs."""
+"""Labeled datasets: `dataset` is their interface, `readers` and `synthetic` implement it, `importing` makes clips of them."""

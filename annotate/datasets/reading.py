@@ -15,7 +15,8 @@ import numpy as np
 from jaxtyping import Bool, Int64, UInt8
 
 from annotate.datasets.dataset import Facts
-from shared import exr, files
+from shared import files
+from shared.video import exr
 
 _CHUNK = 1 << 20
 _UNPACKED_BY_MAC = "__MACOSX/"

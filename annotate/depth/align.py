@@ -14,8 +14,8 @@ from annotate.depth.triangulate import Triangulation, triangulate
 from annotate.flow import warping
 from annotate.flow.pairs import PairFlows
 from shared import camera
-from shared.align import lad_scale_shift
 from shared.clip import AnnotatedClip, Cameras, Depth, RawDepth
+from shared.geometry.align import lad_scale_shift
 
 SPACING_PX = 4
 """Of the grid on which depth is compared with triangulation, at the cameras' working size."""

@@ -10,9 +10,9 @@ from jaxtyping import Bool, Float32, Int32
 from annotate.flow import warping
 from annotate.flow.pairs import read
 from annotate.flow.warping import DISTRUSTED
-from annotate.nearest import nearest
-from annotate.solver import weighted_median
 from shared.clip import AnnotatedClip, Flow, RawDepth
+from shared.geometry.nearest import nearest
+from shared.geometry.solver import weighted_median
 
 EVERY_ON_CPU = 16
 """A small network takes a core 4 to 10 seconds a frame."""

@@ -14,9 +14,9 @@ from jaxtyping import Bool, Float32, Float64
 from annotate.depth.triangulate import Triangulation
 from annotate.flow import warping
 from annotate.flow.pairs import read
-from annotate.solver import cauchy_weight, weighted_median
 from shared import camera
 from shared.clip import Flow
+from shared.geometry.solver import cauchy_weight, weighted_median
 
 NETWORK_SIGMA = 0.15
 """The standard deviation of a network's ln z, once its scale is known."""

@@ -9,9 +9,9 @@ from pydantic import Field, model_validator
 
 from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.networks.sharing import shareable
-from annotate.weights import Loadable, Network, device_of, get
+from annotate.networks.weights import Loadable, Network, device_of, get
 from shared.clip import AnnotatedClip, RawDepth
-from shared.clock import in_network
+from shared.process.clock import in_network
 
 if TYPE_CHECKING:
     from torch import Tensor

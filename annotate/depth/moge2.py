@@ -1,6 +1,6 @@
 """MoGe-2 on a clip: metric depth of each frame on its own, with one focal length for the clip. It needs no parallax.
 
-The scale of the frames agrees only as well as the network does; `annotate.depth.alignment` makes one world of them.
+The scale of the frames agrees only as well as the network does; `annotate.depth.stage` makes one world of them.
 """
 
 from dataclasses import dataclass
@@ -12,9 +12,9 @@ from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.networks.sharing import shareable
-from annotate.weights import Network, device_of, get
+from annotate.networks.weights import Network, device_of, get
 from shared.clip import AnnotatedClip, RawDepth
-from shared.clock import in_network
+from shared.process.clock import in_network
 
 if TYPE_CHECKING:
     from annotate.networks import moge, moge2

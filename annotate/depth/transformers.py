@@ -11,8 +11,8 @@ from pydantic import Field
 from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.networks.cache import cached
 from annotate.networks.sharing import shareable
+from annotate.networks.weights import device_of, hub_weights
 from annotate.stage import Stage
-from annotate.weights import device_of, hub_weights
 from shared.clip import AnnotatedClip, RawDepth
 
 if TYPE_CHECKING:

@@ -12,9 +12,9 @@ from annotate.cameras import keyframes
 from annotate.cameras.bundle import CONFIDENT, NEAR, NEAREST, dot, noise_px
 from annotate.flow import warping
 from annotate.flow.pairs import PairFlows, length
-from annotate.solver import cauchy_weight
 from shared import camera
 from shared.clip import Cameras
+from shared.geometry.solver import cauchy_weight
 
 MIN_NOISE_PX = 0.1
 OUTLIER_PX, OUTLIER_SHARE = 0.5, 0.03

@@ -1,7 +1,6 @@
-"""External models, each in a Python of its own (docs/drivers.md).
+"""Scripts that run in the environment of an external model (docs/drivers.md). `annotate.external` starts them.
 
-`process` runs in worldreel, the other files in the model's environment. Python looks for packages beside a script first, so the
-names of the scripts begin with `run_`: a `vipe.py` would hide the package `vipe`.
+Python looks for packages beside a script first, so their names begin with `run_`: a `vipe.py` would hide the package `vipe`.
 """
 
 from pathlib import Path

@@ -5,7 +5,7 @@ import torch
 from jaxtyping import Int64, UInt8
 
 from annotate.annotator import FlowModel, PairFlow, Start
-from shared.clock import in_network
+from shared.process.clock import in_network
 
 
 class RetryingFlow:

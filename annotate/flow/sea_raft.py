@@ -8,7 +8,7 @@ from pydantic import Field
 
 from annotate.annotator import Annotator, FlowModel, PairFlow
 from annotate.networks.sharing import shareable
-from annotate.weights import Network, device_of, get
+from annotate.networks.weights import Network, device_of, get
 
 if TYPE_CHECKING:
     from annotate.networks.sea_raft import SeaRAFT

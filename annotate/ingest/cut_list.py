@@ -15,7 +15,7 @@ import numpy as np
 
 from annotate.ingest.cut import Span
 from shared import files
-from shared.index import SCORE
+from shared.shards.index import SCORE
 from shared.source_map import SourceMap
 from shared.video import Video
 

@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 
 from shared.config import digest
-from shared.distortion import Model, distort
+from shared.geometry.distortion import Model, distort
 from shared.source_map import Size, SourceMap
 from shared.video import Video
 

@@ -10,7 +10,7 @@ from jaxtyping import Float32, UInt8
 
 from annotate.networks.cache import cached
 from annotate.networks.sharing import shareable
-from annotate.weights import Network, get
+from annotate.networks.weights import Network, get
 
 if TYPE_CHECKING:  # torch loads with the first clip, not with the recipe
     from annotate.networks.sam2 import Sam2

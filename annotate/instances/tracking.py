@@ -16,9 +16,9 @@ from jaxtyping import Bool, Float32, Int32, UInt8
 from annotate.flow import warping
 from annotate.flow.pairs import read
 from annotate.instances.segmenter import Segment
-from annotate.nearest import box_of
-from annotate.solver import cauchy_weight
 from shared.clip import Clip, Flow
+from shared.geometry.nearest import box_of
+from shared.geometry.solver import cauchy_weight
 
 NUM_PIXELS = 240 * 384
 """Of the grid on which masks are tracked, roughly."""

@@ -13,8 +13,8 @@ from annotate.flow import warping
 from annotate.flow.pairs import read
 from annotate.motion import evidence
 from annotate.motion.neighbors import Tracks, length
-from shared import align
 from shared.clip import Cameras, Flow, RawDepth
+from shared.geometry import align
 
 FARTHER, NEARER = 0.4, 0.6
 """By how much ln z of a static object may be larger and smaller by parallax than by the network. Networks take what hangs or

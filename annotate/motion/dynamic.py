@@ -20,8 +20,8 @@ from annotate.instances.tracking import Tracker
 from annotate.labels import has_measured_geometry
 from annotate.motion import depth_conflict, evidence, measured, voting
 from annotate.motion.evidence import SURE, Odds, Weigh
-from annotate.nearest import nearest
 from shared.clip import AnnotatedClip, Flow, Instances, Motion
+from shared.geometry.nearest import nearest
 
 MOVES = 1.5
 """The log odds from which on a pixel moves. The network learned from rendered clips, and is too sure of filmed ones."""

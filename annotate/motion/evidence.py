@@ -15,7 +15,7 @@ from annotate.networks.motion_unet import MotionUNet
 from annotate.networks.sharing import shareable
 from shared import camera
 from shared.clip import Cameras, Flow
-from shared.clock import in_network
+from shared.process.clock import in_network
 
 NUM_PIXELS = 120 * 160
 """Of the grid, at most: objects are then about as large as those that the network learned from."""

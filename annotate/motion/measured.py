@@ -8,8 +8,9 @@ from jaxtyping import Bool
 from annotate.depth.triangulate import outliers
 from annotate.flow import warping
 from annotate.flow.pairs import PairFlows
-from shared import camera, warp
+from shared import camera
 from shared.clip import AnnotatedClip
+from shared.geometry import warp
 
 VANISHED_FRAMES = (1, 2, 4, 8)
 """How many frames before and after its own a point is looked for."""

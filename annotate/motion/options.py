@@ -8,8 +8,8 @@ from pydantic import Field
 from annotate.annotator import Annotate, Annotator
 from annotate.instances import detector as detectors
 from annotate.instances import segmenter
+from annotate.networks.weights import Network, device_of
 from annotate.stage import Stage
-from annotate.weights import Network, device_of
 
 EVERY_ON_CPU = 4
 """The detector and SAM 2.1 together take a core a second and a half a frame."""

@@ -17,9 +17,10 @@ from torch import Tensor
 from annotate.motion.options import Motion
 from annotate.motion.rigid import labels
 from annotate.motion.rigid.crops import coordinates
-from annotate.nearest import box_of
-from shared import camera, warp
+from shared import camera
 from shared.clip import AnnotatedClip, Flow, Points
+from shared.geometry import warp
+from shared.geometry.nearest import box_of
 
 BOUNDARY_PX = 2
 """The width of the boundary of a dynamic object, where flow and depth are unreliable."""

@@ -12,7 +12,7 @@ from pathlib import Path
 import numpy as np
 
 from shared import files
-from shared.clock import in_network
+from shared.process.clock import in_network
 
 VARIABLE = "WORLDREEL_NETWORK_CACHE"
 

@@ -19,7 +19,7 @@ from dataclasses import dataclass, fields, replace
 from typing import Any, ParamSpec, TypeVar
 
 from shared.clip import AnnotatedClip
-from shared.clock import in_network
+from shared.process.clock import in_network
 
 P = ParamSpec("P")
 Model = TypeVar("Model")

@@ -11,8 +11,8 @@ from jaxtyping import UInt8
 from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
+from annotate.networks.weights import Network
 from annotate.stage import Stage
-from annotate.weights import Network
 from shared.clip import AnnotatedClip
 
 log = logging.getLogger(__name__)

@@ -6,9 +6,9 @@ import numpy as np
 from jaxtyping import Float32
 
 from annotate.networks.sharing import shareable
+from annotate.networks.weights import Network, device_of, hub_weights
 from annotate.text.base import Describe, Describer, Frames, cannot_load
-from annotate.weights import Network, device_of, hub_weights
-from shared.clock import in_network
+from shared.process.clock import in_network
 
 Vector = Float32[np.ndarray, " E"]
 

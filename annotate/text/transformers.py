@@ -3,10 +3,10 @@
 from typing import Any, ClassVar, Literal
 
 from annotate.networks.sharing import shareable
+from annotate.networks.weights import Network, device_of, hub_weights
 from annotate.text.base import Frames, cannot_load
 from annotate.text.caption import Answer, Captioner
-from annotate.weights import Network, device_of, hub_weights
-from shared.clock import in_network
+from shared.process.clock import in_network
 
 ON_CPU = "HuggingFaceTB/SmolVLM2-256M-Video-Instruct"
 ON_GPU = "HuggingFaceTB/SmolVLM2-2.2B-Instruct"

@@ -12,8 +12,8 @@ from typing import Any
 from pydantic import model_validator
 
 from shared.config import Config
-from shared.index import FORMER_SCORES
 from shared.plugins import with_installed
+from shared.shards.index import FORMER_SCORES
 
 _FIRST = (
     "image",

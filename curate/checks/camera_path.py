@@ -13,7 +13,7 @@ from jaxtyping import Float64
 from curate.check import GEOMETRY, Check, Thresholds
 
 if TYPE_CHECKING:
-    from curate.view import View
+    from curate.label_grid import View
 
 Centers = Float64[np.ndarray, "N 3"]
 

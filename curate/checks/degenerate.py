@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, ClassVar
 from curate.check import FLOW, GEOMETRY, Check, Thresholds
 
 if TYPE_CHECKING:
-    from curate.view import View
+    from curate.label_grid import View
 
 _REJECT = Thresholds(fail_above=0)
 

@@ -5,12 +5,12 @@ from typing import TYPE_CHECKING, ClassVar
 import numpy as np
 
 from curate.check import DEPTH, Check, Thresholds
-from shared import pixel_filter
+from shared.labels import pixel_filter
 
 if TYPE_CHECKING:
     from torch import Tensor
 
-    from curate.view import View
+    from curate.label_grid import View
 
 REACH_PX = 24
 """Pixels this near to a depth step are judged, at 720 wide."""

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, ClassVar
 from curate.check import GEOMETRY, Check, Thresholds
 
 if TYPE_CHECKING:
-    from curate.view import View
+    from curate.label_grid import View
 
 MIN_POINTS = 100
 MIN_RELIEF = 0.01

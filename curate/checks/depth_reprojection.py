@@ -7,7 +7,7 @@ from curate.check import DEPTH, Check, Thresholds
 if TYPE_CHECKING:
     from torch import Tensor
 
-    from curate.view import View
+    from curate.label_grid import View
 
 
 class DepthReprojection(Check):
@@ -27,7 +27,7 @@ class DepthReprojection(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
-        from curate.view import median, worst_frame
+        from curate.label_grid import median, worst_frame
 
         scores = {}
         for stride in (1, 4, 8):

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, ClassVar
 from curate.check import FLOW, Check, Thresholds
 
 if TYPE_CHECKING:
-    from curate.view import View
+    from curate.label_grid import View
 
 
 class FlowCycle(Check):

@@ -7,7 +7,7 @@ import numpy as np
 from curate.check import GEOMETRY, Check, Thresholds
 
 if TYPE_CHECKING:
-    from curate.view import View
+    from curate.label_grid import View
 
 
 class Focal(Check):

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, ClassVar
 from curate.check import Check, Thresholds
 
 if TYPE_CHECKING:
-    from curate.view import View
+    from curate.label_grid import View
 
 
 class Image(Check):

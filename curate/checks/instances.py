@@ -3,10 +3,10 @@
 from typing import TYPE_CHECKING, ClassVar
 
 from curate.check import Check, Thresholds
-from shared.instances import dynamic_areas
+from shared.labels.instances import dynamic_areas
 
 if TYPE_CHECKING:
-    from curate.view import View
+    from curate.label_grid import View
 
 
 class Instances(Check):

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, ClassVar
 from curate.check import MASKS, Check, Thresholds
 
 if TYPE_CHECKING:
-    from curate.view import View
+    from curate.label_grid import View
 
 
 MIN_MASK = 0.02

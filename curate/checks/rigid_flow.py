@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from jaxtyping import Bool
     from torch import Tensor
 
-    from curate.view import View
+    from curate.label_grid import View
 
 OFF_PX = 4.0
 """A larger error, at 720 wide, is not the flow's own between textured pixels."""
@@ -50,7 +50,7 @@ class RigidFlow(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
-        from curate.view import median, quantile, worst_frame
+        from curate.label_grid import median, quantile, worst_frame
 
         error, usable = residual(view, 1)
         scores = {

@@ -7,7 +7,7 @@ from curate.check import GEOMETRY, Check, Thresholds
 if TYPE_CHECKING:
     from torch import Tensor
 
-    from curate.view import View
+    from curate.label_grid import View
 
 
 class Sampson(Check):
@@ -26,7 +26,7 @@ class Sampson(Check):
     def measure(view: "View") -> dict[str, float | None]:
         import torch
 
-        from curate.view import median, quantile
+        from curate.label_grid import median, quantile
 
         stride = max(view.cycle, default=0)
         cycle = view.cycle.get(stride)

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, ClassVar
 from curate.check import SCENE_FLOW, Check, Thresholds
 
 if TYPE_CHECKING:
-    from curate.view import View
+    from curate.label_grid import View
 
 
 FAST_PX = 20.0
@@ -31,7 +31,7 @@ class SceneFlow(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
-        from curate.view import quantile
+        from curate.label_grid import quantile
 
         motion = view.clip.motion
         if motion is None or view.median_depth is None:
@@ -52,7 +52,7 @@ class SceneFlow(Check):
 
 
 def _reprojection_px(view: "View") -> float | None:
-    from curate.view import median
+    from curate.label_grid import median
     from shared import camera
 
     motion, cycle = view.clip.motion, view.cycle.get(1)

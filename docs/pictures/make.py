@@ -13,7 +13,7 @@ from pathlib import Path
 from PIL import Image
 
 sys.path.insert(0, str(Path(__file__).parents[2]))
-from tests.browser import Browser
+from tests.support.browser import Browser
 
 FRAME = """(async (t) => {{
   const {{ video, clip }} = stages[0], shown = new Promise((done) => video.requestVideoFrameCallback(done));

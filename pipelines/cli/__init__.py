@@ -11,8 +11,8 @@ from typing import Any
 import typer
 
 from pipelines.cli.common import app as app
-from shared import signals, terminal
-from shared.buckets import StorageError
+from shared.files.buckets import StorageError
+from shared.process import signals, terminal
 
 for _group in ("labeling", "models", "sharing", "measuring", "experiments", "setup"):  # in the order of `--help`
     import_module(f"{__name__}.{_group}")

@@ -31,7 +31,7 @@ def ablate(
 ) -> None:
     """Train the variants of the paper's ablation and compare them on held-out clips. Run it again to resume."""
     from pipelines import recipes
-    from pipelines.studies import ablation
+    from pipelines.evaluate.experiments import ablation
 
     ablation.ablate(
         out,
@@ -54,6 +54,6 @@ def sweep(
     set_: SetSweep = [],  # noqa: B006
 ) -> None:
     """Train on clips selected by thresholds of different strictness, and compare the models. Run it again to resume."""
-    from pipelines.studies import sweep as sweep_
+    from pipelines.evaluate.experiments import sweep as sweep_
 
     sweep_.sweep(out, folder, sweep_.sweep_recipe(recipe, set_))

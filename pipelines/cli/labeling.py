@@ -15,7 +15,7 @@ from pipelines.cli.common import (
     app,
     set_option,
 )
-from shared import terminal
+from shared.process import terminal
 
 Inline = Annotated[bool, typer.Option("--inline", help="Work in this process, for debugging.")]
 
@@ -53,7 +53,9 @@ def annotate(
     ] = False,
 ) -> None:
     """Cut videos into clips, label them, and write WebDataset shards. Run it again to resume."""
-    from pipelines import annotation, describing, recipes
+    from pipelines import recipes
+    from pipelines.annotate import captions
+    from pipelines.annotate import run as annotation
 
     base: Any = recipe
     if recipe == "auto":
@@ -62,12 +64,12 @@ def annotate(
     elsewhere = recipes.without_gpu(recipe, out, on_cluster=address is not None)
     config = recipes.annotate_recipe(base, [*elsewhere, *set_], source)
     if dry_run:
-        from pipelines.dry_run import show
+        from pipelines.annotate.dry_run import show
 
         show(source, out, config, limit=limit, on_cluster=address is not None)
         return
     print(annotation.annotate(source, out, config, inline=inline, address=address, retry=retry, redo=redo, limit=limit))
-    describing.report_missing(out, config.plan)
+    captions.report_missing(out, config.plan)
 
 
 @app.command()
@@ -79,9 +81,9 @@ def caption(
     redo: Annotated[bool, typer.Option("--redo", help="Also replace captions that a model wrote.")] = False,
 ) -> None:
     """Write a caption for each clip of a run that has none. No label changes. Run it again to resume."""
-    from pipelines import describing
+    from pipelines.annotate import captions
 
-    describing.add(out, "caption", set_, address=address, inline=inline, redo=redo)
+    captions.add(out, "caption", set_, address=address, inline=inline, redo=redo)
 
 
 @app.command()
@@ -92,9 +94,9 @@ def embed(
     inline: Inline = False,
 ) -> None:
     """Give each clip of a run an embedding, for `clips --search` and so that `curate` finds copies. Run it again to resume."""
-    from pipelines import describing
+    from pipelines.annotate import captions
 
-    describing.add(out, "embedding", set_, address=address, inline=inline)
+    captions.add(out, "embedding", set_, address=address, inline=inline)
 
 
 @app.command()
@@ -112,7 +114,8 @@ def curate(
     materialize: Annotated[str | None, typer.Option(hidden=True)] = None,  # of b531e8c
 ) -> None:
     """Decide which clips to keep, with reasons. Writes selection.parquet and report/index.html."""
-    from pipelines import curation, recipes
+    from pipelines import recipes
+    from pipelines.curate import run as curation
 
     config = recipes.curate_recipe(recipe, set_)
     config = config.changed(reviews=reviews) if reviews else config

@@ -30,7 +30,7 @@ def audit(
     address: Address = None,
 ) -> None:
     """Find wrong labels and name the cause, by comparing them with optical flow measured in each clip's frames."""
-    from pipelines.studies import auditing
+    from pipelines.evaluate.audit import run as auditing
 
     auditing.run(source, report, sample=sample, repair=repair, workers=workers, address=address)
 
@@ -56,7 +56,7 @@ def calibrate(
 ) -> None:
     """Measure how well the checks of `curate` find wrong labels: corrupted on purpose, or the errors of an annotator."""
     from pipelines import recipes
-    from pipelines.studies import calibration
+    from pipelines.evaluate.thresholds import run as calibration
 
     config = recipes.curate_recipe(recipe, set_)
     if sum(option is not None for option in (truth, reviews, filmed)) > 1:
@@ -76,7 +76,7 @@ def calibrate(
 @app.command(rich_help_panel=MEASURE)
 def score(out: Out) -> None:
     """Compute scores that clips lack because their check is newer than they are. Existing scores stay."""
-    from pipelines import scoring
+    from pipelines.curate import score as scoring
 
     scoring.score(out)
 
@@ -99,7 +99,7 @@ def evaluate_labels(
     json_: Json = None,
 ) -> None:
     """Compare depth, cameras, flow, scene flow and motion masks with ground truth, per clip and in total."""
-    from pipelines.studies import evaluate
+    from pipelines.evaluate.labels import run as evaluate
 
     evaluate.print_labels(pred, truth, json_, protocol=protocol, overrides=set_)
 
@@ -129,7 +129,7 @@ def evaluate_model(
     `worldreel weights fetch --recipe evaluate` downloads the networks that some columns need.
     """
     from pipelines import recipes
-    from pipelines.studies import model_evaluation
+    from pipelines.evaluate.model import run as model_evaluation
 
     options = model_evaluation.Networks(
         subject=subject,
@@ -155,7 +155,7 @@ def evaluate_latents(
 ) -> None:
     """Measure how much depth and flow change when the video VAE encodes and decodes them."""
     from pipelines import recipes
-    from pipelines.studies import model_evaluation
+    from pipelines.evaluate.model import run as model_evaluation
 
     model_evaluation.evaluate_latents(out, recipes.train_recipe(recipe, set_), clips)
 
@@ -168,7 +168,7 @@ def evaluate_rooms(
     render: Annotated[bool, typer.Option(help="As in `generate`.")] = True,
 ) -> None:
     """Generate synthetic rooms from their first frame and caption, and compare them with the true continuation."""
-    from pipelines.studies import rooms_evaluation
+    from pipelines.evaluate.model import rooms
 
-    for name, value in rooms_evaluation.evaluate(run, folder, count=count, render=render).items():
+    for name, value in rooms.evaluate(run, folder, count=count, render=render).items():
         print(f"{name:20} {value:.3f}")

@@ -35,7 +35,9 @@ def train(
     config = recipes.recipe_of_run(run, recipe, set_)
     if not (out.startswith("rooms:") or os.path.exists(f"{run}/model")):  # a finished run needs no data
         clips.find(out)
-    from pipelines import training  # it takes seconds to load, and a run without a selection is refused at once
+    from pipelines.train import (
+        run as training,  # it takes seconds to load, and a run without a selection is refused at once
+    )
 
     if dry_run:
         print(training.plan(out, run, config, ranks or 1))
@@ -95,15 +97,17 @@ def generate(
     ] = True,
 ) -> None:
     """Generate a video with depth, pointmaps, cameras, scene flow and motion masks from one image and a prompt."""
-    from pipelines import hub
-    from shared import photo
+    from pipelines.export.publish import hub
+    from shared.video import photo
 
     *run, out = run_and_out
     if len(run) > 1:
         raise typer.BadParameter(f"expected [RUN] OUT, found {len(run_and_out)} folders")
     first_frame = photo.read(image)
     model = str(hub.model_folder(run[0])) if run else None
-    from pipelines import training  # it takes seconds to load, and a bad image or folder is refused at once
+    from pipelines.train import (
+        run as training,  # it takes seconds to load, and a bad image or folder is refused at once
+    )
 
     training.generate(
         model,
@@ -127,6 +131,6 @@ def generate(
 @app.command()
 def demo(folder: Annotated[str, typer.Argument(help="The folder to write.")] = "demo") -> None:
     """Annotate, curate, train and generate once, on a short video that ships with a package. Needs no GPU."""
-    from pipelines import demo as demo_
+    from pipelines.cli import demo as demo_
 
     demo_.demo(folder)

@@ -50,8 +50,8 @@ def check_cluster(
     out: Annotated[str | None, typer.Option(help="Also check that every machine can write to this folder.")] = None,
 ) -> None:
     """Check the packages, weights, credentials, disks and system limits of every machine of a cluster."""
-    from pipelines import check_cluster as check
     from pipelines import recipes
+    from pipelines.engine.cluster import check
 
     check.check(address, recipe, recipes.annotate_recipe(recipe, set_), source=source, out=out)
 
@@ -64,7 +64,8 @@ def cache_text(
     set_: SetTrain = [],  # noqa: B006
 ) -> None:
     """Embed the captions of the kept clips once, so that training does not need the text encoder."""
-    from pipelines import recipes, training
+    from pipelines import recipes
+    from pipelines.train import run as training
 
     training.cache_text(out, folder, recipes.train_recipe(recipe, set_))
 
@@ -80,15 +81,16 @@ WeightsRecipe = Annotated[
 @weights_app.command("list")
 def weights_list(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> None:  # noqa: B006
     """List the networks: address, size, licence, and where they are on this machine."""
-    from pipelines import recipes, weights
-    from pipelines.studies import judges
+    from pipelines import recipes
+    from pipelines.annotate import weights
+    from pipelines.evaluate.model import judges
 
     if recipe == "evaluate":
         weights.show(judges.rows())
         return
     rows = weights.list_rows(recipes.annotate_recipe(recipe, set_))
     if recipe in recipes.TRAIN:
-        from pipelines.training import base_model
+        from pipelines.train.run import base_model
 
         rows += base_model(recipes.TRAIN[recipe])
     weights.show(rows)
@@ -103,15 +105,16 @@ def weights_fetch(
     ] = False,
 ) -> None:
     """Download the networks that are missing. Some licences must first be accepted with --set; the error message says how."""
-    from pipelines import recipes, weights
-    from pipelines.studies import judges
+    from pipelines import recipes
+    from pipelines.annotate import weights
+    from pipelines.evaluate.model import judges
 
     if recipe == "evaluate":
         weights.show(judges.rows(fetched=True))
         return
     weights.show(weights.fetch(recipes.annotate_recipe(recipe, set_)))
     if training:
-        from pipelines.training import base_model
+        from pipelines.train.run import base_model
 
         weights.show(base_model(recipes.TRAIN["paper"], fetched=True))
 
@@ -119,8 +122,9 @@ def weights_fetch(
 @weights_app.command("check")
 def weights_check(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> None:  # noqa: B006
     """Check that every file is on this machine and holds the tensors that its network expects."""
-    from pipelines import recipes, weights
-    from pipelines.studies import judges
+    from pipelines import recipes
+    from pipelines.annotate import weights
+    from pipelines.evaluate.model import judges
 
     if recipe == "evaluate":
         judges.check()

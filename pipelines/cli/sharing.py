@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 import typer
 
 from pipelines.cli.common import INSPECT, Clip, Out, app
-from shared import terminal
+from shared.process import terminal
 
 Kept = Annotated[bool, typer.Option("--kept", help="Only clips that curate kept.")]
 Commercial = Annotated[bool, typer.Option("--commercial", help="Only clips licensed for commercial use.")]
@@ -17,7 +17,7 @@ Shot = Annotated[
 @app.command(rich_help_panel=INSPECT)
 def status(out: Out, json_: Annotated[bool, typer.Option("--json", help="Print JSON, for programs.")] = False) -> None:
     """Show the progress of an annotation or a training, while it runs or afterwards."""
-    from pipelines import status as status_
+    from pipelines.annotate import status as status_
 
     status_.show(out, as_json=json_)
 
@@ -35,7 +35,7 @@ def clips(
     json_: Annotated[bool, typer.Option("--json", help="Print one JSON object per line.")] = False,
 ) -> None:
     """List the clips of a run: ID, verdict, source, reasons. --search and --like need embeddings: see `worldreel embed`."""
-    from pipelines import clips as clips_
+    from pipelines.curate import search as clips_
 
     if search is None and like is None:
         clips_.show(out, kept=kept, reason=reason, as_json=json_)
@@ -56,7 +56,7 @@ def look(
     rerun: Annotated[str | None, typer.Option(help="Also write all labels to this .rrd file, for rerun.")] = None,
 ) -> None:
     """Write a web page that shows a clip or shot in 3-D, with its labels as videos and its verdict. It opens without a server."""
-    from pipelines import look as look_
+    from pipelines.export import viewer as look_
 
     look_.look(out, clip, to, shot=shot, beside=beside, ply=ply, rerun=rerun)
 
@@ -100,7 +100,7 @@ def export(
         raise ValueError(
             "--kept and --commercial choose many clips, which need a --format; see `worldreel export --help`"
         )
-    from pipelines import exporting
+    from pipelines.export import run as exporting
 
     if format_ is None:
         exporting.export(out, clip, to, size=size or "stored", shot=shot)
@@ -133,10 +133,11 @@ def publish(
     ] = False,
 ) -> None:
     """Write a run's clips as a dataset, or a trained model, with a card. Others can load it without worldreel."""
-    from pipelines import publishing, status
+    from pipelines.annotate import status
+    from pipelines.export.publish import clips as publishing
 
     if status.holds_training(out):
-        from pipelines import publishing_model  # it imports torch
+        from pipelines.export.publish import model as publishing_model  # it imports torch
 
         card = publishing_model.publish(out, dest, step, private=private, dry_run=dry_run)
         done = f"the model is published in {terminal.plain(dest)}"

@@ -12,9 +12,10 @@ from annotate.ingest import cut_list
 from annotate.ingest.given import tag_of
 from pipelines.engine.shard import clip_uri, cut_uri, video_key
 from pipelines.sources import Entry
-from shared import files, pulse, shards
-from shared.index import SCORE
-from shared.members import restate
+from shared import files, shards
+from shared.process import heartbeat
+from shared.shards.index import SCORE
+from shared.shards.members import restate
 
 
 def committed_shards(shards_uri: str) -> dict[str, list[str]]:
@@ -129,7 +130,7 @@ def _grouped(rows: list[dict[str, Any]], clips_per_shard: int) -> Iterator[list[
 def _read_clips(folder: str, rows: list[dict[str, Any]]) -> Iterator[tuple[str, Mapping[str, bytes], dict[str, Any]]]:
     """Id, members and complete row of each clip, as `write_shard` takes them."""
     for row in rows:
-        pulse.move_on()
+        heartbeat.move_on()
         if row["status"] != "annotated":
             yield row["clip_id"], {}, row
             continue

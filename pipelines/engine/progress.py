@@ -11,7 +11,8 @@ from typing import Any, Literal
 
 from annotate.ingest.given import tag_of
 from pipelines.engine.tasks import Done
-from shared import files, terminal
+from shared import files
+from shared.process import terminal
 
 _MAX_EXAMPLES = 3
 _MAX_UNUSED = 100

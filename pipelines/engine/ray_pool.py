@@ -14,9 +14,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from pipelines.engine.pool import LocalPool, finished, groups
-from pipelines.engine.sizing import Machine
 from pipelines.engine.tasks import Failure, Outcome, Task, Worker
+from pipelines.engine.workers.pool import LocalPool, finished, groups
+from pipelines.engine.workers.sizing import Machine
 
 _CLIENT = "ray://"
 _HEAD_FAILED = "Initialization failure from server"

@@ -23,7 +23,6 @@ from typing import Any, TypeVar, get_args
 from pipelines.engine.config import Fleet
 from pipelines.engine.journal import Journal
 from pipelines.engine.manifest import Shard
-from pipelines.engine.pool import WorkerPool
 from pipelines.engine.progress import Display, Progress
 from pipelines.engine.shard import Folders, OpenShard, remove_all
 from pipelines.engine.tasks import (
@@ -39,6 +38,7 @@ from pipelines.engine.tasks import (
     Worker,
     wait_before,
 )
+from pipelines.engine.workers.pool import WorkerPool
 from shared import files
 
 T = TypeVar("T")

@@ -1,1 +1,1 @@
-"""The formats of `worldreel export`, one file each. A file has a `FORMAT`, which writes one `Sequence` into a local folder."""
+"""Takes clips out of a run: `worldreel export` (see `run`), `look` (see `viewer`) and `publish`."""

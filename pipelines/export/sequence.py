@@ -8,11 +8,11 @@ from typing import Any, Literal
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, UInt8
 
+from pipelines.export.shots import Shot
 from pipelines.export.source import SourceReader
-from pipelines.shots import Shot
-from pipelines.view import View
-from shared import pulse
 from shared.clip import AnnotatedClip, Depth
+from shared.geometry.resize import View
+from shared.process import heartbeat
 from shared.source_map import Size
 
 SizeChoice = Size | Literal["source", "stored"]
@@ -114,7 +114,7 @@ class Sequence:
         start = 0
         for clip in self.clips():
             for t, image in enumerate(self._rgb(clip)):
-                pulse.move_on()
+                heartbeat.move_on()
                 yield Frame(start + t, self.view.rgb(image), clip, t, self.view)
             start += len(clip.rgb)
 

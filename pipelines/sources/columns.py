@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from shared import tables
-from shared.distortion import COEFFICIENTS, Model
+from shared.geometry.distortion import COEFFICIENTS, Model
 
 _COEFFICIENTS = COEFFICIENTS["radial_tangential"]
 TIMES = {"start": ("start", "start_time", "start_seconds"), "end": ("end", "end_time", "end_seconds")}

@@ -22,7 +22,8 @@ from pipelines.engine.progress import number
 from pipelines.sources import Listing, moves
 from pipelines.sources.lists import Entry
 from pipelines.sources.moves import Move
-from shared import files, shards, terminal
+from shared import files, shards
+from shared.process import terminal
 
 
 def apply(listing: Listing, out: str, run: Run) -> None:

@@ -21,8 +21,10 @@ from annotate.datasets.dataset import Dataset, Footage, place_below
 from pipelines.engine.progress import number
 from pipelines.sources import datasets, lists
 from pipelines.sources.lists import Entry
-from shared import files, frame_folder, terminal
+from shared import files
+from shared.process import terminal
 from shared.video import SUFFIXES as VIDEO_SUFFIXES
+from shared.video import frame_folder
 
 ANNOUNCED = 1000
 """This many videos of a folder are checked for captions before a run starts."""

@@ -17,8 +17,9 @@ from typing import Any
 
 from annotate.ingest.given import range_tag
 from pipelines.sources import columns as reading
-from shared import files, shards, tables, terminal
-from shared.index import SCORE
+from shared import files, shards, tables
+from shared.process import terminal
+from shared.shards.index import SCORE
 from shared.video import SUFFIXES as VIDEO_SUFFIXES
 
 SUFFIXES = (".txt", ".csv", ".tsv", ".jsonl", ".ndjson", ".json", ".parquet", ".xlsx", ".xls", ".ods", ".numbers")

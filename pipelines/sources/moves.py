@@ -68,7 +68,7 @@ def _is_from(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any
     dataset = datasets.with_options(entry.dataset, recipe.get("source"))
     try:
         if isinstance(dataset, Dataset):
-            from annotate.datasets import importing  # it imports torch
+            from annotate.datasets.importing import clips as importing  # it imports torch
 
             whole = importing.as_video(dataset.open(uri).facts, cut.fps, known_as)
         else:

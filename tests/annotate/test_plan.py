@@ -11,8 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from shared import codecs, shards
-from tests import scene
+from shared import shards
+from shared.shards import codecs
+from tests.support import scene
 
 PACKAGE = """
 from typing import ClassVar

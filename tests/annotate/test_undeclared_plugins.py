@@ -10,7 +10,7 @@ from annotate.plan import of_recipe
 from annotate.runner import Runner
 from pipelines.recipes import AnnotateRecipe
 from shared.clip import Cameras
-from tests import labeling, scene
+from tests.support import labeling, scene
 
 TRUTH = scene.clip("lateral", frames=9, height=96, width=128, focal=120.0)
 UNIT = 3.0

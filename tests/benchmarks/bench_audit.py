@@ -8,7 +8,6 @@ scene is written in the file layout of a dataset and read by its importer. Error
 """
 
 import argparse
-import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterator
@@ -21,17 +20,19 @@ import cv2
 import numpy as np
 import torch
 
-sys.path[:0] = [str(Path(__file__).parents[1]), str(Path(__file__).parents[1] / "pipelines")]
-
-import scene  # noqa: E402
-from miniatures import imported  # noqa: E402
-from miniatures.independent import extra_sets, paper_sets, world  # noqa: E402
-from test_auditing import ERRORS  # noqa: E402
-
-from curate.studies import audit, edits  # noqa: E402
-from pipelines.sources.datasets import DATASETS  # noqa: E402
-from pipelines.studies import auditing  # noqa: E402
-from shared.clip import AnnotatedClip  # noqa: E402
+from pipelines.evaluate.audit import diagnose
+from pipelines.evaluate.audit import run as auditing
+from pipelines.evaluate.thresholds import edits
+from pipelines.sources.datasets import DATASETS
+from shared.clip import AnnotatedClip
+from tests.pipelines.evaluate.test_audit import ERRORS
+from tests.support import scene
+from tests.support.miniatures import imported
+from tests.support.miniatures.independent import (
+    extra_sets,
+    paper_sets,
+    world,
+)
 
 KINDS = ("lateral", "orbit", "dolly", "handheld", "follow", "many_moving", "static", "pure_rotation")
 BLIND = {"static": {"focal length", "inverted poses", "OpenGL axes"}}
@@ -101,7 +102,7 @@ def main() -> None:
         tried[cause], found[cause] = tried[cause] + 1, found[cause] + (looked.verdict == "wrong")
         named[cause] += right
         if right and all(one.repair for one in looked.findings):
-            off[cause].append(_off(audit.repaired(wrong, looked.findings), clip))
+            off[cause].append(_off(diagnose.repaired(wrong, looked.findings), clip))
         if not right:
             print(f"{kind} {asked.first + number}, {cause}: {looked.verdict} {[one.cause for one in looked.findings]}")
     print(f"{asked.scenes} scenes with true labels: {dict(verdicts)}")

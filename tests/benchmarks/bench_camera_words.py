@@ -15,7 +15,7 @@ import numpy as np
 
 from shared import shards
 from shared.clip import Cameras
-from shared.motion_words import camera_motion, camera_words
+from shared.labels.motion_words import camera_motion, camera_words
 
 Words = list[str]
 
@@ -40,7 +40,7 @@ def filmed(out: str, sets: str) -> Iterator[tuple[str, Words, Words]]:
 
 
 def rendered() -> Iterator[tuple[str, Words, Words]]:
-    from tests import labeling, scene
+    from tests.support import labeling, scene
 
     runner = labeling.runner(until="alignment")
     for kind in scene.KINDS:

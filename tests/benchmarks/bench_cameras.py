@@ -9,7 +9,6 @@ above 2 % of the path, or the focal length is off by more than 10 %.
 
 import argparse
 import json
-import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
@@ -20,13 +19,12 @@ import cv2
 import numpy as np
 import torch
 
-sys.path.insert(0, str(Path(__file__).parents[2]))
-from annotate.datasets.simulated import Mujoco
-from annotate.studies import train_motion_unet
-from pipelines.studies.evaluate import evaluate_clip
-from pipelines.studies.truth import Truth
+from annotate.datasets.synthetic.simulated import Mujoco
+from annotate.motion.training import train_motion_unet
+from pipelines.evaluate.ground_truth.truth import Truth
+from pipelines.evaluate.labels.run import evaluate_clip
 from shared.clip import AnnotatedClip, Cameras
-from tests import labeling, scene
+from tests.support import labeling, scene
 
 WRONG_ATE_PERCENT, WRONG_FOCAL_PERCENT = 2.0, 10.0
 Path6 = Callable[[np.ndarray], np.ndarray]
@@ -38,7 +36,7 @@ class Shot:
     """A closed-form room, the camera's trajectory through it, and what degrades its frames."""
 
     kind: str
-    """The kind of `tests/scene.py` that gives the room, its dynamic objects, and the default trajectory."""
+    """The kind of `tests/support/scene.py` that gives the room, its dynamic objects, and the default trajectory."""
     trajectory: Path6 | None = None
     focal: float = 300.0
     height: int = 240

@@ -16,18 +16,19 @@ import tempfile
 import time
 from pathlib import Path
 
-import bench_cpu
 import cv2  # before pycolmap, which otherwise ends the process
 import numpy as np
 import pycolmap
-from bench_filmed import BUILD
 from jaxtyping import UInt8
 
-from pipelines.studies.filmed import errors, layouts, report
-from pipelines.studies.filmed.ground_truth import GroundTruth
-from pipelines.studies.protocol_evaluation import text_table
+from pipelines.evaluate.ground_truth import layouts
+from pipelines.evaluate.ground_truth.filmed import GroundTruth
+from pipelines.evaluate.labels import errors, report
+from pipelines.evaluate.labels.protocol_evaluation import text_table
 from shared import source_map
 from shared.clip import AnnotatedClip, Cameras
+from tests.benchmarks import bench_cpu
+from tests.benchmarks.bench_filmed import BUILD
 
 TITLES = ("clip", "frames", "CPU s", "COLMAP", "ratio", "ATE %", "COLMAP", "registered", "our flags")
 
@@ -36,7 +37,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("data", type=Path, nargs="?", help="a folder of videos or of a dataset; see docs/benchmark.md")
     parser.add_argument("--only", default="", help="patterns of the sequences to take, separated by blanks")
-    parser.add_argument("--rendered", nargs="*", default=bench_cpu.SCENES, help="kinds of scenes of tests/scene.py")
+    parser.add_argument(
+        "--rendered", nargs="*", default=bench_cpu.SCENES, help="kinds of scenes of tests/support/scene.py"
+    )
     parser.add_argument("--out", type=Path, default=BUILD / "colmap", help="the folder to work in")
     asked = parser.parse_args()
     os.environ["OMP_NUM_THREADS"] = "1"

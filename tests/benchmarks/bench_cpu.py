@@ -15,13 +15,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-import bench_filmed
-
-from pipelines.studies.filmed import layouts
-from pipelines.studies.filmed.ground_truth import Filmed, GroundTruth
-from pipelines.studies.protocol_evaluation import text_table
-from shared import codecs, files
-from tests import scene
+from pipelines.evaluate.ground_truth import layouts
+from pipelines.evaluate.ground_truth.filmed import Filmed, GroundTruth
+from pipelines.evaluate.labels.protocol_evaluation import text_table
+from shared import files
+from shared.shards import codecs
+from tests.benchmarks import bench_filmed
+from tests.support import scene
 
 SCENES = ("orbit", "handheld")
 NETWORKS = "(networks)"
@@ -75,7 +75,7 @@ def one_clip_each(sequences: dict[str, Filmed], out: Path, recipe: str, *options
 
 
 def rendered(kinds: Sequence[str], out: Path) -> dict[str, Filmed]:
-    """Scenes of `tests/scene.py` as videos in this folder, with their true cameras."""
+    """Scenes of `tests/support/scene.py` as videos in this folder, with their true cameras."""
     sequences = {}
     for kind in kinds:
         clip, name = scene.clip(kind, width=368), f"rendered_{kind}"

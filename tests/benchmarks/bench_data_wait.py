@@ -9,7 +9,6 @@ and those that the trainer spends on receiving it are still meaningful, but the 
 """
 
 import argparse
-import sys
 import tempfile
 import time
 from collections.abc import Iterable
@@ -18,27 +17,24 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import pyarrow as pa
 import torch
 
-sys.path[:0] = [str(Path(__file__).parents[2]), str(Path(__file__).parents[1])]
-
-import pyarrow as pa  # noqa: E402
-import scene  # noqa: E402
-
-from shared import shards  # noqa: E402
-from shared.clip import AnnotatedClip, Flow  # noqa: E402
-from shared.index import SELECTION  # noqa: E402
-from shared.members import Store  # noqa: E402
-from train.config import (  # noqa: E402
+from shared import shards
+from shared.clip import AnnotatedClip, Flow
+from shared.shards.index import SELECTION
+from shared.shards.members import Store
+from tests.support import scene
+from train.config import (
     Generator,
     Reading,
     Size,
 )
-from train.data import reader  # noqa: E402
-from train.data.latent_cache import LatentCache, LatentWriter  # noqa: E402
-from train.data.sample import Batch, Encoded  # noqa: E402
-from train.data.stream import Stream  # noqa: E402
-from train.stages import Joint  # noqa: E402
+from train.data import reader
+from train.data.latent_cache import LatentCache, LatentWriter
+from train.data.sample import Batch, Encoded
+from train.data.stream import Stream
+from train.step.stages import Joint
 
 WARM_UP = 2
 

@@ -19,9 +19,10 @@ import numpy as np
 import pyarrow as pa
 from pyarrow import parquet
 
-from curate import search, select
+from curate import select
 from curate.config import CurateRecipe, Duplicates
-from shared.index import FORMAT, INDEX
+from curate.corpus import search
+from shared.shards.index import FORMAT, INDEX
 
 SIZE, TOPICS, CLIPS_PER_INDEX, COPY_EVERY = 768, 2000, 2000, 20
 

@@ -9,7 +9,6 @@ behind when it is done: its numbers and its part of two covariances, whatever it
 import argparse
 import itertools
 import resource
-import sys
 import tempfile
 from pathlib import Path
 
@@ -17,14 +16,11 @@ import cv2
 import numpy as np
 import torch
 
-sys.path[:0] = [str(Path(__file__).parents[1])]
-
-import scene  # noqa: E402
-
-from annotate.studies import amt  # noqa: E402
-from pipelines import recipes  # noqa: E402
-from pipelines.studies import model_evaluation  # noqa: E402
-from shared import codecs  # noqa: E402
+from pipelines import recipes
+from pipelines.evaluate.model import amt
+from pipelines.evaluate.model import run as model_evaluation
+from shared.shards import codecs
+from tests.support import scene
 
 
 class Colors(torch.nn.Module):

@@ -12,8 +12,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from annotate.networks import cache
-from pipelines.studies.filmed import layouts, report
-from pipelines.studies.filmed.ground_truth import Filmed
+from pipelines.evaluate.ground_truth import layouts
+from pipelines.evaluate.ground_truth.filmed import Filmed
+from pipelines.evaluate.labels import report
 from shared import files
 
 BUILD = Path(__file__).resolve().parents[2] / "build"

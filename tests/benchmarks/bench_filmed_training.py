@@ -8,7 +8,6 @@ the kept clips of the held-out videos, against their estimated labels. The table
 """
 
 import argparse
-import sys
 from fnmatch import fnmatch
 from pathlib import Path
 from typing import Any
@@ -17,13 +16,13 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-sys.path.insert(0, str(Path(__file__).parents[2]))
-
-from pipelines import rooms, training
-from shared.index import SELECTION
-from train import log, loop
+from pipelines.train import rooms
+from pipelines.train import run as training
+from shared.shards.index import SELECTION
+from train import loop
 from train.config import Decoder, Generator, Phase, Reading, Size, TrainRecipe
-from train.recipes import SHIPPED
+from train.config.recipes import SHIPPED
+from train.monitoring import log
 
 SIZE = Size(frames=25, height=64, width=96)
 NUM_ROOMS = 100

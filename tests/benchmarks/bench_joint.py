@@ -9,7 +9,6 @@ choice minus `none` (L_reg off, the rest as by default): the mean over seeds, ±
 
 import argparse
 import json
-import sys
 from collections import defaultdict
 from dataclasses import replace
 from pathlib import Path
@@ -17,20 +16,19 @@ from pathlib import Path
 import numpy as np
 import torch
 
-sys.path.insert(0, str(Path(__file__).parents[2]))
-
-from pipelines import rooms
-from pipelines.training import SHIPPED
-from train import stages
+from pipelines.evaluate.experiments import arms
+from pipelines.evaluate.model import measures as evaluate
+from pipelines.train import rooms
+from pipelines.train.run import SHIPPED
 from train.config import LABELS, NORM, DepthConsistencyTerm, Joint, Regularizing, SmoothFlowTerm
+from train.config.recipes import ROOMS
 from train.data import reader
 from train.data.noise import Noise
 from train.data.sample import Batch
 from train.data.stream import Stream
 from train.models import latents, parts
 from train.models.parts import Models
-from train.recipes import ROOMS
-from train.studies import ablation, evaluate
+from train.step import stages
 
 SUMS = Regularizing(depth_consistency=DepthConsistencyTerm(weight=12 * NORM), smooth_flow=SmoothFlowTerm(weight=NORM))
 """The paper's norms read as sums over pixels, brought to the size of our means."""
@@ -84,8 +82,8 @@ def train(models: Models, stage: Joint, stream: Stream, root: str, seed: int, st
 def measure(models: Models, clips: list[Batch]) -> dict[str, float]:
     rows = []
     for index, clip in enumerate(clips):
-        made = evaluate.signatures(ablation.continued(models, clip, steps=None, seed=index)).measures
-        errors = ablation.held_out(models, clip, index, decoder=True)
+        made = evaluate.signatures(arms.continued(models, clip, steps=None, seed=index)).measures
+        errors = arms.held_out(models, clip, index, decoder=True)
         rows.append(errors | {f"made {name}": value for name, value in made.items()})
     return evaluate.averaged(rows)
 

@@ -4,10 +4,11 @@
 
 The clips are the closed-form scenes, or those of PATHS: videos, folders of them, or annotated runs whose labels are true
 (`worldreel annotate mujoco:3 TRUE`). The ground truth of a video is the `.npz` of its name beside it, in the layout of
-`pipelines/studies/truth.py`. They are labeled by the plan of `embedded`. CPU seconds are those of all its stages, in one thread.
+`pipelines/evaluate/ground_truth/truth.py`. They are labeled by the plan of `embedded`. CPU seconds are those of all its stages,
+in one thread.
 
 `--stand-in` adds the depth stage of `light`. The true depth takes the network's place, with the errors that networks make
-(`tests/stand_in.py`).
+(`tests/support/networks/stand_in.py`).
 """
 
 import argparse
@@ -24,20 +25,19 @@ import numpy as np
 import torch
 from jaxtyping import Int32
 
-sys.path.insert(0, str(Path(__file__).parents[2]))
-from annotate.datasets import dynamics
-from annotate.datasets.simulated import Mujoco
+from annotate.datasets.importing import dynamics
+from annotate.datasets.synthetic.simulated import Mujoco
 from annotate.depth import moge2
-from annotate.studies.train_motion_unet import compressed
+from annotate.motion.training.train_motion_unet import compressed
+from pipelines.evaluate.ground_truth import truth as truths
+from pipelines.evaluate.ground_truth.truth import Truth
+from pipelines.evaluate.labels.run import evaluate_clip
 from pipelines.sources import VIDEO_SUFFIXES
-from pipelines.studies import truth as truths
-from pipelines.studies.evaluate import evaluate_clip
-from pipelines.studies.truth import Truth
 from shared import files, shards, video
 from shared.clip import AnnotatedClip
-from tests import labeling, scene
 from tests.benchmarks import traced
-from tests.stand_in import StandIn
+from tests.support import labeling, scene
+from tests.support.networks.stand_in import StandIn
 
 FOCALS_PX = (220.0, 360.0, 430.0)
 FOCAL_KINDS = ("lateral", "orbit", "dolly", "follow", "handheld")

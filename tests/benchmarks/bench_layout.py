@@ -12,7 +12,7 @@ import time
 
 from annotate.ingest.cut import Cut, load_clip, screen_and_cut
 from annotate.ingest.screen import Screen
-from pipelines.demo import sample_video
+from pipelines.cli.demo import sample_video
 from shared import video
 
 PARTS = {"layout": "_find_layout", "repeats": "_distinct", "overlays": "find"}

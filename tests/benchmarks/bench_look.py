@@ -6,17 +6,13 @@ A simulated room, 49 frames of 240x368, in a window of 1280x800 of a headless Ch
 """
 
 import argparse
-import sys
 import tempfile
 import time
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT))
-
-from annotate.datasets import rooms  # noqa: E402
-from pipelines import look  # noqa: E402
-from tests.browser import CHROMIUM, Browser  # noqa: E402
+from annotate.datasets.synthetic import rooms
+from pipelines.export import viewer
+from tests.support.browser import CHROMIUM, Browser
 
 ROTATE = """(async () => {  // frames a second over three seconds, once the page has found out what this machine can draw
   const gl = stages[0].gl, pixel = new Uint8Array(4), rotate = async (seconds) => {
@@ -40,7 +36,7 @@ def main() -> None:
     folder = parser.parse_args().folder or Path(tempfile.mkdtemp())
     clip = rooms.clip(7, frames=49, height=240, width=368)
     start, used = time.monotonic(), time.process_time()
-    page = look.show(clip, str(folder))
+    page = viewer.show(clip, str(folder))
     print(
         f"{page.stat().st_size / 1e6:.1f} MB, made in {time.monotonic() - start:.1f} s ({time.process_time() - used:.1f} CPU s)"
     )

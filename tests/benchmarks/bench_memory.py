@@ -7,24 +7,16 @@ first fifth, in which allocators and caches fill, is not judged: growth is the s
 """
 
 import argparse
-import sys
 import tempfile
 import time
 from pathlib import Path
 
 import numpy as np
+import torch
 
-sys.path[:0] = [
-    str(Path(__file__).parents[2]),
-    str(Path(__file__).parents[1]),
-    str(Path(__file__).parents[1] / "train"),
-]
-
-import corpus  # noqa: E402
-import torch  # noqa: E402
-
-from train import loop  # noqa: E402
-from train.config import (  # noqa: E402
+from tests.support.training import corpus
+from train import loop
+from train.config import (
     Logging,
     Parallel,
     Phase,
@@ -33,8 +25,8 @@ from train.config import (  # noqa: E402
     Size,
     TrainRecipe,
 )
-from train.log import read  # noqa: E402
-from train.stages import Generator  # noqa: E402
+from train.monitoring.log import read
+from train.step.stages import Generator
 
 
 def main() -> None:

@@ -6,16 +6,12 @@ noise, all of an annotator's own work included: copies, resizing, fitting. The f
 
 import argparse
 import gc
-import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from pathlib import Path
 
 import numpy as np
 import torch
 import torch.nn.functional as F
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from annotate.annotator import PairFlow
 from annotate.depth import geometry_crafter, moge2
@@ -31,7 +27,7 @@ from annotate.networks.sam2 import Sam2
 from annotate.networks.sea_raft import SeaRAFT
 from annotate.networks.svd_unet import SVDUNet
 from shared.clip import AnnotatedClip
-from tests import filling
+from tests.support.networks import filling
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

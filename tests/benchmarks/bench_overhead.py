@@ -20,12 +20,11 @@ import tempfile
 import time
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT))
+from annotate.networks import weights
+from pipelines import recipes
+from tests.support.networks import filling
 
-from annotate import weights  # noqa: E402
-from pipelines import recipes  # noqa: E402
-from tests import filling  # noqa: E402
+ROOT = Path(__file__).resolve().parents[2]
 
 _ENGINE = ("decode", "encode", "write")
 """The entries of a clip's CPU seconds that belong to no annotator."""

@@ -15,7 +15,6 @@ import contextlib
 import json
 import os
 import shutil
-import sys
 import tempfile
 import threading
 import time
@@ -27,13 +26,11 @@ from unittest.mock import patch
 import numpy as np
 import psutil
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
-
-from pipelines import annotation
-from shared import codecs
-from tests import scene
+from pipelines.annotate import run as annotation
+from shared.shards import codecs
 from tests.benchmarks import simulated_networks
-from tests.command import worldreel
+from tests.support import scene
+from tests.support.command import worldreel
 
 FPS = 8.0
 SIMULATED = [f"{part}.gpus=0" for part in ("flow", "depth", "motion")]

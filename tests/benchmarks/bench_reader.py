@@ -11,7 +11,6 @@ import multiprocessing
 import os
 import random
 import re
-import sys
 import tempfile
 import time
 import zlib
@@ -21,13 +20,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, NamedTuple
 
-sys.path[:0] = [str(Path(__file__).parents[2])]
+import webdataset
 
-import webdataset  # noqa: E402
-
-from shared import files, shards  # noqa: E402
-from shared.members import is_part  # noqa: E402
-from train.stages import Generator  # noqa: E402
+from shared import files, shards
+from shared.shards.members import is_part
+from train.step.stages import Generator
 
 MEMBERS = {
     "json": 4_000, "rgb.mp4": 1_900_000, "depth.wrz": 2_400_000, "flow.forward.wrz": 3_000_000,

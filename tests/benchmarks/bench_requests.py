@@ -7,13 +7,9 @@ Videos are small and give two clips each. A larger video takes a further request
 
 import io
 import os
-import sys
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
-
-ROOT = Path(__file__).resolve().parents[2]
-sys.path[:0] = [str(ROOT), str(ROOT / "tests" / "pipelines")]
 
 _VIDEOS = 8, 24
 _STEPS = 8, 40
@@ -22,15 +18,15 @@ _CUT = {"frames": 9, "fps": 8.0, "height": 48, "width": 64}
 
 def main() -> None:
     """Prints a line for each command."""
-    import quick
     from rich.console import Console
 
-    from pipelines import annotation
-    from pipelines.engine.pool import InlinePool
+    from pipelines.annotate import run as annotation
+    from pipelines.engine.workers.pool import InlinePool
     from pipelines.recipes import AnnotateRecipe
     from shared import files
-    from tests import bucket_server
-    from tests.command import worldreel
+    from tests.support.command import worldreel
+    from tests.support.servers import bucket_server
+    from tests.support.workers import quick
 
     recipe = AnnotateRecipe.model_validate({"cut": _CUT, "fleet": {"videos_per_shard": 8}})
     with bucket_server.serve() as server, tempfile.TemporaryDirectory() as folder:

@@ -14,11 +14,11 @@ from itertools import islice
 
 import numpy as np
 
-from annotate.datasets import rooms
-from pipelines import training
-from pipelines.rooms import HELD_OUT
-from train import windows
-from train.generate import Sampler
+from annotate.datasets.synthetic import rooms
+from pipelines.train import run as training
+from pipelines.train.rooms import HELD_OUT
+from train.generate import windows
+from train.generate.sampling import Sampler
 from train.models import parts
 
 FRAMES, HEIGHT, WIDTH = 17, 128, 192

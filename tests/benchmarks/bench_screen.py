@@ -20,7 +20,8 @@ import numpy as np
 
 from annotate.ingest.cut import Cut, screen_and_cut
 from annotate.ingest.screen import Screen
-from shared import decoding, video
+from shared import video
+from shared.video import decoding
 
 REAL = ("bikes.mp4", "carphone_pristine.mp4", "bigbuckbunny.mp4")
 
@@ -44,8 +45,7 @@ def real_clips() -> list[Path]:
 
 def enlarged(source: Path, folder: Path) -> Iterator[Path]:
     """The same footage, cropped to 16:9, at 720p and 1080p."""
-    sys.path.append(str(Path(__file__).parents[1]))
-    import videos  # the writer of test videos
+    from tests.support import videos  # the writer of test videos
 
     found = video.probe(str(source))
     frames = [rgb[:, 78:562] for _, rgb in video.frames(found)]

@@ -5,7 +5,6 @@ python tests/benchmarks/bench_selection.py --clips 1000000
 
 import argparse
 import pickle
-import sys
 import tempfile
 import time
 from pathlib import Path
@@ -14,8 +13,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-sys.path.insert(0, str(Path(__file__).parents[2]))
-from shared.index import SELECTION
+from shared.shards.index import SELECTION
 from train.config import Size
 from train.data.stream import Stream
 

@@ -17,25 +17,21 @@ Without a GPU: the tiny model, and the cost table, which needs none.
 
 import argparse
 import gc
-import sys
 import time
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from pathlib import Path
 
 import torch
 from torch import Tensor
 from torch.nn import functional as F
+from torch.nn.attention import SDPBackend, sdpa_kernel
 
-sys.path[:0] = [str(Path(__file__).parents[2])]
-
-from torch.nn.attention import SDPBackend, sdpa_kernel  # noqa: E402
-
-from train import flops, parallel  # noqa: E402
-from train.bases import CogVideoX, Wan, Wan22  # noqa: E402
-from train.config import Parallel, Size  # noqa: E402
-from train.models import diffusion, dit  # noqa: E402
+from train.bases import CogVideoX, Wan, Wan22
+from train.config import Parallel, Size
+from train.models import diffusion, dit
+from train.monitoring import flops
+from train.step import parallel
 
 SIZES = (Size(), Size(height=384, width=576), Size(frames=25), Size(height=240, width=368))
 WAYS = {

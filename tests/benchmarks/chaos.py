@@ -32,17 +32,16 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parents[2]
-KIT = ROOT / "tests" / "pipelines"
 BIN = Path(sys.executable).parent
-sys.path[:0] = map(str, (ROOT, KIT, ROOT / "tests", ROOT / "tests" / "train"))
 
-import corpus  # noqa: E402
-import mutants  # noqa: E402
-import quick  # noqa: E402
+from shared import files, shards
+from tests.support import mutants
+from tests.support.servers import bucket_server
+from tests.support.training import corpus
+from tests.support.workers import quick
 
-from shared import files, shards  # noqa: E402
-from tests import bucket_server  # noqa: E402
+ROOT = Path(__file__).resolve().parents[2]
+KIT = ROOT / "tests" / "support" / "workers"
 
 
 class Chaos:

@@ -27,11 +27,10 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT))
-
-from pipelines import rooms, status, training_status  # noqa: E402
-from train import log  # noqa: E402
+from pipelines.annotate import status
+from pipelines.train import rooms
+from pipelines.train import status as training_status
+from train.monitoring import log
 
 EVERY = 10
 """Steps between checkpoints: the most that a killed training repeats."""

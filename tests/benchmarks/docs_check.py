@@ -13,10 +13,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from shared import codecs
-from shared.shards import read_clips
-from tests import scene
-from tests.command import SMALL
+from shared.shards import codecs, read_clips
+from tests.support import scene
+from tests.support.command import SMALL
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = (

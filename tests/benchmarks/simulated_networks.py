@@ -26,11 +26,11 @@ from annotate.flow.sea_raft import SeaRaft
 from annotate.instances import detector, segmenter
 from annotate.motion import evidence
 from annotate.networks import sharing
-from pipelines import chain, worker
+from pipelines.annotate import labeler, worker
 from shared.clip import AnnotatedClip
-from shared.clock import in_network
-from tests.stand_in import StandIn
-from tests.true_masks import TrueMasks
+from shared.process.clock import in_network
+from tests.support.networks.stand_in import StandIn
+from tests.support.networks.true_masks import TrueMasks
 
 SEA_RAFT_S = 0.071 / (540 * 960)
 """Per pixel of a pair. SEA-RAFT M takes 71 ms at 540x960 on an RTX 3090 (arXiv 2405.14793)."""
@@ -43,7 +43,7 @@ SAM_S = 1 / 91.2
 
 FOLDER, FACTOR = "SIMULATION_FOLDER", "SIMULATION_FACTOR"
 """Environment variables: the folder with the ground truth and the log of the waits, and a factor on all waits."""
-_TRIAL_SIZE = chain.trial_clip().shape[1:]
+_TRIAL_SIZE = labeler.trial_clip().shape[1:]
 
 
 def save_ground_truth(clip: AnnotatedClip, folder: Path) -> None:

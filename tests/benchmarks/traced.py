@@ -8,7 +8,7 @@ from typing import NamedTuple
 import cv2
 import numpy as np
 
-from annotate.datasets import simulated
+from annotate.datasets.synthetic import simulated
 
 FRAMES, HEIGHT, WIDTH, FOCAL = 25, 240, 320, 300.0
 KNOTS, CLOTH = 24, 4

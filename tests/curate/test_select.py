@@ -9,15 +9,16 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from curate import find, select, sorted_rows
+from curate import select
 from curate.checks import Checks
 from curate.config import CurateRecipe
-from curate.explain import explain
-from curate.pages import gallery
+from curate.corpus import find, sorted_rows
+from curate.report import gallery
+from curate.verdicts.explain import explain
 from shared import files, shards
 from shared.config import load
-from shared.index import INDEX
-from shared.pixel_filter import PixelFilter
+from shared.labels.pixel_filter import PixelFilter
+from shared.shards.index import INDEX
 
 curate_recipe = partial(load, CurateRecipe)
 ALL = CurateRecipe(evaluation_clips=10)

@@ -12,8 +12,6 @@ from typing import Any
 
 import numpy as np
 import tensorflow_datasets as tfds
-from miniatures.independent import movi
-from miniatures.independent.world import World
 from tensorflow_datasets.core.features import (
     BBoxFeature,
     ClassLabel,
@@ -24,6 +22,9 @@ from tensorflow_datasets.core.features import (
     Text,
     Video,
 )
+
+from tests.support.miniatures.independent import movi
+from tests.support.miniatures.independent.world import World
 
 WORLD = World(num_frames=4, width=32, height=24, focal=27.0, ceiling=True)
 S, H, W = WORLD.num_frames, WORLD.height, WORLD.width

@@ -16,20 +16,18 @@ import time
 from collections import Counter
 from pathlib import Path
 
-import hosts
-from hosts import ROOT, BucketServer, Host, wait_until
+from tests.hosts import hosts
+from tests.hosts.hosts import ROOT, BucketServer, Host, wait_until
 
-KIT = ROOT / "tests" / "pipelines"
-sys.path.insert(0, str(KIT))
+KIT = ROOT / "tests" / "support" / "workers"
 
 
 class Annotation:
     """The same videos on one machine and on the cluster. A video gives two clips, and each of them takes two seconds."""
 
     def __init__(self, store: BucketServer, num_videos: int, videos_per_shard: int) -> None:
-        import quick
-
         from shared import files
+        from tests.support.workers import quick
 
         self.num_videos, self.num_shards = num_videos, -(-num_videos // videos_per_shard)
         self._store, self._options = store, {"videos_per_shard": videos_per_shard}

@@ -5,15 +5,16 @@ python tests/hosts/commands.py      # as root; exit status 0 only if all of them
 
 import subprocess
 
-import hosts
-from hosts import DISK, BucketServer, Host, wait_until
+from tests.hosts import hosts
+from tests.hosts.hosts import DISK, BucketServer, Host, wait_until
 
 
 def run(store: BucketServer) -> None:
     """Raises AssertionError if a command fails."""
-    from shared import codecs, files, shards
-    from tests import scene
-    from tests.command import ONE_STEP_EACH, SMALL
+    from shared import files, shards
+    from shared.shards import codecs
+    from tests.support import scene
+    from tests.support.command import ONE_STEP_EACH, SMALL
 
     for seed in (0, 1):
         clip = scene.clip("follow", frames=20, height=96, width=128, focal=120.0, seed=seed)

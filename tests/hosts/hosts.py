@@ -14,11 +14,10 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT))
+from tests.support.servers import bucket_server
+from tests.support.servers.bucket_server import BucketServer
 
-from tests import bucket_server  # noqa: E402
-from tests.bucket_server import BucketServer  # noqa: E402
+ROOT = Path(__file__).resolve().parents[2]
 
 PATIENCE_S = 300.0
 _NETWORK = "10.77.0"

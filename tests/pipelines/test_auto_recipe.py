@@ -4,10 +4,10 @@ import time
 
 import pytest
 
-from annotate import weights
 from annotate.depth.transformers import ZOE_DEPTH
-from curate import licences
+from annotate.networks import weights
 from curate.config import Licences
+from curate.verdicts import licences
 from pipelines import recipes
 from pipelines.recipes import ANNOTATE
 from shared import config

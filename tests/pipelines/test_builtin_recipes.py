@@ -10,9 +10,11 @@ import pytest
 from annotate.cameras.vipe import Vipe
 from annotate.depth.geometry_crafter import GeometryCrafter
 from pipelines import recipes
-from shared import codecs, shards
-from tests import fake_vipe, scene, tiny_networks
-from tests.command import worldreel
+from shared import shards
+from shared.shards import codecs
+from tests.support import scene
+from tests.support.command import worldreel
+from tests.support.networks import fake_vipe, tiny_networks
 
 SHORT = ("cut.frames=5", "cut.min_frames=5", "cut.fps=24", "cut.height=128", "cut.width=128")
 SEA_RAFT = ("flow.gpus=0", "flow.variant=S")

@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from shared.shards import read_clips, read_index
-from tests import scene
+from tests.support import scene
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "extend.md"
 

@@ -11,7 +11,7 @@ import yaml
 
 from pipelines import recipes
 from shared import shards
-from tests.command import worldreel
+from tests.support.command import worldreel
 
 HERE = Path(__file__).parent
 LOADERS = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe, "train": recipes.train_recipe}

@@ -41,7 +41,7 @@ def make_clip(golden: dict) -> Callable[..., AnnotatedClip]:
 @pytest.fixture
 def google_bucket(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     """An empty bucket of Google's protocol."""
-    command = [sys.executable, "-m", "tests.shared.google_storage"]
+    command = [sys.executable, "-m", "tests.support.servers.google_storage"]
     with subprocess.Popen(command, cwd=Path(__file__).parents[2], stdout=subprocess.PIPE) as server:
         try:
             assert server.stdout is not None

@@ -2,8 +2,9 @@
 
 from pathlib import Path
 
-import corpus
 import pytest
+
+from tests.support.training import corpus
 
 
 @pytest.fixture(scope="session")

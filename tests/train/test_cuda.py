@@ -1,15 +1,14 @@
 """What only a GPU can show: every stage in bfloat16 arithmetic, sharded by nccl, compiled, and resumed."""
 
-import examples
 import pytest
-import ranks
-import test_loop
 import torch
 
-from train import parallel, stages
+from tests.support.training import examples, ranks
+from tests.train import test_loop
 from train.config import Decoder, Generator, Joint, ModelConfig, Parallel
 from train.data.noise import Noise
 from train.models import parts
+from train.step import parallel, stages
 
 pytestmark = [
     pytest.mark.gpu,

@@ -11,21 +11,27 @@ import cv2
 import numpy as np
 import pyarrow.parquet as pq
 import pytest
-import ranks
 import torch
 from safetensors.torch import load_file
 
-from shared import buckets, codecs, files
+from shared import files
 from shared.config import load
-from shared.lock import Lock
-from tests import bucket_server
-from train import dry_run, export, loop, memory, preview, step
-from train.checkpoint import committed
+from shared.files import buckets
+from shared.files.lock import Lock
+from shared.shards import codecs
+from tests.support.servers import bucket_server
+from tests.support.training import ranks
+from train import loop
+from train.checkpoint import export
+from train.checkpoint.checkpoints import committed
 from train.config import Adam, Parallel, Reading, Size
-from train.generate import generate
-from train.log import read
+from train.generate.sampling import generate
 from train.models import parts
-from train.parallel import World
+from train.monitoring import preview
+from train.monitoring.log import read
+from train.preflight import dry_run, memory
+from train.step import update
+from train.step.parallel import World
 
 
 def train(recipe, root, run):
@@ -153,7 +159,7 @@ def test_sigterm_saves_and_nothing_is_lost_or_repeated(root, four, tmp_path, mon
         [],
         signal.getsignal(signal.SIGTERM),
     )  # a test before this one may have started Ray, which sets its own
-    plain = step.Stepper._backward
+    plain = update.Stepper._backward
 
     def spy(self, loaded):
         seen.append(loaded.positions[0])
@@ -161,7 +167,7 @@ def test_sigterm_saves_and_nothing_is_lost_or_repeated(root, four, tmp_path, mon
             os.kill(os.getpid(), signal.SIGTERM)
         plain(self, loaded)
 
-    monkeypatch.setattr(step.Stepper, "_backward", spy)
+    monkeypatch.setattr(update.Stepper, "_backward", spy)
     outcome = train(ranks.generator(4), root, tmp_path)
     assert (outcome.step, outcome.finished) == (2, False)
     assert "run the same command again" in outcome.message
@@ -175,14 +181,14 @@ def test_sigterm_saves_and_nothing_is_lost_or_repeated(root, four, tmp_path, mon
 
 
 def test_ctrl_c_saves_and_a_second_one_ends_at_once(root, tmp_path, monkeypatch, capfd):
-    plain = step.Stepper._backward
+    plain = update.Stepper._backward
 
     def interrupt(self, loaded):
         for _ in range(times if loaded.positions[0] == 0 else 0):
             os.kill(os.getpid(), signal.SIGINT)
         plain(self, loaded)
 
-    monkeypatch.setattr(step.Stepper, "_backward", interrupt)
+    monkeypatch.setattr(update.Stepper, "_backward", interrupt)
     times = 1
     outcome = train(ranks.generator(4), root, tmp_path / "once")
     assert (outcome.step, outcome.finished) == (1, False)
@@ -206,8 +212,10 @@ def test_a_resumed_run_says_which_options_changed(root, tmp_path, capfd):
 def test_accumulated_micro_batches_are_one_batch(root, four, tmp_path, monkeypatch):
     """The same losses and gradient, one optimizer step, and clipping once, of the whole gradient."""
     clipped = []
-    plain = step.parallel.clip
-    monkeypatch.setattr(step.parallel, "clip", lambda *a: clipped.append(float(plain(*a))) or torch.tensor(clipped[-1]))
+    plain = update.parallel.clip
+    monkeypatch.setattr(
+        update.parallel, "clip", lambda *a: clipped.append(float(plain(*a))) or torch.tensor(clipped[-1])
+    )
     train(ranks.generator(2, parallel=Parallel(activation_checkpointing="none", micro_batch=2)), root, tmp_path)
     assert len(clipped) == 2
     at_once, summed = read(tmp_path / "metrics.jsonl"), read(four / "metrics.jsonl")[:2]
@@ -299,7 +307,7 @@ def test_a_step_without_any_sample_moves_nothing(root, tmp_path):
 
 
 def test_a_gradient_that_is_not_finite_names_its_samples(root, tmp_path, monkeypatch):
-    monkeypatch.setattr(step.parallel, "clip", lambda *_: torch.tensor(float("nan")))
+    monkeypatch.setattr(update.parallel, "clip", lambda *_: torch.tensor(float("nan")))
     with pytest.raises(ValueError, match="step 0: the gradient is not finite; its samples are") as refusal:
         train(ranks.generator(2), root, tmp_path)
     (event,) = events(tmp_path, "gradient_not_finite")
@@ -309,7 +317,7 @@ def test_a_gradient_that_is_not_finite_names_its_samples(root, tmp_path, monkeyp
 
 def test_a_loss_that_is_not_finite_names_its_terms_and_its_sample(root, tmp_path, monkeypatch):
     """Of the two samples of the step, the second has a label that is nan."""
-    plain = step.Stepper._next
+    plain = update.Stepper._next
 
     def torn(self, batches):
         loaded = plain(self, batches)
@@ -318,7 +326,7 @@ def test_a_loss_that_is_not_finite_names_its_terms_and_its_sample(root, tmp_path
         bad = torch.full_like(loaded.batch.scene_flow, float("nan"))
         return replace(loaded, batch=replace(loaded.batch, scene_flow=bad))
 
-    monkeypatch.setattr(step.Stepper, "_next", torn)
+    monkeypatch.setattr(update.Stepper, "_next", torn)
     decoder = [{**phase, "steps": 1} for phase in ranks.BASE.model_dump()["phases"][1:2]]
     with pytest.raises(ValueError, match="step 0: scene_flow, total not finite in ") as refusal:
         train(ranks.recipe(phases=decoder), root, tmp_path)
@@ -331,9 +339,9 @@ def test_a_loss_that_is_not_finite_names_its_terms_and_its_sample(root, tmp_path
 def test_a_spike_is_left_out_and_recorded(root, tmp_path, monkeypatch):
     """The third gradient is ten times longer than those before."""
     norms = iter([1.0, 1.0, 10.0, 1.0])
-    monkeypatch.setattr(step, "MIN_NORMS", 2)
-    plain = step.parallel.clip
-    monkeypatch.setattr(step.parallel, "clip", lambda *a: plain(*a) * 0 + next(norms))
+    monkeypatch.setattr(update, "MIN_NORMS", 2)
+    plain = update.parallel.clip
+    monkeypatch.setattr(update.parallel, "clip", lambda *a: plain(*a) * 0 + next(norms))
     train(ranks.generator(4, adam=Adam(warmup_steps=0, skip_spikes=4.0)), root, tmp_path)
     (event,) = events(tmp_path, "spike_skipped")
     assert (event["step"], event["norm"], event["median"], len(event["samples"])) == (2, 10.0, 1.0, 2)
@@ -395,7 +403,7 @@ def test_memory_counts_the_gradient_beside_the_activations_of_a_second_micro_bat
 @pytest.mark.parametrize("fault", ["copy", "no_update"])
 def test_a_tensor_that_does_not_learn_stops_the_run_at_its_first_step(root, tmp_path, monkeypatch, fault):
     """The optimizer holds a copy of the last tensor, or it holds the tensor and leaves it as it is."""
-    build = step.optimizer.build
+    build = update.optimizer.build
 
     def faulty(config, phase, parameters, **kwargs):
         *others, last = parameters
@@ -405,7 +413,7 @@ def test_a_tensor_that_does_not_learn_stops_the_run_at_its_first_step(root, tmp_
         optimizer.register_step_pre_hook(lambda *_: setattr(last, "grad", None))
         return optimizer
 
-    monkeypatch.setattr(step.optimizer, "build", faulty)
+    monkeypatch.setattr(update.optimizer, "build", faulty)
     with pytest.raises(ValueError, match=r"step 0: the stage `generator` did not change 1 of .* dit\.proj_out\.bias"):
         train(ranks.generator(2), root, tmp_path)
 

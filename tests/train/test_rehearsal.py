@@ -6,12 +6,12 @@ import sys
 from pathlib import Path
 
 import pytest
-import rehearsal
 import torch
 from safetensors.torch import load_file
 
-from train.log import read
+from tests.support.training import rehearsal
 from train.models import parts
+from train.monitoring.log import read
 
 STAGE_ENDS = [rehearsal.STEPS * number for number in (1, 2, 3)]
 

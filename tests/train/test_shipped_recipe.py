@@ -6,10 +6,11 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from train import loop, step
+from train import loop
 from train.config import Size
+from train.config.recipes import SHIPPED
 from train.models import parts
-from train.recipes import SHIPPED
+from train.step import update
 
 BATCHES = (1, 3, 1, 2)
 SHORT = SHIPPED.changed(
@@ -33,9 +34,11 @@ def whole(root, tmp_path_factory):
 
 
 def test_a_resumed_run_has_the_same_weights_and_statistics(root, whole, tmp_path, monkeypatch):
-    stop, batches, backward = threading.Event(), [], step.Stepper._backward
+    stop, batches, backward = threading.Event(), [], update.Stepper._backward
     monkeypatch.setattr(
-        step.Stepper, "_backward", lambda self, loaded: (batches.append(len(loaded.positions)), backward(self, loaded))
+        update.Stepper,
+        "_backward",
+        lambda self, loaded: (batches.append(len(loaded.positions)), backward(self, loaded)),
     )
     stop.set()
     assert loop.train(SHORT, str(root), str(tmp_path), stop).step == 1

@@ -5,7 +5,7 @@ from typing import Annotated, ClassVar, Literal
 from pydantic import Field, model_validator
 
 from shared.config import Config
-from shared.old_options import OldOptions, below
+from shared.config.old_options import OldOptions, below
 from train.config.model import Count, ModelConfig, Share, Size
 from train.config.stages import Rendering, Stage
 

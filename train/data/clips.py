@@ -13,7 +13,7 @@ import pyarrow.parquet as pq
 from jaxtyping import Float32, Int32
 
 from shared import files
-from shared.index import LABELS, SELECTION, TRUST, WORDS, checked
+from shared.shards.index import LABELS, SELECTION, TRUST, WORDS, checked
 
 MAX_ROWS_IN_MEMORY = 100_000
 """A selection with more rows stays on disk."""

@@ -22,9 +22,10 @@ import torch
 from torch import Tensor
 from torch.utils.data import DataLoader, Dataset, get_worker_info
 
-from shared import pixel_filter, shards
+from shared import shards
 from shared.clip import AnnotatedClip
 from shared.files import StorageError
+from shared.labels import pixel_filter
 from train.config import Reading, Size, Stage
 from train.data import masking, unlabeled
 from train.data.latent_cache import CachedWindow, LatentCache

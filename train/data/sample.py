@@ -14,8 +14,9 @@ from jaxtyping import Bool, Float, Float32, Float64, Int32, UInt8
 from torch import Tensor
 from torch.nn import functional as F
 
-from shared import camera, warp
+from shared import camera
 from shared.clip import KEY_STRIDE, AnnotatedClip, Flow, Motion, num_keys
+from shared.geometry import warp
 from train.config import nearest_size
 from train.data import masking
 

@@ -22,7 +22,7 @@ from jaxtyping import Float64, Int32, Int64
 from torch import Tensor
 
 from shared.clip import KEY_STRIDE
-from shared.pixel_filter import PixelFilter
+from shared.labels.pixel_filter import PixelFilter
 from train.config import Size
 from train.data import prompts
 from train.data.clips import Clips, Selection, load_clips, untrusted

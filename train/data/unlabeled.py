@@ -9,9 +9,10 @@ import av
 import numpy as np
 import pyarrow as pa
 
-from shared import codecs, files, shards, tables
+from shared import files, shards, tables
 from shared.clip import AnnotatedClip
-from shared.index import SELECTION
+from shared.shards import codecs
+from shared.shards.index import SELECTION
 
 WORK_KEY = "unlabeled"
 """Marks the rows of such tars in a selection."""

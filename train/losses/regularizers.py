@@ -7,7 +7,8 @@ import torch
 from jaxtyping import Bool, Float, Int64
 from torch import Tensor
 
-from shared import camera, warp
+from shared import camera
+from shared.geometry import warp
 from train.data.sample import Batch, Predicted
 from train.losses.reduce import root_mean
 from train.models import pose

@@ -10,7 +10,8 @@ from jaxtyping import Bool, Float32
 from torch import Tensor
 from torch.nn import functional as F
 
-from shared import camera, warp
+from shared import camera
+from shared.geometry import warp
 
 MIN_SHARE = 0.002
 """A connected component of a mask is an object only if it covers this fraction of the image."""

@@ -12,8 +12,9 @@ import torch
 from jaxtyping import Bool, Float, Float32
 from torch import Tensor
 
-from shared import align, camera, warp
+from shared import camera
 from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Clip, Depth, Flow, Motion
+from shared.geometry import align, warp
 from train.data.sample import Predicted
 from train.models import inbetween, pose
 

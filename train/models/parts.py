@@ -23,10 +23,10 @@ from train.bases.base import Base, pretrained
 from train.config import DecoderConfig, ModelConfig
 from train.data.latent_cache import LatentWriter
 from train.data.sample import FPS, Batch, Predicted, check_size
+from train.generate.rendering import detail
+from train.generate.rendering.renderer import Renderer
 from train.models import dit, latents, lora
 from train.models.dpt import TemporalDPT
-from train.rendering import detail
-from train.rendering.renderer import Renderer
 
 PARTS = ("vae", "text_encoder", "transformer", "decoder", "renderer")
 WEIGHTS = "diffusion_pytorch_model.safetensors"

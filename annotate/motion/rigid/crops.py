@@ -10,9 +10,9 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float, Float32, Float64, Int64, UInt8
 
-from annotate.nearest import nearest
 from shared import camera
 from shared.clip import AnnotatedClip
+from shared.geometry.nearest import nearest
 
 MIN_PIXELS, MAX_PIXELS = 30, 10_000
 """An instance is ignored in frames where it has fewer pixels, and reduced by a whole factor if its median frame has more."""

@@ -13,9 +13,9 @@ import torch
 from jaxtyping import Bool, Float, Float64, Int64
 from torch import Tensor
 
-from annotate import solver
 from annotate.motion.rigid.crops import COARSE_PX, FINE_PX, MIN_PIXELS, NEAR, Crops
-from shared import camera, warp
+from shared import camera
+from shared.geometry import solver, warp
 
 ITERATIONS = 3
 POINTS = 200

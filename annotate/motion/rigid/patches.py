@@ -6,7 +6,7 @@ import numpy as np
 from jaxtyping import Bool, Float, Float32, Float64, Int64
 
 from annotate.motion.rigid.crops import Crops, coordinates, sample
-from annotate.solver import cauchy_weight
+from shared.geometry.solver import cauchy_weight
 
 SIDE, MAX_PATCHES, MIN_DISTANCE_PX = 5, 64, 3.0
 """Samples along a side of a patch, patches in a frame, and the distance between them."""

@@ -9,7 +9,7 @@ from annotate.cameras import degenerate, keyframes, steady
 from annotate.cameras.bundle import Problem, State
 from annotate.cameras.degenerate import Agreement
 from shared.clip import AnnotatedClip
-from tests.labeling import label
+from tests.support.labeling import label
 
 SIZE = (240, 320)
 GRID, POINTS = keyframes.point_grid(SIZE, 20)

@@ -6,14 +6,14 @@ from dataclasses import replace
 import cv2
 import numpy as np
 import pytest
-import scene
 import torch
 
 from annotate.cameras import keyframes
 from annotate.flow.dis import Dis
 from annotate.flow.pairs import PairFlows
 from shared.clip import AnnotatedClip, Cameras, Instances, RawDepth
-from tests.labeling import bare, label, rotation_deg
+from tests.support import scene
+from tests.support.labeling import bare, label, rotation_deg
 
 SMALL = {"frames": 12, "height": 120, "width": 160, "focal": 150.0}
 

@@ -12,7 +12,7 @@ from annotate.cameras.bundle import Fit, Problem, Solve, State
 from annotate.cameras.focal import Focal
 from annotate.cameras.search import Solution
 from annotate.cameras.views import COARSE
-from tests.labeling import rotation_deg
+from tests.support.labeling import rotation_deg
 
 SIZE, KEYS = (240, 320), 6
 

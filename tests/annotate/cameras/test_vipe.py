@@ -6,14 +6,14 @@ import sys
 import numpy as np
 import pytest
 
-from annotate.cameras import vipe_session, vipe_weights
 from annotate.cameras.vipe import Vipe
+from annotate.external import vipe_session, vipe_weights
 from annotate.flow.dis import Dis
-from shared import exr
 from shared.clip import AnnotatedClip
-from tests import fake_vipe as fake
-from tests import labeling
-from tests.command import refusal, worldreel
+from shared.video import exr
+from tests.support import labeling
+from tests.support.command import refusal, worldreel
+from tests.support.networks import fake_vipe as fake
 
 T, H, W = 5, 36, 52
 FLOW = Dis().load()

@@ -10,9 +10,9 @@ import pytest
 from annotate.depth import between
 from annotate.depth.moge2 import Loaded, MoGe2
 from shared.clip import AnnotatedClip, Flow, RawDepth
-from tests import scene
-from tests.labeling import bare, label
-from tests.stand_in import StandIn
+from tests.support import scene
+from tests.support.labeling import bare, label
+from tests.support.networks.stand_in import StandIn
 
 FLAGS = {"static": "static_camera", "pure_rotation": "rotation_only"}
 

@@ -5,10 +5,10 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-import scene
 
 from annotate.annotator import PairFlow
-from tests.labeling import bare, label
+from tests.support import scene
+from tests.support.labeling import bare, label
 
 SIZE = {"frames": 16, "height": 120, "width": 160, "focal": 150.0}
 

@@ -6,8 +6,8 @@ import pytest
 
 from annotate.depth.transformers import Transformers, _without_padding
 from annotate.flow.dis import Dis
-from tests import scene
-from tests.labeling import bare, label
+from tests.support import scene
+from tests.support.labeling import bare, label
 
 
 def dinov2():

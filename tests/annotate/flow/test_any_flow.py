@@ -4,18 +4,18 @@ import json
 
 import numpy as np
 import pytest
-import scene
 
 from annotate.annotator import FlowModel, PairFlow, Start
 from annotate.cameras.flags import IN_DOUBT, WITHOUT_PARALLAX
 from annotate.flow.dis import Dis
 from annotate.flow.sea_raft import Loaded, SeaRaft
 from annotate.networks.sea_raft import SeaRAFT
-from shared import members
 from shared.clip import AnnotatedClip
-from shared.store import Store
-from tests import filling
-from tests.labeling import label
+from shared.config.store import Store
+from shared.shards import members
+from tests.support import scene
+from tests.support.labeling import label
+from tests.support.networks import filling
 
 FLAGS = {
     "static_camera", "rotation_only", "low_parallax", "focal_weak", "poor_fit", "dynamic_dominated", "flow_unreliable",

@@ -7,7 +7,7 @@ from annotate.flow.dis import Dis
 from annotate.flow.pairs import PairFlows
 from annotate.flow.slots import fill_flow
 from shared.clip import AnnotatedClip
-from tests import scene
+from tests.support import scene
 
 
 class Numbered:

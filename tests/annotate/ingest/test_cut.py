@@ -7,7 +7,6 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-import videos
 
 from annotate.ingest import cut as cutting
 from annotate.ingest.cut import Cut, Span, load_clip, screen_and_cut
@@ -15,6 +14,7 @@ from annotate.ingest.sampling import windows
 from annotate.ingest.screen import Range, Screen
 from shared import video
 from shared.source_map import SourceMap
+from tests.support import videos
 
 BIKES_CUTS = (30, 76, 137, 187, 242)
 """First frames of new shots, found by eye."""

@@ -4,16 +4,16 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-import disturbances
 import numpy as np
 import pytest
-import videos
-from disturbances import overlaid, panning
 
 from annotate.ingest import overlays
 from annotate.ingest.cut import Cut, load_clip, screen_and_cut
 from annotate.ingest.screen import Screen
-from shared import codecs, video
+from shared import video
+from shared.shards import codecs
+from tests.support import disturbances, videos
+from tests.support.disturbances import overlaid, panning
 
 SIZE = (240, 368)
 

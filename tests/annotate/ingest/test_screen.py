@@ -6,12 +6,12 @@ from pathlib import Path
 import cv2
 import numpy as np
 import pytest
-import videos
 
 from annotate.ingest import screen
 from annotate.ingest.screen import Meter, Range, Screen
 from shared import video
 from shared.video import Thumbnail, Video
+from tests.support import videos
 
 
 def texture(height: int = 360, width: int = 640, seed: int = 0, sigma: float = 3.0) -> np.ndarray:

@@ -6,13 +6,13 @@ from pathlib import Path
 import cv2
 import numpy as np
 import pytest
-import videos
-from disturbances import panning
 
 from annotate.ingest.cut import Cut, clip_id, load_clip, screen_and_cut
 from annotate.ingest.screen import Screen
 from shared import video
 from shared.source_map import SourceMap, load_frames
+from tests.support import videos
+from tests.support.disturbances import panning
 
 HEIGHT, WIDTH = 160, 240
 CUT = Cut(frames=13, min_frames=13, fps=24, height=HEIGHT, width=WIDTH)

@@ -6,15 +6,15 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate import weights
 from annotate.flow.dis import Dis
 from annotate.instances import detector, prompts, segmenter
 from annotate.instances.detection import DetectInstances
 from annotate.instances.tracking import iou
+from annotate.networks import weights
 from shared.clip import AnnotatedClip, Flow, Instances, Motion
-from tests import scene
-from tests.labeling import runner
-from tests.true_masks import TrueMasks
+from tests.support import scene
+from tests.support.labeling import runner
+from tests.support.networks.true_masks import TrueMasks
 
 GRID = (60, 80)
 
@@ -140,7 +140,7 @@ def test_sam_finds_the_boundary_of_an_object(published: None, prompt: tuple[floa
 
 @pytest.mark.release
 def test_the_default_detector_finds_the_traffic_in_the_demos_video(published: None) -> None:
-    from pipelines.demo import sample_video
+    from pipelines.cli.demo import sample_video
     from shared import video
 
     frames = [rgb for number, rgb in video.frames(video.probe(str(sample_video()))) if number in (45, 200)]

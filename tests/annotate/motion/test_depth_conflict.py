@@ -7,8 +7,8 @@ import pytest
 
 from annotate.flow.dis import Dis
 from shared.clip import AnnotatedClip, RawDepth
-from tests import scene
-from tests.true_masks import TrueMasks, telling
+from tests.support import scene
+from tests.support.networks.true_masks import TrueMasks, telling
 
 SIZE = {"frames": 9, "height": 96, "width": 128, "focal": 120.0}
 SEEN = [0, 8]

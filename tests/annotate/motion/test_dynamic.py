@@ -7,9 +7,9 @@ import pytest
 
 from annotate.instances.tracking import iou
 from shared.clip import AnnotatedClip, Instances, Motion
-from tests import scene
-from tests.labeling import bare, label
-from tests.true_masks import TrueMasks, telling
+from tests.support import scene
+from tests.support.labeling import bare, label
+from tests.support.networks.true_masks import TrueMasks, telling
 
 SIZE = {"frames": 9, "height": 96, "width": 128, "focal": 120.0}
 

@@ -7,13 +7,13 @@ import numpy as np
 import pytest
 import torch
 
-from annotate.datasets import rooms
+from annotate.datasets.synthetic import rooms
 from annotate.flow.dis import Dis
 from annotate.flow.slots import fill_flow
 from annotate.motion import cues, evidence, filters
-from annotate.studies import train_motion_unet
+from annotate.motion.training import train_motion_unet
 from shared.clip import AnnotatedClip
-from tests import scene
+from tests.support import scene
 
 SIZE = {"frames": 7, "height": 120, "width": 160}
 

@@ -14,7 +14,7 @@ from annotate.motion.rigid.banded import NormalEquations, Residuals
 from annotate.motion.rigid.crops import crop
 from annotate.motion.scene_flow import fill_scene_flow
 from shared.clip import AnnotatedClip, Motion
-from tests import scene
+from tests.support import scene
 
 SIZE = {"frames": 9, "height": 96, "width": 128, "focal": 120.0}
 

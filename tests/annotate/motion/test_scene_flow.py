@@ -9,8 +9,8 @@ import pytest
 from shared import camera
 from shared.clip import AnnotatedClip, Points
 from shared.clip import Motion as MotionLabels
-from tests import scene
-from tests.labeling import label
+from tests.support import scene
+from tests.support.labeling import label
 
 SIZE = {"frames": 9, "height": 120, "width": 160, "focal": 150.0}
 

@@ -17,9 +17,9 @@ from annotate.networks.clip_vision import ClipVision
 from annotate.networks.pointmap_vae import PointmapVAE, SVDEncoder
 from annotate.networks.svd_unet import SVDUNet
 from shared.clip import AnnotatedClip
-from tests import filling
 from tests.annotate.networks import official
-from tests.tiny_networks import TINY_CLIP, TINY_UNET, TINY_VAE
+from tests.support.networks import filling
+from tests.support.networks.tiny_networks import TINY_CLIP, TINY_UNET, TINY_VAE
 
 
 @pytest.fixture(scope="module")

@@ -10,9 +10,9 @@ from torch import nn
 from annotate.networks import moge
 from annotate.networks.dinov2 import resize_positions
 from annotate.networks.moge import MoGe
-from tests import filling
 from tests.annotate.networks import official
-from tests.tiny_networks import TINY_MOGE
+from tests.support.networks import filling
+from tests.support.networks.tiny_networks import TINY_MOGE
 
 
 @pytest.fixture(scope="module")

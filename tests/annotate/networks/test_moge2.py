@@ -12,9 +12,10 @@ from annotate.depth.moge2 import Loaded
 from annotate.networks import moge
 from annotate.networks.moge2 import BACKBONES, VALID, MoGe2, grid
 from shared.clip import AnnotatedClip
-from tests import filling, scene
 from tests.annotate.networks import official
-from tests.stand_in import StandIn
+from tests.support import scene
+from tests.support.networks import filling
+from tests.support.networks.stand_in import StandIn
 
 
 def filled(net: MoGe2) -> dict[str, torch.Tensor]:

@@ -12,8 +12,8 @@ from annotate.flow.sea_raft import SeaRaft
 from annotate.networks import sea_raft
 from annotate.networks.sea_raft import Correlation, SeaRAFT, last, smallest_scale, uncertainty
 from annotate.networks.sea_raft_video import VideoFlow
-from tests import filling
 from tests.annotate.networks import official
+from tests.support.networks import filling
 
 
 @pytest.fixture(scope="module")

@@ -9,14 +9,15 @@ import numpy as np
 import pytest
 import torch
 
-from annotate.drivers.process import DriverError
+from annotate.external.process import DriverError
 from annotate.networks import sharing
 from annotate.networks.sharing import Client, Host, Remote, shareable
 from annotate.runner import Runner
 from pipelines import recipes
 from shared import shards
-from shared.clock import Clock
-from tests import labeling, scene, tiny_networks
+from shared.process.clock import Clock
+from tests.support import labeling, scene
+from tests.support.networks import tiny_networks
 
 
 def _through_host(load: Callable[[], Any], in_host: Callable[[], Any] | None = None) -> Any:

@@ -11,8 +11,8 @@ from annotate.text import server as client
 from annotate.text.transformers import TransformersCaptioner
 from pipelines.recipes import annotate_recipe
 from shared import shards
-from tests import labeling, scene
-from tests.text_models import WORDS, ChatServer, chat_server, completion, save_captioner
+from tests.support import labeling, scene
+from tests.support.networks.text_models import WORDS, ChatServer, chat_server, completion, save_captioner
 
 FRAMES = np.full((2, 32, 48, 3), 100, np.uint8)
 

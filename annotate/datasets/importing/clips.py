@@ -1,0 +1,259 @@
+"""Cuts the scenes of a dataset into clips, and loads the clips with the dataset's labels."""
+
+import hashlib
+from collections.abc import Mapping
+from dataclasses import replace
+from fractions import Fraction
+
+import numpy as np
+from jaxtyping import Bool, Float32, Float64, Int32, Int64
+
+from annotate.datasets import poses
+from annotate.datasets.dataset import Facts, Field, Frame, Scene
+from annotate.datasets.importing import dynamics
+from annotate.datasets.importing.fitting import Fit
+from annotate.datasets.importing.flows import Fields, Flows
+from annotate.ingest import cut as cutting
+from annotate.ingest import sampling
+from annotate.ingest.cut import Cut, Span
+from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, Tracks
+from shared.video import Video
+
+_TIME_BASE = Fraction(1, 1_000_000)
+Arrays = dict[str, np.ndarray | None]
+"""The labels of all frames of a clip, keyed by the field names of `Frame`; None if any frame lacks that label."""
+
+
+def spans(scene: Scene, cut: Cut, scores: Mapping[str, float], known_as: str = "") -> list[Span]:
+    """Returns all clips of a scene in order, each with the scene's `scores`. A shot without a clip yields one rejected
+    span."""
+    facts, found = scene.facts, []
+    video = as_video(facts, cut.fps, known_as)
+    for numbers in facts.shots:
+        seconds = numbers / (video.fps * facts.step)
+        windows = sampling.windows(seconds, 0, len(numbers), cut)
+        windows = replace(windows, frames=[numbers[window] for window in windows.frames])
+        found += cutting.spans_of(video, windows, numbers, cut)
+    return [replace(span, scores={**span.scores, **scores}, **_hash_middle_frame(scene, span)) for span in found]
+
+
+def as_video(facts: Facts, wanted_fps: float, known_as: str = "") -> Video:
+    """Describes the scene as a video. If its frame rate is unknown, it gets `wanted_fps`.
+
+    `known_as` is the URI that the scene had before it was moved, so that its clips keep their IDs.
+    """
+    numbers, fps = np.concatenate(facts.shots), facts.fps or wanted_fps
+    seconds = numbers / (fps * facts.step)
+    identity = f"{known_as or facts.uri} {len(numbers)} {facts.height} {facts.width}"
+    return Video(
+        uri=facts.uri,
+        fps=fps,
+        height=facts.height,
+        width=facts.width,
+        num_frames=len(numbers),
+        identity=hashlib.blake2b(identity.encode(), digest_size=16).hexdigest(),
+        licence=facts.licence,
+        time_base=_TIME_BASE,
+        pts=np.round(seconds / float(_TIME_BASE)).astype(np.int64),
+    )
+
+
+def _hash_middle_frame(scene: Scene, span: Span) -> dict[str, int]:
+    """The perceptual hash of a clip's middle frame, by which duplicates are found."""
+    if span.reason:
+        return {}
+    import cv2
+
+    from annotate.ingest.screen import phash
+
+    rgb = scene.frame(int(span.frames[len(span.frames) // 2])).rgb
+    return {"phash": phash(cv2.cvtColor(rgb, cv2.COLOR_RGB2GRAY))}
+
+
+def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
+    """Loads the clip with all labels of its dataset. `source` is the dataset's name, which the labels record.
+
+    Raises a ValueError that names the file if anything is unreadable or implausible.
+    """
+    facts = scene.facts
+    arrays, flows = _read_frames(scene, span.frames, cut)
+    rgb, z = arrays["rgb"], arrays["z"]
+    assert rgb is not None
+    clip = AnnotatedClip(
+        id=span.id,
+        rgb=rgb,
+        fps=span.fps,
+        source=facts.uri,
+        frames=span.frames,
+        caption=scene.caption(span.frames),
+        licence=facts.licence,
+        scores=span.scores,
+    )
+    if z is not None:
+        clip = clip.with_(depth=Depth(z=z, valid=z > 0, metric=facts.metric, source=source))
+    world_from_cam, intrinsics = arrays["world_from_cam"], arrays["intrinsics"]
+    if world_from_cam is not None and intrinsics is not None:
+        first_from_cam = poses.relative_to_first(world_from_cam)
+        cameras = Cameras(world_from_cam=first_from_cam, intrinsics=intrinsics, metric=facts.metric, source=source)
+        clip = clip.with_(cameras=cameras)
+    flows = flows.complete(clip, static=facts.static)
+    return _with_motion(flows.store(clip, source), arrays, flows, scene, source)
+
+
+def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tuple[Arrays, Flows]:
+    """Reads all frames of a clip at the clip's resolution. Only one frame at a time is in memory at the native resolution."""
+    facts, known = scene.facts, numbers.tolist()
+    height, width = cutting.clip_size(facts.height, float(facts.width), cut)
+    fit = Fit(height=facts.height, width=facts.width, to_height=height, to_width=width)
+    arrays: Arrays = {}
+    flows = Flows()
+
+    def read_flow(frame: Frame, t: int, to: int) -> Field | None:
+        field = scene.flow(known[t], known[to])
+        return None if field is None else fit.field(field, frame.z, pixels=True)
+
+    def read_scene_flow(frame: Frame, t: int, to: int) -> Field | None:
+        field = scene.scene_flow(known[t], known[to], frame)
+        if field is not None and facts.static:  # only `valid` is used
+            valid = fit.nearest(field.valid)
+            return Field(values=np.broadcast_to(np.zeros(3, np.float32), (*valid.shape, 3)), valid=valid)
+        return None if field is None else fit.field(field, frame.z, pixels=False)
+
+    for t, number in enumerate(known):
+        frame = scene.frame(number)
+        if frame.rgb.shape[:2] != (facts.height, facts.width):
+            found = f"{frame.rgb.shape[1]} x {frame.rgb.shape[0]}"
+            raise ValueError(f"{facts.uri}: frame {number} is {found}, expected {facts.width} x {facts.height}")
+        is_key, next_key = t % KEY_STRIDE == 0, t + KEY_STRIDE
+        if t + 1 < len(known):
+            flows.forward.append(read_flow(frame, t, t + 1))
+        if t > 0:
+            flows.backward.append(read_flow(frame, t, t - 1))
+        flows.scene_flow.append(read_scene_flow(frame, t, t + 1 if t + 1 < len(known) else max(t - 1, 0)))
+        if is_key and next_key < len(known):
+            flows.key_scene_flow.append(read_scene_flow(frame, t, next_key))
+            flows.key_forward.append(read_flow(frame, t, next_key))
+        if is_key and t > 0:
+            flows.key_backward.append(read_flow(frame, t, t - KEY_STRIDE))
+        _store_frame(arrays, _resize(frame, fit), t, len(known))
+    return arrays, flows
+
+
+def _resize(frame: Frame, fit: Fit) -> Frame:
+    return Frame(
+        rgb=fit.rgb(frame.rgb),
+        z=None if frame.z is None else fit.depth(frame.z),
+        sky=None if frame.sky is None else fit.nearest(frame.sky),
+        instances=None if frame.instances is None else fit.nearest(frame.instances),
+        world_from_cam=frame.world_from_cam,
+        intrinsics=None if frame.intrinsics is None else fit.intrinsics(frame.intrinsics),
+    )
+
+
+def _store_frame(arrays: Arrays, frame: Frame, t: int, count: int) -> None:
+    """Writes frame t directly into the arrays of the clip, so that no clip is in memory twice."""
+    for name, value in vars(frame).items():
+        if value is None:
+            arrays[name] = None
+        elif name not in arrays:
+            arrays[name] = np.empty((count, *value.shape), value.dtype)
+        if (array := arrays[name]) is not None:
+            array[t] = value
+
+
+def _with_motion(clip: AnnotatedClip, arrays: Arrays, flows: Flows, scene: Scene, source: str) -> AnnotatedClip:
+    """Adds tracks, dynamic masks, and scene flow where it is exact. Annotators complete the rest.
+
+    A pixel is dynamic because it moves, never because of its semantic class.
+    """
+    world_from_cam, ids = arrays["world_from_cam"], arrays["instances"]
+    if world_from_cam is None:
+        return clip
+    world_from_first, static = world_from_cam[0], scene.facts.static
+    instances = None if ids is None else _renumber(ids)
+    tracks = None
+    if clip.cameras is not None and (scene_tracks := scene.tracks(clip.frames)) is not None:
+        tracks = dynamics.project_tracks(scene_tracks, clip, world_from_first)
+        clip = clip.with_(tracks=_select_tracks(tracks, world_from_first, scene.facts.max_tracks, source))
+    dynamic = dynamics.find_moving(clip, flows, instances, tracks, static=static)
+    if dynamic is None:
+        return clip
+    fields, key_fields = flows.scene_flow, flows.key_scene_flow
+    if tracks is not None and clip.depth is not None:
+        fields, key_fields = (dynamics.sparse_scene_flow(clip, tracks, instances, s) for s in (1, KEY_STRIDE))
+    first_from_world = world_from_first[:3, :3].T
+    steps, keys = clip.shape[0] - 1, (clip.shape[0] - 1) // KEY_STRIDE
+    scene_flow, valid = _stack_scene_flow(fields, dynamic[:steps], first_from_world, clip, 1, static=static)
+    key_scene_flow = key_valid = None
+    if static or (keys and tracks is None and all(key_fields)):
+        key_dynamic = dynamic[0 : keys * KEY_STRIDE : KEY_STRIDE]
+        key_scene_flow, key_valid = _stack_scene_flow(
+            key_fields, key_dynamic, first_from_world, clip, KEY_STRIDE, static=static
+        )
+    motion = Motion(
+        dynamic=dynamic,
+        scene_flow=scene_flow,
+        scene_flow_valid=valid,
+        key_scene_flow=key_scene_flow,
+        key_scene_flow_valid=key_valid,
+        sky=arrays["sky"],
+        instances=instances,
+        source=source,
+    )
+    return clip.with_(motion=motion)
+
+
+def _select_tracks(
+    projected: dynamics.ProjectedTracks, world_from_first: Float64[np.ndarray, "4 4"], max_tracks: int, source: str
+) -> Tracks | None:
+    """Returns the tracks that are visible in the clip, in the frame of its first camera; None if there are none."""
+    visible = np.flatnonzero(projected.visible.any(0))
+    kept = visible[np.linspace(0, len(visible), min(max_tracks, len(visible)), endpoint=False).astype(int)]
+    if not len(kept):
+        return None
+    valid = projected.tracks.valid[:, kept]
+    p_first = poses.transform(poses.inverse(world_from_first), projected.tracks.p_world[:, kept])
+    p_first = np.where(valid[..., None], p_first, 0).astype(np.float32)
+    return Tracks(p_world=p_first, visible=projected.visible[:, kept], valid=valid, source=source)
+
+
+def _stack_scene_flow(
+    fields: Fields,
+    dynamic: Bool[np.ndarray, "P H W"],
+    first_from_world: Float64[np.ndarray, "3 3"],
+    clip: AnnotatedClip,
+    stride: int,
+    *,
+    static: bool,
+) -> tuple[Float32[np.ndarray, "P H W 3"], Bool[np.ndarray, "P H W"]]:
+    """Returns scene flow along the axes of the clip's first camera, and its validity mask.
+
+    On static pixels it is exactly 0, and valid wherever depth is. In a `static` scene, the fields only say which pixels are
+    valid. Each field is released once it is copied.
+    """
+    vectors = np.zeros((*dynamic.shape, 3), np.float32)
+    valid = ~dynamic
+    if clip.depth is not None:
+        valid &= clip.depth.valid[0 : len(dynamic) * stride : stride]
+    for p in range(len(dynamic)):
+        field, fields[p] = fields[p], None
+        if field is not None and static:
+            valid[p] &= field.valid
+        elif field is not None:
+            known = dynamic[p] & field.valid
+            vectors[p][known] = field.values[known] @ first_from_world.T
+            valid[p] |= known
+    return vectors, valid
+
+
+def _renumber(ids: Int32[np.ndarray, "T H W"]) -> Int32[np.ndarray, "T H W"]:
+    """Renumbers instance IDs to 1, 2, ... in the order of the dataset's IDs; 0 stays 0."""
+    assert ids.min(initial=0) == 0, "ids are not negative"
+    if ids.max() >= 1 << 24:  # too many for a table
+        _, indices = np.unique(np.concatenate(([0], ids.ravel())), return_inverse=True)
+        return indices[1:].reshape(ids.shape).astype(np.int32)
+    exists = np.zeros(int(ids.max()) + 1, bool)
+    for frame in ids:
+        exists[frame] = True
+    exists[0] = False
+    return dynamics.look_up(np.cumsum(exists, dtype=np.int32) * exists, ids)

@@ -1,0 +1,298 @@
+"""Checks that the depth, cameras, tracks and flow of a scene are consistent before any of them is trusted.
+
+A few frames are enough to detect depth in another unit, inverted poses, ray lengths instead of z, or swapped flow channels.
+The errors become scores of every clip. A scene that fails is rejected with a message that gives its error.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+import numpy as np
+import torch
+from jaxtyping import Bool, Float, Float64
+from torch import Tensor
+
+from annotate.datasets.dataset import Field, Frame, Scene
+from annotate.datasets.importing.dynamics import project_in_front
+from shared import camera
+from shared.geometry import warp
+
+MAX_REPROJECTION_ERROR = 0.05
+"""Maximum relative depth error of static points reprojected into another frame (the median, if static pixels are known)."""
+MAX_TRACK_ERROR = 0.02
+"""Maximum median relative difference between depth and visible tracks."""
+MAX_FLOW_ERROR_PX, MAX_RELATIVE_FLOW_ERROR = 0.1, 0.1
+"""Maximum difference between flow and rigid flow on static points, in pixels or as a fraction of the flow."""
+MIN_STATIC_FRACTION = 0.25
+"""Without instance masks, at least this fraction of the pixels is assumed static. In a close-up, most pixels move."""
+ALTERNATIVE_RATIO = 2.0
+"""A scene is rejected if another interpretation of its data fits this many times better."""
+MAX_ALTERNATIVE_ERROR = 0.01
+"""If some points may move, the other interpretation also needs a median error below this, or it could fit them by chance."""
+NUM_SAMPLES = 4
+"""Frame pairs are sampled at this many points in a scene."""
+GAP_FRAMES = 8
+_MAX_PIXELS = 8000
+_MIN_PIXELS = 60
+
+
+@dataclass(frozen=True, kw_only=True)
+class Pair:
+    """Sampled pixels of one frame (static ones, if those are known), and another frame that may show them."""
+
+    picked: Bool[Tensor, "H W"]
+    """The mask of the sampled pixels."""
+    uv: Float[Tensor, "N 2"]
+    z: Float[Tensor, " N"]
+    world_from_here: Float[Tensor, "4 4"]
+    world_from_there: Float[Tensor, "4 4"]
+    intrinsics_here: Float[Tensor, " 4"]
+    intrinsics_there: Float[Tensor, " 4"]
+    z_there: Float[Tensor, "H W"]
+    valid_there: Float[Tensor, "H W"]
+    known_static: bool
+    """False if some of the pixels may move."""
+
+    def project(self) -> tuple[Float[Tensor, "N 2"], Float[Tensor, " N"], Bool[Tensor, " N"]]:
+        """Projects the points into the other frame. Returns pixel coordinates, depth, and whether they are in front of it."""
+        there_from_here = camera.invert(self.world_from_there) @ self.world_from_here
+        p_there = camera.transform(there_from_here, camera.unproject(self.uv, self.z, self.intrinsics_here))
+        uv, in_front = project_in_front(p_there, self.intrinsics_there)
+        return uv, p_there[:, 2], in_front
+
+
+def check(scene: Scene) -> dict[str, float]:
+    """Returns the scene's scores. Raises ValueError if its labels are inconsistent."""
+    uri, numbers = scene.facts.uri, np.concatenate(scene.facts.shots)
+    scores: dict[str, float] = {}
+    pairs = [pair for a, b in _choose_frames(scene) if (pair := _pair(scene, a, b)) is not None]
+    if pairs:
+        scores |= _check_reprojection(uri, pairs)
+    error = _track_error(scene, numbers[np.linspace(0, len(numbers) - 1, min(NUM_SAMPLES, len(numbers))).astype(int)])
+    if error is not None:
+        scores["selfcheck_tracks"] = error
+        if error > MAX_TRACK_ERROR:
+            raise ValueError(
+                f"{uri}: its depth is {error:.1%} away from its tracks (median), expected {MAX_TRACK_ERROR:.0%} at most"
+            )
+    error_px = _check_flow(scene)
+    if error_px is not None:
+        scores["selfcheck_flow_px"] = error_px
+    return scores
+
+
+def _choose_frames(scene: Scene) -> list[tuple[int, int]]:
+    """Returns frame pairs, up to `GAP_FRAMES` apart, spread over the scene."""
+    pairs = []
+    for shot in scene.facts.shots[:: max(1, len(scene.facts.shots) // NUM_SAMPLES)][:NUM_SAMPLES]:
+        gap = min(GAP_FRAMES, len(shot) - 1)
+        starts = np.linspace(0, len(shot) - 1 - gap, max(1, NUM_SAMPLES // len(scene.facts.shots))).astype(int)
+        pairs += [(int(shot[s]), int(shot[s + gap])) for s in dict.fromkeys(starts.tolist()) if gap > 0]
+    return pairs
+
+
+def _pair(scene: Scene, a: int, b: int) -> Pair | None:
+    """Returns None if a label is missing or too few pixels have depth."""
+    here, there = scene.frame(a), scene.frame(b)
+    if any(x is None for f in (here, there) for x in (f.z, f.world_from_cam, f.intrinsics)):
+        return None
+    assert here.z is not None
+    assert there.z is not None
+    can_move = _can_move(here)
+    good, valid_there = here.z > 0, there.z > 0
+    if can_move is not None:
+        good &= ~can_move
+        if there.instances is not None:
+            valid_there &= there.instances == 0
+    picked = torch.from_numpy(good & _grid(good))
+    if picked.sum() < _MIN_PIXELS:
+        return None
+    return Pair(
+        picked=picked,
+        uv=camera.pixel_centers(*here.z.shape)[picked],
+        z=_tensor(here.z)[picked],
+        world_from_here=_tensor(here.world_from_cam),
+        world_from_there=_tensor(there.world_from_cam),
+        intrinsics_here=_tensor(here.intrinsics),
+        intrinsics_there=_tensor(there.intrinsics),
+        z_there=_tensor(there.z),
+        valid_there=_tensor(valid_there),
+        known_static=scene.facts.static or can_move is not None,
+    )
+
+
+def _grid(good: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
+    """Returns a regular grid that contains about `_MAX_PIXELS` good pixels."""
+    step = max(1, round((good.sum() / _MAX_PIXELS) ** 0.5))
+    grid = np.zeros_like(good)
+    grid[step // 2 :: step, step // 2 :: step] = True
+    return grid
+
+
+def _can_move(frame: Frame) -> Bool[np.ndarray, "H W"] | None:
+    """Returns the mask of pixels that may move; None if that is unknown, or if nearly all may."""
+    assert frame.z is not None
+    if frame.instances is None or ((frame.z > 0) & (frame.instances == 0)).sum() < _MIN_PIXELS:
+        return None
+    return frame.instances > 0
+
+
+def _check_reprojection(uri: str, pairs: list[Pair]) -> dict[str, float]:
+    """Compares points of one frame with the depth of another, also under other interpretations of the same numbers."""
+    quantile = _quantile(pairs)
+    errors = _all_errors(pairs)
+    if errors is None:
+        return {}
+    others = {name: _all_errors([change(pair) for pair in pairs]) for name, change in INTERPRETATIONS.items()}
+    thresholds = {quantile: 1.0} if quantile == 0.5 else {quantile: 1.0, 0.5: MAX_ALTERNATIVE_ERROR}
+    for q, threshold in thresholds.items():
+        fits = ((float(other.quantile(q)), name) for name, other in others.items() if other is not None)
+        best, name = min(fits, default=(np.inf, ""))
+        if float(errors.quantile(q)) > ALTERNATIVE_RATIO * best + 0.003 and best < threshold:
+            raise ValueError(f"{_describe_error(uri, errors, q)}, and {best:.1%} if {name}")
+    error = float(errors.quantile(quantile))
+    if error > MAX_REPROJECTION_ERROR:
+        raise ValueError(f"{_describe_error(uri, errors, quantile)}, expected {MAX_REPROJECTION_ERROR:.0%} at most")
+    by_shift = {0.0: error}
+    for shift_px in (-0.5, 0.5):
+        shifted = _all_errors([_shift_center(pair, shift_px) for pair in pairs])
+        by_shift[shift_px] = np.inf if shifted is None else float(shifted.quantile(quantile))
+    return {"selfcheck_reprojection": error, "selfcheck_half_pixel_px": min(by_shift, key=lambda px: by_shift[px])}
+
+
+def _describe_error(uri: str, errors: Float[Tensor, " M"], quantile: float) -> str:
+    error = float(errors.quantile(quantile))
+    return f"{uri}: static points of one frame are {error:.1%} away from the depth of another ({_name(quantile)})"
+
+
+def _quantile(pairs: list[Pair]) -> float:
+    """The error quantile to judge by: the median, or if some points may move, one that is still static in a close-up."""
+    return 0.5 if all(pair.known_static for pair in pairs) else MIN_STATIC_FRACTION
+
+
+def _name(quantile: float) -> str:
+    return "median" if quantile == 0.5 else f"the best {MIN_STATIC_FRACTION:.0%}"
+
+
+def _all_errors(pairs: list[Pair]) -> Float[Tensor, " M"] | None:
+    """Relative depth errors of all points that are in view and not hidden in the other frame; None if these are too few."""
+    errors = torch.cat([_errors(pair) for pair in pairs])
+    num_points = sum(len(pair.z) for pair in pairs)
+    return errors if len(errors) >= max(_MIN_PIXELS, 0.1 * num_points) else None
+
+
+def _errors(pair: Pair) -> Float[Tensor, " M"]:
+    uv, z, in_front = pair.project()
+    in_view = in_front & warp.in_bounds(uv, *pair.z_there.shape)
+    inverse = torch.where(pair.z_there > 0, 1 / pair.z_there.clamp(min=1e-9), 0.0)
+    inverse, valid = warp.sample(torch.stack((inverse, pair.valid_there), -1), uv[in_view]).unbind(-1)
+    return (1 / inverse[valid > 0.999] / z[in_view][valid > 0.999] - 1).abs()
+
+
+def _invert_poses(pair: Pair) -> Pair:
+    here, there = camera.invert(pair.world_from_here), camera.invert(pair.world_from_there)
+    return replace(pair, world_from_here=here, world_from_there=there)
+
+
+def _scale_depth(factor: float) -> Callable[[Pair], Pair]:
+    return lambda pair: replace(pair, z=pair.z * factor, z_there=pair.z_there * factor)
+
+
+def _depth_as_ray_length(pair: Pair) -> Pair:
+    def ray_length(uv: Tensor, intrinsics: Tensor) -> Tensor:
+        return camera.unproject(uv, torch.ones_like(uv[..., 0]), intrinsics).norm(dim=-1)
+
+    height, width = pair.z_there.shape
+    grid = camera.pixel_centers(height, width)
+    z, z_there = (
+        pair.z / ray_length(pair.uv, pair.intrinsics_here),
+        pair.z_there / ray_length(grid, pair.intrinsics_there),
+    )
+    return replace(pair, z=z, z_there=z_there)
+
+
+def _shift_center(pair: Pair, shift_px: float) -> Pair:
+    """Shifts the principal points right and down."""
+    shift = torch.tensor([0.0, 0.0, shift_px, shift_px], dtype=torch.float64)
+    here, there = pair.intrinsics_here + shift, pair.intrinsics_there + shift
+    return replace(pair, intrinsics_here=here, intrinsics_there=there)
+
+
+INTERPRETATIONS: dict[str, Callable[[Pair], Pair]] = {
+    "its poses are inverted": _invert_poses,
+    "its depth is ten times too large for its poses": _scale_depth(0.1),
+    "its depth is ten times too small for its poses": _scale_depth(10.0),
+    "its depth is a hundred times too large for its poses": _scale_depth(0.01),
+    "its depth is a hundred times too small for its poses": _scale_depth(100.0),
+    "its depth is the length of rays": _depth_as_ray_length,
+}
+
+
+def _track_error(scene: Scene, numbers: np.ndarray) -> float | None:
+    """Median relative difference between depth and visible tracks; None without tracks."""
+    tracks = scene.tracks(numbers)
+    if tracks is None:
+        return None
+    errors = []
+    for t, number in enumerate(numbers):
+        frame = scene.frame(int(number))
+        if frame.z is None or frame.world_from_cam is None or frame.intrinsics is None:
+            return None
+        errors.append(_track_errors(frame, tracks.p_world[t][tracks.visible[t] & tracks.valid[t]]))
+    errors = np.concatenate(errors)
+    return float(np.median(errors)) if len(errors) >= _MIN_PIXELS else None
+
+
+def _track_errors(frame: Frame, p_world: Float64[np.ndarray, "N 3"]) -> np.ndarray:
+    """Compares each track with the nearest pixel's depth and with interpolated depth, and returns the smaller error.
+
+    Interpolated depth is exact on planes; the depth of a floor can change by several percent within a pixel.
+    """
+    assert frame.z is not None
+    p_cam = camera.transform(camera.invert(_tensor(frame.world_from_cam)), torch.from_numpy(p_world))
+    p_cam = p_cam[p_cam[:, 2] > 1e-6]
+    uv = camera.project(p_cam, _tensor(frame.intrinsics))
+    inside = warp.in_bounds(uv, *frame.z.shape)
+    uv, expected = uv[inside], p_cam[inside, 2]
+    z = _tensor(frame.z)
+    nearest = warp.sample(z[..., None], uv, mode="nearest")[:, 0]
+    inverse, known = warp.sample(torch.stack((1 / z.clamp(min=1e-9), (z > 0).double()), -1), uv).unbind(-1)
+    error, error_between = ((found - expected).abs() / expected for found in (nearest, 1 / inverse))
+    return torch.where(known > 0.999, torch.minimum(error, error_between), error)[nearest > 0].numpy()
+
+
+def _check_flow(scene: Scene) -> float | None:
+    """Returns the distance in pixels between flow and rigid flow on static pixels. Raises ValueError if it is too large."""
+    flows: list[tuple[Tensor, Tensor]] = []
+    pairs: list[Pair] = []
+    for shot in scene.facts.shots[:NUM_SAMPLES]:
+        for s in dict.fromkeys(np.linspace(0, max(len(shot) - 2, 0), 2).astype(int).tolist()):
+            if len(shot) > 1 and (field := scene.flow(int(shot[s]), int(shot[s + 1]))) is not None:
+                pair = _pair(scene, int(shot[s]), int(shot[s + 1]))
+                if pair is not None:
+                    flows.append(_flow_and_rigid_flow(field, pair))
+                    pairs.append(pair)
+    if not flows:
+        return None
+    flow, rigid = (torch.cat(parts) for parts in zip(*flows))
+    if len(flow) < _MIN_PIXELS:
+        return None
+    quantile = _quantile(pairs)
+    error = float((flow - rigid).norm(dim=-1).quantile(quantile))
+    threshold = max(MAX_FLOW_ERROR_PX, MAX_RELATIVE_FLOW_ERROR * float(rigid.norm(dim=-1).median()))
+    if error > threshold:
+        found = f"its flow is {error:.2f} px away from the rigid flow of its depth and cameras ({_name(quantile)})"
+        raise ValueError(f"{scene.facts.uri}: {found}, expected {threshold:.2f} at most")
+    return error
+
+
+def _flow_and_rigid_flow(field: Field, pair: Pair) -> tuple[Tensor, Tensor]:
+    """Returns the dataset's flow and the rigid flow at the pair's pixels with valid flow."""
+    uv, _, in_front = pair.project()
+    known = torch.from_numpy(field.valid)[pair.picked] & in_front
+    return _tensor(field.values)[pair.picked][known], (uv - pair.uv)[known]
+
+
+def _tensor(array: np.ndarray | None) -> Tensor:
+    assert array is not None
+    return torch.from_numpy(np.asarray(array, np.float64))

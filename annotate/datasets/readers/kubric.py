@@ -1,0 +1,185 @@
+"""Kubric: simulated objects on a floor, either as published (MOVi, TFDS records) or as Kubric writes them (one file per
+image).
+
+Depth is ray length, flow is (rows, columns), and the poses of cameras and objects have OpenGL's axes. Scene flow is exact
+between any two frames, because every pixel moves with an object whose pose is known.
+
+Use the rendered resolution: in downscaled copies, depth and flow are a quarter of a pixel off center. It is not documented
+whether MOVi-F's flow is in pixels; the self-check rejects a scene where it is not.
+"""
+
+from collections.abc import Iterator
+from typing import Annotated, Any, ClassVar, Literal
+
+import numpy as np
+from jaxtyping import Float64, Int32, UInt8
+from pydantic import Field as Option
+
+from annotate.datasets import poses, reading, tfrecord
+from annotate.datasets.dataset import About, Choice, Facts, Field, Frame, Scene
+from annotate.datasets.readers import kubric_records
+from shared import files, tables
+
+MAX_DEPTH_STEP_M = 0.1
+"""Maximum quantization step of 16-bit depth. With the sky in view, at 1e10 m, the steps are too coarse for anything else."""
+_KINDS = ("rgba", "rgb", "depth", "segmentation", "forward_flow", "backward_flow")
+
+
+class Kubric(Choice):
+    """Reads Kubric; each record of a TFDS file, and each folder with a metadata.json, is a scene."""
+
+    kind: Literal["kubric"] = "kubric"
+    licence: ClassVar[str] = "Apache-2.0 (code), CC-BY (assets)"
+    about: ClassVar[About] = About(
+        title="Kubric MOVi",
+        where="gs://kubric-public/tfds (https://github.com/google-research/kubric)",
+        size="24 frames per scene at 12 fps (use `--set cut.fps=12`); 30 MB per scene at 256 x 256; MOVi-F is 512 x 512",
+        layout="movi_{a,b,c,d,e,f}/SIZE/1.0.0/movi_e-train.tfrecord-00000-of-01024 (any number of these files); or SCENE/: "
+        "rgba_00000.png, depth_00000.{tiff,npy,png}, segmentation_00000.png, {forward,backward}_flow_00000.png, "
+        "metadata.json, data_ranges.json",
+        brings="metric depth, cameras, flow, exact scene flow, instances, dynamic masks",
+    )
+    fps: Annotated[float, Option(gt=0)] = 12.0
+    """Frame rate to assume if metadata.json does not give one."""
+    max_range_m: Annotated[float, Option(gt=0)] = 1000.0
+    """Depth beyond this distance in meters is treated as sky."""
+
+    def scenes(self, root: str) -> Iterator[str]:
+        for folder in reading.scenes_below(root, _holds_scenes):
+            shards = [files.join(folder, name) for name in reading.folder(folder) if kubric_records.is_shard(name)]
+            for shard in shards:
+                yield from (f"{shard}/{number}" for number in range(tfrecord.count(shard)))
+            if not shards:
+                yield folder
+
+    def open(self, uri: str) -> Scene:
+        in_shard = kubric_records.is_shard(uri.rpartition("/")[0].rpartition("/")[2])
+        return _Scene(uri, kubric_records.Record(uri) if in_shard else _Folder(uri), self)
+
+
+def _holds_scenes(names: list[str]) -> bool:
+    return "metadata.json" in names or any(map(kubric_records.is_shard, names))
+
+
+class _Folder:
+    """A scene as Kubric writes it: one file per image, and metadata.json. `kubric_records.Record` has the same interface.
+
+    `camera` has focal_length, sensor_width, and the positions and quaternions of every frame; each of `bodies` has
+    positions and quaternions. `name` is the file that these come from, for error messages.
+    """
+
+    def __init__(self, uri: str) -> None:
+        self._uri = uri
+        self._files = {kind: reading.frame_files(uri, rf"{kind}_(\d+)\.\w+") for kind in _KINDS}
+        self._files["rgba"] = self._files["rgba"] or self._files["rgb"]
+        self.numbers = reading.common_frames(uri, "both an image and depth", self._files["rgba"], self._files["depth"])
+        self.height, self.width = self.image(int(self.numbers[0])).shape[:2]
+        self.name = files.join(uri, "metadata.json")
+        metadata = tables.read_json(self.name)
+        ranges = files.join(uri, "data_ranges.json")
+        self._ranges: dict[str, Any] = (
+            tables.read_json(ranges) if files.exists(ranges) else metadata.get("metadata", metadata)
+        )
+        with reading.expect(self.name, "camera and instances with positions and quaternions"):
+            self.camera, self.bodies = metadata["camera"], metadata.get("instances", [])
+            rates = (metadata.get(part, {}).get("frame_rate") for part in ("metadata", "flags"))
+            self.fps = next((float(rate) for rate in rates if rate), None)
+
+    def image(self, number: int) -> UInt8[np.ndarray, "H W 3"]:
+        return reading.read_rgb(self._files["rgba"][number])
+
+    def depth(self, number: int) -> np.ndarray:
+        """Returns H W: floats in meters, or 16-bit integers that span the depth range."""
+        uri = self._files["depth"][number]
+        raw = reading.array(uri) if uri.endswith(".npy") else reading.pixels(uri)
+        return raw[..., 0] if raw.ndim == 3 else raw
+
+    def segmentation(self, number: int) -> Int32[np.ndarray, "H W"] | None:
+        uri = self._files["segmentation"].get(number)
+        return reading.instance_ids(uri) if uri else None
+
+    def flow(self, kind: str, number: int) -> np.ndarray | None:
+        """Returns H W and at least 2 channels of 16-bit integers that span the flow range."""
+        uri = self._files[kind].get(number)
+        return reading.uint16(uri) if uri else None
+
+    def range(self, kind: str) -> tuple[float, float]:
+        """Returns the values that 0 and 65535 stand for."""
+        limits: Any = self._ranges.get(kind, self._ranges.get(f"{kind}_range"))
+        with reading.expect(f"{self._uri}: the range of {kind}", "a minimum and a maximum"):
+            low, high = (limits["min"], limits["max"]) if isinstance(limits, dict) else limits
+            return float(low), float(high)
+
+
+class _Scene(Scene):
+    def __init__(self, uri: str, stored: _Folder | kubric_records.Record, config: Kubric) -> None:
+        self._stored, self._config = stored, config
+        height, width, numbers = stored.height, stored.width, stored.numbers
+        with reading.expect(stored.name, "camera and instances with positions and quaternions"):
+            focal = stored.camera["focal_length"] / stored.camera["sensor_width"] * width
+            self._k = np.array([focal, focal, width / 2, height / 2])
+            self._world_from_cam = _poses(stored.camera) @ poses.BLENDER_FROM_OPENCV
+            self._world_from_body = [_poses(body) for body in stored.bodies]
+        num_cameras = len(self._world_from_cam)
+        if numbers[-1] >= num_cameras:
+            raise ValueError(f"{stored.name}: holds {num_cameras} cameras, expected one for frame {numbers[-1]}")
+        fps = stored.fps or config.fps
+        self.facts = Facts(uri=uri, licence=config.licence, fps=fps, height=height, width=width, shots=(numbers,))
+
+    def frame(self, number: int) -> Frame:
+        rays = poses.unproject(np.ones((self.facts.height, self.facts.width), np.float32), self._k)
+        z = self._ray_lengths(number) / np.linalg.norm(rays, axis=-1)
+        sky = ~(np.isfinite(z) & (z < self._config.max_range_m))
+        return Frame(
+            rgb=self._stored.image(number),
+            z=np.where(sky | (z <= 0), 0, z).astype(np.float32),
+            sky=sky,
+            instances=self._stored.segmentation(number),
+            world_from_cam=self._world_from_cam[number],
+            intrinsics=self._k,
+        )
+
+    def _ray_lengths(self, number: int) -> Float64[np.ndarray, "H W"]:
+        """Returns the distance from the camera to each pixel's point, in meters."""
+        raw = self._stored.depth(number)
+        if raw.dtype.kind == "f":
+            return raw.astype(np.float64)
+        low, high = self._stored.range("depth")
+        if high - low > 65535 * MAX_DEPTH_STEP_M:
+            found = f"its 16-bit depth ranges from {low:.3g} to {high:.3g} m"
+            raise ValueError(f"{self.facts.uri}: {found}, expected steps of {MAX_DEPTH_STEP_M} m at most")
+        return self._scale(raw, "depth")
+
+    def _scale(self, raw: np.ndarray, kind: str) -> Float64[np.ndarray, "*shape"]:
+        """Converts 16-bit integers to the values that they stand for."""
+        low, high = self._stored.range(kind)
+        return raw / 65535 * (high - low) + low
+
+    def flow(self, start: int, end: int) -> Field | None:
+        kind = {1: "forward_flow", -1: "backward_flow"}.get(end - start)
+        if kind is None or (raw := self._stored.flow(kind, start)) is None:
+            return None
+        rows_columns = self._scale(raw[..., :2], kind)
+        values = np.ascontiguousarray(rows_columns[..., ::-1]).astype(np.float32)
+        return Field(values=values, valid=np.ones(values.shape[:2], bool))
+
+    def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:
+        """p(end) = P(end) P(start)⁻¹ p(start), where P is the pose of the pixel's object. The background is static."""
+        if frame.instances is None:
+            return None
+        assert frame.z is not None
+        valid = (frame.z > 0) & (frame.instances <= len(self._world_from_body))
+        p_start = frame.pointmap()
+        vectors = np.zeros((*frame.z.shape, 3), np.float32)
+        for number, world_from_body in enumerate(self._world_from_body, 1):
+            on = valid & (frame.instances == number)
+            end_from_start = world_from_body[end] @ poses.inverse(world_from_body[start])
+            vectors[on] = (poses.transform(end_from_start, p_start[on]) - p_start[on]).astype(np.float32)
+        return Field(values=vectors, valid=valid)
+
+
+def _poses(body: dict[str, Any]) -> Float64[np.ndarray, "T 4 4"]:
+    quaternions, positions = (np.array(body[name], np.float64) for name in ("quaternions", "positions"))
+    if np.abs(np.linalg.norm(quaternions, axis=-1) - 1).max(initial=0) > 0.01:
+        raise ValueError("a quaternion is not of unit length")
+    return poses.pose(poses.rotation(quaternions), positions)

@@ -1,0 +1,247 @@
+"""SpatialVID: real videos with captions, and with cameras, depth and masks that MegaSaM estimated at five frames a second.
+
+Poses are cam_from_world in MegaSaM's own unit; intrinsics are fractions of width and height; depth is inverse, at its own size.
+Cameras are interpolated between the annotated frames. Depth and masks are used only if all frames of a clip are annotated.
+"""
+
+import io
+import zipfile
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Any, ClassVar, Literal
+
+import numpy as np
+from jaxtyping import Bool, Float32, Float64, Int64
+
+from annotate.datasets import poses, reading
+from annotate.datasets.dataset import About, Choice, Note
+from annotate.datasets.importing.fitting import Fit
+from shared import files, tables
+from shared.clip import AnnotatedClip, Cameras, Depth, Motion
+from shared.video import Video, exr
+
+NEAREST, FARTHEST = 1e-3, 1e2
+"""The dataset clamps depth to this range, so depth at either end is unknown."""
+_CAPTIONS = ("scenesummary", "scenedescription", "caption", "videocaption", "summary")
+_SCORES = {
+    "motionscore": "motion",
+    "aestheticscore": "aesthetic",
+    "luminancescore": "luminance",
+    "ocrscore": "ocr",
+    "movedist": "move_dist",
+    "distlevel": "dist_level",
+    "rotangle": "rot_angle",
+    "trajturns": "turns",
+    "dynamicratio": "dynamic_ratio",
+}
+
+
+class SpatialVID(Choice):
+    """Reads SpatialVID; each video is cut and screened like any other."""
+
+    kind: Literal["spatialvid"] = "spatialvid"
+    licence: ClassVar[str] = "CC-BY-NC-SA-4.0"
+    about: ClassVar[About] = About(
+        title="SpatialVID and SpatialVID-HQ",
+        where="https://huggingface.co/datasets/SpatialVID",
+        size="2.7 million clips, 7,089 hours",
+        layout="videos/group_0001/UUID.mp4, annotations/group_0001/UUID/{poses.npy,intrinsics.npy,indexes.txt,dyn_masks.npz,"
+        "caption.json}, depths/group_0001/UUID.zip, data/train/*_metadata.csv",
+        brings="captions, scores, estimated cameras; depth and dynamic masks at 5 frames/s",
+    )
+
+    def scenes(self, root: str) -> Iterator[str]:
+        videos = files.join(root, "videos")
+        yield from files.list_files(videos if files.exists(videos) else root, (".mp4",))
+
+    def describe(self, uri: str) -> Note:
+        paths = _Paths.of(uri)
+        caption = files.join(paths.annotations, "caption.json")
+        text = _select_caption(tables.read_json(caption)) if files.exists(caption) else ""
+        return Note(caption=text, scores=_read_scores(paths))
+
+    def complete(self, clip: AnnotatedClip, video: Video) -> AnnotatedClip:
+        paths = _Paths.of(clip.source)
+        if not files.exists(files.join(paths.annotations, "poses.npy")):
+            return clip
+        fit = Fit(height=video.height, width=video.width, to_height=clip.shape[1], to_width=clip.shape[2])
+        cameras = _AnnotatedFrames.read(paths)
+        clip = _with_cameras(clip, cameras, fit, video, self.kind)
+        indices = cameras.find(clip.frames)
+        if indices is None or clip.cameras is None:
+            return clip
+        clip = _with_depth(clip, paths, indices, fit, len(cameras.frames), self.kind)
+        return _with_masks(clip, paths, indices, fit, self.kind)
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Paths:
+    """Where a video's annotations are."""
+
+    root: str
+    annotations: str
+    depth: str
+    uuid: str
+
+    @classmethod
+    def of(cls, uri: str) -> "_Paths":
+        folder, _, name = uri.rpartition("/")
+        uuid = name.rpartition(".")[0]
+        above, _, group = folder.rpartition("/")
+        root = above.removesuffix("/videos")
+        return cls(
+            root=root,
+            annotations=files.join(root, "annotations", group, uuid),
+            depth=files.join(root, "depths", group, f"{uuid}.zip"),
+            uuid=uuid,
+        )
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class _AnnotatedFrames:
+    """Numbers of the annotated frames, in ascending order, and their cameras."""
+
+    frames: Int64[np.ndarray, " N"]
+    world_from_cam: Float64[np.ndarray, "N 4 4"]
+    intrinsics: Float64[np.ndarray, "N 4"]
+    """As fractions of width and height."""
+
+    @classmethod
+    def read(cls, paths: _Paths) -> "_AnnotatedFrames":
+        folder = paths.annotations
+        rows = reading.array(files.join(folder, "poses.npy")).astype(np.float64)
+        intrinsics = reading.array(files.join(folder, "intrinsics.npy")).astype(np.float64)
+        indexes = tables.numbers(files.join(folder, "indexes.txt"))
+        if not len(rows) == len(intrinsics) == len(indexes) or rows.shape[1:] != (7,) or intrinsics.shape[1:] != (4,):
+            shapes = f"{rows.shape} poses, {intrinsics.shape} intrinsics and {len(indexes)} indexes"
+            raise ValueError(f"{folder}: holds {shapes}, expected as many of each")
+        if np.abs(np.linalg.norm(rows[:, 3:], axis=1) - 1).max() > 0.01:
+            raise ValueError(f"{folder}/poses.npy: a quaternion is not of unit length")
+        frames = indexes[:, 1].astype(np.int64)
+        if (np.diff(frames) <= 0).any():
+            raise ValueError(f"{folder}/indexes.txt: frame numbers are not increasing")
+        cam_from_world = poses.pose(poses.rotation(rows[:, [6, 3, 4, 5]]), rows[:, :3])
+        return cls(frames=frames, world_from_cam=poses.inverse(cam_from_world), intrinsics=intrinsics)
+
+    def find(self, frames: Int64[np.ndarray, " T"]) -> Int64[np.ndarray, " T"] | None:
+        """Returns the indices of these frames among the annotated ones; None if one of them is not annotated."""
+        indices = np.searchsorted(self.frames, frames)
+        inside = indices < len(self.frames)
+        return indices if inside.all() and (self.frames[indices] == frames).all() else None
+
+
+def _with_cameras(clip: AnnotatedClip, cameras: _AnnotatedFrames, fit: Fit, video: Video, source: str) -> AnnotatedClip:
+    """Cameras are not extrapolated: clips that begin before the first or end after the last annotated frame get none."""
+    if clip.frames[0] < cameras.frames[0] or clip.frames[-1] > cameras.frames[-1]:
+        return clip
+    world_from_cam = poses.relative_to_first(interpolate(cameras.frames, cameras.world_from_cam, clip.frames))
+    fractions = np.stack([np.interp(clip.frames, cameras.frames, column) for column in cameras.intrinsics.T], axis=1)
+    size = np.array([video.width, video.height, video.width, video.height])
+    intrinsics = np.stack([fit.intrinsics(row * size) for row in fractions])
+    return clip.with_(
+        cameras=Cameras(world_from_cam=world_from_cam, intrinsics=intrinsics, metric=False, source=source)
+    )
+
+
+def interpolate(
+    known: Int64[np.ndarray, " N"], world_from_cam: Float64[np.ndarray, "N 4 4"], wanted: Int64[np.ndarray, " T"]
+) -> Float64[np.ndarray, "T 4 4"]:
+    """Interpolates poses between the nearest known frames: positions linearly, rotations by slerp."""
+    after = np.clip(np.searchsorted(known, wanted), 1, max(len(known) - 1, 1))
+    if len(known) == 1:
+        return np.repeat(world_from_cam, len(wanted), axis=0)
+    a, b = world_from_cam[after - 1], world_from_cam[after]
+    weight = (wanted - known[after - 1]) / (known[after] - known[after - 1])
+    out = a.copy()
+    out[:, :3, 3] += weight[:, None] * (b - a)[:, :3, 3]
+    import cv2
+
+    for i in range(len(wanted)):
+        rotation_vector = cv2.Rodrigues(np.ascontiguousarray(a[i, :3, :3].T @ b[i, :3, :3]))[0]
+        out[i, :3, :3] = a[i, :3, :3] @ cv2.Rodrigues(rotation_vector * weight[i])[0]
+    return out
+
+
+def _with_depth(
+    clip: AnnotatedClip, paths: _Paths, indices: Int64[np.ndarray, " T"], fit: Fit, num_annotated: int, source: str
+) -> AnnotatedClip:
+    if not files.exists(paths.depth):
+        return clip
+    with (
+        reading.expect(paths.depth, "a zip of OpenEXR files"),
+        files.open_input(paths.depth) as file,
+        zipfile.ZipFile(file) as archive,
+    ):
+        names = sorted(name for name in archive.namelist() if name.endswith(".exr"))
+        if len(names) != num_annotated:
+            raise ValueError(f"{paths.depth}: holds {len(names)} depth maps, expected {num_annotated}")
+        maps = [_read_depth(archive, names[index]) for index in indices]
+    size = next((z.shape for z in maps if z is not None), None)
+    if size is None:
+        return clip
+    unknown = np.zeros(size, np.float32)
+    fit = replace(fit, layer=size)
+    z = np.stack([fit.depth(unknown if z is None else z) for z in maps])
+    return clip.with_(depth=Depth(z=z, valid=z > 0, metric=False, source=source))
+
+
+def _read_depth(archive: zipfile.ZipFile, name: str) -> Float32[np.ndarray, "H W"] | None:
+    """Returns None if the file cannot be read; the other frames keep their depth."""
+    try:
+        channels = exr.read(archive.read(name))
+        inverse = (channels["Z"] if len(channels) != 1 else next(iter(channels.values()))).astype(np.float32)
+    except (ValueError, KeyError, zipfile.BadZipFile):
+        return None
+    known = np.isfinite(inverse) & (inverse > 0)
+    z = 1 / np.where(known, inverse, 1)
+    return np.where(known & (z > NEAREST) & (z < FARTHEST), z, 0).astype(np.float32)
+
+
+def _with_masks(
+    clip: AnnotatedClip, paths: _Paths, indices: Int64[np.ndarray, " T"], fit: Fit, source: str
+) -> AnnotatedClip:
+    uri = files.join(paths.annotations, "dyn_masks.npz")
+    if not files.exists(uri):
+        return clip
+    masks = _read_masks(uri, indices)
+    fit = replace(fit, layer=masks[0].shape)
+    pairs = (clip.shape[0] - 1, *clip.shape[1:])
+    motion = Motion(
+        dynamic=np.stack([fit.nearest(mask) for mask in masks]),
+        scene_flow=np.zeros((*pairs, 3), np.float32),
+        scene_flow_valid=np.zeros(pairs, bool),
+        source=source,
+    )
+    return clip.with_(motion=motion)
+
+
+def _read_masks(uri: str, indices: Int64[np.ndarray, " T"]) -> list[Bool[np.ndarray, "H W"]]:
+    """Reads dynamic masks, which are stored as sparse matrices."""
+    from scipy.sparse import csr_array
+
+    with reading.expect(uri, "sparse masks"), np.load(io.BytesIO(files.read_bytes(uri)), allow_pickle=False) as arrays:
+        size = tuple(int(n) for n in arrays["shape"][-2:])
+        rows = (tuple(arrays[f"f_{index}_{part}"] for part in ("data", "indices", "indptr")) for index in indices)
+        return [csr_array(row, shape=size).toarray() != 0 for row in rows]
+
+
+def _select_caption(entry: Any) -> str:
+    """Returns the first of `_CAPTIONS` that the entry has, or else its longest text."""
+    if isinstance(entry, str):
+        return entry
+    texts = {tables.column_name(name): text for name, text in entry.items() if isinstance(text, str)}
+    return next((texts[name] for name in _CAPTIONS if name in texts), max(texts.values(), key=len, default=""))
+
+
+def _read_scores(paths: _Paths) -> dict[str, float]:
+    """Scores in the video's row of the metadata. The table is large, so only that row is parsed."""
+    folder = files.join(paths.root, "data/train")
+    for name in reading.folder(folder):
+        if name.endswith("_metadata.csv"):
+            row = next(tables.rows(files.join(folder, name), ("id", *_SCORES), holding=paths.uuid), None)
+            if row is not None:
+                scores = {
+                    f"spatialvid_{_SCORES[column]}": row.number(column) for column in _SCORES if column in row.cells
+                }
+                return {score: value for score, value in scores.items() if np.isfinite(value)}
+    return {}

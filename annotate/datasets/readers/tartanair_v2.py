@@ -1,0 +1,77 @@
+"""TartanAir-V2: like TartanAir, with square images. Depth is a float32 stored in the four bytes of a PNG pixel."""
+
+import io
+from collections.abc import Iterator
+from typing import Annotated, ClassVar, Literal
+
+import numpy as np
+from jaxtyping import Float32
+from pydantic import Field as Option
+
+from annotate.datasets import reading
+from annotate.datasets.dataset import About, Choice, Field, Scene
+from annotate.datasets.readers import tartanair
+from shared import files
+
+FLOW_ZERO, FLOW_STEPS_PER_PX = 32768, 64
+
+
+class TartanAirV2(Choice):
+    """Reads TartanAir-V2; the left front camera of each trajectory is a scene."""
+
+    kind: Literal["tartanair_v2"] = "tartanair_v2"
+    licence: ClassVar[str] = "CC-BY-4.0"
+    about: ClassVar[About] = About(
+        title="TartanAir-V2",
+        where="https://tartanair.org",
+        size="flights through many environments at 640 x 640",
+        layout="ENV/Data_{easy,hard}/P000/: image_lcam_front/000000_lcam_front.png, "
+        "depth_lcam_front/000000_lcam_front_depth.png, pose_lcam_front.txt, flow_lcam_front/000000_000001_flow.{png,npz}",
+        brings="metric depth, cameras, flow; static scenes",
+    )
+    fps: Annotated[float, Option(gt=0)] | None = None
+    """Frame rate to assume; the dataset does not document it. If unset, every frame is used at the recipe's frame rate."""
+
+    def scenes(self, root: str) -> Iterator[str]:
+        return reading.scenes_below(root, lambda names: "pose_lcam_front.txt" in names)
+
+    def open(self, uri: str) -> Scene:
+        image, depth, flows = (files.join(uri, f"{kind}_lcam_front") for kind in ("image", "depth", "flow"))
+        return _Scene(
+            uri,
+            self,
+            images=reading.frame_files(image, r"(\d+)_lcam_front\.(png|jpg)"),
+            depths=reading.frame_files(depth, r"(\d+)_lcam_front_depth\.png"),
+            flows=flows,
+            trajectory=files.join(uri, "pose_lcam_front.txt"),
+        )
+
+
+class _Scene(tartanair.Flight):
+    def read_depth(self, uri: str) -> Float32[np.ndarray, "H W"]:
+        """Blue, green, red and alpha are the bytes of a little-endian float32, lowest first."""
+        rgba = reading.pixels(uri)
+        if rgba.dtype != np.uint8 or rgba.shape[2:] != (4,):
+            raise ValueError(f"{uri}: holds {rgba.dtype} of shape {rgba.shape}, expected four channels of 8 bits")
+        return np.ascontiguousarray(rgba[..., [2, 1, 0, 3]]).view("<f4")[..., 0]
+
+    def flow(self, start: int, end: int) -> Field | None:
+        """An .npz holds forward and backward flow, a .png only forward flow."""
+        uris = self._flows.get((min(start, end), max(start, end)), {})
+        if "flow.npz" in uris:
+            return _read_npz_flow(uris["flow.npz"], "flow_fwd" if start < end else "flow_bwd")
+        if start > end or "flow.png" not in uris:
+            return None
+        u_v_mask = reading.uint16(uris["flow.png"])[..., ::-1].astype(np.float32)
+        valid = u_v_mask[..., 2] == 0
+        values = (u_v_mask[..., :2] - FLOW_ZERO) / FLOW_STEPS_PER_PX * valid[..., None]
+        return Field(values=values.astype(np.float32), valid=valid)
+
+
+def _read_npz_flow(uri: str, name: str) -> Field | None:
+    if name not in reading.npz_names(uri):
+        return None
+    with reading.expect(uri, f"{name} of shape 1, 2, H, W"):
+        flow = np.load(io.BytesIO(files.read_bytes(uri)), allow_pickle=False)[name]
+        values = flow.reshape(2, *flow.shape[-2:]).transpose(1, 2, 0).astype(np.float32)
+    return Field.masked(values, np.all(np.isfinite(values), axis=-1))

@@ -1,0 +1,1 @@
+"""Datasets that worldreel renders itself, with exact labels."""

@@ -1,0 +1,366 @@
+"""Ray-cast rooms with up to three moving objects, a moving camera, a caption that describes the motion, and exact labels.
+
+`rooms:1000` is a thousand rooms, each generated from its number alone. The first frame and the caption determine all
+motion: the camera height and the distances traveled are fixed, and whatever the caption does not mention is static.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Annotated, ClassVar, Literal
+
+import numpy as np
+from pydantic import Field as Option
+
+from annotate.datasets.dataset import About, Choice, Facts, Field, Frame, Scene, scene_numbers
+from annotate.datasets.synthetic.raycast import (
+    FPS,
+    Body,
+    Hits,
+    World,
+    along,
+    annotated,
+    cast,
+    centers,
+    flow_to,
+    meet,
+    poses,
+    rays,
+    to_body,
+    transform,
+)
+from shared.clip import AnnotatedClip
+
+COLORS = {
+    "red": (0.86, 0.12, 0.12),
+    "orange": (0.95, 0.50, 0.08),
+    "yellow": (0.93, 0.83, 0.12),
+    "green": (0.15, 0.65, 0.22),
+    "blue": (0.12, 0.28, 0.86),
+    "purple": (0.52, 0.18, 0.72),
+    "pink": (0.95, 0.45, 0.68),
+    "white": (0.95, 0.95, 0.95),
+}
+DIRECTIONS = {"to the left": (-1.0, 0.0), "to the right": (1.0, 0.0), "closer": (0.0, -0.8), "away": (0.0, 0.8)}
+"""Directions of a moving object, as (right, ahead) in the first camera's view."""
+CAMERAS = ("pans left", "pans right", "orbits left", "orbits right", "moves forward", "moves back", "stands still")
+OPPOSITE = {
+    one: other
+    for pair in (("left", "right"), ("forward", "back"), ("closer", "away"), ("still", "still"))
+    for one, other in (pair, pair[::-1])
+}
+EYE_M, TRAVEL_M = 1.5, 1.2
+"""The camera's height above the floor, and the distance that an object travels."""
+IN_VIEW = 0.47
+"""How far to the side an object may end up, as a fraction of its distance."""
+FLOOR = 3
+"""The floor's index among the room's faces: -x, +x, ceiling, floor, -z, +z."""
+SUPERSAMPLING = 2
+_PREFIX = "rooms://"
+
+Reverse = Literal["camera", "object"] | None
+
+
+class Rooms(Choice):
+    """Generates ray-cast rooms with exact labels."""
+
+    kind: Literal["rooms"] = "rooms"
+    licence: ClassVar[str] = "CC0-1.0"
+    about: ClassVar[About] = About(
+        title="Rooms",
+        where="generated on the fly; nothing to download",
+        size="unlimited: rooms:1000 generates rooms 0 to 999, rooms:1000-1999 the next thousand",
+        layout="rooms:COUNT or rooms:FIRST-LAST",
+        brings="captions, metric depth, cameras, flow, exact scene flow, instances, dynamic masks",
+    )
+    height: Annotated[int, Option(ge=16)] = 64
+    """Frame height in pixels."""
+    width: Annotated[int, Option(ge=16)] = 96
+    """Frame width in pixels."""
+    frames: Annotated[int, Option(ge=2)] = 9
+    """Number of frames per room."""
+
+    def scenes(self, root: str) -> Iterator[str]:
+        return (f"{_PREFIX}{number:08d}" for number in scene_numbers(self.kind, root))
+
+    def open(self, uri: str) -> "_Room":
+        return _Room(uri, self)
+
+
+class _Room(Scene):
+    def __init__(self, uri: str, config: Rooms) -> None:
+        number, frames, height, width = int(uri.removeprefix(_PREFIX)), config.frames, config.height, config.width
+        self._world, paint, self._caption = build(number, frames=frames, height=height, width=width)
+        self._hits = [cast(self._world, t, centers(height, width)) for t in range(frames)]
+        self._rgb = _render(self._world, paint, self._hits)
+        shots = (np.arange(frames),)
+        self.facts = Facts(uri=uri, licence=config.licence, fps=FPS, height=height, width=width, shots=shots)
+
+    def frame(self, number: int) -> Frame:
+        hits = self._hits[number]
+        return Frame(
+            rgb=self._rgb[number],
+            z=hits.z.astype(np.float32),
+            instances=self._world.instances[hits.body],
+            world_from_cam=self._world.stage_from_cam[number],
+            intrinsics=np.array(self._world.intrinsics),
+        )
+
+    def flow(self, start: int, end: int) -> Field | None:
+        vectors, z = flow_to(self._world, self._hits[start], end)
+        return Field(values=vectors, valid=z > 0.05)
+
+    def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:
+        bodies = self._world.stage_from_body
+        moved = transform(bodies[:, end] - bodies[:, start], self._hits[start])
+        return Field(values=np.moveaxis(moved, 0, -1).astype(np.float32), valid=np.ones(moved.shape[1:], bool))
+
+    def caption(self, numbers: np.ndarray) -> str:
+        return self._caption
+
+
+@dataclass(frozen=True, kw_only=True)
+class Paint:
+    """Colors and light of a room. Its surfaces are the six faces of the room, then those of each body."""
+
+    colors: np.ndarray
+    stripes: np.ndarray
+    """Stripes per meter along each axis of the surface's body."""
+    darker: np.ndarray
+    """The fraction by which stripes are darker."""
+    light: np.ndarray
+    """Position of the lamp in the stage."""
+    tile_m: float
+    """Size of the floor's tiles."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Object:
+    """A ball or a box that the caption names."""
+
+    color: str
+    is_box: bool
+    size_m: float
+    """Half of its width."""
+    start: tuple[float, float]
+    """Meters to the right of the first camera, and ahead."""
+    direction: str
+    still: bool
+    bounce_m: float
+
+    def positions(self, s: np.ndarray) -> np.ndarray:
+        """Returns (right, ahead) at these fractions of the clip."""
+        return np.array(self.start)[:, None] + np.outer(DIRECTIONS[self.direction], s) * TRAVEL_M * (not self.still)
+
+    def reversed(self) -> "_Object":
+        return replace(self, direction=_opposite(self.direction))
+
+    def caption(self) -> str:
+        verb = "slides" if self.is_box else "bounces" if self.bounce_m else "rolls"
+        name = f"{'an' if self.color[0] in 'aeiou' else 'a'} {self.color} {'box' if self.is_box else 'ball'}"
+        return f"{name} stands still" if self.still else f"{name} {verb} {self.direction}"
+
+
+def clip(number: int, *, frames: int = 9, height: int = 64, width: int = 96, reverse: Reverse = None) -> AnnotatedClip:
+    """Renders room `number` (see `build`) with exact metric labels of every kind."""
+    world, paint, caption = build(number, frames=frames, height=height, width=width, reverse=reverse)
+    hits = [cast(world, t, centers(height, width)) for t in range(frames)]
+    return annotated(world, hits, _render(world, paint, hits), f"room-{number}", f"{_PREFIX}{number:08d}", caption)
+
+
+def build(number: int, *, frames: int, height: int, width: int, reverse: Reverse = None) -> tuple[World, Paint, str]:
+    """Builds the room, its paint and its caption. Motion spans the whole clip, whatever its number of frames.
+
+    `reverse` gives the same room with the motion of the camera ("camera") or of instance 1 ("object") reversed.
+    """
+    rng = np.random.default_rng(number)
+    s = np.linspace(0, 1, frames)
+    focal, yaw = width / 2 / np.tan(np.radians(rng.uniform(52, 66)) / 2), rng.uniform(-25, 25)
+    low = np.array([-rng.uniform(3.2, 4.5), -rng.uniform(1.2, 1.7), -2.5])
+    high = np.array([rng.uniform(3.2, 4.5), EYE_M, rng.uniform(6.2, 7.5)])
+    camera, objects = CAMERAS[rng.integers(len(CAMERAS))], _objects(rng)
+    camera = _opposite(camera) if reverse == "camera" else camera
+    objects[0] = objects[0].reversed() if reverse == "object" else objects[0]
+    named = [_body(rng, obj, instance, s, yaw) for instance, obj in enumerate(objects, 1)]
+    world = World(
+        low=low,
+        high=high,
+        intrinsics=(focal, focal, width / 2, height / 2),
+        bodies=(*named, *_furniture(rng, frames, yaw)),
+        stage_from_cam=_camera_path(camera, s, yaw, pitch=-rng.uniform(9, 15)),
+    )
+    clauses = [*(objects[n].caption() for n in rng.permutation(len(objects))), f"the camera {camera}"]
+    paint, clauses = _paint(rng, world, objects, yaw), clauses if rng.random() < 0.85 else clauses[::-1]
+    return world, paint, ", ".join(one for one in clauses if not one.endswith("still") or rng.random() < 0.5)
+
+
+def _opposite(motion: str) -> str:
+    *words, direction = motion.split()
+    return " ".join((*words, OPPOSITE[direction]))
+
+
+def _objects(rng: np.random.Generator) -> list[_Object]:
+    """Samples objects of different colors, side by side. The first one moves, and collides with no other in either
+    direction."""
+    colors = [tuple(COLORS)[n] for n in rng.permutation(len(COLORS))[: rng.choice((1, 2, 3), p=(0.1, 0.6, 0.3))]]
+    while True:
+        objects = []
+        for color in colors:
+            kind, still, ahead = int(rng.integers(3)), bool(objects) and rng.random() < 0.2, rng.uniform(3.3, 4.3)
+            obj = _Object(
+                color=color,
+                is_box=kind == 0,
+                size_m=rng.uniform(0.3, 0.44) * (0.85 if kind == 0 else 1),
+                start=(ahead * rng.uniform(-0.36, 0.36), ahead),
+                direction=tuple(DIRECTIONS)[rng.integers(len(DIRECTIONS))],
+                still=still,
+                bounce_m=rng.uniform(0.4, 0.7) * (kind == 1 and not still),
+            )
+            right, ahead = obj.positions(np.ones(1))[:, 0]
+            others = (*objects, *(one.reversed() for one in objects[:1]))
+            if abs(right) > IN_VIEW * ahead or not all(_apart(obj, other) for other in others):
+                break
+            objects.append(obj)
+        else:
+            return objects
+
+
+def _apart(one: _Object, other: _Object) -> bool:
+    """Whether the first frame shows most of both, and they never touch."""
+    reach = sum(obj.size_m * (1.3 if obj.is_box else 1) for obj in (one, other))
+    if abs(one.start[0] / one.start[1] - other.start[0] / other.start[1]) * one.start[1] < 0.8 * reach:
+        return False
+    s = np.arange(9) / 8
+    return bool(np.hypot(*(one.positions(s) - other.positions(s))).min() > reach)
+
+
+def _body(rng: np.random.Generator, obj: _Object, instance: int, s: np.ndarray, yaw: float) -> Body:
+    half = obj.size_m * np.array((1, rng.uniform(0.8, 1.4) if obj.is_box else 1, 1))
+    up = obj.bounce_m * np.abs(np.sin(np.pi * (1.3 * s + 0.7)))
+    right, ahead = obj.positions(s)
+    x, z = _stage_xz(right, ahead, yaw)
+    return Body(
+        half_m=half,
+        stage_from_body=poses(x, EYE_M - half[1] - up, z, yaw_deg=yaw + rng.uniform(0, 90) * obj.is_box),
+        instance=0 if obj.still else instance,
+        round=not obj.is_box,
+        color=tuple(np.clip(np.array(COLORS[obj.color]) + rng.uniform(-0.05, 0.05, 3), 0, 1)),
+    )
+
+
+def _paint(rng: np.random.Generator, world: World, objects: list[_Object], yaw: float) -> Paint:
+    """Samples striped wallpaper, tiles, striped objects and a lamp. Stripes run around the axis on which a ball rolls."""
+    wall, floor = (rng.uniform(0.6, 0.92) * (1 - rng.uniform(0, 0.3, 3)) for _ in range(2))
+    colors = np.array([wall, *(body.color for body in world.bodies)]).repeat(6, axis=0)
+    colors[FLOOR - 1], colors[FLOOR] = 0.9, floor
+    axes = [
+        (0, 1, 0) if one.is_box else np.abs((DIRECTIONS[one.direction][1] / 0.8, 0, DIRECTIONS[one.direction][0]))
+        for one in objects
+    ]
+    axes += [(0, 1, 0)] * (len(world.bodies) - len(objects))
+    stripes = [np.array((1, 0, 1)) * rng.uniform(1, 1.6), *(np.array(axis) * rng.uniform(2.5, 4) for axis in axes)]
+    darker = np.repeat([rng.uniform(0.03, 0.08), *rng.uniform(0.12, 0.28, len(axes))], 6)
+    darker[FLOOR - 1 : FLOOR + 1] = 0
+    (x,), (z,) = _stage_xz(rng.uniform(-0.6, 0.6, 1), rng.uniform(2.4, 3.2, 1), yaw)
+    light = np.array((x, world.low[1] + 0.1, z))
+    return Paint(
+        colors=colors, stripes=np.repeat(stripes, 6, 0), darker=darker, light=light, tile_m=rng.uniform(0.8, 1.2)
+    )
+
+
+def _furniture(rng: np.random.Generator, frames: int, yaw: float) -> list[Body]:
+    """Samples static boxes behind and beside the trajectories of the objects."""
+    bodies = []
+    for slot in rng.permutation(5)[: rng.integers(2, 5)]:
+        right, ahead = ((-3.0, 5.2), (-1.6, 6.0), (0.0, 6.1), (1.6, 6.0), (3.0, 5.2))[slot]
+        half = np.array([rng.uniform(0.25, 0.6), rng.uniform(0.25, 0.9), rng.uniform(0.25, 0.5)])
+        x, z = _stage_xz(np.full(frames, right + rng.uniform(-0.3, 0.3)), np.full(frames, ahead), yaw)
+        pose = poses(x, np.full(frames, EYE_M - half[1]), z, yaw_deg=yaw + rng.uniform(-30, 30))
+        bodies.append(Body(half_m=half, stage_from_body=pose, color=tuple(rng.uniform(0.3, 0.8, 3))))
+    return bodies
+
+
+def _camera_path(motion: str, s: np.ndarray, yaw: float, pitch: float) -> np.ndarray:
+    """stage_from_cam of every frame; the first camera is at the origin of the stage."""
+    sign = {"left": -1, "right": 1, "forward": 1, "back": -1, "still": 0}[motion.split()[-1]]
+    zero = np.zeros_like(s)
+    if motion.startswith("pans"):
+        return poses(zero, zero, zero, yaw_deg=yaw + sign * 16 * s, pitch_deg=pitch)
+    if motion.startswith("orbits"):  # about a point 3.5 m ahead
+        heading = yaw - sign * 22 * s
+        x, z = (3.5 * (a - b) for a, b in zip(_stage_xz(zero, zero + 1, yaw), _stage_xz(zero, zero + 1, heading)))
+        return poses(x, zero, z, yaw_deg=heading, pitch_deg=pitch)
+    x, z = _stage_xz(zero, sign * 1.0 * s, yaw)
+    return poses(x, zero, z, yaw_deg=yaw, pitch_deg=pitch)
+
+
+def _stage_xz(right: np.ndarray, ahead: np.ndarray, yaw: np.ndarray | float) -> tuple[np.ndarray, np.ndarray]:
+    """x and z in the stage, from distances to the right of and ahead of a camera at its origin."""
+    angle = np.radians(yaw)
+    return right * np.cos(angle) + ahead * np.sin(angle), ahead * np.cos(angle) - right * np.sin(angle)
+
+
+def _render(world: World, paint: Paint, hits: list[Hits]) -> np.ndarray:
+    """T H W 3: colors under one lamp, with shadows. Pixels at edges are the mean of `SUPERSAMPLING`² rays."""
+    height, width = hits[0].z.shape
+    uv = centers(height, width).astype(np.float32)
+    offsets = centers(1, 1, SUPERSAMPLING).astype(np.float32).reshape(2, -1, 1) - np.float32(0.5)
+    frames = []
+    for t, frame_hits in enumerate(hits):
+        color, patch = _shade(world, paint, t, uv, frame_hits)
+        edge = _edges(patch)
+        around = uv[:, None, edge] + offsets
+        color[:, edge] = _shade(world, paint, t, around, cast(world, t, around))[0].mean(1)
+        frames.append(color)
+    return (np.stack(frames) * 255).round().astype(np.uint8).transpose(0, 2, 3, 1)
+
+
+def _edges(patch: np.ndarray) -> np.ndarray:
+    """Pixels next to another patch."""
+    edge = np.zeros(patch.shape, bool)
+    across, down = patch[:, 1:] != patch[:, :-1], patch[1:] != patch[:-1]
+    edge[:, 1:] |= across
+    edge[:, :-1] |= across
+    edge[1:] |= down
+    edge[:-1] |= down
+    return edge
+
+
+def _shade(world: World, paint: Paint, t: int, uv: np.ndarray, hits: Hits) -> tuple[np.ndarray, np.ndarray]:
+    """Returns colors in 0..1 (3, ...) where the rays of frame t hit the scene, and an ID for each edge-free patch."""
+    origin, direction = rays(world, t, uv)
+    point = along(origin, direction, hits.z.astype(np.float32))
+    surface = hits.body * 6 + hits.face
+    color, normal, stripes, darker = (
+        np.take(table.T.astype(np.float32), surface, axis=-1)
+        for table in (paint.colors, _normals(world, t), paint.stripes, paint.darker)
+    )
+    phase = (stripes * hits.local).sum(0)
+    color *= 1 - darker * (8 * np.abs(phase - np.floor(phase) - 0.5) - 1.5).clip(0, 1)
+    odd = ((np.floor(point[0] / paint.tile_m) + np.floor(point[2] / paint.tile_m)) % 2 > 0) & (surface == FLOOR)
+    color[:, odd] *= np.float32(0.85)
+    for number, body in enumerate(world.bodies, 1):
+        if body.round and (on := hits.body == number).any():
+            normal[:, on] = (point[:, on] - body.stage_from_body[t, :3, 3:].astype(np.float32)) / body.half_m[0]
+    to_light = paint.light.astype(np.float32).reshape((3,) + (1,) * hits.z.ndim) - point
+    facing = (normal * to_light).sum(0) / np.sqrt((to_light**2).sum(0))
+    dark = _in_shadow(world, t, point + np.float32(0.01) * normal, to_light) | (facing < 0)
+    facing[dark] = 0
+    return (color * (np.float32(0.62) + np.float32(0.42) * facing)).clip(0, 1), surface * 4 + odd * 2 + dark
+
+
+def _normals(world: World, t: int) -> np.ndarray:
+    """Normals of the six faces of every body, in the stage. Those of the room point inwards."""
+    sides = np.concatenate([sign * np.eye(3)[axis][None] for axis in range(3) for sign in (-1, 1)])
+    normals = sides @ world.stage_from_body[:, t, :3, :3].transpose(0, 2, 1)
+    normals[0] *= -1
+    return normals.reshape(-1, 3)
+
+
+def _in_shadow(world: World, t: int, point: np.ndarray, to_light: np.ndarray) -> np.ndarray:
+    """Whether a body is between the points and the lamp."""
+    shaded = np.zeros(point.shape[1:], bool)
+    for body in world.bodies:
+        start, heading = to_body(body, t, point, to_light)
+        enter, hit = meet(body, start, heading)
+        shaded |= hit & (enter < 1)
+    return shaded

@@ -1,0 +1,1 @@
+"""Runs external models, each in a Python of its own. The scripts that run on their side are in `annotate.drivers`."""

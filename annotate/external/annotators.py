@@ -1,0 +1,196 @@
+"""Models that run in a Python of their own: a driver process reads frames and writes labels. The protocol: docs/drivers.md."""
+
+import zipfile
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
+
+import numpy as np
+from jaxtyping import Float64, Int64, UInt8
+from pydantic import Field
+
+from annotate import drivers
+from annotate.annotator import Annotate, Annotator, FlowModel, PairFlow
+from annotate.networks.sharing import shareable
+from annotate.stage import Stage
+from shared import files
+from shared.clip import AnnotatedClip, Cameras, Clip, Instances, Motion, RawDepth
+
+if TYPE_CHECKING:  # it imports OpenCV, which a recipe does not need
+    from annotate.external.process import Driver
+
+
+class _ExternalModel(Annotator):
+    """The options of all external models."""
+
+    tries_small: ClassVar[bool] = False
+
+    kind: Literal["external"] = "external"
+    command: Annotated[tuple[str, ...], Field(min_length=1)]
+    """Starts the driver: a Python, and a script with its arguments. The name is enough for scripts of worldreel:
+    depth_anything_3.py."""
+    weights_licence: str = "unknown"
+    """The licence of the model's weights, by which `curate` decides."""
+    timeout_s: Annotated[float, Field(gt=0)] | None = None
+    """Seconds that one clip may take; None: 120, and 2 for each frame."""
+
+    def terms(self) -> str:
+        return self.weights_licence
+
+    def start_driver(self) -> "Driver":
+        """Raises ValueError if the driver cannot load its model."""
+        from annotate.external.process import Driver
+
+        script = next((part for part in self.command if part.endswith(".py")), self.command[0])
+        return Driver([drivers.SCRIPTS.get(part, part) for part in self.command], Path(script).stem)
+
+
+class External(_ExternalModel):
+    """Depth, cameras and masks of an external model.
+
+    It must give what its key in the recipe names. The rest is taken where the recipe has no other network for it.
+    """
+
+    provides: ClassVar = ("raw_depth", "cameras", "instances", "dynamic")
+
+    def stages(self, key: str) -> tuple[Stage, ...]:
+        chosen = "raw_depth" if key == "depth" else key
+        offers = tuple(label for label in self.provides if label != chosen)
+        return tuple(replace(stage, provides=(chosen,), offers=offers) for stage in super().stages(key))
+
+    @shareable
+    def load(self) -> Annotate:
+        """Raises ValueError if the driver cannot load its model."""
+        return _Labels(self.start_driver(), self.timeout_s)
+
+
+class ExternalFlow(_ExternalModel):
+    """Flow of an external model."""
+
+    @shareable
+    def load(self) -> FlowModel:
+        """Raises ValueError if the driver cannot load its model."""
+        return _Flow(self.start_driver(), self.timeout_s)
+
+
+def _run(driver: "Driver", clip: Clip, timeout_s: float | None, **more: Any) -> Mapping[str, np.ndarray]:
+    """The arrays that the driver wrote to `labels.npz`. Its failures: see `Driver.run`."""
+    with files.scratch_folder() as folder:
+        out = driver.run(clip, Path(folder), timeout_s, **more)
+        try:
+            with np.load(out / "labels.npz", allow_pickle=False) as file:
+                return dict(file)
+        except (OSError, ValueError, zipfile.BadZipFile) as error:
+            raise ValueError(f"{clip.id}: {driver.name} wrote no labels.npz that can be read ({error})") from None
+
+
+@dataclass
+class _Labels:
+    driver: "Driver"
+    timeout_s: float | None
+
+    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+        answer = _Answer(clip, _run(self.driver, clip, self.timeout_s), self.driver.name)
+        labels: dict[str, Any] = {}
+        if "z" in answer.arrays:
+            labels["raw_depth"] = answer.depth()
+        if "world_from_cam" in answer.arrays:
+            labels["cameras"] = answer.cameras()
+        if "instances" in answer.arrays:
+            labels["instances"] = answer.instances()
+        if "dynamic" in answer.arrays:
+            labels["motion"] = answer.motion(labels.get("instances"))
+        return clip.with_(**labels)
+
+
+@dataclass
+class _Answer:
+    """The arrays of a driver as labels of the whole frames. Its methods raise ValueError for arrays of a wrong shape."""
+
+    clip: Clip
+    arrays: Mapping[str, np.ndarray]
+    source: str
+
+    def depth(self) -> RawDepth:
+        z = self._maps("z").astype(np.float32)
+        z = np.where(np.isfinite(z) & (z > 0), z, np.float32(0))
+        return RawDepth(z=z, valid=z > 0, metric=self._is_metric(), source=self.source)
+
+    def cameras(self) -> Cameras:
+        from annotate.cameras.estimate import world_from_cam
+
+        frames = len(self.clip.rgb)
+        poses, intrinsics = self._array("world_from_cam", (frames, 4, 4)), self._array("intrinsics", (frames, 4))
+        if "z" in self.arrays:
+            corner, size = self._crop()
+            intrinsics = intrinsics * np.tile(size / self.arrays["z"].shape[:0:-1], 2) + (0, 0, *corner)
+        return Cameras(
+            world_from_cam=world_from_cam(np.linalg.inv(poses)),
+            intrinsics=intrinsics,
+            metric=self._is_metric(),
+            source=self.source,
+            focal_source="network",
+        )
+
+    def instances(self) -> Instances:
+        ids, classes = self._maps("instances").astype(np.int32), [str(name) for name in self.arrays.get("classes", ())]
+        if classes and len(classes) < ids.max():
+            raise self._wrong(f"{len(classes)} classes", f"one for each of its {ids.max()} instances")
+        return Instances(ids=ids, classes=classes, sky=self._sky(), source=self.source)
+
+    def motion(self, instances: Instances | None) -> Motion:
+        ids, classes = (instances.ids, instances.classes) if instances else (None, ())
+        return Motion.of_masks(self._maps("dynamic") > 0, self.source, instances=ids, classes=classes, sky=self._sky())
+
+    def _is_metric(self) -> bool:
+        return bool(self.arrays.get("metric", False))
+
+    def _sky(self) -> np.ndarray | None:
+        return self._maps("sky") > 0 if "sky" in self.arrays else None
+
+    def _crop(self) -> tuple[Float64[np.ndarray, " 2"], Float64[np.ndarray, " 2"]]:
+        """The top left corner and the size of the part of a frame that the maps cover, as x and y in pixels of the frame."""
+        if "crop" not in self.arrays:
+            return np.zeros(2), np.array(self.clip.shape[:0:-1], np.float64)
+        corner, end = self._array("crop", (4,)).reshape(2, 2)
+        if not (end > corner).all():
+            raise self._wrong(f"the crop {self.arrays['crop'].tolist()}", "left, top, right and bottom")
+        return corner, end - corner
+
+    def _maps(self, name: str) -> np.ndarray:
+        """At the size of the frames, by the nearest pixel; 0 outside the crop."""
+        maps, (frames, height, width) = self.arrays[name], self.clip.shape
+        if maps.ndim != 3 or len(maps) != frames or not maps.size:
+            raise self._wrong(f"{name} of shape {maps.shape}", f"{frames} maps")
+        (left, top), (crop_width, crop_height) = self._crop()
+        rows = np.floor((np.arange(height) + 0.5 - top) * maps.shape[1] / crop_height).astype(int)
+        columns = np.floor((np.arange(width) + 0.5 - left) * maps.shape[2] / crop_width).astype(int)
+        padded = np.pad(maps, ((0, 0), (1, 1), (1, 1)))
+        return padded.take(rows + 1, axis=1, mode="clip").take(columns + 1, axis=2, mode="clip")
+
+    def _array(self, name: str, shape: tuple[int, ...]) -> np.ndarray:
+        array = np.asarray(self.arrays.get(name, ()), np.float64)
+        if array.shape != shape or not np.isfinite(array).all():
+            raise self._wrong(f"{name} of shape {array.shape}", f"finite numbers of shape {shape}")
+        return array
+
+    def _wrong(self, found: str, expected: str) -> ValueError:
+        return ValueError(f"{self.clip.id}: {self.source} wrote {found}, expected {expected}")
+
+
+@dataclass
+class _Flow:
+    driver: "Driver"
+    timeout_s: float | None
+
+    def __post_init__(self) -> None:
+        self.source = self.driver.name
+
+    def __call__(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"]) -> PairFlow:
+        clip = Clip(id="pairs", rgb=rgb, fps=1.0, source="pairs", frames=np.arange(len(rgb)))
+        labels = _run(self.driver, clip, self.timeout_s, pairs=pairs.tolist())
+        expected = (len(pairs), *rgb.shape[1:3], 2)
+        if "flow" not in labels or labels["flow"].shape != expected:
+            raise ValueError(f"{self.source} wrote {', '.join(labels) or 'nothing'}, expected flow of shape {expected}")
+        return PairFlow(flow=labels["flow"].astype(np.float32), uncertainty=labels.get("uncertainty"))

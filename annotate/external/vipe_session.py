@@ -1,0 +1,68 @@
+"""A loaded ViPE. A clip that fails for lack of memory, or in the depth alignment, is tried again with a lighter configuration."""
+
+from collections.abc import Mapping
+from pathlib import Path
+
+from annotate.annotator import FlowModel
+from annotate.external import vipe_artifacts
+from annotate.external.process import Driver, DriverError
+from shared import files
+from shared.clip import AnnotatedClip
+
+MAX_FRAMES = 1000
+HOST_BYTES_PER_PIXEL = 36
+"""ViPE holds a clip about three times as float32 RGB."""
+
+
+class Session:
+    """Holds one process of ViPE. Another configuration needs a new one."""
+
+    def __init__(
+        self,
+        attempts: Mapping[tuple[str, ...], str],
+        environment: Mapping[str, str],
+        timeout_s: float | None,
+        clips_per_process: int,
+    ) -> None:
+        """`attempts`: commands that start ViPE, and their presets. A clip that the first cannot label goes to the next."""
+        self._attempts, self._timeout_s, self._clips_per_process = attempts, timeout_s, clips_per_process
+        self._driver = Driver(next(iter(attempts)), "ViPE", environment)
+
+    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+        _check_size(clip)
+        *first, last = self._attempts
+        with files.scratch_folder() as folder:
+            for command in first:
+                try:
+                    return self._label(clip, Path(folder), command)
+                except MemoryError:
+                    continue
+                except DriverError as error:
+                    if error.kind != "RuntimeError":  # which is what ViPE's depth alignment raises
+                        raise
+            return self._label(clip, Path(folder), last)
+
+    def _label(self, clip: AnnotatedClip, folder: Path, command: tuple[str, ...]) -> AnnotatedClip:
+        driver = self._driver
+        if command != driver.command or driver.num_clips >= self._clips_per_process:
+            driver.close()  # it starts again with the next clip
+            driver.command = command
+        out = driver.run(clip, folder, self._timeout_s)
+        return vipe_artifacts.labeled(clip, out, f"vipe-{self._attempts[command]}")
+
+
+def _check_size(clip: AnnotatedClip) -> None:
+    """Raises ValueError for clips that ViPE cannot take, before it sees them."""
+    frames, height, width = clip.shape
+    if not 3 <= frames <= MAX_FRAMES:
+        raise ValueError(f"{clip.id}: {frames} frames, ViPE takes 3 to {MAX_FRAMES}")
+    if height % 2 or width % 2:
+        raise ValueError(f"{clip.id}: {width}x{height}, ViPE takes even sides only")
+    needed, free = clip.rgb.size // 3 * HOST_BYTES_PER_PIXEL, _free_bytes()
+    if needed > free:
+        raise ValueError(f"{clip.id}: ViPE would need {needed / 2**30:.1f} GiB of memory, {free / 2**30:.1f} are free")
+
+
+def _free_bytes() -> int:
+    lines = Path("/proc/meminfo").read_text().splitlines()  # ViPE runs on Linux only
+    return next(int(line.split()[1]) * 1024 for line in lines if line.startswith("MemAvailable:"))

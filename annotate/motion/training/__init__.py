@@ -1,0 +1,1 @@
+"""Reproduces the shipped weights of the motion U-Net. Annotation does not import this package."""

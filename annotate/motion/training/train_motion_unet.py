@@ -1,0 +1,145 @@
+"""Trains the dynamic mask U-Net on a CPU: `python -m annotate.motion.training.train_motion_unet FOLDER`.
+
+Scenes are rendered into FOLDER, 3 MB each; existing ones are reused. The result is FOLDER/motion_unet.safetensors.
+"""
+
+import io
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import av
+import cv2
+import numpy as np
+import torch
+import typer
+from jaxtyping import Float, Int8, UInt8
+from numpy.random import Generator
+from rich.progress import track
+from safetensors.torch import save_file
+from scipy.spatial.transform import Rotation
+from torch import Tensor
+from torch.nn import functional as F
+
+from annotate.flow import warping
+from annotate.flow.dis import Dis
+from annotate.motion import cues
+from annotate.motion.training import playground
+from annotate.networks.motion_unet import SHIPPED, MotionUNet
+from shared import files
+from shared.clip import Cameras, Flow
+
+GRID, CROP = (playground.HEIGHT // 2, playground.WIDTH // 2), (80, 96)
+BATCH, LEARNING_RATE = 8, 4e-3
+FULLY_DYNAMIC = 100
+"""The int8 label of a grid point whose pixels are all dynamic."""
+
+
+def main(folder: Path, worlds: int = 1800, steps: int = 24_000) -> None:
+    """Renders the missing scenes, then trains from random weights."""
+    paths = [rendered(folder, number) for number in track(range(worlds), "rendering")]
+    weights = trained([np.load(path, mmap_mode="r") for path in paths], steps).half().state_dict()
+    save_file({name: value.contiguous() for name, value in weights.items()}, folder / SHIPPED.name)
+
+
+def rendered(folder: Path, number: int) -> Path:
+    """Returns the file with the examples of a scene, and renders it if it is missing."""
+    path = folder / f"{number:06d}.npy"
+    if not path.exists():
+        files.write_whole(path, lambda file: np.save(file, examples(number)))
+    return path
+
+
+def examples(number: int) -> Int8[np.ndarray, "N C h w"]:
+    """Returns the cues of some frames of a scene, with the dynamic mask as the last channel."""
+    rng = np.random.default_rng(number)
+    film = playground.film(rng, [int(rng.integers(2)), 4, 6, 8, 10])
+    rgb = _as_filmed(rng, film.rgb)
+    pairs, search = np.arange(len(rgb) - 1)[:, None] + np.arange(2), Dis().load()
+    flow = Flow(forward=search(rgb, pairs).flow, backward=search(rgb, pairs[:, ::-1]).flow, source=search.source)
+    seen = cues.Cues(rgb, _as_estimated(rng, film.cameras), warping.reduced(flow, GRID))
+    true = {
+        t: cv2.resize(mask, GRID[::-1], interpolation=cv2.INTER_AREA) * FULLY_DYNAMIC for t, mask in film.moves.items()
+    }
+    return np.stack([np.concatenate((seen.of([t])[0], mask[None].round().astype(np.int8))) for t, mask in true.items()])
+
+
+def _as_filmed(rng: Generator, rgb: UInt8[np.ndarray, "T H W 3"]) -> UInt8[np.ndarray, "T H W 3"]:
+    """Simulates a camera's tone curve, blur, exposure changes, noise and compression, and adds drifting soft shadows."""
+    blur, noise = rng.choice([0.2, 0.2, 0.2, 0.5, 1.1]), rng.choice([0, 0, 1, 2, 4])
+    gains = rng.uniform(0.7, 1.5) * np.exp(rng.normal(0, rng.choice([0, 0, 0.015]), len(rgb)).cumsum())
+    light = np.exp(rng.normal(0, rng.choice([0, 0, 0.005, 0.02]), (len(rgb), 5, 7)).cumsum(0)) * gains[:, None, None]
+    tones = (255 * np.linspace(0, 1, 256) ** rng.uniform(0.7, 1.5)).astype(np.float32)
+    pale, frames = rng.choice([0, 0.4, 0.8]), []
+    for frame, lit in zip(tones[rgb], light.astype(np.float32)):
+        frame = cv2.GaussianBlur(
+            cv2.transform(frame, (1 - pale) * np.eye(3) + pale / 3), (0, 0), blur * rng.uniform(0.8, 1.2)
+        )
+        frame *= cv2.resize(lit, frame.shape[1::-1], interpolation=cv2.INTER_CUBIC)[..., None]
+        frames.append(frame + rng.normal(0, noise, (*frame.shape[:2], 1)).astype(np.float32))
+    return compressed(np.clip(frames, 0, 255).astype(np.uint8), int(rng.integers(12, 31)))
+
+
+def compressed(rgb: UInt8[np.ndarray, "T H W 3"], crf: int) -> UInt8[np.ndarray, "T H W 3"]:
+    """Compresses and decodes frames with H.264. Without `cpu-independent`, x264 is not deterministic on CPUs with AVX-512."""
+    buffer = io.BytesIO()
+    with av.open(buffer, "w", format="mp4") as out:
+        stream: Any = out.add_stream("libx264", rate=8, options={"crf": str(crf), "x264-params": "cpu-independent=1"})
+        stream.height, stream.width, stream.pix_fmt = rgb.shape[1], rgb.shape[2], "yuv420p"
+        for frame in rgb:
+            out.mux(stream.encode(av.VideoFrame.from_ndarray(np.ascontiguousarray(frame), format="rgb24")))
+        out.mux(stream.encode())
+    buffer.seek(0)
+    with av.open(buffer, "r") as back:
+        return np.stack([frame.to_ndarray(format="rgb24") for frame in back.decode(video=0)])
+
+
+def _as_estimated(rng: Generator, cameras: Cameras) -> Cameras:
+    """Adds pose and focal length errors, sometimes large ones, so that the network learns not to mark the whole scene
+    dynamic."""
+    error, path = rng.choice([0.1, 0.2, 0.5, 1, 2, 7]), cameras.world_from_cam.copy()
+    drift = rng.normal(0, 1.5e-4 * error, (len(path), 3)).cumsum(0)
+    path[:, :3, :3] = path[:, :3, :3] @ Rotation.from_rotvec(drift).as_matrix()
+    path[:, :3, 3] += rng.normal(0, 0.002 * error * np.ptp(path[:, :3, 3]), (len(path), 3))
+    if np.ptp(path[:, :3, 3]) < rng.uniform(0, 0.1):  # a short translation is mistaken for a rotation
+        aside = np.cross((0, 0, 1), path[:, :3, 3]) / 5
+        path[:, :3, :3], path[:, :3, 3] = Rotation.from_rotvec(aside).as_matrix() @ path[:, :3, :3], 0
+    zoom = np.exp(rng.normal(0, 0.004 * error))
+    return replace(cameras, world_from_cam=path, intrinsics=cameras.intrinsics * (zoom, zoom, 1, 1))
+
+
+def trained(worlds: Sequence[Int8[np.ndarray, "N C h w"]], steps: int) -> MotionUNet:
+    """Trains the network on the `examples` of each scene."""
+    torch.manual_seed(0)
+    net, rng = MotionUNet(), np.random.default_rng(0)
+    adam = torch.optim.AdamW(net.parameters(), weight_decay=0.05, fused=True)
+    rate = torch.optim.lr_scheduler.OneCycleLR(adam, LEARNING_RATE, steps, pct_start=0.05, anneal_strategy="linear")
+    for _ in track(range(steps), "training"):
+        batch = torch.from_numpy(np.stack([_augmented(rng, worlds[n]) for n in rng.integers(len(worlds), size=BATCH)]))
+        adam.zero_grad()
+        _loss(net(batch[:, :-1]), batch[:, -1] / FULLY_DYNAMIC).backward()
+        torch.nn.utils.clip_grad_norm_(net.parameters(), 1.0)
+        adam.step()
+        rate.step()
+    return net.eval()
+
+
+def _augmented(rng: Generator, world: Int8[np.ndarray, "N C h w"]) -> Int8[np.ndarray, "C y x"]:
+    """Returns a random crop of one example, with random mirroring, color permutation and time reversal."""
+    sides = rng.permutation(np.arange(cues.OF_FRAME, cues.COUNT).reshape(2, -1)).ravel()
+    channels = [*rng.permutation(3), *range(3, cues.OF_FRAME), *sides, cues.COUNT]
+    rows, columns = (slice(at := rng.integers(side - part + 1), at + part) for side, part in zip(GRID, CROP))
+    return world[rng.integers(len(world)), channels, rows, columns][..., :: rng.choice([-1, 1])]
+
+
+def _loss(odds: Float[Tensor, "B h w"], true: Float[Tensor, "B h w"]) -> Float[Tensor, ""]:
+    """Cross entropy plus a soft IoU loss per frame, so that small dynamic objects count too."""
+    found, few = odds.sigmoid(), 50
+    both = (found * true).sum((1, 2))
+    iou = (both + few) / ((found + true).sum((1, 2)) - both + few)
+    return F.binary_cross_entropy_with_logits(odds, true) + (1 - iou).mean() / 4
+
+
+if __name__ == "__main__":
+    typer.run(main)

@@ -1,0 +1,1 @@
+"""What depends on all clips at once: duplicates, balance, ranking and search."""

@@ -1,0 +1,80 @@
+"""What a dataset is made of. A facet puts each clip into one group; `curate` balances by them, and the report counts them."""
+
+from collections import Counter, defaultdict
+from typing import Any, Literal, get_args
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from shared.shards.index import SCORE
+
+Facet = Literal["camera_motion", "object_motion", "class", "source"]
+FACETS: tuple[Facet, ...] = get_args(Facet)
+DYNAMIC_SHARE = SCORE + "dyn_ratio"
+COLUMNS = ("camera_motion", "object_motion", "source", DYNAMIC_SHARE)
+"""Of the index."""
+AMOUNTS = {"none": 0.0, "little": 0.002, "some": 0.03, "much": 0.15}
+"""Amounts of object motion, each with the share of dynamic pixels at which it begins."""
+UNKNOWN = "unknown"
+
+MOST_COUNTED, MOST_SHOWN = 1000, 12
+"""Groups of one facet. Clips come in the order of their hashes, so the large groups are among the first to appear."""
+
+
+def groups(table: pa.Table, facet: Facet) -> pa.Array:
+    """The group of each clip: the largest camera motion, the amount of object motion, the class of the largest dynamic
+    instance, or the source."""
+    if facet == "source":
+        found = table["source"].combine_chunks()
+    elif facet == "object_motion":
+        share = table[DYNAMIC_SHARE].to_numpy() if DYNAMIC_SHARE in table.column_names else np.full(len(table), np.nan)
+        indices = np.searchsorted(list(AMOUNTS.values()), share, "right") - 1
+        found = pa.array(list(AMOUNTS)).take(pa.array(indices, mask=np.isnan(share)))
+    elif facet == "camera_motion":
+        found = _first(table["camera_motion"])
+    else:
+        instances = table["object_motion"].combine_chunks()
+        is_empty = pc.equal(pc.list_value_length(instances), 0).fill_null(False)  # pyright: ignore[reportAttributeAccessIssue]
+        found = pc.if_else(is_empty, "none", pc.struct_field(_first(instances), "class"))  # pyright: ignore
+    return pc.if_else(pc.equal(found, ""), UNKNOWN, found).fill_null(UNKNOWN)  # pyright: ignore[reportAttributeAccessIssue]
+
+
+def _first(lists: pa.ChunkedArray | pa.Array) -> pa.Array:
+    """The first element of each list; null if it has none."""
+    joined = lists.combine_chunks() if isinstance(lists, pa.ChunkedArray) else lists
+    offsets = joined.offsets.to_numpy()
+    return joined.values.take(pa.array(offsets[:-1], mask=np.diff(offsets) == 0))
+
+
+def column(facet: Facet) -> str:
+    """Holds the groups in the rows that wait for their decision."""
+    return f"facet.{facet}"
+
+
+class Composition:
+    """Counts the clips of each group before and after the selection."""
+
+    def __init__(self) -> None:
+        self._counts: dict[Facet, dict[str, Counter[str]]] = {facet: defaultdict(Counter) for facet in FACETS}
+
+    def add(self, table: pa.Table) -> None:
+        """Takes decided rows."""
+        table = table.select(["keep", "weight", *map(column, FACETS)]).filter(table["annotated"])
+        for facet, counts in self._counts.items():
+            names = table[column(facet)]
+            counted = list(dict.fromkeys([*counts, *names.unique()[:MOST_COUNTED].to_pylist()]))[:MOST_COUNTED]
+            names = pc.if_else(pc.is_in(names, pa.array(counted, pa.string())), names, "")  # pyright: ignore
+            by_name = table.append_column("name", names).group_by("name", use_threads=False)
+            for row in by_name.aggregate([("keep", "count"), ("keep", "sum"), ("weight", "sum")]).to_pylist():
+                counts[row["name"]].update(annotated=row["keep_count"], kept=row["keep_sum"], weight=row["weight_sum"])
+
+    def largest(self) -> dict[str, list[dict[str, Any]]]:
+        """By facet, the largest groups with their `name`, `annotated` and `kept` clips and summed `weight`; then all others."""
+        found = {}
+        for facet, counts in self._counts.items():
+            names = sorted(filter(None, counts), key=lambda name: (-counts[name]["annotated"], name))[:MOST_SHOWN]
+            found[facet] = [{"name": name, **counts[name]} for name in names]
+            if rest := [count for name, count in counts.items() if name not in names]:
+                found[facet].append({"name": "others", **{key: sum(count[key] for count in rest) for key in rest[0]}})
+        return found

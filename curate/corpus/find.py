@@ -1,0 +1,80 @@
+"""Finds single clips of a run by their ids, without reading everything that is known of the others."""
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from shared import files, shards
+from shared.process import terminal
+from shared.shards.index import TRUST
+
+
+def find_row(out_uri: str, clip_id: str) -> dict[str, Any]:
+    """The clip's row of the index. Raises ValueError with the most similar id if there is no such clip."""
+    selected = find_selected(out_uri, clip_id)
+    if selected is not None and (rows := index_rows(out_uri, [selected])):
+        return rows[clip_id]
+    nearest = ""
+    for ids in shards.iter_index(out_uri, ["clip_id", "shard"]):
+        if found := _with_id(ids, clip_id).to_pylist():
+            return index_rows(out_uri, found)[clip_id]
+        nearest = max([nearest, *ids["clip_id"].to_pylist()], key=lambda other: _likeness(clip_id, other))
+    hint = f"; the nearest is {nearest}" if nearest else ""
+    every = terminal.command("worldreel", "clips", out_uri)
+    raise ValueError(f"{out_uri}: holds no clip {clip_id}{hint} (`{every}` lists all)")
+
+
+def find_selected(out_uri: str, clip_id: str) -> dict[str, Any] | None:
+    """The clip's row of the selection; None without a selection, or if the clip is newer."""
+    from pyarrow import parquet
+
+    uri = files.join(out_uri, "selection.parquet")
+    if not files.exists(uri):
+        return None
+    columns = [
+        "clip_id",
+        "keep",
+        "outcome",
+        "reasons",
+        "weight",
+        "split",
+        "shard",
+        *TRUST.names,
+    ]  # older selections lack TRUST
+    with files.open_input(uri) as file:  # without threads: one that still reads when Python ends would abort it
+        selection = parquet.ParquetFile(file)
+        for group in range(selection.num_row_groups):
+            ids = selection.read_row_group(group, ["clip_id"], use_threads=False)
+            if len(_with_id(ids, clip_id)):
+                return _with_id(selection.read_row_group(group, columns, use_threads=False), clip_id).to_pylist()[0]
+    return None
+
+
+def index_rows(out_uri: str, wanted: Iterable[Mapping[str, Any]]) -> dict[str, dict[str, Any]]:
+    """Clip id to row of the index. `wanted` has rows of the index, or of the selection, with `clip_id` and `shard`.
+
+    Only the indexes of these shards are read. Clips that are no longer there are left out.
+    """
+    by_shard: dict[str, list[str]] = {}
+    for row in wanted:
+        by_shard.setdefault(row["shard"].rpartition("/")[2], []).append(row["clip_id"])
+    rows, folder = {}, shards.folder_of(out_uri)
+    for shard, clip_ids in by_shard.items():
+        if files.exists(files.join(folder, shard.removesuffix(".tar") + ".parquet")):
+            (index,) = shards.iter_index(files.join(folder, shard))
+            rows |= {clip_id: found[0] for clip_id in clip_ids if (found := _with_id(index, clip_id).to_pylist())}
+    return rows
+
+
+def _with_id(table: pa.Table, clip_id: str) -> pa.Table:
+    return table.filter(pc.equal(table["clip_id"], clip_id))  # pyright: ignore[reportAttributeAccessIssue]
+
+
+def _likeness(clip_id: str, other: str) -> int:
+    """How many letters are alike from the beginning and from the end: all but one after a typing error."""
+    return sum(
+        next((index for index, (a, b) in enumerate(zip(one, two)) if a != b), min(len(one), len(two)))
+        for one, two in ((clip_id, other), (clip_id[::-1], other[::-1]))
+    )

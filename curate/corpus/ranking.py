@@ -1,0 +1,182 @@
+"""What depends on all clips at once: duplicates, balance, the best clips, and the mixture. Holds some 70 bytes a clip."""
+
+from collections import Counter
+from collections.abc import Iterator
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from jaxtyping import Bool, Float32, Int8, Int64, UInt64
+
+from curate.check import OUTCOMES
+from curate.config import Best, CurateRecipe, Duplicates
+from curate.corpus import balance, duplicates, facets, search
+from curate.corpus.similar import Embeddings
+from curate.corpus.sorted_rows import distinct_texts, hash_texts
+from curate.verdicts.rules import JudgedTable
+
+Hashes = UInt64[np.ndarray, " N"]
+Columns = dict[str, np.ndarray]
+
+
+class Corpus:
+    """Call `add` for every table and `decide` once; then the other methods answer for any clip. `close` frees a temporary file."""
+
+    def __init__(self, recipe: CurateRecipe) -> None:
+        self._recipe = recipe
+        self._columns: dict[str, list[np.ndarray]] = {}
+        self._ids: list[pa.Array] = []
+        self._dataset_codes: dict[str, int] = {}
+        self._embeddings = Embeddings()
+        self._rejections: list[tuple[np.ndarray, str, pa.Array | None]] = []
+        """Sorted hashes of clips, the reason, and for duplicates the id of the clip that each one yields to."""
+        self._balanced = np.zeros(0, np.uint64), np.zeros(0, np.float32)
+        """Sorted hashes of the kept clips, and their factors."""
+        self._mixture_factors: dict[str, float] = {}
+        self.rejected_by: Counter[str] = Counter()
+
+    def close(self) -> None:
+        self._embeddings.close()
+
+    def add(self, judged: JudgedTable, clip: Hashes, source: Hashes, quality: Float32[np.ndarray, " N"]) -> None:
+        """Remember the clips that may be used, as a whole or in part."""
+        table, level, usable = judged.table, judged.levels(), judged.usable(self._recipe.keep)
+        alive, config = np.flatnonzero(usable), self._recipe.balance
+        position = np.full(len(table), -1)
+        if "embedding" in table.column_names:
+            rows, vectors = search.embeddings(table)
+            is_alive = usable[rows]
+            position[rows[is_alive]] = self._embeddings.add(vectors[is_alive])
+        groups = {
+            facets.column(facet): hash_texts(facets.groups(table, facet))[alive]
+            for facet in (*config.by, *config.max_clips)
+        }
+        needed = ["clip_id", "dataset", "phash", "caption", "caption_source", "height", "width", "num_frames", "fps"]
+        table = table.select(needed).take(pa.array(alive)).combine_chunks()
+        phash = table["phash"]
+        names, indices = distinct_texts(table["dataset"])
+        codes = [self._dataset_codes.setdefault(name, len(self._dataset_codes)) for name in names]
+        columns = {
+            "clip": clip[alive],
+            "source": source[alive],
+            "phash": phash.fill_null(0).to_numpy().astype(np.uint64),
+            "has_phash": phash.is_valid().to_numpy(zero_copy_only=False),
+            "embedding": position[alive].astype(np.int32),
+            "level": level[alive],
+            "quality": quality[alive],
+            "seconds": (table["num_frames"].to_numpy() / table["fps"].to_numpy()).astype(np.float32),
+            "faults": _faults(table, level[alive], level[alive] > OUTCOMES.index(self._recipe.keep)),
+            "dataset": np.array(codes, np.int32)[indices],
+        }
+        for name, values in (columns | groups).items():
+            self._columns.setdefault(name, []).append(values)
+        self._ids += table["clip_id"].chunks
+
+    def decide(self) -> None:
+        """Reject duplicates and the clips beyond a cap, and find the factors that give the balance and the mixture.
+
+        Raises ValueError if a dataset of the mixture has no clip that is kept.
+        """
+        columns = {name: np.concatenate(self._columns.pop(name)) for name in list(self._columns)}  # frees each at once
+        recipe, level = self._recipe, columns["level"]
+        is_whole = level <= OUTCOMES.index(recipe.keep)
+        used = is_whole | ~np.isin(columns["clip"], columns["clip"][is_whole])  # a clip may be in two shards
+        if recipe.duplicates is not None:
+            self._reject_duplicates(columns, used, is_whole, recipe.duplicates)
+        self._ids.clear()
+        for facet, max_clips in recipe.balance.max_clips.items():
+            rows = _ranked(used, columns["clip"], -columns["quality"], level)
+            beyond = rows[balance.beyond_cap(columns[facets.column(facet)][rows], max_clips)]
+            self._reject(columns, used, beyond, f"balance: more than {max_clips} clips have its {facet}")
+        kept = used & is_whole
+        self._keep_best(columns, kept, recipe.best)
+        weight = np.where(level > 0, recipe.flagged_weight, 1.0) * kept
+        if recipe.balance.by and kept.any():
+            rows = _ranked(kept, columns["clip"])
+            groups = [columns[facets.column(facet)][rows] for facet in recipe.balance.by]
+            factors = balance.factors(weight[rows], groups, recipe.balance.max_factor)
+            self._balanced = columns["clip"][rows], factors.astype(np.float32)
+            weight[rows] *= factors
+        drawn = {name: float(weight[columns["dataset"] == code].sum()) for name, code in self._dataset_codes.items()}
+        for name in recipe.mixture:
+            if not drawn.get(name):
+                there = ", ".join(sorted(name for name, number in drawn.items() if number)) or "none at all"
+                raise ValueError(f"mixture: asks for {name}, of which no clip is kept; there is {there}")
+        shares, total = sum(recipe.mixture.values()), sum(drawn.values())
+        self._mixture_factors = {n: share / shares * total / drawn[n] for n, share in recipe.mixture.items()}
+
+    def rejections(self, clip: Hashes) -> Iterator[tuple[int, str]]:
+        """Row and reason of each of these clips that is a duplicate, or beyond a cap."""
+        for hashes, reason, originals in self._rejections:
+            rows, indices = _find(hashes, clip)
+            ids = [""] * len(rows) if originals is None else originals.take(pa.array(indices)).to_pylist()
+            yield from ((row, reason + original) for row, original in zip(rows.tolist(), ids))
+
+    def factors(self, clip: Hashes, datasets: pa.ChunkedArray) -> Float32[np.ndarray, " N"]:
+        """What balance and mixture multiply the weights with; 1 for clips that failed before their dataset was known."""
+        names, codes = distinct_texts(datasets)
+        factors = np.array([self._mixture_factors.get(name, 1.0) for name in names], np.float32)[codes]
+        rows, indices = _find(self._balanced[0], clip)
+        factors[rows] *= self._balanced[1][indices]
+        return factors
+
+    def _keep_best(self, columns: Columns, kept: Bool[np.ndarray, " N"], best: Best) -> None:
+        for amount, unit, size in ((best.clips, "clips", 1.0), (best.hours, "hours", columns["seconds"] / 3600)):
+            if amount is not None:
+                rows = _ranked(kept, columns["clip"], -columns["quality"])
+                total = np.broadcast_to(size, kept.shape)[rows].cumsum(dtype=np.float64)
+                self._reject(columns, kept, rows[total > amount], f"best: not among the best {amount:.10g} {unit}")
+
+    def _reject_duplicates(self, columns: Columns, kept: np.ndarray, is_whole: np.ndarray, config: Duplicates) -> None:
+        """First by perceptual hash, then by embedding among the clips that are left. A whole clip never yields to a partial one."""
+
+        def reject(rows: np.ndarray, original: np.ndarray) -> None:
+            is_copy = (original >= 0) & (is_whole[rows[original]] | ~is_whole[rows])
+            self._reject(columns, kept, rows[is_copy], "duplicates: looks like ", rows[original[is_copy]])
+
+        rows = np.flatnonzero(columns["has_phash"] & kept)
+        clip, source, phash, faults = (columns[name][rows] for name in ("clip", "source", "phash", "faults"))
+        reject(rows, duplicates.best_alike(phash, source, clip, faults, config.max_distance_bits, config.within_source))
+        if config.min_similarity is not None:
+            rows = _ranked(kept & (columns["embedding"] >= 0), columns["clip"], columns["source"], columns["faults"])
+            groups = columns["clip" if config.within_source else "source"][rows]
+            positions = columns["embedding"][rows].astype(np.int64)
+            reject(rows, self._embeddings.originals(positions, groups, config.min_similarity))
+
+    def _reject(
+        self, columns: Columns, kept: np.ndarray, rows: np.ndarray, reason: str, originals: np.ndarray | None = None
+    ) -> None:
+        """Takes these rows out of `kept`. `originals`: for each, the row whose id ends its reason."""
+        if not len(rows):
+            return
+        order, ids = np.argsort(columns["clip"][rows], kind="stable"), None
+        if originals is not None:
+            ids = pa.chunked_array(self._ids, pa.string()).take(pa.array(originals[order])).combine_chunks()
+        self._rejections.append((columns["clip"][rows[order]], reason, ids))
+        self.rejected_by[reason.partition(":")[0]] += len(rows)
+        kept[rows] = False
+
+
+def _ranked(is_chosen: Bool[np.ndarray, " N"], *keys: np.ndarray) -> Int64[np.ndarray, " M"]:
+    """The chosen rows, ordered by the keys; the last key counts most."""
+    rows = np.flatnonzero(is_chosen)
+    return rows[np.lexsort([key[rows] for key in keys])]
+
+
+def _find(hashes: UInt64[np.ndarray, " K"], clip: Hashes) -> tuple[Int64[np.ndarray, " M"], Int64[np.ndarray, " M"]]:
+    """The rows of `clip` that are among the sorted hashes, and their indices there."""
+    indices = np.searchsorted(hashes, clip)
+    rows = np.flatnonzero(np.searchsorted(hashes, clip, "right") > indices)
+    return rows, indices[rows]
+
+
+def _faults(table: pa.Table, level: Int8[np.ndarray, " N"], is_partial: np.ndarray) -> Int64[np.ndarray, " N"]:
+    """Smaller for the better one of two copies. From the worst: doubtful labels, no caption, a model's, flags, small frames."""
+    has_caption, is_by_model = (
+        pc.greater(pc.utf8_length(table[name]), 0).fill_null(False).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
+        for name in ("caption", "caption_source")
+    )
+    height, width = (table[name].fill_null(0).to_numpy().astype(np.int64) for name in ("height", "width"))
+    return (
+        len(OUTCOMES) * (4 * is_partial + 2 * ~has_caption + is_by_model) + level.astype(np.int64)
+    ) * 2**40 - height * width

@@ -1,0 +1,89 @@
+"""Near-duplicates by embedding: copies that were re-encoded, cropped or mirrored, which a perceptual hash misses.
+
+Embeddings wait in a temporary file. FAISS proposes neighbors from short codes, and the whole embeddings confirm them. Its cells
+grow in number with the clips and are themselves found through a graph, so the time per clip stays about the same.
+"""
+
+import tempfile
+from typing import Any
+
+import numpy as np
+from jaxtyping import Float16, Float32, Int64, UInt64
+
+from curate.corpus.search import check_size
+
+EXACT_UP_TO = 10_000
+"""Up to so many clips, all pairs are compared."""
+NEIGHBORS = 16
+CODE_SIZE, CLIPS_PER_CELL, PROBED_CELLS = 128, 128, 4
+_CHUNK = 2048
+
+Vectors = Float16[np.ndarray, "M E"]
+Rows = Int64[np.ndarray, " N"]
+
+
+class Embeddings:
+    """Takes the embeddings of any number of clips, and finds those that are copies of others. `close` removes its file."""
+
+    def __init__(self) -> None:
+        self._file = tempfile.TemporaryFile(prefix="worldreel-curate-")  # noqa: SIM115
+        self._count = self._size = 0
+
+    def add(self, vectors: Float32[np.ndarray, "N E"]) -> Rows:
+        """Returns their positions, by which `originals` knows them."""
+        if len(vectors):
+            self._size = self._size or vectors.shape[1]
+            check_size(vectors.shape[1], self._size)
+            self._file.write(vectors.astype(np.float16).tobytes())
+            self._count += len(vectors)
+        return np.arange(self._count - len(vectors), self._count)
+
+    def originals(self, ranked: Rows, groups: UInt64[np.ndarray, " N"], min_similarity: float) -> Rows:
+        """For each of these positions, best clip first, the index of the best earlier one that it is a copy of; or -1.
+
+        Clips of one group are not compared. Raises ValueError if FAISS is not installed.
+        """
+        original = np.full(len(ranked), len(ranked))
+        if len(ranked) > 1:
+            self._file.flush()
+            vectors = np.memmap(self._file, np.float16, "r", shape=(self._count, self._size))
+            index = _index(vectors, ranked)
+            for begin in range(0, len(ranked), _CHUNK):
+                queries = vectors[ranked[begin : begin + _CHUNK]].astype(np.float32)
+                distances, neighbors = index.search(queries, NEIGHBORS)
+                # squared distances of unit vectors, with room for the error of the codes
+                own, rank = np.nonzero((neighbors >= 0) & (distances <= 2 * (1 - min_similarity) + 0.01))
+                other = neighbors[own, rank]
+                is_apart = groups[begin + own] != groups[other]
+                own, other = own[is_apart], other[is_apart]
+                is_copy = np.einsum("ne,ne->n", queries[own], vectors[ranked[other]]) >= min_similarity
+                own, other = begin + own[is_copy], other[is_copy]
+                np.minimum.at(original, np.maximum(own, other), np.minimum(own, other))
+        return np.where(original < len(ranked), original, -1)
+
+    def close(self) -> None:
+        self._file.close()
+
+
+def _index(vectors: Vectors, ranked: Rows) -> Any:
+    try:
+        import faiss
+    except ImportError:
+        raise ValueError(
+            "finding copies by embedding needs FAISS: pip install 'worldreel[duplicates]', or --set duplicates.min_similarity=null"
+        ) from None
+    size, cells = vectors.shape[1], len(ranked) // CLIPS_PER_CELL
+    if len(ranked) <= EXACT_UP_TO:
+        index = faiss.IndexFlatL2(size)
+    else:
+        index = faiss.index_factory(size, f"PCAR{min(size, CODE_SIZE)},IVF{cells}_HNSW32,SQ8")
+        inverted: Any = faiss.downcast_index(faiss.extract_index_ivf(index))
+        inverted.cp.spherical, inverted.by_residual = True, False  # otherwise cells near the mean take most clips
+        inverted.nprobe, inverted.cp.niter, inverted.cp.min_points_per_centroid = PROBED_CELLS, 4, 1
+        threads = faiss.omp_get_max_threads()
+        faiss.omp_set_num_threads(1)  # the graph would depend on the order in which threads finish
+        index.train(vectors[ranked[:: CLIPS_PER_CELL // 8]].astype(np.float32))
+        faiss.omp_set_num_threads(threads)
+    for begin in range(0, len(ranked), _CHUNK):
+        index.add(vectors[ranked[begin : begin + _CHUNK]].astype(np.float32))
+    return index

@@ -1,1 +1,0 @@
-"""The pages that people look at, and what writes them."""

@@ -1,0 +1,198 @@
+"""One clip as a page that opens from disk: its world in 3-D, its labels as videos, the verdict and the reasons."""
+
+import base64
+import json
+import zlib
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import cv2
+import jinja2
+import numpy as np
+from jaxtyping import UInt8
+from markupsafe import Markup
+
+from curate.config import CurateRecipe
+from curate.report.cloud import Cloud, cloud
+from curate.verdicts.explain import (
+    ExplainedScore,
+    explained_checks,
+    object_words,
+    plain_reasons,
+    plain_verdict,
+    trust_rows,
+)
+from shared.clip import AnnotatedClip
+from shared.labels import visualize
+from shared.process import terminal
+from shared.shards import codecs
+
+LARGEST_PANEL = 640
+"""The longer side of a label's panel, in pixels."""
+
+
+def _visible(value: Any) -> Any:
+    """Removes control characters from text, such as those that reverse the writing direction. Line breaks stay."""
+    return "\n".join(map(terminal.plain, value.split("\n"))) if type(value) is str else value
+
+
+pages = jinja2.Environment(
+    loader=jinja2.PackageLoader("curate", "report"),
+    autoescape=True,
+    finalize=_visible,
+    trim_blocks=True,
+    lstrip_blocks=True,
+)
+"""The templates of all pages. Values that are put into them stay text."""
+
+
+def page(
+    row: Mapping[str, Any],
+    selected: Mapping[str, Any] | None,
+    recipe: CurateRecipe,
+    scripts: Sequence[str],
+    names: Sequence[str] = ("",),
+    back: str | None = None,
+) -> str:
+    """The page of one row of an index. `selected` is its row of the selection, if there is one.
+
+    `scripts` hold the output of `labels`, or link to it. With two of them the page shows two clips, and `names` tell them apart.
+    `back` is the address of the report that the page belongs to.
+    """
+    checks = [
+        {
+            "title": check.name.replace("_", " "),
+            "about": " ".join(check.about.split()),
+            "scores": [_score(score) for score in check.scores if score.value is not None],
+        }
+        for check in explained_checks(row, recipe)
+    ]
+    label_rows = [*trust_rows(selected or {}), *_label_table(row)]
+    return pages.get_template("clip.html").render(
+        title=f"{row['source'].rpartition('/')[2] or row['clip_id']}, frames {row['first_frame']} to {row['last_frame']}",
+        verdict=selected
+        and {
+            "outcome": selected["outcome"],
+            "text": plain_verdict(selected),
+            "reasons": plain_reasons(selected["reasons"]),
+        },
+        names=names,
+        back=back,
+        tables=[{"title": "Clip", "rows": _clip_table(row)}, {"title": "Labels", "rows": label_rows}],
+        checks=[check for check in checks if check["scores"]],
+        scripts=[Markup(script) for script in scripts],
+    )
+
+
+def labels(clip: AnnotatedClip) -> str:
+    """What the page draws of a clip, as a line of JavaScript. It holds no text from outside, such as captions."""
+    video, names = mosaic(clip, LARGEST_PANEL)
+    world = cloud(clip)
+    data = {
+        "frames": len(clip.rgb),
+        "fps": clip.fps,
+        "width": clip.shape[2],
+        "height": clip.shape[1],
+        "panels": names,
+        "note": _note(clip, world),
+        "video": base64.b64encode(codecs.encode_rgb(video, clip.fps, crf=24)).decode(),
+        "cloud": _cloud_data(clip, world) if world else None,
+    }
+    return f"CLIPS.push({json.dumps(data)});"
+
+
+def _cloud_data(clip: AnnotatedClip, world: Cloud) -> dict[str, Any]:
+    assert clip.cameras is not None
+    _, height, width = clip.shape
+    poses = clip.cameras.world_from_cam
+    fx, fy = clip.cameras.intrinsics[:, :2].mean(0)
+    return {
+        "vertices": base64.b64encode(zlib.compress(world.vertices.tobytes(), 6)).decode(),
+        "layers": [vars(layer) for layer in world.layers],
+        "low": world.low.tolist(),
+        "step": world.step,
+        "distance": world.distance,
+        # the center, then the axes: right, down, forward
+        "poses": np.concatenate((poses[:, None, :3, 3], poses[:, :3, :3].transpose(0, 2, 1)), axis=1).round(6).tolist(),
+        "focal": [2 * fx / width, 2 * fy / height],
+    }
+
+
+def _note(clip: AnnotatedClip, world: Cloud | None) -> str:
+    if world is None:
+        missing = "cameras" if clip.cameras is None else "pixel with depth"
+        flags = clip.cameras.degenerate if clip.cameras else None
+        cause = f" ({_words(flags)})" if flags else ""
+        return f"No 3-D view: this clip has no {missing}{cause}. Only its videos are shown."
+    if any(layer.name == "guess" for layer in world.layers):
+        return "Hatched: dynamic objects without depth, placed on the ground below them. Their distance is a guess."
+    return ""
+
+
+def mosaic(clip: AnnotatedClip, largest: int) -> tuple[UInt8[np.ndarray, "T H W 3"], list[str]]:
+    """Tiles frames, depth, flow and masks into one video, so that they stay in step. Also returns the four panels' names.
+
+    `largest` is the longer side of each, in pixels.
+    """
+    panels, blank = {"Video": clip.rgb}, np.broadcast_to(visualize.UNKNOWN, clip.rgb.shape)
+    if clip.depth is not None and clip.depth.valid.any():
+        panels["Depth: red is near"] = visualize.depth(clip.depth.z, clip.depth.valid)
+    else:
+        panels["No depth"] = blank
+    if clip.flow is not None and len(clip.flow.forward):
+        flow = visualize.flow(clip.flow.forward)
+        panels["Flow: color is direction"] = np.concatenate((flow, flow[-1:]))  # the last frame has none
+    else:
+        panels["No flow"] = blank
+    if clip.motion is not None:
+        masks = clip.motion
+        panels["Dynamic masks"] = (
+            visualize.marked(clip.rgb, masks.dynamic)
+            if masks.instances is None
+            else visualize.instances(clip.rgb, masks.instances, masks.dynamic)
+        )
+    else:
+        panels["No masks"] = blank
+    scale = min(1.0, largest / max(clip.shape[1:]))
+    width, height = (2 * round(scale * side / 2) for side in (clip.shape[2], clip.shape[1]))
+    video = np.empty((len(clip.rgb), 2 * height, 2 * width, 3), np.uint8)
+    for index, panel in enumerate(panels.values()):
+        top, left = index // 2 * height, index % 2 * width
+        for frame, image in zip(video, panel):
+            if image.shape[:2] != (height, width):
+                image = cv2.resize(image, (width, height), interpolation=cv2.INTER_AREA)
+            frame[top : top + height, left : left + width] = image
+    return video, list(panels)
+
+
+def _clip_table(row: Mapping[str, Any]) -> list[tuple[str, str]]:
+    rows = [
+        ("source", row["source"]),
+        ("frames", f"{row['num_frames']} at {row['fps']:g} fps, {row['width']} × {row['height']}"),
+        ("caption", row["caption"]),
+        ("caption by", row.get("caption_source")),
+        ("camera motion", ", ".join(row.get("camera_motion") or ()).replace("_", " ")),
+        ("object motion", ", ".join(object_words(row.get("object_motion") or ()))),
+        ("licence", row["licence"] or "unknown"),
+        ("ID", row["clip_id"]),
+    ]
+    return [(name, value) for name, value in rows if value]
+
+
+def _label_table(row: Mapping[str, Any]) -> list[tuple[str, str]]:
+    rows = [(slot.replace("_", " "), source) for slot, source in dict(row["annotators"] or {}).items()]
+    if row["degenerate"]:
+        rows.append(("camera flags", _words(row["degenerate"])))
+    if row["metric"] is not None:
+        rows.append(("unit", "meters" if row["metric"] else "unknown, the same for depth and cameras"))
+    return [*rows, ("licences", ", ".join(row["annotator_licences"] or ()) or "unknown")]
+
+
+def _words(flags: str) -> str:
+    return flags.replace("_", " ").replace(",", ", ")
+
+
+def _score(score: ExplainedScore) -> dict[str, Any]:
+    units = {"px": " px", "deg": " °", "rad": " rad"}
+    unit = units.get(score.name.rpartition("_")[2], "")
+    return {**vars(score), "value": f"{score.value:.3g}{unit}", "outcome": score.outcome or ""}

@@ -1,0 +1,162 @@
+"""The clips that the report shows: a sample of the selection, some of them with a preview and a page of their own."""
+
+import hashlib
+import re
+from collections import defaultdict
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from itertools import chain, zip_longest
+from typing import Any
+
+from curate.config import CurateRecipe
+from curate.corpus.find import index_rows
+from curate.report import clip_page
+from curate.verdicts.explain import label_words, object_words, plain_reasons, plain_verdict
+from shared import files, shards
+from shared.shards import codecs
+from shared.shards.index import TRUST, WORDS
+
+MOST_ROWS = 20_000
+"""Rows of the selection that are searched for the gallery's clips. They are in the order of a hash: the first are a fair sample."""
+THUMBNAIL = 224
+"""Pixels of the longer side of one label's panel."""
+PAGES = 3
+"""Version of the data of the pages. Increase it to write all files anew."""
+THREADS = 2
+"""Clips in memory at once."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Card:
+    """One clip of the gallery."""
+
+    clip_id: str
+    source: str
+    outcome: str
+    keep: bool
+    verdict: str
+    """For people."""
+    gates: tuple[str, ...]
+    """What the reasons begin with, for the filter."""
+    reasons: Mapping[str, str]
+    """In plain words, the main one first, with the scores that cause them."""
+    quality: float | None
+    trusted: str
+    """The labels that may be used of a clip that is usable in part; otherwise empty."""
+    caption: str
+    camera_motion: list[str]
+    object_motion: list[str]
+    """Class and direction of each dynamic instance, as far as they are known."""
+    classes: list[str]
+    shape: str
+    """Width and height, as CSS writes a ratio."""
+    preview: str | None = None
+    """Name of `clips/NAME.mp4` and `clips/NAME.html`, relative to the report."""
+    labels: bool = True
+    """False for clips that were screened out or failed: there is nothing to look at."""
+    damage: str = ""
+    """Why there is no preview of a clip that was chosen to have one."""
+
+
+def cards(out_uri: str, recipe: CurateRecipe) -> list[Card]:
+    """A sample of the selection, in order of quality. Writes their files into OUT/report/clips, or reuses them."""
+    rows = _sample(out_uri, recipe.report.clips)
+    with_previews = _choose_previews(rows, recipe.report.previews)
+    folder = files.join(out_uri, "report", "clips")
+    names, damage = _write_pages(out_uri, folder, with_previews, recipe)
+    for uri in files.list_files(folder, (".mp4", ".js", ".html")) if files.exists(folder) else ():
+        if uri.rpartition("/")[2].rpartition(".")[0] not in names.values():
+            files.remove(uri)
+    ordered = sorted(rows, key=lambda row: -(row["quality"] or 0))
+    return [_card(row, names.get(row["clip_id"]), damage.get(row["clip_id"], "")) for row in ordered]
+
+
+def _card(row: Mapping[str, Any], preview: str | None, damage: str) -> Card:
+    instances = row["object_motion"] or ()
+    return Card(
+        clip_id=row["clip_id"],
+        source=row["source"] or "",
+        outcome=row["outcome"],
+        keep=row["keep"],
+        verdict=plain_verdict(row),
+        gates=tuple(dict.fromkeys(reason.partition(":")[0] for reason in row["reasons"])),
+        reasons=plain_reasons(row["reasons"]),
+        quality=row["quality"],
+        trusted=label_words(row["trusted"]) if row["partial_weight"] else "",
+        caption=row["caption"] or "",
+        camera_motion=row["camera_motion"] or [],
+        object_motion=object_words(instances),
+        classes=sorted({instance["class"] for instance in instances} - {""}),
+        shape=f"{row['width'] or 1} / {row['height'] or 1}",
+        preview=preview,
+        labels=bool(row["parts"]),
+        damage=damage,
+    )
+
+
+def _sample(out_uri: str, number: int) -> list[dict[str, Any]]:
+    """Half kept and half dropped clips; if there are too few of one, more of the other."""
+    from pyarrow import parquet
+
+    rows: list[dict[str, Any]] = []
+    columns = ["clip_id", "source", "keep", "outcome", "reasons", "width", "height", "work_key", "shard", "parts"]
+    columns += ["caption", *WORDS.names, *TRUST.names]
+    with files.open_input(files.join(out_uri, "selection.parquet")) as file:
+        for batch in parquet.ParquetFile(file).iter_batches(1000, columns=columns):
+            rows += [dict.fromkeys(columns) | row for row in batch.to_pylist()]  # that of an audit lacks some
+            num_kept = sum(row["keep"] for row in rows)
+            if len(rows) >= MOST_ROWS or min(num_kept, len(rows) - num_kept) >= number // 2:
+                break
+    kept = [row for row in rows if row["keep"]]
+    dropped = [row for row in rows if not row["keep"]]
+    kept = kept[: max(number - number // 2, number - len(dropped))]
+    return [*kept, *dropped[: number - len(kept)]]
+
+
+def _choose_previews(rows: list[dict[str, Any]], number: int) -> list[dict[str, Any]]:
+    """Kept and dropped clips in turn, and the dropped ones by reason in turn, so that each reason has a preview."""
+    by_reason = defaultdict(list)
+    for row in rows:
+        if row["parts"]:
+            by_reason[row["keep"] or row["reasons"][0].partition(":")[0]].append(row)
+    kept = by_reason.pop(True, [])
+    return _in_turn(kept, _in_turn(*by_reason.values()))[:number]
+
+
+def _in_turn(*groups: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """The first row of each group, then the second of each, and so on."""
+    return [row for row in chain.from_iterable(zip_longest(*groups)) if row]
+
+
+def _write_pages(
+    out_uri: str, folder: str, selected: list[dict[str, Any]], recipe: CurateRecipe
+) -> tuple[dict[str, str], dict[str, str]]:
+    """Clip id to the name of its files, and clip id to what is wrong with a clip that cannot be read."""
+    index = index_rows(out_uri, selected)
+
+    def write(row: dict[str, Any]) -> tuple[str, str]:
+        name = _file_name(row)
+        if not files.exists(files.join(folder, f"{name}.js")):
+            try:
+                clip = shards.read_clip(out_uri, row)
+            except ValueError as error:
+                return "", str(error)
+            video, _ = clip_page.mosaic(clip, THUMBNAIL)
+            files.write_whole(files.join(folder, f"{name}.mp4"), codecs.encode_rgb(video, clip.fps, crf=28))
+            files.write_whole(files.join(folder, f"{name}.js"), clip_page.labels(clip).encode())
+        script = f'<script src="{name}.js"></script>'
+        html = clip_page.page(index[row["clip_id"]], row, recipe, [script], back="../index.html")
+        files.write_whole(files.join(folder, f"{name}.html"), html.encode())
+        return name, ""
+
+    with ThreadPoolExecutor(THREADS) as pool:
+        written = dict(zip((row["clip_id"] for row in selected), pool.map(write, selected)))
+    names = {clip_id: name for clip_id, (name, _) in written.items() if name}
+    return names, {clip_id: damage for clip_id, (_, damage) in written.items() if damage}
+
+
+def _file_name(row: Mapping[str, Any]) -> str:
+    """Changes if the labels or the format of the pages do."""
+    key = f"{PAGES} {row['clip_id']} {row['work_key']} {row['shard']} {row['parts'][0]['offset']}"
+    return f"{re.sub(r'[^A-Za-z0-9-]+', '-', row['clip_id'])[:60]}-{hashlib.sha256(key.encode()).hexdigest()[:8]}"

@@ -1,0 +1,99 @@
+"""Each score's distribution and thresholds as inline SVG, and what moving a threshold would keep."""
+
+import io
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from curate.check import OUTCOMES, Thresholds, is_beyond, rejecting_bounds, thresholds_of
+from curate.config import CurateRecipe
+from curate.verdicts import rules
+from curate.verdicts.rules import FAIL
+
+BINS = 42
+COLORS = {"pass": "#7d8596", "flag": "#efb44c", "fail": "#f2735c"}
+_STYLE: Any = {
+    "svg.fonttype": "none",
+    "svg.hashsalt": "worldreel",
+    "font.family": "sans-serif",
+    "font.size": 8,
+    "xtick.color": "#9a9da8",
+    "axes.edgecolor": "#3a3d46",
+}
+MOVES = (0.5, 0.75, 1.0, 1.5, 2.0)
+"""Factors of a bound for which the report tells what would be kept."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Histogram:
+    """One score."""
+
+    check: str
+    score: str
+    measured: int
+    """Clips of the sample that have it."""
+    svg: str
+    moves: list[tuple[str, list[tuple[float, float]]]]
+    """For each bound that rejects (`above 2`): other bounds, and the share of the sample that each would keep."""
+
+
+def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
+    """One for each score of a check, if clips differ in it."""
+    num_rejecting = np.zeros(len(sample), int)
+    for _, score, side, bound in rejecting_bounds(recipe.checks):
+        num_rejecting += is_beyond(rules.column(sample, score), side, bound)
+    otherwise_rejected = (sample["level"].to_numpy() == FAIL) & (
+        num_rejecting == 0
+    )  # licences, thresholds of one source
+    histograms = []
+    for name, check in recipe.checks:
+        for score, thresholds in thresholds_of(check).items():
+            values = rules.column(sample, score)
+            measured = values[np.isfinite(values)]
+            if not len(measured) or measured.min() == measured.max():
+                continue
+            moves = []
+            for outcome, side, bound in thresholds.bounds():
+                if outcome == "fail" and bound:
+                    candidates = ~otherwise_rejected & (num_rejecting - is_beyond(values, side, bound) == 0)
+                    bounds = [factor * bound for factor in MOVES]
+                    kept = [float((candidates & ~is_beyond(values, side, moved)).mean()) for moved in bounds]
+                    moves.append((f"{side} {bound:g}", list(zip(bounds, kept))))
+            svg = _svg(measured, thresholds)
+            histograms.append(Histogram(check=name, score=score, measured=len(measured), svg=svg, moves=moves))
+    return histograms
+
+
+def _svg(values: np.ndarray, thresholds: Thresholds) -> str:
+    """Bars in the colors of the outcomes. The outermost bars also hold the outer half percent of the values."""
+    import matplotlib as mpl
+    from matplotlib.figure import Figure
+
+    bounds = [(outcome, bound) for outcome, _, bound in thresholds.bounds()]
+    low, high = np.quantile(values, (0.005, 0.995))
+    low, high = min([low, *(bound for _, bound in bounds)]), max([high, *(bound for _, bound in bounds)])
+    levels = np.zeros(len(values), int)
+    for outcome, _, _, beyond in thresholds.decisions(values):
+        levels[beyond] = OUTCOMES.index(outcome)
+    with mpl.rc_context(_STYLE):
+        figure = Figure(figsize=(4.2, 1.5))
+        axes = figure.add_axes((0.03, 0.17, 0.94, 0.81))  # a layout that fits itself takes half of the time
+        axes.hist(
+            [values[levels == level].clip(low, high) for level in range(len(OUTCOMES))],
+            bins=BINS,
+            range=(low, high),
+            stacked=True,
+            histtype="stepfilled",
+            color=[COLORS[outcome] for outcome in OUTCOMES],
+        )
+        for outcome, bound in bounds:
+            axes.axvline(bound, color=COLORS[outcome], linestyle="--", linewidth=1)
+        axes.spines[["top", "right", "left"]].set_visible(False)
+        axes.set_yticks([])
+        file = io.StringIO()
+        no_metadata = dict.fromkeys(("Date", "Creator", "Format", "Type"))
+        figure.savefig(file, format="svg", transparent=True, metadata=no_metadata)
+    svg = file.getvalue()
+    return svg[svg.index("<svg") :]

@@ -1,0 +1,98 @@
+"""The page that explains a selection: a gallery to review, the run statistics, and every score with its thresholds."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from markupsafe import Markup
+
+from curate.config import CurateRecipe
+from curate.report.clip_page import pages
+from curate.report.gallery import Card
+from curate.report.histograms import Histogram
+from curate.report.summary import Summary
+from curate.verdicts.explain import complaint
+from curate.verdicts.reviews import MARKS
+from shared.config import dump
+from shared.process import terminal
+
+Bar = tuple[str, str, int, float, str]
+"""Text, a note beside it, number of clips, percent, color."""
+_FACETS = {
+    "camera_motion": "Largest camera motion",
+    "object_motion": "Amount of object motion",
+    "class": "Class of the largest dynamic instance",
+    "source": "Source video",
+}
+_FLAGGED = {"flag": "Flagged clips are kept with a lower weight.", "pass": "This recipe does not keep flagged clips."}
+
+
+def page(
+    out: str, summary: Summary, recipe: CurateRecipe, histograms: Sequence[Histogram], cards: Sequence[Card]
+) -> str:
+    """The whole page as HTML."""
+    annotated = summary.status["annotated"]
+    dropped = ("Why clips are not kept", "A clip may be beyond several thresholds.", _gates(summary, "fail"))
+    doubtful = ("Why clips are flagged", _FLAGGED[recipe.keep], _gates(summary, "flag"))
+    return pages.get_template("report.html").render(
+        out=out,
+        facts=[
+            (f"{summary.found:,}", "clips found"),
+            (f"{annotated:,}", "annotated"),
+            (f"{summary.kept:,}", "kept"),
+            _duration(summary.kept_hours),
+            *([(f"{summary.partial:,}", "more usable in part")] if summary.partial else []),
+            *([(f"{len(summary.partly_used):,}", "videos used only in part")] if summary.partly_used else []),
+        ],
+        every=sum(summary.outcome.values()),
+        cards=cards,
+        reasons={gate: complaint(gate) for gate in sorted({gate for card in cards for gate in card.gates})},
+        sources=sorted({card.source for card in cards if card.source}),
+        camera_words=sorted({word for card in cards for word in card.camera_motion}),
+        classes=sorted({name for card in cards for name in card.classes}),
+        composition=[(_FACETS[facet], _shares(groups)) for facet, groups in summary.composition.items()],
+        marks=list(zip(MARKS, "kxdcm")),
+        statistics=[("From found to kept", "", _steps(summary)), dropped, doubtful],
+        tables=[("Datasets", summary.kept_of), ("Splits", summary.split)],
+        change=(summary.newly_kept, summary.newly_dropped) if summary.newly_kept is not None else None,
+        sample=len(summary.sample) if summary.sample is not None else 0,
+        histograms=[(histogram, Markup(histogram.svg)) for histogram in histograms],
+        recipe=dump(recipe),
+        command=terminal.command,
+    )
+
+
+def _shares(groups: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """The groups of a facet with their percentages of the annotated clips (`before`) and of what is drawn in training (`after`)."""
+    annotated, weight = (sum(group[name] for group in groups) or 1 for name in ("annotated", "weight"))
+    return [
+        {**group, "before": 100 * group["annotated"] / annotated, "after": 100 * group["weight"] / weight}
+        for group in groups
+    ]
+
+
+def _duration(hours: float) -> tuple[str, str]:
+    for size, unit in ((1, "hours"), (1 / 60, "minutes")):
+        if hours >= size:
+            return f"{hours / size:,.3g}", f"{unit} kept"
+    return f"{3600 * hours:.3g}", "seconds kept"
+
+
+def _steps(summary: Summary) -> list[Bar]:
+    """From the clips that were found to those that are kept."""
+    rows = [("found by annotation", summary.found, "pass")]
+    rows += [(name, number, "fail") for name, number in sorted(summary.status.items()) if name != "annotated"]
+    rows += [("annotated", summary.status["annotated"], "pass"), ("kept", summary.kept, "kept")]
+    return [_bar(name, "", number, summary.found, color) for name, number, color in rows]
+
+
+def _gates(summary: Summary, outcome: str) -> Iterator[Bar]:
+    """The gates with this outcome, most frequent first."""
+    counts: Mapping[str, int] = summary.failed_by if outcome == "fail" else summary.flagged_by
+    for gate, number in sorted(counts.items(), key=lambda item: (-item[1], item[0])):
+        alone = summary.failed_only_by.get(gate) if outcome == "fail" else None
+        note = gate if alone is None else f"{gate} · {alone:,} for this reason alone"
+        yield _bar(complaint(gate), note, number, summary.status["annotated"], outcome)
+
+
+def _bar(text: str, note: str, number: int, whole: int, color: str) -> Bar:
+    return text, note, number, 100 * number / max(whole, 1), color

@@ -1,0 +1,176 @@
+"""The statistics of a selection: exact counts of all clips, and a sample of scores for the histograms."""
+
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from jaxtyping import Bool, UInt64
+
+from curate.check import OUTCOMES
+from curate.verdicts.explain import advice
+from curate.verdicts.rules import JudgedTable
+from shared.process import terminal
+from shared.shards.index import SCORE
+
+
+@dataclass(kw_only=True, eq=False)
+class Summary:
+    """Counts that grow as tables are judged and decided."""
+
+    found: int = 0
+    status: Counter[str] = field(default_factory=Counter)
+    """How annotation ended: annotated, screened, failed."""
+    not_annotated: str = ""
+    """Why the first clip without labels has none."""
+    partly_used: dict[str, str] = field(default_factory=dict)
+    """What of a video gave no frames, and why, by its uri."""
+    failed_by: Counter[str] = field(default_factory=Counter)
+    """Gate -> annotated clips that it rejects; several gates may reject a clip."""
+    failed_only_by: Counter[str] = field(default_factory=Counter)
+    """Gate -> clips that no other gate rejects: those that would be kept without it."""
+    flagged_by: Counter[str] = field(default_factory=Counter)
+    outcome: Counter[str] = field(default_factory=Counter)
+    """pass, flag or fail, of all clips in the end."""
+    kept: int = 0
+    partial: int = 0
+    """Clips that are not kept, but whose trusted labels a trainer may use."""
+    kept_frames: Counter[float] = field(default_factory=Counter)
+    """Frames a second -> frames."""
+    kept_captions: int = 0
+    """Kept clips that have a caption."""
+    kept_of: Counter[str] = field(default_factory=Counter)
+    """Dataset -> kept clips."""
+    split: Counter[str] = field(default_factory=Counter)
+    """Split -> kept clips."""
+    evaluation: dict[str, list[str]] = field(default_factory=dict)
+    """`general` and `complex`: clip ids."""
+    composition: dict[str, list[dict[str, Any]]] = field(default_factory=dict)
+    """Facet -> its largest groups, before and after; see `curate.corpus.facets.Composition`."""
+    newly_kept: int | None = None
+    """Compared with the selection that was there; None: there was none."""
+    newly_dropped: int | None = None
+    sample: pa.Table | None = None
+    """Scores, level (0 pass, 1 flag, 2 fail) and reasons of some clips, drawn by hash whatever the order of the index."""
+
+    def count(self, judged: JudgedTable) -> None:
+        """Count a table of clips that were judged by their own rows."""
+        annotated, failures = judged.annotated(), judged.failures()
+        self.found += len(judged.table)
+        _add_counts(self.status, judged.table["status"])
+        partly_used = judged.table.filter(pc.greater(pc.utf8_length(judged.table["unused"]), 0))  # pyright: ignore
+        self.partly_used |= dict(zip(partly_used["source"].to_pylist(), partly_used["unused"].to_pylist()))
+        if not self.not_annotated and not annotated.all():
+            self.not_annotated = judged.table["reason"][int(annotated.argmin())].as_py() or ""
+        for finding in judged.findings:
+            rows = finding.rows[annotated[finding.rows]]
+            if not len(rows):
+                continue
+            if finding.outcome == "fail":
+                self.failed_by[finding.gate] += len(rows)
+                self.failed_only_by[finding.gate] += int((failures[rows] == 1).sum())
+            else:
+                self.flagged_by[finding.gate] += len(rows)
+
+    def count_decided(self, table: pa.Table, was_kept: Bool[np.ndarray, " N"] | None) -> None:
+        """Count a table of the selection. `was_kept`: by the selection before; None: there was none."""
+        for level, number in zip(*np.unique(table["level"].to_numpy(), return_counts=True)):
+            self.outcome[OUTCOMES[level]] += int(number)
+        kept = table.filter(table["keep"])
+        self.kept += len(kept)
+        self.partial += int(np.count_nonzero(table["partial_weight"].to_numpy()))
+        for fps, frames in zip(kept["fps"].to_pylist(), kept["num_frames"].to_pylist()):
+            self.kept_frames[fps] += frames
+        self.kept_captions += len(kept) - kept["caption"].fill_null("").to_pylist().count("")
+        _add_counts(self.kept_of, kept["dataset"])
+        _add_counts(self.split, kept["split"])
+        if was_kept is not None:
+            keep = table["keep"].to_numpy()
+            self.newly_kept = (self.newly_kept or 0) + int((keep & ~was_kept).sum())
+            self.newly_dropped = (self.newly_dropped or 0) + int((~keep & was_kept).sum())
+
+    @property
+    def kept_hours(self) -> float:
+        return sum(self.kept_frames[fps] / fps for fps in sorted(self.kept_frames)) / 3600
+
+    def lines(self, out: str = "OUT") -> list[str]:
+        """The run statistics, for a terminal."""
+        annotated = self.status["annotated"]
+        statuses = ", ".join(f"{n} {name}" for name, n in sorted(self.status.items()))
+        lines = [f"{self.found} {'clip' if self.found == 1 else 'clips'} found: {statuses}"]
+        if repeated := self.found - sum(self.outcome.values()):
+            lines += [f"  {repeated} of them rows of clips that another shard holds too: left out"]
+        lines += [f"{self.kept} kept of {annotated} annotated, {self.kept_hours:.3g} hours"]
+        for gate, number in self.failed_by.most_common():
+            lines.append(f"  {number} rejected by {gate}" + (f": {help_}" if (help_ := advice(gate)) else ""))
+        lines += [f"  {n} flagged by {gate}" for gate, n in self.flagged_by.most_common()]
+        if self.partial:
+            lines += [
+                f"{self.partial} more usable in part: the column `trusted` of the selection names the good labels"
+            ]
+        lines += ["splits: " + ", ".join(f"{n} {name}" for name, n in sorted(self.split.items()))] if self.kept else []
+        if self.kept_captions < self.kept:
+            lack = f"{self.kept - self.kept_captions} of the kept clips lack a caption"
+            lack = (
+                lack if self.kept_captions else "no kept clip has a caption: a model will not learn to follow prompts"
+            )
+            lines += [f"{lack}; `{terminal.command('worldreel', 'caption', out)}` writes them"]
+        if self.newly_kept is not None:
+            lines += [
+                f"compared with the previous selection: {self.newly_kept} newly kept, {self.newly_dropped} newly dropped"
+            ]
+        return lines
+
+    def numbers(self) -> dict[str, Any]:
+        """Everything but the sample, for programs."""
+        return {name: dict(v) if isinstance(v, Counter) else v for name, v in vars(self).items() if name != "sample"}
+
+
+def _add_counts(counter: Counter[str], values: pa.ChunkedArray) -> None:
+    counter.update({entry["values"]: entry["counts"] for entry in values.value_counts().to_pylist()})
+
+
+class Sample:
+    """The scores of the `size` annotated clips with the smallest hashes."""
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+        self._hashes = np.zeros(0, np.uint64)
+        self.rows: pa.Table | None = None
+
+    def add(self, hashes: UInt64[np.ndarray, " N"], judged: JudgedTable) -> None:
+        wanted = judged.annotated()
+        if len(self._hashes) == self._size:
+            wanted &= hashes < self._hashes[-1]
+        if not wanted.any():
+            return
+        scores = [name for name in judged.table.column_names if name.startswith(SCORE)]
+        table = judged.table.select(["clip_id", *scores]).append_column("level", pa.array(judged.levels()))
+        table = table.append_column("reasons", judged.reasons()).filter(pa.array(wanted))
+        table = table if self.rows is None else pa.concat_tables([self.rows, table], promote_options="default")
+        candidates = np.concatenate((self._hashes, hashes[wanted]))
+        order = np.argsort(candidates, kind="stable")[: self._size]
+        self._hashes, self.rows = candidates[order], table.take(pa.array(order))
+
+
+class Evaluation:
+    """The paper's two test sets, from kept clips of the validation split: `size` clips of any kind, and those with most motion."""
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+        self._general: list[str] = []
+        self._complex: list[tuple[float, str]] = []
+
+    def add(self, table: pa.Table) -> None:
+        """Rows must come in the order of their hashes: then the first ones are a fair sample."""
+        held_out = pc.and_(table["keep"], pc.equal(table["split"], "validation"))  # pyright: ignore[reportAttributeAccessIssue]
+        table = table.select(["clip_id", "complexity"]).filter(held_out)
+        ids = table["clip_id"].to_pylist()
+        self._general += ids[: self._size - len(self._general)]
+        self._complex += zip((-table["complexity"].to_numpy()).tolist(), ids)
+        self._complex = sorted(self._complex)[: self._size]
+
+    def sets(self) -> dict[str, list[str]]:
+        return {"general": self._general, "complex": [clip_id for _, clip_id in self._complex]}

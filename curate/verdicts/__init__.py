@@ -1,0 +1,1 @@
+"""Decides whether one clip and each of its labels pass, and gives the reasons."""

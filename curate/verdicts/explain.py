@@ -1,0 +1,169 @@
+"""All that is known about one clip's verdict, for a terminal and for the clip's page."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from curate.check import OUTCOMES, Check, Outcome, thresholds_of
+from curate.checks import FORMER_NAMES, Checks
+from curate.config import CurateRecipe
+from curate.corpus.find import find_row, find_selected
+from curate.verdicts import rules
+from shared.config import meanings
+from shared.process import terminal
+from shared.shards.index import SCORE
+
+_COMPLAINTS = {
+    "duplicates": "looks like another clip",
+    "balance": "there are enough clips of its kind",
+    "best": "other clips have a higher quality",
+    "licences": "the licence does not allow it",
+    "min_frames": "too short",
+    "fps": "another frame rate",
+    "mixture": "its dataset is not in the mixture",
+    "review": "a person said so",
+}
+"""Of the gates that are no checks."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class ExplainedScore:
+    """One score of a clip with its thresholds."""
+
+    name: str
+    value: float | None = None
+    """None: not measured."""
+    outcome: Outcome | None = None
+    thresholds: str = ""
+    about: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class ExplainedCheck:
+    """One check with its scores."""
+
+    name: str
+    about: str
+    outcome: Outcome | None
+    """None: the clip lacks what the check needs."""
+    scores: tuple[ExplainedScore, ...]
+
+
+def explain(out_uri: str, clip_id: str, recipe: CurateRecipe) -> str:
+    """Every score, threshold and verdict of a clip under this recipe, and its row of the present selection.
+
+    Raises ValueError if the run has no such clip.
+    """
+    row = find_row(out_uri, clip_id)
+    lines = [f"{clip_id}: frames {row['first_frame']} to {row['last_frame']} of {row['source']}"]
+    lines += [f"{row['status']}{': ' if row['reason'] else ''}{row['reason']}"]
+    for check in explained_checks(row, recipe):
+        is_measured = any(score.value is not None for score in check.scores)
+        lines.append(f"{check.name}: {check.outcome or ('no thresholds' if is_measured else 'not measured')}")
+        for score in check.scores:
+            value = "not measured" if score.value is None else f"{score.value:.4g}"
+            lines.append(f"  {score.name} {value}" + (f" ({score.thresholds})" if score.thresholds else ""))
+            if score.outcome in ("flag", "fail"):
+                lines.append(f"    {' '.join((score.about or check.about).split())}")
+    selected = find_selected(out_uri, clip_id)
+    if selected is None:
+        lines.append(f"not in a selection: run `{terminal.command('worldreel', 'curate', out_uri)}`")
+    else:
+        kept = f"kept, weight {selected['weight']:g}, split {selected['split']}" if selected["keep"] else "not kept"
+        lines += [f"selection: {selected['outcome']}, {kept}", *(f"  {reason}" for reason in selected["reasons"])]
+        lines += [f"{name}: {value}" for name, value in trust_rows(selected)]
+    return "\n".join(map(terminal.plain, lines))
+
+
+def explained_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[ExplainedCheck]:
+    """Every check that is switched on, then the scores that no threshold judges."""
+    scores = {
+        name.removeprefix(SCORE): value for name, value in row.items() if name.startswith(SCORE) and value is not None
+    }
+    table = pa.table(
+        {name: pa.array([row[name]], pa.string()) for name in ("dataset", "source")}
+        | {SCORE + name: pa.array([value], pa.float32()) for name, value in scores.items()}
+    )
+    checks = next(checks for checks, rows in rules.checks_of_rows(table, recipe) if len(rows))
+    beyond: dict[str, Outcome] = {
+        f.gate: f.outcome for f in rules.judge_scores(table, checks, np.arange(1)) if len(f.rows)
+    }
+    not_judged = set(scores)
+    for name, check in checks:
+        if check is None:
+            continue
+        explained = [
+            ExplainedScore(
+                name=score,
+                value=scores.get(score),
+                outcome=beyond.get(f"{name}.{score}", "pass") if score in scores else None,
+                thresholds=", ".join(f"{outcome} {side} {bound:g}" for outcome, side, bound in thresholds.bounds()),
+                about=meanings(type(check)).get(score, ""),
+            )
+            for score, thresholds in thresholds_of(check).items()
+        ]
+        not_judged -= {score.name for score in explained}
+        worst: Outcome | None = max(
+            filter(None, (score.outcome for score in explained)), key=OUTCOMES.index, default=None
+        )
+        yield ExplainedCheck(name=name, about=type(check).__doc__ or "", outcome=worst, scores=tuple(explained))
+    if not_judged:
+        rest = tuple(ExplainedScore(name=name, value=scores[name]) for name in sorted(not_judged))
+        yield ExplainedCheck(name="not judged", about="Scores that no check looks at.", outcome=None, scores=rest)
+
+
+def plain_verdict(selected: Mapping[str, Any]) -> str:
+    """Whether a row of the selection is kept, for people."""
+    if not selected["keep"]:
+        return "Usable in part" if selected.get("partial_weight") else "Dropped"
+    return "Kept" if selected["outcome"] == "pass" else "Kept, flagged"
+
+
+def trust_rows(selected: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """The quality and the trusted labels of a row of the selection, as names and values; none for an older selection."""
+    if selected.get("quality") is None:
+        return []
+    return [("quality", f"{selected['quality']:.2f}"), ("trusted labels", label_words(selected["trusted"]))]
+
+
+def label_words(labels: Iterable[str]) -> str:
+    """The column `trusted` for people."""
+    return ", ".join(labels).replace("dynamic", "masks").replace("_", " ") or "none"
+
+
+def plain_reasons(reasons: Iterable[str]) -> dict[str, str]:
+    """Stored reasons for people: each complaint once, with the scores that cause it."""
+    details: dict[str, list[str]] = {}
+    for reason in reasons:
+        gate, _, text = reason.partition(": ")
+        gate = FORMER_NAMES.get(gate, gate)
+        if gate in Checks.model_fields:
+            score = text.partition(" ")[0]
+            detail = score.removeprefix("is_").replace("_", " ") if score.startswith("is_") else text
+            details.setdefault(complaint(gate), []).append(detail)
+        else:
+            details.setdefault(reason[:1].upper() + reason[1:], [])
+    return {words: "; ".join(scores) for words, scores in details.items()}
+
+
+def object_words(instances: Iterable[Mapping[str, Any]]) -> list[str]:
+    """The column `object_motion` for people, each phrase once: `dog left`, `object away`."""
+    phrases = (f"{instance['class'] or 'object'} {instance['direction']}".strip() for instance in instances)
+    return list(dict.fromkeys(phrase.replace("_", " ") for phrase in phrases))
+
+
+def complaint(gate: str) -> str:
+    """What is wrong with the clips that a gate rejects, in plain words."""
+    check = Checks.model_fields.get(gate.partition(".")[0])
+    words = type(check.default).complaint if check else _COMPLAINTS.get(gate, gate)
+    return words[0].upper() + words[1:]
+
+
+def advice(gate: str) -> str:
+    """What to do about the clips that a gate rejects; empty where there is no general advice."""
+    name, _, score = gate.partition(".")
+    check = Checks.model_fields[name].default if name in Checks.model_fields else None
+    return check.advice.get(score, "") if isinstance(check, Check) else ""

@@ -1,0 +1,44 @@
+"""One score from 0 to 1 for each clip, by which clips are ranked. It follows from the stored scores and the recipe's thresholds.
+
+Every score of a label error is divided by the threshold at which it rejects. The quality is 1 / (1 + e), where e is the root of the
+sum of squares of each check's largest such ratio. A flag and a failure then lower it by a fixed factor.
+"""
+
+import numpy as np
+import pyarrow as pa
+from jaxtyping import Float32
+
+from curate.check import Check, thresholds_of
+from curate.config import CurateRecipe
+from curate.verdicts import rules
+from curate.verdicts.rules import JudgedTable
+
+FACTORS = {"flag": 0.8, "fail": 0.4}
+"""Of a clip's worst finding about its labels."""
+UNMEASURED = 0.5
+"""The ratio of a check that a clip has no score of: what is unknown must not rank first."""
+
+
+def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " N"]:
+    """0 for clips that were not annotated. Licences, lengths and other reasons that say nothing about labels do not count."""
+    squares, factor = np.zeros(len(judged.table), np.float32), judged.annotated().astype(np.float32)
+    for checks, rows in rules.checks_of_rows(judged.table, recipe):
+        for _, check in checks:
+            if isinstance(check, Check) and check.is_confidence and (ratios := _ratios(judged.table, check)):
+                squares[rows] += np.nan_to_num(np.fmax.reduce(ratios)[rows], nan=UNMEASURED) ** 2
+    for finding in judged.findings:
+        if finding.doubts:
+            factor[finding.rows] = np.minimum(factor[finding.rows], FACTORS[finding.outcome])
+    return factor / (1 + np.sqrt(squares))
+
+
+def _ratios(table: pa.Table, check: Check) -> list[Float32[np.ndarray, " N"]]:
+    """1 at the threshold, and 0 without any error. Scores with a lower threshold are shares of good pixels."""
+    ratios = []
+    for score, thresholds in thresholds_of(check).items():
+        values = rules.column(table, score)
+        if thresholds.fail_above:
+            ratios.append(values / thresholds.fail_above)
+        if thresholds.fail_below is not None and thresholds.fail_below < 1:
+            ratios.append((1 - values) / (1 - thresholds.fail_below))
+    return ratios

@@ -1,0 +1,210 @@
+"""Whether clips pass: verdicts on each row of an index, with the worst outcome, every reason, and the labels to trust.
+
+Everything that says what a check thinks of a clip asks here.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+from fnmatch import fnmatchcase
+from functools import cache
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from jaxtyping import Bool, Int8, Int64
+
+from curate.check import OUTCOMES, Outcome, Side, doubted_labels, thresholds_of
+from curate.checks import Checks
+from curate.config import CurateRecipe, checks_for
+from curate.corpus.sorted_rows import distinct_texts
+from curate.verdicts import licences
+from curate.verdicts.reviews import DOUBTS
+from shared.config import Config
+from shared.shards.index import LABELS, SCORE
+
+Rows = Int64[np.ndarray, " N"]
+FAIL = OUTCOMES.index("fail")
+_SLOTS = {
+    "flow": ("flow",),
+    "cameras": ("cameras",),
+    "depth": ("depth", "points"),
+    "dynamic": ("motion",),
+    "scene_flow": ("motion",),
+}
+"""A clip has a label if the column `annotators` names one of these."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Finding:
+    """The clips of a table that one gate flags or rejects."""
+
+    outcome: Outcome
+    gate: str
+    """`check.score`, or a name without a dot for what is no score, such as `licences`."""
+    rows: Rows
+    reasons: list[str]
+    """One for each row."""
+    doubts: tuple[str, ...] = ()
+    """The labels that it is about; none if it says nothing about labels, as a wrong licence."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class JudgedTable:
+    """Rows of an index, and the findings about them."""
+
+    table: pa.Table
+    findings: tuple[Finding, ...]
+
+    def annotated(self) -> Bool[np.ndarray, " N"]:
+        return _annotated(self.table)
+
+    def levels(self) -> Int8[np.ndarray, " N"]:
+        """The worst outcome of each row, as its index in `OUTCOMES`."""
+        levels = np.zeros(len(self.table), np.int8)
+        for finding in self.findings:
+            levels[finding.rows] = np.maximum(levels[finding.rows], OUTCOMES.index(finding.outcome))
+        return levels
+
+    def failures(self) -> Int64[np.ndarray, " N"]:
+        """The number of gates that reject each row."""
+        rejected = [finding.rows for finding in self.findings if finding.outcome == "fail"]
+        return np.bincount(np.concatenate([np.zeros(0, np.int64), *rejected]), minlength=len(self.table))
+
+    def reasons(self) -> pa.ListArray:
+        """All reasons of each row, the main one first: those that reject, and among them causes before their effects."""
+        findings = sorted(self.findings, key=lambda finding: finding.outcome != "fail")
+        rows = np.concatenate([np.zeros(0, np.int64), *(finding.rows for finding in findings)])
+        texts = pa.array([text for finding in findings for text in finding.reasons], pa.string())
+        ends = np.cumsum(np.r_[0, np.bincount(rows, minlength=len(self.table))])
+        by_row = texts.take(pa.array(np.argsort(rows, kind="stable")))
+        return pa.ListArray.from_arrays(pa.array(ends, pa.int32()), by_row)
+
+    def trusted(self, keep: Outcome) -> Bool[np.ndarray, "N L"]:
+        """For each of `LABELS`: True if the clip has it, and no finding that is worse than `keep` doubts it."""
+        trusted = np.repeat(self.annotated()[:, None], len(LABELS), axis=1)
+        for label, slots in _SLOTS.items():
+            sources = [pc.map_lookup(self.table["annotators"], slot, "first") for slot in slots]  # pyright: ignore
+            trusted[:, LABELS.index(label)] &= np.any([source.is_valid().to_numpy() for source in sources], axis=0)
+        for finding in self._worse_than(keep):
+            trusted[finding.rows] &= ~np.isin(LABELS, finding.doubts)
+        return trusted
+
+    def usable(self, keep: Outcome) -> Bool[np.ndarray, " N"]:
+        """True for the clips that pass, and for those that fail only because some labels are in doubt."""
+        usable = np.ones(len(self.table), bool)
+        for finding in self._worse_than(keep):
+            usable[finding.rows] &= bool(finding.doubts) and "video" not in finding.doubts
+        return usable
+
+    def _worse_than(self, keep: Outcome) -> list[Finding]:
+        return [finding for finding in self.findings if OUTCOMES.index(finding.outcome) > OUTCOMES.index(keep)]
+
+
+def judge(table: pa.Table, recipe: CurateRecipe, reviews: Mapping[str, str] | None = None) -> JudgedTable:
+    """Judge every clip by its own row. `reviews` (clip id to a person's mark) overrule the thresholds."""
+    findings = [*_judge_facts(table, recipe)]
+    for checks, rows in checks_of_rows(table, recipe):
+        findings += judge_scores(table, checks, rows)
+    if reviews:
+        findings = _apply_reviews(table, findings, reviews)
+    return JudgedTable(table=table, findings=tuple(finding for finding in findings if len(finding.rows)))
+
+
+def columns(recipe: CurateRecipe) -> set[str]:
+    """The columns of an index by which this recipe judges."""
+    every = [recipe.checks, *(checks_for(recipe.checks, entry) for entry in recipe.per_source)]
+    scores = {SCORE + score for checks in every for _, check in checks for score in thresholds_of(check)}
+    facts = {"clip_id", "status", "reason", "source", "dataset", "num_frames", "fps", "annotators"}
+    return scores | facts | ({"licence", "annotator_licences"} if _judges_licences(recipe) else set())
+
+
+def column(table: pa.Table, score: str) -> np.ndarray:
+    """The float32 values of a score, NaN where a clip has none; all NaN if the table lacks the column."""
+    if SCORE + score not in table.column_names:
+        return np.full(len(table), np.nan, np.float32)
+    return table[SCORE + score].to_numpy()
+
+
+def checks_of_rows(table: pa.Table, recipe: CurateRecipe) -> Iterator[tuple[Checks, Rows]]:
+    """Each clip is judged by the thresholds of the first `per_source` entry that matches it, or by those of the recipe."""
+    rest = np.arange(len(table))
+    for entry in recipe.per_source:
+        matches = _matches(table, "dataset", entry.dataset) & _matches(table, "source", entry.source)
+        yield checks_for(recipe.checks, entry), rest[matches[rest]]
+        rest = rest[~matches[rest]]
+    yield recipe.checks, rest
+
+
+def judge_scores(table: pa.Table, checks: Config, rows: Rows) -> Iterator[Finding]:
+    """A clip may have a finding for each score, but only the worst one of that score's bounds."""
+    for name, check in checks:
+        for score, thresholds in thresholds_of(check).items():
+            values = column(table, score)[rows]
+            for outcome, side, bound, beyond in thresholds.decisions(values):
+                reasons = [_reason(name, score, side, bound, value) for value in values[beyond].tolist()]
+                gate, doubts = f"{name}.{score}", doubted_labels(check, score)
+                yield Finding(outcome=outcome, gate=gate, rows=rows[beyond], reasons=reasons, doubts=doubts)
+
+
+def _apply_reviews(table: pa.Table, findings: list[Finding], reviews: Mapping[str, str]) -> list[Finding]:
+    marks = np.array([reviews.get(clip_id, "") for clip_id in table["clip_id"].to_pylist()], object)
+    reviewed = []
+    for mark, doubts in DOUBTS.items():
+        rows = np.flatnonzero(marks == mark)
+        reasons = [f"review: a person said {mark}"] * len(rows)
+        reviewed.append(Finding(outcome="fail", gate="review", rows=rows, reasons=reasons, doubts=doubts))
+    for finding in findings:
+        is_score = "." in finding.gate
+        stays = [not is_score or mark != "keep" for mark in marks[finding.rows]]
+        reasons = [text for text, stay in zip(finding.reasons, stays) if stay]
+        reviewed.append(replace(finding, rows=finding.rows[np.array(stays, bool)], reasons=reasons))
+    return reviewed
+
+
+def _reason(check: str, score: str, side: Side, bound: float, value: float) -> str:
+    """`rigid_flow: rigid_flow_px is 3.1, above 2`."""
+    return f"{check}: {score} is {value:.3g}, {side} {bound:g}"
+
+
+def _judge_facts(table: pa.Table, recipe: CurateRecipe) -> Iterator[Finding]:
+    """Rejections that need no score: not annotated, too short, another rate, not in the mixture, or the wrong licence."""
+    annotated = _annotated(table)
+    missing = np.flatnonzero(~annotated)
+    causes = table.select(["status", "reason"]).take(pa.array(missing)).to_pylist()
+    texts = [f"{row['status']}: {row['reason']}" if row["reason"] else row["status"] for row in causes]
+    yield _rejection("annotation", missing, texts)
+    short = np.flatnonzero(annotated & (table["num_frames"].to_numpy() < recipe.min_frames))
+    yield _rejection("min_frames", short, [f"min_frames: shorter than {recipe.min_frames} frames"] * len(short))
+    if recipe.fps is not None:
+        fps = table["fps"].to_numpy()
+        other = np.flatnonzero(annotated & ~(np.abs(fps / recipe.fps - 1) <= 0.05))  # NaN is another rate
+        yield _rejection(
+            "fps", other, [f"fps: is {rate:.3g}, asked for {recipe.fps:g}" for rate in fps[other].tolist()]
+        )
+    if recipe.mixture:
+        dataset = table["dataset"].fill_null("").to_numpy().astype(str)
+        unnamed = np.flatnonzero(annotated & ~np.isin(dataset, list(recipe.mixture)))
+        yield _rejection("mixture", unnamed, [f"mixture: names no share of {name}" for name in dataset[unnamed]])
+    if _judges_licences(recipe):
+        refusal = cache(lambda pixels, annotators: licences.refusal(recipe.licences, pixels, annotators))
+        terms = zip(table["licence"].to_pylist(), table["annotator_licences"].to_pylist())
+        refusals = [refusal(pixels, tuple(annotators or ())) for pixels, annotators in terms]
+        refused = np.flatnonzero(annotated & np.array([text != "" for text in refusals], bool))
+        yield _rejection("licences", refused, [refusals[row] for row in refused])
+
+
+def _judges_licences(recipe: CurateRecipe) -> bool:
+    return recipe.licences.commercial_ok or recipe.licences.allowed is not None
+
+
+def _rejection(gate: str, rows: Rows, reasons: list[str]) -> Finding:
+    return Finding(outcome="fail", gate=gate, rows=rows, reasons=reasons)
+
+
+def _annotated(table: pa.Table) -> Bool[np.ndarray, " N"]:
+    return pc.equal(table["status"], "annotated").fill_null(False).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
+
+
+def _matches(table: pa.Table, name: str, glob: str) -> Bool[np.ndarray, " N"]:
+    texts, indices = distinct_texts(table[name])
+    return np.array([fnmatchcase(text, glob) for text in texts], bool)[indices]

@@ -1,0 +1,222 @@
+"""`worldreel caption` and `worldreel embed`: add captions or embeddings to the index of a run. No tar and no other label changes.
+
+Workers look at one clip at a time, and the driver alone writes the indexes. A clip that has the label is skipped, so the same
+command resumes.
+"""
+
+import sys
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field, replace
+from typing import Any, Literal
+
+import yaml
+
+from annotate.plan import Plan
+from annotate.text.base import Describer, Off
+from annotate.text.embedding import Embedding
+from annotate.text.transformers import TransformersCaptioner
+from pipelines.engine import task_list
+from pipelines.engine.config import Fleet
+from pipelines.engine.progress import number
+from pipelines.engine.tasks import Done, Task, Worker
+from pipelines.engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
+from pipelines.engine.workers.sizing import fit_workers
+from pipelines.recipes import CaptionChoice, EmbeddingChoice
+from shared import config, files, shards
+from shared.config import Config
+from shared.files.lock import Lock
+from shared.process import terminal
+
+Label = Literal["caption", "embedding"]
+COMMANDS: dict[Label, str] = {"caption": "caption", "embedding": "embed"}
+SAVE_EVERY_S = 20.0
+SHOWN_FAILURES = 10
+_EMBEDDING_FILE = "embedding.yaml"
+"""Names the model of the embeddings that `worldreel embed` added, which search needs for the query."""
+
+
+class Options(Config):
+    """Options of `worldreel caption` and `worldreel embed`: those keys of a recipe of `annotate`."""
+
+    caption: CaptionChoice = Off()
+    embedding: EmbeddingChoice = Off()
+    fleet: Fleet = Fleet()
+
+
+@dataclass
+class Counts:
+    added: int = 0
+    skipped: int = 0
+    """Clips that had the label."""
+    failures: Counter[str] = field(default_factory=Counter)
+
+
+def add(
+    out: str,
+    label: Label,
+    overrides: Sequence[str] = (),
+    *,
+    address: str | None = None,
+    inline: bool = False,
+    redo: bool = False,
+) -> None:
+    """Gives every annotated clip the label, and prints the counts. `redo` also replaces captions that a model wrote.
+
+    Raises ValueError if the model cannot be loaded, and at the end if it failed on some clips.
+    """
+    out = files.absolute(out)
+    if not any("annotated" in table["status"].to_pylist() for table in shards.iter_index(out, ["status"])):
+        raise ValueError(f"{out}: holds no annotated clip; run `worldreel annotate` first")
+    counts = Counts()
+    with Lock(out) as lock:
+        pool, options = _start(out, label, overrides, address=address, inline=inline)
+        with closing(pool):
+            tasks = _tasks(out, label, options.fleet, counts, redo=redo)
+            with closing(_Indexes(out, lock, options, label)) as indexes:
+                for task, outcome in task_list.run(pool, tasks):
+                    if isinstance(outcome, Done):
+                        counts.added += 1
+                        indexes.add(task, outcome.value, counts.added)
+                    else:
+                        counts.failures[outcome.message] += 1
+                        if counts.failures.total() <= SHOWN_FAILURES:
+                            print(terminal.plain(f"clip {task.key}: {outcome.message}"), file=sys.stderr)
+    print(f"{number(counts.added, label)} added, {counts.failures.total()} failed, {counts.skipped} there before")
+    if counts.added and files.exists(files.join(out, "selection.parquet")):
+        print(f"run `{terminal.command('worldreel', 'curate', out)}` again to bring them into the selection")
+    if counts.failures:
+        ((reason, _),) = counts.failures.most_common(1)
+        failed = number(counts.failures.total(), "clip")
+        raise ValueError(f"{out}: {failed} got no {label} ({reason}); the same command tries them again")
+
+
+def report_missing(out: str, plan: Plan) -> None:
+    """After `annotate`: says on how many clips the plan's models for captions and embeddings failed."""
+    provided = {label for stage in plan.stages for label in stage.provides}
+    for label, name in COMMANDS.items():
+        if label in provided and (missing := sum(1 for _ in _rows_without(out, label, Counts(), redo=False))):
+            command = terminal.command("worldreel", name, out)
+            print(
+                f"{number(missing, 'clip')} got no {label}, because the model failed: `{command}` tries again and says why"
+            )
+
+
+def model_of_run(out: str, label: Label) -> Describer | None:
+    """The model that made the run's captions or embeddings, as far as the run has recorded it."""
+    for uri in (files.join(out, "recipe.yaml"), files.join(out, _EMBEDDING_FILE)):
+        saved = yaml.safe_load(files.read_bytes(uri)) if files.exists(uri) else {}
+        if label in saved and isinstance(
+            model := getattr(config.load(Options, {label: saved[label]}), label), Describer
+        ):
+            return model
+    return None
+
+
+def _start(
+    out: str, label: Label, overrides: Sequence[str], *, address: str | None, inline: bool
+) -> tuple[WorkerPool, Options]:
+    """The pool, and the options: the run's own model or else the default, on GPUs if there are any, with the overrides."""
+    from pipelines.engine.ray_pool import RayPool
+
+    cluster = RayPool(address) if address is not None and not inline else None
+    machines = cluster.machines() if cluster else [this_machine(with_gpus=True)]
+    gpus = float(any(machine.get("GPU") for machine in machines))
+    recorded = model_of_run(out, label)
+    default = TransformersCaptioner(gpus=gpus) if label == "caption" else Embedding(gpus=gpus)
+    base = recorded.changed(gpus=recorded.gpus * gpus) if recorded else default
+    options = config.load(Options, Options.model_validate({label: base}), overrides)
+    model = getattr(options, label)
+    if not isinstance(model, Describer):
+        raise ValueError(f"{label}.kind is {model.kind}, expected a model")
+    if label == "embedding" and recorded and model.model_name() != recorded.model_name():
+        raise ValueError(
+            f"{out}: was begun with {recorded.model_name()}, whose embeddings cannot be mixed with others; "
+            "`worldreel annotate --redo` with another embedding.model replaces them"
+        )
+    worker = Worker(
+        factory=f"{__name__}:ClipDescriber",
+        arguments={"options": options.model_dump(mode="json"), "label": label, "folder": shards.folder_of(out)},
+        kinds=frozenset(("annotate",)),
+        threads=max(1, int(model.cpus)),
+        cpus=model.cpus,
+        gpus=model.gpus,
+        limits=options.fleet,
+    )
+    if inline:
+        return InlinePool(worker), options
+    no_assistant = replace(worker, kinds=frozenset())
+    fitted = fit_workers(worker, no_assistant, options.fleet, machines, grows=cluster is not None)
+    workers = [replace(one, at_first=None) for one in fitted if one.kinds]
+    if cluster is None:
+        return LocalPool(workers), options
+    cluster.workers = workers
+    return cluster, options
+
+
+def _rows_without(out: str, label: Label, counts: Counts, *, redo: bool) -> Iterator[dict[str, Any]]:
+    """Index rows of the annotated clips that need the label. The others are counted."""
+    for table in shards.iter_index(out, ["clip_id", "status", "shard", "parts", "caption_source", label]):
+        has_label = table[label].to_pylist() if label == "caption" else table[label].is_valid().to_pylist()
+        for row, has_it in zip(table.drop_columns([label]).to_pylist(), has_label):
+            if row["status"] != "annotated":
+                continue
+            if has_it and not (redo and row["caption_source"]):
+                counts.skipped += 1
+            else:
+                yield row
+
+
+def _tasks(out: str, label: Label, fleet: Fleet, counts: Counts, *, redo: bool) -> Iterator[Task]:
+    for row in _rows_without(out, label, counts, redo=redo):
+        shard = row["shard"].removesuffix(".tar")
+        yield Task(kind="annotate", key=row["clip_id"], shard=shard, arguments=row, timeout_s=fleet.clip_timeout_s)
+
+
+class _Indexes:
+    """Collects new values, and writes them to the indexes now and then, and when it is closed."""
+
+    def __init__(self, out: str, lock: Lock, options: Options, label: Label) -> None:
+        self._out, self._lock, self._label, self._model = out, lock, label, getattr(options, label)
+        self._unsaved: dict[str, dict[str, dict[str, Any]]] = defaultdict(dict)
+        self._saved_at = time.monotonic()
+
+    def add(self, task: Task, values: dict[str, Any], num_done: int) -> None:
+        self._unsaved[task.shard][task.key] = values
+        if time.monotonic() - self._saved_at > SAVE_EVERY_S:
+            self.close()
+            print(f"{number(num_done, self._label)} so far", file=sys.stderr)
+
+    def close(self) -> None:
+        if self._unsaved and self._label == "embedding" and model_of_run(self._out, "embedding") is None:
+            recorded = {"embedding": self._model.model_dump(mode="json")}
+            files.write_whole(files.join(self._out, _EMBEDDING_FILE), yaml.safe_dump(recorded).encode())
+        folder = shards.folder_of(self._out)
+        while self._unsaved:
+            shard, changes = self._unsaved.popitem()
+            self._lock.check()
+            self._add_licence(folder, shard, changes)
+            shards.update_index(folder, shard, changes)
+        self._saved_at = time.monotonic()
+
+    def _add_licence(self, folder: str, shard: str, changes: dict[str, dict[str, Any]]) -> None:
+        (index,) = shards.iter_index(files.join(folder, f"{shard}.tar"), ["clip_id", "annotator_licences"])
+        for row in index.to_pylist():
+            if row["clip_id"] in changes:
+                licences = {*(row["annotator_licences"] or ()), self._model.terms()}
+                changes[row["clip_id"]]["annotator_licences"] = sorted(licences)
+
+
+class ClipDescriber:
+    """The worker. It is called with the index row of a clip, and returns the new values of that row."""
+
+    def __init__(self, *, options: dict[str, Any], label: Label, folder: str) -> None:
+        self._model: Describer = getattr(Options.model_validate(options), label)
+        self._describe, self._folder = self._model.load_model(), folder
+
+    def __call__(self, task: Task) -> dict[str, Any]:
+        clip = shards.read_clip(self._folder, task.arguments, ["rgb"])
+        values = self._describe(self._model.frames_of(clip))
+        return {name: value if isinstance(value, str) else value.tolist() for name, value in values.items()}

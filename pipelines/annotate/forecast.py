@@ -1,0 +1,173 @@
+"""Estimates the clips, hours and disk space of an annotation run before it starts. It writes nothing to OUT."""
+
+import array
+import contextlib
+import heapq
+import itertools
+import tempfile
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass, replace
+from statistics import fmean
+
+import numpy as np
+
+from annotate.datasets.dataset import Dataset
+from annotate.ingest import cut_list, given, sampling
+from pipelines import sources, upgrade
+from pipelines.annotate import redo
+from pipelines.annotate import run as annotation
+from pipelines.annotate.worker import Worker
+from pipelines.engine import manifest
+from pipelines.engine.progress import Progress, duration, number
+from pipelines.engine.tasks import Task
+from pipelines.engine.workers import pool
+from pipelines.recipes import AnnotateRecipe
+from pipelines.sources import Entry
+from shared import files, video
+
+_SAMPLE_VIDEOS = 20
+_TRIAL_PIXELS, _MIN_TRIAL_FRAMES = 49 * 240 * 368, 17
+"""One clip is labeled to measure the cost. If it has more pixels than this it is shortened, so that a dry run stays quick."""
+_TRIAL_SECONDS = 10.0
+"""How much of a video is searched for that clip."""
+_ADVICE = "For a better forecast, annotate with --limit 20, then repeat this dry run."
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Cost:
+    """What one clip costs on average."""
+
+    seconds: float
+    network_seconds: float = 0.0
+    """The part of `seconds` in shared networks, which work on one clip at a time."""
+    num_bytes: float
+    basis: str
+    """A sentence that says how it was measured."""
+    is_complete: bool = True
+    """False if the time of the recipe's networks is missing."""
+
+
+def lines(source: str, out: str, recipe: AnnotateRecipe, *, limit: int | None, on_cluster: bool) -> Iterator[str]:
+    """The forecast for the whole source, and what it rests on. Raises ValueError if the source has no videos."""
+    num_videos, sample = _count_and_sample(itertools.islice(sources.entries(source, recipe.source), limit))
+    progress = _progress_of_recipe(out, recipe)
+    if progress.complete and progress.timed_clips:
+        num_clips, cost = num_videos * progress.annotated / progress.videos, _cost_in_run(progress, out)
+        basis = f"The {number(progress.videos, 'video')} in {out} gave {number(progress.annotated, 'clip')}."
+    else:
+        lengths = {entry.key: _clip_lengths(entry, recipe) for entry in sample}
+        frames = [length for found in lengths.values() for length in found]
+        usable = [entry for entry in sample if lengths[entry.key]]
+        if not usable:
+            raise ValueError(f"{source}: none of {number(len(sample), 'sampled video')} is readable and long enough")
+        num_clips = num_videos * len(frames) / len(sample)
+        cost = _cost_in_run(progress, out) if progress.timed_clips else _cost_of_trial(usable, recipe, fmean(frames))
+        basis = (
+            f"The number of clips follows from the length of {number(len(sample), 'video')}; "
+            "shot changes and screening will change it."
+        )
+    seconds, (workers, groups) = num_clips * cost.seconds, _count_workers(recipe, on_cluster)
+    at_best = max(seconds / min(workers, max(num_clips, 1)), num_clips * cost.network_seconds / groups)
+    in_parallel = f", or {duration(at_best)} with {workers} workers" if workers > 1 else ""
+    yield f"Clips: about {num_clips:,.0f} from {number(num_videos, 'video')}."
+    yield f"Time: about {duration(seconds)} with one worker{in_parallel}{'' if cost.is_complete else ', plus the networks'}."
+    yield f"Disk: about {size(num_clips * cost.num_bytes)}."
+    yield f"{basis} {cost.basis}"
+
+
+def size(num_bytes: int | float) -> str:
+    """For example `0.4 MB`, `297 MB` or `6.2 GB`."""
+    scale, unit = next((pair for pair in ((1e12, "TB"), (1e9, "GB")) if num_bytes >= pair[0]), (1e6, "MB"))
+    return f"{num_bytes / scale:.{int(num_bytes < 10 * scale)}f} {unit}"
+
+
+def _count_and_sample(entries: Iterator[Entry]) -> tuple[int, list[Entry]]:
+    """The number of distinct entries, and those with the smallest hashes: a uniform sample that is the same every time."""
+    hashes = array.array("Q")
+
+    def hash_of(entry: Entry) -> int:
+        hashes.append(manifest.hash_key(entry.key))
+        return hashes[-1]
+
+    sample = {entry.key: entry for entry in reversed(heapq.nsmallest(_SAMPLE_VIDEOS, entries, key=hash_of))}
+    return len(np.unique(hashes)), list(sample.values())
+
+
+def _progress_of_recipe(out: str, recipe: AnnotateRecipe) -> Progress:
+    """The progress of the run in OUT if it has this recipe, and otherwise an empty one."""
+    if [upgrade.todays_options(run.recipe) for run in manifest.runs(out).values()] == [redo.label_options(recipe)]:
+        with contextlib.suppress(ValueError):
+            return Progress.read(out)
+    return Progress()
+
+
+def _clip_lengths(entry: Entry, recipe: AnnotateRecipe) -> list[int]:
+    """The number of frames of each clip of an entry, if a video is one shot. An unreadable entry has no clips."""
+    cut = recipe.cut
+    try:
+        if isinstance(recipe.source, Dataset):
+            from annotate.datasets.importing import clips as importing  # it imports torch
+
+            return [
+                len(span.frames) for span in importing.spans(recipe.source.open(entry.uri), cut, {}) if not span.reason
+            ]
+        probed = video.probe(entry.uri, folder_fps=entry.fps or cut.folder_fps)
+        used = given.frames_between(probed, entry.start, entry.end)
+    except ValueError:
+        return []
+    return [len(frames) for frames in sampling.windows(probed.seconds, used.start, used.stop, cut).frames]
+
+
+def _cost_in_run(progress: Progress, out: str) -> _Cost:
+    return _Cost(
+        seconds=sum(progress.stage_seconds.values()) / progress.timed_clips,
+        network_seconds=sum(progress.network_seconds.values()) / progress.timed_clips,
+        num_bytes=progress.timed_bytes / progress.timed_clips,
+        basis=f"Time and disk space are those of the {number(progress.timed_clips, 'clip')} annotated in {out}.",
+    )
+
+
+def _cost_of_trial(entries: list[Entry], recipe: AnnotateRecipe, mean_frames: float) -> _Cost:
+    """The cost of one clip, scaled to the mean length. A dry run loads no published network and calls no server, so a recipe
+    that has any is timed with the methods of `embedded` in their place."""
+    embedded = AnnotateRecipe(source=recipe.source, cut=recipe.cut, screen=recipe.screen, store=recipe.store)
+    is_complete = _methods(recipe) == _methods(embedded)
+    cut = recipe.cut
+    affordable = max(_TRIAL_PIXELS // (cut.height * cut.width), _MIN_TRIAL_FRAMES)
+    trial = (recipe if is_complete else embedded).changed(cut=cut.changed(frames=min(cut.frames, affordable)))
+    worker = Worker(**annotation.worker(trial, annotates=True).arguments)
+    for entry in entries:
+        with contextlib.suppress(ValueError), tempfile.TemporaryDirectory() as folder:
+            frames, seconds, num_bytes = _label_first_clip(worker, entry, folder)
+            basis = f"Time and disk space are scaled from one clip of {frames} frames that was labeled on this machine"
+            basis += ("." if is_complete else " without the recipe's networks.") + f" {_ADVICE}"
+            scale = mean_frames / frames
+            return _Cost(seconds=seconds * scale, num_bytes=num_bytes * scale, basis=basis, is_complete=is_complete)
+    raise ValueError(f"no clip in the first {_TRIAL_SECONDS:g} s of the sampled videos could be labeled. {_ADVICE}")
+
+
+def _methods(recipe: AnnotateRecipe) -> list[tuple[str, float]]:
+    return [(stage.kind, stage.gpus) for stage in recipe.plan.stages]
+
+
+def _label_first_clip(worker: Worker, entry: Entry, folder: str) -> tuple[int, float, int]:
+    """The frames, seconds and bytes of an entry's first clip. Raises ValueError if it has none."""
+    uri, end = files.join(folder, "clips.json"), min(entry.start + _TRIAL_SECONDS, entry.end or np.inf)
+    arguments = {"entry": asdict(replace(entry, end=end)), "to": uri}
+    worker(Task(kind="cut", key="", shard="", arguments=arguments, timeout_s=np.inf))
+    clip = next((clip for clip in cut_list.read(uri) if not clip.reason), None)
+    if clip is None:
+        raise ValueError(f"{entry.uri}: all of its first clips are screened out")
+    arguments = {"dataset": entry.dataset, "cut_uri": clip.uri, "number": clip.number, "to": files.join(folder, "clip")}
+    done = worker(Task(kind="annotate", key="", shard="", arguments=arguments, timeout_s=np.inf))
+    return clip.row["num_frames"], sum(done["wall"].values()), done["bytes"]
+
+
+def _count_workers(recipe: AnnotateRecipe, on_cluster: bool) -> tuple[int, int]:
+    """How many workers would annotate, and with how many copies of the networks. On a cluster only `fleet.workers` is known."""
+    if on_cluster and not recipe.fleet.workers:
+        return 1, 1
+    with contextlib.suppress(ValueError):
+        annotators = [w for w in annotation.workers(recipe, [] if on_cluster else None) if "annotate" in w.kinds]
+        return len(annotators), len(pool.groups(annotators))
+    return recipe.fleet.workers or 1, recipe.fleet.workers or 1

@@ -1,0 +1,74 @@
+"""What a worker does to a clip: the stages of the recipe's plan, then the scores that `curate` reads."""
+
+from collections.abc import Collection
+
+import cv2
+import numpy as np
+import torch
+
+from annotate.networks import weights
+from annotate.runner import Runner
+from curate import measure
+from pipelines.recipes import AnnotateRecipe
+from shared.clip import AnnotatedClip, Cameras, Clip
+from shared.process.clock import Clock
+
+_TRIAL_SHAPE = (5, 128, 192)
+"""Frames, height and width: the smallest clip that every network accepts."""
+
+
+class Chain:
+    """The loaded annotators of a recipe."""
+
+    def __init__(self, recipe: AnnotateRecipe, threads: int) -> None:
+        torch.set_num_threads(threads)
+        self._recipe, self._runner = recipe, Runner(recipe.plan)
+
+    def __call__(self, clip: AnnotatedClip, clock: Clock, kept: Collection[str] = ()) -> AnnotatedClip:
+        clip = self._runner(clip, clock, kept)
+        clip = clip.with_(scores=measure.scores(clip))
+        clock.lap("scores")
+        return clip
+
+    def licences(self, clip: AnnotatedClip) -> set[str]:
+        return self._runner.licences(clip)
+
+    def trial(self) -> None:
+        """Run all annotators on a small synthetic clip, so that setup errors appear before real clips are annotated.
+
+        It is skipped if the recipe needs no weights and no GPU. Raises ValueError, one sentence, with the stage's name.
+        """
+        if not any(weights.needed(self._recipe)) and all(a.sure and not a.gpus for a in self._recipe.annotators):
+            return
+        clip = trial_clip()
+        if not self._recipe.cameras.tries_small:
+            clip = clip.with_(cameras=_still_cameras(clip))
+        try:
+            self(clip, Clock())
+        except Exception as error:
+            stage = self._runner.running
+            name = f"{stage.name} ({stage.kind})" if stage else "scores"
+            raise ValueError(
+                f"{name}: fails on a trial of {len(clip.rgb)} frames: {type(error).__name__}: {error}"
+            ) from error
+
+
+def trial_clip() -> AnnotatedClip:
+    """A textured wall that moves by two pixels per frame."""
+    frames, height, width = _TRIAL_SHAPE
+    coarse = np.random.default_rng(0).integers(0, 255, (height // 3, width // 3, 3), dtype=np.uint8)
+    wall = cv2.resize(coarse, (width + 2 * frames, height), interpolation=cv2.INTER_CUBIC)
+    rgb = np.stack([wall[:, 2 * number : 2 * number + width] for number in range(frames)])
+    return AnnotatedClip.of(Clip(id="0", rgb=rgb, fps=8.0, source="trial", frames=np.arange(frames)))
+
+
+def _still_cameras(clip: AnnotatedClip) -> Cameras:
+    frames, height, width = clip.shape
+    intrinsics = np.array([width, width, width / 2, height / 2], np.float64)
+    return Cameras(
+        world_from_cam=np.tile(np.eye(4), (frames, 1, 1)),
+        intrinsics=np.tile(intrinsics, (frames, 1)),
+        metric=False,
+        degenerate="trial",
+        source="trial",
+    )

@@ -1,0 +1,60 @@
+"""Checks of disk and codecs before the first clip is annotated."""
+
+import os
+import shutil
+
+import numpy as np
+
+from shared import files
+
+_DECODERS = ("h264", "hevc", "vp9", "mpeg4", "mpeg2video")
+_MIN_FREE_GIB = 1.0
+
+
+def check_room(folder: str, clip_bytes: int, workers: int) -> None:
+    """Raises ValueError if the disk has no room for a few finished clips per worker."""
+    if files.is_remote(folder):
+        return
+    with files.explain_errors(folder, "write"):
+        os.makedirs(folder, exist_ok=True)
+    free = shutil.disk_usage(folder).free / 2**30
+    needed = max(_MIN_FREE_GIB, 4 * workers * clip_bytes / 2**30 / 10)
+    if free < needed:
+        raise ValueError(
+            f"{folder}: {free:.1f} GiB are free, expected at least {needed:.1f}; set fleet.scratch to a larger disk"
+        )
+
+
+def check_codecs() -> None:
+    """Check that videos can be decoded, and that a few encoded frames can be read back. Raises ValueError if PyAV cannot do it."""
+    import av
+
+    from shared.shards import codecs
+
+    missing = [name for name in _DECODERS if not _has_decoder(name)]
+    if missing:
+        raise ValueError(
+            f"this build of PyAV cannot decode {', '.join(missing)}; install PyAV's own wheel: pip install av"
+        )
+    rgb = np.zeros((4, 32, 48, 3), np.uint8)
+    rgb[:, :, 24:] = 200
+    try:
+        decoded = codecs.decode_rgb(codecs.encode_rgb(rgb, 8.0))
+    except (av.FFmpegError, OSError) as error:
+        raise ValueError(
+            f"this build of PyAV cannot write H.264 ({error}); install PyAV's own wheel: pip install av"
+        ) from None
+    if decoded.shape != rgb.shape or np.abs(decoded.astype(int) - rgb).mean() > 8:
+        raise ValueError(
+            "this build of PyAV writes H.264 that it cannot read back; install PyAV's own wheel: pip install av"
+        )
+
+
+def _has_decoder(name: str) -> bool:
+    import av.codec.codec
+
+    try:
+        av.codec.Codec(name, "r")
+    except av.codec.codec.UnknownCodecError:
+        return False
+    return True

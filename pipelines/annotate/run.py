@@ -1,0 +1,334 @@
+"""`worldreel annotate`: SOURCE -> manifest -> clips -> shards.
+
+It can be killed at any time; the same command resumes where it stopped.
+"""
+
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict, dataclass, replace
+from typing import TYPE_CHECKING, Any
+
+import yaml
+
+from pipelines import sources, upgrade
+from pipelines.annotate import preflight, status
+from pipelines.annotate import redo as reuse
+from pipelines.engine import manifest, packing
+from pipelines.engine.journal import Journal
+from pipelines.engine.manifest import Manifest, Run, Shard
+from pipelines.engine.progress import Display, Progress, number
+from pipelines.engine.scheduler import Scheduler
+from pipelines.engine.shard import Folders, artifacts_folder, failure_files, read_failures, remove_leftovers
+from pipelines.engine.tasks import Worker
+from pipelines.engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
+from pipelines.engine.workers.sizing import Machine, fit_workers
+from pipelines.sources import corrections
+from pipelines.sources.lists import Entry
+from shared import config, files
+from shared.files.lock import Lock
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+    from pipelines.recipes import AnnotateRecipe
+
+_BYTES_PER_PIXEL = 150
+"""Memory per pixel of every frame while a clip is annotated: frames, labels and intermediate results."""
+_PROCESS_BYTES = 2 << 30
+"""The memory of a process with torch and the other libraries, before it gets a clip."""
+_WORKER, _NETWORKS = "pipelines.annotate.worker:Worker", "pipelines.annotate.worker:load_networks"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Summary:
+    """Counts of a run, including the work that was done before it was resumed."""
+
+    videos: int
+    annotated: int
+    screened: int
+    failed: int
+    """The clips and videos that failed; each has a row in the index with the reason."""
+    videos_partly_used: int
+    out: str
+
+    def __str__(self) -> str:
+        text = (
+            f"{number(self.annotated, 'clip')} annotated, {self.screened} screened out, {self.failed} failed, "
+            f"from {number(self.videos, 'video')}, all committed"
+        )
+        if self.videos_partly_used:
+            verb = "was" if self.videos_partly_used == 1 else "were"
+            text += (
+                f"\n{number(self.videos_partly_used, 'video')} {verb} used only in part: `{status.command(self.out)}`"
+            )
+        return text
+
+
+def annotate(
+    source: str,
+    out: str,
+    recipe: "AnnotateRecipe",
+    *,
+    inline: bool = False,
+    address: str | None = None,
+    retry: str | None = None,
+    redo: bool = False,
+    limit: int | None = None,
+    console: "Console | None" = None,
+    start_pool: Callable[[], WorkerPool] | None = None,
+) -> Summary:
+    """Cut, screen and annotate every video of SOURCE into shards under OUT; resume if OUT holds a run.
+
+    `retry` (`failed`, `quarantined`) repeats such clips of earlier runs. `redo` allows a recipe that differs from that of earlier
+    runs. `start_pool` replaces the recipe's workers. Raises ValueError or StorageError, one sentence, if the run cannot start or
+    continue, or has annotated no clip.
+    """
+    from pipelines.recipes import for_source
+
+    if retry not in (None, "failed", "quarantined"):
+        raise ValueError(f"--retry {retry}: expected failed or quarantined")
+    source, out = sources.canonical(source), files.absolute(out)
+    recipe = for_source(recipe, source)
+    listing = sources.Listing(source, recipe.source)
+    try:
+        sources.check(listing, writes_captions=any("caption" in stage.provides for stage in recipe.plan.stages))
+    except files.NotFound:
+        if not files.exists(files.join(out, "recipe.yaml")):  # a run whose videos are all done needs no source
+            raise
+    for annotator in recipe.annotators:
+        annotator.check()
+    files.check_writable(out)
+    preflight.check_codecs()
+    with Lock(out) as lock:
+        run, earlier = _choose_run(out, source, recipe, redo=redo)
+        corrections.apply(listing, out, run)
+        folders = Folders(
+            out=out, artifacts=artifacts_folder(out, recipe.fleet.scratch, on_cluster=address is not None)
+        )
+        if retry is not None:
+            _reopen_shards(folders, run, retry, lock)
+        if start_pool is None:
+            start_pool = _pool_starter(recipe, source, folders, earlier, inline=inline, address=address)
+        progress = _annotate_remaining(recipe, listing, folders, run, lock, start_pool, limit, Display(out, console))
+        if earlier is not None:
+            packing.remove_run(folders.shards, earlier.name)
+            manifest.remove(out, earlier)
+        for folder in (out, folders.shards, files.join(out, "manifest")):
+            files.sweep(folder)  # partial files of killed workers and schedulers
+    return _summary(progress, source, out)
+
+
+def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) -> tuple[Run, Run | None]:
+    """The run of this recipe in OUT, new or continued, and the run of another recipe that it replaces, if there is one.
+
+    Raises ValueError if OUT has another recipe and `redo` is not set.
+    """
+    upgrade.upgrade(out)
+    runs = [replace(run, recipe=upgrade.todays_options(run.recipe)) for run in manifest.runs(out).values()]
+    uri, options = files.join(out, "recipe.yaml"), reuse.label_options(recipe)
+    if runs and files.exists(uri) and not redo:
+        earlier_recipe = config.load(type(recipe), yaml.safe_load(files.read_bytes(uri))).model_dump(mode="json")
+        if difference := _first_difference(earlier_recipe, recipe.model_dump(mode="json")):
+            raise ValueError(
+                f"{out}: was annotated with another recipe ({difference}); choose another folder, or add --redo to relabel it"
+            )
+    files.write_whole(uri, config.save(recipe))
+    versions = recipe.plan.versions()
+    run = next((run for run in runs if run.recipe == options and run.versions == versions), None)
+    if run is None and not redo and (run := next((run for run in runs if run.recipe == options), None)):
+        changed = ", ".join(name for name, version in versions.items() if run.versions.get(name) != version)
+        print(
+            f"{out} was started with other versions of these stages: {changed}. Finished clips keep their labels; "
+            "--redo labels them again.",
+            file=sys.stderr,
+        )
+    earlier = next((other for other in runs if other is not run), None)
+    if run is None:
+        run = Run.of(earlier.source if earlier else source, options, versions, reuse.label_keys(recipe))
+        if earlier is not None:
+            manifest.adopt(out, earlier, run)
+    return run, earlier
+
+
+def _first_difference(before: dict[str, Any], now: dict[str, Any]) -> str:
+    """The first option that affects labels and differs, as `depth.window: 8, now 16`; empty if there is none."""
+    changed = config.differences(before, now)
+    return next(
+        (f"{path}: {old}, now {new}" for path, (old, new) in changed.items() if path.partition(".")[0] != "fleet"), ""
+    )
+
+
+def _reopen_shards(folders: Folders, run: Run, retry: str, lock: Lock) -> None:
+    """Unpack every shard that holds clips or videos to retry, and forget their failed attempts.
+
+    With `failed`, videos that were used only in part are cut again, too: they may have been replaced by whole copies.
+    """
+    for shard, indexes in packing.committed_shards(folders.shards).items():
+        rows = packing.read_rows(indexes) if shard.startswith(f"{run.name}-") else []
+        failed = {row["clip_id"]: row["reason"] for row in rows if row["status"] == "failed"}
+        to_retry = {key for key, reason in failed.items() if retry == "failed" or not reason.startswith("refused")}
+        if to_retry or (retry == "failed" and any(row["unused"] for row in rows)):
+            lock.check()
+            packing.unpack(indexes, files.join(folders.artifacts, shard), to_retry)
+    for uri in failure_files(folders.failures):
+        if retry == "failed" or read_failures(uri)[-1].kind != "refused":
+            files.remove(uri)
+
+
+def _pool_starter(
+    recipe: "AnnotateRecipe", source: str, folders: Folders, earlier: Run | None, *, inline: bool, address: str | None
+) -> Callable[[], WorkerPool]:
+    """A function that starts workers in this process, on this machine or on a cluster."""
+    reused = None
+    if earlier is not None:
+        run = reuse.Earlier(shards_uri=folders.shards, run=earlier.name, keys=earlier.keys)
+        reused = asdict(run)
+    place = sources.place(source)
+    local = (uri for uri in (place, files.join(folders.out, "recipe.yaml")) if uri and files.has_path(uri))
+    shared = () if address is None else tuple(filter(files.exists, local))
+    arguments: dict[str, Any] = {"source": place, "earlier": reused, "shared": shared}
+
+    def start() -> WorkerPool:
+        if inline:
+            return InlinePool(worker(recipe, annotates=True, **arguments))
+        if address is None:
+            return LocalPool(workers(recipe, None, **arguments))
+        from pipelines.engine.ray_pool import RayPool
+
+        pool = RayPool(address)
+        pool.workers = workers(recipe, pool.machines(), **arguments)
+        return pool
+
+    return start
+
+
+def workers(recipe: "AnnotateRecipe", cluster: list[Machine] | None, **arguments: Any) -> list[Worker]:
+    """The workers for the machines of a cluster, or without one for this machine. Raises ValueError if they do not fit."""
+    annotator, assistant = (worker(recipe, annotates=annotates, **arguments) for annotates in (True, False))
+    machines = [this_machine(with_gpus=annotator.gpus > 0)] if cluster is None else cluster
+    annotator = _with_network_process(annotator, recipe)
+    return fit_workers(annotator, assistant, recipe.fleet, machines, grows=cluster is not None)
+
+
+def worker(recipe: "AnnotateRecipe", *, annotates: bool, **arguments: Any) -> Worker:
+    """A worker process with the recipe's annotators, or one that only cuts and packs.
+
+    The recipe fixes its number of threads, so that labels do not depend on the machine.
+    """
+    cpus = max(annotator.cpus for annotator in recipe.annotators) if annotates else 1.0
+    threads = max(1, int(cpus))
+    arguments |= {"recipe": recipe.model_dump(mode="json"), "annotates": annotates, "threads": threads}
+    return Worker(
+        factory=_WORKER,
+        arguments=arguments,
+        kinds=frozenset(("pack", "annotate", "cut") if annotates else ("pack", "cut")),
+        threads=threads,
+        cpus=cpus,
+        gpus=max(annotator.gpus for annotator in recipe.annotators) if annotates else 0.0,
+        # the scheduler lets the clips in flight take half of a machine's memory
+        memory_bytes=max(_PROCESS_BYTES + _clip_bytes(recipe), 2 * _clip_bytes(recipe)),
+        limits=recipe.fleet,
+    )
+
+
+def _with_network_process(annotator: Worker, recipe: "AnnotateRecipe") -> Worker:
+    """The worker with a network process for the stages that `fleet.share_networks` selects, if there are any."""
+    stages, choice = recipe.plan.stages, recipe.fleet.share_networks
+    shared = [stage for stage in stages if stage.is_shareable and (stage.gpus if choice is None else choice)]
+    if not shared:
+        return annotator
+    arguments = {name: annotator.arguments[name] for name in ("recipe", "threads")}
+    networks = replace(annotator, factory=_NETWORKS, arguments=arguments | {"stages": [stage.name for stage in shared]})
+    return replace(annotator, networks=networks, gpus=max(stage.gpus for stage in stages if stage not in shared))
+
+
+def _clip_bytes(recipe: "AnnotateRecipe") -> int:
+    return recipe.cut.frames * recipe.cut.height * recipe.cut.width * _BYTES_PER_PIXEL
+
+
+def _annotate_remaining(
+    recipe: "AnnotateRecipe",
+    listing: sources.Listing,
+    folders: Folders,
+    run: Run,
+    lock: Lock,
+    start_pool: Callable[[], WorkerPool],
+    limit: int | None,
+    display: Display,
+) -> Progress:
+    """Run the scheduler on all shards that are not committed yet."""
+    fleet, clip_bytes = recipe.fleet, _clip_bytes(recipe)
+    committed = packing.committed_shards(folders.shards)
+    remove_leftovers(folders.artifacts, set(committed))
+    progress, journal = Progress(), Journal(folders.out)
+    with ThreadPoolExecutor(16) as readers:
+        own_shards = [indexes for shard, indexes in committed.items() if shard.startswith(f"{run.name}-")]
+        for rows in readers.map(packing.read_rows, own_shards):
+            progress.add_rows(rows)
+    progress.shards_committed = len(own_shards)
+    if own_shards:
+        progress.keep_timing(folders.out)
+
+    def entries() -> Iterator[Entry]:
+        try:
+            return iter(listing)
+        except files.NotFound:
+            if not 0 < videos.num_shards == progress.shards_committed:
+                raise
+            print(f"{listing.source} no longer exists; all videos that were found in it are annotated", file=sys.stderr)
+            return iter(())
+
+    videos = Manifest(folders.out, run, entries, videos_per_shard=fleet.videos_per_shard, limit=limit)
+
+    def start() -> WorkerPool:
+        pool = start_pool()
+        preflight.check_room(folders.artifacts, clip_bytes, len(pool.workers))
+        return pool
+
+    scheduler = Scheduler(
+        start,
+        folders,
+        fleet,
+        clip_bytes=clip_bytes,
+        progress=progress,
+        display=display,
+        journal=journal,
+        check_lock=lock.check,
+    )
+
+    def shards() -> Iterator[Shard]:
+        for shard in videos.shards(scheduler.retry_storage):
+            progress.videos, progress.shards = videos.num_videos, videos.num_shards
+            if shard.name not in committed:
+                yield shard
+
+    journal.write("run", run=run.name, source=listing.source, recipe=recipe.model_dump(mode="json"))
+    try:
+        scheduler.run(shards())
+        progress.complete = True
+        journal.write("ended", annotated=progress.annotated)
+    except BaseException as error:
+        journal.write("stopped", why=str(error) or type(error).__name__)
+        raise
+    finally:
+        display.update(progress, (), 0, last=True)
+        journal.flush()
+    remove_leftovers(folders.artifacts, set())
+    return progress
+
+
+def _summary(progress: Progress, source: str, out: str) -> Summary:
+    if progress.annotated == 0:
+        reasons = (progress.screened + progress.failed).most_common(3)
+        why = "; ".join(f"{times} {reason}" for reason, times in reasons) or "no clip was found"
+        example = f", for example {progress.examples[reasons[0][0]][0]}" if reasons else ""
+        raise ValueError(f"{source}: {number(progress.videos, 'video')} gave no annotated clip ({why}{example})")
+    return Summary(
+        videos=progress.videos,
+        annotated=progress.annotated,
+        screened=progress.screened.total(),
+        failed=progress.failed.total(),
+        videos_partly_used=progress.videos_partly_used,
+        out=out,
+    )

@@ -1,0 +1,69 @@
+"""`worldreel status`: the progress of an annotation run, as the run last wrote it to its folder."""
+
+import json
+from pathlib import Path
+
+from pipelines import upgrade
+from pipelines.engine.progress import Progress
+from shared import files
+from shared.files.lock import is_locked
+from shared.process import terminal
+
+_DETAILS = (
+    "All reasons are in shards/*.parquet, in the rows with the status failed, and the last output of their workers is in "
+    "failures/. After fixing the cause, run the same command again with --retry failed."
+)
+_REPAIR = "To use the rest, replace these videos with intact copies and run the same command again with --retry failed."
+
+
+def command(out: str) -> str:
+    """The command that shows the progress, to be copied to a shell."""
+    return terminal.command("worldreel", "status", out)
+
+
+def holds_training(out: str) -> bool:
+    """Whether the folder is that of a training run."""
+    has_checkpoints = (Path(out) / "checkpoints").is_dir()
+    has_started = all((Path(out) / name).is_file() for name in ("events.jsonl", "recipe.yaml"))
+    return (has_checkpoints or has_started) and not (Path(out) / "shards").exists()
+
+
+def show(out: str, *, as_json: bool = False) -> None:
+    """Print the progress of an annotation or a training. Raises ValueError if OUT holds no run."""
+    if holds_training(out):
+        from pipelines.train import status  # it imports torch
+
+        status.show(out, as_json=as_json)
+        return
+    out = files.absolute(out)
+    progress, is_running = upgrade.count_progress(out) or Progress.read(out), is_locked(out)
+    if as_json:
+        facts = {"complete": progress.complete, "at_work": is_running, **vars(progress)}
+        print(json.dumps(facts, indent=1))
+    else:
+        print("\n".join(map(terminal.plain, lines(progress, is_running))))
+
+
+def lines(progress: Progress, is_running: bool) -> list[str]:
+    """The progress in words."""
+    state = "The run stopped before its end; run the same command again to resume."
+    if is_running:
+        state = f"The run is in progress: {progress.clips_per_second * 60:.1f} clips/min, {progress.time_left()}."
+    elif progress.complete:
+        state = "The run is complete."
+    failures = [
+        f"failed, {kind}: {times}, for example {'; '.join(progress.examples[kind])}"
+        for kind, times in progress.failed.most_common(5)
+    ]
+    unused = [f"unused part of {files.printable(uri)}: {what}" for uri, what in progress.unused.items()]
+    if more := progress.videos_partly_used - len(unused):
+        unused.append(f"The column `unused` in shards/*.parquet names {more} more.")
+    return [
+        *progress.lines(),
+        state,
+        *filter(None, [progress.bottleneck()]),
+        *failures,
+        *([_DETAILS] if failures else []),
+        *unused,
+        *([_REPAIR] if unused else []),
+    ]

@@ -1,0 +1,82 @@
+"""`worldreel weights list|fetch|check`: the published networks that a recipe needs."""
+
+import sys
+from pathlib import Path
+from typing import Any
+
+from annotate.networks import weights
+from annotate.networks.weights import Network
+from shared.config import Config
+
+
+def list_rows(recipe: Config) -> list[dict[str, Any]]:
+    """A row for each network: the option that needs it, address, size, licence, and its path (None: not on this machine)."""
+    return [_row(option, network, weights.find(network)) for option, _, network in weights.needed(recipe)]
+
+
+def fetch(recipe: Config) -> list[dict[str, Any]]:
+    """Download missing networks and return the rows of all.
+
+    Raises ValueError if the recipe does not accept a licence (then nothing is downloaded), or if a download fails.
+    """
+    needed = list(weights.needed(recipe))
+    for option, annotator, network in needed:
+        if network.notice and not annotator.accept_licence:
+            raise ValueError(f"{network.notice} Set {option}.accept_licence=true if you accept these terms.")
+    rows = []
+    for option, _, network in needed:
+        if weights.find(network) is None:
+            print(f"Fetching {network.name} ({network.num_bytes / 1e6:.0f} MB).", file=sys.stderr, flush=True)
+        rows.append(_row(option, network, weights.get(network)))
+    return rows
+
+
+def check(recipe: Config, name: str) -> list[dict[str, Any]]:
+    """Check that every file is on this machine and has exactly the keys and shapes of its network, and return the rows.
+
+    Raises ValueError that names each wrong or missing file, and the command that fetches those of the recipe `name`.
+    """
+    rows, missing, problems = [], [], []
+    for option, _, network in weights.needed(recipe):
+        path = weights.find(network)
+        if path is None:
+            missing.append(network.name)
+            continue
+        rows.append(_row(option, network, path))
+        try:
+            weights.check(network, path)
+        except ValueError as error:
+            problems.append(str(error))
+    if missing:
+        problems.append(
+            f"this machine lacks the weights of {', '.join(missing)}: run `worldreel weights fetch --recipe {name}`, or put "
+            "them where `worldreel weights list` says"
+        )
+    if problems:
+        raise ValueError("; ".join(problems))
+    return rows
+
+
+def show(rows: list[dict[str, Any]]) -> None:
+    """Print a few lines for each network."""
+    for row in rows:
+        print(f"{row['name']}  ({row['option']}; {row['megabytes']:g} MB; {row['licence']})")
+        in_repository = "" if "://" in row["source"] else f" {row['file']} at {row['revision'] or 'any revision'}"
+        print(f"  from  {row['source']}{in_repository}")
+        print(f"  here  {row['path'] or 'not downloaded yet; it belongs at ' + row['place']}")
+    if not rows:
+        print("This recipe needs no weights.")
+
+
+def _row(option: str, network: Network, path: Path | None) -> dict[str, Any]:
+    return {
+        "option": option,
+        "name": network.name,
+        "source": network.source,
+        "file": network.file,
+        "revision": network.revision,
+        "megabytes": round((path.stat().st_size if path else network.num_bytes) / 1e6, 1),
+        "licence": network.licence,
+        "path": str(path) if path else None,
+        "place": str(network.place),
+    }

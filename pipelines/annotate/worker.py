@@ -1,0 +1,242 @@
+"""The worker: it cuts and screens a video, annotates a clip, or packs a shard. It does not know who calls it."""
+
+import functools
+import itertools
+import os
+import socket
+from collections.abc import Collection
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
+
+import cv2
+
+from annotate.datasets.dataset import Dataset, Footage
+from annotate.ingest import cut as cutting
+from annotate.ingest import cut_list
+from annotate.ingest.given import KnownCamera
+from annotate.networks import sharing
+from pipelines.annotate import redo
+from pipelines.engine import packing
+from pipelines.engine.tasks import Task
+from pipelines.engine.workers import calls
+from pipelines.sources import datasets
+from shared import files, shards, video
+from shared.clip import AnnotatedClip
+from shared.process.clock import Clock
+
+if TYPE_CHECKING:
+    from pipelines.recipes import AnnotateRecipe
+
+
+@runtime_checkable
+class Annotators(Protocol):
+    """The loaded annotators of a recipe."""
+
+    def __call__(self, clip: AnnotatedClip, clock: Clock, kept: Collection[str] = ()) -> AnnotatedClip: ...
+
+    def licences(self, clip: AnnotatedClip) -> set[str]: ...
+
+
+@runtime_checkable
+class ClipSource(Protocol):
+    """Where clips come from: videos, or a dataset."""
+
+    truth: str
+    """The `source` of labels that are ground truth; "" if there are none."""
+
+    def cut(self, entry: dict[str, Any], to: str) -> str:
+        """Write the list of the entry's clips to this URI; return what of the source could not be used, and why."""
+        ...
+
+    def load(self, cut_uri: str, number: int) -> AnnotatedClip:
+        """Load one clip of that list, with its scores and the labels that the source has."""
+        ...
+
+
+class VideoClips:
+    """Clips cut from videos. `footage` is the dataset that they belong to, if any, with captions, scores and estimated labels."""
+
+    truth = ""
+
+    def __init__(self, recipe: "AnnotateRecipe", footage: Footage | None = None) -> None:
+        self._recipe, self._footage, self._cut = recipe, footage, recipe.cut
+        self._keeps_frames = footage is not None and getattr(footage, "labels_whole_frames", True)
+        if self._keeps_frames:
+            self._cut = recipe.cut.changed(layout=recipe.cut.layout.changed(crop=False))
+
+    def cut(self, entry: dict[str, Any], to: str) -> str:
+        """Raises ValueError with the reason if the dataset excludes the video, or could not download it."""
+        uri, caption, scores = entry["uri"], entry["caption"], entry.get("scores", {})
+        if self._footage is not None:
+            self._footage.refuse_excluded(uri, entry.get("place") or uri)
+            note = self._footage.describe(uri)
+            caption, scores = note.caption, note.scores
+        stated = {"licence": entry["licence"], "caption": caption, "known_as": entry.get("known_as")}
+        whole = video.probe(
+            uri, decoder=self._cut.decoder, folder_fps=entry.get("fps") or self._cut.folder_fps, **stated
+        )
+        clips = cut_list.Writer(to, entry["dataset"])
+
+        def found(spans: list[cutting.Span]) -> None:
+            clips.add([replace(span, scores={**span.scores, **scores}) for span in spans])
+
+        camera = KnownCamera.of(entry["camera"]) if entry.get("camera") else None
+        start, end = entry.get("start", 0.0), entry.get("end")
+        whole = cutting.find_clips(whole, self._cut, self._recipe.screen, found, start=start, end=end, camera=camera)
+        clips.close(whole)
+        return whole.unused
+
+    def load(self, cut_uri: str, number: int) -> AnnotatedClip:
+        span = cut_list.read_span(cut_uri, number)
+        clip = AnnotatedClip.of(
+            cutting.load_clip(span, self._cut, undistort=not self._keeps_frames), scores=span.scores
+        )
+        return clip if self._footage is None else self._footage.complete(clip, span.video)
+
+
+class SceneClips:
+    """Clips of a dataset with ground truth."""
+
+    def __init__(self, recipe: "AnnotateRecipe", dataset: Dataset) -> None:
+        self._dataset, self._cut, self.truth = dataset, recipe.cut, dataset.kind
+        self._open = functools.lru_cache(maxsize=2)(self._dataset.open)
+
+    def cut(self, entry: dict[str, Any], to: str) -> str:
+        """Raises ValueError with the reason if the scene is excluded, or its labels fail a check."""
+        # not at the top: they import torch, which a worker that only cuts videos does not need
+        from annotate.datasets.importing import clips as importing
+        from annotate.datasets.importing import selfcheck
+
+        self._dataset.refuse_excluded(entry["uri"], entry.get("place") or entry["uri"])
+        scene = self._open(entry["uri"])
+        spans = importing.spans(scene, self._cut, selfcheck.check(scene), entry.get("known_as", ""))
+        cut_list.write(to, entry["dataset"], importing.as_video(scene.facts, self._cut.fps), spans)
+        return ""
+
+    def load(self, cut_uri: str, number: int) -> AnnotatedClip:
+        from annotate.datasets.importing import clips as importing
+
+        span = cut_list.read_span(cut_uri, number)
+        return importing.load(self._open(span.video.uri), span, self._cut, self._dataset.kind)
+
+
+def clip_source(dataset: str, recipe: "AnnotateRecipe") -> ClipSource:
+    """The source of clips for entries of this dataset, or for those of `video`."""
+    if dataset == "video":
+        return VideoClips(recipe)
+    config = recipe.source
+    if config is None or config.kind != dataset:
+        config = datasets.DATASETS[dataset]
+    return VideoClips(recipe, config) if isinstance(config, Footage) else SceneClips(recipe, config)
+
+
+class Worker:
+    """Holds the loaded annotators. It is called with a task and returns numbers and strings."""
+
+    def __init__(
+        self,
+        *,
+        recipe: dict[str, Any],
+        annotates: bool,
+        threads: int,
+        source: str = "",
+        earlier: dict[str, Any] | None = None,
+        shared: tuple[str, ...] = (),
+    ) -> None:
+        """`source` is the folder or bucket of the videos; `earlier` describes a run whose labels can be reused.
+
+        Raises ValueError if this machine lacks a file of `shared`, which the driver sees.
+        """
+        from pipelines.recipes import AnnotateRecipe
+
+        if missing := next(itertools.filterfalse(files.exists, shared), None):
+            raise ValueError(
+                f"{missing}: is not on {socket.gethostname()}; the machines of a cluster need a disk that all share, or a bucket"
+            )
+        cv2.setNumThreads(threads)
+        self._recipe = AnnotateRecipe.model_validate(recipe)
+        self._source, self._earlier = source, earlier
+        self._clip_sources: dict[str, ClipSource] = {}
+        self._chain = self._load(threads) if annotates else None
+
+    def _load(self, threads: int) -> Annotators:
+        from pipelines.annotate.labeler import Chain  # not at the top: it imports torch
+
+        with sharing.loading_through(sharing.Client(calls.caller) if calls.caller else None):
+            chain = Chain(self._recipe, threads)
+        chain.trial()
+        return chain
+
+    def __call__(self, task: Task) -> dict[str, Any]:
+        try:
+            match task.kind:
+                case "cut":
+                    return self._cut(**task.arguments)
+                case "annotate":
+                    return self._annotate(**task.arguments, shard=task.shard)
+                case "pack":
+                    return packing.pack(**task.arguments)
+        except ValueError:
+            if task.kind != "pack" and _is_gone(
+                self._source
+            ):  # otherwise a disk that was unmounted looks like bad videos
+                raise files.StorageError(f"{self._source}: is gone") from None
+            raise
+
+    def _cut(self, *, entry: dict[str, Any], to: str) -> dict[str, Any]:
+        if (name := files.printable(entry["uri"])) != entry["uri"]:
+            raise ValueError(f"{name}: its name is not UTF-8, as every reader of the index expects; rename it")
+        unused = self._clip_source(entry["dataset"]).cut(entry, to)
+        return {"unused": unused} if unused else {}
+
+    def _annotate(self, *, dataset: str, cut_uri: str, number: int, to: str, shard: str) -> dict[str, Any]:
+        """Annotate one clip and write it as an artifact."""
+        assert self._chain is not None, "a worker without models was given a clip"
+        clock, source = calls.CallerClock(calls.caller) if calls.caller else Clock(), self._clip_source(dataset)
+        clip = source.load(cut_uri, number)
+        clock.lap("decode")
+        licences, kept = self._chain.licences(clip), []
+        if self._earlier is not None:
+            earlier = redo.Earlier(**self._earlier)
+            clip, kept = redo.fill(clip, earlier, shard, redo.label_keys(self._recipe))
+            licences |= redo.text_licences(clip, earlier)
+            clock.lap("reuse")
+        clip = self._chain(clip, clock, kept)
+        key = redo.work_key(clip.id, self._recipe)
+        row = shards.index_row(clip, dataset=dataset, work_key=key, annotator_licences=licences)
+        members = shards.encode(clip, self._recipe.store, truth=source.truth)
+        clock.lap("encode")
+        shards.write_artifact(to, clip.id, members, row)
+        clock.lap("write")
+        num_bytes = sum(map(len, members.values()))
+        return clock.seconds() | {"bytes": num_bytes, "video_seconds": clip.shape[0] / clip.fps}
+
+    def _clip_source(self, dataset: str) -> ClipSource:
+        if dataset not in self._clip_sources:
+            self._clip_sources[dataset] = clip_source(dataset, self._recipe)
+        return self._clip_sources[dataset]
+
+
+def load_networks(*, recipe: dict[str, Any], stages: list[str], threads: int) -> sharing.Host:
+    """The network process: it loads the networks of these stages, and runs them for the workers of its group."""
+    import torch
+
+    from pipelines.recipes import AnnotateRecipe
+
+    cv2.setNumThreads(threads)
+    torch.set_num_threads(threads)
+    host = sharing.Host()
+    with sharing.loading_through(host):
+        for stage in AnnotateRecipe.model_validate(recipe).plan.stages:
+            if stage.name in stages:
+                stage.load()
+    return host
+
+
+def _is_gone(source: str) -> bool:
+    if not source:
+        return False
+    if files.is_remote(source):
+        return not files.exists(source)
+    path = files.split(source)[1]
+    return not os.path.exists(path) or (os.path.isdir(path) and not os.listdir(path))

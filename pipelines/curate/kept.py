@@ -1,0 +1,56 @@
+"""The clips of a run that are published, exported or read from Python: all annotated ones, or those that `curate` kept."""
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any
+
+import numpy as np
+
+from curate.config import Licences
+from curate.corpus.sorted_rows import hash_texts
+from curate.select import read_selection
+from curate.verdicts import licences
+from shared import shards
+from shared.process import terminal
+
+Row = dict[str, Any]
+
+
+def kept_clips(out: str) -> np.ndarray:
+    """The sorted hashes of the IDs of kept clips. Raises ValueError if the run was not curated."""
+    selection = read_selection(out, ["clip_id", "keep"])
+    if selection is None:
+        raise no_selection(out)
+    return np.sort(hash_texts(selection.filter(selection["keep"])["clip_id"]))
+
+
+def no_selection(out: str) -> ValueError:
+    return ValueError(f"{out}: has no selection, run `{terminal.command('worldreel', 'curate', out)}` first")
+
+
+def clips_of(out: str, kept: np.ndarray | None, left_out: Counter[str], *, commercial: bool) -> Iterator[Row]:
+    """The index rows of the chosen clips, each clip once. The reasons why others are left out are counted in `left_out`."""
+    rule = Licences(commercial_ok=commercial)
+    seen: set[int] = set()
+    for table in shards.iter_index(out):
+        hashes = hash_texts(table["clip_id"])
+        is_kept = (
+            np.ones(len(table), bool)
+            if kept is None
+            else kept.searchsorted(hashes, "right") > kept.searchsorted(hashes)
+        )
+        for row, key, keep in zip(table.to_pylist(), hashes.tolist(), is_kept):
+            if row["status"] != "annotated" or key in seen:
+                continue
+            seen.add(key)
+            if not keep:
+                left_out["not kept by `worldreel curate`"] += 1
+            elif why := licences.refusal(rule, row["licence"], row["annotator_licences"] or ()):
+                left_out[why] += 1
+            else:
+                yield row
+
+
+def why_none(left_out: Counter[str]) -> str:
+    """The most frequent reasons, for a message that says that no clip is left."""
+    return "; ".join(f"{count} {reason}" for reason, count in left_out.most_common(3)) or "it has none"

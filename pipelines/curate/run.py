@@ -1,0 +1,50 @@
+"""`worldreel curate`: the selection and the report that explains it."""
+
+import json
+import sys
+
+from curate.config import CurateRecipe
+from curate.report.summary import Summary
+from curate.select import curate as select
+from curate.verdicts.explain import explain as explain_clip
+from shared import files
+from shared.process import terminal
+
+
+def curate(
+    out: str, recipe: CurateRecipe, *, dry_run: bool = False, explain: str | None = None, partial_clips: bool = False
+) -> Summary | None:
+    """Select clips, write the report and print the counts. With `explain`, only print the verdicts of the clip with this id.
+
+    Raises ValueError, after the report is written, if no clip is kept; with `partial_clips`, only if none is usable in part either.
+    """
+    if explain is not None:
+        print(explain_clip(out, explain, recipe))
+        return None
+    summary = select(out, recipe, dry_run=dry_run)
+    print("\n".join(map(terminal.plain, summary.lines(out))))
+    if dry_run:
+        return summary
+    page = _write_report(out, summary, recipe)
+    print(terminal.plain(page))
+    if not summary.kept and not (partial_clips and summary.partial):
+        raise ValueError(f"{out}: none of {summary.status['annotated']} annotated clips is kept; {page} says why")
+    return summary
+
+
+def _write_report(out: str, summary: Summary, recipe: CurateRecipe) -> str:
+    """Write OUT/report/index.html with a page for some clips, and summary.json; return the uri of index.html."""
+    from curate.report import gallery, histograms
+    from curate.report import page as report
+
+    scores = histograms.histograms(summary.sample, recipe) if summary.sample is not None else []
+    numbers = json.dumps(summary.numbers(), indent=1) + "\n"
+    files.write_whole(files.join(out, "report", "summary.json"), numbers.encode())
+    cards = gallery.cards(out, recipe)
+    if damaged := [card.damage for card in cards if card.damage]:
+        print(
+            f"the report lacks previews of {len(damaged)} of its clips: {terminal.plain(damaged[0])}", file=sys.stderr
+        )
+    uri = files.join(out, "report", "index.html")
+    files.write_whole(uri, report.page(out, summary, recipe, scores, cards).encode())
+    return uri

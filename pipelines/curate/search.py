@@ -1,0 +1,117 @@
+"""`worldreel clips`: the clips of a run, one per line: all of them, or those that a search finds."""
+
+import json
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from curate.verdicts.explain import plain_reasons
+from shared import files, shards
+from shared.process import terminal
+from shared.shards.index import TRUST
+
+
+def show(out: str, *, kept: bool = False, reason: str | None = None, as_json: bool = False) -> None:
+    """Print ID, verdict, source and reasons. Raises ValueError if only `kept` clips are wanted and nothing was curated."""
+    for clip in list_clips(out, kept=kept, reason=reason):
+        if as_json:
+            print(json.dumps(clip, ensure_ascii=False))
+        else:
+            facts = (clip["clip_id"], f"{clip['verdict']:<9}", clip["source"] or "-", _in_words(clip["reasons"]))
+            print(terminal.plain("  ".join(facts)))
+
+
+def _in_words(reasons: list[str]) -> str:
+    """The reasons as the report words them, each followed by the scores that cause it."""
+    return "; ".join(f"{words} ({scores})" if scores else words for words, scores in plain_reasons(reasons).items())
+
+
+def search(
+    out: str, *, text: str | None, like: str | None, top: int, kept: bool, reason: str | None, as_json: bool
+) -> None:
+    """Print the clips that are most similar to the text, or to the clip `like`: id, cosine similarity, source and caption."""
+    from curate.corpus.search import nearest
+    from curate.corpus.sorted_rows import hash_texts
+
+    if text is not None and like is not None:
+        raise ValueError("--search and --like are both given, expected one of them")
+    wanted = None
+    if kept or reason is not None:
+        ids = (clip["clip_id"] for clip in list_clips(out, kept=kept, reason=reason))
+        wanted = np.sort(hash_texts(pa.array(ids, pa.string())))
+
+    def is_wanted(ids: pa.ChunkedArray) -> np.ndarray:
+        is_other = ids.to_numpy() != like
+        if wanted is None:
+            return is_other
+        hashes = hash_texts(ids)
+        return is_other & (np.searchsorted(wanted, hashes, "right") > np.searchsorted(wanted, hashes))
+
+    matches = nearest(out, _query(out, text, like), top, is_wanted)
+    for clip in matches.rows.to_pylist():
+        facts = (clip["clip_id"], f"{clip['similarity']:.3f}", clip["source"] or "-", clip["caption"] or "")
+        print(json.dumps(clip, ensure_ascii=False) if as_json else terminal.plain("  ".join(facts)))
+    if matches.num_without:
+        print(f"not searched: {matches.num_without} without an embedding; {_how_to_embed(out)}", file=sys.stderr)
+
+
+def _query(out: str, text: str | None, like: str | None) -> np.ndarray:
+    from annotate.text.embedding import Embedding, Encoder
+    from curate.corpus.find import find_row
+    from pipelines.annotate.captions import model_of_run
+
+    if like is not None:
+        if not (embedding := find_row(out, like)["embedding"]):
+            raise ValueError(f"{out}: clip {like} has no embedding; {_how_to_embed(out)}")
+        return np.array(embedding, np.float32)
+    shards.folder_of(out)  # refuses a folder that does not exist
+    if not isinstance(model := model_of_run(out, "embedding"), Embedding):
+        raise ValueError(f"{out}: has no embeddings to search; {_how_to_embed(out)}")
+    from transformers import logging
+
+    logging.set_verbosity_error()
+    logging.disable_progress_bar()
+    return Encoder(model.changed(gpus=0)).of_text(text or "")
+
+
+def _how_to_embed(out: str) -> str:
+    return f"run `{terminal.command('worldreel', 'embed', out)}`"
+
+
+def list_clips(out: str, *, kept: bool = False, reason: str | None = None) -> Iterator[dict[str, Any]]:
+    """The clips of the selection or, if there is none yet, of the indexes. One batch at a time is in memory."""
+    selection = files.join(out, "selection.parquet")
+    if files.exists(selection):
+        clips = _read_selection(selection)
+    elif not kept:
+        clips = _read_indexes(out)
+    else:
+        raise ValueError(f"{out}: nothing was selected yet; run `{terminal.command('worldreel', 'curate', out)}`")
+    for clip in clips:
+        if (not kept or clip["verdict"] == "kept") and (reason is None or _has_reason(clip["reasons"], reason)):
+            yield clip
+
+
+def _has_reason(reasons: list[str], text: str) -> bool:
+    """Whether the text is part of a reason, either as it is stored or as it is printed."""
+    return any(text in reason for reason in reasons) or text in _in_words(reasons)
+
+
+def _read_selection(uri: str) -> Iterator[dict[str, Any]]:
+    from pyarrow import parquet
+
+    with files.open_input(uri) as file:
+        columns = ["clip_id", "source", "keep", "reasons", *TRUST.names]  # older selections lack TRUST
+        for batch in parquet.ParquetFile(file).iter_batches(columns=columns):
+            for row in batch.to_pylist():
+                yield {"verdict": "kept" if row.pop("keep") else "dropped", **row}
+
+
+def _read_indexes(out: str) -> Iterator[dict[str, Any]]:
+    for table in shards.iter_index(out, ["clip_id", "status", "source", "reason"]):
+        for row in table.to_pylist():
+            reason = row.pop("reason")
+            yield {"verdict": row.pop("status"), **row, "reasons": [reason] if reason else []}

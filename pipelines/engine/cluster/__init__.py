@@ -1,0 +1,1 @@
+"""Uses of a Ray cluster besides annotation: training ranks, and checks of its machines."""

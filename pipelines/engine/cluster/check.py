@@ -1,0 +1,118 @@
+"""`worldreel check-cluster`: finds the problems of each machine of a cluster before a run starts."""
+
+import importlib.metadata
+import os
+import resource
+import shutil
+from typing import TYPE_CHECKING, Any
+
+from pipelines.annotate import preflight, weights
+from pipelines.engine.cluster import machines
+from shared import files
+
+if TYPE_CHECKING:
+    from pipelines.recipes import AnnotateRecipe
+
+_PACKAGES = ("av", "numpy", "opencv-python-headless", "pyarrow", "scenedetect-headless", "torch", "transformers")
+"""The packages on which labels depend."""
+_MIN_OPEN_FILES = 4096
+_MIN_SHM_GIB = 1.0
+
+
+def check(address: str, name: str, recipe: "AnnotateRecipe", *, source: str | None, out: str | None) -> None:
+    """Print what is wrong on each machine. `name` is that of the recipe. Raises ValueError if there is anything."""
+    mark = None
+    if out is not None:
+        out = files.absolute(out)
+        mark = files.join(out, f"worldreel-cluster-check-{os.getpid()}")
+        files.write_whole(mark, b"")
+    try:
+        found = machines.ask(
+            address, find_problems, name, recipe.model_dump(mode="json"), _versions(), source, out, mark
+        )
+    finally:
+        if mark is not None:
+            files.remove(mark)
+    for machine, problems in found.items():
+        print(f"{machine}: {'ready' if not problems else ''}".rstrip())
+        for problem in problems:
+            print(f"  {problem}")
+    if bad := sum(map(bool, found.values())):
+        raise ValueError(f"{bad} of {len(found)} machines are not ready")
+
+
+def find_problems(
+    cpus: float,
+    gpus: float,
+    name: str,
+    recipe: dict[str, Any],
+    versions: dict[str, str],
+    source: str | None,
+    out: str | None,
+    mark: str | None,
+) -> list[str]:
+    """The problems of this machine. If it offers Ray no CPUs, it only hosts the scheduler and needs no weights."""
+    from pipelines.recipes import AnnotateRecipe
+
+    problems = []
+    for package, version in _versions().items():
+        if version != versions[package]:
+            problems.append(
+                f"{package} is {version or 'missing'} here, but {versions[package]} where the run starts; install that version"
+            )
+    checks = [preflight.check_codecs]
+    if cpus:
+        config = AnnotateRecipe.model_validate(recipe)
+        checks += [*(annotator.check for annotator in config.annotators), lambda: weights.check(config, name) and None]
+    if source is not None:
+        checks.append(lambda: _check_source(source))
+    if out is not None and mark is not None:
+        checks.append(lambda: _check_out(out, mark))
+    for check_ in checks:
+        try:
+            check_()
+        except (ValueError, files.StorageError) as error:
+            problems.append(str(error))
+    if gpus:
+        import torch
+
+        if not torch.cuda.is_available():
+            problems.append(
+                f"Ray counts {gpus:g} GPUs, but torch {torch.__version__} sees none: install its CUDA build"
+            )
+    open_files, shm = resource.getrlimit(resource.RLIMIT_NOFILE)[0], _shm_gib()
+    if open_files < _MIN_OPEN_FILES:
+        problems.append(f"only {open_files} files may be open at once: run `ulimit -n 65536` before `ray start`")
+    if shm < _MIN_SHM_GIB:
+        problems.append(f"/dev/shm has {shm:.2f} GiB, too little for training: docker run --shm-size=16g")
+    return problems
+
+
+def _check_source(source: str) -> None:
+    if not files.exists(source):
+        raise ValueError(
+            f"{source}: does not exist on this machine; every machine needs it at the same path, or in a bucket"
+        )
+
+
+def _check_out(out: str, mark: str) -> None:
+    if not files.exists(mark):
+        raise ValueError(
+            f"{out}: is not the folder that the starting machine sees; use a shared file system or a bucket"
+        )
+    files.check_writable(out)
+
+
+def _versions() -> dict[str, str]:
+    """The versions of this machine's packages; "" for one that is missing."""
+    found = {}
+    for name in _PACKAGES:
+        try:
+            found[name] = importlib.metadata.version(name)
+        except importlib.metadata.PackageNotFoundError:
+            found[name] = ""
+    return found
+
+
+def _shm_gib() -> float:
+    return shutil.disk_usage("/dev/shm").total / 2**30 if os.path.isdir("/dev/shm") else float("inf")

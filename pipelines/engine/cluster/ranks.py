@@ -1,0 +1,154 @@
+"""Trains on a Ray cluster with one actor for each rank. Ray only starts them: the trainer itself is exact and resumes.
+
+This uses Ray Core, not Ray Train, which needs pandas, tensorboardX and more for nothing that is used here. Each actor gets the
+environment variables that torchrun would set.
+"""
+
+import contextlib
+import fcntl
+import os
+import signal
+import socket
+import struct
+import threading
+from typing import Any
+
+from pipelines.engine import ray_pool
+from pipelines.export import viewer
+from train import loop
+from train.config import TrainRecipe
+from train.loop import Outcome
+
+_GET_ADDRESS = 0x8915
+"""Linux's SIOCGIFADDR."""
+
+
+class _Rank:
+    """One rank in its own process."""
+
+    def __init__(self) -> None:
+        self._stop = threading.Event()
+
+    def find_address(self) -> tuple[str, int]:
+        """Host and a free port, where the other ranks can reach this one."""
+        host = _own_address()
+        with socket.socket() as free:
+            free.bind((host, 0))
+            return host, free.getsockname()[1]
+
+    def train(
+        self, environment: dict[str, str], folder: str, recipe: TrainRecipe, out: str, run: str
+    ) -> Outcome | ValueError:
+        """Trains until the end, in `folder`. A refusal is returned, because Ray would wrap an exception in a traceback."""
+        with contextlib.suppress(OSError):  # another machine may not have it
+            os.chdir(folder)
+        ray_pool.forget_missing_folders()
+        os.environ.update(environment)
+        if interface := _interface(_own_address()):
+            os.environ.setdefault("GLOO_SOCKET_IFNAME", interface)
+        try:
+            return loop.train(recipe, out, run, self._stop, viewer.show)
+        except ValueError as refusal:
+            return refusal
+
+    def stop(self) -> None:
+        """Makes `train` write a checkpoint after the current step, and end."""
+        self._stop.set()
+
+
+def _own_address() -> str:
+    """The address of this machine in the cluster."""
+    import ray
+
+    return ray.util.get_node_ip_address()
+
+
+def _interface(address: str) -> str | None:
+    """The network interface with this address. Gloo would take the one of the machine's name, which is often 127.0.1.1."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
+        for _, name in socket.if_nameindex():
+            with contextlib.suppress(OSError):
+                answer = fcntl.ioctl(any_socket, _GET_ADDRESS, struct.pack("256s", name.encode()))
+                if socket.inet_ntoa(answer[20:24]) == address:
+                    return name
+    return None
+
+
+def train(recipe: TrainRecipe, out: str, run: str, *, address: str | None, ranks: int | None) -> Outcome:
+    """Calls `train.loop.train` in every rank on the cluster at `address`. `ranks` None: one for each GPU, or one without GPUs.
+
+    After SIGTERM or Ctrl-C it writes a checkpoint and ends. Raises ValueError if the cluster has no room, if the recipe or data are
+    refused, and if a rank died.
+    """
+    ray, must_shut_down = ray_pool.connect(address)
+    try:
+        return _train_on(ray, recipe, out, run, ranks)
+    finally:
+        if must_shut_down:
+            ray.shutdown()
+
+
+def _train_on(ray: Any, recipe: TrainRecipe, out: str, run: str, ranks: int | None) -> Outcome:
+    resources = ray.cluster_resources()
+    gpus = int(resources.get("GPU", 0))
+    ranks = ranks or max(1, gpus)
+    per_rank = {"CPU": 1.0} | ({"GPU": 1.0} if gpus else {})
+    if any(ranks * amount > resources.get(name, 0) for name, amount in per_rank.items()):
+        cpus = int(resources.get("CPU", 0))
+        raise ValueError(f"the cluster has {cpus} CPUs and {gpus} GPUs, too few for {ranks} ranks")
+    group = ray.util.placement_group([per_rank] * ranks, strategy="PACK")
+    try:
+        if not group.wait(timeout_seconds=60):
+            raise ValueError(
+                f"the cluster has no room for {ranks} ranks now, because other jobs use its {', '.join(per_rank)}s"
+            )
+        actors = _start_actors(ray, group, per_rank, ranks)
+        host, port = ray.get(actors[0].find_address.remote())
+        common = {"MASTER_ADDR": host, "MASTER_PORT": str(port), "WORLD_SIZE": str(ranks), "LOCAL_RANK": "0"}
+        environments = [common | {"RANK": str(rank)} for rank in range(ranks)]
+        calls = [
+            actor.train.remote(environment, os.getcwd(), recipe, out, run)
+            for actor, environment in zip(actors, environments)
+        ]
+        return _wait_for(ray, calls, actors)
+    except ray.exceptions.RayActorError as error:
+        reason = " ".join(str(error).split())[:200]
+        raise ValueError(f"a rank died ({reason}): run the same command again to resume") from None
+    finally:
+        ray.util.remove_placement_group(group)  # and its actors
+
+
+def _start_actors(ray: Any, group: Any, per_rank: dict[str, float], ranks: int) -> list[Any]:
+    from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
+
+    actor = ray.remote(_Rank)
+    return [
+        actor.options(
+            num_cpus=per_rank["CPU"],
+            num_gpus=per_rank.get("GPU", 0),
+            max_concurrency=2,  # `stop` is called while `train` runs
+            scheduling_strategy=PlacementGroupSchedulingStrategy(group, placement_group_bundle_index=rank),
+        ).remote()
+        for rank in range(ranks)
+    ]
+
+
+def _wait_for(ray: Any, calls: list[Any], actors: list[Any]) -> Outcome:
+    """Waits for all ranks, and passes a signal on to them. If one fails, all end: the others would wait for it forever."""
+    signaled, stopping = threading.Event(), False
+    handlers = {number: signal.signal(number, lambda *_: signaled.set()) for number in (signal.SIGTERM, signal.SIGINT)}
+    running, outcomes = calls, []
+    try:
+        while running:
+            done, running = ray.wait(running, timeout=0.5)
+            for outcome in ray.get(done):
+                if isinstance(outcome, ValueError):
+                    raise outcome
+                outcomes.append(outcome)
+            if signaled.is_set() and not stopping:
+                ray.get([actor.stop.remote() for actor in actors])
+                stopping = True
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+    return outcomes[0]

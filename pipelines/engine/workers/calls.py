@@ -1,0 +1,104 @@
+"""Calls from a worker to its network process, and the time that they take.
+
+Request and answer lie in the worker's mailbox, a file in memory that both processes have open. Only a `Call` passes through the
+two guards, which let one worker in at a time and so know whose clip the network process works on.
+"""
+
+import ctypes
+import os
+import pickle
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable
+from multiprocessing.connection import Connection
+from typing import Any
+
+from pipelines.engine.tasks import Call, Done
+from shared.process.clock import Clock
+
+
+class Caller:
+    """The worker's side."""
+
+    def __init__(self, pipe: Connection, mailbox: int) -> None:
+        self._pipe, self._mailbox, self._lock = pipe, mailbox, threading.Lock()
+        self.seconds: Counter[str] = Counter()
+        """The sums of what `Callee` measures, and of `queued`: the time in which calls waited for their turn."""
+
+    def __call__(self, request: Any) -> Any:
+        """The answer. If the network process fails on the request, the guard ends this worker instead."""
+        with self._lock:
+            _put(self._mailbox, request)
+            began = time.perf_counter()
+            self._pipe.send(Call(mailbox=self._mailbox))
+            seconds = self._pipe.recv().value
+            self.seconds.update(seconds, queued=time.perf_counter() - began - seconds["wall"])
+            answer = _get(self._mailbox)
+            os.ftruncate(self._mailbox, 0)
+            return answer
+
+
+caller: Caller | None = None
+"""Of this process, if it is a worker that has a network process."""
+
+
+class Callee:
+    """The side of the network process."""
+
+    def __init__(self) -> None:
+        self._idle_since: float | None = None
+
+    def __call__(self, host: Callable[[int, Any], Any], call: Call) -> Done:
+        """Lets the host answer a request. Returns the seconds that this took, and for how long the process was `idle` before."""
+        idle, clock = time.perf_counter() - self._idle_since if self._idle_since else 0.0, Clock()
+        _put(call.mailbox, host(call.mailbox, _get(call.mailbox)))
+        clock.lap("call")
+        self._idle_since = time.perf_counter()
+        return Done(value={"idle": idle} | {name: laps["call"] for name, laps in clock.seconds().items()})
+
+
+class CallerClock(Clock):
+    """A worker's clock that includes the CPU time of its calls to the network process, and leaves out their time in the queue."""
+
+    def __init__(self, caller: Caller) -> None:
+        super().__init__()
+        self._of_stage, self._total = caller.seconds, Counter[str]()
+        self._network_wall: dict[str, float] = {}
+        self._of_stage.clear()
+
+    def lap(self, stage: str) -> None:
+        super().lap(stage)
+        calls = self._of_stage
+        self.wall[stage] = round(self.wall[stage] - calls["queued"], 4)
+        self.cpu[stage] = round(self.cpu[stage] + calls["cpu"], 4)
+        self.network_cpu[stage] = round(self.network_cpu[stage] + calls["network_cpu"], 4)
+        if calls:
+            self._network_wall[stage] = round(calls["wall"], 4)
+        self._total.update(calls)
+        calls.clear()
+
+    def seconds(self) -> dict[str, Any]:
+        waits = {"queued": round(self._total["queued"], 4), "network_idle": round(self._total["idle"], 4)}
+        return super().seconds() | {"network_wall": self._network_wall} | waits
+
+
+def new_mailbox() -> int:
+    """The descriptor of an empty file in memory. Unlike /dev/shm, it is not limited to 64 MB in a container."""
+    libc = ctypes.CDLL(None, use_errno=True)  # some builds of Python lack `os.memfd_create`
+    if (mailbox := libc.memfd_create(b"mailbox", 0)) < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    os.set_inheritable(mailbox, False)
+    return mailbox
+
+
+def _put(mailbox: int, message: Any) -> None:
+    with open(mailbox, "wb", closefd=False) as file:
+        file.seek(0)
+        pickle.dump(message, file, protocol=5)  # it writes arrays without copying them first
+
+
+def _get(mailbox: int) -> Any:
+    with open(mailbox, "rb", closefd=False) as file:
+        file.seek(0)
+        return pickle.load(file)

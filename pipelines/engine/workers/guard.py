@@ -1,0 +1,328 @@
+"""The guard supervises one worker process and reports why it failed. `tasks.RULES` decides what a failure costs.
+
+It gives the process one task at a time, so that a death has one cause, and limits its time and memory. A guard is the parent of its
+process, because only a parent learns which signal ended a process, and can kill it while it holds the interpreter lock.
+
+A network process has a guard too, which gives it one call at a time. Its failure in a call is a failure of the caller's task.
+"""
+
+import contextlib
+import dataclasses
+import mmap
+import os
+import queue
+import re
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from concurrent.futures import Future, ThreadPoolExecutor
+from multiprocessing import connection
+from pathlib import Path
+from typing import Any
+
+from pipelines.engine.tasks import LOG_BYTES, TIME_LIMITS, Call, Done, Failure, Outcome, Task, Worker
+from pipelines.engine.workers import calls
+from shared import files
+from shared.process import heartbeat
+
+_POLL_S = 0.25
+"""The interval between two checks of memory and time."""
+_STORAGE_TIMEOUT_S = 900.0
+"""The time limit of a single read or write."""
+_EXTERNAL_SIGNALS = {signal.SIGKILL, signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
+"""A process that ends by one of these was killed from outside: programs do not raise them by their own fault."""
+_MOST_OF_MEMORY = 0.5
+"""A process that the kernel kills is blamed only if it held this share of the machine's memory. The kernel picks the largest
+process, which may be one of many that fill the memory together."""
+_RUN_ENDS = Failure(kind="killed", message="the run ends")
+
+
+@dataclasses.dataclass
+class _Attempt:
+    """A task, or the loading of a worker, and the time that it has used in its own process and in the network process."""
+
+    name: str
+    timeout_s: float
+    option: str
+    """The option of `fleet` that sets the timeout."""
+    worked_s: float = 0.0
+    """Since its last progress. Waiting for storage or for a turn in the network process does not count."""
+    num_calls: int = 0
+    began: float = dataclasses.field(default_factory=time.monotonic)
+
+
+@dataclasses.dataclass(order=True)
+class _Waiting:
+    """A call that waits for the network process. That of the oldest task goes first.
+
+    In the order of their arrival, the clips of a group would stay in step: all wait for the networks, then all need a core.
+    """
+
+    began: float
+    call: Call = dataclasses.field(compare=False)
+    attempt: _Attempt = dataclasses.field(compare=False)
+    outcome: Future[Outcome] = dataclasses.field(compare=False, default_factory=Future)
+
+
+class Guard:
+    """Use it from one thread only, such as its `thread`: a worker process dies with the thread that started it."""
+
+    def __init__(
+        self, worker: Worker, environment: dict[str, str] | None = None, networks: "Guard | None" = None
+    ) -> None:
+        """`networks` is the guard of the worker's network process, which must not have started yet."""
+        self._worker, self._environment, self._networks = worker, environment or {}, networks
+        self.thread = ThreadPoolExecutor(1, thread_name_prefix="guard")
+        self._mailboxes: list[int] = []
+        """A worker's own, or in a network process those of all of its workers."""
+        if networks is not None:
+            self._mailboxes.append(calls.new_mailbox())
+            networks._mailboxes.append(self._mailboxes[0])
+        self._waiting = queue.PriorityQueue[_Waiting]()
+        self._process: subprocess.Popen[bytes] | None = None
+        self._loaded = worker
+        """The description of the current process."""
+        self._num_tasks = 0
+        """The number of tasks that the current process has run."""
+        self._max_mib = int(min(worker.limits.worker_gib, 0.8 * memory_gib()) * 1024)
+        self._held_mib = 0
+        """The memory of the process at the last check."""
+        self._log = tempfile.TemporaryFile()  # noqa: SIM115
+        self._log_start = 0
+        """Where the output of the current task begins."""
+        self._shared_file = tempfile.TemporaryFile()  # noqa: SIM115
+        self._shared_file.truncate(2)
+        self._signs = mmap.mmap(self._shared_file.fileno(), 2)
+        """The process's `shared.process.heartbeat.signs`."""
+        self.closing = False
+        """Any thread may set this to interrupt the current task."""
+
+    def start(self) -> Outcome:
+        """Starts a process and waits for its models."""
+        self._kill()
+        return self._load(self._worker.at_first or self._worker)
+
+    def _load(self, worker: Worker) -> Outcome:
+        """Loads this worker in the current process, or in a new one if there is none."""
+        if self._process is None:
+            self._spawn()
+        self._loaded = worker
+        outcome = self._ask(worker, _Attempt("loading", worker.limits.start_timeout_s, "start_timeout_s"))
+        if isinstance(outcome, Done):
+            return dataclasses.replace(outcome, value=describe_machine())
+        self._kill()
+        return dataclasses.replace(outcome, starting=True)
+
+    def run(self, task: Task) -> Outcome:
+        """Runs one task, in a new process if there is none or if it has reached `fleet.recycle_after`."""
+        if self._num_tasks >= self._worker.limits.recycle_after:
+            self._kill()
+        is_ready = self._process is not None and task.kind in self._loaded.kinds
+        if not is_ready and not isinstance(outcome := self._load(self._worker), Done):
+            return outcome
+        self._num_tasks += 1
+        began = time.monotonic()
+        outcome = self._ask(task, _Attempt(f"{task.kind} {task.key}", task.timeout_s, TIME_LIMITS[task.kind]))
+        seconds = time.monotonic() - began
+        return dataclasses.replace(outcome, seconds=seconds) if isinstance(outcome, Done) else outcome
+
+    def _wait_for_turn(self, call: Call, attempt: _Attempt) -> Outcome:
+        """Runs a call in this network process when its turn comes. Any thread may use this."""
+        waiting = _Waiting(attempt.began, call, attempt)
+        self._waiting.put(waiting)
+        self.thread.submit(self._serve_oldest)
+        return waiting.outcome.result()
+
+    def _serve_oldest(self) -> None:
+        oldest = self._waiting.get()
+        try:
+            oldest.outcome.set_result(self._serve(oldest.call, oldest.attempt))
+        except Exception as error:
+            oldest.outcome.set_exception(error)
+
+    def _serve(self, call: Call, attempt: _Attempt) -> Outcome:
+        """Runs one call in this network process. The process is replaced first if it died, has leaked, or is due."""
+        if self.closing:
+            return _RUN_ENDS
+        is_new_task = attempt.num_calls == 0
+        is_due = is_new_task and self._num_tasks >= self._worker.limits.recycle_after
+        is_sound = self._process is not None and self._process.poll() is None and self._used_mib() <= self._max_mib
+        if (is_due or not is_sound) and not isinstance(outcome := self.start(), Done):
+            return outcome
+        self._num_tasks += is_new_task
+        attempt.num_calls += 1
+        return self._ask(call, attempt)
+
+    def close(self) -> None:
+        """Kills the process."""
+        self.closing = True
+        self._kill()
+        if self._networks is not None:
+            os.close(self._mailboxes[0])
+        self._signs.close()
+        self._shared_file.close()
+        self._log.close()
+
+    def _spawn(self) -> None:
+        self._pipe, worker_end = connection.Pipe()
+        threads = str(self._worker.threads)
+        path = dict.fromkeys(folder for folder in (*self._worker.path, *sys.path) if folder)
+        environment = {
+            "PYTHONPATH": os.pathsep.join(path),
+            "PYTHONFAULTHANDLER": "1",
+            **dict.fromkeys(("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"), threads),
+        }
+        inherited = (self._shared_file.fileno(), worker_end.fileno())
+        command = [
+            sys.executable,
+            "-P",
+            "-m",
+            "pipelines.engine.workers.worker_process",
+            str(os.getpid()),
+            *map(str, inherited),
+            _users_python_path(),
+            str(self._mailboxes[0]) if self._networks else "",
+        ]
+        self._process = subprocess.Popen(
+            command,
+            pass_fds=(*inherited, *self._mailboxes),
+            stdin=subprocess.DEVNULL,
+            stdout=self._log,
+            stderr=self._log,
+            env=os.environ | environment | self._environment,
+            process_group=0,  # so that what the worker starts dies with it; a new session would hide it from Ray
+        )
+        worker_end.close()
+        self._num_tasks = self._held_mib = 0
+
+    def _ask(self, message: Worker | Task | Call, attempt: _Attempt) -> Outcome:
+        """Sends a message to the process and returns its answer, or the reason why there is none."""
+        self._log_start = self._log.seek(0, os.SEEK_END)
+        self._signs[heartbeat.WAITS] = 0
+        oom_kills, waited_s, step = _count_oom_kills(), 0.0, self._signs[heartbeat.MOVES]
+        try:
+            self._pipe.send(message)
+            while not self.closing:
+                began = time.monotonic()
+                answer = self._pipe.recv() if self._pipe.poll(_POLL_S) else None
+                seconds = time.monotonic() - began
+                if self._signs[heartbeat.WAITS]:
+                    waited_s += seconds
+                else:
+                    attempt.worked_s, waited_s = attempt.worked_s + seconds, 0.0
+                if self._signs[heartbeat.MOVES] != step:
+                    attempt.worked_s, step = 0.0, self._signs[heartbeat.MOVES]
+                if isinstance(answer, Done | Failure):
+                    return answer
+                if failure := self._check_limits(attempt, waited_s) or (answer and self._forward(answer, attempt)):
+                    return failure
+            return _RUN_ENDS
+        except (EOFError, OSError):  # the pipe closes when the process ends
+            return self._explain_death(attempt.name, oom_kills)
+
+    def _check_limits(self, attempt: _Attempt, waited_s: float) -> Failure | None:
+        """Kills the process if it has exceeded a limit. `waited_s` is the time for which it has been waiting for storage."""
+        self._held_mib = self._used_mib()
+        if self._held_mib > self._max_mib:
+            self._kill()
+            reason = f"{attempt.name} took more than {self._max_mib} MiB of memory"
+            return Failure(kind="out of memory", message=reason, log=self._read_log())
+        if attempt.worked_s > attempt.timeout_s:
+            self._kill_with_stack()
+            reason = f"{attempt.name} made no progress for {attempt.timeout_s:g} s (fleet.{attempt.option})"
+            return Failure(kind="timeout", message=reason, log=self._read_log())
+        if waited_s > _STORAGE_TIMEOUT_S:
+            self._kill()
+            return Failure(kind="storage", message=f"{attempt.name}: storage did not answer for {waited_s:.0f} s")
+        return None
+
+    def _forward(self, call: Call, attempt: _Attempt) -> Failure | None:
+        """Queues a call for the network process. If it fails there, the worker is killed, so that no stage can ignore that."""
+        assert self._networks is not None
+        outcome = self._networks._wait_for_turn(call, attempt)
+        if isinstance(outcome, Failure):
+            self._kill()
+            return outcome
+        self._pipe.send(outcome)
+        return None
+
+    def _explain_death(self, name: str, oom_kills_before: int) -> Outcome:
+        process = self._process
+        assert process is not None
+        with contextlib.suppress(subprocess.TimeoutExpired):  # the pipe closes a moment before the process is gone
+            process.wait(timeout=5)
+        self._kill()
+        status = process.returncode
+        if status == -signal.SIGKILL and _count_oom_kills() > oom_kills_before:
+            filled_it = self._held_mib > _MOST_OF_MEMORY * memory_gib() * 1024
+            reason = f"{name} was killed by the system, which had no memory left; it held {self._held_mib} MiB"
+            return Failure(
+                kind="out of memory" if filled_it else "no memory left", message=reason, log=self._read_log()
+            )
+        if -status in _EXTERNAL_SIGNALS:
+            return Failure(kind="killed", message=f"{name}: its worker was killed by {signal.Signals(-status).name}")
+        cause = signal.Signals(-status).name if status < 0 else f"exit status {status}"
+        return Failure(kind="crash", message=f"{name} crashed its worker with {cause}", log=self._read_log())
+
+    def _read_log(self) -> str:
+        """The end of what the process wrote during the current task."""
+        end = self._log.seek(0, os.SEEK_END)
+        self._log.seek(max(self._log_start, end - LOG_BYTES))
+        log = self._log.read().decode(errors="replace").strip()
+        if end > 1 << 20:
+            self._log.truncate(0)
+        return log
+
+    def _kill_with_stack(self) -> None:
+        """Kills a process that hangs. SIGABRT makes it write its stack to the log first."""
+        assert self._process is not None
+        self._process.send_signal(signal.SIGABRT)
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self._process.wait(timeout=2)
+        self._kill()
+
+    def _kill(self) -> None:
+        process, self._process = self._process, None
+        if process is not None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+            files.sweep_scratch(process.pid)
+
+    def _used_mib(self) -> int:
+        assert self._process is not None
+        with contextlib.suppress(OSError, IndexError):  # the process is gone, or the system has no /proc
+            pages = int(Path(f"/proc/{self._process.pid}/statm").read_text().split()[1])
+            return pages * os.sysconf("SC_PAGE_SIZE") >> 20
+        return 0
+
+
+def _users_python_path() -> str:
+    """PYTHONPATH without the packages of worldreel that Ray ships to a cluster."""
+    folders = os.environ.get("PYTHONPATH", "").split(os.pathsep)
+    return os.pathsep.join(folder for folder in folders if "_ray_pkg_" not in folder)
+
+
+def describe_machine() -> dict[str, Any]:
+    """Name and memory of the machine where this process runs."""
+    return {"node": socket.gethostname(), "memory_gib": memory_gib()}
+
+
+def memory_gib() -> float:
+    """The memory of this machine, or of the container that this process runs in."""
+    total = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    with contextlib.suppress(OSError, ValueError):
+        total = min(total, int(Path("/sys/fs/cgroup/memory.max").read_text()))
+    return total / 2**30
+
+
+def _count_oom_kills() -> int:
+    """How many processes the system has killed so far because it had no memory left."""
+    count = 0
+    for file in ("/proc/vmstat", "/sys/fs/cgroup/memory.events"):
+        with contextlib.suppress(OSError):
+            count += sum(map(int, re.findall(r"^oom_kill (\d+)", Path(file).read_text(), re.M)))
+    return count

@@ -1,0 +1,1 @@
+"""Everything that measures labels, verdicts and models. Only the command line imports this package."""

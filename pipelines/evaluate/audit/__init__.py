@@ -1,0 +1,1 @@
+"""`worldreel evaluate audit`: finds wrong labels without ground truth."""

@@ -1,0 +1,212 @@
+"""The paper's ablation at any size: the recipe of each arm, and measures of its model on clips with labels."""
+
+from dataclasses import replace
+
+import numpy as np
+import torch
+from jaxtyping import Float, UInt8
+from torch import Tensor
+from torch.nn import functional as F
+
+from pipelines.evaluate.model import measures as evaluate
+from shared.clip import KEY_STRIDE, AnnotatedClip, Flow
+from shared.geometry import metrics, warp
+from shared.labels import visualize
+from train.config import ARMS, Generator, Phase, Stage, TrainRecipe
+from train.data.noise import Noise
+from train.data.sample import Batch, Predicted, unit
+from train.generate.sampling import generate
+from train.models import latents, pose
+from train.models.parts import Models
+from train.step import stages
+
+CLEAN, NOISY = "clean", "noisy"
+"""Prefixes of measures: the decoder read the latent of the true clip, or the transformer's prediction of it from a noisy one."""
+NUM_TIMES = 9
+"""Each clip is denoised from so many different diffusion times."""
+
+
+def recipe_of(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
+    """`base` with the arm's model and stages.
+
+    Each stage takes steps, learning rate and options from the base's phase of the same kind; only the options that define the arm,
+    such as a frozen backbone, differ. The base's renderer, if it has one, is trained last.
+
+    Raises ValueError for an unknown arm, and for a stage that the base has no phase of.
+    """
+    if name not in ARMS:
+        raise ValueError(f"arm {name!r}: expected one of {', '.join(ARMS)}")
+    arm = ARMS[name]
+    phases = tuple(phase for stage in arm.stages for phase in _phases(base, stage, name))
+    renders = base.model.renderer and any(stage.kind != "generator" for stage in arm.stages)  # it needs a trained DPT
+    phases += tuple(phase for phase in base.phases if renders and phase.stage.kind == "renderer")
+    model = base.model.changed(geometry_latent=arm.geometry_latent, renderer=renders, warp=False, upscale=1, seed=seed)
+    return TrainRecipe.model_validate(base.model_dump() | {"model": model, "phases": phases, "seed": seed})
+
+
+def begins_with(recipe: TrainRecipe, other: TrainRecipe) -> bool:
+    """Whether `recipe` continues `other`: it has the same model, and its first phases are all phases of `other`."""
+    count = len(other.phases)
+    return (
+        count < len(recipe.phases)
+        and recipe.phases[:count] == other.phases
+        and recipe.model == other.model
+        and has_decoder(recipe) == has_decoder(other)  # a checkpoint holds the modules that some phase trains
+    )
+
+
+def has_decoder(recipe: TrainRecipe) -> bool:
+    """Whether some phase trains the decoder. Without one, the model's geometry means nothing."""
+    return any(phase.stage.kind != "generator" for phase in recipe.phases)
+
+
+@torch.no_grad()
+def held_out(models: Models, batch: Batch, index: int, *, decoder: bool) -> dict[str, float]:
+    """Measures of one clip (a batch of one) that was not trained on. `index` determines its noise, which is the same for every arm.
+
+    These are the diffusion losses and, with a `decoder`, the errors of its output. Both are means over nine diffusion times.
+    """
+    labels, batch = batch, batch.to(models.device)
+    batch = replace(batch, encoded=latents.encode_batch(models.vae, batch, models.config.latent))  # once for all times
+    by_time: list[dict[str, float]] = []
+    for position in range(index * NUM_TIMES, (index + 1) * NUM_TIMES):
+        denoised = _denoise(models, batch, position)
+        measures = {name: float(value) for name, value in denoised.losses.items()}
+        if decoder:
+            measures |= _prefixed(NOISY, _errors(models, models.decoder_input(denoised.x0), labels))
+        by_time.append(measures)
+    clean = _prefixed(CLEAN, _errors(models, stages.clean(models, batch), labels)) if decoder else {}
+    return clean | evaluate.averaged(by_time)
+
+
+def constant_baseline(batch: Batch) -> dict[str, float]:
+    """The same errors for a constant depth, a camera at rest, a static world and the first frame repeated.
+
+    A trained model has to beat them.
+    """
+    camera = batch.world_from_cam.new_tensor(pose.REST).expand(1, batch.key_depth.shape[1], 9)
+    constant = Predicted(
+        depth=torch.ones_like(batch.key_depth),
+        points=torch.zeros_like(batch.points),
+        camera=camera,
+        dynamic_logit=torch.full_like(batch.key_depth, -1.0),
+        scene_flow=torch.zeros_like(batch.scene_flow),
+    )
+    errors = evaluate.prediction(constant, batch)
+    rgb = batch.rgb[0]
+    psnr = metrics.psnr(rgb[:1].expand_as(rgb[1:]), rgb[1:])
+    return _prefixed(CLEAN, errors) | _prefixed(NOISY, errors) | {"made PSNR": psnr}
+
+
+def continued(models: Models, batch: Batch, *, steps: int | None, seed: int, render: bool = True) -> AnnotatedClip:
+    """The clip that the model generates from the first frame and caption of another (a batch of one).
+
+    `steps` defaults to the model's own number of sampling steps.
+    """
+    frames, height, width = batch.rgb.shape[1:4]
+    return generate(
+        models,
+        batch.rgb[0, 0].numpy(),
+        batch.captions[0],
+        frames=frames,
+        height=height,
+        width=width,
+        steps=steps or models.config.sampling_steps,
+        guidance=models.config.guidance,
+        seed=seed,
+        render=render,
+    )
+
+
+def beside_truth(clip: AnnotatedClip, batch: Batch, *, decoder: bool) -> dict[str, float]:
+    """Errors of a generated clip against the true clip with the same first frame (a batch of one), at latent frames.
+
+    They mean something only where the caption says what happens after the first frame.
+    """
+    errors = {"PSNR": metrics.psnr(torch.tensor(clip.rgb[1:]), batch.rgb[0, 1:])}
+    if not decoder or clip.depth is None or clip.cameras is None or clip.motion is None:
+        return errors
+    keys, valid = slice(None, None, KEY_STRIDE), batch.key_valid[0]
+    if valid.any():
+        ours, true = torch.tensor(clip.depth.z[keys])[valid], batch.key_depth[0][valid]
+        errors["true depth log-RMSE"] = metrics.depth(ours * (true / ours).median(), true)["log_rmse"]
+    if bool(batch.has_cameras):
+        world_from_generated = torch.tensor(clip.cameras.world_from_cam[keys, :3, :3])
+        true_from_generated = world_from_generated.mT @ batch.world_from_cam[0, :, :3, :3].double()
+        errors["true camera angle"] = float(metrics.angle_deg(true_from_generated[1:]).mean())
+    if bool(batch.has_motion):
+        errors["true mask IoU"] = metrics.mask(torch.tensor(clip.motion.dynamic[keys]), batch.dynamic[0])["iou"]
+    return errors
+
+
+def flow_gap(clip: AnnotatedClip, seen: Flow) -> float:
+    """How far the flow that is `seen` in a generated video is from that of its world: pixels from latent frame to latent frame."""
+    assert clip.key_flow is not None
+    stays = warp.cycle_ok(torch.tensor(clip.key_flow.forward), torch.tensor(clip.key_flow.backward)).numpy()
+    gap = np.linalg.norm(seen.forward - clip.key_flow.forward, axis=-1)
+    return float(gap[stays].mean() if stays.any() else gap.mean())
+
+
+@torch.no_grad()
+def features(models: Models, rgb: UInt8[np.ndarray, "T H W 3"]) -> Float[Tensor, "1 D"]:
+    """Features of a video for a Fréchet distance that needs no further network.
+
+    They are its latents, without that of the first frame, averaged over 2 x 3 parts of the image.
+    """
+    latent = latents.encode(models.vae, unit(torch.tensor(rgb, device=models.device))[None]).mean[:, 1:]
+    return F.adaptive_avg_pool2d(latent.flatten(0, 1), (2, 3)).flatten()[None].cpu()
+
+
+@torch.no_grad()
+def maps(models: Models, batch: Batch) -> UInt8[np.ndarray, "H W 3"]:
+    """An image of the middle latent frame of one clip. Columns: RGB, depth, motion mask, length of scene flow.
+
+    Rows: the labels, the decoder's output for the clean latent, and for the latent that the transformer predicts from a noisy one.
+    """
+    on_device = batch.to(models.device)
+    latents = (
+        stages.clean(models, on_device),
+        models.decoder_input(_denoise(models, on_device, position=3).x0),  # from time 181 of 1000
+    )
+    predictions = [evaluate.gated(models.dpt(latent)).cpu() for latent in latents]
+    rows = [
+        (batch.key_depth, batch.dynamic.float(), batch.scene_flow),
+        *((one.depth, one.dynamic_logit.sigmoid(), one.scene_flow) for one in predictions),
+    ]
+    k = batch.key_depth.shape[1] // 2
+    rgb = batch.rgb[0, KEY_STRIDE * k].numpy()
+    max_depth, max_speed = float(batch.key_depth[0, k].max()), float(batch.scene_flow[0, k].norm(dim=-1).max())
+    lines = []
+    for depth, dynamic, scene_flow in rows:
+        maps = (depth, max_depth), (dynamic, 1.0), (scene_flow.norm(dim=-1), max(max_speed, 1e-3))
+        heat = [visualize.heat(values[0, k : k + 1].numpy(), largest)[0] for values, largest in maps]
+        lines.append(np.concatenate((rgb, *heat), axis=1))
+    return np.concatenate(lines)
+
+
+def _denoise(models: Models, batch: Batch, position: int) -> stages.Denoised:
+    """Denoises one clip with its caption and first frame; `position` determines the noise and its time."""
+    noise = Noise(seed=0, positions=(position,))
+    return stages.denoise(Generator(caption_dropout=0, image_dropout=0), models, batch, noise)
+
+
+def _errors(models: Models, latent: Tensor, labels: Batch) -> dict[str, float]:
+    """Errors of the decoder's output for a latent; `labels` are on the CPU."""
+    return evaluate.prediction(evaluate.gated(models.dpt(latent).cpu()), labels)
+
+
+def _prefixed(prefix: str, measures: dict[str, float]) -> dict[str, float]:
+    return {f"{prefix} {name}": value for name, value in measures.items()}
+
+
+def _phases(base: TrainRecipe, stage: Stage, name: str) -> list[Phase]:
+    """The base's phases of the stage's kind, with the options that the arm sets."""
+    phases = [phase for phase in base.phases if phase.stage.kind == stage.kind]
+    if phases:
+        options = {option: getattr(stage, option) for option in stage.model_fields_set}
+        return [phase.changed(stage=phase.stage.changed(**options)) for phase in phases]
+    if stage.kind == "self_supervised":  # takes the decoder's place
+        decoders = [phase for phase in base.phases if phase.stage.kind == "decoder"]
+        if decoders:
+            return [phase.changed(stage=stage) for phase in decoders]
+    raise ValueError(f"arm {name}: the recipe has no phase of kind {stage.kind} to take its steps from")

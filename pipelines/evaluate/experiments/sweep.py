@@ -1,0 +1,296 @@
+"""`worldreel sweep`: do stricter thresholds on label errors give a better model? It selects, trains and measures once per point.
+
+Every point of the sweep is a folder with its selection, its training run and, when it is done, its result. The same command
+continues an interrupted sweep. All points are measured on the same held-out clips, on which none is trained.
+"""
+
+import hashlib
+import itertools
+import json
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Annotated, Any, ClassVar
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+from matplotlib.figure import Figure  # not pyplot: it keeps global state and looks for a display
+from pydantic import Field, model_validator
+
+from curate import select
+from curate.checks import Checks
+from curate.config import CurateRecipe, Report, Splits
+from pipelines.evaluate.model import held_out as measuring
+from pipelines.evaluate.thresholds.strictness import tightened
+from pipelines.train import run as training
+from shared import files, shards
+from shared.config import Config, dump, load
+from shared.config.old_options import OldOptions, below
+from shared.shards.index import SELECTION
+from train.config import Decoder, Logging, Phase, TrainRecipe
+from train.config.recipes import TINY
+from train.data.stream import Stream
+
+SHORT = TINY.model_copy(
+    update={
+        "splits": ("train",),
+        "phases": (Phase(stage=Decoder(), steps=300, learning_rate=1e-3),),
+        "logging": Logging(every=10, validate_every=0, tensorboard=False, bar=False),
+    }
+)
+"""Trains only the decoder, on clean latents: of all parts it learns fastest, and depends most on the labels."""
+
+
+HIGHER_IS_BETTER = ("mask IoU", "d1.25 scaled")
+
+
+class SweepRecipe(Config):
+    """What is varied, and how each point selects, trains and is measured."""
+
+    strictness: Annotated[tuple[Annotated[float, Field(ge=0)], ...], Field(min_length=1)] = (0.0, 0.5, 1.0, 2.0)
+    """Factors by which thresholds on label errors are stricter than those of `curate`; 0: no such thresholds."""
+    vary: dict[str, tuple[float | None, ...]] = Field(default_factory=dict)
+    """Further options of `curate` to vary, by path: {pixels.residual_px: [1, 3, null]}. Every combination is a point."""
+    control: bool = False
+    """Add a control to every point: training on as many clips, drawn at random from those of strictness 0. It shows which effects
+    come from the labels and which from the number of clips."""
+    seeds: Annotated[tuple[int, ...], Field(min_length=1)] = (0,)
+    """Every point is trained with each seed. Differences between seeds are not caused by the labels."""
+    held_out: str = ""
+    """Another annotated run with true labels to measure on; empty: the validation split of OUT, with its own labels."""
+    held_out_clips: Annotated[int, Field(ge=1)] = 64
+    curate: CurateRecipe = CurateRecipe(splits=Splits(validation=0.2, test=0), report=Report(previews=0))
+    train: TrainRecipe = SHORT
+
+    old_options: ClassVar[OldOptions] = {
+        **below("train", TrainRecipe.old_options),
+        **below("curate", CurateRecipe.old_options),
+    }
+
+    @model_validator(mode="after")
+    def _points_exist(self) -> "SweepRecipe":
+        if self.train.splits != ("train",):
+            raise ValueError(
+                f"train.splits is {self.train.splits}: a sweep trains on `train` alone and measures on the rest"
+            )
+        points(self)
+        return self
+
+
+def sweep_recipe(name_or_file: str, overrides: Sequence[str]) -> SweepRecipe:
+    """`default` or a YAML file, with `--set` overrides."""
+    return load(SweepRecipe, SweepRecipe() if name_or_file == "default" else Path(name_or_file), overrides, advise=True)
+
+
+class Point(Config):
+    """One selection and one seed."""
+
+    strictness: float
+    varied: dict[str, float | None]
+    seed: int
+    control: bool = False
+    """Train on as many clips as this point keeps, drawn from those that strictness 0 keeps."""
+
+    @property
+    def label(self) -> str:
+        more = "".join(
+            f", {path.rpartition('.')[2]} {'off' if v is None else f'{v:g}'}" for path, v in self.varied.items()
+        )
+        return f"strictness {self.strictness:g}{more}{', as many at random' if self.control else ''}"
+
+
+def points(recipe: SweepRecipe) -> list[Point]:
+    """Every combination, in the order of the recipe. Raises ValueError if `vary` names no option of `curate`."""
+    result = []
+    combinations = itertools.product(recipe.strictness, itertools.product(*recipe.vary.values()), recipe.seeds)
+    for strictness, values, seed in combinations:
+        point = Point(strictness=strictness, varied=dict(zip(recipe.vary, values)), seed=seed)
+        _curate_recipe(recipe, point)
+        result.append(point)
+        if recipe.control and strictness > 0:
+            result.append(point.model_copy(update={"control": True}))
+    return result
+
+
+def _curate_recipe(recipe: SweepRecipe, point: Point) -> CurateRecipe:
+    overrides = [f"{path}={'null' if value is None else value}" for path, value in point.varied.items()]
+    chosen = load(CurateRecipe, recipe.curate, overrides)
+    return chosen.model_copy(update={"checks": tightened(chosen.checks, 0.0 if point.control else point.strictness)})
+
+
+def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
+    """Run all points that are not done, and write and print a table and a plot. Returns one row per point.
+
+    Raises ValueError if `folder` holds another sweep, or if no clip is held out.
+    """
+    root = Path(folder)
+    _check_definition(root, out, recipe)
+    held_out = _held_out(out, root, recipe)
+    results: list[dict[str, Any]] = []
+    for number, point in enumerate(points(recipe)):
+        place = root / "points" / f"{number:03d}"
+        if not (place / "result.json").exists():
+            result = _run_point(out, place, point, recipe, held_out, results)
+            files.write_whole(str(place / "result.json"), (json.dumps(result, indent=1) + "\n").encode())
+        results.append(json.loads((place / "result.json").read_text()))
+        files.write_whole(str(root / "table.md"), (_table(results) + "\n").encode())
+        _plot(root / "sweep.png", results)
+    print(_table(results))
+    print(f"{root / 'table.md'}  {root / 'sweep.png'}")
+    return results
+
+
+def _check_definition(root: Path, out: str, recipe: SweepRecipe) -> None:
+    """Raises ValueError if the sweep was started with another recipe or other clips: its rows could not be compared."""
+    now = {"recipe": dump(recipe), "indexes": _fingerprint(out)}
+    if recipe.held_out:
+        now["held_out_indexes"] = _fingerprint(recipe.held_out)
+    path = root / "sweep.json"
+    if not path.exists():
+        files.write_whole(str(path), (json.dumps(now, indent=1) + "\n").encode())
+        files.write_whole(str(root / "sweep.yaml"), now["recipe"].encode())
+        return
+    before = json.loads(path.read_text())
+    descriptions = {"recipe": "another recipe", "indexes": "another OUT", "held_out_indexes": "other clips held out"}
+    for name, other in descriptions.items():
+        if before.get(name) != now.get(name):
+            raise ValueError(
+                f"{root}: holds a sweep with {other}, expected the same again (sweep.yaml) or a new folder"
+            )
+
+
+def _fingerprint(out: str) -> str:
+    """A hash that changes if an index changes."""
+    digest = hashlib.blake2b(digest_size=16)
+    for uri in sorted(files.list_files(shards.folder_of(out), (".parquet",))):
+        digest.update(f"{uri} {files.identity(uri)}\n".encode())
+    return digest.hexdigest()
+
+
+def _held_out(out: str, root: Path, recipe: SweepRecipe) -> pa.Table:
+    """The clips that every point is measured on, as the validation split."""
+    if recipe.held_out:
+        keep_all = CurateRecipe(checks=Checks(**dict.fromkeys(Checks.model_fields)), duplicates=None)
+        kept = _select(recipe.held_out, keep_all, root / "held_out")
+    else:
+        kept = _select(out, recipe.curate, root / "held_out")
+        kept = kept.filter(pc.equal(kept["split"], "validation"))  # pyright: ignore[reportAttributeAccessIssue]
+    if not len(kept):
+        raise ValueError(
+            f"{recipe.held_out or out}: no clip is held out, expected some: raise curate.splits.validation or set held_out"
+        )
+    return _with_split(kept, "validation")
+
+
+def _select(out: str, recipe: CurateRecipe, folder: Path) -> pa.Table:
+    """The clips that the recipe keeps. Shards have absolute uris, so that clips of several runs can be in one selection."""
+    select.curate(out, recipe, to=str(folder))
+    table = select.read_selection(str(folder))
+    assert table is not None
+    table = table.filter(table["keep"])
+    absolute = out if files.is_remote(out) else str(Path(out).resolve())
+    shard = pa.array([files.join(absolute, name) for name in table["shard"].to_pylist()], pa.string())
+    return table.set_column(table.column_names.index("shard"), "shard", shard)
+
+
+def _with_split(table: pa.Table, split: str) -> pa.Table:
+    return table.set_column(table.column_names.index("split"), "split", pa.repeat(split, len(table)))
+
+
+def _run_point(
+    out: str, place: Path, point: Point, recipe: SweepRecipe, held_out: pa.Table, done: list[dict[str, Any]]
+) -> dict[str, Any]:
+    """Select, train, measure. If an earlier point has the same selection and seed, its result is copied."""
+    curate = _curate_recipe(recipe, point)
+    kept = _select(out, curate, place / "curated")
+    is_held_out = pc.is_in(kept["source"], value_set=pc.unique(held_out["source"]))  # pyright: ignore[reportAttributeAccessIssue]
+    kept = _with_split(kept.filter(pc.invert(is_held_out)), "train")  # pyright: ignore[reportAttributeAccessIssue]
+    if point.control:
+        kept = _draw(kept, _count_of_original(point, done), point.seed)
+    row: dict[str, Any] = {"label": point.label, **point.model_dump(), "clips": len(kept), "run": "", "measures": {}}
+    if not len(kept):
+        return row | {"note": "no clip is kept"}
+    both = pa.concat_tables([kept, held_out]).cast(SELECTION.with_metadata(curate.pixels.metadata()))
+    files.write_whole(str(place / "selection.parquet"), lambda file: pq.write_table(both, file, compression="zstd"))
+    train = recipe.train.model_copy(update={"seed": point.seed, "shards_elsewhere": True})
+    selection = Stream(kept, sizes=train.sizes).hash
+    for other in done:
+        if (other.get("selection"), other["seed"]) == (selection, point.seed):
+            same = {name: other[name] for name in ("run", "measures", "selection", "held_out")}
+            return row | same | {"note": f"the selection of {other['label']}"}
+    training.train(str(place), str(place / "run"), train)
+    test_clips = held_out.cast(
+        SELECTION
+    )  # without the pixel filter, so that all points are measured on the same pixels
+    measures = measuring.measure(place / "run" / "model", train, str(place), test_clips, recipe.held_out_clips)
+    return row | {
+        "run": str((place / "run").relative_to(place.parent.parent)),
+        "selection": selection,
+        "held_out": min(recipe.held_out_clips, len(held_out)),
+        "measures": measures,
+    }
+
+
+def _count_of_original(control: Point, done: list[dict[str, Any]]) -> int:
+    """The number of clips that were kept at the point to which this control belongs."""
+    original = control.model_copy(update={"control": False})
+    return next(row["clips"] for row in done if row["label"] == original.label and row["seed"] == original.seed)
+
+
+def _draw(table: pa.Table, number: int, seed: int) -> pa.Table:
+    rng = np.random.default_rng([seed, number])
+    return table.take(pa.array(np.sort(rng.choice(len(table), min(number, len(table)), replace=False))))
+
+
+def _table(results: list[dict[str, Any]]) -> str:
+    """A row for each set of thresholds, with the mean over seeds and ± half of their range."""
+    names = _measure_names(results)
+    arrows = [f"{name} {'↑' if name in HIGHER_IS_BETTER else '↓'}" for name in names]
+    header = ("thresholds", "training clips", "seeds", *arrows, "")
+    lines = [header, ("---",) * len(header)]
+    for label, rows in _by_label(results).items():
+        cells = [_cell([row["measures"][name] for row in rows if name in row["measures"]]) for name in names]
+        lines.append((label, str(rows[0]["clips"]), str(len(rows)), *cells, rows[0].get("note", "")))
+    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+
+
+def _cell(values: list[float]) -> str:
+    if not values:
+        return "–"
+    spread = f" ± {(max(values) - min(values)) / 2:.2g}" if len(values) > 1 else ""
+    return f"{np.mean(values):.3g}{spread}"
+
+
+def _plot(path: Path, results: list[dict[str, Any]]) -> None:
+    """One panel per measure. In it, each set of thresholds has a point for the mean over seeds and a line for their range."""
+    groups = _by_label(results)
+    names = ["training clips", *_measure_names(results)]
+    columns = min(4, len(names))
+    rows = -(-len(names) // columns)
+    figure = Figure(figsize=(3.4 * columns, 2.8 * rows + 0.3 * max(map(len, groups)) / 4), layout="constrained")
+    for panel, name in enumerate(names):
+        axis = figure.add_subplot(rows, columns, panel + 1)
+        for x, group in enumerate(groups.values()):
+            values = [row["clips"] if panel == 0 else row["measures"].get(name) for row in group]
+            values = [value for value in values if value is not None]
+            if values:
+                axis.plot([x, x], [min(values), max(values)], color="tab:blue", alpha=0.4, linewidth=4)
+                axis.plot(x, np.mean(values), "o", color="tab:blue")
+        better = "" if panel == 0 else f" ({'higher' if name in HIGHER_IS_BETTER else 'lower'} is better)"
+        axis.set_title(name + better, fontsize=8)
+        axis.set_xticks(range(len(groups)), list(groups), rotation=30, ha="right", fontsize=7)
+        axis.tick_params(axis="y", labelsize=7)
+        axis.grid(axis="y", alpha=0.3)
+    files.write_whole(str(path), lambda file: figure.savefig(file, dpi=110))
+
+
+def _measure_names(results: list[dict[str, Any]]) -> list[str]:
+    return list(dict.fromkeys(name for row in results for name in row["measures"]))
+
+
+def _by_label(results: list[dict[str, Any]]) -> dict[str, list[dict[str, Any]]]:
+    groups: dict[str, list[dict[str, Any]]] = {}
+    for row in results:
+        groups.setdefault(row["label"], []).append(row)
+    return groups

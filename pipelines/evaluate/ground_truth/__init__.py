@@ -1,0 +1,1 @@
+"""Reads ground truth from datasets, shards and files."""

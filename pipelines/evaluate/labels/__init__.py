@@ -1,0 +1,1 @@
+"""`worldreel evaluate labels`: errors of labels against ground truth."""

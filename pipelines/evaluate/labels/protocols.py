@@ -1,0 +1,333 @@
+"""Published evaluation protocols for depth, cameras and masks of whole sequences, as options: alignment, valid range, size,
+average.
+
+The same prediction has a different "AbsRel" under each protocol, so numbers are always printed with their protocol. All options are
+taken from the evaluation code that the authors released, except where a comment says otherwise.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Literal
+
+import cv2
+import numpy as np
+import torch
+from jaxtyping import Bool, Float, Float32
+from pydantic import Field
+from torch import Tensor
+from torch.nn import functional as F
+
+from shared.config import Config
+from shared.geometry import align, metrics
+
+Positive = Annotated[float, Field(gt=0)]
+Values = Float[Tensor, " _"]
+
+
+class DepthRule(Config):
+    """How predicted depth is compared with ground-truth depth."""
+
+    space: Literal["depth", "disparity"] = "depth"
+    """The space in which the prediction is aligned. Errors are always computed on depth."""
+    fit: Literal[
+        "none",
+        "median",
+        "l1_scale",
+        "l1",
+        "least_squares",
+        "adam_l1",
+        "reweighted_scale",
+        "centered_median",
+    ] = "median"
+    """none: metric depth as it is. median: a scale by medians. l1_scale, l1: least absolute error by a scale, or by scale and
+    shift. least_squares: scale and shift. adam_l1: MonST3R's scale and shift after 1,000 small steps, which end before the best
+    fit. reweighted_scale: ten steps towards l1_scale, as in CUT3R and Pi3. centered_median: VGGT-Omega's scale and shift by
+    medians."""
+    per_frame: bool = False
+    """Align each frame separately instead of the whole sequence at once."""
+    over_min: Annotated[float, Field(ge=0)] = 0.0
+    """Only pixels whose ground-truth depth is above this count, in the unit of the ground truth."""
+    below_max: Positive | None = None
+    """Only pixels whose ground-truth depth is below this count. If unset, there is no upper bound."""
+    clip_before: tuple[float, float | None] | None = None
+    """Bounds to which the prediction is clipped before the fit."""
+    clip_after: tuple[float, float | None] | None = None
+    """Bounds to which the prediction is clipped after the fit."""
+    width: Annotated[int, Field(ge=14)] | None = None
+    """If set, the ground truth is first resized to this width (nearest neighbor, height a multiple of 14)."""
+    resize: Literal["bilinear", "cubic", "antialiased"] = "bilinear"
+    """How the prediction is resized to the ground truth."""
+    average: Literal["pixels", "frames"] = "pixels"
+    """How errors are averaged within a sequence: over all its pixels, or over the means of its frames."""
+    weigh_by_pixels: bool = False
+    """Weight the mean over sequences by their numbers of valid pixels."""
+    min_pixels: Annotated[int, Field(ge=1)] = 1
+    """Frames with fewer valid pixels are left out."""
+
+
+class CameraRule(Config):
+    """How camera trajectories are compared: by ATE and relative pose errors after Sim(3) alignment, and by the AUC of
+    pairs."""
+
+    auc_deg: tuple[int, ...] = (30,)
+    fold_direction: bool = True
+    """Count opposite directions of travel as equal, as VGGT and Pi3 do. Otherwise a mirrored trajectory scores 0."""
+
+
+class MaskRule(Config):
+    """DAVIS: region similarity J and boundary accuracy F, frame by frame."""
+
+    skip_ends: bool = True
+    """Leave out the first and last frame, as DAVIS-2016 does."""
+    boundary: Positive = 0.008
+    """The distance up to which boundaries match, as a fraction of the image diagonal."""
+
+
+class Protocol(Config):
+    """How to score depth, cameras and masks; None: not scored."""
+
+    depth: DepthRule | None = DepthRule()
+    cameras: CameraRule | None = CameraRule()
+    masks: MaskRule | None = MaskRule()
+    sequences: tuple[str, ...] = ()
+    """Only these sequences are scored, if the ground truth has any of them. If empty, all are scored."""
+    frames: Mapping[str, tuple[int, ...]] = {}
+    """Indices of the frames that count, by sequence; of other sequences all frames count."""
+    max_frames: Annotated[int, Field(ge=1)] | None = None
+    """Only this many frames at the start of a sequence count."""
+
+
+_SINTEL_14 = (
+    *("alley_2", "ambush_4", "ambush_5", "ambush_6", "cave_2", "cave_4", "market_2"),
+    *("market_5", "market_6", "shaman_3", "sleeping_1", "sleeping_2", "temple_2", "temple_3"),
+)
+_OMEGA_FRAMES = {
+    "alley_1": (46, 43, 9, 16, 48, 40, 6, 20, 36, 10),
+    "alley_2": (46, 48, 36, 0, 15, 42, 1, 28, 9, 41),
+    "ambush_2": (10, 5, 8, 1, 3, 17, 6, 13, 4, 11),
+    "ambush_4": (16, 17, 14, 18, 28, 1, 12, 21, 0, 11),
+    "ambush_7": (2, 1, 35, 46, 5, 45, 11, 24, 20, 47),
+    "bamboo_2": (39, 1, 49, 34, 42, 40, 33, 18, 20, 19),
+    "bandage_2": (40, 28, 46, 20, 44, 10, 31, 39, 30, 2),
+    "market_2": (4, 34, 5, 48, 40, 15, 14, 46, 16, 36),
+    "market_5": (31, 21, 7, 14, 24, 43, 47, 28, 38, 12),
+    "market_6": (7, 39, 9, 15, 4, 1, 29, 6, 14, 17),
+    "mountain_1": (26, 37, 2, 40, 29, 41, 48, 42, 3, 14),
+    "shaman_3": (2, 43, 47, 11, 18, 1, 30, 6, 15, 28),
+    "sleeping_1": (30, 3, 15, 31, 28, 23, 32, 48, 19, 45),
+    "sleeping_2": (41, 1, 27, 17, 14, 49, 12, 0, 24, 20),
+    "temple_2": (39, 45, 48, 34, 1, 40, 12, 26, 31, 20),
+    "temple_3": (31, 25, 34, 3, 33, 19, 49, 7, 10, 41),
+}
+_MONST3R = DepthRule(
+    fit="adam_l1", below_max=70.0, clip_after=(-np.inf, 70.0), resize="cubic", weigh_by_pixels=True
+)  # for Sintel; for KITTI set depth.below_max=null and depth.clip_after=null
+
+PROTOCOLS: dict[str, Protocol] = {
+    "monst3r": Protocol(depth=_MONST3R, sequences=_SINTEL_14),
+    # these two are taken from third-party copies of the evaluation code, which agree with each other
+    "cut3r": Protocol(depth=_MONST3R.changed(fit="reweighted_scale"), sequences=_SINTEL_14),
+    "pi3": Protocol(depth=_MONST3R.changed(fit="reweighted_scale"), sequences=_SINTEL_14),
+    "vggt": Protocol(depth=None, masks=None),  # its authors published a protocol for cameras only
+    "vggt-omega": Protocol(
+        depth=DepthRule(
+            fit="centered_median",
+            per_frame=True,
+            over_min=0.1,
+            below_max=100.0,
+            clip_before=(0.1, 100.0),
+            clip_after=(1e-6, None),
+            width=518,
+            resize="antialiased",
+            average="frames",
+            min_pixels=10,
+        ),
+        cameras=CameraRule(auc_deg=(3, 30)),
+        masks=None,
+        sequences=tuple(_OMEGA_FRAMES),
+        frames=_OMEGA_FRAMES,
+    ),
+    "depthcrafter": Protocol(
+        depth=DepthRule(
+            space="disparity",
+            fit="least_squares",
+            over_min=1e-3,
+            below_max=70.0,
+            clip_before=(1e-3, None),
+            clip_after=(1e-3, 70.0),
+            average="frames",
+        ),
+        cameras=None,
+        masks=None,
+        max_frames=50,
+    ),
+    "davis": Protocol(depth=None, cameras=None),
+}
+"""The depth ranges are those for Sintel. The papers give those for other datasets, which can be set as options."""
+
+
+class DepthScore:
+    """Scores the depth of one sequence, which is added frame by frame."""
+
+    def __init__(self, rule: DepthRule) -> None:
+        self._rule = rule
+        self._frames: list[tuple[Values, Values]] = []
+        self._true_pixels = 0
+
+    def add(
+        self,
+        predicted: Float32[np.ndarray, "h w"],
+        truth: Float32[np.ndarray, "H W"],
+        known: Bool[np.ndarray, "h w"] | None = None,
+        *,
+        disparity: bool = False,
+    ) -> None:
+        """`truth` is 0 where unknown. `predicted` may have another size; its pixels that are not `known` are left out."""
+        rule = self._rule
+        if rule.width is not None:
+            height = round(truth.shape[0] * rule.width / truth.shape[1] / 14) * 14
+            truth = cv2.resize(truth, (rule.width, height), interpolation=cv2.INTER_NEAREST)
+        valid = np.isfinite(truth) & (truth > rule.over_min)
+        if rule.below_max is not None:
+            valid &= truth < rule.below_max
+        self._true_pixels += int(valid.sum())
+        if known is not None:
+            valid &= cv2.resize(known.astype(np.uint8), truth.shape[::-1], interpolation=cv2.INTER_NEAREST) > 0
+        if valid.sum() < rule.min_pixels:
+            return
+        estimate = torch.from_numpy(_resize(predicted, truth.shape, rule.resize)[valid])
+        if disparity != (rule.space == "disparity"):
+            estimate = _invert(estimate)
+        self._frames.append((_clip(estimate, rule.clip_before), torch.from_numpy(truth[valid])))
+
+    def numbers(self) -> dict[str, float]:
+        """Returns `metrics.depth`, the number of scored pixels, and their fraction of those with ground truth. Raises
+        ValueError if there are none."""
+        if not self._frames:
+            raise ValueError("no frame has ground-truth depth within the protocol's range")
+        frames = [self._align(frame) for frame in self._frames] if self._rule.per_frame else self._align_together()
+        if self._rule.average == "pixels":
+            frames = [_concatenate(frames)]
+        errors = [metrics.depth(estimate, true) for estimate, true in frames]
+        pixels = sum(len(true) for _, true in frames)
+        means = {name: float(np.mean([error[name] for error in errors])) for name in errors[0]}
+        return {**means, "pixels": float(pixels), "coverage": pixels / self._true_pixels}
+
+    def _align_together(self) -> list[tuple[Values, Values]]:
+        estimate, true = self._align(_concatenate(self._frames))
+        lengths = [len(frame) for frame, _ in self._frames]
+        return list(zip(estimate.split(lengths), true.split(lengths)))
+
+    def _align(self, frame: tuple[Values, Values]) -> tuple[Values, Values]:
+        estimate, true = (values.double() for values in frame)
+        inverse = self._rule.space == "disparity"
+        scale, shift = _fit(self._rule.fit, estimate, 1 / (true + 1e-8) if inverse else true)
+        moved = scale * estimate + shift
+        return _clip(_invert(moved.clamp(min=1e-3)) if inverse else moved, self._rule.clip_after), true
+
+
+def depth_total(rule: DepthRule, sequences: Sequence[Mapping[str, float]]) -> dict[str, float]:
+    """The mean over sequences, weighted by pixels if the rule says so."""
+    weights = [scores["pixels"] if rule.weigh_by_pixels else 1.0 for scores in sequences]
+    return {name: float(np.average([scores[name] for scores in sequences], weights=weights)) for name in sequences[0]}
+
+
+def region_and_boundary(
+    rule: MaskRule, predicted: Sequence[Bool[np.ndarray, "H W"]], truth: Sequence[Bool[np.ndarray, "H W"]]
+) -> dict[str, float]:
+    """J, F and their mean over the frames of one sequence."""
+    pairs = list(zip(predicted, truth))[1:-1] if rule.skip_ends else list(zip(predicted, truth))
+    if not pairs:
+        raise ValueError(f"{len(truth)} masks, expected at least 3: the first and the last do not count")
+    region = float(np.mean([metrics.mask(torch.from_numpy(p), torch.from_numpy(g))["iou"] for p, g in pairs]))
+    boundary = float(np.mean([_boundary_score(p, g, rule.boundary) for p, g in pairs]))
+    return {"J": region, "F": boundary, "J&F": (region + boundary) / 2}
+
+
+def _boundary_score(predicted: Bool[np.ndarray, "H W"], truth: Bool[np.ndarray, "H W"], fraction: float) -> float:
+    """The boundary F-score. Pixels match if they are at most `fraction` of the diagonal apart."""
+    reach = int(np.ceil(fraction * np.hypot(*truth.shape)))
+    y, x = np.ogrid[-reach : reach + 1, -reach : reach + 1]
+    disk = (x * x + y * y <= reach * reach).astype(np.uint8)
+    estimate, theirs = _boundary_pixels(predicted), _boundary_pixels(truth)
+    if not estimate.any() or not theirs.any():
+        return float(estimate.any() == theirs.any())
+    precision = float((cv2.dilate(theirs, disk) & estimate).sum() / estimate.sum())
+    recall = float((cv2.dilate(estimate, disk) & theirs).sum() / theirs.sum())
+    return 2 * precision * recall / (precision + recall) if precision + recall else 0.0
+
+
+def _boundary_pixels(mask: Bool[np.ndarray, "H W"]) -> np.ndarray:
+    """Pixels that differ from their neighbor on the right, below, or diagonally below."""
+    padded = np.pad(mask, ((0, 1), (0, 1)), mode="edge")
+    return ((mask ^ padded[:-1, 1:]) | (mask ^ padded[1:, :-1]) | (mask ^ padded[1:, 1:])).astype(np.uint8)
+
+
+def _fit(fit: str, estimate: Values, true: Values) -> tuple[float, float]:
+    """Returns the (scale, shift) that align `estimate` with `true`."""
+    if fit == "none":
+        return 1.0, 0.0
+    if fit == "median":
+        return float(true.median() / estimate.median()), 0.0
+    if fit == "l1_scale":
+        return align.lad_scale(estimate, true), 0.0
+    if fit == "l1":
+        return align.lad_scale_shift(estimate, true)
+    if fit == "least_squares":
+        spread = estimate - estimate.mean()
+        scale = float((spread * true).sum() / spread.square().sum())
+        return scale, float(true.mean() - scale * estimate.mean())
+    if fit == "centered_median":
+        centered, true_centered = (x.numpy() - np.median(x.numpy()) + 1e-8 for x in (estimate, true))
+        scale = float(np.median(true_centered / centered))
+        return scale, float(np.median(true.numpy() - scale * estimate.numpy()))
+    return _adam_l1(estimate, true) if fit == "adam_l1" else (_reweighted_scale(estimate, true), 0.0)
+
+
+def _reweighted_scale(estimate: Values, true: Values) -> float:
+    scale = true.mean() / estimate.mean()
+    for _ in range(10):
+        weight = 1 / ((scale * estimate - true).abs() + 1e-8)
+        scale = (weight * estimate * true).sum() / (weight * estimate.square()).sum()
+    return max(float(scale), 1e-3)
+
+
+def _adam_l1(estimate: Values, true: Values) -> tuple[float, float]:
+    """1,000 steps of 1e-4 from (ratio of medians, 0) in float32. Ends early when the error changes by less than 1e-6."""
+    estimate, true = estimate.float(), true.float()
+    fit = torch.tensor([float(true.median() / estimate.median()), 0.0])
+    optimizer, before = torch.optim.Adam([fit], lr=1e-4), None
+    for _ in range(1000):
+        residual = fit[0] * estimate + fit[1] - true
+        sign = residual.sign()
+        fit.grad = torch.stack(((sign * estimate).sum(), sign.sum()))
+        optimizer.step()
+        error = float(residual.abs().sum())
+        if before is not None and abs(before - error) < 1e-6:
+            break
+        before = error
+    return float(fit[0]), float(fit[1])
+
+
+def _resize(
+    values: Float32[np.ndarray, "h w"], shape: tuple[int, ...], method: Literal["bilinear", "cubic", "antialiased"]
+) -> Float32[np.ndarray, "H W"]:
+    if values.shape == shape:
+        return values
+    if method == "antialiased":
+        tensor = torch.from_numpy(np.ascontiguousarray(values))[None, None]
+        return F.interpolate(tensor, shape, mode="bilinear", align_corners=False, antialias=True)[0, 0].numpy()
+    return cv2.resize(values, shape[::-1], interpolation=cv2.INTER_CUBIC if method == "cubic" else cv2.INTER_LINEAR)
+
+
+def _invert(values: Values) -> Values:
+    """1 / x, and 0 where x is not above 0."""
+    return torch.where(values > 0, 1 / values.clamp(min=1e-12), 0.0)
+
+
+def _clip(values: Values, bounds: tuple[float, float | None] | None) -> Values:
+    return values if bounds is None else values.clamp(*bounds)
+
+
+def _concatenate(frames: list[tuple[Values, Values]]) -> tuple[Values, Values]:
+    estimate, true = zip(*frames)
+    return torch.cat(estimate), torch.cat(true)

@@ -1,0 +1,1 @@
+"""`worldreel evaluate model` and `evaluate rooms`: measures of generated clips."""

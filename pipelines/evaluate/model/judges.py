@@ -1,0 +1,139 @@
+"""The published networks with which `worldreel evaluate model` measures video quality, as in VBench: download and loading."""
+
+import zipfile
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from torch import nn
+
+from annotate.networks import weights
+from pipelines.evaluate.model import amt, dreamsim, networks
+
+_HUB = "https://huggingface.co"
+_DINO = "https://dl.fbaipublicfiles.com/dino/dino_vitbase16_pretrain/dino_vitbase16_pretrain.pth"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Judge:
+    """One published network."""
+
+    name: str
+    columns: str
+    """The columns of the tables that need it."""
+    licence: str
+    megabytes: int
+    files: Mapping[str, str]
+    """Path below the folder of weights -> address. Archives are unpacked in place."""
+    place: str
+    """The file or folder below the folder of weights that is the value of the option."""
+
+    def find(self) -> str | None:
+        """Its path on this machine; None if a file is missing."""
+        is_complete = all((weights.folder() / file).exists() for file in self.files)
+        return str(weights.folder() / self.place) if is_complete else None
+
+    def fetch(self) -> str:
+        """Its path, after missing files are downloaded. Raises ValueError with the address if that fails."""
+        from torch.hub import download_url_to_file
+
+        for file, url in self.files.items():
+            target = weights.folder() / file
+            if target.exists():
+                continue
+            target.parent.mkdir(parents=True, exist_ok=True)
+            partial = target.with_name(f"{target.name}.partial")
+            try:
+                download_url_to_file(url, str(partial))
+            except OSError as error:
+                raise ValueError(
+                    f"{self.name}: {url} could not be downloaded ({error}); put the file at {target}"
+                ) from None
+            if target.suffix == ".zip":
+                with zipfile.ZipFile(partial) as archive:
+                    archive.extractall(target.parent)
+            partial.replace(target)  # last, so that a file with this name is complete and unpacked
+        return str(weights.folder() / self.place)
+
+
+JUDGES = {
+    "subject": Judge(
+        name="DINO ViT-B/16",
+        columns="i2v-s and s.c.",
+        licence="Apache-2.0",
+        megabytes=343,
+        files={"dreamsim/" + dreamsim.DINO_FILE: _DINO},
+        place="dreamsim/" + dreamsim.DINO_FILE,
+    ),
+    "background": Judge(
+        name="CLIP ViT-B/32",
+        columns="b.c.",
+        licence="MIT",
+        megabytes=605,
+        files={
+            f"clip/{file}": f"{_HUB}/openai/clip-vit-base-patch32/resolve/main/{file}"
+            for file in ("config.json", "preprocessor_config.json", "pytorch_model.bin")
+        },
+        place="clip",
+    ),
+    "image_background": Judge(
+        name="DreamSim",
+        columns="i2v-b",
+        licence="MIT",
+        megabytes=700,
+        files={
+            "dreamsim/" + dreamsim.DINO_FILE: _DINO,
+            "dreamsim/pretrained.zip": "https://github.com/ssundaram21/dreamsim/releases/download/v0.2.0-checkpoints/"
+            "dreamsim_ensemble_checkpoint.zip",
+        },
+        place="dreamsim",
+    ),
+    "interpolator": Judge(
+        name="AMT-S",
+        columns="m.s.",
+        licence="CC-BY-NC-4.0",
+        megabytes=12,
+        files={"amt-s.pth": f"{_HUB}/lalala125/AMT/resolve/main/amt-s.pth"},
+        place="amt-s.pth",
+    ),
+}
+"""By their option of `evaluate model`. FID and FVD also need real clips, so the user provides their networks too."""
+
+
+def load(option: str, path: str) -> str | nn.Module:
+    """The network from a published file. Any other path is returned as it is, for `pipelines.evaluate.model.networks` to read."""
+    if option == "interpolator" and path.endswith(".pth"):
+        return amt.AMT().load_checkpoint(path)
+    if option in ("subject", "background") and path.endswith(".pth"):
+        return dreamsim.ViT().load_checkpoint(path)
+    if option == "image_background" and (Path(path) / "ensemble_lora").is_dir():
+        return dreamsim.DreamSim(path)
+    return path
+
+
+def check() -> None:
+    """Load every network. Raises ValueError that names one that is missing or has other weights."""
+    for option, judge in JUDGES.items():
+        if (path := judge.find()) is None:
+            raise ValueError(f"{judge.name}: not on this machine, run `worldreel weights fetch --recipe evaluate`")
+        if isinstance(network := load(option, path), str):
+            networks.backbone(network)
+
+
+def rows(*, fetched: bool = False) -> list[dict[str, Any]]:
+    """A row for each network, as `pipelines.annotate.weights.show` prints it."""
+    return [
+        {
+            "option": f"`evaluate model`: {option}",
+            "name": judge.name,
+            "source": next(iter(judge.files.values())).rpartition("/")[0],
+            "file": ", ".join(url.rpartition("/")[2] for url in judge.files.values()),
+            "revision": None,
+            "megabytes": judge.megabytes,
+            "licence": judge.licence,
+            "path": judge.fetch() if fetched else judge.find(),
+            "place": str(weights.folder() / judge.place),
+        }
+        for option, judge in JUDGES.items()
+    ]

@@ -1,0 +1,185 @@
+"""Loads the networks that `evaluate model` needs, from local files. Nothing is downloaded.
+
+A backbone is a model folder of transformers (DINO, CLIP) or a TorchScript file; networks of Fréchet distances and interpolators are
+TorchScript files. A backbone or interpolator may also be a module that is loaded already. A TorchScript file contains code that
+will run: use only files that you trust. All networks run on the GPU if there is one.
+"""
+
+import hashlib
+import inspect
+import json
+import warnings
+from collections.abc import Callable, Sequence
+from itertools import pairwise
+from pathlib import Path
+from typing import Any, Literal
+
+import numpy as np
+import torch
+from jaxtyping import Float, UInt8
+from torch import Tensor, nn
+from torch.nn import functional as F
+
+from pipelines.evaluate.model.measures import Backbone, Features, Frames, Interpolator
+from train.data.sample import usual_device
+
+SIDE = 224
+"""Side in pixels of the images that most networks take."""
+IMAGENET = (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)
+"""Mean and deviation by which pixels are normalized for a TorchScript backbone; a transformers folder has its own."""
+FRAMES_AT_ONCE = 16
+DEVICE = usual_device()
+View = Literal["whole", "middle", "cropped", "squeezed"]
+"""How VBench fits a frame to a network.
+
+whole: resized until the shorter side fits (subject, DINO). middle: the square in its middle (background, CLIP). cropped: seven
+eighths of that square (image-to-video subject, DINO). squeezed: resized to a square (image-to-video background, DreamSim).
+"""
+
+
+def backbone(source: str | nn.Module, view: View = "whole") -> Backbone:
+    """A function from frames to features: CLIP's image embedding, or else the first token of the last layer.
+
+    A TorchScript file returns its own features. Pixels are normalized, except for a module, which takes 0..1 and normalizes them
+    itself. Raises ValueError for a path that holds no network.
+    """
+    if isinstance(source, nn.Module):
+        network, (mean, std), side = source.to(DEVICE), ((0, 0, 0), (1, 1, 1)), SIDE
+    elif (Path(source) / "config.json").is_file():
+        network, mean, std, side = _transformer(Path(source))
+    else:
+        network, (mean, std), side = _script(source), IMAGENET, SIDE
+
+    @torch.no_grad()
+    def compute_features(rgb: Frames) -> Features:
+        pixels = _fit(_pixels(rgb) / 255, side, view)
+        pixels = (pixels - pixels.new_tensor(mean)[:, None, None]) / pixels.new_tensor(std)[:, None, None]
+        return torch.cat([network(part).flatten(1).float().cpu() for part in pixels.split(FRAMES_AT_ONCE)])
+
+    return compute_features
+
+
+def _fit(pixels: Float[Tensor, "T 3 H W"], side: int, view: View) -> Float[Tensor, "T 3 h w"]:
+    if view == "squeezed":
+        return _resize(pixels, (side, side), "bicubic")
+    height, width = pixels.shape[2:]
+    shorter = round(side * 8 / 7) if view == "cropped" else side
+    scale = shorter / min(height, width)
+    size = (max(shorter, int(height * scale)), max(shorter, int(width * scale)))
+    if view == "whole":
+        return _resize(pixels, size, "bilinear")
+    top, left = round((size[0] - side) / 2), round((size[1] - side) / 2)
+    return _resize(pixels, size, "bicubic")[..., top : top + side, left : left + side]
+
+
+def _resize(pixels: Float[Tensor, "T 3 H W"], size: tuple[int, int], mode: str) -> Float[Tensor, "T 3 h w"]:
+    """Resizes and rounds to 8 bits, as VBench does."""
+    return (F.interpolate(pixels, size, mode=mode, antialias=True) * 255).round().clamp(0, 255) / 255
+
+
+def interpolator(source: str | nn.Module) -> Interpolator:
+    """A function that makes the frame between each two neighboring ones, rounded down to 8 bits as in VBench.
+
+    The network takes two batches N 3 H W in 0..1 and returns one.
+    """
+    network = source.to(DEVICE) if isinstance(source, nn.Module) else _script(source)
+
+    @torch.no_grad()
+    def interpolate(rgb: Frames) -> UInt8[np.ndarray, "N H W 3"]:
+        frames = (_pixels(rgb) / 255).split(1)
+        middles = [network(before, after) for before, after in pairwise(frames)]
+        return (torch.cat(middles).clamp(0, 1) * 255).byte().permute(0, 2, 3, 1).cpu().numpy()
+
+    return interpolate
+
+
+def frame_features(path: str) -> Callable[[Frames], Features]:
+    """Features for FID, by a TorchScript Inception like the published one: it takes uint8 N 3 H W and resizes by itself."""
+    network = _script(path)
+    options = _options(network)
+
+    @torch.no_grad()
+    def compute_features(rgb: Frames) -> Features:
+        frames = torch.tensor(rgb, device=DEVICE).permute(0, 3, 1, 2)
+        parts = frames.split(FRAMES_AT_ONCE)
+        return torch.cat([network(part, **options).flatten(1).double().cpu() for part in parts])
+
+    return compute_features
+
+
+def video_features(path: str) -> Callable[[Frames], Float[Tensor, "1 D"]]:
+    """Features for FVD, one row for each video, by a TorchScript I3D that takes 1 3 T 224 224 in -1..1.
+
+    Frames are resized bilinearly, with corners not aligned.
+    """
+    network = _script(path)
+    options = _options(network)
+
+    @torch.no_grad()
+    def compute_features(rgb: Frames) -> Float[Tensor, "1 D"]:
+        frames = F.interpolate(_pixels(rgb) / 127.5 - 1, (SIDE, SIDE), mode="bilinear", align_corners=False)
+        return network(frames.transpose(0, 1)[None], **options).flatten(1).double().cpu()
+
+    return compute_features
+
+
+def weight_hash(path: str) -> str:
+    """A hash of a file, or of all files of a folder, which says by which weights a number was computed."""
+    digest = hashlib.sha256()
+    files = sorted(file for file in Path(path).rglob("*") if file.is_file()) if Path(path).is_dir() else [Path(path)]
+    for file in files:
+        digest.update(file.name.encode())
+        with file.open("rb") as opened:
+            while block := opened.read(1 << 20):
+                digest.update(block)
+    return digest.hexdigest()[:16]
+
+
+def _pixels(rgb: UInt8[np.ndarray, "T H W 3"]) -> Float[Tensor, "T 3 H W"]:
+    return torch.tensor(rgb, device=DEVICE).permute(0, 3, 1, 2).float()
+
+
+def _script(path: str) -> Any:
+    if not Path(path).is_file():
+        raise ValueError(f"{path}: no such file, expected TorchScript or a folder of transformers with its config.json")
+    try:
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore", DeprecationWarning)  # the published files have this format
+            return torch.jit.load(path, map_location=DEVICE).eval()
+    except RuntimeError as error:
+        raise ValueError(f"{path}: not a TorchScript file ({str(error).splitlines()[0]})") from None
+
+
+def _options(network: Any) -> dict[str, bool]:
+    """Options of the published Fréchet networks, if the network has them: return features, not classes, and do not resize."""
+    options = {"return_features": True, "rescale": False, "resize": False}
+    names = {argument.name for argument in network.forward.schema.arguments}
+    return {name: value for name, value in options.items() if name in names}
+
+
+def _transformer(folder: Path) -> tuple[Callable[[Tensor], Tensor], Sequence[float], Sequence[float], int]:
+    """A network of transformers, with the mean, deviation and side of the images that it takes."""
+    from transformers import AutoModel
+
+    try:
+        network: Any = AutoModel.from_pretrained(folder, weights_only=True, local_files_only=True).eval().to(DEVICE)
+    except (OSError, ValueError, KeyError) as error:
+        raise ValueError(f"{folder}: not a model of transformers ({str(error).splitlines()[0]})") from None
+    config_file = folder / "preprocessor_config.json"
+    config = json.loads(config_file.read_text()) if config_file.is_file() else {}
+    vision = getattr(network.config, "vision_config", network.config)
+    side = int(getattr(vision, "image_size", SIDE))
+    mean, std = (
+        [float(value) for value in config.get(name, default)]
+        for name, default in zip(("image_mean", "image_std"), IMAGENET)
+    )
+    if not hasattr(network, "get_image_features"):
+        interpolates = "interpolate_pos_encoding" in inspect.signature(network.forward).parameters
+        options = {"interpolate_pos_encoding": True} if interpolates else {}
+        return lambda pixels: network(pixel_values=pixels, **options).last_hidden_state[:, 0], mean, std, side
+
+    def embed(pixels: Tensor) -> Tensor:
+        output = network.get_image_features(pixel_values=pixels)
+        return output if isinstance(output, Tensor) else output.pooler_output
+
+    return embed, mean, std, side

@@ -1,0 +1,187 @@
+"""`worldreel evaluate rooms`: rooms that no model was trained on, generated from first frame and caption, against the true ones."""
+
+# pyright: reportOptionalMemberAccess=false, reportOptionalSubscript=false
+# true and generated rooms have all labels
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass, fields, replace
+from functools import partial
+from pathlib import Path
+
+import cv2
+import numpy as np
+import torch
+from jaxtyping import Bool, Float64, UInt8
+from PIL import Image
+
+from annotate.datasets.synthetic import rooms
+from pipelines.train import run as training
+from pipelines.train.rooms import HELD_OUT
+from shared.clip import KEY_STRIDE, AnnotatedClip
+from shared.geometry import metrics
+
+SHOWN, COLUMNS = 10, 5
+"""The number of rooms that are shown, and how many of them are side by side in the animation."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Score:
+    """A generated room compared with the true one. The first four are PSNR in dB, without the given first frame."""
+
+    first_half: float
+    second_half: float
+    copied_first_half: float
+    """The same for a video that repeats the given frame."""
+    copied_second_half: float
+    edges: float
+    """Mean difference between neighboring pixels, as a share of the true clip's: below 1 is softer."""
+    mask_iou: float
+    """At every fourth frame."""
+    mask_iou_of_all: float
+    """At all frames."""
+    depth_log_rmse: float
+    """After alignment by one scale per clip."""
+    scene_flow: float
+    """The error of the objects' scene flow over four frames, relative to its length. Predicting no motion gives 1."""
+    camera_deg: float
+    """Error of the last camera's rotation."""
+    still_camera_deg: float
+    """The same for a camera that does not rotate, which is the mean of the training data."""
+    obeys: float
+    """1 if a prompt with the opposite camera motion gives a video closer to the room filmed that way; nan for a static camera."""
+    object_obeys: float = float("nan")
+    """1 if an object reverses its direction when the caption says so: its flow is nearer to that of the room where it does."""
+    others_px: float = float("nan")
+    """How many pixels the other dynamic objects then deviate, from the first frame to the last. The ground truth is 0."""
+    rest_px: float = float("nan")
+    """The same for the static pixels."""
+
+
+def score(generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndarray, AnnotatedClip] | None) -> Score:
+    """`opposite`: frames generated for the opposite camera motion, and the true clip of it."""
+    half = len(true.rgb) // 2 + 1
+    copied = np.broadcast_to(true.rgb[:1], true.rgb.shape)
+    keys = slice(None, None, KEY_STRIDE)
+    log_error = np.log(generated.depth.z) - np.log(true.depth.z)
+    rotation, true_rotation = (clip.cameras.world_from_cam[-1, :3, :3] for clip in (generated, true))
+    obeys = float("nan")
+    if opposite is not None:
+        frames, true_opposite = opposite
+        obeys = float(_psnr(frames[1:], true_opposite.rgb[1:]) > _psnr(frames[1:], true.rgb[1:]))
+    return Score(
+        first_half=_psnr(generated.rgb[1:half], true.rgb[1:half]),
+        second_half=_psnr(generated.rgb[half:], true.rgb[half:]),
+        copied_first_half=_psnr(copied[1:half], true.rgb[1:half]),
+        copied_second_half=_psnr(copied[half:], true.rgb[half:]),
+        edges=_edges(generated.rgb[1:]) / _edges(true.rgb[1:]),
+        mask_iou=_iou(generated.motion.dynamic[keys], true.motion.dynamic[keys]),
+        mask_iou_of_all=_iou(generated.motion.dynamic, true.motion.dynamic),
+        depth_log_rmse=float(np.sqrt(np.mean((log_error - np.median(log_error)) ** 2))),
+        scene_flow=_scene_flow_error(generated, true, float(np.exp(-np.median(log_error)))),
+        camera_deg=_angle(rotation.T @ true_rotation),
+        still_camera_deg=_angle(true_rotation),
+        obeys=obeys,
+    )
+
+
+def redirected(
+    generated: AnnotatedClip, other: AnnotatedClip, true: AnnotatedClip, true_other: AnnotatedClip
+) -> dict[str, float]:
+    """`other` is generated from the same frame, but its caption reverses the direction of instance 1."""
+    ids, other_ids = (clip.motion.instances[:-1:KEY_STRIDE] for clip in (true, true_other))
+
+    def apart(one: AnnotatedClip, another: AnnotatedClip, where: Bool[np.ndarray, "Q H W"]) -> float:
+        """The median distance between their flows, summed over every fourth frame."""
+        distances = np.linalg.norm(one.key_flow.forward - another.key_flow.forward, axis=-1)
+        medians = [np.median(distance[here]) for distance, here in zip(distances, where) if here.any()]
+        return float(np.sum(medians)) if medians else float("nan")
+
+    turned, same = (ids == 1) & (other_ids == 1), ids == other_ids
+    return {
+        "object_obeys": float(apart(other, true_other, turned) < apart(other, true, turned)),
+        "others_px": apart(generated, other, same & (ids > 1)),
+        "rest_px": apart(generated, other, same & (ids == 0)),
+    }
+
+
+def _iou(generated: Bool[np.ndarray, "T H W"], true: Bool[np.ndarray, "T H W"]) -> float:
+    return metrics.mask(torch.tensor(generated), torch.tensor(true))["iou"]
+
+
+def _scene_flow_error(generated: AnnotatedClip, true: AnnotatedClip, scale: float) -> float:
+    """Over the pixels that move in both clips; nan if there are none."""
+    moves = (generated.motion.dynamic & true.motion.dynamic)[:-1:KEY_STRIDE]
+    steps, true_steps = (clip.motion.key_scene_flow[moves] for clip in (generated, true))
+    length = np.linalg.norm(true_steps, axis=-1).sum()
+    return float(np.linalg.norm(steps * scale - true_steps, axis=-1).sum() / length) if length else float("nan")
+
+
+def _psnr(generated: UInt8[np.ndarray, "T H W 3"], true: UInt8[np.ndarray, "T H W 3"]) -> float:
+    return metrics.psnr(torch.tensor(generated), torch.tensor(true))
+
+
+def _edges(video: UInt8[np.ndarray, "T H W 3"]) -> float:
+    return float(sum(np.abs(np.diff(video.astype(np.float32), axis=axis)).mean() for axis in (1, 2)))
+
+
+def _angle(rotation: Float64[np.ndarray, "3 3"]) -> float:
+    return float(metrics.angle_deg(torch.tensor(rotation)))
+
+
+def evaluate(run: str | None, to: str, *, count: int = 50, render: bool = True) -> dict[str, float]:
+    """Write the mean scores of held-out rooms to `to`/scores.json, the first rooms to clips.png and, moving, to clips.webp."""
+    generate, scores, shown = training.generator(run, render=render), [], []
+    room = partial(rooms.clip, **training.size_of(run).model_dump())
+    for number in HELD_OUT[:count]:
+        true, true_opposite, opposite = room(number), room(number, reverse="camera"), None
+        generated = generate(true.rgb[0], true.caption)
+        if true_opposite.caption != true.caption:
+            opposite = generate(true.rgb[0], true_opposite.caption).rgb, true_opposite
+        true_other = room(number, reverse="object")
+        turned = redirected(generated, generate(true.rgb[0], true_other.caption), true, true_other)
+        scores.append(replace(score(generated, true, opposite), **turned))
+        if len(shown) < SHOWN:
+            shown.append((generated, true))
+    means = {f.name: float(np.nanmean([getattr(one, f.name) for one in scores])) for f in fields(Score)}
+    released = {"thing_obeys": means["object_obeys"]}  # its name up to 4adf171
+    folder = Path(to)
+    folder.mkdir(parents=True, exist_ok=True)
+    (folder / "scores.json").write_text(json.dumps({"rooms": count} | means | released, indent=1))
+    rows = [_draw_row(*pair) for pair in shown]
+    cv2.imwrite(str(folder / "clips.png"), np.concatenate([_titles(rows[0].shape[1]), *rows])[..., ::-1])
+    _animate(shown, folder / "clips.webp")
+    return means
+
+
+def _animate(shown: Sequence[tuple[AnnotatedClip, AnnotatedClip]], to: Path) -> None:
+    """An animation of generated rooms, each above the true one."""
+    columns = [np.concatenate((generated.rgb, true.rgb), axis=1) for generated, true in shown]
+    rows = [np.concatenate(columns[start : start + COLUMNS], axis=2) for start in range(0, len(columns), COLUMNS)]
+    width = max(row.shape[2] for row in rows)
+    rows = [np.pad(row, ((0, 0), (0, 0), (0, width - row.shape[2]), (0, 0)), constant_values=255) for row in rows]
+    first, *rest = map(Image.fromarray, np.concatenate(rows, axis=1))
+    first.save(to, save_all=True, append_images=rest, duration=round(1000 / shown[0][1].fps), loop=0, quality=85)
+
+
+def _draw_row(generated: AnnotatedClip, true: AnnotatedClip) -> UInt8[np.ndarray, "h w 3"]:
+    """The given frame, four generated and true frames, then generated and true depth of the first and mask of the last frame."""
+    keys = [(len(true.rgb) - 1) * quarter // 4 for quarter in range(1, 5)]
+    nearest, farthest = true.depth.z[0].min(), true.depth.z[0].max()
+    scale = np.median(true.depth.z / generated.depth.z)
+    depths = [(z - nearest) / (farthest - nearest) for z in (generated.depth.z[0] * scale, true.depth.z[0])]
+    masks = [clip.motion.dynamic[-1].astype(float) for clip in (generated, true)]
+    panels = [true.rgb[0], *generated.rgb[keys], *true.rgb[keys], *map(_colored, depths), *map(_colored, masks)]
+    return np.concatenate([np.pad(panel, ((0, 2), (0, 2), (0, 0)), constant_values=255) for panel in panels], 1)
+
+
+def _colored(values: np.ndarray) -> UInt8[np.ndarray, "H W 3"]:
+    return cv2.applyColorMap((values.clip(0, 1) * 255).astype(np.uint8), cv2.COLORMAP_TURBO)[..., ::-1]
+
+
+def _titles(width: int) -> UInt8[np.ndarray, "20 w 3"]:
+    """A strip with the titles of the 13 columns."""
+    strip, column = np.full((20, width, 3), 255, np.uint8), width // 13
+    for number, title in ((0, "given"), (1, "generated"), (5, "true"), (9, "depth, true"), (11, "mask, true")):
+        cv2.putText(strip, title, (number * column + 2, 14), cv2.FONT_HERSHEY_SIMPLEX, 0.42, (0, 0, 0), 1, cv2.LINE_AA)
+    return strip

@@ -1,0 +1,77 @@
+"""A COLMAP model as text, with images and masks. COLMAP has our pixel convention: the first pixel's center is (0.5, 0.5)."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TextIO
+
+import numpy as np
+from scipy.spatial.transform import Rotation
+
+from pipelines.export.formats import ply, points, writers
+from pipelines.export.sequence import Format, Frame, Sequence
+from shared import camera
+
+POINT_CLOUD = "points.ply"
+
+
+def write(sequence: Sequence, root: Path) -> None:
+    for frame in sequence.frames():
+        write_image_and_mask(frame, root / sequence.name)
+    write_model(sequence, root / sequence.name)
+
+
+def image_name(number: int) -> str:
+    return f"{number:05d}.png"
+
+
+def write_image_and_mask(frame: Frame, folder: Path) -> None:
+    """The mask is 0 at the pixels that a reconstruction should ignore: dynamic ones and overlays."""
+    name, mask = image_name(frame.number), ~(frame.dynamic | frame.overlay) * np.uint8(255)
+    writers.new_file(folder / "images" / name).write_bytes(writers.png(frame.rgb))
+    writers.new_file(folder / "masks" / name).write_bytes(writers.png(mask))
+
+
+def write_model(sequence: Sequence, folder: Path) -> None:
+    """Writes `sparse/0`, and the same points as a PLY file."""
+    model = folder / "sparse" / "0"
+    with (
+        open(writers.new_file(model / "cameras.txt"), "w") as cameras,
+        open(model / "images.txt", "w") as images,
+        open(model / "points3D.txt", "w") as points_3d,
+        open(folder / POINT_CLOUD, "wb") as cloud,
+    ):
+        ply.write(cloud, _write_clips(sequence, cameras, images, points_3d))
+
+
+def _write_clips(
+    sequence: Sequence, cameras: TextIO, images: TextIO, points_3d: TextIO
+) -> Iterator[tuple[np.ndarray, np.ndarray]]:
+    """Appends each clip to the three files, and yields its points and their colors. Each image has its own camera."""
+    first_image, first_point, (height, width) = 1, 1, sequence.view.size
+    for clip in sequence.clips():
+        assert clip.cameras is not None
+        tracked = points.track(clip, sequence.view)
+        starts = tracked.frame.searchsorted(np.arange(len(clip.rgb) + 1))
+        for t, cam_from_world in enumerate(camera.invert(clip.cameras.world_from_cam)):
+            image, seen = first_image + t, slice(starts[t], starts[t + 1])
+            intrinsics = writers.numbers(sequence.view.intrinsics(clip.cameras.intrinsics[t]))
+            cameras.write(f"{image} PINHOLE {width} {height} {intrinsics}\n")
+            quaternion = Rotation.from_matrix(cam_from_world[:3, :3]).as_quat(scalar_first=True)
+            images.write(
+                f"{image} {writers.numbers((*quaternion, *cam_from_world[:3, 3]))} {image} {image_name(image - 1)}\n"
+            )
+            observed = zip(tracked.uv[seen].tolist(), (first_point + tracked.point[seen]).tolist())
+            images.write(" ".join(f"{u:.2f} {v:.2f} {point}" for (u, v), point in observed) + "\n")
+        elements = np.stack((first_image + tracked.frame, np.arange(len(tracked.frame)) - starts[tracked.frame]), 1)
+        lengths = np.bincount(tracked.point)
+        tracks = np.split(elements[np.argsort(tracked.point, kind="stable")], np.cumsum(lengths)[:-1])
+        errors = np.bincount(tracked.point, tracked.error_px) / lengths
+        rows = zip(tracked.p_world.tolist(), tracked.color.tolist(), errors.tolist(), tracks)
+        for point, (p_world, (red, green, blue), error, track) in enumerate(rows, first_point):
+            pairs = " ".join(map(str, track.ravel().tolist()))
+            points_3d.write(f"{point} {writers.numbers(p_world)} {red} {green} {blue} {error:.3f} {pairs}\n")
+        first_image, first_point = first_image + len(clip.rgb), first_point + len(tracked.p_world)
+        yield tracked.p_world, tracked.color
+
+
+FORMAT = Format(write=write, requires=("cameras",), has_video=False)

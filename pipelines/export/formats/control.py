@@ -1,0 +1,75 @@
+"""Control videos of depth, optical flow and dynamic pixels, drawn as VACE and Cosmos-Transfer draw their own."""
+
+from contextlib import ExitStack
+from pathlib import Path
+
+import numpy as np
+from jaxtyping import Float32, UInt8
+from scipy import ndimage
+
+from pipelines.export.formats import writers
+from pipelines.export.sequence import Format, Frame, Sequence
+
+_WHEEL_STEPS = (0, 15, 21, 25, 36, 49, 55)
+_WHEEL_COLORS = ((1, 0, 0), (1, 1, 0), (0, 1, 0), (0, 1, 1), (0, 0, 1), (1, 0, 1), (1, 0, 0))
+"""The Middlebury color wheel (Baker et al. 2011), which RAFT's visualization uses."""
+
+
+def write(sequence: Sequence, root: Path) -> None:
+    folder, (far, near) = root / sequence.name, _inverse_depth_range(sequence)
+    with ExitStack() as stack:
+        video, depth, flow, mask = (
+            stack.enter_context(writers.video(folder / f"{name}.mp4", sequence))
+            for name in ("video", "depth", "flow", "mask")
+        )
+        arriving = None
+        for frame in sequence.frames():
+            video(frame.rgb)
+            depth(np.rint(255 * ((_inverse_depth(frame) - far) / (near - far)).clip(0, 1)).astype(np.uint8))
+            mask(frame.dynamic * np.uint8(255))
+            # As in VACE, a frame shows the flow that arrives at it. The first frame of a clip shows the flow that leaves it.
+            leaving = None if (vectors := frame.flow) is None else flow_colors(vectors)
+            shown = leaving if arriving is None else arriving
+            flow(np.full_like(frame.rgb, 255) if shown is None else shown)
+            arriving = leaving
+    (folder / "prompt.txt").write_text(sequence.caption, "utf-8")
+    spec = {"name": sequence.name, "prompt": sequence.caption, "video_path": "video.mp4"}
+    writers.write_json(
+        folder / "cosmos_transfer.json", spec | {"depth": {"control_path": "depth.mp4", "control_weight": 1.0}}
+    )
+
+
+def _inverse_depth_range(sequence: Sequence) -> tuple[float, float]:
+    """One range for all frames, so that the video does not flicker."""
+    ranges = [
+        np.percentile(1 / clip.depth.z[clip.depth.valid], (0.5, 99.5))
+        for clip in sequence.clips(("depth",))
+        if clip.depth is not None and clip.depth.valid.any()
+    ]
+    if not ranges:
+        raise ValueError("no pixel has depth, which a depth video needs; annotate with a depth network")
+    far, near = float(np.min(ranges)), float(np.max(ranges))
+    return min(far, 0.9 * near), near
+
+
+def _inverse_depth(frame: Frame) -> Float32[np.ndarray, "H W"]:
+    """A control video cannot say "unknown": the sky is infinitely far, and other holes take the nearest known depth."""
+    assert frame.clip.depth is not None
+    z, valid = frame.clip.depth.z[frame.t], frame.clip.depth.valid[frame.t]
+    inverse = np.divide(1, z, out=np.zeros_like(z), where=valid)
+    if valid.any():
+        nearest = ndimage.distance_transform_edt(~valid, return_distances=False, return_indices=True)
+        inverse = inverse[tuple(np.asarray(nearest))]
+    return frame.view.linear(inverse) * ~frame.sky
+
+
+def flow_colors(flow: Float32[np.ndarray, "H W 2"]) -> UInt8[np.ndarray, "H W 3"]:
+    """Direction is hue. Saturation is the length relative to the longest vector of the frame."""
+    u, v = flow[..., 0], flow[..., 1]
+    length = np.hypot(u, v)
+    position = (np.arctan2(-v, -u) / np.pi + 1) / 2 * (_WHEEL_STEPS[-1] - 1)
+    hue = np.stack([np.interp(position, _WHEEL_STEPS, channel) for channel in zip(*_WHEEL_COLORS)], -1)
+    return (255 * (1 - (length / (length.max() + 1e-5))[..., None] * (1 - hue))).astype(np.uint8)
+
+
+FORMAT = Format(write=write, requires=("depth", "flow", "motion"))

@@ -1,0 +1,45 @@
+"""nerfstudio's `transforms.json` with images, masks, depth, and the point cloud from which splatfacto starts."""
+
+from collections.abc import Iterable
+from pathlib import Path
+
+import numpy as np
+
+from pipelines.export.formats import colmap, ply, points, writers
+from pipelines.export.sequence import Format, Frame, Sequence
+
+OPENCV_FROM_OPENGL = np.diag([1.0, -1.0, -1.0, 1.0])
+DEPTH_PNG = 1000.0
+"""Values of 16-bit PNG depth per unit of the cameras, as nerfstudio expects. Depth that does not fit is written as unknown."""
+
+
+def write(sequence: Sequence, root: Path) -> None:
+    folder = root / sequence.name
+    write_frames(sequence, sequence.frames(), folder)
+    with open(folder / colmap.POINT_CLOUD, "wb") as file:
+        clouds = (points.track(clip, sequence.view) for clip in sequence.clips())
+        ply.write(file, ((cloud.p_world, cloud.color) for cloud in clouds))
+
+
+def write_frames(sequence: Sequence, frames: Iterable[Frame], folder: Path) -> None:
+    """Writes everything but the point cloud."""
+    entries, has_depth, has_cameras = [], sequence.has("depth"), sequence.has("cameras")
+    for frame in frames:
+        name = colmap.image_name(frame.number)
+        colmap.write_image_and_mask(frame, folder)
+        entry: dict[str, object] = {"file_path": f"images/{name}", "mask_path": f"masks/{name}"}
+        if has_depth:
+            steps = np.rint(frame.depth * DEPTH_PNG)
+            depth = np.where(steps <= np.iinfo(np.uint16).max, steps, 0).astype(np.uint16)
+            writers.new_file(folder / "depth" / name).write_bytes(writers.png(depth))
+            entry["depth_file_path"] = f"depth/{name}"
+        if has_cameras:
+            entry["transform_matrix"] = (frame.world_from_cam @ OPENCV_FROM_OPENGL).tolist()
+            entries.append(entry | dict(zip(("fl_x", "fl_y", "cx", "cy"), frame.intrinsics.tolist())))
+    if has_cameras:
+        height, width = sequence.view.size
+        about = {"camera_model": "OPENCV", "w": width, "h": height, "ply_file_path": colmap.POINT_CLOUD}
+        writers.write_json(folder / "transforms.json", about | {"frames": entries})
+
+
+FORMAT = Format(write=write, requires=("cameras",), has_video=False)

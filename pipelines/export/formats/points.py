@@ -1,0 +1,79 @@
+"""A sparse point cloud of the static scene with the observations of each point, from which splatting can start."""
+
+from dataclasses import dataclass
+
+import numpy as np
+import torch
+from jaxtyping import Float32, Float64, Int64, UInt8
+
+from pipelines.export.joining import at, static_with_depth
+from shared import camera
+from shared.clip import AnnotatedClip
+from shared.geometry import warp
+from shared.geometry.resize import View
+
+POINTS_PER_FRAME = 8000
+MAX_ERROR_PX = 1.0
+"""A track ends where optical flow and the projection of its point are further apart, in pixels of the stored frames."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Tracked:
+    """Points, and their observations in the order of the frames. Pixels are those of the view."""
+
+    p_world: Float64[np.ndarray, "N 3"]
+    color: UInt8[np.ndarray, "N 3"]
+    point: Int64[np.ndarray, " M"]
+    frame: Int64[np.ndarray, " M"]
+    uv: Float64[np.ndarray, "M 2"]
+    error_px: Float64[np.ndarray, " M"]
+
+
+def track(clip: AnnotatedClip, view: View) -> Tracked:
+    """Starts a point from depth in every grid cell that has none, and follows it by optical flow while it reprojects there.
+
+    Points with only one observation are left out. In a clip without flow, the observations are the projections.
+    """
+    assert clip.cameras is not None
+    num_frames, height, width = clip.shape
+    cell = max(1, round((height * width / POINTS_PER_FRAME) ** 0.5))
+    grid = np.mgrid[cell // 2 : height : cell, cell // 2 : width : cell][::-1].reshape(2, -1).T + camera.CENTER
+    z = np.zeros(clip.shape, np.float32) if clip.depth is None else clip.depth.z
+    p_world, color, observations = np.zeros((0, 3)), np.zeros((0, 3), np.uint8), []
+    alive, uv = np.zeros(0, np.int64), np.zeros((0, 2))
+    for t, pose, intrinsics in zip(range(num_frames), clip.cameras.world_from_cam, clip.cameras.intrinsics):
+        usable = static_with_depth(clip, t)
+        p_cam = camera.transform(camera.invert(pose), p_world[alive])
+        projected = camera.project(p_cam, intrinsics, near=1e-9)
+        uv = uv + _sample(clip.flow.forward[t - 1], uv) if t and clip.flow else projected
+        seen = (np.linalg.norm(uv - projected, axis=1) < MAX_ERROR_PX) & at(usable, uv) & _is_inside(uv, view)
+        alive, uv, projected = alive[seen], uv[seen], projected[seen]
+        occupied = np.zeros((height // cell + 1, width // cell + 1), bool)
+        occupied[tuple((uv // cell).astype(int).T[::-1])] = True
+        new = grid[~at(occupied, grid / cell) & at(usable, grid) & _is_inside(grid, view)]
+        alive = np.concatenate((alive, len(p_world) + np.arange(len(new))))
+        uv, projected = np.concatenate((uv, new)), np.concatenate((projected, new))
+        p_world = np.concatenate((p_world, camera.transform(pose, camera.unproject(new, at(z[t], new), intrinsics))))
+        color = np.concatenate((color, at(clip.rgb[t], new)))
+        error_px = np.linalg.norm(view.pixels(uv) - view.pixels(projected), axis=1)
+        observations.append((alive, np.full(len(alive), t), view.pixels(uv), error_px))
+    point, frame, uv, error_px = (np.concatenate(column) for column in zip(*observations))
+    kept = np.bincount(point, minlength=len(p_world)) > 1
+    of_kept, new_number = kept[point], np.cumsum(kept) - 1
+    return Tracked(
+        p_world=p_world[kept],
+        color=color[kept],
+        point=new_number[point[of_kept]],
+        frame=frame[of_kept],
+        uv=uv[of_kept],
+        error_px=error_px[of_kept],
+    )
+
+
+def _sample(flow: Float32[np.ndarray, "H W 2"], uv: Float64[np.ndarray, "N 2"]) -> Float32[np.ndarray, "N 2"]:
+    return warp.sample(torch.tensor(flow), torch.from_numpy(uv)).numpy()
+
+
+def _is_inside(uv: Float64[np.ndarray, "N 2"], view: View) -> np.ndarray:
+    u, v = view.pixels(uv).T
+    return (u >= 0) & (u < view.size[1]) & (v >= 0) & (v < view.size[0])

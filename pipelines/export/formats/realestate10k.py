@@ -1,0 +1,37 @@
+"""The pose files of RealEstate10K beside videos, with the lists that CameraCtrl and VideoX-Fun read."""
+
+from pathlib import Path
+
+import numpy as np
+
+from pipelines.export.formats import writers
+from pipelines.export.sequence import Format, Sequence
+from shared import camera
+from shared.process import terminal
+
+VIDEO, POSES = "video_clips/{}.mp4", "pose_files/{}.txt"
+
+
+def write(sequence: Sequence, root: Path) -> None:
+    """Readers skip the first line. Each other line has the time in microseconds, intrinsics as shares of the width and height,
+    two zeros, and the first three rows of cam_from_world."""
+    lines, size = [terminal.plain(sequence.source)], np.tile(sequence.view.size[::-1], 2)
+    with writers.video(root / VIDEO.format(sequence.name), sequence) as append:
+        for frame in sequence.frames():
+            append(frame.rgb)
+            values = (*frame.intrinsics / size, 0, 0, *camera.invert(frame.world_from_cam)[:3].ravel())
+            lines.append(f"{round(1e6 * frame.number / sequence.fps)} {writers.numbers(values)}")
+    writers.new_file(root / POSES.format(sequence.name)).write_text("".join(f"{line}\n" for line in lines), "utf-8")
+
+
+def _for_cameractrl(name: str, caption: str) -> dict[str, str]:
+    return {"clip_name": name, "clip_path": VIDEO.format(name), "pose_file": POSES.format(name), "caption": caption}
+
+
+def _for_videox_fun(name: str, caption: str) -> dict[str, str]:
+    return {"file_path": VIDEO.format(name), "control_file_path": POSES.format(name), "text": caption, "type": "video"}
+
+
+FORMAT = Format(
+    write=write, requires=("cameras",), lists={"annotations.json": _for_cameractrl, "metadata.json": _for_videox_fun}
+)

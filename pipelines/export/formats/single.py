@@ -1,0 +1,32 @@
+"""What `worldreel export` writes without `--format`: COLMAP, nerfstudio and every label as image files, in one folder."""
+
+from pathlib import Path
+
+import cv2
+import numpy as np
+
+from pipelines.export.formats import colmap, nerfstudio, writers
+from pipelines.export.sequence import Frame, Sequence
+from shared.video import exr
+
+
+def write(sequence: Sequence, folder: Path) -> None:
+    """Writes the labels that the sequence has."""
+    nerfstudio.write_frames(sequence, (_with_labels_written(frame, folder) for frame in sequence.frames()), folder)
+    if sequence.has("cameras"):
+        colmap.write_model(sequence, folder)
+    if (folder / "instances").exists():
+        (folder / "things").symlink_to("instances")  # its name in releases up to 4adf171
+
+
+def _with_labels_written(frame: Frame, folder: Path) -> Frame:
+    def path(label: str, ending: str) -> Path:
+        return writers.new_file(folder / label / f"{frame.number:05d}.{ending}")
+
+    if frame.clip.depth is not None:
+        path("depth_exr", "exr").write_bytes(exr.write({"Z": frame.depth}))
+    if (flow := frame.flow) is not None:
+        cv2.writeOpticalFlow(str(path("flow", "flo")), flow)
+    if frame.clip.motion is not None and frame.clip.motion.instances is not None:
+        path("instances", "png").write_bytes(writers.png(frame.instances.astype(np.uint16)))
+    return frame

@@ -1,0 +1,48 @@
+"""The folders that ViPE writes, and GEN3C and Lyra read."""
+
+import zipfile
+from pathlib import Path
+
+import numpy as np
+
+from pipelines.export.formats import writers
+from pipelines.export.sequence import Format, Frame, Sequence
+from shared.video import exr
+
+_FIRST_PHRASES = ("background", "sky", "dynamic")
+"""Of the mask values 0, 1 and 2. The instances follow; `dynamic` marks dynamic pixels that belong to none."""
+
+
+def write(sequence: Sequence, root: Path) -> None:
+    def path(folder: str, ending: str) -> Path:
+        return writers.new_file(root / folder / f"{sequence.name}{ending}")
+
+    poses, intrinsics, classes = [], [], ()
+    with (
+        writers.video(path("rgb", ".mp4"), sequence) as append,
+        zipfile.ZipFile(path("depth", ".zip"), "w") as depths,
+        zipfile.ZipFile(path("mask", ".zip"), "w") as masks,
+    ):
+        for frame in sequence.frames():
+            append(frame.rgb)
+            poses.append(frame.world_from_cam)
+            intrinsics.append(frame.intrinsics)
+            half = frame.depth.clip(max=np.finfo(np.float16).max).astype(np.float16)  # readers assume half floats
+            depths.writestr(zipfile.ZipInfo(f"{frame.number:05d}.exr"), exr.write({"Z": half}))
+            masks.writestr(zipfile.ZipInfo(f"{frame.number:05d}.png"), writers.png(_mask(frame)))
+            classes = frame.clip.motion.classes if frame.clip.motion else classes
+    numbers = np.arange(sequence.num_frames)
+    np.savez(path("pose", ".npz"), data=np.array(poses, np.float32), inds=numbers)
+    np.savez(path("intrinsics", ".npz"), data=np.array(intrinsics, np.float32), inds=numbers)
+    path("intrinsics", "_camera.txt").write_text("".join(f"{number}: PINHOLE\n" for number in numbers))
+    phrases = enumerate((*_FIRST_PHRASES, *classes))
+    path("mask", ".txt").write_text("".join(f"{value}: {phrase or 'object'}\n" for value, phrase in phrases), "utf-8")
+
+
+def _mask(frame: Frame) -> np.ndarray:
+    ids = frame.instances
+    values = np.select((ids > 0, frame.dynamic, frame.sky), (ids + len(_FIRST_PHRASES) - 1, 2, 1))
+    return values.astype(np.uint8 if values.max() < 256 else np.uint16)
+
+
+FORMAT = Format(write=write, requires=("cameras", "depth"))

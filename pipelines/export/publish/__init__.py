@@ -1,0 +1,1 @@
+"""`worldreel publish`: clips and models that others load without worldreel."""

@@ -1,0 +1,129 @@
+"""`worldreel publish` for clips: tar files that others load without worldreel, with a card and a reader in one file."""
+
+import itertools
+import json
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+
+import cv2
+import numpy as np
+
+from pipelines.curate.kept import Row, clips_of, kept_clips, why_none
+from pipelines.export.publish import data_card, hub
+from pipelines.export.publish.data_card import Codec, Published
+from shared import files, read_member, shards
+from shared.labels import visualize
+from shared.shards.index import INDEX
+from shared.shards.members import restate
+
+CLIPS_PER_SHARD = 256
+PREVIEWS = 6
+_NAMES = {"json": "worldreel.txt"}
+"""The JSON member of clips differs in its fields, which loaders of tables reject. It is published as text."""
+_SHARD_COLUMNS = ("format", "shard", "parts")
+
+
+def publish(
+    out: str,
+    dest: str,
+    *,
+    kept: bool = False,
+    commercial: bool = False,
+    codec: Codec = "compact",
+    private: bool = False,
+    dry_run: bool = False,
+) -> Published:
+    """Write DEST/shards, DEST/README.md and previews, and upload them if DEST is `hf://datasets/USER/NAME`.
+
+    `kept`: only clips that `curate` kept. `commercial`: only clips whose pixels and annotators are known to allow commercial use.
+    `dry_run`: nothing is written and the hub is not contacted. An interrupted call resumes when it is repeated.
+    Raises ValueError if no clip is left, if DEST holds other clips, or if the hub refuses.
+    """
+    repository = hub.repository(dest, "dataset")
+    folder = _staging_folder(out, repository) if repository else dest
+    kept_hashes = kept_clips(out) if kept else None
+    published = Published()
+    for row in clips_of(out, kept_hashes, published.left_out, commercial=commercial):
+        published.add(row)
+    if not published.clips:
+        raise ValueError(f"{out}: no clip can be published ({why_none(published.left_out)})")
+    title = (repository or folder.rstrip("/")).rpartition("/")[2]
+    published.card = data_card.write(published, title, repository, codec)
+    if dry_run:
+        return published
+    if repository:
+        hub.create(repository, "dataset", private=private)
+    for name, labels in published.tables.items():
+        rows = clips_of(out, kept_hashes, Counter(), commercial=commercial)
+        _write_table(out, folder, name, (row for row in rows if data_card.labels(row) == labels), codec)
+    if shards.is_committed(files.join(folder, "shards"), f"clips-{len(published.tables) + 1}-000000"):
+        raise _other_clips(folder)
+    files.write_whole(files.join(folder, "read_member.py"), Path(read_member.__file__).read_bytes())
+    if sheet := _previews(folder):
+        files.write_whole(files.join(folder, "previews.jpg"), sheet)
+    files.write_whole(files.join(folder, "README.md"), published.card.encode())
+    if repository:
+        hub.upload(folder, repository, "dataset")
+    return published
+
+
+def _write_table(out: str, folder: str, name: str, rows: Iterator[Row], codec: str) -> None:
+    """Write the shards that are not there yet. Raises ValueError if one that is there holds other clips."""
+    target = files.join(folder, "shards")
+    for number in itertools.count():
+        group = list(itertools.islice(rows, CLIPS_PER_SHARD))
+        shard = f"{name}-{number:06d}"
+        if shards.is_committed(target, shard):
+            ids = shards.read_index(files.join(target, f"{shard}.tar"))["clip_id"].to_pylist()
+            if ids != [row["clip_id"] for row in group]:
+                raise _other_clips(folder)
+        elif group:
+            shards.write_shard(target, shard, (_item(out, row, codec) for row in group), names=_NAMES)
+        if not group:
+            return
+
+
+def _other_clips(folder: str) -> ValueError:
+    return ValueError(f"{folder}: holds other clips, expected an empty folder or an earlier run of this command")
+
+
+def _item(out: str, row: Row, codec: str) -> tuple[str, dict[str, bytes], Row]:
+    members = shards.read_members(shards.folder_of(out), row)
+    members["json"] = restate(members["json"], row["caption"] or "", row["licence"] or "")  # the index may be corrected
+    if codec == "plain":
+        members = shards.encode(shards.decode(row["clip_id"], members), shards.Store(codec="plain"))
+    names = ("clip_id", "source", "caption", "licence", "dataset", "fps", "num_frames", "height", "width")
+    facts = {name: row[name] for name in names}
+    facts |= {
+        "caption_source": row["caption_source"] or "",
+        "annotator_licences": list(row["annotator_licences"] or ()),
+    }
+    members["facts.json"] = json.dumps(facts).encode()
+    columns = {name: value for name, value in row.items() if name in INDEX.names and name not in _SHARD_COLUMNS}
+    scores = {name: value for name, value in row.items() if name not in INDEX.names and value is not None}
+    return row["clip_id"], members, columns | scores | {"annotators": dict(row["annotators"] or {})}
+
+
+def _previews(folder: str) -> bytes:
+    """The middle frame of a few clips with its depth and dynamic pixels, as JPEG. It is empty if no clip has all three."""
+    lines = []
+    for clip in shards.read_clips(folder, ("rgb", "depth", "motion.dynamic")):
+        if clip.depth is None or clip.motion is None:
+            continue
+        t = slice(clip.shape[0] // 2, clip.shape[0] // 2 + 1)
+        depth = visualize.depth(clip.depth.z[t], clip.depth.valid[t])[0]
+        dynamic = visualize.marked(clip.rgb[t], clip.motion.dynamic[t])[0]
+        line = np.concatenate((clip.rgb[t][0], depth, dynamic), axis=1)
+        lines.append(cv2.resize(line, (960, round(line.shape[0] * 960 / line.shape[1])), interpolation=cv2.INTER_AREA))
+        if len(lines) == PREVIEWS:
+            break
+    if not lines:
+        return b""
+    return cv2.imencode(".jpg", np.concatenate(lines)[..., ::-1], [cv2.IMWRITE_JPEG_QUALITY, 85])[1].tobytes()
+
+
+def _staging_folder(out: str, repository: str) -> str:
+    if files.is_remote(out):
+        raise ValueError(f"{out}: publish clips in a bucket to a local folder first, and that folder to {repository}")
+    return files.join(out, "published", repository.replace("/", "--"))

@@ -1,0 +1,148 @@
+"""`worldreel publish` for a trained model: a folder or a repository of the Hugging Face hub that diffusers loads, with a card."""
+
+import json
+import shutil
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import yaml
+
+from curate.corpus.sorted_rows import hash_texts
+from curate.select import read_selection
+from pipelines.export.publish import hub
+from pipelines.export.publish.clips import clips_of
+from pipelines.export.publish.data_card import table
+from pipelines.train import run as training
+from shared import files
+from shared.config import load
+from train import upgrade
+from train.checkpoint import export
+from train.config import ModelConfig, TrainRecipe
+from train.data import sample
+from train.data.clips import Selection, sampling_weights
+from train.monitoring.log import read
+
+_IMAGE = "first.png"
+"""An image that is published with the model, for the example in its card. It is rendered, so it may be redistributed."""
+_PROMPT = "a red ball rolls to the left, the camera pans right"
+
+
+def publish(run: str, dest: str, step: int | None = None, *, private: bool = False, dry_run: bool = False) -> str:
+    """Copy a run's model with its recipe and a card to `dest`, a new folder or `hf://USER/NAME`. Returns the card.
+
+    `step` names a checkpoint; by default it is the finished model, or the newest checkpoint. `dry_run`: nothing goes to `dest`.
+    """
+    repository = hub.repository(dest, "model")
+    recipe = load(TrainRecipe, Path(run) / "recipe.yaml")
+    if repository and not dry_run:
+        hub.create(repository, "model", private=private)
+    with upgrade.todays_model(export.folder(Path(run), step)) as model:
+        card = _card(Path(run), model, recipe, Path(dest).name, repository)
+        extra = {
+            _IMAGE: (training.SHIPPED / "room.png").read_bytes(),
+            "recipe.yaml": (Path(run) / "recipe.yaml").read_bytes(),
+            "README.md": card.encode(),
+        }
+        if dry_run:
+            return card
+        if repository:
+            hub.upload(model, repository, "model", extra)
+            return card
+        with files.new_folder(dest) as folder:
+            shutil.copytree(model, folder, dirs_exist_ok=True)
+            for name, content in extra.items():
+                (folder / name).write_bytes(content)
+    return card
+
+
+def _card(run: Path, model: Path, recipe: TrainRecipe, folder: str, repository: str | None) -> str:
+    base, index = recipe.model.base, model / "model_index.json"
+    about: dict[str, Any] = {
+        "tags": ["video-generation", "image-to-video", "4d", "worldreel"],
+        "pipeline_tag": "image-to-video",
+    }
+    if index.exists():  # diffusers can load it as a whole
+        about["library_name"] = "diffusers"
+    if hub.was_downloaded(base):
+        about["base_model"] = base
+    step = json.loads((model / "training.json").read_text())["step"]
+    stages = {f"{phase.stage.kind}, learning rate {phase.learning_rate:g}": phase.steps for phase in recipe.phases}
+    return f"""---
+{yaml.safe_dump(about, sort_keys=False)}---
+# {(repository or folder).rpartition("/")[2]}
+
+From one image and a prompt, this model generates a video of {recipe.clip_sizes[-1].frames} frames with depth, pointmaps, cameras,
+scene flow and a dynamic mask. It was trained with worldreel from `{base}`, for {step:,} steps;
+`recipe.yaml` holds every option.
+
+## Use it
+
+```bash
+{_commands(repository)}
+```
+
+This generates the video with all labels, and a page that shows it in 3-D.
+{_in_diffusers(index, recipe, repository) if index.exists() else ""}
+## What it was trained on
+
+{table("stage", "steps", stages)}
+
+{_data(run, recipe)}
+"""
+
+
+def _commands(repository: str | None) -> str:
+    generate = f'worldreel generate {repository or "."} new --image {_IMAGE} --prompt "{_PROMPT}"'
+    return (
+        f"hf download {repository} {_IMAGE} --local-dir .\n{generate}"
+        if repository
+        else f"{generate}  # in this folder"
+    )
+
+
+def _in_diffusers(index: Path, recipe: TrainRecipe, repository: str | None) -> str:
+    """Code that runs the model without worldreel."""
+    size, fps = recipe.sizes[-1], load(ModelConfig, index.with_name("model.yaml")).fps or sample.FPS
+    has_geometry = isinstance(json.loads(index.read_text())["_class_name"], list)
+    download, image = "", f'"{_IMAGE}"'
+    if repository:
+        download = "\nfrom huggingface_hub import hf_hub_download"
+        image = f'hf_hub_download("{repository}", {image})'
+    made = "video, geometry = made.frames[0], made.geometry[0]  # the channels of geometry: depth, flow in x, flow in y"
+    return f"""
+Without worldreel, diffusers makes the video{" and its geometry" if has_geometry else ""}:
+
+```python
+import torch
+from diffusers import DiffusionPipeline
+from diffusers.utils import load_image{download}
+
+pipeline = DiffusionPipeline.from_pretrained("{repository or "."}", trust_remote_code=True)
+pipeline.to("cuda" if torch.cuda.is_available() else "cpu")
+made = pipeline(
+    image=load_image({image}),
+    prompt="{sample.prompt(_PROMPT, fps)}",
+    height={size.height},
+    width={size.width},
+    num_frames={size.frames},
+)
+{made if has_geometry else "video = made.frames[0]"}
+```
+"""
+
+
+def _data(run: Path, recipe: TrainRecipe) -> str:
+    """The licences of the clips that the model was trained on, if the run's data can still be read."""
+    out = next((str(event["data"]) for event in reversed(read(run / "events.jsonl")) if "data" in event), None)
+    if out is None or read_selection(out, ["keep"]) is None:
+        return "What it was trained on could not be read when this card was written."
+    batches = Selection(out, shards_elsewhere=True).batches()  # no shard is read
+    drawn = [
+        hash_texts(batch["clip_id"].filter(sampling_weights(batch, recipe.partial_clips) > 0)) for batch in batches
+    ]
+    rows = clips_of(out, np.sort(np.concatenate(drawn)), Counter(), commercial=False)
+    return table(
+        "licence of the videos it was trained on", "clips", Counter(row["licence"] or "not stated" for row in rows)
+    )

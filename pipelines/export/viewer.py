@@ -1,0 +1,209 @@
+"""`worldreel look`: one clip or shot as a web page that opens from disk, without a server or a network."""
+
+import functools
+import io
+import sys
+from collections import Counter
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pyarrow.compute as pc
+import yaml
+from jaxtyping import Float32, UInt8
+
+from curate.config import CurateRecipe
+from curate.corpus.find import find_row, find_selected
+from curate.report import clip_page
+from curate.report.cloud import cloud
+from curate.select import read_selection
+from pipelines.annotate import status
+from pipelines.curate import kept as chosen
+from pipelines.engine.shard import artifacts_folder, find_waiting
+from pipelines.export import shots
+from pipelines.export.formats import ply as ply_files
+from shared import files, shards
+from shared.clip import AnnotatedClip
+from shared.config import load
+from shared.process import terminal
+from shared.shards.members import decode
+
+MOST_POINTS = 400_000
+"""The most points that the viewer of a laptop rotates smoothly."""
+MAX_SHOT_FRAMES = 200
+"""The page of a longer shot shows every n-th frame."""
+
+
+def look(
+    out: str,
+    clip_id: str | None,
+    to: str,
+    *,
+    shot: bool = False,
+    beside: str | None = None,
+    ply: str | None = None,
+    rerun: str | None = None,
+) -> Path:
+    """Write a clip of a run, or with `shot` its whole shot, as `to`/index.html, and return the path of the page.
+
+    `beside` is another run that has the same clip, such as its ground truth. `ply` and `rerun` are files for other viewers.
+    Raises ValueError if a run does not have the clip.
+    """
+    if shot:
+        whole = find_shot(out, clip_id, join=True)
+        row, clip = whole.rows[0], _as_clip(whole)
+    else:
+        row, clip = find_clip(out, clip_id)
+    clips = {"": clip}
+    if beside is not None:
+        clips = {Path(out).name: clip, Path(beside).name: _as_clip(find_shot(beside, row["clip_id"], join=shot))}
+    if clip.id != row["clip_id"]:  # scores and verdicts belong to single clips
+        row = shards.index_row(clip, annotator_licences=row["annotator_licences"] or ())
+    if ply is not None:
+        files.write_whole(ply, as_ply(clip))
+    if rerun is not None:
+        write_rerun(clip, rerun)
+    recipe, saved = CurateRecipe(), files.join(out, "selection.yaml")
+    if files.exists(saved):
+        recipe = load(CurateRecipe, yaml.safe_load(files.read_bytes(saved)))
+    page = _write(clips, to, row, find_selected(out, row["clip_id"]), recipe)
+    print(terminal.plain(str(page)))
+    return page
+
+
+def show(clip: AnnotatedClip, to: str, *, truth: AnnotatedClip | None = None) -> Path:
+    """Write the same page for a clip in memory, such as a generated one, optionally with its ground truth beside it."""
+    clips = {"": clip} if truth is None else {"generated": clip, "ground truth": truth}
+    return _write(clips, to, shards.index_row(clip), None, CurateRecipe())
+
+
+def find_clip(out: str, clip_id: str | None) -> tuple[dict[str, Any], AnnotatedClip]:
+    """The index row and the clip with this ID. The default is the kept clip with the fewest warnings, or before `curate` the first.
+
+    While a run is annotated, finished clips are found even if their shard is not complete yet.
+    """
+    try:
+        row = find_row(out, clip_id or _default_id(out))
+    except ValueError:
+        if (waiting := _find_waiting(out, clip_id)) is None:
+            raise
+        found_id, members, row = shards.read_artifact(waiting)
+        return row, decode(found_id, members)
+    return row, shards.read_clip(shards.folder_of(out), row)
+
+
+def find_shot(out: str, clip_id: str | None, *, join: bool) -> shots.Shot:
+    """The clip of `find_clip`, alone or joined with the consecutive clips of its shot. Refused joins are printed."""
+    row, clip = find_clip(out, clip_id)
+    found = shots.Shot(rows=[row], read=lambda row, parts: clip)
+    if not join:
+        return found
+    rows = (
+        other for other in chosen.clips_of(out, None, Counter(), commercial=False) if other["source"] == row["source"]
+    )
+    for run in filter(lambda run: shots.has_clip(run, clip.id), shots.consecutive(rows)):
+        for shot in shots.joined(run, functools.partial(shards.read_clip, shards.folder_of(out))):
+            if shot.refusal:
+                print(terminal.plain(shot.refusal), file=sys.stderr)
+            found = shot if shots.has_clip(shot.rows, clip.id) else found
+    return found
+
+
+def _as_clip(shot: shots.Shot) -> AnnotatedClip:
+    return shots.overview(shot, MAX_SHOT_FRAMES) if shot.joins else next(shot.clips())
+
+
+def _find_waiting(out: str, clip_id: str | None) -> str | None:
+    """The file of a finished clip that waits for its shard."""
+    out, uri = files.absolute(out), files.join(out, "recipe.yaml")
+    if not files.exists(uri):
+        return None
+    scratch = yaml.safe_load(files.read_bytes(uri)).get("fleet", {}).get("scratch")
+    folders = [artifacts_folder(out, scratch, on_cluster=on_cluster) for on_cluster in (False, True)]
+    return next(filter(None, (find_waiting(folder, clip_id) for folder in folders)), None)
+
+
+def _default_id(out: str) -> str:
+    """The ID of the kept clip with the fewest warnings; if none is kept, that of the first annotated one."""
+    selection = read_selection(out, ["clip_id", "keep", "reasons"])
+    if selection is not None and len(kept := selection.filter(selection["keep"])):
+        warnings = pc.list_value_length(kept["reasons"])  # pyright: ignore[reportAttributeAccessIssue]
+        return kept["clip_id"][int(np.argmin(warnings.to_numpy()))].as_py()
+    for table in shards.iter_index(out, ["clip_id", "status"]):
+        if len(annotated := table.filter(pc.equal(table["status"], "annotated"))):  # pyright: ignore[reportAttributeAccessIssue]
+            return annotated["clip_id"][0].as_py()
+    raise ValueError(f"{out}: holds no annotated clip; `{status.command(out)}` tells what is there")
+
+
+def points(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "N 3"], UInt8[np.ndarray, "N 3"]]:
+    """Position in the world and color of about `MOST_POINTS` pixels: static ones of all frames, dynamic ones of frame 0 only."""
+    p_world, rgb = clip.pointmap(), clip.rgb
+    geometry = clip.depth if clip.points is None else clip.points
+    assert geometry is not None  # else there is no pointmap
+    shown = geometry.valid.copy()
+    if clip.motion is not None:
+        shown[1:] &= ~clip.motion.dynamic[1:]
+    p, color = p_world[shown], rgb[shown]
+    step = max(1, len(p) // MOST_POINTS)
+    return p[::step], color[::step]
+
+
+def as_ply(clip: AnnotatedClip) -> bytes:
+    """The clip's points as a binary PLY."""
+    file = io.BytesIO()
+    ply_files.write(file, [points(clip)])
+    return file.getvalue()
+
+
+def write_rerun(clip: AnnotatedClip, path: str) -> None:
+    """Write the labels, and the points and lines of the clip's page, on one time line for the viewer rerun.
+
+    Raises ValueError if the package rerun-sdk is not installed.
+    """
+    try:
+        import rerun as rr  # pyright: ignore[reportMissingImports]
+    except ImportError:
+        raise ValueError("--rerun needs the package rerun-sdk: pip install 'worldreel[rerun]'") from None
+    file = rr.RecordingStream("worldreel", recording_id=clip.id)
+    file.save(path)
+    scene, (_, height, width) = cloud(clip), clip.shape
+    for t, image in enumerate(clip.rgb):
+        file.set_time("frame", sequence=t)
+        if clip.cameras is not None:
+            pose, (fx, fy, cx, cy) = clip.cameras.world_from_cam[t], clip.cameras.intrinsics[t]
+            file.log("world/camera", rr.Transform3D(translation=pose[:3, 3], mat3x3=pose[:3, :3]))
+            pinhole = rr.Pinhole(focal_length=(fx, fy), principal_point=(cx, cy), width=width, height=height)
+            file.log("world/camera", pinhole)
+        file.log("world/camera/image", rr.Image(image).compress(jpeg_quality=90))
+        if clip.depth is not None:
+            file.log("world/camera/depth", rr.DepthImage(clip.depth.z[t], meter=1.0))
+        if clip.motion is not None:
+            file.log("world/camera/dynamic", rr.SegmentationImage(clip.motion.dynamic[t].astype("uint8")))
+        if scene is None:
+            continue
+        for layer in scene.layers:
+            first, count = layer.ranges[t]
+            if layer.name == "camera" or (t and layer.ranges[t] == layer.ranges[t - 1]):
+                continue  # rerun draws cameras itself, and keeps what did not change
+            vertices = scene.vertices[first : first + count]
+            p_world, colors = vertices["p"] * scene.step + scene.low, vertices["color"]
+            if layer.mode == "lines":
+                shape = rr.LineStrips3D(p_world.reshape(-1, 2, 3), colors=colors[::2])
+            else:
+                shape = rr.Points3D(p_world, colors=colors, radii=vertices["size"] * scene.step / 2)
+            file.log(f"world/{layer.name}", shape)
+    file.flush()
+
+
+def _write(
+    clips: Mapping[str, AnnotatedClip],
+    to: str,
+    row: Mapping[str, Any],
+    selected: Mapping[str, Any] | None,
+    recipe: CurateRecipe,
+) -> Path:
+    scripts = [f"<script>{clip_page.labels(clip)}</script>" for clip in clips.values()]
+    path = Path(to) / "index.html"
+    files.write_whole(str(path), clip_page.page(row, selected, recipe, scripts, list(clips)).encode())
+    return path

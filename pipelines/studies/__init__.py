@@ -1,1 +1,0 @@
-"""The commands that measure labels, models and recipes, one file each."""

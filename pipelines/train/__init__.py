@@ -1,0 +1,1 @@
+"""`worldreel train` and `worldreel generate`."""

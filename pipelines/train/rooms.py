@@ -1,0 +1,80 @@
+"""Synthetic rooms as training data: `worldreel train rooms:4000 RUN` first renders 4000 rooms into RUN/data, at its size."""
+
+import fcntl
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from annotate.datasets.synthetic import rooms
+from shared import files, shards
+from shared.shards.index import SELECTION
+from train.config import Size
+
+PER_SHARD = 100
+SMALL = Size(frames=9, height=64, width=96)
+HELD_OUT = range(90_000_000, 100_000_000)
+"""Numbers of rooms that are never trained on."""
+_STORE = shards.Store(rgb_crf=0)
+"""Exact colors: at this size, subsampled chroma alone costs as much as the VAE does (35 dB)."""
+_KEPT = {"keep": True, "weight": 1.0, "outcome": "pass", "reasons": []}
+
+
+def prepare_data(out: str, folder: Path, size: Size, *, held_out: int = 0) -> str:
+    """The annotated run to train on: `out` itself or, if it is named `rooms:4000`, `folder`/data with 4000 rooms rendered there."""
+    if not out.startswith("rooms:"):
+        return out
+    return render(out.removeprefix("rooms:"), folder / "data", size, held_out=held_out)
+
+
+def planned(out: str, folder: Path, size: Size) -> pa.Table | None:
+    """The selection that `prepare_data` would render first, or None if there is nothing to render. All rooms are as the first."""
+    if not out.startswith("rooms:") or (folder / "data" / "selection.parquet").exists():
+        return None
+    numbers = _numbers(out.removeprefix("rooms:"))
+    row = {**_item(size, numbers[0])[2], **_KEPT, "split": "train"}
+    return pa.Table.from_pylist([{**row, "clip_id": f"room-{number}"} for number in numbers], schema=SELECTION)
+
+
+def render(numbers: str, out: Path, size: Size = SMALL, *, held_out: int = 0) -> str:
+    """Write rooms (COUNT or FIRST-LAST) as an annotated run with all clips selected. Finished shards are kept.
+
+    The first `held_out` rooms of `HELD_OUT` are added as the test split. Of several ranks, one renders and the others wait.
+    """
+    for_training = _numbers(numbers)
+    out.mkdir(parents=True, exist_ok=True)
+    with (out / "rendering").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (out / "selection.parquet").exists():
+            _render(for_training, out, size, held_out)
+    return str(out)
+
+
+def _numbers(count_or_range: str) -> list[int]:
+    return [int(uri.rpartition("/")[2]) for uri in rooms.Rooms().scenes(count_or_range)]
+
+
+def _render(for_training: Sequence[int], out: Path, size: Size, held_out: int) -> None:
+    for_test = HELD_OUT[:held_out]
+    for part in (*_parts(for_training), *_parts(for_test)):
+        name = f"rooms-{part[0]:08d}"
+        if not shards.is_committed(str(out / "shards"), name):
+            shards.write_shard(str(out / "shards"), name, (_item(size, number) for number in part))
+    test_ids = {f"room-{number}" for number in for_test}
+    selection = []
+    for row in shards.read_index(str(out / "shards")).to_pylist():
+        split = "test" if row["clip_id"] in test_ids else "train"
+        selection.append({**row, **_KEPT, "shard": f"shards/{row['shard']}", "split": split})
+    table = pa.Table.from_pylist(selection, schema=SELECTION)
+    files.write_whole(out / "selection.parquet", lambda file: pq.write_table(table, file))
+
+
+def _parts(numbers: Sequence[int]) -> Iterator[Sequence[int]]:
+    """The rooms of each shard."""
+    return (numbers[first : first + PER_SHARD] for first in range(0, len(numbers), PER_SHARD))
+
+
+def _item(size: Size, number: int) -> tuple[str, dict[str, bytes], shards.Row]:
+    clip = rooms.clip(number, **size.model_dump())
+    return clip.id, shards.encode(clip, _STORE), shards.index_row(clip, dataset="rooms", work_key=clip.id)

@@ -1,0 +1,571 @@
+"""The same functions for local files and buckets: listing, range reads and atomic writes.
+
+For URIs, and the environment variables that configure buckets, see `shared.files.buckets`.
+
+Errors are one sentence that begins with the URI: `NotFound`, a ValueError, if there is no such file, and `StorageError` if
+storage is unavailable. Transient errors are retried first.
+"""
+
+import contextlib
+import functools
+import io
+import os
+import re
+import shutil
+import socket
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Collection, Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, BinaryIO
+from urllib.parse import unquote, urlsplit
+
+from shared.files.buckets import (
+    NotFound,
+    Settings,
+    StorageError,
+    Uri,
+    connect,
+    explain_errors,
+    is_web,
+    resolve,
+    retry,
+    settings,
+    split,
+)
+
+if TYPE_CHECKING:
+    from pyarrow.fs import FileInfo
+
+READ_AHEAD_BYTES = 1 << 20
+"""`open_input` reads this much at once from a bucket, and doubles the amount as long as reads are sequential."""
+MAX_READ_AHEAD_BYTES = 16 << 20
+OPEN_HANDLES = 128
+"""The number of handles that each process keeps open for range reads."""
+STALE_SECONDS = 3600.0
+"""After this time without a change, a temporary file of another machine counts as abandoned."""
+
+_MEMBER = re.compile(r"(?P<tar>.+\.tar)/[^#]*#(?P<offset>\d+)\+(?P<size>\d+)")
+_HIDDEN = re.compile(r"(^|/)\.")
+_WILDCARDS = re.compile(r"[*?\[]")
+_WILDCARD_OR_LETTER = re.compile(r"\*\*/|\*\*|\[!?[^\]/]+\]|.", re.DOTALL)
+_TEMPORARY = re.compile(r"^\..+\.tmp-(?P<host>[^-]+)-(?P<pid>\d+)-\d+$")
+
+
+def is_remote(uri: Uri) -> bool:
+    """True for buckets and URLs, where each read costs a round trip."""
+    return split(uri)[0] != "file"
+
+
+def member(tar: str, name: str, offset: int, size: int) -> str:
+    """The URI of a file within a tar, which `open_input` opens: `a.tar/clip.mp4#512+20480`."""
+    return f"{tar}/{name}#{offset}+{size}"
+
+
+def has_path(uri: Uri) -> bool:
+    """Whether other libraries can open the file by its path: it is on a disk, and not within a tar."""
+    return not is_remote(uri) and _MEMBER.fullmatch(os.fspath(uri)) is None
+
+
+def join(folder: Uri, *names: str) -> str:
+    """Returns the URI of a name below a folder. If the first name is absolute (a path or a URI), the folder is ignored."""
+    if names and (names[0].startswith("/") or "://" in names[0]):
+        return "/".join(names)
+    return "/".join([os.fspath(folder).rstrip("/"), *names])
+
+
+def absolute(uri: str) -> str:
+    """Returns an absolute local path without `file://`. Bucket URIs are unchanged."""
+    if uri.startswith("file://"):
+        uri = unquote(urlsplit(uri).path)
+    return uri if "://" in uri else os.path.abspath(os.path.expanduser(uri))
+
+
+def exists(uri: Uri) -> bool:
+    """Whether there is a file or folder."""
+    if is_web(uri):
+        with contextlib.suppress(NotFound):
+            return size(uri) >= 0
+        return False
+    return _stat(uri).type.name != "NotFound"
+
+
+def is_folder(uri: Uri) -> bool:
+    return not is_web(uri) and _stat(uri).type.name == "Directory"
+
+
+def size(uri: Uri) -> int:
+    """Returns the size in bytes. Raises NotFound if there is no such file."""
+    if is_web(uri):
+        return _Ranges(uri).seek(0, os.SEEK_END)
+    info = _stat(uri)
+    if info.type.name != "File":
+        raise NotFound(f"{os.fspath(uri)}: no such file" + (", but a folder" if info.type.name == "Directory" else ""))
+    return info.size
+
+
+def identity(uri: Uri) -> str:
+    """Returns a fingerprint of the content: the size, plus the ETag in a bucket. A copy to another folder or machine keeps
+    it."""
+    if not is_remote(uri) or is_web(uri):
+        return str(size(uri))
+    handle = _open_remote(uri)
+    etag = {name.lower(): value for name, value in handle.metadata().items()}.get("etag", b"")
+    return f"{handle.size()}-{etag.decode().strip(chr(34))}"
+
+
+def list_files(uri: Uri, suffixes: Collection[str] = ()) -> Iterator[str]:
+    """URIs of the files below a folder, sorted; of a file itself; or of all files that match a pattern with * ? [ ] **.
+
+    Suffixes (`.mp4`) match in upper and lower case. Names that begin with a dot are skipped. Local files are returned as paths.
+    Folders are listed when they are reached, so memory holds the names of one folder at each depth and never the whole tree. (On s3
+    a name takes 0.7 kB, because pyarrow lists a folder at once. On gs pyarrow lists the whole tree at once.)
+    """
+    if is_web(uri):  # a server cannot be listed, and a question mark is no wildcard
+        yield from [os.fspath(uri)] * _has_suffix(urlsplit(os.fspath(uri)).path, suffixes)
+        return
+    path = split(uri)[1]
+    text = path if os.fspath(uri).startswith("file://") else os.fspath(uri).rstrip("/") or "/"
+    if _WILDCARDS.search(text) and not exists(text):
+        yield from _match(text, suffixes)
+        return
+    info = _stat(text)
+    if info.type.name == "NotFound":
+        raise NotFound(f"{text}: no such file or folder")
+    if info.type.name == "File":
+        if _has_suffix(info.base_name, suffixes):
+            yield text
+        return
+    yield from _walk(text, suffixes, ())
+
+
+def list_folder(uri: Uri) -> list[str]:
+    """Sorted names in one folder. Names of folders end in a slash, hidden ones are skipped."""
+    return _list_names(os.fspath(uri).rstrip("/") or "/")
+
+
+def sizes(folder: Uri) -> dict[str, int]:
+    """Bytes of each file in one folder, by name; empty if there is no such folder. Hidden files are skipped."""
+    from pyarrow import fs
+
+    filesystem, path = resolve(folder)
+    selector = fs.FileSelector(path, allow_not_found=True)
+    infos = retry(folder, "list", lambda: filesystem.get_file_info(selector))
+    return {i.base_name: i.size for i in infos if i.type == fs.FileType.File and not _HIDDEN.search(i.base_name)}
+
+
+def printable(uri: Uri) -> str:
+    """The URI as valid text: bytes of a file name that are not UTF-8 become `\\xff`."""
+    return os.fsencode(uri).decode(errors="backslashreplace")
+
+
+def open_input(uri: Uri) -> io.BufferedReader:
+    """Opens a file for reading and seeking. From buckets and tars it is read in ranges of READ_AHEAD_BYTES."""
+    if has_path(uri):
+        with explain_errors(uri, "read"):
+            return open(split(uri)[1], "rb")
+    return io.BufferedReader(_Ranges(uri), READ_AHEAD_BYTES)
+
+
+def read_bytes(uri: Uri) -> bytes:
+    """The whole file."""
+    with explain_errors(uri, "read"), open_input(uri) as file:
+        return file.read()
+
+
+def read_range(uri: Uri, offset: int, length: int) -> bytes:
+    """Bytes [offset, offset + length), through a handle that stays open. Safe to call from several threads.
+
+    Use it for files that are written once: if another process replaces an object in a bucket, the handle keeps the old size. Raises
+    ValueError if the file is shorter: it is truncated, or the offsets are those of another file.
+    """
+    data = read_up_to(uri, offset, length)
+    if len(data) != length:
+        raise ValueError(f"{os.fspath(uri)}: ends after {len(data)} of {length} bytes at {offset}")
+    return data
+
+
+def read_up_to(uri: Uri, offset: int, length: int) -> bytes:
+    """Like `read_range`, but returns fewer bytes if the file is shorter."""
+    return retry(uri, "read", lambda: _read_at(uri, offset, length))
+
+
+def write_whole(uri: Uri, content: bytes | Callable[[BinaryIO], None]) -> None:
+    """Writes a file atomically: it is complete or absent, even if the writer is killed. Creates folders as needed.
+
+    Locally it writes a temporary file beside it, syncs and renames it. To a bucket it sends everything in one call, and the object
+    appears when that is complete; if `content` is a function, it writes to a local temporary file first.
+    """
+    if is_remote(uri):
+        _write_remote(uri, content)
+    else:
+        with explain_errors(uri, "write"):
+            _write_local(split(uri)[1], content)
+
+
+@contextlib.contextmanager
+def new_folder(path: str) -> Iterator[Path]:
+    """A local folder to fill, which appears at `path` when the block ends without an error. Raises ValueError if `path` exists."""
+    folder = Path(path)
+    if folder.exists():
+        raise ValueError(f"{path}: already exists, expected the name of a new folder")
+    partial = folder.with_name(f"{folder.name}.partial-{os.getpid()}")
+    try:
+        partial.mkdir(parents=True)
+        yield partial
+        partial.rename(folder)
+    finally:
+        shutil.rmtree(partial, ignore_errors=True)
+
+
+def open_to_readers(folder: Path) -> None:
+    """Gives weight files the permissions of their folder, because safetensors writes files that only their owner can read."""
+    for path in folder.rglob("*.safetensors"):
+        path.chmod(path.parent.stat().st_mode & 0o666)
+
+
+def remove(uri: Uri) -> None:
+    """Removes a file if it exists."""
+    filesystem, path = resolve(uri)
+
+    def delete() -> None:
+        with contextlib.suppress(FileNotFoundError):
+            filesystem.delete_file(path)
+
+    if exists(uri):
+        retry(uri, "remove", delete)
+        _remote_handle.cache_clear()
+
+
+def remove_folder(uri: Uri) -> None:
+    """Removes a folder and its contents if it exists."""
+    filesystem, path = resolve(uri)
+
+    def delete() -> None:
+        with contextlib.suppress(FileNotFoundError):
+            if filesystem.type_name == "gcs":  # pyarrow misses folders that are not objects themselves
+                for name in _list_google(os.fspath(uri)):
+                    filesystem.delete_file(f"{path}/{name}")
+            else:
+                filesystem.delete_dir(path)
+
+    if exists(uri):
+        retry(uri, "remove", delete)
+    _remote_handle.cache_clear()
+
+
+def check_writable(folder: Uri) -> None:
+    """Writes, reads and removes a small file. Raises ValueError or StorageError with the reason if that fails."""
+    probe = join(folder, f"worldreel-write-check-{socket.gethostname()}-{os.getpid()}")
+    content = os.urandom(64)
+    try:
+        write_whole(probe, content)
+        content_read = read_bytes(probe)
+        remove(probe)
+    except (ValueError, StorageError) as error:  # name the folder instead of the small file
+        raise type(error)(str(error).replace(os.fspath(probe), os.fspath(folder), 1)) from None
+    if content_read != content:
+        raise ValueError(
+            f"{os.fspath(folder)}: returned other bytes than were written; "
+            "some servers need AWS_REQUEST_CHECKSUM_CALCULATION=when_required"
+        )
+
+
+def sweep(folder: Uri) -> int:
+    """Removes temporary files that killed writers left in a local folder, and returns how many."""
+    scheme, path = split(folder)
+    if scheme != "file" or not os.path.isdir(path):
+        return 0
+    abandoned = [entry.path for entry in os.scandir(path) if _is_abandoned(entry)]
+    for temporary in abandoned:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(temporary)
+    return len(abandoned)
+
+
+def scratch_folder() -> "tempfile.TemporaryDirectory[str]":
+    """A temporary folder on this machine. If its process is killed while it uses it, `sweep_scratch` removes it."""
+    return tempfile.TemporaryDirectory(prefix=_scratch_prefix(os.getpid()))
+
+
+def sweep_scratch(pid: int) -> None:
+    """Removes the temporary files and folders that a killed process of this machine left."""
+    for entry in os.scandir(tempfile.gettempdir()):
+        if entry.name.startswith(_scratch_prefix(pid)):
+            if entry.is_dir():
+                shutil.rmtree(entry.path, ignore_errors=True)
+            else:
+                Path(entry.path).unlink(missing_ok=True)
+
+
+def _scratch_prefix(pid: int) -> str:
+    return f"worldreel-{pid}-"
+
+
+class _Member:
+    """A file within a tar, with the methods of an open file of pyarrow."""
+
+    def __init__(self, tar: str, offset: int, size: int) -> None:
+        self._tar, self._offset, self._size = tar, offset, size
+
+    def size(self) -> int:
+        return self._size
+
+    def read_at(self, length: int, offset: int) -> bytes:
+        return read_range(self._tar, self._offset + offset, length)
+
+
+class _Ranges(io.RawIOBase):
+    """A file in a bucket or in a tar as a seekable stream."""
+
+    def __init__(self, uri: Uri) -> None:
+        within = _MEMBER.fullmatch(os.fspath(uri))
+        handle = _Member(within["tar"], int(within["offset"]), int(within["size"])) if within else _open_remote(uri)
+        self._uri, self._handle, self._position = uri, handle, 0
+        self._size = self._handle.size()
+        self._ahead, self._ahead_from = b"", 0
+        """The read-ahead buffer, and its offset in the file."""
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        base = {os.SEEK_SET: 0, os.SEEK_CUR: self._position, os.SEEK_END: self._size}[whence]
+        self._position = max(0, base + offset)
+        return self._position
+
+    def tell(self) -> int:
+        return self._position
+
+    def readall(self) -> bytes:
+        length = max(0, self._size - self._position)
+        data = retry(self._uri, "read", lambda: _read_part(self._handle, self._position, length))
+        self._position += len(data)
+        return data
+
+    def readinto(self, buffer: Any) -> int:
+        start = self._position - self._ahead_from
+        if not 0 <= start < len(self._ahead):
+            ahead = min(2 * len(self._ahead), MAX_READ_AHEAD_BYTES) if start == len(self._ahead) else 0
+            length = max(len(buffer), ahead)
+            self._ahead = retry(self._uri, "read", lambda: _read_part(self._handle, self._position, length))
+            self._ahead_from, start = self._position, 0
+        data = self._ahead[start : start + len(buffer)]
+        buffer[: len(data)] = data
+        self._position += len(data)
+        return len(data)
+
+
+def _stat(uri: Uri) -> "FileInfo":
+    """Returns file information. For a file within a tar, it is that of the tar."""
+    within = _MEMBER.fullmatch(os.fspath(uri))
+    filesystem, path = resolve(within["tar"] if within else uri)
+    return retry(uri, "read", lambda: filesystem.get_file_info(path))
+
+
+def _walk(folder: str, suffixes: Collection[str], ancestors: tuple[str, ...]) -> Iterator[str]:
+    real = folder if is_remote(folder) else os.path.realpath(split(folder)[1])
+    if real in ancestors:
+        return  # a link back to a folder above
+    for name in _list_google(folder) if split(folder)[0] == "gs" else _list_names(folder):
+        uri = f"{folder.rstrip('/')}/{name}"
+        if name.endswith("/"):
+            yield from _walk(uri[:-1], suffixes, (*ancestors, real))
+        elif _has_suffix(name, suffixes):
+            yield uri
+
+
+def _list_names(folder: str) -> list[str]:
+    """Sorted names in a folder. Names of folders end in a slash, so that files are listed in the order of their whole paths."""
+    if split(folder)[0] == "gs":
+        names = {name[: name.find("/") + 1] or name for name in _list_google(folder)}
+    elif is_remote(folder):
+        names = _list_s3(folder)
+    else:
+        with explain_errors(folder, "list"), os.scandir(split(folder)[1]) as entries:
+            names = {entry.name + "/" * entry.is_dir() for entry in entries if entry.is_dir() or entry.is_file()}
+    return sorted(name for name in names if name and not _HIDDEN.search(name))
+
+
+def _list_s3(folder: str) -> set[str]:
+    """Names in a folder. Keys with an empty name between two slashes are among them as "/file", to be refused by name when they are
+    opened: pyarrow lists them only with the whole tree, and otherwise the folder itself in their place."""
+    names = {name + "/" * is_folder for name, is_folder in _list_remote(folder, recursive=False)}
+    if "/" in names:
+        nameless = (name for name, is_folder in _list_remote(folder, recursive=True) if not is_folder)
+        names = (names - {"/"}) | {name for name in nameless if name.startswith("/")}
+    return names
+
+
+def _list_google(folder: str) -> list[str]:
+    """Paths of all files below a folder, sorted: pyarrow misses folders that are not objects themselves."""
+    names = (name for name, is_folder in _list_remote(folder, recursive=True) if not is_folder)
+    return sorted(name for name in names if name and not name.endswith("/") and not _HIDDEN.search(name))
+
+
+def _list_remote(folder: str, *, recursive: bool) -> Iterator[tuple[str, bool]]:
+    """Paths relative to a folder of a bucket ("" for the folder itself), and whether they are folders."""
+    from pyarrow import fs
+
+    filesystem, path = resolve(folder)
+    selector = fs.FileSelector(path, recursive=recursive)
+    for info in retry(folder, "list", lambda: filesystem.get_file_info(selector)):
+        yield info.path[len(path) + 1 :], info.type == fs.FileType.Directory
+
+
+def _match(pattern: str, suffixes: Collection[str]) -> Iterator[str]:
+    parts = pattern.split("/")
+    fixed = next(i for i, part in enumerate(parts) if _WILDCARDS.search(part))
+    base = "/".join(parts[:fixed]) or ("/" if fixed else ".")
+    if not exists(base):
+        raise NotFound(f"{pattern}: no such folder as {base}")
+    prefix = len(base.rstrip("/")) + 1
+    regex = re.compile(_WILDCARD_OR_LETTER.sub(_to_regex, "/".join(parts[fixed:])), re.DOTALL)
+    for uri in _walk(base, suffixes, ()):
+        if regex.fullmatch(uri[prefix:]):
+            yield uri if fixed else uri.removeprefix("./")
+
+
+def _to_regex(match: re.Match[str]) -> str:
+    """`**` matches any number of folders; other wildcards match within one name."""
+    part = match[0]
+    if part[0] == "[" and part[1:]:
+        letters = part[1:-1].replace("\\", r"\\").replace("^", r"\^")
+        return f"[^/{letters[1:]}]" if letters[0] == "!" else f"[{letters}]"
+    return {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}.get(part) or re.escape(part)
+
+
+def _has_suffix(name: str, suffixes: Collection[str]) -> bool:
+    return not suffixes or name.lower().endswith(tuple(suffix.lower() for suffix in suffixes))
+
+
+def _read_at(uri: Uri, offset: int, length: int) -> bytes:
+    scheme, path = split(uri)
+    if is_web(uri):
+        return _read_part(_open_remote(uri), offset, length)
+    if scheme != "file":
+        return _read_part(_remote_handle(scheme, path, os.getpid(), settings(scheme)), offset, length)
+    stat = os.stat(path)
+    return _local_handle(path, stat.st_ino, stat.st_mtime_ns, stat.st_size).read_at(length, offset)
+
+
+def _read_part(handle: Any, offset: int, length: int) -> bytes:
+    length = min(length, handle.size() - offset)
+    return handle.read_at(length, offset) if length > 0 else b""  # some servers refuse an empty range
+
+
+def _open_remote(uri: Uri) -> Any:
+    if is_web(uri):
+        from shared.files import web  # imported late: few commands need an HTTP client
+
+        return retry(uri, "read", lambda: web.open_file(os.fspath(uri)))
+    filesystem, path = resolve(uri)
+    return retry(uri, "read", lambda: filesystem.open_input_file(path))
+
+
+@functools.lru_cache(maxsize=OPEN_HANDLES)
+def _remote_handle(scheme: str, path: str, pid: int, settings: Settings) -> Any:
+    return connect(scheme, pid, settings).open_input_file(path)
+
+
+@functools.lru_cache(maxsize=OPEN_HANDLES)
+def _local_handle(path: str, inode: int, mtime_ns: int, length: int) -> "_LocalFile":
+    return _LocalFile(path)
+
+
+class _LocalFile:
+    """An open file. It is closed when nobody uses it any more, so dropping it from the cache does not interrupt a read."""
+
+    def __init__(self, path: str) -> None:
+        self._descriptor = -1
+        self._descriptor = os.open(path, os.O_RDONLY)
+
+    def read_at(self, length: int, offset: int) -> bytes:
+        # os.pread allocates `length` bytes, however short the file is
+        length = min(length, max(0, os.fstat(self._descriptor).st_size - offset))
+        data = os.pread(self._descriptor, length, offset)
+        while len(data) < length and (more := os.pread(self._descriptor, length - len(data), offset + len(data))):
+            data += more
+        return data
+
+    def __del__(self) -> None:
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
+
+
+def _write_local(path: str, content: bytes | Callable[[BinaryIO], None]) -> None:
+    folder, name = os.path.split(path)
+    os.makedirs(folder, exist_ok=True)
+    temporary = os.path.join(folder, f".{name}.tmp-{_host()}-{os.getpid()}-{threading.get_ident()}")
+    try:
+        with open(temporary, "wb") as file:
+            content(file) if callable(content) else file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+        os.replace(temporary, path)
+    except BaseException:
+        with contextlib.suppress(OSError):
+            os.unlink(temporary)
+        raise
+    _sync_folder(folder)
+
+
+def _sync_folder(folder: str) -> None:
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _write_remote(uri: Uri, content: bytes | Callable[[BinaryIO], None]) -> None:
+    if callable(content):
+        import pyarrow as pa
+
+        with tempfile.NamedTemporaryFile(prefix=_scratch_prefix(os.getpid())) as file:
+            with explain_errors(file.name, "write"):
+                content(file)  # pyright: ignore[reportArgumentType]
+                file.flush()
+            with pa.memory_map(file.name) as staged:
+                buffer = staged.read_buffer()
+                retry(uri, "write", lambda: _send(uri, buffer))
+    else:
+        retry(uri, "write", lambda: _send(uri, content))
+
+
+def _send(uri: Uri, content: Any) -> None:
+    """Writes in one call, because an exception between two writes would close the stream and publish half of the object."""
+    filesystem, path = resolve(uri)
+    with filesystem.open_output_stream(path) as stream:
+        stream.write(content)
+    _remote_handle.cache_clear()  # it may hold a handle to the object that was replaced
+
+
+def _is_abandoned(entry: "os.DirEntry[str]") -> bool:
+    match = _TEMPORARY.match(entry.name)
+    if match is None:
+        return False
+    try:
+        if match["host"] == _host() and not _is_running(int(match["pid"])):
+            return True
+        return time.time() - entry.stat().st_mtime > STALE_SECONDS
+    except FileNotFoundError:
+        return False
+
+
+def _is_running(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    except PermissionError:  # it runs as another user
+        pass
+    return True
+
+
+def _host() -> str:
+    return re.sub(r"[^A-Za-z0-9]", "", socket.gethostname()) or "host"

@@ -1,0 +1,213 @@
+"""Resolves URIs, connects to buckets, and explains storage errors.
+
+A URI is a local path, `file://`, `s3://bucket/key`, `gs://bucket/key`, or a URL (see `shared.files.web`). Keys are never
+percent-decoded.
+Buckets are read and written by pyarrow, and configured by environment variables alone:
+
+* s3: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, `AWS_PROFILE` and the rest of the AWS chain;
+  `AWS_REGION` or `AWS_DEFAULT_REGION`; `AWS_ENDPOINT_URL_S3` or `AWS_ENDPOINT_URL` for other S3-compatible servers.
+* gs: `GOOGLE_APPLICATION_CREDENTIALS` and the rest of Google's chain; `STORAGE_EMULATOR_HOST` for an emulator (anonymous).
+"""
+
+import contextlib
+import errno
+import functools
+import os
+import random
+import re
+import sys
+import time
+from collections.abc import Callable, Iterator
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, TypeVar
+from urllib.parse import unquote, urlsplit
+
+from shared.process import heartbeat
+
+if TYPE_CHECKING:
+    from pyarrow.fs import FileSystem
+
+PATIENCE_SECONDS = 300.0
+"""How long a command retries a bucket whose server is busy or unreachable. S3 can answer "slow down" for minutes while it
+scales up."""
+patience_seconds = PATIENCE_SECONDS
+"""The retry time of this process. Workers of `annotate` have less, because the scheduler waits for them."""
+BRIEF_SECONDS = 4.0
+"""The retry time for disks, and for servers that have never answered, whose address may be wrong."""
+FIRST_WAIT_SECONDS = 0.2
+"""The wait after the first attempt, with 50 % jitter. It doubles after each attempt, up to `MAX_WAIT_SECONDS`."""
+MAX_WAIT_SECONDS = 20.0
+
+_GOOGLE_TIMEOUT_SECONDS = 5.0  # per attempt; by default the client retries for 15 minutes
+
+Uri = str | os.PathLike[str]
+Settings = tuple[str | None, ...]
+T = TypeVar("T")
+
+_TRANSIENT_ERRNOS = {errno.EAGAIN, errno.EINTR, errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.ECONNRESET}
+_BUSY_WORDS = re.compile(r"SLOW_DOWN|THROTTLING|INTERNAL_FAILURE|HTTP status (5\d\d|429)", re.I)
+"""Matches errors in which a server asks the client to back off."""
+_TRANSIENT_WORDS = re.compile(
+    r"REQUEST_TIMEOUT|NETWORK_CONNECTION|UNAVAILABLE|curlCode|connection reset|broken pipe|timed? ?out|DEADLINE_EXCEEDED",
+    re.I,
+)
+_answered: set[Settings] = set()
+"""The servers that have answered this process."""
+_DENIED_WORDS = re.compile(
+    r"ACCESS_DENIED|HTTP status 40[13]|INVALID_ACCESS_KEY|SIGNATURE_DOES_NOT_MATCH|PERMISSION_DENIED|UNAUTHENTICATED",
+    re.I,
+)
+_MISSING_WORDS = re.compile(r"NO_SUCH_BUCKET|NO_SUCH_KEY|RESOURCE_NOT_FOUND|HTTP status 404|does not exist", re.I)
+
+
+class NotFound(ValueError):
+    """There is no such file or folder."""
+
+
+class StorageError(Exception):
+    """Storage is unavailable: access denied, disk full, server unreachable, no such bucket. The data is not at fault.
+
+    This is neither a ValueError nor an OSError, so that code which handles bad data does not catch it.
+    """
+
+
+def resolve(uri: Uri) -> "tuple[FileSystem, str]":
+    """Returns the file system and the path in it. Raises ValueError for schemes other than file, s3 and gs."""
+    scheme, path = split(uri)
+    if is_web(uri):
+        raise ValueError(
+            f"{os.fspath(uri)}: an address can only be read, expected a local path, file://, s3:// or gs://"
+        )
+    if scheme != "file" and "//" in path:
+        raise ValueError(f"{os.fspath(uri)}: has an empty name between two slashes, which cannot be read: rename it")
+    return connect(scheme, os.getpid(), settings(scheme)), path
+
+
+def is_web(uri: Uri) -> bool:
+    """True for http:// and https:// addresses."""
+    return os.fspath(uri).startswith(("http://", "https://"))
+
+
+def split(uri: Uri) -> tuple[str, str]:
+    """Returns the scheme (file, s3, gs, http, https) and the path. Local paths are made absolute."""
+    text = os.fspath(uri)
+    scheme, colon, rest = text.partition("://")
+    if not colon:
+        return "file", os.path.abspath(text)
+    if scheme == "file":
+        return "file", unquote(urlsplit(text).path)
+    if is_web(text):
+        return scheme, rest
+    if scheme not in ("s3", "gs"):
+        raise ValueError(f"{text}: expected a local path, file://, s3:// or gs://, or https:// for a video")
+    if not rest.strip("/"):
+        raise ValueError(f"{text}: names no bucket")
+    return scheme, rest.rstrip("/")
+
+
+def settings(scheme: str) -> Settings:
+    """The environment variables on which a connection depends."""
+    environment = os.environ.get
+    if scheme == "s3":
+        endpoint = environment("AWS_ENDPOINT_URL_S3") or environment("AWS_ENDPOINT_URL")
+        region = environment("AWS_REGION") or environment("AWS_DEFAULT_REGION")
+        # pyarrow reads the credentials itself; they are returned so that a change makes a new connection
+        return endpoint, region, environment("AWS_ACCESS_KEY_ID"), environment("AWS_PROFILE")
+    if scheme == "gs":
+        return environment("STORAGE_EMULATOR_HOST"), environment("GOOGLE_APPLICATION_CREDENTIALS")
+    return ()
+
+
+@functools.lru_cache(maxsize=16)
+def connect(scheme: str, pid: int, settings: Settings) -> "FileSystem":
+    """A connection pool. Each process (`pid`) needs its own, because pools do not survive a fork."""
+    from pyarrow import fs  # imported late: it takes 0.2 s, which commands without files do not need
+
+    if scheme == "file":
+        return fs.LocalFileSystem()
+    server = settings[0] or ""
+    endpoint = urlsplit(server if "://" in server else f"http://{server}")
+    if scheme == "gs":
+        timeout = timedelta(seconds=_GOOGLE_TIMEOUT_SECONDS)
+        if not server:
+            return fs.GcsFileSystem(retry_time_limit=timeout)
+        emulator = {"scheme": endpoint.scheme, "endpoint_override": endpoint.netloc}
+        return fs.GcsFileSystem(anonymous=True, retry_time_limit=timeout, **emulator)
+    options: dict[str, Any] = {
+        "allow_delayed_open": True,  # small objects in one request
+        "retry_strategy": fs.AwsDefaultS3RetryStrategy(max_attempts=2),  # `retry` repeats whole operations
+    }
+    if settings[1]:
+        options["region"] = settings[1]
+    if server:
+        options.setdefault("region", "us-east-1")  # otherwise pyarrow asks Amazon
+        options |= {"endpoint_override": str(endpoint.netloc) + endpoint.path.rstrip("/"), "scheme": endpoint.scheme}
+    return fs.S3FileSystem(**options)
+
+
+def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
+    """Calls `action`, and retries transient errors with exponential back-off. `verb` (read, write, ...) is for the message."""
+    scheme, path = split(uri)
+    server = (path.partition("/")[0],) if is_web(uri) else settings(scheme)
+    began, wait, has_warned = time.monotonic(), FIRST_WAIT_SECONDS, False
+    with explain_errors(uri, verb):
+        while True:
+            try:
+                result = action()
+                _answered.add(server)
+                return result
+            except OSError as error:
+                waited, patience = time.monotonic() - began, _patience(server, error)
+                if waited >= patience:
+                    raise
+                if waited > BRIEF_SECONDS and not has_warned:
+                    has_warned = True
+                    print(f"{explain(uri, verb, error)}; trying again for {patience / 60:.0f} min", file=sys.stderr)
+            time.sleep(min(wait * random.uniform(0.5, 1.5), max(patience - waited, 0.0)))
+            wait = min(2 * wait, MAX_WAIT_SECONDS)
+
+
+def _patience(server: Settings, error: OSError) -> float:
+    """Returns for how many seconds an operation that fails with this error is retried."""
+    if isinstance(error, FileNotFoundError | PermissionError):
+        return 0.0
+    if server and _BUSY_WORDS.search(str(error)):
+        return patience_seconds
+    if error.errno in _TRANSIENT_ERRNOS or _TRANSIENT_WORDS.search(str(error)):
+        return patience_seconds if server in _answered and server else min(BRIEF_SECONDS, patience_seconds)
+    return 0.0
+
+
+@contextlib.contextmanager
+def explain_errors(uri: Uri, verb: str) -> Iterator[None]:
+    """Turns an OSError into one sentence: `NotFound`, or `StorageError` for everything else."""
+    before, heartbeat.signs[heartbeat.WAITS] = heartbeat.signs[heartbeat.WAITS], 1
+    try:
+        yield
+    except OSError as error:
+        raise explain(uri, verb, error) from None
+    finally:
+        heartbeat.signs[heartbeat.WAITS] = before
+
+
+def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
+    """The error to raise instead of an OSError."""
+    text, name = " ".join(str(error).split()), os.fspath(uri)
+    if split(uri)[0] in ("s3", "gs") and (isinstance(error, FileNotFoundError) or _MISSING_WORDS.search(text)):
+        if _has_no_bucket(name):  # unlike a missing file, a missing bucket says nothing about the data
+            return StorageError(f"{name}: there is no such bucket")
+        return NotFound(f"{name}: no such file or folder")
+    if isinstance(error, FileNotFoundError | NotADirectoryError | IsADirectoryError) and verb != "write":
+        return NotFound(f"{name}: no such file or folder")
+    if isinstance(error, PermissionError) or error.errno == errno.EROFS or _DENIED_WORDS.search(text):
+        return StorageError(f"{name}: no permission to {verb} it (check permissions or credentials)")
+    reason = error.strerror if error.errno and error.strerror and len(error.strerror) < 80 else text
+    return StorageError(f"{name}: cannot {verb} it: {reason}")
+
+
+def _has_no_bucket(uri: str) -> bool:
+    filesystem, path = resolve(uri)
+    try:
+        return filesystem.get_file_info(path.partition("/")[0]).type.name == "NotFound"
+    except OSError:
+        return False

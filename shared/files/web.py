@@ -1,0 +1,107 @@
+"""Reads files at http:// and https:// URLs: in ranges where the server allows it, else from a temporary copy.
+
+A failure that concerns one URL (it is gone or forbidden, or its host does not exist) is a `NotFound`, so that a dead link
+costs only its own row. Everything else is an OSError that `buckets.retry` retries.
+"""
+
+import contextlib
+import errno
+import functools
+import http.client
+import os
+import re
+import socket
+import ssl
+import tempfile
+import urllib.error
+import urllib.request
+import weakref
+from collections.abc import Iterator
+from urllib.parse import quote
+
+from shared.files.buckets import NotFound
+from shared.process import heartbeat
+
+_TIMEOUT_SECONDS = 30.0
+_CHUNK_BYTES = 1 << 20
+_TRANSIENT_STATUSES = (408, 425, 429)
+"""HTTP statuses below 500 that ask for a retry."""
+
+
+class File:
+    """The file at a URL, with the methods of an open pyarrow file."""
+
+    def __init__(self, address: str) -> None:
+        self._address, self._copy = address, None
+        with _request(address, "bytes=0-0") as response:
+            if response.status == 206 and (total := re.search(r"/(\d+)$", response.headers.get("Content-Range", ""))):
+                self._size = int(total[1])
+                return
+            if response.status == 200:
+                self._download(response)
+                return
+        with _request(address, None) as response:  # it is empty, or the server does not know its size
+            self._download(response)
+
+    def size(self) -> int:
+        return self._size
+
+    def read_at(self, length: int, offset: int) -> bytes:
+        if self._copy is not None:
+            return os.pread(self._copy.fileno(), length, offset)
+        with _request(self._address, f"bytes={offset}-{offset + length - 1}") as response:
+            stated = response.headers.get("Content-Range", "")
+            if response.status != 206 or not re.fullmatch(rf"bytes {offset}-\d+/{self._size}", stated):
+                open_file.cache_clear()
+                raise OSError("the file has changed on the server while it was read")
+            data = response.read()
+        # some servers send less than the range that was asked for
+        return data + self.read_at(length - len(data), offset + len(data)) if 0 < len(data) < length else data
+
+    def _download(self, response: http.client.HTTPResponse) -> None:
+        self._copy = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as this object
+        weakref.finalize(self, self._copy.close)
+        while chunk := response.read(_CHUNK_BYTES):
+            self._copy.write(chunk)
+            heartbeat.move_on()
+        if response.length:
+            raise http.client.IncompleteRead(b"", response.length)
+        self._copy.flush()
+        self._size = self._copy.tell()
+
+
+@functools.lru_cache(maxsize=2)
+def open_file(address: str) -> File:
+    """Opens a URL. It is cached, because a video is opened several times in a row and should be downloaded once."""
+    return File(address)
+
+
+@contextlib.contextmanager
+def _request(address: str, byte_range: str | None) -> Iterator[http.client.HTTPResponse]:
+    headers = {"User-Agent": "worldreel"} | ({"Range": byte_range} if byte_range else {})
+    try:
+        request = urllib.request.Request(quote(address, safe="%/:=&?~#+!$,;'@()*[]"), headers=headers)
+        try:
+            response = urllib.request.urlopen(request, timeout=_TIMEOUT_SECONDS)
+        except urllib.error.HTTPError as error:
+            if error.code != 416 or not byte_range:  # the range is beyond the end
+                raise
+            response = error
+        with response:
+            yield response  # pyright: ignore[reportReturnType]
+    except urllib.error.HTTPError as error:
+        error.close()
+        if error.code >= 500 or error.code in _TRANSIENT_STATUSES:
+            raise OSError(f"the server is unavailable (HTTP status {error.code})") from None
+        raise NotFound(f"{address}: the server answers {error.code} {error.reason}, expected a file") from None
+    except http.client.InvalidURL as error:
+        raise NotFound(f"{address}: not a valid address ({error})") from None
+    except (OSError, http.client.HTTPException) as error:
+        cause = error.reason if isinstance(error, urllib.error.URLError) else error
+        if isinstance(cause, ssl.SSLCertVerificationError):
+            raise NotFound(f"{address}: its server's certificate is not valid ({cause.verify_message})") from None
+        if isinstance(cause, str) or (isinstance(cause, socket.gaierror) and cause.errno == socket.EAI_NONAME):
+            raise NotFound(f"{address}: there is no such host") from None
+        if getattr(cause, "errno", None) == errno.ENOSPC:  # for the copy
+            raise
+        raise OSError(f"the server is unavailable ({cause})") from None

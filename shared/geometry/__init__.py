@@ -1,0 +1,1 @@
+"""Array geometry that knows no clips: resizing, warping, lens distortion, alignment and error metrics."""

@@ -1,0 +1,141 @@
+"""Camera motion and object motion in words, from poses and depth. The words are SpatialVID's, plus zoom and orbit.
+
+Every motion is measured by how much it changes the view: rotation in radians, translation in median depths of the scene, and zoom
+as the logarithm of the ratio of focal lengths. So the words do not depend on the unit of the clip.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import numpy as np
+from jaxtyping import Float64
+
+from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras
+from shared.labels.instances import Instance
+
+AXES = (
+    ("truck_left", "truck_right"),
+    ("pedestal_up", "pedestal_down"),
+    ("dolly_out", "dolly_in"),
+    ("tilt_down", "tilt_up"),
+    ("pan_left", "pan_right"),
+    ("roll_ccw", "roll_cw"),
+    ("zoom_out", "zoom_in"),
+)
+"""Negative and positive direction: translation along the camera's x, y and z, rotation about them, and zoom."""
+_TRUCK, _PAN = 0, 4
+
+THRESHOLDS = np.array([0.03, 0.03, 0.03, *np.radians([3, 3, 3]), 0.05])
+"""The smallest motion over a whole clip that is named."""
+MIN_SHARE = 0.3
+"""A motion is not named if it is less than this fraction of the largest one."""
+REVERSAL = np.radians(10)
+"""A camera that goes at least this far in both directions of an axis gets both words."""
+MIN_ORBIT = np.radians(8)
+ORBIT_RADII = (0.2, 2.0)
+"""An orbit is a truck with a pan against it, about a point that is so many median depths away."""
+SLOW_BELOW, FAST_ABOVE = 0.1, 0.4
+"""Change of the view per second."""
+SHAKY_ABOVE = np.radians(0.25)
+"""Root mean square of the distance from a smooth trajectory."""
+SMOOTHING_S = 0.75
+
+DIRECTIONS = (("left", "right"), ("up", "down"), ("closer", "away"))
+MIN_DISPLACEMENT = 0.08
+"""An instance that moves less than this fraction of its distance from the camera moves `in_place`."""
+DEPTH_WEIGHT = 0.5
+"""Displacement along the optical axis counts less, because the depth of dynamic instances is the least certain."""
+
+Trajectory = Float64[np.ndarray, "T 7"]
+"""The motion along `AXES`, summed from the first frame on."""
+
+
+def camera_motion(clip: AnnotatedClip) -> list[str] | None:
+    """The words of a clip; see `camera_words`. None without cameras or depth."""
+    if clip.cameras is None or clip.depth is None:
+        return None
+    sample = np.s_[::KEY_STRIDE, ::4, ::4]
+    z, valid = clip.depth.z[sample], clip.depth.valid[sample]
+    if clip.motion is not None and (static := valid & ~clip.motion.dynamic[sample]).any():
+        valid = static
+    if valid.any():
+        return camera_words(clip.cameras, float(np.median(z[valid])), clip.fps)
+    translates = np.ptp(clip.cameras.world_from_cam[:, :3, 3], axis=0).any()
+    return None if translates else camera_words(clip.cameras, 1.0, clip.fps)
+
+
+def camera_words(cameras: Cameras, depth: float, fps: float) -> list[str]:
+    """The motions, largest first, and `slow`, `moderate` or `fast`; or else `static`. Then `steady` or `shaky`.
+
+    `depth` is the median depth of the scene, in the unit of the cameras.
+    """
+    trajectory = _trajectory(cameras, depth)
+    smooth = _smoothed(trajectory, fps)
+    shake = np.sqrt(np.square(trajectory - smooth).sum(1).mean())
+    steadiness = "shaky" if shake > SHAKY_ABOVE else "steady"
+    if not (motions := _motions(smooth)):
+        return ["static", steadiness]
+    speed = np.linalg.norm(np.diff(smooth, axis=0), axis=1).mean() * fps
+    return [*motions, "slow" if speed < SLOW_BELOW else "fast" if speed > FAST_ABOVE else "moderate", steadiness]
+
+
+def _trajectory(cameras: Cameras, depth: float) -> Trajectory:
+    """Each step is taken in the axes of the camera that makes it, so a drive through a curve stays a dolly."""
+    rotations, centers = cameras.world_from_cam[:, :3, :3], cameras.world_from_cam[:, :3, 3]
+    translation = np.einsum("tji,tj->ti", rotations[:-1], np.diff(centers, axis=0)) / depth
+    between = rotations[:-1].transpose(0, 2, 1) @ rotations[1:]
+    skew = (between - between.transpose(0, 2, 1))[:, (2, 0, 1), (1, 2, 0)] / 2
+    angle = np.arctan2(np.linalg.norm(skew, axis=1), (np.trace(between, axis1=1, axis2=2) - 1) / 2)
+    rotation = skew / np.sinc(angle / np.pi).clip(min=1e-6)[:, None]
+    zoom = np.diff(np.log(cameras.intrinsics[:, :1]), axis=0)
+    return np.vstack((np.zeros(len(AXES)), np.hstack((translation, rotation, zoom)).cumsum(0)))
+
+
+def _smoothed(trajectory: Trajectory, fps: float) -> Trajectory:
+    """Smooths with a quadratic Savitzky-Golay filter. SciPy's would take a second to import in every worker."""
+    count = len(trajectory)
+    window = min(count, max(5, round(SMOOTHING_S * fps) | 1))
+    powers = np.vander(np.arange(window, dtype=float), 3)
+    fit = powers @ np.linalg.pinv(powers)
+    starts = (np.arange(count) - window // 2).clip(0, count - window)
+    return np.stack([fit[t - start] @ trajectory[start : start + window] for t, start in enumerate(starts)])
+
+
+def _motions(trajectory: Trajectory) -> list[str]:
+    net = trajectory[-1] - trajectory[0]
+    forward = (trajectory - np.minimum.accumulate(trajectory)).max(0)
+    backward = (np.maximum.accumulate(trajectory) - trajectory).max(0)
+    reverses = np.minimum(forward, backward) >= REVERSAL
+    amounts = np.where(reverses, (backward, forward), (-net, net))
+    is_named = amounts >= np.maximum(THRESHOLDS, MIN_SHARE * amounts.max())
+    named = sorted(zip(*np.nonzero(is_named)), key=lambda index: -amounts[index])
+    words = [AXES[axis][side] for side, axis in named]
+    truck, pan = net[_TRUCK], net[_PAN]
+    is_orbit = abs(pan) >= MIN_ORBIT and ORBIT_RADII[0] <= -truck / pan <= ORBIT_RADII[1]
+    if is_orbit and named and named[0][1] in (_TRUCK, _PAN):
+        words.insert(0, "orbit_right" if truck > 0 else "orbit_left")
+    return words
+
+
+def object_motion(clip: AnnotatedClip, instances: Sequence[Instance]) -> Iterator[dict[str, Any]]:
+    """ID, class and direction of each dynamic instance; class and direction are empty if they are not known."""
+    classes = clip.motion.classes if clip.motion else ()
+    for instance in instances:
+        name = classes[instance.id - 1] if instance.id <= len(classes) else ""
+        direction = _direction(instance, clip.cameras) if clip.cameras else ""
+        yield {"instance": instance.id, "class": name, "direction": direction}
+
+
+def _direction(instance: Instance, cameras: Cameras) -> str:
+    """Where it goes in the world, in the camera's axes: a runner whom the camera follows still goes `left`."""
+    keys = [key for key, position in enumerate(instance.path) if position is not None]
+    if len(keys) < 2:
+        return ""
+    positions = np.array([instance.path[key] for key in keys])
+    poses = cameras.world_from_cam[::KEY_STRIDE][keys]
+    displacement = np.einsum("tji,tj->i", poses[:-1, :3, :3], np.diff(positions, axis=0)) * (1, 1, DEPTH_WEIGHT)
+    distance = np.median(np.linalg.norm(positions - poses[:, :3, 3], axis=1))
+    axis = int(np.abs(displacement).argmax())
+    if abs(displacement[axis]) < MIN_DISPLACEMENT * distance:
+        return "in_place"
+    return DIRECTIONS[axis][int(displacement[axis] > 0)]

@@ -1,0 +1,156 @@
+"""The pixel filter marks unreliable pixels of labels as not valid. It is applied when labels are read; shards are not changed.
+
+`curate` writes its options into the selection, and every reader of that selection applies them. Lengths are in pixels of an image
+whose longer side is 720, whatever the size of the labels.
+"""
+
+import json
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import Annotated, Any
+
+import numpy as np
+from jaxtyping import Bool, Float32
+from pydantic import Field
+
+from shared.clip import AnnotatedClip, Cameras, Depth, Flow
+from shared.config import Config
+
+REFERENCE_SIDE_PX = 720
+METADATA = b"worldreel.pixels"
+"""Key in the Parquet schema of a selection; the value is the options as JSON."""
+STEP = 1.15
+"""Neighboring depths with a larger ratio are a depth step."""
+
+Positive = Annotated[float, Field(gt=0)]
+
+
+class PixelFilter(Config):
+    """Each option marks more pixels as invalid. An option that is null does nothing."""
+
+    edge_px: Positive | None = None
+    """Depth is not used within this many pixels of a depth discontinuity, where neighbors differ by more than 15 %."""
+    residual_px: Positive | None = None
+    """The depth of a static pixel is not used if its reprojection differs from the optical flow by more than this many pixels."""
+    cycle_px: Positive | None = None
+    """Scene flow is not used where the forward-backward error of the optical flow is larger than this many pixels."""
+    uncertainty: Positive | None = None
+    """Scene flow is not used where the flow network's uncertainty is above this threshold."""
+    min_confidence: Annotated[float, Field(ge=0, le=1)] = 0.0
+    """Depth is not used where its stored confidence is below this threshold. Depth without a confidence is always used."""
+
+    def __repr_args__(self) -> Iterator[tuple[str | None, Any]]:
+        """Checkpoints and latent caches store a hash of the `repr`, so an option added later appears in it only if it is set."""
+        return ((name, value) for name, value in super().__repr_args__() if name != "min_confidence" or value)
+
+    @property
+    def parts(self) -> frozenset[str]:
+        """Members of a clip that the filter needs."""
+        flow = {"flow.forward", "motion"}
+        needed = {
+            "edge_px": {"depth.z"},
+            "residual_px": {"depth.z", "cameras", *flow},
+            "cycle_px": {"flow", "key_flow", "motion"},
+            "uncertainty": {"flow.uncertainty", "key_flow.uncertainty", *flow},
+            "min_confidence": {"depth.z", "depth.confidence"},
+        }
+        return frozenset(part for option, parts in needed.items() if getattr(self, option) for part in parts)
+
+    def metadata(self) -> dict[bytes, bytes]:
+        """For the schema of a selection; empty if no option is set."""
+        return {METADATA: json.dumps(self.model_dump()).encode()} if self.parts else {}
+
+    @classmethod
+    def of(cls, metadata: Mapping[bytes, bytes] | None) -> "PixelFilter":
+        """The options in the metadata of a selection."""
+        options = (metadata or {}).get(METADATA)
+        return cls() if options is None else cls.model_validate_json(options)
+
+
+def apply(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
+    """The clip with the filtered pixels marked as not valid. Options that need labels which the clip lacks do nothing."""
+    if not options.parts:
+        return clip
+    return _filter_motion(_filter_depth(clip, options), options)
+
+
+def near_step(z: Float32[np.ndarray, "H W"], valid: Bool[np.ndarray, "H W"], reach: int) -> Bool[np.ndarray, "H W"]:
+    """True within `reach` pixels of a depth step."""
+    import cv2
+
+    neighbors, within_reach = np.ones((3, 3), np.uint8), np.ones((2 * reach + 1, 2 * reach + 1), np.uint8)
+    farthest = cv2.dilate(np.where(valid, z, 0), neighbors)
+    nearest = cv2.erode(np.where(valid, z, np.float32(np.inf)), neighbors)
+    return cv2.dilate((farthest / STEP > nearest).astype(np.uint8), within_reach) > 0
+
+
+def _filter_depth(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
+    if clip.depth is None:
+        return clip
+    valid = clip.depth.valid.copy()
+    if clip.depth.confidence is not None:
+        valid &= clip.depth.confidence >= options.min_confidence
+    if options.edge_px is not None:
+        reach = max(1, round(options.edge_px / _reference_scale(clip)))
+        for frame, z, was_valid in zip(valid, clip.depth.z, clip.depth.valid):
+            frame &= ~near_step(z, was_valid, reach)
+    if options.residual_px is not None and clip.cameras is not None and clip.flow is not None:
+        unexplained = _rigid_flow_errors(clip, clip.depth, clip.cameras, clip.flow) > options.residual_px
+        if clip.motion is not None:
+            unexplained &= ~clip.motion.dynamic[:-1]
+        valid[:-1] &= ~unexplained
+    z = np.where(valid, clip.depth.z, np.float32(0))
+    points = clip.points and replace(clip.points, valid=clip.points.valid & (valid | ~clip.depth.valid))
+    return clip.with_(depth=replace(clip.depth, z=z, valid=valid), points=points)
+
+
+def _rigid_flow_errors(clip: AnnotatedClip, depth: Depth, cameras: Cameras, flow: Flow) -> Float32[np.ndarray, "P H W"]:
+    """|F - F_rigid| between neighboring frames; 0 where depth is not valid or the point is behind the next camera."""
+    import torch  # imported late: recipes need these options, but not torch
+
+    from shared import camera
+
+    poses, intrinsics = torch.tensor(cameras.world_from_cam), torch.tensor(cameras.intrinsics)
+    errors = np.zeros(flow.forward.shape[:-1], np.float32)
+    for t in range(len(errors)):  # one pair at a time: a whole clip in double precision takes gigabytes
+        this, after = slice(t, t + 1), slice(t + 1, t + 2)
+        next_from_this = camera.invert(poses[after]) @ poses[this]
+        z = torch.tensor(depth.z[this]).double()
+        rigid, z_next = camera.rigid_flow(z, next_from_this, intrinsics[this], intrinsics[after])
+        error = (torch.tensor(flow.forward[this]) - rigid).norm(dim=-1) * _reference_scale(clip)
+        is_known = torch.tensor(depth.valid[this]) & (z_next > 0)
+        errors[t] = torch.where(is_known, error, 0)[0].float().numpy()
+    return errors
+
+
+def _filter_motion(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
+    if clip.motion is None:
+        return clip
+    scale, valid, key_valid = _reference_scale(clip), clip.motion.scene_flow_valid, clip.motion.key_scene_flow_valid
+    valid = _remove_unreliable(valid, clip.flow, options, scale)
+    if key_valid is not None:
+        key_valid = _remove_unreliable(key_valid, clip.key_flow, options, scale)
+    return clip.with_(motion=replace(clip.motion, scene_flow_valid=valid, key_scene_flow_valid=key_valid))
+
+
+def _remove_unreliable(
+    valid: Bool[np.ndarray, "P H W"], flow: Flow | None, options: PixelFilter, scale: float
+) -> Bool[np.ndarray, "P H W"]:
+    """`valid` without the pixels whose flow is inconsistent or uncertain."""
+    if flow is None:
+        return valid
+    if options.cycle_px is not None:
+        import torch
+
+        from shared.geometry import warp
+
+        error = warp.cycle_error(torch.tensor(flow.forward), torch.tensor(flow.backward))
+        valid = valid & (error * scale <= options.cycle_px).numpy()
+    if options.uncertainty is not None and flow.uncertainty is not None:
+        valid = valid & (flow.uncertainty <= options.uncertainty)
+    return valid
+
+
+def _reference_scale(clip: AnnotatedClip) -> float:
+    """Reference pixels in one pixel of the labels."""
+    return REFERENCE_SIDE_PX / max(clip.shape[1:])

@@ -1,0 +1,1 @@
+"""What a process needs besides its work: a clock, a heartbeat, signals and a terminal."""

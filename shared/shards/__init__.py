@@ -1,0 +1,443 @@
+"""Shards: plain WebDataset tars, each with a Parquet index beside it. Only this module knows the tar format.
+
+`x.tar` holds the members of one clip after the other, `{clip_id}.json` first. `x.parquet` has the sha256 of the tar and one row for
+each clip (`shared.shards.index`), also for clips that were screened out or failed. It is written last: a tar without an index
+is not committed, and readers ignore it. The same clips give the same bytes.
+"""
+
+import hashlib
+import io
+import os
+import tarfile
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, BinaryIO
+
+import numpy as np
+import pyarrow as pa
+
+from shared import files
+from shared.clip import AnnotatedClip
+from shared.config.store import Store as Store
+from shared.labels.instances import dynamic_instances
+from shared.labels.motion_words import camera_motion, object_motion
+from shared.shards.index import FORMAT, INDEX, SCORE, checked, former_names, with_both_names
+from shared.shards.members import checksums, decode, is_part, ordered, seal, unseal
+from shared.shards.members import encode as encode  # for callers of this module
+
+if TYPE_CHECKING:
+    from pyarrow.parquet import ParquetFile
+
+Members = Mapping[str, bytes]
+Row = Mapping[str, Any]
+
+LOCAL_GAP_BYTES = 0
+REMOTE_GAP_BYTES = 4 << 20
+"""Members that are not further apart are read at once. In a bucket that costs less than another request; on a disk it does not pay,
+because the bytes would have to be copied."""
+
+MANY_ROWS = 5_000
+"""Smaller indexes are read by one thread: several would take longer to start than to read."""
+
+_FORMAT, _SHA256, _BYTES = b"worldreel.format", b"worldreel.tar_sha256", b"worldreel.tar_bytes"
+_ROW = "row.json"
+_STATED = ("caption", "caption_source", "licence")
+
+
+def index_row(
+    clip: AnnotatedClip, *, dataset: str = "video", work_key: str = "", annotator_licences: Collection[str] = ()
+) -> dict[str, Any]:
+    """The index row of an annotated clip, with its scores. `write_shard` adds the shard and the parts."""
+    num_frames, height, width = clip.shape
+    slots = ("depth", "points", "cameras", "flow", "key_flow", "motion", "tracks")
+    filled = {slot: part for slot in slots if (part := getattr(clip, slot)) is not None}
+    return {
+        "clip_id": clip.id,
+        "status": "annotated",
+        "reason": "",
+        "source": clip.source,
+        "dataset": dataset,
+        "first_frame": int(clip.frames[0]),
+        "last_frame": int(clip.frames[-1]),
+        "num_frames": num_frames,
+        "height": height,
+        "width": width,
+        "fps": float(clip.fps),
+        "caption": clip.caption,
+        "caption_source": clip.caption_source,
+        "licence": clip.licence,
+        "annotators": {slot: part.source for slot, part in filled.items()},
+        "annotator_licences": sorted(set(annotator_licences)),
+        "degenerate": clip.cameras.degenerate if clip.cameras else None,
+        "metric": part.metric if (part := clip.depth or clip.cameras) else None,
+        **motion_columns(clip),
+        "embedding": clip.embedding.tolist() if clip.embedding is not None and len(clip.embedding) else None,
+        "work_key": work_key,
+        **{SCORE + name: float(score) for name, score in clip.scores.items()},
+    }
+
+
+def motion_columns(clip: AnnotatedClip) -> dict[str, Any]:
+    """The columns of the index that describe how the camera and the instances move."""
+    has_instances = clip.motion is not None and clip.motion.instances is not None
+    instances = dynamic_instances(clip)
+    return {
+        "camera_motion": camera_motion(clip),
+        "object_motion": list(object_motion(clip, instances)) if has_instances else None,
+        "instances": [instance.row() for instance in instances] if has_instances else None,
+    }
+
+
+def write_shard(
+    folder: files.Uri,
+    name: str,
+    items: Iterable[tuple[str, Members, Row]],
+    *,
+    names: Mapping[str, str] = MappingProxyType({}),
+) -> None:
+    """Writes `name`.tar, then `name`.parquet, which commits it.
+
+    Items are (clip id, members, index row); a clip that was screened out or failed has no members. `names` gives members another
+    suffix in the tar, but not in the index. Raises ValueError for a repeated clip and for an unknown column.
+    """
+    tar_uri, index_uri = _uris(folder, name)
+    files.remove(index_uri)  # otherwise the old index would commit the new tar
+    rows: list[Row] = []
+    facts: dict[bytes, str] = {}
+
+    def fill(file: BinaryIO) -> None:
+        hashing = _HashingFile(file)
+        with _open_tar(hashing) as tar:
+            rows.extend(_add_clips(tar, name, items, names))
+        facts.update({_FORMAT: str(FORMAT), _SHA256: hashing.digest.hexdigest(), _BYTES: str(hashing.tell())})
+
+    files.write_whole(tar_uri, fill)
+    files.write_whole(index_uri, _to_parquet(_make_table(name, rows), facts))
+
+
+def update_index(folder: files.Uri, name: str, changes: Mapping[str, Mapping[str, Any]]) -> None:
+    """Replaces values (clip id -> column -> value) in a shard's index, and adds columns of scores. The tar is not changed.
+
+    A `caption` without a `caption_source` is the user's: it wins over that of a model, unless it is empty.
+    """
+    index_uri = _uris(folder, name)[1]
+    table, facts = _read_table(index_uri), _read_facts(index_uri)
+    ids = table["clip_id"].to_pylist()
+    by_model = {clip_id for clip_id, model in zip(ids, table["caption_source"].to_pylist()) if model}
+    changes = {clip: _over_model_caption(new) if clip in by_model else new for clip, new in changes.items()}
+    for column in sorted({column for of_clip in changes.values() for column in of_clip}):
+        before = table[column].to_pylist() if column in table.column_names else [None] * len(ids)
+        values = [changes.get(clip_id, {}).get(column, old) for clip_id, old in zip(ids, before)]
+        table = table.drop_columns([column]) if column in table.column_names else table
+        kind = pa.float32() if column.startswith(SCORE) else INDEX.field(column).type
+        table = table.append_column(column, pa.array(values, kind))
+    table = with_both_names(table)
+    table = table.select([*INDEX.names, *sorted(set(table.column_names) - set(INDEX.names))])
+    files.write_whole(index_uri, _to_parquet(table, {key: facts[key].decode() for key in (_FORMAT, _SHA256, _BYTES)}))
+
+
+def _over_model_caption(changes: Row) -> Row:
+    if changes.get("caption"):
+        return {"caption_source": "", **changes}
+    return {column: value for column, value in changes.items() if column != "caption"}
+
+
+def is_committed(folder: files.Uri, name: str) -> bool:
+    """Whether the shard has an index, and a tar of the size that the index states."""
+    tar_uri, index_uri = _uris(folder, name)
+    if not files.exists(index_uri):
+        return False
+    return files.exists(tar_uri) and files.size(tar_uri) == int(_read_facts(index_uri)[_BYTES])
+
+
+def verify(folder: files.Uri, name: str) -> None:
+    """Reads all of a shard's tar. Raises ValueError if it is not the one that its index was written for."""
+    tar_uri, index_uri = _uris(folder, name)
+    with files.open_input(tar_uri) as file:
+        digest = hashlib.file_digest(file, "sha256").hexdigest()
+    if digest != _read_facts(index_uri)[_SHA256].decode():
+        raise ValueError(f"{tar_uri}: its sha256 is not the one in its index")
+
+
+def read_index(shards_uri: files.Uri) -> pa.Table:
+    """The rows of all shards, sorted by the names of the shards. Scores that a shard does not have are null."""
+    tables = list(iter_index(shards_uri))
+    return pa.concat_tables(tables, promote_options="default") if tables else INDEX.empty_table()
+
+
+def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) -> Iterator[pa.Table]:
+    """The index of one shard after the other, for runs whose index does not fit into memory.
+
+    `columns`: read only these, which is much faster; scores that a shard does not have are left out. None: all.
+
+    `shards_uri` is a folder of shards, the folder of a run, or one tar. Raises ValueError for an index of a newer format, and for a
+    single tar without an index. In a folder, tars without an index are skipped.
+    """
+    folder, name = _split_uri(shards_uri)
+    if name is None:
+        index_uris = files.list_files(folder, (".parquet",))
+        yield from (_read_table(uri, columns) for uri in index_uris if uri.rpartition("/")[0] == folder)
+    elif files.exists(index_uri := _uris(folder, name)[1]):
+        yield _read_table(index_uri, columns)
+    else:
+        raise ValueError(f"{os.fspath(shards_uri)}: not committed: it has no index {name}.parquet")
+
+
+def read_clips(shards_uri: files.Uri, parts: Collection[str] | None = None) -> Iterator[AnnotatedClip]:
+    """Every annotated clip of a folder of shards, of a run's folder or of one tar; see `iter_index` and `read_clip`."""
+    folder = folder_of(shards_uri)
+    for table in iter_index(shards_uri):
+        for row in table.select(["clip_id", "status", "shard", "parts", "embedding", *_STATED]).to_pylist():
+            if row["status"] == "annotated":
+                yield read_clip(folder, row, parts)
+
+
+def read_clip(root_uri: files.Uri, row: Row, parts: Collection[str] | None = None) -> AnnotatedClip:
+    """Reads the clip of an index row (root: the folder of shards) or of a selection row (root: the folder of the run).
+
+    `parts` names slots (`rgb`, `motion`) or single members (`flow.forward`, `motion.dynamic`); None: all. Other members are not
+    read; `decode` says what the clip holds in their place. Caption, licence and embedding are those of the row, where they may
+    have been added or corrected. Raises ValueError that names shard, clip and member.
+    """
+    stated = {name: row[name] for name in _STATED if row.get(name) is not None}
+    if row.get("embedding"):
+        stated["embedding"] = np.array(row["embedding"], np.float32)
+    try:
+        return decode(row["clip_id"], read_members(root_uri, row, parts)).with_(**stated)
+    except ValueError as error:
+        shard = files.join(root_uri, row["shard"])
+        raise error if str(error).startswith(shard) else ValueError(f"{shard}: {error}") from None
+
+
+def read_members(root_uri: files.Uri, row: Row, parts: Collection[str] | None = None) -> dict[str, bytes]:
+    """The bytes of the members that `parts` names, and of `json`, by suffix. Neighbors are read at once."""
+    uri = files.join(root_uri, row["shard"])
+    wanted = sorted((p for p in row["parts"] or () if is_part(p["name"], parts)), key=lambda part: part["offset"])
+    if not wanted:
+        raise ValueError(f"{uri}: clip {row['clip_id']}: has no members, its status is {row.get('status')}")
+    members: dict[str, bytes] = {}
+    for group in _group_neighbors(wanted, REMOTE_GAP_BYTES if files.is_remote(uri) else LOCAL_GAP_BYTES):
+        first = group[0]["offset"]
+        data = files.read_up_to(uri, first, group[-1]["offset"] + group[-1]["size"] - first)
+        for part in group:
+            begin = part["offset"] - first
+            member = data[begin : begin + part["size"]]  # for a single member this is `data` itself, not a copy
+            if len(member) < part["size"]:
+                raise ValueError(
+                    f"{uri}: clip {row['clip_id']}: {part['name']} is torn: {len(member)} of {part['size']} bytes"
+                )
+            members[part["name"]] = member
+    return members
+
+
+def index_plain_tar(tar_uri: files.Uri) -> list[dict[str, Any]]:
+    """Index rows of any WebDataset tar, from its headers: with id, status, shard and parts only.
+
+    Raises ValueError if it is no tar, or torn.
+    """
+    uri = os.fspath(tar_uri)
+    rows: list[dict[str, Any]] = []
+    with files.open_input(uri) as file:
+        for info in _iter_tar(uri, file):
+            folder, _, base = info.name.rpartition("/")
+            key, _, suffix = base.partition(".")
+            clip_id = f"{folder}/{key}" if folder else key
+            if not rows or rows[-1]["clip_id"] != clip_id:
+                shard = uri.rpartition("/")[2]
+                rows.append({"clip_id": clip_id, "status": "annotated", "reason": "", "shard": shard, "parts": []})
+            rows[-1]["parts"].append({"name": suffix, "offset": info.offset_data, "size": info.size})
+    return rows
+
+
+def write_artifact(uri: files.Uri, clip_id: str, members: Members, row: Row) -> None:
+    """Writes a finished clip as one file: a tar of `row.json` and the members."""
+    row_json = seal({"clip_id": clip_id, "row": dict(row), "crc32": checksums(members)})
+    file = io.BytesIO()
+    with _open_tar(file) as tar:
+        _add(tar, _ROW, row_json)
+        for suffix in ordered(members):
+            _add(tar, f"{clip_id}.{suffix}", members[suffix])
+    files.write_whole(uri, file.getvalue())
+
+
+def read_artifact(uri: files.Uri) -> tuple[str, dict[str, bytes], dict[str, Any]]:
+    """Clip id, members and row. Raises ValueError if a byte of them has changed."""
+    data = files.read_bytes(uri)
+    contents = {
+        info.name: data[info.offset_data :][: info.size] for info in _iter_tar(os.fspath(uri), io.BytesIO(data))
+    }
+    try:
+        facts = unseal(contents.pop(_ROW, b""))
+    except ValueError as error:
+        raise ValueError(f"{os.fspath(uri)}: {error}") from None
+    clip_id = facts["clip_id"]
+    members = {name.removeprefix(f"{clip_id}."): member for name, member in contents.items()}
+    found = checksums(members)
+    if bad := [suffix for suffix, expected in facts["crc32"].items() if found.get(suffix) != expected]:
+        raise ValueError(f"{os.fspath(uri)}: clip {clip_id}: {', '.join(bad)} torn or corrupt")
+    return clip_id, members, facts["row"]
+
+
+class _HashingFile:
+    """Computes the sha256 of everything that is written to a file."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file, self._position, self.digest = file, 0, hashlib.sha256()
+
+    def write(self, data: bytes) -> int:
+        self.digest.update(data)
+        self._position += len(data)
+        return self._file.write(data)
+
+    def tell(self) -> int:
+        return self._position
+
+
+def _open_tar(file: Any) -> tarfile.TarFile:
+    return tarfile.open(fileobj=file, mode="w", format=tarfile.USTAR_FORMAT)
+
+
+def _add_clips(
+    tar: tarfile.TarFile, shard: str, items: Iterable[tuple[str, Members, Row]], names: Mapping[str, str]
+) -> Iterator[Row]:
+    """Adds the items to the tar and yields their complete rows."""
+    clip_ids: set[str] = set()
+    for clip_id, members, row in items:
+        if clip_id in clip_ids or "." in clip_id:
+            raise ValueError(f"{shard}: clip id {clip_id!r} is there twice or holds a dot")
+        clip_ids.add(clip_id)
+        parts = []
+        for suffix in ordered(members):
+            offset = _add(tar, f"{clip_id}.{names.get(suffix, suffix)}", members[suffix])
+            parts.append({"name": suffix, "offset": offset, "size": len(members[suffix])})
+        yield {**row, "clip_id": clip_id, "format": FORMAT, "shard": f"{shard}.tar", "parts": parts}
+
+
+def _add(tar: tarfile.TarFile, name: str, data: bytes) -> int:
+    """Adds a member without date and owner, and returns the offset of its first byte."""
+    info = tarfile.TarInfo(name)  # by default mtime, uid and gid are 0 and the mode is 0644; a test checks it
+    info.size = len(data)
+    offset = tar.offset + tarfile.BLOCKSIZE
+    tar.addfile(info, io.BytesIO(data))
+    return offset
+
+
+def _iter_tar(uri: str, file: Any) -> Iterator[tarfile.TarInfo]:
+    """Every regular file of a tar. Raises ValueError where tarfile ends silently: at a damaged header and at a torn last member."""
+    length = file.seek(0, os.SEEK_END)
+    file.seek(0)
+    try:
+        with tarfile.open(fileobj=file, mode="r:") as tar:
+            for info in tar:
+                if info.offset_data + info.size > length:
+                    raise ValueError(f"{uri}: {info.name} is torn: the tar ends within it")
+                if info.isfile():
+                    yield info
+            file.seek(tar.offset)
+            if any(file.read(tarfile.BLOCKSIZE)):
+                raise ValueError(f"{uri}: corrupt: no tar header at byte {tar.offset}")
+    except tarfile.TarError as error:
+        raise ValueError(f"{uri}: no whole tar: {error}") from None
+
+
+def _group_neighbors(parts: list[Row], gap: int) -> list[list[Row]]:
+    """Splits sorted parts where more than `gap` bytes lie between two."""
+    groups: list[list[Row]] = []
+    for part in parts:
+        if groups and part["offset"] - (groups[-1][-1]["offset"] + groups[-1][-1]["size"]) <= gap:
+            groups[-1].append(part)
+        else:
+            groups.append([part])
+    return groups
+
+
+def _uris(folder: files.Uri, name: str) -> tuple[str, str]:
+    return files.join(folder, f"{name}.tar"), files.join(folder, f"{name}.parquet")
+
+
+def folder_of(shards_uri: files.Uri) -> str:
+    """The folder of shards, given that folder itself, the folder of a run, or one tar. `read_clip` needs it for index rows."""
+    return _split_uri(shards_uri)[0]
+
+
+def _split_uri(shards_uri: files.Uri) -> tuple[str, str | None]:
+    """The folder of shards, and the name of the shard if the uri is that of a tar."""
+    uri = os.fspath(shards_uri).rstrip("/")
+    uri = files.split(uri)[1] if uri.startswith("file://") else uri
+    if uri.endswith(".tar"):
+        folder, _, base = uri.rpartition("/")
+        return folder or ".", base.removesuffix(".tar")
+    inner = files.join(uri, "shards")
+    if files.exists(inner):
+        return inner, None
+    if not files.exists(uri):
+        raise files.NotFound(f"{uri}: no such folder of shards")
+    return uri, None
+
+
+def _make_table(shard: str, rows: list[Row]) -> pa.Table:
+    names = {name for row in rows for name in row}
+    scores = sorted(name for name in names if name.startswith(SCORE))
+    if unknown := names - set(INDEX.names) - set(scores):
+        raise ValueError(f"{shard}: unknown index columns {', '.join(sorted(unknown))}")
+    schema = pa.schema([*INDEX, *(pa.field(name, pa.float32()) for name in scores)])
+    columns = {}
+    for field in schema:
+        try:
+            columns[field.name] = pa.array([row.get(field.name) for row in rows], field.type)
+        except (pa.ArrowInvalid, pa.ArrowTypeError, OverflowError) as error:
+            raise ValueError(f"{shard}: index column {field.name}: {error}") from None
+    return with_both_names(pa.table(columns, schema=schema))
+
+
+def _to_parquet(table: pa.Table, facts: Mapping[bytes, str]) -> bytes:
+    from pyarrow import parquet  # imported late: it takes 0.2 s, which encoding does not need
+
+    sink = io.BytesIO()
+    table = table.replace_schema_metadata(facts)
+    parquet.write_table(table, sink, compression="zstd", write_page_checksum=True)
+    return sink.getvalue()
+
+
+def _read_table(uri: str, columns: Collection[str] | None = None) -> pa.Table:
+    file, facts = _open_index(uri)
+    try:
+        names = None if columns is None else [*dict.fromkeys([*columns, *former_names(columns)])]
+        table = file.read(names, use_threads=file.metadata.num_rows > MANY_ROWS).replace_schema_metadata()
+    except (pa.ArrowException, OSError) as error:
+        raise _torn(uri, error) from None
+    there = set(table.column_names)
+    for place, name in enumerate(name for name in INDEX.names if columns is None or name in columns):
+        if name not in there:  # the index is older than this column
+            table = table.add_column(place, INDEX.field(name), pa.nulls(len(table), INDEX.field(name).type))
+    table = with_both_names(table)
+    if columns is not None:
+        table = table.select([name for name in table.column_names if name in columns])
+    return checked(table, uri, int(facts[_BYTES]))
+
+
+def _read_facts(uri: str) -> dict[bytes, bytes]:
+    """Format of an index, and sha256 and size of its tar."""
+    return _open_index(uri)[1]
+
+
+def _open_index(uri: str) -> "tuple[ParquetFile, dict[bytes, bytes]]":
+    """The index and its facts. Raises ValueError for a newer format, and if the file is no index."""
+    from pyarrow.parquet import ParquetFile
+
+    try:
+        file = ParquetFile(pa.BufferReader(files.read_bytes(uri)), page_checksum_verification=True)
+    except (pa.ArrowException, OSError) as error:
+        raise _torn(uri, error) from None
+    facts = file.metadata.metadata or {}
+    if not {_FORMAT, _SHA256, _BYTES} <= set(facts):
+        raise ValueError(f"{uri}: no index of a shard")
+    if int(facts[_FORMAT]) > FORMAT:
+        raise ValueError(
+            f"{uri}: written in format {int(facts[_FORMAT])}, this worldreel reads up to {FORMAT}: update it"
+        )
+    return file, facts
+
+
+def _torn(uri: str, error: Exception) -> ValueError:
+    return ValueError(f"{uri}: a torn or corrupt index: {' '.join(str(error).split())}")

@@ -1,0 +1,172 @@
+"""Schemas of the two tables with one row for each clip: the index beside every shard, and the selection that `curate` makes.
+
+Each score has its own column `score.NAME`, float32 and null where a clip has none, so that scores can be added and thresholds tried
+without reading a shard.
+"""
+
+from collections.abc import Collection
+
+import pyarrow as pa
+
+FORMAT = 1
+"""Version of shards and tables. Readers refuse a newer one."""
+
+SCORE = "score."
+
+PARTS = pa.list_(
+    pa.struct(
+        [
+            ("name", pa.string()),  # the member's suffix: "depth.wrz"
+            ("offset", pa.int64()),  # of its first byte in the tar
+            ("size", pa.int64()),
+        ]
+    )
+)
+
+_FLOATS = pa.list_(pa.float32())
+_INSTANCE = [
+    ("id", pa.int32()),
+    ("first", pa.int32()),
+    ("last", pa.int32()),
+    ("share", pa.float32()),
+    ("box", _FLOATS),
+    ("size", pa.float32()),
+    ("path", pa.list_(_FLOATS)),
+    ("path_length", pa.float32()),
+    ("rotation_deg", pa.float32()),
+    ("rigid", pa.float32()),
+]
+"""See `shared.labels.instances.Instance`."""
+
+FORMER_SCORES = {"num_movers": "num_dynamic_instances", "largest_mover": "largest_dynamic_share"}
+_FORMER_FIELDS = {"id": "number", "path_length": "way", "rotation_deg": "turn_deg"}
+_FORMER_COLUMNS = {"things": "instances"} | {SCORE + old: SCORE + new for old, new in FORMER_SCORES.items()}
+"""Names up to release 4adf171. Other programs read indexes directly, so these are written under both names."""
+
+WORDS = pa.schema(
+    [
+        ("camera_motion", pa.list_(pa.string())),  # ["truck_left", "pan_right", "slow", "steady"]; null if not known
+        (
+            "object_motion",  # of each dynamic instance, the largest first; null if the clip has no instances
+            pa.list_(pa.struct([("instance", pa.int32()), ("class", pa.string()), ("direction", pa.string())])),
+        ),
+    ]
+)
+"""Motion in words; see `shared.labels.motion_words`. A selection has these columns after those of `SELECTION`, unless a release
+up to 4adf171 wrote it."""
+
+INDEX = pa.schema(
+    [
+        ("clip_id", pa.string()),
+        ("status", pa.string()),  # annotated, screened or failed: only annotated clips have parts
+        ("reason", pa.string()),  # why it was screened out or failed; empty otherwise
+        ("source", pa.string()),  # uri of the video or scene
+        ("unused", pa.string()),  # what of the source gave no frames, and why; empty if all of it could be read
+        ("dataset", pa.string()),  # "video", or the dataset's kind
+        ("first_frame", pa.int64()),  # in the source
+        ("last_frame", pa.int64()),
+        ("num_frames", pa.int32()),
+        ("height", pa.int32()),
+        ("width", pa.int32()),
+        ("fps", pa.float32()),
+        ("caption", pa.string()),
+        (
+            "caption_source",
+            pa.string(),
+        ),  # the model that wrote it, and its licence; empty or null if it came with the video
+        ("licence", pa.string()),  # of the pixels
+        ("annotators", pa.map_(pa.string(), pa.string())),  # slot -> name of the annotator or dataset
+        ("annotator_licences", pa.list_(pa.string())),
+        ("degenerate", pa.string()),  # the cameras' flags; null if none
+        ("metric", pa.bool_()),
+        ("instances", pa.list_(pa.struct(_INSTANCE))),  # the dynamic ones, the largest first; null if the clip has none
+        ("things", pa.list_(pa.struct([(_FORMER_FIELDS.get(name, name), kind) for name, kind in _INSTANCE]))),
+        *zip(WORDS.names, WORDS.types),
+        ("embedding", pa.list_(pa.float32())),  # of length 1; null unless the recipe asks for it
+        ("phash", pa.int64()),  # perceptual hash of a frame near the middle; null where there is none
+        ("work_key", pa.string()),  # hash of clip, recipe and models: another value means other labels
+        ("format", pa.int32()),
+        ("shard", pa.string()),  # file name of the tar beside this index
+        ("parts", PARTS),
+    ]
+)
+"""Every index has these columns, then its `score.*` columns."""
+
+SELECTION = pa.schema(
+    [
+        ("clip_id", pa.string()),
+        ("source", pa.string()),
+        ("dataset", pa.string()),
+        ("keep", pa.bool_()),
+        ("weight", pa.float32()),  # how often, relative to the other clips of its dataset; 0 where not kept
+        ("outcome", pa.string()),  # pass, flag or fail: the worst verdict
+        ("reasons", pa.list_(pa.string())),
+        ("split", pa.string()),  # train, validation or test: a hash of the source decides
+        ("num_frames", pa.int32()),
+        ("height", pa.int32()),
+        ("width", pa.int32()),
+        ("fps", pa.float32()),
+        ("caption", pa.string()),
+        ("work_key", pa.string()),
+        ("shard", pa.string()),  # path of the tar, relative to the run's folder: "shards/x.tar"; or a whole uri
+        ("parts", PARTS),
+    ]
+)
+"""With this table alone the trainer can read the byte ranges of any kept clip."""
+
+LABELS = ("video", "flow", "cameras", "depth", "dynamic", "scene_flow")
+"""The labels that get a verdict of their own."""
+
+TRUST = pa.schema(
+    [
+        ("trusted", pa.list_(pa.string())),  # of LABELS, those that the clip has and no failed check doubts
+        ("partial_weight", pa.float32()),  # `weight` of a clip that is not kept only for doubtful labels; otherwise 0
+        ("quality", pa.float32()),  # from 0 to 1, higher is better
+    ]
+)
+"""The verdict for each label, and the quality score. A selection has these columns unless a release up to 4adf171 wrote it."""
+
+_OUTSIDE = r"^/|^$|://|(^|/)\.\.(/|$)|\x00"
+"""Matches names that lead out of the folder that they are joined to."""
+
+
+def former_names(columns: Collection[str]) -> list[str]:
+    """Under which an older index has some of these columns."""
+    return [old for old, new in _FORMER_COLUMNS.items() if new in columns]
+
+
+def with_both_names(table: pa.Table) -> pa.Table:
+    """The table with each renamed column under its former and its present name. A resumed run may have rows of both kinds."""
+    import pyarrow.compute as pc
+
+    for old, new in _FORMER_COLUMNS.items():
+        there = [table[name].combine_chunks() for name in (new, old) if name in table.column_names]
+        for name in (new, old) if there else ():
+            kind = pa.float32() if name.startswith(SCORE) else INDEX.field(name).type
+            values = pc.coalesce(*(column.view(kind) for column in there))  # pyright: ignore[reportAttributeAccessIssue]
+            place = table.schema.get_field_index(name)
+            table = table.append_column(name, values) if place < 0 else table.set_column(place, name, values)
+    return table
+
+
+def checked(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.Table:
+    """Returns the table if no name or offset leads out of its folder or tar: it may come from an untrusted source.
+
+    Raises ValueError with the first clip id, shard or part that does.
+    """
+    import pyarrow.compute as pc  # not at the top: every command and worker would spend 60 ms on it
+
+    for column in ("clip_id", "shard"):
+        if column in table.column_names:
+            outside = table[column].filter(pc.match_substring_regex(table[column], _OUTSIDE))  # pyright: ignore
+            if len(outside):
+                raise ValueError(f"{uri}: {column} {outside[0].as_py()!r} leads out of the folder: damaged or forged")
+    if "parts" in table.column_names and tar_bytes is not None:
+        parts = table["parts"].combine_chunks().flatten()
+        offset, size = (parts.field(name).to_numpy(zero_copy_only=False) for name in ("offset", "size"))
+        wrong = (offset < 0) | (size < 0) | (size > tar_bytes) | (offset > tar_bytes - size)
+        if wrong.any():
+            first = wrong.argmax()
+            place = f"a part of {size[first]} bytes at {offset[first]}"
+            raise ValueError(f"{uri}: {place}, its tar has {tar_bytes}: damaged or forged")
+    return table

@@ -1,0 +1,293 @@
+"""Encodes an AnnotatedClip as the members that it has in a shard, and decodes them.
+
+Each array is a member: `rgb.mp4`, `cameras.npz`, `depth.wrz`, `flow.forward.wrz`, `motion.dynamic.wrz`, ... Everything else
+(sources, units, scores) is in `json`, with the checksum of every member, so that any members can be verified together with `json`.
+"""
+
+import json
+import zlib
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import MISSING, asdict, fields
+from typing import Any
+
+import numpy as np
+from jaxtyping import Float32
+
+from shared.clip import AnnotatedClip, Cameras, Depth, Flow, Motion, Points, Tracks
+from shared.config.store import Store
+from shared.shards import codecs
+from shared.shards.index import FORMAT
+from shared.source_map import SourceMap
+
+_SLOTS = {
+    "cameras": Cameras,
+    "flow": Flow,
+    "depth": Depth,
+    "motion": Motion,
+    "key_flow": Flow,
+    "points": Points,
+    "tracks": Tracks,
+}
+
+_FLOW = (codecs.encode_flow, codecs.decode_flow)
+_SCENE_FLOW = (codecs.encode_scene_flow, codecs.decode_half)
+_UNCERTAINTY = (codecs.encode_uncertainty, codecs.decode_half)
+_MASK = (codecs.encode_mask, codecs.decode_mask)
+
+_COMPACT: dict[str, tuple[Callable[..., bytes], Callable[[bytes], np.ndarray]]] = {
+    "overlay": _MASK,
+    "flow.forward": _FLOW,
+    "depth.z": (codecs.encode_depth, codecs.decode_depth),
+    "motion.dynamic": _MASK,
+    "motion.key_scene_flow": _SCENE_FLOW,
+    "motion.key_scene_flow_valid": _MASK,
+    "flow.backward": _FLOW,
+    "motion.scene_flow": _SCENE_FLOW,
+    "motion.scene_flow_valid": _MASK,
+    "motion.sky": _MASK,
+    "motion.instances": (codecs.encode_instances, codecs.decode_instances),
+    "key_flow.forward": _FLOW,
+    "key_flow.backward": _FLOW,
+    "depth.confidence": _UNCERTAINTY,
+    "flow.uncertainty": _UNCERTAINTY,
+    "key_flow.uncertainty": _UNCERTAINTY,
+    "points.p_cam": (codecs.encode_points, codecs.decode_half),
+    "points.valid": _MASK,
+    "tracks.p_world": (codecs.encode_tracks, codecs.decode_tracks),
+    "tracks.visible": _MASK,
+    "tracks.valid": _MASK,
+}
+"""slot.field -> encoder, decoder."""
+
+_ORDER = ("json", "cameras", "rgb", *_COMPACT)
+"""The order of members in the tar. What training reads (frames, overlay, forward flow, depth, dynamic masks, key scene
+flow) comes first."""
+
+_FINE = {"flow.forward", "flow.backward", "depth.z"}
+"""Members whose encoder has an option for ground truth."""
+
+
+def encode(clip: AnnotatedClip, store: Store, truth: str = "") -> dict[str, bytes]:
+    """The clip's members by suffix, in the order of the tar. Raises ValueError for values that cannot be encoded.
+
+    Depth and flow from the source `truth` are ground truth, and are stored with finer steps than estimates.
+    """
+    exact = store.codec == "plain"
+    slots = {slot: part for slot in _SLOTS if (part := getattr(clip, slot)) is not None}
+    if store.pointmaps == "dense" and "points" not in slots and "cameras" in slots and "depth" in slots:
+        slots["points"] = _unproject_depth(slots["depth"], slots["cameras"])
+    arrays = {name: array for slot, part in slots.items() for name, array in _arrays(slot, part).items()}
+    members = {"rgb.mp4": codecs.encode_rgb(clip.rgb, clip.fps, 0 if exact else store.rgb_crf)}
+    if clip.cameras is not None:
+        members["cameras.npz"] = codecs.encode_cameras(clip.cameras.world_from_cam, clip.cameras.intrinsics)
+    for name, array in arrays.items():
+        fine = bool(truth) and slots[name.partition(".")[0]].source == truth
+        members[f"{name}.{'npy' if exact else 'wrz'}"] = _encode_array(clip.id, name, array, exact, fine)
+    if clip.overlay is not None:
+        members[f"overlay.{'npy' if exact else 'wrz'}"] = _encode_array(clip.id, "overlay", clip.overlay, exact, False)
+    facts = {
+        "format": FORMAT,
+        "id": clip.id,
+        "source": clip.source,
+        "fps": float(clip.fps),
+        "frames": [int(frame) for frame in clip.frames],
+        "caption": clip.caption,
+        "caption_source": clip.caption_source,
+        "licence": clip.licence,
+        "scores": {name: float(score) for name, score in clip.scores.items()},
+        "slots": {slot: _scalar_fields(slot, part) for slot, part in slots.items()},
+        "shapes": {name: list(array.shape) for name, array in {"rgb": clip.rgb, **arrays}.items()},
+        "crc32": checksums(members),
+    }
+    if clip.source_map is not None:
+        facts["source_map"] = asdict(clip.source_map)
+    if clip.known_intrinsics is not None:
+        facts["known_intrinsics"] = clip.known_intrinsics.tolist()
+    members["json"] = seal(facts)
+    return {suffix: members[suffix] for suffix in ordered(members)}
+
+
+def decode(clip_id: str, members: Mapping[str, bytes]) -> AnnotatedClip:
+    """The clip with the labels that `members` hold. `json` must be one of them; unknown members are ignored.
+
+    A slot without any member stays empty. If some arrays of a slot are missing, they are 0 and take no memory, so that
+    `flow.forward` can be read without `flow.backward`; missing frames are black. Raises ValueError that names clip and member.
+    """
+    facts = _read_facts(clip_id, members)
+    arrays: dict[str, dict[str, np.ndarray]] = {}
+    for suffix, data in members.items():
+        if suffix in facts["crc32"]:
+            if checksum(data) != facts["crc32"][suffix]:
+                raise ValueError(f"clip {clip_id}: {suffix} is corrupt, or of another clip: its checksum differs")
+            slot, decoded = _decode_member(clip_id, suffix, data)
+            arrays.setdefault(slot, {}).update(decoded)
+    try:
+        rgb = arrays.pop("rgb", {}).get("rgb", _zeros(facts["shapes"]["rgb"], np.uint8))
+        overlay = arrays.pop("overlay", {}).get("overlay")
+        slots = {slot: _make_part(slot, given, facts) for slot, given in arrays.items()}
+        return AnnotatedClip(
+            id=facts["id"],
+            rgb=rgb,
+            fps=facts["fps"],
+            source=facts["source"],
+            frames=np.array(facts["frames"], np.int64),
+            caption=facts["caption"],
+            caption_source=facts.get("caption_source", ""),
+            licence=facts["licence"],
+            overlay=overlay,
+            known_intrinsics=np.array(facts["known_intrinsics"]) if "known_intrinsics" in facts else None,
+            source_map=SourceMap.from_json(facts["source_map"]) if "source_map" in facts else None,
+            scores=facts["scores"],
+            **slots,
+        )
+    except KeyError as error:
+        raise ValueError(f"clip {clip_id}: json lacks {error}, expected what worldreel writes") from None
+
+
+def ordered(suffixes: Iterable[str]) -> list[str]:
+    """Members in the order of the tar; unknown ones last, by name."""
+    rank = {stem: index for index, stem in enumerate(_ORDER)}
+    return sorted(suffixes, key=lambda suffix: (rank.get(_stem(suffix), len(rank)), suffix))
+
+
+def is_part(suffix: str, parts: Collection[str] | None) -> bool:
+    """Whether `parts` names a member: `motion` names all members of that slot, `motion.dynamic` one. True for `json`."""
+    stem = _stem(suffix)
+    return parts is None or suffix == "json" or any(p == suffix or f"{stem}.".startswith(f"{p}.") for p in parts)
+
+
+def checksum(data: bytes) -> str:
+    """CRC-32, eight hex digits."""
+    return f"{zlib.crc32(data):08x}"
+
+
+def checksums(members: Mapping[str, bytes]) -> dict[str, str]:
+    return {suffix: checksum(data) for suffix, data in members.items()}
+
+
+def seal(facts: dict[str, Any]) -> bytes:
+    """JSON with a checksum of itself. The same facts give the same bytes."""
+    try:
+        return _canonical(facts | {"seal": checksum(_canonical(facts))}) + b"\n"
+    except ValueError:
+        scores = facts.get("scores", facts.get("row", {}))
+        bad = {name: score for name, score in scores.items() if score != score}
+        raise ValueError(f"{facts.get('id', facts.get('clip_id'))}: {bad or 'a score'} is not finite") from None
+
+
+def unseal(data: bytes) -> dict[str, Any]:
+    """The facts that were given to `seal`. Raises ValueError if a byte has changed."""
+    try:
+        facts = json.loads(data)
+        seal = facts.pop("seal")
+    except (ValueError, KeyError, AttributeError, TypeError):
+        raise ValueError("json is truncated, corrupt or not written by worldreel") from None
+    if checksum(_canonical(facts)) != seal:
+        raise ValueError("json is corrupt: its checksum differs")
+    return facts
+
+
+def restate(data: bytes, caption: str, licence: str) -> bytes:
+    """Returns a clip's `json` member with its caption and licence replaced."""
+    facts = unseal(data)
+    written = {"caption_source": ""} if facts.get("caption_source") and caption != facts["caption"] else {}
+    return seal(facts | {"caption": caption, "licence": licence} | written)
+
+
+def _canonical(facts: dict[str, Any]) -> bytes:
+    return json.dumps(facts, sort_keys=True, allow_nan=False, separators=(",", ":"), ensure_ascii=False).encode()
+
+
+def _read_facts(clip_id: str, members: Mapping[str, bytes]) -> dict[str, Any]:
+    try:
+        facts = unseal(members["json"])
+    except KeyError:
+        raise ValueError(f"clip {clip_id}: has no json among its members") from None
+    except ValueError as error:
+        raise ValueError(f"clip {clip_id}: {error}") from None
+    if facts.get("format", 0) > FORMAT:
+        raise ValueError(
+            f"clip {clip_id}: written in format {facts['format']}, this worldreel reads up to {FORMAT}: update it"
+        )
+    if facts.get("id") != clip_id:
+        raise ValueError(f"clip {clip_id}: its json is of clip {facts.get('id')}")
+    return facts
+
+
+def _stem(suffix: str) -> str:
+    """`slot.field` of a member, without the kind of file: `depth.z` for `depth.wrz`."""
+    stem = suffix.rpartition(".")[0] or suffix
+    return "depth.z" if stem == "depth" else stem
+
+
+def _arrays(slot: str, part: Any) -> dict[str, np.ndarray]:
+    """Returns the arrays of a slot that become members, by `slot.field`. Cameras are one member and are encoded separately."""
+    if slot == "cameras":
+        return {}
+    if slot == "depth":  # `valid` is not stored: it is where z is above 0
+        confidence = {} if part.confidence is None else {"depth.confidence": part.confidence}
+        return {"depth": np.where(part.valid, part.z, np.float32(0)), **confidence}
+    names = [f.name for f in fields(part) if isinstance(getattr(part, f.name), np.ndarray)]
+    return {f"{slot}.{name}": getattr(part, name) for name in names}
+
+
+def _encode_array(clip_id: str, name: str, array: np.ndarray, exact: bool, fine: bool) -> bytes:
+    stem = _stem(f"{name}.wrz")
+    encode, _ = _COMPACT[stem]
+    try:
+        if exact:
+            return codecs.encode_plain(array)
+        return encode(array, fine=True) if fine and stem in _FINE else encode(array)
+    except ValueError as error:
+        raise ValueError(f"{clip_id}: {name}: {error}") from None
+
+
+def _decode_member(clip_id: str, suffix: str, data: bytes) -> tuple[str, dict[str, np.ndarray]]:
+    """The slot, and its arrays by field."""
+    stem = _stem(suffix)
+    slot, _, field = stem.partition(".")
+    try:
+        if slot == "rgb":
+            return slot, {"rgb": codecs.decode_rgb(data)}
+        if slot == "cameras":
+            world_from_cam, intrinsics = codecs.decode_cameras(data)
+            return slot, {"world_from_cam": world_from_cam, "intrinsics": intrinsics}
+        array = codecs.decode_plain(data) if suffix.endswith(".npy") else _COMPACT[stem][1](data)
+    except ValueError as error:
+        raise ValueError(f"clip {clip_id}: {suffix}: {error}") from None
+    if stem == "depth.z":
+        return slot, {"z": array, "valid": array > 0}
+    return slot, {field or slot: array}
+
+
+def _scalar_fields(slot: str, part: Any) -> dict[str, Any]:
+    values = {f.name: getattr(part, f.name) for f in fields(_SLOTS[slot])}
+    return {name: value for name, value in values.items() if not isinstance(value, np.ndarray)}
+
+
+def _make_part(slot: str, arrays: dict[str, np.ndarray], facts: dict[str, Any]) -> Any:
+    """The label of a slot. Required arrays that are not given are 0."""
+    kind, values = _SLOTS[slot], facts["slots"][slot]
+    for field in fields(kind):
+        if field.default is MISSING and field.name not in values and field.name not in arrays:
+            dtype = bool if field.name in ("dynamic", "valid", "visible", "scene_flow_valid") else np.float32
+            arrays[field.name] = _zeros(facts["shapes"][f"{slot}.{field.name}"], dtype)
+    return kind(**{name: tuple(value) if isinstance(value, list) else value for name, value in values.items()} | arrays)
+
+
+def _zeros(shape: list[int], dtype: Any) -> np.ndarray:
+    return np.broadcast_to(np.zeros((), dtype), shape)
+
+
+def _unproject_depth(depth: Depth, cameras: Cameras) -> Points:
+    import torch  # imported late: only this option needs it
+
+    from shared import camera
+
+    z = torch.from_numpy(depth.z).double()
+    uv = camera.pixel_centers(z.shape[1], z.shape[2])
+    p_cam: Float32[np.ndarray, "T H W 3"] = (
+        camera.unproject(uv, z, torch.from_numpy(cameras.intrinsics)[:, None, None]).float().numpy()
+    )
+    p_cam = np.where(depth.valid[..., None], p_cam, np.float32(0))
+    return Points(p_cam=p_cam, valid=depth.valid, metric=depth.metric, source=f"{depth.source}, unprojected")

@@ -1,0 +1,377 @@
+"""Reads frames of a video by number: exactly those frames, or a ValueError.
+
+A video is a file or a folder of numbered images. `probe` returns its metadata, `frames` decodes all of it once, and `read`
+returns any frames by number. `scan` decodes all of it to thumbnails for screening, and also checks whether single windows
+of the file can be read exactly.
+"""
+
+import hashlib
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from fractions import Fraction
+from typing import TYPE_CHECKING, Any, Literal
+
+import numpy as np
+from jaxtyping import Float64, Int64, UInt8
+
+from shared import files
+from shared.video import frame_folder
+
+if TYPE_CHECKING:
+    import av
+
+    from shared.video import decoding  # functions import it late: recipes need `Decoder`, but not PyAV
+
+Decoder = Literal["pyav", "decord"]
+"""pyav: frames are verified by their presentation time. decord: refused for files where it is not exact."""
+
+Fit = Callable[[np.ndarray], np.ndarray]
+"""Resizes each frame as soon as it is decoded, so that memory never holds a whole window at full resolution."""
+
+SUFFIXES = (
+    *(".mp4", ".m4v", ".mov", ".mkv", ".webm", ".avi", ".mpg", ".mpeg", ".ts", ".mts", ".m2ts"),
+    *(".3gp", ".flv", ".wmv", ".ogv", ".mxf"),
+)
+FOLDER_FPS = 24.0
+"""The default frame rate of a folder of frames."""
+SCAN_PIXELS = 640 * 360
+"""The maximum size of the thumbnails from `scan`."""
+_FALLBACK_FPS = 25.0
+_ROUNDING_SECONDS = 0.1
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Video:
+    """A video without its pixels. Height and width are those after the rotation that the file states."""
+
+    uri: str
+    fps: float
+    """The mean frame rate; for the time of each frame see `seconds`."""
+    height: int
+    width: int
+    num_frames: int
+    identity: str
+    """Hash of the URI and of the packets' times and sizes. It changes if the file is replaced by another video."""
+    licence: str = ""
+    caption: str = ""
+    sequential: bool = False
+    """Whether frames must be counted from the start of the file, because windows cannot be verified."""
+    unused: str = ""
+    """How much of the file gives no frames and why, such as "10.25 of 13.00 s: damaged at frame 33"; "" if all was read."""
+    stated_seconds: float = 0.0
+    """The duration that the file states, or that of its packets if it is longer."""
+    decoder: Decoder = "pyav"
+    pixel_aspect: float = 1.0
+    """Width of a pixel over its height: not 1 only for anamorphic files."""
+    bits_per_second: float = 0.0
+    """The bit rate of the video stream."""
+    rotation: int = 0
+    is_mirrored: bool = False
+    """Whether the coded frames are mirrored horizontally before they are rotated."""
+    plain_seeks: bool = True
+    """Whether decoders that do not verify their seeks also find the right frame."""
+    is_folder: bool = False
+    """Whether the video is a folder of numbered images."""
+    time_base: Fraction = Fraction(1, 1_000_000)
+    pts: Int64[np.ndarray, " N"]
+    """Presentation time of every frame, in `time_base`."""
+
+    @property
+    def seconds(self) -> Float64[np.ndarray, " N"]:
+        """When each frame is shown; the first at 0."""
+        return (self.pts - self.pts[:1]) * float(self.time_base)
+
+
+@dataclass(frozen=True, eq=False)
+class Thumbnail:
+    """An upright thumbnail of one frame."""
+
+    number: int
+    seconds: float
+    size: tuple[int, int]
+    """Height and width of the frame."""
+    is_first: bool
+    """Whether continuity with the previous frame is broken, because the size changes here or frames are lost to damage."""
+    luma: UInt8[np.ndarray, "h w"]
+    """At most as many pixels as 640 x 360, never enlarged; 16 is black, 235 white."""
+    bgr: UInt8[np.ndarray, "h2 w2 3"]
+    """At half that size, in OpenCV's order of channels."""
+    luminance: float
+    """Mean of 0.2126 R + 0.7152 G + 0.0722 B, 0 to 255."""
+    as_announced: bool = True
+    """Whether the decoder has so far returned exactly the frames that `probe` found."""
+
+
+def is_frame_folder(uri: str) -> bool:
+    """Whether `probe` treats the URI as a folder of frames."""
+    return not uri.lower().endswith(SUFFIXES) and files.is_folder(uri)
+
+
+def probe(
+    uri: str,
+    *,
+    licence: str = "",
+    caption: str = "",
+    decoder: Decoder = "pyav",
+    known_as: str | None = None,
+    folder_fps: float = FOLDER_FPS,
+) -> Video:
+    """Reads every packet of a file and decodes its first frame.
+
+    `known_as` is the URI that a video had before it was moved; it keeps its identity.
+    Raises ValueError, one sentence, if the file is missing, is not a video, or has no frame.
+    """
+    from shared.video import decoding
+
+    if is_frame_folder(uri):
+        return replace(_probe_folder(uri, known_as or uri, folder_fps), licence=licence, caption=caption)
+    facts = decoding.inspect(uri)
+    fps, is_transposed = _choose_fps(facts), facts.rotation % 180 == 90
+    video = Video(
+        uri=uri,
+        fps=fps,
+        height=facts.coded_width if is_transposed else facts.coded_height,
+        width=facts.coded_height if is_transposed else facts.coded_width,
+        num_frames=facts.num_packets,
+        identity=hashlib.blake2b(f"{known_as or uri} {facts.digest}".encode(), digest_size=16).hexdigest(),
+        licence=licence,
+        caption=caption,
+        sequential=not facts.indexed,
+        decoder=decoder if facts.is_plain else "pyav",
+        pixel_aspect=1 / facts.pixel_aspect if is_transposed else facts.pixel_aspect,
+        bits_per_second=8 * facts.num_bytes / facts.actual_seconds if facts.actual_seconds > 0 else 0.0,
+        rotation=facts.rotation,
+        is_mirrored=facts.is_mirrored,
+        plain_seeks=facts.plain_seeks,
+        time_base=facts.time_base,
+        pts=facts.pts,
+    )
+    if not facts.indexed:
+        pts, time_base = _even_times(video.fps, facts.num_packets)
+        video = replace(video, pts=pts, time_base=time_base)
+    missing = max((facts.promised_seconds or 0.0) - facts.actual_seconds, 0.0)
+    return replace(video, stated_seconds=_duration(video) + missing)
+
+
+def _probe_folder(uri: str, known_as: str, fps: float) -> Video:
+    sizes = frame_folder.list_frames(uri)
+    identity = hashlib.blake2b(f"{known_as} {sizes}".encode(), digest_size=16).hexdigest()
+    height, width, _ = frame_folder.read(uri, identity, 0).shape
+    pts, time_base = _even_times(fps, len(sizes))
+    return Video(
+        uri=uri,
+        fps=fps,
+        height=height,
+        width=width,
+        num_frames=len(sizes),
+        identity=identity,
+        stated_seconds=len(sizes) / fps,
+        bits_per_second=8 * sum(sizes.values()) * fps / len(sizes),
+        is_folder=True,
+        time_base=time_base,
+        pts=pts,
+    )
+
+
+def frames(video: Video) -> Iterator[tuple[int, UInt8[np.ndarray, "H W 3"]]]:
+    """Number and RGB of every frame that can be decoded exactly, one at a time. The size may change in the middle."""
+    from shared.video import colors
+
+    for number, frame in enumerate(_decode_all(video)):
+        yield number, colors.upright(frame, video.rotation, video.is_mirrored)
+
+
+def scan(video: Video, show: Callable[[Thumbnail], Any]) -> Video:
+    """Calls `show` with a thumbnail of every frame, and returns the video with its metadata corrected by the scan.
+
+    If the decoder returns exactly the frames that the packets announce, any window can be read. Otherwise the video becomes
+    `sequential`. Damaged frames are left out, and `unused` says what is lost. Raises ValueError if no frame can be decoded.
+    """
+    from shared.video import colors
+
+    shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
+    shown: list[int | None] = []
+    damaged: set[int] = set()
+    size, plain, as_announced = None, True, True
+    for number, frame in enumerate(_decode_all(video, rough=True, on_damage=lambda: damaged.add(len(shown)))):
+        shown.append(frame.pts)
+        size_before, size = size, _upright_size(video, frame)
+        is_first = size != size_before or number in damaged
+        expected = None if video.sequential else video.pts[number] if number < video.num_frames else -1
+        as_announced = as_announced and expected in (None, frame.pts)
+        seconds = _seconds(video, number, frame.pts)
+        show(Thumbnail(number, seconds, size, is_first, *shrink(frame), as_announced))
+        plain = plain and colors.is_plain(frame)
+    if not shown:
+        raise ValueError(f"{video.uri}: not one frame can be decoded, expected a video")
+    seen = _with_times(video, shown)
+    begins_late = not video.sequential and bool(shown[0] != video.pts[0])
+    unused = _describe_loss(seen, begins_late, damaged)
+    return replace(seen, unused=unused, decoder=video.decoder if plain else "pyav")
+
+
+def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) -> Video:
+    """Like `scan`, for some consecutive frames. If the file is seekable, nothing else is decoded.
+
+    Frames keep the numbers that `probe` gave them, even if some are lost to damage.
+    """
+    from shared.video import colors, decoding
+
+    shrink, seconds = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored), video.seconds
+    last, size, num_shown, plain = wanted.start - 1, None, 0, True
+
+    def take(number: int, frame: "av.VideoFrame") -> None:
+        nonlocal last, size, num_shown, plain
+        if last < number < wanted.stop:  # an attempt that failed is repeated
+            size_before, size = size, _upright_size(video, frame)
+            is_first = size != size_before or number != last + 1
+            show(Thumbnail(number, float(seconds[number]), size, is_first, *shrink(frame)))
+            last, num_shown, plain = number, num_shown + 1, plain and colors.is_plain(frame)
+
+    if video.is_folder:
+        for number in wanted:
+            take(number, _image(video, number))
+    elif video.sequential or not decoding.decode_window(video.uri, video.pts, wanted[0], wanted[-1], take):
+        for count, frame in enumerate(decoding.decode_all(video.uri)):
+            number = count if video.sequential else int(np.searchsorted(video.pts, frame.pts or 0))
+            if number >= wanted.stop:
+                break
+            take(number, frame)
+    if not num_shown:
+        raise ValueError(f"{video.uri}: none of frames {wanted[0]} to {wanted[-1]} can be decoded")
+    lost = f"{(len(wanted) - num_shown) / video.fps:.2f} s: damaged between frames {wanted[0]} and {wanted[-1]}"
+    return replace(video, unused=lost * (num_shown < len(wanted)), decoder=video.decoder if plain else "pyav")
+
+
+def glimpses(video: Video, within: range, count: int) -> Iterator[UInt8[np.ndarray, "h w"]]:
+    """Yields luma thumbnails, as from `scan`, of up to `count` frames spread over a range: those that are cheapest to
+    decode."""
+    from shared.video import colors, decoding
+
+    numbers = np.linspace(within.start, within.stop - 1, count + 1).astype(int)[1:]
+    if video.is_folder:
+        found = (_image(video, number) for number in numbers.tolist())
+    elif count and not video.sequential:
+        found = decoding.decode_keyframes(video.uri, int(video.pts[within.start]), video.pts[numbers].tolist())
+    else:
+        return
+    shrink = colors.Shrink(SCAN_PIXELS, video.rotation, video.is_mirrored)
+    yield from (shrink(frame)[0] for frame in found)
+
+
+def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) -> UInt8[np.ndarray, "N H W 3"]:
+    """RGB of these frames, with the same pixels as if the whole file were decoded; `fit` resizes each one.
+
+    Raises ValueError if a frame does not exist or cannot be read exactly.
+    """
+    if len(wanted) == 0 or wanted.min() < 0 or wanted.max() >= video.num_frames:
+        asked = f"{wanted.min()} to {wanted.max()}" if len(wanted) else "none"
+        raise ValueError(f"{video.uri}: asked for frames {asked}, expected some of 0 to {video.num_frames - 1}")
+    from shared.video import colors, decoding
+
+    if video.decoder == "decord":
+        from shared.video import decord_reader
+
+        if video.sequential or not video.plain_seeks:
+            why = "not seekable" if video.sequential else "a container without an index or open GOPs"
+            raise ValueError(f"{video.uri}: {why}, where decord gives wrong frames: use decoder: pyav")
+        return decord_reader.read(video.uri, video.seconds, wanted, fit)
+    images: dict[int, np.ndarray] = {}
+    needed = set(wanted.tolist())
+
+    def take(number: int, frame: "av.VideoFrame") -> None:
+        if number in needed:
+            rgb = colors.upright(frame, video.rotation, video.is_mirrored)
+            if rgb.shape[:2] != (video.height, video.width):
+                size = f"{rgb.shape[1]} x {rgb.shape[0]}"
+                raise ValueError(f"{video.uri}: frame {number} is {size}, expected {video.width} x {video.height}")
+            images[number] = fit(rgb) if fit else rgb
+
+    first, last = min(needed), max(needed)
+    if video.is_folder:
+        for number in sorted(needed):
+            take(number, _image(video, number))
+    elif video.sequential or not decoding.decode_window(video.uri, video.pts, first, last, take):
+        _decode_up_to(video, first, last, take)
+    return np.stack([images[number] for number in wanted.tolist()])
+
+
+def _decode_all(video: Video, **options: Any) -> "Iterator[av.VideoFrame]":
+    from shared.video import decoding
+
+    if video.is_folder:
+        return (_image(video, number) for number in range(video.num_frames))
+    return decoding.decode_all(video.uri, **options)
+
+
+def _image(video: Video, number: int) -> "av.VideoFrame":
+    """One image of a folder, as a decoder would return it."""
+    import av
+
+    frame = av.VideoFrame.from_ndarray(frame_folder.read(video.uri, video.identity, number), format="rgb24")
+    frame.pts = number
+    return frame
+
+
+def _upright_size(video: Video, frame: "av.VideoFrame") -> tuple[int, int]:
+    return (frame.width, frame.height) if video.rotation % 180 else (frame.height, frame.width)
+
+
+def _decode_up_to(video: Video, first: int, last: int, take: Callable[[int, Any], None]) -> None:
+    from shared.video import decoding
+
+    for number, frame in enumerate(decoding.decode_all(video.uri)):
+        if not video.sequential and number >= first and frame.pts != video.pts[number]:
+            raise ValueError(f"{video.uri}: frame {number} is decoded out of order, expected the order of its packets")
+        take(number, frame)
+        if number == last:
+            return
+    raise ValueError(f"{video.uri}: ends before frame {last}")
+
+
+def _with_times(video: Video, shown: list[int | None]) -> Video:
+    """The video with the frames that were shown at these times: `sequential` if windows cannot be verified by them."""
+    pts = np.array([-1 if p is None else p for p in shown], np.int64)
+    if video.sequential or None in shown or (np.diff(pts) <= 0).any():
+        pts, time_base = _even_times(video.fps, len(shown))
+        return replace(video, num_frames=len(shown), pts=pts, time_base=time_base, sequential=True)
+    return replace(video, num_frames=len(shown), pts=pts, sequential=not np.isin(pts, video.pts).all())
+
+
+def _even_times(fps: float, count: int) -> tuple[Int64[np.ndarray, " N"], Fraction]:
+    time_base = 1 / Fraction(fps).limit_denominator(1_000_000)
+    return np.arange(count, dtype=np.int64), time_base
+
+
+def _seconds(video: Video, number: int, pts: int | None) -> float:
+    if video.sequential or pts is None:
+        return number / video.fps
+    return (pts - int(video.pts[0])) * float(video.time_base)
+
+
+def _choose_fps(facts: "decoding.Facts") -> float:
+    """The rate that the packets have, or the stated one if they agree within 1 %: times may be rounded to milliseconds."""
+    span = float((facts.pts[-1] - facts.pts[0]) * facts.time_base) if facts.indexed else 0.0
+    if span <= 0:
+        return facts.fps or _FALLBACK_FPS
+    fps = (facts.num_packets - 1) / span
+    return facts.fps if facts.fps and abs(fps / facts.fps - 1) < 0.01 else fps
+
+
+def _duration(video: Video) -> float:
+    return float(video.seconds[-1]) + 1 / video.fps
+
+
+def _describe_loss(video: Video, begins_late: bool, damaged: set[int]) -> str:
+    """Describes how much of the video is lost. `damaged` holds the frame numbers that follow damage, possibly one past the
+    end."""
+    seconds, step = video.seconds, 1 / video.fps
+    gaps = [float(seconds[number] - seconds[number - 1]) - step for number in damaged if 0 < number < video.num_frames]
+    lost = video.stated_seconds - _duration(video) + sum(max(gap, 0) for gap in gaps)
+    if lost <= max(2 * step, _ROUNDING_SECONDS):
+        return ""
+    if first := min(damaged - {0}, default=0):
+        reason = f"damaged at frame {first}"
+    else:
+        reason = "begins between two key frames" if begins_late else f"breaks off after frame {video.num_frames - 1}"
+    return f"{lost:.2f} of {video.stated_seconds:.2f} s: {reason}"

@@ -1,0 +1,355 @@
+"""Reads video files with PyAV: their metadata, and their frames, exactly or not at all. `colors` converts frames to RGB.
+
+After a seek a decoder may return the wrong frame, and a damaged file may decode to wrong pixels without an error. So every window
+of frames is checked against the presentation timestamps (pts) of the file's packets, and decoding is strict (`err_detect=explode`).
+"""
+
+import contextlib
+import hashlib
+import math
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from fractions import Fraction
+from typing import Any
+
+import av
+import av.container
+import numpy as np
+from av.stream import Disposition
+from jaxtyping import Int64
+
+from shared import files
+from shared.files import buckets
+from shared.process import heartbeat
+from shared.video import colors
+
+MAX_SIDE_PX = 8192
+MAX_PIXELS = 8192 * 4320
+"""Larger frames are refused before decoding: an 8K frame with its reference frames already takes a gigabyte."""
+
+_FORMATS = "mov,mp4,m4a,3gp,3g2,mj2,matroska,webm,avi,mpegts,mpeg,mpegvideo,flv,asf,ogg,mxf,m4v,h264,hevc,obu,ivf"
+"""The allowed demuxers. FFmpeg's others would read playlists (which name other files), still images and text as videos."""
+_WITHOUT_INDEX = ("mpegts", "mpeg", "mpegvideo", "h264", "hevc", "obu", "m4v")
+_BACK_OFF_SECONDS = (0.0, 1.0, 2.0, 4.0, 8.0, 16.0, None)
+"""How far before the wanted frames each attempt seeks. None decodes from the beginning, without a seek."""
+_LATE_STREAM = IndexError
+"""PyAV raises it at the end of the file, after all packets, if a stream was found that is not in the header."""
+_PACKETS_UNTIL_A_FRAME = 300
+_LOCAL_BUFFER_BYTES = 1 << 15
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Facts:
+    """The metadata of a video, from its packets and its first frame."""
+
+    time_base: Fraction
+    fps: float | None
+    """The frame rate that the container states."""
+    coded_height: int
+    coded_width: int
+    rotation: int
+    """The counter-clockwise rotation in degrees that makes the coded frame upright: 0, 90, 180 or 270."""
+    is_mirrored: bool
+    """Whether the coded frame is mirrored horizontally before it is rotated."""
+    pixel_aspect: float
+    """Width of a coded pixel over its height."""
+    is_plain: bool
+    """Whether every decoder gives the same, correct image for the first frame."""
+    num_packets: int
+    pts: Int64[np.ndarray, " N"]
+    """The timestamps of all frames in presentation order. They have gaps or repetitions if not `indexed`."""
+    indexed: bool
+    """Whether every packet has a different pts."""
+    plain_seeks: bool
+    """Whether the container has an index and closed GOPs: no frame is shown before the key frame that it depends on."""
+    promised_seconds: float | None
+    actual_seconds: float
+    num_bytes: int
+    """The total size of the video stream's packets."""
+    digest: str
+    """Hash of the packets' times and sizes. It changes if the file is replaced by another video."""
+
+
+@contextlib.contextmanager
+def open_video(uri: str) -> Iterator[tuple[av.container.InputContainer, av.VideoStream]]:
+    """Opens the container and the video stream that ffmpeg would choose, for strict decoding in one thread.
+
+    Raises ValueError, one sentence, if the file is not a video, and StorageError if it cannot be read.
+    """
+    with contextlib.ExitStack() as stack:
+        try:
+            container = stack.enter_context(_open_container(uri, stack))
+        except PermissionError as error:
+            raise buckets.explain(uri, "read", error) from None
+        except (av.FFmpegError, FileNotFoundError, IsADirectoryError) as error:
+            raise ValueError(f"{uri}: {_explain_refusal(uri, error)}, expected a video file") from None
+        shown = [s for s in container.streams.video if not s.disposition & Disposition.attached_pic]
+        if not shown:
+            kinds = " and ".join(sorted({stream.type for stream in container.streams})) or "no streams"
+            raise ValueError(f"{uri}: holds only {kinds}, expected a video stream")
+        stream = max(shown, key=_priority)
+        context = stream.codec_context
+        if context is None:
+            raise ValueError(f"{uri}: no decoder for its video stream, expected a codec that PyAV supports")
+        if max(context.width, context.height) > MAX_SIDE_PX or context.width * context.height > MAX_PIXELS:
+            raise ValueError(
+                f"{uri}: declares frames of {context.width} x {context.height}, "
+                f"expected at most {MAX_SIDE_PX} px per side and {MAX_PIXELS} px in all"
+            )
+        context.options = {"err_detect": "explode", "max_pixels": str(MAX_PIXELS)}
+        context.thread_count = 1  # with more threads a truncated file ends without an error
+        yield container, stream
+
+
+def _priority(stream: av.VideoStream) -> int:
+    """The ffmpeg program takes the stream with the most pixels, and counts five million more for the default one."""
+    context = stream.codec_context
+    pixels = context.width * context.height if context else 0
+    return pixels + 5_000_000 * bool(stream.disposition & Disposition.default)
+
+
+def inspect(uri: str) -> Facts:
+    """Reads every packet of the file and decodes its first frame. Raises ValueError, one sentence, if it is not a video."""
+    with open_video(uri) as (container, stream):
+        packets, first, stated = _Packets(container, stream), None, colors.tags(stream.codec_context)
+        for packet in packets:
+            if first is None and len(packets.pts) <= _PACKETS_UNTIL_A_FRAME:
+                first = _first_frame(packet)
+        if first is None:
+            raise ValueError(f"{uri}: no frame of its {stream.codec_context.name} stream can be decoded")
+        has_all_tags = not colors.complete(first, stated)
+        if unreadable := colors.refusal(first, stream.codec_context.codec_tag):
+            raise ValueError(f"{uri}: its colors are stored as {unreadable}, expected SDR, HLG or PQ as Y'CbCr or RGB")
+        rotation, is_mirrored = _orientation(uri, first)
+        pts = np.array([p for p in packets.pts if p is not None], np.int64)
+        num_packets = len(pts) or len(packets.pts)  # those without a time among others are never shown
+        return Facts(
+            time_base=Fraction(stream.time_base or Fraction(1, 1_000_000)),
+            fps=float(rate) if (rate := stream.average_rate or stream.guessed_rate) else None,
+            coded_height=first.height,
+            coded_width=first.width,
+            rotation=rotation,
+            is_mirrored=is_mirrored,
+            pixel_aspect=float(stream.sample_aspect_ratio or 1),
+            is_plain=has_all_tags and not is_mirrored and colors.is_plain(first),
+            num_packets=num_packets,
+            pts=np.sort(pts),
+            indexed=len(pts) > 0 and len(np.unique(pts)) == len(pts),
+            plain_seeks=packets.closed_gops and container.format.name not in _WITHOUT_INDEX,
+            promised_seconds=packets.promised_seconds(),
+            actual_seconds=packets.actual_seconds(),
+            num_bytes=packets.num_bytes,
+            digest=packets.digest.hexdigest(),
+        )
+
+
+def decode_all(
+    uri: str, *, rough: bool = False, on_damage: Callable[[], Any] = lambda: None
+) -> Iterator[av.VideoFrame]:
+    """Yields every frame that can be decoded exactly, in the decoder's order. The frame size may change mid-stream.
+
+    At damaged data it calls `on_damage` and resumes at the next key frame. `rough` skips deblocking of non-reference
+    frames, which is invisible in thumbnails.
+    """
+    with open_video(uri) as (container, stream):
+        if rough:
+            stream.codec_context.options |= {"skip_loop_filter": "noref"}
+        yield from _decode(container, stream, on_damage)
+
+
+def _decode(
+    container: av.container.InputContainer, stream: av.VideoStream, on_damage: Callable[[], Any]
+) -> Iterator[av.VideoFrame]:
+    """Decodes frames, and resumes at the next key frame after damage.
+
+    The leading frames of a key frame are stored after it and shown before it, and may depend on earlier frames. So they do
+    not count as damage if they fail where decoding begins, and they are skipped after damage.
+    """
+    stated = colors.tags(stream.codec_context)
+    key_pts: int | None = None
+    has_begun = is_resumed = needs_key_frame = False
+    for packet in _demux(container, stream, on_damage):
+        if packet.is_keyframe:
+            key_pts, needs_key_frame = packet.pts, False
+        elif needs_key_frame:
+            continue
+        try:
+            decoded = packet.decode()
+        except av.FFmpegError:
+            if has_begun or key_pts is None or (packet.pts is not None and packet.pts >= key_pts):
+                on_damage()
+                stream.codec_context.flush_buffers()
+                has_begun, is_resumed, needs_key_frame = False, True, True
+            continue
+        for frame in decoded:
+            if has_begun or not is_resumed or None in (frame.pts, key_pts) or frame.pts >= key_pts:
+                has_begun = True
+                colors.complete(frame, stated)
+                yield frame
+
+
+def decode_window(
+    uri: str, index: Int64[np.ndarray, " N"], first: int, last: int, take: Callable[[int, av.VideoFrame], Any]
+) -> bool:
+    """Calls `take(number, frame)` for frames `first` to `last`. Returns False if they cannot be decoded exactly.
+
+    A failed attempt is repeated from an earlier position, so `take` may get a number more than once: the last call counts.
+    """
+    wanted = index[first : last + 1]
+    for back_seconds in _BACK_OFF_SECONDS:
+        with open_video(uri) as (container, stream), contextlib.suppress(av.FFmpegError, _LATE_STREAM):
+            if back_seconds is not None:
+                start = int(wanted[0]) - round(back_seconds / (stream.time_base or 1))
+                container.seek(max(int(index[0]), start), stream=stream)
+            if _take_exactly(_decode(container, stream, lambda: None), wanted, first, take):
+                return True
+    return False
+
+
+def decode_keyframes(uri: str, earliest: int, times: list[int]) -> Iterator[av.VideoFrame]:
+    """Yields the last key frame before each of these increasing times, each once, and none before `earliest`. Skips damaged
+    ones."""
+    with open_video(uri) as (container, stream):
+        stated = colors.tags(stream.codec_context)
+        for time in times:
+            with contextlib.suppress(av.FFmpegError, _LATE_STREAM):
+                container.seek(time, stream=stream)
+                packet = next((packet for packet in container.demux(stream) if packet.is_keyframe), None)
+                if packet is not None and packet.pts is not None and earliest <= packet.pts <= times[-1]:
+                    earliest = packet.pts + 1
+                    for frame in (packet.decode() or stream.decode(None))[:1]:
+                        colors.complete(frame, stated)
+                        yield frame
+
+
+def _take_exactly(
+    frames: Iterator[av.VideoFrame],
+    wanted: Int64[np.ndarray, " N"],
+    first: int,
+    take: Callable[[int, av.VideoFrame], Any],
+) -> bool:
+    """Takes the frames with the `wanted` pts. False as soon as one is missing or out of order."""
+    count = 0
+    for frame in frames:
+        if frame.pts is not None and frame.pts < wanted[0]:
+            continue
+        if frame.pts != wanted[count]:
+            return False
+        take(first + count, frame)
+        count += 1
+        if count == len(wanted):
+            return True
+    return False
+
+
+class _Packets:
+    """Iterates over the packets of the video stream and records their times and sizes."""
+
+    def __init__(self, container: av.container.InputContainer, stream: av.VideoStream) -> None:
+        self._container, self._stream = container, stream
+        self.pts: list[int | None] = []
+        self.num_bytes, self.closed_gops = 0, True
+        self.digest = hashlib.blake2b(digest_size=16)
+        self._times: dict[int, tuple[int, int]] = {}
+        """For each stream, the earliest start and the latest end of its packets, in its time base."""
+
+    def __iter__(self) -> Iterator[av.Packet]:
+        """Yields the video packets, ending with the empty one that flushes the decoder. Stops early if the file is
+        truncated."""
+        # if the stream states no duration, that of the container counts, which is that of its longest stream
+        streams = [self._stream] if self._stream.duration else list(self._container.streams)
+        key_pts: int | None = None
+        with contextlib.suppress(av.FFmpegError, _LATE_STREAM):
+            for packet in self._container.demux(streams):
+                heartbeat.move_on()
+                self._note_time(packet)
+                if packet.stream_index != self._stream.index:
+                    continue
+                if packet.size and not packet.is_discard:
+                    self.pts.append(packet.pts)
+                    self.num_bytes += packet.size
+                    self.digest.update(f"{packet.pts} {packet.size};".encode())
+                    if packet.is_keyframe:
+                        key_pts = packet.pts
+                    elif packet.pts is not None and key_pts is not None and packet.pts < key_pts:
+                        self.closed_gops = False
+                yield packet
+
+    def _note_time(self, packet: av.Packet) -> None:
+        """Records a packet's time as integers, because fractions would dominate the time that scanning takes."""
+        if (start := packet.pts) is not None:
+            end = start + (packet.duration or 0)
+            first, last = self._times.get(packet.stream_index, (start, end))
+            self._times[packet.stream_index] = min(first, start), max(last, end)
+
+    def promised_seconds(self) -> float | None:
+        """The duration that the stream or else the container states."""
+        if self._stream.duration and self._stream.time_base:
+            return float(self._stream.duration * self._stream.time_base)
+        return self._container.duration / av.time_base if self._container.duration else None
+
+    def actual_seconds(self) -> float:
+        """The duration that the packets cover."""
+        times = {
+            index: [float(time * base) for time in ends]
+            for index, ends in self._times.items()
+            if (base := self._container.streams[index].time_base)
+        }
+        start, end = times.get(self._stream.index, (0.0, 0.0))
+        return (end if self._stream.duration else max([0.0, *(last for _, last in times.values())])) - start
+
+
+def _open_container(uri: str, stack: contextlib.ExitStack) -> av.container.InputContainer:
+    has_path = files.has_path(uri)
+    return av.open(
+        buckets.split(uri)[1] if has_path else stack.enter_context(files.open_input(uri)),
+        mode="r",
+        container_options={"format_whitelist": _FORMATS, "protocol_whitelist": "file"},
+        options={"max_pixels": str(MAX_PIXELS)},
+        metadata_errors="replace",
+        buffer_size=_LOCAL_BUFFER_BYTES if has_path else files.READ_AHEAD_BYTES,
+    )
+
+
+def _demux(
+    container: av.container.InputContainer, stream: av.VideoStream, on_damage: Callable[[], Any]
+) -> Iterator[av.Packet]:
+    try:
+        with contextlib.suppress(_LATE_STREAM):
+            yield from container.demux(stream)
+    except av.FFmpegError:
+        on_damage()
+
+
+def _explain_refusal(uri: str, error: Exception) -> str:
+    if isinstance(error, FileNotFoundError):
+        return "no such file"
+    if isinstance(error, IsADirectoryError):
+        return "is a directory"
+    start = files.read_up_to(uri, 0, 8)
+    if not start:
+        return "is empty"
+    if start[4:] == b"ftyp":
+        return "an mp4 or mov without its index, whose recording or download was cut off"
+    return "not a video container that we read (mp4, mov, mkv, webm, avi, ts, mpg, ...), or its header is cut off"
+
+
+def _first_frame(packet: av.Packet) -> av.VideoFrame | None:
+    try:
+        frames = packet.decode()
+    except av.FFmpegError:
+        return None  # a recording may start between two key frames
+    return frames[0] if frames else None
+
+
+def _orientation(uri: str, frame: av.VideoFrame) -> tuple[int, bool]:
+    """Returns `rotation` and `is_mirrored` of `Facts`."""
+    matrix = frame.side_data.get("DISPLAYMATRIX")
+    if matrix is None:
+        return 0, False
+    a, b, _, c, d, *_ = np.frombuffer(bytes(matrix), np.int32).tolist()
+    is_mirrored = a * d < b * c
+    degrees = round(math.degrees(math.atan2(b, -a) if is_mirrored else math.atan2(-b, a)), 1)
+    if degrees % 90:
+        raise ValueError(f"{uri}: its metadata gives a rotation of {degrees:g} degrees, expected a multiple of 90")
+    return int(degrees) % 360, is_mirrored

@@ -1,0 +1,176 @@
+"""Scenes that contradict themselves as a wrong reading of their files would make them: refused with the figure, and named."""
+
+import re
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+import numpy as np
+import pytest
+from jaxtyping import Int64
+
+from annotate.datasets.dataset import Facts, Field, Frame, Scene, Tracks
+from annotate.datasets.importing import dynamics, selfcheck
+from annotate.datasets.importing.flows import Flows
+from shared.clip import AnnotatedClip
+from tests.support.miniatures import drawing
+
+
+class Exact(Scene):
+    """The exact scene with one planted error."""
+
+    def __init__(self, kind: str = "orbit", change: Callable[[Frame], Frame] | None = None, **flow: bool) -> None:
+        self._true, self._change, self._flow = drawing.true(kind, frames=17), change or (lambda frame: frame), flow
+        shots = (np.arange(len(self._true.z)),)
+        size = {"height": drawing.HEIGHT, "width": drawing.WIDTH}
+        self.facts = Facts(uri="exact://scene", licence="", fps=8.0, shots=shots, **size)
+
+    def frame(self, number: int) -> Frame:
+        true = self._true
+        return self._change(
+            Frame(
+                rgb=true.clip.rgb[number],
+                z=true.z[number].astype(np.float32),
+                instances=true.instances[number],
+                world_from_cam=true.world_from_cam[number],
+                intrinsics=true.clip.cameras.intrinsics[number],
+            )
+        )
+
+    def flow(self, start: int, end: int) -> Field | None:
+        values = self._true.clip.flow.forward[start]
+        if self._flow.get("swapped"):
+            values = np.ascontiguousarray(values[..., ::-1])
+        return Field(values=-values if self._flow.get("negated") else values, valid=np.ones(values.shape[:2], bool))
+
+    def tracks(self, numbers: Int64[np.ndarray, " T"]) -> Tracks | None:
+        p_world, visible, _ = drawing.tracks(self._true)
+        return Tracks(p_world=p_world[numbers], visible=visible[numbers], valid=np.ones(visible[numbers].shape, bool))
+
+
+class Untracked(Exact):
+    """Without tracks, which would catch most errors before the cameras do."""
+
+    def tracks(self, numbers: Int64[np.ndarray, " T"]) -> Tracks | None:
+        return None
+
+
+def _times(factor: float) -> Callable[[Frame], Frame]:
+    return lambda frame: replace(frame, z=(frame.z * np.float32(factor)))
+
+
+def _rays(frame: Frame) -> Frame:
+    slant = np.linalg.norm(drawing.true("orbit", frames=17).rays(), axis=-1)
+    return replace(frame, z=(frame.z * slant).astype(np.float32))
+
+
+def _inverted(frame: Frame) -> Frame:
+    return replace(frame, world_from_cam=np.linalg.inv(frame.world_from_cam))
+
+
+@pytest.mark.parametrize("kind", ["orbit", "lateral", "dolly", "handheld", "many_moving", "static", "pure_rotation"])
+def test_a_true_scene_passes(kind: str) -> None:
+    scores = selfcheck.check(Exact(kind))
+    assert scores["selfcheck_reprojection"] < 0.003
+    assert scores["selfcheck_tracks"] < 0.005
+    assert scores["selfcheck_flow_px"] < 1e-3
+    assert scores["selfcheck_half_pixel_px"] == 0
+
+
+@pytest.mark.parametrize(
+    ("change", "said"),
+    [
+        (_times(10), "ten times too large"),
+        (_times(0.1), "ten times too small"),
+        (_times(100), "a hundred times too large"),
+        (_rays, "the length of rays"),
+        (_inverted, "poses are inverted"),
+    ],
+)
+def test_another_interpretation_that_fits_is_named(change: Callable[[Frame], Frame], said: str) -> None:
+    with pytest.raises(ValueError, match=said) as refusal:
+        selfcheck.check(Untracked(change=change))
+    figures = [float(figure) for figure in re.findall(r"(\d+\.\d+)%", str(refusal.value))]
+    assert figures[0] > 1.0
+    assert figures[1] < 0.4
+
+
+@pytest.mark.parametrize("kind", ["dolly", "many_moving"])
+@pytest.mark.parametrize("change", [_times(10), _times(0.1), _times(100), _rays, _inverted])
+def test_wrong_conventions_are_refused_even_without_instance_masks(kind: str, change: Callable[[Frame], Frame]) -> None:
+    """`test_a_close_up_of_dynamic_objects_is_not_refused` shows that the correct data passes."""
+    with pytest.raises(ValueError, match="away from"):
+        selfcheck.check(Untracked(kind, lambda frame: replace(change(frame), instances=None)))
+
+
+def test_depth_that_tracks_contradict_is_refused() -> None:
+    with pytest.raises(ValueError, match=r"depth is 10\.\d% away from its tracks"):
+        selfcheck.check(Exact("static", change=_times(1.1)))
+
+
+@pytest.mark.parametrize("error", ["swapped", "negated"])
+def test_flow_that_depth_and_cameras_contradict_is_refused(error: str) -> None:
+    with pytest.raises(ValueError, match=r"flow is \d+\.\d+ px away"):
+        selfcheck.check(Untracked("lateral", **{error: True}))
+
+
+def test_what_stands_still_is_distinguished_from_what_moves_by_depth_and_cameras_alone() -> None:
+    """A wall with an instance number is found again where it was; a box that moves is not."""
+    clip = drawing.true("orbit", frames=9).clip
+    ids = clip.motion.instances.copy()
+    ids[(clip.pointmap()[..., 0] < -1) & (ids == 0)] = 7
+    assert (ids == 7).any()
+    np.testing.assert_array_equal(_moving(clip, ids), clip.motion.dynamic)
+
+
+def _moving(clip: AnnotatedClip, ids: np.ndarray) -> np.ndarray:
+    moving = dynamics.find_moving(clip, Flows(), ids, None, static=False)
+    assert moving is not None
+    return moving
+
+
+@dataclass(frozen=True, kw_only=True)
+class Box:
+    """Upright and flat, before a still camera."""
+
+    z: float
+    left: int
+    width: int
+    height: int = 30
+    speed: int = 0
+    """Columns a frame."""
+    known: int = 9
+    """Its depth is known in so many frames."""
+
+
+def _filmed(*boxes: Box, background_m: float = 5.0) -> tuple[AnnotatedClip, np.ndarray]:
+    """The clip and the instance IDs, 1, 2, ...; later ones hide earlier ones. A background at 0 m is sky."""
+    clip = drawing.true("static", frames=9).clip
+    z, ids = np.full(clip.shape, background_m, np.float32), np.zeros(clip.shape, np.int32)
+    for number, box in enumerate(boxes, 1):
+        for t in range(9):
+            left = box.left + box.speed * t
+            where = np.s_[t, 44 - box.height : 44, max(left, 0) : max(left + box.width, 0)]
+            z[where], ids[where] = box.z if t < box.known else 0, number
+    return clip.with_(depth=replace(clip.depth, z=z, valid=z > 0)), ids
+
+
+STANDS = Box(z=3.0, left=20, width=8)
+
+
+@pytest.mark.parametrize(
+    "boxes",
+    [
+        (replace(STANDS, known=4),),
+        (STANDS, Box(z=2.0, left=-18, width=12, speed=6, known=3)),
+        (replace(STANDS, width=10, height=10), Box(z=2.9, left=3, width=6, speed=2)),
+    ],
+    ids=["unknown depth", "hidden by unknown depth", "small, partly hidden by what is a little nearer"],
+)
+def test_what_stands_still_is_not_called_moving_where_it_is_hidden_or_unknown(boxes: tuple[Box, ...]) -> None:
+    clip, ids = _filmed(*boxes)
+    np.testing.assert_array_equal(_moving(clip, ids), ids == 2)
+
+
+def test_what_flies_before_the_sky_moves() -> None:
+    clip, ids = _filmed(replace(STANDS, speed=3), background_m=0)
+    np.testing.assert_array_equal(_moving(clip, ids), ids == 1)

@@ -1,0 +1,253 @@
+"""A model in a process of its own: labels of any size come back in our conventions, and its failures are sentences."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from annotate import drivers
+from annotate.external.annotators import External, ExternalFlow
+from annotate.flow import slots as flow_slots
+from annotate.flow.dis import Dis
+from pipelines.engine.tasks import Done, Worker
+from pipelines.engine.workers.guard import Guard
+from pipelines.recipes import annotate_recipe
+from shared import files
+from shared.clip import AnnotatedClip
+from tests.support import labeling, scene
+
+FLOW = Dis().load()
+DRIVER = """
+import json, os, pathlib, sys, time, urllib.error
+import numpy as np
+from protocol import serve
+
+class OutOfMemoryError(Exception):
+    pass
+
+def load():
+    with open(pathlib.Path(__file__).with_name("starts.jsonl"), "a") as file:
+        print(json.dumps({"pid": os.getpid(), "path": sys.path}), file=file)
+    return sys.argv[1:]
+
+def annotate(wanted, request):
+    print("a library that prints where it should not")
+    out, frames = pathlib.Path(request["out"]), len(list(pathlib.Path(request["image_dir"]).glob("*.png")))
+    if "pairs" in request:
+        flow = np.zeros((len(request["pairs"]), 48, 64, 2)) + np.array(request["pairs"])[:, None, None]
+        return np.savez(out / "labels.npz", flow=flow)
+    if request["id"] == "dies":
+        print("double free", file=sys.stderr)
+        os.abort()
+    if request["id"] == "hangs":
+        time.sleep(3600)
+    if request["id"] == "offline":
+        raise RuntimeError("could not load") from urllib.error.URLError("no route")
+    if request["id"] in ("fails", "large"):
+        raise RuntimeError("no map points") if request["id"] == "fails" else OutOfMemoryError("CUDA")
+    poses = np.tile(np.eye(4), (frames, 1, 1))
+    poses[:, 0, 3] = 5 + np.arange(frames)
+    z = np.full((frames, 24, 32), 2.0)
+    z[:, 0] = np.inf
+    labels = dict(z=z, metric=True, world_from_cam=poses, intrinsics=np.tile((30.0, 30, 16, 12), (frames, 1)),
+                  instances=z > 100, classes=["bird"], dynamic=z > 100)
+    np.savez(out / "labels.npz", **{name: labels[name] for name in wanted or labels})
+
+serve(load, annotate)
+"""
+
+
+@pytest.fixture
+def command(tmp_path):
+    """The command of a driver that writes the arrays which its arguments name, or all."""
+    (tmp_path / "my_model.py").write_text(DRIVER)
+    shutil.copy(Path(drivers.__file__).with_name("protocol.py"), tmp_path)
+    return lambda *arrays: (sys.executable, str(tmp_path / "my_model.py"), *arrays)
+
+
+def starts(folder):
+    return [json.loads(line) for line in (folder / "starts.jsonl").read_text().splitlines()]
+
+
+@pytest.fixture
+def clip():
+    rgb = np.random.default_rng(0).integers(0, 255, (5, 48, 64, 3), dtype=np.uint8)
+    return AnnotatedClip(id="clip", rgb=rgb, fps=8.0, source="made", frames=np.arange(5))
+
+
+def test_depth_cameras_and_masks_come_in_our_conventions(command, clip):
+    labeled = External(command=command()).load()(clip, FLOW)
+    assert labeled.raw_depth.metric
+    assert labeled.raw_depth.source == "my_model"
+    assert not labeled.raw_depth.valid[:, :2].any()  # infinity, enlarged
+    assert (labeled.raw_depth.z[:, 2:] == 2).all()
+    np.testing.assert_allclose(labeled.cameras.world_from_cam[:, 0, 3], np.arange(5), atol=1e-9)
+    np.testing.assert_allclose(labeled.cameras.intrinsics[0], (60, 60, 32, 24))
+    assert labeled.instances.classes == ["bird"]
+    assert labeled.instances.ids[:, :2].all()
+    assert np.array_equal(labeled.motion.dynamic, labeled.instances.ids > 0)
+
+
+@pytest.mark.parametrize(
+    ("key", "arrays", "from_model"),
+    [
+        ("depth", (), {"depth", "cameras", "motion"}),
+        ("cameras", (), {"depth", "cameras", "motion"}),
+        ("depth", ("z",), {"depth"}),
+        ("cameras", ("world_from_cam", "intrinsics"), {"cameras"}),
+    ],
+)
+def test_the_recipe_takes_what_the_model_gives_and_estimates_the_rest(command, key, arrays, from_model):
+    bare = labeling.bare(scene.clip("lateral", frames=5, height=96, width=128, focal=120.0))
+    labeled = labeling.label(bare, f"{key}={{kind: external, command: {list(command(*arrays))}}}")
+    assert {
+        name for name in ("depth", "cameras", "motion") if "my_model" in getattr(labeled, name).source
+    } == from_model
+
+
+def test_a_network_of_the_recipe_wins_over_what_a_model_only_offers(command):
+    plan = annotate_recipe("light", [f"cameras={{kind: external, command: {list(command())}}}"]).plan
+    assert [stage.kind for stage in plan.stages if "raw_depth" in plan.outputs(stage)] == ["moge2"]
+
+
+def test_a_model_must_give_what_its_key_names(command, clip):
+    with pytest.raises(ValueError, match=r"cameras \(external\) gave no cameras"):
+        labeling.label(clip, f"cameras={{kind: external, command: {list(command('z'))}}}")
+
+
+def test_flow_is_that_of_the_pairs_asked_for(command, clip):
+    filled = flow_slots.fill_flow(clip, ExternalFlow(command=command()).load())
+    assert filled.flow.forward[2, 0, 0].tolist() == [2, 3]
+    assert filled.key_flow.backward[0, 0, 0].tolist() == [4, 0]
+
+
+@pytest.mark.parametrize(
+    ("failure", "kind", "words"),
+    [
+        ("fails", ValueError, "fails: my_model: RuntimeError: no map points"),
+        ("dies", RuntimeError, "signal SIGABRT; its last output: .*double free"),
+        ("hangs", RuntimeError, "no answer within 0.1 s"),
+        ("large", MemoryError, "my_model: oom"),
+        ("offline", files.StorageError, "my_model: weights"),
+    ],
+)
+def test_only_the_models_own_refusal_is_final_and_the_next_clip_is_labeled(command, clip, failure, kind, words):
+    model = External(command=command(), timeout_s=0.1 if failure == "hangs" else None).load()
+    with pytest.raises(kind, match=words):
+        model(clip.with_(id=failure), FLOW)
+    model.timeout_s = None
+    assert model(clip, FLOW).cameras is not None
+
+
+def test_a_driver_that_was_killed_between_clips_costs_no_clip(command, clip, tmp_path):
+    model = External(command=command()).load()
+    model(clip, FLOW)
+    model(clip, FLOW)
+    (start,) = starts(tmp_path)
+    os.kill(start["pid"], 9)
+    os.waitid(os.P_PID, start["pid"], os.WEXITED | os.WNOWAIT)
+    assert model(clip, FLOW).cameras is not None
+
+
+def test_a_driver_ends_when_its_owner_is_killed(command, tmp_path):
+    code = f"from annotate.external.process import Driver; d = Driver({command()}, 'm'); print(flush=True); input()"
+    with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
+        owner.stdout.readline()
+        owner.kill()
+    while is_running(starts(tmp_path)[0]["pid"]):
+        time.sleep(0.05)
+
+
+def is_running(pid):
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().split()[2] != "Z"
+    except OSError:
+        return False
+
+
+def test_the_driver_of_a_worker_sees_the_users_path_and_not_worldreels(command, tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join(("/of/the/user", "/ray/_ray_pkg_0123/train")))
+    monkeypatch.setenv("PYTHONSAFEPATH", "1")
+    guard = Guard(Worker(factory="annotate.external.process:Driver", arguments={"command": command(), "name": "m"}))
+    try:
+        assert isinstance(guard.start(), Done)
+    finally:
+        guard.close()
+    alone = subprocess.check_output([sys.executable, "-I", "-c", "import sys; print(*sys.path)"], text=True).split()
+    assert starts(tmp_path)[0]["path"] == [str(tmp_path), "/of/the/user", *alone]
+
+
+def test_a_model_that_cannot_start_is_one_sentence():
+    with pytest.raises(ValueError, match="/nowhere/python: No such file or directory, expected the model's Python"):
+        External(command=("/nowhere/python", "x.py")).load()
+
+
+@pytest.fixture
+def package(tmp_path, monkeypatch):
+    """Writes a module of a model's package, where its driver finds it. A stand-in for torch spares the seconds of its import."""
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+
+    def write(name, source):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(source)
+
+    write("torch.py", "class cuda:\n    is_available = bool")
+    return write
+
+
+DEPTH_ANYTHING = """
+import types, numpy as np
+class DepthAnything3:
+    from_pretrained = classmethod(lambda cls, name: cls())
+    to = lambda self, device: self
+    inference = lambda self, images: types.SimpleNamespace(depth=np.full((len(images), 14, 28), 3.0), extrinsics=None)
+"""
+
+
+def test_a_script_does_not_hide_the_package_of_its_model(package, clip):
+    package("depth_anything_3/api.py", DEPTH_ANYTHING)
+    depth = External(command=(sys.executable, "depth_anything_3.py")).load()(clip, FLOW).raw_depth
+    assert depth.source == "depth_anything_3"
+    assert (depth.z == 3).all()
+
+
+MAP_ANYTHING = """
+import numpy as np
+from PIL import Image
+
+def load_images(paths):  # as MapAnything treats 720x480
+    return [np.array(Image.open(path).resize((518, 345), Image.BILINEAR).crop((0, 4, 518, 340))) for path in paths]
+
+class Tensor:
+    def __init__(self, array):
+        self.numpy = lambda: array
+    float = cpu = lambda self: self
+
+class MapAnything:
+    from_pretrained = classmethod(lambda cls, name: cls())
+    to = lambda self, device: self
+    def infer(self, images, **options):
+        k = np.array([[600 * 518 / 720, 0, 259 - 0.5], [0, 600 * 345 / 480, 172.5 - 4 - 0.5], [0, 0, 1]])
+        views = [{"depth_z": image[..., :1], "intrinsics": k, "camera_poses": np.eye(4)} for image in images]
+        return [{name: [Tensor(array)] for name, array in view.items()} for view in views]
+"""
+
+
+def test_the_crop_of_map_anything_is_undone(package):
+    """Its stand-in sees a camera of 600 px, and takes the red channel as depth."""
+    package("mapanything/models.py", MAP_ANYTHING)
+    package("mapanything/utils/image.py", "from mapanything.models import load_images")
+    rgb = np.full((2, 480, 720, 3), 50, np.uint8)
+    rgb[:, 20:460] = 150
+    frames = AnnotatedClip(id="a", rgb=rgb, fps=8.0, source="made", frames=np.arange(2))
+    labeled = External(command=(sys.executable, "map_anything.py")).load()(frames, FLOW)
+    np.testing.assert_allclose(labeled.cameras.intrinsics[0], (600, 600, 360, 240), atol=1e-6)
+    z = labeled.raw_depth.z[0, :, 300]
+    np.testing.assert_allclose(np.flatnonzero(z > 100)[[0, -1]], (20, 459), atol=1)
+    assert np.flatnonzero(z > 0)[[0, -1]].tolist() == [6, 472]  # the model has not seen the rows beyond

@@ -1,0 +1,195 @@
+"""Weights are found where they lie, checked without being read, and asked for in one sentence where they are missing."""
+
+import http.server
+import os
+import subprocess
+import sys
+import threading
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from safetensors.torch import save_file
+
+from annotate.depth.geometry_crafter import GeometryCrafter
+from annotate.depth.moge2 import MoGe2
+from annotate.flow.dis import Dis
+from annotate.flow.sea_raft import SeaRaft
+from annotate.networks import weights
+from annotate.networks.sea_raft import SeaRAFT
+from pipelines.annotate import weights as command
+from shared.config import Config
+from tests.support.networks import filling
+
+
+class Recipe(Config):
+    flow: Dis | SeaRaft = SeaRaft(variant="S")
+    depth: MoGe2 | GeometryCrafter = MoGe2()
+    note: str = "no annotator"
+
+
+class OnlyFlow(Config):
+    flow: SeaRaft = SeaRaft(variant="S")
+
+
+@pytest.fixture(autouse=True)
+def _own_folders(tmp_path, monkeypatch):
+    monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path / "weights"))
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path / "hub"))
+
+
+@pytest.fixture
+def offline(monkeypatch):
+    def refused(*_, **__):
+        raise ConnectionError("no route\nto the hub")
+
+    monkeypatch.setattr("huggingface_hub.hf_hub_download", refused)
+
+
+def official_state() -> dict[str, torch.Tensor]:
+    return filling.state(SeaRAFT("S"))
+
+
+def put(network: weights.Network, state: dict[str, torch.Tensor]) -> Path:
+    network.place.parent.mkdir(parents=True)
+    save_file({key: tensor for key, tensor in state.items() if ".downsample.1." not in key}, network.place)
+    return network.place
+
+
+def test_a_recipes_networks_are_listed_with_their_terms():
+    rows = command.list_rows(Recipe())
+    assert [(row["option"], row["name"], row["path"]) for row in rows] == [
+        ("flow", "SEA-RAFT S", None),
+        ("depth", "MoGe-2 S", None),
+    ]
+    assert rows[0]["licence"] == "BSD-3-Clause"
+    assert rows[0]["source"] == "MemorySlices/Tartan-C-T-TSKH432x960-S"
+    assert rows[1]["revision"] == "26b477f41595707c5db6770294c0d1721e8ed4ed"
+    heavy = command.list_rows(Recipe(flow=Dis(), depth=GeometryCrafter()))
+    assert len(heavy) == 5
+    assert 6000 < sum(row["megabytes"] for row in heavy) < 6800
+
+
+def test_a_file_put_by_hand_is_found_and_runs(tmp_path):
+    annotator = SeaRaft(variant="S")
+    path = put(annotator.networks()[0], official_state())
+    assert path.is_relative_to(tmp_path / "weights" / "MemorySlices")
+    assert command.list_rows(Recipe())[0]["path"] == str(path)
+    assert [row["path"] for row in command.check(OnlyFlow(), "open")] == [str(path)]
+    answer = annotator.load()(np.zeros((2, 121, 121, 3), np.uint8), np.array([[0, 1]]))
+    assert np.isfinite(answer.flow).all()
+
+
+def test_the_authors_own_file_name_is_found_too():
+    network = SeaRaft(variant="S").networks()[0]
+    network.place.parent.mkdir(parents=True)
+    path = network.place.with_name("Tartan-C-T-TSKH432x960-S.pth")
+    torch.save(official_state(), path)
+    assert weights.find(network) == path
+    weights.check(network, path)
+
+
+def test_the_hubs_cache_is_found_without_a_network(tmp_path, monkeypatch, offline):
+    network = MoGe2().networks()[0]
+    snapshot = tmp_path / "hub" / "models--Ruicheng--moge-2-vits-normal" / "snapshots" / str(network.revision)
+    snapshot.mkdir(parents=True)
+    (snapshot / "model.pt").write_bytes(b"weights")
+    monkeypatch.setattr("huggingface_hub.file_download.constants.HF_HUB_CACHE", str(tmp_path / "hub"))
+    assert weights.get(network) == snapshot / "model.pt"
+
+
+def test_missing_weights_are_one_sentence_with_the_command_and_the_path(offline):
+    with pytest.raises(ValueError, match="SEA-RAFT S: not on this machine") as refused:
+        SeaRaft(variant="S").load()
+    sentence = str(refused.value)
+    assert "run `worldreel weights fetch`" in sentence
+    assert str(SeaRaft(variant="S").networks()[0].place) in sentence
+    assert "\n" not in sentence
+    with pytest.raises(ValueError, match="lacks the weights of SEA-RAFT S, MoGe-2 S: run `worldreel weights fetch"):
+        command.check(Recipe(), "open")
+
+
+def test_ones_own_file_is_never_looked_for_on_the_hub(offline, tmp_path):
+    annotator = SeaRaft(weights=str(tmp_path / "mine.safetensors"))
+    with pytest.raises(ValueError, match=r"mine\.safetensors does not exist, expected the weights there"):
+        annotator.load()
+
+
+def test_check_names_what_differs():
+    network = SeaRaft(variant="S").networks()[0]
+    path = put(network, {key: t for key, t in official_state().items() if key != "flow_head.0.bias"})
+    with pytest.raises(ValueError, match=r"model\.safetensors: lacks flow_head\.0\.bias, expected exactly the keys"):
+        weights.check(network, path)
+    with pytest.raises(ValueError, match="holds SEA-RAFT S, expected weights of M"):
+        weights.check(SeaRaft(variant="M").networks()[0], path)
+    path.write_bytes(b"torn")
+    with pytest.raises(ValueError, match=r"model\.safetensors: no safetensors"):
+        weights.check(network, path)
+
+
+def test_fetch_downloads_only_what_is_missing(monkeypatch, tmp_path):
+    asked = []
+
+    def download(source, file, revision):
+        asked.append((source, file, revision))
+        path = tmp_path / "downloaded"
+        path.write_bytes(b"some")
+        return str(path)
+
+    monkeypatch.setattr("huggingface_hub.hf_hub_download", download)
+    path = put(SeaRaft(variant="S").networks()[0], official_state())
+    rows = command.fetch(Recipe())
+    assert [row["path"] for row in rows] == [str(path), str(tmp_path / "downloaded")]
+    assert asked == [("Ruicheng/moge-2-vits-normal", "model.pt", "26b477f41595707c5db6770294c0d1721e8ed4ed")]
+
+
+def test_fetch_asks_for_the_licence_before_anything_is_downloaded(offline):
+    with pytest.raises(
+        ValueError, match=r"academic, research and education use only .* Set depth\.accept_licence=true"
+    ):
+        command.fetch(Recipe(depth=GeometryCrafter()))
+    with pytest.raises(ValueError, match="not on this machine, and the hub did not provide it"):
+        command.fetch(Recipe(flow=Dis(), depth=GeometryCrafter(accept_licence=True)))
+
+
+class Downloads(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200)
+        self.send_header("Content-Type", "text/html" if self.path == "/quota" else "application/octet-stream")
+        self.send_header("Content-Length", "9" if self.path == "/torn" else "7")
+        self.end_headers()
+        self.wfile.write(b"weights")
+
+
+def test_a_download_from_a_url_is_whole_or_absent(tmp_path, monkeypatch):
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", False)
+    with http.server.HTTPServer(("127.0.0.1", 0), Downloads) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+
+        def get(name):
+            url = f"http://127.0.0.1:{server.server_port}/{name}"
+            facts = {"name": "A", "num_bytes": 7, "licence": "MIT", "build": None}
+            return weights.get(weights.Network(source=url, file="a/a.pth", cache=tmp_path, **facts))
+
+        for name, words in (("quota", "a web page"), ("torn", "2 bytes early")):
+            with pytest.raises(ValueError, match=f"{words}.* at {tmp_path}/a/a.pth"):
+                get(name)
+        assert not list((tmp_path / "a").iterdir())
+        assert get("a.pth").read_bytes() == b"weights"
+        server.shutdown()
+
+
+def test_a_gpu_that_is_not_there_is_refused(monkeypatch):
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
+    assert weights.device_of(0.0) == "cpu"
+    with pytest.raises(ValueError, match=r"asks for 0\.5 GPUs, this process sees none"):
+        weights.device_of(0.5)
+
+
+def test_options_load_without_torch():
+    """A recipe is read and printed by commands that need no network."""
+    names = "annotate.flow.sea_raft, annotate.depth.moge2, pipelines.recipes, annotate.depth.geometry_crafter, pipelines.weights"
+    program = f"import sys, {names}; assert not {{'torch', 'diffusers', 'transformers', 'huggingface_hub'}} & sys.modules.keys()"
+    root = Path(__file__).resolve().parents[3]
+    subprocess.run([sys.executable, "-c", program], check=True, cwd=root, env={**os.environ, "PYTHONPATH": str(root)})

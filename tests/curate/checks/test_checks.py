@@ -1,0 +1,478 @@
+"""Each check keeps ground truth and notices the error it exists for; SpatialVID's statistics against sums done by hand."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import ClassVar
+
+import numpy as np
+import pyarrow as pa
+import pytest
+from scipy.ndimage import minimum_filter
+from scipy.spatial.transform import Rotation
+
+from curate import measure
+from curate.check import OUTCOMES, Check, Thresholds, thresholds_of
+from curate.checks import Checks, camera_path
+from curate.verdicts import rules
+from pipelines.evaluate.thresholds.corrupt import CORRUPTIONS
+from pipelines.evaluate.thresholds.strictness import tightened
+from shared.clip import AnnotatedClip, Cameras
+from shared.config import Config
+from shared.shards.index import FORMER_SCORES, SCORE
+from tests.support import scene
+
+CHECKS = Checks()
+SIZE = {"frames": 17, "height": 96, "width": 128, "focal": 120.0}
+Change = Callable[[AnnotatedClip], AnnotatedClip]
+
+
+def true(kind: str) -> AnnotatedClip:
+    return scene.clip(kind, **SIZE)
+
+
+def judge(scores: dict[str, float], checks: Config = CHECKS) -> dict[str, tuple[str, str]]:
+    """Check -> (its worst outcome, the reason) for one clip; a check that finds nothing is left out."""
+    table = pa.table({SCORE + name: pa.array([value], pa.float32()) for name, value in scores.items()} | {"id": ["x"]})
+    found = [finding for finding in rules.judge_scores(table, checks, np.arange(1)) if len(finding.rows)]
+    found.sort(key=lambda finding: OUTCOMES.index(finding.outcome))
+    return {finding.gate.partition(".")[0]: (finding.outcome, finding.reasons[0]) for finding in found}
+
+
+def with_cameras(clip: AnnotatedClip, **changes: object) -> AnnotatedClip:
+    return clip.with_(cameras=replace(clip.cameras, **changes))
+
+
+def moved(clip: AnnotatedClip, by: np.ndarray) -> AnnotatedClip:
+    poses = clip.cameras.world_from_cam.copy()
+    poses[:, :3, 3] += by
+    return with_cameras(clip, world_from_cam=poses)
+
+
+@pytest.mark.parametrize("kind", scene.KINDS)
+def test_true_labels_pass_every_check(kind: str) -> None:
+    assert judge(measure.scores(true(kind))) == {}
+
+
+def scaled_depth(clip: AnnotatedClip, factor: np.ndarray) -> AnnotatedClip:
+    z = clip.depth.z * factor.astype(np.float32).reshape(-1, *(1,) * (3 - factor.ndim))
+    return clip.with_(depth=replace(clip.depth, z=z.astype(np.float32)))
+
+
+def grown_edges(clip: AnnotatedClip) -> AnnotatedClip:
+    z = np.stack([minimum_filter(frame, size=7) for frame in clip.depth.z])
+    return clip.with_(depth=replace(clip.depth, z=z))
+
+
+def noisy_flow(clip: AnnotatedClip) -> AnnotatedClip:
+    noise = np.random.default_rng(0).normal(0, 2, clip.flow.forward.shape).astype(np.float32)
+    return clip.with_(flow=replace(clip.flow, forward=clip.flow.forward + noise))
+
+
+def swapped_frames(clip: AnnotatedClip) -> AnnotatedClip:
+    order = np.arange(len(clip.rgb))
+    order[[7, 11]] = order[[11, 7]]
+    return with_cameras(clip, world_from_cam=clip.cameras.world_from_cam[order])
+
+
+def longer_focal(clip: AnnotatedClip) -> AnnotatedClip:
+    return with_cameras(clip, intrinsics=clip.cameras.intrinsics * (1.5, 1.5, 1, 1))
+
+
+def frozen_camera(clip: AnnotatedClip) -> AnnotatedClip:
+    return with_cameras(clip, world_from_cam=np.tile(np.eye(4), (len(clip.rgb), 1, 1)))
+
+
+def inverted_poses(clip: AnnotatedClip) -> AnnotatedClip:
+    poses = np.linalg.inv(clip.cameras.world_from_cam)
+    poses[:, 3] = (0, 0, 0, 1)
+    return with_cameras(clip, world_from_cam=poses)
+
+
+def jittered_poses(clip: AnnotatedClip) -> AnnotatedClip:
+    return moved(
+        clip, np.random.default_rng(0).normal(0, 0.2, (len(clip.rgb), 3)) * (np.arange(len(clip.rgb)) > 0)[:, None]
+    )
+
+
+def wrong_scene_flow(clip: AnnotatedClip) -> AnnotatedClip:
+    return clip.with_(motion=replace(clip.motion, scene_flow=-clip.motion.scene_flow))
+
+
+def leaking_scene_flow(clip: AnnotatedClip) -> AnnotatedClip:
+    flow = clip.motion.scene_flow.copy()
+    flow[~clip.motion.dynamic[:-1]] = 1e-3
+    return clip.with_(motion=replace(clip.motion, scene_flow=flow))
+
+
+def missed_objects(clip: AnnotatedClip) -> AnnotatedClip:
+    return clip.with_(motion=replace(clip.motion, dynamic=np.zeros_like(clip.motion.dynamic)))
+
+
+def one_rotated_camera(clip: AnnotatedClip, radians: float = 0.3) -> AnnotatedClip:
+    poses = clip.cameras.world_from_cam.copy()
+    poses[8, :3, :3] = Rotation.from_rotvec((0, radians, 0)).as_matrix()
+    return with_cameras(clip, world_from_cam=poses)
+
+
+def zooming(clip: AnnotatedClip) -> AnnotatedClip:
+    zoom = np.linspace(1, 1.5, len(clip.rgb))[:, None]
+    return with_cameras(clip, intrinsics=clip.cameras.intrinsics * np.concatenate((zoom, zoom, zoom**0, zoom**0), 1))
+
+
+def flickering_masks(clip: AnnotatedClip) -> AnnotatedClip:
+    dynamic = clip.motion.dynamic.copy()
+    dynamic[::4] = False
+    return clip.with_(motion=replace(clip.motion, dynamic=dynamic))
+
+
+def estimated(clip: AnnotatedClip) -> AnnotatedClip:
+    return clip.with_(depth=replace(clip.depth, confidence=clip.depth.valid * np.float32(0.5)))
+
+
+def holes(clip: AnnotatedClip) -> AnnotatedClip:
+    valid = np.zeros_like(clip.depth.valid)
+    valid[:, ::10] = True
+    return clip.with_(depth=replace(clip.depth, valid=valid, z=np.where(valid, clip.depth.z, 0)))
+
+
+@pytest.mark.parametrize(
+    ("check", "change"),
+    [
+        ("flow_cycle", noisy_flow),
+        ("rigid_flow", longer_focal),
+        ("rigid_flow", frozen_camera),
+        ("rigid_flow", swapped_frames),
+        ("depth_reprojection", lambda clip: scaled_depth(clip, np.linspace(1, 2, 17))),
+        ("depth_edges", grown_edges),
+        ("rigid_flow", missed_objects),
+        ("scale_drift", lambda clip: scaled_depth(clip, np.linspace(1, 1.8, 17))),
+        ("sampson", inverted_poses),
+        ("rigid_flow", jittered_poses),
+        ("rigid_flow", one_rotated_camera),
+        ("camera_path", lambda clip: one_rotated_camera(clip, 0.5)),
+        ("rigid_flow", zooming),
+        ("coverage", holes),
+        ("scene_flow", wrong_scene_flow),
+        ("scene_flow", leaking_scene_flow),
+        ("degenerate", lambda clip: with_cameras(clip, degenerate="focal_weak,poor_fit")),
+        ("degenerate", lambda clip: with_cameras(clip, degenerate="depth_ambiguous")),
+        ("mask", flickering_masks),
+        ("rigid_flow", lambda clip: estimated(longer_focal(clip))),
+    ],
+)
+def test_each_check_rejects_its_error(check: str, change: Change) -> None:
+    outcome, reason = judge(measure.scores(change(true("orbit"))))[check]
+    assert outcome == "fail"
+    assert reason.startswith(f"{check}: ")
+
+
+@pytest.mark.parametrize(
+    ("speed_px", "off", "score"), [(8, 0.05, 0.4), (8, 1.0, 8), (40, 0.05, 1.0), (40, 1.0, 20), (200, 0.05, 1.0)]
+)
+def test_fast_objects_are_judged_by_parts_of_their_motion(speed_px: float, off: float, score: float) -> None:
+    """Before a static camera everything moves to the right, by flow as fast as said (px at 720 wide), by scene flow a part less."""
+    clip = true("static")
+    shape, px = clip.motion.scene_flow.shape[:3], speed_px * clip.shape[2] / 720
+    step = px * 2 / float(clip.cameras.intrinsics[0, 0])
+    flow = np.broadcast_to(np.float32((px, 0)), (*shape, 2)).copy()
+    moves = replace(
+        clip.motion,
+        dynamic=np.ones_like(clip.motion.dynamic),
+        scene_flow=np.broadcast_to(np.float32(((1 - off) * step, 0, 0)), (*shape, 3)).copy(),
+        scene_flow_valid=np.ones(shape, bool),
+    )
+    clip = clip.with_(
+        depth=replace(clip.depth, z=np.full_like(clip.depth.z, 2), valid=np.ones_like(clip.depth.valid)),
+        flow=replace(clip.flow, forward=flow),
+        motion=moves,
+    )
+    assert measure.scores(clip)["sf_reproj_px"] == pytest.approx(score, rel=1e-3)
+
+
+def test_missed_objects_make_patches_and_tight_masks_make_none() -> None:
+    """A ribbon of wrong pixels around each object is no missed object, however many they are."""
+    clip = true("static")
+    tight = np.stack([minimum_filter(frame, size=5) for frame in clip.motion.dynamic])
+    ribbon = measure.scores(clip.with_(motion=replace(clip.motion, dynamic=tight)))
+    missed = measure.scores(missed_objects(clip))
+    assert ribbon["rigid_outliers"] > 0.02
+    assert ribbon["rigid_patches"] < 0.002
+    assert missed["rigid_patches"] > 0.1
+    assert judge(missed)["rigid_flow"][0] == "fail"
+    assert measure.scores(clip)["rigid_patches"] == 0
+
+
+def test_only_estimated_depth_must_cover_most_static_pixels() -> None:
+    clip = true("orbit")
+    valid = clip.depth.valid & (np.arange(128) % 20 < 11)
+    sparse = clip.with_(depth=replace(clip.depth, valid=valid, z=clip.depth.z * valid))
+    assert "coverage" not in judge(measure.scores(sparse))
+    assert judge(measure.scores(estimated(sparse)))["coverage"][0] == "fail"
+    assert judge(measure.scores(estimated(clip))) == {}
+
+
+def test_estimated_depth_may_miss_noisy_flow_by_more() -> None:
+    """Flow over four frames is off by 3 px at 720 wide."""
+    clip, error = true("orbit"), np.float32((3 * 128 / 720, 0))
+    key_flow = replace(clip.key_flow, forward=clip.key_flow.forward + error, backward=clip.key_flow.backward - error)
+    clip = clip.with_(key_flow=key_flow)
+    assert [judge(measure.scores(one))["rigid_flow"][0] for one in (clip, estimated(clip))] == ["fail", "flag"]
+
+
+def test_overlays_are_not_judged() -> None:
+    """A banner over the lower half has no depth, and its flow is noise."""
+    clip = true("orbit")
+    overlay = np.broadcast_to(np.arange(96)[:, None] >= 40, clip.shape).copy()
+    forward = np.where(overlay[1:, ..., None], np.float32(3), clip.flow.forward)
+    depth = replace(clip.depth, valid=clip.depth.valid & ~overlay, z=clip.depth.z * ~overlay)
+    covered = estimated(clip.with_(flow=replace(clip.flow, forward=forward), depth=depth))
+    assert {"coverage", "flow_cycle"} <= judge(measure.scores(covered)).keys()
+    assert judge(measure.scores(covered.with_(overlay=overlay))) == {}
+
+
+def test_shaking_zooming_and_resting_cameras_pass() -> None:
+    scores = {"pose_jerk": 5.0, "pose_anomaly": 9.0, "focal_drift": 1.0, "fov_deg": 22.0}
+    assert judge(scores | {"is_static_camera": 1.0, "is_rotation_only": 1.0}) == {}
+
+
+def test_edges_are_judged_where_surfaces_move_apart() -> None:
+    """With a static camera only dynamic objects show how wide surfaces are; static boundaries would dilute the score."""
+    clip = true("static")
+    assert "edge_outliers" in measure.scores(clip)
+    assert "depth_edges" not in judge(measure.scores(clip))
+    assert judge(measure.scores(wide(clip)))["depth_edges"][0] == "fail"
+    resting = clip.with_(key_flow=replace(clip.key_flow, forward=np.zeros_like(clip.key_flow.forward)))
+    assert "edge_outliers" not in measure.scores(resting), "nothing moves apart: nothing is known"
+
+
+def wide(clip: AnnotatedClip) -> AnnotatedClip:
+    """Near surfaces 4 pixels too wide: 22 at 720."""
+    return clip.with_(depth=replace(clip.depth, z=np.stack([minimum_filter(frame, size=9) for frame in clip.depth.z])))
+
+
+def test_checks_are_checks_and_scores_have_one_home() -> None:
+    scores = measure.scores(true("orbit"))
+    errors = {corruption.name for corruption in CORRUPTIONS}
+    for _, check in Checks():
+        assert isinstance(check, Check)
+        assert {*check.notices, *check.advice} <= set(thresholds_of(check))
+        assert errors.issuperset(error for of_score in check.notices.values() for error in of_score)
+    names = [score for _, check in Checks() for score in type(check).model_fields]
+    assert len(names) == len(set(names))
+    described = {"dist_level"}
+    assert set(scores) <= {*names, *described, *FORMER_SCORES}
+
+
+def test_partly_filled_clips_have_fewer_scores() -> None:
+    whole = true("lateral")
+    bare = AnnotatedClip(id="bare", rgb=whole.rgb, fps=8.0, source="x", frames=whole.frames)
+    assert measure.scores(bare) == {}
+    assert set(measure.scores(bare.with_(flow=whole.flow))) == {"fb_ok", "fb_ok_worst"}
+    posed = measure.scores(bare.with_(cameras=whole.cameras))
+    assert "pose_turn_deg" in posed
+    assert "parallax" not in posed
+    one = AnnotatedClip(
+        id="one", rgb=whole.rgb[:1], fps=8.0, source="x", frames=whole.frames[:1],
+        depth=replace(whole.depth, z=whole.depth.z[:1], valid=whole.depth.valid[:1]),
+        cameras=replace(whole.cameras, world_from_cam=np.eye(4)[None], intrinsics=whole.cameras.intrinsics[:1]),
+    )  # fmt: skip
+    assert measure.scores(one)["depth_cover"] == 1.0
+    assert all(np.isfinite(v) for v in measure.scores(one).values())
+
+
+def test_nothing_static_or_nothing_valid_is_no_crash() -> None:
+    clip = true("orbit")
+    for where in (np.ones_like(clip.motion.dynamic), np.zeros_like(clip.motion.dynamic)):
+        scores = measure.scores(clip.with_(motion=replace(clip.motion, dynamic=where)))
+        assert all(np.isfinite(v) for v in scores.values())
+    nothing = np.zeros_like(clip.depth.valid)
+    scores = measure.scores(clip.with_(depth=replace(clip.depth, valid=nothing, z=np.zeros_like(clip.depth.z))))
+    assert scores["depth_cover"] == 0
+    assert "rigid_flow_px" not in scores
+
+
+def test_a_static_camera_without_depth_is_told_why() -> None:
+    clip = true("static")
+    blank = replace(clip.depth, valid=np.zeros_like(clip.depth.valid), z=np.zeros_like(clip.depth.z))
+    scores = measure.scores(with_cameras(clip, degenerate="static_camera").with_(depth=blank))
+    assert "depth_cover" not in scores
+    assert judge(scores)["coverage"][1] == "coverage: is_without_parallax is 1, above 0"
+
+
+def test_pixel_scores_are_of_a_frame_720_wide() -> None:
+    """One error, in pixels of half the size, is half as many pixels; its score is the same."""
+    small, large = (
+        scene.clip("orbit", frames=5, height=h, width=w, focal=f) for h, w, f in ((60, 80, 75.0), (120, 160, 150.0))
+    )
+    errors_px = []
+    for clip, error in ((small, 0.5), (large, 1.0)):
+        wrong = replace(
+            clip.flow,
+            forward=clip.flow.forward + np.float32((error, 0)),
+            backward=clip.flow.backward - np.float32((error, 0)),
+        )
+        errors_px.append(measure.scores(clip.with_(flow=wrong))["rigid_flow_px"])
+    assert errors_px == pytest.approx([4.5, 4.5], rel=1e-3)
+
+
+def test_judge_takes_the_worst_and_tells_why() -> None:
+    off = dict.fromkeys(("rigid_flow_worst_px", "rigid_key_px", "rigid_outliers", "rigid_patches"))
+    off |= dict.fromkeys(("estimated_key_px", "estimated_outliers", "estimated_patches"))
+    check = Checks().rigid_flow.changed(rigid_flow_px=Thresholds(flag_above=1, fail_above=2), **off)
+    assert list(thresholds_of(check)) == ["rigid_flow_px", "rigid_flow_p90_px"]
+    checks = Checks().model_copy(update={"rigid_flow": check})
+    assert judge({}, checks) == {}
+    assert judge({"rigid_flow_px": 2.0}, checks)["rigid_flow"][0] == "flag"
+    verdict = judge({"rigid_flow_px": 2.5, "rigid_flow_p90_px": 9.0}, checks)["rigid_flow"]
+    assert verdict == ("fail", "rigid_flow: rigid_flow_px is 2.5, above 2")
+
+
+def test_a_doubtful_mask_is_flagged_and_one_of_an_earlier_run_is_not_judged() -> None:
+    name = "motion_mask_stability"
+    assert [judge(scores).get("mask", ("pass",))[0] for scores in ({name: 0.4}, {name: 0.8}, {})] == [
+        "flag",
+        "pass",
+        "pass",
+    ]
+
+
+def test_a_check_that_is_no_more_than_options_is_judged() -> None:
+    """Packages of users may have such ones: `Check` came later."""
+
+    class Redness(Config):
+        complaint: ClassVar[str] = "the frame is nearly all red"
+        redness: Thresholds | None = Thresholds(fail_above=0.9)
+
+    class Theirs(Config):
+        redness: Redness | None = Redness()
+
+    assert judge({"redness": 0.95}, Theirs()) == {"redness": ("fail", "redness: redness is 0.95, above 0.9")}
+    assert tightened(Theirs(), 2.0) == Theirs()
+
+
+# SpatialVID's statistics and the bugs of their code that ours must not have
+
+
+def poses_of(centers: np.ndarray, rotations: np.ndarray | None = None) -> np.ndarray:
+    poses = np.tile(np.eye(4), (len(centers), 1, 1))
+    poses[:, :3, 3] = centers
+    if rotations is not None:
+        poses[:, :3, :3] = rotations
+    return poses
+
+
+def rotated(degrees: np.ndarray) -> np.ndarray:
+    return Rotation.from_rotvec(np.radians(degrees)[:, None] * (0, 1, 0)).as_matrix()
+
+
+def statistics(poses: np.ndarray, fps: float = 5.0, depth: float = 0.5) -> dict[str, float]:
+    """At 5 poses a second and with everything half a unit away, as SpatialVID scales its clips."""
+    clip = AnnotatedClip(
+        id="path", rgb=np.zeros((len(poses), 8, 8, 3), np.uint8), fps=fps, source="x", frames=np.arange(len(poses))
+    )
+    cameras = Cameras(
+        world_from_cam=poses, intrinsics=np.tile((8.0, 8, 4, 4), (len(poses), 1)), metric=False, source="x"
+    )
+    z = np.full(clip.shape, depth, np.float32)
+    return measure.scores(clip.with_(cameras=cameras, depth=replace(scene.tiny().depth, z=z, valid=z > 0)))
+
+
+def test_path_and_level_by_hand() -> None:
+    centers = np.array([[0, 0, 0], [0.3, 0, 0], [0.3, 0.4, 0], [0.3, 0.4, 0.2]])
+    scores = statistics(poses_of(centers))
+    assert scores["move_dist"] == pytest.approx(0.9)
+    assert scores["dist_level"] == 2  # 0.28 is reached, 0.92 is not
+    assert statistics(poses_of(centers), depth=5.0)["move_dist"] == pytest.approx(
+        0.09
+    )  # the same in a room ten times as large
+    assert scores["parallax"] == pytest.approx(0.9 / 0.5)
+
+
+def test_poses_are_taken_five_times_a_second() -> None:
+    zigzag = np.zeros((25, 3))
+    zigzag[1::2, 0] = 0.1
+    assert statistics(poses_of(zigzag), fps=5.0)["move_dist"] == pytest.approx(2.4)
+    assert statistics(poses_of(zigzag), fps=10.0)["move_dist"] == pytest.approx(0)  # every second pose: always at 0
+
+
+def test_a_turning_camera_stays_where_it_is() -> None:
+    """Their cam-from-world translation gives a path of 2.57 here, and an anomaly when the turn begins."""
+    forward = np.linspace((0, 0, 0), (0, 0, 1), 11)
+    pan = np.r_[np.zeros(11), np.linspace(0, 90, 16)[1:]]
+    centers = np.r_[forward, np.tile(forward[-1], (15, 1))]
+    scores = statistics(poses_of(centers, rotated(pan)))
+    assert scores["move_dist"] == pytest.approx(1.0)
+    assert scores["rot_angle_rad"] == pytest.approx(np.pi / 2)
+    theirs = -np.einsum("tji,tj->ti", rotated(pan), centers)
+    assert np.linalg.norm(np.diff(theirs, axis=0), axis=1).sum() == pytest.approx(2.57, abs=0.01)
+
+
+def test_a_pan_far_from_the_start_is_no_anomaly() -> None:
+    """3 units from the start a camera stands still and begins to pan, 6 degrees a pose: -Rᵀc leaps by 2 · 3 sin 3° = 0.31."""
+    centers, pan = np.tile((0.0, 0, 3), (20, 1)), rotated(np.r_[np.zeros(8), 6.0 * np.arange(12)])
+    assert statistics(poses_of(centers, pan))["pose_anomaly"] == 0
+    theirs = -np.einsum("tji,tj->ti", pan, centers)
+    assert np.linalg.norm(np.diff(theirs, axis=0), axis=1).max() == pytest.approx(6 * np.sin(np.radians(3)))
+    assert camera_path.count_anomalies(theirs) > 0
+
+
+def test_what_is_forward_is_told_by_the_camera_that_moves() -> None:
+    """After a right angle's pan to the right, driving on is a dolly; along the first camera's axes it would be a truck."""
+    centers = np.r_[np.zeros((7, 3)), np.linspace((0, 0, 0), (2, 0, 0), 9)[1:]]
+    pan = rotated(np.r_[np.linspace(0, 90, 7), np.full(8, 90.0)])
+    scores = statistics(poses_of(centers, pan))
+    assert (scores["dolly"], scores["truck"], scores["pedestal"]) == pytest.approx((1, 0, 0), abs=1e-12)
+    back_and_up = statistics(poses_of(np.linspace((0, 0, 0), (0, -3, -4), 6)))  # y leads down
+    assert (back_and_up["dolly"], back_and_up["truck"], back_and_up["pedestal"]) == pytest.approx((-0.8, 0, 0.6))
+    still = statistics(poses_of(np.linspace((0, 0, 0), (0.05, 0, 0), 6)))  # dist_level 0
+    assert "truck" not in still
+
+
+def test_a_rotation_has_no_sign() -> None:
+    """q and -q are one rotation: a turn through 180 degrees sums to its angle, whatever the quaternion's sign."""
+    scores = statistics(poses_of(np.zeros((37, 3)), rotated(np.linspace(0, 360, 37))))
+    assert scores["rot_angle_rad"] == pytest.approx(2 * np.pi)
+
+
+def test_anomaly_by_hand() -> None:
+    """At rest, then a jump of 0.1 at pose 4: p̂ misses it; and the next, whose v₁ still holds the jump, misses too."""
+    centers = np.zeros((8, 3))
+    centers[4:, 0] = 0.1
+    assert camera_path.count_anomalies(centers) == 2  # misses at 4, 5, 6: two pairs running
+    slow = np.zeros((8, 3))
+    slow[4:, 0] = 0.012  # guesses err by 0.012, 0.018 and 0.006
+    assert camera_path.count_anomalies(slow) == 0
+    smooth = np.zeros((12, 3))
+    smooth[:, 0] = 0.002 * np.arange(12) ** 2  # constant acceleration of 0.004: each guess errs by 0.002
+    assert camera_path.count_anomalies(smooth) == 0
+
+
+def test_turns_by_hand() -> None:
+    line = np.linspace((0, 0, 0), (3, 0, 0), 60)
+    assert camera_path.count_turns(line) == 0
+    corner = np.r_[np.linspace((0, 0, 0), (1, 0, 0), 30), np.linspace((1, 0, 0), (1, 0, 1), 31)[1:]]
+    assert (
+        camera_path.count_turns(corner) == 1
+    )  # a right angle: the direction to the end leaves that of the start by up to 90 degrees
+    angle = np.linspace(0, 2, 49)
+    arc = np.stack(
+        (np.cos(angle), np.sin(angle), 0 * angle), 1
+    )  # seen from its points, the ends are always as far apart
+    assert camera_path.count_turns(arc) == 0
+    assert camera_path.count_turns(np.zeros((10, 3))) == 0  # theirs crashes on a motionless camera
+    assert camera_path.count_turns(np.zeros((2, 3))) == 0
+
+
+def test_few_poses_are_no_anomaly() -> None:
+    """Theirs counts fewer than four poses as anomalous; what cannot be measured is left out."""
+    assert "pose_anomaly" not in statistics(poses_of(np.zeros((3, 3))))
+
+
+def test_static_cameras_have_no_jerk() -> None:
+    assert "pose_jerk" not in measure.scores(true("static"))
+    assert "pose_jerk" not in measure.scores(true("pure_rotation"))
+    even = camera_path.jerk(np.linspace((0, 0, 0), (1, 0, 0), 20))
+    assert even == pytest.approx(0, abs=1e-9)
+    back_and_forth = np.zeros((21, 3))
+    back_and_forth[1::2, 0] = 1
+    assert camera_path.jerk(back_and_forth) == pytest.approx(2)

@@ -1,0 +1,66 @@
+"""A solution that is inside out explains the flow, and is not kept. The product's own solver makes it, from reversed depth."""
+
+from dataclasses import replace
+from functools import cache
+
+import numpy as np
+import pytest
+
+from curate import measure
+from shared.clip import AnnotatedClip, Motion, RawDepth
+from tests.curate.checks.test_checks import judge
+from tests.support import scene
+from tests.support.labeling import bare, label
+
+TRUTH = scene.clip("lateral", frames=9, height=96, width=128, focal=150.0)
+INVERSE = 1 / TRUTH.depth.z
+DEPTHS = {"right": TRUTH.depth.z, "reversed": 1 / (INVERSE.max() + INVERSE.min() - INVERSE)}
+
+
+def of_network(z: np.ndarray, inverse: bool = False) -> RawDepth:
+    return RawDepth(z=1 / z if inverse else z, valid=z > 0, metric=False, inverse=inverse, source="network")
+
+
+@cache
+def solved(start: str) -> AnnotatedClip:
+    masks = Motion.of_masks(TRUTH.motion.dynamic, "truth")
+    clip = bare(TRUTH, flow=TRUTH.flow, key_flow=TRUTH.key_flow, motion=masks, raw_depth=of_network(DEPTHS[start]))
+    return label(clip, "depth.kind=moge2", depth=None, until="cameras")
+
+
+def scores_with(clip: AnnotatedClip, depth: RawDepth | None) -> dict[str, float]:
+    clip = label(replace(clip, raw_depth=depth), until="alignment")
+    return {**clip.scores, **measure.scores(clip)}
+
+
+@pytest.mark.parametrize(
+    ("start", "network", "rejected_by"),
+    [
+        ("right", "right", set()),
+        ("right", None, set()),
+        ("reversed", "right", {"network_depth"}),
+        ("reversed", None, {"ground"}),
+    ],
+)
+def test_only_a_witness_rejects_what_is_inside_out(start: str, network: str | None, rejected_by: set[str]) -> None:
+    clip = solved(start)
+    assert (clip.cameras.world_from_cam[-1, 0, 3] > 0) == (start == "right")  # the true camera moves to the right
+    verdicts = judge(scores_with(clip, network and of_network(DEPTHS[network])))
+    assert {check for check, (outcome, _) in verdicts.items() if outcome == "fail"} == rejected_by
+
+
+def test_inverse_depth_agrees_too() -> None:
+    assert scores_with(solved("right"), of_network(DEPTHS["right"], inverse=True))["network_agreement"] > 0.8
+
+
+def test_a_flat_scene_has_no_order() -> None:
+    flat = np.broadcast_to(np.linspace(5, 5.1, 96, dtype=np.float32)[:, None], TRUTH.shape).copy()
+    assert "network_agreement" not in scores_with(solved("right"), of_network(flat))
+    assert "ground_cue" not in measure.scores(TRUTH.with_(depth=replace(TRUTH.depth, z=flat, source="multiview")))
+
+
+def test_other_depth_may_show_a_ceiling() -> None:
+    z = np.broadcast_to(np.linspace(2, 6, 96, dtype=np.float32)[:, None], TRUTH.shape).copy()
+    ceiling = replace(TRUTH.depth, z=z, source="network")
+    assert "ground_cue" not in measure.scores(TRUTH.with_(depth=ceiling))
+    assert measure.scores(TRUTH.with_(depth=replace(ceiling, source="multiview(dis)")))["ground_cue"] < -0.9

@@ -1,0 +1,117 @@
+"""Balance, copies by embedding, and what the report says of a dataset."""
+
+import sys
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from curate import select
+from curate.corpus import similar
+from pipelines.recipes import curate_recipe
+from tests.curate.test_select import row, write
+from tests.support.browser import CHROMIUM, Browser
+from tests.support.command import refusal, worldreel
+
+
+def clips(number: int, motion: str, name: str | None, **columns: Any) -> list[dict[str, Any]]:
+    instances = [{"instance": 1, "class": name, "direction": "left"}] if name else []
+    words = {"camera_motion": [motion, "steady"], "object_motion": instances, "score_dyn_ratio": 0.1 * bool(name)}
+    return [row(f"{motion}-{name}-{i}", **words, **columns) for i in range(number)]
+
+
+@pytest.fixture
+def out(tmp_path: Path) -> str:
+    dogs = clips(12, "dolly_in", "dog", source="park.mp4") + clips(3, "static", "dog")
+    return write(tmp_path, dogs, clips(4, "dolly_in", None) + clips(1, "static", None))
+
+
+def kept(out: str, *options: str) -> dict[str, float]:
+    select.curate(out, curate_recipe("default", options))
+    return {clip["clip_id"]: clip["weight"] for clip in select.read_selection(out).to_pylist() if clip["keep"]}
+
+
+def totals(weights: dict[str, float], part: int) -> dict[str, float]:
+    sums: Counter[str] = Counter()
+    for clip_id, weight in weights.items():
+        sums[clip_id.split("-")[part]] += weight
+    return dict(sums)
+
+
+def test_weights_balance_several_facets_at_once(out: str) -> None:
+    weights = kept(out, "balance.by=[camera_motion, class]")
+    assert totals(weights, 0) == pytest.approx({"dolly_in": 10, "static": 10}, rel=1e-3)
+    assert totals(weights, 1) == pytest.approx({"dog": 10, "None": 10}, rel=1e-3)
+    limited = kept(out, "balance.by=[camera_motion]", "balance.max_factor=2")
+    assert totals(limited, 0) == pytest.approx({"dolly_in": 12, "static": 8}, rel=1e-3)
+
+
+def test_caps_drop_clips_with_a_reason(out: str) -> None:
+    assert totals(kept(out, "balance.max_clips.object_motion=6"), 1) == {"dog": 6, "None": 5}
+    assert "10 rejected by balance" in worldreel("curate", out, "--set=balance.max_clips.source=2", "--dry-run")
+
+
+def test_a_cap_keeps_clips_without_doubts_in_any_order(tmp_path: Path) -> None:
+    rows = [row(f"c{i}", source="one.mp4", score_dyn_ratio=0.9 if i > 3 else 0.1) for i in range(20)]
+    first = kept(write(tmp_path / "a", rows), "balance.max_clips.source=3")
+    assert first == kept(write(tmp_path / "b", rows[:2:-1], rows[:3]), "balance.max_clips.source=3")
+    assert set(first) < {"c0", "c1", "c2", "c3"}
+
+
+def test_the_summary_has_the_composition_before_and_after(out: str, tmp_path: Path) -> None:
+    write(tmp_path, [row("old"), row("broken", status="failed")], names="y")
+    summary = select.curate(out, curate_recipe("default", ["balance.max_clips.class=5"]))
+    classes = [(group["name"], group["annotated"], group["kept"]) for group in summary.composition["class"]]
+    assert classes == [("dog", 15, 5), ("none", 5, 5), ("unknown", 1, 1)]
+
+
+def unit(vectors: np.ndarray) -> np.ndarray:
+    return (vectors / np.linalg.norm(vectors, axis=-1, keepdims=True)).astype(np.float32)
+
+
+def test_a_copy_with_another_hash_yields_to_the_clip_with_the_users_caption(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    a, near, far = unit(np.array([[1, 0, 0], [1, 0.2, 0], [1, 0, 0.7]])).tolist()
+    rows = [
+        row("original", embedding=a, phash=0, caption="mine", source="a.mp4"),
+        row("later", embedding=a, source="a.mp4"),
+        row("mirrored", embedding=near, phash=-1, caption="x", caption_source="model", height=999),
+        row("other", embedding=far),
+        row("without"),
+    ]
+    out = write(tmp_path, rows[:1], rows[2:])
+    assert set(kept(out)) == {"original", "other", "without"}
+    assert "looks like original" in worldreel("clips", out, "--reason", "duplicates")
+    assert len(kept(write(tmp_path / "one source", rows[:2]))) == 2
+    monkeypatch.setitem(sys.modules, "faiss", None)
+    assert "worldreel[duplicates]" in refusal("curate", out)
+    assert len(kept(out, "duplicates.min_similarity=null")) == 4
+
+
+def test_the_approximate_index_finds_copies_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(similar, "EXACT_UP_TO", 1000)
+    rng = np.random.default_rng(0)
+    vectors = unit(rng.normal(size=(30, 64))[rng.integers(0, 30, 3000)] + 0.6 * rng.normal(size=(3000, 64)))
+    vectors[-200:] = unit(vectors[:200] + 0.03 * rng.normal(size=(200, 64)))
+    embeddings = similar.Embeddings()
+    original = embeddings.originals(embeddings.add(vectors), np.arange(3000, dtype=np.uint64), 0.93)
+    embeddings.close()
+    assert (original[:-200] == -1).all()
+    assert (original[-200:] == np.arange(200)).mean() > 0.97
+
+
+@pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium")
+def test_the_gallery_filters_by_words_and_shows_captions_as_text(tmp_path: Path) -> None:
+    caption = '<b>bold</b> "it\'s"'
+    out = write(tmp_path, clips(2, "pan_left", "traffic light", caption=caption) + clips(3, "static", "dog"))
+    worldreel("curate", out, "--set=report.previews=0")
+    with Browser(tmp_path / "profile") as browser:
+        browser.open((tmp_path / "report" / "index.html").as_uri())
+        assert browser.run("document.querySelector('.caption').textContent") == caption
+        for name, value, shown in (("camera", "steady", 5), ("class", "traffic light", 2), ("camera", "static", 0)):
+            choose = f"{{const s = document.querySelector('select[name={name}]'); s.value = '{value}'; s.onchange()}}"
+            assert browser.run(f"{choose}; document.getElementById('shown').textContent") == f"{shown} clips"
+        assert browser.errors == []

@@ -1,0 +1,157 @@
+"""The page, and one clip's explanation."""
+
+import os
+import re
+import shutil
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from curate import measure
+from curate.config import CurateRecipe
+from curate.select import curate as select
+from curate.verdicts.explain import explain
+from pipelines.curate import run as curation
+from shared import shards
+from shared.clip import AnnotatedClip
+from shared.config import load
+from tests.support import scene
+
+curate_recipe = partial(load, CurateRecipe)
+ALL = CurateRecipe()
+
+
+def wrong_unit(clip: AnnotatedClip) -> AnnotatedClip:
+    ramp = np.linspace(1, 1.7, clip.shape[0], dtype=np.float32)[:, None, None]
+    return clip.with_(depth=replace(clip.depth, z=clip.depth.z * ramp))
+
+
+@pytest.fixture(scope="module")
+def out(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """Two shards: three true clips, one whose depth doubles, and one that failed."""
+    folder = tmp_path_factory.mktemp("run")
+    clips = [scene.tiny(kind, frames=13) for kind in ("orbit", "dolly", "follow")]
+    clips.append(replace(wrong_unit(scene.tiny("handheld", frames=13)), id="drifting"))
+    items = []
+    for clip in clips:
+        clip = clip.with_(scores=measure.scores(clip))
+        items.append((clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip, dataset="scene")))
+    failed = {
+        "clip_id": "broken",
+        "status": "failed",
+        "reason": "<b>no</b> video",
+        "source": "x",
+        "dataset": "scene",
+        "num_frames": 0,
+        "fps": 8.0,
+    }
+    shards.write_shard(str(folder / "shards"), "a-000000", items[:2])
+    shards.write_shard(str(folder / "shards"), "a-000001", [*items[2:], ("broken", {}, failed)])
+    return str(folder)
+
+
+def test_the_page_shows_each_clip_once_with_its_reasons(out: str, capsys: pytest.CaptureFixture[str]) -> None:
+    summary = curation.curate(out, ALL)
+    report = Path(out) / "report"
+    page = (report / "index.html").read_text()
+    assert "3 kept of 4 annotated" in capsys.readouterr().out
+    assert summary.kept == 3
+    assert not re.findall(r'(?:src|href)="(?!clips/|#)', page)  # nothing is fetched
+    assert len(set(re.findall(r'data-id="([^"]*)"', page))) == page.count("data-id=") == 5
+    pages = re.findall(r'href="(clips/[^"]*)"', page)
+    assert len(pages) == 4
+    assert all((report / name).exists() for name in pages)
+    assert "The scale of depth drifts against the camera" in page
+    assert page.count("<svg") > 10
+    assert "<b>no</b>" not in page  # what others wrote is text
+
+
+def test_pages_of_clips_are_made_once(out: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    curation.curate(out, ALL)
+    before = sorted((Path(out) / "report" / "clips").iterdir())
+    monkeypatch.setattr(shards, "read_clip", lambda *_: pytest.fail("a shard was read again"))
+    curation.curate(out, curate_recipe(ALL, ["checks.scale_drift=null"]))
+    assert sorted((Path(out) / "report" / "clips").iterdir()) == before
+    curation.curate(out, curate_recipe(ALL, ["report.previews=1"]))
+    assert len(list((Path(out) / "report" / "clips").iterdir())) == 3
+
+
+def test_without_previews_no_shard_is_opened(out: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise AssertionError("a shard was read")
+
+    monkeypatch.setattr(shards, "read_clip", refuse)
+    monkeypatch.setattr(shards, "read_members", refuse)
+    curation.curate(out, curate_recipe(ALL, ["report.previews=0"]))
+    assert "<video" not in (Path(out) / "report" / "index.html").read_text()
+
+
+def test_damaged_clips_cost_their_previews(out: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """One flipped byte of one clip, and a tar that is gone with the clips in it."""
+    shutil.copytree(Path(out, "shards"), tmp_path / "shards")
+    whole, *_ = shards.read_index(f"{tmp_path}/shards/a-000000.tar").to_pylist()
+    (flow,) = (part for part in whole["parts"] if part["name"].startswith("flow.forward"))
+    with open(tmp_path / "shards" / "a-000000.tar", "r+b") as tar:
+        tar.seek(flow["offset"] + flow["size"] // 2)
+        byte = tar.read(1)[0]
+        tar.seek(-1, os.SEEK_CUR)
+        tar.write(bytes([byte ^ 255]))
+    (tmp_path / "shards" / "a-000001.tar").unlink()
+    assert curation.curate(str(tmp_path), ALL).kept == 3
+    assert "lacks previews of 3 of its clips: " in capsys.readouterr().err
+    page = Path(tmp_path, "report", "index.html").read_text()
+    assert page.count("<video") == 1
+    assert re.search(rf"cannot be read: [^<]*a-000000.tar: clip {whole['clip_id']}: flow.forward.\w+ is corrupt", page)
+    assert page.count("a-000001.tar: no such file") == 2
+
+
+def test_moving_a_threshold_tells_what_it_keeps(out: str) -> None:
+    from curate.report.histograms import histograms
+
+    recipe = curate_recipe(ALL, ["checks.scale_drift.scale_drift.fail_above=0.1"])
+    summary = select(out, recipe, dry_run=True)
+    found = {h.score: h for h in histograms(summary.sample, recipe)}
+    only = curate_recipe(
+        recipe, [f"checks.{name}=null" for name in type(ALL.checks).model_fields if name != "scale_drift"]
+    )
+    drift = {h.score: h for h in histograms(select(out, only, dry_run=True).sample, only)}["scale_drift"]
+    shares = dict(drift.moves)["above 0.1"]
+    assert [bound for bound, _ in shares] == pytest.approx([0.05, 0.075, 0.1, 0.15, 0.2])
+    assert shares[2][1] == 0.75
+    assert shares[-1][1] == 1.0  # its drift is 0.17
+    assert dict(found["scale_drift"].moves)["above 0.1"][-1][1] == 0.75  # other gates reject it still
+
+
+def test_explain_names_every_verdict(out: str, capsys: pytest.CaptureFixture[str]) -> None:
+    select(out, ALL)
+    curation.curate(out, ALL, explain="drifting")
+    text = capsys.readouterr().out
+    assert "scale_drift: fail" in text
+    assert "flow_cycle: pass" in text
+    assert "    Standard deviation over frames of the log scale" in text
+    assert "not judged: not measured" not in text
+    assert "image: not measured" in text
+    assert "selection: fail, not kept" in text
+    loose = curate_recipe(
+        {"per_source": [{"dataset": "scene", "set": {"scale_drift.scale_drift.fail_above": 9.0}}]}, []
+    )
+    assert "scale_drift: flag" in explain(out, "drifting", loose)
+    assert "failed: <b>no</b> video" in explain(out, "broken", ALL)
+    with pytest.raises(ValueError, match="holds no clip brokem; the nearest is broken "):
+        explain(out, "brokem", ALL)
+
+
+def test_clips_that_are_usable_in_part_can_be_enough(out: str) -> None:
+    strict = curate_recipe(ALL, ["checks.scale_drift.scale_drift.fail_above=-1", "report.previews=0"])
+    summary = curation.curate(out, strict, partial_clips=True)
+    assert (summary.kept, summary.partial > 0) == (0, True)
+
+
+def test_a_run_of_which_nothing_is_kept_fails_and_has_its_page(out: str) -> None:
+    with pytest.raises(ValueError, match=r"none of \d+ annotated clips is kept; .*index\.html says why"):
+        curation.curate(out, curate_recipe(ALL, ["min_frames=1000", "report.previews=0"]))
+    assert "min_frames" in Path(out, "report", "index.html").read_text()
+    assert curation.curate(out, curate_recipe(ALL, ["min_frames=1000"]), dry_run=True).kept == 0

@@ -1,0 +1,109 @@
+"""The verdict for each label, the quality score, and the selection of the best clips."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from pyarrow import parquet
+
+from curate import select
+from curate.config import PerSource, checks_for
+from curate.report import gallery
+from curate.verdicts.explain import explain, plain_reasons
+from pipelines.curate.search import list_clips
+from shared.shards.index import LABELS, SELECTION
+from tests.curate.test_select import ALL, curate_recipe, write
+from tests.curate.test_select import row as bare_row
+
+
+def row(clip_id: str, **changes: Any) -> dict[str, Any]:
+    return bare_row(clip_id, **{"annotators": dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")} | changes)
+
+
+def curated(out: str, *options: str) -> dict[str, dict[str, Any]]:
+    select.curate(out, curate_recipe(ALL, options))
+    return {clip["clip_id"]: clip for clip in parquet.read_table(f"{out}/selection.parquet").to_pylist()}
+
+
+@pytest.mark.parametrize(
+    ("changes", "trusted", "partial_weight"),
+    [
+        ({}, LABELS, 0),
+        ({"annotators": {"points": "x", "cameras": "x"}}, ("video", "cameras", "depth"), 0),
+        ({"score_is_depth_ambiguous": 1.0}, ("video", "flow", "dynamic"), 0.5),
+        ({"score_is_without_parallax": 1.0}, ("video", "flow", "cameras", "dynamic"), 0.5),
+        ({"score_sf_reproj_px": 9.0}, LABELS[:-1], 0.5),
+        ({"score_fb_ok": 0.1}, ("video",), 0.5),
+        ({"score_scale_drift": 1.0, "num_frames": 5}, ("video", "flow", "cameras", "dynamic"), 0),
+        ({"score_luminance": 1.0}, (), 0),
+        ({"status": "failed"}, (), 0),
+    ],
+)
+def test_a_failed_check_costs_its_labels(changes: dict, trusted: tuple, partial_weight: float, tmp_path: Path) -> None:
+    out = write(tmp_path, [row("good"), row("clip", **changes)])
+    clip = curated(out, "min_frames=9", "checks.image.luminance.fail_below=5")["clip"]
+    assert (tuple(clip["trusted"]), clip["partial_weight"]) == (trusted, partial_weight)
+
+
+def test_flags_and_reviews_cost_their_labels(tmp_path: Path) -> None:
+    out = write(tmp_path, [row("flagged", score_scale_drift=0.025), row("mask"), row("dropped")])
+    (tmp_path / "reviews.json").write_text(json.dumps({"mask": "wrong mask", "dropped": "drop"}))
+    clips = curated(out, f"reviews={tmp_path}/reviews.json")
+    assert [len(clips[name]["trusted"]) for name in ("flagged", "mask", "dropped")] == [6, 4, 0]
+    assert [clips[name]["partial_weight"] for name in ("flagged", "mask", "dropped")] == [0, 0.5, 0]
+    strict = curated(out, "keep=pass", "partial_weight=0.25")["flagged"]
+    assert (strict["keep"], "depth" in strict["trusted"], strict["partial_weight"]) == (False, False, 0.25)
+
+
+def test_copies_and_caps_reach_partial_clips_first(tmp_path: Path) -> None:
+    doubtful = {"score_scale_drift": 1.0, "caption": "a street"}
+    copies = [row("whole", phash=1), row("copy", phash=1, **doubtful)]
+    crowd = [row("first", source="v"), row("second", source="v", **doubtful)]
+    clips = curated(
+        write(tmp_path, [*copies, *crowd, row("alone", phash=-1, **doubtful)]), "balance.max_clips.source=1"
+    )
+    assert {name for name, clip in clips.items() if clip["keep"]} == {"whole", "first"}
+    assert {name for name, clip in clips.items() if clip["partial_weight"]} == {"alone"}
+
+
+def test_the_best_clips_and_hours(tmp_path: Path) -> None:
+    rows = [row(f"c{n}", score_rigid_flow_px=n / 10, num_frames=48) for n in range(6)]
+    out = write(tmp_path, [*rows, row("failed", score_scale_drift=1.0), row("flagged", score_luminance=10.0)])
+    clips = curated(out)
+    qualities = [clips[name]["quality"] for name in ("c0", "c1", "c2", "c3", "flagged", "failed")]
+    assert qualities == sorted(set(qualities), reverse=True)
+    assert 0 < qualities[-1] < qualities[0] < 1
+    cards = gallery.cards(out, curate_recipe(ALL, ["report.previews=0"]))
+    assert (cards[0].clip_id, cards[-1].clip_id, cards[-1].verdict) == ("c0", "failed", "Usable in part")
+    for option, best in (("best.clips=2", {"c0", "c1"}), (f"best.hours={20 / 3600}", {"c0", "c1", "c2"})):
+        clips = curated(out, option)
+        assert {name for name, clip in clips.items() if clip["keep"] or clip["partial_weight"]} == best
+        assert clips["flagged"]["reasons"][0].startswith("best: not among the best ")
+
+
+def test_the_main_reason_comes_first(tmp_path: Path) -> None:
+    clip = curated(write(tmp_path, [row("a", score_luminance=10.0, score_scale_drift=1.0, score_fb_ok=0.1)]))["a"]
+    assert [reason.partition(":")[0] for reason in clip["reasons"]] == ["flow_cycle", "scale_drift", "image"]
+
+
+def test_a_selection_without_the_new_columns_opens(tmp_path: Path) -> None:
+    out = write(tmp_path, [row("a")])
+    curated(out)
+    assert "trusted labels: video, flow, cameras, depth, masks, scene flow" in explain(out, "a", ALL)
+    file = tmp_path / "selection.parquet"
+    parquet.write_table(parquet.read_table(file, columns=SELECTION.names), file)
+    assert "selection: pass, kept" in explain(out, "a", ALL)
+    assert [clip["verdict"] for clip in list_clips(out)] == ["kept"]
+
+
+def test_options_and_reasons_of_earlier_releases_keep_their_meaning() -> None:
+    old = ["checks.picture.luminance.fail_below=5", "checks.things=null", "report.pictures=3"]
+    new = ["checks.image.luminance.fail_below=5", "checks.instances=null", "report.previews=3"]
+    assert curate_recipe(ALL, old) == curate_recipe(ALL, new) != ALL
+    of_source = PerSource(set={"things.num_movers.fail_above": 1})
+    assert (
+        checks_for(ALL.checks, of_source)
+        == curate_recipe(ALL, ["checks.instances.num_dynamic_instances.fail_above=1"]).checks
+    )
+    assert list(plain_reasons(["picture: cut is 9, above 5"])) == ["The image quality is poor"]

@@ -1,0 +1,123 @@
+"""`worldreel caption`, `worldreel embed`, search, and captions through `annotate`."""
+
+import json
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import numpy as np
+import pytest
+import yaml
+
+from annotate.text.embedding import Embedding, Encoder
+from pipelines import recipes
+from shared import config, shards
+from tests.support import scene
+from tests.support.command import SMALL, refusal, worldreel
+from tests.support.networks.text_models import ChatServer, chat_server, completion, save_embedder
+
+
+@pytest.fixture
+def server() -> Iterator[ChatServer]:
+    with chat_server() as running:
+        yield running
+
+
+def sets(*options: str) -> list[str]:
+    return [f"--set={option}" for option in options]
+
+
+@pytest.fixture
+def out(tmp_path: Path) -> Path:
+    """Two shards of clips with one color each. Only `red` has a caption."""
+    colors = {"red": (200, 0, 0), "pink": (200, 30, 30), "green": (0, 210, 0), "blue": (0, 0, 120)}
+    items, clip = [], scene.tiny()
+    for name, color in colors.items():
+        rgb = np.full_like(clip.rgb, color)
+        one = clip.with_(id=name, source=f"{name}.mp4", rgb=rgb, caption="mine" * (name == "red"))
+        items.append((name, shards.encode(one, shards.Store(codec="plain")), shards.index_row(one)))
+    shards.write_shard(tmp_path / "out" / "shards", "a", [*items[:2], ("bad", {}, {"status": "failed"})])
+    shards.write_shard(tmp_path / "out" / "shards", "b", items[2:])
+    return tmp_path / "out"
+
+
+def column(out: Path, name: str) -> dict:
+    return {row["clip_id"]: row[name] for row in shards.read_index(out).to_pylist() if row["status"] == "annotated"}
+
+
+def test_caption_counts_failures_and_resumes(out: Path, server: ChatServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("OPENAI_API_KEY", "sesame")
+    command = ("caption", out, *sets(*server.options, "caption.weights_licence=CC-BY-NC-4.0", "fleet.workers=1"))
+    server.script = [(400, "too dark")]
+    assert "1 clip got no caption" in refusal(*command, "--inline")
+    assert "1 caption added, 0 failed, 3 there before" in worldreel(*command)
+    assert len(server.requests) == 4
+    captions = {clip.id: (clip.caption, clip.caption_source) for clip in shards.read_clips(out, ())}
+    assert captions["red"] == ("mine", "")
+    assert captions["blue"] == ("3 images of brightness 40.", "seer (licence: CC-BY-NC-4.0)")
+    assert [name for name, terms in column(out, "annotator_licences").items() if not terms] == ["red"]
+    shards.verify(out / "shards", "a")
+    assert not any(b"sesame" in path.read_bytes() for path in out.rglob("*") if path.is_file())
+    assert "3 captions added" in worldreel(*command, "--inline", "--redo")
+
+
+def test_a_corrected_list_wins_over_a_model_unless_it_has_no_caption(out: Path, server: ChatServer) -> None:
+    worldreel("caption", out, "--inline", *sets(*server.options))
+    shards.update_index(out / "shards", "b", {"green": {"caption": "grass"}, "blue": {"caption": "", "licence": "MIT"}})
+    assert [column(out, name)["green"] for name in ("caption", "caption_source")] == ["grass", ""]
+    assert [column(out, name)["blue"] for name in ("caption", "licence")] == ["3 images of brightness 40.", "MIT"]
+
+
+def test_a_model_that_cannot_be_loaded_is_refused(out: Path, tmp_path: Path) -> None:
+    assert "cannot load it" in refusal("caption", out, "--inline", f"--set=caption.model={tmp_path}")
+    assert "expected a model" in refusal("caption", out, "--set=caption.kind=none")
+
+
+def test_embed_then_search(out: Path, tmp_path: Path) -> None:
+    assert "worldreel embed" in refusal("clips", out, "--search", "a dog")
+    assert "worldreel embed" in refusal("clips", out, "--like", "red")
+    save_embedder(model := tmp_path / "siglip")
+    assert "4 embeddings added" in worldreel("embed", out, "--inline", f"--set=embedding.model={model}")
+    assert "cannot be mixed" in refusal("embed", out, "--set=embedding.model=other")
+    alike = [line.split()[0] for line in worldreel("clips", out, "--like", "red").splitlines()]
+    assert (alike[0], len(alike)) == ("pink", 3)
+    query = Encoder(Embedding(model=str(model))).of_text("a green cat")
+    expected = sorted(((clip.embedding @ query, clip.id) for clip in shards.read_clips(out, ())), reverse=True)
+    lines = worldreel("clips", out, "--search", "A green cat", "--top=2", "--json").splitlines()
+    found = [(row["similarity"], row["clip_id"]) for row in map(json.loads, lines)]
+    assert found == [(pytest.approx(similarity, abs=1e-5), name) for similarity, name in expected[:2]]
+    worldreel("curate", out, *sets("duplicates=null", "report.previews=0", "balance.max_clips.camera_motion=1"))
+    assert len(worldreel("clips", out, "--search", "a dog", "--kept").splitlines()) == 1
+
+
+def test_annotate_keeps_labels_if_the_server_fails_and_captions_if_it_is_redone(
+    annotated: Path, tmp_path: Path, server: ChatServer
+) -> None:
+    out = shutil.copytree(annotated / "data", tmp_path / "out")
+    command = ("annotate", annotated / "videos", out, "--inline", "--redo", *SMALL)
+    server.script = [completion("first"), (400, "")]
+    said = worldreel(*command, *sets(*server.options))
+    assert "2 clips annotated" in said
+    assert "1 clip got no caption" in said
+    assert all(column(out, "camera_motion").values())
+    server.script = [completion("second")]
+    worldreel(*command, *sets("store.codec=plain", "caption.timeout_s=9"))
+    assert (sorted(column(out, "caption").values()), len(server.requests)) == (["first", "second"], 3)
+
+
+def test_captions_that_were_added_later_survive_redo(annotated: Path, tmp_path: Path, server: ChatServer) -> None:
+    out = shutil.copytree(annotated / "data", tmp_path / "out")
+    worldreel("caption", out, "--inline", *sets(*server.options))
+    before = column(out, "caption")
+    worldreel("annotate", annotated / "videos", out, "--inline", "--redo", "--set=store.codec=plain")
+    assert column(out, "caption") == before
+    assert all(before.values())
+
+
+@pytest.mark.parametrize("name", ["open", "paper"])
+def test_a_run_that_began_without_the_caption_key_resumes_without_captions(name: str, tmp_path: Path) -> None:
+    began = recipes.ANNOTATE[name].model_dump(mode="json", exclude={"caption", "embedding"})
+    (tmp_path / "recipe.yaml").write_text(yaml.safe_dump(began))
+    resumed = recipes.annotate_recipe(name, recipes.without_gpu(name, str(tmp_path)))
+    assert resumed == config.load(recipes.AnnotateRecipe, began)
+    assert (recipes.ANNOTATE[name].caption.kind, resumed.caption.kind) == ("transformers", "none")

@@ -1,0 +1,60 @@
+"""All annotators of a recipe, and the trial that each worker makes before it takes a clip."""
+
+from typing import Any
+
+import numpy as np
+import pytest
+
+from annotate.flow.dis import Dis
+from pipelines.annotate import labeler
+from pipelines.annotate import run as annotation
+from pipelines.engine.tasks import Failure
+from pipelines.engine.workers.pool import InlinePool
+from pipelines.recipes import AnnotateRecipe
+
+
+@pytest.fixture(autouse=True)
+def _needs_a_trial(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Dis, "sure", False)
+
+
+def test_a_trial_passes_every_annotator_of_the_embedded_recipe() -> None:
+    labeler.Chain(AnnotateRecipe(), 1).trial()
+
+
+def test_a_recipe_without_weights_or_gpus_needs_no_trial(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.undo()
+    monkeypatch.setattr(labeler, "trial_clip", None)
+    labeler.Chain(AnnotateRecipe(), 1).trial()
+    with pytest.raises(TypeError):
+        labeler.Chain(AnnotateRecipe(flow=Dis(gpus=0.5)), 1).trial()
+
+
+def test_a_model_that_fails_on_its_first_frames_ends_the_run_before_a_clip_is_touched(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def load(self: Dis) -> Any:
+        class Broken:
+            source = "broken"
+
+            def __call__(self, rgb: np.ndarray, pairs: np.ndarray) -> Any:
+                raise RuntimeError("no kernel image is available for execution on the device")
+
+        return Broken()
+
+    monkeypatch.setattr(Dis, "load", load)
+    outcome = InlinePool(annotation.worker(AnnotateRecipe(), annotates=True)).start(0).result()
+    assert isinstance(outcome, Failure)
+    assert outcome.message == (
+        "flow (dis): fails on a trial of 5 frames: RuntimeError: no kernel image is available for execution on the device"
+    )
+
+
+def test_cameras_that_cannot_be_tried_on_a_few_frames_are_given(monkeypatch: pytest.MonkeyPatch) -> None:
+    recipe = AnnotateRecipe()
+    monkeypatch.setattr(type(recipe.cameras), "tries_small", False)
+    monkeypatch.setattr(type(recipe.cameras), "load", lambda self: lambda clip, flow: 1 / 0)
+    labeler.Chain(recipe, 1).trial()
+    monkeypatch.setattr(type(recipe.cameras), "tries_small", True)
+    with pytest.raises(ValueError, match=r"cameras \(flow_ba\): fails on a trial"):
+        labeler.Chain(recipe, 1).trial()

@@ -1,0 +1,663 @@
+"""`annotate` as a whole: the same bytes however many work, and nothing lost whatever fails.
+
+Options that are not named are as they ship.
+"""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+import yaml
+
+from annotate.cameras.flow_ba import FlowBA
+from annotate.ingest import cut_list
+from curate import select
+from curate.config import CurateRecipe
+from pipelines import cli
+from pipelines.annotate import run as annotation
+from pipelines.annotate import status
+from pipelines.engine import manifest, scheduler
+from pipelines.engine.tasks import Failure, FailureKind, Outcome, Task
+from pipelines.engine.workers.pool import InlinePool
+from pipelines.export import viewer
+from pipelines.recipes import AnnotateRecipe
+from shared import files, shards
+from shared.config import load
+from shared.files.lock import Lock
+from shared.shards import codecs
+from shared.video import Video
+from tests.support import scene
+from tests.support.command import SMALL
+from tests.support.videos import blank
+from tests.support.workers import quick
+
+_NAMES = ("a", "b", "c", "d", "e", "f")
+
+
+@pytest.fixture
+def videos(tmp_path: Path) -> Path:
+    """Six videos, two clips each: two shards."""
+    for seed, name in enumerate(_NAMES):
+        quick.video(tmp_path / "in" / f"{name}.mp4", seed)
+    return tmp_path / "in"
+
+
+class ThreadPool:
+    """Workers in threads of this process: as many at once as processes, without their start."""
+
+    def __init__(self, recipe: AnnotateRecipe, count: int, source: str = "") -> None:
+        self.workers = [quick.quick_worker(recipe, source)] * count
+        self._pools = [InlinePool(worker) for worker in self.workers]
+        self._threads = ThreadPoolExecutor(count)
+        self._busy, self.most_busy = 0, 0
+
+    def start(self, number: int) -> Future[Outcome]:
+        return self._pools[number].start(0)
+
+    def submit(self, number: int, task: Task) -> Future[Outcome]:
+        self._busy += 1
+        self.most_busy = max(self.most_busy, self._busy)
+        return self._threads.submit(self._do, number, task)
+
+    def _do(self, number: int, task: Task) -> Outcome:
+        try:
+            return self._pools[number].submit(0, task).result()
+        finally:
+            self._busy -= 1
+
+    def close(self) -> None:
+        self._threads.shutdown()
+
+
+def _annotate(
+    source: Path | str, out: Path | str, recipe: AnnotateRecipe | None = None, workers: int = 1, **more: Any
+) -> annotation.Summary:
+    recipe = recipe or quick.recipe()
+    return annotation.annotate(
+        str(source), str(out), recipe, **{"start_pool": lambda: ThreadPool(recipe, workers)} | more
+    )
+
+
+def _rows(out: Path | str) -> list[dict[str, Any]]:
+    return shards.read_index(out).to_pylist()
+
+
+def _status(out: Path | str) -> Counter[str]:
+    return Counter(row["status"] for row in _rows(out))
+
+
+def _journal(out: Path) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in (out / "journal.jsonl").read_text().splitlines()]
+
+
+def _bytes(out: Path) -> dict[str, bytes]:
+    return {file.name: file.read_bytes() for file in sorted((out / "shards").iterdir())}
+
+
+def test_a_single_worker_is_given_its_next_task_at_once(
+    videos: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    waits: list[float] = []
+    monkeypatch.setattr(time, "sleep", waits.append)
+    assert _annotate(videos, tmp_path / "out").annotated == 12
+    assert not waits
+
+
+def test_shards_do_not_depend_on_the_number_of_workers_or_on_order(videos: Path, tmp_path: Path) -> None:
+    for name in _NAMES[::2]:
+        (videos / f"{name}.mp4").rename(videos / f"nod_{name}.mp4")  # takes a random time
+    for workers in (1, 4):
+        assert _annotate(videos, tmp_path / str(workers), workers=workers).annotated == 12
+    found = _bytes(tmp_path / "1")
+    assert _bytes(tmp_path / "4") == found
+    assert len([name for name in found if name.endswith(".tar")]) == 3  # of the first shard two: it has eight clips
+
+
+def test_the_files_of_a_finished_run(videos: Path, tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    first = _annotate(videos, out)
+    names = {"journal.jsonl", "lock", "manifest", "metrics.prom", "progress.json", "recipe.yaml", "shards"}
+    assert {path.name for path in out.iterdir()} == names
+    clips = list(shards.read_clips(out))
+    assert len(clips) == len({clip.id for clip in clips}) == 12
+    assert {Path(clip.source).stem for clip in clips} == set(_NAMES)
+    assert all(clip.motion is not None and clip.scores["brightness"] > 0 for clip in clips)
+    assert [row["clip_id"] for row in _rows(out)] == [clip.id for clip in clips]
+    assert yaml.safe_load((out / "recipe.yaml").read_text()) == quick.recipe().model_dump(mode="json")
+    assert Counter(event["event"] for event in _journal(out))["committed"] == 2
+
+    def no_pool() -> Any:
+        raise AssertionError("a worker was started")
+
+    assert _annotate(videos, out, start_pool=no_pool) == first  # there is nothing to do
+
+
+def test_scores_that_a_list_gives_are_judged_like_those_measured(videos: Path, tmp_path: Path) -> None:
+    """Of a video that others' models called ugly no clip is kept; of one that cannot be opened the index says it too."""
+    (videos / "broken.mp4").write_bytes(b"no video")
+    names, marks = ["a.mp4", "b.mp4", "broken.mp4"], [5.0, 3.0, 4.5]
+    pq.write_table(pa.table({"path": names, "aesthetic": marks, "score.vlm": [1, None, 0]}), videos / "list.parquet")
+    out = tmp_path / "out"
+    _annotate(videos / "list.parquet", out)
+    rows = {(Path(row["source"]).name, row["status"]): row for row in _rows(out)}
+    assert {key: row["score.aesthetic"] for key, row in rows.items()} == {
+        ("a.mp4", "annotated"): 5.0,
+        ("b.mp4", "annotated"): 3.0,
+        ("broken.mp4", "failed"): 4.5,
+    }
+    assert rows["b.mp4", "annotated"]["score.vlm"] is None
+    select.curate(str(out), load(CurateRecipe, CurateRecipe(duplicates=None), ["checks.image.aesthetic.fail_below=4"]))
+    table = select.read_selection(str(out))
+    assert table is not None
+    reported = {Path(row["source"]).name: row["reasons"] for row in table.to_pylist() if not row["keep"]}
+    assert reported["b.mp4"] == ["image: aesthetic is 3, below 4"]
+    assert set(reported) == {"b.mp4", "broken.mp4"}
+
+
+def test_new_videos_become_new_shards(videos: Path, tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    _annotate(videos, out)
+    before = _bytes(out)
+    quick.video(videos / "aa.mp4", 99)
+    summary = _annotate(videos, out)
+    after = _bytes(out)
+    assert (summary.videos, summary.annotated) == (7, 14)
+    assert {name: after[name] for name in before} == before
+    assert len(after) == len(before) + 2
+
+
+def test_a_failure_costs_its_own_clips_and_is_reported(videos: Path, tmp_path: Path) -> None:
+    """With processes and their guards; a name that is no text costs one entry, too."""
+    for seed, (name, frames) in enumerate({"segv_g": 6, "once_kill_h": 12, "refuse_i": 12}.items()):
+        quick.video(videos / f"{name}.mp4", 20 + seed, frames=frames)
+    (videos / "zz.mp4").write_text("no video at all")
+    Path(os.fsdecode(bytes(videos) + b"/caf\xe9.mp4")).write_bytes((videos / "a.mp4").read_bytes())
+    out = tmp_path / "out"
+    summary = _annotate(videos, out, start_pool=quick.pool(quick.recipe()))
+    assert (summary.annotated, summary.failed) == (14, 5)
+    failed: dict[str, list[str]] = {}
+    for row in _rows(out):
+        if row["status"] == "failed":
+            failed.setdefault(Path(row["source"]).stem, []).append(row["reason"])
+    assert {name: len(reasons) for name, reasons in failed.items()} == {
+        "segv_g": 1, "refuse_i": 2, "zz": 1, "caf\\xe9": 1,
+    }  # fmt: skip
+    assert "SIGSEGV" in failed["segv_g"][0]
+    assert "zz.mp4" in failed["zz"][0]
+    attempts = [json.loads(file.read_text())["attempts"] for file in (out / "failures").rglob("*.json")]
+    (crashes,) = (reported for reported in attempts if reported[0]["kind"] == "crash")
+    assert len(crashes) == 3
+    assert "last words" in crashes[0]["log"]
+
+
+def test_retry_gives_quarantined_clips_another_chance(videos: Path, tmp_path: Path) -> None:
+    quick.video(videos / "once_raise_g.mp4", 7)
+    (videos / "zz.mp4").write_text("no video at all")
+    out = tmp_path / "out"
+    _annotate(videos, out, quick.recipe(attempts=1))
+    assert _status(out) == {"annotated": 13, "failed": 2}  # the first clip of g failed, the second did not
+    with pytest.raises(ValueError, match="--retry all: expected failed or quarantined"):
+        _annotate(videos, out, retry="all")
+    summary = _annotate(videos, out, retry="quarantined")
+    assert (summary.annotated, summary.failed) == (14, 1)
+    assert Counter(event["event"] for event in _journal(out) if event.get("task") == "annotate")["done"] == 14
+    quick.video(videos / "zz.mp4", 8)
+    assert _annotate(videos, out, retry="failed").annotated == 16
+    assert not list((out / "failures").rglob("*.json"))
+    _annotate(videos, tmp_path / "fresh")
+    assert _bytes(out) == _bytes(tmp_path / "fresh")
+
+
+@pytest.fixture
+def film(videos: Path) -> Path:
+    """Six clips: five of them are listed before its cut is complete."""
+    for other in videos.iterdir():
+        other.unlink()
+    return quick.video(videos / "film.mp4", 1, frames=32)
+
+
+def test_the_first_clips_of_a_film_can_be_looked_at_while_the_rest_is_still_cut(
+    film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    out, close, seen = tmp_path / "out", cut_list.Writer.close, []
+    _annotate(film.parent, tmp_path / "calm")
+
+    def close_late(self: cut_list.Writer, video: Video) -> None:
+        end = time.monotonic() + 30
+        while not list(out.glob("artifacts/*/*.clip")):
+            assert time.monotonic() < end
+            time.sleep(0.05)
+        seen.append(viewer.find_clip(str(out), None)[1])
+        seen.append(viewer.find_clip(str(out), seen[0].id)[1])
+        close(self, video)
+
+    monkeypatch.setattr(cut_list.Writer, "close", close_late)
+    monkeypatch.setattr(scheduler, "_LOOK_S", 0.1)
+    assert _annotate(film.parent, out, workers=2).annotated == 6
+    assert _bytes(out) == _bytes(tmp_path / "calm")
+    assert [clip.depth is not None for clip in seen] == [True, True]
+    assert seen[0].id == seen[1].id in {row["clip_id"] for row in _rows(out)}
+
+
+def test_a_film_whose_cut_is_interrupted_is_cut_again_to_the_same_bytes(
+    film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(self: cut_list.Writer, video: Video) -> None:
+        raise KeyboardInterrupt
+
+    out = tmp_path / "out"
+    with monkeypatch.context() as patch:
+        patch.setattr(cut_list.Writer, "close", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            _annotate(film.parent, out)
+    assert len(list(out.glob("artifacts/*/*.cut.json.*"))) == 2
+    assert _annotate(film.parent, out) == replace(_annotate(film.parent, tmp_path / "calm"), out=str(out))
+    assert _bytes(out) == _bytes(tmp_path / "calm")
+
+
+def test_a_film_that_crashes_late_keeps_its_first_clips(
+    film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def crash(self: cut_list.Writer, video: Video) -> None:
+        raise RuntimeError("a bug in a decoder")
+
+    monkeypatch.setattr(cut_list.Writer, "close", crash)
+    summary = _annotate(film.parent, tmp_path / "out")
+    assert (summary.annotated, summary.failed) == (5, 1)
+    reported = {row["status"]: row["reason"] or row["unused"] for row in _rows(tmp_path / "out")}
+    assert set(reported) == {"annotated", "failed"}
+    assert set(reported.values()) == {"exception: RuntimeError: a bug in a decoder"}
+    assert _annotate(film.parent, tmp_path / "out") == summary
+
+
+def test_the_unused_part_of_a_damaged_video_is_reported_everywhere(
+    videos: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    damaged, out = quick.video(videos / "a.mp4", 0, frames=32), tmp_path / "out with space"
+    whole = damaged.read_bytes()
+    blank(damaged, 0.6, 0.7)
+    summary = _annotate(videos, out)
+    assert str(summary).splitlines()[-1] == f"1 video was used only in part: `worldreel status '{out}'`"
+    reported = next(row["unused"] for row in _rows(out) if row["source"] == str(damaged))
+    assert re.fullmatch(r"[\d.]+ of 4.00 s: damaged at frame \d+", reported)
+    assert {row["source"]: row["unused"] for row in _rows(out) if row["unused"]} == {str(damaged): reported}
+    assert [event["unused"] for event in _journal(out) if "unused" in event] == [reported]
+    status.show(str(out))
+    shown = capsys.readouterr().out
+    assert "used only in part" in shown
+    assert f"unused part of {damaged}: {reported}" in shown
+    assert select.curate(str(out), CurateRecipe(duplicates=None), dry_run=True).partly_used == {str(damaged): reported}
+    assert _annotate(videos, out) == summary
+    damaged.write_bytes(whole)
+    repaired = _annotate(videos, out, retry="failed")
+    assert (repaired.videos_partly_used, repaired.annotated) == (0, 6 + 10)
+
+
+def test_clips_that_are_screened_out_are_counted_by_threshold_not_by_value(tmp_path: Path) -> None:
+    for number, level in enumerate((5, 9, 60)):
+        (tmp_path / "in").mkdir(exist_ok=True)
+        flat = codecs.encode_rgb(np.full((5, 48, 64, 3), level, np.uint8), 8.0)
+        (tmp_path / "in" / f"{number}.mp4").write_bytes(flat)
+    with pytest.raises(ValueError, match=r"3 contrast below 1"):
+        _annotate(tmp_path / "in", tmp_path / "out")
+    assert 'screened{kind="contrast below 1"} 3' in (tmp_path / "out" / "metrics.prom").read_text()
+
+
+def test_another_recipe_is_refused_unless_it_takes_over(
+    videos: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(annotation, "_WORKER", "tests.support.workers.quick:QuickWorker")
+    out = tmp_path / "out"
+    _annotate(videos, out)
+    _annotate(videos, out, quick.recipe(workers=1))  # the fleet is free to change
+    before = {clip.id: clip for clip in shards.read_clips(out)}
+    keys = {row["clip_id"]: row["work_key"] for row in _rows(out)}
+    with pytest.raises(ValueError, match=r"another recipe \(motion.max_speed_ratio: 2.0, now 3.0\).*--redo"):
+        _annotate(videos, out, quick.recipe().changed(motion={"max_speed_ratio": 3.0}))
+
+    def redone(**config: Any) -> Counter[str]:
+        recipe = AnnotateRecipe.model_validate(quick.recipe().model_dump() | config)
+        _annotate(videos, out, recipe, redo=True, inline=True, start_pool=None)
+        clips = list(shards.read_clips(out))
+        assert {clip.id for clip in clips} == set(before)
+        assert len(manifest.runs(str(out))) == 1
+        return Counter(name for clip in clips for name in clip.scores if name.startswith("made_"))
+
+    motion = {"max_speed_ratio": 3.0}
+    assert redone(motion=motion) == {"made_scene_flow": 12}  # what does not depend on the change is not made again
+    assert all(row["work_key"] != keys[row["clip_id"]] for row in _rows(out))
+    cameras = quick.recipe().cameras.model_dump() | {"cpus": 2.0}
+    assert redone(motion=motion, cameras=cameras) == {"made_cameras": 12, "made_depth": 12, "made_motion": 12}
+
+
+def test_a_run_that_resumes_with_newer_stages_says_so_and_redo_labels_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    video, out = tmp_path / "video.mp4", tmp_path / "out"
+    video.write_bytes(codecs.encode_rgb(scene.clip("lateral", frames=9, height=96, width=128, focal=120.0).rgb, 24.0))
+
+    def command(*more: str) -> tuple[str, list[dict[str, Any]]]:
+        """What the command warns of, and the events of all clips so far."""
+        arguments = ["worldreel", "annotate", str(video), str(out), "--recipe=embedded", "--inline", *SMALL, *more]
+        monkeypatch.setattr(sys, "argv", arguments)
+        assert cli.run() == 0
+        return capsys.readouterr().err, [event for event in _journal(out) if "cpu" in event]
+
+    _, (first,) = command()
+    assert first["network_cpu"].keys() == first["cpu"].keys()
+    assert all(first["network_cpu"][stage] <= seconds for stage, seconds in first["cpu"].items())
+    assert first["network_cpu"]["flow"] > 0 == first["network_cpu"]["encode"]
+    before, (row,) = _bytes(out), _rows(out)
+    monkeypatch.setattr(FlowBA, "version", FlowBA.version + 1)
+    said, clips = command()
+    assert "other versions of these stages: cameras. Finished clips keep their labels; --redo" in said
+    assert (clips, _bytes(out)) == ([first], before)
+    _, (_, second) = command("--redo")
+    assert {"cameras", "scene_flow"} <= second["cpu"].keys()
+    assert "flow" not in second["cpu"]
+    assert [again["work_key"] != row["work_key"] for again in _rows(out)] == [True]
+    said, clips = command()
+    assert "other versions" not in said
+    assert len(clips) == 2
+
+
+@pytest.mark.parametrize("kind", ["none", "transformers"])
+def test_missing_captions_are_reported_unless_the_recipe_writes_them(
+    film: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], kind: str
+) -> None:
+    _annotate(film, tmp_path / "out", quick.recipe().changed(caption={"kind": kind}))
+    said = capsys.readouterr().err
+    assert ("no video has a caption" in said) == ("`worldreel caption OUT`" in said) == (kind == "none")
+
+
+@pytest.mark.parametrize(
+    ("name", "message"),
+    [("missing", "no such file or folder"), ("empty", "holds no video"), ("file.txt", "holds no video")],
+)
+def test_an_empty_source_writes_nothing(tmp_path: Path, name: str, message: str) -> None:
+    (tmp_path / "empty").mkdir()
+    (tmp_path / "file.txt").write_text("")
+    with pytest.raises(ValueError, match=message):
+        _annotate(tmp_path / name, tmp_path / "out")
+    assert not (tmp_path / "out").exists()
+
+
+def test_an_output_that_cannot_be_written_is_refused(videos: Path, tmp_path: Path) -> None:
+    (tmp_path / "file").write_text("")
+    with pytest.raises(files.StorageError, match="file") as refusal:
+        _annotate(videos, tmp_path / "file" / "out")
+    assert "\n" not in str(refusal.value)
+    assert "write-check" not in str(refusal.value)
+
+
+def test_no_clip_at_all_is_a_failed_run(tmp_path: Path) -> None:
+    for name in ("a.mp4", "b.mp4"):
+        (tmp_path / "in").mkdir(exist_ok=True)
+        (tmp_path / "in" / name).write_bytes(b"\0" * 1000)
+    with pytest.raises(ValueError, match=r"2 videos gave no annotated clip \(2 refused, for example .*[ab].mp4"):
+        _annotate(tmp_path / "in", tmp_path / "out")
+    assert _status(tmp_path / "out") == {"failed": 2}
+
+
+def test_a_run_whose_tasks_fail_alike_is_aborted(tmp_path: Path) -> None:
+    for number in range(30):
+        quick.video(tmp_path / "in" / f"raise_{number}.mp4", number)
+    with pytest.raises(ValueError, match=r"run aborted: \d+ of the last 50 tasks failed in the same way \(exception\)"):
+        _annotate(tmp_path / "in", tmp_path / "out")
+    assert len(_journal(tmp_path / "out")) < 150
+
+
+def test_a_worker_that_cannot_load_ends_the_run_and_blames_no_clip(videos: Path, tmp_path: Path) -> None:
+    worker = annotation.Worker(factory="tests.support.workers.wild:Wild", arguments={"refuse": "x.pt: no weights here"})
+    with pytest.raises(ValueError, match=r"^x\.pt: no weights here$"):
+        _annotate(videos, tmp_path / "out", start_pool=lambda: InlinePool(worker))
+    assert not (tmp_path / "out" / "failures").exists()
+
+
+def test_bytes_in_flight_are_bounded_but_one_always_runs(videos: Path, tmp_path: Path) -> None:
+    recipe = quick.recipe(in_flight_gib=1e-6)
+    pool = ThreadPool(recipe, 3)
+    assert _annotate(videos, tmp_path / "out", recipe, start_pool=lambda: pool).annotated == 12
+    assert pool.most_busy == 1
+
+
+# Storage
+
+
+@pytest.fixture
+def vanishing(videos: Path) -> Iterator[Callable[[float], None]]:
+    """Takes the folder of videos away, as a disk that is no longer mounted, and brings it back."""
+    away, threads = videos.with_name("away"), []
+
+    def vanish(seconds: float) -> None:
+        videos.rename(away)
+        videos.mkdir()
+
+        def back() -> None:
+            time.sleep(seconds)
+            videos.rmdir()
+            away.rename(videos)
+
+        threads.append(threading.Thread(target=back))
+        threads[-1].start()
+
+    yield vanish
+    for thread in threads:
+        thread.join()
+
+
+def test_a_source_that_vanishes_for_a_while_costs_nothing(
+    videos: Path, tmp_path: Path, vanishing: Callable[[float], None]
+) -> None:
+    out, recipe = tmp_path / "out", quick.recipe()
+
+    def start() -> ThreadPool:
+        vanishing(2.0)
+        return ThreadPool(recipe, 2, str(videos))
+
+    assert _annotate(videos, out, start_pool=start).annotated == 12
+    assert "storage unavailable" in {event["event"] for event in _journal(out)}
+    assert _status(out) == {"annotated": 12}
+
+
+def test_unavailable_storage_stops_the_run_and_the_same_command_resumes(
+    videos: Path, tmp_path: Path, vanishing: Callable[[float], None]
+) -> None:
+    out, recipe = tmp_path / "out", quick.recipe(storage_patience_s=0.2)
+
+    def start() -> ThreadPool:
+        vanishing(8.0)
+        return ThreadPool(recipe, 2, str(videos))
+
+    with pytest.raises(files.StorageError, match="in: is gone; nothing is lost or marked failed") as error:
+        _annotate(videos, out, recipe, start_pool=start)
+    assert "\n" not in str(error.value)
+    assert not (out / "failures").exists()
+    while not (videos / "a.mp4").exists():
+        time.sleep(0.1)
+    assert _annotate(videos, out).annotated == 12
+    assert _status(out) == {"annotated": 12}
+
+
+class Unlucky(ThreadPool):
+    """One clip meets these failures before it succeeds, each after a while."""
+
+    def __init__(self, recipe: AnnotateRecipe, kinds: list[FailureKind], seconds: float = 0.0) -> None:
+        super().__init__(recipe, 2)
+        self._kinds, self._seconds, self._key = kinds, seconds, ""
+
+    def _do(self, number: int, task: Task) -> Outcome:
+        if task.kind == "annotate" and self._kinds and self._key in ("", task.key):
+            self._key = task.key
+            time.sleep(self._seconds)
+            return Failure(kind=self._kinds.pop(0), message="bad luck")
+        return super()._do(number, task)
+
+
+def test_patience_with_storage_begins_anew_after_a_failure(videos: Path, tmp_path: Path) -> None:
+    recipe, kinds = quick.recipe(storage_patience_s=1.0), ["storage", "exception", "storage"]
+    assert _annotate(videos, tmp_path / "out", recipe, start_pool=lambda: Unlucky(recipe, kinds, 0.6)).annotated == 12
+    assert not kinds
+
+
+@pytest.mark.parametrize(
+    ("kinds", "reason"),
+    [
+        (["crash", "timeout"], ""),
+        (["crash", "timeout", "out of memory"], "out of memory: bad luck"),
+        (["killed"] * 9 + ["vanished"] * 9 + ["no memory left"], ""),
+        (["killed"] * 12, "crash: bad luck, 12 times"),
+        (["refused"], "refused: bad luck"),
+    ],
+)
+def test_how_many_failures_a_clip_survives(videos: Path, tmp_path: Path, kinds: list[FailureKind], reason: str) -> None:
+    out, recipe = tmp_path / "out", quick.recipe()
+    summary = _annotate(videos, out, start_pool=lambda: Unlucky(recipe, kinds))
+    assert (summary.failed, kinds) == (bool(reason), [])
+    assert [row["reason"] for row in _rows(out) if row["status"] == "failed"] == [reason] * bool(reason)
+
+
+def test_a_clip_whose_machine_vanishes_every_time_is_left_to_the_next_run(videos: Path, tmp_path: Path) -> None:
+    out, recipe = tmp_path / "out", quick.recipe()
+    with pytest.raises(files.StorageError, match="bad luck, 10 times; nothing is lost or marked failed"):
+        _annotate(videos, out, start_pool=lambda: Unlucky(recipe, ["vanished"] * 10))
+    assert not (out / "failures").exists()
+    assert _annotate(videos, out).annotated == 12
+
+
+@pytest.mark.parametrize("times", [9, 10])
+def test_a_worker_may_be_killed_nine_times_while_it_starts(videos: Path, tmp_path: Path, times: int) -> None:
+    kills = iter(range(times))
+
+    class Slow(ThreadPool):
+        def start(self, number: int) -> Future[Outcome]:
+            if next(kills, None) is None:
+                return super().start(number)
+            killed: Future[Outcome] = Future()
+            killed.set_result(Failure(kind="killed", message="killed", starting=True))
+            return killed
+
+    def run() -> int:
+        return _annotate(videos, tmp_path / "out", start_pool=lambda: Slow(quick.recipe(), 1)).annotated
+
+    if times == 9:
+        assert run() == 12
+    else:
+        with pytest.raises(ValueError, match="a worker cannot start: killed"):
+            run()
+
+
+def test_a_clip_for_which_memory_did_not_suffice_is_tried_alone(videos: Path, tmp_path: Path) -> None:
+    class Watched(Unlucky):
+        """Notes when each clip is under work."""
+
+        def _do(self, number: int, task: Task) -> Outcome:
+            began = time.monotonic()
+            outcome = super()._do(number, task)
+            if task.kind == "annotate":
+                times.append((task.key, began, time.monotonic()))
+            return outcome
+
+    times: list[tuple[str, float, float]] = []
+    recipe = quick.recipe()
+    for name in _NAMES:
+        (videos / f"{name}.mp4").rename(videos / f"nod_{name}.mp4")  # takes a while
+    assert _annotate(videos, tmp_path / "out", start_pool=lambda: Watched(recipe, ["no memory left"])).annotated == 12
+    unlucky = next(key for key, _, _ in times if [other for other, _, _ in times].count(key) == 2)
+    _, began, ended = [span for span in times if span[0] == unlucky][-1]
+    assert [key for key, first, last in times if first < ended and last > began] == [unlucky]
+
+
+def test_a_full_disk_is_waited_for(videos: Path, tmp_path: Path) -> None:
+    quick.video(videos / "once_full_g.mp4", 7)
+    assert _annotate(videos, tmp_path / "out").annotated == 14
+    assert not (tmp_path / "out" / "failures").exists()
+
+
+def test_an_artifact_that_is_damaged_is_made_again(videos: Path, tmp_path: Path) -> None:
+    out, whole = tmp_path / "out", tmp_path / "whole"
+
+    class Damaging(ThreadPool):
+        """Damages one artifact before the first shard is packed."""
+
+        def submit(self, number: int, task: Task) -> Future[Outcome]:
+            if task.kind == "pack" and not hasattr(self, "damaged"):
+                self.damaged = next(Path(task.arguments["folder"]).glob("*.clip"))
+                self.damaged.write_bytes(self.damaged.read_bytes()[:-2000])
+            return super().submit(number, task)
+
+    assert _annotate(videos, out, start_pool=lambda: Damaging(quick.recipe(), 1)).annotated == 12
+    _annotate(videos, whole)
+    assert _bytes(out) == _bytes(whole)
+
+
+# Drivers
+
+
+def _drive(source: Path, out: Path) -> "subprocess.Popen[str]":
+    command = [sys.executable, quick.__file__, str(source), str(out), '{"attempts": 1}']
+    environment = os.environ | {"PYTHONPATH": str(quick.ROOT)}
+    return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+
+
+def test_the_death_of_drivers_costs_nothing(videos: Path, tmp_path: Path) -> None:
+    """A clip that was under work when two drivers died is not to blame, and does not hold up the others."""
+    quick.video(videos / "driver_g.mp4", 7)
+    out = tmp_path / "out"
+    deaths = 0
+    while (driver := _drive(videos, out)).wait() != 0:
+        error = driver.communicate()[1]
+        assert driver.returncode == -9, error
+        deaths += 1
+    driver.communicate()
+    assert deaths == 2
+    assert _status(out) == {"annotated": 14}
+    assert not (out / "failures").exists()
+    done = Counter(e["key"] for e in _journal(out) if e["event"] == "done" and e["task"] == "annotate")
+    assert set(done.values()) == {1}
+    _annotate(videos, tmp_path / "calm")
+    assert _bytes(out) == _bytes(tmp_path / "calm")
+
+
+def test_a_second_driver_is_refused(videos: Path, tmp_path: Path) -> None:
+    with (
+        Lock(str(tmp_path / "out")),
+        pytest.raises(ValueError, match=r"another run is at work here \(process \d+\)"),
+    ):
+        _annotate(videos, tmp_path / "out")
+
+
+def test_from_bucket_to_bucket(videos: Path, tmp_path: Path, bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Finished clips wait in a folder that only this user can write to."""
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    for name in "ab":
+        files.write_whole(f"{bucket}/in/{name}.mp4", (videos / f"{name}.mp4").read_bytes())
+    scratch: list[int] = []
+
+    class Looking(ThreadPool):
+        def submit(self, number: int, task: Task) -> Future[Outcome]:
+            scratch.append((tmp_path / "cache" / "worldreel").stat().st_mode & 0o777)
+            return super().submit(number, task)
+
+    summary = _annotate(f"{bucket}/in", f"{bucket}/out", start_pool=lambda: Looking(quick.recipe(), 1))
+    assert summary.annotated == 4
+    assert set(scratch) == {0o700}
+    assert _annotate(f"{bucket}/in", f"{bucket}/out") == summary
+    clips = list(shards.read_clips(f"{bucket}/out"))
+    assert {clip.source for clip in clips} == {f"{bucket}/in/a.mp4", f"{bucket}/in/b.mp4"}
+    with Lock(f"{bucket}/out"), pytest.raises(ValueError, match="another run is at work here"):
+        _annotate(f"{bucket}/in", f"{bucket}/out")

@@ -1,0 +1,170 @@
+"""`worldreel status`, the display and the metrics: numbers held against the index."""
+
+import io
+import json
+import re
+from collections import Counter
+from pathlib import Path
+from typing import BinaryIO
+
+import pytest
+from rich.console import Console
+
+from pipelines.annotate import run as annotation
+from pipelines.annotate import status
+from pipelines.engine.progress import Display, Progress
+from pipelines.engine.tasks import Done
+from pipelines.engine.workers.pool import InlinePool
+from shared import files, shards
+from shared.files.lock import Lock
+from tests.support.command import worldreel
+from tests.support.workers import quick
+
+
+@pytest.fixture(scope="module")
+def out(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Three good videos, one with a bug, one that is none, one too short for a clip; done in two runs."""
+    folder = tmp_path_factory.mktemp("status")
+    for seed, name in enumerate(("a", "b", "c", "raise_d")):
+        quick.video(folder / "in" / f"{name}.mp4", seed)
+    quick.video(folder / "in" / "short.mp4", 9, frames=3)
+    (folder / "in" / "zz.mp4").write_text("no video")
+    recipe = quick.recipe(videos_per_shard=2)
+    for limit in (2, None):
+        annotation.annotate(
+            str(folder / "in"),
+            str(folder / "out"),
+            recipe,
+            limit=limit,
+            start_pool=lambda: InlinePool(quick.quick_worker(recipe)),
+            console=Console(file=io.StringIO()),
+        )
+    return folder / "out"
+
+
+def test_progress_in_a_bucket_may_be_rewritten_while_it_is_read(bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    Progress(videos=1).write(bucket)
+    opened, later = files.open_input, iter([Progress(videos=10**9)])
+
+    def open_input(uri: str) -> BinaryIO:
+        file = opened(uri)
+        for progress in later:
+            progress.write(bucket)
+        return file
+
+    monkeypatch.setattr(files, "open_input", open_input)
+    assert Progress.read(bucket).videos == 10**9
+
+
+def test_progress_agrees_with_the_index(out: Path) -> None:
+    found, rows = Progress.read(str(out)), shards.read_index(out).to_pylist()
+    assert (found.videos, found.videos_cut, found.videos_failed) == (6, 5, 1)
+    assert found.annotated == sum(row["status"] == "annotated" for row in rows) == 6
+    assert found.screened == {"too short": 1}
+    assert found.failed == {"exception": 2, "refused": 1}
+    assert (found.shards, found.shards_committed, found.complete) == (3, 3, True)
+    assert found.video_seconds == pytest.approx(6 * 5 / 8)
+    again = Progress()
+    again.add_rows(rows)  # as the next run begins
+    assert (again.videos_cut, again.videos_failed, again.clips_found) == (5, 1, found.clips_found)
+    assert (again.screened, again.failed, again.annotated) == (found.screened, found.failed, found.annotated)
+
+
+def test_text_and_json_report_the_same(out: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    status.show(str(out))
+    text = capsys.readouterr().out
+    assert "6 videos, 5 cut, 1 failed" in text
+    assert "6 annotated, 3 failed (2 exception, 1 refused)" in text
+    assert re.search(r"failed, exception: 2, for example \S+raise_d\.mp4: RuntimeError: a bug", text)
+    assert "complete" in text
+    status.show(str(out), as_json=True)
+    assert json.loads(capsys.readouterr().out)["annotated"] == 6
+
+
+def test_the_bottleneck_is_the_stage_with_the_most_time_over_all_resumed_runs(out: Path) -> None:
+    events = [json.loads(line) for line in (out / "journal.jsonl").read_text().splitlines()]
+    seconds = sum((Counter(event["wall"]) for event in events if "wall" in event), Counter())
+    ((slowest, _),) = seconds.most_common(1)
+    progress = Progress.read(str(out))
+    assert progress.timed_clips == 6
+    assert progress.stage_seconds[slowest] == pytest.approx(seconds[slowest])
+    assert f"The bottleneck is {slowest} (" in worldreel("status", out)
+
+
+@pytest.mark.parametrize(
+    ("idle_s", "sentence"),
+    [
+        (0.0, "100 % of the time. The bottleneck is in the shared networks: flow (75 %), followed by depth (25 %)."),
+        (12.0, "25 % of the time. The bottleneck is in the workers: encode (80 %), followed by flow (20 %)."),
+    ],
+)
+def test_shared_networks_are_the_bottleneck_if_they_are_never_idle(
+    idle_s: float, sentence: str, tmp_path: Path
+) -> None:
+    wall, in_networks = {"flow": 4.0, "depth": 1.0, "encode": 4.0}, {"flow": 3.0, "depth": 1.0, "encode": 0.0}
+    before, resumed = Progress(), Progress()
+    before.add_time(
+        "annotate", Done(value={"wall": wall, "network_wall": in_networks, "network_idle": idle_s, "bytes": 1})
+    )
+    before.write(str(tmp_path))
+    resumed.keep_timing(str(tmp_path))
+    per_clip = "A clip takes a worker 9.0 s, 4.0 s of them in the shared networks, which are busy"
+    assert resumed.bottleneck() == f"{per_clip} {sentence}"
+
+
+def test_metrics_are_in_prometheus_format(out: Path) -> None:
+    text = (out / "metrics.prom").read_text()
+    line = re.compile(r'^(# TYPE worldreel_\w+ gauge|worldreel_\w+(\{\w+="[^"]*"\})? [0-9.e+-]+)$')
+    assert [found for found in text.splitlines() if not line.match(found)] == []
+    assert "worldreel_annotated 6\n" in text
+    assert 'worldreel_failed{kind="exception"} 2' in text
+
+
+def test_a_folder_without_a_run_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(ValueError, match="holds no run"):
+        status.show(str(tmp_path))
+
+
+def test_a_run_that_was_cut_off_says_so(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    Progress(videos=4, videos_cut=2, clips_found=4, annotated=3).write(str(tmp_path))
+    status.show(str(tmp_path))
+    assert "stopped before its end" in capsys.readouterr().out
+    with Lock(str(tmp_path)):
+        status.show(str(tmp_path))
+    assert "The run is in progress" in capsys.readouterr().out
+
+
+def test_time_left_follows_from_the_throughput() -> None:
+    half = Progress(videos=10, videos_cut=5, clips_found=20, annotated=10)
+    assert half.clips_expected == 40
+    assert half.time_left() == "time left unknown"
+    half.clips_per_second = 0.1
+    assert half.time_left() == "about 5 min left"
+    assert Progress(videos=2, videos_cut=2, clips_found=4, annotated=4).time_left() == "no clip left"
+
+
+def test_a_log_says_the_same_only_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pipelines.engine.progress._LINE_S", 0.0)
+    text = io.StringIO()
+    display = Display(str(tmp_path), Console(file=text, width=100))
+    for clips_found in (0, 0, 4, 4):
+        display.update(Progress(videos=2, clips_found=clips_found), ["cutting film.mp4"] * (clips_found > 0), 2)
+    first, second = text.getvalue().splitlines()
+    assert first == "2 videos; workers are starting"
+    assert second.startswith("2 videos, 0 cut; 4 clips, 0 screened out;")
+    assert second.endswith("; cutting film.mp4")
+
+
+@pytest.mark.parametrize("terminal", [True, False])
+def test_a_terminal_gets_a_live_block_and_a_log_plain_lines(tmp_path: Path, terminal: bool) -> None:
+    text = io.StringIO()
+    display = Display(str(tmp_path), Console(file=text, force_terminal=terminal, width=100))
+    for annotated in range(3):
+        progress = Progress(videos=2, videos_cut=1, clips_found=4, annotated=annotated)
+        display.update(progress, ["cutting street.mp4"], 2, last=annotated == 2)
+    shown = text.getvalue()
+    assert "cutting street.mp4" in shown
+    assert "first clip annotated after" in shown
+    assert "2 videos, 1 cut" in shown
+    assert ("\x1b[" in shown) == terminal
+    assert not re.search("━.*videos", shown)  # the bar has a line of its own

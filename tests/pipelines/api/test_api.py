@@ -1,0 +1,103 @@
+"""`import worldreel`, as docs/python.md shows it."""
+
+import re
+import shutil
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from torch.utils.data import DataLoader, DistributedSampler
+
+import worldreel
+from shared import camera, shards
+from tests.support import command, labeling, scene, shot
+
+ROOT = Path(__file__).resolve().parents[3]
+SMALL = [option.removeprefix("--set=") for option in command.SMALL]
+
+
+@pytest.fixture(scope="module")
+def out(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Four kept clips, of which one is longer and one is larger, and one dropped clip."""
+    clips = [scene.tiny("orbit"), scene.tiny("dolly"), scene.tiny("lateral", frames=13)]
+    clips.append(scene.clip("handheld", frames=9, height=64, width=64, focal=70.0))
+    clips.append(replace(clips[0], id="dropped", cameras=replace(clips[0].cameras, degenerate="poor_fit")))
+    folder = shot.store(clips, tmp_path_factory.mktemp("api") / "out")
+    command.worldreel("curate", folder)
+    return folder
+
+
+def test_importing_and_reading_load_no_torch(out: Path) -> None:
+    code = (
+        "import sys, worldreel; assert 'numpy' not in sys.modules;"
+        f"print(len(list(worldreel.read_clips({str(out)!r}, kept=True))), 'torch' in sys.modules)"
+    )
+    assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True).stdout == "4 False\n"
+
+
+def test_only_some_labels_are_read(out: Path) -> None:
+    clips = list(worldreel.read_clips(out, labels=["cameras"]))
+    assert [clip.id for clip in clips] == [clip.id for clip in shards.read_clips(out)]
+    assert all(clip.cameras is not None and clip.depth is None for clip in clips)
+    with pytest.raises(ValueError, match="labels has 'poses'"):
+        worldreel.read_clips(out, labels=["poses"])
+    with pytest.raises(ValueError, match="no such folder"):
+        worldreel.read_clips(out / "missing")
+
+
+def test_a_video_gets_the_labels_of_the_command(annotated: Path) -> None:
+    clips = worldreel.label(annotated / "videos" / "good.mp4", recipe="embedded", options=SMALL)
+    for clip, stored in zip(clips, worldreel.read_clips(annotated / "data"), strict=True):
+        assert clip.id == stored.id
+        np.testing.assert_allclose(clip.cameras.world_from_cam, stored.cameras.world_from_cam, atol=1e-6)
+    with pytest.raises(ValueError, match=r"good.mp4: gives no clip \(frames 0 to 19: too short"):
+        worldreel.label(annotated / "videos" / "good.mp4", recipe="embedded", options=["cut.min_frames=33"])
+
+
+def test_an_array_is_one_clip() -> None:
+    truth = scene.clip("orbit", frames=9, height=96, width=128, focal=120.0)
+    (clip,) = worldreel.label(truth.rgb, fps=8.0, recipe="embedded")
+    assert (clip.shape, clip.fps) == (truth.shape, 8.0)
+    assert labeling.rotation_deg(clip.cameras.world_from_cam, truth.cameras.world_from_cam).max() < 1
+    with pytest.raises(ValueError, match="is float64 of shape"):
+        worldreel.label(truth.rgb / 255)
+
+
+def test_ranks_share_the_kept_clips_in_batches(out: Path) -> None:
+    with pytest.warns(UserWarning, match="13 frames are shortened to 9"):
+        dataset = worldreel.ClipDataset(out)
+    seen = []
+    for rank in (0, 1):  # the worker of rank 1 is forked from a process that has decoded video
+        sampler = DistributedSampler(dataset, num_replicas=2, rank=rank)
+        (batch,) = DataLoader(dataset, batch_size=2, sampler=sampler, num_workers=rank, timeout=120 * rank)
+        assert (batch["rgb"].shape, batch["scene_flow"].shape) == ((2, 9, 48, 64, 3), (2, 8, 48, 64, 3))
+        seen += batch["id"]
+    assert sorted(seen) == sorted(clip.id for clip in worldreel.read_clips(out, kept=True))
+
+
+def test_resized_labels_agree_with_each_other(out: Path) -> None:
+    with pytest.warns(UserWarning, match="of 4 kept clips, 3 have fewer than 13 frames"):
+        (item,) = worldreel.ClipDataset(out, frames=13, size=(60, 128))
+    poses, intrinsics = item["world_from_cam"], item["intrinsics"]
+    flow, _ = camera.rigid_flow(
+        item["depth"][:-1], camera.invert(poses[1:]) @ poses[:-1], intrinsics[:-1], intrinsics[1:]
+    )
+    assert torch.quantile((flow - item["flow"]).norm(dim=-1)[~item["dynamic"][:-1]], 0.8) < 0.05
+    with pytest.raises(ValueError, match="has no clip for the dataset"):
+        worldreel.ClipDataset(out, frames=17)
+
+
+@pytest.mark.filterwarnings("ignore:.*are shortened")
+def test_the_manual_s_code_runs(annotated: Path, out: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    shutil.copy(annotated / "videos" / "good.mp4", "video.mp4")
+    Path("out").symlink_to(out)
+    code = "".join(re.findall(r"^```python\n(.*?)^```", (ROOT / "docs" / "python.md").read_text(), re.M | re.S))
+    names: dict[str, object] = {}
+    exec(code.replace('["cut.frames=25"]', repr([*SMALL, "cut.max_clips_per_shot=1"])), names)
+    assert names["again"].shape == (9, 96, 128)
+    assert names["batch"]["depth"].shape == (2, 9, 48, 64)

@@ -1,0 +1,161 @@
+"""The command line as a person meets it: the whole pipeline at a small size, and every refusal one sentence."""
+
+import shutil
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import numpy as np
+import pyarrow.parquet as pq
+import pytest
+
+from pipelines import cli
+from shared.shards import read_clips
+from tests.support import videos
+from tests.support.command import ONE_STEP_EACH, SMALL, refusal, worldreel
+
+ROOT = Path(__file__).resolve().parents[3]
+
+
+def command(*arguments):
+    """A real process."""
+    return subprocess.run(
+        [sys.executable, "-m", "pipelines.cli", *map(str, arguments)], cwd=ROOT, capture_output=True, text=True
+    )
+
+
+def test_the_whole_pipeline(trained, tmp_path):
+    data, run = trained / "data", tmp_path / "run"
+    clips = list(read_clips(str(data)))
+    assert [clip.rgb.shape for clip in clips] == [(9, 96, 128, 3)] * 2
+    assert all(clip.source.endswith("good.mp4") for clip in clips)
+    assert "</html>" in (data / "report" / "index.html").read_text()
+    assert "annotated" in worldreel("status", data)
+    if not any(pq.read_table(data / "selection.parquet")["keep"].to_pylist()):
+        pytest.fail("not one clip of an easy scene was kept")
+    shutil.copytree(trained / "run", run)
+    assert "finished" in worldreel("train", data, run, *ONE_STEP_EACH)
+    frame = first_frame(clips[0], tmp_path / "first.png")
+    longer = "--frames", 13, "--overlap", 5  # two windows of nine
+    said = worldreel("generate", run, tmp_path / "made", "--image", frame, "--steps", 2, "--guidance", 1, *longer)
+    assert "seam 1 (experimental): color " in said
+    made = next(read_clips(str(tmp_path / "made" / "shards")))
+    assert made.shape[0] == 13
+    assert made.depth is not None
+    assert made.scores["drift_color"] >= 0
+    assert np.isfinite(made.pointmap()).all()
+    judged = worldreel("evaluate", "model", tmp_path / "made" / "shards")
+    assert made.id in judged
+    assert "|dynamic|object dynamic|" in judged
+
+
+def test_bad_files_are_rows_with_a_reason(annotated):
+    index = pq.read_table(next((annotated / "data" / "shards").glob("*.parquet"))).to_pylist()
+    reasons = {Path(row["source"]).name: row["reason"] for row in index if row["status"] == "failed"}
+    assert set(reasons) == {"truncated.mp4", "empty.mp4", "sound.mp4"}
+    assert all(reasons.values())
+    assert "video" in reasons["sound.mp4"]
+
+
+def test_the_same_command_again_does_nothing_twice(annotated, tmp_path):
+    out = shutil.copytree(annotated / "data", tmp_path / "data")
+    before = {path: path.stat().st_mtime_ns for path in (out / "shards").iterdir()}
+    worldreel("annotate", annotated / "videos", out, "--inline", *SMALL)
+    assert {path: path.stat().st_mtime_ns for path in (out / "shards").iterdir()} == before
+
+
+def test_a_killed_run_with_real_annotators_resumes_to_the_same_bytes(annotated, tmp_path):
+    """As it ships: a worker in a process of its own, every limit at its default."""
+    arguments = ["annotate", str(annotated / "videos"), str(tmp_path / "out"), "--set=fleet.workers=1", *SMALL]
+    driver = subprocess.Popen([sys.executable, "-m", "pipelines.cli", *arguments], cwd=ROOT, stderr=subprocess.DEVNULL)
+    while not list(tmp_path.glob("out/artifacts/*/*.clip")):
+        assert driver.poll() is None
+        time.sleep(0.05)
+    driver.kill()
+    driver.wait()
+    assert command(*arguments).returncode == 0
+    for file in (annotated / "data" / "shards").iterdir():
+        assert (tmp_path / "out" / "shards" / file.name).read_bytes() == file.read_bytes()
+
+
+def test_webdataset_alone_reads_the_shards(annotated):
+    """Another reader, in a process that cannot import ours."""
+    tar = next((annotated / "data" / "shards").glob("*.tar"))
+    samples = f"webdataset.WebDataset({str(tar)!r}, shardshuffle=False)"
+    code = f"import webdataset; print(*(sorted(sample) for sample in {samples}))"
+    done = subprocess.run([sys.executable, "-I", "-c", code], capture_output=True, text=True, check=True)
+    for member in ("rgb.mp4", "json", "cameras.npz"):
+        assert member in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("arguments", "words"),
+    [
+        (("annotate", "/nowhere/at-all.mp4", "{tmp}/out"), "/nowhere/at-all.mp4"),
+        (("annotate", "{tmp}/empty", "{tmp}/out"), "no video"),
+        (("annotate", "{tmp}/sound.mp4", "{tmp}/out", "--inline"), "expected a video stream"),
+        (("annotate", "{tmp}/good.mp4", "{tmp}/out", "--set", "cut.fpps=8"), "unknown option cut.fpps"),
+        (("annotate", "{tmp}/good.mp4", "/proc/nothing/out"), "/proc/nothing"),
+        (("curate", "{tmp}/empty"), "empty"),
+        (("curate", ""), "OUT is empty"),
+        (("annotate", "{tmp}/good.mp4", ""), "OUT is empty"),
+        (("train", "{tmp}/empty", "{tmp}/run"), "curate"),
+        (("generate", "{tmp}/made", "--image", "{tmp}/none.png"), "none.png: no such file"),
+        (("generate", "{tmp}/empty", "{tmp}/made", "--image", "train/weights/rooms/room.png"), "train"),
+        (("look", "{tmp}/empty"), "empty"),
+        (("status", "{tmp}/empty"), "empty"),
+        (("evaluate", "labels", "{tmp}/empty", "{tmp}/empty"), "empty"),
+    ],
+)
+def test_a_refusal_is_one_sentence(arguments, words, annotated, tmp_path):
+    (tmp_path / "empty").mkdir()
+    videos.write_audio(tmp_path / "sound.mp4")
+    shutil.copy(annotated / "videos" / "good.mp4", tmp_path / "good.mp4")
+    assert words in refusal(*(argument.format(tmp=tmp_path) for argument in arguments))
+
+
+@pytest.mark.parametrize(
+    ("arguments", "said"),
+    [
+        ("annotate", "annotate: missing argument 'source'; see `worldreel annotate --help`"),
+        ("annotate in out --limit many", "annotate: invalid value for '--limit': "),
+        ("annotate in out --nope", "annotate: no such option: --nope; see"),
+        ("curate out more", "curate: got unexpected extra argument(s) (more); see"),
+        ("train out", "train: missing argument 'run'; see"),
+        ("generate run out", "generate: missing option '--image'; see"),
+        ("evaluate labels pred", "evaluate: labels: missing argument 'truth'; see `worldreel evaluate labels --help`"),
+        ("status", "status: missing argument 'out'; see"),
+        ("weights fetch --recipe", "option '--recipe' requires an argument; see `worldreel --help`"),
+        ("anotate in out", "no such command 'anotate'"),
+    ],
+)
+def test_a_wrong_command_line_gets_one_sentence(arguments, said, monkeypatch, capsys):
+    monkeypatch.setattr(sys, "argv", ["worldreel", *arguments.split()])
+    assert cli.run() == 2
+    (line,) = capsys.readouterr().err.splitlines()
+    assert line.startswith(f"worldreel: {said}")
+
+
+def test_a_refused_command_ends_with_status_1_and_one_line(tmp_path):
+    for arguments in (("status", tmp_path), ("annotate", "/nowhere/at-all.mp4", tmp_path / "out")):
+        done = command(*arguments)
+        assert done.returncode == 1
+        assert done.stderr.splitlines()[-1].startswith("worldreel: /")
+        assert "Traceback" not in done.stderr
+
+
+def test_a_shard_from_a_newer_version_is_refused(annotated, tmp_path):
+    shutil.copytree(annotated / "data" / "shards", tmp_path / "shards")
+    for index in (tmp_path / "shards").glob("*.parquet"):
+        table = pq.read_table(index)
+        facts = {**table.schema.metadata, b"worldreel.format": b"99"}
+        pq.write_table(table.replace_schema_metadata(facts), index)
+    assert "99" in refusal("curate", tmp_path)
+
+
+def first_frame(clip, path):
+    import cv2
+
+    cv2.imwrite(str(path), clip.rgb[0, ..., ::-1])
+    return path

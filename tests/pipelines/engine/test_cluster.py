@@ -1,0 +1,142 @@
+"""A Ray cluster as it really is: its processes have the environment of `ray start`, not that of the driver."""
+
+import io
+import os
+import re
+import socket
+import sys
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+from rich.console import Console
+
+from pipelines import cli
+from pipelines.annotate import run as annotation
+from pipelines.annotate import worker
+from pipelines.engine import ray_pool
+from pipelines.engine.ray_pool import RayPool
+from pipelines.engine.tasks import Done, Failure
+from shared import files, shards
+from tests.support.workers import quick
+from tests.support.workers.wild_networks import group, task, wait_for
+
+pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # Ray leaves its logs open
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[tuple[str, str]]:
+    """The address for machines of the cluster, and the one for all others."""
+    pytest.importorskip("grpc")
+    with socket.socket() as free:
+        free.bind(("127.0.0.1", 0))
+        port = free.getsockname()[1]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", "0")  # all of it stays on 127.0.0.1
+        from ray._private import ray_constants
+        from ray.cluster_utils import Cluster
+
+        patch.setattr(ray_constants, "ENABLE_RAY_CLUSTER", False)  # an earlier test may have imported Ray
+        head = {"num_cpus": 2, "ray_client_server_port": port}
+        small = {"object_store_memory": 80_000_000, "include_dashboard": False}
+        found = Cluster(initialize_head=True, head_node_args=head | small)
+        yield found.address, f"ray://127.0.0.1:{port}"
+        found.shutdown()
+
+
+def test_keys_and_folders_of_the_driver_reach_every_worker(
+    cluster: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sent = {
+        "AWS_ACCESS_KEY_ID": "someone",
+        "AWS_ENDPOINT_URL": "http://127.0.0.1:1",
+        "WORLDREEL_WEIGHTS": str(tmp_path),
+    }
+    for name, value in (sent | {"HF_HOME": "/not/there", "MY_SECRET": "x"}).items():
+        monkeypatch.setenv(name, value)
+    ray, must_shut_down = ray_pool.connect(cluster[0])
+    assert must_shut_down
+
+    def look() -> dict[str, str]:
+        ray_pool.forget_missing_folders()  # as every worker does
+        return dict(os.environ)
+
+    try:
+        found: Any = ray.get(ray.remote(look).remote())
+    finally:
+        ray.shutdown()
+    assert {name: found.get(name) for name in sent} == sent
+    assert not {"HF_HOME", "MY_SECRET"} & set(found)
+
+
+def test_a_cluster_is_checked_before_a_run(
+    cluster: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    check = ("check-cluster", "--address", cluster[0], "--out", str(tmp_path))
+    monkeypatch.setattr(sys, "argv", ["worldreel", *check])
+    assert cli.run() == 0, capsys.readouterr()
+    assert re.search(r"\(127\.0\.0\.1\): ready$", capsys.readouterr().out, re.M)
+    monkeypatch.setattr(sys, "argv", ["worldreel", *check, "--recipe", "open", "--source", "/not/there"])
+    assert cli.run() == 1
+    printed = capsys.readouterr()
+    assert "/not/there: does not exist on this machine" in printed.out
+    assert "SEA-RAFT M" in printed.out
+    assert "1 of 1 machines are not ready" in printed.err
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_driver_elsewhere_annotates_from_bucket_to_bucket(
+    cluster: tuple[str, str], bucket: str, tmp_path: Path
+) -> None:
+    video = quick.video(tmp_path / "a.mp4", 1)
+    files.write_whole(f"{bucket}/in/a.mp4", video.read_bytes())
+    recipe = quick.recipe()
+    summary = annotation.annotate(
+        f"{bucket}/in",
+        f"{bucket}/out",
+        recipe,
+        address=cluster[1],
+        start_pool=lambda: RayPool(cluster[1], [quick.quick_worker(recipe)]),
+        console=Console(file=io.StringIO()),
+    )
+    assert summary.annotated == 2
+    assert {clip.source for clip in shards.read_clips(f"{bucket}/out")} == {f"{bucket}/in/a.mp4"}
+
+
+def test_a_group_shares_one_actor_which_is_replaced_only_if_it_is_lost(
+    cluster: tuple[str, str], tmp_path: Path
+) -> None:
+    def network_pid(outcome: Any) -> int:
+        assert isinstance(outcome, Done), outcome
+        return outcome.value["network_pid"]
+
+    def start(*numbers: int) -> None:
+        assert all(isinstance(future.result(), Done) for future in list(map(pool.start, numbers)))
+
+    with closing(RayPool(cluster[0], group(2))) as pool:
+        start(0, 1)
+        neighbor = pool.submit(1, task("neighbor", between=tmp_path))
+        wait_for((tmp_path / "in_worker").exists)
+        start(0)
+        (tmp_path / "in_worker.go").touch()
+        first = network_pid(neighbor.result())
+        assert network_pid(pool.submit(0, task("fine")).result()) == first
+        hanging = pool.submit(0, task("hangs", inside=tmp_path))
+        wait_for((tmp_path / "in_network").exists)
+        pool._ray.kill(pool._actors[0].handle)
+        for number, starting in ((0, False), (1, True)):
+            lost = (pool.submit(1, task("fine")) if number else hanging).result()
+            assert isinstance(lost, Failure)
+            assert (lost.kind, lost.starting) == ("vanished", starting)
+        start(0, 1)
+        (second,) = {network_pid(pool.submit(number, task("fine")).result()) for number in (0, 1)}
+        assert second != first
+
+
+def test_a_machine_that_does_not_share_the_disk_is_refused(tmp_path: Path) -> None:
+    """Otherwise its labels would lie where nobody looks for them."""
+    missing = str(tmp_path / "out" / "recipe.yaml")
+    with pytest.raises(ValueError, match=r"out/recipe\.yaml: is not on .*; the machines of a cluster need a disk"):
+        worker.Worker(recipe={}, annotates=False, threads=1, shared=(missing,))

@@ -1,0 +1,202 @@
+"""The guard: how it reports every way in which a worker process can end."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pipelines.engine.config import Fleet
+from pipelines.engine.tasks import Done, Failure, Outcome, Task, Worker
+from pipelines.engine.workers import guard as guards
+from pipelines.engine.workers.guard import Guard
+
+ROOT = str(Path(__file__).resolve().parents[3])
+
+
+def _worker(threads: int = 1, arguments: dict[str, Any] | None = None, **limits: Any) -> Worker:
+    fleet = Fleet(worker_gib=1.5, **limits)
+    return Worker(
+        factory="tests.support.workers.wild:Wild",
+        path=(ROOT,),
+        threads=threads,
+        arguments=arguments or {},
+        limits=fleet,
+    )
+
+
+def _task(name: str, timeout_s: float = 60.0, **arguments: Any) -> Task:
+    return Task(kind="annotate", key=f"{name}.mp4", shard="run-000000", arguments=arguments, timeout_s=timeout_s)
+
+
+@pytest.fixture(scope="module")
+def guard() -> Iterator[Guard]:
+    guard = Guard(_worker(threads=3))
+    yield guard
+    guard.close()
+
+
+@pytest.mark.parametrize(
+    ("name", "timeout_s", "kind", "message", "log"),
+    [
+        ("raise_a", 60.0, "exception", "RuntimeError: a bug", "misbehave"),
+        ("refuse_a", 60.0, "refused", "its flow is flat", "misbehave"),
+        ("segv_a", 60.0, "crash", "SIGSEGV", "last words"),
+        (
+            "gil_a",
+            1.0,
+            "timeout",
+            "made no progress for 1 s (fleet.clip_timeout_s)",
+            "misbehave",
+        ),  # the stack of a process that hangs
+        ("memory_a", 60.0, "out of memory", "more than 1536 MiB", ""),
+        ("device_a", 60.0, "crash", "exit status 1", "illegal memory access"),
+    ],
+)
+def test_a_clip_is_blamed_for_errors_crashes_hangs_and_memory(
+    guard: Guard, name: str, timeout_s: float, kind: str, message: str, log: str
+) -> None:
+    failure = guard.run(_task(name, timeout_s))
+    assert isinstance(failure, Failure)
+    assert failure.kind == kind
+    assert message in failure.message
+    assert log in failure.log
+    after = guard.run(_task("fine"))
+    assert isinstance(after, Done)
+    assert after.value["threads"] == "3"
+
+
+def test_a_clip_is_not_blamed_for_a_kill_or_a_full_disk(guard: Guard) -> None:
+    assert _kind(guard.run(_task("kill_a"))) == "killed"
+    assert _kind(guard.run(_task("full_a"))) == "storage"
+
+
+def test_a_worker_that_the_system_ends_for_memory_is_at_fault_only_if_it_filled_it(
+    guard: Guard, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    counts = iter(range(100))
+    monkeypatch.setattr(guards, "_count_oom_kills", lambda: next(counts))
+    assert _kind(guard.run(_task("kill_a"))) == "no memory left"
+    monkeypatch.setattr(guards, "memory_gib", lambda: 1e-3)
+    assert _kind(guard.run(_task("late_a"))) == "out of memory"
+
+
+def test_a_worker_that_is_killed_while_it_starts_tried_no_task(monkeypatch: pytest.MonkeyPatch) -> None:
+    guard, spawn = Guard(_worker()), Guard._spawn
+
+    def spawn_and_kill(self: Guard) -> None:
+        spawn(self)
+        assert self._process is not None
+        self._process.kill()
+
+    monkeypatch.setattr(Guard, "_spawn", spawn_and_kill)
+    outcome = guard.run(_task("fine"))
+    assert isinstance(outcome, Failure)
+    assert (outcome.kind, outcome.starting) == ("killed", True)
+    guard.close()
+
+
+@pytest.mark.parametrize("name", ["storage_a", "step_a"])
+def test_waiting_for_storage_and_making_progress_are_no_hang(guard: Guard, name: str) -> None:
+    assert isinstance(guard.run(_task(name, timeout_s=1.0)), Done)  # takes two seconds
+
+
+def test_child_processes_and_scratch_folders_end_with_their_worker(guard: Guard, tmp_path: Path) -> None:
+    assert isinstance(guard.run(_task("child", 2.0, to=str(tmp_path / "child.txt"))), Failure)
+    child, folder = (tmp_path / "child.txt").read_text().split()
+    _until_gone(int(child))
+    assert not Path(folder).exists()
+
+
+def test_a_worker_dies_with_its_driver() -> None:
+    code = (
+        "from pipelines.engine.workers.guard import Guard; from pipelines.engine.tasks import Task, Worker;"
+        f"guard = Guard(Worker(factory='tests.support.workers.wild:Wild', path=({ROOT!r},)));"
+        "task = lambda name: Task(kind='annotate', key=name, shard='s', timeout_s=100);"
+        "print(guard.run(task('fine.mp4')).value['pid'], flush=True); guard.run(task('gil_a.mp4'))"
+    )
+    with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, text=True) as driver:
+        assert driver.stdout is not None
+        worker = int(driver.stdout.readline())
+        driver.send_signal(signal.SIGKILL)
+    _until_gone(worker)
+
+
+def test_workers_are_recycled() -> None:
+    guard = Guard(_worker(recycle_after=1))
+    answers = [guard.run(_task("fine")) for _ in range(2)]
+    guard.close()
+    assert len({answer.value["pid"] for answer in answers if isinstance(answer, Done)}) == 2
+
+
+def test_a_worker_may_cut_before_it_loads_its_models() -> None:
+    light, heavy = _worker(), _worker(arguments={"refuse": "no weights at x"})
+    guard = Guard(replace(heavy, at_first=replace(light, kinds=frozenset({"cut"}))))
+    assert isinstance(guard.start(), Done)
+    assert isinstance(guard.run(replace(_task("fine"), kind="cut")), Done)
+    outcome = guard.run(_task("fine"))
+    guard.close()
+    assert isinstance(outcome, Failure)
+    assert (outcome.message, outcome.starting) == ("no weights at x", True)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "kind", "message"),
+    [
+        ({"refuse": "no weights at x"}, "refused", "no weights at x"),
+        ({"hang": True}, "timeout", "loading made no progress for 3 s (fleet.start_timeout_s)"),
+    ],
+)
+def test_a_worker_that_cannot_load_says_so(arguments: dict[str, Any], kind: str, message: str) -> None:
+    guard = Guard(_worker(arguments=arguments, start_timeout_s=3.0 if "hang" in arguments else 900.0))
+    outcome = guard.run(_task("fine"))
+    guard.close()
+    assert isinstance(outcome, Failure)
+    assert (outcome.kind, outcome.message, outcome.starting) == (kind, message, True)
+
+
+def _kind(outcome: Outcome) -> str:
+    assert isinstance(outcome, Failure)
+    return outcome.kind
+
+
+def _until_gone(pid: int) -> None:
+    end = time.monotonic() + 30
+    while time.monotonic() < end:
+        try:
+            os.kill(pid, 0)
+            if Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z":
+                return
+        except (ProcessLookupError, FileNotFoundError):
+            return
+        time.sleep(0.05)
+    raise AssertionError(f"process {pid} still runs")
+
+
+def test_the_users_files_are_never_imported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("pipelines", "random", "shared", "train"):
+        (tmp_path / f"{name}.py").write_text("raise SystemExit('a file of the user was imported')")
+    monkeypatch.chdir(tmp_path)
+    guard = Guard(_worker())
+    try:
+        assert isinstance(guard.start(), Done)
+    finally:
+        guard.close()
+
+
+def test_a_worker_reuses_the_memory_of_earlier_clips_and_gives_it_back_when_idle() -> None:
+    guard = Guard(_worker())
+    try:
+        for _ in range(5):
+            assert isinstance(guard.run(_task("cycle_a")), Done)
+        assert 200 < guard._used_mib() < 400
+        while guard._used_mib() > 200:
+            time.sleep(0.1)
+    finally:
+        guard.close()

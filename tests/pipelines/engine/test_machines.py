@@ -1,0 +1,22 @@
+"""A question that is put to every machine of a cluster."""
+
+import os
+
+import pytest
+
+from pipelines.engine import ray_pool
+from pipelines.engine.cluster import machines
+
+pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # Ray leaves its logs open
+
+
+def test_a_question_sees_the_gpus_of_its_machine_with_an_older_ray_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO", "1")  # the default of older versions
+    monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
+    ray, must_shut_down = ray_pool.connect(None)
+    try:
+        answers = machines.ask("auto", lambda *_: [os.environ.get("CUDA_VISIBLE_DEVICES", "all")])
+    finally:
+        if must_shut_down:
+            ray.shutdown()
+    assert list(answers.values()) == [["all"]]

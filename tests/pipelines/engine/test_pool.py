@@ -1,0 +1,163 @@
+"""How many workers fit on the machines, and how a cluster is addressed."""
+
+import subprocess
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pipelines
+from pipelines.annotate import run as annotation
+from pipelines.engine import ray_pool
+from pipelines.engine.ray_pool import RayPool
+from pipelines.engine.tasks import RULES, Failure, Worker
+from pipelines.engine.workers import pool, sizing
+from pipelines.engine.workers.sizing import Machine
+from pipelines.recipes import AnnotateRecipe, annotate_recipe
+from tests.support.workers import quick
+
+
+def _fitting(machines: list[Machine], gpus: float = 0.0, grows: bool = False, **fleet: Any) -> list[Worker]:
+    recipe = AnnotateRecipe.model_validate({"depth": {"kind": "multiview", "gpus": gpus}, "fleet": fleet})
+    annotates, assists = (annotation.worker(recipe, annotates=heavy) for heavy in (True, False))
+    return sizing.fit_workers(annotates, assists, recipe.fleet, machines, grows=grows)
+
+
+def _shares_and_kinds(workers: list[Worker]) -> list[tuple[float, list[str]]]:
+    return [(worker.gpus, sorted(worker.kinds)) for worker in workers]
+
+
+def test_workers_are_counted_by_machine() -> None:
+    all_kinds, light = ["annotate", "cut", "pack"], ["cut", "pack"]
+    four = _fitting([{"CPU": 4.0}])
+    assert _shares_and_kinds(four) == [(0.0, all_kinds)] * 4
+    assert [worker.at_first and sorted(worker.at_first.kinds) for worker in four] == [None, None, None, light]
+    two = [{"CPU": 8.0, "GPU": 2.0}, {"CPU": 3.0, "GPU": 1.0}]
+    assert _shares_and_kinds(_fitting(two, gpus=1.0)) == [(0.5, ["annotate"])] * 6 + [(0.0, light)] * 5  # the CPUs left
+    assert _shares_and_kinds(_fitting(two, gpus=1.0, workers_per_gpu=1, cpu_workers=1)) == [(1.0, ["annotate"])] * 3 + [
+        (0, light)
+    ]
+    lone = _fitting([{"CPU": 1.0, "GPU": 1.0}], gpus=1.0)
+    assert _shares_and_kinds(lone) == [(0.5, all_kinds)]  # no CPU left: the worker does all
+    assert len(_fitting([{"CPU": 2.0}], grows=True, workers=3)) == 3  # a cluster may grow
+
+
+@pytest.mark.parametrize(
+    ("machines", "options", "message"),
+    [
+        ([{"CPU": 2.0}], {"gpus": 1.0}, "needs 1 CPUs and 0.5 GPUs, but only these are available: 2 CPUs and 0 GPUs"),
+        ([{"CPU": 2.0}, {"CPU": 2.0}], {"cpus": 4.0}, "needs 4 CPUs"),
+        (
+            [{"CPU": 2.0}],
+            {"workers": 3},
+            r"fleet.workers is 3, but only 2 fit on 2 CPUs and 0 GPUs; lower fleet.workers",
+        ),
+        (
+            [{"CPU": 16.0, "GPU": 1.0}],
+            {"gpus": 1.0, "workers": 8},
+            r"only 2 fit .* raise fleet.workers_per_gpu \(now 2\)",
+        ),
+    ],
+)
+def test_workers_that_do_not_fit_are_refused_before_the_start(
+    machines: list[Machine], options: dict[str, Any], message: str
+) -> None:
+    with pytest.raises(ValueError, match=message):
+        _fitting(machines, **options)
+
+
+def _machine(cores: int, memory_gib: int, gpus: int) -> Machine:
+    return {"CPU": float(cores), "GPU": float(gpus), "memory": memory_gib * 2.0**30}
+
+
+@pytest.mark.parametrize(
+    ("recipe", "options", "machines", "sizes", "assistants"),
+    [
+        ("open", [], [(16, 128, 1)], [18], 0),  # the cores are the limit
+        ("paper", [], [(16, 128, 1)], [18], 0),
+        ("open", [], [(16, 256, 2)], [10, 10], 0),
+        ("open", [], [(16, 32, 1)], [4], 12),  # the memory is
+        ("open", [], [(16, 8, 1)], [1], 15),
+        ("open", [], [(16, 128, 1), (4, 64, 1), (8, 8, 0)], [6, 6], 20),  # the smallest machine with a GPU is
+        ("open", ["fleet.workers_per_gpu=3"], [(4, 8, 1)], [3], 1),
+        ("open", ["fleet.share_networks=false"], [(16, 128, 1)], [1, 1], 14),
+        ("open", ["cameras.gpus=1"], [(16, 128, 1)], [2], 14),  # each worker uses the GPU itself, too
+        ("open", [f"{part}.gpus=0.5" for part in ("flow", "depth", "motion", "caption")], [(8, 128, 1)], [6, 6], 0),
+        ("open", ["fleet.workers=5"], [(4, 64, 1)], [2, 2, 1], 0),  # a cluster is asked for more GPUs
+        ("open", [], [(4, 16, 0)], [2], 2),  # and for its first one
+        ("light", [], [(2, 64, 0)], [1, 1], 0),
+        ("light", ["fleet.share_networks=true"], [(2, 64, 0)], [4], 0),
+    ],
+)
+def test_groups_follow_from_cores_memory_and_gpus(
+    recipe: str, options: list[str], machines: list[tuple[int, int, int]], sizes: list[int], assistants: int
+) -> None:
+    workers = annotation.workers(annotate_recipe(recipe, options), [_machine(*machine) for machine in machines])
+    annotators = [worker for worker in workers if "annotate" in worker.kinds]
+    assert [len(group) for group in pool.groups(annotators)] == sizes
+    assert len(workers) - len(annotators) == assistants
+    assert any("cut" in worker.kinds for worker in workers)
+
+
+def test_each_group_of_this_machine_gets_its_own_gpu(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(annotation, "this_machine", lambda with_gpus: _machine(5, 128, 2))
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "3,7")
+    with closing(pool.LocalPool(annotation.workers(annotate_recipe("open", ["fleet.workers=4"]), None))) as local:
+        guards = [*local._network_guards, *(local._guards[number] for number in range(5))]
+    assert [guard._environment["CUDA_VISIBLE_DEVICES"] for guard in guards] == ["3", "7", "3", "7", "3", "7", ""]
+
+
+def test_the_key_of_a_caption_server_is_sent_to_a_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("OPENAI_API_KEY", "not-a-real-key")
+    assert ray_pool.runtime_env()["env_vars"]["OPENAI_API_KEY"] == "not-a-real-key"
+
+
+def test_what_is_shipped_to_a_cluster_is_our_packages_alone() -> None:
+    shipped = [Path(folder) for folder in ray_pool.runtime_env()["py_modules"]]
+    assert [folder.name for folder in shipped] == ["annotate", "curate", "pipelines", "shared", "train"]
+    assert all((folder / "__init__.py").is_file() for folder in shipped)
+
+
+def test_the_documented_cluster_is_one_that_ray_accepts() -> None:
+    import yaml
+    from ray.autoscaler._private.util import fillout_defaults, validate_config
+
+    cluster = yaml.safe_load((Path(pipelines.__file__).parent / "cluster.yaml").read_text())
+    validate_config(fillout_defaults(cluster))
+    assert cluster["available_node_types"]["gpu"]["node_config"]["InstanceMarketOptions"] == {"MarketType": "spot"}
+    pods = yaml.safe_load((Path(pipelines.__file__).parent / "kuberay.yaml").read_text())["spec"]
+    for group in (pods["headGroupSpec"], *pods["workerGroupSpecs"]):
+        assert group["template"]["spec"]["containers"][0]["envFrom"] == [{"secretRef": {"name": "buckets"}}]
+    subprocess.run(["bash", "-n", Path(pipelines.__file__).parent / "slurm.sh"], check=True)
+
+
+def test_an_address_where_no_cluster_is_gets_a_sentence() -> None:
+    with pytest.raises(ValueError, match=r"--address 127\.0\.0\.1:1: no Ray cluster answers"):
+        RayPool("127.0.0.1:1")
+
+
+def test_a_missing_token_gets_advice() -> None:
+    from ray._private.authentication import authentication_constants as texts
+
+    for text in (texts.TOKEN_AUTH_ERROR_MESSAGE, texts.TOKEN_AUTH_FIX_MESSAGE):
+        assert "run `ray get-auth-token`" in ray_pool.explain(ConnectionError(text))
+    assert "no Ray cluster answers (refused)" in ray_pool.explain(ConnectionError("refused"))
+
+
+def test_ray_ends_workers_of_a_full_machine_and_blames_none(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It takes the task that began last, not the one that fills the memory."""
+    monkeypatch.setenv("RAY_memory_usage_threshold", "0.001")
+    monkeypatch.setenv("RAY_memory_monitor_refresh_ms", "100")
+    workers = RayPool(None, [quick.quick_worker(quick.recipe())])
+    try:
+        outcome = workers.start(0).result()
+    finally:
+        workers.close()
+    assert isinstance(outcome, Failure)
+    assert (outcome.kind, RULES[outcome.kind].blames) == ("no memory left", False)
+
+
+def test_an_error_of_the_head_is_reported_without_its_traceback() -> None:
+    said = "Initialization failure from server:\nTraceback (most recent call last):\n  File a.py, line 1\nTimeoutError: too slow\n"
+    assert ray_pool.explain(ConnectionError(said)) == "no Ray cluster answers (TimeoutError: too slow)"

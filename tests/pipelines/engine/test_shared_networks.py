@@ -1,0 +1,182 @@
+"""Workers that share a network process: the same bytes, and a failure in it costs only the clip that caused it."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from concurrent.futures import Future
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from pipelines import recipes
+from pipelines.engine.tasks import RULES, Done, Failure, Outcome
+from pipelines.engine.workers import guard
+from pipelines.engine.workers.pool import LocalPool
+from shared.shards import codecs
+from tests.support import scene
+from tests.support.command import worldreel
+from tests.support.networks import fake_vipe, tiny_networks
+from tests.support.workers.wild_networks import group, task, wait_for
+
+
+@pytest.fixture(scope="module")
+def pool() -> Iterator[LocalPool]:
+    with closing(LocalPool(group(2, worker_gib=0.5))) as pool:
+        yield pool
+
+
+def _value(future: Future[Outcome]) -> dict[str, Any]:
+    outcome = future.result()
+    assert isinstance(outcome, Done), outcome
+    return outcome.value
+
+
+def _failure(future: Future[Outcome]) -> Failure:
+    outcome = future.result()
+    assert isinstance(outcome, Failure), outcome
+    return outcome
+
+
+def _has_ended(pid: int) -> bool:
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+
+
+def _queue_behind(pool: LocalPool, key: str, folder: Path) -> tuple[Future[Outcome], Future[Outcome]]:
+    """A task that is inside the network process, and a neighbor whose second call waits for its turn."""
+    neighbor = pool.submit(1, task("neighbor", between=folder))
+    wait_for((folder / "in_worker").exists)
+    first = pool.submit(0, task(key, inside=folder))
+    wait_for((folder / "in_network").exists)
+    (folder / "in_worker.go").touch()
+    wait_for(pool._network_guards[0]._waiting.qsize)
+    return first, neighbor
+
+
+@pytest.mark.parametrize(
+    ("key", "kind", "log", "survives"),
+    [
+        ("raise_a", "exception", "misbehave", True),
+        ("refuse_a", "refused", "misbehave", True),
+        ("segv_a", "crash", "last words", False),
+        ("memory_a", "out of memory", "", False),
+        ("kill_a", "killed", "", False),
+    ],
+)
+def test_a_failure_in_the_networks_is_that_of_one_clip(
+    pool: LocalPool, tmp_path: Path, key: str, kind: str, log: str, survives: bool
+) -> None:
+    culprit, neighbor = _queue_behind(pool, key, tmp_path)
+    (tmp_path / "in_network.go").touch()
+    assert _failure(culprit).kind == kind
+    assert log in _failure(culprit).log
+    assert _value(neighbor)["key"] == "neighbor"  # a new process has computed again what the old one held for it
+    assert (_value(neighbor)["network_pid"] == int((tmp_path / "in_network").read_text())) == survives
+
+
+def test_time_in_the_networks_counts_as_a_hang_but_time_in_the_queue_does_not(
+    pool: LocalPool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    culprit, neighbor = _queue_behind(pool, "hangs", tmp_path)
+    monkeypatch.setattr(guard, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 5000))
+    assert _failure(culprit).message == "annotate hangs made no progress for 1000 s (fleet.clip_timeout_s)"
+    assert "meet" in _failure(culprit).log
+    assert _value(neighbor)["key"] == "neighbor"
+
+
+def test_the_clock_of_a_clip_has_its_own_time_in_the_networks(pool: LocalPool, tmp_path: Path) -> None:
+    first, neighbor = _queue_behind(pool, "work", tmp_path)
+    (tmp_path / "in_network.go").touch()
+    worked, waited = _value(first), _value(neighbor)
+    assert worked["network_pid"] == waited["network_pid"] not in (worked["pid"], waited["pid"])
+    assert worked["cpu"]["model"] >= worked["network_cpu"]["model"] >= 0.2 > waited["cpu"]["model"]
+    assert worked["wall"]["model"] >= worked["network_wall"]["model"] >= 0.2
+    assert waited["queued"] >= 0.2
+
+
+def test_the_oldest_clip_is_served_first_whichever_asked_first(tmp_path: Path) -> None:
+    old, young, blocker = folders = [tmp_path / name for name in ("old", "young", "blocker")]
+    with closing(LocalPool(group(3))) as pool:
+        for number, folder in enumerate(folders):
+            folder.mkdir()
+            pool.submit(number, task(folder.name, between=folder, inside=folder))
+            wait_for((folder / "in_worker").exists)
+        (blocker / "in_worker.go").touch()
+        wait_for((blocker / "in_network").exists)
+        for count, folder in enumerate((young, old), 1):
+            (folder / "in_worker.go").touch()
+            wait_for(lambda count=count: pool._network_guards[0]._waiting.qsize() == count)
+        (blocker / "in_network.go").touch()
+        wait_for(lambda: (old / "in_network").exists() or (young / "in_network").exists())
+        assert not (young / "in_network").exists()
+
+
+def test_the_network_process_gets_a_core_before_its_workers(pool: LocalPool) -> None:
+    done = _value(pool.submit(0, task("fine")))
+    networks, worker = (os.getpriority(os.PRIO_PROCESS, done[name]) for name in ("network_pid", "pid"))
+    assert networks < worker or networks == 19  # there is no lower priority
+
+
+def test_a_network_process_that_dies_between_calls_costs_nothing(pool: LocalPool) -> None:
+    before = _value(pool.submit(0, task("fine")))
+    os.kill(before["network_pid"], signal.SIGSEGV)
+    wait_for(lambda: _has_ended(before["network_pid"]))
+    assert _value(pool.submit(0, task("fine")))["pid"] == before["pid"]
+
+
+def test_networks_are_recycled_and_no_clip_is_blamed_if_they_do_not_load_again(tmp_path: Path) -> None:
+    with closing(LocalPool(group(1, unless=str(tmp_path / "broken"), recycle_after=2))) as pool:
+        _value(pool.submit(0, task("fine")))
+        (tmp_path / "broken").touch()
+        failure = _failure(pool.submit(0, task("fine")))
+    assert (failure.message, failure.starting) == ("the GPU is gone", True)
+
+
+def test_a_run_ends_while_a_call_hangs_and_another_waits(tmp_path: Path) -> None:
+    with closing(LocalPool(group(2))) as pool:
+        futures = _queue_behind(pool, "hangs", tmp_path)
+    assert not any(RULES[_failure(future).kind].blames for future in futures)
+    assert all(_has_ended(int((tmp_path / name).read_text())) for name in ("in_network", "in_worker"))
+
+
+def test_the_network_process_dies_with_its_driver(tmp_path: Path) -> None:
+    code = (
+        "from wild_networks import group, task; from pipelines.engine.workers.pool import LocalPool;"
+        f"LocalPool(group(1)).submit(0, task('hangs', inside={str(tmp_path)!r})).result()"
+    )
+    with subprocess.Popen([sys.executable, "-c", code], env=os.environ | {"PYTHONPATH": ":".join(sys.path)}) as driver:
+        wait_for((tmp_path / "in_network").exists)
+        driver.kill()
+    wait_for(lambda: _has_ended(int((tmp_path / "in_network").read_text())))
+
+
+def test_shards_are_the_same_with_and_without_sharing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The motion network and ViPE, an external program, run in the network process."""
+    clip = scene.clip("follow", frames=10, height=64, width=64, focal=60.0)
+    (tmp_path / "video.mp4").write_bytes(codecs.encode_rgb(clip.rgb, 24.0, crf=14))
+    options = ["cut={frames: 5, min_frames: 5, fps: 24, height: 64, width: 64}"]
+    vipe = f"python: {fake_vipe.install(tmp_path / 'vipe')}, weights_dir: {tmp_path / 'weights'}"
+    options += [f"cameras={{kind: vipe, gpus: 0, accept_licence: true, {vipe}}}"]
+    tiny_networks.install(recipes.annotate_recipe("embedded", options), tmp_path / "weights", monkeypatch)
+
+    def annotate(name: str, *more: str) -> list[bytes]:
+        settings = (f"--set={option}" for option in options)
+        worldreel("annotate", tmp_path / "video.mp4", tmp_path / name, "--recipe=embedded", *settings, *more)
+        return [path.read_bytes() for path in sorted((tmp_path / name / "shards").iterdir())]
+
+    sharing = ("--set=fleet.share_networks=true", "--set=fleet.workers=2", "--set=fleet.workers_per_gpu=2")
+    assert annotate("shared", *sharing) == annotate("alone", "--inline")
+    events = map(json.loads, (tmp_path / "shared" / "journal.jsonl").read_text().splitlines())
+    first, _ = (event for event in events if "wall" in event)
+    assert first["network_wall"].keys() == {"cameras", "dynamic"}
+    assert first["cpu"]["dynamic"] > first["network_cpu"]["dynamic"] > 0
+    assert "in the shared networks, which are busy" in worldreel("status", tmp_path / "shared")

@@ -1,0 +1,73 @@
+"""`worldreel calibrate` as a command: verdicts on errors that labels have, against the truth in another run."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from curate import measure
+from curate.config import CurateRecipe
+from pipelines.evaluate.thresholds import run as calibration
+from shared import shards
+from shared.clip import AnnotatedClip
+from shared.shards import codecs
+from tests.support import scene
+from tests.support.command import refusal, worldreel
+
+
+def write(folder: Path, clips: list[AnnotatedClip], part: int) -> str:
+    """In shards of so many clips."""
+    scored = [replace(clip, scores=measure.scores(clip)) for clip in clips]
+    items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in scored]
+    for start in range(0, len(items), part):
+        shards.write_shard(str(folder / "shards"), f"x-{start:06d}", items[start : start + part])
+    return str(folder)
+
+
+def test_verdicts_are_held_against_the_truth(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """Of three clips one has no dynamic object in its mask, and one a depth that no frame contradicts: a bend of static pixels."""
+    truth = [
+        replace(scene.clip(kind, frames=9, height=72, width=96, focal=90.0), source=f"{kind}.mp4")
+        for kind in ("orbit", "many_moving", "static")
+    ]
+    unmarked = truth[1].with_(motion=replace(truth[1].motion, dynamic=np.zeros_like(truth[1].motion.dynamic)))
+    bend = np.linspace(0.5, 2, 96, dtype=np.float32)
+    bent = truth[2].with_(depth=replace(truth[2].depth, z=truth[2].depth.z * bend))
+    made = write(tmp_path / "made", [truth[0], unmarked, bent], 2)
+    to = tmp_path / "page.md"
+    page = calibration.compare_with_truth(made, write(tmp_path / "true", truth, 3), CurateRecipe(), str(to))
+    assert "Of 3 clips 1 are usable; 2 are kept, 1 of them usable: precision 50 %, recall\n100 %." in page
+    assert "| masks | dynamic.iou below 0.5 | 1 | 1 |" in page
+    assert "| depth | static_depth.abs_rel above 0.1 | 1 | 0 |" in page
+    assert f"calibrate {made} --truth" in page
+    assert to.read_text() == page
+    said = capsys.readouterr().out
+    assert said.index("total of 3") < said.index("# How good the verdicts are")
+
+
+def test_verdicts_are_compared_with_filmed_ground_truth(tmp_path: Path) -> None:
+    """One clip is right, one has drifting depth, and one has depth that is bent where no check can see it."""
+    factors = {"orbit": 1, "dolly": np.linspace(1, 2, 9)[:, None, None], "static": np.linspace(0.5, 2, 64)}
+    clips = []
+    for kind, factor in factors.items():
+        true, folder = scene.tiny(kind, frames=9), tmp_path / "data" / kind
+        folder.mkdir(parents=True)
+        (folder / "video.mp4").write_bytes(codecs.encode_rgb(true.rgb, 8.0))
+        np.savez(folder / "truth.npz", frames=true.frames, depth=true.depth.z, dynamic=true.motion.dynamic)
+        depth = replace(true.depth, z=(true.depth.z * factor).astype(np.float32))
+        clips.append(replace(true, depth=depth, source=str(folder / "video.mp4")))
+    run = write(tmp_path / "run", clips, 2)
+    page = worldreel("calibrate", run, "--filmed", tmp_path / "data", "--held-out", "sta*")
+    assert "| held out | 1 | 0 | 1 | 0 of 1 | 0 of 0 | 0 of 0 | – |" in page
+    assert "| others | 2 | 1 | 1 | 1 of 1 | 1 of 1 | 0 of 1 | 1 |" in page
+    assert "| depth | 1 of 2 | 1 of 1 |" in page
+    assert "| dynamic | 3 of 3 | 3 of 3 |" in page
+    assert "expected --filmed" in refusal("calibrate", run, "--held-out", "sta*")
+
+
+def test_truth_of_other_clips_is_refused(tmp_path: Path) -> None:
+    clips = [scene.tiny("orbit"), scene.tiny("static", frames=5)]
+    made, truth = (write(tmp_path / name, [clip], 1) for name, clip in zip("ab", clips))
+    with pytest.raises(ValueError, match="has its source and frames in"):
+        calibration.compare_with_truth(made, truth, CurateRecipe(), None)

@@ -1,0 +1,114 @@
+"""The networks of `evaluate model` from files as they are published. The numbers come from the original programs, fed the same."""
+
+import json
+import zipfile
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from torch import Tensor, nn
+
+from pipelines.evaluate.model import amt, dreamsim, judges, networks
+from pipelines.evaluate.model import run as model_evaluation
+
+AMT = 0.569382, 0.022503, 0.229307, 0.595947
+DREAMSIM = 0.093620, -0.002962, -0.003072, -0.003109
+
+
+def filled(module: nn.Module) -> dict[str, Tensor]:
+    """Weights that any program can make: waves, as large as a layer bears."""
+    made = {}
+    for number, (key, value) in enumerate(sorted(module.state_dict().items())):
+        waves = torch.sin(torch.arange(value.numel(), dtype=torch.float64) * (1 + 0.01 * number)).view_as(value)
+        scale = 0.1 if value.ndim < 2 else 1.5 / max(1, value[0].numel()) ** 0.5
+        made[key] = ((value.ndim < 2 and "norm" in key and "weight" in key) + scale * waves).float()
+    return made
+
+
+def picture(height: int, width: int, phase: float = 0.0) -> Tensor:
+    """Between 0 and 1."""
+    x, y = torch.arange(width) / 9, torch.arange(height)[:, None] / 7
+    return torch.stack([0.5 + 0.5 * torch.sin(x + phase + k) * torch.cos(y - k) for k in range(3)])[None]
+
+
+@torch.no_grad()
+def test_amt_makes_the_original_frame(tmp_path: Path) -> None:
+    torch.save({"state_dict": filled(amt.AMT())}, tmp_path / "amt-s.pth")
+    network = judges.load("interpolator", str(tmp_path / "amt-s.pth"))
+    assert isinstance(network, nn.Module)
+    made = network(picture(136, 150), picture(136, 150, 0.3)).flatten()
+    found = made.mean(), made[100], made[len(made) // 2], made[-100]
+    assert [float(value) for value in found] == pytest.approx(AMT, abs=2e-5)
+    with pytest.raises(ValueError, match="AMT was given 64x150 pixels, expected at least 128 a side"):
+        network(picture(64, 150), picture(64, 150))
+
+
+@pytest.fixture
+def dreamsim_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """As its own package leaves it, but narrow."""
+    monkeypatch.setattr(dreamsim, "WIDTH", 48)
+    folder = tmp_path / "dreamsim"
+    (folder / dreamsim.DINO_FILE).parent.mkdir(parents=True)
+    (folder / "ensemble_lora").mkdir()
+    torch.save(filled(dreamsim.ViT()), folder / dreamsim.DINO_FILE)
+    for kind, file in dreamsim.PARTS.items():
+        to_embedding = torch.sin(torch.arange(48 * 32.0)).view(48, 32) * 0.2
+        torch.save({"state_dict": {**filled(dreamsim.ViT(kind)), "proj": to_embedding}}, folder / file)
+    adapters = {}
+    for part in range(3):
+        for block in range(12):
+            key = f"base_model.model.extractor_list.{part}.model.blocks.{block}.attn.qkv"
+            adapters[f"{key}.lora_A.weight"] = torch.sin(torch.arange(96.0)).view(2, 48) * 0.1
+            adapters[f"{key}.lora_B.weight"] = torch.cos(torch.arange(288.0)).view(144, 2) * 0.1 * (part + 1)
+    torch.save(adapters, folder / "ensemble_lora" / "adapter_model.bin")
+    (folder / "ensemble_lora" / "adapter_config.json").write_text(json.dumps({"r": 2, "lora_alpha": 4}))
+    return folder
+
+
+@torch.no_grad()
+def test_dreamsim_gives_the_original_features(dreamsim_folder: Path) -> None:
+    network = judges.load("image_background", str(dreamsim_folder))
+    assert isinstance(network, nn.Module)
+    found = network(picture(224, 224))[0]
+    assert found.shape == (48 + 2 * 32,)
+    assert found[[0, 50, 75, 100]].tolist() == pytest.approx(DREAMSIM, abs=1e-5)
+
+
+def test_fetched_networks_are_taken_without_being_named(
+    dreamsim_folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """From addresses on this machine: an archive is unpacked, and what is there is not asked for again."""
+    monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path / "weights"))
+    torch.save({"state_dict": filled(amt.AMT())}, tmp_path / "amt-s.pth")
+    with zipfile.ZipFile(tmp_path / "pretrained.zip", "w") as archive:
+        for path in dreamsim_folder.rglob("*"):
+            archive.write(path, path.relative_to(dreamsim_folder))
+    places = {"dreamsim/pretrained.zip": "pretrained.zip", "amt-s.pth": "amt-s.pth"}
+    for option in ("image_background", "interpolator"):
+        judge = judges.JUDGES[option]
+        files = {file: (tmp_path / places[file]).as_uri() for file in judge.files if file in places}
+        monkeypatch.setitem(judges.JUDGES, option, replace(judge, files=files))
+        assert judges.JUDGES[option].find() is None
+        assert judges.JUDGES[option].fetch() == judges.JUDGES[option].find()
+    with pytest.raises(
+        ValueError, match="CLIP ViT-B/32: not on this machine, run `worldreel weights fetch --recipe evaluate`"
+    ):
+        judges.check()
+    (tmp_path / "amt-s.pth").unlink()
+    given = model_evaluation.add_fetched(model_evaluation.Networks())
+    assert given.background is None
+    assert given.interpolator == judges.JUDGES["interpolator"].fetch()
+    assert isinstance(judges.load("image_background", str(given.image_background)), nn.Module)
+
+
+def test_backbones_that_normalize_by_themselves_see_what_vbench_shows() -> None:
+    class Corner(nn.Module):
+        def forward(self, x: Tensor) -> Tensor:
+            return torch.stack((x[:, 0, 0, 0], x[:, 0, -1, -1], torch.full_like(x[:, 0, 0, 0], x.shape[3])), 1)
+
+    rgb = np.zeros((1, 256, 512, 3), np.uint8)
+    rgb[:, :, 144:368] = 200  # the middle square of 224
+    assert networks.backbone(Corner(), "cropped")(rgb)[0].tolist() == pytest.approx([200 / 255, 200 / 255, 224])
+    assert networks.backbone(Corner(), "middle")(rgb)[0].tolist() == pytest.approx([0, 0, 224], abs=0.05)

@@ -1,0 +1,63 @@
+"""Labels of others, in the layouts they publish, against truth by a named protocol."""
+
+from pathlib import Path
+
+import cv2
+import numpy as np
+import pytest
+
+from pipelines.evaluate.labels import protocol_evaluation
+from shared.clip import AnnotatedClip
+from tests.pipelines.evaluate.test_labels import write
+from tests.support import scene
+
+
+def publish(folder: Path, clip: AnnotatedClip, scale: float = 2.0) -> Path:
+    """Depth as .npy at half size, a TUM trajectory and mask pictures."""
+    video = folder / Path(clip.source).stem
+    (video / "masks").mkdir(parents=True)
+    lines = []
+    for t, world_from_cam in enumerate(clip.cameras.world_from_cam):
+        np.save(video / f"frame_{t:04}.npy", clip.depth.z[t, ::2, ::2] * scale)
+        cv2.imwrite(str(video / "masks" / f"{t:05}.png"), clip.motion.dynamic[t].astype(np.uint8) * 255)
+        vector, _ = cv2.Rodrigues(world_from_cam[:3, :3])
+        angle = max(np.linalg.norm(vector), 1e-12)
+        quaternion = (*(np.sin(angle / 2) * vector[:, 0] / angle), np.cos(angle / 2))
+        lines.append(" ".join(f"{x:.12g}" for x in (t, *(world_from_cam[:3, 3] * scale), *quaternion)))
+    (video / "pred_traj.txt").write_text("\n".join(lines))
+    return folder
+
+
+def test_every_protocol_measures_a_published_folder_against_a_run(tmp_path: Path) -> None:
+    clips = [scene.tiny("orbit", frames=9), scene.tiny("lateral", frames=9)]
+    truth = write(tmp_path / "true", *clips)
+    for clip in clips:
+        publish(tmp_path / "pred", clip)
+    table, found = protocol_evaluation.evaluate(str(tmp_path / "pred"), truth, "all")
+    assert len(table.splitlines()) == 1 + len(found)
+    for name in ("monst3r", "pi3", "depthcrafter"):
+        assert found[name]["total"]["depth.abs_rel"] < 0.05, name
+    assert found["monst3r"]["total"]["cameras.ate"] < 1e-4
+    assert found["vggt"]["total"]["cameras.auc30"] == 1
+    assert found["davis"]["total"]["masks.J"] == 1
+    assert found["davis"]["rules"]["masks"]["skip_ends"]
+
+
+def test_options_of_a_protocol_can_be_set(tmp_path: Path) -> None:
+    clip = scene.tiny("orbit", frames=5)
+    truth, pred = write(tmp_path / "true", clip), str(publish(tmp_path / "pred", clip))
+    _, found = protocol_evaluation.evaluate(pred, truth, "pi3", ["depth.fit=none"])
+    assert found["pi3"]["total"]["depth.abs_rel"] == pytest.approx(1, abs=0.05)
+
+
+def test_a_missing_frame_is_told(tmp_path: Path) -> None:
+    clip = scene.tiny("orbit", frames=5)
+    truth, pred = write(tmp_path / "true", clip), publish(tmp_path / "pred", clip)
+    next(pred.rglob("frame_0004.npy")).unlink()
+    with pytest.raises(ValueError, match="4 depths, but 5 frames"):
+        protocol_evaluation.evaluate(str(pred), truth, "pi3")
+
+
+def test_an_unknown_protocol_is_refused() -> None:
+    with pytest.raises(ValueError, match="expected monst3r"):
+        protocol_evaluation.evaluate("a", "b", "monster")

@@ -1,0 +1,193 @@
+"""Each format is read as its consumer reads it, and a frame is reprojected into a later one across the joins of a shot."""
+
+import json
+import zipfile
+from collections.abc import Callable
+from pathlib import Path
+
+import cv2
+import numpy as np
+import OpenEXR
+import pycolmap
+import pytest
+
+from annotate.external import vipe_artifacts
+from pipelines.export.formats import control
+from shared import video
+from shared.shards import codecs
+from tests.support import labeling, shot
+from tests.support.command import worldreel
+
+NAME, LATER = "clip0-3", 12
+Export = Callable[..., Path]
+
+
+@pytest.fixture(scope="module")
+def export(tmp_path_factory: pytest.TempPathFactory) -> Export:
+    folder = tmp_path_factory.mktemp("formats")
+    out = shot.store(shot.clips(folder / "video.mp4"), folder / "out")
+
+    def run(name: str, *options: str) -> Path:
+        to = tmp_path_factory.mktemp(name)
+        worldreel("export", out, "--format", name, "--shot", "--workers=1", "--to", to, *options)
+        return to
+
+    return run
+
+
+def read_video(path: Path) -> np.ndarray:
+    return codecs.decode_rgb(path.read_bytes())
+
+
+def read_image(path: Path) -> np.ndarray:
+    image = cv2.imread(str(path), cv2.IMREAD_UNCHANGED)
+    return image[..., ::-1] if image.ndim == 3 else image
+
+
+def read_ply(path: Path) -> np.ndarray:
+    header, _, body = path.read_bytes().partition(b"end_header\n")
+    rows = np.frombuffer(body, [("p", "<f4", 3), ("color", "u1", 3)])
+    assert f"element vertex {len(rows)}\n".encode() in header
+    return rows["p"]
+
+
+def assert_reprojects(rgb, world_from_cam, intrinsics, depth, static) -> None:
+    """The static pixels of frame 0, whose depth is given, land on their own colors in frame `LATER`."""
+    assert len(rgb) == len(world_from_cam) == len(intrinsics) == shot.FRAMES
+    v, u = np.nonzero(static & (depth > 0))
+    (fx, fy, cx, cy), z = intrinsics[0], depth[v, u]
+    p_first = np.stack(((u + 0.5 - cx) / fx * z, (v + 0.5 - cy) / fy * z, z, np.ones_like(z)))
+    x, y, z, _ = np.linalg.inv(world_from_cam[LATER]) @ world_from_cam[0] @ p_first
+    fx, fy, cx, cy = intrinsics[LATER]
+    column, row = np.float32(fx * x / z + cx - 0.5), np.float32(fy * y / z + cy - 0.5)
+
+    def error(shift: tuple[float, float]) -> float:
+        found = cv2.remap(np.float32(rgb[LATER]), column[None] + shift[0], row[None] + shift[1], cv2.INTER_LINEAR)[0]
+        return float(np.median(np.abs(found - rgb[0][v, u]).mean(1)))
+
+    assert error((0, 0)) < 5
+    assert error((0, 0)) < min(map(error, ((1, 0), (-1, 0), (0, 1), (0, -1)))), "it is off by more than half a pixel"
+
+
+def true_depth_and_static() -> tuple[np.ndarray, np.ndarray]:
+    return shot.ground_truth().depth.z[0], ~shot.ground_truth().motion.dynamic[0]
+
+
+def test_realestate10k_as_cameractrl_and_videox_fun_read_it(export: Export) -> None:
+    root = export("realestate10k")
+    (entry,), (other,) = (json.loads((root / name).read_text()) for name in ("annotations.json", "metadata.json"))
+    assert (entry["clip_name"], entry["caption"]) == (NAME, "a room, part 0")
+    paths = {"file_path": entry["clip_path"], "control_file_path": entry["pose_file"]}
+    assert other == paths | {"text": entry["caption"], "type": "video"}
+    rows = np.array(
+        [line.strip().split(" ") for line in (root / entry["pose_file"]).read_text().splitlines()[1:]], float
+    )
+    assert rows[:, 0].tolist() == [125_000 * t for t in range(shot.FRAMES)]
+    cam_from_world = np.tile(np.eye(4), (len(rows), 1, 1))
+    cam_from_world[:, :3] = rows[:, 7:].reshape(-1, 3, 4)
+    rgb = read_video(root / entry["clip_path"])
+    assert rgb.shape[1:3] == shot.SIZE
+    intrinsics = rows[:, 1:5] * np.tile(shot.SIZE[::-1], 2)
+    assert_reprojects(rgb, np.linalg.inv(cam_from_world), intrinsics, *true_depth_and_static())
+
+
+def test_vipe_as_gen3c_reads_it(export: Export) -> None:
+    root = export("vipe")
+    with np.load(root / "pose" / f"{NAME}.npz") as poses, np.load(root / "intrinsics" / f"{NAME}.npz") as intrinsics:
+        assert poses["inds"].tolist() == intrinsics["inds"].tolist() == list(range(shot.FRAMES))
+        cameras = poses["data"], intrinsics["data"]
+    with zipfile.ZipFile(root / "depth" / f"{NAME}.zip") as depths, depths.open("00000.exr") as file:
+        depth = np.frombuffer(OpenEXR.InputFile(file).channel("Z"), np.float16).reshape(shot.SIZE).astype(np.float32)
+    blank = labeling.bare(shot.ground_truth()).with_(id=NAME)
+    instances = vipe_artifacts.labeled(blank, root, "vipe").instances
+    assert instances.classes == ["box"] * 3
+    assert_reprojects(read_video(root / "rgb" / f"{NAME}.mp4"), *cameras, depth, instances.ids[0] == 0)
+
+
+@pytest.mark.parametrize(("size", "shape"), [("source", shot.SIZE), ("160x80", (80, 160)), ("101x120", (120, 101))])
+def test_npz_at_any_size(export: Export, size: str, shape: tuple[int, int]) -> None:
+    with np.load(export("npz", "--size", size) / f"{NAME}.npz", allow_pickle=False) as file:
+        arrays = dict(file)
+    assert (str(arrays["prompt"]), arrays["fps"], arrays["metric"]) == ("a room, part 0", 8.0, False)
+    assert arrays["source_frames"].tolist() == list(range(shot.FRAMES))
+    assert arrays["video"].shape[1:3] == shape
+    assert arrays["intrinsics"][0, 0] == pytest.approx(arrays["intrinsics"][0, 1], rel=0.01), "pixels stay square"
+    assert arrays["masks"].any()
+    assert_reprojects(arrays["video"], arrays["poses"], arrays["intrinsics"], arrays["depth"][0], ~arrays["masks"][0])
+
+
+def test_frames_are_those_of_the_source(export: Export) -> None:
+    root = export("npz")
+    (record,) = json.loads((root / "exported" / "clip0.json").read_text())["sequences"]
+    with np.load(root / f"{NAME}.npz") as file:
+        assert (file["video"] == video.read(video.probe(record["source"]), np.arange(shot.FRAMES))).all()
+
+
+def test_control_videos(export: Export) -> None:
+    folder, truth = export("control") / NAME, shot.ground_truth()
+    spec = json.loads((folder / "cosmos_transfer.json").read_text())
+    assert spec["prompt"] == (folder / "prompt.txt").read_text() == "a room, part 0"
+    names = (spec["video_path"], spec["depth"]["control_path"], "flow.mp4", "mask.mp4")
+    rgb, gray, flow, mask = (read_video(folder / name) for name in names)
+    assert rgb.shape == gray.shape == flow.shape == mask.shape == truth.rgb.shape
+    assert ((mask[..., 0] > 127) == truth.motion.dynamic).mean() > 0.99
+    slope, offset = np.polyfit(gray[LATER, ..., 0].ravel().astype(float), 1 / truth.depth.z[LATER].ravel(), 1)
+    assert slope > 0, "near is white"
+    depth = 1 / (slope * gray[0, ..., 0] + offset)  # the same gray means the same depth in every clip
+    assert_reprojects(rgb, truth.cameras.world_from_cam, truth.cameras.intrinsics, depth, mask[0, ..., 0] < 128)
+
+
+@pytest.mark.parametrize(
+    ("vector", "color"),
+    [((2, 1e-3), (255, 0, 0)), ((0, 2), (255, 229, 0)), ((-2, 0), (0, 209, 255)), ((0, -2), (88, 0, 255))],
+)
+def test_flow_has_the_colors_of_the_middlebury_wheel(vector: tuple[float, float], color: tuple[int, ...]) -> None:
+    moving, still = control.flow_colors(np.array([[vector, (0, 0)]], np.float32))[0]
+    assert moving.tolist() == pytest.approx(color, abs=1)
+    assert still.tolist() == [255, 255, 255]
+
+
+def test_colmap_has_points_with_observations(export: Export) -> None:
+    folder = export("colmap", "--size=stored") / NAME
+    model = pycolmap.Reconstruction(str(folder / "sparse" / "0"))
+    assert len(read_ply(folder / "points.ply")) == model.num_points3D() > 10_000
+    assert model.compute_mean_track_length() > 3
+    stated = model.compute_mean_reprojection_error()
+    model.update_point_3d_errors()
+    assert 0 < model.compute_mean_reprojection_error() == pytest.approx(stated, abs=0.01)
+    assert stated < 0.1
+    images = [model.images[t + 1] for t in range(model.num_images())]
+    depth = np.zeros(shot.STORED)
+    for seen in images[0].points2D:
+        depth[int(seen.xy[1]), int(seen.xy[0])] = (images[0].cam_from_world() * model.points3D[seen.point3D_id].xyz)[2]
+    static = read_image(folder / "masks" / images[0].name) > 0
+    assert not depth[~static].any()
+    rgb = [read_image(folder / "images" / image.name) for image in images]
+    poses = [np.vstack((image.cam_from_world().inverse().matrix(), (0, 0, 0, 1))) for image in images]
+    assert_reprojects(rgb, poses, [image.camera.params for image in images], depth, static)
+
+
+def test_colmap_observations_follow_the_crop(export: Export) -> None:
+    model = pycolmap.Reconstruction(str(export("colmap", "--size=160x40") / NAME / "sparse" / "0"))
+    model.update_point_3d_errors()
+    assert 0 < model.compute_mean_reprojection_error() < 0.1
+    uv = np.array([seen.xy for seen in model.images[LATER].points2D])
+    assert ((uv >= 0) & (uv <= (160, 40))).all()
+
+
+def test_nerfstudio_starts_from_the_points(export: Export) -> None:
+    folder = export("nerfstudio") / NAME
+    about = json.loads((folder / "transforms.json").read_text())
+    frames = about["frames"]
+    assert (about["h"], about["w"]) == shot.SIZE
+    poses = np.array([frame["transform_matrix"] for frame in frames]) * (1, -1, -1, 1)  # y is up, z is backward
+    intrinsics = [[frame[name] for name in ("fl_x", "fl_y", "cx", "cy")] for frame in frames]
+    depth, mask = (read_image(folder / frames[0][name]) for name in ("depth_file_path", "mask_path"))
+    assert_reprojects(
+        [read_image(folder / frame["file_path"]) for frame in frames], poses, intrinsics, depth / 1000, mask > 0
+    )
+    points = read_ply(folder / about["ply_file_path"])
+    assert len(points) > 10_000
+    assert np.percentile(points[:, 2], 90) == pytest.approx(
+        np.percentile(shot.ground_truth().pointmap()[..., 2], 90), rel=0.02
+    )

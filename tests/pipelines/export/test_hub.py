@@ -1,0 +1,163 @@
+"""`worldreel publish` to the hub, by the hub's own client, and whether others can load it."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import huggingface_hub
+import numpy as np
+import pytest
+
+from pipelines.export.publish import clips as publishing
+from pipelines.export.publish.hub import create
+from pipelines.train import run as training
+from shared import shards
+from tests.support import scene
+from tests.support.command import refusal, worldreel
+from tests.support.servers import hub_server
+
+pytestmark = pytest.mark.filterwarnings("ignore:Use 'content:DeprecationWarning")  # the client's own
+
+OUTSIDER = """
+import json, os, sys
+import datasets
+datasets.config.USE_PARQUET_EXPORT = False  # would ask a second server
+found = []
+for folder, code in json.loads(sys.argv[1]):
+    os.chdir(folder)
+    names = {}
+    exec(code, names)
+    depth, flow, moving = (names[name] for name in ("depth", "forward", "dynamic"))
+    found.append([float(depth.sum()), float(flow.sum()), int(moving.sum()), names["poses"].tolist()])
+assert "shared" not in sys.modules
+print(json.dumps(found))
+"""
+"""Runs the code of cards, each in a folder, where nothing knows worldreel."""
+
+
+@pytest.fixture
+def hub(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[hub_server.Hub]:
+    """A server that the client takes for the hub, and that knows its user."""
+    with hub_server.serve(tmp_path / "hub") as server:
+        settings = {
+            "ENDPOINT": server.url,
+            "HUGGINGFACE_CO_URL_TEMPLATE": server.url + "/{repo_id}/resolve/{revision}/{filename}",
+            "HF_HUB_OFFLINE": False,
+            "HF_HUB_DISABLE_XET": True,
+            "HF_HUB_CACHE": str(tmp_path / "cache"),
+            "HF_TOKEN_PATH": str(tmp_path / "token"),
+        }
+        for name, value in settings.items():
+            monkeypatch.setattr(huggingface_hub.constants, name, value)
+        monkeypatch.setattr(huggingface_hub.hf_api.api, "endpoint", server.url)  # made at import, and used by diffusers
+        monkeypatch.setenv("HF_TOKEN", "secret")
+        yield server
+
+
+@pytest.fixture
+def out(tmp_path: Path) -> str:
+    folder = str(tmp_path / "run")
+    clips = [scene.tiny(kind, frames=9) for kind in ("orbit", "dolly")]
+    items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in clips]
+    shards.write_shard(f"{folder}/shards", "a-000000", items)
+    return folder
+
+
+def code(card: Path) -> str:
+    return "\n".join(re.findall("```python\n(.*?)```", card.read_text(), re.DOTALL))
+
+
+def test_the_code_of_a_data_card_runs_without_worldreel(hub: hub_server.Hub, out: str, tmp_path: Path) -> None:
+    """On the hub by name, and in a folder."""
+    worldreel("publish", out, "hf://datasets/someone/worlds")
+    worldreel("publish", out, tmp_path / "folder")
+    cards = [(tmp_path, hub.folder / "datasets/someone/worlds"), (tmp_path / "folder", tmp_path / "folder")]
+    codes = json.dumps([(str(folder), code(place / "README.md")) for folder, place in cards])
+    settings = {"HF_ENDPOINT": hub.url, "HF_HOME": str(tmp_path / "home"), "PATH": os.defpath}
+    done = subprocess.run([sys.executable, "-I", "-c", OUTSIDER, codes], capture_output=True, text=True, env=settings)
+    assert done.returncode == 0, done.stderr
+    ours = next(iter(shards.read_clips(out)))
+    assert ours.depth is not None
+    assert ours.flow is not None
+    assert ours.motion is not None
+    assert ours.cameras is not None
+    found = json.loads(done.stdout.splitlines()[-1])
+    assert len(found) == 2
+    for depth, flow, moving, poses in found:
+        assert depth == pytest.approx(ours.depth.z.sum(), rel=1e-5)
+        assert flow == pytest.approx(ours.flow.forward.sum(), abs=1e-2)
+        assert moving == ours.motion.dynamic.sum()
+        np.testing.assert_allclose(poses, ours.cameras.world_from_cam)
+
+
+def test_an_upload_that_broke_off_resumes(hub: hub_server.Hub, out: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(publishing, "CLIPS_PER_SHARD", 1)
+    dest = "hf://datasets/someone/worlds"
+    hub.accepts = 2
+    assert "has arrived is not sent again" in refusal("publish", out, dest)
+    sent = {path: path.stat().st_mtime_ns for path in (hub.folder / "objects").iterdir()}
+    assert len(sent) == 2
+
+    hub.accepts = 1000
+    old = hub.folder / "datasets/someone/worlds/shards/clips-000007.tar"
+    old.parent.mkdir(parents=True)
+    old.touch()
+    worldreel("publish", out, dest)
+    assert {path: path.stat().st_mtime_ns for path in sent} == sent
+    assert not old.exists()
+    arrived = shards.read_clips(str(hub.folder / "datasets/someone/worlds"))
+    assert [clip.id for clip in arrived] == [clip.id for clip in shards.read_clips(out)]
+
+
+@pytest.mark.filterwarnings("default")  # diffusers' own are not ours to fix
+def test_a_model_is_used_by_its_name(hub: hub_server.Hub, trained: Path, tmp_path: Path) -> None:
+    """By `worldreel generate`, and by diffusers with the code of its card."""
+    worldreel("publish", trained / "run", "hf://someone/world")
+    arrived = hub.folder / "models" / "someone" / "world"
+    assert "worldreel generate someone/world new --image first.png" in (arrived / "README.md").read_text()
+    for name in "someone/world", "hf://someone/world":
+        assert training._load_model(name)[1].modules
+    names = dict[str, Any]()
+    exec(code(arrived / "README.md").replace("num_frames=9", "num_frames=9, num_inference_steps=1"), names)
+    assert names["video"].shape == names["geometry"].shape == (9, 64, 96, 3)
+    image = "--image", arrived / "first.png"
+    assert "someone/word: the hub has no repository of this name" in refusal(
+        "generate", "someone/word", tmp_path / "new", *image
+    )
+
+
+def test_a_refusal_says_what_to_do(hub: hub_server.Hub, out: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    dest = "hf://datasets/someone/worlds"
+    said = worldreel("publish", out, dest, "--dry-run")
+    assert 'load_dataset("someone/worlds"' in said
+    assert "nothing is written" in said
+    assert not (hub.folder / "datasets").exists()
+
+    assert "expected hf://datasets/USER/NAME" in refusal("publish", out, "hf://someone/worlds", "--dry-run")
+    monkeypatch.setenv("HF_TOKEN", "wrong")
+    assert "does not know your token: log in with `hf auth login`" in refusal("publish", out, dest)
+    monkeypatch.setenv("HF_TOKEN", "reader")
+    assert "use one with write access to someone" in refusal("publish", out, dest)
+    monkeypatch.delenv("HF_TOKEN")
+    assert "no token for the hub was found" in refusal("publish", out, dest)
+    monkeypatch.setenv("HF_TOKEN", "secret")
+    monkeypatch.setattr(huggingface_hub.constants, "ENDPOINT", "http://127.0.0.1:9")
+    assert "the hub at http://127.0.0.1:9 cannot be reached" in refusal("publish", out, dest)
+    monkeypatch.setattr(huggingface_hub.constants, "HF_HUB_OFFLINE", True)
+    assert "HF_HUB_OFFLINE is set" in refusal("publish", out, dest)
+    assert not Path(out, "published").exists()
+
+
+@pytest.mark.parametrize("kind", ["dataset", "model"])
+def test_private_is_refused_for_a_repository_that_is_public(hub: hub_server.Hub, kind: Any) -> None:
+    for _ in range(2):  # an upload is resumed by the same command
+        create("me/hidden", kind, private=True)
+    assert hub.private == {"me/hidden"}
+    create("me/open", kind, private=False)
+    with pytest.raises(ValueError, match="me/open: exists on the hub and is public, but --private was given"):
+        create("me/open", kind, private=True)

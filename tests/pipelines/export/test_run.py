@@ -1,0 +1,183 @@
+"""`worldreel export`: one clip with all its labels, and a selection that resumes. For the formats see test_export_formats.py."""
+
+import json
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import cv2
+import numpy as np
+import pycolmap
+import pytest
+
+from pipelines.export import run as exporting
+from shared import files, shards, video
+from shared.clip import AnnotatedClip
+from shared.shards import codecs
+from shared.video import exr
+from tests.support import scene, shot
+from tests.support.command import refusal, worldreel
+
+
+@pytest.fixture(scope="module")
+def truth() -> AnnotatedClip:
+    return scene.tiny("orbit")
+
+
+@pytest.fixture(scope="module")
+def folder(truth: AnnotatedClip, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    out = tmp_path_factory.mktemp("run")
+    shards.write_shard(
+        str(out / "shards"), "a", [(truth.id, shards.encode(truth, shards.Store()), shards.index_row(truth))]
+    )
+    return exporting.export(str(out), None, str(out / "export"))
+
+
+def test_colmap_sees_points_where_they_are(truth: AnnotatedClip, folder: Path) -> None:
+    """A point of the world falls on the pixel that shows it."""
+    model = pycolmap.Reconstruction(str(folder / "sparse" / "0"))
+    assert model.num_images() == len(truth.rgb)
+    assert model.num_points3D() > 1000
+    assert model.compute_mean_track_length() > 3
+    for t in (0, 5):
+        image = model.images[t + 1]
+        assert image.name == f"{t:05d}.png"
+        v, u = np.argwhere(truth.depth.valid[t])[500]
+        seen = image.project_point(truth.pointmap()[t, v, u].astype(np.float64))
+        assert seen == pytest.approx((u + 0.5, v + 0.5), abs=0.02)
+
+
+def test_nerfstudio_s_cameras_look_along_minus_z(truth: AnnotatedClip, folder: Path) -> None:
+    """By the conventions of its documentation: camera to world, x right, y up, z backward."""
+    about = json.loads((folder / "transforms.json").read_text())
+    assert (folder / about["ply_file_path"]).read_bytes().startswith(b"ply")
+    frame, t = about["frames"][7], 7
+    v, u = np.argwhere(truth.depth.valid[t])[300]
+    z = cv2.imread(str(folder / frame["depth_file_path"]), cv2.IMREAD_UNCHANGED)[v, u] / 1000
+    x, y = (u + 0.5 - frame["cx"]) / frame["fl_x"], (v + 0.5 - frame["cy"]) / frame["fl_y"]
+    found = np.array(frame["transform_matrix"]) @ (x * z, -y * z, -z, 1)
+    assert found[:3] == pytest.approx(truth.pointmap()[t, v, u], abs=0.02 * z)
+    mask = cv2.imread(str(folder / frame["mask_path"]), cv2.IMREAD_UNCHANGED)
+    assert ((mask == 0) == truth.motion.dynamic[t]).all()
+
+
+@pytest.mark.parametrize("name", ["instances", "things"])
+def test_every_instance_has_its_id(truth: AnnotatedClip, folder: Path, name: str) -> None:
+    ids = cv2.imread(str(folder / name / "00003.png"), cv2.IMREAD_UNCHANGED)
+    assert (ids == truth.motion.instances[3]).all()
+    assert ids.any()
+
+
+def test_depth_and_flow_are_those_of_the_clip(truth: AnnotatedClip, folder: Path) -> None:
+    z = exr.read((folder / "depth_exr" / "00003.exr").read_bytes())["Z"]
+    assert z == pytest.approx(np.where(truth.depth.valid[3], truth.depth.z[3], 0), rel=0.01)
+    flow = cv2.readOpticalFlow(str(folder / "flow" / "00003.flo"))
+    assert np.abs(flow - truth.flow.forward[3]).max() < 0.1
+
+
+def test_an_existing_folder_is_not_overwritten(folder: Path) -> None:
+    with pytest.raises(ValueError, match="expected the name of a new folder"):
+        exporting.export(str(folder.parent), None, str(folder))
+    assert len(list((folder / "images").iterdir())) == 9
+
+
+def test_a_clip_without_labels_gives_its_frames(truth: AnnotatedClip, tmp_path: Path) -> None:
+    out = shot.store([truth.with_(depth=None, cameras=None, flow=None, motion=None)], tmp_path / "out")
+    worldreel("export", out, "--to", tmp_path / "one")
+    assert sorted(path.name for path in (tmp_path / "one").iterdir()) == ["images", "masks"]
+
+
+@pytest.fixture(scope="module")
+def clips(tmp_path_factory: pytest.TempPathFactory) -> list[AnnotatedClip]:
+    return shot.clips(tmp_path_factory.mktemp("source") / "video.mp4")
+
+
+@pytest.fixture(scope="module")
+def run(clips: list[AnnotatedClip], tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Three clips, of which `curate` drops the one in the middle."""
+    doubtful = clips[1].with_(cameras=replace(clips[1].cameras, degenerate="poor_fit"))
+    out = shot.store([clips[0], doubtful, clips[2]], tmp_path_factory.mktemp("run"))
+    worldreel("curate", out, "--set=min_frames=5")
+    return out
+
+
+def export(out: Path, to: object, *options: str, code: int = 0) -> str:
+    return worldreel("export", out, "--format=realestate10k", "--workers=1", "--to", to, *options, code=code)
+
+
+def listed(to: object) -> dict[str, str]:
+    return {entry["clip_name"]: entry["caption"] for entry in json.loads(files.read_bytes(f"{to}/annotations.json"))}
+
+
+def contents(folder: Path) -> dict[Path, bytes]:
+    return {path.relative_to(folder): path.read_bytes() for path in folder.rglob("*.*")}
+
+
+def test_an_export_resumes_and_follows_the_run(run: Path, tmp_path: Path) -> None:
+    out, to = shutil.copytree(run, tmp_path / "out"), tmp_path / "to"
+    assert export(out, to).startswith(f"3 clips exported to {to}, 0 there before, 0 failed")
+    whole = contents(to)
+    (to / "exported" / "clip1.json").unlink()  # as if it had been interrupted
+    (to / "pose_files" / "clip1.txt").unlink()
+    assert export(out, to).startswith(f"1 clip exported to {to}, 2 there before")
+    assert contents(to) == whole
+    shards.update_index(out / "shards", "a-00", {"clip2": {"caption": "corrected"}})
+    said = export(out, to, "--kept")
+    assert "1 there before, 0 failed, 1 left out (not kept by `worldreel curate`)" in said
+    assert "The files of 1 clip that this command did not choose remain" in said
+    assert listed(to) == {"clip0": "a room, part 0", "clip2": "corrected"}
+
+
+def test_workers_write_the_same_files_to_a_bucket(run: Path, tmp_path: Path, bucket: str) -> None:
+    export(run, tmp_path, "--kept")
+    export(run, f"{bucket}/poses", "--kept", "--workers=2")
+    assert all(files.read_bytes(f"{bucket}/poses/{path}") == data for path, data in contents(tmp_path).items())
+    assert "2 there before" in export(run, f"{bucket}/poses", "--kept")
+
+
+def test_a_refused_join_splits_the_shot(run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    exporting.export_all(str(run), str(tmp_path), "realestate10k", shot=True, workers=1)
+    assert "clips clip0 and clip1 are not joined at frame 5: the cameras of clip clip1" in capsys.readouterr().err
+    assert list(listed(tmp_path)) == ["clip0", "clip1", "clip2"]
+
+
+def test_a_source_is_probed_once(run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    probed, probe = [], video.probe
+    monkeypatch.setattr(video, "probe", lambda uri: probed.append(uri) or probe(uri))
+    export(run, tmp_path)
+    assert len(probed) == 1
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_without_its_source_a_clip_has_its_stored_frames(
+    clips: list[AnnotatedClip], tmp_path: Path, capsys: pytest.CaptureFixture[str], is_replaced: bool
+) -> None:
+    if is_replaced:
+        (tmp_path / "a.mp4").write_bytes(codecs.encode_rgb(255 - shot.ground_truth().rgb, 8.0))
+    out = shot.store([replace(clips[0], source=str(tmp_path / "a.mp4"))], tmp_path / "out")
+    exporting.export_all(str(out), str(tmp_path / "to"), "npz", workers=1)
+    assert "clip0: it has the stored frames, because its source cannot be read again" in capsys.readouterr().err
+    with np.load(tmp_path / "to" / "clip0.npz") as arrays:
+        assert (arrays["video"] == next(shards.read_clips(out)).rgb).all()
+        assert arrays["intrinsics"] == pytest.approx(clips[0].cameras.intrinsics)
+
+
+def test_a_clip_that_cannot_be_exported_costs_only_itself(clips: list[AnnotatedClip], tmp_path: Path) -> None:
+    out = shot.store([clips[0].with_(cameras=None), clips[1]], tmp_path / "out")
+    assert "1 clip could not be exported (has no cameras, which this format needs)" in export(
+        out, tmp_path / "to", code=1
+    )
+    assert list(listed(tmp_path / "to")) == ["clip1"]
+
+
+def test_wrong_options_are_refused(run: Path, tmp_path: Path) -> None:
+    assert "need a --format" in refusal("export", run, "--kept")
+    assert "WIDTHxHEIGHT" in export(run, tmp_path, "--size=720p", code=1)
+    assert "an even width and height" in export(run, tmp_path, "--size=65x48", code=1)
+    assert "the nearest is clip" in export(run, tmp_path, "clip7", code=1)
+    assert "clip clip1 is left out (by --kept" in export(run, tmp_path, "clip1", "--kept", code=1)
+    assert "no clip can be exported (" in export(run, tmp_path, "--commercial", code=1)
+    assert "holds other files" in export(run, run, code=1)
+    export(run, tmp_path, "clip1")
+    assert list(listed(tmp_path)) == ["clip1"]
+    assert "holds an export with other options" in export(run, tmp_path, "--size=64x48", code=1)

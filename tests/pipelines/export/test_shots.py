@@ -1,0 +1,109 @@
+"""Consecutive clips in one world."""
+
+import re
+import weakref
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from pipelines.export import shots, viewer
+from shared import shards
+from shared.clip import AnnotatedClip
+from tests.support import labeling, scene, shot
+from tests.support.command import worldreel
+
+
+@pytest.fixture(scope="module")
+def clips(tmp_path_factory: pytest.TempPathFactory) -> list[AnnotatedClip]:
+    return shot.clips(tmp_path_factory.mktemp("shots") / "video.mp4")
+
+
+def joined(clips: list[AnnotatedClip]) -> list[shots.Shot]:
+    by_id = {clip.id: clip for clip in clips}
+    return list(shots.joined([shards.index_row(clip) for clip in clips], lambda row, parts: by_id[row["clip_id"]]))
+
+
+def test_three_worlds_become_one(clips: list[AnnotatedClip]) -> None:
+    (whole,), truth = joined(clips), shot.ground_truth()
+    clip = shots.overview(whole, 100)
+    poses, true_poses = clip.cameras.world_from_cam, truth.cameras.world_from_cam
+    assert np.abs(poses[:, :3, 3] - true_poses[:, :3, 3]).max() < 0.02 * np.linalg.norm(true_poses[-1, :3, 3])
+    assert labeling.rotation_deg(poses, true_poses).max() < 0.15
+    assert np.median(clip.depth.z, (1, 2)) == pytest.approx(np.median(truth.depth.z, (1, 2)), rel=0.01)
+    moved, true_moved = (one.motion.scene_flow[12][one.motion.dynamic[12]].mean(0) for one in (clip, truth))
+    assert moved == pytest.approx(true_moved, abs=0.002)
+    assert np.unique(clip.motion.instances[::5]).tolist() == [0, 1, 2, 3]
+    assert shots.overview(whole, 4).frames.tolist() == [0, 4, 8, 12]
+
+
+def _cut(clip: AnnotatedClip) -> AnnotatedClip:
+    return replace(clip, rgb=scene.clip("dolly", frames=5, height=96, width=128, focal=120.0, seed=1).rgb)
+
+
+def _bent_depth(clip: AnnotatedClip) -> AnnotatedClip:
+    return replace(clip, depth=replace(clip.depth, z=clip.depth.z * np.geomspace(1, 4, 128, dtype=np.float32)))
+
+
+def _other_focal_length(clip: AnnotatedClip) -> AnnotatedClip:
+    return replace(clip, cameras=replace(clip.cameras, intrinsics=clip.cameras.intrinsics * (1.5, 1.5, 1, 1)))
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        (_cut, "of the matches|and match"),
+        (_bent_depth, "their depth differs"),
+        (_other_focal_length, "focal lengths are 120 and 180 px"),
+        (lambda clip: replace(clip, depth=None), "clip clip2 has no depth"),
+        (lambda clip: replace(clip, depth=replace(clip.depth, valid=clip.depth.z < 0)), "0.0% of the pixels"),
+        (lambda clip: replace(clip, cameras=replace(clip.cameras, degenerate="poor_fit")), "flagged as poor_fit"),
+    ],
+)
+def test_an_uncertain_join_is_refused_by_name(clips: list[AnnotatedClip], change, reason: str) -> None:
+    first, second = joined([*clips[:2], change(clips[2])])
+    assert (first.name, first.refusal, second.name) == ("clip0-2", "", "clip2")
+    assert "video.mp4: clips clip1 and clip2 are not joined at frame 10: " in second.refusal
+    assert re.search(reason, second.refusal)
+
+
+def test_only_neighbors_in_one_source_are_consecutive() -> None:
+    spans = [("a", 9, 17), ("a", 0, 8), ("a", 20, 44), ("a", 47, 71), ("b", 72, 80)]
+    rows = [
+        {"source": source, "first_frame": first, "last_frame": last, "num_frames": 9} for source, first, last in spans
+    ]
+    assert [[row["first_frame"] for row in run] for run in shots.consecutive(rows)] == [[0, 9], [20, 47], [72]]
+
+
+def test_a_long_shot_reads_each_clip_once_and_holds_few(clips: list[AnnotatedClip]) -> None:
+    held = []
+
+    def read(row: dict, parts: object) -> AnnotatedClip:
+        held.append(len(alive))
+        clip = replace(clips[0], id=row["clip_id"], rgb=clips[0].rgb[[0] * 5])
+        alive.add(clip)
+        return clip
+
+    alive: weakref.WeakSet[AnnotatedClip] = weakref.WeakSet()
+    rows = [{"clip_id": str(number), "metric": False} for number in range(12)]
+    (whole,) = shots.joined(rows, read)
+    assert len(held) == 12
+    assert sum(1 for _ in whole.clips()) == 12
+    assert max(held) <= 3
+
+
+def test_look_shows_the_shot_of_a_clip(clips: list[AnnotatedClip], tmp_path: Path) -> None:
+    out = shot.store(clips, tmp_path / "out")
+    worldreel("look", out, "clip1", "--shot", "--beside", out, "--to", tmp_path / "look")
+    page = (tmp_path / "look" / "index.html").read_text()
+    assert "video.mp4, frames 0 to 14" in page
+    assert '"frames": 15' in page
+
+
+def test_look_names_a_refused_join(
+    clips: list[AnnotatedClip], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    out = shot.store([*clips[:2], _cut(clips[2])], tmp_path / "out")
+    assert viewer.find_shot(str(out), "clip1", join=True).name == "clip0-2"
+    assert "clips clip1 and clip2 are not joined" in capsys.readouterr().err

@@ -1,0 +1,218 @@
+"""Datasets through the same command as videos: every kind end to end, from disk and from a bucket."""
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+
+import numpy as np
+import pytest
+import yaml
+
+from pipelines import sources
+from pipelines.annotate import run as annotation
+from pipelines.annotate import worker
+from pipelines.engine.workers.pool import InlinePool
+from pipelines.recipes import AnnotateRecipe
+from pipelines.sources import datasets
+from pipelines.sources.datasets import DATASETS
+from shared import config, files, shards
+from shared.clip import AnnotatedClip
+from tests.support.miniatures import bedlam, drawing, dynamic_replica, extras, omniworld, point_odyssey, spatialvid
+from tests.support.miniatures.independent import movi
+from tests.support.miniatures.independent.world import World
+from tests.support.workers import quick
+
+WRITERS: dict[str, Callable[[Path], object]] = {
+    "pointodyssey": point_odyssey.write,
+    "bedlam": bedlam.write,
+    "bedlam2": bedlam.write2,
+    "dynamic_replica": dynamic_replica.write,
+    "omniworld": omniworld.write,
+    "spatialvid": spatialvid.write,
+    "panda70m": lambda root: spatialvid.panda(root, "0000001_00002"),
+    "virtual_kitti2": extras.kitti,
+    "spring": extras.spring,
+    "sintel": extras.sintel,
+    "tartanair": extras.tartanair,
+    "tartanair_v2": extras.tartanair_v2,
+    "kubric": extras.kubric,
+    "realestate10k": extras.realestate10k,
+}
+FPS = {"omniworld": 24.0, "virtual_kitti2": 10.0, "sintel": 24.0, "kubric": 12.0}
+
+
+def _recipe(kind: str) -> AnnotateRecipe:
+    size = [f"cut.frames={drawing.FRAMES}", "cut.height=48", "cut.width=64", f"cut.fps={FPS.get(kind, 30.0)}"]
+    return config.load(AnnotateRecipe, AnnotateRecipe(), size)
+
+
+def test_every_dataset_has_a_miniature() -> None:
+    assert set(WRITERS) == {kind for kind in DATASETS if not datasets.is_generated(kind)}
+
+
+@pytest.mark.parametrize("kind", WRITERS)
+def test_clips_of_every_kind_survive_a_shard(tmp_path: Path, kind: str) -> None:
+    """Cut, loaded and encoded by a worker, then decoded: whatever the dataset brought is there, and says from where."""
+    WRITERS[kind](tmp_path / "data")
+    recipe = _recipe(kind)
+    source = worker.clip_source(kind, recipe)
+    entry = next(iter(sources.entries(f"{kind}:{tmp_path}/data")))
+    cut_list = str(tmp_path / "a.cut.json")
+    source.cut({"uri": entry.uri, "dataset": kind, "licence": entry.licence, "caption": ""}, cut_list)
+    clip = source.load(cut_list, 0)
+    again = shards.decode(clip.id, shards.encode(clip, recipe.store))
+    assert again.shape == (drawing.FRAMES, 48, 64)
+    assert again.licence == DATASETS[kind].licence
+    brought = [slot for slot in ("depth", "cameras", "motion", "flow") if getattr(again, slot) is not None]
+    assert all(getattr(again, slot).source == kind for slot in brought)
+    assert bool(brought) == (kind != "panda70m")
+
+
+def test_a_dataset_goes_through_the_whole_command(tmp_path: Path) -> None:
+    point_odyssey.write(tmp_path / "data")
+    point_odyssey.write(tmp_path / "data", "gso_in_big")
+    out = str(tmp_path / "out")
+    summary = annotation.annotate(f"point_odyssey:{tmp_path}/data", out, _recipe("pointodyssey"), inline=True)
+    assert (summary.annotated, summary.failed) == (1, 1)
+    (clip,) = shards.read_clips(f"{out}/shards")
+    true = drawing.true().clip
+    assert clip.depth.source == clip.cameras.source == "pointodyssey"
+    assert clip.flow.source == "dis", "what the dataset lacks, annotators fill"
+    np.testing.assert_array_equal(clip.motion.dynamic, true.motion.dynamic)
+    assert clip.scores["selfcheck_tracks"] < 0.005
+    rows = {row["status"]: row for row in shards.read_index(f"{out}/shards").to_pylist()}
+    assert "its tracks are missing" in rows["failed"]["reason"]
+    assert rows["annotated"]["dataset"] == "pointodyssey"
+    assert rows["annotated"]["metric"]
+
+
+def test_a_dataset_that_was_moved_keeps_its_clips(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    extras.sintel(tmp_path / "data")
+    recipe, out = _recipe("sintel"), str(tmp_path / "out")
+
+    def run(root: Path) -> list[str]:
+        pool = InlinePool(quick.quick_worker(recipe))
+        annotation.annotate(f"sintel:{root}", out, recipe, start_pool=lambda: pool)
+        return shards.read_index(out)["clip_id"].to_pylist()
+
+    before = run(tmp_path / "data")
+    (tmp_path / "data").rename(tmp_path / "elsewhere")
+    assert run(tmp_path / "elsewhere") == before
+    assert f"moved here from {tmp_path}/data; their clips are kept" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("kind", ["pointodyssey", "dynamic_replica", "spatialvid", "spring", "realestate10k"])
+def test_a_bucket_is_read_as_a_folder_is(tmp_path: Path, bucket: str, kind: str) -> None:
+    """Images and an npz that is streamed; a gzipped index and torch files; a video and a zip; HDF5; text."""
+    WRITERS[kind](tmp_path / "data")
+    for path in sorted((tmp_path / "data").rglob("*")):
+        if path.is_file():
+            files.write_whole(f"{bucket}/{path.relative_to(tmp_path)}", path.read_bytes())
+    loaded: list[AnnotatedClip] = []
+    for root in (str(tmp_path / "data"), f"{bucket}/data"):
+        entry = next(iter(sources.entries(f"{kind}:{root}")))
+        source = worker.clip_source(kind, _recipe(kind))
+        source.cut({"uri": entry.uri, "dataset": entry.dataset, "licence": "", "caption": ""}, f"{tmp_path}/a.json")
+        loaded.append(source.load(f"{tmp_path}/a.json", 0))
+    here, there = loaded
+    np.testing.assert_array_equal(here.rgb, there.rgb)
+    np.testing.assert_array_equal(here.cameras.world_from_cam, there.cameras.world_from_cam)
+    if kind != "realestate10k":
+        np.testing.assert_array_equal(here.depth.z, there.depth.z)
+        np.testing.assert_array_equal(here.motion.scene_flow, there.motion.scene_flow)
+        np.testing.assert_array_equal(here.motion.dynamic, there.motion.dynamic)
+
+
+def test_records_in_a_bucket_are_read_as_those_in_a_folder_are(tmp_path: Path, bucket: str) -> None:
+    world = World(num_frames=drawing.FRAMES, width=64, height=48, focal=56.0, ceiling=True)
+    shard = movi.write(tmp_path / "data", world, records=2)
+    files.write_whole(f"{bucket}/{shard.relative_to(tmp_path)}", shard.read_bytes())
+    loaded: list[AnnotatedClip] = []
+    for root in (str(tmp_path / "data"), f"{bucket}/data"):
+        entries = list(sources.entries(f"movi:{root}"))
+        assert [entry.uri[-8:] for entry in entries] == ["-00001/0", "-00001/1"]
+        source = worker.clip_source("kubric", _recipe("kubric"))
+        entry = {"uri": entries[1].uri, "dataset": "kubric", "licence": "", "caption": ""}
+        source.cut(entry, f"{tmp_path}/a.json")
+        loaded.append(source.load(f"{tmp_path}/a.json", 0))
+    here, there = loaded
+    for slot, name in (("depth", "z"), ("motion", "scene_flow"), ("flow", "forward"), ("cameras", "world_from_cam")):
+        np.testing.assert_array_equal(getattr(getattr(here, slot), name), getattr(getattr(there, slot), name))
+    np.testing.assert_array_equal(here.motion.dynamic, world.dynamic)
+
+
+def test_all_miniatures_together_are_small(tmp_path: Path) -> None:
+    for kind, write in WRITERS.items():
+        write(tmp_path / kind)
+    sizes = {kind: sum(p.stat().st_size for p in (tmp_path / kind).rglob("*") if p.is_file()) for kind in WRITERS}
+    assert min(sizes.values()) > 5_000
+    assert sum(sizes.values()) < 2_000_000, sizes
+
+
+def test_how_a_source_names_a_dataset(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert sources.parse_dataset("Point_Odyssey:data") == ("pointodyssey", "data")
+    assert sources.parse_dataset("vkitti2:s3://b/x") == ("virtual_kitti2", "s3://b/x")
+    assert sources.parse_dataset("s3://bucket/videos") is None
+    assert sources.parse_dataset("/data/a:b.mp4") is None
+    assert sources.canonical("pointodyssey:data") == f"pointodyssey:{tmp_path}/data"
+    with pytest.raises(ValueError, match=r"there is no dataset 'odyssey'; `worldreel datasets` lists them"):
+        sources.entries("odyssey:/data")
+    (tmp_path / "empty").mkdir()
+    with pytest.raises(ValueError, match=r"holds no scene of PointOdyssey v1.2, expected \{train,val,test\}"):
+        sources.entries("pointodyssey:empty")
+
+
+def test_the_list_of_datasets_says_what_a_user_needs_to_know(capsys: pytest.CaptureFixture[str]) -> None:
+    datasets.show()
+    said = capsys.readouterr().out
+    for dataset in DATASETS.values():
+        assert f"worldreel annotate {dataset.kind}:" in said
+        assert dataset.licence in said
+        assert dataset.about.layout in said
+
+
+def test_options_of_datasets_are_plain_values() -> None:
+    for dataset in DATASETS.values():
+        again = type(dataset).model_validate(json.loads(dataset.model_dump_json()))
+        assert again == dataset
+
+
+def test_options_of_a_dataset_choose_scenes_and_are_saved(tmp_path: Path) -> None:
+    from pipelines import recipes, sources
+    from pipelines.annotate import worker
+    from pipelines.sources import datasets
+    from tests.support.miniatures import point_odyssey
+
+    for split_, name in (("train", "a"), ("train", "b"), ("val", "a")):
+        point_odyssey.write(tmp_path / "po", name, split=split_)
+    source = f"pointodyssey:{tmp_path / 'po'}"
+    sets = ["source.only=[train]", "source.exclude=[{scenes: [b], why: blurred}]", "source.fps=24"]
+    recipe = recipes.annotate_recipe("embedded", sets, source)
+    saved = config.load(AnnotateRecipe, yaml.safe_load(config.dump(recipe)))
+    assert saved == recipe
+    assert recipes.for_source(saved, source) is saved
+    assert [entry.uri[-7:] for entry in sources.entries(source, recipe.source)] == ["train/a", "train/b"]
+    scenes = worker.clip_source("pointodyssey", saved)
+    with pytest.raises(ValueError, match=r"train/b: excluded \(b: blurred\)"):
+        scenes.cut({"uri": f"{tmp_path}/po/train/b", "dataset": "pointodyssey", "licence": ""}, str(tmp_path / "cut"))
+    assert datasets.DATASETS["pointodyssey"].open(f"{tmp_path}/po/train/b")
+    nothing = recipes.annotate_recipe("embedded", ["source.only=[test]"], source)
+    with pytest.raises(ValueError, match=r"holds no scene of PointOdyssey v1.2 that `only` names \(test\)"):
+        sources.entries(source, nothing.source)
+    with pytest.raises(ValueError, match="SOURCE names no dataset"):
+        recipes.annotate_recipe("embedded", ["source.only=[test]"], "videos/")
+    with pytest.raises(ValueError, match=r"unknown option source\.onyl, did you mean source\.only"):
+        recipes.annotate_recipe("embedded", ["source.onyl=[test]"], source)
+    assert recipes.for_source(recipe, "videos/").source is None
+
+
+def test_the_options_of_one_dataset_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
+    from pipelines.sources import datasets
+
+    datasets.show("BEDLAM")
+    told = capsys.readouterr().out
+    for name in ("only", "exclude", "exclude_list", "edge_px", "max_range_m", "fps"):
+        assert f"--set source.{name}=" in told
+    with pytest.raises(ValueError, match="there is no dataset"):
+        datasets.show("nosuch")

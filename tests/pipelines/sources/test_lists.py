@@ -1,0 +1,181 @@
+"""Lists of videos and captions, in the layouts that trainers use."""
+
+import io
+import json
+import tarfile
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from pipelines import sources
+from shared import files, shards, video
+from tests.pipelines.annotate.test_run import _annotate
+from tests.support.workers import quick
+
+
+def captions(source: Path | str) -> dict[str, str]:
+    """File name to caption. Of a video that comes twice the first counts, as in the manifest."""
+    found: dict[str, str] = {}
+    for entry in sources.entries(str(source)):
+        found.setdefault(Path(entry.uri).name, entry.caption)
+    return found
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    for name in ("a.mp4", "b.mp4"):
+        (tmp_path / name).write_bytes(b"x")
+    return tmp_path
+
+
+BOTH = {"a.mp4": "A man walks", "b.mp4": "Two dogs"}
+
+
+@pytest.mark.parametrize("video", ["uri", "url", "path", "file", "file_name", "video", "media_path", "Video Path"])
+@pytest.mark.parametrize("caption", ["caption", "Text", "prompt"])
+def test_columns_may_have_any_of_the_fields_names(folder: Path, video: str, caption: str) -> None:
+    (folder / "list.csv").write_text(f"id,{video},{caption}\n0,a.mp4,A man walks\n1,b.mp4,Two dogs\n")
+    assert captions(folder / "list.csv") == BOTH
+    rows = [{video: name, caption: text, "other": None} for name, text in BOTH.items()]
+    (folder / "list.jsonl").write_text("\n".join(map(json.dumps, rows)))
+    assert captions(folder / "list.jsonl") == BOTH
+    (folder / "list.json").write_text(json.dumps(rows, indent=1))
+    assert captions(folder / "list.json") == BOTH
+
+
+@pytest.mark.parametrize("name", ["metadata.csv", "metadata.jsonl"])
+def test_a_folder_with_metadata_gives_its_videos_with_captions(folder: Path, name: str) -> None:
+    (folder / "extra.mp4").write_bytes(b"x")
+    rows = [{"file_name": name, "text": text} for name, text in BOTH.items()]
+    table = "file_name,text\n" + "".join(f"{r['file_name']},{r['text']}\n" for r in rows)
+    (folder / name).write_text(table if name.endswith("csv") else "\n".join(map(json.dumps, rows)))
+    assert captions(folder) == BOTH | {"extra.mp4": ""}
+
+
+@pytest.mark.parametrize(
+    "text", ["camera,lens\nX100,35\n", "url,text\nhttps://x.org/a,A man\n", "file,text\nc.wav,Wind\n"]
+)
+def test_metadata_of_something_else_is_no_list(folder: Path, text: str) -> None:
+    (folder / "metadata.csv").write_text(text)
+    assert captions(folder) == {"a.mp4": "", "b.mp4": ""}
+
+
+def test_metadata_with_a_wrong_row_is_refused(folder: Path) -> None:
+    (folder / "metadata.csv").write_text("file_name,text\na.mp4,A man, walking\n")
+    with pytest.raises(ValueError, match=r"metadata\.csv, line 2: has 3 cells, but 2 columns"):
+        captions(folder)
+
+
+def test_videos_txt_has_its_captions_in_prompts_txt(folder: Path) -> None:
+    (folder / "videos.txt").write_text("a.mp4\nb.mp4\n")
+    (folder / "prompts.txt").write_text("A man walks\nTwo dogs\n\n")
+    assert captions(folder) == captions(folder / "videos.txt") == BOTH
+    (folder / "prompts.txt").write_text("A man walks\nTwo dogs\nA cat\n")
+    with pytest.raises(ValueError, match=r"prompts.txt, line 3: has no video on the same line of videos.txt"):
+        captions(folder)
+
+
+def test_the_text_beside_a_video_is_its_caption(folder: Path) -> None:
+    (folder / "a.txt").write_bytes("Ein Bär läuft\r\n".encode("utf-8-sig"))
+    (folder / "a.b.mp4").write_bytes(b"x")
+    expected = {"a.mp4": "Ein Bär läuft", "a.b.mp4": "", "b.mp4": ""}
+    assert captions(folder) == expected
+    assert captions(f"{folder}/*.mp4") == expected
+    assert captions(folder / "a.mp4") == {"a.mp4": "Ein Bär läuft"}
+
+
+def test_texts_beside_videos_in_a_bucket(bucket: str) -> None:
+    for name, content in {
+        "a.mp4": b"x",
+        "a.txt": b"A man walks",
+        "deep/b.mp4": b"x",
+        "deep/b.txt": b"Two dogs",
+    }.items():
+        files.write_whole(f"{bucket}/in/{name}", content)
+    assert captions(f"{bucket}/in") == BOTH
+
+
+def tar(path: Path, members: dict[str, bytes]) -> None:
+    with tarfile.open(path, "w") as file:
+        for name, data in members.items():
+            info = tarfile.TarInfo(name)
+            info.size = len(data)
+            file.addfile(info, io.BytesIO(data))
+
+
+def test_webdataset_tars_are_a_source(tmp_path: Path) -> None:
+    film = quick.video(tmp_path / "a.mp4", 0).read_bytes()
+    facts = json.dumps(
+        {"caption": "not this", "licence": "CC0-1.0", "aesthetic": 5.5, "url": "https://x", "clip_score": None}
+    )
+    (tmp_path / "set").mkdir()
+    tar(tmp_path / "set/0.tar", {"0.json": facts.encode(), "0.mp4": film, "0.txt": b"A man walks\n"})
+    tar(tmp_path / "set/1.tar", {"1.mp4": film, "1.json": b'{"text": "Two dogs"}', "2.txt": b"no video"})
+    first, second = entries = list(sources.entries(str(tmp_path / "set")))
+    assert (first.caption, first.licence, first.scores) == ("A man walks", "CC0-1.0", {"aesthetic": 5.5})
+    assert second.caption == "Two dogs"
+    assert list(sources.entries(str(tmp_path / "set/*.tar"))) == entries
+    assert list(sources.entries(str(tmp_path / "set/0.tar"))) == [first]
+    assert first.uri.startswith(f"{tmp_path}/set/0.tar/0.mp4#")
+    alone, within = (video.probe(uri) for uri in (str(tmp_path / "a.mp4"), first.uri))
+    wanted = np.array([0, 7])
+    np.testing.assert_array_equal(video.read(within, wanted), video.read(alone, wanted))
+
+
+def test_tars_and_folders_with_metadata_are_annotated_once(tmp_path: Path) -> None:
+    folder, tars = tmp_path / "folder", tmp_path / "tars"
+    films = [quick.video(folder / f"{name}.mp4", seed).read_bytes() for seed, name in enumerate("ab")]
+    (folder / "metadata.csv").write_text("file_name,text\na.mp4,A man walks\n")
+    tars.mkdir()
+    tar(tars / "0.tar", {"a.mp4": films[0], "a.txt": b"A man walks", "b.mp4": films[1]})
+    for source in (folder, tars):
+        assert _annotate(source, tmp_path / f"{source.name}-out").videos == 2
+        clips = shards.read_clips(f"{tmp_path}/{source.name}-out")
+        assert sorted(clip.caption for clip in clips) == ["", "", "A man walks", "A man walks"]
+
+
+def test_a_list_of_names_as_people_type_them(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", "/home/me")
+    (folder / "list.txt").write_text(
+        '# mine\n"/data/a b.mp4"\n/data/c.mp4  # my note\n/data/d #2.mp4\n~/e.mp4\n$HOME/f.mp4\nfile:///data/g%20h.mp4\nsub\\i.mp4\n'
+    )
+    names = [entry.uri for entry in sources.entries(str(folder / "list.txt"))]
+    assert names == [
+        *("/data/a b.mp4", "/data/c.mp4", "/data/d #2.mp4", "/home/me/e.mp4", "/home/me/f.mp4", "/data/g h.mp4"),
+        f"{folder}/sub/i.mp4",
+    ]
+    (folder / "list.txt").write_text("C:\\videos\\a.mp4\n")
+    with pytest.raises(ValueError, match=r"line 1: .* is a Windows path"):
+        sources.entries(str(folder / "list.txt"))
+
+
+def test_a_table_that_excel_saved_as_text_is_a_table(folder: Path) -> None:
+    (folder / "list.txt").write_bytes("Path\tCaption\r\na.mp4\tA man walks\r\nb.mp4\tTwo dogs\r\n".encode("utf-16"))
+    assert captions(folder / "list.txt") == BOTH
+
+
+def test_what_names_no_video_is_refused_with_its_line(folder: Path) -> None:
+    (folder / "list.csv").write_text("path,caption\na.mp4,A man walks\n,Two dogs\n")
+    with pytest.raises(ValueError, match=r"list\.csv, line 3: names no video"):
+        captions(folder / "list.csv")
+    (folder / "list.xlsx").write_bytes(b"PK\x03\x04")
+    with pytest.raises(ValueError, match="save the sheet as CSV"):
+        captions(folder / "list.xlsx")
+
+
+def test_a_text_that_cannot_be_a_caption_is_reported_and_left(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """Folders with transcripts beside their videos were a source before texts were read."""
+    (folder / "a.txt").write_text("word " * 28_000)
+    (folder / "b.txt").write_bytes(b"\0\1\2")
+    assert captions(folder) == captions(folder) == {"a.mp4": "", "b.mp4": ""}
+    (message,) = capsys.readouterr().err.splitlines()
+    assert "such files are not used as captions" in message
+
+
+def test_a_wrong_row_is_found_before_anything_is_written(folder: Path) -> None:
+    rows = [f"{number}.mp4,A man\n" for number in range(1500)]
+    (folder / "list.csv").write_text("path,caption\n" + "".join(rows) + "a.mp4,A man, walking\n")
+    with pytest.raises(ValueError, match=r"list\.csv, line 1502: has 3 cells, but 2 columns"):
+        _annotate(folder / "list.csv", folder / "out")
+    assert not (folder / "out").exists()

@@ -1,0 +1,66 @@
+"""The model that ships does what its page says, and rooms are made for training without further commands."""
+
+import re
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import numpy as np
+
+from annotate.datasets.synthetic import rooms as made_rooms
+from pipelines.evaluate.model import rooms as rooms_evaluation
+from pipelines.train import rooms
+from pipelines.train import run as training
+from shared import shards
+from shared.config import load
+from train.checkpoint import export
+from train.config import TrainRecipe
+from train.config.recipes import ROOMS, SHIPPED
+from train.data.stream import Stream
+
+
+def test_the_shipped_model_moves_what_the_caption_says():
+    """Means over two rooms, with thresholds somewhat below the means of 50 on the results page."""
+    generate, scores = training.generator(None), []
+    for number in rooms.HELD_OUT[:2]:
+        room = partial(made_rooms.clip, number, **training.size_of(None).model_dump())
+        true, true_other = room(), room(reverse="object")
+        clip, other = (generate(true.rgb[0], one.caption) for one in (true, true_other))
+        assert clip.shape == (17, 128, 192)
+        assert rooms_evaluation.redirected(clip, other, true, true_other)["object_obeys"]
+        scores.append(vars(rooms_evaluation.score(clip, true, None)))
+    mean = {name: np.mean([score[name] for score in scores]) for name in scores[0]}
+    assert mean["second_half"] > mean["copied_second_half"] + 4
+    assert mean["mask_iou_of_all"] > 0.7
+    assert mean["depth_log_rmse"] < 0.1
+    assert mean["camera_deg"] < 1
+    assert mean["scene_flow"] < 0.6
+
+
+def test_the_shipped_model_was_trained_by_its_recipe():
+    stored = load(TrainRecipe, training.SHIPPED / "recipe.yaml")
+    assert stored == SHIPPED.changed(parallel=SHIPPED.parallel.changed(compile=True))
+    assert export.is_finished(training.SHIPPED, SHIPPED.num_steps)
+
+
+def test_sampling_options_that_a_model_was_not_trained_for_are_named(capsys):
+    training._warn_about_sampling(SHIPPED, steps=1, guidance=1.0)
+    training._warn_about_sampling(ROOMS, steps=20, guidance=6.0)
+    assert not capsys.readouterr().err
+    training._warn_about_sampling(SHIPPED, steps=20, guidance=6.0)
+    assert re.search(r"use --steps 1\n.*use --guidance 1", capsys.readouterr().err)
+
+
+def test_rooms_become_a_selection_to_train_on(tmp_path):
+    folder = rooms.render("7-9", tmp_path, held_out=1)
+    stream = Stream(folder, seed=0, batch=2, sizes=ROOMS.sizes)
+    assert {stream[position].clip_id for position in range(6)} == {"room-7", "room-8", "room-9"}
+    assert Stream(folder, seed=0, batch=1, sizes=ROOMS.sizes, splits=("test",))[0].clip_id == "room-90000000"
+    assert rooms.render("7-9", tmp_path) == folder
+
+
+def test_one_of_several_ranks_renders(tmp_path, monkeypatch):
+    written, write = [], shards.write_shard
+    monkeypatch.setattr(shards, "write_shard", lambda *given: (written.append(given[1]), write(*given)))
+    with ThreadPoolExecutor() as ranks:
+        assert set(ranks.map(lambda _: rooms.render("2", tmp_path), range(3))) == {str(tmp_path)}
+    assert written == ["rooms-00000000"]

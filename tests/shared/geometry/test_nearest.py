@@ -1,0 +1,25 @@
+"""The nearest known pixel, which is sought in a part of the image only."""
+
+import numpy as np
+import pytest
+
+from shared.geometry.nearest import nearest
+
+
+@pytest.mark.parametrize("within_px", [3.5, np.inf])
+def test_it_agrees_with_a_search_of_all_pixels(within_px: float) -> None:
+    known, wanted = np.random.default_rng(0).random((70, 90)) < 0.02, np.zeros((70, 90), bool)
+    wanted[30:45, 60:] = True
+    found, source = nearest(known, wanted, within_px)
+    least = np.linalg.norm(np.argwhere(wanted)[:, None] - np.argwhere(known), axis=-1).min(1)
+    assert np.array_equal(np.transpose(found), np.argwhere(wanted)[least < within_px])
+    assert known[source].all()
+    np.testing.assert_allclose(np.hypot(*np.subtract(found, source)), least[least < within_px], rtol=0.05)
+
+
+def test_a_far_pixel_is_found_unless_the_distance_is_limited() -> None:
+    known, wanted = np.zeros((2, 70, 90), bool)
+    known[2, 3] = wanted[60, 80] = True
+    assert np.ravel(nearest(known, wanted)).tolist() == [60, 80, 2, 3]
+    assert not np.size(nearest(known, wanted, 20.0))
+    assert not np.size(nearest(np.zeros_like(known), wanted))

@@ -1,0 +1,94 @@
+"""Camera motion and object motion in words."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from scipy.spatial.transform import Rotation
+
+from shared import shards
+from shared.clip import Cameras
+from shared.labels.motion_words import camera_motion, camera_words
+from tests.support import scene
+
+FRAMES, FPS, DEPTH = 33, 8.0, 5.0
+RAMP = np.linspace(0, 1, FRAMES)
+
+
+def cameras(x=0.0, y=0.0, z=0.0, rx=0.0, ry=0.0, rz=0.0, focal=300.0) -> Cameras:
+    """Position in meters and rotation in degrees, in OpenCV's axes, seen from a world frame that is tilted against them."""
+    columns = np.stack(np.broadcast_arrays(x, y, z, rx, ry, rz, focal, RAMP), 1)
+    poses = np.tile(np.eye(4), (FRAMES, 1, 1))
+    world = Rotation.from_rotvec([0.4, -1.0, 2.0])
+    poses[:, :3, :3] = (world * Rotation.from_rotvec(columns[:, 3:6], degrees=True)).as_matrix()
+    poses[:, :3, 3] = world.apply(columns[:, :3])
+    intrinsics = columns[:, 6:7] * (1, 1, 0, 0) + (0, 0, 160, 120)
+    return Cameras(world_from_cam=poses, intrinsics=intrinsics, metric=True, source="test")
+
+
+def words(depth: float = DEPTH, **motion) -> list[str]:
+    return camera_words(cameras(**motion), depth, FPS)
+
+
+@pytest.mark.parametrize(
+    ("axis", "amount", "positive", "negative"),
+    [
+        ("x", 1, "truck_right", "truck_left"),
+        ("y", 1, "pedestal_down", "pedestal_up"),
+        ("z", 1, "dolly_in", "dolly_out"),
+        ("rx", 10, "tilt_up", "tilt_down"),
+        ("ry", 10, "pan_right", "pan_left"),
+        ("rz", 10, "roll_cw", "roll_ccw"),
+    ],
+)
+def test_each_axis_has_two_words(axis: str, amount: int, positive: str, negative: str) -> None:
+    assert words(**{axis: amount * RAMP}) == [positive, "slow", "steady"]
+    assert words(**{axis: -amount * RAMP}) == [negative, "slow", "steady"]
+
+
+def test_zoom_is_not_dolly() -> None:
+    assert words(focal=300 + 100 * RAMP)[0] == "zoom_in"
+    assert words(focal=300 - 100 * RAMP)[0] == "zoom_out"
+
+
+def test_translation_counts_relative_to_depth() -> None:
+    found = [words(depth, x=RAMP)[:2] for depth in (100.0, 5.0, 1.0, 0.5)]
+    assert found == [["static", "steady"], *(["truck_right", speed] for speed in ("slow", "moderate", "fast"))]
+
+
+def test_an_orbit_keeps_looking_at_one_point() -> None:
+    angle = 0.5 * RAMP
+    arc = {"x": -4 * np.sin(angle), "z": 4 - 4 * np.cos(angle)}
+    assert words(**arc, ry=np.degrees(angle))[:3] == ["orbit_left", "pan_right", "truck_left"]
+    assert not any("orbit" in word for word in words(**arc, ry=-np.degrees(angle)))
+
+
+def test_a_drive_through_a_curve_is_no_truck() -> None:
+    angle = np.pi / 2 * RAMP
+    found = words(x=10 - 10 * np.cos(angle), z=10 * np.sin(angle), ry=np.degrees(angle))
+    assert found == ["dolly_in", "pan_right", "fast", "steady"]
+
+
+def test_there_and_back_is_not_static_but_shake_is() -> None:
+    assert set(words(ry=30 * np.sin(np.pi * RAMP))[:2]) == {"pan_left", "pan_right"}
+    assert words(ry=np.random.default_rng(0).normal(0, 0.6, FRAMES)) == ["static", "shaky"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "word"),
+    [("lateral", "truck_right"), ("dolly", "dolly_in"), ("orbit", "orbit_left"), ("static", "static")],
+)
+def test_the_index_has_the_words_of_rendered_scenes(kind: str, word: str) -> None:
+    assert shards.index_row(scene.tiny(kind, frames=25))["camera_motion"][0] == word
+
+
+def test_translation_without_depth_is_unknown() -> None:
+    clip = scene.tiny("lateral")
+    assert camera_motion(clip.with_(depth=replace(clip.depth, valid=np.zeros(clip.shape, bool)))) is None
+
+
+def test_an_instance_that_the_camera_follows_moves_in_the_world() -> None:
+    clip = scene.tiny("follow", frames=25)
+    row = shards.index_row(clip.with_(motion=replace(clip.motion, classes=["dog"])))
+    assert row["object_motion"] == [{"instance": 1, "class": "dog", "direction": "right"}]
+    assert shards.index_row(scene.tiny("follow", frames=5))["object_motion"][0]["direction"] == "in_place"

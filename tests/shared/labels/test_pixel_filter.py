@@ -1,0 +1,106 @@
+"""The pixel filter: each option removes what its error touches, the selection carries them, and the trainer obeys."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from shared.clip import AnnotatedClip
+from shared.labels import pixel_filter
+from shared.labels.pixel_filter import PixelFilter
+from shared.shards.index import SELECTION
+from tests.support import scene
+
+
+@pytest.fixture(scope="module")
+def clip() -> AnnotatedClip:
+    return scene.clip("orbit", frames=9, height=96, width=128, focal=120.0)
+
+
+def test_without_options_nothing_changes(clip: AnnotatedClip) -> None:
+    assert pixel_filter.apply(clip, PixelFilter()) is clip
+    assert PixelFilter().metadata() == {}
+    assert PixelFilter.of(None) == PixelFilter.of({}) == PixelFilter()
+
+
+def test_depth_that_does_not_explain_its_flow_is_not_trusted(clip: AnnotatedClip) -> None:
+    options = PixelFilter(residual_px=1.5)  # depth twice as far is off by 1.9 px here
+    kept = pixel_filter.apply(clip, options).depth
+    assert kept.valid.sum() > 0.99 * clip.depth.valid.sum()  # truth explains it
+    z = clip.depth.z.copy()
+    z[3, 30:60, 30:60] *= 2
+    wrong = pixel_filter.apply(clip.with_(depth=replace(clip.depth, z=z)), options).depth
+    still = ~clip.motion.dynamic[3, 30:60, 30:60]
+    assert wrong.valid[3, 30:60, 30:60][still].mean() < 0.1
+    assert (wrong.valid[:3] == kept.valid[:3]).all()
+    assert (wrong.z[~wrong.valid] == 0).all()
+
+
+def test_depth_beside_a_step_is_not_trusted(clip: AnnotatedClip) -> None:
+    z = np.ones_like(clip.depth.z)
+    z[:, :, 64:] = 2
+    flat = clip.with_(depth=replace(clip.depth, z=z, valid=np.ones_like(clip.depth.valid)))
+    valid = pixel_filter.apply(flat, PixelFilter(edge_px=5 * 720 / 128)).depth.valid
+    assert (~valid).any(axis=(0, 1)).nonzero()[0].tolist() == list(
+        range(58, 70)
+    )  # 5 px on either side of the step's two
+
+
+def test_scene_flow_where_flow_is_doubtful_is_not_trusted(clip: AnnotatedClip) -> None:
+    assert clip.motion.scene_flow_valid.any()
+    backward = clip.flow.backward.copy()
+    backward[2] += 9
+    doubt = np.zeros(clip.flow.forward.shape[:3], np.float32)
+    doubt[5, :48] = 4
+    doubtful = clip.with_(flow=replace(clip.flow, backward=backward, uncertainty=doubt))
+    valid = pixel_filter.apply(doubtful, PixelFilter(cycle_px=3.0, uncertainty=2.0)).motion.scene_flow_valid
+    assert not valid[2].any()
+    assert not valid[5, :48].any()
+    assert (valid[5, 48:] | ~clip.motion.scene_flow_valid[5, 48:]).mean() > 0.9
+    bare = AnnotatedClip(id="bare", rgb=clip.rgb, fps=8.0, source="x", frames=clip.frames)
+    assert pixel_filter.apply(bare, PixelFilter(cycle_px=1, edge_px=1, residual_px=1, uncertainty=1)).depth is None
+
+
+def test_the_trainer_reads_the_options_from_the_selection(tmp_path: Path) -> None:
+    """The same shards with and without a pixel filter: only what is valid differs, and a run must not go on under another."""
+    from shared import shards
+    from train.config import Reading
+    from train.data import reader
+    from train.data.stream import Stream
+
+    clip = scene.clip("orbit", frames=9, height=64, width=96, focal=90.0)
+    row = shards.index_row(clip)
+    shards.write_shard(tmp_path / "shards", "a", [(clip.id, shards.encode(clip, shards.Store()), row)])
+    chosen = {name: shards.read_index(tmp_path / "shards").to_pylist()[0].get(name) for name in SELECTION.names}
+    chosen |= {"keep": True, "weight": 1.0, "outcome": "pass", "reasons": [], "split": "train", "shard": "shards/a.tar"}
+    found = {}
+    for name, options in (("all", PixelFilter()), ("edges", PixelFilter(edge_px=20.0, residual_px=3.0))):
+        schema = SELECTION.with_metadata(options.metadata())
+        pq.write_table(pa.Table.from_pylist([chosen], schema=schema), tmp_path / f"{name}.parquet")
+        stream = Stream(tmp_path / f"{name}.parquet")
+        assert stream.pixel_filter == options
+        loaded = reader.read(stream, str(tmp_path), {"rgb", "depth"}, Reading(), [0])
+        assert not loaded.failures
+        found[name] = (stream.hash, loaded.batch)
+    assert found["all"][0] != found["edges"][0]
+    before, after = found["all"][1].depth_valid, found["edges"][1].depth_valid
+    assert 0.2 < float(after.sum() / before.sum()) < 0.95
+    assert not (after & ~before).any()
+
+
+def test_depth_of_low_confidence_is_not_used(clip: AnnotatedClip) -> None:
+    options = PixelFilter(min_confidence=0.5)
+    confidence = np.full_like(clip.depth.z, 0.5)
+    confidence[:, :10] = 0.4
+    filtered = pixel_filter.apply(clip.with_(depth=replace(clip.depth, confidence=confidence)), options).depth
+    assert not filtered.valid[:, :10].any()
+    assert np.array_equal(filtered.valid[:, 10:], clip.depth.valid[:, 10:])
+    assert np.array_equal(pixel_filter.apply(clip, options).depth.valid, clip.depth.valid)
+
+
+def test_hashes_of_released_runs_still_match() -> None:
+    released = "PixelFilter(edge_px=2.0, residual_px=None, cycle_px=None, uncertainty=None)"
+    assert repr(PixelFilter(edge_px=2.0)) == released != repr(PixelFilter(edge_px=2.0, min_confidence=0.5))

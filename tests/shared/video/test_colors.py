@@ -1,0 +1,139 @@
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import av
+import numpy as np
+import pytest
+
+from shared import video
+from tests.support import videos
+
+RED = (199, 40, 40)
+STORED = {
+    "SDR": ((318, 448, 791), (1, 1, 1)),
+    "HLG": ((354, 438, 655), (9, 18, 9)),
+    "PQ": ((363, 461, 593), (9, 16, 9)),
+    "HLG that names only its curve": ((354, 438, 655), (2, 18, 2)),
+    "the gamut of BT.2020": ((392, 428, 677), (9, 14, 9)),
+    "the gamut of Display P3": ((355, 448, 733), (12, 1, 1)),
+}
+"""RED as Y'CbCr of 10 bits, calculated with zimg (white is 203 nits), and the numbers of primaries, curve and matrix."""
+
+
+def write(
+    path: Path,
+    signal: Sequence[int],
+    tags: tuple[int, int, int] = (2, 2, 2),
+    *,
+    size: tuple[int, int] = (64, 96),
+    **how: Any,
+) -> str:
+    """Four frames of one color. Each of `how` is an attribute of the encoder."""
+    with av.open(str(path), "w") as out:
+        stream: Any = out.add_stream(how.pop("codec", "libx264"), rate=24)
+        stream.height, stream.width = size
+        stream.pix_fmt = how.pop("pixel_format", "yuv420p10le")
+        context = stream.codec_context
+        context.color_primaries, context.color_trc, context.colorspace = tags
+        for name, value in how.items():
+            setattr(context, name, value)
+        for number in range(4):
+            frame = av.VideoFrame(*size[::-1], stream.pix_fmt)
+            for plane, value in zip(frame.planes, signal):
+                samples = np.frombuffer(plane, np.uint16 if "10" in stream.pix_fmt else np.uint8)  # type: ignore[call-overload]
+                samples[:] = value
+            frame.pts = number
+            out.mux(stream.encode(frame))
+        out.mux(stream.encode(None))
+    return str(path)
+
+
+def seen(uri: str) -> list[list[int]]:
+    """The color that comes through each door."""
+    pytest.importorskip("decord", reason="decord is not installed (it has wheels for Linux on x86-64 only)")
+    found, small = video.probe(uri, decoder="decord"), []
+    scanned = video.scan(found, small.append)
+    images = [next(video.frames(found))[1], *video.read(found, np.array([1])), *video.read(scanned, np.array([2]))]
+    images.append(small[0].bgr[..., ::-1])
+    return [np.median(image.reshape(-1, 3), axis=0).astype(int).tolist() for image in images]
+
+
+@pytest.mark.parametrize("kind", STORED)
+def test_one_color_stored_in_many_ways_is_one_color(kind: str, tmp_path: Path) -> None:
+    *exact, small = seen(write(tmp_path / "x.mp4", *STORED[kind]))
+    assert exact == exact[:1] * 3
+    assert np.abs(np.array(exact[0]) - RED).max() <= 2
+    assert (
+        np.abs(np.array(small) - RED).max() <= 16
+    )  # of BT.709, which is taken for BT.601 in thumbnails that are only compared
+
+
+def test_tags_of_the_container_count_where_the_frames_have_none(tmp_path: Path) -> None:
+    """As in HEVC and ProRes of many editors."""
+    signal, tags = STORED["HLG"]
+    bare = write(tmp_path / "bare.mp4", signal, codec="libx265")
+    with av.open(bare) as source, av.open(str(tmp_path / "x.mkv"), "w") as out:
+        stream: Any = out.add_stream_from_template(source.streams.video[0])
+        context = stream.codec_context
+        context.color_primaries, context.color_trc, context.colorspace = tags
+        for packet in source.demux(video=0):
+            if packet.size:
+                packet.stream = stream
+                out.mux(packet)
+    assert np.abs(np.array(seen(str(tmp_path / "x.mkv"))[:3]) - RED).max() <= 2
+    assert np.abs(np.array(seen(bare)[:3]) - RED).max() > 20
+
+
+@pytest.mark.parametrize(("size", "signal"), [((576, 720), (92, 104, 198)), ((720, 1280), (80, 112, 198))])
+def test_the_matrix_that_a_file_does_not_name_follows_from_its_size(
+    size: tuple[int, int], signal: tuple[int, int, int], tmp_path: Path
+) -> None:
+    colors = seen(write(tmp_path / "x.mp4", signal, size=size, pixel_format="yuv420p"))
+    assert np.abs(np.array(colors[:3]) - RED).max() <= 2
+
+
+@pytest.mark.parametrize(("codec", "pixel_format"), [("libx265", "gray"), ("ffv1", "gray"), ("ffv1", "gray10le")])
+def test_gray_videos_have_their_black_at_16(codec: str, pixel_format: str, tmp_path: Path) -> None:
+    signal = 16 + 219 * 100 / 255
+    uri = write(
+        tmp_path / "x.mkv", [round(signal * (4 if "10" in pixel_format else 1))], codec=codec, pixel_format=pixel_format
+    )
+    assert np.abs(np.array(seen(uri)) - 100).max() <= 1
+
+
+@pytest.mark.parametrize(
+    ("tags", "how", "name"),
+    [
+        ((9, 16, 14), {}, "ICtCp"),
+        ((1, 9, 1), {}, "logarithmic light"),
+        ((2, 2, 2), {"codec": "libx265", "codec_tag": "dvh1"}, "Dolby Vision"),
+    ],
+)
+def test_colors_that_cannot_be_read_are_refused_by_name(
+    tags: Any, how: dict[str, Any], name: str, tmp_path: Path
+) -> None:
+    with pytest.raises(ValueError, match=f"colors are stored as {name}"):
+        video.probe(write(tmp_path / "x.mp4", (400, 512, 512), tags, **how))
+
+
+@pytest.mark.parametrize("is_flagged", [True, False])
+def test_interlaced_frames_are_deinterlaced(is_flagged: bool, tmp_path: Path) -> None:
+    """The image moves to the side and has no horizontal edges."""
+
+    def woven(number: int) -> np.ndarray:
+        rows = [videos.pattern(2 * number + moment, 1, 96)[0] for moment in range(2)]
+        return np.stack(rows * 32)
+
+    options = {"flags": "+ildct+ilme"} if is_flagged else {}
+    path = tmp_path / "tv.mpg"
+    videos.write(path, map(woven, range(8)), codec="mpeg2video", fps=25, options={**options, "qscale": "2"})
+    found, small = video.probe(str(path)), []
+    scanned = video.scan(found, small.append)
+    _, rgb = list(video.frames(found))[4]
+    assert scanned.num_frames == 8
+    assert rgb.shape == (64, 96, 3)
+    assert np.array_equal(rgb, video.read(scanned, np.array([4]))[0])
+    for image in (rgb, small[4].luma):
+        comb = np.abs(np.diff(image.astype(int), axis=0)).mean()
+        assert comb < 2 if is_flagged else comb > 8

@@ -1,0 +1,82 @@
+import struct
+import zlib
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from PIL import Image, ImageCms
+
+from shared.video import photo
+from tests.support import videos
+
+IMAGE = videos.pattern(3, 24, 32)
+
+
+def test_pixels_are_those_stored(tmp_path: Path) -> None:
+    Image.fromarray(IMAGE).save(tmp_path / "x.png")
+    assert np.array_equal(photo.read(str(tmp_path / "x.png")), IMAGE)
+
+
+def test_a_phone_held_upright_gives_an_upright_image(tmp_path: Path) -> None:
+    exif = Image.Exif()
+    exif[0x0112] = 6  # rotate by 90 degrees clockwise
+    Image.fromarray(IMAGE).save(tmp_path / "x.png", exif=exif)
+    assert np.array_equal(photo.read(str(tmp_path / "x.png")), np.rot90(IMAGE, -1))
+
+
+def test_an_iphone_writes_heic(tmp_path: Path) -> None:
+    from pillow_heif import from_pillow
+
+    colors = np.zeros((64, 96, 3), np.uint8)
+    colors[:, :48], colors[:, 48:] = (200, 40, 40), (40, 60, 200)
+    exif = Image.Exif()
+    exif[0x0112] = 6  # rotate by 90 degrees clockwise
+    from_pillow(Image.fromarray(colors)).save(tmp_path / "x.HEIC", quality=95, exif=exif.tobytes())
+    assert np.abs(photo.read(str(tmp_path / "x.HEIC")).astype(int) - np.rot90(colors, -1)).mean() < 3
+
+
+@pytest.mark.parametrize(
+    ("image", "options", "color"),
+    [
+        (Image.new("RGBA", (8, 8), (200, 0, 0, 0)), {}, (255, 255, 255)),
+        (Image.new("RGBA", (8, 8), (200, 0, 0, 51)), {}, (244, 204, 204)),
+        (Image.new("L", (8, 8), 90).convert("P"), {"transparency": 90}, (255, 255, 255)),
+        (Image.new("1", (8, 8), 1), {}, (255, 255, 255)),
+        (Image.new("LA", (8, 8), (90, 255)), {}, (90, 90, 90)),
+        (Image.fromarray(np.full((8, 8), 100 * 257, np.uint16)), {}, (100, 100, 100)),
+    ],
+)
+def test_each_kind_of_png_comes_out_as_browsers_show_it(
+    image: Image.Image, options: dict[str, Any], color: tuple[int, ...], tmp_path: Path
+) -> None:
+    image.save(tmp_path / "x.png", **options)
+    assert np.abs(photo.read(str(tmp_path / "x.png")).astype(int) - color).max() <= 1
+
+
+def test_cmyk_is_read(tmp_path: Path) -> None:
+    Image.new("CMYK", (8, 8), (0, 255, 255, 0)).save(tmp_path / "x.jpg", quality=95)
+    assert np.abs(photo.read(str(tmp_path / "x.jpg")).astype(int) - (255, 0, 0)).max() <= 3
+
+
+def test_the_color_profile_is_applied(tmp_path: Path) -> None:
+    srgb = ImageCms.ImageCmsProfile(ImageCms.createProfile("sRGB")).tobytes()
+    swapped = srgb.replace(b"rXYZ", b"....").replace(b"gXYZ", b"rXYZ").replace(b"....", b"gXYZ")
+    swapped = swapped.replace("sRGB".encode("utf-16-be"), "swap".encode("utf-16-be"))
+    for profile, expected in ((swapped, IMAGE[..., [1, 0, 2]]), (srgb, IMAGE), (b"no profile", IMAGE)):
+        Image.fromarray(IMAGE).save(tmp_path / "x.png", icc_profile=profile)
+        assert np.abs(photo.read(str(tmp_path / "x.png")).astype(int) - expected).max() <= 1
+
+
+def test_what_is_not_an_image_or_too_large_is_refused_in_one_sentence(tmp_path: Path) -> None:
+    def chunk(name: bytes, data: bytes) -> bytes:
+        return struct.pack(">I", len(data)) + name + data + struct.pack(">I", zlib.crc32(name + data))
+
+    header = chunk(b"IHDR", struct.pack(">IIBBBBB", 30000, 30000, 8, 2, 0, 0, 0))
+    (tmp_path / "big.png").write_bytes(b"\x89PNG\r\n\x1a\n" + header + chunk(b"IDAT", b"") + chunk(b"IEND", b""))
+    (tmp_path / "text.png").write_text("hello")
+    Image.fromarray(IMAGE).save(tmp_path / "whole.png")
+    (tmp_path / "torn.png").write_bytes((tmp_path / "whole.png").read_bytes()[:300])
+    for name, reason in {"big": "too large", "text": "not an image", "torn": "not an image", "none": "no such"}.items():
+        with pytest.raises(ValueError, match=rf"{name}.png: {reason}.*expected"):
+            photo.read(str(tmp_path / f"{name}.png"))

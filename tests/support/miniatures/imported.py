@@ -1,0 +1,73 @@
+"""Helpers for importer tests: load a scene as a worker would, and measure its distance from the ground truth."""
+
+from pathlib import Path
+
+import numpy as np
+
+from annotate.datasets.dataset import Dataset, Scene, place_below
+from annotate.datasets.importing import clips as importing
+from annotate.datasets.importing import selfcheck
+from annotate.ingest.cut import Cut
+from shared.clip import AnnotatedClip
+from tests.support.miniatures import drawing
+
+
+def cut(fps: float, frames: int = drawing.FRAMES, height: int = drawing.HEIGHT, width: int = drawing.WIDTH) -> Cut:
+    return Cut(frames=frames, fps=fps, height=height, width=width)
+
+
+def only_scene(dataset: Dataset, root: Path) -> Scene:
+    (uri,) = dataset.scenes(str(root))
+    dataset.refuse_excluded(uri, place_below(str(root), uri))
+    return dataset.open(uri)
+
+
+def clip(dataset: Dataset, root: Path, fps: float, scene: Scene | None = None, **size: int) -> AnnotatedClip:
+    """The only clip of the only scene, self-checks passed."""
+    scene = scene or only_scene(dataset, root)
+    config = cut(fps, **size)
+    (span,) = importing.spans(scene, config, selfcheck.check(scene))
+    assert span.reason == ""
+    return importing.load(scene, span, config, dataset.kind)
+
+
+def point_error_mm(clip: AnnotatedClip, true: drawing.Truth, least_valid: float = 0.9) -> float:
+    """The worst distance of a valid point from the true one, in the frame of the first camera, in millimeters."""
+    assert clip.depth is not None
+    assert clip.depth.valid.mean() >= least_valid
+    error = np.linalg.norm(clip.pointmap() - true.clip.pointmap(), axis=-1)
+    return 1000 * float(error[clip.depth.valid].max())
+
+
+def pose_error(clip: AnnotatedClip, true: drawing.Truth) -> float:
+    assert clip.cameras is not None
+    return float(np.abs(clip.cameras.world_from_cam - true.clip.cameras.world_from_cam).max())
+
+
+def flow_error_px(clip: AnnotatedClip, true: drawing.Truth, where: np.ndarray | None = None) -> float:
+    """The largest error of the forward flow, over the pixels in `where` if it is given."""
+    assert clip.flow is not None
+    ahead = np.linalg.norm(clip.flow.forward - true.clip.flow.forward, axis=-1)
+    return float(ahead[where].max() if where is not None else ahead.max())
+
+
+def track_error_mm(clip: AnnotatedClip, true: drawing.Truth) -> float:
+    """The largest distance of a valid track from its ground truth. Every visible ground-truth track must be present."""
+    assert clip.tracks is not None
+    p_world, visible, _ = drawing.tracks(true)
+    seen = visible.any(0)
+    first_from_world = np.linalg.inv(true.world_from_cam[0])
+    expected = (p_world @ first_from_world[:3, :3].T + first_from_world[:3, 3])[:, seen]
+    assert clip.tracks.p_world.shape == expected.shape
+    error = np.linalg.norm(clip.tracks.p_world - expected, axis=-1)
+    return 1000 * float(error[clip.tracks.valid].max())
+
+
+def scene_flow_error_mm(clip: AnnotatedClip, true: drawing.Truth) -> float:
+    """The largest error at valid pixels. Static pixels must be exactly 0."""
+    assert clip.motion is not None
+    valid = clip.motion.scene_flow_valid
+    assert valid.any()
+    assert not clip.motion.scene_flow[~clip.motion.dynamic[:-1]].any()
+    error = np.linalg.norm(clip.motion.scene_flow - true.clip.motion.scene_flow, axis=-1)
+    return 1000 * float(error[valid].max())

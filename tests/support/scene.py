@@ -1,0 +1,233 @@
+"""Closed-form rooms for tests, with walls and boxes of fine texture. Rays and ground truth come from `raycast`.
+
+clip = scene.clip("orbit")                      # 49 frames, 240 x 320, f = 300 px
+clip = scene.tiny()                             # 9 frames, 48 x 64: for tests that only need consistent labels
+seen = scene.visible("orbit")                   # does the forward flow's target show the same surface?
+"""
+
+from copy import deepcopy
+from dataclasses import dataclass
+from functools import lru_cache
+
+import cv2
+import numpy as np
+
+from annotate.datasets.synthetic.raycast import Body, World, annotated, cast, centers, poses, project
+from shared.clip import AnnotatedClip
+
+KINDS = (
+    "lateral",  # sideways
+    "orbit",  # around the middle of the room
+    "dolly",  # forward
+    "follow",  # sideways, with the object moving along: it hardly moves in the image
+    "handheld",  # a handheld walk that shakes in all six degrees of freedom
+    "low_texture",  # lateral, with walls of 4 grey levels' contrast
+    "planar",  # lateral in front of one slanted wall
+    "pure_rotation",  # pan and tilt about the camera's center
+    "static",  # camera still
+    "many_moving",  # lateral, with about 47 % of the pixels on dynamic objects
+)
+SUPERSAMPLING = 2
+TEXTURE_M = 12.0
+"""Every texture repeats after about this many meters."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Textured(World):
+    contrast: float
+    """Standard deviation of the room's grey levels."""
+    seed: int
+
+
+def tiny(kind: str = "lateral", *, frames: int = 9, seed: int = 0) -> AnnotatedClip:
+    """The same worlds at 48 x 64 pixels, in a few hundredths of a second."""
+    return clip(kind, frames=frames, height=48, width=64, focal=60.0, seed=seed)
+
+
+@lru_cache(maxsize=16)
+def clip(
+    kind: str, *, frames: int = 49, height: int = 240, width: int = 320, focal: float = 300.0, seed: int = 0
+) -> AnnotatedClip:
+    """Returns rendered frames with exact metric ground truth for every label. The result is cached: do not modify its
+    arrays."""
+    world = build(kind, frames=frames, height=height, width=width, focal=focal, seed=seed)
+    return annotated(
+        world,
+        [cast(world, t, centers(height, width)) for t in range(frames)],
+        render(world, height, width),
+        name=f"scene-{kind}-{frames}x{height}x{width}-f{round(focal)}-s{seed}",
+        source=f"scene://{kind}-{seed}",
+        caption="a box moves through a room",
+    )
+
+
+def visible(
+    kind: str,
+    *,
+    frames: int = 49,
+    height: int = 240,
+    width: int = 320,
+    focal: float = 300.0,
+    seed: int = 0,
+    stride: int = 1,
+) -> np.ndarray:
+    """P H W: True where the forward flow ends inside the image, on the surface it came from (exact, by a ray through its end)."""
+    world = build(kind, frames=frames, height=height, width=width, focal=focal, seed=seed)
+    seen = []
+    for t in range(0, frames - stride, stride):
+        hits = cast(world, t, centers(height, width))
+        uv, z = project(world, hits, t + stride)
+        inside = (uv >= 0).all(0) & (uv[0] <= width) & (uv[1] <= height)
+        there = cast(world, t + stride, uv)
+        seen.append(inside & (there.body == hits.body) & (np.abs(there.z - z) < 1e-6 * z))
+    return np.stack(seen)
+
+
+def build(kind: str, *, frames: int, height: int, width: int, focal: float, seed: int) -> Textured:
+    """The world of this kind. Speeds are per frame, so a longer clip travels farther."""
+    if kind not in KINDS:
+        raise ValueError(f"scene {kind!r}: expected one of {', '.join(KINDS)}")
+    rng = np.random.default_rng([seed, KINDS.index(kind)])
+    i = np.arange(frames) - (frames - 1) / 2
+    planar = kind == "planar"
+    low, high = np.array([-4.2, -2.0, -4.0]), np.array([4.2, 1.6, 8.0])
+    if planar:  # one wall is all that any camera sees
+        low, high = np.array([-90.0, -90.0, -90.0]), np.array([90.0, 90.0, 6.0])
+    stage_from_cam = _camera(kind, i, rng)
+    furniture = () if planar else _furniture(frames, rng)
+    return Textured(
+        low=low,
+        high=high,
+        bodies=(*furniture, *_dynamic_objects(kind, i, stage_from_cam, rng)),
+        stage_from_cam=stage_from_cam,
+        intrinsics=(focal, focal, width / 2, height / 2),
+        contrast=4.0 if kind == "low_texture" else 34.0,
+        seed=seed,
+    )
+
+
+def _camera(kind: str, i: np.ndarray, rng: np.random.Generator) -> np.ndarray:
+    """stage_from_cam of every frame; `i` counts frames from the middle one."""
+    zero, speed = np.zeros_like(i), rng.uniform(0.9, 1.1)
+    if kind in ("static", "pure_rotation"):
+        rotates = kind == "pure_rotation"
+        yaw, pitch = 0.3 * speed * i, 2.0 * np.sin(i / 12)
+        return poses(zero, zero, zero, yaw_deg=yaw * rotates, pitch_deg=pitch * rotates)
+    # Without rotation the focal length is unobservable. The first camera looks along the stage's axes.
+    yaw, pitch = 2.5 * (np.sin(i / 9) - np.sin(i[0] / 9)), 1.2 * (np.sin(i / 13) - np.sin(i[0] / 13))
+    if kind == "dolly":
+        return poses(zero, zero, 0.03 * speed * i, yaw_deg=yaw, pitch_deg=pitch)
+    if kind == "orbit":
+        angle = np.radians(0.6 * speed * i)
+        x, z = -4.0 * np.sin(angle), 4.0 - 4.0 * np.cos(angle)
+        return poses(x, 0.1 * np.sin(i / 15), z, yaw_deg=np.degrees(angle))
+    if kind == "handheld":
+        wobble = [_wobble(i, rng) for _ in range(6)]
+        x, y, z = 0.18 * wobble[0] + 0.008 * i, 0.12 * wobble[1], 0.18 * wobble[2] + 0.006 * i
+        return poses(x, y, z, yaw_deg=3 * wobble[3], pitch_deg=2 * wobble[4], roll_deg=1.5 * wobble[5])
+    slant = 18.0 if kind == "planar" else 0.0
+    return poses(0.03 * speed * i, zero, zero, yaw_deg=yaw + slant, pitch_deg=pitch)
+
+
+def _wobble(i: np.ndarray, rng: np.random.Generator) -> np.ndarray:
+    """A smooth, restless signal of amplitude about one: periods of 12 to 60 frames."""
+    periods, phases = np.array([60.0, 31.0, 17.0, 12.0]), rng.uniform(0, 2 * np.pi, 4)
+    return (np.sin(2 * np.pi * i[:, None] / periods + phases) * (0.6, 0.4, 0.15, 0.07)).sum(1)
+
+
+def _furniture(frames: int, rng: np.random.Generator) -> tuple[Body, ...]:
+    """Three static boxes, so that depth has discontinuities."""
+    positions = ((-2.3, 0.9, 5.2), (2.2, 0.6, 6.0), (0.6, -1.4, 6.6))
+    halves = ((0.6, 0.7, 0.5), (0.7, 1.0, 0.5), (0.9, 0.5, 0.4))
+    boxes = []
+    for position, half in zip(positions, halves):
+        x, y, z = np.array(position) + rng.uniform(-0.15, 0.15, 3)
+        pose = poses(*(np.full(frames, c) for c in (x, y, z)), yaw_deg=np.full(frames, rng.uniform(-40, 40)))
+        boxes.append(Body(half_m=np.array(half), stage_from_body=pose, instance=0))
+    return tuple(boxes)
+
+
+def _dynamic_objects(
+    kind: str, i: np.ndarray, stage_from_cam: np.ndarray, rng: np.random.Generator
+) -> tuple[Body, ...]:
+    """One box that sways and rotates; one that moves with the camera; or four large ones."""
+    half, phase = np.array([0.5, 0.5, 0.5]), rng.uniform(-0.4, 0.4)
+    if kind == "follow":
+        start = np.array([0.25, 0.15, 3.2])
+        x, y, z = (start + stage_from_cam[:, :3, 3]).T
+        pose = poses(x, y, z, yaw_deg=np.full_like(i, 25.0), pitch_deg=np.full_like(i, 15.0))
+        return (Body(half_m=half, stage_from_body=pose, instance=1),)
+    if kind == "many_moving":
+        positions = ((-1.25, -0.1, 3.4), (0.1, 0.45, 2.9), (1.3, -0.2, 3.5), (0.0, -0.95, 3.9))
+        return tuple(
+            _swaying(half * 1.03, position, i, k, rng.uniform(0, 2 * np.pi)) for k, position in enumerate(positions, 1)
+        )
+    position = (0.9, 0.1, 3.3) if kind == "planar" else (-0.2, 0.1, 3.3)
+    return (_swaying(half, position, i, 1, phase),)
+
+
+def _swaying(
+    half: np.ndarray, position: tuple[float, float, float], i: np.ndarray, instance: int, phase: float
+) -> Body:
+    angle, sign = 2 * np.pi * i / 64 + phase, 1 - 2 * (instance % 2)
+    x = position[0] + 0.55 * sign * np.sin(angle)
+    y = position[1] + 0.15 * np.sin(1.7 * angle)
+    z = position[2] + 0.25 * np.cos(angle)
+    pose = poses(x, y, z, yaw_deg=30 + 1.2 * sign * i, pitch_deg=20 + 0.5 * i)
+    return Body(half_m=half, stage_from_body=pose, instance=instance)
+
+
+def render(world: Textured, height: int, width: int) -> np.ndarray:
+    """T H W 3: the mean of `SUPERSAMPLING`² rays per pixel."""
+    texel_m, atlas = _textures(world, world.intrinsics[0])
+    size = atlas.shape[1] - 1
+    uv = centers(height, width, SUPERSAMPLING).astype(np.float32)
+    frames = []
+    for t in range(len(world.stage_from_cam)):
+        hits = cast(world, t, uv)
+        x, y, z = hits.local / np.float32(texel_m)
+        across_x, across_y = hits.face < 2, hits.face // 2 == 1
+        column = np.where(across_x, y, np.where(across_y, z, x)) + hits.face * np.float32(0.31 * size)
+        row = np.where(across_x, z, np.where(across_y, x, y))
+        column, row = (along - size * np.floor(along / size) for along in (column, row))  # `%` takes ten times as long
+        row += hits.body * np.float32(size + 1)
+        fine = cv2.remap(atlas, column.astype(np.float32), row.astype(np.float32), cv2.INTER_LINEAR)
+        frames.append(cv2.resize(fine, (width, height), interpolation=cv2.INTER_AREA))
+    return np.stack(frames)
+
+
+def _textures(world: Textured, focal: float) -> tuple[float, np.ndarray]:
+    """Returns meters per texel, and one periodic texture per body, stacked: noise without wavelengths below 2.5 pixels at 6
+    m."""
+    texel_m = 2.5 * 6.0 / focal / 4
+    contrasts = (max(world.contrast, 14.0) if instance else world.contrast for instance in world.instances)
+    return texel_m, np.concatenate([_texture(world.seed, texel_m, n, one) for n, one in enumerate(contrasts)])
+
+
+@lru_cache(maxsize=128)
+def _texture(seed: int, texel_m: float, number: int, contrast: float) -> np.ndarray:
+    color, noise, _ = _drawn(seed, texel_m, number)
+    return np.pad(np.clip(color + contrast * noise, 0, 255).astype(np.uint8), ((0, 1), (0, 1), (0, 0)), mode="wrap")
+
+
+@lru_cache(maxsize=32)
+def _drawn(seed: int, texel_m: float, number: int) -> tuple[np.ndarray, np.ndarray, np.random.Generator]:
+    """The color and the noise of a body, and the random generator after them: the next body draws from it."""
+    rng = deepcopy(_drawn(seed, texel_m, number - 1)[2]) if number else np.random.default_rng([seed, 77])
+    size = 2 ** max(5, round(np.log2(TEXTURE_M / texel_m)))
+    return 128 + rng.uniform(-30, 30, 3), _noise(size, texel_m, rng), rng
+
+
+def _noise(size: int, texel_m: float, rng: np.random.Generator) -> np.ndarray:
+    """Periodic color noise of unit deviation: wavelengths from 4 texels to 3 m, amplitudes falling as 1/frequency^1.2."""
+    frequency = np.hypot(np.fft.fftfreq(size)[:, None], np.fft.rfftfreq(size)[None])
+    band = (frequency <= 0.25) & (frequency >= texel_m / 3.0)
+    gain = np.where(band, np.maximum(frequency, 1e-9) ** -1.2, 0).astype(np.float32)
+
+    def channel() -> np.ndarray:
+        white = np.fft.rfft2(rng.standard_normal((size, size), dtype=np.float32))
+        noise = np.fft.irfft2(white * gain, s=(size, size))
+        return (noise / noise.std()).astype(np.float32)
+
+    grey = channel()
+    return np.stack([0.85 * grey + 0.5 * channel() for _ in range(3)], axis=-1)

@@ -1,0 +1,183 @@
+"""The part of the Hugging Face Hub's API that uploads and downloads use, served from a folder on a port of this machine."""
+
+import base64
+import hashlib
+import json
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from http.server import ThreadingHTTPServer
+from pathlib import Path
+from threading import Thread
+from types import MappingProxyType
+from typing import Any
+from urllib.parse import parse_qs, unquote, urlsplit
+
+from tests.support.servers.http_handler import Handler
+
+REGULAR = (".md", ".py", ".yaml", ".json")
+"""Files that are sent within a commit; the others are uploaded through LFS first."""
+
+
+class Hub(ThreadingHTTPServer):
+    """`folder`/KINDs/USER/NAME holds what was committed, `folder`/objects the large files."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(("127.0.0.1", 0), _Request)
+        self.folder = folder
+        self.url = f"http://127.0.0.1:{self.server_port}"
+        self.accepts = 1_000_000
+        """So many more large files, until it answers that it is out of space."""
+        self.private = set[str]()
+        """Names of the private repositories."""
+        (folder / "objects").mkdir(parents=True)
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        """Clients that end without a word are no errors."""
+
+
+@contextmanager
+def serve(folder: Path) -> Iterator[Hub]:
+    with Hub(folder) as hub:
+        thread = Thread(target=hub.serve_forever, kwargs={"poll_interval": 0.01})
+        thread.start()
+        try:
+            yield hub
+        finally:
+            hub.shutdown()
+            thread.join()
+
+
+class _Request(Handler):
+    protocol_version = "HTTP/1.1"
+    server: Hub
+
+    def do_GET(self) -> None:
+        """Reading needs no token."""
+        path = unquote(urlsplit(self.path).path)
+        if found := re.fullmatch(r"/api/(\w+)/([^/]+/[^/]+)(/revision/[^/]+)?", path):
+            if (repository := self.repository(*found.groups()[:2])) is not None:
+                siblings = [{"rfilename": file["path"]} for file in self.tree(repository) if file["type"] == "file"]
+                facts = {"id": found[2], "sha": self.sha(repository), "private": found[2] in self.server.private}
+                self.answer(200, facts | {"siblings": siblings, "tags": []})
+        elif found := re.fullmatch(r"/api/(\w+)/([^/]+/[^/]+)/tree/[^/]+/?(.*)", path):
+            if (repository := self.repository(*found.groups()[:2])) is not None:
+                recursive = parse_qs(urlsplit(self.path).query).get("recursive", [""])[0].lower() == "true"
+                self.answer(200, self.tree(repository, found[3], recursive=recursive))
+        elif found := re.fullmatch(r"(/datasets)?/([^/]+/[^/]+)/resolve/[^/]+/(.+)", path):
+            if (repository := self.repository("datasets" if found[1] else "models", found[2])) is not None:
+                self.send_file(repository, found[3])
+        else:
+            self.answer(404, {"error": f"no {path}"})
+
+    do_HEAD = do_GET
+
+    def do_POST(self) -> None:
+        body, path = self.body(), self.path.partition("?")[0]
+        if found := re.fullmatch(r"/api/(\w+)/([^/]+/[^/]+)/paths-info/[^/]+", path):
+            asked = parse_qs(body.decode())["paths"]
+            if (repository := self.repository(*found.groups())) is not None:
+                self.answer(200, [file for file in self.tree(repository, recursive=True) if file["path"] in asked])
+        elif self.headers.get("Authorization") == "Bearer reader":
+            self.answer(403, {"error": "You don't have the rights to create a model or dataset under this namespace"})
+        elif self.headers.get("Authorization") != "Bearer secret":
+            self.answer(401, {"error": "Invalid username or password."})
+        elif path == "/api/repos/create":
+            asked = json.loads(body)
+            kind = asked.get("type") or "model"
+            name = f"{asked['organization']}/{asked['name']}"
+            folder = self.server.folder / f"{kind}s" / name
+            if not folder.exists() and (asked.get("private") or asked.get("visibility") == "private"):
+                self.server.private.add(name)
+            folder.mkdir(parents=True, exist_ok=True)
+            self.answer(200, {"url": f"{self.server.url}/{'datasets/' * (kind == 'dataset')}{name}"})
+        elif path == "/api/validate-yaml":
+            self.answer(200, {"errors": [], "warnings": []})
+        elif "/preupload/" in path:
+            names = [file["path"] for file in json.loads(body)["files"]]
+            modes = {name: "regular" if name.endswith(REGULAR) else "lfs" for name in names}
+            self.answer(
+                200, {"files": [{"path": n, "uploadMode": mode, "shouldIgnore": False} for n, mode in modes.items()]}
+            )
+        elif path.endswith("/info/lfs/objects/batch"):
+            self.answer(200, {"transfer": "basic", "objects": [self.action(o) for o in json.loads(body)["objects"]]})
+        else:
+            kind, user, name = path.split("/")[2:5]
+            self.commit(self.server.folder / kind / user / name, [json.loads(line) for line in body.splitlines()])
+
+    def do_PUT(self) -> None:
+        data = self.body()
+        assert hashlib.sha256(data).hexdigest() == self.path.rpartition("/")[2]
+        self.server.accepts -= 1
+        if self.server.accepts < 0:
+            self.answer(400, {"error": "the connection to the storage was lost"})
+            return
+        (self.server.folder / "objects" / self.path.rpartition("/")[2]).write_bytes(data)
+        self.answer(200, {})
+
+    def action(self, asked: dict[str, Any]) -> dict[str, Any]:
+        """Where a large file goes; nowhere if it is there."""
+        if (self.server.folder / "objects" / asked["oid"]).exists():
+            return asked
+        return asked | {"actions": {"upload": {"href": f"{self.server.url}/objects/{asked['oid']}"}}}
+
+    def commit(self, repository: Path, lines: list[dict[str, Any]]) -> None:
+        for line in lines:
+            value = line["value"]
+            if line["key"] == "deletedFile":
+                (repository / value["path"]).unlink()
+            if line["key"] in ("file", "lfsFile"):
+                target = repository / value["path"]
+                target.parent.mkdir(parents=True, exist_ok=True)
+                large = line["key"] == "lfsFile"
+                data = (
+                    (self.server.folder / "objects" / value["oid"]).read_bytes()
+                    if large
+                    else base64.b64decode(value["content"])
+                )
+                target.write_bytes(data)
+        page = str(repository.relative_to(self.server.folder)).removeprefix("models/")
+        sha = self.sha(repository)
+        self.answer(200, {"commitUrl": f"{self.server.url}/{page}/commit/{sha}", "commitOid": sha})
+
+    def repository(self, kind: str, name: str) -> Path | None:
+        """The folder of a repository, or an answer that there is none."""
+        folder = self.server.folder / kind / name
+        if folder.is_dir():
+            return folder
+        self.answer(404, {"error": "Repository not found"}, {"X-Error-Code": "RepoNotFound"})
+        return None
+
+    def tree(self, repository: Path, inside: str = "", *, recursive: bool = True) -> list[dict[str, Any]]:
+        """Files and folders, as the hub lists them."""
+        paths = sorted((repository / inside).rglob("*") if recursive else (repository / inside).glob("*"))
+        return [
+            {"type": "directory", "path": str(path.relative_to(repository)), "oid": "0" * 40, "size": 0}
+            if path.is_dir()
+            else {
+                "type": "file",
+                "path": str(path.relative_to(repository)),
+                "oid": hashlib.sha1(path.read_bytes()).hexdigest(),
+                "size": path.stat().st_size,
+            }
+            for path in paths
+        ]
+
+    def sha(self, repository: Path) -> str:
+        return hashlib.sha1(json.dumps(self.tree(repository)).encode()).hexdigest()
+
+    def send_file(self, repository: Path, name: str) -> None:
+        if not (repository / name).is_file():
+            self.answer(404, {"error": "Entry not found"}, {"X-Error-Code": "EntryNotFound"})
+            return
+        data = (repository / name).read_bytes()
+        headers = {"X-Repo-Commit": self.sha(repository), "ETag": f'"{hashlib.sha1(data).hexdigest()}"'}
+        if found := re.fullmatch(r"bytes=(\d+)-(\d*)", self.headers.get("Range", "")):
+            first, last = int(found[1]), min(int(found[2] or len(data)), len(data) - 1)
+            headers["Content-Range"] = f"bytes {first}-{last}/{len(data)}"
+            self.answer(206, data[first : last + 1], headers)
+        else:
+            self.answer(200, data, headers)
+
+    def answer(self, status: int, facts: Any, headers: Mapping[str, str] = MappingProxyType({})) -> None:
+        self.send(status, facts if isinstance(facts, bytes) else json.dumps(facts).encode(), headers)

@@ -1,0 +1,70 @@
+"""A rendered shot with exact labels, stored as the engine would store it: small clips, each in its own world and unit."""
+
+from collections.abc import Iterable
+from dataclasses import replace
+from pathlib import Path
+
+import cv2
+import numpy as np
+
+from curate import measure
+from shared import shards, video
+from shared.clip import AnnotatedClip, Flow, Motion
+from shared.shards import codecs
+from shared.source_map import SourceMap
+from tests.support import scene
+
+FRAMES, CLIP_FRAMES, SIZE, STORED = 15, 5, (144, 192), (96, 128)
+UNITS = (2.0, 0.25, 2.0)
+"""Of the clips, per meter. Their geometric mean is 1, so the joined shot is in meters."""
+
+
+def ground_truth() -> AnnotatedClip:
+    """The whole shot at the size of its video."""
+    return scene.clip("orbit", frames=FRAMES, height=SIZE[0], width=SIZE[1], focal=180.0)
+
+
+def clips(path: Path) -> list[AnnotatedClip]:
+    """Writes the video, and returns its clips."""
+    path.write_bytes(codecs.encode_rgb(ground_truth().rgb, 8.0))
+    small = scene.clip("orbit", frames=FRAMES, height=STORED[0], width=STORED[1], focal=120.0)
+    rgb = np.stack([cv2.resize(frame, STORED[::-1], interpolation=cv2.INTER_AREA) for frame in ground_truth().rgb])
+    whole = replace(small, rgb=rgb, source=str(path))
+    return [_part(whole, number, unit) for number, unit in enumerate(UNITS)]
+
+
+def _part(whole: AnnotatedClip, number: int, unit: float) -> AnnotatedClip:
+    first = number * CLIP_FRAMES
+    frames, steps = slice(first, first + CLIP_FRAMES), slice(first, first + CLIP_FRAMES - 1)
+    clip_from_world = np.linalg.inv(whole.cameras.world_from_cam[first])
+    poses = clip_from_world @ whole.cameras.world_from_cam[frames]
+    poses[:, :3, 3] *= unit
+    poses[:, 3] = 0, 0, 0, 1
+    return AnnotatedClip(
+        id=f"clip{number}",
+        rgb=whole.rgb[frames],
+        fps=8.0,
+        source=whole.source,
+        frames=np.arange(FRAMES)[frames],
+        caption=f"a room, part {number}",
+        source_map=replace(SourceMap.centered(SIZE, STORED), first_pts=int(video.probe(whole.source).pts[first])),
+        cameras=replace(whole.cameras, world_from_cam=poses, intrinsics=whole.cameras.intrinsics[frames], metric=False),
+        depth=replace(whole.depth, z=whole.depth.z[frames] * unit, valid=whole.depth.valid[frames], metric=False),
+        flow=Flow(forward=whole.flow.forward[steps], backward=whole.flow.backward[steps], source="exact"),
+        motion=Motion(
+            dynamic=whole.motion.dynamic[frames],
+            scene_flow=(unit * whole.motion.scene_flow[steps] @ clip_from_world[:3, :3].T).astype(np.float32),
+            scene_flow_valid=whole.motion.scene_flow_valid[steps],
+            instances=whole.motion.instances[frames],
+            classes=("box",),
+            source="exact",
+        ),
+    )
+
+
+def store(clips: Iterable[AnnotatedClip], out: Path) -> Path:
+    """Makes `out` a run with these clips."""
+    scored = [clip.with_(scores=measure.scores(clip)) for clip in clips]
+    items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in scored]
+    shards.write_shard(out / "shards", "a-00", items)
+    return out

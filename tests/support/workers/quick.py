@@ -1,0 +1,135 @@
+"""Workers that cut, encode and pack as the real ones do, but label a clip in no time, and misbehave as the video's name says.
+
+As a program: `worldreel annotate` with such workers, in a process of its own that can be killed: SOURCE OUT [OPTIONS [ADDRESS]].
+"""
+
+import json
+import sys
+from collections.abc import Callable, Collection
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from annotate.networks import sharing
+from pipelines.annotate import run as annotation
+from pipelines.annotate import worker
+from pipelines.engine.ray_pool import RayPool
+from pipelines.engine.tasks import Worker
+from pipelines.engine.workers import calls
+from pipelines.engine.workers.pool import LocalPool
+from pipelines.recipes import AnnotateRecipe
+from shared.clip import AnnotatedClip, Cameras, Depth, Flow, Motion
+from shared.process.clock import Clock
+from shared.shards import codecs
+from tests.support.workers.wild import misbehave
+
+ROOT = Path(__file__).resolve().parents[3]
+
+
+class QuickWorker(worker.Worker):
+    """The real worker with `Labels` in the annotators' place."""
+
+    def _load(self, threads: int) -> worker.Annotators:
+        with sharing.loading_through(sharing.Client(calls.caller) if calls.caller else None):
+            return Labels()
+
+
+@sharing.shareable
+def _load_network() -> Callable[[str, np.ndarray], float]:
+    def brightness(source: str, rgb: np.ndarray) -> float:
+        misbehave(Path(source))
+        return float(rgb.mean())
+
+    return brightness
+
+
+def load_networks() -> sharing.Host:
+    host = sharing.Host()
+    with sharing.loading_through(host):
+        _load_network()
+    return host
+
+
+class Labels:
+    """A flat world in front of a camera at rest: every slot filled, nothing computed."""
+
+    def __init__(self) -> None:
+        self._network = _load_network()
+
+    def licences(self, clip: AnnotatedClip) -> set[str]:
+        return {"Apache-2.0"}
+
+    def __call__(self, clip: AnnotatedClip, clock: Clock, kept: Collection[str] = ()) -> AnnotatedClip:
+        brightness = self._network(clip.source, clip.rgb)
+        t, h, w = clip.shape
+        clock.lap("labels")
+        flow, key_flow = (_flow(n, h, w, stride) for n, stride in ((t - 1, 1), ((t - 1) // 4, 4)))
+        made = {
+            "flow": flow,
+            "key_flow": key_flow,
+            "depth": Depth(
+                z=np.full((t, h, w), 2, np.float32), valid=np.ones((t, h, w), bool), metric=False, source="quick"
+            ),
+            "cameras": Cameras(
+                world_from_cam=np.tile(np.eye(4), (t, 1, 1)),
+                intrinsics=np.tile(np.array([50.0, 50.0, w / 2, h / 2]), (t, 1)),
+                metric=False,
+                source="quick",
+            ),
+            "motion": Motion(
+                dynamic=np.zeros((t, h, w), bool),
+                scene_flow=np.zeros((t - 1, h, w, 3), np.float32),
+                scene_flow_valid=np.ones((t - 1, h, w), bool),
+                source="quick",
+            ),
+        }
+        empty = {slot: part for slot, part in made.items() if getattr(clip, slot) is None}
+        names = [*empty, *["scene_flow"] * ("motion" not in empty and "scene_flow" not in kept)]
+        return clip.with_(scores={"brightness": brightness} | {f"made_{name}": 1.0 for name in names}, **empty)
+
+
+def _flow(pairs: int, height: int, width: int, stride: int) -> Flow:
+    still = np.zeros((pairs, height, width, 2), np.float32)
+    return Flow(forward=still, backward=still, stride=stride, source="quick")
+
+
+def video(path: Path, seed: int, *, frames: int = 12, height: int = 48, width: int = 64) -> Path:
+    """A drifting texture: one shot of one and a half seconds, two clips."""
+    texture = np.random.default_rng(seed).integers(0, 256, (height // 8, 2 * width // 8, 3), dtype=np.uint8)
+    world = texture.repeat(8, axis=0).repeat(8, axis=1)
+    rgb = np.stack([world[:, 2 * t : 2 * t + width] for t in range(frames)])
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_bytes(codecs.encode_rgb(rgb, 8.0))
+    return path
+
+
+def recipe(**fleet: Any) -> AnnotateRecipe:
+    """Clips of five small frames, shards of few videos; all else as it ships."""
+    cut = {"frames": 5, "fps": 8.0, "height": 48, "width": 64}
+    sizes = {"videos_per_shard": 4, "clips_per_shard": 5}
+    return AnnotateRecipe.model_validate({"cut": cut, "fleet": sizes | fleet})
+
+
+def quick_worker(recipe: AnnotateRecipe, source: str = "") -> Worker:
+    real = annotation.worker(recipe, annotates=True, source=source)
+    quick = replace(real, factory="tests.support.workers.quick:QuickWorker", path=(str(ROOT),))
+    networks = replace(quick, factory="tests.support.workers.quick:load_networks", arguments={})
+    return replace(quick, networks=networks if recipe.fleet.share_networks else None)
+
+
+def pool(recipe: AnnotateRecipe, count: int = 2) -> Callable[[], LocalPool]:
+    """What `annotate` takes as `start_pool`."""
+    return lambda: LocalPool([quick_worker(recipe)] * count)
+
+
+if __name__ == "__main__":
+    source, out, options, address = *sys.argv[1:], *("{}", "")[len(sys.argv) - 3 :]
+    chosen = recipe(**json.loads(options))
+    workers = [quick_worker(chosen)] * (chosen.fleet.workers or (1 if address else 2))
+    start = (lambda: RayPool(address, workers)) if address else (lambda: LocalPool(workers))
+    try:
+        print(annotation.annotate(source, out, chosen, address=address or None, start_pool=start))
+    except Exception as error:
+        sys.exit(f"{type(error).__name__}: {error}")

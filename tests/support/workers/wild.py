@@ -1,0 +1,97 @@
+"""A worker that answers at once, or misbehaves on request. It imports little: many of its processes die."""
+
+import ctypes
+import os
+import random
+import signal
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+from pipelines.engine.tasks import Task
+from shared import files
+from shared.files import buckets
+from shared.process import heartbeat
+
+
+class Wild:
+    """Answers at once, or does what the task's key says."""
+
+    def __init__(self, *, refuse: str = "", hang: bool = False) -> None:
+        if refuse:
+            raise ValueError(refuse)
+        if hang:
+            time.sleep(1000)
+
+    def __call__(self, task: Task) -> dict[str, Any]:
+        misbehave(Path(task.key))
+        if task.key == "child.mp4":
+            pid = os.posix_spawn("/bin/sleep", ["sleep", "1000"], dict(os.environ))
+            with files.scratch_folder() as folder:
+                Path(task.arguments["to"]).write_text(f"{pid} {folder}")
+                time.sleep(1000)
+        return {"pid": os.getpid(), "threads": os.environ.get("OMP_NUM_THREADS", "")}
+
+
+class AcceleratorError(RuntimeError):
+    """As torch names what breaks the device for the whole process."""
+
+
+def misbehave(video: Path) -> None:
+    """`segv_a.mp4` ends its worker by a segmentation fault, `once_kill_a.mp4` does so the first time only."""
+    what, *rest = video.stem.split("_")
+    if what == "once":
+        what = rest[0]
+        flag = video.with_suffix(".happened")
+        if flag.exists():
+            return
+        flag.touch()
+    match what:
+        case "raise":
+            raise RuntimeError("a bug")
+        case "device":
+            raise AcceleratorError("an illegal memory access")
+        case "refuse":
+            raise ValueError(f"{video}: its flow is flat")
+        case "full":
+            raise OSError(28, "No space left on device")
+        case "storage":
+            with buckets.explain_errors("x", "read"):
+                time.sleep(2)
+        case "segv":
+            print("last words", file=sys.stderr, flush=True)
+            os.kill(os.getpid(), signal.SIGSEGV)
+        case "kill":
+            os.kill(os.getpid(), signal.SIGKILL)
+        case "late":  # once the guard has seen how much memory it takes
+            time.sleep(0.6)
+            os.kill(os.getpid(), signal.SIGKILL)
+        case "step":  # reports progress for two seconds
+            for _ in range(8):
+                time.sleep(0.25)
+                heartbeat.move_on()
+        case "driver":  # takes its driver along, twice
+            driver = os.getppid()
+            dead = video.with_suffix(
+                f".{driver}.dead"
+            )  # counts once, though two clips of this video may be in progress
+            if len({dead, *video.parent.glob(f"{video.stem}.*.dead")}) <= 2:
+                dead.touch()
+                os.kill(driver, signal.SIGKILL)
+                time.sleep(10)
+        case "cycle":  # as a clip's flow cache refers to its smaller copies, and they to it
+            cycle: list[Any] = [b"x" * (200 << 20)]
+            cycle.append(cycle)
+        case "nod":
+            time.sleep(random.uniform(0.0, 0.5))  # so that clips end in any order
+        case "nap":
+            time.sleep(2)
+        case "hang":
+            time.sleep(1000)
+        case "gil":
+            ctypes.PyDLL(None).sleep(1000)  # PyDLL keeps the interpreter's lock
+        case "memory":
+            block = bytearray(2 << 30)
+            block[::4096] = b"x" * len(block[::4096])
+            time.sleep(1000)

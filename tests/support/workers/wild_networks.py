@@ -1,0 +1,91 @@
+"""A shareable model that misbehaves on request, and workers that call it. They import no torch: many of their processes die."""
+
+import os
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from annotate.networks import sharing
+from pipelines.engine.config import Fleet
+from pipelines.engine.tasks import Task, Worker
+from pipelines.engine.workers import calls
+from shared.process.clock import in_network
+from tests.support.workers.wild import misbehave
+
+
+def wait_for(is_true: Callable[[], object]) -> None:
+    while not is_true():
+        time.sleep(0.01)
+
+
+def meet(folder: str, name: str) -> None:
+    """Writes this process's ID to the file NAME, and waits for NAME.go."""
+    Path(folder, f"{name}.part").write_text(str(os.getpid()))
+    Path(folder, f"{name}.part").rename(Path(folder, name))
+    wait_for(Path(folder, f"{name}.go").exists)
+
+
+@sharing.shareable
+def load_model() -> Callable[[str], Callable[[str], tuple[str, int]]]:
+    """Like SAM, it takes a frame and returns a function that answers questions about it."""
+
+    def embed(key: str) -> Callable[[str], tuple[str, int]]:
+        def ask(folder: str) -> tuple[str, int]:
+            if folder:
+                meet(folder, "in_network")
+            misbehave(Path(key))
+            with in_network():
+                began = time.process_time()
+                while key == "work" and time.process_time() < began + 0.2:
+                    pass
+            return key, os.getpid()
+
+        return ask
+
+    return embed
+
+
+def load_networks(unless: str = "") -> sharing.Host:
+    if unless and Path(unless).exists():
+        raise ValueError("the GPU is gone")
+    host = sharing.Host()
+    with sharing.loading_through(host):
+        load_model()
+    return host
+
+
+class Asking:
+    """A task's `between` and `inside` name folders in which it meets the test: between its two calls, and during the second."""
+
+    def __init__(self) -> None:
+        assert calls.caller is not None
+        self._caller = calls.caller
+        with sharing.loading_through(sharing.Client(calls.caller)):
+            self._embed = load_model()
+
+    def __call__(self, task: Task) -> dict[str, Any]:
+        clock, ask = calls.CallerClock(self._caller), self._embed(task.key)
+        if folder := task.arguments.get("between"):
+            meet(folder, "in_worker")
+        key, network_pid = ask(task.arguments.get("inside", ""))
+        clock.lap("model")
+        return {"key": key, "network_pid": network_pid, "pid": os.getpid()} | clock.seconds()
+
+
+def group(size: int, *, unless: str = "", **limits: Any) -> list[Worker]:
+    worker = Worker(
+        factory="tests.support.workers.wild_networks:Asking",
+        path=(str(Path(__file__).parents[3]),),
+        limits=Fleet(**limits),
+    )
+    networks = replace(
+        worker, factory="tests.support.workers.wild_networks:load_networks", arguments={"unless": unless}
+    )
+    return [replace(worker, networks=networks)] * size
+
+
+def task(key: str, **folders: Path) -> Task:
+    arguments = {name: str(folder) for name, folder in folders.items()}
+    return Task(kind="annotate", key=key, shard="run-000000", arguments=arguments, timeout_s=1000.0)

@@ -1,0 +1,315 @@
+"""Laws that every base keeps, on a folder as it is published, but tiny: the same classes and kinds of files, random weights."""
+
+import io
+import json
+import re
+import shutil
+import sys
+import threading
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Any
+
+import diffusers
+import huggingface_hub
+import numpy as np
+import pytest
+import sentencepiece
+import torch
+import transformers
+from PIL import Image
+from safetensors.torch import load_file
+
+from pipelines.export.publish import model as publishing_model
+from tests.support import scene
+from tests.support.training import ranks
+from train import bases, loop
+from train.bases import base as base_of
+from train.bases import snapshot
+from train.config import ModelConfig, Parallel, Size, TextConfig
+from train.data import sample
+from train.data.noise import Noise
+from train.generate.sampling import Sampler, denoise
+from train.models import dit, latents, lora, parts
+from train.preflight import checks as preflight
+from train.step import parallel
+
+SENTENCES = ("a room with a red ball", "the camera pans right", "a blue box slides left", "two dogs play in the grass")
+TEXT = {"vocab_size": 136, "d_model": 32, "d_kv": 16, "d_ff": 64, "num_layers": 1, "num_heads": 2}
+
+
+def _tokenizer(folder: Path) -> None:
+    """A sentencepiece model alone, without the `tokenizer.json` that transformers would write."""
+    model = io.BytesIO()
+    sentencepiece.SentencePieceTrainer.train(
+        sentence_iterator=iter(SENTENCES * 4), model_writer=model, vocab_size=36, hard_vocab_limit=False,
+        minloglevel=2, pad_id=0, eos_id=1, unk_id=2, bos_id=-1,
+    )  # fmt: skip
+    folder.mkdir()
+    (folder / "spiece.model").write_bytes(model.getvalue())
+    config = {"tokenizer_class": "T5Tokenizer", "extra_ids": 100, "model_max_length": 512, "legacy": True}
+    tokens = {"eos_token": "</s>", "pad_token": "<pad>", "unk_token": "<unk>"}
+    (folder / "tokenizer_config.json").write_text(json.dumps(config | tokens))
+    (folder / "special_tokens_map.json").write_text(json.dumps(tokens))
+
+
+def _cogvideox() -> dict:
+    transformer = diffusers.CogVideoXTransformer3DModel(
+        num_attention_heads=2,
+        attention_head_dim=16,
+        in_channels=32,
+        num_layers=2,
+        time_embed_dim=32,
+        text_embed_dim=32,
+        sample_height=4,
+        sample_width=8,
+        sample_frames=9,
+        max_text_seq_length=226,
+        use_rotary_positional_embeddings=True,
+        use_learned_positional_embeddings=True,
+    )
+    transformer.patch_embed.pos_embedding.normal_()
+    vae = diffusers.AutoencoderKLCogVideoX(
+        scaling_factor=0.7,
+        block_out_channels=(4, 4, 8, 8),
+        layers_per_block=1,
+        norm_num_groups=4,
+        down_block_types=("CogVideoXDownBlock3D",) * 4,
+        up_block_types=("CogVideoXUpBlock3D",) * 4,
+    )
+    vae.encoder.conv_out.conv.bias.data[16:] = -60.0  # a posterior without spread: every draw is the mean
+    text = transformers.T5EncoderModel(transformers.T5Config(**TEXT))
+    return {"transformer": transformer, "vae": vae, "text_encoder": text}
+
+
+def _wan() -> dict:
+    transformer = diffusers.WanTransformer3DModel(
+        num_attention_heads=2,
+        attention_head_dim=16,
+        in_channels=36,
+        out_channels=16,
+        text_dim=32,
+        freq_dim=32,
+        ffn_dim=64,
+        num_layers=2,
+        image_dim=16,
+        added_kv_proj_dim=32,
+        rope_max_seq_len=64,
+    )
+    vision = transformers.CLIPVisionConfig(
+        hidden_size=16, intermediate_size=32, num_hidden_layers=2, num_attention_heads=2, image_size=32, patch_size=16
+    )
+    return {
+        "transformer": transformer,
+        "vae": diffusers.AutoencoderKLWan(base_dim=8, num_res_blocks=1),
+        "text_encoder": transformers.UMT5EncoderModel(transformers.UMT5Config(**TEXT)),
+        "image_encoder": transformers.CLIPVisionModel(vision),
+        "image_processor": transformers.CLIPImageProcessor(size={"shortest_edge": 32}, crop_size=32),
+    }
+
+
+def _wan22() -> dict:
+    transformer = diffusers.WanTransformer3DModel(
+        num_attention_heads=2,
+        attention_head_dim=16,
+        in_channels=48,
+        out_channels=48,
+        text_dim=32,
+        freq_dim=32,
+        ffn_dim=64,
+        num_layers=2,
+        rope_max_seq_len=64,
+    )
+    rng = np.random.default_rng(0)
+    vae = diffusers.AutoencoderKLWan(
+        base_dim=8,
+        num_res_blocks=1,
+        z_dim=48,
+        is_residual=True,
+        patch_size=2,
+        in_channels=12,
+        out_channels=12,
+        scale_factor_spatial=16,
+        latents_mean=rng.normal(size=48).tolist(),
+        latents_std=rng.uniform(0.5, 2, size=48).tolist(),
+    )
+    text = transformers.UMT5EncoderModel(transformers.UMT5Config(**TEXT))
+    return {"transformer": transformer, "vae": vae, "text_encoder": text}
+
+
+SIZE = 32, 64
+"""Pixels of a clip."""
+
+
+@pytest.fixture(scope="module", params=[_cogvideox, _wan, _wan22], ids=["cogvideox", "wan", "wan22"])
+def folder(request, tmp_path_factory) -> Path:
+    """In bfloat16, the transformer in several files with an index."""
+    torch.manual_seed(0)
+    folder = tmp_path_factory.mktemp("base")
+    for name, part in request.param().items():
+        if isinstance(part, torch.nn.Module):
+            part.to(torch.bfloat16).save_pretrained(folder / name, max_shard_size="40KB")
+        else:
+            part.save_pretrained(folder / name)
+    _tokenizer(folder / "tokenizer")
+    assert (folder / "transformer" / "diffusion_pytorch_model.safetensors.index.json").exists()
+    return folder
+
+
+def _config(folder: Path | str, **changes) -> ModelConfig:
+    return ModelConfig(base=str(folder), text=TextConfig(dtype="float32"), **changes)
+
+
+def _noisy(built: parts.Models, count: int) -> torch.Tensor:
+    height, width = (side // built.base.cell for side in SIZE)
+    return torch.randn(count, 3, 2 * built.base.channels, height, width, generator=torch.Generator().manual_seed(2))
+
+
+def _image(built: parts.Models, count: int) -> torch.Tensor:
+    pixels = torch.rand(count, *SIZE, 3, generator=torch.Generator().manual_seed(3))
+    return built.base.image_condition(built.vae, pixels, 3, Noise(seed=0, positions=tuple(range(count))), blur=False)
+
+
+def test_a_size_that_the_base_would_crop_is_refused(folder):
+    recipe = ranks.recipe(model=_config(folder), sizes=(Size(frames=9, height=32, width=48),))
+    cropped = bases.find(folder).side == 32
+    with pytest.raises(ValueError, match="the nearest is 9x32x64") if cropped else nullcontext():
+        preflight.check_sizes(recipe)
+
+
+def test_at_step_0_rgb_is_the_base_bit_for_bit_and_all_that_is_new_learns(folder):
+    built = parts.build(_config(folder))
+    plain = base_of.pretrained(built.base.transformer, folder, "transformer", torch.float32)
+    noisy, image = _noisy(built, 2), _image(built, 2)
+    text = built.context(["a red ball", ""], torch.rand(2, *SIZE, 3, generator=torch.Generator().manual_seed(1)))
+    assert (text[0] - text[1]).abs().max() > 0
+    t = torch.tensor([3, 900])
+    with torch.no_grad():
+        before = dit.predict(plain, noisy[:, :, : built.base.channels], image, text, t)
+    after = dit.predict(built.dit, noisy, image, text, t)
+    assert torch.equal(after[:, :, : built.base.channels], before)
+    (after - 1).square().mean().backward()
+    old, new = dict(plain.named_parameters()), dict(built.dit.named_parameters())
+    grown = [name for name in old if old[name].shape != new[name].shape]
+    assert len(grown) == 3
+    for name in grown:
+        fresh = new[name] == 0
+        assert fresh.sum() == new[name].numel() - old[name].numel()
+        assert new[name].grad[fresh].abs().max() > 0
+
+
+def test_adapters_alone_are_read_by_diffusers(folder, tmp_path):
+    """Into a transformer that has the widened layers, which rest beside them."""
+    adapted = parts.build(_config(folder, lora_rank=2))
+    for name, weight in adapted.dit.named_parameters():
+        if "lora_B" in name or name.startswith("proj_out"):
+            torch.nn.init.normal_(weight, std=0.1)
+    adapted.save(tmp_path, only=("transformer",))
+    plain = parts.build(_config(folder)).dit
+    plain.load_lora_adapter(
+        str(tmp_path / "adapters"), prefix="transformer", weight_name="pytorch_lora_weights.safetensors"
+    )
+    ends = load_file(tmp_path / "adapters" / lora.WIDENED)
+    assert not plain.load_state_dict(ends, strict=False).unexpected_keys
+    merged = base_of.pretrained(adapted.base.transformer, tmp_path, "transformer", torch.float32)
+    t, text = torch.tensor([500]), adapted.context(["a red ball"], torch.zeros(1, *SIZE, 3))
+    inputs = _noisy(adapted, 1), _image(adapted, 1), text, t
+    with torch.no_grad():
+        expected, *found = (dit.predict(one, *inputs) for one in (adapted.dit, plain, merged))
+        unadapted = dit.predict(parts.build(_config(folder)).dit, *inputs)
+    assert (expected - unadapted).abs().max() > 0.01
+    for one in found:
+        assert torch.allclose(one, expected, atol=1e-4)
+
+
+def _by_plain_diffusers(folder: Path, image: np.ndarray, noise: torch.Tensor, steps: int) -> Any:
+    """What diffusers makes of a saved model where worldreel cannot be imported."""
+    packages = ("annotate", "curate", "pipelines", "shared", "train")
+    with pytest.MonkeyPatch.context() as patch:
+        for name in [*packages, *(name for name in sys.modules if name.partition(".")[0] in packages)]:
+            patch.setitem(sys.modules, name, None)  # importing it fails
+        pipeline = diffusers.DiffusionPipeline.from_pretrained(folder, trust_remote_code=True)
+        return pipeline(
+            image=Image.fromarray(image), prompt="a red ball", height=SIZE[0], width=SIZE[1], num_frames=9,
+            latents=noise if pipeline.axis == 2 else noise.transpose(1, 2), num_inference_steps=steps, guidance_scale=2.0,
+        )  # fmt: skip
+
+
+@pytest.mark.filterwarnings("default")  # theirs are not ours to fix
+def test_it_trains_all_stages_and_plain_diffusers_generates_the_same(folder, root, tmp_path):
+    """Stopped and resumed on the way. Without worldreel, from the same noise. Wan's scheduler agrees with ours in one step only."""
+    recipe = ranks.recipe(model=_config(folder), sizes=(Size(frames=9, height=SIZE[0], width=SIZE[1]),))
+    stop = threading.Event()
+    stop.set()
+    assert loop.train(recipe, str(root), str(tmp_path / "run"), stop).step == 1
+    assert loop.train(recipe, str(root), str(tmp_path / "run")).finished
+    publishing_model.publish(str(tmp_path / "run"), str(tmp_path / "model"))
+    assert "licence of the videos it was trained on" in (tmp_path / "model" / "README.md").read_text()
+    assert str(folder) not in (tmp_path / "model" / "transformer" / "config.json").read_text()
+    trained = parts.load(tmp_path / "model")
+    steps = 1 if isinstance(trained.base, bases.Wan) else 3
+    rgb = sample.image(scene.tiny("orbit").rgb[0], *SIZE)
+    z0 = denoise(trained, rgb, "a red ball", 9, Sampler(steps=steps, guidance=2.0, seed=5)).detach()
+    noise = Noise(seed=5, positions=(0,)).normal("start", tuple(z0.shape[1:]), rgb)
+    image = ((rgb + 1) * 127.5).round().byte().numpy()
+    made = _by_plain_diffusers(tmp_path / "model", image, noise, steps)
+    for name, half in zip(("frames", "geometry"), z0.split(trained.base.channels, dim=2)):
+        ours = (latents.decode(trained.vae, half)[0] / 2 + 0.5).clamp(0, 1).detach().numpy()
+        assert getattr(made, name)[0].shape == (9, *SIZE, 3)
+        assert np.abs(getattr(made, name)[0] - ours).mean() < 0.01
+
+
+def test_a_cached_base_loads_by_its_name_without_a_network(folder, tmp_path, monkeypatch):
+    """All tests run with HF_HUB_OFFLINE. The cache holds only the files that `weights fetch --training` asks for."""
+    cached, revision = tmp_path / "models--someone--base", "0" * 40
+    for part in snapshot.PARTS:
+        if (folder / part).exists():
+            shutil.copytree(folder / part, cached / "snapshots" / revision / part)
+    (cached / "refs").mkdir()
+    (cached / "refs" / "main").write_text(revision)
+    monkeypatch.setattr(huggingface_hub.constants, "HF_HUB_CACHE", str(tmp_path))
+    by_name, by_folder = parts.build(_config("someone/base")), parts.build(_config(folder))
+    image = torch.zeros(1, *SIZE, 3)
+    assert torch.equal(by_name.context(["a red ball"], image), by_folder.context(["a red ball"], image))
+    assert torch.equal(by_name.dit.proj_out.weight, by_folder.dit.proj_out.weight)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"size": {"shortest_edge": 32}},
+        {"size": {"height": 32, "width": 32}},
+        {"size": {"height": 32, "width": 32}, "do_center_crop": False},
+    ],
+)
+def test_clip_sees_what_the_image_processor_of_wan_shows(options):
+    encoder, processor = _wan()["image_encoder"], transformers.CLIPImageProcessor(crop_size=32, **options)
+    rgb, seen = scene.tiny("orbit").rgb[0, :32], []
+    encoder.register_forward_pre_hook(lambda _, inputs: seen.append(inputs[0]))
+    extra_parts = {"image_encoder": encoder, "image_processor": processor}
+    bases.Wan().context(torch.zeros(1, 4, 32), extra_parts, sample.unit(torch.tensor(rgb))[None])
+    expected = processor(Image.fromarray(rgb), return_tensors="pt")["pixel_values"]
+    assert (seen[0] - expected).abs().mean() < 0.01
+
+
+def test_freezing_keeps_in_float32_what_diffusers_keeps():
+    transformer = _wan()["transformer"]
+    table = transformer.rope.freqs_cos.clone()
+    parallel.freeze(transformer, Parallel(precision="bfloat16"), torch.device("cpu"))
+    assert torch.equal(transformer.rope.freqs_cos, table)
+    assert transformer.blocks[0].scale_shift_table.dtype == torch.float32
+    assert transformer.condition_embedder.time_embedder.linear_1.weight.dtype == torch.float32
+    assert transformer.blocks[0].attn1.to_q.weight.dtype == transformer.dtype == torch.bfloat16
+
+
+def test_nothing_else_in_the_trainer_names_a_base():
+    """But for the recipe that chooses one."""
+    root = Path(loop.__file__).parent
+    files = [path for path in root.rglob("*.py") if path.parent.name not in ("bases", "config")]
+    named = {path.name for path in files if re.search(r"cogvideo|\bwan\b", path.read_text(), re.IGNORECASE)}
+    assert named == set()
+
+
+def test_what_is_missing_is_named(tmp_path):
+    with pytest.raises(ValueError, match="no transformer in the diffusers layout"):
+        parts.build(_config(tmp_path))

@@ -1,0 +1,255 @@
+"""Labels that are not trusted, and pixels under an overlay, reach no gradient. Motion words reach the prompt."""
+
+from dataclasses import replace
+from functools import cache
+from pathlib import Path
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+import torch
+
+from pipelines.export.publish import model as publishing_model
+from pipelines.train import run as training
+from shared import shards
+from shared.clip import AnnotatedClip
+from shared.labels.pixel_filter import PixelFilter
+from shared.shards.index import LABELS, SELECTION, TRUST, WORDS
+from tests.support import scene
+from tests.support.training import ranks
+from train import loop
+from train.config import Autoencoder, Decoder, Generator, Joint, ModelConfig, Reading, Rendering, SelfSupervised
+from train.data import clips, reader, sample
+from train.data.noise import Noise
+from train.data.stream import Stream
+from train.losses import supervised
+from train.models import parts
+from train.monitoring.log import read
+from train.step import stages
+
+STAGES = (Autoencoder(geometry_share=1), Decoder(), Joint(), SelfSupervised(), Rendering(latent_weight=1.0))
+SIZE = ranks.BASE.sizes[0]
+HERE = Reading(workers=0)
+MOTION = {
+    "caption": "A room",
+    "camera_motion": ["truck_left", "slow", "steady"],
+    "object_motion": [
+        {"instance": 1, "class": "dog", "direction": "in_place"},
+        {"instance": 2, "class": "", "direction": "left"},
+    ],
+}
+WITH_WORDS = "A room. Camera: truck left, slow, steady. Objects: dog moves in place, object moves left."
+
+
+@cache
+def _clip() -> AnnotatedClip:
+    return scene.tiny("many_moving").with_(id="clip", fps=8.0)
+
+
+@cache
+def _models() -> parts.Models:
+    """With noise on the layers that start at zero, which would otherwise hide what depends on them."""
+    models = parts.build(ModelConfig(renderer=True))
+    with torch.no_grad():
+        for weight in (*models.dit.proj_out.parameters(), *models.renderer.parameters()):
+            weight += 0.02 * torch.randn(weight.shape, generator=torch.Generator().manual_seed(0))
+    return models
+
+
+def _write(root: Path, clip: AnnotatedClip, *rows: dict, pixels: PixelFilter | None = None) -> str:
+    """A run with one clip. Its selection lists the clip once for each of `rows`, with these columns."""
+    members = shards.encode(clip, shards.Store(codec="plain"))
+    shards.write_shard(root / "shards", "a", [(clip.id, members, shards.index_row(clip, dataset="a", work_key="a"))])
+    (row,) = shards.read_index(root / "shards").to_pylist()
+    kept = {name: row.get(name) for name in SELECTION.names}
+    kept |= {"keep": True, "weight": 1.0, "split": "train", "shard": f"shards/{row['shard']}"}
+    optional = [field for field in (*WORDS, *TRUST) if any(field.name in columns for columns in rows)]
+    schema = pa.schema([*SELECTION, *optional], pixels and pixels.metadata())
+    pq.write_table(pa.Table.from_pylist([kept | columns for columns in rows], schema), root / "selection.parquet")
+    return str(root)
+
+
+def _partial(*doubtful: str) -> dict:
+    trusted = [label for label in LABELS if label not in doubtful]
+    return {"keep": False, "weight": 0.0, "partial_weight": 0.5, "trusted": trusted}
+
+
+def _batch(root: str) -> sample.Batch:
+    stream = Stream(root, sizes=[SIZE], partial_clips=True)
+    loaded = reader.read(stream, root, Rendering().parts, HERE, [0])
+    assert not loaded.failures
+    return loaded.batch
+
+
+def _gradient(stage, batch: sample.Batch) -> torch.Tensor:
+    modules = stages.trainable(stage, _models()).values()
+    weights = [weight for module in modules for weight in module.requires_grad_(True).parameters()]
+    total = stages.loss(stage, _models(), batch, Noise(seed=0, positions=(0,)))["total"]
+    gradient = torch.cat([one.flatten() for one in torch.autograd.grad(total, weights, materialize_grads=True)])
+    assert gradient.isfinite().all()
+    assert gradient.any()
+    return gradient
+
+
+def _corrupted(clip: AnnotatedClip, label: str, where: np.ndarray) -> AnnotatedClip:
+    """The clip with wrong values of this label at the pixels `where` (T H W)."""
+    motion, keys = clip.motion, where[::4]
+    match label:
+        case "video":
+            return clip.with_(rgb=np.where(where[..., None], 255 - clip.rgb, clip.rgb))
+        case "flow":
+            flow, key_flow = (
+                replace(one, forward=one.forward + 9 * at[:-1, ..., None].astype(np.float32))
+                for one, at in ((clip.flow, where), (clip.key_flow, keys))
+            )
+            return clip.with_(flow=flow, key_flow=key_flow)
+        case "cameras":
+            cameras = clip.cameras
+            poses = cameras.world_from_cam[::-1].copy()
+            return clip.with_(cameras=replace(cameras, world_from_cam=poses, intrinsics=cameras.intrinsics * 1.5))
+        case "depth":
+            return clip.with_(depth=replace(clip.depth, z=np.where(where, clip.depth.z**2, clip.depth.z)))
+        case "dynamic":
+            return clip.with_(motion=replace(motion, dynamic=motion.dynamic ^ where))
+    return clip.with_(motion=replace(motion, key_scene_flow=motion.key_scene_flow + keys[:-1, ..., None]))
+
+
+@pytest.mark.parametrize("label", LABELS[1:])
+def test_an_untrusted_label_changes_no_gradient(label, tmp_path):
+    """The pixel filter is on, because it compares labels with each other."""
+    pair, pixels = (_clip(), _corrupted(_clip(), label, np.ones(_clip().shape, bool))), PixelFilter(residual_px=5)
+
+    def batches(name: str, row: dict) -> list[sample.Batch]:
+        return [_batch(_write(tmp_path / f"{name}{i}", clip, row, pixels=pixels)) for i, clip in enumerate(pair)]
+
+    right, wrong = batches("trusted", {})
+    assert not torch.equal(_gradient(Decoder(), right), _gradient(Decoder(), wrong))
+    right, wrong = batches("untrusted", _partial(label))
+    for stage in STAGES:
+        assert torch.equal(_gradient(stage, right), _gradient(stage, wrong)), stage.kind
+
+
+@pytest.mark.parametrize(
+    ("doubtful", "masked"),
+    [
+        ("flow", {"diffusion_geometry", "reprojection", "static_depth", "agreement"}),
+        ("cameras", {"points", "cameras", "scene_flow", "depth_consistency"}),
+        ("depth", {"diffusion_geometry", "depth", "points", "scene_flow", "depth_consistency"}),
+        ("dynamic", {"mask", "scene_flow", "depth_consistency", "reprojection", "static_depth"}),
+        ("scene_flow", {"scene_flow"}),
+    ],
+)
+@torch.no_grad()
+def test_exactly_the_losses_that_need_an_untrusted_label_are_zero(doubtful, masked, tmp_path):
+    batch, noise = _batch(_write(tmp_path, _clip(), _partial(doubtful))), Noise(seed=0, positions=(0,))
+    losses = stages.loss(Joint(), _models(), batch, noise) | stages.loss(SelfSupervised(), _models(), batch, noise)
+    assert {name for name, loss in losses.items() if loss == 0} - {"smooth_flow"} == masked
+
+
+def test_without_depth_a_translation_has_no_unit_and_gets_no_loss(tmp_path):
+    batch = _batch(_write(tmp_path, _clip(), _partial("depth")))
+    farther = batch.world_from_cam.clone()
+    farther[..., :3, 3] *= 100
+    for stage in (Decoder(), Rendering()):
+        assert torch.equal(_gradient(stage, batch), _gradient(stage, replace(batch, world_from_cam=farther)))
+
+
+def _with_overlay() -> AnnotatedClip:
+    overlay = np.zeros(_clip().shape, bool)
+    overlay[:, -12:], overlay[2, 1, :6] = True, True  # a strip, and a thin line in one frame
+    return _clip().with_(overlay=overlay)
+
+
+def test_nothing_under_an_overlay_changes_a_gradient():
+    right = wrong = _with_overlay()
+    for label in ("video", "flow", "depth", "dynamic", "scene_flow"):
+        wrong = _corrupted(wrong, label, right.overlay)
+    right, wrong = (sample.collate([sample.from_clip(clip, **SIZE.model_dump())]) for clip in (right, wrong))
+    for stage in (Autoencoder(geometry_share=0), *STAGES):
+        assert torch.equal(_gradient(stage, right), _gradient(stage, wrong)), stage.kind
+
+
+def test_latent_cells_with_a_pixel_of_the_overlay_get_no_loss():
+    batch = sample.collate([sample.from_clip(_with_overlay(), 9, 48, 64)])
+    predicted = torch.ones(1, 3, 2, 6, 8, requires_grad=True)
+    supervised.diffusion(predicted, torch.zeros_like(predicted), batch.overlay).backward()
+    expected = torch.zeros(3, 6, 8, dtype=torch.bool)
+    expected[:, -2:], expected[1, 0, 0] = True, True
+    assert torch.equal(predicted.grad[0, :, 0] == 0, expected)
+
+
+def test_the_latent_cache_knows_of_overlays_and_verdicts(tmp_path):
+    def losses(root: str, name: str, cached: bool) -> dict:
+        recipe = ranks.generator(1, batch=1, partial_clips=True, latent_cache=str(tmp_path / "cache") * cached)
+        loop.train(recipe, root, str(tmp_path / name))
+        return {key: value for key, value in read(tmp_path / name / "metrics.jsonl")[0].items() if "loss" in key}
+
+    kept = _write(tmp_path / "kept", _with_overlay(), {})
+    assert losses(kept, "filling", cached=True) == losses(kept, "cached", cached=True)
+    partial = _write(tmp_path / "partial", _with_overlay(), _partial("depth"))
+    assert losses(partial, "other-verdict", cached=True)["loss.diffusion_geometry"] == 0
+    assert len(list(tmp_path.glob("cache/*/*.clip"))) == 2
+
+
+@pytest.mark.parametrize("rows_in_memory", [100, 0])
+def test_partial_clips_are_drawn_by_their_weight_if_asked_for(rows_in_memory, tmp_path, monkeypatch):
+    monkeypatch.setattr(clips, "MAX_ROWS_IN_MEMORY", rows_in_memory)
+    rejected = _partial() | {"partial_weight": 0.0, "trusted": []}
+    root = _write(tmp_path / "new", _clip(), {"trusted": LABELS[:3]}, _partial("depth"), _partial("video"), rejected)
+    off, on = (Stream(root, partial_clips=option) for option in (False, True))
+    assert [off[position].row for position in range(3)] == [0, 0, 0]
+    assert "1 clip that it did not keep: set partial_clips=true" in off.describe_partial()
+    assert sorted(on[position].row for position in range(3)) == [0, 0, 1]
+    old = _write(tmp_path / "old", _clip(), {})
+    assert Stream(old).hash == Stream(old, partial_clips=True).hash == off.hash != on.hash
+    with pytest.raises(ValueError, match="set partial_clips=true"):
+        Stream(_write(tmp_path / "none", _clip(), _partial("depth")))
+
+
+@pytest.mark.parametrize("keep", [False, True])
+def test_motion_words_follow_the_caption_with_their_probability(keep, tmp_path):
+    root = _write(tmp_path, _clip(), MOTION)
+
+    def drawn(**options) -> list[bool]:
+        stream = Stream(root, sizes=[SIZE], **options)
+        return [stream[position].motion_prompt is not None for position in range(200)]
+
+    assert not any(drawn())
+    assert 40 < sum(drawn(motion_words=0.3)) < 80
+    assert drawn(motion_words=0.3) == drawn(motion_words=0.3) != drawn(motion_words=0.3, seed=1)
+    stream, config = Stream(root, sizes=[SIZE], motion_words=0.5), HERE.changed(keep=keep)
+    samples = reader.Samples(stream, root, [Generator()], config, first_step=0, last_step=6, micro_batch=1)
+    assert {samples[item].batch.captions[0] for item in range(6)} == {"A room", WITH_WORDS}
+
+
+def test_motion_words_of_untrusted_labels_are_left_out(tmp_path):
+    root = _write(tmp_path, _clip(), MOTION | _partial("depth") | {"fps": 24.0}, MOTION | _partial("cameras"))
+    stream = Stream(root, partial_clips=True, motion_words=1)
+    assert {stream[position].row: stream[position].motion_prompt for position in range(2)} == {
+        0: "A room. Camera: truck left, slow, steady. (24 frames a second)",
+        1: None,
+    }
+
+
+def test_cached_text_has_every_prompt_of_the_run(tmp_path):
+    root = _write(tmp_path / "out", _clip(), MOTION, MOTION | _partial("depth") | {"caption": "A hall"})
+    recipe, folder = ranks.generator(1, batch=6, partial_clips=True, motion_words=0.5), tmp_path / "text"
+    training.cache_text(root, str(folder), recipe)
+    assert len(list(folder.iterdir())) == 5  # both captions with and without words, and the empty prompt
+    model = recipe.model.changed(text=recipe.model.text.changed(kind="cached", folder=str(folder)))
+    assert loop.train(recipe.changed(model=model), root, str(tmp_path / "run")).finished
+
+
+def test_the_model_card_counts_the_licences_of_partial_clips(tmp_path):
+    root = _write(tmp_path / "out", _clip().with_(licence="CC-BY-4.0"), _partial("depth"))
+    loop.train(ranks.generator(1, batch=1, partial_clips=True), root, str(tmp_path / "run"))
+    assert "CC-BY-4.0" in publishing_model.publish(str(tmp_path / "run"), str(tmp_path / "model"), dry_run=True)
+
+
+def test_a_run_says_which_text_is_missing(tmp_path):
+    root = _write(tmp_path / "out", _clip(), {"caption": ""})
+    loop.train(ranks.generator(1, batch=1, motion_words=0.5), root, str(tmp_path / "run"))
+    events = (tmp_path / "run" / "events.jsonl").read_text()
+    assert f"worldreel caption {root}" in events
+    assert "no clip of the selection has motion words" in events

@@ -1,0 +1,80 @@
+"""Models, checkpoints and options of 4adf171, which called the renderer `painter`."""
+
+# pyright: reportOptionalMemberAccess=false
+# generated clips have all labels
+
+import json
+import tarfile
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from safetensors.torch import load_file, save_file
+
+from pipelines import recipes
+from tests.support import scene
+from tests.support.networks import filling
+from train import upgrade
+from train.checkpoint.checkpoints import Checkpoints
+from train.config import Rendering
+from train.generate.rendering.renderer import Renderer
+from train.generate.sampling import generate
+from train.models import parts
+
+RELEASE = Path(__file__).parents[2] / "released" / "4adf171.tar.xz"
+
+
+def released_name(name: str) -> str:
+    found = (old + name.removeprefix(new) for old, new in upgrade._RENDERER_NAMES.items() if name.startswith(new))
+    return next(found, name)
+
+
+@pytest.fixture(scope="module")
+def model(tmp_path_factory) -> Path:
+    """The release's tiny model, with a renderer whose weights follow from their released names."""
+    folder = tmp_path_factory.mktemp("released")
+    with tarfile.open(RELEASE) as tar:
+        tar.extractall(folder, filter="data")
+    model = folder / "4adf171" / "run" / "model"
+    options = (model / "model.yaml").read_text()
+    (model / "model.yaml").write_text(options.replace("painter: false\ndetail: 1", "painter: true\ndetail: 2"))
+    shapes = {released_name(name): tuple(value.shape) for name, value in Renderer(32, 16, 8).state_dict().items()}
+    weights = {name: torch.from_numpy(filling.value(name, shape, gain=0.5)) for name, shape in shapes.items()}
+    (model / "painter").mkdir()
+    save_file(weights, model / "painter" / parts.WEIGHTS)
+    return model
+
+
+def test_a_model_generates_what_it_did(model):
+    """The numbers are those that 4adf171 generates with this model."""
+    image = scene.tiny("orbit").rgb[0]
+    clip = generate(parts.load(model), image, "a room", frames=17, height=32, width=64, steps=1, guidance=1.0)
+    last = clip.rgb[-1], clip.depth.z[-1], clip.motion.dynamic[-1], clip.flow.forward[-1], clip.motion.scene_flow[-1]
+    assert [np.abs(array).mean() for array in last] == pytest.approx(
+        [127.32, 1.0003, 0.0019531, 0.24022, 5.3888e-05], rel=2e-3
+    )
+
+
+def test_a_renderer_continues_from_that_of_its_base(model):
+    loaded = parts.load(model)
+    config, kept = loaded.config.changed(base=str(model)), loaded.renderer.state_dict()
+    assert all(torch.equal(value, kept[name]) for name, value in parts.build(config).renderer.state_dict().items())
+    with pytest.raises(ValueError, match=r"is not a renderer for model\.detail=1"):
+        parts.build(config.changed(detail=1))
+
+
+def test_a_checkpoint_is_restored(model, tmp_path):
+    released = load_file(model / "painter" / parts.WEIGHTS)
+    tensors = {f"model/painter.{name}": value for name, value in released.items()}
+    save_file(tensors, tmp_path / "rank-00000.safetensors", metadata={"rows": json.dumps(dict.fromkeys(tensors, 0))})
+    renderer = Renderer(32, 16, 8)
+    Checkpoints.restore(tmp_path, {"renderer": renderer}, None, {})
+    assert torch.equal(renderer.geometry_head.pose_out.weight, released["surveyor.path.weight"])
+
+
+def test_the_released_names_of_options_are_accepted():
+    stage = "{kind: painter, ways_weight: 0.5, outline_weight: 3}"
+    recipe = recipes.train_recipe("tiny", ["model.painter=true", f"phases.2.stage={stage}"])
+    assert recipe.model.renderer
+    assert recipe.phases[2].stage == Rendering(track_weight=0.5, mask_weight=3)

@@ -1,0 +1,124 @@
+"""The renderer warps the first frame through the generated geometry."""
+
+# pyright: reportOptionalMemberAccess=false
+# generated clips have all labels
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+import torch
+
+from pipelines.train.run import SHIPPED
+from shared import camera
+from shared.config import load
+from shared.geometry import warp
+from shared.video import photo
+from tests.support import scene
+from tests.support.training import examples
+from train.config import ModelConfig, Parallel, Rendering
+from train.config.recipes import ROOMS_RENDERER, TINY
+from train.data import sample
+from train.data.noise import Noise
+from train.generate.rendering import losses, splatting
+from train.generate.rendering.renderer import Renderer
+from train.generate.sampling import Sampler, decode, denoise, generate
+from train.models import parts
+from train.step import parallel
+
+SAMPLER = Sampler(steps=1, guidance=1.0)
+
+
+def test_ground_truth_geometry_leads_back_to_the_first_frame():
+    of = examples.batch("orbit")
+    static = splatting.splat(of.points[:, :1], ~of.dynamic[:, 0], of.world_from_cam, of.intrinsics)
+    keys, seen = of.rgb[:, ::4].float() / 255, (static.coverage > 0.7) & ~of.dynamic
+    assert seen[0, -1].float().mean() > 0.6
+
+    def errors(uv):
+        return (warp.sample(keys[:, :1].expand_as(keys), uv) - keys)[seen].abs().amax(-1).quantile(0.8)
+
+    assert errors(static.source_uv()) < 0.1
+    assert errors(static.source_uv()) < 0.5 * errors(static.source_uv() - static.flow)
+    assert (static.log_z - of.key_depth.log())[seen].abs().quantile(0.8) < 0.03
+
+
+def test_what_is_near_hides_what_is_far():
+    """A strip at half the wall's distance passes before it, as the camera goes to the side."""
+    z, intrinsics, path = torch.full((1, 16, 32), 2.0), torch.tensor([[[32.0, 32, 16, 8]]]), torch.eye(4)[None, None]
+    z[..., 16:24], path[..., 0, 3] = 1, 0.25
+    points = camera.unproject(camera.pixel_centers(16, 32, like=z), z, intrinsics)
+    layer = splatting.splat(points[None], z > 0, path, intrinsics)
+    assert layer.flow[0, 0, :, 8:16, 0].allclose(torch.tensor(8.0))
+    assert layer.flow[0, 0, :, :7, 0].allclose(torch.tensor(4.0))
+
+
+def test_a_new_renderer_renders_the_world_of_the_decoder():
+    of, latent = examples.batch("orbit"), torch.zeros(1, 3, 32, 6, 8)
+    video = sample.unit(of.rgb)
+    with torch.no_grad():
+        geometry, rendered = Renderer(32, 8, 4)(video[:, 0], latent, torch.zeros_like(video), examples.truth(of))
+    assert geometry.depth.allclose(of.key_depth[:, 0])
+    assert (rendered.video - video).abs().median() < 0.5 * (video[:, :1] - video).abs().median()
+    moves = rendered.dynamic_logit[:, ::4] > 0
+    assert (moves & of.dynamic).sum() > 0.7 * (moves | of.dynamic).sum()
+    at_rest = replace(geometry, motion=0 * geometry.motion, camera=geometry.camera[:, :1].expand_as(geometry.camera))
+    assert losses._tracks(geometry, of) < 0.25 * losses._tracks(at_rest, of)
+
+
+def test_a_renderer_learns_a_clip():
+    models, of = parts.build(ModelConfig(renderer=True)), examples.batch("orbit")
+    for frozen in models.frozen(["renderer"]):
+        frozen.requires_grad_(False)
+    adam, found = torch.optim.Adam(models.renderer.parameters(), 3e-4), []
+    for _ in range(8):
+        adam.zero_grad()
+        found.append(losses.weighted_losses(Rendering(), models, of, Noise(seed=0, positions=(0,))))
+        sum(found[-1].values()).sum().backward()
+        adam.step()
+    assert all(found[-1][name] < found[0][name] for name in ("depth", "mask", "motion", "tracks"))
+
+
+def test_a_renderer_adds_detail():
+    models, image = examples.built(renderer=True, detail=2), scene.tiny("orbit").rgb[0]
+    clip = generate(models, image, "a room", frames=17, height=32, width=64, steps=1, guidance=1.0)
+    assert clip.shape == (17, 32, 64)
+    assert clip.motion.key_scene_flow.shape == (4, 32, 64, 3)
+    with pytest.raises(ValueError, match=r"16N \+ 1 frames.* the nearest is 17x64x64"):
+        generate(models, image, "a room", frames=9, height=48, width=64)
+    with pytest.raises(ValueError, match="only the stage `renderer` trains at that size"):
+        ROOMS_RENDERER.changed(phases=TINY.phases)
+
+
+def test_a_generated_clip_begins_with_the_given_image(tmp_path):
+    image = scene.tiny("orbit").rgb[0]
+    models = examples.built(renderer=True)
+    models.save(tmp_path)
+
+    def made(of, sampler):
+        first = sample.image(image, 48, 64)
+        return decode(of, denoise(of, first, "a room", 9, sampler), first, "made", "a room", sampler)
+
+    with torch.no_grad():
+        rendered, again = (made(of, SAMPLER) for of in (models, parts.load(tmp_path)))
+        soft = made(models, replace(SAMPLER, render=False))
+    assert np.array_equal(rendered.rgb[0], image)
+    assert np.array_equal(rendered.rgb, again.rgb)
+    assert not np.array_equal(soft.rgb[0], image)
+    assert np.array_equal(soft.depth.z, rendered.depth.z)
+
+
+@pytest.mark.parametrize("renderer", [False, True])
+def test_in_the_half_precision_of_a_gpu_it_renders_the_same_world(renderer):
+    """The shipped model as it is, and with a new renderer, which takes over the geometry of its decoder."""
+    config, half = load(ModelConfig, SHIPPED / "model" / "model.yaml"), Parallel(precision="bfloat16")
+    with_renderer = config.changed(base=str(SHIPPED / "model"), renderer=True, detail=2, warp=False, upscale=1)
+    models = parts.build(with_renderer) if renderer else parts.load(SHIPPED / "model")
+    image, size = photo.read(str(SHIPPED / "room.png")), ROOMS_RENDERER.sizes[0].model_dump()
+    exact = generate(models, image, "the camera orbits left", **size, steps=1, guidance=1.0)
+    for module in models.modules:
+        parallel.freeze(module, half, models.device)
+    with parallel.precision(half, models.device):
+        rounded = generate(models, image, "the camera orbits left", **size, steps=1, guidance=1.0)
+    assert np.median(np.abs(rounded.depth.z / exact.depth.z - 1)) < 0.01
+    assert np.median(np.abs(rounded.flow.forward - exact.flow.forward)) < 0.05

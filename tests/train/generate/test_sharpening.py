@@ -1,0 +1,77 @@
+"""Clips are upscaled and sharpened without a trained renderer. With ground truth as the DPT's output, they are the true clips."""
+
+# pyright: reportOptionalMemberAccess=false, reportOptionalSubscript=false
+# true and generated clips have all labels
+
+from dataclasses import replace
+
+import cv2
+import numpy as np
+import pytest
+import torch
+
+from annotate.datasets.synthetic import rooms
+from shared.clip import AnnotatedClip
+from shared.geometry import metrics
+from tests.support.training import examples
+from train.config import LatentConfig, ModelConfig
+from train.data import sample
+from train.generate.rendering import detail, warping
+from train.generate.sampling import generate
+from train.models import inbetween, latents, outputs
+
+ROOM = 6
+"""A ball rolls away while the camera orbits. Objects that leave the view or hide each other are followed less well."""
+
+
+@pytest.fixture(scope="module")
+def true() -> AnnotatedClip:
+    return rooms.clip(ROOM, frames=17, height=2 * examples.HEIGHT, width=2 * examples.WIDTH)
+
+
+@pytest.fixture(scope="module")
+def upscaled(true) -> AnnotatedClip:
+    """The labels of the same room at half the size, with a blurred video."""
+    size = {"frames": examples.FRAMES, "height": examples.HEIGHT, "width": examples.WIDTH}
+    batch = sample.collate([sample.from_clip(rooms.clip(ROOM, **size), **size)])
+    geometry = detail.finer(latents.geometry_video(batch, LatentConfig())[0], 2)[0]
+    blurred = replace(true, rgb=np.stack([cv2.GaussianBlur(frame, (0, 0), 2.5) for frame in true.rgb]))
+    return outputs.annotate(blurred, detail.larger_world(examples.truth(batch), 2), geometry, min_flow_diagonals=0.005)
+
+
+def psnr(clip: AnnotatedClip, true: AnnotatedClip) -> float:
+    return metrics.psnr(torch.from_numpy(clip.rgb[1:]), torch.from_numpy(true.rgb[1:]))
+
+
+@pytest.mark.parametrize("key", range(4))
+def test_an_upscaled_clip_has_the_true_motion_also_between_the_latent_frames(upscaled, true, key):
+    masks = [clip.motion.dynamic[4 * key] for clip in (upscaled, true)]
+    moves, scale = masks[0] & masks[1], np.median(true.depth.z / upscaled.depth.z)
+    assert moves.sum() > 0.75 * (masks[0] | masks[1]).sum()
+    found, expected = (clip.motion.key_scene_flow[key][moves] for clip in (upscaled, true))
+    assert np.median(np.linalg.norm(found * scale - expected, axis=-1)) < 0.1 * np.linalg.norm(expected, axis=-1).mean()
+    assert np.median(np.abs(upscaled.key_flow.forward[key] - true.key_flow.forward[key])) < 0.2
+
+
+def test_objects_that_touch_are_told_apart_by_their_direction():
+    mask, scene_flow = torch.zeros(20, 40, dtype=torch.bool), torch.zeros(20, 40, 3)
+    mask[5:15, 5:35], scene_flow[..., 0] = True, torch.linspace(0.5, 1, 40)
+    assert [int(one.sum()) for one in inbetween.objects(mask, scene_flow)] == [300]
+    scene_flow[:, 25:] = torch.tensor([0.0, 0, 1])
+    assert sorted(int(one.sum()) for one in inbetween.objects(mask, scene_flow)) == [100, 200]
+
+
+def test_warping_sharpens_the_video_and_keeps_the_labels(upscaled, true):
+    sharp = warping.sharpen(upscaled, true.rgb[0])
+    assert np.array_equal(sharp.rgb[0], true.rgb[0])
+    assert psnr(sharp, true) > psnr(upscaled, true) + 2
+    assert (sharp.depth, sharp.cameras, sharp.motion) == (upscaled.depth, upscaled.cameras, upscaled.motion)
+
+
+def test_a_model_upscales_and_warps_at_twice_its_frame_rate(true):
+    models = examples.built(warp=True, upscale=2)
+    clip = generate(models, true.rgb[0], "a room", frames=17, height=96, width=128, steps=1, guidance=1.0)
+    assert (clip.shape, clip.fps) == ((17, 96, 128), 16)
+    assert np.array_equal(clip.rgb[0], true.rgb[0])
+    with pytest.raises(ValueError, match="warp and upscale need geometry_latent=true"):
+        ModelConfig(warp=True, geometry_latent=False)

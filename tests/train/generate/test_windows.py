@@ -1,0 +1,136 @@
+"""Windows continue one another: joined truth is truth, and a seam that does not fit is measured."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from tests.support import scene
+from tests.support.training import examples
+from train.generate import windows
+from train.generate.sampling import Sampler
+
+
+def _part(first: int, last: int):
+    """Frames of a true clip as a window of its own: its world is its own first camera."""
+    clip = scene.tiny("many_moving", frames=25)
+    pairs, keys = slice(first, last - 1), slice(first // 4, (last - 1) // 4)
+    frames = slice(first, last)
+    poses = np.linalg.inv(clip.cameras.world_from_cam[first]) @ clip.cameras.world_from_cam[frames]
+    turn = clip.cameras.world_from_cam[first, :3, :3].astype(np.float32)  # row vectors: world to window
+    motion = clip.motion
+    return replace(
+        clip,
+        rgb=clip.rgb[frames],
+        frames=clip.frames[frames],
+        depth=replace(clip.depth, z=clip.depth.z[frames], valid=clip.depth.valid[frames]),
+        cameras=replace(clip.cameras, world_from_cam=poses, intrinsics=clip.cameras.intrinsics[frames]),
+        flow=replace(clip.flow, forward=clip.flow.forward[pairs], backward=clip.flow.backward[pairs]),
+        key_flow=replace(clip.key_flow, forward=clip.key_flow.forward[keys], backward=clip.key_flow.backward[keys]),
+        motion=replace(
+            motion,
+            dynamic=motion.dynamic[frames],
+            scene_flow=motion.scene_flow[pairs] @ turn,
+            scene_flow_valid=motion.scene_flow_valid[pairs],
+            key_scene_flow=motion.key_scene_flow[keys] @ turn,
+            key_scene_flow_valid=motion.key_scene_flow_valid[keys],
+            instances=None,
+        ),
+    )
+
+
+def test_true_windows_join_into_the_true_clip():
+    clip, before, after = scene.tiny("many_moving", frames=25), _part(0, 17), _part(12, 25)
+    small = windows.transform(after, np.eye(4), 0.25)
+    drift, aligned = windows._align(before, small, 5)
+    whole = windows.join(before, aligned, 5)
+    assert drift.scale == pytest.approx(4, rel=1e-5)
+    assert max(drift.color, drift.depth, drift.position, drift.angle_deg) < 1e-4
+    assert np.array_equal(whole.rgb, clip.rgb)
+    assert np.allclose(whole.depth.z, clip.depth.z, rtol=1e-5)
+    assert np.allclose(whole.cameras.world_from_cam, clip.cameras.world_from_cam, atol=1e-5)
+    assert np.array_equal(whole.flow.forward, clip.flow.forward)
+    assert np.allclose(whole.motion.key_scene_flow, clip.motion.key_scene_flow, atol=1e-5)
+
+
+def test_a_seam_that_does_not_fit_is_measured():
+    before, after = _part(0, 17), _part(12, 25)
+    dimmed = replace(after, rgb=after.rgb // 2)
+    assert windows._align(before, dimmed, 5)[0].color > 0.1
+    poses = after.cameras.world_from_cam.copy()
+    poses[1:, :3, 3] += 0.5
+    jumped = after.with_(cameras=replace(after.cameras, world_from_cam=poses))
+    assert windows._align(before, jumped, 5)[0].position > 0.05
+
+
+def test_windows_follow_each_other():
+    whole, drifts = windows.generate_long(
+        examples.built(),
+        scene.tiny("orbit").rgb[0],
+        ["a room"],
+        num_windows=3,
+        overlap=5,
+        frames=9,
+        height=48,
+        width=64,
+        sampler=Sampler(steps=2, guidance=1.0, seed=1),
+    )
+    assert whole.shape == (17, 48, 64)
+    assert whole.motion.key_scene_flow.shape == (4, 48, 64, 3)
+    assert len(drifts) == 2
+    assert drifts[0].color < 0.2  # the overlap is held to
+    assert whole.scores["drift_color"] == max(drift.color for drift in drifts)
+    assert whole.scores["drift_scale"] > 0
+
+
+def test_what_left_the_picture_is_remembered():
+    before = _part(0, 13)
+    back = replace(  # the camera goes the same way back
+        before,
+        rgb=np.zeros_like(before.rgb),
+        depth=replace(before.depth, z=before.depth.z[::-1].copy()),
+        cameras=replace(before.cameras, world_from_cam=before.cameras.world_from_cam[::-1].copy()),
+        motion=replace(before.motion, dynamic=before.motion.dynamic[::-1].copy()),
+    )
+    shown = windows._recall(before, back, 1).rgb
+    known = shown.any(-1)
+    assert not known[0].any()
+    assert known[-1].mean() > 0.02
+    assert not known[back.motion.dynamic].any()
+    assert np.median(np.abs(shown.astype(int) - before.rgb[::-1])[known]) < 12
+
+
+def test_a_length_is_so_many_windows():
+    assert [windows.count(frames, 49, 9) for frames in (13, 49, 53, 89, 97)] == [1, 1, 2, 2, 3]
+    with pytest.raises(ValueError, match=r"expected 4N \+ 1, the nearest is 97"):
+        windows.count(96, 49, 9)
+    short, true = windows.shortened(_part(0, 17), 13), _part(0, 13)
+    assert np.array_equal(short.flow.backward, true.flow.backward)
+    assert np.array_equal(short.motion.key_scene_flow, true.motion.key_scene_flow)
+
+
+def test_overlaps_fill_latent_frames():
+    with pytest.raises(ValueError, match="overlap by 4"):
+        windows.generate_long(
+            examples.built(),
+            scene.tiny("orbit").rgb[0],
+            [""],
+            num_windows=2,
+            overlap=4,
+            frames=9,
+            height=48,
+            width=64,
+            sampler=Sampler(steps=1),
+        )
+
+
+def test_overlay_and_depth_confidence_are_cut_and_joined_with_the_frames():
+    plain = _part(0, 17)
+    overlay = np.random.default_rng(0).random(plain.shape) < 0.1
+    clip = plain.with_(overlay=overlay, depth=replace(plain.depth, confidence=overlay.astype(np.float32)))
+    short = windows.shortened(clip, 9)
+    assert np.array_equal(short.overlay, overlay[:9])
+    assert np.array_equal(short.depth.confidence, overlay[:9])
+    joined = windows.join(clip, _part(12, 25), 5)
+    assert np.array_equal(joined.overlay, np.concatenate((overlay, np.zeros_like(overlay[:8]))))
+    assert joined.depth.confidence is None

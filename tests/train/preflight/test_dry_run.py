@@ -1,0 +1,44 @@
+"""What a run will take, said without loading it."""
+
+import re
+
+import pytest
+import torch
+
+from tests.support.command import refusal, worldreel
+from tests.support.training import ranks
+from train.config import PAPER_MODEL, Size
+from train.preflight import dry_run
+
+
+def test_it_names_data_model_memory_and_time(root):
+    logging = ranks.BASE.logging.model_copy(update={"sample_every": 1})
+    lines = dry_run.report(ranks.recipe(logging=logging), str(root), "run", 2).splitlines()
+    assert [line.split()[0] for line in lines] == ["data", "model", "memory", "disk", "stage", "stage", "stage"]
+    assert "9x16x48 in 100 % of the steps" in lines[0]
+    assert re.fullmatch(r"memory  about 0 GiB on each of 2 GPUs; 0 while it makes a video", lines[2])
+    assert "in run, for 3 checkpoints and the model" in lines[3]
+    assert "decoder: 1 steps, 2 samples" in lines[5]
+    assert torch.get_default_device().type == "cpu"
+
+
+def test_a_missing_selection_is_one_sentence(tmp_path):
+    with pytest.raises(ValueError, match="worldreel curate"):
+        dry_run.report(ranks.BASE.changed(model=PAPER_MODEL, sizes=(Size(),)), str(tmp_path), "run", 1)
+
+
+def test_what_the_run_would_refuse_is_refused(root):
+    with pytest.raises(ValueError, match="does not divide among 32 ranks: set batch=32"):
+        dry_run.report(ranks.BASE, str(root), "run", 32)
+    with pytest.raises(ValueError, match="nowhere"):
+        dry_run.report(ranks.recipe(validation={"prompts": "nowhere.csv"}), str(root), "run", 1)
+
+
+def test_rooms_are_counted_before_they_are_rendered(tmp_path):
+    assert "rooms:3: 3 clips" in worldreel("train", "rooms:3", tmp_path / "run", "--dry-run")
+    assert not any(tmp_path.iterdir())
+
+
+def test_a_run_that_was_begun_is_looked_at(trained):
+    said = refusal("train", trained / "data", trained / "run", "--dry-run", "--set", "batch=6")
+    assert "was trained with batch=" in said

@@ -1,0 +1,317 @@
+"""Any number of ranks trains the same model."""
+
+import json
+import shutil
+
+import pytest
+import torch
+from diffusers.models.transformers.cogvideox_transformer_3d import CogVideoXBlock
+from safetensors.torch import load_file
+from torch import nn
+from torch.distributed.tensor import DTensor
+
+from tests.support.training import ranks
+from train import loop
+from train.config import Autoencoder, Generator, Joint, ModelConfig, Parallel, Phase, Rendering, Size
+from train.data.noise import Noise
+from train.models import parts, sequence
+from train.monitoring.log import read
+from train.step import parallel, stages
+from train.step import update as step
+
+SHARDED = Parallel(mode="fsdp", activation_checkpointing="none")
+
+
+@pytest.fixture(scope="module")
+def two_ranks(root, tmp_path_factory):
+    """Folders of runs that two ranks trained."""
+    folder = tmp_path_factory.mktemp("two")
+    ranks.launch(
+        2,
+        root,
+        folder,
+        "stages",
+        "muon",
+        "replicas",
+        "offloaded",
+        "one:resumed",
+        "two:resumed",
+        "two",
+        "validated",
+        "half",
+        "shared",
+    )
+    return folder
+
+
+@pytest.fixture(scope="module")
+def one_rank(root, tmp_path_factory):
+    """Folders of the same recipes trained here, alone."""
+    folder = tmp_path_factory.mktemp("one")
+    for name in ("stages", "validated", "odd"):
+        loop.train(ranks.RECIPES[name], str(root), str(folder / name))
+    return folder
+
+
+def losses(run):
+    return [record["loss.total"] for record in read(run / "metrics.jsonl") if "loss.total" in record]
+
+
+def weights(run):
+    return {
+        f"{part}.{name}": value
+        for part in ("transformer", "decoder")
+        for name, value in load_file(run / "model" / part / "diffusion_pytorch_model.safetensors").items()
+    }
+
+
+def assert_close(left, right, tolerance):
+    left, right = weights(left), weights(right)
+    assert left.keys() == right.keys()
+    largest = max(float((left[name] - right[name]).abs().max()) for name in left)
+    assert largest <= tolerance, largest
+
+
+def test_two_ranks_train_what_one_trains(two_ranks, one_rank):
+    """Every stage; the same samples and noise, and reductions in another order."""
+    assert losses(two_ranks / "stages") == pytest.approx(losses(one_rank / "stages"), rel=2e-5)
+
+
+def test_replicas_and_shards_have_the_gradient_norm_of_one_rank(two_ranks, one_rank):
+    expected = read(one_rank / "stages" / "metrics.jsonl")[0]["grad_norm"]
+    for name in ("stages", "replicas", "offloaded"):
+        assert read(two_ranks / name / "metrics.jsonl")[0]["grad_norm"] == pytest.approx(expected, rel=2e-4), name
+
+
+def test_muon_orthogonalizes_whole_matrices_on_two_ranks(root, two_ranks, tmp_path):
+    loop.train(ranks.RECIPES["muon"], str(root), str(tmp_path))
+    one, two = ([step["loss.total"] for step in read(run / "metrics.jsonl")] for run in (tmp_path, two_ranks / "muon"))
+    assert two == pytest.approx(one, rel=1e-4)
+
+
+def test_replicas_train_what_shards_train(two_ranks):
+    """And shards that wait in the memory of the host."""
+    assert losses(two_ranks / "replicas") == pytest.approx(losses(two_ranks / "two")[:1], rel=2e-5)
+    assert losses(two_ranks / "offloaded") == pytest.approx(losses(two_ranks / "two")[:1], rel=2e-5)
+
+
+def test_a_step_and_a_step_are_two_on_two_ranks(two_ranks):
+    """Bit for bit, interrupted in the middle of a stage."""
+    assert losses(two_ranks / "resumed") == losses(two_ranks / "two")
+    assert_close(two_ranks / "resumed", two_ranks / "two", 0)
+
+
+def test_a_run_resumes_with_another_number_of_ranks(root, two_ranks, tmp_path):
+    """A step by two ranks, one more by one: the samples and noise of the run that never changed."""
+    shutil.copytree(two_ranks / "resumed", tmp_path / "run", ignore=shutil.ignore_patterns("00000002", "model"))
+    loop.train(ranks.RECIPES["two"], str(root), str(tmp_path / "run"))
+    assert losses(tmp_path / "run") == pytest.approx(losses(two_ranks / "two"), rel=1e-4)
+    assert losses(tmp_path / "run")[:1] == losses(two_ranks / "two")[:1]
+
+
+def test_validation_ends_though_ranks_do_not_divide_it(two_ranks, one_rank):
+    """Three samples on two ranks: the fourth place only keeps the ranks together."""
+    found = {}
+    for folder in (two_ranks, one_rank):
+        (record,) = (r for r in read(folder / "validated" / "metrics.jsonl") if "validation.total" in r)
+        found[folder] = {name: value for name, value in record.items() if name.startswith("validation.")}
+    assert set(found[two_ranks]) == {"validation.total", "validation.diffusion_rgb", "validation.diffusion_geometry"}
+    assert found[two_ranks] == pytest.approx(found[one_rank], rel=1e-4)
+
+
+def test_a_preview_that_runs_out_of_memory_leaves_no_weight_gathered(root, tmp_path, monkeypatch):
+    """It fails in the middle of the sharded transformer, while the averaged weights are in place."""
+    forward = CogVideoXBlock.forward
+
+    def fail_in_previews(self, **inputs):
+        if not torch.is_grad_enabled():
+            raise torch.OutOfMemoryError("out of memory")
+        return forward(self, **inputs)
+
+    monkeypatch.setattr(CogVideoXBlock, "forward", fail_in_previews)
+    recipe = ranks.generator(2, parallel=SHARDED, adam={"ema_decay": 0.5})
+    loop.train(recipe, str(root), str(tmp_path / "plain"))
+    loop.train(recipe.changed(logging=recipe.logging.changed(sample_every=1)), str(root), str(tmp_path / "failing"))
+    assert [event["event"] for event in read(tmp_path / "failing" / "events.jsonl")].count("no_sample") == 2
+    assert_close(tmp_path / "failing", tmp_path / "plain", 0)
+
+
+def test_the_stages_beside_the_papers_have_the_same_gradients_when_sharded(root, tmp_path):
+    """The VAE is not called by `forward`, the renderer returns dataclasses, and adapters and heads train inside frozen networks."""
+    others = Autoencoder(), Joint(freeze_backbone=True), Rendering(latent_weight=1.0)
+    recipe = ranks.recipe(
+        batch=1,
+        sizes=(Size(frames=9, height=16, width=32),),
+        model=ModelConfig(renderer=True, lora_rank=2),
+        phases=[Phase(stage=stage, steps=1) for stage in others],
+    )
+    norms = {}
+    for name, config in (("whole", recipe.parallel), ("sharded", SHARDED)):
+        loop.train(recipe.changed(parallel=config), str(root), str(tmp_path / name))
+        norms[name] = [record["grad_norm"] for record in read(tmp_path / name / "metrics.jsonl")]
+    assert norms["sharded"] == pytest.approx(norms["whole"], rel=1e-3)
+
+
+def test_gradients_are_sharded_after_every_micro_batch(root, tmp_path, monkeypatch):
+    """FSDP2 sets `grad` when it reduces. Until then it keeps the whole gradient elsewhere."""
+    backward, gradients = step.Stepper._backward, []
+
+    def spy(self, loaded):
+        backward(self, loaded)
+        gradients.append({type(parameter.grad) for parameter in self.parameters})
+
+    monkeypatch.setattr(step.Stepper, "_backward", spy)
+    loop.train(ranks.generator(1, parallel=SHARDED), str(root), str(tmp_path))
+    assert gradients == [{DTensor}, {DTensor}]
+
+
+def test_a_model_with_offloaded_weights_computes_on_the_device_of_its_mesh():
+    built = parts.build(ModelConfig())
+    with parallel.join() as world:
+        parallel.place(built.dit, SHARDED.changed(offload=True), world)
+        weight = next(built.dit.parameters())
+        weight.device_mesh._device_type = "cuda"  # as on a machine with a GPU
+        try:
+            assert (weight.device.type, built.device.type) == ("cpu", "cuda")
+        finally:
+            weight.device_mesh._device_type = "cpu"
+
+
+def test_float8_computes_gradients_for_any_number_of_tokens(monkeypatch):
+    """On the device `meta`, which checks shapes as a GPU does."""
+    pytest.importorskip("torchao")
+    monkeypatch.setattr(torch.cuda, "get_device_capability", lambda _: (9, 0))
+    transformer = nn.ModuleDict({"blocks": nn.ModuleList([nn.Sequential(nn.Linear(32, 64, device="meta"))])})
+    parallel._convert_to_float8(transformer, torch.device("cuda"))
+    (layer,) = transformer.blocks[0]
+    assert type(layer) is not nn.Linear
+    layer(torch.empty(257, 32, device="meta", requires_grad=True)).sum().backward()
+    assert layer.weight.grad.shape == (64, 32)
+
+
+def test_half_precision_is_close_and_its_weights_stay_whole(two_ranks):
+    """bfloat16 arithmetic, recomputed blocks, two ranks: the same loss within half precision, and float32 weights."""
+    assert losses(two_ranks / "half")[0] == pytest.approx(losses(two_ranks / "two")[0], rel=0.01)
+    assert losses(two_ranks / "half")[0] != losses(two_ranks / "two")[0]
+    assert {value.dtype for value in weights(two_ranks / "half").values()} == {torch.float32}
+
+
+def test_two_ranks_that_share_a_sample_train_what_one_trains(two_ranks, one_rank):
+    """Losses and lengths of gradients; also of 27 video tokens, which two ranks cannot divide, with blocks recomputed."""
+    mine, theirs = (read(folder / "metrics.jsonl") for folder in (two_ranks / "shared", one_rank / "odd"))
+    assert len(mine) == len(theirs) == 2
+    for name in ("loss.total", "grad_norm"):
+        assert [r[name] for r in mine] == pytest.approx([r[name] for r in theirs], rel=2e-4), name
+
+
+@pytest.mark.parametrize(("tokens", "padded"), [(4, 4), (5, 6), (6, 6), (1, 2)])
+def test_tokens_are_padded_only_where_ranks_do_not_divide_them(tokens, padded):
+    assert sequence._pad(torch.ones(1, tokens, 3), 2, axis=1).shape == (1, padded, 3)
+
+
+def test_heads_that_ranks_cannot_share_are_refused():
+    with pytest.raises(ValueError, match="the transformer's 2 heads do not divide among so many ranks"):
+        sequence.divide_tokens(parts.build(ModelConfig()).dit, None, 3)
+
+
+def test_the_first_rank_alone_writes_logs(two_ranks):
+    steps = [record["step"] for record in read(two_ranks / "two" / "metrics.jsonl")]
+    assert steps == [1, 2]
+    events = [json.loads(line) for line in (two_ranks / "resumed" / "events.jsonl").read_text().splitlines()]
+    ends = [event for event in events if event["event"] in ("start", "finished")]
+    assert [(event["event"], event.get("step"), event.get("ranks")) for event in ends] == [
+        ("start", 0, 2), ("finished", 1, None), ("start", 1, 2), ("finished", 2, None),
+    ]  # fmt: skip
+
+
+@pytest.fixture(scope="module")
+def batch(root):
+    from train.data import reader
+    from train.data.stream import Stream
+
+    stream = Stream(root, batch=1, sizes=ranks.BASE.sizes)
+    return reader.read(stream, str(root), Joint().parts, ranks.BASE.reading, [0]).batch
+
+
+def gradient(batch, what):
+    built = parts.build(ModelConfig())
+    with parallel.join() as world:
+        for module in (built.dit, built.dpt):
+            parallel.place(module, Parallel(activation_checkpointing=what), world)
+        stages.loss(Joint(), built, batch, Noise(seed=0, positions=(0,)))["total"].backward()
+    return {n: p.grad for part in (built.dit, built.dpt) for n, p in part.named_parameters() if p.grad is not None}
+
+
+def test_what_is_recomputed_is_what_was_computed(batch):
+    """Gradients are the same bits whether blocks are kept, recomputed, or recomputed but for attention."""
+    kept = gradient(batch, "none")
+    assert len(kept) > 50
+    for what in ("full", "selective"):
+        again = gradient(batch, what)
+        assert again.keys() == kept.keys()
+        assert all(torch.equal(again[name], kept[name]) for name in kept), what
+
+
+def test_attention_is_not_run_again(batch, monkeypatch):
+    """Counts attention calls of the transformer: twice as many with full recomputation, no more with selective."""
+    from torch.utils._python_dispatch import TorchDispatchMode
+
+    class Counting(TorchDispatchMode):
+        calls = 0
+
+        def __torch_dispatch__(self, function, types, args=(), kwargs=None):
+            name = str(function)
+            Counting.calls += parallel.ATTENTION in name and "backward" not in name
+            return function(*args, **(kwargs or {}))
+
+    def attentions(what):
+        built = parts.build(ModelConfig())
+        parallel.checkpoint_activations(built.dit, what)
+        Counting.calls = 0
+        with Counting():
+            stages.loss(Generator(), built, batch, Noise(seed=0, positions=(0,)))["total"].backward()
+        return Counting.calls
+
+    plain, full, selective = attentions("none"), attentions("full"), attentions("selective")
+    layers = parts.build(ModelConfig()).dit.config.num_layers
+    assert full == plain + layers
+    assert selective == plain
+
+
+def test_half_precision_masters_are_refused():
+    """Small updates would be rounded away."""
+    with (
+        parallel.join() as world,
+        pytest.raises(ValueError, match=r"weight is torch.bfloat16, trained weights must be float32"),
+    ):
+        parallel.place(nn.Linear(2, 2).bfloat16(), Parallel(), world)
+
+
+def test_batches_that_ranks_cannot_share_are_refused():
+    with pytest.raises(ValueError, match="batch is 2, which does not divide among 3 ranks"):
+        parallel.check(ranks.BASE, 3)
+    with pytest.raises(ValueError, match=r"share of the batch is 1, not a multiple of parallel\.micro_batch=4"):
+        parallel.check(ranks.recipe(parallel=Parallel(micro_batch=4)), 2)
+    with pytest.raises(ValueError, match=r"parallel\.sequence_parallel is 2, which does not divide 3 ranks"):
+        parallel.check(ranks.recipe(parallel=Parallel(sequence_parallel=2)), 3)
+    with pytest.raises(ValueError, match=r"with compile=true was never tried: set parallel\.compile=false"):
+        Parallel(sequence_parallel=2, compile=True)
+
+
+def test_every_repeated_block_is_found():
+    built = parts.build(ModelConfig())
+    assert set(built.dit.transformer_blocks) <= set(parallel.blocks(built.dit))
+    assert set(built.dpt.backbone.blocks) <= set(parallel.blocks(built.dpt))
+
+
+def test_a_group_that_is_there_is_joined_and_left_alone():
+    """As under Ray Train, which makes the group itself."""
+    with parallel.join() as outer, parallel.join() as inner:
+        assert (inner.rank, inner.size) == (outer.rank, outer.size) == (0, 1)
+        assert inner.sum([1.0, 2.0]) == [1.0, 2.0]
+    assert not torch.distributed.is_initialized()
+
+
+def test_float8_is_refused_where_no_device_has_it(root, tmp_path):
+    with pytest.raises(ValueError, match="needs an H100"):
+        loop.train(ranks.recipe(parallel=Parallel(precision="float8")), str(root), str(tmp_path))

@@ -1,0 +1,1 @@
+"""Saves and restores a training, and exports its model."""

@@ -1,0 +1,1 @@
+"""Generates clips with a trained model."""

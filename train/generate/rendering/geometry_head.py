@@ -1,0 +1,136 @@
+"""Predicts the depth and the dynamic mask of the first frame, the trajectories of its objects, and the cameras.
+
+The temporal DPT reads only latents, so its edges are as coarse as their cells. The geometry head also sees the first frame.
+"""
+
+from dataclasses import dataclass
+
+import torch
+from jaxtyping import Bool, Float
+from torch import Tensor, nn
+from torch.nn import functional as F
+
+from shared.clip import KEY_STRIDE
+from shared.geometry import warp
+from train.data.sample import Predicted
+from train.generate.rendering.unet import Bottleneck, UNet, zero_init
+from train.models import outputs, pose
+
+WIDTHS = (48, 80, 128)
+"""Channels at four times, twice and once the resolution of the latents."""
+TYPICAL_STEP = 0.2
+"""How far an object usually moves in one latent frame, in units of the scene."""
+SHADOW_THRESHOLD = 0.6
+"""A pixel lies in the shadow of a dynamic object if the head brightens it by more than a quarter of this."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Geometry:
+    """The generated world. Lengths are in units of the scene, in the coordinates of the first camera."""
+
+    depth: Float[Tensor, "B H W"]
+    dynamic_logit: Float[Tensor, "B H W"]
+    center_offset: Float[Tensor, "B H W 2"]
+    """From a pixel to the center of its object. All its pixels read their motion there, so that the object keeps its shape."""
+    background: Float[Tensor, "B H W 3"]
+    """The first frame without dynamic objects and their shadows."""
+    camera: Float[Tensor, "B T 9"]
+    """See `train.models.pose`."""
+    motion: Float[Tensor, "B T h w 3"]
+    """The displacement since the first frame of the object whose center lies in each latent cell."""
+
+    def displacement(self, uv: Float[Tensor, "B ... 2"], frames: slice = slice(None)) -> Float[Tensor, "B P ... 3"]:
+        """How far these pixels of the first frame have moved in each frame, if they are dynamic."""
+        center = uv + warp.sample(self.center_offset, uv, mode="nearest")
+        motion = self.motion[:, frames].movedim(1, -2).flatten(-2)
+        sampled = warp.sample(motion, center * motion.shape[1] / self.depth.shape[1])
+        return sampled.unflatten(-1, (motion.shape[-1] // 3, 3)).movedim(-2, 1)
+
+
+class GeometryHead(nn.Module):
+    """It adds its own prediction to the DPT's. Before training its own is zero."""
+
+    def __init__(self, channels: int, cell: int, frames: int) -> None:
+        """A latent frame has `channels`, and each of its cells stands for `frames` frames of `cell` x `cell` pixels."""
+        super().__init__()
+        self.patch, self.frames = cell // 4, frames
+        self.image_encoder = UNet(3 * self.patch**2, WIDTHS, extra_channels=2 * channels, blocks=2)
+        self.motion_encoder = Bottleneck(WIDTHS[-1] + 2 * channels + 1, WIDTHS[-1], blocks=2)
+        self.dense_out = zero_init(nn.Conv2d(WIDTHS[0], 5 * self.patch**2, 1))
+        self.inpaint_out = zero_init(nn.Conv2d(WIDTHS[0], 3, 1))
+        self.intrinsics_out = zero_init(nn.Linear(WIDTHS[-1], 2))
+        self.pose_out = zero_init(nn.Linear(WIDTHS[-1], 7 * frames))
+        self.motion_out = zero_init(nn.Linear(WIDTHS[-1], 3 * frames))
+        self.dpt_weight = nn.Parameter(torch.ones(4))
+        """Factors of the DPT's depth, mask, cameras and scene flow. With zeros, the DPT has no effect on the output."""
+
+    def forward(
+        self, image: Float[Tensor, "B H W 3"], latent: Float[Tensor, "B F Z h w"], predicted: Predicted
+    ) -> Geometry:
+        """`predicted` is the DPT's output at the size of the image."""
+        patches = F.pixel_unshuffle(image.movedim(-1, 1), self.patch)
+        fine, coarse = self.image_encoder(2 * patches, latent[:, :2].flatten(1, 2))
+        num_pairs = latent.shape[1] - 1
+        times = torch.arange(num_pairs, device=latent.device) / max(num_pairs - 1, 1) * 2 - 1
+        times = times.repeat(len(latent))[:, None, None, None].expand(-1, 1, *latent.shape[3:])
+        pairs = (latent[:, frames].flatten(0, 1) for frames in (slice(-1), slice(1, None)))
+        by_pair = self.motion_encoder(coarse.repeat_interleave(num_pairs, 0), *pairs, times)
+        by_pair = by_pair.unflatten(0, (-1, num_pairs)).movedim(2, -1)
+        with torch.autocast(image.device.type, enabled=False):  # half precision would round depth to a percent
+            fine, by_pair = fine.float(), F.layer_norm(by_pair.float(), by_pair.shape[-1:])
+            log_depth, logit, u, v, gain = F.pixel_shuffle(self.dense_out(fine), self.patch).unbind(1)
+            own = log_depth / 4, 4 * logit, self._cameras(coarse.float(), by_pair), self._motion(by_pair)
+            log_depth, logit, cameras, motion = (
+                value + weight * of_dpt
+                for value, weight, of_dpt in zip(own, self.dpt_weight, _from_dpt(predicted, own[3]))
+            )
+            inpainted = F.interpolate(self.inpaint_out(fine), image.shape[1:3], mode="bilinear").movedim(1, -1)
+            unshadowed = (image + 1) * (1 + gain[..., None] / 4) - 1
+            background = torch.where(dilate(logit > -1)[..., None], inpainted, unshadowed)
+            return Geometry(
+                depth=log_depth.clamp(-10, 10).exp(),
+                dynamic_logit=logit,
+                center_offset=torch.stack((u, v), dim=-1) * 2 * self.patch,
+                background=_smooth_boundary(background, gain > SHADOW_THRESHOLD),
+                camera=pose.row(cameras, *pose.REST) + cameras,
+                motion=motion,
+            )
+
+    def _cameras(self, first: Float[Tensor, "B D h w"], by_pair: Float[Tensor, "B G h w D"]) -> Float[Tensor, "B T 9"]:
+        """The offsets from a camera at rest. All frames have the same intrinsics."""
+        steps = self.pose_out(by_pair.mean((2, 3))).unflatten(-1, (self.frames, 7)).flatten(1, 2)
+        poses = _integrate(steps) / self.frames
+        intrinsics = self.intrinsics_out(first.mean((2, 3)))[:, None].expand(-1, poses.shape[1], -1)
+        return torch.cat((poses, intrinsics), dim=-1) * pose.row(poses, *pose.SPREAD)
+
+    def _motion(self, by_pair: Float[Tensor, "B G h w D"]) -> Float[Tensor, "B T h w 3"]:
+        steps = self.motion_out(by_pair).unflatten(-1, (self.frames, 3)).movedim(-2, 2).flatten(1, 2)
+        return _integrate(steps) * TYPICAL_STEP / self.frames
+
+
+def dilate(mask: Bool[Tensor, "B H W"], pixels: int = 1) -> Bool[Tensor, "B H W"]:
+    return F.max_pool2d(mask[:, None].float(), 2 * pixels + 1, stride=1, padding=pixels)[:, 0] > 0
+
+
+def _smooth_boundary(image: Float[Tensor, "B H W 3"], region: Bool[Tensor, "B H W"]) -> Float[Tensor, "B H W 3"]:
+    """Fills the region's boundary with the surrounding colors: removing a shadow one pixel off would leave a ring."""
+    boundary = (dilate(region, 2) & dilate(~region, 2))[..., None]
+    summed = (F.pad(image, (0, 1), value=1.0) * torch.where(boundary, 0.01, 1.0)).movedim(-1, 1)
+    for side in (5, 3):
+        summed = F.avg_pool2d(summed, side, stride=1, padding=side // 2)
+    return torch.where(boundary, (summed[:, :3] / summed[:, 3:]).movedim(1, -1), image)
+
+
+def _from_dpt(predicted: Predicted, like: Float[Tensor, "B T h w 3"]) -> tuple[Tensor, Tensor, Tensor, Tensor]:
+    """The DPT's log depth, mask, cameras and motion in the head's form. Objects keep the velocity of their first step."""
+    frames, rest = torch.arange(like.shape[1], device=like.device), pose.row(like, *pose.REST)
+    cameras = outputs.between(predicted.camera) - rest
+    cameras[:, 0, :7] = 0  # the first camera defines the world
+    step = F.adaptive_avg_pool2d(predicted.scene_flow[:, 0].movedim(-1, 1), (like.shape[2], like.shape[3]))
+    motion = step.movedim(1, -1)[:, None] * (frames / KEY_STRIDE)[:, None, None, None]
+    return predicted.depth[:, 0].log(), predicted.dynamic_logit[:, 0], cameras, motion
+
+
+def _integrate(steps: Float[Tensor, "B P ..."]) -> Float[Tensor, "B T ..."]:
+    """The cumulative sum, with 0 in the first frame."""
+    return torch.cat((torch.zeros_like(steps[:, :1]), steps.cumsum(1)), dim=1)

@@ -1,0 +1,173 @@
+"""The renderer's losses. It learns from latents that the transformer generates in one step, compared with the training clip."""
+
+import torch
+from jaxtyping import Bool, Float
+from torch import Tensor
+from torch.nn import functional as F
+
+from shared import camera
+from shared.clip import KEY_STRIDE, num_keys
+from shared.geometry import warp
+from train.config import Rendering
+from train.data.noise import Noise
+from train.data.sample import Batch, sent, unit
+from train.generate.rendering.detail import coarser
+from train.generate.rendering.geometry_head import Geometry
+from train.generate.rendering.splatting import NEAR_PLANE
+from train.losses import supervised
+from train.losses.reduce import masked_mean
+from train.models import diffusion, dit, latents, outputs, pose
+from train.models.parts import Models
+
+GRID_STEP_PX = 4
+"""The spacing of the points whose tracks are compared."""
+PATCH_PX = 8
+"""Side of the squares in which the strength of edges is compared."""
+MAX_INSTANCES = 64
+"""Instance IDs are taken modulo this number."""
+
+Losses = dict[str, Float[Tensor, " B"]]
+
+
+def weighted_losses(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Losses:
+    """The losses by name. Only latent frames are rendered: they have all labels, and the other frames are no different."""
+    assert models.renderer is not None
+    video, keys = unit(batch.rgb), slice(None, None, KEY_STRIDE)
+    coarse = coarser(video, models.config.detail)
+    with torch.set_grad_enabled(stage.latent_weight > 0):
+        z = _generate(models, coarse[:, 0], batch.captions, coarse.shape[1], noise)
+        decoded, predicted = models.decoded(z)
+    geometry, rendered = models.renderer(video[:, 0], z, decoded, predicted, keys)
+    log_z = torch.cat((geometry.depth.log()[:, None], rendered.log_z), dim=1)
+    logit = torch.cat((geometry.dynamic_logit[:, None], rendered.dynamic_logit), dim=1)
+    depth, valid, dynamic = (_first_twice(label) for label in (batch.key_depth, batch.key_valid, batch.dynamic))
+    mask_loss = F.binary_cross_entropy_with_logits(logit, dynamic.float(), reduction="none")
+    colors = torch.where(batch.overlay[..., None], video[:, keys], rendered.video)  # the overlay has no error
+    losses = {
+        "color": _color(colors, video[:, keys]) + _blur(colors, video[:, keys], batch.dynamic),
+        "depth": masked_mean((log_z - depth.clamp_min(outputs.MIN_DEPTH).log()).abs(), valid),
+        "mask": stage.mask_weight * masked_mean(mask_loss, ~_first_twice(batch.overlay)) * batch.has_motion,
+        "motion": _cameras(geometry, batch) + _scene_flow(geometry, batch),
+        "tracks": stage.track_weight * (_tracks(geometry, batch) + _centers(geometry, batch) / 2),
+    }
+    return losses | ({"latent": stage.latent_weight * _latent(models, z, batch)} if stage.latent_weight else {})
+
+
+def _generate(
+    models: Models, first: Float[Tensor, "B H W 3"], captions: tuple[str, ...], frames: int, noise: Noise
+) -> Float[Tensor, "B F Z h w"]:
+    """Clean latents in one step from pure noise. More steps give nearly the same if image and caption determine the clip."""
+    num_latent = num_keys(frames)
+    cells = first.shape[1] // models.base.cell, first.shape[2] // models.base.cell
+    start = noise.normal("start", (num_latent, models.dit.config.out_channels, *cells), first)
+    image = models.base.image_condition(models.vae, first, num_latent, noise, blur=False)
+    t = torch.full((len(first),), len(models.alpha_bar) - 1, device=first.device)
+    v = dit.predict(models.dit, start, image, models.context(captions, first), t)
+    return diffusion.x0_of(start, v, sent(models.alpha_bar, first.device)[t])
+
+
+def _first_twice(label: Tensor) -> Tensor:
+    """The first frame is predicted twice: by the geometry head and by the renderer."""
+    return torch.cat((label[:, :1], label), dim=1)
+
+
+def _latent(models: Models, z: Float[Tensor, "B F Z h w"], batch: Batch) -> Float[Tensor, " B"]:
+    """The squared error of the generated latents; of the geometry latent only if the clip has its labels."""
+
+    def error(generated: Tensor, video: Tensor) -> Tensor:
+        target = latents.encode(models.vae, coarser(video, models.config.detail)).mean
+        return supervised.diffusion(generated, target, batch.overlay)
+
+    channels = models.base.channels
+    total = error(z[:, :, :channels], unit(batch.rgb))
+    if dit.has_geometry(models.dit):
+        geometry = latents.geometry_video(batch, models.config.latent)[0]
+        total = total + error(z[:, :, channels:], geometry) * (batch.has_depth & batch.has_flow)
+    return total
+
+
+def _color(rendered: Float[Tensor, "B P H W 3"], target: Float[Tensor, "B P H W 3"]) -> Float[Tensor, " B"]:
+    """L1 and L2 errors of colors, and the L1 error of image gradients, which keeps edges sharp."""
+    error = rendered - target
+    edges = error.diff(dim=2).abs().flatten(1).mean(1) + error.diff(dim=3).abs().flatten(1).mean(1)
+    return (error.abs() + error.square()).flatten(1).mean(1) + edges / 2
+
+
+def _blur(
+    rendered: Float[Tensor, "B P H W 3"], target: Float[Tensor, "B P H W 3"], dynamic: Bool[Tensor, "B P H W"]
+) -> Float[Tensor, " B"]:
+    """How much weaker the edges of dynamic objects are. Color errors alone would wash out stripes that may be a pixel off."""
+
+    def edges(video: Tensor) -> Tensor:
+        gradient = video.diff(dim=2)[:, :, :, 1:].abs() + video.diff(dim=3)[:, :, 1:].abs()
+        return F.avg_pool2d(gradient.mean(-1), PATCH_PX)
+
+    share = F.avg_pool2d(dynamic[..., 1:, 1:].float(), PATCH_PX)
+    return 2 * (F.relu(edges(target) - edges(rendered)) * share).flatten(1).mean(1)
+
+
+def _target_cameras(batch: Batch) -> Float[Tensor, "B T 9"]:
+    return outputs.between(pose.encode(batch.world_from_cam, batch.intrinsics, *batch.key_depth.shape[2:]).float())
+
+
+def _cameras(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
+    error = (geometry.camera - _target_cameras(batch)) / pose.row(geometry.camera, *pose.SPREAD)
+    return (error.abs() * supervised.known_camera_values(batch)).flatten(1).mean(1)
+
+
+def _scene_flow(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
+    """The error of scene flow to the second latent frame. Tracks in the image say little about motion along the line of sight."""
+    uv = _grid(batch)
+    error = geometry.displacement(uv, slice(KEY_STRIDE, KEY_STRIDE + 1))[:, 0] - _at(batch.scene_flow[:, 0], uv)
+    return masked_mean(error.abs().sum(-1), _at(batch.dynamic[:, 0] & batch.scene_flow_valid[:, 0], uv))
+
+
+def _tracks(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
+    """The error in pixels of the tracks of the first frame's points: the mean of static ones plus the mean of dynamic ones."""
+    uv, size = _grid(batch), batch.key_depth.shape[2:]
+    dynamic = _at(batch.dynamic[:, 0], uv)
+
+    def project(depth: Tensor, cameras: Tensor, displacement: Tensor | float = 0.0) -> Tensor:
+        world_from_cam, intrinsics = pose.decode(cameras, *size)
+        p_first = camera.unproject(uv, _at(depth, uv), intrinsics[:, :1])
+        return outputs.project(p_first[:, None] + displacement, world_from_cam, intrinsics, NEAR_PLANE)[0]
+
+    predicted = project(geometry.depth, geometry.camera, geometry.displacement(uv) * dynamic[:, None, :, None])
+    static = project(batch.key_depth[:, 0], _target_cameras(batch))
+    static_valid = (~dynamic & _at(batch.key_valid[:, 0], uv) & batch.has_cameras[:, None])[:, None]
+    total = torch.zeros_like(batch.weight)
+    for target, valid in ((static, static_valid), _chain_flow(batch, uv)):
+        distance = ((predicted - target).square().sum(-1) + 0.01).sqrt()
+        total = total + masked_mean(distance, valid & warp.in_bounds(target, *size))
+    return total * batch.has_motion
+
+
+def _chain_flow(batch: Batch, uv: Float[Tensor, "B N 2"]) -> tuple[Float[Tensor, "B T N 2"], Bool[Tensor, "B T N"]]:
+    """Tracks of the dynamic points by optical flow, and whether each stays visible until the next latent frame."""
+    tracks, valid = [uv], [_at(batch.dynamic[:, 0], uv) & batch.has_flow[:, None]]
+    for t, flow in enumerate(batch.flow.unbind(1)):
+        visible = True if t % KEY_STRIDE else _at(batch.key_flow_valid[:, t // KEY_STRIDE], tracks[-1])
+        valid.append(valid[-1] & visible)
+        tracks.append(tracks[-1] + warp.sample(flow, tracks[-1]))
+    return torch.stack(tracks, 1), torch.stack(valid, 1)
+
+
+def _centers(geometry: Geometry, batch: Batch) -> Float[Tensor, " B"]:
+    """The error in pixels of the predicted centers of dynamic instances; 0 without instances."""
+    uv = _grid(batch)
+    ids = _at(batch.instances[:, 0], uv).long()
+    index = (ids % MAX_INSTANCES)[..., None].expand_as(uv)
+    centers = uv.new_zeros(len(uv), MAX_INSTANCES, 2).scatter_reduce(1, index, uv, "mean", include_self=False)
+    error = uv + _at(geometry.center_offset, uv) - centers.gather(1, index)
+    return masked_mean(error.abs().sum(-1), (ids > 0) & _at(batch.dynamic[:, 0], uv))
+
+
+def _grid(batch: Batch) -> Float[Tensor, "B N 2"]:
+    uv = camera.pixel_centers(*batch.key_depth.shape[2:], like=batch.key_depth)[::GRID_STEP_PX, ::GRID_STEP_PX]
+    return uv.flatten(0, 1).expand(len(batch.key_depth), -1, -1)
+
+
+def _at(maps: Tensor, uv: Float[Tensor, "B N 2"]) -> Tensor:
+    """The values of the nearest pixels, in maps with or without channels."""
+    values = warp.sample(maps.float().reshape(*maps.shape[:3], -1), uv, mode="nearest")
+    return values.reshape(*uv.shape[:2], *maps.shape[3:]).to(maps.dtype)

@@ -1,0 +1,70 @@
+"""Splats points of the first frame into the other frames with a z-buffer, which gives the flow from each back to the first."""
+
+from dataclasses import dataclass
+
+import torch
+from jaxtyping import Bool, Float
+from torch import Tensor
+from torch.nn import functional as F
+
+from shared import camera
+from shared.geometry import warp
+from train.models import holes, outputs
+
+NEAR_PLANE = 0.05
+"""In units of the scene. Nearer points are not visible."""
+OCCLUSION_LOG_Z = 0.12
+"""A point is occluded by a neighboring one whose log depth is smaller by this much."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Layer:
+    """A part of the first frame, such as its static pixels, in every frame. Holes have the flow and depth of their surroundings."""
+
+    flow: Float[Tensor, "B T H W 2"]
+    """From each pixel to the first frame."""
+    log_z: Float[Tensor, "B T H W"]
+    coverage: Float[Tensor, "B T H W"]
+    """The share of the surrounding 5 x 5 pixels that points fall on. They drift apart on surfaces that come closer."""
+
+    def is_covered(self) -> Bool[Tensor, "B T H W"]:
+        """True up to two pixels beyond the layer's boundary."""
+        return self.coverage > 0.1
+
+    def source_uv(self) -> Float[Tensor, "B T H W 2"]:
+        """The coordinates of each pixel in the first frame."""
+        return camera.pixel_centers(*self.coverage.shape[2:], like=self.flow) + self.flow
+
+
+@torch.no_grad()
+def splat(
+    p_world: Float[Tensor, "B #T H W 3"],
+    mask: Bool[Tensor, "B H W"],
+    world_from_cam: Float[Tensor, "B T 4 4"],
+    intrinsics: Float[Tensor, "B T 4"],
+) -> Layer:
+    """What these cameras see of the first frame's pixels in `mask`, whose points are at `p_world` in each frame."""
+    (batch, height, width), frames = mask.shape, intrinsics.shape[1]
+    uv, z = outputs.project(p_world.flatten(2, 3), world_from_cam, intrinsics, NEAR_PLANE)
+    in_view = warp.in_bounds(uv, height, width) & (z > NEAR_PLANE) & mask.view(batch, 1, -1)
+    column, row = torch.where(in_view[..., None], uv, 0).long().unbind(-1)
+    index = (row.clamp_max(height - 1) * width + column.clamp_max(width - 1)).flatten(0, 1)
+    log_z = z.clamp_min(NEAR_PLANE).log().flatten(0, 1)
+    candidates = torch.where(in_view.flatten(0, 1), log_z, torch.inf)
+    z_buffer = torch.full_like(candidates, torch.inf).scatter_reduce_(1, index, candidates, "amin")
+    z_buffer = _min_filter(z_buffer.view(-1, height, width)).flatten(1)
+    visible = (candidates < z_buffer.gather(1, index) + OCCLUSION_LOG_Z).float()[:, None]
+    flow = (camera.pixel_centers(height, width, like=uv).flatten(0, 1) - uv).flatten(0, 1).transpose(1, 2)
+    values = torch.cat((flow * visible, log_z[:, None] * visible, visible), dim=1)
+    summed = torch.zeros_like(values).scatter_add_(2, index[:, None].expand_as(values), values)
+    summed = summed.unflatten(2, (height, width))
+    coverage = F.avg_pool2d(summed[:, -1:].clamp_max(1), 5, stride=1, padding=2, count_include_pad=False)
+    means = holes.push_pull(summed).movedim(1, -1).unflatten(0, (batch, frames))
+    return Layer(flow=means[..., :2], log_z=means[..., 2], coverage=coverage.view(batch, frames, height, width))
+
+
+def _min_filter(values: Float[Tensor, "N H W"]) -> Float[Tensor, "N H W"]:
+    """The minimum of 3 x 3 pixels, so that nothing shows through the gaps between near points."""
+    padded = F.pad(values, (1, 1, 1, 1), value=torch.inf)
+    rows = padded[:, :-2].minimum(padded[:, 1:-1]).minimum(padded[:, 2:])
+    return rows[..., :-2].minimum(rows[..., 1:-1]).minimum(rows[..., 2:])

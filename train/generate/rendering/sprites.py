@@ -1,0 +1,78 @@
+"""Cuts the dynamic objects out of a generated clip's first frame, and follows each through the clip's flow, masks and depth."""
+
+from dataclasses import dataclass
+
+import torch
+from jaxtyping import Bool, Float32
+from torch import Tensor
+
+from shared import camera
+from shared.clip import AnnotatedClip
+from shared.geometry import warp
+from train.generate.rendering.geometry_head import dilate
+from train.models import holes, inbetween
+from train.models.inbetween import INNER
+
+CORE_PX, MARGIN_PX = 2, 3
+"""The true boundary of an object is expected at most this far inside its generated mask, and at most this far outside."""
+MIN_CONTRAST = 10.0
+"""Of 255. A boundary pixel is transparent if object and background differ by much less."""
+MASK_GAIN = 0.5
+"""Flow drifts and masks jitter. In each frame an object moves by its flow, and then by this part of its offset from the mask."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Sprite:
+    """An object that keeps its appearance. It is only translated and scaled."""
+
+    alpha: Float32[Tensor, "H W 1"]
+    """In the first frame."""
+    center: Float32[Tensor, "T 2"]
+    z: Float32[Tensor, " T"]
+
+    def source_uv(self) -> Float32[Tensor, "T H W 2"]:
+        """The coordinates of each pixel in the first frame, if it shows this object."""
+        from_center = camera.pixel_centers(*self.alpha.shape[:2], like=self.z) - self.center[:, None, None]
+        return self.center[0] + from_center * (self.z / self.z[0])[:, None, None, None]
+
+
+def find(clip: AnnotatedClip, image: Float32[Tensor, "H W 3"]) -> list[Sprite]:
+    """The objects of the first frame, from the farthest to the nearest."""
+    assert clip.motion is not None
+    dynamic = torch.from_numpy(clip.motion.dynamic[:1])
+    cores = ~dilate(~dynamic, CORE_PX)
+    alpha = _matte(image[None], cores, dilate(dynamic, MARGIN_PX))[0]
+    sprites = [
+        _follow(clip, core, alpha * dilate(core[None], CORE_PX + MARGIN_PX)[0, ..., None])
+        for core in inbetween.objects(cores[0], torch.from_numpy(clip.motion.scene_flow[0]))
+    ]
+    return sorted(sprites, key=lambda sprite: -float(sprite.z.mean()))
+
+
+def _matte(
+    image: Float32[Tensor, "1 H W 3"], inside: Bool[Tensor, "1 H W"], near: Bool[Tensor, "1 H W"]
+) -> Float32[Tensor, "1 H W 1"]:
+    """Between `inside` and the end of `near`, a pixel is opaque if its color is closer to the object's than to the background's."""
+    background = holes.fill(image, ~near)
+    contrast = holes.fill(image, inside) - background
+    share = ((image - background) * contrast).sum(-1) / (contrast.square().sum(-1) + MIN_CONTRAST**2)
+    return torch.where(inside, 1, (3 * share - 0.7).clamp(0, 1))[..., None]
+
+
+def _follow(clip: AnnotatedClip, core: Bool[Tensor, "H W"], alpha: Float32[Tensor, "H W 1"]) -> Sprite:
+    assert clip.flow is not None and clip.depth is not None and clip.motion is not None  # noqa: PT018
+    flow, depth, dynamic = map(torch.from_numpy, (clip.flow.forward, clip.depth.z, clip.motion.dynamic))
+    pixels = camera.pixel_centers(*core.shape, like=alpha)[core]
+    centers, z = [pixels.mean(0)], [depth[0][core].median()]
+    for t in range(1, len(depth)):
+        offsets = (pixels - centers[0]) * z[0] / z[-1]
+        center = centers[-1] + warp.sample(flow[t - 1], centers[-1] + INNER * offsets).mean(0)
+        centers.append(center + MASK_GAIN * inbetween.mean_shift(dynamic[t], center, offsets))
+        z.append(warp.sample(depth[t, ..., None], centers[-1] + INNER * offsets).median())
+    return Sprite(alpha=alpha, center=torch.stack(centers), z=_steady(torch.stack(z)))
+
+
+def _steady(z: Float32[Tensor, " T"]) -> Float32[Tensor, " T"]:
+    """The closest depths that change at a constant rate from the first, so that the object's size does not flicker."""
+    t = torch.arange(len(z))
+    return (z[0] + t * ((z - z[0]) * t).sum() / t.square().sum()).clamp_min(z.min())

@@ -1,0 +1,57 @@
+"""Sharpens a generated video: the given image is warped into every frame through the clip's own labels.
+
+The background is traced back to the first frame by depth and cameras. It is used only where the generated video agrees with its own
+first frame under the same warp, so what is new or has changed stays as it was generated. Dynamic objects are drawn over it.
+"""
+
+from dataclasses import replace
+
+import numpy as np
+import torch
+from jaxtyping import Float32, UInt8
+from torch import Tensor
+from torch.nn import functional as F
+
+from shared import camera
+from shared.clip import AnnotatedClip
+from shared.geometry import warp
+from train.generate.rendering import sprites
+from train.generate.rendering.geometry_head import dilate
+from train.models import holes
+
+COLOR_TOLERANCE = 20.0
+"""Of 255. Where the generated colors of both frames differ by this much, the warped image has the weight 1/e."""
+WINDOW_PX = 5
+"""The side of the squares in which these colors are compared."""
+HALO_PX = 4
+"""How far the VAE blurs an object into its background."""
+
+
+def sharpen(clip: AnnotatedClip, image: UInt8[np.ndarray, "H W 3"]) -> AnnotatedClip:
+    """The clip with the same labels, and with a video that begins with the image."""
+    first, video = torch.from_numpy(image).float(), torch.from_numpy(clip.rgb).float()
+    objects, alpha = torch.zeros_like(video), torch.zeros_like(video[..., :1])
+    for sprite in sprites.find(clip, first):
+        premultiplied = torch.cat((first * sprite.alpha, sprite.alpha), dim=-1)
+        color, cover = warp.sample(premultiplied, sprite.source_uv()).split((3, 1), dim=-1)
+        objects, alpha = color + (1 - cover) * objects, cover + (1 - cover) * alpha
+    covered = alpha[..., 0] > 0.2
+    plate = holes.fill(first[None], ~dilate(covered[:1], 2))[0]
+    background = _background(clip, plate, holes.fill(video, ~dilate(covered, HALO_PX)))
+    rgb = (objects + (1 - alpha) * background).round().clamp(0, 255).byte().numpy()
+    return replace(clip, rgb=np.concatenate((image[None], rgb[1:])))
+
+
+def _background(
+    clip: AnnotatedClip, plate: Float32[Tensor, "H W 3"], video: Float32[Tensor, "T H W 3"]
+) -> Float32[Tensor, "T H W 3"]:
+    """`plate` is the given image and `video` the generated one, both without their dynamic objects."""
+    assert clip.depth is not None and clip.cameras is not None  # noqa: PT018
+    labels = clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics
+    z, first_from_cam, intrinsics = (torch.from_numpy(label).float() for label in labels)
+    uv = warp.targets(camera.rigid_flow(z, first_from_cam, intrinsics, intrinsics[:1].expand_as(intrinsics))[0])
+    sharp, generated = warp.sample(torch.cat((plate, video[0]), dim=-1), uv).split(3, dim=-1)
+    difference = (video - generated).square().mean(-1)
+    difference = F.avg_pool2d(difference, WINDOW_PX, 1, WINDOW_PX // 2, count_include_pad=False)
+    weight = torch.exp(-difference / COLOR_TOLERANCE**2) * warp.in_bounds(uv, *clip.shape[1:])
+    return torch.lerp(video, sharp, weight[..., None])

@@ -1,0 +1,167 @@
+"""From an image and a prompt to a clip with all labels of the paper: depth, points, cameras, flow, scene flow and a motion mask."""
+
+import hashlib
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Literal
+
+import numpy as np
+import torch
+from jaxtyping import Float, UInt8
+from torch import Tensor
+
+from shared.clip import AnnotatedClip, Clip, num_keys
+from train.data import sample
+from train.data.noise import Noise
+from train.generate.rendering import detail, labels, warping
+from train.models import diffusion, dit, latents, outputs
+from train.models.parts import Models
+
+
+@dataclass(frozen=True, kw_only=True)
+class Sampler:
+    """How latents are denoised, from pure noise over `steps` trailing times."""
+
+    method: Literal["ddim", "dpm"] = "ddim"
+    """ddim is deterministic. dpm is SDE-DPM-Solver++ (2M), as the base was published with; it draws noise at every step."""
+    steps: int = 50
+    guidance: float = 6.0
+    """Strength of classifier-free guidance, the same at all times and for both latents. 1 is off, and takes half the time."""
+    seed: int = 0
+    gate_scene_flow: bool = True
+    """Set scene flow to 0 where the motion mask is static (equation 5)."""
+    render: bool = True
+    """Sharpen the video, if the model has `warp` or a renderer. False: the VAE's video, with the same labels."""
+    fps: float | None = field(default=None, repr=False)
+    """The frame rate that the prompt asks for and the clip is written at; None: the model's own."""
+
+
+@torch.no_grad()
+def generate(
+    models: Models,
+    image: UInt8[np.ndarray, "H W 3"],
+    prompt: str,
+    *,
+    frames: int,
+    height: int,
+    width: int,
+    steps: int = 50,
+    guidance: float = 6.0,
+    seed: int = 0,
+    render: bool = True,
+    fps: float | None = None,
+) -> AnnotatedClip:
+    """A clip that begins with `image` (resized and center-cropped). The same arguments give the same clip.
+
+    Lengths are in units of the scene, not metric. `Sampler` explains the options from `steps` on.
+
+    Raises ValueError if the size is not one of the model's.
+    """
+    models.check_size(frames, height, width)
+    sampler = Sampler(steps=steps, guidance=guidance, seed=seed, render=render, fps=fps)
+    first = sample.image(image, height, width).to(models.device)
+    z0 = denoise(models, first, prompt, frames, sampler)
+    clip_id = clip_id_of(image, prompt, (frames, height, width), sampler)
+    return decode(models, z0, first, clip_id, prompt, sampler)
+
+
+def decode(
+    models: Models,
+    z0: Float[Tensor, "1 F Z h w"],
+    first: Float[Tensor, "H W 3"],
+    clip_id: str,
+    prompt: str,
+    sampler: Sampler,
+) -> AnnotatedClip:
+    """The clip of clean latents: pixels and flow from the VAE, the other labels from the temporal DPT.
+
+    With `model.warp` the image `first` sharpens the video. With a renderer, video and labels are rendered from it instead.
+    """
+    decoded, predicted = models.decoded(z0)
+    clip_of = partial(_clip, clip_id=clip_id, prompt=prompt, fps=sampler.fps or models.fps)
+    if models.renderer is not None:
+        world, rendered = models.renderer(first[None], z0, decoded, predicted)
+        rgb = torch.cat((first[None], rendered.video[0, 1:])) if sampler.render else decoded[0]
+        return labels.annotate(clip_of(rgb), world, rendered)
+    upscale, geometry = models.config.upscale, None
+    if dit.has_geometry(models.dit):
+        geometry = detail.finer(latents.decode(models.vae, z0[:, :, models.base.channels :]), upscale)[0]
+    clip = outputs.annotate(
+        clip_of(detail.finer(decoded, upscale)[0]),
+        detail.larger_world(predicted, upscale),
+        geometry,
+        min_flow_diagonals=models.config.latent.min_flow_diagonals / upscale,
+        gate_scene_flow=sampler.gate_scene_flow,
+    )
+    return warping.sharpen(clip, _pixels(first)) if models.config.warp and sampler.render else clip
+
+
+def _pixels(rgb: Float[Tensor, "*shape"]) -> UInt8[np.ndarray, "*shape"]:
+    return ((rgb.clamp(-1, 1) + 1) * 127.5).round().byte().cpu().numpy()
+
+
+def _clip(rgb: Float[Tensor, "T H W 3"], clip_id: str, prompt: str, fps: float) -> Clip:
+    return Clip(
+        id=clip_id,
+        rgb=_pixels(rgb),
+        fps=fps,
+        source="generated",
+        frames=np.arange(len(rgb)),
+        caption=prompt,
+    )
+
+
+def denoise(
+    models: Models,
+    first: Float[Tensor, "H W 3"],
+    prompt: str,
+    frames: int,
+    sampler: Sampler,
+    fixed: Float[Tensor, "1 M Z h w"] | None = None,
+) -> Float[Tensor, "1 F Z h w"]:
+    """Clean latents of a clip that begins with the image `first`. `fixed` are clean latents that its first frames must keep."""
+    noise = Noise(seed=sampler.seed, positions=(0,))
+    first = detail.coarser(first[None, None], models.config.output_factor)[0, 0]
+    num_latent = num_keys(1 + (frames - 1) // models.config.output_factor)
+    cells = (side // models.base.cell for side in first.shape[:2])
+    xt = start = noise.normal("start", (num_latent, models.dit.config.out_channels, *cells), first)
+    condition = models.base.image_condition(models.vae, first[None], num_latent, noise, blur=False)
+    prompt = sample.prompt(prompt, (sampler.fps or models.fps) / models.config.upscale)
+    prompts = [prompt] if sampler.guidance == 1 else [prompt, ""]
+    text = models.context(prompts, first.expand(len(prompts), -1, -1, -1))
+    condition = condition.expand(len(prompts), -1, -1, -1, -1)
+    times = diffusion.trailing(sampler.steps, len(models.alpha_bar)).tolist()
+    before = None
+    for t, t_next in zip(times, [*times[1:], None]):
+        a = models.alpha_bar[t : t + 1].to(first.device)
+        a_next = torch.ones_like(a) if t_next is None else models.alpha_bar[t_next : t_next + 1].to(first.device)
+        xt = _keep_fixed(xt, fixed, start, a)
+        both = xt.expand(len(prompts), -1, -1, -1, -1)
+        v = dit.predict(models.dit, both, condition, text, torch.full((len(prompts),), t, device=first.device))
+        v = diffusion.guided(v[:1], v[-1:], sampler.guidance)
+        if sampler.method == "ddim":
+            xt = diffusion.ddim(xt, v, a, a_next)
+        else:
+            x0, fresh = diffusion.x0_of(xt, v, a), noise.normal(f"step {t}", tuple(xt.shape[1:]), xt)
+            xt, before = diffusion.dpm(xt, x0, a, a_next, fresh, before), (x0, a)
+    return _keep_fixed(xt, fixed, start, torch.ones_like(models.alpha_bar[:1]).to(first.device))
+
+
+def _keep_fixed(
+    xt: Float[Tensor, "1 F Z h w"],
+    fixed: Float[Tensor, "1 M Z h w"] | None,
+    start: Float[Tensor, "1 F Z h w"],
+    a: Float[Tensor, " 1"],
+) -> Float[Tensor, "1 F Z h w"]:
+    """Replaces the first latent frames by the fixed ones, noised like the others."""
+    if fixed is None:
+        return xt
+    num = fixed.shape[1]
+    return torch.cat((diffusion.noised(fixed, start[:, :num], a), xt[:, num:]), dim=1)
+
+
+def clip_id_of(image: np.ndarray, prompt: str, size: tuple[int, ...], sampler: Sampler) -> str:
+    """A hash of all that decides the clip."""
+    digest = hashlib.blake2b(np.ascontiguousarray(image).data, digest_size=12)
+    digest.update(f"{image.shape}/{prompt}/{size}/{sampler}{sampler.fps or ''}".encode())
+    return digest.hexdigest()

@@ -1,0 +1,1 @@
+"""Watches a run: its log, its speed, validation losses and previews."""

@@ -1,0 +1,53 @@
+"""Losses on clips that are never trained on. Their diffusion times and noise are fixed, so that steps and runs can be compared."""
+
+from dataclasses import replace
+
+import torch
+
+from train.config import Phase, TrainRecipe
+from train.data.clips import Selection
+from train.data.noise import Noise
+from train.data.reader import Samples
+from train.data.stream import Stream
+from train.models.parts import Models
+from train.monitoring.log import Sums
+from train.step import parallel, stages
+from train.step.parallel import World
+from train.step.update import mean_losses
+
+
+class Validation:
+    """Computes losses on the validation split of a run's selection; there are none if the split is empty."""
+
+    def __init__(self, recipe: TrainRecipe, root: str, selection: Selection, models: Models, world: World) -> None:
+        self.recipe, self.root, self.models, self.world = recipe, root, models, world
+        try:
+            self.stream = Stream(selection, seed=0, batch=1, sizes=recipe.sizes, splits=("validation",))
+        except ValueError:
+            self.stream = None
+
+    @torch.no_grad()
+    def __call__(self, phase: Phase) -> dict[str, float]:
+        """Weighted means of the phase's losses. Every rank does as many forward passes as the others, as collectives need it."""
+        if self.stream is None:
+            return {}
+        num_samples, device = self.recipe.logging.num_validation, self.world.device
+        steps = -(-num_samples // self.world.data_size) * self.world.data_size
+        samples = Samples(
+            self.stream,
+            self.root,
+            [phase.stage],
+            self.recipe.reading,
+            first_step=0,
+            last_step=steps,
+            micro_batch=1,
+        )
+        sums = Sums()
+        for index in range(self.world.data_rank, steps, self.world.data_size):
+            loaded = samples[index]
+            weight = loaded.batch.weight * float(index < num_samples)  # samples beyond only keep the ranks together
+            batch, noise = replace(loaded.batch, weight=weight).to(device), Noise(seed=0, positions=loaded.positions)
+            with parallel.precision(self.recipe.parallel, device):
+                losses = stages.loss(phase.stage, self.models, batch, noise, torch.ones((), device=device))
+            sums.add(losses | {"weight": batch.weight.sum()})
+        return {f"validation.{name}": value for name, value in mean_losses(sums, self.world).items()}

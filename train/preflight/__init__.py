@@ -1,0 +1,1 @@
+"""Checks and forecasts that run before a training begins."""

@@ -1,0 +1,188 @@
+"""Checks before a long run begins, so that it does not fail in its third hour.
+
+They read a sample of every source, compare the memory needed with the device's, run a step of every phase, and write and read a
+checkpoint.
+"""
+
+import logging
+import math
+import os
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import nn
+
+from shared import config
+from train import bases
+from train.checkpoint.checkpoints import Checkpoints
+from train.config import TrainRecipe
+from train.data.clips import Selection
+from train.data.noise import Noise
+from train.data.reader import check_shared_memory, read
+from train.data.sample import check_size
+from train.data.stream import Stream
+from train.models.parts import Models
+from train.monitoring.log import check as check_trackers
+from train.preflight import memory
+from train.step import optimizer, parallel, stages
+from train.step.parallel import World
+from train.step.update import unfreeze
+
+log = logging.getLogger(__name__)
+
+PINNED = ("seed", "batch", "sizes", "mixture", "splits", "model")
+"""Options that decide which samples and weights a step means. A resumed run must have the ones it began with."""
+TRIES = 3
+"""A source counts as unreadable if none of its first so many clips can be read."""
+
+
+def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:
+    """Checks what can be known without data and model. Raises ValueError for the first problem."""
+    parallel.check(recipe, num_ranks)
+    check_trackers(recipe.logging)
+    optimizer.check(recipe.adam)
+    check_shared_memory(recipe.reading, recipe.sizes, recipe.parallel.micro_batch)
+
+
+def open_stream(recipe: TrainRecipe, selection: Selection) -> Stream:
+    """The samples of a run. Raises ValueError if there are none."""
+    return Stream(
+        selection,
+        seed=recipe.seed,
+        batch=recipe.batch,
+        sizes=recipe.sizes,
+        mixture=recipe.mixture,
+        splits=recipe.splits,
+        partial_clips=recipe.partial_clips,
+        motion_words=recipe.motion_words,
+    )
+
+
+def check_resumed(recipe: TrainRecipe, stream: Stream, path: Path, state: Mapping[str, Any]) -> dict[str, Any]:
+    """The options of the checkpoint, under today's names.
+
+    Raises ValueError if they or the selection give a step other samples than before.
+    """
+    before = config.load(TrainRecipe, state["recipe"]).model_dump(mode="json")
+    options = recipe.model_dump(mode="json")
+    for name in PINNED:
+        if options[name] != before[name]:
+            raise ValueError(f"{path}: was trained with {name}={before[name]}, now it is {options[name]}")
+    if state["selection"] not in (stream.hash, None) and not recipe.allow_other_selection:
+        raise ValueError(
+            f"{path}: was trained on another selection ({state['selection'][:8]}, now {stream.hash[:8]}); "
+            "if you changed partial_clips, change it back; otherwise set allow_other_selection=true, or use another folder"
+        )
+    return before
+
+
+def check_sizes(recipe: TrainRecipe) -> None:
+    """Raises ValueError for a size that the base would silently crop."""
+    side = bases.find(recipe.model.base).side
+    for size in recipe.sizes:
+        check_size(size.frames, size.height, size.width, side, recipe.model.detail)
+
+
+def check_disk(recipe: TrainRecipe, models: Models, folder: Path) -> None:
+    """Raises ValueError if the checkpoints and the model have no room in the folder."""
+    needed, free = memory.on_disk(recipe, models) / 2**30, free_bytes(folder) / 2**30
+    if needed > free:
+        raise ValueError(
+            f"{folder}: {free:.1f} GiB are free, checkpoints and model take {needed:.1f}: use a larger disk, or checkpoints.keep=1"
+        )
+
+
+def free_bytes(folder: Path) -> int:
+    """On the disk where the folder is, or will be."""
+    there = next(path for path in (folder, *folder.absolute().parents) if path.exists())
+    return shutil.disk_usage(there).free
+
+
+def check_data(recipe: TrainRecipe, root: str, stream: Stream, world: World) -> None:
+    """Reads one sample of every dataset at every size. Raises ValueError for a source without a readable clip."""
+    parts = frozenset[str]().union(*(phase.stage.parts for phase in recipe.phases))
+    for dataset, size in stream.sources()[world.rank :: world.size]:
+        for number in range(TRIES):
+            failures = read(stream, root, parts, recipe.reading, [stream.position_of(dataset, size, number)]).failures
+            if not failures:
+                break
+        else:
+            raise ValueError(f"no clip of {dataset} at {size} can be read: {failures[0].reason}")
+
+
+def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
+    """Raises ValueError if a step needs more memory than the GPU has."""
+    if world.device.type != "cuda":
+        return
+    needed = memory.of_step(recipe, models, world) / 2**30
+    available = torch.cuda.get_device_properties(world.device).total_memory / 2**30
+    log.info("event=memory needs_gib=%.1f has_gib=%.1f", needed, available)
+    if needed > available:
+        raise ValueError(
+            f"weights, gradients, optimizer and activations take {needed:.0f} GiB on each GPU, which has {available:.0f}: "
+            "use more ranks with parallel.mode=fsdp, adam.bits=8, parallel.offload, model.lora_rank, "
+            "parallel.activation_checkpointing=full or parallel.sequence_parallel"
+        )
+    share = int(os.environ.get("LOCAL_WORLD_SIZE", 1)) / world.size
+    on_host = share * memory.of_host(recipe, models) / 2**30
+    has = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
+    if on_host > has:
+        raise ValueError(
+            f"with parallel.offload, weights, gradients and optimizer take {on_host:.0f} GiB of this machine's memory, "
+            f"which has {has:.0f}: use adam.bits=8, model.lora_rank or more machines"
+        )
+
+
+def check_steps(
+    recipe: TrainRecipe,
+    root: str,
+    stream: Stream,
+    world: World,
+    models: Models,
+    trained: dict[str, nn.Module],
+    folder: Path,
+) -> None:
+    """Computes the gradient of every phase on the first samples, then saves and restores a checkpoint. Changes no weight.
+
+    Raises ValueError for a gradient that is not finite, and for a checkpoint that does not restore what was saved.
+    """
+    for phase in recipe.phases:
+        of_phase = recipe.of_phase(phase)
+        positions = stream.with_batch(of_phase.batch).positions(0, world.data_rank, world.data_size)
+        positions = positions[: of_phase.parallel.micro_batch]
+        parameters = unfreeze(phase, models, trained)
+        loaded = read(stream, root, phase.stage.parts, recipe.reading, positions)
+        # a second micro-batch needs more memory: it runs beside the gradient of the first
+        for _ in range(min(2, of_phase.num_micro_batches(world.size))):
+            with parallel.precision(recipe.parallel, world.device):
+                noise = Noise(seed=recipe.seed, positions=loaded.positions)
+                losses = stages.loss(phase.stage, models, loaded.batch.to(world.device), noise)
+            losses["total"].backward()
+        norm = float(parallel.clip(parameters, recipe.adam.max_norm))
+        for module in trained.values():
+            module.zero_grad(set_to_none=True)
+        if not math.isfinite(norm):
+            raise ValueError(f"{phase.stage.kind}: the gradient of {', '.join(loaded.batch.ids)} is not finite")
+    _check_checkpoint(world, trained, folder / "preflight")
+
+
+def _check_checkpoint(world: World, trained: dict[str, nn.Module], folder: Path) -> None:
+    parameters = dict(nn.ModuleDict(trained).named_parameters())
+    originals = {name: parameter.detach().clone() for name, parameter in parameters.items()}
+    checkpoints = Checkpoints(folder, world)
+    checkpoints.save(trained, torch.optim.AdamW(parameters.values(), lr=0.0), {}, {"step": 0}, wait=True)
+    checkpoint = checkpoints.latest()
+    assert checkpoint is not None
+    with torch.no_grad():
+        for parameter in parameters.values():
+            parameter.zero_()
+    checkpoints.restore(checkpoint[0], trained, None, {})
+    for name, parameter in parameters.items():
+        if not torch.equal(parallel.local(parameter), parallel.local(originals[name])):
+            raise ValueError(f"{folder}: {name} did not come back from a checkpoint as it was saved")
+    world.wait()
+    if world.is_first:
+        shutil.rmtree(folder)

@@ -1,0 +1,75 @@
+"""`worldreel train --dry-run`: the data, memory and time that a run would need. It loads no weights and writes nothing."""
+
+import json
+from collections import Counter
+from pathlib import Path
+
+import pyarrow as pa
+import torch
+from huggingface_hub import try_to_load_from_cache
+
+from train.checkpoint.checkpoints import STATE, committed
+from train.config import TrainRecipe
+from train.data import unlabeled
+from train.data.clips import Selection
+from train.models import parts
+from train.monitoring import flops, preview
+from train.preflight import checks as preflight
+from train.preflight import memory
+from train.step import stages
+from train.step.parallel import World
+
+TFLOPS = 384.0
+"""TFLOP/s that one H200 reached on the 5B transformer (docs/results.md)."""
+
+
+def report(recipe: TrainRecipe, root: str, run: str, gpus: int, table: pa.Table | None = None) -> str:
+    """Lines about data, base model, memory, disk and the time of each stage. Raises ValueError for what a run would refuse.
+
+    `table` is the selection, if there is none in `root` yet.
+    """
+    preflight.check_machine(recipe, gpus)
+    if recipe.unlabeled:
+        table = unlabeled.selection(root)
+    selection = Selection(root if table is None else table, shards_elsewhere=recipe.shards_elsewhere)
+    stream = preflight.open_stream(recipe, selection)
+    if saved := committed(Path(run) / "checkpoints"):
+        preflight.check_resumed(recipe, stream, saved[-1], json.loads((saved[-1] / STATE).read_text()))
+    if recipe.validation.prompts:
+        preview.examples(recipe, root, stream)
+    preflight.check_sizes(recipe)
+    steps_by_size = Counter(stream.size(step) for step in range(1000))
+    sizes = ", ".join(f"{size} in {count / 10:.0f} % of the steps" for size, count in steps_by_size.most_common())
+    lines = [f"data    {root}: {stream.num_clips} clips; {sizes}"]
+    lines += [f"        {note}" for note in (stream.describe_unused(), stream.describe_partial()) if note]
+    lines.append(_describe_base(recipe.model.base))
+    with torch.device("meta"):
+        models = parts.build(recipe.model)
+    world = World(rank=0, size=gpus, device=torch.device("cuda"), group=None)
+    needed = f"memory  about {memory.of_step(recipe, models, world) / 2**30:.0f} GiB on each of {gpus} GPUs"
+    if recipe.parallel.offload:
+        needed += f", {memory.of_host(recipe, models) / 2**30:.0f} on their hosts together"
+    if recipe.validation.prompts or recipe.logging.sample_every:
+        needed += f"; {memory.of_video(recipe, models, world) / 2**30:.0f} while it makes a video"
+    lines.append(needed)
+    disk, free = memory.on_disk(recipe, models) / 2**30, preflight.free_bytes(Path(run)) / 2**30
+    lines.append(
+        f"disk    about {disk:.0f} GiB in {run}, for {recipe.checkpoints.keep} checkpoints and the model; {free:.0f} are free"
+    )
+    for phase in recipe.phases:
+        trained = stages.networks([phase], models)
+        samples = phase.steps * recipe.of_phase(phase).batch
+        per_sample = sum(flops.per_sample(models, trained, size) * n for size, n in steps_by_size.items()) / 1000
+        hours = per_sample * samples / (gpus * TFLOPS * 1e12) / 3600
+        lines.append(f"stage   {phase.stage.kind}: {phase.steps} steps, {samples} samples, {hours:.1f} h on H200s")
+    return "\n".join(lines)
+
+
+def _describe_base(base: str) -> str:
+    if Path(base).is_dir():
+        size = sum(path.stat().st_size for path in Path(base).rglob("*.safetensors")) / 1e9
+        return f"model   {base}: {size:.1f} GB of weights in this folder"
+    if "/" not in base:
+        return f"model   {base}: random weights, nothing to load"
+    is_cached = isinstance(try_to_load_from_cache(base, "transformer/config.json"), str)
+    return f"model   {base}: {'in the cache of the hub' if is_cached else 'will be downloaded from the hub'}"

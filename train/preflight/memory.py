@@ -1,0 +1,178 @@
+"""How much memory a run takes, before it takes any. Nothing here computes: the networks only pass shapes on."""
+
+import weakref
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch._subclasses.fake_tensor import FakeTensorMode
+from torch.utils._python_dispatch import TorchDispatchMode
+from torch.utils._pytree import tree_leaves
+
+from train.config import DecoderConfig, Size, TrainRecipe
+from train.models import dpt, latents
+from train.models.parts import Models
+from train.monitoring import flops
+from train.step import parallel, stages
+from train.step.parallel import World
+
+KEPT = {"full": 1, "selective": 3, "none": 25}
+"""Numbers that a block keeps for the backward pass, for each channel of a token, by `activation_checkpointing`.
+
+full: the block's input. selective: also the outputs of attention and of the MLP. none: everything.
+"""
+BLOCKS_AT_WORK = 3
+"""Blocks that are on the device with `parallel.offload`: one computes, one arrives, one leaves with its gradient."""
+
+
+def of_step(recipe: TrainRecipe, models: Models, world: World) -> float:
+    """Bytes that a training step needs on each device.
+
+    The peak is where the VAE encodes the videos, or at one end of the backward pass: that starts with all activations and no
+    gradient, and ends the other way round. From the second micro-batch of a step on, the gradient is there all the time.
+    """
+    state, gradients = state_bytes(recipe, models), 4.0 * _largest_phase(recipe, models)
+    if recipe.parallel.offload:
+        state, gradients = BLOCKS_AT_WORK * _largest_block(recipe, models), 0.0
+    elif recipe.parallel.mode != "ddp":
+        state, gradients = state / world.size, gradients / world.size
+    encoding = _vae_peak(recipe, models, world.device, decodes=False) * recipe.parallel.micro_batch
+    absent = gradients if recipe.num_micro_batches(world.size) <= 1 else 0.0
+    at_work = max(state - absent + max(activation_bytes(recipe, models), encoding), state)
+    return frozen_bytes(recipe, models, world.device) + at_work
+
+
+def of_video(recipe: TrainRecipe, models: Models, world: World) -> float:
+    """Bytes that a device needs to generate a video between two steps, when it holds no gradient."""
+    shards = 1 if recipe.parallel.mode == "ddp" else world.size
+    state = 0.0 if recipe.parallel.offload else state_bytes(recipe, models) - 4.0 * _largest_phase(recipe, models)
+    return frozen_bytes(recipe, models, world.device) + state / shards + _vae_peak(recipe, models, world.device)
+
+
+def of_host(recipe: TrainRecipe, models: Models) -> float:
+    """Bytes that all ranks together keep in the memory of their hosts."""
+    return state_bytes(recipe, models) if recipe.parallel.offload else 0.0
+
+
+def on_disk(recipe: TrainRecipe, models: Models) -> float:
+    """Room for the checkpoints that are kept, the one being written, and the exported model."""
+    trained = _largest_phase(recipe, models)  # its two running means are saved in float32, its gradient is not
+    checkpoint = 4.0 * (_trained(recipe, models) * (1 + (recipe.adam.ema_decay is not None)) + 2 * trained)
+    exported = sum(p.nbytes for module in models.modules for p in module.parameters())
+    return (recipe.checkpoints.keep + 1) * checkpoint + exported
+
+
+def activation_bytes(recipe: TrainRecipe, models: Models) -> float:
+    """What the costliest phase keeps for the backward pass: a rank's micro-batch at the largest size, in half precision."""
+    size, checkpointing = _largest_size(recipe), recipe.parallel.activation_checkpointing
+    shape = flops.transformer(models)
+    tokens = shape.tokens(size) / recipe.parallel.sequence_parallel
+    by_network = {"dit": 2.0 * KEPT[checkpointing] * shape.layers * shape.width * tokens}
+    if "dpt" in stages.networks(recipe.phases, models):
+        by_network["dpt"] = decoder_activation_bytes(
+            models.config.decoder_config, size, checkpointing, models.base.channels, models.base.cell
+        )
+    by_phase = [sum(by_network.get(name, 0.0) for name in stages.networks([phase], models)) for phase in recipe.phases]
+    return max(by_phase) * recipe.parallel.micro_batch
+
+
+def decoder_activation_bytes(
+    config: DecoderConfig, size: Size, checkpointing: str, channels: int = 16, cell: int = 8
+) -> float:
+    """What the decoder keeps for one sample. Most of it lies in the large feature maps, for which there is no simple formula."""
+    saved = dict[int, Tensor]()
+
+    def keep(tensor: Tensor) -> Tensor:
+        return saved.setdefault(tensor.untyped_storage()._cdata, tensor)
+
+    with FakeTensorMode(), torch.autocast("cpu", torch.bfloat16):
+        decoder, latent = dpt.example(config, size, channels, cell)
+        parallel.checkpoint_activations(decoder, checkpointing)
+        with torch.autograd.graph.saved_tensors_hooks(keep, lambda tensor: tensor):
+            decoder(latent)
+        weights = {parameter.untyped_storage()._cdata for parameter in decoder.parameters()}
+        return float(sum(tensor.untyped_storage().nbytes() for key, tensor in saved.items() if key not in weights))
+
+
+def state_bytes(recipe: TrainRecipe, models: Models) -> float:
+    """Everything that belongs to trained weights: they, their averages, and the largest phase's gradient and running means."""
+    weights = _trained(recipe, models)
+    averages = weights if recipe.adam.ema_decay is not None else 0
+    return 4.0 * (weights + averages) + (4.0 + 2 * recipe.adam.bits / 8) * _largest_phase(recipe, models)
+
+
+def frozen_bytes(recipe: TrainRecipe, models: Models, device: torch.device) -> float:
+    """Frozen networks, which every rank holds in full: in the precision of the arithmetic, the text encoder in its own."""
+    itemsize = parallel.computes_in(recipe.parallel, device).itemsize
+    networks = models.frozen(stages.networks(recipe.phases, models))
+    text = models.text.encoder.parameters() if isinstance(models.text, latents.T5) else ()
+    return float(sum(itemsize * _size(part) for part in networks) + sum(p.nbytes for p in text))
+
+
+def _trained(recipe: TrainRecipe, models: Models) -> int:
+    """The number of weights of all networks that some phase trains."""
+    return sum(_size(getattr(models, name)) for name in stages.networks(recipe.phases, models))
+
+
+def _largest_phase(recipe: TrainRecipe, models: Models) -> int:
+    """The number of weights that the phase with most of them trains."""
+    return max(sum(map(_size, stages.trainable(phase.stage, models).values())) for phase in recipe.phases)
+
+
+def _largest_block(recipe: TrainRecipe, models: Models) -> float:
+    """Bytes of the largest part that is copied to the device at once, in float32."""
+    networks = [getattr(models, name) for name in stages.networks(recipe.phases, models)]
+    in_blocks = [[_size(block) for block in parallel.blocks(network)] for network in networks]
+    outside = [_size(network) - sum(sizes) for network, sizes in zip(networks, in_blocks)]
+    return 4.0 * max(*outside, *(size for sizes in in_blocks for size in sizes))
+
+
+def _size(module: nn.Module) -> int:
+    return sum(parameter.numel() for parameter in module.parameters())
+
+
+def _largest_size(recipe: TrainRecipe) -> Size:
+    return max(recipe.sizes, key=lambda size: size.frames * size.height * size.width)
+
+
+def _vae_peak(recipe: TrainRecipe, models: Models, device: torch.device, *, decodes: bool = True) -> float:
+    """The most that the video VAE takes beside its weights, to encode or decode a video of the largest size."""
+    size = _largest_size(recipe)
+    with torch.device("meta"), torch.no_grad():
+        vae: Any = type(models.vae).from_config(models.vae.config)
+        nn.Module.to(vae, parallel.computes_in(recipe.parallel, device))  # that of diffusers warns
+        video = torch.empty(1, size.frames, size.height, size.width, 3)
+        with _Peak() as peak:
+            latent = latents.encode(vae, video).mean
+        if decodes:
+            with _Peak() as peak:
+                latents.decode(vae, latent)
+    return peak.most
+
+
+class _Peak(TorchDispatchMode):
+    """Measures the most memory that the tensors which are made under it take at a time."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.most, self._now = 0.0, 0.0
+        self._alive = set[int]()
+
+    def __torch_dispatch__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        made = function(*args, **(kwargs or {}))
+        for tensor in tree_leaves(made):
+            if isinstance(tensor, Tensor):
+                self._add(tensor.untyped_storage())
+        return made
+
+    def _add(self, storage: torch.UntypedStorage) -> None:
+        key, num_bytes = storage._cdata, storage.nbytes()
+        if key not in self._alive:
+            self._alive.add(key)
+            self._now += num_bytes
+            self.most = max(self.most, self._now)
+            weakref.finalize(storage, self._remove, key, num_bytes)
+
+    def _remove(self, key: int, num_bytes: int) -> None:
+        self._alive.discard(key)
+        self._now -= num_bytes

@@ -1,0 +1,1 @@
+"""One optimizer step: what each stage minimizes, the optimizers, and how ranks share the work."""

@@ -1,0 +1,168 @@
+"""What each stage of training minimizes, and which weights it moves.
+
+A training loop calls only `loss(stage, models, batch, noise)`. It returns every loss as one number, and `total` to differentiate.
+Means over the batch are Σ weight · loss / Σ weight, so a sample of weight 0 contributes exactly nothing.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+import torch
+from jaxtyping import Float
+from torch import Tensor, nn
+
+from train.config import Autoencoder, Decoder, Generator, Joint, Phase, Rendering, SelfSupervised, Stage
+from train.data.noise import Noise
+from train.data.sample import Batch, sent, unit
+from train.generate.rendering.losses import weighted_losses as rendering_losses
+from train.losses import autoencoder, supervised, terms
+from train.models import diffusion, dit, latents, lora
+from train.models.parts import Models
+
+Losses = dict[str, Tensor]
+
+
+def trainable(stage: Stage, models: Models) -> dict[str, nn.Module]:
+    """The modules that a stage trains, by their place in `Models`."""
+    if isinstance(stage, Decoder | SelfSupervised):
+        return {"dpt": models.dpt}
+    if isinstance(stage, Autoencoder):
+        return {"vae": models.vae}
+    if isinstance(stage, Rendering):
+        if models.renderer is None:
+            raise ValueError("the stage `renderer` has nothing to train: set model.renderer=true")
+        renderer: dict[str, nn.Module] = {"renderer": models.renderer}
+        return renderer | ({"dit": lora.trainable(models.dit)} if stage.latent_weight else {})
+    transformer: dict[str, nn.Module] = {"dit": lora.trainable(models.dit)}
+    if isinstance(stage, Generator):
+        return transformer
+    return transformer | ({"dpt.heads": models.dpt.heads} if stage.freeze_backbone else {"dpt": models.dpt})
+
+
+def networks(phases: Iterable[Phase], models: Models) -> set[str]:
+    """The names in `Models` of the networks that some of the phases trains, wholly or in part."""
+    return {name.partition(".")[0] for phase in phases for name in trainable(phase.stage, models)}
+
+
+def loss(stage: Stage, models: Models, batch: Batch, noise: Noise, total_weight: Tensor | None = None) -> Losses:
+    """Every loss of the stage as a mean over the batch, and `total`.
+
+    `total_weight` replaces the batch's Σ weight as the divisor. With W ranks, each passes the Σ of all ranks over W.
+    """
+    match stage:
+        case Autoencoder():
+            total = autoencoder.reconstruction(stage, models, batch, noise)
+            losses = {"reconstruction": total}
+        case Generator():
+            losses = denoise(stage, models, batch, noise).losses
+            total = _sum(losses)
+        case Decoder():
+            losses = terms.decoding(stage.decoding, models.dpt(clean(models, batch)), batch)
+            total = terms.weighted(stage.decoding, losses)
+        case Joint():
+            losses, total = _joint(stage, models, batch, noise)
+        case SelfSupervised():
+            losses = terms.self_supervising(stage.supervision, models.dpt(clean(models, batch)), batch)
+            total = terms.weighted(stage.supervision, losses)
+        case Rendering():
+            losses = rendering_losses(stage, models, batch, noise)
+            total = _sum(losses)
+    return _means(losses, total, batch, total_weight)
+
+
+def _joint(stage: Joint, models: Models, batch: Batch, noise: Noise) -> tuple[Losses, Float[Tensor, " B"]]:
+    """L_diff + ᾱ_t (λ_dpt L_dpt + λ_reg L_reg), with geometry decoded from the predicted clean latent."""
+    denoised = denoise(stage, models, batch, noise)
+    predicted = models.dpt(models.decoder_input(denoised.x0))
+    decoding = terms.decoding(stage.decoding, predicted, batch)
+    regularizing = terms.regularizing(stage.regularizing, predicted, batch, noise)
+    geometry = torch.zeros_like(denoised.signal)
+    if decoding:
+        geometry = geometry + stage.dpt_weight * terms.weighted(stage.decoding, decoding)
+    if regularizing:
+        geometry = geometry + stage.reg_weight * terms.weighted(stage.regularizing, regularizing)
+    if models.dpt.config.reads == "geometry":  # without depth and flow, the decoder has read pure noise
+        geometry = geometry * (batch.has_depth & batch.has_flow)
+    if stage.weigh_by_signal:
+        geometry = denoised.signal * geometry
+    return denoised.losses | decoding | regularizing, _sum(denoised.losses) + geometry
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Denoised:
+    """The result of one denoising step."""
+
+    losses: Losses
+    x0: Float[Tensor, "B F Z h w"]
+    """The predicted clean latents."""
+    signal: Float[Tensor, " B"]
+    """The share of signal in the noisy latents."""
+
+
+def denoise(stage: Generator | Joint, models: Models, batch: Batch, noise: Noise) -> Denoised:
+    """Adds independent noise to both latents, at one random time for each sample, and predicts the clean ones."""
+    encoded, first = models.latents(batch), unit(batch.rgb[:, 0])
+    frames = encoded.rgb.mean.shape[1]
+    image = models.base.image_condition(models.vae, first, frames, noise, blur=True, latent=encoded.image)
+    image = image * (noise.uniform("image_dropout", image) >= stage.image_dropout)[:, None, None, None, None]
+    x0 = models.base.with_image(_sample_latents(models, encoded, noise), image)
+    t = noise.times(len(models.alpha_bar), x0, stage.least_time)
+    signal = sent(models.alpha_bar, x0.device)[t]
+    eps = noise.normal("diffusion", tuple(x0.shape[1:]), x0)
+    xt, target = diffusion.noised(x0, eps, signal), diffusion.velocity(x0, eps, signal)
+    has_geometry = batch.has_depth & batch.has_flow
+    channels = models.base.channels
+    if dit.has_geometry(models.dit):
+        # A clip without geometry shows pure noise instead, at all times: sampling never meets the latent of missing labels.
+        shown = has_geometry[:, None, None, None, None]
+        geometry = torch.where(shown, xt[:, :, channels:], eps[:, :, channels:])
+        xt = torch.cat((xt[:, :, :channels], geometry), dim=2)
+    draws = noise.uniform(
+        "caption_dropout", torch.empty(0)
+    ).tolist()  # drawn on the host: a device would have to be waited for
+    captions = ["" if draw < stage.caption_dropout else caption for draw, caption in zip(draws, batch.captions)]
+    v = dit.predict(models.dit, xt, image, models.context(captions, first), t)
+    losses = {"diffusion_rgb": supervised.diffusion(v[:, :, :channels], target[:, :, :channels], batch.overlay)}
+    if dit.has_geometry(models.dit):
+        geometry_loss = supervised.diffusion(v[:, :, channels:], target[:, :, channels:], batch.overlay)
+        losses["diffusion_geometry"] = geometry_loss * has_geometry
+    if models.base.min_noise:
+        damping = ((1 - signal) / models.base.min_noise).clamp(max=1).to(x0.dtype)
+        losses = {name: loss * damping for name, loss in losses.items()}
+    return Denoised(losses=losses, x0=diffusion.x0_of(xt, v, signal), signal=signal.to(x0.dtype))
+
+
+def _sample_latents(models: Models, encoded: latents.Latents, noise: Noise) -> Float[Tensor, "B F Z h w"]:
+    """A sample of the posterior of every latent that the transformer denoises."""
+    rgb = encoded.rgb.sample(noise, "rgb_posterior")
+    if not dit.has_geometry(models.dit):
+        return rgb
+    return torch.cat((rgb, encoded.geometry.sample(noise, "geometry_posterior")), dim=2)
+
+
+def clean(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
+    """The mean of the latent that the decoder reads. The other latent is encoded only if the cache will keep it."""
+    reads_rgb = models.dpt.config.reads == "rgb"
+    if batch.encoded is None and models.cache is None:
+        video = unit(batch.rgb) if reads_rgb else latents.geometry_video(batch, models.config.latent)[0]
+        return latents.encode(models.vae, video).mean
+    encoded = models.latents(batch)
+    return encoded.rgb.mean if reads_rgb else encoded.geometry.mean
+
+
+def _sum(losses: Losses) -> Float[Tensor, " B"]:
+    return torch.stack(list(losses.values())).sum(0)
+
+
+def _means(losses: Losses, total: Float[Tensor, " B"], batch: Batch, total_weight: Tensor | None) -> Losses:
+    """Each loss as Σ weight · loss / `total_weight`.
+
+    No value is read here, because a GPU would stop in the middle of its step. Instead, a `total` that is not finite is multiplied
+    by nan. Then no gradient of it is finite, and the optimizer step refuses the gradient and names the loss.
+    """
+    losses = losses | {"total": total}
+    per_sample = torch.stack([loss.float() for loss in losses.values()])
+    divisor = batch.weight.sum() if total_weight is None else total_weight
+    means = (per_sample * batch.weight).sum(1) / torch.where(divisor > 0, divisor, torch.ones_like(divisor))
+    losses = dict(zip(losses, means))
+    return losses | {"total": losses["total"] * (1 + 0 * losses["total"].detach())}

@@ -1,0 +1,221 @@
+"""One optimizer step: gradients are summed over micro-batches and ranks, then normalized, clipped and applied once."""
+
+import math
+import threading
+import time
+from collections import deque
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass
+from statistics import median
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from train.config import Generator, Joint, Phase, TrainRecipe
+from train.data.noise import Noise
+from train.data.reader import Failure, Loaded
+from train.models.parts import Models
+from train.monitoring import update_check
+from train.monitoring.log import Log, Sums
+from train.step import optimizer, parallel, stages
+from train.step.parallel import World
+
+SPIKE_WINDOW = 64
+"""A gradient is compared with the median norm of so many before it."""
+MIN_NORMS = 16
+"""No gradient is called a spike before there were so many."""
+TIME_RANGES = 4
+"""The diffusion loss is also logged for each of so many equal parts of the diffusion's time."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class StepResult:
+    """What happened in one step; the same on every rank."""
+
+    norm: float
+    """Norm of the gradient before clipping."""
+    learning_rate: float
+    failures: tuple[Failure, ...]
+    stopping: bool
+    """Some rank was asked to stop."""
+
+
+@dataclass(kw_only=True)
+class Stepper:
+    """The optimizer steps of one phase."""
+
+    recipe: TrainRecipe
+    """With the batch of the phase, see `TrainRecipe.of_phase`."""
+    phase: Phase
+    models: Models
+    trained: dict[str, nn.Module]
+    """Modules that some phase of the run trains, by their name in `models`."""
+    ema: dict[str, Tensor]
+    world: World
+    log: Log
+    norms: deque[float]
+    """Norms of the last gradients; part of the run's state."""
+
+    def __post_init__(self) -> None:
+        self.parameters = unfreeze(self.phase, self.models, self.trained)
+        self.optimizer = optimizer.build(
+            self.recipe.adam,
+            self.phase,
+            self.parameters,
+            networks=self.trained.values(),
+            fused=self.world.device.type == "cuda",
+        )
+        self._check: update_check.UpdateCheck | None = None
+        self.sums = Sums()
+        """Of losses and weights since they were last read, see `mean_losses`."""
+        self.waited = 0.0
+        """Seconds spent waiting for data."""
+        self._micro_batches: list[tuple[dict[str, Tensor], tuple[str, ...]]] = []
+        """Losses and clip ids of the step's micro-batches."""
+
+    def __call__(self, batches: Iterator[Loaded], step: int, phase_step: int, stop: threading.Event) -> StepResult:
+        """Does step `step` of the run, which is `phase_step` of the phase (both from 0). `stop` asks this rank to end."""
+        num_micro_batches = self.recipe.num_micro_batches(self.world.size)
+        weight, failures = 0.0, []
+        self._micro_batches.clear()
+        for index in range(num_micro_batches):
+            loaded = self._next(batches)
+            parallel.set_gradient_sync(self.trained.values(), self.recipe.parallel, last=index == num_micro_batches - 1)
+            self._backward(loaded)
+            weight += float(loaded.batch.weight.sum())
+            failures.extend(loaded.failures)
+        weight, num_failures, num_stops = self.world.sum([weight, float(len(failures)), float(stop.is_set())])
+        if num_failures:
+            failures = self._gather(failures)
+        learning_rate = self._learning_rate(phase_step)
+        norm = self._update(step, phase_step, weight / self.world.sequence, learning_rate)
+        return StepResult(norm=norm, learning_rate=learning_rate, failures=tuple(failures), stopping=num_stops > 0)
+
+    def _next(self, batches: Iterator[Loaded]) -> Loaded:
+        started = time.perf_counter()
+        loaded = next(batches)
+        self.waited += time.perf_counter() - started
+        return loaded
+
+    def _backward(self, loaded: Loaded) -> None:
+        """Adds the gradient of Σ weight · loss / (samples a rank). Averaged over ranks, that is the mean over the whole batch."""
+        batch = loaded.batch.to(self.world.device)
+        noise = Noise(seed=self.recipe.seed, positions=loaded.positions)
+        samples_per_rank = torch.full((), self.recipe.batch / self.world.data_size, device=self.world.device)
+        with parallel.precision(self.recipe.parallel, self.world.device):
+            losses = stages.loss(self.phase.stage, self.models, batch, noise, samples_per_rank)
+        losses["total"].backward()
+        self._micro_batches.append(({name: loss.detach() for name, loss in losses.items()}, batch.ids))
+        self.sums.add({f"loss.{name}": loss * samples_per_rank for name, loss in losses.items()})
+        self.sums.add({"weight": batch.weight.sum()})
+        if len(loaded.positions) == 1 and isinstance(stage := self.phase.stage, Generator | Joint):
+            loss, num_times = losses["diffusion_rgb"] * samples_per_rank, len(self.models.alpha_bar)
+            drawn = noise.times(num_times, loss, stage.least_time)[0]
+            self.sums.add(_loss_by_time(loss, batch.weight[0], drawn, num_times))
+
+    def _update(self, step: int, phase_step: int, weight: float, learning_rate: float) -> float:
+        """Clips and applies the gradient, unless it is a spike or no sample could be read; returns its norm before clipping.
+
+        Raises ValueError if the gradient is not finite, or if the update misses a tensor.
+        """
+        if weight and weight != self.recipe.batch:  # unreadable samples have no weight: divide by that of the others
+            for parameter in self.parameters:
+                if parameter.grad is not None:
+                    parameter.grad.mul_(self.recipe.batch / weight)
+        norm = float(parallel.clip(self.parameters, self.recipe.adam.max_norm))
+        if not math.isfinite(norm):
+            raise ValueError(f"step {step}: {self._explain_not_finite(step)}")
+        if weight and not self._is_spike(step, norm):
+            optimizer.set_rate(self.optimizer, learning_rate)
+            with self._checked(step, phase_step):
+                self.optimizer.step()
+            self._update_ema(phase_step)
+            self.norms.append(norm)
+        for module in self.trained.values():
+            module.zero_grad(set_to_none=True)
+        return norm
+
+    def _checked(self, step: int, phase_step: int) -> AbstractContextManager[None]:
+        """Checks the first steps of a phase, for which it is known how far Adam moves a weight."""
+        if phase_step == 0:
+            modules = stages.trainable(self.phase.stage, self.models)
+            self._check = update_check.UpdateCheck(modules, self.optimizer, self.world)
+        if self._check is None or phase_step >= update_check.NUM_STEPS:
+            return nullcontext()
+        return self._check.step(f"step {step}: the stage `{self.phase.stage.kind}`")
+
+    def _explain_not_finite(self, step: int) -> str:
+        """Names the losses that are not finite and their samples; if there are none, all samples of the step."""
+        bad = [(losses, ids) for losses, ids in self._micro_batches if not torch.isfinite(losses["total"])]
+        names = [name for losses, _ in bad for name, loss in losses.items() if not torch.isfinite(loss)]
+        names = sorted(set(self._gather(names)))
+        bad_samples = self._gather([clip for _, ids in bad for clip in ids])
+        samples = bad_samples or self._all_samples()
+        self.log.event("gradient_not_finite", step=step, samples=samples, losses=names)
+        if bad_samples:
+            return f"{', '.join(names)} not finite in {', '.join(samples)}"
+        return f"the gradient is not finite; its samples are {', '.join(samples)}"
+
+    def _is_spike(self, step: int, norm: float) -> bool:
+        factor = self.recipe.adam.skip_spikes
+        if factor is None or len(self.norms) < MIN_NORMS or norm <= factor * median(self.norms):
+            return False
+        samples = self._all_samples()
+        self.log.event("spike_skipped", step=step, norm=norm, median=median(self.norms), samples=samples)
+        return True
+
+    def _all_samples(self) -> list[str]:
+        """Ids of all clips of the step. Every rank must call it."""
+        return self._gather([clip for _, ids in self._micro_batches for clip in ids])
+
+    def _gather(self, items: list[Any]) -> list[Any]:
+        """The items of all ranks, in the order of the ranks; only once for ranks that share their samples."""
+        return [item for items in self.world.gather(items)[:: self.world.sequence] for item in items]
+
+    def _update_ema(self, phase_step: int) -> None:
+        if self.recipe.adam.ema_decay is not None:
+            decay = min(self.recipe.adam.ema_decay, (1 + phase_step) / (10 + phase_step))
+            moved = {id(parameter) for parameter in self.parameters}
+            for name, parameter in nn.ModuleDict(self.trained).named_parameters():
+                if id(parameter) in moved:
+                    self.ema[name].lerp_(parameter.detach(), 1 - decay)
+
+    def _learning_rate(self, phase_step: int) -> float:
+        warmup_steps, cooldown_steps = self.recipe.adam.warmup_steps, self.phase.cooldown * self.phase.steps
+        warmup = (phase_step + 1) / warmup_steps if warmup_steps else 1.0
+        cooldown = (self.phase.steps - phase_step) / cooldown_steps if cooldown_steps else 1.0
+        return self.phase.learning_rate * min(1.0, warmup, cooldown)
+
+
+def unfreeze(phase: Phase, models: Models, trained: Mapping[str, nn.Module]) -> list[nn.Parameter]:
+    """Freezes all modules but those that the phase trains, and returns the parameters of these."""
+    for module in trained.values():
+        module.requires_grad_(False).eval()
+    modules = stages.trainable(phase.stage, models).values()
+    return [parameter for module in modules for parameter in module.requires_grad_(True).train().parameters()]
+
+
+def mean_losses(sums: Sums, world: World) -> dict[str, float]:
+    """The mean of every loss since the last call, over steps and ranks. Every rank must call it.
+
+    A sum is divided by that of `{name}.weight` if there is one, else by that of `weight`. Losses without weight are left out.
+    """
+    local = sums.take()
+    names = sorted(local)
+    totals = dict(zip(names, world.sum([local[name] for name in names])))
+    common_weight = totals.pop("weight", 0.0)
+    weights = {name: totals.get(f"{name}.weight", common_weight) for name in totals if not name.endswith(".weight")}
+    return {name: totals[name] / weight for name, weight in weights.items() if weight > 0}
+
+
+def _loss_by_time(loss: Tensor, weight: Tensor, drawn: Tensor, num_times: int) -> dict[str, Tensor]:
+    """One sample's loss and weight under the part of the diffusion's time that was `drawn`, zeros under the others."""
+    time_range = drawn * TIME_RANGES // num_times
+    sums: dict[str, Tensor] = {}
+    for index in range(TIME_RANGES):
+        name = f"loss.diffusion_rgb.t{index * num_times // TIME_RANGES}"
+        sums[name] = loss * (time_range == index)
+        sums[f"{name}.weight"] = weight * (time_range == index)
+    return sums

@@ -1,1 +1,0 @@
-"""How good a model is: measures, ablations. Nothing that trains imports this."""
