@@ -19,6 +19,7 @@ from annotate.stage import Stage
 from shared.clip import AnnotatedClip
 from shared.clip import RawDepth as RawDepth  # plug-ins import it from here
 from shared.config import Config
+from shared.errors import InputError
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -85,11 +86,11 @@ class Annotator(Config):
         return self.licence
 
     def check(self) -> None:
-        """Raises ValueError, one sentence, if the terms are not accepted. Called before any worker starts."""
+        """Raises InputError, one sentence, if the terms are not accepted. Called before any worker starts."""
 
     def load(self) -> Any:
-        """The loaded model. Raises ValueError, one sentence, if it cannot be loaded."""
-        raise ValueError(f"{type(self).__name__} has no load(), which every annotator needs")
+        """The loaded model. Raises InputError, one sentence, if it cannot be loaded."""
+        raise InputError(f"{type(self).__name__} has no load(), which every annotator needs")
 
     def stages(self, key: str) -> tuple[Stage, ...]:
         """Its part of the plan, when a recipe has it under this key."""

@@ -10,13 +10,14 @@ from annotate.depth.stage import ALIGNMENT
 from annotate.labels import LABELS
 from annotate.stage import Stage
 from shared.config import Config, digest
+from shared.errors import InputError
 
 FIXED = (FLAGS, ALIGNMENT)
 """Stages of every plan. They have no options, and so no key in the recipe."""
 
 
 def of_recipe(recipe: Config) -> "Plan":
-    """The plan of a recipe's annotators. Raises ValueError for a missing input, and for two providers of one label."""
+    """The plan of a recipe's annotators. Raises InputError for a missing input, and for two providers of one label."""
     chosen = [stage for key, value in recipe if isinstance(value, Annotator) for stage in value.stages(key)]
     return Plan.of([*chosen, *FIXED])
 
@@ -78,7 +79,7 @@ class Plan:
         for stage in self.stages:
             for label in stage.requires:
                 if not any(label in other.provides for other in givers(label, stage)):
-                    raise ValueError(f"{_named(stage)} requires {label}, which no stage provides; add one that does")
+                    raise InputError(f"{_named(stage)} requires {label}, which no stage provides; add one that does")
                 after[stage] += givers(label, stage)
         for stage in self.stages:
             for label in (*stage.uses, *(stage.provides if stage.is_fallback else ())):
@@ -87,7 +88,7 @@ class Plan:
 
 
 def _without_replaced(stages: list[Stage]) -> Iterator[Stage]:
-    """The stages without the fallbacks whose labels others provide. Raises ValueError if a label is still provided twice."""
+    """The stages without the fallbacks whose labels others provide. Raises InputError if a label is still provided twice."""
     chosen = {label for stage in stages if not stage.is_fallback for label in stage.provides}
     providers: dict[str, Stage] = {}
     for stage in stages:
@@ -95,7 +96,7 @@ def _without_replaced(stages: list[Stage]) -> Iterator[Stage]:
             continue
         for label in stage.provides:
             if (other := providers.setdefault(label, stage)) is not stage:
-                raise ValueError(
+                raise InputError(
                     f"{_named(other)} and {_named(stage)} both provide {label}, expected one; choose another kind for one of them"
                 )
         yield stage
@@ -117,7 +118,7 @@ def _ordered(after: dict[Stage, list[Stage]]) -> tuple[Stage, ...]:
         ready = next((stage for stage in waiting if all(other in order for other in after[stage])), None)
         if ready is None:
             cycle = " and ".join(_named(stage) for stage in waiting if stage in _ancestors(stage, after))
-            raise ValueError(f"{cycle} require each other's labels; choose another kind for one of them")
+            raise InputError(f"{cycle} require each other's labels; choose another kind for one of them")
         order.append(ready)
     return tuple(order)
 

@@ -11,6 +11,7 @@ from annotate.labels import LABELS
 from annotate.plan import Plan
 from annotate.stage import Stage
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from shared.process.clock import Clock
 
 
@@ -30,7 +31,7 @@ class Runner:
     def __call__(self, clip: AnnotatedClip, clock: Clock | None = None, kept: Collection[str] = ()) -> AnnotatedClip:
         """The clip with the labels that it lacks. `kept` names those that it has from an earlier run, however incomplete.
 
-        Raises ValueError if a stage does not give what it provides.
+        Raises InputError if a stage does not give what it provides.
         """
         clip, clock = _as_brought(clip), clock or Clock()
         present = labels.present(clip) | set(kept)
@@ -61,7 +62,7 @@ class Runner:
         )
         for name in taken.intersection(stage.provides, LABELS):
             if getattr(done, LABELS[name].slots[0]) is None:
-                raise ValueError(f"{clip.id}: {stage.name} ({stage.kind}) gave no {name}, which it is chosen for")
+                raise InputError(f"{clip.id}: {stage.name} ({stage.kind}) gave no {name}, which it is chosen for")
         return done
 
 

@@ -8,6 +8,7 @@ from curate.checks import Checks
 from curate.corpus.facets import Facet
 from shared.config import Config, load
 from shared.config.old_options import OldOptions
+from shared.errors import InputError
 from shared.labels.pixel_filter import PixelFilter
 
 
@@ -73,7 +74,7 @@ class Splits(Config):
     @model_validator(mode="after")
     def _leaves_training(self) -> "Splits":
         if self.validation + self.test >= 1:
-            raise ValueError("validation and test together leave nothing to train on")
+            raise InputError("validation and test together leave nothing to train on")
         return self
 
 
@@ -125,11 +126,11 @@ class CurateRecipe(Config):
         for index, entry in enumerate(self.per_source):
             try:
                 checks_for(self.checks, entry)
-            except ValueError as error:
-                raise ValueError(f"per_source.{index}.set: {str(error).removeprefix('recipe: ')}") from None
+            except InputError as error:
+                raise InputError(f"per_source.{index}.set: {str(error).removeprefix('recipe: ')}") from None
         return self
 
 
 def checks_for(checks: Checks, entry: PerSource) -> Checks:
-    """The checks with the entry's thresholds. Raises ValueError for one that does not exist."""
+    """The checks with the entry's thresholds. Raises InputError for one that does not exist."""
     return load(Checks, checks, [f"{path}={'null' if bound is None else bound}" for path, bound in entry.set.items()])

@@ -27,6 +27,7 @@ from curate.verdicts.quality import quality
 from curate.verdicts.rules import FAIL, JudgedTable
 from shared import files, shards
 from shared.config import save
+from shared.errors import InputError
 from shared.shards.index import INDEX, LABELS, SCORE, SELECTION, TRUST, WORDS
 
 BATCH = 50_000
@@ -46,7 +47,7 @@ def curate(out_uri: str, recipe: CurateRecipe, dry_run: bool = False, to: str | 
 
     `dry_run` writes nothing.
 
-    Raises ValueError if there is no annotated clip, or a dataset of the mixture has no clip that is kept.
+    Raises InputError if there is no annotated clip, or a dataset of the mixture has no clip that is kept.
     """
     summary, sample = Summary(), Sample(recipe.report.sample)
     with SortedRows() as rows, closing(Corpus(recipe)) as corpus:
@@ -60,8 +61,8 @@ def curate(out_uri: str, recipe: CurateRecipe, dry_run: bool = False, to: str | 
             rows.add(clip, _with_columns(_selection_rows(judged, source, recipe), quality=graded))
         if not summary.status["annotated"]:
             if not summary.found:
-                raise ValueError(f"{out_uri}: holds no clips: run `worldreel annotate` first")
-            raise ValueError(
+                raise InputError(f"{out_uri}: holds no clips: run `worldreel annotate` first")
+            raise InputError(
                 f"{out_uri}: annotated none of the {summary.found} clips that it found ({summary.not_annotated}); "
                 "change what the reason names and run `worldreel annotate` again"
             )

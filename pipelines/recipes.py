@@ -37,6 +37,7 @@ from shared import config, files
 from shared.config import Config, load
 from shared.config.old_options import OldOptions
 from shared.config.store import Store
+from shared.errors import InputError
 from shared.plugins import Kinds, defined_in, with_installed
 from train.config import TrainRecipe
 from train.config.recipes import (
@@ -196,7 +197,7 @@ def _cannot_be_had(network: weights.Network, fetch: bool) -> str:
     print(f"Fetching weights, once: {_size(network)}.", file=sys.stderr, flush=True)
     try:
         weights.get(network)
-    except ValueError as error:
+    except InputError as error:
         return f"weights could not be fetched: {error}"
     return ""
 
@@ -211,7 +212,7 @@ def annotate_recipe(
     """A built-in recipe, a YAML file or a value, with `--set` overrides. `source.NAME=VALUE` sets one of SOURCE's dataset."""
     named = sources.parse_dataset(source)
     if named is None and (wrong := next((o for o in overrides if o.startswith("source.")), "")):
-        raise ValueError(f"--set {wrong}: SOURCE names no dataset, so it has no such option")
+        raise InputError(f"--set {wrong}: SOURCE names no dataset, so it has no such option")
     kind = [f"source.kind={named[0]}"] if named else []
     base = _base(name_or_file, ANNOTATE) if isinstance(name_or_file, str) else name_or_file
     return load(AnnotateRecipe, base, [*kind, *overrides], advise=isinstance(name_or_file, str))
@@ -282,4 +283,4 @@ def _base(name_or_file: str, built_in: dict[str, R]) -> R | Path:
     path = Path(name_or_file)
     if path.suffix in (".yaml", ".yml"):
         return path
-    raise ValueError(f"recipe {name_or_file!r}: expected one of {', '.join(built_in)}, or a .yaml file")
+    raise InputError(f"recipe {name_or_file!r}: expected one of {', '.join(built_in)}, or a .yaml file")

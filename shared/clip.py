@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, Int64, UInt8
 
+from shared.errors import InputError
 from shared.source_map import SourceMap
 
 KEY_STRIDE = 4
@@ -265,7 +266,7 @@ class AnnotatedClip(Clip):
 
     def __post_init__(self) -> None:
         if "." in self.id or not self.id:
-            raise ValueError(f"clip id {self.id!r}: expected a name without a dot")
+            raise InputError(f"clip id {self.id!r}: expected a name without a dot")
         for name, flow, stride in (("flow", self.flow, 1), ("key flow", self.key_flow, KEY_STRIDE)):
             if flow is not None and flow.stride != stride:
                 raise ValueError(f"{self.id}: {name} has stride {flow.stride}, expected {stride}")
@@ -323,7 +324,7 @@ class AnnotatedClip(Clip):
         Raises ValueError if the clip has no cameras, or neither points nor depth.
         """
         if self.cameras is None or (self.points is None and self.depth is None):
-            raise ValueError(f"{self.id}: a pointmap requires cameras, and depth or points")
+            raise InputError(f"{self.id}: a pointmap requires cameras, and depth or points")
         import torch  # imported late: reading an index needs no torch
 
         from shared import camera

@@ -16,6 +16,7 @@ from pydantic import Field, GetCoreSchemaHandler, create_model
 from pydantic_core import CoreSchema
 
 from shared.config import Config
+from shared.errors import InputError
 
 M = TypeVar("M", bound=type[Config])
 
@@ -33,11 +34,11 @@ def installed(group: str) -> dict[str, type[Config]]:
         try:
             classes[entry.name] = entry.load()
         except Exception as error:
-            raise ValueError(
+            raise InputError(
                 f"package {package}: {entry.value} cannot be loaded ({error}); fix or uninstall it"
             ) from error
         if not isinstance(classes[entry.name], type) or not issubclass(classes[entry.name], Config):
-            raise ValueError(f"package {package}: {entry.value} is not a class derived from shared.config.Config")
+            raise InputError(f"package {package}: {entry.value} is not a class derived from shared.config.Config")
     return classes
 
 

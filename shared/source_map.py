@@ -3,16 +3,14 @@
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol, runtime_checkable
 
 import numpy as np
 from jaxtyping import Float64, UInt8
 
 from shared import video as videos
+from shared.errors import InputError
 from shared.geometry import distortion as distortions
-
-if TYPE_CHECKING:
-    from shared.clip import Clip
 
 Size = tuple[int, int]
 """Height and width."""
@@ -65,7 +63,7 @@ class SourceMap:
     def undistorted(self, model: distortions.Model, coefficients: tuple[float, ...], size: Size) -> "SourceMap":
         """The map of the widest pinhole view of this shape, centered on the optical axis, that has no pixel outside of the crop.
 
-        Raises ValueError if that view shows too little of the source.
+        Raises InputError if that view shows too little of the source.
         """
         assert self.intrinsics is not None
         fx, fy, cx, cy = self.intrinsics
@@ -82,7 +80,7 @@ class SourceMap:
                 if areas.sum() >= _MIN_UNDISTORTED_SHARE * (right - left) * (bottom - top):
                     return view
                 break
-        raise ValueError(
+        raise InputError(
             f"undistorted frames would show less than {_MIN_UNDISTORTED_SHARE:.0%} of the video; "
             "check its intrinsics and distortion"
         )
@@ -157,15 +155,31 @@ class SourceMap:
         return round(self.window[3]), round(self.window[2] * self.pixel_aspect)
 
 
-def load_frames(clip: "Clip", size: Size | None = None) -> UInt8[np.ndarray, "T H W 3"]:
+@runtime_checkable
+class CutFromVideo(Protocol):
+    """The fields of a `Clip` that say where its frames are."""
+
+    @property
+    def id(self) -> str: ...
+    @property
+    def source(self) -> str: ...
+    @property
+    def frames(self) -> np.ndarray: ...
+    @property
+    def shape(self) -> tuple[int, int, int]: ...
+    @property
+    def source_map(self) -> SourceMap | None: ...
+
+
+def load_frames(clip: CutFromVideo, size: Size | None = None) -> UInt8[np.ndarray, "T H W 3"]:
     """The clip's frames, read again from its source video at this height and width; None: at the source's resolution.
 
     They show exactly what `clip.rgb` shows, cropped and undistorted alike, so labels only need resizing and intrinsics scaling.
-    Raises ValueError if the source is gone, is another video now, or is a scene of a dataset.
+    Raises InputError if the source is gone, is another video now, or is a scene of a dataset.
     """
     mapping = clip.source_map
     if mapping is None and videos.is_frame_folder(clip.source):
-        raise ValueError(f"{clip.source}: a scene of a dataset, expected a video to read frames from again")
+        raise InputError(f"{clip.source}: a scene of a dataset, expected a video to read frames from again")
     video = videos.probe(clip.source)
     if mapping is None:  # releases up to 4adf171 stored no map, and cropped only at the center
         mapping = SourceMap.centered((video.height, video.width), clip.shape[1:], pixel_aspect=video.pixel_aspect)
@@ -173,6 +187,6 @@ def load_frames(clip: "Clip", size: Size | None = None) -> UInt8[np.ndarray, "T 
     if mapping.first_pts is not None and video.pts[first : first + 1].tolist() != [mapping.first_pts]:
         video = videos.scan(video, lambda _: None)  # frames that were lost to damage have no numbers
         if video.pts[first : first + 1].tolist() != [mapping.first_pts]:
-            raise ValueError(f"{clip.source}: is another video now, expected the one that clip {clip.id} was cut from")
+            raise InputError(f"{clip.source}: is another video now, expected the one that clip {clip.id} was cut from")
     video = replace(video, height=mapping.source_size[0], width=mapping.source_size[1])
     return videos.read(video, clip.frames, mapping.resampler(size or mapping.full_size))

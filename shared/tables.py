@@ -17,6 +17,7 @@ import numpy as np
 from jaxtyping import Float64
 
 from shared import files
+from shared.errors import InputError
 
 MAX_CELL = 100_000
 """Maximum number of characters in one cell."""
@@ -58,12 +59,12 @@ class Row:
     """Semicolons separate the cells, as spreadsheets write them where a comma separates decimals."""
 
     def number(self, column: str) -> float:
-        """Returns a cell as a number. Raises ValueError if it is not a number, or is ambiguous."""
+        """Returns a cell as a number. Raises InputError if it is not a number, or is ambiguous."""
         value = self.cells[column]
         try:
             return parse_number(value, self.decimal_comma) if isinstance(value, str) else float(value)
         except (TypeError, ValueError) as error:
-            raise ValueError(f"{self.where}: column {column} holds {value!r}, {_reason(error)}") from None
+            raise InputError(f"{self.where}: column {column} holds {value!r}, {_reason(error)}") from None
 
 
 class Table:
@@ -105,7 +106,7 @@ class Table:
         num_known, separator, above = self._find_header(head)
         if not num_known:
             first = next((f"its first line is {_shorten(line)}" for line in head if line.strip()), "is empty")
-            raise ValueError(f"{self.uri}: {first}, expected {self._expected}")
+            raise InputError(f"{self.uri}: {first}, expected {self._expected}")
         body = (line for line in itertools.chain(head[above + 1 :], rest) if self._holding in line)
         parsed = self._parse(itertools.chain([head[above]], body), separator, above)
         where, columns = next(parsed)
@@ -113,7 +114,7 @@ class Table:
         for where, cells in parsed:
             if any(cells[len(columns) :]):
                 found = f"{len(cells)} cells, but {len(columns)} columns"
-                raise ValueError(f"{where}: has {found}; put texts that hold a {separator!r} into quotes")
+                raise InputError(f"{where}: has {found}; put texts that hold a {separator!r} into quotes")
             values = {name: cell for name, cell in zip(columns, cells) if name and cell not in _NO_VALUE}
             if values and cells != columns:  # files that were joined repeat the header
                 yield Row(where=where, cells=_checked(where, values), decimal_comma=separator == ";")
@@ -130,7 +131,7 @@ class Table:
                 reason = f"holds a longer text than {MAX_CELL:,} characters, the most in a cell"
             else:
                 reason = f"{error}; close every quote, and write a quote within a text twice"
-            raise ValueError(f"{self.uri}, line {above + rows.line_num}: {reason}") from None
+            raise InputError(f"{self.uri}, line {above + rows.line_num}: {reason}") from None
 
     def _find_header(self, head: list[str]) -> tuple[int, str, int]:
         """The line with most known columns: their number, their separator, and the number of lines above."""
@@ -146,13 +147,13 @@ class Table:
     def _add_columns(self, where: str, names: list[str]) -> None:
         twice = next((name for i, name in enumerate(names) if self._is_known(name) and name in names[:i]), None)
         if twice is not None:
-            raise ValueError(f"{where}: names the column {twice} twice; remove one")
+            raise InputError(f"{where}: names the column {twice} twice; remove one")
         self.columns |= {name: self._is_known(name) for name in names}
 
     def _json_rows(self, items: Iterator[tuple[str, Any]]) -> Iterator[Row]:
         for where, item in items:
             if not isinstance(item, dict):
-                raise ValueError(
+                raise InputError(
                     f"{where}: holds {_shorten(json.dumps(item))}, expected an object of columns and values"
                 )
             if not self.columns.keys() >= item.keys():
@@ -168,7 +169,7 @@ class Table:
             try:
                 table = pq.ParquetFile(stream)
             except pa.ArrowInvalid as error:
-                raise ValueError(f"{self.uri}: not a Parquet file ({_shorten(str(error))})") from None
+                raise InputError(f"{self.uri}: not a Parquet file ({_shorten(str(error))})") from None
             self._add_columns(self.uri, table.schema_arrow.names)
             known = [name for name, is_known in self.columns.items() if is_known]
             numbers = itertools.count(1)
@@ -190,11 +191,11 @@ def rows(uri: str, columns: Sequence[str], holding: str = "") -> Iterator[Row]:
 
 
 def lines(uri: str) -> Iterator[str]:
-    """The lines of a text, one at a time, with their ends. Raises ValueError for a file that is not text."""
+    """The lines of a text, one at a time, with their ends. Raises InputError for a file that is not text."""
     with files.open_input(uri) as stream:
         start = stream.peek(4)[:4]
         if start in _SPREADSHEETS:
-            raise ValueError(
+            raise InputError(
                 f"{uri}: a spreadsheet program's own file; save the sheet as CSV, and name that file instead"
             )
         encoding = _unicode_encoding(start)
@@ -205,9 +206,9 @@ def lines(uri: str) -> Iterator[str]:
             try:
                 line = text.readline(MAX_LINE + 1)
             except UnicodeError as error:
-                raise ValueError(f"{where}: not valid {encoding} ({error}); save the file as UTF-8") from None
+                raise InputError(f"{where}: not valid {encoding} ({error}); save the file as UTF-8") from None
             if len(line) > MAX_LINE:
-                raise ValueError(f"{where}: is longer than {MAX_LINE:,} characters, the most that is read")
+                raise InputError(f"{where}: is longer than {MAX_LINE:,} characters, the most that is read")
             if not line:
                 return
             yield line if encoding else decode(line.encode("latin-1"), where)
@@ -234,25 +235,25 @@ def numbers(uri: str) -> Float64[np.ndarray, "N C"]:
         try:
             row = [parse_number(word, decimal_comma=True) for word in words]
         except ValueError as error:
-            raise ValueError(f"{where}: holds {_shorten(text)}, {_reason(error)}") from None
+            raise InputError(f"{where}: holds {_shorten(text)}, {_reason(error)}") from None
         if rows and len(row) != len(rows[0]):
-            raise ValueError(f"{where}: has {len(row)} numbers, expected {len(rows[0])} as above")
+            raise InputError(f"{where}: has {len(row)} numbers, expected {len(rows[0])} as above")
         rows.append(row)
     if not rows:
-        raise ValueError(f"{uri}: expected lines of numbers, found none")
+        raise InputError(f"{uri}: expected lines of numbers, found none")
     return np.array(rows, np.float64)
 
 
 def read_text(uri: str, max_bytes: int = MAX_DOCUMENT) -> str:
-    """A whole text. Raises ValueError if it is not text, or larger than `max_bytes`."""
+    """A whole text. Raises InputError if it is not text, or larger than `max_bytes`."""
     if (size := files.size(uri)) > max_bytes:
-        raise ValueError(f"{uri}: has {size >> 10:,} kB, expected {max_bytes >> 10:,} kB at most")
+        raise InputError(f"{uri}: has {size >> 10:,} kB, expected {max_bytes >> 10:,} kB at most")
     data = files.read_bytes(uri)
     encoding = _unicode_encoding(data[:4])
     try:
         return data.decode(encoding) if encoding else decode(data, uri)
     except UnicodeError as error:
-        raise ValueError(f"{uri}: not valid {encoding} ({error}); save the file as UTF-8") from None
+        raise InputError(f"{uri}: not valid {encoding} ({error}); save the file as UTF-8") from None
 
 
 def read_json(uri: str) -> Any:
@@ -261,14 +262,14 @@ def read_json(uri: str) -> Any:
 
 
 def parse_json(content: str, where: str) -> Any:
-    """Raises ValueError if the text is not JSON, or nested too deeply."""
+    """Raises InputError if the text is not JSON, or nested too deeply."""
     try:
         return json.loads(content)
     except json.JSONDecodeError as error:
         location = f"line {error.lineno}, character {error.colno}" if error.lineno > 1 else f"character {error.colno}"
-        raise ValueError(f"{where}: not JSON ({error.msg} at {location})") from None
+        raise InputError(f"{where}: not JSON ({error.msg} at {location})") from None
     except RecursionError:
-        raise ValueError(f"{where}: nested too deeply for JSON that people write") from None
+        raise InputError(f"{where}: nested too deeply for JSON that people write") from None
 
 
 def column_name(name: str) -> str:
@@ -282,9 +283,9 @@ def parse_number(text: str, decimal_comma: bool = False) -> float:
     if "," not in text:
         return float(text)
     if not re.fullmatch(r"[-+]?\d+,\d+([eE][-+]?\d+)?", text):
-        raise ValueError("expected a number")
+        raise InputError("expected a number")
     if not decimal_comma and re.fullmatch(r"[-+]?[1-9]\d{0,2},\d{3}", text):
-        raise ValueError("which can be a thousand or a decimal comma; write it with a decimal point")
+        raise InputError("which can be a thousand or a decimal comma; write it with a decimal point")
     return float(text.replace(",", "."))
 
 
@@ -315,7 +316,7 @@ def _split_numbers(line: str) -> list[str]:
 def _json_list(uri: str) -> Iterator[tuple[str, Any]]:
     items = read_json(uri)
     if not isinstance(items, list):
-        raise ValueError(f"{uri}: expected a list of objects, or an object on each line")
+        raise InputError(f"{uri}: expected a list of objects, or an object on each line")
     yield from ((f"{uri}, entry {number}", item) for number, item in enumerate(items, 1))
 
 
@@ -337,13 +338,13 @@ def _unicode_encoding(start: bytes) -> str | None:
 def decode(data: bytes, where: str) -> str:
     """Text in UTF-8, else in Windows-1252, in which older spreadsheets save. `where` is named if it is neither."""
     if b"\0" in data:
-        raise ValueError(f"{where}: holds a zero byte, expected a text")
+        raise InputError(f"{where}: holds a zero byte, expected a text")
     try:
         return data.decode()
     except UnicodeDecodeError:
         decoded = data.decode("cp1252", errors="replace")
     if _NOT_WESTERN.search(decoded):
-        raise ValueError(f"{where}: not UTF-8, and hardly Windows-1252; save the file as UTF-8")
+        raise InputError(f"{where}: not UTF-8, and hardly Windows-1252; save the file as UTF-8")
     return decoded
 
 
@@ -351,7 +352,7 @@ def _checked(where: str, cells: dict[str, Any]) -> dict[str, Any]:
     for name, value in cells.items():
         if isinstance(value, str) and len(value) > MAX_CELL:
             found = f"a text of {len(value):,} characters"
-            raise ValueError(f"{where}: column {name} holds {found}, expected {MAX_CELL:,} at most")
+            raise InputError(f"{where}: column {name} holds {found}, expected {MAX_CELL:,} at most")
     return cells
 
 

@@ -20,6 +20,7 @@ import torch
 from torch import nn
 
 from shared import config, files
+from shared.errors import InputError
 from shared.files import StorageError
 from shared.files.lock import Lock
 from shared.process import signals
@@ -68,7 +69,7 @@ def train(
 
     Runs as a single process, or as one of the ranks that torchrun or Ray started. After SIGTERM or Ctrl-C, or once another thread
     sets `stop`, it finishes the step, saves and returns. `show` writes the page of each clip that is generated on the way.
-    Raises ValueError with one sentence if the run cannot work.
+    Raises InputError with one sentence if the run cannot work.
     """
     folder, stop = Path(run), stop or threading.Event()
     # clusters send SIGTERM some time before they take a machine back
@@ -262,13 +263,13 @@ class _Trainer:
         )
 
     def _record_failures(self, result: StepResult) -> None:
-        """Logs every unreadable sample. Raises ValueError when there are too many."""
+        """Logs every unreadable sample. Raises InputError when there are too many."""
         for failure in result.failures:
             self.log.event("corrupt", position=failure.position, clip=failure.clip_id, reason=failure.reason)
         self.num_corrupt += len(result.failures)
         num_samples, max_corrupt = self.recipe.num_samples(self.step), self.recipe.reading.max_corrupt
         if self.num_corrupt > max(FREE_FAILURES, max_corrupt * num_samples):
-            raise ValueError(
+            raise InputError(
                 f"{self.num_corrupt} of {num_samples} samples could not be read, more than "
                 f"reading.max_corrupt={max_corrupt} allows; the last: {result.failures[-1].reason}"
             )
@@ -330,17 +331,17 @@ class _Trainer:
 def _list_tars(root: str, folder: Path, world: World) -> Path:
     """The selection of plain tars, in the folder of the run. The first rank makes it for all: it has to open every video.
 
-    Raises ValueError on every rank if there is no video.
+    Raises InputError on every rank if there is no video.
     """
     path, refusal = folder / "tars.parquet", None
     if world.is_first:
         try:
             table = unlabeled.selection(root, pq.read_table(path) if path.exists() else None)
             files.write_whole(path, lambda file: pq.write_table(table, file, row_group_size=_ROW_GROUP))
-        except ValueError as error:
+        except InputError as error:
             refusal = str(error)
     if refusal := world.gather(refusal)[0]:
-        raise ValueError(refusal)
+        raise InputError(refusal)
     return path
 
 
@@ -375,16 +376,16 @@ def _latent_writer(recipe: TrainRecipe, stream: Stream, models: Models, folder: 
 
 @contextmanager
 def _lock(folder: Path, world: World) -> Iterator[None]:
-    """Locks the run; the first rank holds the lock for all. Raises ValueError on every rank if another trainer has it."""
+    """Locks the run; the first rank holds the lock for all. Raises InputError on every rank if another trainer has it."""
     with ExitStack() as locked:
         refusal = None
         if world.is_first:
             try:
                 locked.enter_context(Lock(folder, "training"))
-            except ValueError as error:
+            except InputError as error:
                 refusal = str(error)
         if refusal := world.gather(refusal)[0]:
-            raise ValueError(refusal)
+            raise InputError(refusal)
         yield
 
 

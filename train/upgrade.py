@@ -2,12 +2,9 @@
 
 import json
 import pickle
-import shutil
 import warnings
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
 
 import torch
@@ -16,6 +13,7 @@ from torch import Tensor
 from torch.distributed.checkpoint.metadata import StorageMeta, TensorStorageMetadata
 
 from shared.config import load
+from shared.errors import InputError
 from train.config import DecoderConfig, TrainRecipe
 from train.models import pose
 from train.models.dpt import TemporalDPT
@@ -98,18 +96,9 @@ def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dic
     }
 
 
-@contextmanager
-def todays_model(folder: Path) -> Iterator[Path]:
-    """The folder of an exported model, or for an old one a temporary folder with the same model in today's layout."""
-    if "learned_positions" not in (folder / "model.yaml").read_text():
-        yield folder
-        return
-    from train.models import parts
-
-    with TemporaryDirectory() as temporary:
-        parts.load(folder).save(temporary)
-        shutil.copy(folder / "training.json", temporary)
-        yield Path(temporary)
+def has_old_layout(folder: Path) -> bool:
+    """True for a model that b531e8c exported. Loading and saving it gives today's layout."""
+    return "learned_positions" in (folder / "model.yaml").read_text()
 
 
 def read_checkpoint(path: Path) -> tuple[dict[str, Tensor], dict[str, Any]] | None:
@@ -162,7 +151,7 @@ class _Reader(dcp.FileSystemReader):
             with path.open("rb") as file:
                 metadata = _Harmless(file).load()
         except Exception as error:  # damaged bytes can raise nearly everything
-            raise ValueError(f"{path}: is not a checkpoint of an earlier release ({error})") from None
+            raise InputError(f"{path}: is not a checkpoint of an earlier release ({error})") from None
         metadata.storage_meta = StorageMeta(load_id=self.load_id)
         return metadata
 
@@ -170,5 +159,5 @@ class _Reader(dcp.FileSystemReader):
 class _Harmless(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
         if (module, name) not in _HARMLESS:
-            raise ValueError(f"it names {module}.{name}, which does not belong there")
+            raise InputError(f"it names {module}.{name}, which does not belong there")
         return super().find_class(module, name)

@@ -16,6 +16,7 @@ from annotate.external.vipe_weights import NOTICE
 from annotate.networks import weights
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import Network
+from shared.errors import InputError
 
 
 class Vipe(Annotator):
@@ -52,7 +53,7 @@ class Vipe(Annotator):
     @classmethod
     def _has_a_pinhole_camera(cls, preset: Any) -> Any:
         if preset == "panorama":
-            raise ValueError(
+            raise InputError(
                 "ViPE's panorama pipeline gives 360° cameras, expected pinhole cameras; render perspective views of the video first"
             )
         return preset
@@ -65,13 +66,13 @@ class Vipe(Annotator):
 
     def check(self) -> None:
         if not self.accept_licence:
-            raise ValueError(f"{NOTICE} Set cameras.accept_licence=true if that suits you.")
+            raise InputError(f"{NOTICE} Set cameras.accept_licence=true if that suits you.")
 
     @shareable
     def load(self) -> Annotate:
         """Downloads missing weights, starts ViPE, and waits until its networks are in memory.
 
-        Raises ValueError if the licence is not accepted, ViPE is not installed, or weights cannot be had.
+        Raises InputError if the licence is not accepted, ViPE is not installed, or weights cannot be had.
         """
         from annotate.external.vipe_session import Session
 
@@ -80,7 +81,7 @@ class Vipe(Annotator):
             self._check_installed()
         for network in self.networks():
             if self.weights_dir and weights.find(network) is None:
-                raise ValueError(
+                raise InputError(
                     f"cameras.weights_dir: {self.weights_dir} lacks {network.name}: "
                     "run `worldreel weights fetch` with the same options"
                 )
@@ -98,7 +99,7 @@ class Vipe(Annotator):
         except OSError as error:
             problem = error.strerror
         if problem:
-            raise ValueError(
+            raise InputError(
                 f"cameras.python: {self.python} cannot import ViPE ({problem}), expected the Python of an environment with "
                 "nvidia-vipe; docs/vipe.md says how to install it"
             )

@@ -18,6 +18,7 @@ from annotate.datasets import poses
 from shared import tables
 from shared.clip import AnnotatedClip
 from shared.config import Config
+from shared.errors import InputError
 from shared.video import Video
 
 
@@ -120,7 +121,7 @@ class Tracks:
 
 
 class Scene(ABC):
-    """An open scene. Its tables are in memory and its images are read on demand. Errors are ValueErrors that name the file."""
+    """An open scene. Its tables are in memory and its images are read on demand. Errors are InputErrors that name the file."""
 
     facts: Facts
 
@@ -162,7 +163,7 @@ class Listed(Protocol):
         ...
 
     def refuse_excluded(self, uri: str, place: str) -> None:
-        """Raises ValueError with the reason if the scene at this relative path (see `place_below`) is excluded."""
+        """Raises InputError with the reason if the scene at this relative path (see `place_below`) is excluded."""
         ...
 
 
@@ -171,7 +172,7 @@ class Dataset(Listed, Protocol):
     """A dataset whose scenes have labels."""
 
     def open(self, uri: str) -> Scene:
-        """Raises ValueError with the reason for a scene that is incomplete or cannot be trusted."""
+        """Raises InputError with the reason for a scene that is incomplete or cannot be trusted."""
         ...
 
 
@@ -191,7 +192,7 @@ class Footage(Listed, Protocol):
     """
 
     def describe(self, uri: str) -> Note:
-        """Returns the video's caption and scores. Raises ValueError with the reason if the video is excluded."""
+        """Returns the video's caption and scores. Raises InputError with the reason if the video is excluded."""
         ...
 
     def complete(self, clip: AnnotatedClip, video: Video) -> AnnotatedClip:
@@ -214,11 +215,11 @@ class Choice(Config):
         return not self.only or any(_matches(uri.removeprefix(root), name) for name in self.only)
 
     def refuse_excluded(self, uri: str, place: str) -> None:
-        """Raises ValueError with the reason if an exclusion matches this path below SOURCE."""
+        """Raises InputError with the reason if an exclusion matches this path below SOURCE."""
         for exclusion in (*self.exclude, *_read_exclusions(self.exclude_list)):
             for name in exclusion.scenes:
                 if _matches(place, name):
-                    raise ValueError(f"{uri}: excluded ({name}: {exclusion.why})")
+                    raise InputError(f"{uri}: excluded ({name}: {exclusion.why})")
 
 
 def place_below(root: str, uri: str) -> str:
@@ -235,7 +236,7 @@ def scene_numbers(kind: str, text: str) -> range:
     """Parses which scenes to generate: `1000` is 0 to 999, `100-199` is 100 to 199."""
     first, _, last = text.rpartition("-")
     if not (first or "0").isdigit() or not last.isdigit():
-        raise ValueError(f"{kind}:{text}: expected a number of scenes, or a range such as 100-199")
+        raise InputError(f"{kind}:{text}: expected a number of scenes, or a range such as 100-199")
     return range(int(first), int(last) + 1) if first else range(int(last))
 
 

@@ -3,6 +3,8 @@
 import numpy as np
 from jaxtyping import Float32, Float64
 
+from shared.errors import InputError
+
 BLENDER_FROM_OPENCV = np.diag([1.0, -1.0, -1.0, 1.0])
 """OpenGL and Blender look along -z with y up."""
 
@@ -42,20 +44,20 @@ def relative_to_first(world_from_cam: Float64[np.ndarray, "T 4 4"]) -> Float64[n
 def checked(uri: str, poses: np.ndarray) -> Float64[np.ndarray, "*batch 4 4"]:
     """Returns the poses with exactly orthogonal rotations.
 
-    Raises ValueError if R Rᵀ differs from the identity by more than 1e-3, if R is a reflection, or if a last row is not (0,
+    Raises InputError if R Rᵀ differs from the identity by more than 1e-3, if R is a reflection, or if a last row is not (0,
     0, 0, 1).
     """
     poses = np.asarray(poses, np.float64)
     if not np.isfinite(poses).all():
-        raise ValueError(f"{uri}: a pose is not finite")
+        raise InputError(f"{uri}: a pose is not finite")
     rotations = poses[..., :3, :3]
     error = np.abs(rotations @ np.swapaxes(rotations, -1, -2) - np.eye(3)).max(initial=0)
     if error > 1e-3 or (np.linalg.det(rotations) < 0).any():
-        raise ValueError(
+        raise InputError(
             f"{uri}: a pose is not a rotation: R Rᵀ is {error:.2g} from the identity, or R is a reflection"
         )
     if np.abs(poses[..., 3, :] - (0, 0, 0, 1)).max(initial=0) > 1e-6:
-        raise ValueError(f"{uri}: the last row of a pose is not (0, 0, 0, 1)")
+        raise InputError(f"{uri}: the last row of a pose is not (0, 0, 0, 1)")
     u, _, vt = np.linalg.svd(rotations)
     return pose(u @ vt, poses[..., :3, 3])
 

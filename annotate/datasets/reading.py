@@ -16,6 +16,7 @@ from jaxtyping import Bool, Int64, UInt8
 
 from annotate.datasets.dataset import Facts
 from shared import files
+from shared.errors import InputError
 from shared.video import exr
 
 _CHUNK = 1 << 20
@@ -25,14 +26,14 @@ _UNPACKED_BY_MAC = "__MACOSX/"
 
 @contextlib.contextmanager
 def expect(uri: str, content: str) -> Iterator[None]:
-    """Turns errors of parsers into a ValueError that names the file and the expected content."""
+    """Turns errors of parsers into an InputError that names the file and the expected content."""
     try:
         yield
     except (KeyError, IndexError, TypeError, ValueError, EOFError, OSError, zlib.error, zipfile.BadZipFile) as error:
         message = str(error)
         if uri in message:
-            raise ValueError(message) from None
-        raise ValueError(f"{uri}: expected {content} ({type(error).__name__}: {message or 'truncated'})") from None
+            raise InputError(message) from None
+        raise InputError(f"{uri}: expected {content} ({type(error).__name__}: {message or 'truncated'})") from None
 
 
 def read_rgb(uri: str) -> UInt8[np.ndarray, "H W 3"]:
@@ -70,15 +71,15 @@ def _decode(data: bytes, name: str, mode: int) -> np.ndarray:
     except cv2.error:
         image = None
     if image is None:
-        raise ValueError(f"{name}: cannot be decoded as an image")
+        raise InputError(f"{name}: cannot be decoded as an image")
     return image
 
 
 def uint16(uri: str) -> np.ndarray:
-    """Reads a 16-bit image. Raises ValueError for an 8-bit image, whose values were lost in a conversion."""
+    """Reads a 16-bit image. Raises InputError for an 8-bit image, whose values were lost in a conversion."""
     image = pixels(uri)
     if image.dtype != np.uint16:
-        raise ValueError(f"{uri}: holds {image.dtype}, expected 16 bits per channel")
+        raise InputError(f"{uri}: holds {image.dtype}, expected 16 bits per channel")
     return image
 
 
@@ -96,7 +97,7 @@ def instance_ids(uri: str) -> np.ndarray:
         with Image.open(io.BytesIO(files.read_bytes(uri))) as image:
             values = np.array(image)
     except (UnidentifiedImageError, OSError) as error:
-        raise ValueError(f"{uri}: cannot be decoded as an image ({type(error).__name__})") from None
+        raise InputError(f"{uri}: cannot be decoded as an image ({type(error).__name__})") from None
     return values.astype(np.int32) if values.ndim == 2 else colors_as_ids(values[..., :3])
 
 
@@ -111,7 +112,7 @@ def coco_mask(counts: str | Sequence[int], height: int, width: int) -> Bool[np.n
     form."""
     runs = _decompress_runs(counts) if isinstance(counts, str) else np.asarray(counts, np.int64)
     if runs.sum() != height * width or (runs < 0).any():
-        raise ValueError(f"a mask of {int(runs.sum())} pixels, expected {height} x {width}")
+        raise InputError(f"a mask of {int(runs.sum())} pixels, expected {height} x {width}")
     flat = np.repeat(np.arange(len(runs)) % 2 == 1, runs)
     return np.ascontiguousarray(flat.reshape(width, height).T)
 
@@ -144,7 +145,7 @@ def exr_channel(uri: str, names: Sequence[str]) -> np.ndarray:
         if name.lower() in by_name:
             return by_name[name.lower()]
     if len(channels) != 1:
-        raise ValueError(f"{uri}: its channels are {', '.join(channels)}, expected {' or '.join(names)}")
+        raise InputError(f"{uri}: its channels are {', '.join(channels)}, expected {' or '.join(names)}")
     return next(iter(channels.values()))
 
 
@@ -174,9 +175,9 @@ def npz_rows(uri: str, name: str, rows: Int64[np.ndarray, " T"]) -> np.ndarray:
     with expect(uri, f"an array {name} with row {int(rows.max(initial=0))}"), _open_npz_member(uri, name) as stream:
         shape, by_columns, dtype = _read_npy_header(stream)
         if dtype.hasobject:
-            raise ValueError(f"{uri}: array {name} holds objects, expected numbers")
+            raise InputError(f"{uri}: array {name} holds objects, expected numbers")
         if rows.min(initial=0) < 0 or rows.max(initial=-1) >= shape[0]:
-            raise ValueError(f"{uri}: array {name} has {shape[0]} rows, expected one for frame {int(rows.max())}")
+            raise InputError(f"{uri}: array {name} has {shape[0]} rows, expected one for frame {int(rows.max())}")
         row_bytes = math.prod(shape[1:]) * dtype.itemsize
         if by_columns:
             data = _read_exactly(stream, shape[0] * row_bytes)
@@ -264,10 +265,10 @@ def frame_files(uri: str, pattern: str = r".*?(\d+)\.\w+") -> dict[int, str]:
 
 
 def common_frames(uri: str, parts: str, *frames: Collection[int]) -> Int64[np.ndarray, " N"]:
-    """Returns the frame numbers that all collections share. Raises a ValueError that names `parts` if there are none."""
+    """Returns the frame numbers that all collections share. Raises an InputError that names `parts` if there are none."""
     common = sorted(set.intersection(*map(set, frames)))
     if not common:
-        raise ValueError(f"{uri}: no frame has {parts}")
+        raise InputError(f"{uri}: no frame has {parts}")
     return np.array(common, np.int64)
 
 

@@ -13,6 +13,7 @@ import numpy as np
 from jaxtyping import Float32, Int64, UInt16, UInt32
 
 from shared import files
+from shared.errors import InputError
 
 _HEAD = struct.Struct("<QI")
 _MASK = 0xA282EAD8
@@ -31,23 +32,23 @@ def count(uri: str) -> int:
     try:
         for _ in _locate_records(uri):
             records += 1
-    except ValueError:
+    except InputError:
         records += 1
     return records
 
 
 def record(uri: str, number: int) -> memoryview:
-    """Returns the data of one record. Raises ValueError if the record is missing, is truncated, or fails its checksum."""
+    """Returns the data of one record. Raises InputError if the record is missing, is truncated, or fails its checksum."""
     for i, (offset, length) in enumerate(_locate_records(uri)):
         if i < number:
             continue
         data = memoryview(files.read_up_to(uri, offset, length + 4))
         if len(data) < length + 4:
-            raise ValueError(f"{uri}: record {number} is truncated, found {len(data)} of its {length + 4} bytes")
+            raise InputError(f"{uri}: record {number} is truncated, found {len(data)} of its {length + 4} bytes")
         if _masked_crc32c(data[:length]) != int.from_bytes(data[length:], "little"):
-            raise ValueError(f"{uri}: record {number} fails its checksum, the file is damaged")
+            raise InputError(f"{uri}: record {number} fails its checksum, the file is damaged")
         return data[:length]
-    raise ValueError(f"{uri}: has no record {number}")
+    raise InputError(f"{uri}: has no record {number}")
 
 
 def _locate_records(uri: str) -> Iterator[tuple[int, int]]:
@@ -55,10 +56,10 @@ def _locate_records(uri: str) -> Iterator[tuple[int, int]]:
     at = number = 0
     while head := files.read_up_to(uri, at, _HEAD.size):
         if len(head) < _HEAD.size:
-            raise ValueError(f"{uri}: record {number} is truncated, its header has {len(head)} of {_HEAD.size} bytes")
+            raise InputError(f"{uri}: record {number} is truncated, its header has {len(head)} of {_HEAD.size} bytes")
         length, checksum = _HEAD.unpack(head)
         if _masked_crc32c(memoryview(head)[:8]) != checksum:
-            raise ValueError(
+            raise InputError(
                 f"{uri}: the length of record {number} fails its checksum, expected an intact TFRecord file"
             )
         yield at + _HEAD.size, length
@@ -136,7 +137,7 @@ def _advance(over: UInt32[np.ndarray, "4 256"], states: UInt32[np.ndarray, "*sha
 
 
 class Example:
-    """Features by name. Errors are ValueErrors that begin with `source`."""
+    """Features by name. Errors are InputErrors that begin with `source`."""
 
     def __init__(self, data: memoryview, source: str) -> None:
         self._source = source
@@ -149,7 +150,7 @@ class Example:
                     for kind, values in _fields(parts[2]):
                         self._features[bytes(parts[1]).decode()] = kind, values
         except (ValueError, KeyError):
-            raise ValueError(f"{source}: is not a tf.train.Example") from None
+            raise InputError(f"{source}: is not a tf.train.Example") from None
 
     def __contains__(self, name: object) -> bool:
         """Whether the feature exists and is not empty."""
@@ -169,27 +170,27 @@ class Example:
         parts = []
         for part in (part for run in self._packed(name, "int64") for part in _decode_integers(run)):
             if part.min() < 0 or part.max() > 0xFFFF:
-                raise ValueError(f"{self._source}: feature {name} holds numbers of more than 16 bits")
+                raise InputError(f"{self._source}: feature {name} holds numbers of more than 16 bits")
             parts.append(part.astype(np.uint16))
         return np.concatenate(parts)
 
     def _list(self, name: str, expected: str) -> list[memoryview]:
         if name not in self:
-            raise ValueError(f"{self._source}: has no feature {name}")
+            raise InputError(f"{self._source}: has no feature {name}")
         kind, values = self._features[name]
         if _KINDS.get(kind) != expected:
-            raise ValueError(f"{self._source}: feature {name} holds {_KINDS.get(kind, kind)}, expected {expected}")
+            raise InputError(f"{self._source}: feature {name} holds {_KINDS.get(kind, kind)}, expected {expected}")
         try:
             return list(_messages(values))
-        except ValueError as error:
-            raise ValueError(f"{self._source}: feature {name} holds {error}, expected a list") from None
+        except InputError as error:
+            raise InputError(f"{self._source}: feature {name} holds {error}, expected a list") from None
 
     def _packed(self, name: str, kind: str) -> list[memoryview]:
         """The bytes of all numbers of a list. Every writer of Examples packs them into one run."""
         runs = self._list(name, kind)
         complete = (len(run) % 4 == 0 if kind == "float32" else run[-1] < 0x80 for run in runs if len(run))
         if not all(complete):
-            raise ValueError(f"{self._source}: feature {name} ends within a number")
+            raise InputError(f"{self._source}: feature {name} ends within a number")
         return runs
 
 
@@ -204,10 +205,10 @@ def _fields(data: memoryview) -> Iterator[tuple[int, memoryview]]:
     while at < len(data):
         tag, at = _varint(data, at)
         if tag & 7 != 2:
-            raise ValueError(f"a field of wire type {tag & 7}")
+            raise InputError(f"a field of wire type {tag & 7}")
         length, at = _varint(data, at)
         if at + length > len(data):
-            raise ValueError("a field that ends after its message")
+            raise InputError("a field that ends after its message")
         yield tag >> 3, data[at : at + length]
         at += length
 
@@ -221,7 +222,7 @@ def _varint(data: memoryview, at: int) -> tuple[int, int]:
         at, shift = at + 1, shift + 7
         if byte < 0x80:
             return value, at
-    raise ValueError("a number that does not end")
+    raise InputError("a number that does not end")
 
 
 def _decode_integers(packed: memoryview) -> Iterator[Int64[np.ndarray, " N"]]:

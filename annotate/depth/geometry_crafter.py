@@ -11,6 +11,7 @@ from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import Loadable, Network, device_of, get
 from shared.clip import AnnotatedClip, RawDepth
+from shared.errors import InputError
 from shared.process.clock import in_network
 
 if TYPE_CHECKING:
@@ -79,7 +80,7 @@ class GeometryCrafter(Annotator):
     @model_validator(mode="after")
     def _windows_end(self) -> "GeometryCrafter":
         if self.overlap >= self.window:
-            raise ValueError(
+            raise InputError(
                 f"windows of {self.window} frames overlap by {self.overlap}, expected less than their length"
             )
         return self
@@ -128,11 +129,11 @@ class GeometryCrafter(Annotator):
 
     def check(self) -> None:
         if not self.accept_licence:
-            raise ValueError(f"{NOTICE} Set depth.accept_licence=true if that suits you.")
+            raise InputError(f"{NOTICE} Set depth.accept_licence=true if that suits you.")
 
     @shareable
     def load(self) -> Annotate:
-        """Raises ValueError if the licence is not accepted, or weights cannot be had."""
+        """Raises InputError if the licence is not accepted, or weights cannot be had."""
         self.check()
         for network in self.networks():
             get(network)

@@ -75,7 +75,7 @@ class MoGe2(Annotator):
 
     @shareable
     def load(self) -> Annotate:
-        """Raises ValueError if the weights cannot be had or are not of this variant."""
+        """Raises InputError if the weights cannot be had or are not of this variant."""
         return Loaded(self, self._build().load_checkpoint(get(self.networks()[0])))
 
 

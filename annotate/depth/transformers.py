@@ -14,6 +14,7 @@ from annotate.networks.sharing import shareable
 from annotate.networks.weights import device_of, hub_weights
 from annotate.stage import Stage
 from shared.clip import AnnotatedClip, RawDepth
+from shared.errors import InputError
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -52,7 +53,7 @@ class Transformers(Annotator):
 
     @shareable
     def load(self) -> Annotate:
-        """Raises ValueError if the model cannot be loaded, or does not estimate depth."""
+        """Raises InputError if the model cannot be loaded, or does not estimate depth."""
         from transformers import AutoImageProcessor, AutoModelForDepthEstimation
 
         try:
@@ -60,7 +61,7 @@ class Transformers(Annotator):
             net = AutoModelForDepthEstimation.from_pretrained(self.model, revision=self.revision)
         except (OSError, ValueError, ImportError) as error:
             reason = " ".join(str(error).split())[:400]
-            raise ValueError(f"depth.model={self.model}: transformers cannot load it for depth ({reason})") from None
+            raise InputError(f"depth.model={self.model}: transformers cannot load it for depth ({reason})") from None
         return Loaded(self, processor, net)
 
 

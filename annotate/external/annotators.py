@@ -16,6 +16,7 @@ from annotate.networks.sharing import shareable
 from annotate.stage import Stage
 from shared import files
 from shared.clip import AnnotatedClip, Cameras, Clip, Instances, Motion, RawDepth
+from shared.errors import InputError
 
 if TYPE_CHECKING:  # it imports OpenCV, which a recipe does not need
     from annotate.external.process import Driver
@@ -39,7 +40,7 @@ class _ExternalModel(Annotator):
         return self.weights_licence
 
     def start_driver(self) -> "Driver":
-        """Raises ValueError if the driver cannot load its model."""
+        """Raises InputError if the driver cannot load its model."""
         from annotate.external.process import Driver
 
         script = next((part for part in self.command if part.endswith(".py")), self.command[0])
@@ -61,7 +62,7 @@ class External(_ExternalModel):
 
     @shareable
     def load(self) -> Annotate:
-        """Raises ValueError if the driver cannot load its model."""
+        """Raises InputError if the driver cannot load its model."""
         return _Labels(self.start_driver(), self.timeout_s)
 
 
@@ -70,7 +71,7 @@ class ExternalFlow(_ExternalModel):
 
     @shareable
     def load(self) -> FlowModel:
-        """Raises ValueError if the driver cannot load its model."""
+        """Raises InputError if the driver cannot load its model."""
         return _Flow(self.start_driver(), self.timeout_s)
 
 
@@ -82,7 +83,7 @@ def _run(driver: "Driver", clip: Clip, timeout_s: float | None, **more: Any) -> 
             with np.load(out / "labels.npz", allow_pickle=False) as file:
                 return dict(file)
         except (OSError, ValueError, zipfile.BadZipFile) as error:
-            raise ValueError(f"{clip.id}: {driver.name} wrote no labels.npz that can be read ({error})") from None
+            raise InputError(f"{clip.id}: {driver.name} wrote no labels.npz that can be read ({error})") from None
 
 
 @dataclass
@@ -106,7 +107,7 @@ class _Labels:
 
 @dataclass
 class _Answer:
-    """The arrays of a driver as labels of the whole frames. Its methods raise ValueError for arrays of a wrong shape."""
+    """The arrays of a driver as labels of the whole frames. Its methods raise InputError for arrays of a wrong shape."""
 
     clip: Clip
     arrays: Mapping[str, np.ndarray]
@@ -175,8 +176,8 @@ class _Answer:
             raise self._wrong(f"{name} of shape {array.shape}", f"finite numbers of shape {shape}")
         return array
 
-    def _wrong(self, found: str, expected: str) -> ValueError:
-        return ValueError(f"{self.clip.id}: {self.source} wrote {found}, expected {expected}")
+    def _wrong(self, found: str, expected: str) -> InputError:
+        return InputError(f"{self.clip.id}: {self.source} wrote {found}, expected {expected}")
 
 
 @dataclass
@@ -192,5 +193,5 @@ class _Flow:
         labels = _run(self.driver, clip, self.timeout_s, pairs=pairs.tolist())
         expected = (len(pairs), *rgb.shape[1:3], 2)
         if "flow" not in labels or labels["flow"].shape != expected:
-            raise ValueError(f"{self.source} wrote {', '.join(labels) or 'nothing'}, expected flow of shape {expected}")
+            raise InputError(f"{self.source} wrote {', '.join(labels) or 'nothing'}, expected flow of shape {expected}")
         return PairFlow(flow=labels["flow"].astype(np.float32), uncertainty=labels.get("uncertainty"))

@@ -18,6 +18,7 @@ import cv2
 
 from shared import files
 from shared.clip import Clip
+from shared.errors import InputError
 
 START_SECONDS = 900.0
 """Time to load every network from a cold disk."""
@@ -25,7 +26,7 @@ START_SECONDS = 900.0
 TAIL_BYTES = 2000
 
 
-class DriverError(ValueError):
+class DriverError(InputError):
     """The driver reported an error, or did not answer.
 
     `kind` is the driver's word for it (oom, weights, load, the name of an exception), or timeout, died or protocol.
@@ -43,14 +44,14 @@ _NOT_FINAL: dict[str, type[Exception]] = {
     "oom": MemoryError,
     "weights": files.StorageError,
 }
-"""A ValueError refuses a clip for good. After these failures, the engine tries the clip again."""
+"""An InputError refuses a clip for good. After these failures, the engine tries the clip again."""
 
 
 class Driver:
     """An external model that keeps running between clips. After any failure, the next clip gets a new process."""
 
     def __init__(self, command: Sequence[str], name: str, environment: Mapping[str, str] | None = None) -> None:
-        """`environment` is added to the user's own. Raises ValueError if the model does not load."""
+        """`environment` is added to the user's own. Raises InputError if the model does not load."""
         self.name, self.command, self._environment = name, command, environment or {}
         self._start()
 

@@ -15,6 +15,7 @@ from jaxtyping import Float64
 
 from annotate.cameras.estimate import world_from_cam
 from shared.clip import AnnotatedClip, Cameras, Instances, RawDepth
+from shared.errors import InputError
 from shared.video import exr
 
 FAR_M = 1000.0
@@ -24,7 +25,7 @@ FAR_M = 1000.0
 def labeled(clip: AnnotatedClip, folder: Path, source: str) -> AnnotatedClip:
     """The clip with the labels in ViPE's output folder: cameras, and depth and instances if its preset has them.
 
-    Raises ValueError naming the file for whatever is missing, damaged, of another shape, or implausible.
+    Raises InputError naming the file for whatever is missing, damaged, of another shape, or implausible.
     """
     intrinsics, scores = _read_intrinsics(folder / "intrinsics", clip.id, clip.shape)
     cameras = Cameras(
@@ -63,7 +64,7 @@ def _read_poses(path: Path, frames: int) -> Float64[np.ndarray, "T 4 4"]:
     rotation = poses[:, :3, :3]
     off = np.abs(rotation @ rotation.transpose(0, 2, 1) - np.eye(3)).max()
     if off > 1e-3 or (np.linalg.det(rotation) <= 0).any():
-        raise ValueError(f"{path}: holds no rotations, R Rᵀ is {off:.2g} away from the identity")
+        raise InputError(f"{path}: holds no rotations, R Rᵀ is {off:.2g} away from the identity")
     return world_from_cam(np.linalg.inv(poses))
 
 
@@ -80,11 +81,11 @@ def _read_intrinsics(
     elif models <= {"PINHOLE"}:
         intrinsics, scores = _read_array(path, (frames, 4)), {}
     else:
-        raise ValueError(f"{model_path}: camera model {', '.join(sorted(models))}, expected PINHOLE or MEI")
+        raise InputError(f"{model_path}: camera model {', '.join(sorted(models))}, expected PINHOLE or MEI")
     focal = intrinsics[:, :2] / max(height, width)
     if focal.min() < 0.2 or focal.max() > 10:
         worst = intrinsics[:, :2].flat[int(np.abs(np.log(np.maximum(focal, 1e-9))).argmax())]
-        raise ValueError(f"{path}: a focal length of {worst:g} px is implausible for {width}x{height}")
+        raise InputError(f"{path}: a focal length of {worst:g} px is implausible for {width}x{height}")
     return intrinsics, scores
 
 
@@ -108,11 +109,11 @@ def _read_array(path: Path, shape: tuple[int, ...]) -> np.ndarray:
         with np.load(path, allow_pickle=False) as file:
             data, numbers = file["data"].astype(np.float64), file["inds"].tolist()
     except (OSError, KeyError, ValueError, zipfile.BadZipFile) as error:
-        raise ValueError(f"{path}: not what ViPE writes ({error})") from None
+        raise InputError(f"{path}: not what ViPE writes ({error})") from None
     if data.shape != shape or numbers != list(range(shape[0])):
-        raise ValueError(f"{path}: holds {data.shape} of {len(numbers)} frames, expected {shape}")
+        raise InputError(f"{path}: holds {data.shape} of {len(numbers)} frames, expected {shape}")
     if not np.isfinite(data).all():
-        raise ValueError(f"{path}: holds values that are not finite")
+        raise InputError(f"{path}: holds values that are not finite")
     return data
 
 
@@ -123,24 +124,24 @@ def _read_frames(
         with zipfile.ZipFile(path) as file:
             frames = [decode(file.read(f"{i:05d}.{suffix}")) for i in range(shape[0])]
     except (OSError, KeyError, ValueError, IndexError, struct.error, zlib.error, zipfile.BadZipFile) as error:
-        raise ValueError(f"{path}: not {shape[0]} frames as ViPE writes them ({error})") from None
+        raise InputError(f"{path}: not {shape[0]} frames as ViPE writes them ({error})") from None
     sizes = {frame.shape for frame in frames}
     if sizes != {shape[1:]}:
-        raise ValueError(f"{path}: frames of {sorted(sizes)}, expected {shape[1:]}")
+        raise InputError(f"{path}: frames of {sorted(sizes)}, expected {shape[1:]}")
     return np.stack(frames)
 
 
 def _decode_depth(data: bytes) -> np.ndarray:
     channels = exr.read(data)
     if "Z" not in channels:
-        raise ValueError(f"channels {', '.join(channels)}, expected Z")
+        raise InputError(f"channels {', '.join(channels)}, expected Z")
     return channels["Z"].astype(np.float32)
 
 
 def _decode_mask(data: bytes) -> np.ndarray:
     image = cv2.imdecode(np.frombuffer(data, np.uint8), cv2.IMREAD_UNCHANGED)
     if image is None or image.ndim != 2:
-        raise ValueError("a mask that is no gray PNG")
+        raise InputError("a mask that is no gray PNG")
     return image.astype(np.int32)
 
 

@@ -8,6 +8,7 @@ from annotate.external import vipe_artifacts
 from annotate.external.process import Driver, DriverError
 from shared import files
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 
 MAX_FRAMES = 1000
 HOST_BYTES_PER_PIXEL = 36
@@ -52,15 +53,15 @@ class Session:
 
 
 def _check_size(clip: AnnotatedClip) -> None:
-    """Raises ValueError for clips that ViPE cannot take, before it sees them."""
+    """Raises InputError for clips that ViPE cannot take, before it sees them."""
     frames, height, width = clip.shape
     if not 3 <= frames <= MAX_FRAMES:
-        raise ValueError(f"{clip.id}: {frames} frames, ViPE takes 3 to {MAX_FRAMES}")
+        raise InputError(f"{clip.id}: {frames} frames, ViPE takes 3 to {MAX_FRAMES}")
     if height % 2 or width % 2:
-        raise ValueError(f"{clip.id}: {width}x{height}, ViPE takes even sides only")
+        raise InputError(f"{clip.id}: {width}x{height}, ViPE takes even sides only")
     needed, free = clip.rgb.size // 3 * HOST_BYTES_PER_PIXEL, _free_bytes()
     if needed > free:
-        raise ValueError(f"{clip.id}: ViPE would need {needed / 2**30:.1f} GiB of memory, {free / 2**30:.1f} are free")
+        raise InputError(f"{clip.id}: ViPE would need {needed / 2**30:.1f} GiB of memory, {free / 2**30:.1f} are free")
 
 
 def _free_bytes() -> int:

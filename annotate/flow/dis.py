@@ -8,6 +8,7 @@ from jaxtyping import Float32, Int64, UInt8
 from pydantic import Field
 
 from annotate.annotator import Annotator, FlowModel, PairFlow, Start
+from shared.errors import InputError
 
 
 class Dis(Annotator):
@@ -64,7 +65,7 @@ class Search:
         """
         height, width = first.shape
         if min(height, width) < 2 * _PATCH_PX:
-            raise ValueError(f"frames of {width} x {height}, expected at least {2 * _PATCH_PX} px per side for flow")
+            raise InputError(f"frames of {width} x {height}, expected at least {2 * _PATCH_PX} px per side for flow")
         has_start = start is not None
         if self._shapes.get(has_start) != first.shape:
             self._dis[has_start], self._shapes[has_start] = self._create(), first.shape

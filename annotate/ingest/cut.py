@@ -20,6 +20,7 @@ from annotate.ingest.scene_frames import SceneFrames
 from annotate.ingest.screen import Meter, Screen
 from shared import video as videos
 from shared.clip import Clip
+from shared.errors import InputError
 from shared.source_map import Size, SourceMap
 from shared.video import Video
 
@@ -75,12 +76,12 @@ def find_clips(
     """Decodes a video once, or its seconds from `start` to `end`, and calls `found` with its next clips as soon as no later frame
     can change them.
 
-    Returns the video with the frames that could be decoded (`shared.video.scan`). Raises ValueError if there is none, if the
+    Returns the video with the frames that could be decoded (`shared.video.scan`). Raises InputError if there is none, if the
     frames are too small to measure, or if `camera` does not fit them.
     """
     if min(video.height, video.width) < _MIN_SIDE_PX:
         size = f"{video.width} x {video.height}"
-        raise ValueError(f"{video.uri}: its frames are {size}, expected at least {_MIN_SIDE_PX} px a side")
+        raise InputError(f"{video.uri}: its frames are {size}, expected at least {_MIN_SIDE_PX} px a side")
     parts: list[_Part] = []
     """Those with clips that were not found yet."""
     seconds, tag = video.seconds, given.range_tag(start, end)
@@ -116,8 +117,8 @@ def _source_map(video: Video, size: Size, layout: Layout, camera: KnownCamera | 
     mapping = SourceMap.centered(size, to_size, whole.crop, whole.pixel_aspect)
     try:
         return mapping if camera is None or layout.reason else camera.applied(mapping, to_size)
-    except ValueError as error:
-        raise ValueError(f"{video.uri}: {error}") from None
+    except InputError as error:
+        raise InputError(f"{video.uri}: {error}") from None
 
 
 class _Part:
@@ -221,7 +222,7 @@ class _Part:
 def load_clip(span: Span, cut: Cut, *, undistort: bool = True) -> Clip:
     """The clip with its pixels at `clip_size`, and its overlay. Without `undistort`, no distortion is estimated.
 
-    Raises ValueError if exactly these frames cannot be decoded, or if they show a lens that is too wide to undistort.
+    Raises InputError if exactly these frames cannot be decoded, or if they show a lens that is too wide to undistort.
     """
     video = span.video
     mapping = span.source_map or _source_map(video, (video.height, video.width), Layout(), None, cut)

@@ -7,6 +7,7 @@ from typing import Any
 import numpy as np
 
 from shared.config import digest
+from shared.errors import InputError
 from shared.geometry.distortion import Model, distort
 from shared.source_map import Size, SourceMap
 from shared.video import Video
@@ -28,13 +29,13 @@ def tag_of(clip_id: str) -> str:
 
 
 def frames_between(video: Video, start: float, end: float | None) -> range:
-    """The frames that are shown from `start` until before `end`. Raises ValueError if there is none."""
+    """The frames that are shown from `start` until before `end`. Raises InputError if there is none."""
     times = np.array((start, np.inf if end is None else end)) - _ROUNDING_SECONDS
     frames = range(*np.searchsorted(video.seconds, times).tolist())
     if not frames:
         asked = f"from {start:g} s" + ("" if end is None else f" to {end:g} s")
         length = f"{video.seconds[-1] + 1 / video.fps:.2f} s"
-        raise ValueError(f"{video.uri}: has no frame {asked}, expected start and end in seconds within its {length}")
+        raise InputError(f"{video.uri}: has no frame {asked}, expected start and end in seconds within its {length}")
     return frames
 
 
@@ -59,13 +60,13 @@ class KnownCamera:
         return cls(**fields)
 
     def applied(self, mapping: SourceMap, size: Size) -> SourceMap:
-        """The map with these intrinsics, and undistorted for clips of this size. Raises ValueError if they do not fit the video."""
+        """The map with these intrinsics, and undistorted for clips of this size. Raises InputError if they do not fit the video."""
         left, top, right, bottom = mapping.crop
         fx = self.fx or self._focal_of_fov(mapping)
         cx, cy = (left + right) / 2 if self.cx is None else self.cx, (top + bottom) / 2 if self.cy is None else self.cy
         if not (0.2 < (cx - left) / (right - left) < 0.8 and 0.2 < (cy - top) / (bottom - top) < 0.8):
             middle = f"({(left + right) / 2:g}, {(top + bottom) / 2:g})"
-            raise ValueError(f"cx, cy is ({cx:g}, {cy:g}), expected pixels of the video as it is stored, near {middle}")
+            raise InputError(f"cx, cy is ({cx:g}, {cy:g}), expected pixels of the video as it is stored, near {middle}")
         mapping = replace(mapping, intrinsics=(fx, self.fy or fx * mapping.pixel_aspect, cx, cy))
         return mapping if self.model is None else mapping.undistorted(self.model, self.distortion, size)
 

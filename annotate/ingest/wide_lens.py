@@ -13,6 +13,7 @@ import numpy as np
 from jaxtyping import Bool, Float64, UInt8
 
 from shared.clip import Clip
+from shared.errors import InputError
 from shared.source_map import SourceMap
 
 _LONG_SIDE_PX = 384
@@ -41,7 +42,7 @@ class _Pair:
 
 
 def undistorted(clip: Clip) -> SourceMap | None:
-    """The map that undistorts a clip of a video; None if it has no strong distortion. Raises ValueError if it has too much."""
+    """The map that undistorts a clip of a video; None if it has no strong distortion. Raises InputError if it has too much."""
     mapping, size, angle = clip.source_map, clip.shape[1:], find(clip.rgb, clip.overlay)
     if mapping is None or angle is None:
         return None
@@ -49,9 +50,9 @@ def undistorted(clip: Clip) -> SourceMap | None:
     fx = max(size) / angle * mapping.window[2] / size[1]
     intrinsics = fx, fx * mapping.pixel_aspect, (left + right) / 2, (top + bottom) / 2
     if angle < _MAX_ANGLE:
-        with suppress(ValueError):
+        with suppress(InputError):
             return replace(mapping, intrinsics=intrinsics, is_estimated=True).undistorted("fisheye", (), size)
-    raise ValueError(
+    raise InputError(
         f"{clip.source}: has a fisheye lens of about {np.degrees(angle):.0f}°, too wide to undistort without its calibration; "
         "give its intrinsics and distortion in a list, or set cut.layout.undistort=false"
     )

@@ -11,6 +11,7 @@ from annotate.instances.classes import MOVABLE
 from annotate.networks.cache import cached
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import Network, get
+from shared.errors import InputError
 
 if TYPE_CHECKING:  # torch loads with the first clip, not with the recipe
     from annotate.networks.detr import Detr
@@ -46,7 +47,7 @@ def default_weights() -> Network:
 
 @shareable
 def load(model: str, device: str) -> Detect:
-    """`model` is a hub id or a folder. Raises ValueError if it cannot be loaded, or knows no class that can move."""
+    """`model` is a hub id or a folder. Raises InputError if it cannot be loaded, or knows no class that can move."""
     from transformers import AutoImageProcessor, AutoModelForObjectDetection, DetrImageProcessor
 
     try:
@@ -61,7 +62,7 @@ def load(model: str, device: str) -> Detect:
             )
     except (OSError, ValueError, ImportError) as error:
         reason = " ".join(str(error).split())[:400]
-        raise ValueError(
+        raise InputError(
             f"motion.detector={model}: cannot be loaded ({reason}); null does without a detector"
         ) from None
     return _Detector(f"{model} {processor.size}", processor, net, device)
@@ -78,7 +79,7 @@ class _Detector:
         self._name, self._processor, self._net, self._device = name, processor, net.float().to(device).eval(), device
         self._classes = {int(number): text.lower() for number, text in net.config.id2label.items()}
         if MOVABLE.isdisjoint(self._classes.values()):
-            raise ValueError(f"motion.detector={net.name_or_path}: knows no class that can move, such as person or car")
+            raise InputError(f"motion.detector={net.name_or_path}: knows no class that can move, such as person or car")
 
     def __call__(self, rgb: UInt8[np.ndarray, "H W 3"]) -> list[Detection]:
         boxes, labels, scores = cached(self._name, [rgb], lambda: self._predict(rgb))

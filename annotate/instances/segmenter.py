@@ -11,6 +11,7 @@ from jaxtyping import Float32, UInt8
 from annotate.networks.cache import cached
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import Network, get
+from shared.errors import InputError
 
 if TYPE_CHECKING:  # torch loads with the first clip, not with the recipe
     from annotate.networks.sam2 import Sam2
@@ -61,13 +62,13 @@ def weights_of(variant: Variant) -> Network:
 
 @shareable
 def load(variant: Variant, device: str) -> Segment:
-    """SAM 2.1. Raises ValueError if its weights cannot be had."""
+    """SAM 2.1. Raises InputError if its weights cannot be had."""
     import torch
 
     try:
         path = get(weights_of(variant))
-    except ValueError as error:
-        raise ValueError(f"{error}; motion.objects=none does without it") from None
+    except InputError as error:
+        raise InputError(f"{error}; motion.objects=none does without it") from None
     with torch.device("meta"):  # random weights would take longer than the real ones
         net = _build(variant, SIZE_ON_CPU_PX if device == "cpu" else SIZE_PX)
     return Segmenter(f"SAM 2.1 {variant} {net.size_px}", net.load_checkpoint(path), device)

@@ -56,7 +56,7 @@ class Detr(nn.Module):
         self.model = DetrForObjectDetection(config)
 
     def load_checkpoint(self, weights: Weights) -> "Detr":
-        """Raises ValueError if keys or shapes are not those of the published weights."""
+        """Raises InputError if keys or shapes are not those of the published weights."""
         state, name = read_state_dict(weights)
         own = {_normalized_key(key): key for key in self.model.state_dict()}
         used = {

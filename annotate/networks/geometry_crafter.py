@@ -14,6 +14,8 @@ import torch.nn.functional as F
 from jaxtyping import Bool, Float
 from torch import Tensor, nn
 
+from shared.errors import InputError
+
 LATENT_SCALE = 0.18215
 TIME_IDS = (7.0, 127.0, 0.02)
 """Frame rate, motion bucket and noise augmentation, as in training. No noise is added."""
@@ -111,11 +113,11 @@ def sigmas(steps: int) -> Float[Tensor, " S"]:
 
 
 def spans(frames: int, window: int, overlap: int) -> list[tuple[int, int]]:
-    """First frame and end of each window of a video; the last may be shorter. Raises ValueError for windows that never end."""
+    """First frame and end of each window of a video; the last may be shorter. Raises InputError for windows that never end."""
     if frames <= window:
         return [(0, frames)]
     if overlap >= window:
-        raise ValueError(f"windows of {window} frames overlap by {overlap}, expected less than their length")
+        raise InputError(f"windows of {window} frames overlap by {overlap}, expected less than their length")
     return [(start, min(start + window, frames)) for start in range(0, frames - overlap, window - overlap)]
 
 
@@ -168,7 +170,7 @@ class Networks:
 def encode(networks: Networks, frames: Float[Tensor, "T 3 H W"], size: tuple[int, int], frames_at_once: int) -> Encoded:
     """CLIP embeddings and latents of a video in 0..1 and of its prior, processed at `size`, whose sides are multiples of 64."""
     if size[0] % 64 or size[1] % 64:
-        raise ValueError(f"GeometryCrafter was asked to process {size[0]}×{size[1]}, expected sides that divide by 64")
+        raise InputError(f"GeometryCrafter was asked to process {size[0]}×{size[1]}, expected sides that divide by 64")
     points, valid = networks["prior"](frames)
     maps = prior_maps(points, valid).stacked(size)
     if frames.shape[2:] != size:

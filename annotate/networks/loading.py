@@ -9,6 +9,8 @@ from safetensors import SafetensorError
 from safetensors.torch import load_file
 from torch import Tensor, nn
 
+from shared.errors import InputError
+
 Weights = str | Path | Mapping[str, Any]
 """A file (safetensors, or written by `torch.save`) or a state dict, which may be nested in another dict."""
 Net = TypeVar("Net", bound=nn.Module)
@@ -17,23 +19,23 @@ Net = TypeVar("Net", bound=nn.Module)
 def read_state_dict(weights: Weights, device: str = "cpu") -> tuple[dict[str, Any], str]:
     """The content of a weights file, and its name for error messages. A state dict is returned as it is.
 
-    Raises ValueError if the file is missing, or is neither safetensors nor readable by `torch.load(weights_only=True)`.
+    Raises InputError if the file is missing, or is neither safetensors nor readable by `torch.load(weights_only=True)`.
     """
     if isinstance(weights, Mapping):
         return dict(weights), "the state dict"
     path = Path(weights)
     if not path.is_file():
-        raise ValueError(f"{path}: no such file, expected weights (.safetensors, .pth or .pt)")
+        raise InputError(f"{path}: no such file, expected weights (.safetensors, .pth or .pt)")
     try:
         if path.suffix == ".safetensors":
             return load_file(path, device), str(path)
         content = torch.load(path, map_location=device, weights_only=True, mmap=True)
         if not isinstance(content, dict):
-            raise ValueError(f"holds a {type(content).__name__}")
+            raise InputError(f"holds a {type(content).__name__}")
         return content, str(path)
     except Exception as error:  # zip, tar, pickle and safetensors readers each raise their own
         reason = str(error).split("\n")[0][:200]
-        raise ValueError(f"{path}: not readable as weights ({reason}), expected tensors without code") from None
+        raise InputError(f"{path}: not readable as weights ({reason}), expected tensors without code") from None
 
 
 def read_shapes(path: Path) -> dict[str, Any]:
@@ -44,7 +46,7 @@ def read_shapes(path: Path) -> dict[str, Any]:
     try:
         return {key: tensor.to("meta") for key, tensor in load_file(path).items()}  # the file is only mapped, not read
     except SafetensorError as error:
-        raise ValueError(f"{path}: no safetensors ({error}), expected weights") from None
+        raise InputError(f"{path}: no safetensors ({error}), expected weights") from None
 
 
 def load_strictly(net: Net, state: Mapping[str, Tensor], name: str) -> Net:
@@ -62,7 +64,7 @@ def load_strictly(net: Net, state: Mapping[str, Tensor], name: str) -> Net:
 
 
 def _check_keys(net: nn.Module, state: Mapping[str, Tensor], name: str) -> None:
-    """Raises ValueError naming up to three keys that are missing, unexpected, or of another shape or dtype."""
+    """Raises InputError naming up to three keys that are missing, unexpected, or of another shape or dtype."""
     own = net.state_dict()
     shared = [(key, state[key], own[key]) for key in sorted(own.keys() & state.keys())]
     shapes = [
@@ -82,7 +84,7 @@ def _check_keys(net: nn.Module, state: Mapping[str, Tensor], name: str) -> None:
     }
     sentences = [f"{verb} {_first_three(keys)}" for verb, keys in problems.items() if keys]
     if sentences:
-        raise ValueError(f"{name}: {' and '.join(sentences)}, expected exactly the keys of {type(net).__name__}")
+        raise InputError(f"{name}: {' and '.join(sentences)}, expected exactly the keys of {type(net).__name__}")
 
 
 def _first_three(keys: list[str]) -> str:

@@ -17,6 +17,7 @@ from torch import Tensor, nn
 
 from annotate.networks.dinov2 import IMAGENET_MEAN, IMAGENET_STD, PATCH, DINOv2
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
+from shared.errors import InputError
 
 TRAINED_AREAS = (250_000, 500_000)
 """Pixels of the network's input at detail levels 0 and 9."""
@@ -62,7 +63,7 @@ class MoGe(nn.Module):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "MoGe":
-        """Loads the official `model.pt` (configuration and weights), or its weights. Raises ValueError naming keys that differ."""
+        """Loads the official `model.pt` (configuration and weights), or its weights. Raises InputError naming keys that differ."""
         state, name = read_state_dict(weights)
         return load_strictly(self, state.get("model", state), name)
 
@@ -105,12 +106,12 @@ class MoGe(nn.Module):
 
 
 def check_image(image: Float[Tensor, "B 3 H W"], name: str) -> None:
-    """Raises ValueError, with the name of the network, for images that it cannot read."""
+    """Raises InputError, with the name of the network, for images that it cannot read."""
     height, width = image.shape[2:]
     if min(height, width) < PATCH:
-        raise ValueError(f"{name} was given {height}×{width} pixels, expected at least {PATCH} a side")
+        raise InputError(f"{name} was given {height}×{width} pixels, expected at least {PATCH} a side")
     if not torch.isfinite(image).all():
-        raise ValueError(f"{name} was given an image with values that are not finite, expected 0..1")
+        raise InputError(f"{name} was given an image with values that are not finite, expected 0..1")
 
 
 def apply_camera(

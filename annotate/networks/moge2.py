@@ -51,7 +51,7 @@ class MoGe2(nn.Module):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "MoGe2":
-        """Loads the official `model.pt` (configuration and weights), or its weights. Raises ValueError naming keys that differ."""
+        """Loads the official `model.pt` (configuration and weights), or its weights. Raises InputError naming keys that differ."""
         state, name = read_state_dict(weights)
         # only the configuration tells which of the backbone's blocks are read: their indices, or how many of the last ones
         blocks = state.get("model_config", {}).get("encoder", {}).get("intermediate_layers")

@@ -32,7 +32,7 @@ class MotionUNet(nn.Module):
         self.out = nn.Conv2d(WIDTHS[0], 1, 3, padding=1)
 
     def load_checkpoint(self, weights: Weights = SHIPPED) -> "MotionUNet":
-        """Loads the weights. Raises ValueError if their keys or shapes differ from the network's."""
+        """Loads the weights. Raises InputError if their keys or shapes differ from the network's."""
         load_strictly(self, *read_state_dict(weights))
         return self.float().eval()
 

@@ -45,7 +45,7 @@ class PointmapVAE(nn.Module):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "PointmapVAE":
-        """Loads the official safetensors. Raises ValueError naming the keys that differ."""
+        """Loads the official safetensors. Raises InputError naming the keys that differ."""
         return load_strictly(self, *read_state_dict(weights))
 
     def encode(
@@ -70,7 +70,7 @@ class SVDEncoder(nn.Module):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "SVDEncoder":
-        """Loads the encoder from the official safetensors of the whole VAE. Raises ValueError naming the keys that differ."""
+        """Loads the encoder from the official safetensors of the whole VAE. Raises InputError naming the keys that differ."""
         state, name = read_state_dict(weights)
         return load_strictly(self, {key: t for key, t in state.items() if not key.startswith("decoder.")}, name)
 

@@ -59,7 +59,7 @@ class Sam2(nn.Module):
         )
 
     def load_checkpoint(self, weights: Weights) -> "Sam2":
-        """Raises ValueError if keys or shapes are not those of the published weights."""
+        """Raises InputError if keys or shapes are not those of the published weights."""
         state, name = read_state_dict(weights)
         load_strictly(self.model, {key: state[key] for key in state if not key.startswith(_VIDEO_ONLY)}, name)
         return self

@@ -14,6 +14,7 @@ from jaxtyping import Float, Num
 from torch import Tensor, nn
 
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
+from shared.errors import InputError
 
 Cells = tuple[Tensor, Tensor, Tensor]
 """A prediction at the resolution of cells: hidden state, flow and info."""
@@ -39,7 +40,7 @@ class SeaRAFT(nn.Module):
         """
         super().__init__()
         if variant not in BLOCKS:
-            raise ValueError(f"SEA-RAFT has no variant {variant!r}, expected S, M or L")
+            raise InputError(f"SEA-RAFT has no variant {variant!r}, expected S, M or L")
         self.variant, self.iterations = variant, ITERATIONS[variant]
         self.scale, self.max_volume_mib = scale, max_volume_mib
         self.cnet = Encoder(6, BLOCKS[variant])
@@ -53,13 +54,13 @@ class SeaRAFT(nn.Module):
     def load_checkpoint(self, weights: Weights) -> "SeaRAFT":
         """Loads the official `.pth` (both names of shared tensors) or safetensors (one of them), or such a state dict.
 
-        Raises ValueError naming the keys that are missing, left over, or of the other variant.
+        Raises InputError naming the keys that are missing, left over, or of the other variant.
         """
         state, name = read_state_dict(weights)
         deep = any(key.startswith("cnet.layer1.2.") for key in state)
         if deep != (self.variant != "S") and any(key.startswith("cnet.") for key in state):
             holds = "M or L" if deep else "S"
-            raise ValueError(f"{name}: holds SEA-RAFT {holds}, expected weights of {self.variant}")
+            raise InputError(f"{name}: holds SEA-RAFT {holds}, expected weights of {self.variant}")
         return load_strictly(self, _with_aliases(state), name)
 
     def forward(
@@ -88,12 +89,12 @@ class SeaRAFT(nn.Module):
         """Scaled, in -1..1, and padded to multiples of 8 by repeating the border on both sides."""
         image = image.to(self.init_conv.weight.dtype)
         if not torch.isfinite(image).all():
-            raise ValueError("SEA-RAFT was given an image with values that are not finite, expected 0..255")
+            raise InputError("SEA-RAFT was given an image with values that are not finite, expected 0..255")
         if scale:
             image = F.interpolate(image, scale_factor=2.0**scale, mode="bilinear", align_corners=False)
         height, width = image.shape[-2:]
         if min(height, width) < SMALLEST_SIDE:
-            raise ValueError(
+            raise InputError(
                 f"SEA-RAFT was given {height}×{width} pixels (after scaling by 2^{scale}), expected at least "
                 f"{SMALLEST_SIDE} a side: raise the scale"
             )

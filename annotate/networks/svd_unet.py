@@ -8,6 +8,7 @@ from jaxtyping import Float
 from torch import Tensor, nn
 
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
+from shared.errors import InputError
 
 
 class SVDUNet(UNetSpatioTemporalConditionModel):
@@ -38,11 +39,11 @@ class SVDUNet(UNetSpatioTemporalConditionModel):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "SVDUNet":
-        """Loads the official safetensors. Raises ValueError naming the keys that differ, or the other variant."""
+        """Loads the official safetensors. Raises InputError naming the keys that differ, or the other variant."""
         state, name = read_state_dict(weights)
         first = state.get("conv_in.weight")
         if first is not None and first.shape[1] != self.conv_in.in_channels:
-            raise ValueError(
+            raise InputError(
                 f"{name}: holds a UNet of {first.shape[1]} input channels, expected {self.conv_in.in_channels} "
                 "(8 is determ, 12 is diff)"
             )

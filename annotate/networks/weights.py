@@ -13,6 +13,7 @@ from typing import Any, BinaryIO, Protocol, runtime_checkable
 
 from shared import files
 from shared.config import Config
+from shared.errors import InputError
 
 _DOWNLOADS = {
     "Intel/zoedepth-nyu-kitti": ("model.safetensors", 1_380_374_404),
@@ -126,12 +127,12 @@ def find(network: Network) -> Path | None:
 def get(network: Network) -> Path:
     """Returns the weights file, and downloads it if this machine does not have it.
 
-    If that fails, raises ValueError with the command to run and the path at which to put the file.
+    If that fails, raises InputError with the command to run and the path at which to put the file.
     """
     if (path := find(network)) is not None:
         return path
     if network.is_file:
-        raise ValueError(f"{network.name}: {network.source} does not exist, expected the weights there")
+        raise InputError(f"{network.name}: {network.source} does not exist, expected the weights there")
     try:
         return _from_url(network) if network.is_url else _from_hub(network)
     except Exception as error:  # offline, gated, moved: the clients raise a dozen kinds
@@ -139,7 +140,7 @@ def get(network: Network) -> Path:
         server, what = (
             ("its server", network.source) if network.is_url else ("the hub", f"{network.file} of {network.source}")
         )
-        raise ValueError(
+        raise InputError(
             f"{network.name}: not on this machine, and {server} did not provide it ({reason}): run `worldreel weights fetch` "
             f"with an internet connection, or put {what} at {network.place}"
         ) from None
@@ -163,11 +164,11 @@ def _from_url(network: Network) -> Path:
     def download(file: BinaryIO) -> None:
         with urllib.request.urlopen(network.source, timeout=60) as response:
             if response.headers.get_content_type() == "text/html":  # as Google Drive does when its quota is used up
-                raise ValueError("it answered with a web page")
+                raise InputError("it answered with a web page")
             while chunk := response.read(1 << 20):
                 file.write(chunk)
             if response.length:
-                raise ValueError(f"the download ended {response.length} bytes early")
+                raise InputError(f"the download ended {response.length} bytes early")
 
     files.write_whole(str(network.place), download)
     return network.place
@@ -194,7 +195,7 @@ def is_offered(network: Network, seconds: float = 5.0) -> bool:
 
 
 def check(network: Network, path: Path) -> None:
-    """Compares a file's keys and shapes with the network, without reading its values. Raises ValueError naming what
+    """Compares a file's keys and shapes with the network, without reading its values. Raises InputError naming what
     differs.
 
     For an external model's weights, only the file format is checked.
@@ -207,7 +208,7 @@ def check(network: Network, path: Path) -> None:
         if path.suffix == ".safetensors":
             read_shapes(path)
         elif not _is_torch_file(path):
-            raise ValueError(
+            raise InputError(
                 f"{path}: is damaged, expected the weights of {network.name}; delete it and fetch it again"
             )
         return
@@ -215,8 +216,8 @@ def check(network: Network, path: Path) -> None:
         empty = network.build()
     try:
         empty.load_checkpoint(read_shapes(path))
-    except ValueError as error:
-        raise ValueError(str(error).replace("the state dict", str(path), 1)) from None
+    except InputError as error:
+        raise InputError(str(error).replace("the state dict", str(path), 1)) from None
 
 
 def _is_torch_file(path: Path) -> bool:
@@ -226,13 +227,13 @@ def _is_torch_file(path: Path) -> bool:
 
 
 def device_of(gpus: float) -> str:
-    """Returns the device for an annotator that needs this fraction of a GPU. Raises ValueError if there is none."""
+    """Returns the device for an annotator that needs this fraction of a GPU. Raises InputError if there is none."""
     import torch
 
     if gpus <= 0:
         return "cpu"
     if not torch.cuda.is_available():
-        raise ValueError(
+        raise InputError(
             f"the annotator asks for {gpus:g} GPUs, this process sees none: set its gpus=0 to run it on the CPU"
         )
     return "cuda"

@@ -14,6 +14,7 @@ from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.networks.weights import Network
 from annotate.stage import Stage
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 
 log = logging.getLogger(__name__)
 
@@ -61,7 +62,7 @@ class Describer(Annotator):
 
     @abstractmethod
     def load_model(self) -> Describe:
-        """Raises ValueError, one sentence, if the model cannot be loaded."""
+        """Raises InputError, one sentence, if the model cannot be loaded."""
 
     def failed(self) -> dict[str, Any]:
         """The fields of a clip on which the model failed."""
@@ -87,7 +88,7 @@ class Describer(Annotator):
         (label,) = self.provides
         try:
             describe = self.load_model()
-        except ValueError as error:
+        except InputError as error:
             log.warning("clips get no %s: %s", label, error)
             return lambda clip, flow: clip.with_(**self.failed())
 
@@ -101,7 +102,7 @@ class Describer(Annotator):
         return annotate
 
 
-def cannot_load(option: str, model: str, error: Exception) -> ValueError:
+def cannot_load(option: str, model: str, error: Exception) -> InputError:
     """One sentence for any error with which transformers refuses a model."""
     reason = " ".join(str(error).split())[:400]
-    return ValueError(f"{option}={model}: transformers cannot load it ({reason})")
+    return InputError(f"{option}={model}: transformers cannot load it ({reason})")

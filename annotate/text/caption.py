@@ -8,6 +8,7 @@ from typing import Annotated, Any, ClassVar
 from pydantic import Field
 
 from annotate.text.base import Describe, Describer, Frames
+from shared.errors import InputError
 
 Answer = Callable[[Frames], tuple[str, bool]]
 """Returns the model's answer to the prompt, and whether `max_tokens` cut it off."""
@@ -35,7 +36,7 @@ class Captioner(Describer):
         def describe(frames: Frames) -> dict[str, Any]:
             caption = _as_caption(*answer(frames))
             if not caption:
-                raise ValueError(f"{self.model_name()} answered with no text; try another prompt, or more max_tokens")
+                raise InputError(f"{self.model_name()} answered with no text; try another prompt, or more max_tokens")
             return {"caption": caption, "caption_source": f"{self.model_name()} (licence: {self.terms()})"}
 
         return describe

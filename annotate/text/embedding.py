@@ -8,6 +8,7 @@ from jaxtyping import Float32
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import Network, device_of, hub_weights
 from annotate.text.base import Describe, Describer, Frames, cannot_load
+from shared.errors import InputError
 from shared.process.clock import in_network
 
 Vector = Float32[np.ndarray, " E"]
@@ -41,7 +42,7 @@ class Embedding(Describer):
 
 
 class Encoder:
-    """The loaded model. Raises ValueError if it cannot be loaded, or does not embed both images and text."""
+    """The loaded model. Raises InputError if it cannot be loaded, or does not embed both images and text."""
 
     def __init__(self, config: Embedding) -> None:
         from transformers import AutoModel, AutoProcessor
@@ -54,7 +55,7 @@ class Encoder:
         except Exception as error:  # the hub's client, safetensors and torch each raise their own
             raise cannot_load("embedding.model", config.model, error) from None
         if not (hasattr(self._net, "get_image_features") and hasattr(self._net, "get_text_features")):
-            raise ValueError(f"embedding.model={config.model}: expected a model that embeds both images and text")
+            raise InputError(f"embedding.model={config.model}: expected a model that embeds both images and text")
 
     def of_frames(self, frames: Frames) -> Vector:
         from PIL import Image
@@ -77,5 +78,5 @@ class Encoder:
             output = features_of(**inputs.to(self._device))
         features = getattr(output, "pooler_output", output)  # transformers 4 returns the tensor itself
         if not features.isfinite().all():
-            raise ValueError("the embedding is not finite; try another embedding.model")
+            raise InputError("the embedding is not finite; try another embedding.model")
         return normalize(normalize(features, dim=1).mean(0), dim=0).cpu().numpy()

@@ -17,6 +17,7 @@ from pydantic import Field, field_validator
 
 from annotate.text.base import Frames
 from annotate.text.caption import Answer, Captioner
+from shared.errors import InputError
 
 KEY_VARIABLE = "OPENAI_API_KEY"
 FIRST_WAIT_S, MAX_WAIT_S = 0.5, 30.0
@@ -43,9 +44,9 @@ class ServerCaptioner(Captioner):
     def _is_plain_address(cls, url: str) -> str:
         parts = urllib.parse.urlsplit(url)
         if parts.scheme not in ("http", "https") or not parts.hostname:
-            raise ValueError("expected an address that begins with http:// or https://")
+            raise InputError("expected an address that begins with http:// or https://")
         if parts.username or parts.password or parts.query:
-            raise ValueError(f"expected no password or query, because recipes are stored; put a key in {KEY_VARIABLE}")
+            raise InputError(f"expected no password or query, because recipes are stored; put a key in {KEY_VARIABLE}")
         return url
 
     def model_name(self) -> str:
@@ -68,12 +69,12 @@ class _Client:
         self._config, self._url = config, f"{config.url.rstrip('/')}/chat/completions"
         self._key = os.environ.get(KEY_VARIABLE, "").strip()
         if not (self._key.isascii() and self._key.isprintable()):
-            raise ValueError(f"{KEY_VARIABLE} holds non-ASCII or unprintable characters; set it again")
+            raise InputError(f"{KEY_VARIABLE} holds non-ASCII or unprintable characters; set it again")
         self._is_down = False
         """After the patience has run out, each clip gets one attempt until the server is back, so that labeling continues."""
 
     def __call__(self, frames: Frames) -> tuple[str, bool]:
-        """Raises ValueError, one sentence without the key, if the server gives no answer."""
+        """Raises InputError, one sentence without the key, if the server gives no answer."""
         images = [{"type": "image_url", "image_url": {"url": _data_url(frame)}} for frame in frames]
         message = {"role": "user", "content": [*images, {"type": "text", "text": self._config.prompt}]}
         body = {"model": self._config.model, "messages": [message], "max_tokens": self._config.max_tokens}
@@ -82,7 +83,7 @@ class _Client:
             choice = json.loads(data)["choices"][0]
             return (choice["message"]["content"] or "").strip(), choice.get("finish_reason") == "length"
         except (ValueError, LookupError, TypeError, AttributeError):
-            raise ValueError(f"{self._url}: answered {self._excerpt(data)}, expected a chat completion") from None
+            raise InputError(f"{self._url}: answered {self._excerpt(data)}, expected a chat completion") from None
 
     def _post_patiently(self, body: bytes) -> bytes:
         deadline = time.monotonic() + (0 if self._is_down else self._config.patience_s)
@@ -93,7 +94,7 @@ class _Client:
             except _Unavailable as error:
                 if (left_s := deadline - time.monotonic()) <= 0:
                     self._is_down = True
-                    raise ValueError(f"{self._url}: {error}; check the server, or raise caption.patience_s") from None
+                    raise InputError(f"{self._url}: {error}; check the server, or raise caption.patience_s") from None
                 time.sleep(min(max(wait_s, error.wait_s), left_s))
                 wait_s = min(2 * wait_s, MAX_WAIT_S)
             else:
@@ -113,7 +114,7 @@ class _Client:
                     raise _Unavailable(f"answered {error.code}", error.headers.get("Retry-After", "")) from None
                 said = self._excerpt(error.read(MAX_ANSWER_BYTES))
             advice = KEY_VARIABLE if error.code in (401, 403) else "caption.url, caption.model and caption.frames"
-            raise ValueError(f"{self._url}: answered {error.code} {said}; check {advice}") from None
+            raise InputError(f"{self._url}: answered {error.code} {said}; check {advice}") from None
         except (OSError, HTTPException) as error:
             raise _Unavailable(f"does not answer ({getattr(error, 'reason', error)})") from None
 

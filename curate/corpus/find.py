@@ -7,12 +7,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from shared import files, shards
+from shared.errors import InputError
 from shared.process import terminal
 from shared.shards.index import TRUST
 
 
 def find_row(out_uri: str, clip_id: str) -> dict[str, Any]:
-    """The clip's row of the index. Raises ValueError with the most similar id if there is no such clip."""
+    """The clip's row of the index. Raises InputError with the most similar id if there is no such clip."""
     selected = find_selected(out_uri, clip_id)
     if selected is not None and (rows := index_rows(out_uri, [selected])):
         return rows[clip_id]
@@ -23,7 +24,7 @@ def find_row(out_uri: str, clip_id: str) -> dict[str, Any]:
         nearest = max([nearest, *ids["clip_id"].to_pylist()], key=lambda other: _likeness(clip_id, other))
     hint = f"; the nearest is {nearest}" if nearest else ""
     every = terminal.command("worldreel", "clips", out_uri)
-    raise ValueError(f"{out_uri}: holds no clip {clip_id}{hint} (`{every}` lists all)")
+    raise InputError(f"{out_uri}: holds no clip {clip_id}{hint} (`{every}` lists all)")
 
 
 def find_selected(out_uri: str, clip_id: str) -> dict[str, Any] | None:

@@ -14,6 +14,7 @@ from curate.corpus import balance, duplicates, facets, search
 from curate.corpus.similar import Embeddings
 from curate.corpus.sorted_rows import distinct_texts, hash_texts
 from curate.verdicts.rules import JudgedTable
+from shared.errors import InputError
 
 Hashes = UInt64[np.ndarray, " N"]
 Columns = dict[str, np.ndarray]
@@ -75,7 +76,7 @@ class Corpus:
     def decide(self) -> None:
         """Reject duplicates and the clips beyond a cap, and find the factors that give the balance and the mixture.
 
-        Raises ValueError if a dataset of the mixture has no clip that is kept.
+        Raises InputError if a dataset of the mixture has no clip that is kept.
         """
         columns = {name: np.concatenate(self._columns.pop(name)) for name in list(self._columns)}  # frees each at once
         recipe, level = self._recipe, columns["level"]
@@ -101,7 +102,7 @@ class Corpus:
         for name in recipe.mixture:
             if not drawn.get(name):
                 there = ", ".join(sorted(name for name, number in drawn.items() if number)) or "none at all"
-                raise ValueError(f"mixture: asks for {name}, of which no clip is kept; there is {there}")
+                raise InputError(f"mixture: asks for {name}, of which no clip is kept; there is {there}")
         shares, total = sum(recipe.mixture.values()), sum(drawn.values())
         self._mixture_factors = {n: share / shares * total / drawn[n] for n, share in recipe.mixture.items()}
 

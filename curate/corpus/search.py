@@ -9,6 +9,7 @@ import pyarrow.compute as pc
 from jaxtyping import Bool, Float32, Int64
 
 from shared import shards
+from shared.errors import InputError
 
 
 @dataclass(frozen=True)
@@ -20,7 +21,7 @@ class Matches:
 
 
 def embeddings(table: pa.Table) -> tuple[Int64[np.ndarray, " M"], Float32[np.ndarray, "M E"]]:
-    """The rows of an index that have an embedding, and their embeddings. Raises ValueError if they differ in size."""
+    """The rows of an index that have an embedding, and their embeddings. Raises InputError if they differ in size."""
     column = table["embedding"].combine_chunks()
     sizes = pc.list_value_length(column).fill_null(0).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
     rows, size = np.flatnonzero(sizes), int(sizes.max(initial=0))
@@ -30,7 +31,7 @@ def embeddings(table: pa.Table) -> tuple[Int64[np.ndarray, " M"], Float32[np.nda
 
 def check_size(found: int, expected: int) -> None:
     if found != expected:
-        raise ValueError(
+        raise InputError(
             f"embeddings have {found} and {expected} dimensions, expected those of one model; "
             "`worldreel annotate --redo` with one embedding.model replaces them"
         )

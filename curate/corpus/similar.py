@@ -11,6 +11,7 @@ import numpy as np
 from jaxtyping import Float16, Float32, Int64, UInt64
 
 from curate.corpus.search import check_size
+from shared.errors import InputError
 
 EXACT_UP_TO = 10_000
 """Up to so many clips, all pairs are compared."""
@@ -41,7 +42,7 @@ class Embeddings:
     def originals(self, ranked: Rows, groups: UInt64[np.ndarray, " N"], min_similarity: float) -> Rows:
         """For each of these positions, best clip first, the index of the best earlier one that it is a copy of; or -1.
 
-        Clips of one group are not compared. Raises ValueError if FAISS is not installed.
+        Clips of one group are not compared. Raises InputError if FAISS is not installed.
         """
         original = np.full(len(ranked), len(ranked))
         if len(ranked) > 1:
@@ -69,7 +70,7 @@ def _index(vectors: Vectors, ranked: Rows) -> Any:
     try:
         import faiss
     except ImportError:
-        raise ValueError(
+        raise InputError(
             "finding copies by embedding needs FAISS: pip install 'worldreel[duplicates]', or --set duplicates.min_similarity=null"
         ) from None
     size, cells = vectors.shape[1], len(ranked) // CLIPS_PER_CELL

@@ -14,6 +14,7 @@ from curate.corpus.find import index_rows
 from curate.report import clip_page
 from curate.verdicts.explain import label_words, object_words, plain_reasons, plain_verdict
 from shared import files, shards
+from shared.errors import InputError
 from shared.shards import codecs
 from shared.shards.index import TRUST, WORDS
 
@@ -140,7 +141,7 @@ def _write_pages(
         if not files.exists(files.join(folder, f"{name}.js")):
             try:
                 clip = shards.read_clip(out_uri, row)
-            except ValueError as error:
+            except InputError as error:
                 return "", str(error)
             video, _ = clip_page.mosaic(clip, THUMBNAIL)
             files.write_whole(files.join(folder, f"{name}.mp4"), codecs.encode_rgb(video, clip.fps, crf=28))

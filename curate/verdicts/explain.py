@@ -55,7 +55,7 @@ class ExplainedCheck:
 def explain(out_uri: str, clip_id: str, recipe: CurateRecipe) -> str:
     """Every score, threshold and verdict of a clip under this recipe, and its row of the present selection.
 
-    Raises ValueError if the run has no such clip.
+    Raises InputError if the run has no such clip.
     """
     row = find_row(out_uri, clip_id)
     lines = [f"{clip_id}: frames {row['first_frame']} to {row['last_frame']} of {row['source']}"]

@@ -2,6 +2,7 @@
 
 from curate.check import DEPTH, GEOMETRY, MASKS
 from shared import tables
+from shared.errors import InputError
 from shared.shards.index import LABELS
 
 DOUBTS = {"drop": LABELS, "wrong depth": DEPTH, "wrong camera": GEOMETRY, "wrong mask": MASKS}
@@ -11,11 +12,11 @@ MARKS = ("keep", *DOUBTS)
 
 
 def read(uri: str) -> dict[str, str]:
-    """Clip id to mark. Raises ValueError if the file does not hold reviews."""
+    """Clip id to mark. Raises InputError if the file does not hold reviews."""
     reviews = tables.read_json(uri)
     if not isinstance(reviews, dict) or not all(isinstance(mark, str) for mark in reviews.values()):
-        raise ValueError(f"{uri}: expected an object of clip ids and what was said of them")
+        raise InputError(f"{uri}: expected an object of clip ids and what was said of them")
     reviews = {clip: " ".join(mark.lower().split()) for clip, mark in reviews.items()}
     if unknown := sorted(set(reviews.values()) - set(MARKS)):
-        raise ValueError(f"{uri}: says {unknown[0]!r}, expected one of: {', '.join(MARKS)}")
+        raise InputError(f"{uri}: says {unknown[0]!r}, expected one of: {', '.join(MARKS)}")
     return reviews

@@ -27,6 +27,7 @@ from pipelines.engine.workers.sizing import fit_workers
 from pipelines.recipes import CaptionChoice, EmbeddingChoice
 from shared import config, files, shards
 from shared.config import Config
+from shared.errors import InputError
 from shared.files.lock import Lock
 from shared.process import terminal
 
@@ -65,11 +66,11 @@ def add(
 ) -> None:
     """Gives every annotated clip the label, and prints the counts. `redo` also replaces captions that a model wrote.
 
-    Raises ValueError if the model cannot be loaded, and at the end if it failed on some clips.
+    Raises InputError if the model cannot be loaded, and at the end if it failed on some clips.
     """
     out = files.absolute(out)
     if not any("annotated" in table["status"].to_pylist() for table in shards.iter_index(out, ["status"])):
-        raise ValueError(f"{out}: holds no annotated clip; run `worldreel annotate` first")
+        raise InputError(f"{out}: holds no annotated clip; run `worldreel annotate` first")
     counts = Counts()
     with Lock(out) as lock:
         pool, options = _start(out, label, overrides, address=address, inline=inline)
@@ -90,7 +91,7 @@ def add(
     if counts.failures:
         ((reason, _),) = counts.failures.most_common(1)
         failed = number(counts.failures.total(), "clip")
-        raise ValueError(f"{out}: {failed} got no {label} ({reason}); the same command tries them again")
+        raise InputError(f"{out}: {failed} got no {label} ({reason}); the same command tries them again")
 
 
 def report_missing(out: str, plan: Plan) -> None:
@@ -130,9 +131,9 @@ def _start(
     options = config.load(Options, Options.model_validate({label: base}), overrides)
     model = getattr(options, label)
     if not isinstance(model, Describer):
-        raise ValueError(f"{label}.kind is {model.kind}, expected a model")
+        raise InputError(f"{label}.kind is {model.kind}, expected a model")
     if label == "embedding" and recorded and model.model_name() != recorded.model_name():
-        raise ValueError(
+        raise InputError(
             f"{out}: was begun with {recorded.model_name()}, whose embeddings cannot be mixed with others; "
             "`worldreel annotate --redo` with another embedding.model replaces them"
         )

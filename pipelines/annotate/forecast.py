@@ -24,6 +24,7 @@ from pipelines.engine.workers import pool
 from pipelines.recipes import AnnotateRecipe
 from pipelines.sources import Entry
 from shared import files, video
+from shared.errors import InputError
 
 _SAMPLE_VIDEOS = 20
 _TRIAL_PIXELS, _MIN_TRIAL_FRAMES = 49 * 240 * 368, 17
@@ -48,7 +49,7 @@ class _Cost:
 
 
 def lines(source: str, out: str, recipe: AnnotateRecipe, *, limit: int | None, on_cluster: bool) -> Iterator[str]:
-    """The forecast for the whole source, and what it rests on. Raises ValueError if the source has no videos."""
+    """The forecast for the whole source, and what it rests on. Raises InputError if the source has no videos."""
     num_videos, sample = _count_and_sample(itertools.islice(sources.entries(source, recipe.source), limit))
     progress = _progress_of_recipe(out, recipe)
     if progress.complete and progress.timed_clips:
@@ -59,7 +60,7 @@ def lines(source: str, out: str, recipe: AnnotateRecipe, *, limit: int | None, o
         frames = [length for found in lengths.values() for length in found]
         usable = [entry for entry in sample if lengths[entry.key]]
         if not usable:
-            raise ValueError(f"{source}: none of {number(len(sample), 'sampled video')} is readable and long enough")
+            raise InputError(f"{source}: none of {number(len(sample), 'sampled video')} is readable and long enough")
         num_clips = num_videos * len(frames) / len(sample)
         cost = _cost_in_run(progress, out) if progress.timed_clips else _cost_of_trial(usable, recipe, fmean(frames))
         basis = (
@@ -143,7 +144,7 @@ def _cost_of_trial(entries: list[Entry], recipe: AnnotateRecipe, mean_frames: fl
             basis += ("." if is_complete else " without the recipe's networks.") + f" {_ADVICE}"
             scale = mean_frames / frames
             return _Cost(seconds=seconds * scale, num_bytes=num_bytes * scale, basis=basis, is_complete=is_complete)
-    raise ValueError(f"no clip in the first {_TRIAL_SECONDS:g} s of the sampled videos could be labeled. {_ADVICE}")
+    raise InputError(f"no clip in the first {_TRIAL_SECONDS:g} s of the sampled videos could be labeled. {_ADVICE}")
 
 
 def _methods(recipe: AnnotateRecipe) -> list[tuple[str, float]]:
@@ -151,13 +152,13 @@ def _methods(recipe: AnnotateRecipe) -> list[tuple[str, float]]:
 
 
 def _label_first_clip(worker: Worker, entry: Entry, folder: str) -> tuple[int, float, int]:
-    """The frames, seconds and bytes of an entry's first clip. Raises ValueError if it has none."""
+    """The frames, seconds and bytes of an entry's first clip. Raises InputError if it has none."""
     uri, end = files.join(folder, "clips.json"), min(entry.start + _TRIAL_SECONDS, entry.end or np.inf)
     arguments = {"entry": asdict(replace(entry, end=end)), "to": uri}
     worker(Task(kind="cut", key="", shard="", arguments=arguments, timeout_s=np.inf))
     clip = next((clip for clip in cut_list.read(uri) if not clip.reason), None)
     if clip is None:
-        raise ValueError(f"{entry.uri}: all of its first clips are screened out")
+        raise InputError(f"{entry.uri}: all of its first clips are screened out")
     arguments = {"dataset": entry.dataset, "cut_uri": clip.uri, "number": clip.number, "to": files.join(folder, "clip")}
     done = worker(Task(kind="annotate", key="", shard="", arguments=arguments, timeout_s=np.inf))
     return clip.row["num_frames"], sum(done["wall"].values()), done["bytes"]

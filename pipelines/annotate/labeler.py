@@ -11,6 +11,7 @@ from annotate.runner import Runner
 from curate import measure
 from pipelines.recipes import AnnotateRecipe
 from shared.clip import AnnotatedClip, Cameras, Clip
+from shared.errors import InputError
 from shared.process.clock import Clock
 
 _TRIAL_SHAPE = (5, 128, 192)
@@ -36,7 +37,7 @@ class Chain:
     def trial(self) -> None:
         """Run all annotators on a small synthetic clip, so that setup errors appear before real clips are annotated.
 
-        It is skipped if the recipe needs no weights and no GPU. Raises ValueError, one sentence, with the stage's name.
+        It is skipped if the recipe needs no weights and no GPU. Raises InputError, one sentence, with the stage's name.
         """
         if not any(weights.needed(self._recipe)) and all(a.sure and not a.gpus for a in self._recipe.annotators):
             return
@@ -48,7 +49,7 @@ class Chain:
         except Exception as error:
             stage = self._runner.running
             name = f"{stage.name} ({stage.kind})" if stage else "scores"
-            raise ValueError(
+            raise InputError(
                 f"{name}: fails on a trial of {len(clip.rgb)} frames: {type(error).__name__}: {error}"
             ) from error
 

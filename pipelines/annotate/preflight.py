@@ -6,13 +6,14 @@ import shutil
 import numpy as np
 
 from shared import files
+from shared.errors import InputError
 
 _DECODERS = ("h264", "hevc", "vp9", "mpeg4", "mpeg2video")
 _MIN_FREE_GIB = 1.0
 
 
 def check_room(folder: str, clip_bytes: int, workers: int) -> None:
-    """Raises ValueError if the disk has no room for a few finished clips per worker."""
+    """Raises InputError if the disk has no room for a few finished clips per worker."""
     if files.is_remote(folder):
         return
     with files.explain_errors(folder, "write"):
@@ -20,20 +21,20 @@ def check_room(folder: str, clip_bytes: int, workers: int) -> None:
     free = shutil.disk_usage(folder).free / 2**30
     needed = max(_MIN_FREE_GIB, 4 * workers * clip_bytes / 2**30 / 10)
     if free < needed:
-        raise ValueError(
+        raise InputError(
             f"{folder}: {free:.1f} GiB are free, expected at least {needed:.1f}; set fleet.scratch to a larger disk"
         )
 
 
 def check_codecs() -> None:
-    """Check that videos can be decoded, and that a few encoded frames can be read back. Raises ValueError if PyAV cannot do it."""
+    """Check that videos can be decoded, and that a few encoded frames can be read back. Raises InputError if PyAV cannot do it."""
     import av
 
     from shared.shards import codecs
 
     missing = [name for name in _DECODERS if not _has_decoder(name)]
     if missing:
-        raise ValueError(
+        raise InputError(
             f"this build of PyAV cannot decode {', '.join(missing)}; install PyAV's own wheel: pip install av"
         )
     rgb = np.zeros((4, 32, 48, 3), np.uint8)
@@ -41,11 +42,11 @@ def check_codecs() -> None:
     try:
         decoded = codecs.decode_rgb(codecs.encode_rgb(rgb, 8.0))
     except (av.FFmpegError, OSError) as error:
-        raise ValueError(
+        raise InputError(
             f"this build of PyAV cannot write H.264 ({error}); install PyAV's own wheel: pip install av"
         ) from None
     if decoded.shape != rgb.shape or np.abs(decoded.astype(int) - rgb).mean() > 8:
-        raise ValueError(
+        raise InputError(
             "this build of PyAV writes H.264 that it cannot read back; install PyAV's own wheel: pip install av"
         )
 

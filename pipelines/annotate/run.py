@@ -26,6 +26,7 @@ from pipelines.engine.workers.sizing import Machine, fit_workers
 from pipelines.sources import corrections
 from pipelines.sources.lists import Entry
 from shared import config, files
+from shared.errors import InputError
 from shared.files.lock import Lock
 
 if TYPE_CHECKING:
@@ -81,13 +82,13 @@ def annotate(
     """Cut, screen and annotate every video of SOURCE into shards under OUT; resume if OUT holds a run.
 
     `retry` (`failed`, `quarantined`) repeats such clips of earlier runs. `redo` allows a recipe that differs from that of earlier
-    runs. `start_pool` replaces the recipe's workers. Raises ValueError or StorageError, one sentence, if the run cannot start or
+    runs. `start_pool` replaces the recipe's workers. Raises InputError or StorageError, one sentence, if the run cannot start or
     continue, or has annotated no clip.
     """
     from pipelines.recipes import for_source
 
     if retry not in (None, "failed", "quarantined"):
-        raise ValueError(f"--retry {retry}: expected failed or quarantined")
+        raise InputError(f"--retry {retry}: expected failed or quarantined")
     source, out = sources.canonical(source), files.absolute(out)
     recipe = for_source(recipe, source)
     listing = sources.Listing(source, recipe.source)
@@ -122,7 +123,7 @@ def annotate(
 def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) -> tuple[Run, Run | None]:
     """The run of this recipe in OUT, new or continued, and the run of another recipe that it replaces, if there is one.
 
-    Raises ValueError if OUT has another recipe and `redo` is not set.
+    Raises InputError if OUT has another recipe and `redo` is not set.
     """
     upgrade.upgrade(out)
     runs = [replace(run, recipe=upgrade.todays_options(run.recipe)) for run in manifest.runs(out).values()]
@@ -130,7 +131,7 @@ def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) 
     if runs and files.exists(uri) and not redo:
         earlier_recipe = config.load(type(recipe), yaml.safe_load(files.read_bytes(uri))).model_dump(mode="json")
         if difference := _first_difference(earlier_recipe, recipe.model_dump(mode="json")):
-            raise ValueError(
+            raise InputError(
                 f"{out}: was annotated with another recipe ({difference}); choose another folder, or add --redo to relabel it"
             )
     files.write_whole(uri, config.save(recipe))
@@ -204,7 +205,7 @@ def _pool_starter(
 
 
 def workers(recipe: "AnnotateRecipe", cluster: list[Machine] | None, **arguments: Any) -> list[Worker]:
-    """The workers for the machines of a cluster, or without one for this machine. Raises ValueError if they do not fit."""
+    """The workers for the machines of a cluster, or without one for this machine. Raises InputError if they do not fit."""
     annotator, assistant = (worker(recipe, annotates=annotates, **arguments) for annotates in (True, False))
     machines = [this_machine(with_gpus=annotator.gpus > 0)] if cluster is None else cluster
     annotator = _with_network_process(annotator, recipe)
@@ -323,7 +324,7 @@ def _summary(progress: Progress, source: str, out: str) -> Summary:
         reasons = (progress.screened + progress.failed).most_common(3)
         why = "; ".join(f"{times} {reason}" for reason, times in reasons) or "no clip was found"
         example = f", for example {progress.examples[reasons[0][0]][0]}" if reasons else ""
-        raise ValueError(f"{source}: {number(progress.videos, 'video')} gave no annotated clip ({why}{example})")
+        raise InputError(f"{source}: {number(progress.videos, 'video')} gave no annotated clip ({why}{example})")
     return Summary(
         videos=progress.videos,
         annotated=progress.annotated,

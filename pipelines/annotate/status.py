@@ -29,7 +29,7 @@ def holds_training(out: str) -> bool:
 
 
 def show(out: str, *, as_json: bool = False) -> None:
-    """Print the progress of an annotation or a training. Raises ValueError if OUT holds no run."""
+    """Print the progress of an annotation or a training. Raises InputError if OUT holds no run."""
     if holds_training(out):
         from pipelines.train import status  # it imports torch
 

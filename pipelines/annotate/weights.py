@@ -7,6 +7,7 @@ from typing import Any
 from annotate.networks import weights
 from annotate.networks.weights import Network
 from shared.config import Config
+from shared.errors import InputError
 
 
 def list_rows(recipe: Config) -> list[dict[str, Any]]:
@@ -17,12 +18,12 @@ def list_rows(recipe: Config) -> list[dict[str, Any]]:
 def fetch(recipe: Config) -> list[dict[str, Any]]:
     """Download missing networks and return the rows of all.
 
-    Raises ValueError if the recipe does not accept a licence (then nothing is downloaded), or if a download fails.
+    Raises InputError if the recipe does not accept a licence (then nothing is downloaded), or if a download fails.
     """
     needed = list(weights.needed(recipe))
     for option, annotator, network in needed:
         if network.notice and not annotator.accept_licence:
-            raise ValueError(f"{network.notice} Set {option}.accept_licence=true if you accept these terms.")
+            raise InputError(f"{network.notice} Set {option}.accept_licence=true if you accept these terms.")
     rows = []
     for option, _, network in needed:
         if weights.find(network) is None:
@@ -34,7 +35,7 @@ def fetch(recipe: Config) -> list[dict[str, Any]]:
 def check(recipe: Config, name: str) -> list[dict[str, Any]]:
     """Check that every file is on this machine and has exactly the keys and shapes of its network, and return the rows.
 
-    Raises ValueError that names each wrong or missing file, and the command that fetches those of the recipe `name`.
+    Raises InputError that names each wrong or missing file, and the command that fetches those of the recipe `name`.
     """
     rows, missing, problems = [], [], []
     for option, _, network in weights.needed(recipe):
@@ -45,7 +46,7 @@ def check(recipe: Config, name: str) -> list[dict[str, Any]]:
         rows.append(_row(option, network, path))
         try:
             weights.check(network, path)
-        except ValueError as error:
+        except InputError as error:
             problems.append(str(error))
     if missing:
         problems.append(
@@ -53,7 +54,7 @@ def check(recipe: Config, name: str) -> list[dict[str, Any]]:
             "them where `worldreel weights list` says"
         )
     if problems:
-        raise ValueError("; ".join(problems))
+        raise InputError("; ".join(problems))
     return rows
 
 

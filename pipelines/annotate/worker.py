@@ -22,6 +22,7 @@ from pipelines.engine.workers import calls
 from pipelines.sources import datasets
 from shared import files, shards, video
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from shared.process.clock import Clock
 
 if TYPE_CHECKING:
@@ -65,7 +66,7 @@ class VideoClips:
             self._cut = recipe.cut.changed(layout=recipe.cut.layout.changed(crop=False))
 
     def cut(self, entry: dict[str, Any], to: str) -> str:
-        """Raises ValueError with the reason if the dataset excludes the video, or could not download it."""
+        """Raises InputError with the reason if the dataset excludes the video, or could not download it."""
         uri, caption, scores = entry["uri"], entry["caption"], entry.get("scores", {})
         if self._footage is not None:
             self._footage.refuse_excluded(uri, entry.get("place") or uri)
@@ -102,7 +103,7 @@ class SceneClips:
         self._open = functools.lru_cache(maxsize=2)(self._dataset.open)
 
     def cut(self, entry: dict[str, Any], to: str) -> str:
-        """Raises ValueError with the reason if the scene is excluded, or its labels fail a check."""
+        """Raises InputError with the reason if the scene is excluded, or its labels fail a check."""
         # not at the top: they import torch, which a worker that only cuts videos does not need
         from annotate.datasets.importing import clips as importing
         from annotate.datasets.importing import selfcheck
@@ -145,12 +146,12 @@ class Worker:
     ) -> None:
         """`source` is the folder or bucket of the videos; `earlier` describes a run whose labels can be reused.
 
-        Raises ValueError if this machine lacks a file of `shared`, which the driver sees.
+        Raises InputError if this machine lacks a file of `shared`, which the driver sees.
         """
         from pipelines.recipes import AnnotateRecipe
 
         if missing := next(itertools.filterfalse(files.exists, shared), None):
-            raise ValueError(
+            raise InputError(
                 f"{missing}: is not on {socket.gethostname()}; the machines of a cluster need a disk that all share, or a bucket"
             )
         cv2.setNumThreads(threads)
@@ -185,7 +186,7 @@ class Worker:
 
     def _cut(self, *, entry: dict[str, Any], to: str) -> dict[str, Any]:
         if (name := files.printable(entry["uri"])) != entry["uri"]:
-            raise ValueError(f"{name}: its name is not UTF-8, as every reader of the index expects; rename it")
+            raise InputError(f"{name}: its name is not UTF-8, as every reader of the index expects; rename it")
         unused = self._clip_source(entry["dataset"]).cut(entry, to)
         return {"unused": unused} if unused else {}
 

@@ -14,6 +14,7 @@ from curate.select import read_selection
 from pipelines.curate.kept import no_selection
 from shared import shards
 from shared.clip import AnnotatedClip, Motion
+from shared.errors import InputError
 from shared.geometry.resize import View
 
 _PARTS = ("rgb", "cameras", "depth", "flow.forward", "motion.dynamic", "motion.scene_flow", "motion.scene_flow_valid")
@@ -36,10 +37,10 @@ class ClipDataset(Dataset[dict[str, Any]]):
         by default as many as the shortest clip has. They are resized and cropped at the center to `size` (height, width), by
         default the most frequent size.
 
-        Warns if clips are left out, or shortened by default. Raises ValueError if the run was not curated or no clip is left.
+        Warns if clips are left out, or shortened by default. Raises InputError if the run was not curated or no clip is left.
         """
         if (frames is not None and frames < 2) or (size is not None and min(size) < 1):
-            raise ValueError(f"frames is {frames} and size is {size}, expected at least 2 frames and a size above 0")
+            raise InputError(f"frames is {frames} and size is {size}, expected at least 2 frames and a size above 0")
         self._out = os.fspath(out)
         table = read_selection(
             self._out,
@@ -58,7 +59,7 @@ class ClipDataset(Dataset[dict[str, Any]]):
                 f"{frames or 2} frames and {np.sum(~is_labeled)} lack cameras, depth or flow"
             )
             if not len(self._rows):
-                raise ValueError(f"{self._out}: has no clip for the dataset ({counts})")
+                raise InputError(f"{self._out}: has no clip for the dataset ({counts})")
             warnings.warn(f"{self._out}: some clips are left out ({counts})", stacklevel=2)
         lengths = self._rows["num_frames"].to_numpy()
         self.frames: int = frames or int(lengths.min())

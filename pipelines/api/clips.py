@@ -14,6 +14,7 @@ import numpy as np
 from pipelines.curate import kept as chosen
 from shared import files, shards, video
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from shared.process.clock import Clock
 
 if TYPE_CHECKING:
@@ -30,11 +31,11 @@ def read_clips(
     """The annotated clips of a run, of a published dataset or of one shard, one at a time.
 
     `kept` reads only the clips that `worldreel curate` kept. `labels` names what to read, such as `["rgb", "cameras"]`; the
-    default is everything. Raises ValueError if there is no such run, or with `kept` if it was not curated.
+    default is everything. Raises InputError if there is no such run, or with `kept` if it was not curated.
     """
     out = os.fspath(out)
     if unknown := [name for name in labels or () if name.partition(".")[0] not in LABELS]:
-        raise ValueError(f"labels has {unknown[0]!r}, expected a list with some of {', '.join(LABELS)}")
+        raise InputError(f"labels has {unknown[0]!r}, expected a list with some of {', '.join(LABELS)}")
     folder = shards.folder_of(out)
     rows = chosen.clips_of(out, chosen.kept_clips(out) if kept else None, Counter(), commercial=False)
     return (shards.read_clip(folder, row, labels) for row in rows)
@@ -52,14 +53,14 @@ def label(
     A video or folder is cut into clips as `worldreel annotate` cuts it, with a warning for clips that are screened out. An array
     (frames, height, width, 3) of uint8 RGB becomes one clip as it is. `fps` is the frame rate of an array or a folder. `recipe` and
     `options` are `--recipe` and `--set` of the command. The models stay loaded for the next call with the same recipe.
-    Raises ValueError if the source gives no clip.
+    Raises InputError if the source gives no clip.
     """
     import cv2
 
     if isinstance(options, str):
-        raise ValueError(f"options is the text {options!r}, expected a list such as [{options!r}]")
+        raise InputError(f"options is the text {options!r}, expected a list such as [{options!r}]")
     if fps is not None and not fps > 0:
-        raise ValueError(f"fps is {fps}, expected a frame rate above 0")
+        raise InputError(f"fps is {fps}, expected a frame rate above 0")
     given = [_clip_of_array(source, float(fps or video.FOLDER_FPS))] if isinstance(source, np.ndarray) else []
     threads = cv2.getNumThreads()
     try:
@@ -102,7 +103,7 @@ def _chain(recipe_json: str) -> "Chain":
 def _clip_of_array(rgb: np.ndarray, fps: float) -> AnnotatedClip:
     is_rgb = rgb.dtype == np.uint8 and rgb.ndim == 4 and rgb.shape[3] == 3
     if not is_rgb or len(rgb) < MIN_FRAMES or min(rgb.shape[1:3]) < MIN_SIDE_PX:
-        raise ValueError(
+        raise InputError(
             f"the array is {rgb.dtype} of shape {rgb.shape}, expected uint8 RGB of shape (frames, height, width, 3) "
             f"with at least {MIN_FRAMES} frames of {MIN_SIDE_PX} pixels a side"
         )
@@ -120,7 +121,7 @@ def _clips_of_video(uri: str, fps: float | None, recipe: "AnnotateRecipe") -> It
     spans = cut.screen_and_cut(probed, recipe.cut, recipe.screen)
     screened = [f"frames {span.frames[0]} to {span.frames[-1]}: {span.reason}" for span in spans if span.reason]
     if len(screened) == len(spans):
-        raise ValueError(f"{uri}: gives no clip ({'; '.join(screened[:3])})")
+        raise InputError(f"{uri}: gives no clip ({'; '.join(screened[:3])})")
     if left_out := list(filter(None, [*screened, spans[0].video.unused])):
         warnings.warn(f"{uri}: is not labeled in full ({'; '.join(left_out)})", stacklevel=3)
     return (AnnotatedClip.of(cut.load_clip(span, recipe.cut), scores=span.scores) for span in spans if not span.reason)

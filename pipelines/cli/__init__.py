@@ -11,7 +11,7 @@ from typing import Any
 import typer
 
 from pipelines.cli.common import app as app
-from shared.files.buckets import StorageError
+from shared.errors import StorageError, is_refusal
 from shared.process import signals, terminal
 
 for _group in ("labeling", "models", "sharing", "measuring", "experiments", "setup"):  # in the order of `--help`
@@ -56,8 +56,10 @@ def run() -> int:
             sentence = f"{message[0].lower()}{message[1:]}; see `{command} --help`"
             print(f"{command.replace(' ', ': ')}: {sentence}", file=sys.stderr)
         return error.exit_code
-    except (ValueError, StorageError) as refusal:
-        print(f"worldreel: {terminal.plain(str(refusal))}", file=sys.stderr)
+    except (ValueError, StorageError) as error:
+        if isinstance(error, ValueError) and not is_refusal(error):
+            raise
+        print(f"worldreel: {terminal.plain(str(error))}", file=sys.stderr)
         return 1
     except OSError as error:
         print(f"worldreel: {error.filename or 'input or output'}: {error.strerror or error}", file=sys.stderr)

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
+from shared.errors import InputError
 from shared.version import version
 
 
@@ -30,7 +31,7 @@ def _refuse_empty(function: Callable[..., Any]) -> Callable[..., Any]:
     def checked(**arguments: Any) -> Any:
         for name, value in arguments.items():
             if "" in (value if isinstance(value, list) else [value]) and defaults[name] != "":
-                raise ValueError(f"{name.strip('_').upper()} is empty, expected a value")
+                raise InputError(f"{name.strip('_').upper()} is empty, expected a value")
         return function(**arguments)
 
     return checked

@@ -18,6 +18,7 @@ from pipelines.cli.common import (
     app,
     evaluate_app,
 )
+from shared.errors import InputError
 
 
 @app.command(rich_help_panel=MEASURE)
@@ -60,9 +61,9 @@ def calibrate(
 
     config = recipes.curate_recipe(recipe, set_)
     if sum(option is not None for option in (truth, reviews, filmed)) > 1:
-        raise ValueError("several of --truth, --reviews and --filmed are given, expected at most one")
+        raise InputError("several of --truth, --reviews and --filmed are given, expected at most one")
     if filmed is None and (static or held_out):
-        raise ValueError("--static and --held-out name filmed sequences, expected --filmed FOLDER with them")
+        raise InputError("--static and --held-out name filmed sequences, expected --filmed FOLDER with them")
     if filmed is not None:
         calibration.compare_with_filmed(clips, filmed, config, to, static=static, held_out=held_out)
     elif reviews is not None:

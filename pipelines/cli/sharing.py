@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 import typer
 
 from pipelines.cli.common import INSPECT, Clip, Out, app
+from shared.errors import InputError
 from shared.process import terminal
 
 Kept = Annotated[bool, typer.Option("--kept", help="Only clips that curate kept.")]
@@ -97,7 +98,7 @@ def export(
     Without --format, write one clip with all its labels: COLMAP model, nerfstudio transforms.json, PNG, EXR and .flo files.
     """
     if format_ is None and (kept or commercial):
-        raise ValueError(
+        raise InputError(
             "--kept and --commercial choose many clips, which need a --format; see `worldreel export --help`"
         )
     from pipelines.export import run as exporting

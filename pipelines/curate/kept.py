@@ -11,21 +11,22 @@ from curate.corpus.sorted_rows import hash_texts
 from curate.select import read_selection
 from curate.verdicts import licences
 from shared import shards
+from shared.errors import InputError
 from shared.process import terminal
 
 Row = dict[str, Any]
 
 
 def kept_clips(out: str) -> np.ndarray:
-    """The sorted hashes of the IDs of kept clips. Raises ValueError if the run was not curated."""
+    """The sorted hashes of the IDs of kept clips. Raises InputError if the run was not curated."""
     selection = read_selection(out, ["clip_id", "keep"])
     if selection is None:
         raise no_selection(out)
     return np.sort(hash_texts(selection.filter(selection["keep"])["clip_id"]))
 
 
-def no_selection(out: str) -> ValueError:
-    return ValueError(f"{out}: has no selection, run `{terminal.command('worldreel', 'curate', out)}` first")
+def no_selection(out: str) -> InputError:
+    return InputError(f"{out}: has no selection, run `{terminal.command('worldreel', 'curate', out)}` first")
 
 
 def clips_of(out: str, kept: np.ndarray | None, left_out: Counter[str], *, commercial: bool) -> Iterator[Row]:

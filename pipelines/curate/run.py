@@ -8,6 +8,7 @@ from curate.report.summary import Summary
 from curate.select import curate as select
 from curate.verdicts.explain import explain as explain_clip
 from shared import files
+from shared.errors import InputError
 from shared.process import terminal
 
 
@@ -16,7 +17,7 @@ def curate(
 ) -> Summary | None:
     """Select clips, write the report and print the counts. With `explain`, only print the verdicts of the clip with this id.
 
-    Raises ValueError, after the report is written, if no clip is kept; with `partial_clips`, only if none is usable in part either.
+    Raises InputError, after the report is written, if no clip is kept; with `partial_clips`, only if none is usable in part either.
     """
     if explain is not None:
         print(explain_clip(out, explain, recipe))
@@ -28,7 +29,7 @@ def curate(
     page = _write_report(out, summary, recipe)
     print(terminal.plain(page))
     if not summary.kept and not (partial_clips and summary.partial):
-        raise ValueError(f"{out}: none of {summary.status['annotated']} annotated clips is kept; {page} says why")
+        raise InputError(f"{out}: none of {summary.status['annotated']} annotated clips is kept; {page} says why")
     return summary
 
 

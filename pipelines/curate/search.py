@@ -10,12 +10,13 @@ import pyarrow as pa
 
 from curate.verdicts.explain import plain_reasons
 from shared import files, shards
+from shared.errors import InputError
 from shared.process import terminal
 from shared.shards.index import TRUST
 
 
 def show(out: str, *, kept: bool = False, reason: str | None = None, as_json: bool = False) -> None:
-    """Print ID, verdict, source and reasons. Raises ValueError if only `kept` clips are wanted and nothing was curated."""
+    """Print ID, verdict, source and reasons. Raises InputError if only `kept` clips are wanted and nothing was curated."""
     for clip in list_clips(out, kept=kept, reason=reason):
         if as_json:
             print(json.dumps(clip, ensure_ascii=False))
@@ -37,7 +38,7 @@ def search(
     from curate.corpus.sorted_rows import hash_texts
 
     if text is not None and like is not None:
-        raise ValueError("--search and --like are both given, expected one of them")
+        raise InputError("--search and --like are both given, expected one of them")
     wanted = None
     if kept or reason is not None:
         ids = (clip["clip_id"] for clip in list_clips(out, kept=kept, reason=reason))
@@ -65,11 +66,11 @@ def _query(out: str, text: str | None, like: str | None) -> np.ndarray:
 
     if like is not None:
         if not (embedding := find_row(out, like)["embedding"]):
-            raise ValueError(f"{out}: clip {like} has no embedding; {_how_to_embed(out)}")
+            raise InputError(f"{out}: clip {like} has no embedding; {_how_to_embed(out)}")
         return np.array(embedding, np.float32)
     shards.folder_of(out)  # refuses a folder that does not exist
     if not isinstance(model := model_of_run(out, "embedding"), Embedding):
-        raise ValueError(f"{out}: has no embeddings to search; {_how_to_embed(out)}")
+        raise InputError(f"{out}: has no embeddings to search; {_how_to_embed(out)}")
     from transformers import logging
 
     logging.set_verbosity_error()
@@ -89,7 +90,7 @@ def list_clips(out: str, *, kept: bool = False, reason: str | None = None) -> It
     elif not kept:
         clips = _read_indexes(out)
     else:
-        raise ValueError(f"{out}: nothing was selected yet; run `{terminal.command('worldreel', 'curate', out)}`")
+        raise InputError(f"{out}: nothing was selected yet; run `{terminal.command('worldreel', 'curate', out)}`")
     for clip in clips:
         if (not kept or clip["verdict"] == "kept") and (reason is None or _has_reason(clip["reasons"], reason)):
             yield clip

@@ -19,6 +19,7 @@ import numpy as np
 from pipelines.sources import Entry
 from shared import files
 from shared.config import digest
+from shared.errors import InputError
 
 FILE_VIDEOS = 10_000
 """The maximum number of videos in one file of the manifest."""
@@ -172,7 +173,7 @@ def read_header(uri: str) -> Run:
     with files.open_input(uri) as file:
         header = json.loads(file.readline())
     if (version := header.pop("format")) != _FORMAT:
-        raise ValueError(f"{uri}: the manifest has format {version}, expected {_FORMAT}; update worldreel")
+        raise InputError(f"{uri}: the manifest has format {version}, expected {_FORMAT}; update worldreel")
     header.pop("version", None)  # releases up to 4adf171 had one for all stages
     return Run(**header)
 

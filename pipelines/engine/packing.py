@@ -13,6 +13,7 @@ from annotate.ingest.given import tag_of
 from pipelines.engine.shard import clip_uri, cut_uri, video_key
 from pipelines.sources import Entry
 from shared import files, shards
+from shared.errors import InputError
 from shared.process import heartbeat
 from shared.shards.index import SCORE
 from shared.shards.members import restate
@@ -137,7 +138,7 @@ def _read_clips(folder: str, rows: list[dict[str, Any]]) -> Iterator[tuple[str, 
         uri = clip_uri(folder, row["clip_id"])
         try:
             clip_id, members, complete_row = shards.read_artifact(uri)
-        except ValueError:
+        except InputError:
             files.remove(uri)
             raise _Damaged(row["clip_id"]) from None
         yield clip_id, members, {**complete_row, "phash": row["phash"], "unused": row["unused"]}

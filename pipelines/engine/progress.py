@@ -12,6 +12,7 @@ from typing import Any, Literal
 from annotate.ingest.given import tag_of
 from pipelines.engine.tasks import Done
 from shared import files
+from shared.errors import InputError
 from shared.process import terminal
 
 _MAX_EXAMPLES = 3
@@ -178,12 +179,12 @@ class Progress:
 
     @classmethod
     def read(cls, out: str) -> "Progress":
-        """Reads what `write` wrote last. Raises ValueError if OUT holds no run."""
+        """Reads what `write` wrote last. Raises InputError if OUT holds no run."""
         uri = files.join(out, "progress.json")
         try:
             values = json.loads(files.read_bytes(uri))
         except files.NotFound:
-            raise ValueError(f"{out}: holds no run of worldreel annotate") from None
+            raise InputError(f"{out}: holds no run of worldreel annotate") from None
         except ValueError:  # an object that was rewritten while it was read
             values = json.loads(files.read_bytes(uri))
         return cls(**values | {name: Counter(values[name]) for name in ("screened", "failed")})

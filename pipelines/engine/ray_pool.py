@@ -17,6 +17,7 @@ from typing import Any
 from pipelines.engine.tasks import Failure, Outcome, Task, Worker
 from pipelines.engine.workers.pool import LocalPool, finished, groups
 from pipelines.engine.workers.sizing import Machine
+from shared.errors import InputError
 
 _CLIENT = "ray://"
 _HEAD_FAILED = "Initialization failure from server"
@@ -122,7 +123,7 @@ class RayPool:
         return _Actor(remote.remote([self.workers[other] for other in numbers]), numbers)
 
     def _connect_again(self) -> None:
-        """Waits until the head is back. Raises ValueError if it stays away."""
+        """Waits until the head is back. Raises InputError if it stays away."""
         self._actors.clear()
         print(f"--address {self._address}: the head of the cluster is unreachable; waiting for it", file=sys.stderr)
         end = time.monotonic() + _PATIENCE_S
@@ -131,9 +132,9 @@ class RayPool:
             try:
                 connect(self._address)
                 return
-            except ValueError as error:
+            except InputError as error:
                 if time.monotonic() > end:
-                    raise ValueError(f"{error}; nothing is lost: run the same command again to resume") from None
+                    raise InputError(f"{error}; nothing is lost: run the same command again to resume") from None
             time.sleep(_POLL_S)
 
     def _call(self, actor: _Actor, method: str, number: int, *arguments: Any) -> Future[Outcome]:
@@ -220,7 +221,7 @@ def connect(address: str | None) -> tuple[Any, bool]:
             break
         except (ConnectionError, RuntimeError, ValueError) as error:
             if not attempts_left or _HEAD_FAILED not in str(error):
-                raise ValueError(f"--address {address}: {explain(error)}") from None
+                raise InputError(f"--address {address}: {explain(error)}") from None
     return ray, True
 
 
@@ -255,12 +256,12 @@ def _check_address(address: str) -> None:
     from_elsewhere = address.startswith(_CLIENT)
     host, colon, port = address.removeprefix(_CLIENT).rpartition(":")
     if "/" in host or not colon or not port.isdigit():
-        raise ValueError(
+        raise InputError(
             f"--address {address}: expected auto or HOST:6379 on a machine of the cluster, or ray://HOST:10001 from outside"
         )
     if from_elsewhere and importlib.util.find_spec("grpc") is None:
-        raise ValueError(f"--address {address}: needs Ray's client: pip install 'worldreel[cluster]'")
+        raise InputError(f"--address {address}: needs Ray's client: pip install 'worldreel[cluster]'")
     try:
         socket.create_connection((host, int(port)), timeout=10).close()
     except OSError as error:
-        raise ValueError(f"--address {address}: no Ray cluster answers ({error})") from None
+        raise InputError(f"--address {address}: no Ray cluster answers ({error})") from None

@@ -40,6 +40,7 @@ from pipelines.engine.tasks import (
 )
 from pipelines.engine.workers.pool import WorkerPool
 from shared import files
+from shared.errors import InputError
 
 T = TypeVar("T")
 
@@ -100,7 +101,7 @@ class Scheduler:
     def run(self, shards: Iterator[Shard]) -> None:
         """Works until every shard is committed. If there is no shard, no worker is started.
 
-        Raises ValueError if the run is aborted, StorageError if storage stays unavailable: one sentence each.
+        Raises InputError if the run is aborted, StorageError if storage stays unavailable: one sentence each.
         """
         first = next(shards, None)
         if first is None:
@@ -290,7 +291,7 @@ class Scheduler:
         task = pending.task
         self._storage_down_since = pending.waits_since = None
         if task.kind == "pack":
-            raise ValueError(f"shard {task.key} cannot be packed: {failure.message}")
+            raise InputError(f"shard {task.key} cannot be packed: {failure.message}")
         shard = self._open[task.shard]
         is_given_up = self.retry_storage(lambda: shard.record_failure(pending, failure))
         event = "failed" if failure.kind == "refused" else "quarantined" if is_given_up else "attempt failed"
@@ -305,7 +306,7 @@ class Scheduler:
         self._count_failure("" if failure.kind == "refused" else failure.kind)
         self._refused_videos += task.kind == "cut" and failure.kind == "refused"
         if self._refused_videos >= _MAX_REFUSED_VIDEOS:
-            raise ValueError(f"the last {self._refused_videos} videos were refused; `worldreel status` says why")
+            raise InputError(f"the last {self._refused_videos} videos were refused; `worldreel status` says why")
 
     def _retry_lost(self, pending: Pending, failure: Failure) -> None:
         """Tries a task again that is not to blame, unless that happens every time."""
@@ -354,7 +355,7 @@ class Scheduler:
             return
         for worst, times in Counter(filter(None, self._recent_failures)).most_common(1):
             if times > self._fleet.max_failure_share * _RECENT_TASKS:
-                raise ValueError(
+                raise InputError(
                     f"run aborted: {times} of the last {_RECENT_TASKS} tasks failed in the same way ({worst}); see "
                     "`worldreel status`, fix the cause, and resume with --retry quarantined"
                 )
@@ -381,7 +382,7 @@ class Scheduler:
             self._check_patience(outcome.message)
         elif times >= RULES[outcome.kind].starts:
             why = f"a worker cannot start: {outcome.message} {outcome.log}".rstrip()
-            raise ValueError(outcome.message if outcome.kind == "refused" else why)
+            raise InputError(outcome.message if outcome.kind == "refused" else why)
         self._later(wait_before(outcome.kind, times), lambda: self._start_worker(worker))
 
     # Storage and display

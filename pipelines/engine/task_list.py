@@ -6,13 +6,13 @@ from concurrent.futures import FIRST_COMPLETED, Future, wait
 
 from pipelines.engine.tasks import RULES, Done, Outcome, Task
 from pipelines.engine.workers.pool import WorkerPool
-from shared.files.buckets import StorageError
+from shared.errors import InputError, StorageError
 
 
 def run(pool: WorkerPool, tasks: Iterator[Task]) -> Iterator[tuple[Task, Outcome]]:
     """Each task with its outcome, as they finish. A task that is not to blame for a failure is tried again.
 
-    No worker starts unless there is a task for it. Raises ValueError if workers cannot load their models, and StorageError.
+    No worker starts unless there is a task for it. Raises InputError if workers cannot load their models, and StorageError.
     """
     waiting: deque[Task] = deque()
     running: dict[Future[Outcome], tuple[int, Task | None]] = {}
@@ -39,7 +39,7 @@ def run(pool: WorkerPool, tasks: Iterator[Task]) -> Iterator[tuple[Task, Outcome
             elif task is None or outcome.starting:
                 failed_starts += 1
                 if failed_starts >= RULES[outcome.kind].starts:
-                    raise ValueError(outcome.message)
+                    raise InputError(outcome.message)
                 unstarted.append(worker)
                 waiting.extend([task] if task else [])
                 continue

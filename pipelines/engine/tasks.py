@@ -14,7 +14,7 @@ TaskKind = Literal["pack", "annotate", "cut"]
 TIME_LIMITS: dict[TaskKind, str] = {"pack": "video_timeout_s", "annotate": "clip_timeout_s", "cut": "video_timeout_s"}
 """The options of `fleet` that limit the time in which a task makes no progress."""
 FailureKind = Literal[
-    "refused",  # by a ValueError: the data are not what they should be
+    "refused",  # by an InputError: the data are not what they should be
     "exception",
     "crash",  # the task ended its worker process
     "timeout",

@@ -15,6 +15,7 @@ from annotate.cameras.flags import IN_DOUBT
 from annotate.flow.dis import Dis
 from shared import camera
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from shared.geometry import warp
 
 PARTS = ("rgb", "overlay", "cameras", "depth", "motion.dynamic")
@@ -43,20 +44,20 @@ class Join:
 
 
 def join(earlier: AnnotatedClip, later: AnnotatedClip) -> Join:
-    """Raises ValueError with the reason if the join is not certain."""
+    """Raises InputError with the reason if the join is not certain."""
     for clip in (earlier, later):
         if clip.cameras is None or clip.depth is None:
-            raise ValueError(f"clip {clip.id} has no {'cameras' if clip.cameras is None else 'depth'}")
+            raise InputError(f"clip {clip.id} has no {'cameras' if clip.cameras is None else 'depth'}")
         if doubts := IN_DOUBT.intersection(clip.cameras.flags):
-            raise ValueError(f"the cameras of clip {clip.id} are flagged as {', '.join(sorted(doubts))}")
+            raise InputError(f"the cameras of clip {clip.id} are flagged as {', '.join(sorted(doubts))}")
     assert earlier.cameras and earlier.depth and later.cameras and later.depth  # noqa: PT018
     if earlier.shape[1:] != later.shape[1:]:
-        raise ValueError("their frames differ in size")
+        raise InputError("their frames differ in size")
     intrinsics = earlier.cameras.intrinsics[-1]
     focal_ratio = float(later.cameras.intrinsics[0, 0] / intrinsics[0])
     if max(focal_ratio, 1 / focal_ratio) > MAX_FOCAL_RATIO:
         found = f"{intrinsics[0]:.0f} and {later.cameras.intrinsics[0, 0]:.0f} px"
-        raise ValueError(f"their focal lengths are {found}, expected a ratio of at most {MAX_FOCAL_RATIO}")
+        raise InputError(f"their focal lengths are {found}, expected a ratio of at most {MAX_FOCAL_RATIO}")
     uv, uv_later = _matches(earlier, later)
     p_last = camera.unproject(uv, at(earlier.depth.z[-1], uv).astype(np.float64), intrinsics)
     # With the later clip's intrinsics, PnP would explain the difference between the two estimates by a jump along the optical axis.
@@ -65,13 +66,13 @@ def join(earlier: AnnotatedClip, later: AnnotatedClip) -> Join:
     error = np.linalg.norm(camera.project(p_first, intrinsics, near=1e-9) - uv_later, axis=1)
     inlier = (error < INLIER_PX) & (p_first[:, 2] > 0)
     if inlier.mean() < MIN_INLIER_SHARE:
-        raise ValueError(
+        raise InputError(
             f"one camera motion explains {inlier.mean():.0%} of the matches, expected {MIN_INLIER_SHARE:.0%}"
         )
     log_ratio = np.log(p_first[inlier, 2] / at(later.depth.z[0], uv_later[inlier]))
     spread = float(np.median(np.abs(log_ratio - np.median(log_ratio))))
     if spread > MAX_DEPTH_SPREAD:
-        raise ValueError(f"their depth differs by {spread:.0%} after scaling, expected at most {MAX_DEPTH_SPREAD:.0%}")
+        raise InputError(f"their depth differs by {spread:.0%} after scaling, expected at most {MAX_DEPTH_SPREAD:.0%}")
     return Join(
         last_from_first=camera.invert(first_from_last),
         scale=float(np.exp(np.median(log_ratio))),
@@ -106,7 +107,7 @@ def _matches(
     uv_later = uv + forward[0].numpy()[usable]
     matched = np.flatnonzero(at(static_with_depth(later, 0), uv_later))
     if (share := len(matched) / usable.size) < MIN_MATCHED_SHARE:
-        raise ValueError(
+        raise InputError(
             f"{share:.1%} of the pixels at their border are static, have depth and match, expected {MIN_MATCHED_SHARE:.0%}"
         )
     matched = np.random.default_rng(0).permutation(matched)[:MAX_MATCHES]

@@ -32,6 +32,7 @@ from pipelines.export.formats import single
 from pipelines.export.sequence import Format, Sequence, SizeChoice
 from pipelines.export.source import SourceReader
 from shared import config, files, shards
+from shared.errors import InputError
 from shared.files.lock import Lock
 from shared.process import heartbeat, terminal
 
@@ -45,10 +46,10 @@ _IDENTIFYING = ("clip_id", "work_key", "annotators", "caption", "licence")
 def export(out: str, clip_id: str | None, to: str, *, size: str = "stored", shot: bool = False) -> Path:
     """Writes all labels of one clip, or of its shot, into the new local folder `to`. See `look.find_clip` for the default clip.
 
-    Raises ValueError if the run does not have the clip, or if `to` exists.
+    Raises InputError if the run does not have the clip, or if `to` exists.
     """
     if files.is_remote(to):
-        raise ValueError(f"{to}: is no local folder; an export to a bucket needs --format")
+        raise InputError(f"{to}: is no local folder; an export to a bucket needs --format")
     with files.new_folder(to) as folder:
         sequence = Sequence(viewer.find_shot(out, clip_id, join=shot), _parse_size(size), SourceReader(), even=False)
         single.write(sequence, folder)
@@ -72,11 +73,11 @@ def export_all(
 ) -> None:
     """Writes the chosen clips in one format to a folder or a bucket, and prints the counts. `shot` joins consecutive clips.
 
-    Raises ValueError if no clip is chosen or `to` holds something else, and at the end if some clips could not be exported.
+    Raises InputError if no clip is chosen or `to` holds something else, and at the end if some clips could not be exported.
     """
     out, to, format_, size_choice = files.absolute(out), files.absolute(to), _format(format_name), _parse_size(size)
     if format_.has_video and not isinstance(size_choice, str) and (size_choice[0] % 2 or size_choice[1] % 2):
-        raise ValueError(f"--size {size}: expected an even width and height, which H.264 video needs")
+        raise InputError(f"--size {size}: expected an even width and height, which H.264 video needs")
     left_out, settings = Counter[str](), {"format": format_name, "size": size, "shot": shot}
     runs = _chosen_runs(out, clip_id, left_out, kept=kept, commercial=commercial, shot=shot)
     _check_destination(to, settings)
@@ -100,16 +101,16 @@ def export_all(
 def _chosen_runs(
     out: str, clip_id: str | None, left_out: Counter[str], *, kept: bool, commercial: bool, shot: bool
 ) -> Iterator[list[Row]]:
-    """The index rows of the clips that are exported together. Raises ValueError at once if there are none."""
+    """The index rows of the clips that are exported together. Raises InputError at once if there are none."""
     rows = chosen.clips_of(out, chosen.kept_clips(out) if kept else None, left_out, commercial=commercial)
     runs = shots.consecutive(rows) if shot else ([row] for row in rows)
     if clip_id is None:
         if (first := next(runs, None)) is None:
-            raise ValueError(f"{out}: no clip can be exported ({chosen.why_none(left_out)})")
+            raise InputError(f"{out}: no clip can be exported ({chosen.why_none(left_out)})")
         return itertools.chain([first], runs)
     row = find_row(out, clip_id)
     if (run := next((run for run in runs if shots.has_clip(run, clip_id)), None)) is None:
-        raise ValueError(f"{out}: clip {clip_id} is left out ({row['reason'] or 'by --kept or --commercial'})")
+        raise InputError(f"{out}: clip {clip_id} is left out ({row['reason'] or 'by --kept or --commercial'})")
     left_out.clear()  # the user did not ask for the other clips
     return iter([run])
 
@@ -123,7 +124,7 @@ def _parse_size(text: str) -> SizeChoice:
         return text
     found = re.fullmatch(r"(\d{2,4})x(\d{2,4})", text)
     if found is None or min(int(found[1]), int(found[2])) < 16:
-        raise ValueError(
+        raise InputError(
             f"--size {text}: expected source, stored, or WIDTHxHEIGHT from 16 to 9999 pixels, such as 1280x720"
         )
     return int(found[2]), int(found[1])
@@ -132,13 +133,13 @@ def _parse_size(text: str) -> SizeChoice:
 def _check_destination(to: str, settings: dict[str, Any]) -> None:
     if files.exists(uri := files.join(to, SETTINGS)):
         if (before := files.read_bytes(uri).decode(errors="replace")) != json.dumps(settings):
-            raise ValueError(
+            raise InputError(
                 f"{to}: holds an export with other options ({before[:200]}); repeat them, or choose a new folder"
             )
     elif files.exists(to) and not (
         files.is_folder(to) and all(name.startswith("lock") for name in files.list_folder(to))
     ):
-        raise ValueError(f"{to}: holds other files, expected a new or empty folder, or an earlier run of this command")
+        raise InputError(f"{to}: holds other files, expected a new or empty folder, or an earlier run of this command")
     files.check_writable(to)
 
 
@@ -175,7 +176,7 @@ class _Report:
         self.failures[reason] += len(task.arguments["rows"])
 
     def finish(self, to: str, left_out: Counter[str]) -> None:
-        """Prints the counts. Raises ValueError if a clip failed."""
+        """Prints the counts. Raises InputError if a clip failed."""
         counts = [f"{self.old} there before", f"{self.failures.total()} failed"]
         counts += [f"{count} left out ({reason})" for reason, count in left_out.most_common()]
         lines = [f"{number(self.new, 'clip')} exported to {to}, {', '.join(counts)}"]
@@ -191,7 +192,7 @@ class _Report:
         if self.failures:
             ((reason, _),) = self.failures.most_common(1)
             failed = number(self.failures.total(), "clip")
-            raise ValueError(f"{to}: {failed} could not be exported ({reason}); the same command tries again")
+            raise InputError(f"{to}: {failed} could not be exported ({reason}); the same command tries again")
 
 
 def _tasks(runs: Iterable[list[Row]], to: str, report: _Report) -> Iterator[Task]:
@@ -227,7 +228,7 @@ class Exporter:
     def _write(self, shot: shots.Shot) -> dict[str, Any]:
         sequence = Sequence(shot, self._size, self._sources, even=self._format.has_video)
         if missing := [label for label in self._format.requires if not sequence.has(label)]:
-            raise ValueError(f"has no {' and no '.join(missing)}, which this format needs")
+            raise InputError(f"has no {' and no '.join(missing)}, which this format needs")
         with files.scratch_folder() as scratch:
             self._format.write(sequence, Path(scratch))
             for path in filter(Path.is_file, sorted(Path(scratch).rglob("*"))):

@@ -11,6 +11,7 @@ from jaxtyping import Bool, Float32, Float64, Int32, UInt8
 from pipelines.export.shots import Shot
 from pipelines.export.source import SourceReader
 from shared.clip import AnnotatedClip, Depth
+from shared.errors import InputError
 from shared.geometry.resize import View
 from shared.process import heartbeat
 from shared.source_map import Size
@@ -89,7 +90,7 @@ class Sequence:
         stored = full = first.shape[1:]
         try:
             full = self._sources.full_size(first) if self._sources else stored
-        except ValueError as error:
+        except InputError as error:
             self._without_source(error)
         if isinstance(size, str):
             self.view = View(stored, full, (full[0] // 2 * 2, full[1] // 2 * 2) if even else full)
@@ -121,11 +122,11 @@ class Sequence:
     def _rgb(self, clip: AnnotatedClip) -> UInt8[np.ndarray, "T H W 3"]:
         try:
             return self._sources.frames(clip, self.view.resized) if self._sources else clip.rgb
-        except ValueError as error:
+        except InputError as error:
             self._without_source(error)
             return clip.rgb
 
-    def _without_source(self, error: ValueError) -> None:
+    def _without_source(self, error: InputError) -> None:
         self._sources = None
         self.notes.append(f"it has the stored frames, because its source cannot be read again ({error})")
 

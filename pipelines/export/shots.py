@@ -12,6 +12,7 @@ import torch
 from pipelines.curate.kept import Row
 from pipelines.export import joining
 from shared.clip import AnnotatedClip, Flow, Motion
+from shared.errors import InputError
 from shared.geometry.align import Similarity
 from shared.process import heartbeat
 
@@ -91,7 +92,7 @@ def joined(rows: Sequence[Row], read: Read) -> Iterator[Shot]:
         heartbeat.move_on()
         try:
             join = joining.join(earlier, later)
-        except ValueError as error:
+        except InputError as error:
             yield _shot(rows[first:number], read, placed, joins, refusal)
             first, placed, joins = number, [_IDENTITY], []
             refusal = (

@@ -9,6 +9,7 @@ from jaxtyping import UInt8
 
 from shared import source_map, video
 from shared.clip import Clip
+from shared.errors import InputError
 from shared.source_map import Size
 
 _THUMBNAIL = (32, 32)
@@ -23,7 +24,7 @@ class SourceReader:
         self._probe = functools.lru_cache(maxsize=1)(video.probe)
 
     def full_size(self, clip: Clip) -> Size:
-        """The size at which the clip has the resolution of its source. Raises ValueError if the source cannot be read."""
+        """The size at which the clip has the resolution of its source. Raises InputError if the source cannot be read."""
         one = Clip(
             id=clip.id,
             rgb=clip.rgb[:1],
@@ -35,7 +36,7 @@ class SourceReader:
         return self.frames(one, None).shape[1:3]
 
     def frames(self, clip: Clip, size: Size | None) -> UInt8[np.ndarray, "T H W 3"]:
-        """As `source_map.load_frames`. Raises ValueError also if the source shows something else than the stored frames."""
+        """As `source_map.load_frames`. Raises InputError also if the source shows something else than the stored frames."""
         mapping, first = clip.source_map, int(clip.frames[0])
         if mapping is not None and (probed := self._probe(clip.source)).pts[first : first + 1].tolist() == [
             mapping.first_pts
@@ -46,5 +47,5 @@ class SourceReader:
             rgb = source_map.load_frames(clip, size)
         read, stored = (cv2.resize(frames[0], _THUMBNAIL, interpolation=cv2.INTER_AREA) for frames in (rgb, clip.rgb))
         if cv2.absdiff(read, stored).mean() > _MAX_DIFFERENCE:
-            raise ValueError(f"{clip.source}: is another video now, expected the one that clip {clip.id} was cut from")
+            raise InputError(f"{clip.source}: is another video now, expected the one that clip {clip.id} was cut from")
         return rgb

@@ -26,6 +26,7 @@ from pipelines.export.formats import ply as ply_files
 from shared import files, shards
 from shared.clip import AnnotatedClip
 from shared.config import load
+from shared.errors import InputError
 from shared.process import terminal
 from shared.shards.members import decode
 
@@ -48,7 +49,7 @@ def look(
     """Write a clip of a run, or with `shot` its whole shot, as `to`/index.html, and return the path of the page.
 
     `beside` is another run that has the same clip, such as its ground truth. `ply` and `rerun` are files for other viewers.
-    Raises ValueError if a run does not have the clip.
+    Raises InputError if a run does not have the clip.
     """
     if shot:
         whole = find_shot(out, clip_id, join=True)
@@ -85,7 +86,7 @@ def find_clip(out: str, clip_id: str | None) -> tuple[dict[str, Any], AnnotatedC
     """
     try:
         row = find_row(out, clip_id or _default_id(out))
-    except ValueError:
+    except InputError:
         if (waiting := _find_waiting(out, clip_id)) is None:
             raise
         found_id, members, row = shards.read_artifact(waiting)
@@ -133,7 +134,7 @@ def _default_id(out: str) -> str:
     for table in shards.iter_index(out, ["clip_id", "status"]):
         if len(annotated := table.filter(pc.equal(table["status"], "annotated"))):  # pyright: ignore[reportAttributeAccessIssue]
             return annotated["clip_id"][0].as_py()
-    raise ValueError(f"{out}: holds no annotated clip; `{status.command(out)}` tells what is there")
+    raise InputError(f"{out}: holds no annotated clip; `{status.command(out)}` tells what is there")
 
 
 def points(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "N 3"], UInt8[np.ndarray, "N 3"]]:
@@ -159,12 +160,12 @@ def as_ply(clip: AnnotatedClip) -> bytes:
 def write_rerun(clip: AnnotatedClip, path: str) -> None:
     """Write the labels, and the points and lines of the clip's page, on one time line for the viewer rerun.
 
-    Raises ValueError if the package rerun-sdk is not installed.
+    Raises InputError if the package rerun-sdk is not installed.
     """
     try:
         import rerun as rr  # pyright: ignore[reportMissingImports]
     except ImportError:
-        raise ValueError("--rerun needs the package rerun-sdk: pip install 'worldreel[rerun]'") from None
+        raise InputError("--rerun needs the package rerun-sdk: pip install 'worldreel[rerun]'") from None
     file = rr.RecordingStream("worldreel", recording_id=clip.id)
     file.save(path)
     scene, (_, height, width) = cloud(clip), clip.shape

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from shared import tables
+from shared.errors import InputError
 from shared.geometry.distortion import COEFFICIENTS, Model
 
 _COEFFICIENTS = COEFFICIENTS["radial_tangential"]
@@ -37,7 +38,7 @@ def time_range(row: tables.Row, columns: Mapping[str, str]) -> tuple[float, floa
     start = start or 0.0
     if start < 0 or (end is not None and end <= start):
         found = f"starts at {start:g} s" + ("" if end is None else f" and ends at {end:g} s")
-        raise ValueError(f"{row.where}: {found}, expected 0 <= start < end; an empty end is the end of the video")
+        raise InputError(f"{row.where}: {found}, expected 0 <= start < end; an empty end is the end of the video")
     return start, end
 
 
@@ -48,7 +49,7 @@ def rate(row: tables.Row, columns: Mapping[str, str]) -> float | None:
     fraction = re.fullmatch(r"(\d+)/([1-9]\d*)", str(row.cells[columns["fps"]]))
     fps = int(fraction[1]) / int(fraction[2]) if fraction else _number(row, columns["fps"], "fps")
     if fps is not None and fps <= 0:
-        raise ValueError(f"{row.where}: fps is {fps:g}, expected a frame rate above 0")
+        raise InputError(f"{row.where}: fps is {fps:g}, expected a frame rate above 0")
     return fps
 
 
@@ -59,23 +60,23 @@ def camera(row: tables.Row, columns: Mapping[str, str]) -> dict[str, Any]:
     values: dict[str, Any] = {name: value for name, value in numbers.items() if value is not None}
     if "fx" not in values and "fov" not in values:
         if given := [*values, *["distortion"] * ("distortion" in columns)]:
-            raise ValueError(f"{row.where}: gives {', '.join(given)} without a focal length, expected fx or fov too")
+            raise InputError(f"{row.where}: gives {', '.join(given)} without a focal length, expected fx or fov too")
         return {}
     model = _model(row, columns)
     coefficients = _coefficients(row, columns, model, {n: values.pop(n) for n in _COEFFICIENTS if n in values})
     widest = 360 if model == "fisheye" else 180
     if not math.pi < values.get("fov", 90) < widest:
-        raise ValueError(f"{row.where}: fov is {values['fov']:g}, expected degrees between 3.2 and {widest}")
+        raise InputError(f"{row.where}: fov is {values['fov']:g}, expected degrees between 3.2 and {widest}")
     for name in ("fx", "fy"):
         if values.get(name, math.inf) < _MIN_FOCAL_PX:
-            raise ValueError(f"{row.where}: {name} is {values[name]:g}, expected pixels of the video's frames")
+            raise InputError(f"{row.where}: {name} is {values[name]:g}, expected pixels of the video's frames")
     return values | ({"model": model, "distortion": coefficients} if coefficients or model == "fisheye" else {})
 
 
 def _model(row: tables.Row, columns: Mapping[str, str]) -> Model:
     name = str(row.cells[columns["model"]]) if "model" in columns else "opencv"
     if (model := _MODELS.get(tables.column_name(name))) is None:
-        raise ValueError(f"{row.where}: column {columns['model']} holds {name!r}, expected pinhole, opencv or fisheye")
+        raise InputError(f"{row.where}: column {columns['model']} holds {name!r}, expected pinhole, opencv or fisheye")
     return model
 
 
@@ -89,9 +90,9 @@ def _coefficients(row: tables.Row, columns: Mapping[str, str], model: Model, nam
         except ValueError:
             values = [math.nan]
         if not all(map(math.isfinite, values)) or any(values[len(names) :]):
-            raise ValueError(f"{row.where}: distortion is {cell!r}, expected the numbers {' '.join(names)} or fewer")
+            raise InputError(f"{row.where}: distortion is {cell!r}, expected the numbers {' '.join(names)} or fewer")
     elif foreign := [name for name, value in named.items() if value and name not in names]:
-        raise ValueError(f"{row.where}: gives {foreign[0]} for a fisheye, expected only {', '.join(names)}")
+        raise InputError(f"{row.where}: gives {foreign[0]} for a fisheye, expected only {', '.join(names)}")
     else:
         values = [named.get(name, 0.0) for name in names]
     while values and not values[-1]:
@@ -108,8 +109,8 @@ def _seconds(row: tables.Row, column: str) -> float | None:
         return round(int(clock[1] or 0) * 3600 + int(clock[2]) * 60 + float(clock[3].replace(",", ".")), 6)
     try:
         return _number(row, column, "s|sec")
-    except ValueError as error:
-        raise ValueError(str(error).replace("expected a number", "expected seconds or h:mm:ss")) from None
+    except InputError as error:
+        raise InputError(str(error).replace("expected a number", "expected seconds or h:mm:ss")) from None
 
 
 def _number(row: tables.Row, column: str, units: str) -> float | None:
@@ -118,5 +119,5 @@ def _number(row: tables.Row, column: str, units: str) -> float | None:
     cell = re.sub(rf"\s*({units})$", "", value) if isinstance(value, str) else value
     number = tables.Row(where=row.where, cells={column: cell}, decimal_comma=row.decimal_comma).number(column)
     if math.isinf(number):
-        raise ValueError(f"{row.where}: column {column} holds {value!r}, expected a number")
+        raise InputError(f"{row.where}: column {column} holds {value!r}, expected a number")
     return None if math.isnan(number) else number

@@ -24,6 +24,7 @@ from annotate.datasets.readers.virtual_kitti2 import VirtualKitti2
 from annotate.datasets.synthetic.rooms import Rooms
 from annotate.datasets.synthetic.simulated import Mujoco, MujocoRgb
 from shared.config import Config, meanings
+from shared.errors import InputError
 from shared.plugins import Kinds, kinds
 
 Source = Annotated[
@@ -79,12 +80,12 @@ def scenes(dataset: Dataset | Footage, root: str) -> Iterator[str]:
 def show(name: str | None = None) -> None:
     """Print how to name each dataset, where to get it, its licence, size, labels and layout; with `name`, of one, and its options.
 
-    Raises ValueError if no dataset has this name.
+    Raises InputError if no dataset has this name.
     """
     if name is not None:
         kind = kind_of(name.partition(":")[0])
         if kind is None:
-            raise ValueError(f"there is no dataset {name!r}; `worldreel datasets` lists them")
+            raise InputError(f"there is no dataset {name!r}; `worldreel datasets` lists them")
         _show(DATASETS[kind])
         _show_options(DATASETS[kind])
         return

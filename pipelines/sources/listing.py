@@ -22,6 +22,7 @@ from pipelines.engine.progress import number
 from pipelines.sources import datasets, lists
 from pipelines.sources.lists import Entry
 from shared import files
+from shared.errors import InputError
 from shared.process import terminal
 from shared.video import SUFFIXES as VIDEO_SUFFIXES
 from shared.video import frame_folder
@@ -36,7 +37,7 @@ def entries(source: str, config: Dataset | Footage | None = None) -> Iterator[En
     """The entries of SOURCE in a fixed order; `config` has the options of its dataset, None: the defaults.
 
     A video can come twice, from a list in its folder and from the folder: the first counts.
-    Raises ValueError, one sentence, if there are no entries.
+    Raises InputError, one sentence, if there are no entries.
     """
     if (named := parse_dataset(source)) is not None:
         return _scenes(source, config or datasets.DATASETS[named[0]], named[1])
@@ -52,7 +53,7 @@ def entries(source: str, config: Dataset | Footage | None = None) -> Iterator[En
         first = next(listing, None)
     if first is None:
         kinds = ", ".join(VIDEO_SUFFIXES[:5])
-        raise ValueError(f"{source}: holds no video, expected video files ({kinds}, ...) or numbered images")
+        raise InputError(f"{source}: holds no video, expected video files ({kinds}, ...) or numbered images")
     return itertools.chain((first,), listing)
 
 
@@ -215,14 +216,14 @@ def _pair(names: Iterator[str]) -> Iterator[tuple[str, str | None]]:
 def parse_dataset(source: str) -> tuple[str, str] | None:
     """(Kind, root) of a SOURCE that names a dataset, such as `pointodyssey:/data/po`; None for other sources.
 
-    Raises ValueError if no dataset has this name.
+    Raises InputError if no dataset has this name.
     """
     match = _PREFIX.match(source)
     if match is None:
         return None
     kind = datasets.kind_of(match[1])
     if kind is None:
-        raise ValueError(f"{source}: there is no dataset {match[1]!r}; `worldreel datasets` lists them")
+        raise InputError(f"{source}: there is no dataset {match[1]!r}; `worldreel datasets` lists them")
     return kind, match[2]
 
 
@@ -255,5 +256,5 @@ def _scenes(source: str, dataset: Dataset | Footage, root: str) -> Iterator[Entr
     first = next(listing, None)
     if first is None:
         asked = f" that `only` names ({', '.join(only)})" if (only := getattr(dataset, "only", ())) else ""
-        raise ValueError(f"{source}: holds no scene of {dataset.about.title}{asked}, expected {dataset.about.layout}")
+        raise InputError(f"{source}: holds no scene of {dataset.about.title}{asked}, expected {dataset.about.layout}")
     return itertools.chain((first,), listing)

@@ -18,6 +18,7 @@ from typing import Any
 from annotate.ingest.given import range_tag
 from pipelines.sources import columns as reading
 from shared import files, shards, tables
+from shared.errors import InputError
 from shared.process import terminal
 from shared.shards.index import SCORE
 from shared.video import SUFFIXES as VIDEO_SUFFIXES
@@ -183,7 +184,7 @@ def _names_videos(uri: str) -> bool:
     table = _open(uri)
     try:
         first = [_entry(uri, row).uri for row in itertools.islice(table, _ROWS_CHECKED)]
-    except ValueError:  # if it is a list, it is refused with the wrong row when it is read
+    except InputError:  # if it is a list, it is refused with the wrong row when it is read
         return any(_meaning(column)[0] == "uri" for column in table.columns)
     return any(not files.is_web(name) and files.exists(name) for name in first)
 
@@ -197,7 +198,7 @@ def _columns(names: tuple[str, ...]) -> dict[str, str]:
 def _entry(uri: str, row: tables.Row) -> Entry:
     columns = _columns(tuple(row.cells))
     if "uri" not in columns:
-        raise ValueError(f"{row.where}: names no video, expected one of the columns {', '.join(_MEANINGS['uri'])}")
+        raise InputError(f"{row.where}: names no video, expected one of the columns {', '.join(_MEANINGS['uri'])}")
     name, caption, licence = (_text(row, columns.get(meaning)) for meaning in ("uri", "caption", "licence"))
     start, end = reading.time_range(row, columns)
     may_be_folder = not name.lower().endswith(VIDEO_SUFFIXES) and not files.is_web(name) and "#" not in name
@@ -220,7 +221,7 @@ def _text(row: tables.Row, column: str | None) -> str:
     if isinstance(value, list):
         value = value[0] if value else ""
     if isinstance(value, dict | list):
-        raise ValueError(f"{row.where}: column {column} holds {str(value)[:80]}, expected a text")
+        raise InputError(f"{row.where}: column {column} holds {str(value)[:80]}, expected a text")
     return "" if value is None else str(value)
 
 
@@ -242,7 +243,7 @@ def _read_names(uri: str) -> Iterator[Entry]:
         if video.strip():
             yield Entry(uri=_locate(uri, f"{uri}, line {number}", video), caption=_checked_caption(prompts, caption))
         elif caption.strip():
-            raise ValueError(f"{prompts}, line {number}: has no video on the same line of {name}")
+            raise InputError(f"{prompts}, line {number}: has no video on the same line of {name}")
 
 
 def _without_comment(name: str) -> str:
@@ -254,7 +255,7 @@ def _locate(uri: str, where: str, name: str) -> str:
     """The uri of a video that a list names."""
     name = name.strip()
     if re.match(r"[A-Za-z]:[\\/]|\\\\", name):
-        raise ValueError(f"{where}: {name} is a Windows path, expected the path on this machine (in WSL: /mnt/c/...)")
+        raise InputError(f"{where}: {name} is a Windows path, expected the path on this machine (in WSL: /mnt/c/...)")
     if "/" not in name:
         name = name.replace("\\", "/")
     if name.startswith("$"):
@@ -266,7 +267,7 @@ def _read_caption(uri: str) -> str:
     """The text beside a video. If it is something else, such as a long transcript, the video has no caption."""
     try:
         return _checked_caption(uri, tables.read_text(uri))
-    except ValueError as error:
+    except InputError as error:
         if (folder := uri.rpartition("/")[0]) not in _reported:
             _reported.add(folder)
             print(terminal.plain(f"{error}; such files are not used as captions"), file=sys.stderr)
@@ -276,5 +277,5 @@ def _read_caption(uri: str) -> str:
 def _checked_caption(where: str, caption: str) -> str:
     caption = caption.strip()
     if len(caption) > tables.MAX_CELL:
-        raise ValueError(f"{where}: a caption of {len(caption):,} characters, expected {tables.MAX_CELL:,} at most")
+        raise InputError(f"{where}: a caption of {len(caption):,} characters, expected {tables.MAX_CELL:,} at most")
     return caption

@@ -12,6 +12,7 @@ from annotate.ingest.cut import Cut
 from pipelines.sources import datasets
 from pipelines.sources.lists import Entry
 from shared import files, video
+from shared.errors import InputError
 from shared.source_map import SourceMap
 
 _COMPARED = 3
@@ -75,7 +76,7 @@ def _is_from(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any
             whole = video.probe(uri, known_as=known_as)
         mapping = SourceMap.from_json(clip["source_map"]) if "source_map" in clip else None
         return clip["id"].startswith(cutting.clip_id(whole, clip["frames"], clip["fps"], cut, mapping))
-    except ValueError:
+    except InputError:
         return False
 
 

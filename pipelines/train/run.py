@@ -18,6 +18,7 @@ from pipelines.train import rooms
 from shared import shards
 from shared.clip import AnnotatedClip
 from shared.config import load
+from shared.errors import InputError
 from shared.process import terminal
 from train import bases, loop
 from train.bases import snapshot
@@ -73,7 +74,7 @@ def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any
         path = snapshot.fetch(base, local_files_only=not fetched)
     except OSError as error:
         if fetched:
-            raise ValueError(f"{base}: could not be downloaded ({str(error).splitlines()[0]})") from None
+            raise InputError(f"{base}: could not be downloaded ({str(error).splitlines()[0]})") from None
         path = None
     files = [file for pattern in snapshot.PATTERNS for file in path.glob(pattern)] if path else []
     return [
@@ -126,7 +127,7 @@ def generate(
         overlap = 1 if steps == 1 else min(9, size.frames - 4)
     num_windows = 1 + len(then) if frames is None else windows.count(frames, size.frames, overlap)
     if num_windows <= len(then):
-        raise ValueError(
+        raise InputError(
             f"{frames} frames are {num_windows} windows, too few for {1 + len(then)} prompts: leave out --frames"
         )
     with parallel.inference(models.modules, recipe.parallel):

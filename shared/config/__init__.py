@@ -19,6 +19,7 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 from pydantic_core import to_jsonable_python
 
 from shared.config.old_options import OldOptions, replace_old
+from shared.errors import InputError
 from shared.version import version
 
 R = TypeVar("R", bound="Config")
@@ -52,7 +53,7 @@ def load(model: type[R], base: R | Path | dict[str, Any], overrides: Sequence[st
     A part of the path may be an index into a list: `phases.1.steps=500`. If an override changes a `kind`, the other options take
     the defaults of the new kind. Options of earlier releases are replaced by today's; `advise` logs what to write instead.
 
-    Raises ValueError, one sentence that names the option, what was found and what was expected.
+    Raises InputError, one sentence that names the option, what was found and what was expected.
     """
     name, tree = _read_tree(base)
     if overrides:
@@ -67,7 +68,7 @@ def load(model: type[R], base: R | Path | dict[str, Any], overrides: Sequence[st
     try:
         return _validate(model, name, tree, advise)
     except ValidationError as error:
-        raise ValueError(f"{name}: {_explain(model, tree, error)}") from None
+        raise InputError(f"{name}: {_explain(model, tree, error)}") from None
 
 
 def _validate(model: type[R], name: str, tree: dict[str, Any], advise: bool) -> R:
@@ -225,31 +226,31 @@ def _read_tree(base: Config | Path | dict[str, Any]) -> tuple[str, dict[str, Any
 
     tree = _parse_yaml(tables.read_text(str(base), max_bytes=MAX_BYTES), str(base))
     if not isinstance(tree, dict):
-        raise ValueError(f"{base}: holds {type(tree).__name__}, expected a mapping of options")
+        raise InputError(f"{base}: holds {type(tree).__name__}, expected a mapping of options")
     return str(base), tree
 
 
 def _parse_yaml(text: str, where: str) -> Any:
-    """Raises ValueError, one sentence, if the text is not YAML, nested too deeply, or too large once its aliases are filled in."""
+    """Raises InputError, one sentence, if the text is not YAML, nested too deeply, or too large once its aliases are filled in."""
     too_deep = f"{where}: is nested deeper than {MAX_DEPTH} levels, the most that a recipe may have"
     try:
         tree = yaml.load(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))
     except RecursionError:
-        raise ValueError(too_deep) from None
+        raise InputError(too_deep) from None
     except yaml.YAMLError as error:
         mark, problem = getattr(error, "problem_mark", None), str(getattr(error, "problem", "it cannot be read"))
         if "nesting" in problem:
-            raise ValueError(too_deep) from None
+            raise InputError(too_deep) from None
         location = f" in line {mark.line + 1}" if mark is not None else ""
-        raise ValueError(f"{where}: not YAML ({problem}{location})") from None
+        raise InputError(f"{where}: not YAML ({problem}{location})") from None
     nodes, count = [(tree, 0)], 0
     while nodes:
         node, depth = nodes.pop()
         count += 1
         if depth > MAX_DEPTH:
-            raise ValueError(too_deep)
+            raise InputError(too_deep)
         if count > MAX_VALUES:
-            raise ValueError(f"{where}: holds more than {MAX_VALUES:,} values, the most that a recipe may have")
+            raise InputError(f"{where}: holds more than {MAX_VALUES:,} values, the most that a recipe may have")
         children = node.values() if isinstance(node, dict) else node if isinstance(node, list) else ()
         nodes += [(child, depth + 1) for child in children]
     return tree
@@ -258,7 +259,7 @@ def _parse_yaml(text: str, where: str) -> Any:
 def _set_option(tree: dict[str, Any], override: str) -> None:
     path, equals, text = override.partition("=")
     if not equals or not path:
-        raise ValueError(f"--set {override}: expected path.to.option=value")
+        raise InputError(f"--set {override}: expected path.to.option=value")
     *parents, last = path.split(".")
     node: dict[str, Any] | list[Any] = tree
     for depth, name in enumerate(parents, 1):
@@ -267,7 +268,7 @@ def _set_option(tree: dict[str, Any], override: str) -> None:
         if child is None:
             child = node[key] = {}
         if not isinstance(child, dict | list):
-            raise ValueError(f"--set {override}: {'.'.join(parents[:depth])} is a value, not a group of options")
+            raise InputError(f"--set {override}: {'.'.join(parents[:depth])} is a value, not a group of options")
         node = child
     value = _parse_yaml(text, f"--set {override[:100]}")
     if last == "kind" and isinstance(node, dict) and node.get("kind") != value:
@@ -280,7 +281,7 @@ def _key(node: dict[str, Any] | list[Any], name: str, override: str) -> Any:
     if isinstance(node, dict):
         return name
     if not name.isdecimal() or int(name) >= len(node):
-        raise ValueError(
+        raise InputError(
             f"--set {override}: {name} is not an index of this list of {len(node)} entries; indices start at 0"
         )
     return int(name)

@@ -2,7 +2,7 @@
 
 For URIs, and the environment variables that configure buckets, see `shared.files.buckets`.
 
-Errors are one sentence that begins with the URI: `NotFound`, a ValueError, if there is no such file, and `StorageError` if
+Errors are one sentence that begins with the URI: `NotFound`, an InputError, if there is no such file, and `StorageError` if
 storage is unavailable. Transient errors are retried first.
 """
 
@@ -21,10 +21,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import unquote, urlsplit
 
+from shared.errors import InputError, NotFound, StorageError
 from shared.files.buckets import (
-    NotFound,
     Settings,
-    StorageError,
     Uri,
     connect,
     explain_errors,
@@ -178,11 +177,11 @@ def read_range(uri: Uri, offset: int, length: int) -> bytes:
     """Bytes [offset, offset + length), through a handle that stays open. Safe to call from several threads.
 
     Use it for files that are written once: if another process replaces an object in a bucket, the handle keeps the old size. Raises
-    ValueError if the file is shorter: it is truncated, or the offsets are those of another file.
+    InputError if the file is shorter: it is truncated, or the offsets are those of another file.
     """
     data = read_up_to(uri, offset, length)
     if len(data) != length:
-        raise ValueError(f"{os.fspath(uri)}: ends after {len(data)} of {length} bytes at {offset}")
+        raise InputError(f"{os.fspath(uri)}: ends after {len(data)} of {length} bytes at {offset}")
     return data
 
 
@@ -206,10 +205,10 @@ def write_whole(uri: Uri, content: bytes | Callable[[BinaryIO], None]) -> None:
 
 @contextlib.contextmanager
 def new_folder(path: str) -> Iterator[Path]:
-    """A local folder to fill, which appears at `path` when the block ends without an error. Raises ValueError if `path` exists."""
+    """A local folder to fill, which appears at `path` when the block ends without an error. Raises InputError if `path` exists."""
     folder = Path(path)
     if folder.exists():
-        raise ValueError(f"{path}: already exists, expected the name of a new folder")
+        raise InputError(f"{path}: already exists, expected the name of a new folder")
     partial = folder.with_name(f"{folder.name}.partial-{os.getpid()}")
     try:
         partial.mkdir(parents=True)
@@ -256,17 +255,17 @@ def remove_folder(uri: Uri) -> None:
 
 
 def check_writable(folder: Uri) -> None:
-    """Writes, reads and removes a small file. Raises ValueError or StorageError with the reason if that fails."""
+    """Writes, reads and removes a small file. Raises InputError or StorageError with the reason if that fails."""
     probe = join(folder, f"worldreel-write-check-{socket.gethostname()}-{os.getpid()}")
     content = os.urandom(64)
     try:
         write_whole(probe, content)
         content_read = read_bytes(probe)
         remove(probe)
-    except (ValueError, StorageError) as error:  # name the folder instead of the small file
+    except (InputError, StorageError) as error:  # name the folder instead of the small file
         raise type(error)(str(error).replace(os.fspath(probe), os.fspath(folder), 1)) from None
     if content_read != content:
-        raise ValueError(
+        raise InputError(
             f"{os.fspath(folder)}: returned other bytes than were written; "
             "some servers need AWS_REQUEST_CHECKSUM_CALCULATION=when_required"
         )

@@ -22,6 +22,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import unquote, urlsplit
 
+from shared.errors import InputError, NotFound, StorageError
 from shared.process import heartbeat
 
 if TYPE_CHECKING:
@@ -60,26 +61,15 @@ _DENIED_WORDS = re.compile(
 _MISSING_WORDS = re.compile(r"NO_SUCH_BUCKET|NO_SUCH_KEY|RESOURCE_NOT_FOUND|HTTP status 404|does not exist", re.I)
 
 
-class NotFound(ValueError):
-    """There is no such file or folder."""
-
-
-class StorageError(Exception):
-    """Storage is unavailable: access denied, disk full, server unreachable, no such bucket. The data is not at fault.
-
-    This is neither a ValueError nor an OSError, so that code which handles bad data does not catch it.
-    """
-
-
 def resolve(uri: Uri) -> "tuple[FileSystem, str]":
-    """Returns the file system and the path in it. Raises ValueError for schemes other than file, s3 and gs."""
+    """Returns the file system and the path in it. Raises InputError for schemes other than file, s3 and gs."""
     scheme, path = split(uri)
     if is_web(uri):
-        raise ValueError(
+        raise InputError(
             f"{os.fspath(uri)}: an address can only be read, expected a local path, file://, s3:// or gs://"
         )
     if scheme != "file" and "//" in path:
-        raise ValueError(f"{os.fspath(uri)}: has an empty name between two slashes, which cannot be read: rename it")
+        raise InputError(f"{os.fspath(uri)}: has an empty name between two slashes, which cannot be read: rename it")
     return connect(scheme, os.getpid(), settings(scheme)), path
 
 
@@ -99,9 +89,9 @@ def split(uri: Uri) -> tuple[str, str]:
     if is_web(text):
         return scheme, rest
     if scheme not in ("s3", "gs"):
-        raise ValueError(f"{text}: expected a local path, file://, s3:// or gs://, or https:// for a video")
+        raise InputError(f"{text}: expected a local path, file://, s3:// or gs://, or https:// for a video")
     if not rest.strip("/"):
-        raise ValueError(f"{text}: names no bucket")
+        raise InputError(f"{text}: names no bucket")
     return scheme, rest.rstrip("/")
 
 

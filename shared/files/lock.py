@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from shared import files
+from shared.errors import InputError
 
 HEARTBEAT_SECONDS = 10.0
 LATE_SECONDS = 30.0
@@ -34,7 +35,7 @@ very small object is removed in between, pyarrow reports a failure of storage.""
 
 
 class Lock:
-    """A context manager that holds the lock. Entering raises ValueError, one sentence, if another process holds it.
+    """A context manager that holds the lock. Entering raises InputError, one sentence, if another process holds it.
 
     `user` says in that sentence who writes: "run", "training".
     """
@@ -51,7 +52,7 @@ class Lock:
         self._lock.release()
 
     def check(self) -> None:
-        """Call it before every important write: raises ValueError if another writer has taken over meanwhile."""
+        """Call it before every important write: raises InputError if another writer has taken over meanwhile."""
         self._lock.check()
 
 
@@ -70,9 +71,9 @@ def is_locked(folder: files.Uri) -> bool:
     return False
 
 
-def _refusal(folder: str, user: str, holder: dict[str, Any]) -> ValueError:
+def _refusal(folder: str, user: str, holder: dict[str, Any]) -> InputError:
     where = "" if holder.get("host") == socket.gethostname() else f" on {holder.get('host')}"
-    return ValueError(
+    return InputError(
         f"{folder}: another {user} is at work here (process {holder.get('pid')}{where}); wait for it, or end it"
     )
 
@@ -158,7 +159,7 @@ class _BucketLock:
     def check(self) -> None:
         if time.monotonic() - self._last_heartbeat > LATE_SECONDS:
             if not files.exists(self._uri):
-                raise ValueError(f"{self._folder}: this {self._user} stops, another has taken over")
+                raise InputError(f"{self._folder}: this {self._user} stops, another has taken over")
             self._send_heartbeat()
 
     def release(self) -> None:

@@ -19,7 +19,7 @@ import weakref
 from collections.abc import Iterator
 from urllib.parse import quote
 
-from shared.files.buckets import NotFound
+from shared.errors import NotFound
 from shared.process import heartbeat
 
 _TIMEOUT_SECONDS = 30.0

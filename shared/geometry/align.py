@@ -9,6 +9,8 @@ import torch
 from jaxtyping import Float, Float64
 from torch import Tensor
 
+from shared.errors import InputError
+
 
 def median_scale(depth: Float[Tensor, " N"], reference: Float[Tensor, " N"]) -> float:
     """Returns median(reference / depth), which is robust to outliers. For an even count it takes the lower middle value."""
@@ -112,4 +114,4 @@ def _best_rotation(
 
 def _check_not_empty(values: Tensor) -> None:
     if not len(values):
-        raise ValueError("nothing to align: no value is valid in both")
+        raise InputError("nothing to align: no value is valid in both")

@@ -19,6 +19,7 @@ import pyarrow as pa
 from shared import files
 from shared.clip import AnnotatedClip
 from shared.config.store import Store as Store
+from shared.errors import InputError
 from shared.labels.instances import dynamic_instances
 from shared.labels.motion_words import camera_motion, object_motion
 from shared.shards.index import FORMAT, INDEX, SCORE, checked, former_names, with_both_names
@@ -98,7 +99,7 @@ def write_shard(
     """Writes `name`.tar, then `name`.parquet, which commits it.
 
     Items are (clip id, members, index row); a clip that was screened out or failed has no members. `names` gives members another
-    suffix in the tar, but not in the index. Raises ValueError for a repeated clip and for an unknown column.
+    suffix in the tar, but not in the index. Raises InputError for a repeated clip and for an unknown column.
     """
     tar_uri, index_uri = _uris(folder, name)
     files.remove(index_uri)  # otherwise the old index would commit the new tar
@@ -151,12 +152,12 @@ def is_committed(folder: files.Uri, name: str) -> bool:
 
 
 def verify(folder: files.Uri, name: str) -> None:
-    """Reads all of a shard's tar. Raises ValueError if it is not the one that its index was written for."""
+    """Reads all of a shard's tar. Raises InputError if it is not the one that its index was written for."""
     tar_uri, index_uri = _uris(folder, name)
     with files.open_input(tar_uri) as file:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
     if digest != _read_facts(index_uri)[_SHA256].decode():
-        raise ValueError(f"{tar_uri}: its sha256 is not the one in its index")
+        raise InputError(f"{tar_uri}: its sha256 is not the one in its index")
 
 
 def read_index(shards_uri: files.Uri) -> pa.Table:
@@ -170,7 +171,7 @@ def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) ->
 
     `columns`: read only these, which is much faster; scores that a shard does not have are left out. None: all.
 
-    `shards_uri` is a folder of shards, the folder of a run, or one tar. Raises ValueError for an index of a newer format, and for a
+    `shards_uri` is a folder of shards, the folder of a run, or one tar. Raises InputError for an index of a newer format, and for a
     single tar without an index. In a folder, tars without an index are skipped.
     """
     folder, name = _split_uri(shards_uri)
@@ -180,7 +181,7 @@ def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) ->
     elif files.exists(index_uri := _uris(folder, name)[1]):
         yield _read_table(index_uri, columns)
     else:
-        raise ValueError(f"{os.fspath(shards_uri)}: not committed: it has no index {name}.parquet")
+        raise InputError(f"{os.fspath(shards_uri)}: not committed: it has no index {name}.parquet")
 
 
 def read_clips(shards_uri: files.Uri, parts: Collection[str] | None = None) -> Iterator[AnnotatedClip]:
@@ -197,16 +198,16 @@ def read_clip(root_uri: files.Uri, row: Row, parts: Collection[str] | None = Non
 
     `parts` names slots (`rgb`, `motion`) or single members (`flow.forward`, `motion.dynamic`); None: all. Other members are not
     read; `decode` says what the clip holds in their place. Caption, licence and embedding are those of the row, where they may
-    have been added or corrected. Raises ValueError that names shard, clip and member.
+    have been added or corrected. Raises InputError that names shard, clip and member.
     """
     stated = {name: row[name] for name in _STATED if row.get(name) is not None}
     if row.get("embedding"):
         stated["embedding"] = np.array(row["embedding"], np.float32)
     try:
         return decode(row["clip_id"], read_members(root_uri, row, parts)).with_(**stated)
-    except ValueError as error:
+    except InputError as error:
         shard = files.join(root_uri, row["shard"])
-        raise error if str(error).startswith(shard) else ValueError(f"{shard}: {error}") from None
+        raise error if str(error).startswith(shard) else InputError(f"{shard}: {error}") from None
 
 
 def read_members(root_uri: files.Uri, row: Row, parts: Collection[str] | None = None) -> dict[str, bytes]:
@@ -214,7 +215,7 @@ def read_members(root_uri: files.Uri, row: Row, parts: Collection[str] | None = 
     uri = files.join(root_uri, row["shard"])
     wanted = sorted((p for p in row["parts"] or () if is_part(p["name"], parts)), key=lambda part: part["offset"])
     if not wanted:
-        raise ValueError(f"{uri}: clip {row['clip_id']}: has no members, its status is {row.get('status')}")
+        raise InputError(f"{uri}: clip {row['clip_id']}: has no members, its status is {row.get('status')}")
     members: dict[str, bytes] = {}
     for group in _group_neighbors(wanted, REMOTE_GAP_BYTES if files.is_remote(uri) else LOCAL_GAP_BYTES):
         first = group[0]["offset"]
@@ -223,7 +224,7 @@ def read_members(root_uri: files.Uri, row: Row, parts: Collection[str] | None = 
             begin = part["offset"] - first
             member = data[begin : begin + part["size"]]  # for a single member this is `data` itself, not a copy
             if len(member) < part["size"]:
-                raise ValueError(
+                raise InputError(
                     f"{uri}: clip {row['clip_id']}: {part['name']} is torn: {len(member)} of {part['size']} bytes"
                 )
             members[part["name"]] = member
@@ -233,7 +234,7 @@ def read_members(root_uri: files.Uri, row: Row, parts: Collection[str] | None = 
 def index_plain_tar(tar_uri: files.Uri) -> list[dict[str, Any]]:
     """Index rows of any WebDataset tar, from its headers: with id, status, shard and parts only.
 
-    Raises ValueError if it is no tar, or torn.
+    Raises InputError if it is no tar, or torn.
     """
     uri = os.fspath(tar_uri)
     rows: list[dict[str, Any]] = []
@@ -261,20 +262,20 @@ def write_artifact(uri: files.Uri, clip_id: str, members: Members, row: Row) -> 
 
 
 def read_artifact(uri: files.Uri) -> tuple[str, dict[str, bytes], dict[str, Any]]:
-    """Clip id, members and row. Raises ValueError if a byte of them has changed."""
+    """Clip id, members and row. Raises InputError if a byte of them has changed."""
     data = files.read_bytes(uri)
     contents = {
         info.name: data[info.offset_data :][: info.size] for info in _iter_tar(os.fspath(uri), io.BytesIO(data))
     }
     try:
         facts = unseal(contents.pop(_ROW, b""))
-    except ValueError as error:
-        raise ValueError(f"{os.fspath(uri)}: {error}") from None
+    except InputError as error:
+        raise InputError(f"{os.fspath(uri)}: {error}") from None
     clip_id = facts["clip_id"]
     members = {name.removeprefix(f"{clip_id}."): member for name, member in contents.items()}
     found = checksums(members)
     if bad := [suffix for suffix, expected in facts["crc32"].items() if found.get(suffix) != expected]:
-        raise ValueError(f"{os.fspath(uri)}: clip {clip_id}: {', '.join(bad)} torn or corrupt")
+        raise InputError(f"{os.fspath(uri)}: clip {clip_id}: {', '.join(bad)} torn or corrupt")
     return clip_id, members, facts["row"]
 
 
@@ -304,7 +305,7 @@ def _add_clips(
     clip_ids: set[str] = set()
     for clip_id, members, row in items:
         if clip_id in clip_ids or "." in clip_id:
-            raise ValueError(f"{shard}: clip id {clip_id!r} is there twice or holds a dot")
+            raise InputError(f"{shard}: clip id {clip_id!r} is there twice or holds a dot")
         clip_ids.add(clip_id)
         parts = []
         for suffix in ordered(members):
@@ -323,21 +324,21 @@ def _add(tar: tarfile.TarFile, name: str, data: bytes) -> int:
 
 
 def _iter_tar(uri: str, file: Any) -> Iterator[tarfile.TarInfo]:
-    """Every regular file of a tar. Raises ValueError where tarfile ends silently: at a damaged header and at a torn last member."""
+    """Every regular file of a tar. Raises InputError where tarfile ends silently: at a damaged header and at a torn last member."""
     length = file.seek(0, os.SEEK_END)
     file.seek(0)
     try:
         with tarfile.open(fileobj=file, mode="r:") as tar:
             for info in tar:
                 if info.offset_data + info.size > length:
-                    raise ValueError(f"{uri}: {info.name} is torn: the tar ends within it")
+                    raise InputError(f"{uri}: {info.name} is torn: the tar ends within it")
                 if info.isfile():
                     yield info
             file.seek(tar.offset)
             if any(file.read(tarfile.BLOCKSIZE)):
-                raise ValueError(f"{uri}: corrupt: no tar header at byte {tar.offset}")
+                raise InputError(f"{uri}: corrupt: no tar header at byte {tar.offset}")
     except tarfile.TarError as error:
-        raise ValueError(f"{uri}: no whole tar: {error}") from None
+        raise InputError(f"{uri}: no whole tar: {error}") from None
 
 
 def _group_neighbors(parts: list[Row], gap: int) -> list[list[Row]]:
@@ -379,14 +380,14 @@ def _make_table(shard: str, rows: list[Row]) -> pa.Table:
     names = {name for row in rows for name in row}
     scores = sorted(name for name in names if name.startswith(SCORE))
     if unknown := names - set(INDEX.names) - set(scores):
-        raise ValueError(f"{shard}: unknown index columns {', '.join(sorted(unknown))}")
+        raise InputError(f"{shard}: unknown index columns {', '.join(sorted(unknown))}")
     schema = pa.schema([*INDEX, *(pa.field(name, pa.float32()) for name in scores)])
     columns = {}
     for field in schema:
         try:
             columns[field.name] = pa.array([row.get(field.name) for row in rows], field.type)
         except (pa.ArrowInvalid, pa.ArrowTypeError, OverflowError) as error:
-            raise ValueError(f"{shard}: index column {field.name}: {error}") from None
+            raise InputError(f"{shard}: index column {field.name}: {error}") from None
     return with_both_names(pa.table(columns, schema=schema))
 
 
@@ -422,7 +423,7 @@ def _read_facts(uri: str) -> dict[bytes, bytes]:
 
 
 def _open_index(uri: str) -> "tuple[ParquetFile, dict[bytes, bytes]]":
-    """The index and its facts. Raises ValueError for a newer format, and if the file is no index."""
+    """The index and its facts. Raises InputError for a newer format, and if the file is no index."""
     from pyarrow.parquet import ParquetFile
 
     try:
@@ -431,13 +432,13 @@ def _open_index(uri: str) -> "tuple[ParquetFile, dict[bytes, bytes]]":
         raise _torn(uri, error) from None
     facts = file.metadata.metadata or {}
     if not {_FORMAT, _SHA256, _BYTES} <= set(facts):
-        raise ValueError(f"{uri}: no index of a shard")
+        raise InputError(f"{uri}: no index of a shard")
     if int(facts[_FORMAT]) > FORMAT:
-        raise ValueError(
+        raise InputError(
             f"{uri}: written in format {int(facts[_FORMAT])}, this worldreel reads up to {FORMAT}: update it"
         )
     return file, facts
 
 
-def _torn(uri: str, error: Exception) -> ValueError:
-    return ValueError(f"{uri}: a torn or corrupt index: {' '.join(str(error).split())}")
+def _torn(uri: str, error: Exception) -> InputError:
+    return InputError(f"{uri}: a torn or corrupt index: {' '.join(str(error).split())}")

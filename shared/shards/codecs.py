@@ -12,7 +12,7 @@ Dense images are differenced in both directions (d = q[y, x] - q[y, x-1] - q[y-1
 everything is split into byte planes before zstd: smooth images become runs of small numbers. Differenced members have `delta` in
 their header.
 
-Every decoder raises ValueError, one sentence, for bytes that are not a member of its kind.
+Every decoder raises InputError, one sentence, for bytes that are not a member of its kind.
 """
 
 import io
@@ -28,6 +28,8 @@ from typing import Any, BinaryIO
 import numpy as np
 import pyarrow as pa
 from jaxtyping import Bool, Float32, Float64, Int32, UInt8, UInt16
+
+from shared.errors import InputError
 
 VERSION = 1
 """The format version of compact members. Readers refuse a newer one."""
@@ -55,10 +57,10 @@ def encode_depth(z: Float32[np.ndarray, "T H W"], *, fine: bool = False) -> byte
     The relative error is at most 5.1e-4 (half a log step and f32 rounding), or 1.4e-3 if the farthest depth is more than e^65.5
     times the nearest. `fine` spreads the codes over the range of the clip: the error is ln(farthest / nearest) / 131,000 and f32
     rounding, which is 3e-5 from 3 to 150 m. That costs almost nothing for rendered depth, but doubles the size of estimated depth,
-    whose noise it keeps. Raises ValueError if z is negative or not finite.
+    whose noise it keeps. Raises InputError if z is negative or not finite.
     """
     if not (np.isfinite(z).all() and z.min(initial=0) >= 0):
-        raise ValueError(f"holds {z[~np.isfinite(z) | (z < 0)][0]:g}, expected finite values of 0 (not valid) or more")
+        raise InputError(f"holds {z[~np.isfinite(z) | (z < 0)][0]:g}, expected finite values of 0 (not valid) or more")
     valid = z > 0
     nearest = math.log(float(z.min(where=valid, initial=np.inf))) if valid.any() else 0.0
     farthest = math.log(float(z.max())) if valid.any() else 0.0
@@ -87,7 +89,7 @@ def decode_depth(data: bytes) -> Float32[np.ndarray, "T H W"]:
 def encode_flow(flow: Float32[np.ndarray, "P H W 2"], *, fine: bool = False) -> bytes:
     """The error is at most 1/128 px if no component exceeds 511.9 px; it doubles for twice the length, and so on.
 
-    `fine`: 1/2048 px up to 31.9 px, and so on. Raises ValueError if flow is not finite.
+    `fine`: 1/2048 px up to 31.9 px, and so on. Raises InputError if flow is not finite.
     """
     largest = _largest_magnitude(flow)
     step = FINE_FLOW_STEP_PX if fine else FLOW_STEP_PX
@@ -192,7 +194,7 @@ def decode_cameras(data: bytes) -> tuple[Float64[np.ndarray, "T 4 4"], Float64[n
         with np.load(io.BytesIO(data), allow_pickle=False) as file:
             return file["world_from_cam"], file["intrinsics"]
     except Exception as error:  # zipfile, zlib and numpy each raise their own
-        raise ValueError(f"no npz of world_from_cam and intrinsics ({error})") from None
+        raise InputError(f"no npz of world_from_cam and intrinsics ({error})") from None
 
 
 def encode_plain(array: np.ndarray) -> bytes:
@@ -206,7 +208,7 @@ def decode_plain(data: bytes) -> np.ndarray:
     try:
         return np.load(io.BytesIO(data), allow_pickle=False)
     except Exception as error:
-        raise ValueError(f"no npy array ({error})") from None
+        raise InputError(f"no npy array ({error})") from None
 
 
 def encode_rgb(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, crf: int = 14) -> bytes:
@@ -266,9 +268,9 @@ def decode_rgb(mp4: bytes | BinaryIO, first: int = 0, count: int | None = None) 
                 if count is not None and len(frames) == count:
                     break
     except (av.FFmpegError, IndexError, OverflowError) as error:
-        raise ValueError(f"no video ({error})") from None
+        raise InputError(f"no video ({error})") from None
     if not frames or (count is not None and len(frames) < count):
-        raise ValueError(f"the video ends before frame {first + (count or 1) - 1}")
+        raise InputError(f"the video ends before frame {first + (count or 1) - 1}")
     return np.stack(frames)
 
 
@@ -276,7 +278,7 @@ def _decode_from(container: Any, first: int) -> Iterator[tuple[int, Any]]:
     """Frames with their numbers, from a key frame at or before `first` on."""
     stream = container.streams.video[0]
     if stream.codec_context is None or not stream.average_rate:
-        raise ValueError("no video of a known codec and rate")
+        raise InputError("no video of a known codec and rate")
     stream.codec_context.thread_count = 1
     stream.codec_context.options = {"err_detect": "explode"}
     tick = 1 / (stream.average_rate * stream.time_base)
@@ -284,7 +286,7 @@ def _decode_from(container: Any, first: int) -> Iterator[tuple[int, Any]]:
         container.seek(int(first * tick), stream=stream)
     for frame in container.decode(stream):
         if frame.pts is None:
-            raise ValueError("a frame without time")
+            raise InputError("a frame without time")
         yield round(frame.pts / tick), frame
 
 
@@ -300,9 +302,9 @@ def _planar(array: np.ndarray) -> np.ndarray:
 def _largest_magnitude(array: Float32[np.ndarray, "*shape"]) -> float:
     largest = float(np.maximum(array.max(initial=0), -array.min(initial=0)))
     if not math.isfinite(largest):
-        raise ValueError(f"{np.count_nonzero(~np.isfinite(array))} values are not finite")
+        raise InputError(f"{np.count_nonzero(~np.isfinite(array))} values are not finite")
     if largest >= 2.0**127:
-        raise ValueError(f"reaches {largest:g}, expected less than 1.7e38")
+        raise InputError(f"reaches {largest:g}, expected less than 1.7e38")
     return largest
 
 
@@ -344,7 +346,7 @@ class _Header:
         try:
             facts = json.loads(line)
             if (version := facts["wrz"]) > VERSION:
-                raise ValueError(
+                raise InputError(
                     f"a compact member of version {version}, this worldreel reads up to {VERSION}: update it"
                 )
             header = cls(
@@ -355,9 +357,9 @@ class _Header:
                 offset=float(facts["offset"]),
             )
         except (KeyError, TypeError, AttributeError, UnicodeDecodeError, json.JSONDecodeError):
-            raise ValueError(f"not a compact member: it begins with {line[:20]!r}") from None
+            raise InputError(f"not a compact member: it begins with {line[:20]!r}") from None
         if header.kind != kind or min(header.shape, default=0) < 0:
-            raise ValueError(f"a member of kind {header.kind} and shape {header.shape}, expected {kind}")
+            raise InputError(f"a member of kind {header.kind} and shape {header.shape}, expected {kind}")
         return header
 
 
@@ -389,16 +391,16 @@ def _unpack(data: bytes, kind: str, ndim: int | None = None) -> tuple[UInt8[np.n
     line, _, body = data.partition(b"\n")
     header = _Header.parse(line, kind)
     if (ndim is not None and len(header.shape) != ndim) or (header.delta and len(header.shape) < 2):
-        raise ValueError(f"a {kind} member of shape {header.shape}, expected {ndim or 'at least two'} dimensions")
+        raise InputError(f"a {kind} member of shape {header.shape}, expected {ndim or 'at least two'} dimensions")
     dtype = _DTYPES[kind]
     count = math.prod(header.shape)
     num_bytes = -(-count // 8) if kind == "bits" else count * dtype.itemsize
     try:
         raw = _zstd().decompress(body, decompressed_size=num_bytes, asbytes=True)
     except (pa.ArrowException, OSError, OverflowError, MemoryError) as error:
-        raise ValueError(f"a torn or corrupt {kind} member ({error})") from None
+        raise InputError(f"a torn or corrupt {kind} member ({error})") from None
     if len(raw) != num_bytes:
-        raise ValueError(f"a torn {kind} member: {len(raw)} bytes, expected {num_bytes}")
+        raise InputError(f"a torn {kind} member: {len(raw)} bytes, expected {num_bytes}")
     return np.frombuffer(raw, np.uint8).reshape(dtype.itemsize, -1), header
 
 

@@ -8,6 +8,8 @@ from collections.abc import Collection
 
 import pyarrow as pa
 
+from shared.errors import InputError
+
 FORMAT = 1
 """Version of shards and tables. Readers refuse a newer one."""
 
@@ -152,7 +154,7 @@ def with_both_names(table: pa.Table) -> pa.Table:
 def checked(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.Table:
     """Returns the table if no name or offset leads out of its folder or tar: it may come from an untrusted source.
 
-    Raises ValueError with the first clip id, shard or part that does.
+    Raises InputError with the first clip id, shard or part that does.
     """
     import pyarrow.compute as pc  # not at the top: every command and worker would spend 60 ms on it
 
@@ -160,7 +162,7 @@ def checked(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.Table
         if column in table.column_names:
             outside = table[column].filter(pc.match_substring_regex(table[column], _OUTSIDE))  # pyright: ignore
             if len(outside):
-                raise ValueError(f"{uri}: {column} {outside[0].as_py()!r} leads out of the folder: damaged or forged")
+                raise InputError(f"{uri}: {column} {outside[0].as_py()!r} leads out of the folder: damaged or forged")
     if "parts" in table.column_names and tar_bytes is not None:
         parts = table["parts"].combine_chunks().flatten()
         offset, size = (parts.field(name).to_numpy(zero_copy_only=False) for name in ("offset", "size"))
@@ -168,5 +170,5 @@ def checked(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.Table
         if wrong.any():
             first = wrong.argmax()
             place = f"a part of {size[first]} bytes at {offset[first]}"
-            raise ValueError(f"{uri}: {place}, its tar has {tar_bytes}: damaged or forged")
+            raise InputError(f"{uri}: {place}, its tar has {tar_bytes}: damaged or forged")
     return table

@@ -15,6 +15,7 @@ from jaxtyping import Float32
 
 from shared.clip import AnnotatedClip, Cameras, Depth, Flow, Motion, Points, Tracks
 from shared.config.store import Store
+from shared.errors import InputError
 from shared.shards import codecs
 from shared.shards.index import FORMAT
 from shared.source_map import SourceMap
@@ -68,7 +69,7 @@ _FINE = {"flow.forward", "flow.backward", "depth.z"}
 
 
 def encode(clip: AnnotatedClip, store: Store, truth: str = "") -> dict[str, bytes]:
-    """The clip's members by suffix, in the order of the tar. Raises ValueError for values that cannot be encoded.
+    """The clip's members by suffix, in the order of the tar. Raises InputError for values that cannot be encoded.
 
     Depth and flow from the source `truth` are ground truth, and are stored with finer steps than estimates.
     """
@@ -111,14 +112,14 @@ def decode(clip_id: str, members: Mapping[str, bytes]) -> AnnotatedClip:
     """The clip with the labels that `members` hold. `json` must be one of them; unknown members are ignored.
 
     A slot without any member stays empty. If some arrays of a slot are missing, they are 0 and take no memory, so that
-    `flow.forward` can be read without `flow.backward`; missing frames are black. Raises ValueError that names clip and member.
+    `flow.forward` can be read without `flow.backward`; missing frames are black. Raises InputError that names clip and member.
     """
     facts = _read_facts(clip_id, members)
     arrays: dict[str, dict[str, np.ndarray]] = {}
     for suffix, data in members.items():
         if suffix in facts["crc32"]:
             if checksum(data) != facts["crc32"][suffix]:
-                raise ValueError(f"clip {clip_id}: {suffix} is corrupt, or of another clip: its checksum differs")
+                raise InputError(f"clip {clip_id}: {suffix} is corrupt, or of another clip: its checksum differs")
             slot, decoded = _decode_member(clip_id, suffix, data)
             arrays.setdefault(slot, {}).update(decoded)
     try:
@@ -141,7 +142,7 @@ def decode(clip_id: str, members: Mapping[str, bytes]) -> AnnotatedClip:
             **slots,
         )
     except KeyError as error:
-        raise ValueError(f"clip {clip_id}: json lacks {error}, expected what worldreel writes") from None
+        raise InputError(f"clip {clip_id}: json lacks {error}, expected what worldreel writes") from None
 
 
 def ordered(suffixes: Iterable[str]) -> list[str]:
@@ -172,18 +173,18 @@ def seal(facts: dict[str, Any]) -> bytes:
     except ValueError:
         scores = facts.get("scores", facts.get("row", {}))
         bad = {name: score for name, score in scores.items() if score != score}
-        raise ValueError(f"{facts.get('id', facts.get('clip_id'))}: {bad or 'a score'} is not finite") from None
+        raise InputError(f"{facts.get('id', facts.get('clip_id'))}: {bad or 'a score'} is not finite") from None
 
 
 def unseal(data: bytes) -> dict[str, Any]:
-    """The facts that were given to `seal`. Raises ValueError if a byte has changed."""
+    """The facts that were given to `seal`. Raises InputError if a byte has changed."""
     try:
         facts = json.loads(data)
         seal = facts.pop("seal")
     except (ValueError, KeyError, AttributeError, TypeError):
-        raise ValueError("json is truncated, corrupt or not written by worldreel") from None
+        raise InputError("json is truncated, corrupt or not written by worldreel") from None
     if checksum(_canonical(facts)) != seal:
-        raise ValueError("json is corrupt: its checksum differs")
+        raise InputError("json is corrupt: its checksum differs")
     return facts
 
 
@@ -202,15 +203,15 @@ def _read_facts(clip_id: str, members: Mapping[str, bytes]) -> dict[str, Any]:
     try:
         facts = unseal(members["json"])
     except KeyError:
-        raise ValueError(f"clip {clip_id}: has no json among its members") from None
+        raise InputError(f"clip {clip_id}: has no json among its members") from None
     except ValueError as error:
-        raise ValueError(f"clip {clip_id}: {error}") from None
+        raise InputError(f"clip {clip_id}: {error}") from None
     if facts.get("format", 0) > FORMAT:
-        raise ValueError(
+        raise InputError(
             f"clip {clip_id}: written in format {facts['format']}, this worldreel reads up to {FORMAT}: update it"
         )
     if facts.get("id") != clip_id:
-        raise ValueError(f"clip {clip_id}: its json is of clip {facts.get('id')}")
+        raise InputError(f"clip {clip_id}: its json is of clip {facts.get('id')}")
     return facts
 
 
@@ -239,7 +240,7 @@ def _encode_array(clip_id: str, name: str, array: np.ndarray, exact: bool, fine:
             return codecs.encode_plain(array)
         return encode(array, fine=True) if fine and stem in _FINE else encode(array)
     except ValueError as error:
-        raise ValueError(f"{clip_id}: {name}: {error}") from None
+        raise InputError(f"{clip_id}: {name}: {error}") from None
 
 
 def _decode_member(clip_id: str, suffix: str, data: bytes) -> tuple[str, dict[str, np.ndarray]]:
@@ -254,7 +255,7 @@ def _decode_member(clip_id: str, suffix: str, data: bytes) -> tuple[str, dict[st
             return slot, {"world_from_cam": world_from_cam, "intrinsics": intrinsics}
         array = codecs.decode_plain(data) if suffix.endswith(".npy") else _COMPACT[stem][1](data)
     except ValueError as error:
-        raise ValueError(f"clip {clip_id}: {suffix}: {error}") from None
+        raise InputError(f"clip {clip_id}: {suffix}: {error}") from None
     if stem == "depth.z":
         return slot, {"z": array, "valid": array > 0}
     return slot, {field or slot: array}

@@ -1,4 +1,4 @@
-"""Reads frames of a video by number: exactly those frames, or a ValueError.
+"""Reads frames of a video by number: exactly those frames, or an InputError.
 
 A video is a file or a folder of numbered images. `probe` returns its metadata, `frames` decodes all of it once, and `read`
 returns any frames by number. `scan` decodes all of it to thumbnails for screening, and also checks whether single windows
@@ -15,6 +15,7 @@ import numpy as np
 from jaxtyping import Float64, Int64, UInt8
 
 from shared import files
+from shared.errors import InputError
 from shared.video import frame_folder
 
 if TYPE_CHECKING:
@@ -119,7 +120,7 @@ def probe(
     """Reads every packet of a file and decodes its first frame.
 
     `known_as` is the URI that a video had before it was moved; it keeps its identity.
-    Raises ValueError, one sentence, if the file is missing, is not a video, or has no frame.
+    Raises InputError, one sentence, if the file is missing, is not a video, or has no frame.
     """
     from shared.video import decoding
 
@@ -185,7 +186,7 @@ def scan(video: Video, show: Callable[[Thumbnail], Any]) -> Video:
     """Calls `show` with a thumbnail of every frame, and returns the video with its metadata corrected by the scan.
 
     If the decoder returns exactly the frames that the packets announce, any window can be read. Otherwise the video becomes
-    `sequential`. Damaged frames are left out, and `unused` says what is lost. Raises ValueError if no frame can be decoded.
+    `sequential`. Damaged frames are left out, and `unused` says what is lost. Raises InputError if no frame can be decoded.
     """
     from shared.video import colors
 
@@ -203,7 +204,7 @@ def scan(video: Video, show: Callable[[Thumbnail], Any]) -> Video:
         show(Thumbnail(number, seconds, size, is_first, *shrink(frame), as_announced))
         plain = plain and colors.is_plain(frame)
     if not shown:
-        raise ValueError(f"{video.uri}: not one frame can be decoded, expected a video")
+        raise InputError(f"{video.uri}: not one frame can be decoded, expected a video")
     seen = _with_times(video, shown)
     begins_late = not video.sequential and bool(shown[0] != video.pts[0])
     unused = _describe_loss(seen, begins_late, damaged)
@@ -238,7 +239,7 @@ def scan_range(video: Video, wanted: range, show: Callable[[Thumbnail], Any]) ->
                 break
             take(number, frame)
     if not num_shown:
-        raise ValueError(f"{video.uri}: none of frames {wanted[0]} to {wanted[-1]} can be decoded")
+        raise InputError(f"{video.uri}: none of frames {wanted[0]} to {wanted[-1]} can be decoded")
     lost = f"{(len(wanted) - num_shown) / video.fps:.2f} s: damaged between frames {wanted[0]} and {wanted[-1]}"
     return replace(video, unused=lost * (num_shown < len(wanted)), decoder=video.decoder if plain else "pyav")
 
@@ -262,11 +263,11 @@ def glimpses(video: Video, within: range, count: int) -> Iterator[UInt8[np.ndarr
 def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) -> UInt8[np.ndarray, "N H W 3"]:
     """RGB of these frames, with the same pixels as if the whole file were decoded; `fit` resizes each one.
 
-    Raises ValueError if a frame does not exist or cannot be read exactly.
+    Raises InputError if a frame does not exist or cannot be read exactly.
     """
     if len(wanted) == 0 or wanted.min() < 0 or wanted.max() >= video.num_frames:
         asked = f"{wanted.min()} to {wanted.max()}" if len(wanted) else "none"
-        raise ValueError(f"{video.uri}: asked for frames {asked}, expected some of 0 to {video.num_frames - 1}")
+        raise InputError(f"{video.uri}: asked for frames {asked}, expected some of 0 to {video.num_frames - 1}")
     from shared.video import colors, decoding
 
     if video.decoder == "decord":
@@ -274,7 +275,7 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
 
         if video.sequential or not video.plain_seeks:
             why = "not seekable" if video.sequential else "a container without an index or open GOPs"
-            raise ValueError(f"{video.uri}: {why}, where decord gives wrong frames: use decoder: pyav")
+            raise InputError(f"{video.uri}: {why}, where decord gives wrong frames: use decoder: pyav")
         return decord_reader.read(video.uri, video.seconds, wanted, fit)
     images: dict[int, np.ndarray] = {}
     needed = set(wanted.tolist())
@@ -284,7 +285,7 @@ def read(video: Video, wanted: Int64[np.ndarray, " N"], fit: Fit | None = None) 
             rgb = colors.upright(frame, video.rotation, video.is_mirrored)
             if rgb.shape[:2] != (video.height, video.width):
                 size = f"{rgb.shape[1]} x {rgb.shape[0]}"
-                raise ValueError(f"{video.uri}: frame {number} is {size}, expected {video.width} x {video.height}")
+                raise InputError(f"{video.uri}: frame {number} is {size}, expected {video.width} x {video.height}")
             images[number] = fit(rgb) if fit else rgb
 
     first, last = min(needed), max(needed)
@@ -322,11 +323,11 @@ def _decode_up_to(video: Video, first: int, last: int, take: Callable[[int, Any]
 
     for number, frame in enumerate(decoding.decode_all(video.uri)):
         if not video.sequential and number >= first and frame.pts != video.pts[number]:
-            raise ValueError(f"{video.uri}: frame {number} is decoded out of order, expected the order of its packets")
+            raise InputError(f"{video.uri}: frame {number} is decoded out of order, expected the order of its packets")
         take(number, frame)
         if number == last:
             return
-    raise ValueError(f"{video.uri}: ends before frame {last}")
+    raise InputError(f"{video.uri}: ends before frame {last}")
 
 
 def _with_times(video: Video, shown: list[int | None]) -> Video:

@@ -19,6 +19,7 @@ from av.stream import Disposition
 from jaxtyping import Int64
 
 from shared import files
+from shared.errors import InputError
 from shared.files import buckets
 from shared.process import heartbeat
 from shared.video import colors
@@ -74,7 +75,7 @@ class Facts:
 def open_video(uri: str) -> Iterator[tuple[av.container.InputContainer, av.VideoStream]]:
     """Opens the container and the video stream that ffmpeg would choose, for strict decoding in one thread.
 
-    Raises ValueError, one sentence, if the file is not a video, and StorageError if it cannot be read.
+    Raises InputError, one sentence, if the file is not a video, and StorageError if it cannot be read.
     """
     with contextlib.ExitStack() as stack:
         try:
@@ -82,17 +83,17 @@ def open_video(uri: str) -> Iterator[tuple[av.container.InputContainer, av.Video
         except PermissionError as error:
             raise buckets.explain(uri, "read", error) from None
         except (av.FFmpegError, FileNotFoundError, IsADirectoryError) as error:
-            raise ValueError(f"{uri}: {_explain_refusal(uri, error)}, expected a video file") from None
+            raise InputError(f"{uri}: {_explain_refusal(uri, error)}, expected a video file") from None
         shown = [s for s in container.streams.video if not s.disposition & Disposition.attached_pic]
         if not shown:
             kinds = " and ".join(sorted({stream.type for stream in container.streams})) or "no streams"
-            raise ValueError(f"{uri}: holds only {kinds}, expected a video stream")
+            raise InputError(f"{uri}: holds only {kinds}, expected a video stream")
         stream = max(shown, key=_priority)
         context = stream.codec_context
         if context is None:
-            raise ValueError(f"{uri}: no decoder for its video stream, expected a codec that PyAV supports")
+            raise InputError(f"{uri}: no decoder for its video stream, expected a codec that PyAV supports")
         if max(context.width, context.height) > MAX_SIDE_PX or context.width * context.height > MAX_PIXELS:
-            raise ValueError(
+            raise InputError(
                 f"{uri}: declares frames of {context.width} x {context.height}, "
                 f"expected at most {MAX_SIDE_PX} px per side and {MAX_PIXELS} px in all"
             )
@@ -109,17 +110,17 @@ def _priority(stream: av.VideoStream) -> int:
 
 
 def inspect(uri: str) -> Facts:
-    """Reads every packet of the file and decodes its first frame. Raises ValueError, one sentence, if it is not a video."""
+    """Reads every packet of the file and decodes its first frame. Raises InputError, one sentence, if it is not a video."""
     with open_video(uri) as (container, stream):
         packets, first, stated = _Packets(container, stream), None, colors.tags(stream.codec_context)
         for packet in packets:
             if first is None and len(packets.pts) <= _PACKETS_UNTIL_A_FRAME:
                 first = _first_frame(packet)
         if first is None:
-            raise ValueError(f"{uri}: no frame of its {stream.codec_context.name} stream can be decoded")
+            raise InputError(f"{uri}: no frame of its {stream.codec_context.name} stream can be decoded")
         has_all_tags = not colors.complete(first, stated)
         if unreadable := colors.refusal(first, stream.codec_context.codec_tag):
-            raise ValueError(f"{uri}: its colors are stored as {unreadable}, expected SDR, HLG or PQ as Y'CbCr or RGB")
+            raise InputError(f"{uri}: its colors are stored as {unreadable}, expected SDR, HLG or PQ as Y'CbCr or RGB")
         rotation, is_mirrored = _orientation(uri, first)
         pts = np.array([p for p in packets.pts if p is not None], np.int64)
         num_packets = len(pts) or len(packets.pts)  # those without a time among others are never shown
@@ -351,5 +352,5 @@ def _orientation(uri: str, frame: av.VideoFrame) -> tuple[int, bool]:
     is_mirrored = a * d < b * c
     degrees = round(math.degrees(math.atan2(b, -a) if is_mirrored else math.atan2(-b, a)), 1)
     if degrees % 90:
-        raise ValueError(f"{uri}: its metadata gives a rotation of {degrees:g} degrees, expected a multiple of 90")
+        raise InputError(f"{uri}: its metadata gives a rotation of {degrees:g} degrees, expected a multiple of 90")
     return int(degrees) % 360, is_mirrored

@@ -8,6 +8,7 @@ import numpy as np
 from jaxtyping import Float64, Int64, UInt8
 
 from shared import files
+from shared.errors import InputError
 from shared.files import buckets
 
 _AT_ONCE = 8
@@ -24,12 +25,12 @@ def read(
 ) -> UInt8[np.ndarray, "N H W 3"]:
     """RGB of the wanted frames of a video whose T frames are shown at `seconds`.
 
-    Raises ValueError if decord is missing, fails, or disagrees with the times of the packets.
+    Raises InputError if decord is missing, fails, or disagrees with the times of the packets.
     """
     try:
         import decord
     except ImportError:
-        raise ValueError(
+        raise InputError(
             "decoder: decord requires the package decord (Linux on x86-64 only): pip install decord, or decoder: pyav"
         ) from None
     source = buckets.split(uri)[1] if files.has_path(uri) else files.open_input(uri)
@@ -41,16 +42,16 @@ def read(
             batch = reader.get_batch(wanted[start : start + _AT_ONCE].tolist()).asnumpy()
             frames += [fit(rgb) if fit else rgb for rgb in batch]
     except (decord.DECORDError, RuntimeError) as error:
-        raise ValueError(f"{uri}: decord fails ({str(error).splitlines()[-1].strip()}): use decoder: pyav") from None
+        raise InputError(f"{uri}: decord fails ({str(error).splitlines()[-1].strip()}): use decoder: pyav") from None
     return np.stack(frames)
 
 
 def _check_times(uri: str, seconds: Float64[np.ndarray, " T"], reader: Any, wanted: Int64[np.ndarray, " N"]) -> None:
     if len(reader) != len(seconds):
-        raise ValueError(
+        raise InputError(
             f"{uri}: decord counts {len(reader)} frames, expected the {len(seconds)} that are shown: use decoder: pyav"
         )
     times = reader.get_frame_timestamp(np.append(wanted, 0).tolist())[:, 0].astype(np.float64)
     off = np.abs((times[:-1] - times[-1]) - seconds[wanted]).max()
     if off > _SAME_SECONDS:
-        raise ValueError(f"{uri}: decord's frames are {off:.3f} s off, expected the packets' times: use decoder: pyav")
+        raise InputError(f"{uri}: decord's frames are {off:.3f} s off, expected the packets' times: use decoder: pyav")

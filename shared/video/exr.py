@@ -6,16 +6,18 @@ import tempfile
 import numpy as np
 import OpenEXR
 
+from shared.errors import InputError
+
 
 def read(data: bytes) -> dict[str, np.ndarray]:
-    """Channels of the first part by name, each H W, as stored. Raises ValueError if the data is damaged or not OpenEXR."""
+    """Channels of the first part by name, each H W, as stored. Raises InputError if the data is damaged or not OpenEXR."""
     if data[:4] != b"\x76\x2f\x31\x01":
-        raise ValueError("not an OpenEXR file")
+        raise InputError("not an OpenEXR file")
     try:
         with OpenEXR.File(io.BytesIO(data), separate_channels=True) as file:
             return {name: np.array(channel.pixels) for name, channel in file.channels().items()}
     except (RuntimeError, ValueError, TypeError) as error:
-        raise ValueError(f"a damaged OpenEXR file ({error})") from None
+        raise InputError(f"a damaged OpenEXR file ({error})") from None
 
 
 def write(channels: dict[str, np.ndarray]) -> bytes:

@@ -8,6 +8,7 @@ import numpy as np
 from jaxtyping import UInt8
 
 from shared import files
+from shared.errors import InputError
 from shared.process import heartbeat
 
 SUFFIXES = (".jpg", ".jpeg", ".png", ".webp", ".bmp", ".tif", ".tiff")
@@ -22,27 +23,27 @@ def prefix(name: str) -> str | None:
 
 
 def list_frames(folder: str) -> dict[str, int]:
-    """Returns each frame's file size by name, in numeric order. Raises ValueError unless there is exactly one sequence."""
+    """Returns each frame's file size by name, in numeric order. Raises InputError unless there is exactly one sequence."""
     sizes = files.sizes(folder)
     by_pattern: dict[str, list[tuple[float, str]]] = defaultdict(list)
     for name in sizes:
         if name.lower().endswith(SUFFIXES) and (parts := _NUMBERED.fullmatch(name)):
             by_pattern[f"{parts['before']}*{parts['after'].rpartition('.')[0]}"].append((float(parts["number"]), name))
     if not by_pattern:
-        raise ValueError(f"{folder}: is a directory without numbered images, expected a video file or its frames")
+        raise InputError(f"{folder}: is a directory without numbered images, expected a video file or its frames")
     first, *others = sorted(by_pattern, key=lambda pattern: (-len(by_pattern[pattern]), pattern))
     if others and (len(by_pattern[others[0]]) > 1 or len(by_pattern[first]) == 1):
-        raise ValueError(f"{folder}: holds images named {first} and {others[0]}, expected one sequence in each folder")
+        raise InputError(f"{folder}: holds images named {first} and {others[0]}, expected one sequence in each folder")
     return {name: sizes[name] for _, name in sorted(by_pattern[first])}
 
 
 def read(folder: str, identity: str, number: int) -> UInt8[np.ndarray, "H W 3"]:
-    """RGB of one frame, upright. The folder is listed once for each `identity`. Raises ValueError if the file is not an image."""
+    """RGB of one frame, upright. The folder is listed once for each `identity`. Raises InputError if the file is not an image."""
     import cv2
 
     names = _names(folder, identity)
     if number >= len(names):
-        raise ValueError(f"{folder}: ends before frame {number}")
+        raise InputError(f"{folder}: ends before frame {number}")
     heartbeat.move_on()
     uri = files.join(folder, names[number])
     try:
@@ -50,7 +51,7 @@ def read(folder: str, identity: str, number: int) -> UInt8[np.ndarray, "H W 3"]:
     except cv2.error:
         rgb = None
     if rgb is None:
-        raise ValueError(f"{uri}: cannot be decoded, expected an image; replace or remove it")
+        raise InputError(f"{uri}: cannot be decoded, expected an image; replace or remove it")
     return np.asarray(rgb, np.uint8)
 
 

@@ -8,17 +8,19 @@ import numpy as np
 from jaxtyping import UInt8
 from PIL import Image, ImageCms, ImageOps
 
+from shared.errors import InputError
+
 
 def read(path: str) -> UInt8[np.ndarray, "H W 3"]:
     """Reads an image file as upright sRGB, composited on white where it is transparent.
 
-    Raises ValueError if it is not an image, or if its header declares too many pixels.
+    Raises InputError if it is not an image, or if its header declares too many pixels.
     """
     from pillow_heif import register_heif_opener
 
     register_heif_opener()  # iPhones write HEIC
     if not Path(path).is_file():
-        raise ValueError(f"{path}: no such file, expected an image")
+        raise InputError(f"{path}: no such file, expected an image")
     try:
         with (
             warnings.catch_warnings(action="error", category=Image.DecompressionBombWarning),
@@ -27,10 +29,10 @@ def read(path: str) -> UInt8[np.ndarray, "H W 3"]:
             return np.array(_opaque(_in_srgb(_in_8_bits(ImageOps.exif_transpose(image)))))
     except (Image.DecompressionBombWarning, Image.DecompressionBombError):
         megapixels = (Image.MAX_IMAGE_PIXELS or 0) // 1_000_000
-        raise ValueError(f"{path}: too large, expected an image of at most {megapixels} million pixels") from None
+        raise InputError(f"{path}: too large, expected an image of at most {megapixels} million pixels") from None
     except (OSError, SyntaxError, ValueError) as error:  # Pillow raises SyntaxError for some damaged files
         reason = " ".join(str(error).split())
-        raise ValueError(f"{path}: not an image that can be read ({reason}), expected PNG, JPEG, HEIC, ...") from None
+        raise InputError(f"{path}: not an image that can be read ({reason}), expected PNG, JPEG, HEIC, ...") from None
 
 
 def _in_8_bits(image: Image.Image) -> Image.Image:

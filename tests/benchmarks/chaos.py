@@ -32,14 +32,13 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-BIN = Path(sys.executable).parent
-
 from shared import files, shards
 from tests.support import mutants
 from tests.support.servers import bucket_server
 from tests.support.training import corpus
 from tests.support.workers import quick
 
+BIN = Path(sys.executable).parent
 ROOT = Path(__file__).resolve().parents[2]
 KIT = ROOT / "tests" / "support" / "workers"
 

@@ -17,6 +17,7 @@ from curate.report import gallery
 from curate.verdicts.explain import explain
 from shared import files, shards
 from shared.config import load
+from shared.errors import InputError
 from shared.labels.pixel_filter import PixelFilter
 from shared.shards.index import INDEX
 
@@ -118,7 +119,7 @@ def test_thresholds_differ_by_source(tmp_path: Path) -> None:
     out = write(tmp_path, rows)
     select.curate(out, recipe)
     assert {name for name, r in selected(out).items() if r["keep"]} == {"b", "c"}
-    with pytest.raises(ValueError, match=r"^recipe: per_source\.0\.set: unknown option rigid_flow\.px"):
+    with pytest.raises(InputError, match=r"^recipe: per_source\.0\.set: unknown option rigid_flow\.px"):
         curate_recipe({"per_source": [{"set": {"rigid_flow.px.fail_above": 4}}]}, [])
 
 
@@ -153,7 +154,7 @@ def test_mixture_sets_how_often(tmp_path: Path) -> None:
     assert weights["video"] == pytest.approx(weights["kubric"])
     assert clips["m0"]["weight"] == pytest.approx(clips["m1"]["weight"] / 2)
     assert clips["other"]["reasons"] == ["mixture: names no share of else"]
-    with pytest.raises(ValueError, match="asks for spring, of which no clip is kept"):
+    with pytest.raises(InputError, match="asks for spring, of which no clip is kept"):
         select.curate(out, curate_recipe(ALL, ["mixture={spring: 1}"]))
 
 
@@ -235,7 +236,7 @@ def test_one_clip_is_found_without_reading_the_others(tmp_path: Path, monkeypatc
     select.curate(out, ALL)
     assert find.find_row(out, "2x2")["source"] == "v2.mp4"
     assert [Path(uri).name for uri in read_whole] == ["x-000003.tar", "x-000002.tar"]
-    with pytest.raises(ValueError, match="holds no clip 4x5; the nearest is 4x4 "):
+    with pytest.raises(InputError, match="holds no clip 4x5; the nearest is 4x4 "):
         find.find_row(out, "4x5")
 
 
@@ -357,7 +358,7 @@ def test_a_clip_in_two_shards_is_there_once(tmp_path: Path) -> None:
 
 def test_nothing_annotated_is_refused(tmp_path: Path) -> None:
     out = write(tmp_path, [row("a", status="failed", reason="no video")])
-    with pytest.raises(ValueError, match="annotated none of the 1 clips that it found"):
+    with pytest.raises(InputError, match="annotated none of the 1 clips that it found"):
         select.curate(out, ALL)
     assert select.read_selection(out) is None
 

@@ -6,6 +6,7 @@ import pytest
 
 from pipelines import recipes
 from shared import config
+from shared.errors import InputError
 
 
 @pytest.mark.parametrize("name", recipes.ANNOTATE)
@@ -88,5 +89,5 @@ def test_paper_labels_what_the_model_is_made_for():
     ],
 )
 def test_a_typo_is_refused_with_its_path(name, overrides, words):
-    with pytest.raises(ValueError, match=words):
+    with pytest.raises(InputError, match=words):
         recipes.annotate_recipe(name, overrides)

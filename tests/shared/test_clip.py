@@ -10,12 +10,13 @@ import numpy as np
 import pytest
 
 from shared.clip import AnnotatedClip, Cameras, Clip, Depth, Flow, Motion, Points
+from shared.errors import InputError
 
 MakeClip = Callable[..., AnnotatedClip]
 
 
 def refused(act: Callable[[], Any]) -> str:
-    with pytest.raises(ValueError, match=r".") as error:
+    with pytest.raises(InputError, match=r".") as error:
         act()
     assert "\n" not in str(error.value)
     return str(error.value)

@@ -8,6 +8,7 @@ from pydantic import Field
 
 from shared import config
 from shared.config import Config
+from shared.errors import InputError
 
 
 class Fast(Config):
@@ -36,7 +37,7 @@ class Recipe(Config):
 
 
 def refused(tree: dict | Path | Recipe, overrides: tuple[str, ...] = ()) -> str:
-    with pytest.raises(ValueError, match=r".") as error:
+    with pytest.raises(InputError, match=r".") as error:
         config.load(Recipe, tree, list(overrides))
     assert "\n" not in str(error.value)
     return str(error.value)
@@ -234,12 +235,12 @@ def test_an_explained_option_has_meaning_range_and_default() -> None:
 
 def test_options_are_frozen_and_changes_are_validated() -> None:
     fast = Fast()
-    with pytest.raises(ValueError, match="frozen"):
+    with pytest.raises(InputError, match="frozen"):
         fast.window = 5  # pyright: ignore[reportAttributeAccessIssue]
     assert fast.changed(window=7) == Fast(window=7)
-    with pytest.raises(ValueError, match="greater than or equal to 1"):
+    with pytest.raises(InputError, match="greater than or equal to 1"):
         fast.changed(window=0)
-    with pytest.raises(ValueError, match="windw"):
+    with pytest.raises(InputError, match="windw"):
         fast.changed(windw=7)
 
 

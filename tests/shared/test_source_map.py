@@ -14,6 +14,7 @@ from annotate.ingest.screen import Screen
 from shared import video
 from shared.clip import AnnotatedClip, Clip
 from shared.config.store import Store
+from shared.errors import InputError
 from shared.geometry import distortion
 from shared.shards import members
 from shared.source_map import SourceMap, load_frames
@@ -74,9 +75,9 @@ def test_a_field_of_view_is_that_of_the_source_and_not_of_the_cropped_clip(tmp_p
 
 def test_a_camera_that_does_not_fit_the_video_is_refused(tmp_path: Path) -> None:
     uri = videos.write(tmp_path / "a.mp4", panning(5))
-    with pytest.raises(ValueError, match=r"a\.mp4: cx, cy is \(960, 540\), expected pixels of the video"):
+    with pytest.raises(InputError, match=r"a\.mp4: cx, cy is \(960, 540\), expected pixels of the video"):
         clips_of(uri, KnownCamera(fx=1000.0, cx=960.0, cy=540.0))
-    with pytest.raises(ValueError, match=r"a\.mp4: undistorted frames would show less than 25%"):
+    with pytest.raises(InputError, match=r"a\.mp4: undistorted frames would show less than 25%"):
         clips_of(uri, KnownCamera(fx=100.0, model="radial_tangential", distortion=(-3.0,)))
 
 
@@ -93,7 +94,7 @@ def test_a_stored_clip_is_read_again_from_its_source_at_any_size(codec: str, tmp
     assert np.array_equal(load_frames(stored), source[5:, 20:140, 20:180])
     assert load_frames(stored, (50, 70)).shape == (5, 50, 70, 3)
     videos.write(tmp_path / "a.mp4", panning(3))
-    with pytest.raises(ValueError, match="is another video now"):
+    with pytest.raises(InputError, match="is another video now"):
         load_frames(stored)
 
 

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 from shared import tables
+from shared.errors import InputError
 
 TABLES = {
     "list of videos": """name,caption,aesthetic
@@ -107,7 +108,7 @@ def test_a_table_is_the_same_however_it_was_saved(table: str, tmp_path: Path) ->
 def test_what_is_ambiguous_or_broken_is_refused_with_its_location(tmp_path: Path, content: bytes, message: str) -> None:
     path = tmp_path / "list.csv"
     path.write_bytes(content)
-    with pytest.raises(ValueError, match=str(path)) as refusal:
+    with pytest.raises(InputError, match=str(path)) as refusal:
         list(tables.rows(str(path), ("name", "caption")))
     assert message in str(refusal.value)
     assert "\n" not in str(refusal.value)
@@ -125,7 +126,7 @@ def test_a_thousand_is_not_taken_for_a_decimal_comma(tmp_path: Path) -> None:
     path.write_text('name,aesthetic\na.mp4,"5,25"\nb.mp4,"5,250"\n')
     first, second = tables.rows(str(path), ("name", "aesthetic"))
     assert first.number("aesthetic") == 5.25
-    with pytest.raises(ValueError, match=r"line 3: column aesthetic holds '5,250', which can be a thousand"):
+    with pytest.raises(InputError, match=r"line 3: column aesthetic holds '5,250', which can be a thousand"):
         second.number("aesthetic")
 
 
@@ -144,8 +145,8 @@ def test_numbers_are_read_with_comments_headers_and_blanks(
 def test_a_line_without_numbers_between_numbers_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "poses.txt"
     path.write_text("time x\n1 2\n3 lost\n")
-    with pytest.raises(ValueError, match="line 3: holds 3 lost, expected a number"):
+    with pytest.raises(InputError, match="line 3: holds 3 lost, expected a number"):
         tables.numbers(str(path))
     path.write_text("1 2\n3\n")
-    with pytest.raises(ValueError, match="line 2: has 1 numbers, expected 2 as above"):
+    with pytest.raises(InputError, match="line 2: has 1 numbers, expected 2 as above"):
         tables.numbers(str(path))

@@ -6,6 +6,7 @@ import cv2
 import numpy as np
 import pytest
 
+from shared.errors import InputError
 from tests.support import scene
 
 SMALL = {"frames": 5, "height": 96, "width": 128, "focal": 120.0}
@@ -143,5 +144,5 @@ def test_tiny_is_fast() -> None:
 
 
 def test_unknown_kind_is_refused() -> None:
-    with pytest.raises(ValueError, match="expected one of lateral"):
+    with pytest.raises(InputError, match="expected one of lateral"):
         scene.tiny("spiral")

@@ -16,6 +16,7 @@ from safetensors.torch import load_file
 
 from shared import files
 from shared.config import load
+from shared.errors import InputError
 from shared.files import buckets
 from shared.files.lock import Lock
 from shared.shards import codecs
@@ -125,7 +126,7 @@ def test_two_and_two_steps_are_four(root, four, tmp_path):
     found = export.folder(tmp_path, 2) / "transformer" / "diffusion_pytorch_model.safetensors"
     assert_equal(load_file(found), after_two)
     assert found.stat().st_mode & 0o777 == found.parent.stat().st_mode & 0o666  # colleagues can read it
-    with pytest.raises(ValueError, match="expected a checkpoint of step 3, found those of 2, 4"):
+    with pytest.raises(InputError, match="expected a checkpoint of step 3, found those of 2, 4"):
         export.folder(tmp_path, 3)
 
 
@@ -148,7 +149,7 @@ def test_a_bucket_that_is_busy_for_a_while_only_costs_time(root, four, tmp_path,
 
 def test_a_second_trainer_of_a_run_is_refused_and_harms_nothing(root, tmp_path):
     (tmp_path / "checkpoints" / "00000001.partial").mkdir(parents=True)
-    with Lock(tmp_path), pytest.raises(ValueError, match="another training is at work here"):
+    with Lock(tmp_path), pytest.raises(InputError, match="another training is at work here"):
         train(ranks.generator(2), root, tmp_path)
     assert [path.name for path in (tmp_path / "checkpoints").iterdir()] == ["00000001.partial"]
 
@@ -230,14 +231,14 @@ def test_another_selection_is_refused_unless_told(root, four, tmp_path):
     shutil.copytree(four, run)
     table = pq.read_table(other / "selection.parquet")
     pq.write_table(table.slice(1), other / "selection.parquet")
-    with pytest.raises(ValueError, match=r"was trained on another selection .* set allow_other_selection=true"):
+    with pytest.raises(InputError, match=r"was trained on another selection .* set allow_other_selection=true"):
         train(ranks.generator(5), other, run)
     assert train(ranks.generator(5, allow_other_selection=True), other, run).step == 5
 
 
 @pytest.mark.parametrize("change", [{"batch": 4}, {"seed": 4}, {"mixture": {"a": 1.0}}])
 def test_options_that_give_the_step_its_meaning_stay(root, four, change):
-    with pytest.raises(ValueError, match=rf"was trained with {next(iter(change))}="):
+    with pytest.raises(InputError, match=rf"was trained with {next(iter(change))}="):
         train(ranks.generator(5, **change), root, four)
 
 
@@ -253,7 +254,7 @@ def test_kept_clips_that_fit_no_size_are_counted_on_the_terminal(root, tmp_path,
 
 
 def test_without_a_selection_the_command_to_run_is_named(tmp_path):
-    with pytest.raises(ValueError, match="run `worldreel curate"):
+    with pytest.raises(InputError, match="run `worldreel curate"):
         train(ranks.BASE, tmp_path, tmp_path / "run")
 
 
@@ -293,10 +294,10 @@ def test_an_unreadable_sample_weighs_nothing_and_is_recorded(root, four, tmp_pat
 def test_too_many_unreadable_samples_end_the_run(root, tmp_path, monkeypatch):
     folder, _ = corrupted(root, tmp_path / "root", 1)
     monkeypatch.setattr(loop, "FREE_FAILURES", 3)
-    with pytest.raises(ValueError, match=r"4 of 4 samples could not be read, more than reading.max_corrupt=0.01"):
+    with pytest.raises(InputError, match=r"4 of 4 samples could not be read, more than reading.max_corrupt=0.01"):
         train(ranks.generator(4), folder, tmp_path / "run")
     assert events(tmp_path / "run", "failed")
-    with pytest.raises(ValueError, match=r"no clip of a at 9x16x48 can be read: .*checksum"):
+    with pytest.raises(InputError, match=r"no clip of a at 9x16x48 can be read: .*checksum"):
         train(ranks.generator(4, preflight=True), folder, tmp_path / "run2")
 
 
@@ -308,7 +309,7 @@ def test_a_step_without_any_sample_moves_nothing(root, tmp_path):
 
 def test_a_gradient_that_is_not_finite_names_its_samples(root, tmp_path, monkeypatch):
     monkeypatch.setattr(update.parallel, "clip", lambda *_: torch.tensor(float("nan")))
-    with pytest.raises(ValueError, match="step 0: the gradient is not finite; its samples are") as refusal:
+    with pytest.raises(InputError, match="step 0: the gradient is not finite; its samples are") as refusal:
         train(ranks.generator(2), root, tmp_path)
     (event,) = events(tmp_path, "gradient_not_finite")
     assert len(event["samples"]) == 2
@@ -328,7 +329,7 @@ def test_a_loss_that_is_not_finite_names_its_terms_and_its_sample(root, tmp_path
 
     monkeypatch.setattr(update.Stepper, "_next", torn)
     decoder = [{**phase, "steps": 1} for phase in ranks.BASE.model_dump()["phases"][1:2]]
-    with pytest.raises(ValueError, match="step 0: scene_flow, total not finite in ") as refusal:
+    with pytest.raises(InputError, match="step 0: scene_flow, total not finite in ") as refusal:
         train(ranks.recipe(phases=decoder), root, tmp_path)
     (event,) = events(tmp_path, "gradient_not_finite")
     assert event["losses"] == ["scene_flow", "total"]
@@ -414,7 +415,7 @@ def test_a_tensor_that_does_not_learn_stops_the_run_at_its_first_step(root, tmp_
         return optimizer
 
     monkeypatch.setattr(update.optimizer, "build", faulty)
-    with pytest.raises(ValueError, match=r"step 0: the stage `generator` did not change 1 of .* dit\.proj_out\.bias"):
+    with pytest.raises(InputError, match=r"step 0: the stage `generator` did not change 1 of .* dit\.proj_out\.bias"):
         train(ranks.generator(2), root, tmp_path)
 
 

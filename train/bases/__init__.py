@@ -5,6 +5,7 @@ from typing import Any
 
 from torch import nn
 
+from shared.errors import InputError
 from train.bases.base import Base, network_config
 from train.bases.cogvideox import FREE, CogVideoX, SmallCogVideoX
 from train.bases.rooms import NAME as ROOMS
@@ -29,7 +30,7 @@ def is_transformer(module: nn.Module) -> bool:
 def find(name: str | Path) -> Base:
     """The base of a model: by the name of one that needs no file, or by the transformer class in a folder or on the hub.
 
-    Raises ValueError if the model has another transformer, or does not have the diffusers layout.
+    Raises InputError if the model has another transformer, or does not have the diffusers layout.
     """
     if name in FREE:
         return SmallCogVideoX()
@@ -40,4 +41,4 @@ def find(name: str | Path) -> Base:
         if base.transformer.__name__ == config["_class_name"] and base.fits(config):
             return base
     known = dict.fromkeys(base.transformer.__name__ for base in BASES)
-    raise ValueError(f"{name}: holds a {config['_class_name']}, expected {' or '.join(known)}")
+    raise InputError(f"{name}: holds a {config['_class_name']}, expected {' or '.join(known)}")

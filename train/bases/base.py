@@ -11,6 +11,7 @@ import torch
 from jaxtyping import Float, Float64, Int64
 from torch import Tensor, nn
 
+from shared.errors import InputError
 from train.bases import snapshot
 from train.config import ModelConfig, TextConfig
 from train.data.noise import Noise
@@ -71,7 +72,7 @@ class Base(ABC):
 
     @abstractmethod
     def check(self, transformer: Any, vae: Any = None) -> None:
-        """Raises ValueError for another version of the model, which would otherwise run with wrong conventions."""
+        """Raises InputError for another version of the model, which would otherwise run with wrong conventions."""
 
     @abstractmethod
     def alpha_bar(self, transformer: Any) -> Float64[Tensor, " steps"]:
@@ -142,14 +143,14 @@ class Base(ABC):
         return 12.0
 
     def divide_tokens(self, transformer: nn.Module, group: Any, ranks: int) -> None:
-        """Turns on sequence parallelism, in place. Raises ValueError if the base does not support it."""
-        raise ValueError("parallel.sequence_parallel: this base model does not support it, set it to 1")
+        """Turns on sequence parallelism, in place. Raises InputError if the base does not support it."""
+        raise InputError("parallel.sequence_parallel: this base model does not support it, set it to 1")
 
 
 def pretrained(kind: Any, folder: str | Path, subfolder: str, dtype: torch.dtype | None = None) -> Any:
     """Loads a part of a model from a folder, or from the hub if there is no such folder. A network needs a `dtype`.
 
-    On the device `meta` the weights of a network are not read. Raises ValueError if the part does not exist.
+    On the device `meta` the weights of a network are not read. Raises InputError if the part does not exist.
     """
     config_only = dtype is not None and torch.get_default_device().type == "meta"
     with _explain_missing(folder, subfolder):
@@ -164,14 +165,14 @@ def pretrained(kind: Any, folder: str | Path, subfolder: str, dtype: torch.dtype
 
 
 def network_config(kind: Any, folder: str | Path, subfolder: str) -> dict[str, Any]:
-    """The config of a network of diffusers; `kind` can be any class of diffusers. Raises ValueError if it does not exist."""
+    """The config of a network of diffusers; `kind` can be any class of diffusers. Raises InputError if it does not exist."""
     with _explain_missing(folder, subfolder):
         return kind.load_config(str(snapshot.fetch(folder, [f"{subfolder}/config.json"])), subfolder=subfolder)
 
 
 @contextmanager
 def _explain_missing(folder: str | Path, subfolder: str) -> Iterator[None]:
-    """Raises ValueError with one sentence if files are missing, and silences the hub client's warnings about each attempt."""
+    """Raises InputError with one sentence if files are missing, and silences the hub client's warnings about each attempt."""
     client = logging.getLogger("huggingface_hub")
     level = client.level
     client.setLevel(logging.ERROR)
@@ -179,7 +180,7 @@ def _explain_missing(folder: str | Path, subfolder: str) -> Iterator[None]:
         yield
     except OSError as error:
         reason = str(error).splitlines()[0]
-        raise ValueError(
+        raise InputError(
             f"{folder}: no {subfolder} in the diffusers layout there ({reason}); name a folder that has it"
         ) from None
     finally:

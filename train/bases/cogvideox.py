@@ -16,6 +16,7 @@ from diffusers.schedulers.scheduling_ddim_cogvideox import CogVideoXDDIMSchedule
 from jaxtyping import Float, Float64
 from torch import Tensor, nn
 
+from shared.errors import InputError
 from train.bases import pooling
 from train.bases.base import Base, ImageChannels, Noisy, Text, Times, pretrained
 from train.config import ModelConfig, TextConfig
@@ -76,7 +77,7 @@ class CogVideoX(Base):
 
     def check(self, transformer: Any, vae: Any = None) -> None:
         if transformer.config.patch_size_t or (vae and getattr(vae.config, "invert_scale_latents", False)):
-            raise ValueError(
+            raise InputError(
                 "this is CogVideoX 1.5 (patches of two latent frames, another image scaling), expected 1.0: "
                 "use CogVideoX-5b-I2V"
             )

@@ -20,6 +20,7 @@ from jaxtyping import Float, Float64, Int64
 from torch import Tensor
 from torch.nn import functional as F
 
+from shared.errors import InputError
 from train.bases.base import Base, ImageChannels, Noisy, Text, Times, network_config, pretrained
 from train.config import TextConfig
 from train.data.noise import Noise
@@ -84,7 +85,7 @@ class Wan(Base):
     def check(self, transformer: Any, vae: Any = None) -> None:
         needed = self.channels + self.image_channels
         if (vae and vae.config.z_dim != self.channels) or transformer.config.in_channels < needed:
-            raise ValueError(
+            raise InputError(
                 "this is not the 14B image-to-video model of Wan 2.1: use Wan-AI/Wan2.1-I2V-14B-480P-Diffusers"
             )
 

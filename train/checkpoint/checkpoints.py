@@ -25,6 +25,7 @@ from torch import Tensor, nn
 from torch.distributed.tensor import DTensor
 
 from shared import files
+from shared.errors import InputError
 from train import upgrade
 from train.step.optimizer import create_state, restore_quantized
 from train.step.parallel import World
@@ -54,7 +55,7 @@ class Checkpoints:
     def latest(self) -> tuple[Path, dict[str, Any]] | None:
         """The newest undamaged checkpoint and its state; None in a new run. Damaged newer ones are renamed, with a warning.
 
-        Raises ValueError if there are checkpoints but all are damaged.
+        Raises InputError if there are checkpoints but all are damaged.
         """
         damaged = dict[Path, str]()
         for path in reversed(committed(self.folder)):
@@ -70,7 +71,7 @@ class Checkpoints:
             damaged[path] = reasons[0]
         if damaged:
             newest = next(iter(damaged.values()))
-            raise ValueError(f"{newest}, and no older checkpoint is intact: remove {self.folder} to start again")
+            raise InputError(f"{newest}, and no older checkpoint is intact: remove {self.folder} to start again")
         return None
 
     def save(
@@ -114,7 +115,7 @@ class Checkpoints:
             self.world.wait()
             self._commit()
             if self.world.is_first and self._pending[0].exists():
-                raise ValueError(
+                raise InputError(
                     f"{self._pending[0]}: lacks files of other ranks; RUN must be a folder that all ranks share"
                 )
             self._pending = None
@@ -129,7 +130,7 @@ class Checkpoints:
     ) -> None:
         """Loads weights, averages and the state of the optimizer, if one is given, in place.
 
-        Raises ValueError if the checkpoint lacks some of them.
+        Raises InputError if the checkpoint lacks some of them.
         """
         with ExitStack() as open_files, torch.no_grad():
             pieces: Pieces = defaultdict(list)
@@ -164,7 +165,7 @@ class Checkpoints:
 def find(folder: Path, step: int | None) -> Path:
     """The undamaged checkpoint of this step, or the newest one.
 
-    Raises ValueError, with the steps that there are, if there is none.
+    Raises InputError, with the steps that there are, if there is none.
     """
     _upgrade(folder)
     paths = committed(folder)
@@ -176,7 +177,7 @@ def find(folder: Path, step: int | None) -> Path:
             return path
     steps = ", ".join(str(int(path.name)) for path in paths) or "none"
     asked = "a complete checkpoint" if step is None else f"a checkpoint of step {step}"
-    raise ValueError(f"{folder}: expected {asked}, found {damage or f'those of {steps}'}")
+    raise InputError(f"{folder}: expected {asked}, found {damage or f'those of {steps}'}")
 
 
 def committed(folder: Path) -> list[Path]:
@@ -254,7 +255,7 @@ def _read_rows(tensor: Tensor, name: str, pieces: Pieces, path: Path) -> None:
             if rows is not local and same_rows and f"{stored}/scale" in file.keys():  # noqa: SIM118
                 scale = file.get_tensor(f"{stored}/scale")
     if missing:
-        raise ValueError(f"{path}: lacks {missing} of {len(rows)} rows of {name}; was it saved with a different model?")
+        raise InputError(f"{path}: lacks {missing} of {len(rows)} rows of {name}; was it saved with a different model?")
     if scale is not None:
         restore_quantized(local, rows, scale)
     elif rows is not local:

@@ -6,6 +6,7 @@ from pydantic import Field, model_validator
 
 from shared.config import Config
 from shared.config.old_options import OldOptions
+from shared.errors import InputError
 
 Count = Annotated[int, Field(ge=1)]
 Share = Annotated[float, Field(ge=0, le=1)]
@@ -33,7 +34,7 @@ class Size(Config):
         legal = nearest_size(self.frames, self.height, self.width)
         if legal != (self.frames, self.height, self.width):
             shown = "x".join(map(str, legal))
-            raise ValueError(
+            raise InputError(
                 f"size {self}: expected 8N+1 frames and sides that are multiples of 16, the nearest is {shown}"
             )
         return self
@@ -69,9 +70,9 @@ class DecoderConfig(Config):
     @model_validator(mode="after")
     def _agree(self) -> "DecoderConfig":
         if self.width % self.num_heads or self.features % self.temporal_heads:
-            raise ValueError("width must be divisible by num_heads, and features by temporal_heads")
+            raise InputError("width must be divisible by num_heads, and features by temporal_heads")
         if max(self.taps) >= self.depth:
-            raise ValueError(f"taps {self.taps} need {max(self.taps) + 1} blocks, there are {self.depth}")
+            raise InputError(f"taps {self.taps} need {max(self.taps) + 1} blocks, there are {self.depth}")
         return self
 
 
@@ -192,9 +193,9 @@ class ModelConfig(Config):
     @model_validator(mode="after")
     def _agree(self) -> "ModelConfig":
         if self.detail > 1 and not self.renderer:
-            raise ValueError(f"detail={self.detail}: only a renderer adds detail, set renderer=true")
+            raise InputError(f"detail={self.detail}: only a renderer adds detail, set renderer=true")
         if (self.warp or self.upscale > 1) and (self.renderer or not self.geometry_latent):
-            raise ValueError(
+            raise InputError(
                 "warp and upscale need geometry_latent=true and renderer=false: set warp=false and upscale=1"
             )
         return self

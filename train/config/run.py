@@ -6,6 +6,7 @@ from pydantic import Field, model_validator
 
 from shared.config import Config
 from shared.config.old_options import OldOptions, below
+from shared.errors import InputError
 from train.config.model import Count, ModelConfig, Share, Size
 from train.config.stages import Rendering, Stage
 
@@ -71,7 +72,7 @@ class Reading(Config):
     @model_validator(mode="after")
     def _one_memory(self) -> "Reading":
         if self.keep and self.workers:
-            raise ValueError(
+            raise InputError(
                 f"keep=true with workers={self.workers}: other processes cannot keep samples there; set workers=0"
             )
         return self
@@ -104,9 +105,9 @@ class Parallel(Config):
     @model_validator(mode="after")
     def _agree(self) -> "Parallel":
         if self.offload and self.mode == "ddp":
-            raise ValueError("offload=true with mode=ddp: replicas stay on their GPUs, set parallel.mode=fsdp")
+            raise InputError("offload=true with mode=ddp: replicas stay on their GPUs, set parallel.mode=fsdp")
         if self.sequence_parallel > 1 and self.compile:
-            raise ValueError(
+            raise InputError(
                 f"sequence_parallel={self.sequence_parallel} with compile=true was never tried: set parallel.compile=false"
             )
         return self
@@ -213,15 +214,15 @@ class TrainRecipe(Config):
     @model_validator(mode="after")
     def _whole(self) -> "TrainRecipe":
         if not self.phases or not self.sizes:
-            raise ValueError("expected at least one phase and one size")
+            raise InputError("expected at least one phase and one size")
         if len({str(size) for size in self.sizes}) < len(self.sizes):
-            raise ValueError(f"sizes {', '.join(map(str, self.sizes))}: a size is listed twice")
+            raise InputError(f"sizes {', '.join(map(str, self.sizes))}: a size is listed twice")
         if self.model.detail > 1 and not all(isinstance(phase.stage, Rendering) for phase in self.phases):
-            raise ValueError(
+            raise InputError(
                 f"model.detail={self.model.detail}: only the stage `renderer` trains at that size; train the others first, with 1"
             )
         if any(phase.optimizer == "muon" for phase in self.phases) and (self.adam.bits == 8 or self.parallel.offload):
-            raise ValueError("optimizer=muon works neither with adam.bits=8 nor with parallel.offload: use adamw")
+            raise InputError("optimizer=muon works neither with adam.bits=8 nor with parallel.offload: use adamw")
         return self
 
     def of_phase(self, phase: Phase) -> "TrainRecipe":
@@ -263,4 +264,4 @@ class TrainRecipe(Config):
             if step < first + phase.steps:
                 return index, first, first + phase.steps
             first += phase.steps
-        raise ValueError(f"step {step}: the run has {self.num_steps}")
+        raise InputError(f"step {step}: the run has {self.num_steps}")

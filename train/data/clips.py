@@ -13,6 +13,7 @@ import pyarrow.parquet as pq
 from jaxtyping import Float32, Int32
 
 from shared import files
+from shared.errors import InputError
 from shared.shards.index import LABELS, SELECTION, TRUST, WORDS, checked
 
 MAX_ROWS_IN_MEMORY = 100_000
@@ -26,17 +27,17 @@ MAX_CACHED_ROWS = 1000
 
 
 def find(folder: str) -> str:
-    """The selection in the folder of a run, which may also be named itself. Raises ValueError if there is none."""
+    """The selection in the folder of a run, which may also be named itself. Raises InputError if there is none."""
     uri = folder if folder.endswith(".parquet") else files.join(folder, "selection.parquet")
     if not files.exists(uri):
-        raise ValueError(f"{uri} does not exist: run `worldreel curate {folder}` first")
+        raise InputError(f"{uri} does not exist: run `worldreel curate {folder}` first")
     return uri
 
 
 class Selection:
     """The rows of a selection (a table, or the one that `curate` wrote) by number. It can be sent to other processes.
 
-    Raises ValueError for shards outside its folder, unless `shards_elsewhere` allows them.
+    Raises InputError for shards outside its folder, unless `shards_elsewhere` allows them.
     """
 
     def __init__(self, selection: str | Path | pa.Table, *, shards_elsewhere: bool = False) -> None:
@@ -51,7 +52,7 @@ class Selection:
         self._identity = files.identity(self.uri)
         schema = self._parquet().schema_arrow
         if missing := set(SELECTION.names) - set(schema.names):
-            raise ValueError(
+            raise InputError(
                 f"{self.uri}: no column {', '.join(sorted(missing))}, expected a selection written by curate"
             )
         self.metadata: Mapping[bytes, bytes] | None = schema.metadata
@@ -99,7 +100,7 @@ class Selection:
     def _parquet(self) -> pq.ParquetFile:
         if self._file is None:
             if files.identity(self.uri) != self._identity:
-                raise ValueError(f"{self.uri} has changed while it was trained on: run the same command again")
+                raise InputError(f"{self.uri} has changed while it was trained on: run the same command again")
             filesystem, path = files.resolve(self.uri)
             self._file = pq.ParquetFile(path, filesystem=filesystem)
         return self._file
@@ -152,7 +153,7 @@ def _per_trusted(batch: pa.RecordBatch, function: Callable[[list[str] | None], A
 def load_clips(selection: Selection, splits: Sequence[str], partial_clips: bool = False) -> Clips:
     """The clips of these splits that `curate` kept; with `partial_clips`, also those that have only some trusted labels.
 
-    Raises ValueError if there is none.
+    Raises InputError if there is none.
     """
     digest, datasets, shapes = hashlib.blake2b(digest_size=16), dict[str, int](), dict[int, int]()
     columns: list[tuple[np.ndarray, ...]] = []
@@ -175,7 +176,7 @@ def load_clips(selection: Selection, splits: Sequence[str], partial_clips: bool 
         columns.append((rows, dataset, shape_codes[which], weight[chosen], fps))
         num_rows, num_kept = num_rows + len(batch), num_kept + int((keep & (weight > 0)).sum())
     if not any(len(rows) for rows, *_ in columns):
-        raise ValueError(
+        raise InputError(
             f"{selection.uri or 'the selection'}: no clip to train on; {num_rows} listed, {num_kept} kept, "
             f"none in {', '.join(splits)}"
             + (f"; set partial_clips=true to use {num_partial} that have some trusted labels" if num_partial else "")

@@ -22,6 +22,7 @@ from torch import Tensor, nn
 from torch.distributed.tensor import DTensor
 
 from shared import shards
+from shared.errors import InputError
 from shared.files import StorageError
 from train.config import Size
 from train.data.sample import Batch, Encoded
@@ -120,7 +121,7 @@ class LatentWriter:
     def _write(self, name: str, clip_id: str, window: CachedWindow) -> None:
         try:
             self._written_bytes += self.cache.write(name, clip_id, window)
-        except (ValueError, StorageError) as error:
+        except (InputError, StorageError) as error:
             log.warning("nothing more is written to latent_cache: %s", error)
             self._folder_bytes = self._max_bytes
         if self._written_bytes > self._max_bytes // 64:

@@ -6,6 +6,8 @@ from functools import lru_cache
 
 import numpy as np
 
+from shared.errors import InputError
+
 PERIOD = 4096
 """Slots of a table. Each name gets its share within 1 / PERIOD."""
 
@@ -18,16 +20,16 @@ class Schedule:
 
     Each slot goes to the name that is furthest behind its share. A share below one slot is raised to one.
 
-    Raises ValueError for weights that are not all finite and positive.
+    Raises InputError for weights that are not all finite and positive.
     """
 
     def __init__(self, weights: Mapping[str, float]) -> None:
         self.names = tuple(sorted(weights))
         weight = np.array([weights[name] for name in self.names], dtype=np.float64)
         if not len(weight) or not np.isfinite(weight).all() or (weight <= 0).any():
-            raise ValueError(f"mixture {dict(weights)}: expected at least one name, and every weight above 0")
+            raise InputError(f"mixture {dict(weights)}: expected at least one name, and every weight above 0")
         if len(weight) > PERIOD:
-            raise ValueError(f"a mixture of {len(weight)} names: expected at most {PERIOD}")
+            raise InputError(f"a mixture of {len(weight)} names: expected at most {PERIOD}")
         share = np.maximum(weight / weight.sum(), 1 / PERIOD)
         self.slot, self.before, self.count = _dealt(tuple(share / share.sum()))
 

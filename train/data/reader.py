@@ -24,6 +24,7 @@ from torch.utils.data import DataLoader, Dataset, get_worker_info
 
 from shared import shards
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from shared.files import StorageError
 from shared.labels import pixel_filter
 from train.config import Reading, Size, Stage
@@ -36,7 +37,7 @@ Members = dict[str, bytes]
 KeptSamples = dict[tuple[int, str], Sample]
 """Decoded samples by the row of their clip and their size."""
 SHARED_MEMORY = Path("/dev/shm")
-DATA_ERRORS = (ValueError, OSError)
+DATA_ERRORS = (InputError, OSError)
 """What bad data raises. Any other exception is a fault of the program and stops it."""
 
 
@@ -323,14 +324,14 @@ def batches(samples: Samples, *, pin: bool = False) -> Generator[Loaded, None, N
     except RuntimeError as error:
         if "exited unexpectedly" not in str(error):
             raise
-        raise ValueError(
+        raise InputError(
             f"a decoding worker died, perhaps because memory or {SHARED_MEMORY} is full: run the same command again "
             "to resume, with fewer reading.workers"
         ) from error
 
 
 def check_shared_memory(config: Reading, sizes: Sequence[Size], micro_batch: int) -> None:
-    """Raises ValueError if the shared memory, through which workers send batches, is smaller than what they read ahead."""
+    """Raises InputError if the shared memory, through which workers send batches, is smaller than what they read ahead."""
     if not config.workers or not SHARED_MEMORY.exists():
         return
     largest = max(sizes, key=lambda size: size.frames * size.height * size.width)
@@ -339,7 +340,7 @@ def check_shared_memory(config: Reading, sizes: Sequence[Size], micro_batch: int
     workers = config.workers * int(os.environ.get("LOCAL_WORLD_SIZE", 1))
     needed, free = workers * config.prefetch * micro_batch * sample_bytes, shutil.disk_usage(SHARED_MEMORY).free
     if needed > free:
-        raise ValueError(
+        raise InputError(
             f"{SHARED_MEMORY} has {free / 1e6:.0f} MB free, {workers} reading.workers take {needed / 1e6:.0f}: "
             "start the container with more (docker run --shm-size=8g), or set reading.workers=0"
         )

@@ -16,6 +16,7 @@ from torch.nn import functional as F
 
 from shared import camera
 from shared.clip import KEY_STRIDE, AnnotatedClip, Flow, Motion, num_keys
+from shared.errors import InputError
 from shared.geometry import warp
 from train.config import nearest_size
 from train.data import masking
@@ -174,10 +175,10 @@ def prompt(caption: str, fps: float) -> str:
 
 
 def check_size(frames: int, height: int, width: int, side: int = 16, detail: int = 1) -> None:
-    """Raises ValueError, with the nearest legal size, for a size that the VAE or the transformer would silently pad or crop."""
+    """Raises InputError, with the nearest legal size, for a size that the VAE or the transformer would silently pad or crop."""
     legal = nearest_size(frames, height, width, side, detail)
     if legal != (frames, height, width):
-        raise ValueError(
+        raise InputError(
             f"{frames}x{height}x{width}: the model needs {8 * detail}N + 1 frames, at least {8 * detail + 1}, and sides that "
             f"are multiples of {side * detail}; the nearest is {'x'.join(map(str, legal))}"
         )
@@ -244,11 +245,11 @@ def from_clip(
     `first_frame` is the window's first frame at training size, if its latents come from the cache; the clip's own pixels are not
     used then.
 
-    Raises ValueError if the size is not one of the model's, or the clip is too short for the window.
+    Raises InputError if the size is not one of the model's, or the clip is too short for the window.
     """
     check_size(frames, height, width)
     if start < 0 or start % KEY_STRIDE or start + frames > len(clip.rgb):
-        raise ValueError(
+        raise InputError(
             f"{clip.id}: a window of {frames} frames from frame {start} was asked for, of {len(clip.rgb)} frames;"
             f" windows start at multiples of {KEY_STRIDE}"
         )
@@ -334,10 +335,10 @@ def placeholder(
 
 
 def collate(samples: Sequence[Sample]) -> Batch:
-    """Stacks samples. Raises ValueError if their sizes differ."""
+    """Stacks samples. Raises InputError if their sizes differ."""
     sizes = {tuple(sample.rgb.shape) for sample in samples}
     if len(sizes) != 1:
-        raise ValueError(f"a batch of {len(samples)} samples holds the sizes {sorted(sizes)}, expected one size")
+        raise InputError(f"a batch of {len(samples)} samples holds the sizes {sorted(sizes)}, expected one size")
     columns = {field.name: [getattr(sample, field.name) for sample in samples] for field in fields(_Tensors)}
     stacked: dict[str, Any] = {
         name: torch.stack(column) if len(column) > 1 else column[0][None] for name, column in columns.items()

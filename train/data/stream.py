@@ -22,6 +22,7 @@ from jaxtyping import Float64, Int32, Int64
 from torch import Tensor
 
 from shared.clip import KEY_STRIDE
+from shared.errors import InputError
 from shared.labels.pixel_filter import PixelFilter
 from train.config import Size
 from train.data import prompts
@@ -62,7 +63,7 @@ class Stream:
 
     `batch` is the global batch: step s holds the positions s * batch to (s + 1) * batch - 1. Datasets that `mixture` does not name
     are left out. Without `sizes`, a clip is trained at the largest legal size within it. The other arguments are options of
-    `TrainRecipe`. Raises ValueError if nothing can be drawn.
+    `TrainRecipe`. Raises InputError if nothing can be drawn.
     """
 
     def __init__(
@@ -108,7 +109,7 @@ class Stream:
 
     def __getitem__(self, position: int) -> Draw:
         if position < 0:
-            raise ValueError(f"position {position}: a stream begins at 0")
+            raise InputError(f"position {position}: a stream begins at 0")
         step, place = divmod(position, self.batch)
         size, earlier_steps = self._size_schedule[step]
         dataset, number = self._dataset_schedules[size][earlier_steps * self.batch + place]
@@ -170,7 +171,7 @@ class Stream:
     def positions(self, step: int, rank: int = 0, world: int = 1) -> range:
         """This rank's slice of the step's global batch."""
         if self.batch % world:
-            raise ValueError(f"a global batch of {self.batch} does not divide among {world} ranks")
+            raise InputError(f"a global batch of {self.batch} does not divide among {world} ranks")
         per_rank = self.batch // world
         return range(step * self.batch + rank * per_rank, step * self.batch + (rank + 1) * per_rank)
 
@@ -195,7 +196,7 @@ def _clips_by_source(clips: Clips, sizes: Sequence[Size]) -> dict[tuple[str, str
     }
     if not sources:
         fewest = min(size.frames for size in sizes)
-        raise ValueError(
+        raise InputError(
             f"no clip has {fewest} frames, which the shortest entry of `sizes` needs: annotate longer clips, or set sizes"
         )
     return sources
@@ -237,7 +238,7 @@ def _largest_sizes(clips: Clips) -> list[Size]:
         ((t - 1) // 8 * 8 + 1, h // 16 * 16, w // 16 * 16) for t, h, w in clips.shapes if t >= 9 and h >= 16 and w >= 16
     }
     if not legal:
-        raise ValueError("no clip has the 9 frames and 16 pixels a side that the smallest size needs")
+        raise InputError("no clip has the 9 frames and 16 pixels a side that the smallest size needs")
     return [Size(frames=t, height=h, width=w) for t, h, w in sorted(legal)]
 
 
@@ -270,7 +271,7 @@ def _schedules(
     for (dataset, _), weight in weights.items():
         total[dataset] += weight
     if missing := set(mixture or {}) - set(total):
-        raise ValueError(
+        raise InputError(
             f"mixture names {', '.join(sorted(missing))}, but the selection has clips of {', '.join(sorted(total))}"
         )
     share = mixture or total

@@ -11,6 +11,7 @@ import pyarrow as pa
 
 from shared import files, shards, tables
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from shared.shards import codecs
 from shared.shards.index import SELECTION
 
@@ -27,7 +28,7 @@ CAPTIONS = ("txt", "caption", "json")
 def selection(folder: str, before: pa.Table | None = None) -> pa.Table:
     """A selection of every video in the tars below a folder. It walks the headers of the tars and opens each video once.
 
-    `before` is the selection of an earlier call: its rows are kept of tars that still have the same size. Raises ValueError if
+    `before` is the selection of an earlier call: its rows are kept of tars that still have the same size. Raises InputError if
     there is no video.
     """
     known = {} if before is None else _by_tar(before)
@@ -44,7 +45,7 @@ def selection(folder: str, before: pa.Table | None = None) -> pa.Table:
     with ThreadPoolExecutor(_READERS) as readers:
         tables = list(readers.map(rows, uris))
     if not any(map(len, tables)):
-        raise ValueError(f"{folder}: no tar there holds a video ({', '.join(VIDEOS)})")
+        raise InputError(f"{folder}: no tar there holds a video ({', '.join(VIDEOS)})")
     tars = [(uri, sizes[uri], len(table)) for uri, table in zip(uris, tables)]
     return pa.concat_tables(tables).replace_schema_metadata({_TARS: json.dumps(tars)})
 
@@ -66,11 +67,11 @@ def _read_tar(folder: str, uri: str) -> pa.Table:
 def decode(clip_id: str, members: dict[str, bytes], *, pixels: bool = True) -> AnnotatedClip:
     """The clip of such a sample, without labels. Without `pixels` its frames are not decoded, but black.
 
-    Raises ValueError if its video does not decode.
+    Raises InputError if its video does not decode.
     """
     data = next((members[suffix] for suffix in VIDEOS if suffix in members), None)
     if data is None:
-        raise ValueError(f"clip {clip_id}: has no video among its members")
+        raise InputError(f"clip {clip_id}: has no video among its members")
     facts = _probe(io.BytesIO(data))
     black = np.broadcast_to(np.uint8(0), (facts["num_frames"], facts["height"], facts["width"], 3))
     rgb = codecs.decode_rgb(data) if pixels else black

@@ -55,7 +55,7 @@ def generate(
 
     Lengths are in units of the scene, not metric. `Sampler` explains the options from `steps` on.
 
-    Raises ValueError if the size is not one of the model's.
+    Raises InputError if the size is not one of the model's.
     """
     models.check_size(frames, height, width)
     sampler = Sampler(steps=steps, guidance=guidance, seed=seed, render=render, fps=fps)

@@ -15,6 +15,7 @@ from torch import Tensor
 
 from shared import camera
 from shared.clip import KEY_STRIDE, AnnotatedClip
+from shared.errors import InputError
 from shared.geometry import metrics, warp
 from train.data import sample
 from train.generate import sampling
@@ -58,11 +59,11 @@ def generate_long(
 
     Each window has its own prompt; the last one holds for all that follow.
 
-    Raises ValueError for sizes that are not the model's, and for overlaps that do not end at a latent frame.
+    Raises InputError for sizes that are not the model's, and for overlaps that do not end at a latent frame.
     """
     models.check_size(frames, height, width)
     if not 1 <= overlap < frames or (overlap - 1) % KEY_STRIDE:
-        raise ValueError(
+        raise InputError(
             f"windows of {frames} frames overlap by {overlap}, expected 4N + 1 frames, fewer than a window"
         )
     first = sample.image(image, height, width).to(models.device)
@@ -100,10 +101,10 @@ def _worst(drifts: list[Drift]) -> dict[str, float]:
 
 
 def count(frames: int, window: int, overlap: int) -> int:
-    """The number of windows that hold `frames`. Raises ValueError, with the nearest length, unless the last is a latent frame."""
+    """The number of windows that hold `frames`. Raises InputError, with the nearest length, unless the last is a latent frame."""
     if frames < 1 + KEY_STRIDE or (frames - 1) % KEY_STRIDE:
         nearest = 1 + KEY_STRIDE * max(1, round((frames - 1) / KEY_STRIDE))
-        raise ValueError(f"{frames} frames: expected {KEY_STRIDE}N + 1, the nearest is {nearest}")
+        raise InputError(f"{frames} frames: expected {KEY_STRIDE}N + 1, the nearest is {nearest}")
     return max(1, math.ceil((frames - overlap) / max(window - overlap, 1)))
 
 

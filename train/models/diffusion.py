@@ -11,6 +11,8 @@ import torch
 from jaxtyping import Float, Float64, Int64
 from torch import Tensor
 
+from shared.errors import InputError
+
 NUM_TIMESTEPS = 1000
 
 
@@ -66,7 +68,7 @@ def eps_of(xt: Float[Tensor, "B ..."], v: Float[Tensor, "B ..."], a: Float[Tenso
 def trailing(num_steps: int, num_timesteps: int = NUM_TIMESTEPS) -> Int64[Tensor, " steps"]:
     """Sampling times in descending order, from pure noise: 999, 979, ..., 19 for 50 steps."""
     if not 1 <= num_steps <= num_timesteps:
-        raise ValueError(f"{num_steps} sampling steps, expected 1 to {num_timesteps}")
+        raise InputError(f"{num_steps} sampling steps, expected 1 to {num_timesteps}")
     times = torch.arange(num_timesteps, 0, -num_timesteps / num_steps, dtype=torch.float64)
     return times.round().long()[:num_steps] - 1
 

@@ -11,6 +11,7 @@ from typing import Any, Literal
 import torch
 from torch import nn
 
+from shared.errors import InputError
 from train import bases
 from train.bases.base import ImageChannels, Noisy, Text, Times
 
@@ -28,13 +29,13 @@ def widen(
     """Returns the model with `extra_in` more input channels and `extra_out` more output channels.
 
     New input weights are zero; `rows` makes new output weights zero, or copies of the RGB ones. Exactly three tensors change. All
-    others are shared with the given model, because memory would not hold 5 billion weights twice. Raises ValueError for a model
+    others are shared with the given model, because memory would not hold 5 billion weights twice. Raises InputError for a model
     that is widened already, and for unsupported versions of a base.
     """
     base, config = bases.of(transformer), transformer.config
     base.check(transformer)
     if has_geometry(transformer):
-        raise ValueError(
+        raise InputError(
             f"the transformer has {config.out_channels} output channels, expected {base.channels}: is it widened?"
         )
     first = _widen_input(transformer.get_submodule(base.input_layer), extra_in)

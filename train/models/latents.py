@@ -18,6 +18,7 @@ from safetensors.torch import load_file, save
 from torch import Tensor
 
 from shared import files
+from shared.errors import InputError
 from train.config import LatentConfig
 from train.data.noise import Noise
 from train.data.sample import Batch, Encoded, sent, unit
@@ -198,7 +199,7 @@ class T5:
 
 
 class CachedText:
-    """Reads the embeddings that `cache_text` wrote. Raises ValueError for any other caption."""
+    """Reads the embeddings that `cache_text` wrote. Raises InputError for any other caption."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -210,7 +211,7 @@ class CachedText:
     def _read(self, caption: str) -> Float[Tensor, "L D"]:
         path = _text_path(self.folder, caption)
         if not path.exists():
-            raise ValueError(
+            raise InputError(
                 f"{self.folder} holds no embedding of {caption!r}: run `worldreel cache-text` with this run's options"
             )
         return load_file(path)["embedding"]

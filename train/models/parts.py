@@ -18,6 +18,7 @@ from torch.distributed.tensor import DTensor
 from shared import config as config_of
 from shared import files
 from shared.clip import KEY_STRIDE
+from shared.errors import InputError
 from train import bases, upgrade
 from train.bases.base import Base, pretrained
 from train.config import DecoderConfig, ModelConfig
@@ -84,7 +85,7 @@ class Models:
         return detail.finer(video, self.config.detail), detail.finer_world(predicted, self.config.detail)
 
     def check_size(self, frames: int, height: int, width: int) -> None:
-        """Raises ValueError, with the nearest legal size, for clips that the model cannot generate."""
+        """Raises InputError, with the nearest legal size, for clips that the model cannot generate."""
         check_size(frames, height, width, self.base.side, self.config.output_factor)
 
     @property
@@ -183,10 +184,10 @@ def build(config: ModelConfig) -> Models:
 def text_encoder(config: ModelConfig) -> latents.TextEncoder:
     """Builds only the text encoder of a model, with the same weights as `build`.
 
-    Raises ValueError if the config says that captions are cached already.
+    Raises InputError if the config says that captions are cached already.
     """
     if config.text.kind == "cached":
-        raise ValueError("model.text.kind is cached: set it to t5 or bytes to write the cache")
+        raise InputError("model.text.kind is cached: set it to t5 or bytes to write the cache")
     base = bases.find(config.base)
     return _text(config, base, Path(config.base)) if base.needs_files else build(config).text
 
@@ -194,12 +195,12 @@ def text_encoder(config: ModelConfig) -> latents.TextEncoder:
 def load(folder: Path) -> Models:
     """Loads a model that `Models.save` wrote."""
     if not (folder / "model.yaml").exists():
-        raise ValueError(f"{folder} holds no model: model.yaml is missing")
+        raise InputError(f"{folder} holds no model: model.yaml is missing")
     config = config_of.load(ModelConfig, folder / "model.yaml")
     needed = ("vae", "transformer", "decoder", *([upgrade.renderer_folder(folder).name] if config.renderer else []))
     missing = [name for name in needed if not (folder / name).is_dir()]
     if missing:
-        raise ValueError(f"{folder} lacks {', '.join(missing)}: the model was not saved or copied completely")
+        raise InputError(f"{folder} lacks {', '.join(missing)}: the model was not saved or copied completely")
     base = bases.find(folder)
     vae, transformer = base.networks(folder, config)
     if config.lora_rank:
@@ -222,7 +223,7 @@ def _assemble(
 ) -> Models:
     base.check(transformer, vae)
     if text.width != (expected := base.text_width(transformer)):
-        raise ValueError(f"text embeddings are {text.width} wide, the transformer expects {expected}")
+        raise InputError(f"text embeddings are {text.width} wide, the transformer expects {expected}")
     with torch.device("cpu"):  # the networks can be on `meta`
         alpha_bar = base.alpha_bar(transformer)
     dtype = getattr(torch, config.dtype)
@@ -259,7 +260,7 @@ def _renderer(config: ModelConfig, base: Base, transformer: Any, weights: Path |
         state = {upgrade.renderer_name(name): value for name, value in load_file(weights).items()}
         expected = {name: value.shape for name, value in renderer.state_dict().items()}
         if {name: value.shape for name, value in state.items()} != expected:
-            raise ValueError(
+            raise InputError(
                 f"{weights}: is not a renderer for model.detail={config.detail}; take the value that its model.yaml names, "
                 "or remove its folder to train a new one"
             )

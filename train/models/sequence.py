@@ -14,15 +14,17 @@ from jaxtyping import Float
 from torch import Tensor, nn
 from torch.nn import functional as F
 
+from shared.errors import InputError
+
 
 def divide_tokens(transformer: nn.Module, group: Any, ranks: int) -> None:
     """Makes the blocks of a transformer work on this rank's part of the tokens, in place. The layers around them see all tokens.
 
-    All ranks of the group must get the same samples. Raises ValueError if the heads do not divide among the ranks.
+    All ranks of the group must get the same samples. Raises InputError if the heads do not divide among the ranks.
     """
     heads = transformer.config.num_attention_heads  # pyright: ignore[reportAttributeAccessIssue]
     if heads % ranks:  # pyright: ignore[reportOperatorIssue]
-        raise ValueError(
+        raise InputError(
             f"parallel.sequence_parallel={ranks}: the transformer's {heads} heads do not divide among so many ranks"
         )
     attention = _UlyssesAttention(group, ranks)

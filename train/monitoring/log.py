@@ -15,6 +15,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from torch import Tensor
 
 from shared import video
+from shared.errors import InputError
 from shared.shards import codecs
 from train.config import Logging
 
@@ -53,15 +54,15 @@ class Sums:
 
 
 def check(config: Logging) -> None:
-    """Raises ValueError if W&B was asked for, and is not installed or does not know its user."""
+    """Raises InputError if W&B was asked for, and is not installed or does not know its user."""
     if not config.wandb:
         return
     if find_spec("wandb") is None:
-        raise ValueError("logging.wandb names a project, but W&B is not installed: pip install 'worldreel[wandb]'")
+        raise InputError("logging.wandb names a project, but W&B is not installed: pip install 'worldreel[wandb]'")
     import wandb  # pyright: ignore[reportMissingImports]
 
     if os.environ.get("WANDB_MODE", "online") == "online" and not wandb.login(prompt=False):
-        raise ValueError(
+        raise InputError(
             "logging.wandb names a project, but you are not logged in to W&B: run `wandb login`, or set WANDB_MODE=offline"
         )
 

@@ -17,6 +17,7 @@ from torch import Tensor, nn
 
 from shared import files, tables
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from shared.labels import visualize
 from shared.shards import codecs
 from shared.video import photo
@@ -47,7 +48,7 @@ class Example:
 
 
 def examples(recipe: TrainRecipe, root: str, stream: Stream) -> list[Example]:
-    """The rows of `validation.prompts`, or the run's first sample. Raises ValueError for an image that cannot be read."""
+    """The rows of `validation.prompts`, or the run's first sample. Raises InputError for an image that cannot be read."""
     table = recipe.validation.prompts
     if not table:
         batch = reader.read(stream, root, {"rgb"}, recipe.reading, [0]).batch
@@ -55,7 +56,7 @@ def examples(recipe: TrainRecipe, root: str, stream: Stream) -> list[Example]:
     found = []
     for row in tables.rows(table, ("image", "prompt")):
         if "image" not in row.cells:
-            raise ValueError(f"{row.where}: names no image, expected the image that the video starts with")
+            raise InputError(f"{row.where}: names no image, expected the image that the video starts with")
         image = photo.read(os.path.join(os.path.dirname(table), str(row.cells["image"])))
         found.append(Example(image=image, prompt=str(row.cells.get("prompt", ""))))
     return found

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 import torch
 from torch import Tensor, nn
 
+from shared.errors import InputError
 from train.step import parallel
 from train.step.parallel import World
 
@@ -30,7 +31,7 @@ class UpdateCheck:
 
     @contextmanager
     def step(self, description: str) -> Iterator[None]:
-        """Surrounds an optimizer step. Raises ValueError on every rank if it misses a tensor. Every rank must call it."""
+        """Surrounds an optimizer step. Raises InputError on every rank if it misses a tensor. Every rank must call it."""
         group = self._optimizer.param_groups[0]
         optimized = {id(parameter) for parameter in group["params"] if parameter.requires_grad}
         watched = {
@@ -49,7 +50,7 @@ class UpdateCheck:
         self._changed |= {name for name, values in before.items() if not torch.equal(values, _probes(watched[name]))}
         missed = [name for name in expected if name not in self._changed]
         if names := sorted({name for of_rank in self._world.gather(missed) for name in of_rank}):
-            raise ValueError(
+            raise InputError(
                 f"{description} did not change {len(names)} of the tensors that it trains, such as {names[0]}: "
                 "they would never learn, so please report this with the run's recipe.yaml and your version of torch"
             )

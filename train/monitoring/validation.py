@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import torch
 
+from shared.errors import InputError
 from train.config import Phase, TrainRecipe
 from train.data.clips import Selection
 from train.data.noise import Noise
@@ -23,7 +24,7 @@ class Validation:
         self.recipe, self.root, self.models, self.world = recipe, root, models, world
         try:
             self.stream = Stream(selection, seed=0, batch=1, sizes=recipe.sizes, splits=("validation",))
-        except ValueError:
+        except InputError:
             self.stream = None
 
     @torch.no_grad()

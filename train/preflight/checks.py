@@ -16,6 +16,7 @@ import torch
 from torch import nn
 
 from shared import config
+from shared.errors import InputError
 from train import bases
 from train.checkpoint.checkpoints import Checkpoints
 from train.config import TrainRecipe
@@ -40,7 +41,7 @@ TRIES = 3
 
 
 def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:
-    """Checks what can be known without data and model. Raises ValueError for the first problem."""
+    """Checks what can be known without data and model. Raises InputError for the first problem."""
     parallel.check(recipe, num_ranks)
     check_trackers(recipe.logging)
     optimizer.check(recipe.adam)
@@ -48,7 +49,7 @@ def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:
 
 
 def open_stream(recipe: TrainRecipe, selection: Selection) -> Stream:
-    """The samples of a run. Raises ValueError if there are none."""
+    """The samples of a run. Raises InputError if there are none."""
     return Stream(
         selection,
         seed=recipe.seed,
@@ -64,15 +65,15 @@ def open_stream(recipe: TrainRecipe, selection: Selection) -> Stream:
 def check_resumed(recipe: TrainRecipe, stream: Stream, path: Path, state: Mapping[str, Any]) -> dict[str, Any]:
     """The options of the checkpoint, under today's names.
 
-    Raises ValueError if they or the selection give a step other samples than before.
+    Raises InputError if they or the selection give a step other samples than before.
     """
     before = config.load(TrainRecipe, state["recipe"]).model_dump(mode="json")
     options = recipe.model_dump(mode="json")
     for name in PINNED:
         if options[name] != before[name]:
-            raise ValueError(f"{path}: was trained with {name}={before[name]}, now it is {options[name]}")
+            raise InputError(f"{path}: was trained with {name}={before[name]}, now it is {options[name]}")
     if state["selection"] not in (stream.hash, None) and not recipe.allow_other_selection:
-        raise ValueError(
+        raise InputError(
             f"{path}: was trained on another selection ({state['selection'][:8]}, now {stream.hash[:8]}); "
             "if you changed partial_clips, change it back; otherwise set allow_other_selection=true, or use another folder"
         )
@@ -80,17 +81,17 @@ def check_resumed(recipe: TrainRecipe, stream: Stream, path: Path, state: Mappin
 
 
 def check_sizes(recipe: TrainRecipe) -> None:
-    """Raises ValueError for a size that the base would silently crop."""
+    """Raises InputError for a size that the base would silently crop."""
     side = bases.find(recipe.model.base).side
     for size in recipe.sizes:
         check_size(size.frames, size.height, size.width, side, recipe.model.detail)
 
 
 def check_disk(recipe: TrainRecipe, models: Models, folder: Path) -> None:
-    """Raises ValueError if the checkpoints and the model have no room in the folder."""
+    """Raises InputError if the checkpoints and the model have no room in the folder."""
     needed, free = memory.on_disk(recipe, models) / 2**30, free_bytes(folder) / 2**30
     if needed > free:
-        raise ValueError(
+        raise InputError(
             f"{folder}: {free:.1f} GiB are free, checkpoints and model take {needed:.1f}: use a larger disk, or checkpoints.keep=1"
         )
 
@@ -102,7 +103,7 @@ def free_bytes(folder: Path) -> int:
 
 
 def check_data(recipe: TrainRecipe, root: str, stream: Stream, world: World) -> None:
-    """Reads one sample of every dataset at every size. Raises ValueError for a source without a readable clip."""
+    """Reads one sample of every dataset at every size. Raises InputError for a source without a readable clip."""
     parts = frozenset[str]().union(*(phase.stage.parts for phase in recipe.phases))
     for dataset, size in stream.sources()[world.rank :: world.size]:
         for number in range(TRIES):
@@ -110,18 +111,18 @@ def check_data(recipe: TrainRecipe, root: str, stream: Stream, world: World) -> 
             if not failures:
                 break
         else:
-            raise ValueError(f"no clip of {dataset} at {size} can be read: {failures[0].reason}")
+            raise InputError(f"no clip of {dataset} at {size} can be read: {failures[0].reason}")
 
 
 def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
-    """Raises ValueError if a step needs more memory than the GPU has."""
+    """Raises InputError if a step needs more memory than the GPU has."""
     if world.device.type != "cuda":
         return
     needed = memory.of_step(recipe, models, world) / 2**30
     available = torch.cuda.get_device_properties(world.device).total_memory / 2**30
     log.info("event=memory needs_gib=%.1f has_gib=%.1f", needed, available)
     if needed > available:
-        raise ValueError(
+        raise InputError(
             f"weights, gradients, optimizer and activations take {needed:.0f} GiB on each GPU, which has {available:.0f}: "
             "use more ranks with parallel.mode=fsdp, adam.bits=8, parallel.offload, model.lora_rank, "
             "parallel.activation_checkpointing=full or parallel.sequence_parallel"
@@ -130,7 +131,7 @@ def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
     on_host = share * memory.of_host(recipe, models) / 2**30
     has = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
     if on_host > has:
-        raise ValueError(
+        raise InputError(
             f"with parallel.offload, weights, gradients and optimizer take {on_host:.0f} GiB of this machine's memory, "
             f"which has {has:.0f}: use adam.bits=8, model.lora_rank or more machines"
         )
@@ -147,7 +148,7 @@ def check_steps(
 ) -> None:
     """Computes the gradient of every phase on the first samples, then saves and restores a checkpoint. Changes no weight.
 
-    Raises ValueError for a gradient that is not finite, and for a checkpoint that does not restore what was saved.
+    Raises InputError for a gradient that is not finite, and for a checkpoint that does not restore what was saved.
     """
     for phase in recipe.phases:
         of_phase = recipe.of_phase(phase)
@@ -165,7 +166,7 @@ def check_steps(
         for module in trained.values():
             module.zero_grad(set_to_none=True)
         if not math.isfinite(norm):
-            raise ValueError(f"{phase.stage.kind}: the gradient of {', '.join(loaded.batch.ids)} is not finite")
+            raise InputError(f"{phase.stage.kind}: the gradient of {', '.join(loaded.batch.ids)} is not finite")
     _check_checkpoint(world, trained, folder / "preflight")
 
 
@@ -182,7 +183,7 @@ def _check_checkpoint(world: World, trained: dict[str, nn.Module], folder: Path)
     checkpoints.restore(checkpoint[0], trained, None, {})
     for name, parameter in parameters.items():
         if not torch.equal(parallel.local(parameter), parallel.local(originals[name])):
-            raise ValueError(f"{folder}: {name} did not come back from a checkpoint as it was saved")
+            raise InputError(f"{folder}: {name} did not come back from a checkpoint as it was saved")
     world.wait()
     if world.is_first:
         shutil.rmtree(folder)

@@ -24,7 +24,7 @@ TFLOPS = 384.0
 
 
 def report(recipe: TrainRecipe, root: str, run: str, gpus: int, table: pa.Table | None = None) -> str:
-    """Lines about data, base model, memory, disk and the time of each stage. Raises ValueError for what a run would refuse.
+    """Lines about data, base model, memory, disk and the time of each stage. Raises InputError for what a run would refuse.
 
     `table` is the selection, if there is none in `root` yet.
     """

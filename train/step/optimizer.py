@@ -7,14 +7,15 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from shared.errors import InputError
 from train.config import Adam, Phase
 from train.step.muon import Muon
 
 
 def check(config: Adam) -> None:
-    """Raises ValueError if the options need a package that is missing."""
+    """Raises InputError if the options need a package that is missing."""
     if config.bits == 8 and find_spec("torchao") is None:
-        raise ValueError("adam.bits=8 needs the package torchao: pip install 'worldreel[float8]'")
+        raise InputError("adam.bits=8 needs the package torchao: pip install 'worldreel[float8]'")
 
 
 def build(

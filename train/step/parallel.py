@@ -28,6 +28,7 @@ from torch.distributed.fsdp import (
 from torch.distributed.tensor import DTensor, Partial
 from torch.utils import checkpoint as recomputation
 
+from shared.errors import InputError
 from train import bases
 from train.config import Parallel, TrainRecipe
 from train.data.sample import usual_device
@@ -118,10 +119,10 @@ def with_sequence_parallel(world: World, config: Parallel) -> World:
 
 
 def check(recipe: TrainRecipe, world_size: int) -> None:
-    """Raises ValueError for a batch that ranks cannot share evenly: unequal work would hang collectives."""
+    """Raises InputError for a batch that ranks cannot share evenly: unequal work would hang collectives."""
     sequence = recipe.parallel.sequence_parallel
     if world_size % sequence:
-        raise ValueError(f"parallel.sequence_parallel is {sequence}, which does not divide {world_size} ranks")
+        raise InputError(f"parallel.sequence_parallel is {sequence}, which does not divide {world_size} ranks")
     for phase in recipe.phases:
         _check_batch(recipe.of_phase(phase), world_size // sequence)
 
@@ -129,11 +130,11 @@ def check(recipe: TrainRecipe, world_size: int) -> None:
 def _check_batch(recipe: TrainRecipe, shares: int) -> None:
     share, remainder = divmod(recipe.batch, shares)
     if remainder:
-        raise ValueError(
+        raise InputError(
             f"batch is {recipe.batch}, which does not divide among {shares} ranks: set batch={-(-recipe.batch // shares) * shares}"
         )
     if share % recipe.parallel.micro_batch:
-        raise ValueError(
+        raise InputError(
             f"a rank's share of the batch is {share}, not a multiple of parallel.micro_batch={recipe.parallel.micro_batch}"
         )
 
@@ -158,11 +159,11 @@ def place(module: nn.Module, config: Parallel, world: World) -> None:
 
     Only the first rank needs to have the weights, see `receive`. All in place: the names of the weights, and so of checkpoints, are
     the same for any number of ranks.
-    Raises ValueError for weights that are not float32: small updates would be rounded away.
+    Raises InputError for weights that are not float32: small updates would be rounded away.
     """
     for name, parameter in module.named_parameters():
         if parameter.dtype != torch.float32:
-            raise ValueError(f"{name} is {parameter.dtype}, trained weights must be float32: set model.dtype=float32")
+            raise InputError(f"{name} is {parameter.dtype}, trained weights must be float32: set model.dtype=float32")
     if world.sequence > 1 and bases.is_transformer(module):
         bases.of(module).divide_tokens(module, world.sequence_group, world.sequence)
     checkpoint_activations(module, config.activation_checkpointing)
@@ -179,14 +180,14 @@ def place(module: nn.Module, config: Parallel, world: World) -> None:
 def _convert_to_float8(transformer: nn.Module, device: torch.device) -> None:
     """Lets the linear layers of the blocks multiply in 8 bits; their weights and names stay.
 
-    Raises ValueError for a device that cannot, and without the package torchao.
+    Raises InputError for a device that cannot, and without the package torchao.
     """
     if device.type != "cuda" or torch.cuda.get_device_capability(device) < (8, 9):
-        raise ValueError(f"parallel.precision=float8 needs an H100 or newer GPU, found {device}: use bfloat16")
+        raise InputError(f"parallel.precision=float8 needs an H100 or newer GPU, found {device}: use bfloat16")
     try:
         from torchao import float8  # pyright: ignore[reportMissingImports]
     except ImportError:
-        raise ValueError(
+        raise InputError(
             "parallel.precision=float8 needs the package torchao: pip install 'worldreel[float8]'"
         ) from None
     # the weight gradient is a product over the tokens, whose number must be a multiple of 16 like the widths

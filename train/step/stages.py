@@ -11,6 +11,7 @@ import torch
 from jaxtyping import Float
 from torch import Tensor, nn
 
+from shared.errors import InputError
 from train.config import Autoencoder, Decoder, Generator, Joint, Phase, Rendering, SelfSupervised, Stage
 from train.data.noise import Noise
 from train.data.sample import Batch, sent, unit
@@ -30,7 +31,7 @@ def trainable(stage: Stage, models: Models) -> dict[str, nn.Module]:
         return {"vae": models.vae}
     if isinstance(stage, Rendering):
         if models.renderer is None:
-            raise ValueError("the stage `renderer` has nothing to train: set model.renderer=true")
+            raise InputError("the stage `renderer` has nothing to train: set model.renderer=true")
         renderer: dict[str, nn.Module] = {"renderer": models.renderer}
         return renderer | ({"dit": lora.trainable(models.dit)} if stage.latent_weight else {})
     transformer: dict[str, nn.Module] = {"dit": lora.trainable(models.dit)}

@@ -13,6 +13,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from shared.errors import InputError
 from train.config import Generator, Joint, Phase, TrainRecipe
 from train.data.noise import Noise
 from train.data.reader import Failure, Loaded
@@ -118,7 +119,7 @@ class Stepper:
     def _update(self, step: int, phase_step: int, weight: float, learning_rate: float) -> float:
         """Clips and applies the gradient, unless it is a spike or no sample could be read; returns its norm before clipping.
 
-        Raises ValueError if the gradient is not finite, or if the update misses a tensor.
+        Raises InputError if the gradient is not finite, or if the update misses a tensor.
         """
         if weight and weight != self.recipe.batch:  # unreadable samples have no weight: divide by that of the others
             for parameter in self.parameters:
@@ -126,7 +127,7 @@ class Stepper:
                     parameter.grad.mul_(self.recipe.batch / weight)
         norm = float(parallel.clip(self.parameters, self.recipe.adam.max_norm))
         if not math.isfinite(norm):
-            raise ValueError(f"step {step}: {self._explain_not_finite(step)}")
+            raise InputError(f"step {step}: {self._explain_not_finite(step)}")
         if weight and not self._is_spike(step, norm):
             optimizer.set_rate(self.optimizer, learning_rate)
             with self._checked(step, phase_step):

@@ -17,6 +17,7 @@ from annotate.ingest import cut as cutting
 from annotate.ingest import sampling
 from annotate.ingest.cut import Cut, Span
 from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, Tracks
+from shared.errors import InputError
 from shared.video import Video
 
 _TIME_BASE = Fraction(1, 1_000_000)
@@ -73,7 +74,7 @@ def _hash_middle_frame(scene: Scene, span: Span) -> dict[str, int]:
 def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
     """Loads the clip with all labels of its dataset. `source` is the dataset's name, which the labels record.
 
-    Raises a ValueError that names the file if anything is unreadable or implausible.
+    Raises an InputError that names the file if anything is unreadable or implausible.
     """
     facts = scene.facts
     arrays, flows = _read_frames(scene, span.frames, cut)
@@ -123,7 +124,7 @@ def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tu
         frame = scene.frame(number)
         if frame.rgb.shape[:2] != (facts.height, facts.width):
             found = f"{frame.rgb.shape[1]} x {frame.rgb.shape[0]}"
-            raise ValueError(f"{facts.uri}: frame {number} is {found}, expected {facts.width} x {facts.height}")
+            raise InputError(f"{facts.uri}: frame {number} is {found}, expected {facts.width} x {facts.height}")
         is_key, next_key = t % KEY_STRIDE == 0, t + KEY_STRIDE
         if t + 1 < len(known):
             flows.forward.append(read_flow(frame, t, t + 1))

@@ -15,6 +15,7 @@ from torch import Tensor
 from annotate.datasets.dataset import Field, Frame, Scene
 from annotate.datasets.importing.dynamics import project_in_front
 from shared import camera
+from shared.errors import InputError
 from shared.geometry import warp
 
 MAX_REPROJECTION_ERROR = 0.05
@@ -62,7 +63,7 @@ class Pair:
 
 
 def check(scene: Scene) -> dict[str, float]:
-    """Returns the scene's scores. Raises ValueError if its labels are inconsistent."""
+    """Returns the scene's scores. Raises InputError if its labels are inconsistent."""
     uri, numbers = scene.facts.uri, np.concatenate(scene.facts.shots)
     scores: dict[str, float] = {}
     pairs = [pair for a, b in _choose_frames(scene) if (pair := _pair(scene, a, b)) is not None]
@@ -72,7 +73,7 @@ def check(scene: Scene) -> dict[str, float]:
     if error is not None:
         scores["selfcheck_tracks"] = error
         if error > MAX_TRACK_ERROR:
-            raise ValueError(
+            raise InputError(
                 f"{uri}: its depth is {error:.1%} away from its tracks (median), expected {MAX_TRACK_ERROR:.0%} at most"
             )
     error_px = _check_flow(scene)
@@ -149,10 +150,10 @@ def _check_reprojection(uri: str, pairs: list[Pair]) -> dict[str, float]:
         fits = ((float(other.quantile(q)), name) for name, other in others.items() if other is not None)
         best, name = min(fits, default=(np.inf, ""))
         if float(errors.quantile(q)) > ALTERNATIVE_RATIO * best + 0.003 and best < threshold:
-            raise ValueError(f"{_describe_error(uri, errors, q)}, and {best:.1%} if {name}")
+            raise InputError(f"{_describe_error(uri, errors, q)}, and {best:.1%} if {name}")
     error = float(errors.quantile(quantile))
     if error > MAX_REPROJECTION_ERROR:
-        raise ValueError(f"{_describe_error(uri, errors, quantile)}, expected {MAX_REPROJECTION_ERROR:.0%} at most")
+        raise InputError(f"{_describe_error(uri, errors, quantile)}, expected {MAX_REPROJECTION_ERROR:.0%} at most")
     by_shift = {0.0: error}
     for shift_px in (-0.5, 0.5):
         shifted = _all_errors([_shift_center(pair, shift_px) for pair in pairs])
@@ -262,7 +263,7 @@ def _track_errors(frame: Frame, p_world: Float64[np.ndarray, "N 3"]) -> np.ndarr
 
 
 def _check_flow(scene: Scene) -> float | None:
-    """Returns the distance in pixels between flow and rigid flow on static pixels. Raises ValueError if it is too large."""
+    """Returns the distance in pixels between flow and rigid flow on static pixels. Raises InputError if it is too large."""
     flows: list[tuple[Tensor, Tensor]] = []
     pairs: list[Pair] = []
     for shot in scene.facts.shots[:NUM_SAMPLES]:
@@ -282,7 +283,7 @@ def _check_flow(scene: Scene) -> float | None:
     threshold = max(MAX_FLOW_ERROR_PX, MAX_RELATIVE_FLOW_ERROR * float(rigid.norm(dim=-1).median()))
     if error > threshold:
         found = f"its flow is {error:.2f} px away from the rigid flow of its depth and cameras ({_name(quantile)})"
-        raise ValueError(f"{scene.facts.uri}: {found}, expected {threshold:.2f} at most")
+        raise InputError(f"{scene.facts.uri}: {found}, expected {threshold:.2f} at most")
     return error
 
 

@@ -15,6 +15,7 @@ from pydantic import Field
 from annotate.datasets import poses, reading
 from annotate.datasets.dataset import About, Choice, Exclusion, Frame, Scene
 from shared import files, tables
+from shared.errors import InputError
 
 EDGE_RATIO = 1.1
 """Neighboring pixels whose depth ratio exceeds this lie on different surfaces, unless they are on one steep plane."""
@@ -69,7 +70,7 @@ class Bedlam(Choice):
         depth = files.join(scene, "depth", name)
         depths = reading.frame_files(depth, rf"{name}_(\d+)_depth\.exr")
         if not depths:
-            raise ValueError(f"{depth}: contains no {name}_*_depth.exr, expected the depth maps of the sequence")
+            raise InputError(f"{depth}: contains no {name}_*_depth.exr, expected the depth maps of the sequence")
         return Sequence(
             uri,
             self,
@@ -109,7 +110,7 @@ class Sequence(Scene):
         self.facts = reading.facts(uri, config, images, numbers)
         self._cameras, self._rows = cameras, list(tables.rows(cameras, _COLUMNS))
         if numbers[-1] >= len(self._rows):
-            raise ValueError(f"{cameras}: has {len(self._rows)} rows, expected one for frame {numbers[-1]}")
+            raise InputError(f"{cameras}: has {len(self._rows)} rows, expected one for frame {numbers[-1]}")
         self._camera(int(numbers[0]))
 
     def frame(self, number: int) -> Frame:
@@ -128,7 +129,7 @@ class Sequence(Scene):
         with reading.expect(self._cameras, f"numbers {', '.join(_COLUMNS)} in row {number}"):
             values = [self._rows[number].number(name) for name in _COLUMNS]
             if not np.isfinite(values).all():
-                raise ValueError(f"row {number} holds {values}")
+                raise InputError(f"row {number} holds {values}")
         focal, sensor_width, sensor_height = values[6:]
         height, width = self.facts.height, self.facts.width
         intrinsics = np.array([focal / sensor_width * width, focal / sensor_height * height, width / 2, height / 2])

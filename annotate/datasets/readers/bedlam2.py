@@ -10,6 +10,7 @@ from annotate.datasets import reading
 from annotate.datasets.dataset import About, Choice, Exclusion, Scene
 from annotate.datasets.readers import bedlam
 from shared import files
+from shared.errors import InputError
 
 
 class Bedlam2(Choice):
@@ -60,7 +61,7 @@ def _camera_table(folder: str, name: str) -> str:
         whole = [n for n in names if "subframe" not in n]
         if names:
             return files.join(folder, kind, whole[0] if whole else names[len(names) // 2])
-    raise ValueError(f"{folder}: has no camera table of {name}, expected meta_exr_depth_csv/{name}_camera.csv")
+    raise InputError(f"{folder}: has no camera table of {name}, expected meta_exr_depth_csv/{name}_camera.csv")
 
 
 def _subframe(name: str) -> int:

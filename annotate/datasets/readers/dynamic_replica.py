@@ -18,6 +18,7 @@ from pydantic import Field as Option
 from annotate.datasets import poses, reading
 from annotate.datasets.dataset import About, Choice, Facts, Field, Frame, Scene, Tracks
 from shared import files
+from shared.errors import InputError
 
 NEAREST_M = 1e-5
 _PACKED_BYTES = 1 << 15
@@ -120,7 +121,7 @@ class _Scene(Scene):
         value: Any = self._items[number].get(name)
         path = value.get("path") if isinstance(value, dict) else value
         if required and not path:
-            raise ValueError(f"{self.facts.uri}: frame {number} has no {name}")
+            raise InputError(f"{self.facts.uri}: frame {number} has no {name}")
         return files.join(self._split, path) if path else ""
 
     def _instances(self, number: int) -> Int32[np.ndarray, "H W"] | None:
@@ -153,7 +154,7 @@ class _Scene(Scene):
             return None
         points, visible = zip(*(_read_tracks(uri) for uri in uris))
         if len({len(p_world) for p_world in points}) != 1:
-            raise ValueError(f"{uris[0]}: the frames of a clip have different numbers of tracked points")
+            raise InputError(f"{uris[0]}: the frames of a clip have different numbers of tracked points")
         p_world = np.stack(points)
         valid = np.all(np.isfinite(p_world), axis=-1)
         return Tracks(p_world=np.where(valid[..., None], p_world, 0), visible=np.stack(visible) & valid, valid=valid)
@@ -177,7 +178,7 @@ def camera_of(
     elif kind == "ndc_norm_image_bounds":
         scale = size / 2
     else:
-        raise ValueError(f"{uri}: intrinsics are {kind!r}, expected ndc_isotropic or ndc_norm_image_bounds")
+        raise InputError(f"{uri}: intrinsics are {kind!r}, expected ndc_isotropic or ndc_norm_image_bounds")
     focal = np.broadcast_to(np.array(viewpoint["focal_length"], np.float64), 2) * scale
     center = size / 2 - np.array(viewpoint["principal_point"], np.float64) * scale
     return poses.inverse(cam_from_world), np.concatenate((focal, center))
@@ -196,5 +197,5 @@ def _read_tracks(uri: str) -> tuple[Float64[np.ndarray, "N 3"], np.ndarray]:
         points, visible = np.asarray(loaded["traj_3d_world"]), np.asarray(loaded["verts_inds_vis"])
     except (pickle.UnpicklingError, RuntimeError, KeyError, EOFError) as error:
         reason = str(error).strip().partition("\n")[0] or type(error).__name__
-        raise ValueError(f"{uri}: cannot be read as tracks without running code from the file ({reason})") from None
+        raise InputError(f"{uri}: cannot be read as tracks without running code from the file ({reason})") from None
     return points.astype(np.float64), visible.astype(bool)

@@ -19,6 +19,7 @@ from annotate.datasets import poses, reading, tfrecord
 from annotate.datasets.dataset import About, Choice, Facts, Field, Frame, Scene
 from annotate.datasets.readers import kubric_records
 from shared import files, tables
+from shared.errors import InputError
 
 MAX_DEPTH_STEP_M = 0.1
 """Maximum quantization step of 16-bit depth. With the sky in view, at 1e10 m, the steps are too coarse for anything else."""
@@ -122,7 +123,7 @@ class _Scene(Scene):
             self._world_from_body = [_poses(body) for body in stored.bodies]
         num_cameras = len(self._world_from_cam)
         if numbers[-1] >= num_cameras:
-            raise ValueError(f"{stored.name}: holds {num_cameras} cameras, expected one for frame {numbers[-1]}")
+            raise InputError(f"{stored.name}: holds {num_cameras} cameras, expected one for frame {numbers[-1]}")
         fps = stored.fps or config.fps
         self.facts = Facts(uri=uri, licence=config.licence, fps=fps, height=height, width=width, shots=(numbers,))
 
@@ -147,7 +148,7 @@ class _Scene(Scene):
         low, high = self._stored.range("depth")
         if high - low > 65535 * MAX_DEPTH_STEP_M:
             found = f"its 16-bit depth ranges from {low:.3g} to {high:.3g} m"
-            raise ValueError(f"{self.facts.uri}: {found}, expected steps of {MAX_DEPTH_STEP_M} m at most")
+            raise InputError(f"{self.facts.uri}: {found}, expected steps of {MAX_DEPTH_STEP_M} m at most")
         return self._scale(raw, "depth")
 
     def _scale(self, raw: np.ndarray, kind: str) -> Float64[np.ndarray, "*shape"]:
@@ -181,5 +182,5 @@ class _Scene(Scene):
 def _poses(body: dict[str, Any]) -> Float64[np.ndarray, "T 4 4"]:
     quaternions, positions = (np.array(body[name], np.float64) for name in ("quaternions", "positions"))
     if np.abs(np.linalg.norm(quaternions, axis=-1) - 1).max(initial=0) > 0.01:
-        raise ValueError("a quaternion is not of unit length")
+        raise InputError("a quaternion is not of unit length")
     return poses.pose(poses.rotation(quaternions), positions)

@@ -11,6 +11,7 @@ import numpy as np
 from jaxtyping import Float64, Int32, UInt8, UInt16
 
 from annotate.datasets import reading, tfrecord
+from shared.errors import InputError
 
 _SHARD = re.compile(r".+\.tfrecord-\d+-of-\d+")
 
@@ -23,7 +24,7 @@ def is_shard(name: str) -> bool:
 class Record:
     """One scene, with the interface of `kubric._Folder`. It keeps copies of the features it needs, not the whole record.
 
-    Raises ValueError if the record is truncated or corrupt, or has no images, depth or cameras.
+    Raises InputError if the record is truncated or corrupt, or has no images, depth or cameras.
     """
 
     def __init__(self, uri: str) -> None:
@@ -73,7 +74,7 @@ class Record:
     def _expect(self, feature: str, found: int, expected: int) -> None:
         if found != expected:
             message = f"feature {feature} has {found} values, expected {expected}"
-            raise ValueError(f"{self.name}: {message} ({len(self.numbers)} frames of {self.width} x {self.height})")
+            raise InputError(f"{self.name}: {message} ({len(self.numbers)} frames of {self.width} x {self.height})")
 
     def image(self, number: int) -> UInt8[np.ndarray, "H W 3"]:
         return reading.decode_rgb(self._images[number], f"{self.name}: frame {number}")
@@ -82,7 +83,7 @@ class Record:
         name = f"{self.name}: depth {number}"
         z = reading.decode_pixels(self._depths[number], name)
         if z.dtype != np.uint16 or z.shape != (self.height, self.width):
-            raise ValueError(f"{name} is {z.dtype} {z.shape}, expected uint16 {(self.height, self.width)}")
+            raise InputError(f"{name} is {z.dtype} {z.shape}, expected uint16 {(self.height, self.width)}")
         return z
 
     def segmentation(self, number: int) -> Int32[np.ndarray, "H W"] | None:

@@ -16,6 +16,7 @@ from pydantic import Field
 from annotate.datasets import poses, reading
 from annotate.datasets.dataset import About, Choice, Exclusion, Facts, Frame, Scene
 from shared import files, tables
+from shared.errors import InputError
 
 NEAR, FAR = 0.0015, 65500 / 65535
 UNIT = 0.004
@@ -95,7 +96,7 @@ class _Scene(Scene):
             self._parts = _find_parts(files.join(root, path)) | self._parts
         missing = [name for name in ("color", "depth", "camera", "split_info.json") if name not in self._parts]
         if missing:
-            raise ValueError(f"{uri}: has no {', '.join(missing)}; were all of its archives unpacked?")
+            raise InputError(f"{uri}: has no {', '.join(missing)}; were all of its archives unpacked?")
         self._images, self._depths = (
             reading.frame_files(self._parts[name], r"(\d+)\.(png|jpg)") for name in ("color", "depth")
         )
@@ -106,7 +107,7 @@ class _Scene(Scene):
         self._subjects: dict[int, Any] = {}
         shots = self._shots()
         if not shots:
-            raise ValueError(f"{uri}: no frame has an image, depth and a camera with a unit quaternion")
+            raise InputError(f"{uri}: no frame has an image, depth and a camera with a unit quaternion")
         height, width = reading.read_rgb(self._images[int(shots[0][0])]).shape[:2]
         self.facts = Facts(
             uri=uri,
@@ -145,7 +146,7 @@ class _Scene(Scene):
                 np.broadcast_to(np.array(split[name], np.float64), len(numbers)) for name in ("focals", "cx", "cy")
             )
             if len(quats) != len(numbers) or len(trans) != len(numbers):
-                raise ValueError(f"{uri}: holds {len(quats)} cameras, split {k} has {len(numbers)} frames")
+                raise InputError(f"{uri}: holds {len(quats)} cameras, split {k} has {len(numbers)} frames")
         good = np.abs(np.linalg.norm(quats, axis=1) - 1) < MAX_NORM_ERROR
         unit = (self._scale or 1.0) if self._config.scale_translations else 1.0
         for i in np.flatnonzero(good & np.isfinite(trans).all(1)):
@@ -186,7 +187,7 @@ class _Scene(Scene):
             mask = self._subjects[number]["mask_rle"]
             height, width = mask["size"]
             if (height, width) != shape:
-                raise ValueError(f"{uri}: a mask of {height} x {width}, the depth is {shape[0]} x {shape[1]}")
+                raise InputError(f"{uri}: a mask of {height} x {width}, the depth is {shape[0]} x {shape[1]}")
             return reading.coco_mask(mask["counts"], height, width)
 
     def caption(self, numbers: Int64[np.ndarray, " T"]) -> str:

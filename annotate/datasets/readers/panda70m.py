@@ -11,6 +11,7 @@ from annotate.datasets import reading
 from annotate.datasets.dataset import About, Choice, Note
 from shared import files, tables
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from shared.video import Video
 
 _KEY = re.compile(r"^\d+(_\d+)?\.json$")
@@ -47,17 +48,17 @@ class Panda70M(Choice):
             entry = {name: value for name, value in facts.items() if value is not None}
         if (status := str(entry.get("status", "success"))) != "success":
             why = entry.get("error_message") or "no reason given"
-            raise ValueError(f"{uri}: its download ended with {status} ({why})")
+            raise InputError(f"{uri}: its download ended with {status} ({why})")
         category = _first(entry.get("desirable_filtering", ""))
         if category and category not in self.filters:
-            raise ValueError(f"{uri}: the dataset's filter says {category}, expected {' or '.join(self.filters)}")
+            raise InputError(f"{uri}: the dataset's filter says {category}, expected {' or '.join(self.filters)}")
         with reading.expect(uri, "a matching_score and a list of shots"):
             score = float(_first(entry.get("matching_score", 1.0)))
             shots = _count_shots(entry.get("shot_boundary_detection"))
         if score < self.min_matching_score:
-            raise ValueError(f"{uri}: its matching score is {score:.2f}, expected at least {self.min_matching_score:g}")
+            raise InputError(f"{uri}: its matching score is {score:.2f}, expected at least {self.min_matching_score:g}")
         if shots > self.max_shots:
-            raise ValueError(f"{uri}: holds {shots} shots, expected {self.max_shots} at most")
+            raise InputError(f"{uri}: holds {shots} shots, expected {self.max_shots} at most")
         return Note(caption=str(_first(entry.get("caption")) or ""), scores={"panda_matching": score})
 
     def complete(self, clip: AnnotatedClip, video: Video) -> AnnotatedClip:

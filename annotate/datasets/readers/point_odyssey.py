@@ -14,6 +14,7 @@ from pydantic import Field
 from annotate.datasets import poses, reading
 from annotate.datasets.dataset import About, Choice, Exclusion, Frame, Scene, Tracks
 from shared import files
+from shared.errors import InputError
 
 STEP_M = 1000 / 65535
 MAX_TRAVEL_M = 100.0
@@ -62,15 +63,15 @@ class _Scene(Scene):
         if not files.exists(self._anno):
             old = [name for name in files.list_folder(uri) if name.startswith("annot") and name.endswith(".npz")]
             found = f"only {old[0]}, a file of v1.0 whose axes are flipped" if old else "no anno.npz"
-            raise ValueError(f"{uri}: has {found}; expected v1.2")
+            raise InputError(f"{uri}: has {found}; expected v1.2")
         self._names = reading.npz_names(self._anno)
         if "visibilities" in self._names:
-            raise ValueError(
+            raise InputError(
                 f"{self._anno}: is from v1.0 (it holds visibilities), whose axes are flipped; expected v1.2"
             )
         tracks = reading.npz_shape(self._anno, "trajs_3d") if "trajs_3d" in self._names else None
         if tracks is None or len(tracks) != 3 or 0 in tracks:
-            raise ValueError(
+            raise InputError(
                 f"{self._anno}: trajs_3d is empty or holds Python objects, expected tracks to verify the depth with"
             )
         self._images, self._depths, self._masks = (
@@ -87,7 +88,7 @@ class _Scene(Scene):
         one_for_all = reading.npz_shape(self._anno, "intrinsics") == (3, 3)
         k = reading.npz_rows(self._anno, "intrinsics", np.arange(3) if one_for_all else rows).astype(np.float64)
         if k.shape[-2:] != (3, 3):
-            raise ValueError(f"{self._anno}: intrinsics of shape {k.shape}, expected {len(rows)} x 3 x 3")
+            raise InputError(f"{self._anno}: intrinsics of shape {k.shape}, expected {len(rows)} x 3 x 3")
         self._intrinsics = np.broadcast_to(k[..., [0, 1, 0, 1], [0, 1, 2, 2]], (len(rows), 4)).copy()
 
     def frame(self, number: int) -> Frame:

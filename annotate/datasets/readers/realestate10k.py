@@ -14,6 +14,7 @@ import numpy as np
 from annotate.datasets import poses, reading
 from annotate.datasets.dataset import About, Choice, Facts, Frame, Scene
 from shared import files, tables
+from shared.errors import InputError
 
 _DOCUMENTS = re.compile(r"^(readme|licen[cs]e|notice|checksum|md5|sha\d)", re.IGNORECASE)
 """Text files that describe the dataset itself."""
@@ -46,12 +47,12 @@ class _Scene(Scene):
         table = f"{uri}.txt"
         rows = tables.numbers(table)
         if rows.shape[1] != 19:
-            raise ValueError(f"{table}: rows of shape {rows.shape}, expected 19 numbers per line")
+            raise InputError(f"{table}: rows of shape {rows.shape}, expected 19 numbers per line")
         self._images = _find_images(uri)
         rows = rows[np.isin(rows[:, 0].astype(np.int64), list(self._images))]
         if len(rows) < 2:
             found = f"{len(self._images)} frames, of which {len(rows)} have cameras"
-            raise ValueError(f"{uri}: holds {found}; expected images named by their timestamp in microseconds")
+            raise InputError(f"{uri}: holds {found}; expected images named by their timestamp in microseconds")
         self._times = rows[:, 0].astype(np.int64)
         last = np.broadcast_to(np.array([0.0, 0, 0, 1]), (len(rows), 1, 4))
         cam_from_world = np.concatenate((rows[:, 7:].reshape(-1, 3, 4), last), axis=1)

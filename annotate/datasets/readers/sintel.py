@@ -11,6 +11,7 @@ from pydantic import Field as Option
 from annotate.datasets import poses, reading
 from annotate.datasets.dataset import About, Choice, Field, Frame, Scene
 from shared import files
+from shared.errors import InputError
 
 TAG = 202021.25
 
@@ -87,14 +88,14 @@ def _read_floats(uri: str, channels: int) -> np.ndarray:
     with reading.expect(uri, f"the tag {TAG} and {channels} floats per pixel"):
         tag, width, height = struct.unpack_from("<fii", data)
         if tag != TAG or len(data) != 12 + 4 * channels * width * height:
-            raise ValueError(f"tag {tag}, {width} x {height} pixels in {len(data)} bytes")
+            raise InputError(f"tag {tag}, {width} x {height} pixels in {len(data)} bytes")
         return np.frombuffer(data, "<f4", offset=12).reshape(height, width, channels)
 
 
 def _read_camera(uri: str) -> tuple[Float64[np.ndarray, " 4"], Float64[np.ndarray, "4 4"]]:
     data = files.read_bytes(uri)
     if len(data) != 4 + 8 * 21 or struct.unpack_from("<f", data)[0] != TAG:
-        raise ValueError(f"{uri}: {len(data)} bytes, expected the tag {TAG} and 21 doubles")
+        raise InputError(f"{uri}: {len(data)} bytes, expected the tag {TAG} and 21 doubles")
     numbers = np.frombuffer(data, "<f8", offset=4)
     k, cam_from_world = numbers[:9].reshape(3, 3), np.vstack((numbers[9:].reshape(3, 4), (0, 0, 0, 1)))
     return k[[0, 1, 0, 1], [0, 1, 2, 2]].copy(), poses.checked(uri, cam_from_world)

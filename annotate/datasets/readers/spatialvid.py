@@ -18,6 +18,7 @@ from annotate.datasets.dataset import About, Choice, Note
 from annotate.datasets.importing.fitting import Fit
 from shared import files, tables
 from shared.clip import AnnotatedClip, Cameras, Depth, Motion
+from shared.errors import InputError
 from shared.video import Video, exr
 
 NEAREST, FARTHEST = 1e-3, 1e2
@@ -114,12 +115,12 @@ class _AnnotatedFrames:
         indexes = tables.numbers(files.join(folder, "indexes.txt"))
         if not len(rows) == len(intrinsics) == len(indexes) or rows.shape[1:] != (7,) or intrinsics.shape[1:] != (4,):
             shapes = f"{rows.shape} poses, {intrinsics.shape} intrinsics and {len(indexes)} indexes"
-            raise ValueError(f"{folder}: holds {shapes}, expected as many of each")
+            raise InputError(f"{folder}: holds {shapes}, expected as many of each")
         if np.abs(np.linalg.norm(rows[:, 3:], axis=1) - 1).max() > 0.01:
-            raise ValueError(f"{folder}/poses.npy: a quaternion is not of unit length")
+            raise InputError(f"{folder}/poses.npy: a quaternion is not of unit length")
         frames = indexes[:, 1].astype(np.int64)
         if (np.diff(frames) <= 0).any():
-            raise ValueError(f"{folder}/indexes.txt: frame numbers are not increasing")
+            raise InputError(f"{folder}/indexes.txt: frame numbers are not increasing")
         cam_from_world = poses.pose(poses.rotation(rows[:, [6, 3, 4, 5]]), rows[:, :3])
         return cls(frames=frames, world_from_cam=poses.inverse(cam_from_world), intrinsics=intrinsics)
 
@@ -174,7 +175,7 @@ def _with_depth(
     ):
         names = sorted(name for name in archive.namelist() if name.endswith(".exr"))
         if len(names) != num_annotated:
-            raise ValueError(f"{paths.depth}: holds {len(names)} depth maps, expected {num_annotated}")
+            raise InputError(f"{paths.depth}: holds {len(names)} depth maps, expected {num_annotated}")
         maps = [_read_depth(archive, names[index]) for index in indices]
     size = next((z.shape for z in maps if z is not None), None)
     if size is None:

@@ -16,6 +16,7 @@ from pydantic import Field as Option
 from annotate.datasets import poses, reading
 from annotate.datasets.dataset import About, Choice, Field, Frame, Scene
 from shared import files, tables
+from shared.errors import InputError
 
 BASELINE_M = 0.065
 ONE_SURFACE = 1.05
@@ -68,12 +69,12 @@ class _Scene(Scene):
         intrinsics, extrinsics = (files.join(uri, f"cam_data/{name}.txt") for name in ("intrinsics", "extrinsics"))
         self._k, rows = tables.numbers(intrinsics), tables.numbers(extrinsics)
         if self._k.shape[1:] != (4,) or rows.shape[1:] != (16,) or len(self._k) != len(rows):
-            raise ValueError(
+            raise InputError(
                 f"{uri}/cam_data: {self._k.shape} intrinsics and {rows.shape} extrinsics, expected 4 and 16 per row"
             )
         self._world_from_cam = poses.inverse(poses.checked(extrinsics, rows.reshape(-1, 4, 4)))
         if numbers[-1] > len(rows):
-            raise ValueError(f"{extrinsics}: holds {len(rows)} cameras, expected one for frame {numbers[-1]}")
+            raise InputError(f"{extrinsics}: holds {len(rows)} cameras, expected one for frame {numbers[-1]}")
 
     def frame(self, number: int) -> Frame:
         """Frames count from 1, rows of cameras from 0."""
@@ -108,7 +109,7 @@ class _Scene(Scene):
             return stored.astype(np.float32), rounding
         if stored.shape[:2] != (2 * height, 2 * width):
             found = f"{stored.shape[1]} x {stored.shape[0]}"
-            raise ValueError(f"{uri}: {key} of {found}, expected the image size, {width} x {height}, or twice that")
+            raise InputError(f"{uri}: {key} of {found}, expected the image size, {width} x {height}, or twice that")
         mean = 0.25 * sum(part.astype(np.float32) for part in _four_values(stored))
         first = stored[::2, ::2].astype(np.float32)
         smooth = self._one_surface(number, stored if uri == self._disparities[number] else None)
@@ -149,7 +150,7 @@ def read_hdf5(uri: str, key: str) -> np.ndarray:
     try:
         import h5py
     except ImportError:
-        raise ValueError(f"{uri}: reading HDF5 needs h5py: pip install h5py") from None
+        raise InputError(f"{uri}: reading HDF5 needs h5py: pip install h5py") from None
     with reading.expect(uri, f"an HDF5 file with {key}"), h5py.File(io.BytesIO(files.read_bytes(uri)), "r") as file:
         return np.asarray(file[key])
 

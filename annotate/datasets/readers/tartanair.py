@@ -12,6 +12,7 @@ from pydantic import Field as Option
 from annotate.datasets import poses, reading
 from annotate.datasets.dataset import About, Choice, Exclusion, Field, Frame, Scene
 from shared import files, tables
+from shared.errors import InputError
 
 SKY_M = 1000.0
 CAM_FROM_BODY = np.array([[0.0, 1, 0, 0], [0, 0, 1, 0], [1, 0, 0, 0], [0, 0, 0, 1]])
@@ -112,8 +113,8 @@ def _read_trajectory(uri: str) -> Float64[np.ndarray, "N 4 4"]:
     """world_from_cam, from lines tx ty tz qx qy qz qw of world_from_body."""
     rows = tables.numbers(uri)
     if rows.shape[1] != 7:
-        raise ValueError(f"{uri}: rows of shape {rows.shape}, expected 7 numbers per line")
+        raise InputError(f"{uri}: rows of shape {rows.shape}, expected 7 numbers per line")
     if np.abs(np.linalg.norm(rows[:, 3:], axis=1) - 1).max(initial=0) > 0.01:
-        raise ValueError(f"{uri}: a quaternion is not of unit length")
+        raise InputError(f"{uri}: a quaternion is not of unit length")
     world_from_body = poses.pose(poses.rotation(rows[:, [6, 3, 4, 5]]), rows[:, :3])
     return world_from_body @ CAM_FROM_BODY.T

@@ -12,6 +12,7 @@ from annotate.datasets import reading
 from annotate.datasets.dataset import About, Choice, Field, Scene
 from annotate.datasets.readers import tartanair
 from shared import files
+from shared.errors import InputError
 
 FLOW_ZERO, FLOW_STEPS_PER_PX = 32768, 64
 
@@ -52,7 +53,7 @@ class _Scene(tartanair.Flight):
         """Blue, green, red and alpha are the bytes of a little-endian float32, lowest first."""
         rgba = reading.pixels(uri)
         if rgba.dtype != np.uint8 or rgba.shape[2:] != (4,):
-            raise ValueError(f"{uri}: holds {rgba.dtype} of shape {rgba.shape}, expected four channels of 8 bits")
+            raise InputError(f"{uri}: holds {rgba.dtype} of shape {rgba.shape}, expected four channels of 8 bits")
         return np.ascontiguousarray(rgba[..., [2, 1, 0, 3]]).view("<f4")[..., 0]
 
     def flow(self, start: int, end: int) -> Field | None:

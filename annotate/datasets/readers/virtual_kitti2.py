@@ -13,6 +13,7 @@ from pydantic import Field as Option
 from annotate.datasets import poses, reading
 from annotate.datasets.dataset import About, Choice, Field, Frame, Scene
 from shared import files, tables
+from shared.errors import InputError
 
 SKY_CM = 65500
 MOST_SCENE_FLOW_M = 10.0
@@ -110,5 +111,5 @@ def _read_camera_rows(uri: str, camera: int, count: int) -> dict[int, Float64[np
     """Frame -> `count` numbers, from the rows of one camera."""
     table = tables.numbers(uri)
     if table.shape[1] != count + 2:
-        raise ValueError(f"{uri}: rows of shape {table.shape}, expected frame, camera and {count} numbers")
+        raise InputError(f"{uri}: rows of shape {table.shape}, expected frame, camera and {count} numbers")
     return {int(row[0]): row[2:] for row in table if int(row[1]) == camera}

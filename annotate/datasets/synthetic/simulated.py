@@ -18,6 +18,7 @@ from pydantic import Field as Option
 
 from annotate.datasets import poses
 from annotate.datasets.dataset import About, Choice, Facts, Field, Frame, Scene, scene_numbers
+from shared.errors import InputError
 
 STEPS_PER_FRAME = (12, 48)
 """Steps of the simulation per frame. The second number is used if the first makes the simulation unstable."""
@@ -113,7 +114,7 @@ class _Scene(Scene):
         moves = np.isin(self._model.jnt_type[self._model.dof_jntid], rigid)
         start = np.where(moves, rng.normal(0, 1.5, self._model.nv), 0)
         if not any(self._simulate(start, steps) for steps in STEPS_PER_FRAME):
-            raise ValueError(f"{uri}: its simulation is unstable; exclude this scene number")
+            raise InputError(f"{uri}: its simulation is unstable; exclude this scene number")
         self.first_soft = int(self._model.nbody)
         """Instances with this ID or a higher one are deformable."""
         self._renderers: dict[int, Any] = {}
@@ -265,7 +266,7 @@ class _Scene(Scene):
             try:
                 self._renderers[samples] = self._mujoco.Renderer(self._model, height, width)
             except (AttributeError, ImportError, OSError, RuntimeError) as error:
-                raise ValueError(_NO_SCREEN.format(error)) from None
+                raise InputError(_NO_SCREEN.format(error)) from None
         return self._renderers[samples]
 
     def _shrink(self, rgb: np.ndarray) -> np.ndarray:
@@ -280,11 +281,11 @@ def import_mujoco() -> Any:
     if "MUJOCO_GL" not in os.environ and not os.environ.get("DISPLAY"):
         os.environ["MUJOCO_GL"] = "osmesa" if ctypes.util.find_library("OSMesa") else "egl"
     if importlib.util.find_spec("mujoco") is None:
-        raise ValueError("mujoco: is not installed: pip install mujoco")
+        raise InputError("mujoco: is not installed: pip install mujoco")
     try:
         import mujoco
     except (AttributeError, ImportError, OSError, RuntimeError) as error:
-        raise ValueError(_NO_SCREEN.format(" ".join(str(error).split()))) from None
+        raise InputError(_NO_SCREEN.format(" ".join(str(error).split()))) from None
     untyped: Any = mujoco  # its stubs are incomplete
     # MuJoCo would write warnings to a file in the current folder; `_simulate` checks for them instead
     untyped.set_mju_user_warning(_ignore_warning)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from pipelines.annotate import preflight, weights
 from pipelines.engine.cluster import machines
 from shared import files
+from shared.errors import InputError
 
 if TYPE_CHECKING:
     from pipelines.recipes import AnnotateRecipe
@@ -20,7 +21,7 @@ _MIN_SHM_GIB = 1.0
 
 
 def check(address: str, name: str, recipe: "AnnotateRecipe", *, source: str | None, out: str | None) -> None:
-    """Print what is wrong on each machine. `name` is that of the recipe. Raises ValueError if there is anything."""
+    """Print what is wrong on each machine. `name` is that of the recipe. Raises InputError if there is anything."""
     mark = None
     if out is not None:
         out = files.absolute(out)
@@ -38,7 +39,7 @@ def check(address: str, name: str, recipe: "AnnotateRecipe", *, source: str | No
         for problem in problems:
             print(f"  {problem}")
     if bad := sum(map(bool, found.values())):
-        raise ValueError(f"{bad} of {len(found)} machines are not ready")
+        raise InputError(f"{bad} of {len(found)} machines are not ready")
 
 
 def find_problems(
@@ -71,7 +72,7 @@ def find_problems(
     for check_ in checks:
         try:
             check_()
-        except (ValueError, files.StorageError) as error:
+        except (InputError, files.StorageError) as error:
             problems.append(str(error))
     if gpus:
         import torch
@@ -90,14 +91,14 @@ def find_problems(
 
 def _check_source(source: str) -> None:
     if not files.exists(source):
-        raise ValueError(
+        raise InputError(
             f"{source}: does not exist on this machine; every machine needs it at the same path, or in a bucket"
         )
 
 
 def _check_out(out: str, mark: str) -> None:
     if not files.exists(mark):
-        raise ValueError(
+        raise InputError(
             f"{out}: is not the folder that the starting machine sees; use a shared file system or a bucket"
         )
     files.check_writable(out)

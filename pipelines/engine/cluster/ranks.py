@@ -15,6 +15,7 @@ from typing import Any
 
 from pipelines.engine import ray_pool
 from pipelines.export import viewer
+from shared.errors import InputError, is_refusal
 from train import loop
 from train.config import TrainRecipe
 from train.loop import Outcome
@@ -38,7 +39,7 @@ class _Rank:
 
     def train(
         self, environment: dict[str, str], folder: str, recipe: TrainRecipe, out: str, run: str
-    ) -> Outcome | ValueError:
+    ) -> Outcome | InputError:
         """Trains until the end, in `folder`. A refusal is returned, because Ray would wrap an exception in a traceback."""
         with contextlib.suppress(OSError):  # another machine may not have it
             os.chdir(folder)
@@ -48,8 +49,10 @@ class _Rank:
             os.environ.setdefault("GLOO_SOCKET_IFNAME", interface)
         try:
             return loop.train(recipe, out, run, self._stop, viewer.show)
-        except ValueError as refusal:
-            return refusal
+        except ValueError as error:
+            if not is_refusal(error):
+                raise
+            return InputError(str(error))
 
     def stop(self) -> None:
         """Makes `train` write a checkpoint after the current step, and end."""
@@ -77,7 +80,7 @@ def _interface(address: str) -> str | None:
 def train(recipe: TrainRecipe, out: str, run: str, *, address: str | None, ranks: int | None) -> Outcome:
     """Calls `train.loop.train` in every rank on the cluster at `address`. `ranks` None: one for each GPU, or one without GPUs.
 
-    After SIGTERM or Ctrl-C it writes a checkpoint and ends. Raises ValueError if the cluster has no room, if the recipe or data are
+    After SIGTERM or Ctrl-C it writes a checkpoint and ends. Raises InputError if the cluster has no room, if the recipe or data are
     refused, and if a rank died.
     """
     ray, must_shut_down = ray_pool.connect(address)
@@ -95,11 +98,11 @@ def _train_on(ray: Any, recipe: TrainRecipe, out: str, run: str, ranks: int | No
     per_rank = {"CPU": 1.0} | ({"GPU": 1.0} if gpus else {})
     if any(ranks * amount > resources.get(name, 0) for name, amount in per_rank.items()):
         cpus = int(resources.get("CPU", 0))
-        raise ValueError(f"the cluster has {cpus} CPUs and {gpus} GPUs, too few for {ranks} ranks")
+        raise InputError(f"the cluster has {cpus} CPUs and {gpus} GPUs, too few for {ranks} ranks")
     group = ray.util.placement_group([per_rank] * ranks, strategy="PACK")
     try:
         if not group.wait(timeout_seconds=60):
-            raise ValueError(
+            raise InputError(
                 f"the cluster has no room for {ranks} ranks now, because other jobs use its {', '.join(per_rank)}s"
             )
         actors = _start_actors(ray, group, per_rank, ranks)
@@ -113,7 +116,7 @@ def _train_on(ray: Any, recipe: TrainRecipe, out: str, run: str, ranks: int | No
         return _wait_for(ray, calls, actors)
     except ray.exceptions.RayActorError as error:
         reason = " ".join(str(error).split())[:200]
-        raise ValueError(f"a rank died ({reason}): run the same command again to resume") from None
+        raise InputError(f"a rank died ({reason}): run the same command again to resume") from None
     finally:
         ray.util.remove_placement_group(group)  # and its actors
 
@@ -142,7 +145,7 @@ def _wait_for(ray: Any, calls: list[Any], actors: list[Any]) -> Outcome:
         while running:
             done, running = ray.wait(running, timeout=0.5)
             for outcome in ray.get(done):
-                if isinstance(outcome, ValueError):
+                if isinstance(outcome, InputError):
                     raise outcome
                 outcomes.append(outcome)
             if signaled.is_set() and not stopping:

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from pipelines.engine.config import Fleet
 from pipelines.engine.tasks import Worker
+from shared.errors import InputError
 
 Machine = dict[str, float]
 """The resources of a machine under Ray's names: `CPU`, `GPU`, and `memory` in bytes."""
@@ -23,7 +24,7 @@ def fit_workers(
     """As many annotating workers as fit on the machines. If they use GPUs, assistants cut and pack on the remaining cores. If
     there are no assistants and the workers hold no GPU, the last one begins as an assistant.
 
-    If the cluster `grows`, `fleet.workers` may exceed what fits now. Otherwise this raises ValueError if no worker fits, or fewer
+    If the cluster `grows`, `fleet.workers` may exceed what fits now. Otherwise this raises InputError if no worker fits, or fewer
     than `fleet.workers`.
     """
     annotator = replace(annotator, cpus=fleet.cpus or annotator.cpus)
@@ -89,17 +90,17 @@ def _count_fitting(machine: Machine, cpus: float, gpus: float) -> int:
 
 
 def _check_fit(fit: int, cpus: float, gpus: float, per_gpu: int | None, fleet: Fleet, machines: list[Machine]) -> None:
-    """Raises ValueError if no worker fits, or fewer than `fleet.workers`."""
+    """Raises InputError if no worker fits, or fewer than `fleet.workers`."""
     needed = f"a worker needs {cpus:g} CPUs and {gpus:.2g} GPUs"
     available = ", ".join(f"{m.get('CPU', 0):g} CPUs and {m.get('GPU', 0):g} GPUs" for m in machines)
     if fit == 0:
-        raise ValueError(
+        raise InputError(
             f"{needed}, but only these are available: {available}; choose a smaller recipe, lower fleet.cpus, or give the "
             "--address of a cluster"
         )
     if fleet.workers and fleet.workers > fit:
         advice = f"raise fleet.workers_per_gpu (now {per_gpu}) if there is the memory, " if per_gpu else ""
-        raise ValueError(
+        raise InputError(
             f"fleet.workers is {fleet.workers}, but only {fit} fit on {available}; "
             f"{advice}lower fleet.workers, or lower fleet.cpus"
         )

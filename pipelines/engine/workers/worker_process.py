@@ -17,6 +17,7 @@ from typing import Any
 
 from pipelines.engine.tasks import LOG_BYTES, Call, Done, Failure, Outcome, Task, Worker
 from pipelines.engine.workers import calls, heap
+from shared.errors import StorageError, is_refusal
 from shared.files import buckets
 from shared.process import heartbeat
 
@@ -70,12 +71,12 @@ def attempt(worker: Callable[[Task], dict[str, Any]], task: Task) -> Outcome:
 
 
 def _explain(error: Exception) -> Failure:
-    """Tells trouble with storage from bad data (ValueError) and from bugs."""
+    """Tells trouble with storage from bad input and from bugs."""
     text = " ".join(str(error).split())
     log = "".join(traceback.format_exception(error))[-LOG_BYTES:]
-    if isinstance(error, buckets.StorageError) or (isinstance(error, OSError) and error.errno in _STORAGE_ERRORS):
+    if isinstance(error, StorageError) or (isinstance(error, OSError) and error.errno in _STORAGE_ERRORS):
         return Failure(kind="storage", message=text)
-    if isinstance(error, ValueError):
+    if is_refusal(error):
         return Failure(kind="refused", message=text, log=log)
     out_of_memory = isinstance(error, MemoryError) or type(error).__name__ == "OutOfMemoryError"
     kind = "out of memory" if out_of_memory else "exception"

@@ -19,6 +19,7 @@ from jaxtyping import Bool, Float32, Float64, Int64
 from pipelines.evaluate.thresholds.edits import scale_depth, scale_focal, sliced_depth, with_poses
 from shared import camera
 from shared.clip import AnnotatedClip, Flow
+from shared.errors import InputError
 
 Repair = Callable[[AnnotatedClip], AnnotatedClip]
 
@@ -138,10 +139,10 @@ def audit(clip: AnnotatedClip, measured: Measured) -> Audit:
 
 
 def repaired(clip: AnnotatedClip, findings: Iterable[Finding]) -> AnnotatedClip:
-    """The clip with corrected labels. Raises ValueError with the first cause that cannot be repaired."""
+    """The clip with corrected labels. Raises InputError with the first cause that cannot be repaired."""
     for finding in findings:
         if finding.repair is None:
-            raise ValueError(f"{clip.id}: {finding.cause}: nothing here tells the right labels")
+            raise InputError(f"{clip.id}: {finding.cause}: nothing here tells the right labels")
         clip = finding.repair(clip)
     return clip
 

@@ -33,6 +33,7 @@ from pipelines.sources import datasets
 from shared import files, shards
 from shared.clip import AnnotatedClip
 from shared.config import digest
+from shared.errors import InputError
 from shared.geometry import warp
 from shared.shards.index import SELECTION
 
@@ -72,7 +73,7 @@ def run(
 
     `sample` audits only this many clips, chosen by a hash of their names. `repair` is a folder for shards of the clips with correct
     labels or errors that can be repaired with certainty. Runs in `workers` processes of this machine, or on the Ray cluster at
-    `address`. Raises ValueError if there is nothing to audit, and if the cluster's machines do not share the folder.
+    `address`. Raises InputError if there is nothing to audit, and if the cluster's machines do not share the folder.
     """
     source, to = sources.canonical(source), files.absolute(to)  # a cluster's processes run in other folders
     repair = None if repair is None else files.absolute(repair)
@@ -82,7 +83,7 @@ def run(
         for number, group in enumerate(iter(lambda: list(itertools.islice(items, CLIPS_PER_SHARD)), []))
     ]
     if not parts:
-        raise ValueError(f"{source}: holds no labels to audit")
+        raise InputError(f"{source}: holds no labels to audit")
     names, folder = {part.name for part in parts}, files.join(to, "shards")
     for uri in list(files.list_files(folder, (".tar", ".parquet"))) if files.exists(folder) else ():
         if uri.rpartition("/")[2].partition(".")[0] not in names:
@@ -90,7 +91,7 @@ def run(
     remaining = [part for part in parts if not _is_done(part)]
     parallel.for_each(remaining, _audit_part, address=address, workers=workers)
     if not all(map(_is_done, remaining)):
-        raise ValueError(
+        raise InputError(
             f"{to}: is another folder on other machines of the cluster; use a disk that all share, or a bucket"
         )
     summary = _select(to)
@@ -157,7 +158,7 @@ def _audit_part(part: _Part) -> None:
     shards.write_shard(files.join(part.report, "shards"), part.name, audited)
 
 
-def _read_clips(part: _Part) -> Iterator[tuple[str, str, AnnotatedClip | ValueError]]:
+def _read_clips(part: _Part) -> Iterator[tuple[str, str, AnnotatedClip | InputError]]:
     """Each item with the name of its dataset and the clip, or the error if the clip cannot be read."""
     if (named := sources.parse_dataset(part.source)) is not None:
         for uri in part.items:
@@ -179,11 +180,11 @@ def _read_clips(part: _Part) -> Iterator[tuple[str, str, AnnotatedClip | ValueEr
 
 def _clip_of_scene(dataset: Dataset | Footage, uri: str) -> AnnotatedClip:
     if isinstance(dataset, Footage):
-        raise ValueError(f"{uri}: {dataset.kind} is real video: annotate it, then audit the run")
+        raise InputError(f"{uri}: {dataset.kind} is real video: annotate it, then audit the run")
     scene = dataset.open(uri)
     span = next((span for span in importing.spans(scene, CUT, {}) if not span.reason), None)
     if span is None:
-        raise ValueError(f"{uri}: is shorter than {CUT.min_frames} frames")
+        raise InputError(f"{uri}: is shorter than {CUT.min_frames} frames")
     return importing.load(scene, span, CUT, dataset.kind)
 
 

@@ -29,6 +29,7 @@ from pipelines.train import run as training
 from shared import files
 from shared.clip import AnnotatedClip
 from shared.config import dump, load
+from shared.errors import InputError
 from shared.process.clock import Clock
 from train import loop
 from train.config import LABELS, TrainRecipe
@@ -90,7 +91,7 @@ def ablate(
 
     `at_once` runs are trained in parallel processes, since small models leave a GPU idle. The table grows as runs end.
     `out` may be `rooms:COUNT`: these rooms are then rendered into `to`/data first, with `clips` more of them held out.
-    Raises ValueError for an unknown arm, and if no clip is held out.
+    Raises InputError for an unknown arm, and if no clip is held out.
     """
     folder = Path(to)
     out = rooms.prepare_data(out, folder, recipe.sizes[0], held_out=clips)
@@ -195,21 +196,21 @@ def _held_out(out: str, recipe: TrainRecipe, clips: int) -> list[Batch]:
     """The first clips of the test split, each as a batch of one."""
     try:
         stream = Stream(out, seed=0, batch=1, sizes=recipe.sizes, splits=("test",))
-    except ValueError as error:
-        raise ValueError(f"{out}: the test split has no clip to evaluate ({error}); curate with splits.test") from None
+    except InputError as error:
+        raise InputError(f"{out}: the test split has no clip to evaluate ({error}); curate with splits.test") from None
     count = min(clips, stream.num_clips)
     return [reader.read(stream, out, LABELS, recipe.reading, [position]).batch for position in range(count)]
 
 
 def _read_result(folder: Path, recipe: TrainRecipe, clips: int, steps: int | None) -> Measures | None:
-    """Measures of an earlier call, if there are any. Raises ValueError if they belong to other settings."""
+    """Measures of an earlier call, if there are any. Raises InputError if they belong to other settings."""
     path = folder / RESULT
     if not path.exists():
         return None
     record = json.loads(path.read_text())
     before = load(TrainRecipe, yaml.safe_load(record["recipe"]))  # an earlier release wrote fewer options
     if (dump(before), record["clips"], record["steps"]) != (dump(recipe), clips, steps):
-        raise ValueError(
+        raise InputError(
             f"{path}: was measured with another recipe, or another number of clips or steps; use another folder"
         )
     return record["measures"]

@@ -10,6 +10,7 @@ from torch.nn import functional as F
 
 from pipelines.evaluate.model import measures as evaluate
 from shared.clip import KEY_STRIDE, AnnotatedClip, Flow
+from shared.errors import InputError
 from shared.geometry import metrics, warp
 from shared.labels import visualize
 from train.config import ARMS, Generator, Phase, Stage, TrainRecipe
@@ -32,10 +33,10 @@ def recipe_of(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
     Each stage takes steps, learning rate and options from the base's phase of the same kind; only the options that define the arm,
     such as a frozen backbone, differ. The base's renderer, if it has one, is trained last.
 
-    Raises ValueError for an unknown arm, and for a stage that the base has no phase of.
+    Raises InputError for an unknown arm, and for a stage that the base has no phase of.
     """
     if name not in ARMS:
-        raise ValueError(f"arm {name!r}: expected one of {', '.join(ARMS)}")
+        raise InputError(f"arm {name!r}: expected one of {', '.join(ARMS)}")
     arm = ARMS[name]
     phases = tuple(phase for stage in arm.stages for phase in _phases(base, stage, name))
     renders = base.model.renderer and any(stage.kind != "generator" for stage in arm.stages)  # it needs a trained DPT
@@ -209,4 +210,4 @@ def _phases(base: TrainRecipe, stage: Stage, name: str) -> list[Phase]:
         decoders = [phase for phase in base.phases if phase.stage.kind == "decoder"]
         if decoders:
             return [phase.changed(stage=stage) for phase in decoders]
-    raise ValueError(f"arm {name}: the recipe has no phase of kind {stage.kind} to take its steps from")
+    raise InputError(f"arm {name}: the recipe has no phase of kind {stage.kind} to take its steps from")

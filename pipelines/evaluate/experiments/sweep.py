@@ -27,6 +27,7 @@ from pipelines.train import run as training
 from shared import files, shards
 from shared.config import Config, dump, load
 from shared.config.old_options import OldOptions, below
+from shared.errors import InputError
 from shared.shards.index import SELECTION
 from train.config import Decoder, Logging, Phase, TrainRecipe
 from train.config.recipes import TINY
@@ -71,7 +72,7 @@ class SweepRecipe(Config):
     @model_validator(mode="after")
     def _points_exist(self) -> "SweepRecipe":
         if self.train.splits != ("train",):
-            raise ValueError(
+            raise InputError(
                 f"train.splits is {self.train.splits}: a sweep trains on `train` alone and measures on the rest"
             )
         points(self)
@@ -101,7 +102,7 @@ class Point(Config):
 
 
 def points(recipe: SweepRecipe) -> list[Point]:
-    """Every combination, in the order of the recipe. Raises ValueError if `vary` names no option of `curate`."""
+    """Every combination, in the order of the recipe. Raises InputError if `vary` names no option of `curate`."""
     result = []
     combinations = itertools.product(recipe.strictness, itertools.product(*recipe.vary.values()), recipe.seeds)
     for strictness, values, seed in combinations:
@@ -122,7 +123,7 @@ def _curate_recipe(recipe: SweepRecipe, point: Point) -> CurateRecipe:
 def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
     """Run all points that are not done, and write and print a table and a plot. Returns one row per point.
 
-    Raises ValueError if `folder` holds another sweep, or if no clip is held out.
+    Raises InputError if `folder` holds another sweep, or if no clip is held out.
     """
     root = Path(folder)
     _check_definition(root, out, recipe)
@@ -142,7 +143,7 @@ def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
 
 
 def _check_definition(root: Path, out: str, recipe: SweepRecipe) -> None:
-    """Raises ValueError if the sweep was started with another recipe or other clips: its rows could not be compared."""
+    """Raises InputError if the sweep was started with another recipe or other clips: its rows could not be compared."""
     now = {"recipe": dump(recipe), "indexes": _fingerprint(out)}
     if recipe.held_out:
         now["held_out_indexes"] = _fingerprint(recipe.held_out)
@@ -155,7 +156,7 @@ def _check_definition(root: Path, out: str, recipe: SweepRecipe) -> None:
     descriptions = {"recipe": "another recipe", "indexes": "another OUT", "held_out_indexes": "other clips held out"}
     for name, other in descriptions.items():
         if before.get(name) != now.get(name):
-            raise ValueError(
+            raise InputError(
                 f"{root}: holds a sweep with {other}, expected the same again (sweep.yaml) or a new folder"
             )
 
@@ -177,7 +178,7 @@ def _held_out(out: str, root: Path, recipe: SweepRecipe) -> pa.Table:
         kept = _select(out, recipe.curate, root / "held_out")
         kept = kept.filter(pc.equal(kept["split"], "validation"))  # pyright: ignore[reportAttributeAccessIssue]
     if not len(kept):
-        raise ValueError(
+        raise InputError(
             f"{recipe.held_out or out}: no clip is held out, expected some: raise curate.splits.validation or set held_out"
         )
     return _with_split(kept, "validation")

@@ -8,6 +8,7 @@ import numpy as np
 
 from annotate.datasets import reading
 from shared import files
+from shared.errors import InputError
 from shared.shards import codecs
 
 PerFrame = Mapping[int, Callable[[], np.ndarray]]
@@ -51,7 +52,7 @@ class Filmed:
         frames = [reading.read_rgb(str(path)) for path in self.images[:max_images]]
         for path, frame in zip(self.images, frames):
             if frame.shape != frames[0].shape:
-                raise ValueError(f"{path}: has the shape {frame.shape}, expected {frames[0].shape} as the first image")
+                raise InputError(f"{path}: has the shape {frame.shape}, expected {frames[0].shape} as the first image")
         path = folder / f"{self.name}.mp4"
         files.write_whole(path, codecs.encode_rgb(np.stack(frames), self.fps))
         return path

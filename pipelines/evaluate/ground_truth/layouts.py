@@ -13,6 +13,7 @@ from pipelines.evaluate.ground_truth import trajectories
 from pipelines.evaluate.ground_truth.filmed import Filmed, GroundTruth, PerFrame
 from pipelines.sources import VIDEO_SUFFIXES
 from shared import tables, video
+from shared.errors import InputError
 
 TUM_FOCAL_PX = {"1": 517.3, "2": 520.9, "3": 535.4}
 """Of the color cameras freiburg1, freiburg2 and freiburg3."""
@@ -32,21 +33,21 @@ KINECT_COLOR_FROM_DEPTH = poses.pose(
 def find(folder: Path, only: Sequence[str] = ()) -> dict[str, Filmed]:
     """The sequences below a folder by name, or those whose names match one of the patterns `only`."""
     if not folder.is_dir():
-        raise ValueError(f"{folder}: is not a folder, expected one with videos or a dataset")
+        raise InputError(f"{folder}: is not a folder, expected one with videos or a dataset")
     root, found = folder.resolve(), dict[str, Filmed]()
     for sequence in _below(root, root):
         if found.setdefault(sequence.name, sequence) is not sequence:
-            raise ValueError(f"{folder}: holds two sequences called {sequence.name}; name a folder with one of them")
+            raise InputError(f"{folder}: holds two sequences called {sequence.name}; name a folder with one of them")
     if not found:
-        raise ValueError(f"{folder}: holds no video, and none of DAVIS, TUM RGB-D, 7-Scenes and KITTI odometry")
+        raise InputError(f"{folder}: holds no video, and none of DAVIS, TUM RGB-D, 7-Scenes and KITTI odometry")
     return {name: found[name] for name in matching(list(found), only)} if only else found
 
 
 def matching(names: Sequence[str], patterns: Sequence[str]) -> list[str]:
-    """The names that match a shell pattern. Raises ValueError for a pattern that matches none."""
+    """The names that match a shell pattern. Raises InputError for a pattern that matches none."""
     for pattern in patterns:
         if not any(fnmatchcase(name, pattern) for name in names):
-            raise ValueError(f"{pattern}: matches no sequence, expected a name such as {names[0]}")
+            raise InputError(f"{pattern}: matches no sequence, expected a name such as {names[0]}")
     return [name for name in names if any(fnmatchcase(name, pattern) for pattern in patterns)]
 
 
@@ -106,7 +107,7 @@ def _davis(folder: Path) -> Iterator[Filmed]:
             names = sorted({entry.parent.name or entry.name for entry in entries})
     for name in names:
         if not (images := sorted((frames / name).glob("*.jpg"))):
-            raise ValueError(f"{frames / name}: holds no .jpg file, expected the frames of a sequence of DAVIS")
+            raise InputError(f"{frames / name}: holds no .jpg file, expected the frames of a sequence of DAVIS")
         truth = partial(_davis_truth, images, folder / "Annotations" / "480p" / name)
         yield Filmed(name=name, images=images, fps=24.0, ground_truth=truth)
 

@@ -21,6 +21,7 @@ from pipelines.evaluate.ground_truth import trajectories, truth
 from pipelines.sources import datasets
 from shared import files, shards
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 
 Depth = tuple[Float32[np.ndarray, "H W"], Bool[np.ndarray, "H W"] | None]
 """Depth and its validity mask. Without a mask, depth is valid wherever it is above 0."""
@@ -52,7 +53,7 @@ class Labels:
 
 
 def find_videos(uri: str, values_per_unit: float) -> dict[str, Callable[[], Labels]]:
-    """Map the name of each video at `uri` to a function that reads its labels. Raises ValueError if there is none.
+    """Map the name of each video at `uri` to a function that reads its labels. Raises InputError if there is none.
 
     `values_per_unit` is the scale of depth in 16-bit PNG files.
     """
@@ -60,7 +61,7 @@ def find_videos(uri: str, values_per_unit: float) -> dict[str, Callable[[], Labe
     if named := sources.parse_dataset(uri):
         dataset = datasets.DATASETS[named[0]]
         if not isinstance(dataset, Dataset):
-            raise ValueError(f"{uri}: {named[0]} has no ground truth")
+            raise InputError(f"{uri}: {named[0]} has no ground truth")
         videos = {
             truth.stem(scene): partial(_from_scene, dataset, scene) for scene in datasets.scenes(dataset, named[1])
         }
@@ -71,7 +72,7 @@ def find_videos(uri: str, values_per_unit: float) -> dict[str, Callable[[], Labe
         folders = [name for name in reading.folders_in(uri) if name not in ("depth", "masks")]
         videos = {name: partial(_from_folder, files.join(uri, name), values_per_unit) for name in folders}
     if not videos:
-        raise ValueError(f"{uri}: holds neither an annotated run nor a folder of labels for each video")
+        raise InputError(f"{uri}: holds neither an annotated run nor a folder of labels for each video")
     return videos
 
 
@@ -107,7 +108,7 @@ def _from_scene(dataset: Dataset, uri: str) -> Labels:
     def depth(t: int) -> Depth:
         z = scene.frame(int(numbers[t])).z
         if z is None:
-            raise ValueError(f"{uri}: frame {numbers[t]} has no depth")
+            raise InputError(f"{uri}: frame {numbers[t]} has no depth")
         return z, None
 
     def world_from_cam() -> Float64[np.ndarray, "T 4 4"]:
@@ -141,14 +142,14 @@ def _from_folder(folder: str, values_per_unit: float) -> Labels:
             labels, "depths", len(depths), folder, depth=lambda t: (_read_depth(depths[t], values_per_unit), None)
         )
     if not labels.num_frames:
-        raise ValueError(f"{folder}: holds no depth, masks or trajectory, expected files as in `{__name__}`")
+        raise InputError(f"{folder}: holds no depth, masks or trajectory, expected files as in `{__name__}`")
     return labels
 
 
 def _add(labels: Labels, kind: str, count: int, folder: str, **parts: Any) -> Labels:
-    """Add one kind of label. Raises ValueError if the number of its frames differs from that of the others."""
+    """Add one kind of label. Raises InputError if the number of its frames differs from that of the others."""
     if labels.num_frames not in (0, count):
-        raise ValueError(f"{folder}: holds {count} {kind}, but {labels.num_frames} frames of the other labels")
+        raise InputError(f"{folder}: holds {count} {kind}, but {labels.num_frames} frames of the other labels")
     return replace(labels, num_frames=count, **parts)
 
 
@@ -169,5 +170,5 @@ def _squeeze(values: np.ndarray) -> Float32[np.ndarray, "H W"]:
     """Remove axes of length 1."""
     z = np.squeeze(values).astype(np.float32)
     if z.ndim != 2:
-        raise ValueError(f"an array of {values.shape} is not the depth of a frame, expected height and width")
+        raise InputError(f"an array of {values.shape} is not the depth of a frame, expected height and width")
     return z

@@ -7,6 +7,7 @@ from jaxtyping import Float64
 
 from annotate.datasets import poses
 from shared import tables
+from shared.errors import InputError
 
 _COLMAP_IMAGE = re.compile(r"\s*\d+((?:\s+[-+.\deE]+){7})\s+\d+\s+(.*[^-+.\deE\s].*)")
 """IMAGE_ID, QW, QX, QY, QZ, TX, TY, TZ, CAMERA_ID, NAME. The line after it holds only numbers, or nothing."""
@@ -16,7 +17,7 @@ def read(uri: str) -> Float64[np.ndarray, "T 4 4"]:
     """world_from_cam of every frame.
 
     TUM has lines of time, position and quaternion with the real part last; KITTI has the first three rows of world_from_cam;
-    COLMAP's `images.txt` has cam_from_world, and is sorted by the image names. Raises ValueError for other lines.
+    COLMAP's `images.txt` has cam_from_world, and is sorted by the image names. Raises InputError for other lines.
     """
     images = [match for line in tables.lines(uri) if (match := _COLMAP_IMAGE.match(line))]
     if images:
@@ -29,5 +30,5 @@ def read(uri: str) -> Float64[np.ndarray, "T 4 4"]:
         return poses.checked(uri, np.concatenate((rows.reshape(-1, 3, 4), last), axis=1))
     if rows.shape[1] != 8:
         expected = "8 (TUM: time, x y z, qx qy qz qw), 12 (KITTI) or the images.txt of COLMAP"
-        raise ValueError(f"{uri}: lines of {rows.shape[1]} numbers, expected {expected}")
+        raise InputError(f"{uri}: lines of {rows.shape[1]} numbers, expected {expected}")
     return poses.pose(poses.rotation(rows[:, [7, 4, 5, 6]]), rows[:, 1:4])

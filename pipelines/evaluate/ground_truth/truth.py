@@ -20,6 +20,7 @@ from jaxtyping import Bool, Float32, Float64, Int64
 
 from shared import files, shards
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -98,7 +99,7 @@ class TruthSet:
             name = stem(entry if isinstance(entry, str) else entry["source"])
             self._entries.setdefault(name, []).append(entry)
         if not self._entries:
-            raise ValueError(f"{uri}: holds no ground truth, expected annotated shards or .npz files")
+            raise InputError(f"{uri}: holds no ground truth, expected annotated shards or .npz files")
 
     def __len__(self) -> int:
         return sum(map(len, self._entries.values()))
@@ -149,15 +150,15 @@ def from_clip(clip: AnnotatedClip) -> Truth:
 
 
 def from_npz(path: str | Path) -> Truth:
-    """Read a ground-truth file. Raises a ValueError that names the array that is missing or has the wrong shape."""
+    """Read a ground-truth file. Raises an InputError that names the array that is missing or has the wrong shape."""
     data = files.read_bytes(str(path))
     try:
         with zipfile.ZipFile(io.BytesIO(data)), np.load(io.BytesIO(data), allow_pickle=False) as arrays:
             return _truth(stem(str(path)), {name: arrays[name] for name in arrays.files})
     except KeyError as missing:
-        raise ValueError(f"{path}: holds no array {missing}, expected a ground-truth file") from None
+        raise InputError(f"{path}: holds no array {missing}, expected a ground-truth file") from None
     except (ValueError, zipfile.BadZipFile, zlib.error) as error:
-        raise ValueError(f"{path}: not a ground-truth file: {error}") from None
+        raise InputError(f"{path}: not a ground-truth file: {error}") from None
 
 
 def _truth(name: str, arrays: dict[str, np.ndarray]) -> Truth:
@@ -183,7 +184,7 @@ def _truth(name: str, arrays: dict[str, np.ndarray]) -> Truth:
 def _check_shapes(arrays: dict[str, np.ndarray], shape: tuple[int, ...], pairs: int) -> None:
     """Check the shapes of all arrays, because missing bits would otherwise be read as zeros."""
     if len(shape) != 3:
-        raise ValueError(f"shape is {shape}, expected frames, height and width")
+        raise InputError(f"shape is {shape}, expected frames, height and width")
     frames, *size = shape
     shapes: dict[str, tuple[int, ...]] = {
         "depth_delta": shape,
@@ -197,7 +198,7 @@ def _check_shapes(arrays: dict[str, np.ndarray], shape: tuple[int, ...], pairs: 
     }
     for name, expected in shapes.items():
         if arrays[name].shape != expected:
-            raise ValueError(f"{name} has the shape {arrays[name].shape}, expected {expected}")
+            raise InputError(f"{name} has the shape {arrays[name].shape}, expected {expected}")
 
 
 def _depth(delta: np.ndarray) -> np.ndarray:

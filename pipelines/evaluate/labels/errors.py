@@ -12,6 +12,7 @@ import torch
 from annotate.datasets import poses
 from pipelines.evaluate.ground_truth.filmed import GroundTruth, PerFrame
 from shared.clip import AnnotatedClip, Cameras, Clip, Depth
+from shared.errors import InputError
 from shared.geometry import align, metrics
 from shared.source_map import SourceMap
 
@@ -30,7 +31,7 @@ MIN_DEPTH_PIXELS = 100
 def measure(clip: AnnotatedClip, truth: GroundTruth | None) -> dict[str, float]:
     """Every figure that the ground truth allows. NaN stands for an error that the clip's labels do not allow to measure."""
     if clip.cameras is None or clip.depth is None or clip.motion is None:
-        raise ValueError(f"{clip.source}: clip {clip.id} lacks a label, expected cameras, depth and dynamic masks")
+        raise InputError(f"{clip.source}: clip {clip.id} lacks a label, expected cameras, depth and dynamic masks")
     dynamic = clip.motion.dynamic
     errors = {"coverage": float(clip.depth.valid[~dynamic].sum() / max((~dynamic).sum(), 1))}
     if truth is None:

@@ -11,6 +11,7 @@ from pipelines.evaluate.ground_truth.sequences import Labels
 from pipelines.evaluate.labels import protocols
 from pipelines.evaluate.labels.protocols import Protocol
 from shared.config import Config, load
+from shared.errors import InputError
 from shared.geometry import metrics
 
 COLUMNS = {
@@ -47,14 +48,14 @@ def evaluate(pred: str, true: str, name: str, overrides: Sequence[str] = ()) -> 
     `PROTOCOLS`, or `all`; `overrides` are `path=value` for options of the protocol or, after `files.`, of `FileOptions`.
     """
     if name != "all" and name not in protocols.PROTOCOLS:
-        raise ValueError(f"--protocol {name}: expected {', '.join(protocols.PROTOCOLS)}, or all")
+        raise InputError(f"--protocol {name}: expected {', '.join(protocols.PROTOCOLS)}, or all")
     options = load(FileOptions, FileOptions(), [o.removeprefix("files.") for o in overrides if o.startswith("files.")])
     rules = [override for override in overrides if not override.startswith("files.")]
     names = protocols.PROTOCOLS if name == "all" else [name]
     chosen = {each: load(Protocol, protocols.PROTOCOLS[each], rules) for each in names}
     results = {each: _evaluate_protocol(pred, true, protocol, options) for each, protocol in chosen.items()}
     if not any(result["total"] for result in results.values()):
-        raise ValueError(f"{pred}: has no label that --protocol {name} measures and for which {true} has ground truth")
+        raise InputError(f"{pred}: has no label that --protocol {name} measures and for which {true} has ground truth")
     return _table(results), results
 
 
@@ -75,7 +76,7 @@ def _evaluate_protocol(pred: str, true: str, protocol: Protocol, options: FileOp
 
 
 def _pairs(pred: str, true: str, protocol: Protocol, options: FileOptions) -> Iterator[tuple[Labels, Labels]]:
-    """Predicted and ground-truth labels of each video, frame for frame. Raises ValueError if no video has both."""
+    """Predicted and ground-truth labels of each video, frame for frame. Raises InputError if no video has both."""
     predicted = sequences.find_videos(pred, options.predicted_png)
     truth_set = truth.TruthSet(true) if sequences.is_run_or_truth_files(true) else None
     true_videos = {} if truth_set else sequences.find_videos(true, options.true_png)
@@ -96,7 +97,7 @@ def _pairs(pred: str, true: str, protocol: Protocol, options: FileOptions) -> It
             is_any_matched = True
             yield _select_frames(labels, true_labels, protocol)
     if not is_any_matched:
-        raise ValueError(f"{pred}: none of its videos ({', '.join([*predicted][:3])}, ...) has ground truth in {true}")
+        raise InputError(f"{pred}: none of its videos ({', '.join([*predicted][:3])}, ...) has ground truth in {true}")
 
 
 def _select_frames(labels: Labels, true: Labels, protocol: Protocol) -> tuple[Labels, Labels]:
@@ -105,14 +106,14 @@ def _select_frames(labels: Labels, true: Labels, protocol: Protocol) -> tuple[La
     if labels.clip is None:
         frames = np.array(protocol.frames.get(true.name, frames))[: protocol.max_frames]
         if frames.max() >= true.num_frames:
-            raise ValueError(
+            raise InputError(
                 f"{true.name}: the ground truth has {true.num_frames} frames, but the protocol needs frame {frames.max()}"
             )
     if labels.num_frames == true.num_frames:
         labels = labels.select(frames)
     if labels.num_frames != len(frames):
         expected = f"all {true.num_frames} or the protocol's {len(frames)}"
-        raise ValueError(f"{labels.name}: the prediction has {labels.num_frames} frames, expected {expected}")
+        raise InputError(f"{labels.name}: the prediction has {labels.num_frames} frames, expected {expected}")
     return labels, true.select(frames)
 
 

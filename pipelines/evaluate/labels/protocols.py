@@ -17,6 +17,7 @@ from torch import Tensor
 from torch.nn import functional as F
 
 from shared.config import Config
+from shared.errors import InputError
 from shared.geometry import align, metrics
 
 Positive = Annotated[float, Field(gt=0)]
@@ -201,9 +202,9 @@ class DepthScore:
 
     def numbers(self) -> dict[str, float]:
         """Returns `metrics.depth`, the number of scored pixels, and their fraction of those with ground truth. Raises
-        ValueError if there are none."""
+        InputError if there are none."""
         if not self._frames:
-            raise ValueError("no frame has ground-truth depth within the protocol's range")
+            raise InputError("no frame has ground-truth depth within the protocol's range")
         frames = [self._align(frame) for frame in self._frames] if self._rule.per_frame else self._align_together()
         if self._rule.average == "pixels":
             frames = [_concatenate(frames)]
@@ -237,7 +238,7 @@ def region_and_boundary(
     """J, F and their mean over the frames of one sequence."""
     pairs = list(zip(predicted, truth))[1:-1] if rule.skip_ends else list(zip(predicted, truth))
     if not pairs:
-        raise ValueError(f"{len(truth)} masks, expected at least 3: the first and the last do not count")
+        raise InputError(f"{len(truth)} masks, expected at least 3: the first and the last do not count")
     region = float(np.mean([metrics.mask(torch.from_numpy(p), torch.from_numpy(g))["iou"] for p, g in pairs]))
     boundary = float(np.mean([_boundary_score(p, g, rule.boundary) for p, g in pairs]))
     return {"J": region, "F": boundary, "J&F": (region + boundary) / 2}

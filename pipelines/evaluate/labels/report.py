@@ -17,6 +17,7 @@ from pipelines.evaluate.labels import errors, sheet
 from pipelines.evaluate.labels.protocol_evaluation import text_table
 from shared import files, shards
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 
 COLUMNS = {
     "ATE cm": "ate_cm",
@@ -107,7 +108,7 @@ def index_rows(run: Path, sequences: Mapping[str, Filmed]) -> tuple[list[tuple[s
         else:
             omitted.append(f"Not annotated: {name}, {row['status']}: {row['reason']}")
     if seen.isdisjoint(sequences):
-        raise ValueError(f"{run}: has no clip of these sequences, expected videos named like {next(iter(sequences))}")
+        raise InputError(f"{run}: has no clip of these sequences, expected videos named like {next(iter(sequences))}")
     omitted += [f"Not in the run: {name}" for name in sequences if name not in seen]
     if others:
         omitted.append(f"Clips of other videos, which are not scored: {others}")

@@ -14,6 +14,7 @@ from pipelines.evaluate.ground_truth.truth import Truth
 from pipelines.evaluate.labels import protocol_evaluation
 from shared import camera, files, shards
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from shared.geometry import align, metrics
 
 COLUMNS = {
@@ -45,7 +46,7 @@ def print_labels(
     if protocol is not None:
         table, result = protocol_evaluation.evaluate(pred, truth, protocol, overrides)
     elif overrides:
-        raise ValueError(f"--set {overrides[0]}: options belong to a protocol, name it with --protocol")
+        raise InputError(f"--set {overrides[0]}: options belong to a protocol, name it with --protocol")
     else:
         table, result = evaluate_labels(pred, truth)
     print(table)
@@ -59,7 +60,7 @@ def evaluate_labels(pred_uri: str, truth_uri: str) -> tuple[str, dict[str, Any]]
     Returns a table, and {clips: {clip id: metrics}, total, unmatched, matched_by}.
 
     A clip is compared with the ground truth of the source that has the same file name and all its frames (`matched_by`
-    name). If no name matches and both sides have the same number of clips, they are compared in order. Raises ValueError if
+    name). If no name matches and both sides have the same number of clips, they are compared in order. Raises InputError if
     no clip can be compared.
     """
     clips: dict[str, dict[str, Any]] = {}
@@ -74,7 +75,7 @@ def evaluate_labels(pred_uri: str, truth_uri: str) -> tuple[str, dict[str, Any]]
             degenerate = clip.cameras.degenerate if clip.cameras else None
             clips[clip.id] = {"source": clip.source, "degenerate": degenerate, **evaluate_clip(clip, truth)}
     if not clips:
-        raise ValueError(f"{pred_uri}: none of {len(unmatched)} clips has its source and frames in {truth_uri}")
+        raise InputError(f"{pred_uri}: none of {len(unmatched)} clips has its source and frames in {truth_uri}")
     result = {
         "clips": clips,
         "total": average(list(clips.values())),

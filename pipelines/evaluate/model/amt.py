@@ -14,6 +14,7 @@ from torch import Tensor, nn
 
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
 from annotate.networks.sea_raft import LEVELS, Correlation
+from shared.errors import InputError
 
 CHANNELS = 20, 32, 44, 56
 """Feature channels at a half, a quarter, an eighth and a sixteenth of the size."""
@@ -51,10 +52,10 @@ class AMT(nn.Module):
         return load_strictly(self, state.get("state_dict", state), name)
 
     def forward(self, first: Float[Tensor, "B 3 H W"], second: Float[Tensor, "B 3 H W"]) -> Float[Tensor, "B 3 H W"]:
-        """Raises ValueError for frames that are too small for the network."""
+        """Raises InputError for frames that are too small for the network."""
         height, width = first.shape[2:]
         if min(height, width) < SMALLEST_SIDE:
-            raise ValueError(f"AMT was given {height}x{width} pixels, expected at least {SMALLEST_SIDE} a side")
+            raise InputError(f"AMT was given {height}x{width} pixels, expected at least {SMALLEST_SIDE} a side")
         rows, columns = -height % 16, -width % 16
         left, top = columns // 2, rows // 2
         padding = (left, columns - left, top, rows - top)

@@ -68,7 +68,7 @@ class DreamSim(nn.Module):
     """The ensemble, read from the folder that its own package fills."""
 
     def __init__(self, folder: str | Path) -> None:
-        """Raises ValueError naming a file that is missing or holds something else."""
+        """Raises InputError naming a file that is missing or holds something else."""
         super().__init__()
         folder = Path(folder)
         states = {"dino": read_state_dict(folder / DINO_FILE)[0]}

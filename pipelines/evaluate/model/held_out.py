@@ -5,6 +5,7 @@ from pathlib import Path
 import pyarrow as pa
 
 from pipelines.evaluate.model import measures
+from shared.errors import InputError
 from train.config import LABELS, TrainRecipe
 from train.data import reader
 from train.data.stream import Stream
@@ -26,7 +27,7 @@ MEASURES = (
 def measure(model: Path, recipe: TrainRecipe, root: str, selection: pa.Table, max_clips: int) -> dict[str, float]:
     """Means of `MEASURES` over the first `max_clips` clips of the validation split, without those that no clip has a label for.
 
-    Raises ValueError if the split has no clip, or none that can be read.
+    Raises InputError if the split has no clip, or none that can be read.
     """
     stream = Stream(selection, seed=0, batch=1, sizes=recipe.sizes, splits=("validation",))
     models = parts.load(model)
@@ -38,6 +39,6 @@ def measure(model: Path, recipe: TrainRecipe, root: str, selection: pa.Table, ma
                 predicted = models.dpt(stages.clean(models, loaded.batch.to(models.device)))
                 errors.append(measures.prediction(predicted.cpu(), loaded.batch))
     if not errors:
-        raise ValueError(f"{root}: none of the held-out clips could be read")
+        raise InputError(f"{root}: none of the held-out clips could be read")
     means = measures.averaged(errors)
     return {name: means[name] for name in MEASURES if name in means}

@@ -10,6 +10,7 @@ from torch import nn
 
 from annotate.networks import weights
 from pipelines.evaluate.model import amt, dreamsim, networks
+from shared.errors import InputError
 
 _HUB = "https://huggingface.co"
 _DINO = "https://dl.fbaipublicfiles.com/dino/dino_vitbase16_pretrain/dino_vitbase16_pretrain.pth"
@@ -35,7 +36,7 @@ class Judge:
         return str(weights.folder() / self.place) if is_complete else None
 
     def fetch(self) -> str:
-        """Its path, after missing files are downloaded. Raises ValueError with the address if that fails."""
+        """Its path, after missing files are downloaded. Raises InputError with the address if that fails."""
         from torch.hub import download_url_to_file
 
         for file, url in self.files.items():
@@ -47,7 +48,7 @@ class Judge:
             try:
                 download_url_to_file(url, str(partial))
             except OSError as error:
-                raise ValueError(
+                raise InputError(
                     f"{self.name}: {url} could not be downloaded ({error}); put the file at {target}"
                 ) from None
             if target.suffix == ".zip":
@@ -113,10 +114,10 @@ def load(option: str, path: str) -> str | nn.Module:
 
 
 def check() -> None:
-    """Load every network. Raises ValueError that names one that is missing or has other weights."""
+    """Load every network. Raises InputError that names one that is missing or has other weights."""
     for option, judge in JUDGES.items():
         if (path := judge.find()) is None:
-            raise ValueError(f"{judge.name}: not on this machine, run `worldreel weights fetch --recipe evaluate`")
+            raise InputError(f"{judge.name}: not on this machine, run `worldreel weights fetch --recipe evaluate`")
         if isinstance(network := load(option, path), str):
             networks.backbone(network)
 

@@ -16,6 +16,7 @@ from torch.nn import functional as F
 
 from shared import camera
 from shared.clip import KEY_STRIDE, AnnotatedClip
+from shared.errors import InputError
 from shared.geometry import align, metrics, warp
 from train.config import LatentConfig
 from train.data.sample import Batch, Predicted
@@ -84,10 +85,10 @@ def is_dynamic(flow: Float[np.ndarray, "P H W 2"]) -> bool:
 def object_flow(clip: AnnotatedClip) -> tuple[Float[np.ndarray, "P H W 2"], Bool[np.ndarray, "P H W"]]:
     """Flow minus the part that the camera's motion causes, and where depth is valid; elsewhere it is 0.
 
-    Raises ValueError for a clip without depth, cameras and flow.
+    Raises InputError for a clip without depth, cameras and flow.
     """
     if clip.depth is None or clip.cameras is None or clip.flow is None:
-        raise ValueError(f"{clip.id}: object motion needs depth, cameras and flow")
+        raise InputError(f"{clip.id}: object motion needs depth, cameras and flow")
     world_from_cam = torch.tensor(clip.cameras.world_from_cam)
     next_from_this = camera.invert(world_from_cam[1:]) @ world_from_cam[:-1]
     intrinsics, valid = torch.tensor(clip.cameras.intrinsics), torch.tensor(clip.depth.valid[:-1])
@@ -163,7 +164,7 @@ def frechet(real: Normal, generated: Normal) -> float:
     |μ - μ'|² + Tr(Σ + Σ' - 2 (Σ Σ')^½); the trace of the root is the sum of the roots of the eigenvalues of Σ^½ Σ' Σ^½.
     """
     if min(real.count, generated.count) < 2:
-        raise ValueError(
+        raise InputError(
             f"a Fréchet distance of {real.count} and {generated.count} samples: expected at least two of each"
         )
     first, second = real.covariance, generated.covariance
@@ -179,17 +180,17 @@ def geometry(clip: AnnotatedClip, reference: AnnotatedClip) -> dict[str, float]:
 
     Depth is compared after the clip's median scale, and after a scale and shift (`_fitted`); cameras after a similarity: ATE, and
     RTE and RRE from frame to frame. `length` (in median depths) and `rotation_deg` are the motion of the reference's camera,
-    because a static camera is easy to match. Raises ValueError if no depth can be compared.
+    because a static camera is easy to match. Raises InputError if no depth can be compared.
     """
     if clip.depth is None or clip.cameras is None or reference.depth is None or reference.cameras is None:
-        raise ValueError(f"{clip.id}: the geometry metrics need depth and cameras of the clip and of its reference")
+        raise InputError(f"{clip.id}: the geometry metrics need depth and cameras of the clip and of its reference")
     both = torch.from_numpy(clip.depth.valid & reference.depth.valid)
     if not reference.depth.valid.any() and reference.cameras.degenerate:
-        raise ValueError(
+        raise InputError(
             f"{clip.id}: depth cannot be estimated from its frames, whose cameras are flagged {reference.cameras.degenerate}"
         )
     if not both.any():
-        raise ValueError(f"{clip.id}: clip and reference share no pixel with valid depth")
+        raise InputError(f"{clip.id}: clip and reference share no pixel with valid depth")
     ours, theirs = torch.tensor(clip.depth.z)[both].double(), torch.tensor(reference.depth.z)[both].double()
     scaled = metrics.depth(ours * align.median_scale(ours, theirs), theirs)
     stride = max(1, len(ours) // 100_000)
@@ -276,16 +277,16 @@ class Signatures:
 
 
 def signatures(clip: AnnotatedClip) -> Signatures:
-    """Looks for the known failures in a clip. Raises ValueError unless it has depth, cameras, flow, key flow and motion.
+    """Looks for the known failures in a clip. Raises InputError unless it has depth, cameras, flow, key flow and motion.
 
     `flow_gap` is the median of |π(P + F3d) - (u + F2d)| over key pairs, in image diagonals; `depth_gap` the median relative
     difference between a static point's z in the next latent frame and the depth there; `leak` see `outputs.scene_flow_leak`;
     `length` the camera's path in median depths.
     """
     if clip.depth is None or clip.cameras is None or clip.flow is None or clip.motion is None:
-        raise ValueError(f"{clip.id}: the failure signatures need depth, cameras, flow and motion")
+        raise InputError(f"{clip.id}: the failure signatures need depth, cameras, flow and motion")
     if not clip.depth.valid.any():
-        raise ValueError(f"{clip.id}: has no pixel with valid depth, expected some to measure lengths by")
+        raise InputError(f"{clip.id}: has no pixel with valid depth, expected some to measure lengths by")
     flow_gap, depth_gap = _key_gaps(clip)
     unit = float(np.median(clip.depth.z[clip.depth.valid]))
     measures = {
@@ -366,7 +367,7 @@ def _key_gaps(clip: AnnotatedClip) -> tuple[float, float]:
     assert clip.cameras is not None
     assert clip.motion is not None
     if clip.key_flow is None or clip.motion.key_scene_flow is None:
-        raise ValueError(f"{clip.id}: geometric consistency needs key flow and key scene flow")
+        raise InputError(f"{clip.id}: geometric consistency needs key flow and key scene flow")
     keys = slice(None, None, KEY_STRIDE)
     world_from_cam = torch.tensor(clip.cameras.world_from_cam[keys])
     intrinsics = torch.tensor(clip.cameras.intrinsics[keys])

@@ -21,6 +21,7 @@ from torch import Tensor, nn
 from torch.nn import functional as F
 
 from pipelines.evaluate.model.measures import Backbone, Features, Frames, Interpolator
+from shared.errors import InputError
 from train.data.sample import usual_device
 
 SIDE = 224
@@ -41,7 +42,7 @@ def backbone(source: str | nn.Module, view: View = "whole") -> Backbone:
     """A function from frames to features: CLIP's image embedding, or else the first token of the last layer.
 
     A TorchScript file returns its own features. Pixels are normalized, except for a module, which takes 0..1 and normalizes them
-    itself. Raises ValueError for a path that holds no network.
+    itself. Raises InputError for a path that holds no network.
     """
     if isinstance(source, nn.Module):
         network, (mean, std), side = source.to(DEVICE), ((0, 0, 0), (1, 1, 1)), SIDE
@@ -141,13 +142,13 @@ def _pixels(rgb: UInt8[np.ndarray, "T H W 3"]) -> Float[Tensor, "T 3 H W"]:
 
 def _script(path: str) -> Any:
     if not Path(path).is_file():
-        raise ValueError(f"{path}: no such file, expected TorchScript or a folder of transformers with its config.json")
+        raise InputError(f"{path}: no such file, expected TorchScript or a folder of transformers with its config.json")
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", DeprecationWarning)  # the published files have this format
             return torch.jit.load(path, map_location=DEVICE).eval()
     except RuntimeError as error:
-        raise ValueError(f"{path}: not a TorchScript file ({str(error).splitlines()[0]})") from None
+        raise InputError(f"{path}: not a TorchScript file ({str(error).splitlines()[0]})") from None
 
 
 def _options(network: Any) -> dict[str, bool]:
@@ -164,7 +165,7 @@ def _transformer(folder: Path) -> tuple[Callable[[Tensor], Tensor], Sequence[flo
     try:
         network: Any = AutoModel.from_pretrained(folder, weights_only=True, local_files_only=True).eval().to(DEVICE)
     except (OSError, ValueError, KeyError) as error:
-        raise ValueError(f"{folder}: not a model of transformers ({str(error).splitlines()[0]})") from None
+        raise InputError(f"{folder}: not a model of transformers ({str(error).splitlines()[0]})") from None
     config_file = folder / "preprocessor_config.json"
     config = json.loads(config_file.read_text()) if config_file.is_file() else {}
     vision = getattr(network.config, "vision_config", network.config)

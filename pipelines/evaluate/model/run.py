@@ -24,6 +24,7 @@ from pipelines.recipes import AnnotateRecipe
 from pipelines.sources import VIDEO_SUFFIXES
 from shared import files, shards, video
 from shared.clip import AnnotatedClip, Clip
+from shared.errors import InputError
 from shared.process.clock import Clock
 from shared.video import photo
 from train.config import LATENT, TrainRecipe
@@ -69,7 +70,7 @@ class Networks:
 
     def __post_init__(self) -> None:
         if (self.fid or self.fvd) and self.real is None:
-            raise ValueError("FID and FVD compare with real clips: give their shards with --real")
+            raise InputError("FID and FVD compare with real clips: give their shards with --real")
 
 
 def evaluate_model(
@@ -79,7 +80,7 @@ def evaluate_model(
 
     A folder holds shards that `worldreel generate` wrote, or videos of any model. The recipe's annotators label the pixels alone;
     their labels are the reference. With `json_` the numbers of each clip are saved at once, and an interrupted call continues.
-    Raises ValueError if a folder holds no clip.
+    Raises InputError if a folder holds no clip.
     """
     options = add_fetched(options or Networks())
     # all paths are opened before the first clip is measured, so that a wrong one is refused at once
@@ -148,12 +149,12 @@ def _print_refusals(results: dict[str, Any]) -> None:
 
 
 def _read_clips(folder: str) -> Iterator[AnnotatedClip]:
-    """Clips from shards, or if there are none, videos as clips without labels. Raises ValueError at once if there is none."""
+    """Clips from shards, or if there are none, videos as clips without labels. Raises InputError at once if there is none."""
     has_shards = next(files.list_files(folder, (".tar",)), None) is not None
     clips = shards.read_clips(folder) if has_shards else map(_read_video, files.list_files(folder, VIDEO_SUFFIXES))
     first = next(iter(clips), None)
     if first is None:
-        raise ValueError(f"{folder}: holds no clip, expected what `worldreel generate` writes, or videos")
+        raise InputError(f"{folder}: holds no clip, expected what `worldreel generate` writes, or videos")
     return itertools.chain((first,), clips)
 
 
@@ -163,17 +164,17 @@ def _read_video(uri: str) -> AnnotatedClip:
     sizes = dict.fromkeys(f"{frame.shape[1]} x {frame.shape[0]}" for frame in frames)
     if len(frames) < 2 or len(sizes) > 1:
         found = f"{number(len(frames), 'frame')} of {' and '.join(sizes)}" if frames else "no frame that can be decoded"
-        raise ValueError(f"{uri}: holds {found}, expected at least 2 of one size; convert it, or remove it")
+        raise InputError(f"{uri}: holds {found}, expected at least 2 of one size; convert it, or remove it")
     rgb = np.stack(frames)
     name = uri.rpartition("/")[2].rpartition(".")[0].replace(".", "-")
     return AnnotatedClip(id=name, rgb=rgb, fps=facts.fps, source=uri, frames=np.arange(len(rgb)))
 
 
 def _find_image(folder: str, name: str) -> UInt8[np.ndarray, "H W 3"]:
-    """Raises ValueError if the folder has no image with this name."""
+    """Raises InputError if the folder has no image with this name."""
     path = next(iter(sorted(Path(folder).glob(f"{glob.escape(name)}.*"))), None)
     if path is None:
-        raise ValueError(
+        raise InputError(
             f"{folder}: has no image {name}.png or .jpg, expected the one that the video {name} was made from"
         )
     return photo.read(str(path))
@@ -216,15 +217,15 @@ def judge(clip: AnnotatedClip, reference: AnnotatedClip, **quality_networks: Any
     measures, refused = dict(evaluate.video_quality(reference, **quality_networks)), {}
     try:
         if clip.depth is not None and reference.depth is not None and clip.depth.source == reference.depth.source:
-            raise ValueError(f"{clip.id}: its depth comes from the annotator that would judge it ({clip.depth.source})")
+            raise InputError(f"{clip.id}: its depth comes from the annotator that would judge it ({clip.depth.source})")
         measures |= evaluate.geometry(clip, reference)
-    except ValueError as error:
+    except InputError as error:
         refused["geometry"] = str(error)
     try:
         signatures = evaluate.signatures(clip)
         measures |= {name: float(getattr(signatures, name)) for name in SIGNATURES}
         measures |= {f"own {name}": value for name, value in signatures.measures.items()}
-    except ValueError as error:
+    except InputError as error:
         refused["signatures"] = str(error)
     degenerate = reference.cameras.degenerate if reference.cameras else None
     return {"measures": measures, "refused": refused, "reference_flags": degenerate}

@@ -20,6 +20,7 @@ from curate.checks import Checks
 from pipelines.evaluate.thresholds import markdown
 from pipelines.evaluate.thresholds.corrupt import CORRUPTIONS, Corruption, changed
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 
 BETWEEN = 3
 """Strengths that are tried between mild and harmful, evenly spaced in their logarithm."""
@@ -91,13 +92,13 @@ class Gate:
 
 
 def observe(clips: Iterable[AnnotatedClip], seed: int = 0) -> Observations:
-    """Measure every clip with every corruption. Raises ValueError if a clip lacks a true label."""
+    """Measure every clip with every corruption. Raises InputError if a clip lacks a true label."""
     observations = Observations()
     for number, clip in enumerate(clips):
         if None in (clip.depth, clip.cameras, clip.flow, clip.motion):
-            raise ValueError(f"{clip.id}: calibration asks for true depth, cameras, flow and motion")
+            raise InputError(f"{clip.id}: calibration asks for true depth, cameras, flow and motion")
         if clip.depth is not None and not clip.depth.valid.any():
-            raise ValueError(f"{clip.id}: no pixel has a depth, calibration asks for true ones")
+            raise InputError(f"{clip.id}: no pixel has a depth, calibration asks for true ones")
         observations.true.append(measure.scores(clip))
         observations.sources.append(clip.source)
         for index, corruption in enumerate(CORRUPTIONS):
@@ -106,7 +107,7 @@ def observe(clips: Iterable[AnnotatedClip], seed: int = 0) -> Observations:
                 if changed(clip, corrupted):
                     rows.append(measure.scores(corrupted))
     if not observations.true:
-        raise ValueError("calibration asks for clips with ground truth, found none")
+        raise InputError("calibration asks for clips with ground truth, found none")
     return observations
 
 

@@ -12,13 +12,14 @@ from curate.verdicts import reviews, rules
 from pipelines.evaluate.thresholds import agreement, calibrate, usable
 from pipelines.evaluate.thresholds.usable import Usable
 from shared import files, shards
+from shared.errors import InputError
 
 
 def corrupt_and_measure(clips: str, recipe: CurateRecipe, to: str | None) -> str:
     """Corrupt the true labels of a run in known ways, and print how many of the errors each check finds.
 
     Like the others here it prints a page of Markdown, and writes it to the file `to` as well if that is given.
-    Raises ValueError if a clip has no true depth, cameras, flow and motion.
+    Raises InputError if a clip has no true depth, cameras, flow and motion.
     """
     for table in shards.iter_index(clips):
         for row in table.filter(pc.equal(table["status"], "annotated")).to_pylist():  # pyright: ignore[reportAttributeAccessIssue]
@@ -26,7 +27,7 @@ def corrupt_and_measure(clips: str, recipe: CurateRecipe, to: str | None) -> str
             missing = [label for label in ("depth", "cameras", "flow", "motion") if label not in labels]
             if missing or row["dataset"] == "video":
                 why = f"has no {' or '.join(missing)}" if missing else f"has estimated labels ({labels['depth']})"
-                raise ValueError(
+                raise InputError(
                     f"{clips}: clip {row['clip_id']} {why}, expected the ground truth of a dataset; to judge estimated labels, "
                     "give --truth TRUE or --filmed FOLDER"
                 )
@@ -37,7 +38,7 @@ def corrupt_and_measure(clips: str, recipe: CurateRecipe, to: str | None) -> str
 def compare_with_truth(clips: str, truth: str, recipe: CurateRecipe, to: str | None) -> str:
     """Judge estimated labels by their stored scores, and print how well the verdicts agree with the errors against ground truth.
 
-    Raises ValueError if there is truth of none of the clips.
+    Raises InputError if there is truth of none of the clips.
     """
     from pipelines.evaluate.labels import run as evaluate
 
@@ -58,7 +59,7 @@ def compare_with_filmed(
 ) -> str:
     """Print how well the verdicts agree with the ground truth of filmed datasets, and which thresholds would agree best.
 
-    `static` and `held_out` are shell patterns of sequences. Raises ValueError if no clip of the run has ground truth.
+    `static` and `held_out` are shell patterns of sequences. Raises InputError if no clip of the run has ground truth.
     """
     from pipelines.evaluate.ground_truth import layouts
     from pipelines.evaluate.thresholds import filmed
@@ -67,7 +68,7 @@ def compare_with_filmed(
     static, held_out = (layouts.matching(list(sequences), patterns) for patterns in (static, held_out))
     found = {clip: (name, right) for clip, name, right in filmed.right_labels(Path(clips), sequences, static)}
     if not found:
-        raise ValueError(f"{folder}: has ground truth for no clip of {clips}, expected poses, depth or masks")
+        raise InputError(f"{folder}: has ground truth for no clip of {clips}, expected poses, depth or masks")
     rows = _index_rows(clips, found)
     names, labels = zip(*(found[clip_id] for clip_id in rows["clip_id"].to_pylist()))
     command = f"worldreel calibrate {clips} --filmed {folder}"
@@ -78,12 +79,12 @@ def compare_with_filmed(
 def compare_with_reviews(clips: str, file: str, recipe: CurateRecipe, to: str | None) -> str:
     """Print how well the verdicts agree with a person's reviews, and which thresholds would agree best.
 
-    Raises ValueError if the run has none of the reviewed clips.
+    Raises InputError if the run has none of the reviewed clips.
     """
     reviewed = reviews.read(file)
     rows = _index_rows(clips, reviewed)
     if not len(rows):
-        raise ValueError(f"{clips}: holds none of the {len(reviewed)} clips of {file}")
+        raise InputError(f"{clips}: holds none of the {len(reviewed)} clips of {file}")
     command = f"worldreel calibrate {clips} --reviews {file}"
     return _print_page(agreement.page(rules.judge(rows, recipe), reviewed, recipe, command), to)
 

@@ -9,6 +9,7 @@ from scipy import ndimage
 
 from pipelines.export.formats import writers
 from pipelines.export.sequence import Format, Frame, Sequence
+from shared.errors import InputError
 
 _WHEEL_STEPS = (0, 15, 21, 25, 36, 49, 55)
 _WHEEL_COLORS = ((1, 0, 0), (1, 1, 0), (0, 1, 0), (0, 1, 1), (0, 0, 1), (1, 0, 1), (1, 0, 0))
@@ -47,7 +48,7 @@ def _inverse_depth_range(sequence: Sequence) -> tuple[float, float]:
         if clip.depth is not None and clip.depth.valid.any()
     ]
     if not ranges:
-        raise ValueError("no pixel has depth, which a depth video needs; annotate with a depth network")
+        raise InputError("no pixel has depth, which a depth video needs; annotate with a depth network")
     far, near = float(np.min(ranges)), float(np.max(ranges))
     return min(far, 0.9 * near), near
 

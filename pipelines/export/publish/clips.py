@@ -13,6 +13,7 @@ from pipelines.curate.kept import Row, clips_of, kept_clips, why_none
 from pipelines.export.publish import data_card, hub
 from pipelines.export.publish.data_card import Codec, Published
 from shared import files, read_member, shards
+from shared.errors import InputError
 from shared.labels import visualize
 from shared.shards.index import INDEX
 from shared.shards.members import restate
@@ -38,7 +39,7 @@ def publish(
 
     `kept`: only clips that `curate` kept. `commercial`: only clips whose pixels and annotators are known to allow commercial use.
     `dry_run`: nothing is written and the hub is not contacted. An interrupted call resumes when it is repeated.
-    Raises ValueError if no clip is left, if DEST holds other clips, or if the hub refuses.
+    Raises InputError if no clip is left, if DEST holds other clips, or if the hub refuses.
     """
     repository = hub.repository(dest, "dataset")
     folder = _staging_folder(out, repository) if repository else dest
@@ -47,7 +48,7 @@ def publish(
     for row in clips_of(out, kept_hashes, published.left_out, commercial=commercial):
         published.add(row)
     if not published.clips:
-        raise ValueError(f"{out}: no clip can be published ({why_none(published.left_out)})")
+        raise InputError(f"{out}: no clip can be published ({why_none(published.left_out)})")
     title = (repository or folder.rstrip("/")).rpartition("/")[2]
     published.card = data_card.write(published, title, repository, codec)
     if dry_run:
@@ -69,7 +70,7 @@ def publish(
 
 
 def _write_table(out: str, folder: str, name: str, rows: Iterator[Row], codec: str) -> None:
-    """Write the shards that are not there yet. Raises ValueError if one that is there holds other clips."""
+    """Write the shards that are not there yet. Raises InputError if one that is there holds other clips."""
     target = files.join(folder, "shards")
     for number in itertools.count():
         group = list(itertools.islice(rows, CLIPS_PER_SHARD))
@@ -84,8 +85,8 @@ def _write_table(out: str, folder: str, name: str, rows: Iterator[Row], codec: s
             return
 
 
-def _other_clips(folder: str) -> ValueError:
-    return ValueError(f"{folder}: holds other clips, expected an empty folder or an earlier run of this command")
+def _other_clips(folder: str) -> InputError:
+    return InputError(f"{folder}: holds other clips, expected an empty folder or an earlier run of this command")
 
 
 def _item(out: str, row: Row, codec: str) -> tuple[str, dict[str, bytes], Row]:
@@ -125,5 +126,5 @@ def _previews(folder: str) -> bytes:
 
 def _staging_folder(out: str, repository: str) -> str:
     if files.is_remote(out):
-        raise ValueError(f"{out}: publish clips in a bucket to a local folder first, and that folder to {repository}")
+        raise InputError(f"{out}: publish clips in a bucket to a local folder first, and that folder to {repository}")
     return files.join(out, "published", repository.replace("/", "--"))

@@ -6,6 +6,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Literal
 
+from shared.errors import InputError
+
 Kind = Literal["dataset", "model"]
 _PREFIXES = {"dataset": "hf://datasets/", "model": "hf://"}
 _NAME = re.compile(r"(?!.*(--|\.\.))\w[\w.-]*/\w[\w.-]*", re.ASCII)
@@ -13,30 +15,30 @@ _NAME = re.compile(r"(?!.*(--|\.\.))\w[\w.-]*/\w[\w.-]*", re.ASCII)
 
 
 def repository(dest: str, kind: Kind) -> str | None:
-    """USER/NAME if `dest` is a place on the hub, None if it is a folder. Raises ValueError if data of this kind cannot go there."""
+    """USER/NAME if `dest` is a place on the hub, None if it is a folder. Raises InputError if data of this kind cannot go there."""
     if not dest.startswith("hf://"):
         return None
     name = dest.removeprefix(_PREFIXES[kind]).rstrip("/")
     if not dest.startswith(_PREFIXES[kind]) or not _NAME.fullmatch(name):
-        raise ValueError(f"{dest}: is not the address of a {kind} on the hub, expected {_PREFIXES[kind]}USER/NAME")
+        raise InputError(f"{dest}: is not the address of a {kind} on the hub, expected {_PREFIXES[kind]}USER/NAME")
     return name
 
 
 def create(name: str, kind: Kind, *, private: bool) -> None:
     """Make the repository, unless it exists. Done before any other work, because it shows whether the hub will take the rest.
 
-    Raises ValueError if it should be private but exists and is public.
+    Raises InputError if it should be private but exists and is public.
     """
     from huggingface_hub import HfApi, constants, get_token
 
     if not constants.HF_HUB_OFFLINE and get_token() is None:
-        raise ValueError(
+        raise InputError(
             f"{name}: no token for the hub was found: log in with `hf auth login` or set HF_TOKEN; --dry-run needs none"
         )
     with _explained(name):
         HfApi().create_repo(name, repo_type=kind, private=private or None, exist_ok=True)
         if private and not HfApi().repo_info(name, repo_type=kind).private:
-            raise ValueError(
+            raise InputError(
                 f"{name}: exists on the hub and is public, but --private was given: make it private in its settings there, "
                 "or choose another name"
             )
@@ -70,7 +72,7 @@ def model_folder(run: str) -> Path:
         with _explained(name, f"{run} is not a folder on this machine either"):
             folder = Path(snapshot_download(name))
     if not (folder / "recipe.yaml").exists():
-        raise ValueError(f"{folder}: holds no recipe.yaml, expected the folder of a `worldreel train` run")
+        raise InputError(f"{folder}: holds no recipe.yaml, expected the folder of a `worldreel train` run")
     return folder
 
 
@@ -85,7 +87,7 @@ def was_downloaded(model: str) -> bool:
 
 @contextmanager
 def _explained(name: str, advice: str = "") -> Iterator[None]:
-    """Turns the many kinds of errors of the hub's client into a ValueError of one sentence."""
+    """Turns the many kinds of errors of the hub's client into an InputError of one sentence."""
     from huggingface_hub import constants
     from huggingface_hub.errors import RepositoryNotFoundError
 
@@ -109,4 +111,4 @@ def _explained(name: str, advice: str = "") -> Iterator[None]:
             why = f"the hub at {constants.ENDPOINT} cannot be reached ({why})"
         else:
             why = f"the hub refused ({why})"
-        raise ValueError("; ".join(filter(None, (f"{name}: {why}", advice)))) from error
+        raise InputError("; ".join(filter(None, (f"{name}: {why}", advice)))) from error

@@ -3,7 +3,10 @@
 import json
 import shutil
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import numpy as np
@@ -22,6 +25,7 @@ from train.checkpoint import export
 from train.config import ModelConfig, TrainRecipe
 from train.data import sample
 from train.data.clips import Selection, sampling_weights
+from train.models import parts
 from train.monitoring.log import read
 
 _IMAGE = "first.png"
@@ -38,7 +42,7 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
     recipe = load(TrainRecipe, Path(run) / "recipe.yaml")
     if repository and not dry_run:
         hub.create(repository, "model", private=private)
-    with upgrade.todays_model(export.folder(Path(run), step)) as model:
+    with _in_todays_layout(export.folder(Path(run), step)) as model:
         card = _card(Path(run), model, recipe, Path(dest).name, repository)
         extra = {
             _IMAGE: (training.SHIPPED / "room.png").read_bytes(),
@@ -146,3 +150,15 @@ def _data(run: Path, recipe: TrainRecipe) -> str:
     return table(
         "licence of the videos it was trained on", "clips", Counter(row["licence"] or "not stated" for row in rows)
     )
+
+
+@contextmanager
+def _in_todays_layout(folder: Path) -> Iterator[Path]:
+    """The folder of an exported model, or for an old one a temporary folder with the same model in today's layout."""
+    if not upgrade.has_old_layout(folder):
+        yield folder
+        return
+    with TemporaryDirectory() as temporary:
+        parts.load(folder).save(temporary)
+        shutil.copy(folder / "training.json", temporary)
+        yield Path(temporary)

@@ -10,6 +10,7 @@ from annotate.cameras.vipe import Vipe
 from annotate.external import vipe_session, vipe_weights
 from annotate.flow.dis import Dis
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from shared.video import exr
 from tests.support import labeling
 from tests.support.command import refusal, worldreel
@@ -105,10 +106,10 @@ def test_panoramas_are_refused_with_the_reason():
 def test_clips_that_vipe_cannot_take_are_refused(options, monkeypatch):
     session = options.load()
     for shape, words in (((2, H, W), "takes 3 to"), ((1001, 2, 2), "to 1000"), ((4, H, 51), "even sides")):
-        with pytest.raises(ValueError, match=words):
+        with pytest.raises(InputError, match=words):
             session(a_clip(shape=shape), FLOW)
     monkeypatch.setattr(vipe_session, "_free_bytes", lambda: T * H * W * 12 * 3 - 1)
-    with pytest.raises(ValueError, match="GiB of memory"):
+    with pytest.raises(InputError, match="GiB of memory"):
         session(a_clip(), FLOW)
 
 
@@ -119,16 +120,16 @@ def test_what_the_set_up_lacks_is_said_before_any_clip(options, monkeypatch):
         ({"python": sys.executable}, "No module named 'vipe'.*docs/vipe.md"),
         ({"weights_dir": "/nowhere"}, "lacks ViPE's DROID-SLAM: run `worldreel weights fetch`"),
     ):
-        with pytest.raises(ValueError, match=words):
+        with pytest.raises(InputError, match=words):
             options.changed(**wrong).load()
     monkeypatch.setenv("FAKE_VIPE_GPU", "none")
-    with pytest.raises(ValueError, match="needs a CUDA device"):
+    with pytest.raises(InputError, match="needs a CUDA device"):
         options.load()
 
 
 def test_missing_weights_are_fetched_to_its_default_cache_before_it_starts(options, tmp_path, monkeypatch):
     monkeypatch.setenv("TORCH_HOME", str(tmp_path / "torch"))
-    with pytest.raises(ValueError, match=f"HF_HUB_OFFLINE .* at {tmp_path}/torch/hub/droid_slam/droid.pth"):
+    with pytest.raises(InputError, match=f"HF_HUB_OFFLINE .* at {tmp_path}/torch/hub/droid_slam/droid.pth"):
         options.changed(weights_dir=None).load()
     assert not fake.starts(options.python)
 
@@ -167,7 +168,7 @@ def test_vipes_own_configuration_code_takes_every_preset(options, tmp_path, monk
         assert fake.starts(options.python)[-1] == settings
     documented = options.changed(dense_depth=False, overrides=("pipeline.slam.ba.dense_disp_alpha=0.01",))
     assert documented.load()(a_clip(), FLOW).raw_depth is None
-    with pytest.raises(ValueError, match=r"ViPE: load: .*no_such_setting"):
+    with pytest.raises(InputError, match=r"ViPE: load: .*no_such_setting"):
         options.changed(overrides=("pipeline.no_such_setting=1",)).load()
     assert sorted(path.name for path in tmp_path.iterdir()) == ["env", "real", "weights"]
 
@@ -180,7 +181,7 @@ def test_exr_round_trip(size, zipped):
 
 
 def test_what_is_no_exr_is_refused():
-    with pytest.raises(ValueError, match="damaged OpenEXR"):
+    with pytest.raises(InputError, match="damaged OpenEXR"):
         exr.read(fake.exr_half(np.ones((2, 2), np.float16), False)[:100])
-    with pytest.raises(ValueError, match="not an OpenEXR"):
+    with pytest.raises(InputError, match="not an OpenEXR"):
         exr.read(b"PNG")

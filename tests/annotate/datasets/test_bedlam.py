@@ -9,6 +9,7 @@ import pytest
 from annotate.datasets.importing import clips as importing
 from annotate.datasets.readers.bedlam import EXCLUDED, Bedlam, unreal_pose
 from annotate.datasets.readers.bedlam2 import Bedlam2
+from shared.errors import InputError
 from shared.video import exr
 from tests.support.miniatures import bedlam as miniature
 from tests.support.miniatures import drawing, imported
@@ -74,7 +75,7 @@ def test_every_sequence_of_a_scene_and_every_frame_is_listed(tmp_path: Path) -> 
 
 def test_scenes_without_geometry_and_portraits_are_excluded() -> None:
     for scene in (*EXCLUDED[0].scenes, "20221020_3-8_250_highbmihand_orbit_closeup"):
-        with pytest.raises(ValueError, match=r"excluded .*(without geometry|portrait images)"):
+        with pytest.raises(InputError, match=r"excluded .*(without geometry|portrait images)"):
             Bedlam().refuse_excluded("", f"{scene}/seq_000001")
     Bedlam(exclude=()).refuse_excluded("", f"{EXCLUDED[0].scenes[0]}/seq_000001")
 
@@ -85,14 +86,14 @@ def test_only_what_stands_below_the_source_excludes(tmp_path: Path) -> None:
     folder = miniature.write(root, "20221020_3-8_250_orbit_closeup")
     imported.only_scene(Bedlam(), miniature.write(root.parent / "other", "20221011_1_250").parent)
     for source in (root, folder):
-        with pytest.raises(ValueError, match=r"excluded .*portrait images"):
+        with pytest.raises(InputError, match=r"excluded .*portrait images"):
             imported.only_scene(Bedlam(), source)
 
 
 def test_a_list_of_bad_sequences_can_be_loaded(tmp_path: Path) -> None:
     miniature.write(tmp_path / "data", "a", "seq_000001")
     (tmp_path / "bad.txt").write_text("# from elsewhere\na/seq_000001\nb/seq_000000\n")
-    with pytest.raises(ValueError, match=r"excluded \(a/seq_000001: listed in .*bad.txt"):
+    with pytest.raises(InputError, match=r"excluded \(a/seq_000001: listed in .*bad.txt"):
         imported.only_scene(Bedlam(exclude_list=str(tmp_path / "bad.txt")), tmp_path / "data")
 
 
@@ -102,7 +103,7 @@ def test_a_list_of_bad_sequences_excludes_however_it_was_saved(tmp_path: Path, e
     (tmp_path / "bad.txt").write_bytes(f"{line}\r\nc\r\n".encode(encoding))
     bedlam = Bedlam(exclude_list=str(tmp_path / "bad.txt"))
     bedlam.refuse_excluded("x", "a/seq_000002")
-    with pytest.raises(ValueError, match="excluded"):
+    with pytest.raises(InputError, match="excluded"):
         bedlam.refuse_excluded("x", "a/seq_000001")
 
 
@@ -110,11 +111,11 @@ def test_a_missing_or_strange_exr_is_refused_by_name(tmp_path: Path) -> None:
     folder = miniature.write(tmp_path)
     for path in (folder / "depth/seq_000001").iterdir():
         path.write_bytes(path.read_bytes()[:300])
-    with pytest.raises(ValueError, match=r"depth.exr: .*damaged"):
+    with pytest.raises(InputError, match=r"depth.exr: .*damaged"):
         imported.clip(Bedlam(), tmp_path, 30.0)
     for path in (folder / "depth/seq_000001").iterdir():
         path.unlink()
-    with pytest.raises(ValueError, match=r"contains no seq_000001_\*_depth.exr"):
+    with pytest.raises(InputError, match=r"contains no seq_000001_\*_depth.exr"):
         imported.only_scene(Bedlam(), tmp_path)
 
 

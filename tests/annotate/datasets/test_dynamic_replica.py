@@ -11,6 +11,7 @@ import torch
 from annotate.datasets import reading
 from annotate.datasets.importing import selfcheck
 from annotate.datasets.readers.dynamic_replica import DynamicReplica, camera_of
+from shared.errors import InputError
 from tests.support import labeling
 from tests.support.miniatures import drawing, imported
 from tests.support.miniatures import dynamic_replica as miniature
@@ -101,7 +102,7 @@ def test_flow_with_its_halves_swapped_is_refused_with_the_figure(tmp_path: Path)
         swapped = np.concatenate((true.clip.flow.forward[t, ..., 1], true.clip.flow.forward[t, ..., 0]), axis=1)
         path = folder / f"000001-3_obj_left/flow_forward/000001-3_obj_left-{t:04d}.png"
         drawing.image(path, drawing.half_bits(swapped))
-    with pytest.raises(ValueError, match=r"flow is \d\.\d+ px away from the rigid flow of its depth and cameras"):
+    with pytest.raises(InputError, match=r"flow is \d\.\d+ px away from the rigid flow of its depth and cameras"):
         selfcheck.check(imported.only_scene(LEFT, tmp_path))
 
 
@@ -109,7 +110,7 @@ def test_tracks_that_would_run_code_are_refused(tmp_path: Path) -> None:
     folder = miniature.write(tmp_path)
     path = folder / "000001-3_obj_left/trajectories/000001-3_obj_left-0000.pth"
     torch.save({"traj_3d_world": Path("x")}, path)
-    with pytest.raises(ValueError, match=r"0000.pth: cannot be read as tracks without running code from the file"):
+    with pytest.raises(InputError, match=r"0000.pth: cannot be read as tracks without running code from the file"):
         selfcheck.check(imported.only_scene(LEFT, tmp_path))
 
 

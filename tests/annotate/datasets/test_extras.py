@@ -13,6 +13,7 @@ from annotate.datasets.readers.spring import Spring
 from annotate.datasets.readers.tartanair import TartanAir
 from annotate.datasets.readers.tartanair_v2 import TartanAirV2
 from annotate.datasets.readers.virtual_kitti2 import VirtualKitti2
+from shared.errors import InputError
 from tests.support.miniatures import extras, imported
 
 KITTI = VirtualKitti2(cameras=("Camera_0",))
@@ -99,7 +100,7 @@ def test_tartanair(tmp_path: Path) -> None:
 
 def test_the_sky_of_amusement_is_known_to_be_corrupt(tmp_path: Path) -> None:
     extras.tartanair(tmp_path, "amusement")
-    with pytest.raises(ValueError, match=r"excluded .*sky is corrupt"):
+    with pytest.raises(InputError, match=r"excluded .*sky is corrupt"):
         imported.only_scene(TartanAir(), tmp_path)
 
 
@@ -131,7 +132,7 @@ def test_kubric(tmp_path: Path, depth: str) -> None:
 def test_kubrics_flow_is_rows_first(tmp_path: Path) -> None:
     """An export with the opposite convention is refused, with its error."""
     extras.kubric(tmp_path, swapped=False)
-    with pytest.raises(ValueError, match=r"flow is \d\.\d+ px away"):
+    with pytest.raises(InputError, match=r"flow is \d\.\d+ px away"):
         selfcheck.check(imported.only_scene(Kubric(), tmp_path))
 
 
@@ -155,5 +156,5 @@ def test_realestate10k(tmp_path: Path) -> None:
 
 def test_text_without_frames_is_refused(tmp_path: Path) -> None:
     extras.realestate10k(tmp_path, frames=False)
-    with pytest.raises(ValueError, match="holds 0 frames"):
+    with pytest.raises(InputError, match="holds 0 frames"):
         imported.only_scene(RealEstate10K(), tmp_path)

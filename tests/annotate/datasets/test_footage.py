@@ -14,6 +14,7 @@ from annotate.ingest.cut import Cut
 from annotate.ingest.screen import Screen
 from shared import video
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from tests.support.miniatures import drawing
 from tests.support.miniatures import spatialvid as miniature
 
@@ -88,7 +89,7 @@ def test_lists_of_different_length_are_refused(tmp_path: Path) -> None:
     uri = miniature.write(tmp_path)
     indexes = tmp_path / f"annotations/group_0001/{miniature.UUID}/indexes.txt"
     indexes.write_text("0 0\n1 1\n")
-    with pytest.raises(ValueError, match=r"5, 7\) poses, .* and 2 indexes, expected as many of each"):
+    with pytest.raises(InputError, match=r"5, 7\) poses, .* and 2 indexes, expected as many of each"):
         _clip(str(uri), 30.0, drawing.FRAMES)
 
 
@@ -118,7 +119,7 @@ def test_rotations_are_interpolated_along_the_shortest_arc() -> None:
 def test_panda_is_filtered_with_a_reason(tmp_path: Path, facts: dict[str, object], reason: str) -> None:
     miniature.panda(tmp_path, "0000001_00002", video=False, **facts)
     (uri,) = Panda70M().scenes(str(tmp_path))
-    with pytest.raises(ValueError, match=reason):
+    with pytest.raises(InputError, match=reason):
         Panda70M().describe(uri)
 
 

@@ -10,6 +10,7 @@ from annotate.datasets import tfrecord
 from annotate.datasets.importing import selfcheck
 from annotate.datasets.readers import kubric_records
 from annotate.datasets.readers.kubric import Kubric
+from shared.errors import InputError
 from tests.support.miniatures import imported
 from tests.support.miniatures.independent import movi
 from tests.support.miniatures.independent.world import World
@@ -89,7 +90,7 @@ def test_whole_numbers_of_every_size_come_back(size: int, monkeypatch: pytest.Mo
     values = np.array([0, 1, 127, 128, 300, 16383, 16384, 65535, 2**21, 2**40, 2**63 - 1, -1, -(2**63)])
     found = tfrecord.Example(memoryview(movi.example({"a": values})), "here")
     np.testing.assert_array_equal(found.integers("a"), values)
-    with pytest.raises(ValueError, match="here: feature a holds numbers of more than 16 bits"):
+    with pytest.raises(InputError, match="here: feature a holds numbers of more than 16 bits"):
         found.uint16s("a")
 
 
@@ -100,7 +101,7 @@ def test_whole_numbers_of_every_size_come_back(size: int, monkeypatch: pytest.Mo
 def test_a_feature_that_is_not_a_list_is_refused_by_name(values: bytes, message: str) -> None:
     feature = b"\x0a\x01a\x12" + bytes([len(values) + 2, 0x1A, len(values)]) + values
     data = bytes([0x0A, len(feature) + 2, 0x0A, len(feature)]) + feature
-    with pytest.raises(ValueError, match=f"here: feature a holds {message}, expected a list"):
+    with pytest.raises(InputError, match=f"here: feature a holds {message}, expected a list"):
         tfrecord.Example(memoryview(data), "here").integers("a")
 
 
@@ -115,7 +116,7 @@ def test_every_record_is_a_scene_and_nothing_else_is(tmp_path: Path) -> None:
     assert [uri for uri in uris if Kubric(only=("*-train.*",)).takes(str(tmp_path), uri)] == uris[:3]
     assert Kubric().open(uris[4]).frame(0).rgb.shape == (24, 32, 3)
     with pytest.raises(
-        ValueError, match=r"validation\.tfrecord-00000-of-00002: record 2 is truncated, found \d+ of its \d+ bytes"
+        InputError, match=r"validation\.tfrecord-00000-of-00002: record 2 is truncated, found \d+ of its \d+ bytes"
     ):
         Kubric().open(uris[5])
 
@@ -140,7 +141,7 @@ def test_a_damaged_record_is_refused_and_those_before_it_are_not(
     assert [uri for uri in Kubric().scenes(str(tmp_path)) if uri.endswith("/1")] == (
         [] if message == "has no record 1" else [f"{shard}/1"]
     )
-    with pytest.raises(ValueError, match=rf"movi_e-train\.tfrecord-00000-of-00001.*{message}"):
+    with pytest.raises(InputError, match=rf"movi_e-train\.tfrecord-00000-of-00001.*{message}"):
         Kubric().open(f"{shard}/1")
 
 
@@ -178,7 +179,7 @@ def _with(name: str, value: movi.Feature) -> movi.Change:
 )
 def test_a_record_that_lacks_something_is_refused(change: movi.Change, message: str, tmp_path: Path) -> None:
     shard = movi.write(tmp_path, WORLD, change=change)
-    with pytest.raises(ValueError, match=rf"movi_e-train\.tfrecord-00000-of-00001: record 0.*{message}"):
+    with pytest.raises(InputError, match=rf"movi_e-train\.tfrecord-00000-of-00001: record 0.*{message}"):
         Kubric().open(f"{shard}/0")
 
 
@@ -191,14 +192,14 @@ def test_a_record_that_lacks_something_is_refused(change: movi.Change, message: 
 )
 def test_depth_of_other_bits_or_size_is_refused(image: np.ndarray, message: str, tmp_path: Path) -> None:
     shard = movi.write(tmp_path, WORLD, change=_with("depth", [movi.png(image)] * 4))
-    with pytest.raises(ValueError, match=f"record 0: {message}"):
+    with pytest.raises(InputError, match=f"record 0: {message}"):
         selfcheck.check(Kubric().open(f"{shard}/0"))
 
 
 def test_a_sky_that_takes_all_16_bits_leaves_no_depth(tmp_path: Path) -> None:
     """Blender's sky is 1e10 m away: what is near would all be at one distance, and a camera that stands finds nothing wrong."""
     shard = movi.write(tmp_path, World(num_frames=2, width=32, height=24, focal=27.0), sky_m=1e10)
-    with pytest.raises(ValueError, match=r"its 16-bit depth ranges from \d.* to 1e\+10 m"):
+    with pytest.raises(InputError, match=r"its 16-bit depth ranges from \d.* to 1e\+10 m"):
         Kubric().open(f"{shard}/0").frame(0)
 
 

@@ -9,6 +9,7 @@ from annotate.datasets import reading
 from annotate.datasets.importing import clips as importing
 from annotate.datasets.importing import selfcheck
 from annotate.datasets.readers.omniworld import OmniWorld
+from shared.errors import InputError
 from tests.support.miniatures import drawing, imported
 from tests.support.miniatures import omniworld as miniature
 
@@ -43,7 +44,7 @@ def test_depth_ten_times_off_is_refused_with_the_figure(tmp_path: Path) -> None:
     true = drawing.true("dolly")
     trans = true.cam_from_world[:, :3, 3] / miniature.METERS_A_UNIT * 10
     miniature.write(tmp_path, trans=trans.tolist())
-    with pytest.raises(ValueError, match=r"static points of one frame are \d+\.\d% away from the depth of another"):
+    with pytest.raises(InputError, match=r"static points of one frame are \d+\.\d% away from the depth of another"):
         selfcheck.check(imported.only_scene(OmniWorld(), tmp_path))
 
 
@@ -51,7 +52,7 @@ def test_inverted_poses_are_refused(tmp_path: Path) -> None:
     pose = drawing.true().world_from_cam
     quats = [drawing.quaternion_wxyz(p[:3, :3]).tolist() for p in pose]
     miniature.write(tmp_path, quats=quats, trans=(pose[:, :3, 3] / miniature.METERS_A_UNIT).tolist())
-    with pytest.raises(ValueError, match=r"away from the depth of another"):
+    with pytest.raises(InputError, match=r"away from the depth of another"):
         selfcheck.check(imported.only_scene(OmniWorld(), tmp_path))
 
 
@@ -63,7 +64,7 @@ def test_a_quaternion_far_from_unit_length_marks_a_gap(tmp_path: Path) -> None:
     spans = importing.spans(scene, imported.cut(24.0, frames=2), {})
     assert [span.frames.tolist() for span in spans] == [[0, 1], [3, 4]]
     miniature.write(tmp_path / "none", quats=(quats * 3).tolist())
-    with pytest.raises(ValueError, match=r"no frame has .* unit quaternion"):
+    with pytest.raises(InputError, match=r"no frame has .* unit quaternion"):
         imported.only_scene(OmniWorld(), tmp_path / "none")
 
 
@@ -79,11 +80,11 @@ def test_clips_end_where_splits_end_and_where_numbers_are_skipped(tmp_path: Path
 
 def test_broken_scenes_and_bad_solutions_are_left_out(tmp_path: Path) -> None:
     miniature.write(tmp_path)
-    with pytest.raises(ValueError, match="no frame has"):
+    with pytest.raises(InputError, match="no frame has"):
         imported.only_scene(OmniWorld(max_reprojection_error=0.3), tmp_path)
-    with pytest.raises(ValueError, match=r"excluded .*reported as broken"):
+    with pytest.raises(InputError, match=r"excluded .*reported as broken"):
         OmniWorld().refuse_excluded("", "annotations/OmniWorld-Game/05017c153ac9")
-    with pytest.raises(ValueError, match="were all of its archives unpacked"):
+    with pytest.raises(InputError, match="were all of its archives unpacked"):
         OmniWorld().open(f"{tmp_path}/ffffffffffff")
 
 
@@ -94,5 +95,5 @@ def test_run_lengths_are_read_as_coco_writes_them() -> None:
         mask = rng.random((37, 53)) < density
         packed = miniature.coco(mask)
         np.testing.assert_array_equal(reading.coco_mask(packed["counts"], 37, 53), mask)
-    with pytest.raises(ValueError, match="expected 4 x 4"):
+    with pytest.raises(InputError, match="expected 4 x 4"):
         reading.coco_mask([3, 4], 4, 4)

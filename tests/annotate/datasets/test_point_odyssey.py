@@ -10,6 +10,7 @@ from annotate.datasets.importing import clips as importing
 from annotate.datasets.importing import selfcheck
 from annotate.datasets.readers.point_odyssey import PointOdyssey
 from shared import shards
+from shared.errors import InputError
 from tests.support import labeling
 from tests.support.miniatures import drawing, imported
 from tests.support.miniatures import point_odyssey as miniature
@@ -116,14 +117,14 @@ def test_half_a_quantization_step_compensates_for_truncated_depth(tmp_path: Path
 )
 def test_a_scene_that_cannot_be_trusted_is_refused(tmp_path: Path, changes: dict[str, object], message: str) -> None:
     miniature.write(tmp_path, **changes)
-    with pytest.raises(ValueError, match=message) as refusal:
+    with pytest.raises(InputError, match=message) as refusal:
         imported.only_scene(PointOdyssey(), tmp_path)
     assert str(tmp_path) in str(refusal.value)
 
 
 def test_known_broken_scenes_are_excluded_and_the_list_can_be_changed(tmp_path: Path) -> None:
     miniature.write(tmp_path, "gso_in_big")
-    with pytest.raises(ValueError, match=r"excluded .*tracks are missing"):
+    with pytest.raises(InputError, match=r"excluded .*tracks are missing"):
         imported.only_scene(PointOdyssey(), tmp_path)
     assert imported.only_scene(PointOdyssey(exclude=()), tmp_path).facts.width == drawing.WIDTH
 
@@ -133,14 +134,14 @@ def test_ground_that_is_not_where_the_tracks_are_is_refused_with_the_figure(tmp_
     for path in (folder / "depths").iterdir():
         raw = cv2.imread(str(path), cv2.IMREAD_UNCHANGED)
         cv2.imwrite(str(path), (raw * 1.05).astype(np.uint16))
-    with pytest.raises(ValueError, match=r"depth is [45]\.\d% away from its tracks"):
+    with pytest.raises(InputError, match=r"depth is [45]\.\d% away from its tracks"):
         selfcheck.check(imported.only_scene(PointOdyssey(), tmp_path))
 
 
 def test_poses_that_were_not_inverted_are_refused(tmp_path: Path) -> None:
     true = drawing.true()
     miniature.write(tmp_path, extrinsics=true.world_from_cam)
-    with pytest.raises(ValueError, match=r"poses are inverted|away from"):
+    with pytest.raises(InputError, match=r"poses are inverted|away from"):
         selfcheck.check(imported.only_scene(PointOdyssey(), tmp_path))
 
 

@@ -12,6 +12,7 @@ from annotate.datasets.dataset import Facts, Field, Frame, Scene, Tracks
 from annotate.datasets.importing import dynamics, selfcheck
 from annotate.datasets.importing.flows import Flows
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from tests.support.miniatures import drawing
 
 
@@ -87,7 +88,7 @@ def test_a_true_scene_passes(kind: str) -> None:
     ],
 )
 def test_another_interpretation_that_fits_is_named(change: Callable[[Frame], Frame], said: str) -> None:
-    with pytest.raises(ValueError, match=said) as refusal:
+    with pytest.raises(InputError, match=said) as refusal:
         selfcheck.check(Untracked(change=change))
     figures = [float(figure) for figure in re.findall(r"(\d+\.\d+)%", str(refusal.value))]
     assert figures[0] > 1.0
@@ -98,18 +99,18 @@ def test_another_interpretation_that_fits_is_named(change: Callable[[Frame], Fra
 @pytest.mark.parametrize("change", [_times(10), _times(0.1), _times(100), _rays, _inverted])
 def test_wrong_conventions_are_refused_even_without_instance_masks(kind: str, change: Callable[[Frame], Frame]) -> None:
     """`test_a_close_up_of_dynamic_objects_is_not_refused` shows that the correct data passes."""
-    with pytest.raises(ValueError, match="away from"):
+    with pytest.raises(InputError, match="away from"):
         selfcheck.check(Untracked(kind, lambda frame: replace(change(frame), instances=None)))
 
 
 def test_depth_that_tracks_contradict_is_refused() -> None:
-    with pytest.raises(ValueError, match=r"depth is 10\.\d% away from its tracks"):
+    with pytest.raises(InputError, match=r"depth is 10\.\d% away from its tracks"):
         selfcheck.check(Exact("static", change=_times(1.1)))
 
 
 @pytest.mark.parametrize("error", ["swapped", "negated"])
 def test_flow_that_depth_and_cameras_contradict_is_refused(error: str) -> None:
-    with pytest.raises(ValueError, match=r"flow is \d+\.\d+ px away"):
+    with pytest.raises(InputError, match=r"flow is \d+\.\d+ px away"):
         selfcheck.check(Untracked("lateral", **{error: True}))
 
 

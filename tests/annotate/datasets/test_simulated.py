@@ -15,6 +15,7 @@ from annotate.datasets.importing import selfcheck
 from annotate.datasets.importing.flows import limit_length
 from annotate.datasets.synthetic.simulated import Mujoco, MujocoRgb, intersect
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from tests.support.miniatures import imported
 
 SMALL = Mujoco(height=96, width=128, frames=12)
@@ -197,5 +198,5 @@ def test_frames_without_labels_for_evaluating_annotators() -> None:
 def test_scenes_are_counted() -> None:
     assert list(Mujoco().scenes("3")) == ["mujoco://000000", "mujoco://000001", "mujoco://000002"]
     assert list(Mujoco().scenes("7-8")) == ["mujoco://000007", "mujoco://000008"]
-    with pytest.raises(ValueError, match="expected a number of scenes"):
+    with pytest.raises(InputError, match="expected a number of scenes"):
         Mujoco().scenes("/data/x")

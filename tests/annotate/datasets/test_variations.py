@@ -16,6 +16,7 @@ from annotate.datasets.importing import selfcheck
 from annotate.datasets.readers.panda70m import Panda70M
 from pipelines.sources.datasets import DATASETS
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from tests.support.miniatures import imported
 from tests.support.miniatures.independent import extra_sets, files, paper_sets
 from tests.support.miniatures.independent.world import World, rigid, rotation
@@ -171,7 +172,7 @@ def test_poses_are_checked_even_if_every_pixel_has_an_instance_id(tmp_path: Path
         files.image(path, colors[np.maximum(MINI.ids[t], 0)])
     np.testing.assert_array_equal(_clip("pointodyssey", tmp_path, MINI).motion.dynamic, MINI.dynamic)
     _arrays(tmp_path, lambda a: a | {"extrinsics": np.linalg.inv(a["extrinsics"])})
-    with pytest.raises(ValueError, match="if its poses are inverted"):
+    with pytest.raises(InputError, match="if its poses are inverted"):
         selfcheck.check(imported.only_scene(DATASETS["pointodyssey"], tmp_path))
 
 
@@ -356,5 +357,5 @@ def test_pandas_shots_are_counted_however_they_are_written(message: object, shot
     if shots == 1:
         assert Panda70M().describe(uri).caption
     else:
-        with pytest.raises(ValueError, match=f"holds {shots} shots"):
+        with pytest.raises(InputError, match=f"holds {shots} shots"):
             Panda70M().describe(uri)

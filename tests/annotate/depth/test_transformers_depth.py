@@ -6,6 +6,7 @@ import pytest
 
 from annotate.depth.transformers import Transformers, _without_padding
 from annotate.flow.dis import Dis
+from shared.errors import InputError
 from tests.support import scene
 from tests.support.labeling import bare, label
 
@@ -71,7 +72,7 @@ def test_a_dpt_network_on_dinov2_gives_meters_also_if_it_was_saved_in_half_preci
 
 
 def test_a_model_that_is_none_is_refused(tmp_path):
-    with pytest.raises(ValueError, match="transformers cannot load it for depth"):
+    with pytest.raises(InputError, match="transformers cannot load it for depth"):
         Transformers(model=str(tmp_path)).load()
 
 

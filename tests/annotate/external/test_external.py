@@ -20,6 +20,7 @@ from pipelines.engine.workers.guard import Guard
 from pipelines.recipes import annotate_recipe
 from shared import files
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from tests.support import labeling, scene
 
 FLOW = Dis().load()
@@ -117,7 +118,7 @@ def test_a_network_of_the_recipe_wins_over_what_a_model_only_offers(command):
 
 
 def test_a_model_must_give_what_its_key_names(command, clip):
-    with pytest.raises(ValueError, match=r"cameras \(external\) gave no cameras"):
+    with pytest.raises(InputError, match=r"cameras \(external\) gave no cameras"):
         labeling.label(clip, f"cameras={{kind: external, command: {list(command('z'))}}}")
 
 
@@ -184,7 +185,7 @@ def test_the_driver_of_a_worker_sees_the_users_path_and_not_worldreels(command, 
 
 
 def test_a_model_that_cannot_start_is_one_sentence():
-    with pytest.raises(ValueError, match="/nowhere/python: No such file or directory, expected the model's Python"):
+    with pytest.raises(InputError, match="/nowhere/python: No such file or directory, expected the model's Python"):
         External(command=("/nowhere/python", "x.py")).load()
 
 

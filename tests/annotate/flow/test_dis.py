@@ -8,6 +8,7 @@ from annotate.annotator import FlowModel, PairFlow, Start
 from annotate.cameras import keyframes
 from annotate.flow.dis import Dis, Search
 from annotate.flow.pairs import PairFlows
+from shared.errors import InputError
 
 
 @pytest.fixture(scope="module")
@@ -92,7 +93,7 @@ def test_small_and_thin_frames_have_flow_and_tiny_ones_a_sentence(size: tuple[in
     rgb = np.random.default_rng(0).integers(0, 255, (2, *size, 3), dtype=np.uint8)
     flow = Dis(finest_scale=3).load()(rgb, np.array([[0, 1]])).flow
     assert np.isfinite(flow).all()
-    with pytest.raises(ValueError, match="at least 16 px"):
+    with pytest.raises(InputError, match="at least 16 px"):
         Dis().load()(rgb[:, :15], np.array([[0, 1]]))
 
 

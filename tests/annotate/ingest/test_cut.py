@@ -13,6 +13,7 @@ from annotate.ingest.cut import Cut, Span, load_clip, screen_and_cut
 from annotate.ingest.sampling import windows
 from annotate.ingest.screen import Range, Screen
 from shared import video
+from shared.errors import InputError
 from shared.source_map import SourceMap
 from tests.support import videos
 
@@ -294,7 +295,7 @@ def test_small_and_thin_videos_are_cut(height: int, width: int, tmp_path: Path) 
 
 def test_tiny_videos_are_refused(tmp_path: Path) -> None:
     videos.write(tmp_path / "tiny.mp4", videos.numbered(12, 30, 64), fps=24, options=H264)
-    with pytest.raises(ValueError, match="64 x 30, expected at least 32 px"):
+    with pytest.raises(InputError, match="64 x 30, expected at least 32 px"):
         spans_of(tmp_path / "tiny.mp4", Cut())
 
 

@@ -10,6 +10,7 @@ import pytest
 from annotate.ingest.cut import Cut, clip_id, load_clip, screen_and_cut
 from annotate.ingest.screen import Screen
 from shared import video
+from shared.errors import InputError
 from shared.source_map import SourceMap, load_frames
 from tests.support import videos
 from tests.support.disturbances import panning
@@ -55,5 +56,5 @@ def test_mild_distortion_is_left_alone(tmp_path: Path) -> None:
 
 def test_a_lens_that_is_too_wide_is_refused_by_name(tmp_path: Path) -> None:
     (span,) = screen_and_cut(filmed(tmp_path, 195), CUT, Screen())
-    with pytest.raises(ValueError, match=r"a\.mp4: has a fisheye lens of about \d+°"):
+    with pytest.raises(InputError, match=r"a\.mp4: has a fisheye lens of about \d+°"):
         load_clip(span, CUT)

@@ -12,6 +12,7 @@ from annotate.instances.detection import DetectInstances
 from annotate.instances.tracking import iou
 from annotate.networks import weights
 from shared.clip import AnnotatedClip, Flow, Instances, Motion
+from shared.errors import InputError
 from tests.support import scene
 from tests.support.labeling import runner
 from tests.support.networks.true_masks import TrueMasks
@@ -86,9 +87,9 @@ def test_a_detection_that_is_missed_is_bridged_and_a_doubtful_one_begins_nothing
 
 
 def test_missing_weights_are_one_sentence_with_the_way_without_them() -> None:
-    with pytest.raises(ValueError, match=r"SAM 2.1 tiny: not on this machine.*; motion.objects=none does without it"):
+    with pytest.raises(InputError, match=r"SAM 2.1 tiny: not on this machine.*; motion.objects=none does without it"):
         runner("motion.objects=sam2")
-    with pytest.raises(ValueError, match=r"motion.detector=\S+: cannot be loaded .*; null does without a detector"):
+    with pytest.raises(InputError, match=r"motion.detector=\S+: cannot be loaded .*; null does without a detector"):
         detector.load(detector.DEFAULT, "cpu")
 
 
@@ -105,7 +106,7 @@ def test_any_detection_model_of_transformers_is_loaded_by_name(
     net.save_pretrained(tmp_path)
     YolosImageProcessor(size={"shortest_edge": 32, "longest_edge": 64}).save_pretrained(tmp_path)
     if found is None:
-        with pytest.raises(ValueError, match="knows no class that can move"):
+        with pytest.raises(InputError, match="knows no class that can move"):
             detector.load(str(tmp_path), "cpu")
         return
     detections = detector.load(str(tmp_path), "cpu")(scene.tiny().rgb[0])

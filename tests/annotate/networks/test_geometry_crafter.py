@@ -17,6 +17,7 @@ from annotate.networks.clip_vision import ClipVision
 from annotate.networks.pointmap_vae import PointmapVAE, SVDEncoder
 from annotate.networks.svd_unet import SVDUNet
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from tests.annotate.networks import official
 from tests.support.networks import filling
 from tests.support.networks.tiny_networks import TINY_CLIP, TINY_UNET, TINY_VAE
@@ -74,7 +75,7 @@ def test_the_svd_encoder_takes_the_whole_vaes_file():
     state = {key: torch.empty(shape, device="meta") for key, shape in official.shapes("svd_xt_vae").items()}
     with torch.device("meta"):
         assert SVDEncoder().load_checkpoint(state).quant_conv.weight.is_meta
-        with pytest.raises(ValueError, match=r"lacks quant_conv\.bias"):
+        with pytest.raises(InputError, match=r"lacks quant_conv\.bias"):
             SVDEncoder().load_checkpoint({key: t for key, t in state.items() if key != "quant_conv.bias"})
 
 
@@ -189,7 +190,7 @@ def test_the_unet_is_diffusers_own_when_frames_share_an_image():
 
 def test_the_wrong_unet_is_refused():
     determ = SVDUNet(8, **TINY_UNET)
-    with pytest.raises(ValueError, match="holds a UNet of 12 input channels, expected 8"):
+    with pytest.raises(InputError, match="holds a UNet of 12 input channels, expected 8"):
         determ.load_checkpoint(filling.state(SVDUNet(12, **TINY_UNET)))
 
 
@@ -268,7 +269,7 @@ def test_windows_cover_a_video_and_fade_into_each_other():
     assert gc.spans(7, 4, 2) == [(0, 4), (2, 6), (4, 7)]
     assert gc.spans(4, 4, 3) == [(0, 4)]
     assert gc.spans(300, 110, 25) == [(0, 110), (85, 195), (170, 280), (255, 300)]
-    with pytest.raises(ValueError, match="windows of 4 frames overlap by 4"):
+    with pytest.raises(InputError, match="windows of 4 frames overlap by 4"):
         gc.spans(9, 4, 4)
     parts = [torch.full((end - start, 4, 1, 1), float(k)) for k, (start, end) in enumerate(gc.spans(7, 4, 2))]
     whole = None
@@ -445,7 +446,7 @@ def test_the_processing_size_keeps_detail_and_divides_by_64():
 
 def test_nothing_runs_before_the_licence_is_accepted():
     with pytest.raises(
-        ValueError, match=r"academic, research and education use only .* Set depth\.accept_licence=true"
+        InputError, match=r"academic, research and education use only .* Set depth\.accept_licence=true"
     ):
         GeometryCrafter().load()
     assert "academic" in GeometryCrafter.licence

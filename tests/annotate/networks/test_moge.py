@@ -10,6 +10,7 @@ from torch import nn
 from annotate.networks import moge
 from annotate.networks.dinov2 import resize_positions
 from annotate.networks.moge import MoGe
+from shared.errors import InputError
 from tests.annotate.networks import official
 from tests.support.networks import filling
 from tests.support.networks.tiny_networks import TINY_MOGE
@@ -115,11 +116,11 @@ def test_positions_are_resized_by_factors(tiny):
 
 
 def test_bad_images_are_refused(tiny):
-    with pytest.raises(ValueError, match="given 10×200 pixels, expected at least 14 a side"):
+    with pytest.raises(InputError, match="given 10×200 pixels, expected at least 14 a side"):
         tiny(torch.zeros(1, 3, 10, 200))
     image = torch.zeros(1, 3, 28, 28)
     image[0, 0, 3, 3] = torch.nan
-    with pytest.raises(ValueError, match="not finite"):
+    with pytest.raises(InputError, match="not finite"):
         tiny(image)
 
 

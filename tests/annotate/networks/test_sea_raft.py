@@ -12,6 +12,7 @@ from annotate.flow.sea_raft import SeaRaft
 from annotate.networks import sea_raft
 from annotate.networks.sea_raft import Correlation, SeaRAFT, last, smallest_scale, uncertainty
 from annotate.networks.sea_raft_video import VideoFlow
+from shared.errors import InputError
 from tests.annotate.networks import official
 from tests.support.networks import filling
 
@@ -88,7 +89,7 @@ def test_l_is_m_with_more_iterations():
     assert {k: v.shape for k, v in m.state_dict().items()} == {k: v.shape for k, v in large.state_dict().items()}
     assert (m.iterations, large.iterations) == (4, 12)
     assert sum(p.numel() for p in m.parameters()) == 19_663_876
-    with pytest.raises(ValueError, match="no variant 'XL'"):
+    with pytest.raises(InputError, match="no variant 'XL'"):
         SeaRAFT("XL")
 
 
@@ -107,21 +108,21 @@ def test_both_official_layouts_load(net, tmp_path):
 
 def test_wrong_weights_are_refused_by_name(net, tmp_path):
     state = filling.state(net)
-    with pytest.raises(ValueError, match="the state dict: holds SEA-RAFT S, expected weights of M"):
+    with pytest.raises(InputError, match="the state dict: holds SEA-RAFT S, expected weights of M"):
         SeaRAFT("M").load_checkpoint(state)
-    with pytest.raises(ValueError, match="holds SEA-RAFT M or L, expected weights of S"):
+    with pytest.raises(InputError, match="holds SEA-RAFT M or L, expected weights of S"):
         net.load_checkpoint(SeaRAFT("L").state_dict())
-    with pytest.raises(ValueError, match=r"lacks init_conv\.bias, expected exactly the keys of SeaRAFT"):
+    with pytest.raises(InputError, match=r"lacks init_conv\.bias, expected exactly the keys of SeaRAFT"):
         net.load_checkpoint({key: tensor for key, tensor in state.items() if key != "init_conv.bias"})
-    with pytest.raises(ValueError, match=r"has the surplus a, b, c \(and 1 more\)"):
+    with pytest.raises(InputError, match=r"has the surplus a, b, c \(and 1 more\)"):
         net.load_checkpoint(state | {key: torch.zeros(1) for key in "abcd"})
-    with pytest.raises(ValueError, match=r"holds init_conv\.bias of shape 3 instead of 256"):
+    with pytest.raises(InputError, match=r"holds init_conv\.bias of shape 3 instead of 256"):
         net.load_checkpoint(state | {"init_conv.bias": torch.zeros(3)})
     (tmp_path / "torn.safetensors").write_bytes(b"no weights")
-    with pytest.raises(ValueError, match=r"torn\.safetensors: not readable as weights"):
+    with pytest.raises(InputError, match=r"torn\.safetensors: not readable as weights"):
         net.load_checkpoint(tmp_path / "torn.safetensors")
     torch.save({"loss": filling.checksum}, tmp_path / "code.pth")
-    with pytest.raises(ValueError, match=r"code\.pth: not readable as weights"):
+    with pytest.raises(InputError, match=r"code\.pth: not readable as weights"):
         net.load_checkpoint(tmp_path / "code.pth")
 
 
@@ -162,9 +163,9 @@ def test_constant_images_give_finite_flow_and_bad_ones_are_refused(net):
     assert torch.isfinite(info).all()
     assert torch.isfinite(black).all()
     gray[0, 0, 0, 0] = torch.nan
-    with pytest.raises(ValueError, match="values that are not finite"):
+    with pytest.raises(InputError, match="values that are not finite"):
         net(gray, gray)
-    with pytest.raises(ValueError, match=r"given 120×160 pixels .* at least 121 a side"):
+    with pytest.raises(InputError, match=r"given 120×160 pixels .* at least 121 a side"):
         net(torch.zeros(1, 3, 120, 160), torch.zeros(1, 3, 120, 160))
 
 
@@ -304,7 +305,7 @@ def test_small_one_frame_and_empty_requests(annotator):
     assert nothing.flow.shape == (0, 40, 70, 2)
     itself = flow_model(small, np.array([[0, 0]]))
     assert np.isfinite(itself.flow).all()
-    with pytest.raises(ValueError, match=r"asked for frame 1, the clip has frames 0\.\.0"):
+    with pytest.raises(InputError, match=r"asked for frame 1, the clip has frames 0\.\.0"):
         flow_model(small, np.array([[0, 1]]))
 
 

@@ -15,6 +15,7 @@ from annotate.networks.sharing import Client, Host, Remote, shareable
 from annotate.runner import Runner
 from pipelines import recipes
 from shared import shards
+from shared.errors import InputError
 from shared.process.clock import Clock
 from tests.support import labeling, scene
 from tests.support.networks import tiny_networks
@@ -84,10 +85,10 @@ def test_a_model_that_the_host_could_not_load_is_not_loaded_by_each_worker() -> 
     @shareable
     def load() -> None:
         attempts.append(1)
-        raise ValueError("no weights")
+        raise InputError("no weights")
 
     def load_and_continue() -> None:
-        with pytest.raises(ValueError, match="no weights"):
+        with pytest.raises(InputError, match="no weights"):
             load()
 
     _through_host(load_and_continue)

@@ -20,6 +20,7 @@ from annotate.networks import weights
 from annotate.networks.sea_raft import SeaRAFT
 from pipelines.annotate import weights as command
 from shared.config import Config
+from shared.errors import InputError
 from tests.support.networks import filling
 
 
@@ -100,31 +101,31 @@ def test_the_hubs_cache_is_found_without_a_network(tmp_path, monkeypatch, offlin
 
 
 def test_missing_weights_are_one_sentence_with_the_command_and_the_path(offline):
-    with pytest.raises(ValueError, match="SEA-RAFT S: not on this machine") as refused:
+    with pytest.raises(InputError, match="SEA-RAFT S: not on this machine") as refused:
         SeaRaft(variant="S").load()
     sentence = str(refused.value)
     assert "run `worldreel weights fetch`" in sentence
     assert str(SeaRaft(variant="S").networks()[0].place) in sentence
     assert "\n" not in sentence
-    with pytest.raises(ValueError, match="lacks the weights of SEA-RAFT S, MoGe-2 S: run `worldreel weights fetch"):
+    with pytest.raises(InputError, match="lacks the weights of SEA-RAFT S, MoGe-2 S: run `worldreel weights fetch"):
         command.check(Recipe(), "open")
 
 
 def test_ones_own_file_is_never_looked_for_on_the_hub(offline, tmp_path):
     annotator = SeaRaft(weights=str(tmp_path / "mine.safetensors"))
-    with pytest.raises(ValueError, match=r"mine\.safetensors does not exist, expected the weights there"):
+    with pytest.raises(InputError, match=r"mine\.safetensors does not exist, expected the weights there"):
         annotator.load()
 
 
 def test_check_names_what_differs():
     network = SeaRaft(variant="S").networks()[0]
     path = put(network, {key: t for key, t in official_state().items() if key != "flow_head.0.bias"})
-    with pytest.raises(ValueError, match=r"model\.safetensors: lacks flow_head\.0\.bias, expected exactly the keys"):
+    with pytest.raises(InputError, match=r"model\.safetensors: lacks flow_head\.0\.bias, expected exactly the keys"):
         weights.check(network, path)
-    with pytest.raises(ValueError, match="holds SEA-RAFT S, expected weights of M"):
+    with pytest.raises(InputError, match="holds SEA-RAFT S, expected weights of M"):
         weights.check(SeaRaft(variant="M").networks()[0], path)
     path.write_bytes(b"torn")
-    with pytest.raises(ValueError, match=r"model\.safetensors: no safetensors"):
+    with pytest.raises(InputError, match=r"model\.safetensors: no safetensors"):
         weights.check(network, path)
 
 
@@ -146,10 +147,10 @@ def test_fetch_downloads_only_what_is_missing(monkeypatch, tmp_path):
 
 def test_fetch_asks_for_the_licence_before_anything_is_downloaded(offline):
     with pytest.raises(
-        ValueError, match=r"academic, research and education use only .* Set depth\.accept_licence=true"
+        InputError, match=r"academic, research and education use only .* Set depth\.accept_licence=true"
     ):
         command.fetch(Recipe(depth=GeometryCrafter()))
-    with pytest.raises(ValueError, match="not on this machine, and the hub did not provide it"):
+    with pytest.raises(InputError, match="not on this machine, and the hub did not provide it"):
         command.fetch(Recipe(flow=Dis(), depth=GeometryCrafter(accept_licence=True)))
 
 
@@ -173,7 +174,7 @@ def test_a_download_from_a_url_is_whole_or_absent(tmp_path, monkeypatch):
             return weights.get(weights.Network(source=url, file="a/a.pth", cache=tmp_path, **facts))
 
         for name, words in (("quota", "a web page"), ("torn", "2 bytes early")):
-            with pytest.raises(ValueError, match=f"{words}.* at {tmp_path}/a/a.pth"):
+            with pytest.raises(InputError, match=f"{words}.* at {tmp_path}/a/a.pth"):
                 get(name)
         assert not list((tmp_path / "a").iterdir())
         assert get("a.pth").read_bytes() == b"weights"
@@ -183,7 +184,7 @@ def test_a_download_from_a_url_is_whole_or_absent(tmp_path, monkeypatch):
 def test_a_gpu_that_is_not_there_is_refused(monkeypatch):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
     assert weights.device_of(0.0) == "cpu"
-    with pytest.raises(ValueError, match=r"asks for 0\.5 GPUs, this process sees none"):
+    with pytest.raises(InputError, match=r"asks for 0\.5 GPUs, this process sees none"):
         weights.device_of(0.5)
 
 

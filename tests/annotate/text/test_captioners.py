@@ -11,6 +11,7 @@ from annotate.text import server as client
 from annotate.text.transformers import TransformersCaptioner
 from pipelines.recipes import annotate_recipe
 from shared import shards
+from shared.errors import InputError
 from tests.support import labeling, scene
 from tests.support.networks.text_models import WORDS, ChatServer, chat_server, completion, save_captioner
 
@@ -54,7 +55,7 @@ def test_a_busy_server_is_waited_for(server: ChatServer, waits: list[float]) -> 
 def test_a_server_that_stays_down_is_waited_for_once(server: ChatServer, waits: list[float]) -> None:
     describe, server.script = load(server, "caption.patience_s=3"), [(503, "")] * 6
     for _ in range(3):
-        with pytest.raises(ValueError, match="answered 503"):
+        with pytest.raises(InputError, match="answered 503"):
             describe(FRAMES)
     assert sum(waits) == 3
     assert describe(FRAMES)["caption"]
@@ -74,7 +75,7 @@ def test_a_refusal_is_final_and_hides_the_key(
 ) -> None:
     monkeypatch.setenv("OPENAI_API_KEY", "sesame")
     server.script = [reply]
-    with pytest.raises(ValueError, match=words):
+    with pytest.raises(InputError, match=words):
         load(server)(FRAMES)
     assert len(server.requests) == 1
 
@@ -86,7 +87,7 @@ def test_an_answer_that_was_cut_off_ends_with_its_last_sentence(server: ChatServ
 
 @pytest.mark.parametrize("url", ["127.0.0.1/v1", "http://me:word@127.0.0.1/v1"])
 def test_an_address_needs_a_scheme_and_holds_no_password(url: str) -> None:
-    with pytest.raises(ValueError, match=r"caption\.url"):
+    with pytest.raises(InputError, match=r"caption\.url"):
         annotate_recipe("embedded", ["caption.kind=server", "caption.model=seer", f"caption.url={url}"])
 
 

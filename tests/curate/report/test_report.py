@@ -18,6 +18,7 @@ from pipelines.curate import run as curation
 from shared import shards
 from shared.clip import AnnotatedClip
 from shared.config import load
+from shared.errors import InputError
 from tests.support import scene
 
 curate_recipe = partial(load, CurateRecipe)
@@ -140,7 +141,7 @@ def test_explain_names_every_verdict(out: str, capsys: pytest.CaptureFixture[str
     )
     assert "scale_drift: flag" in explain(out, "drifting", loose)
     assert "failed: <b>no</b> video" in explain(out, "broken", ALL)
-    with pytest.raises(ValueError, match="holds no clip brokem; the nearest is broken "):
+    with pytest.raises(InputError, match="holds no clip brokem; the nearest is broken "):
         explain(out, "brokem", ALL)
 
 
@@ -151,7 +152,7 @@ def test_clips_that_are_usable_in_part_can_be_enough(out: str) -> None:
 
 
 def test_a_run_of_which_nothing_is_kept_fails_and_has_its_page(out: str) -> None:
-    with pytest.raises(ValueError, match=r"none of \d+ annotated clips is kept; .*index\.html says why"):
+    with pytest.raises(InputError, match=r"none of \d+ annotated clips is kept; .*index\.html says why"):
         curation.curate(out, curate_recipe(ALL, ["min_frames=1000", "report.previews=0"]))
     assert "min_frames" in Path(out, "report", "index.html").read_text()
     assert curation.curate(out, curate_recipe(ALL, ["min_frames=1000"]), dry_run=True).kept == 0

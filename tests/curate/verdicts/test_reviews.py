@@ -10,6 +10,7 @@ import pytest
 from curate.config import CurateRecipe
 from curate.verdicts import reviews, rules
 from pipelines.evaluate.thresholds import agreement
+from shared.errors import InputError
 from tests.curate.test_select import row, selected, write
 
 
@@ -31,7 +32,7 @@ def test_a_person_goes_before_the_thresholds_of_scores(tmp_path: Path) -> None:
 )
 def test_a_file_that_is_no_reviews_is_refused(tmp_path: Path, text: str, said: str) -> None:
     (tmp_path / "reviews.json").write_text(text)
-    with pytest.raises(ValueError, match=said):
+    with pytest.raises(InputError, match=said):
         reviews.read(str(tmp_path / "reviews.json"))
 
 

@@ -11,6 +11,7 @@ from pipelines.annotate import run as annotation
 from pipelines.engine.tasks import Failure
 from pipelines.engine.workers.pool import InlinePool
 from pipelines.recipes import AnnotateRecipe
+from shared.errors import InputError
 
 
 @pytest.fixture(autouse=True)
@@ -56,5 +57,5 @@ def test_cameras_that_cannot_be_tried_on_a_few_frames_are_given(monkeypatch: pyt
     monkeypatch.setattr(type(recipe.cameras), "load", lambda self: lambda clip, flow: 1 / 0)
     labeler.Chain(recipe, 1).trial()
     monkeypatch.setattr(type(recipe.cameras), "tries_small", True)
-    with pytest.raises(ValueError, match=r"cameras \(flow_ba\): fails on a trial"):
+    with pytest.raises(InputError, match=r"cameras \(flow_ba\): fails on a trial"):
         labeler.Chain(recipe, 1).trial()

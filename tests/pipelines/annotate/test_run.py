@@ -37,6 +37,7 @@ from pipelines.export import viewer
 from pipelines.recipes import AnnotateRecipe
 from shared import files, shards
 from shared.config import load
+from shared.errors import InputError
 from shared.files.lock import Lock
 from shared.shards import codecs
 from shared.video import Video
@@ -210,7 +211,7 @@ def test_retry_gives_quarantined_clips_another_chance(videos: Path, tmp_path: Pa
     out = tmp_path / "out"
     _annotate(videos, out, quick.recipe(attempts=1))
     assert _status(out) == {"annotated": 13, "failed": 2}  # the first clip of g failed, the second did not
-    with pytest.raises(ValueError, match="--retry all: expected failed or quarantined"):
+    with pytest.raises(InputError, match="--retry all: expected failed or quarantined"):
         _annotate(videos, out, retry="all")
     summary = _annotate(videos, out, retry="quarantined")
     assert (summary.annotated, summary.failed) == (14, 1)
@@ -312,7 +313,7 @@ def test_clips_that_are_screened_out_are_counted_by_threshold_not_by_value(tmp_p
         (tmp_path / "in").mkdir(exist_ok=True)
         flat = codecs.encode_rgb(np.full((5, 48, 64, 3), level, np.uint8), 8.0)
         (tmp_path / "in" / f"{number}.mp4").write_bytes(flat)
-    with pytest.raises(ValueError, match=r"3 contrast below 1"):
+    with pytest.raises(InputError, match=r"3 contrast below 1"):
         _annotate(tmp_path / "in", tmp_path / "out")
     assert 'screened{kind="contrast below 1"} 3' in (tmp_path / "out" / "metrics.prom").read_text()
 
@@ -326,7 +327,7 @@ def test_another_recipe_is_refused_unless_it_takes_over(
     _annotate(videos, out, quick.recipe(workers=1))  # the fleet is free to change
     before = {clip.id: clip for clip in shards.read_clips(out)}
     keys = {row["clip_id"]: row["work_key"] for row in _rows(out)}
-    with pytest.raises(ValueError, match=r"another recipe \(motion.max_speed_ratio: 2.0, now 3.0\).*--redo"):
+    with pytest.raises(InputError, match=r"another recipe \(motion.max_speed_ratio: 2.0, now 3.0\).*--redo"):
         _annotate(videos, out, quick.recipe().changed(motion={"max_speed_ratio": 3.0}))
 
     def redone(**config: Any) -> Counter[str]:
@@ -391,7 +392,7 @@ def test_missing_captions_are_reported_unless_the_recipe_writes_them(
 def test_an_empty_source_writes_nothing(tmp_path: Path, name: str, message: str) -> None:
     (tmp_path / "empty").mkdir()
     (tmp_path / "file.txt").write_text("")
-    with pytest.raises(ValueError, match=message):
+    with pytest.raises(InputError, match=message):
         _annotate(tmp_path / name, tmp_path / "out")
     assert not (tmp_path / "out").exists()
 
@@ -408,7 +409,7 @@ def test_no_clip_at_all_is_a_failed_run(tmp_path: Path) -> None:
     for name in ("a.mp4", "b.mp4"):
         (tmp_path / "in").mkdir(exist_ok=True)
         (tmp_path / "in" / name).write_bytes(b"\0" * 1000)
-    with pytest.raises(ValueError, match=r"2 videos gave no annotated clip \(2 refused, for example .*[ab].mp4"):
+    with pytest.raises(InputError, match=r"2 videos gave no annotated clip \(2 refused, for example .*[ab].mp4"):
         _annotate(tmp_path / "in", tmp_path / "out")
     assert _status(tmp_path / "out") == {"failed": 2}
 
@@ -416,14 +417,14 @@ def test_no_clip_at_all_is_a_failed_run(tmp_path: Path) -> None:
 def test_a_run_whose_tasks_fail_alike_is_aborted(tmp_path: Path) -> None:
     for number in range(30):
         quick.video(tmp_path / "in" / f"raise_{number}.mp4", number)
-    with pytest.raises(ValueError, match=r"run aborted: \d+ of the last 50 tasks failed in the same way \(exception\)"):
+    with pytest.raises(InputError, match=r"run aborted: \d+ of the last 50 tasks failed in the same way \(exception\)"):
         _annotate(tmp_path / "in", tmp_path / "out")
     assert len(_journal(tmp_path / "out")) < 150
 
 
 def test_a_worker_that_cannot_load_ends_the_run_and_blames_no_clip(videos: Path, tmp_path: Path) -> None:
     worker = annotation.Worker(factory="tests.support.workers.wild:Wild", arguments={"refuse": "x.pt: no weights here"})
-    with pytest.raises(ValueError, match=r"^x\.pt: no weights here$"):
+    with pytest.raises(InputError, match=r"^x\.pt: no weights here$"):
         _annotate(videos, tmp_path / "out", start_pool=lambda: InlinePool(worker))
     assert not (tmp_path / "out" / "failures").exists()
 
@@ -557,7 +558,7 @@ def test_a_worker_may_be_killed_nine_times_while_it_starts(videos: Path, tmp_pat
     if times == 9:
         assert run() == 12
     else:
-        with pytest.raises(ValueError, match="a worker cannot start: killed"):
+        with pytest.raises(InputError, match="a worker cannot start: killed"):
             run()
 
 
@@ -636,7 +637,7 @@ def test_the_death_of_drivers_costs_nothing(videos: Path, tmp_path: Path) -> Non
 def test_a_second_driver_is_refused(videos: Path, tmp_path: Path) -> None:
     with (
         Lock(str(tmp_path / "out")),
-        pytest.raises(ValueError, match=r"another run is at work here \(process \d+\)"),
+        pytest.raises(InputError, match=r"another run is at work here \(process \d+\)"),
     ):
         _annotate(videos, tmp_path / "out")
 
@@ -659,5 +660,5 @@ def test_from_bucket_to_bucket(videos: Path, tmp_path: Path, bucket: str, monkey
     assert _annotate(f"{bucket}/in", f"{bucket}/out") == summary
     clips = list(shards.read_clips(f"{bucket}/out"))
     assert {clip.source for clip in clips} == {f"{bucket}/in/a.mp4", f"{bucket}/in/b.mp4"}
-    with Lock(f"{bucket}/out"), pytest.raises(ValueError, match="another run is at work here"):
+    with Lock(f"{bucket}/out"), pytest.raises(InputError, match="another run is at work here"):
         _annotate(f"{bucket}/in", f"{bucket}/out")

@@ -16,6 +16,7 @@ from pipelines.engine.progress import Display, Progress
 from pipelines.engine.tasks import Done
 from pipelines.engine.workers.pool import InlinePool
 from shared import files, shards
+from shared.errors import InputError
 from shared.files.lock import Lock
 from tests.support.command import worldreel
 from tests.support.workers import quick
@@ -121,7 +122,7 @@ def test_metrics_are_in_prometheus_format(out: Path) -> None:
 
 
 def test_a_folder_without_a_run_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match="holds no run"):
+    with pytest.raises(InputError, match="holds no run"):
         status.show(str(tmp_path))
 
 

@@ -14,6 +14,7 @@ from torch.utils.data import DataLoader, DistributedSampler
 
 import worldreel
 from shared import camera, shards
+from shared.errors import InputError
 from tests.support import command, labeling, scene, shot
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -43,9 +44,9 @@ def test_only_some_labels_are_read(out: Path) -> None:
     clips = list(worldreel.read_clips(out, labels=["cameras"]))
     assert [clip.id for clip in clips] == [clip.id for clip in shards.read_clips(out)]
     assert all(clip.cameras is not None and clip.depth is None for clip in clips)
-    with pytest.raises(ValueError, match="labels has 'poses'"):
+    with pytest.raises(InputError, match="labels has 'poses'"):
         worldreel.read_clips(out, labels=["poses"])
-    with pytest.raises(ValueError, match="no such folder"):
+    with pytest.raises(InputError, match="no such folder"):
         worldreel.read_clips(out / "missing")
 
 
@@ -54,7 +55,7 @@ def test_a_video_gets_the_labels_of_the_command(annotated: Path) -> None:
     for clip, stored in zip(clips, worldreel.read_clips(annotated / "data"), strict=True):
         assert clip.id == stored.id
         np.testing.assert_allclose(clip.cameras.world_from_cam, stored.cameras.world_from_cam, atol=1e-6)
-    with pytest.raises(ValueError, match=r"good.mp4: gives no clip \(frames 0 to 19: too short"):
+    with pytest.raises(InputError, match=r"good.mp4: gives no clip \(frames 0 to 19: too short"):
         worldreel.label(annotated / "videos" / "good.mp4", recipe="embedded", options=["cut.min_frames=33"])
 
 
@@ -63,7 +64,7 @@ def test_an_array_is_one_clip() -> None:
     (clip,) = worldreel.label(truth.rgb, fps=8.0, recipe="embedded")
     assert (clip.shape, clip.fps) == (truth.shape, 8.0)
     assert labeling.rotation_deg(clip.cameras.world_from_cam, truth.cameras.world_from_cam).max() < 1
-    with pytest.raises(ValueError, match="is float64 of shape"):
+    with pytest.raises(InputError, match="is float64 of shape"):
         worldreel.label(truth.rgb / 255)
 
 
@@ -87,7 +88,7 @@ def test_resized_labels_agree_with_each_other(out: Path) -> None:
         item["depth"][:-1], camera.invert(poses[1:]) @ poses[:-1], intrinsics[:-1], intrinsics[1:]
     )
     assert torch.quantile((flow - item["flow"]).norm(dim=-1)[~item["dynamic"][:-1]], 0.8) < 0.05
-    with pytest.raises(ValueError, match="has no clip for the dataset"):
+    with pytest.raises(InputError, match="has no clip for the dataset"):
         worldreel.ClipDataset(out, frames=17)
 
 

@@ -20,6 +20,7 @@ from pipelines.engine import ray_pool
 from pipelines.engine.ray_pool import RayPool
 from pipelines.engine.tasks import Done, Failure
 from shared import files, shards
+from shared.errors import InputError
 from tests.support.workers import quick
 from tests.support.workers.wild_networks import group, task, wait_for
 
@@ -138,5 +139,5 @@ def test_a_group_shares_one_actor_which_is_replaced_only_if_it_is_lost(
 def test_a_machine_that_does_not_share_the_disk_is_refused(tmp_path: Path) -> None:
     """Otherwise its labels would lie where nobody looks for them."""
     missing = str(tmp_path / "out" / "recipe.yaml")
-    with pytest.raises(ValueError, match=r"out/recipe\.yaml: is not on .*; the machines of a cluster need a disk"):
+    with pytest.raises(InputError, match=r"out/recipe\.yaml: is not on .*; the machines of a cluster need a disk"):
         worker.Worker(recipe={}, annotates=False, threads=1, shared=(missing,))

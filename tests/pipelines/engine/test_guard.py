@@ -46,6 +46,7 @@ def guard() -> Iterator[Guard]:
     ("name", "timeout_s", "kind", "message", "log"),
     [
         ("raise_a", 60.0, "exception", "RuntimeError: a bug", "misbehave"),
+        ("shape_a", 60.0, "exception", "ValueError: too many values", "misbehave"),
         ("refuse_a", 60.0, "refused", "its flow is flat", "misbehave"),
         ("segv_a", 60.0, "crash", "SIGSEGV", "last words"),
         (

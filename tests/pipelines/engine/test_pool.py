@@ -15,6 +15,7 @@ from pipelines.engine.tasks import RULES, Failure, Worker
 from pipelines.engine.workers import pool, sizing
 from pipelines.engine.workers.sizing import Machine
 from pipelines.recipes import AnnotateRecipe, annotate_recipe
+from shared.errors import InputError
 from tests.support.workers import quick
 
 
@@ -63,7 +64,7 @@ def test_workers_are_counted_by_machine() -> None:
 def test_workers_that_do_not_fit_are_refused_before_the_start(
     machines: list[Machine], options: dict[str, Any], message: str
 ) -> None:
-    with pytest.raises(ValueError, match=message):
+    with pytest.raises(InputError, match=message):
         _fitting(machines, **options)
 
 
@@ -133,7 +134,7 @@ def test_the_documented_cluster_is_one_that_ray_accepts() -> None:
 
 
 def test_an_address_where_no_cluster_is_gets_a_sentence() -> None:
-    with pytest.raises(ValueError, match=r"--address 127\.0\.0\.1:1: no Ray cluster answers"):
+    with pytest.raises(InputError, match=r"--address 127\.0\.0\.1:1: no Ray cluster answers"):
         RayPool("127.0.0.1:1")
 
 

@@ -15,6 +15,7 @@ from pipelines.engine.cluster import ranks
 from pipelines.evaluate.audit import run as auditing
 from pipelines.train import run as training
 from shared import shards
+from shared.errors import InputError
 from tests.pipelines.evaluate.test_audit import ERRORS, true_clip
 from tests.support.training import corpus
 from train import loop
@@ -82,12 +83,12 @@ def _freed(cluster: Any) -> bool:
 
 
 def test_a_refusal_of_a_rank_is_the_same_sentence(cluster: Any, tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match="run `worldreel curate"):
+    with pytest.raises(InputError, match="run `worldreel curate"):
         ranks.train(RECIPE, str(tmp_path), str(tmp_path / "run"), address=None, ranks=1)
 
 
 def test_more_ranks_than_there_is_room_for_are_refused(cluster: Any, tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match="the cluster has 2 CPUs and 0 GPUs, too few for 3 ranks"):
+    with pytest.raises(InputError, match="the cluster has 2 CPUs and 0 GPUs, too few for 3 ranks"):
         ranks.train(RECIPE, str(tmp_path), str(tmp_path / "run"), address=None, ranks=3)
 
 

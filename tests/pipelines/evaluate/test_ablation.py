@@ -12,6 +12,7 @@ from pipelines import recipes
 from pipelines.evaluate.experiments import ablation
 from pipelines.evaluate.experiments import arms as arms_of
 from shared.config import dump, load
+from shared.errors import InputError
 from tests.support import scene
 from tests.support.training import corpus, examples
 from train.config import TrainRecipe
@@ -58,7 +59,7 @@ def test_all_arms_one_table_nothing_twice(root, tmp_path):
     results = {path: path.stat().st_mtime_ns for path in tmp_path.glob(f"*/{ablation.RESULT}")}
     assert _ablate(root, tmp_path) == found
     assert {path: path.stat().st_mtime_ns for path in tmp_path.glob(f"*/{ablation.RESULT}")} == results
-    with pytest.raises(ValueError, match="measured with another recipe"):
+    with pytest.raises(InputError, match="measured with another recipe"):
         _ablate(root, tmp_path, batch=1)
 
 
@@ -119,7 +120,7 @@ def test_an_arm_takes_its_steps_from_the_recipe():
     assert arms_of.begins_with(full, arms_of.recipe_of(SMALL, "without_joint", 0))
     assert not arms_of.begins_with(full, full)
     assert not arms_of.begins_with(arms_of.recipe_of(SMALL, "without_geometry_latent", 0), base)
-    with pytest.raises(ValueError, match="arm 'half': expected one of full"):
+    with pytest.raises(InputError, match="arm 'half': expected one of full"):
         arms_of.recipe_of(SMALL, "half", 0)
 
 
@@ -132,11 +133,11 @@ def test_an_arm_keeps_the_config_of_the_recipe_and_sets_its_own():
     assert frozen.phases[:2] == full.phases[:2]
     assert frozen.phases[2].stage == full.phases[2].stage.changed(freeze_backbone=True)
     assert without.phases[2].stage == full.phases[2].stage.changed(reg_weight=0.0)
-    with pytest.raises(ValueError, match="arm full: the recipe has no phase of kind joint"):
+    with pytest.raises(InputError, match="arm full: the recipe has no phase of kind joint"):
         arms_of.recipe_of(asked.changed(phases=asked.phases[:2]), "full", 0)
 
 
 def test_without_held_out_clips_there_is_nothing_to_measure(tmp_path):
     root = corpus.write(tmp_path, copies=1)
-    with pytest.raises(ValueError, match="the test split has no clip to evaluate"):
+    with pytest.raises(InputError, match="the test split has no clip to evaluate"):
         _ablate(str(root), tmp_path / "to")

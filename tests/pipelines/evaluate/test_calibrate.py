@@ -10,6 +10,7 @@ from curate.checks import Checks
 from curate.checks.depth_reprojection import ScaleDrift
 from pipelines.evaluate.thresholds import calibrate, corrupt
 from pipelines.evaluate.thresholds.calibrate import Observations
+from shared.errors import InputError
 from tests.support import scene
 
 ONLY_DRIFT = Checks(**dict.fromkeys(Checks.model_fields)).changed(
@@ -79,14 +80,14 @@ def test_a_static_cameras_order_is_no_corruption() -> None:
 
 
 def test_clips_without_ground_truth_are_refused() -> None:
-    with pytest.raises(ValueError, match="found none"):
+    with pytest.raises(InputError, match="found none"):
         calibrate.observe([])
-    with pytest.raises(ValueError, match="asks for true depth"):
+    with pytest.raises(InputError, match="asks for true depth"):
         calibrate.observe([scene.tiny().with_(depth=None)])
 
 
 def test_a_clip_without_any_depth_is_refused_by_name() -> None:
     clip = scene.tiny("orbit")
     nothing = replace(clip.depth, valid=np.zeros_like(clip.depth.valid), z=np.zeros_like(clip.depth.z))
-    with pytest.raises(ValueError, match=f"{clip.id}: no pixel has a depth"):
+    with pytest.raises(InputError, match=f"{clip.id}: no pixel has a depth"):
         calibrate.observe([clip.with_(depth=nothing)])

@@ -11,6 +11,7 @@ from curate.config import CurateRecipe
 from pipelines.evaluate.thresholds import run as calibration
 from shared import shards
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from shared.shards import codecs
 from tests.support import scene
 from tests.support.command import refusal, worldreel
@@ -69,5 +70,5 @@ def test_verdicts_are_compared_with_filmed_ground_truth(tmp_path: Path) -> None:
 def test_truth_of_other_clips_is_refused(tmp_path: Path) -> None:
     clips = [scene.tiny("orbit"), scene.tiny("static", frames=5)]
     made, truth = (write(tmp_path / name, [clip], 1) for name, clip in zip("ab", clips))
-    with pytest.raises(ValueError, match="has its source and frames in"):
+    with pytest.raises(InputError, match="has its source and frames in"):
         calibration.compare_with_truth(made, truth, CurateRecipe(), None)

@@ -8,6 +8,7 @@ import pytest
 
 from pipelines.evaluate.ground_truth import layouts
 from shared import video
+from shared.errors import InputError
 
 
 def put(path: Path, content: str | np.ndarray) -> None:
@@ -96,14 +97,14 @@ def test_kitti_is_moved_to_the_camera_of_its_images(tmp_path: Path, camera: int,
 
 
 def test_plain_videos_and_refusals(tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match="holds no video, and none of DAVIS"):
+    with pytest.raises(InputError, match="holds no video, and none of DAVIS"):
         layouts.find(tmp_path)
     for name in ("a/cat.mp4", "b/cat.MOV", "notes.txt"):
         put(tmp_path / name, "")
     assert list(layouts.find(tmp_path)) == ["a_cat", "b_cat"]
     assert list(layouts.find(tmp_path, ["b*"])) == ["b_cat"]
-    with pytest.raises(ValueError, match="dog: matches no sequence"):
+    with pytest.raises(InputError, match="dog: matches no sequence"):
         layouts.find(tmp_path, ["dog"])
     put(tmp_path / "a/cat.avi", "")
-    with pytest.raises(ValueError, match="two sequences called a_cat"):
+    with pytest.raises(InputError, match="two sequences called a_cat"):
         layouts.find(tmp_path)

@@ -12,6 +12,7 @@ from torch import Tensor, nn
 
 from pipelines.evaluate.model import amt, dreamsim, judges, networks
 from pipelines.evaluate.model import run as model_evaluation
+from shared.errors import InputError
 
 AMT = 0.569382, 0.022503, 0.229307, 0.595947
 DREAMSIM = 0.093620, -0.002962, -0.003072, -0.003109
@@ -41,7 +42,7 @@ def test_amt_makes_the_original_frame(tmp_path: Path) -> None:
     made = network(picture(136, 150), picture(136, 150, 0.3)).flatten()
     found = made.mean(), made[100], made[len(made) // 2], made[-100]
     assert [float(value) for value in found] == pytest.approx(AMT, abs=2e-5)
-    with pytest.raises(ValueError, match="AMT was given 64x150 pixels, expected at least 128 a side"):
+    with pytest.raises(InputError, match="AMT was given 64x150 pixels, expected at least 128 a side"):
         network(picture(64, 150), picture(64, 150))
 
 
@@ -93,7 +94,7 @@ def test_fetched_networks_are_taken_without_being_named(
         assert judges.JUDGES[option].find() is None
         assert judges.JUDGES[option].fetch() == judges.JUDGES[option].find()
     with pytest.raises(
-        ValueError, match="CLIP ViT-B/32: not on this machine, run `worldreel weights fetch --recipe evaluate`"
+        InputError, match="CLIP ViT-B/32: not on this machine, run `worldreel weights fetch --recipe evaluate`"
     ):
         judges.check()
     (tmp_path / "amt-s.pth").unlink()

@@ -11,6 +11,7 @@ from pipelines.evaluate.ground_truth import truth
 from pipelines.evaluate.labels import run as evaluate
 from shared import shards
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from tests.support import scene
 
 PLAIN = shards.Store(codec="plain")
@@ -158,7 +159,7 @@ def test_foreign_names_are_taken_in_order_only_if_there_are_as_many(tmp_path: Pa
     assert found["total"]["depth.median.abs_rel"] < 1e-6
     assert found["matched_by"] == "order"
     assert table.endswith("no file names match, so clips were compared in order")
-    with pytest.raises(ValueError, match="none of 2 clips has its source"):
+    with pytest.raises(InputError, match="none of 2 clips has its source"):
         evaluate.evaluate_labels(run, write(tmp_path / "one", clips[0]))
 
 
@@ -196,13 +197,13 @@ def test_a_still_camera_is_flagged(tmp_path: Path) -> None:
 def test_nothing_to_compare_is_refused(tmp_path: Path) -> None:
     run = write(tmp_path / "a", scene.tiny("orbit"))
     (tmp_path / "empty").mkdir()
-    with pytest.raises(ValueError, match="holds no ground truth"):
+    with pytest.raises(InputError, match="holds no ground truth"):
         evaluate.evaluate_labels(run, str(tmp_path / "empty"))
-    with pytest.raises(ValueError, match="none of 1 clips"):
+    with pytest.raises(InputError, match="none of 1 clips"):
         evaluate.evaluate_labels(run, write(tmp_path / "b", scene.tiny("dolly", frames=5)))
     (tmp_path / "bad").mkdir()
     np.savez(tmp_path / "bad" / "orbit-0.npz", shape=(9, 48, 64))
-    with pytest.raises(ValueError, match="holds no array 'frames'"):
+    with pytest.raises(InputError, match="holds no array 'frames'"):
         evaluate.evaluate_labels(run, str(tmp_path / "bad"))
 
 
@@ -212,11 +213,11 @@ def test_a_ground_truth_file_whose_arrays_disagree_is_refused(tmp_path: Path) ->
     whole = dict(np.load(path))
     for name in ("valid", "dynamic", "visible", "world_from_cam", "intrinsics", "scene_flow"):
         np.savez(path, **{**whole, name: whole[name][:1]})
-        with pytest.raises(ValueError, match=rf"orbit-0.npz: not a ground-truth file: {name} has the shape"):
+        with pytest.raises(InputError, match=rf"orbit-0.npz: not a ground-truth file: {name} has the shape"):
             truth.from_npz(path)
     for data in (path.read_bytes()[:2000], b"text"):
         path.write_bytes(data)
-        with pytest.raises(ValueError, match="not a ground-truth file: File is not a zip file"):
+        with pytest.raises(InputError, match="not a ground-truth file: File is not a zip file"):
             truth.from_npz(path)
 
 

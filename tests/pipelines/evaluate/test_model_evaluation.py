@@ -11,6 +11,7 @@ from pipelines import recipes
 from pipelines.evaluate.model import run as model_evaluation
 from pipelines.evaluate.model.run import Networks
 from shared import shards
+from shared.errors import InputError
 from shared.shards import codecs
 from tests.support import scene, videos
 
@@ -93,13 +94,13 @@ def test_videos_of_any_model_beside_ours(made, network, tmp_path, capsys, monkey
 
 
 def test_distances_ask_for_real_clips(network):
-    with pytest.raises(ValueError, match="--real"):
+    with pytest.raises(InputError, match="--real"):
         Networks(fid=network)
 
 
 def test_nothing_to_judge_is_refused(tmp_path):
     (tmp_path / "shards").mkdir()
-    with pytest.raises(ValueError, match=r"no clip|no shard"):
+    with pytest.raises(InputError, match=r"no clip|no shard"):
         model_evaluation.evaluate_model([str(tmp_path)], JUDGE)
 
 
@@ -107,6 +108,6 @@ def test_a_video_of_two_sizes_is_refused_by_its_name(tmp_path):
     parts = ([videos.pattern(n, *size) for n in range(4)] for size in ((48, 64), (96, 128)))
     path = videos.write_sizes(tmp_path / "call.webm", parts)
     with pytest.raises(
-        ValueError, match=rf"^{path}: holds 8 frames of 64 x 48 and 128 x 96, expected at least 2 of one"
+        InputError, match=rf"^{path}: holds 8 frames of 64 x 48 and 128 x 96, expected at least 2 of one"
     ):
         model_evaluation.evaluate_model([str(tmp_path)], JUDGE)

@@ -8,6 +8,7 @@ import torch
 
 from pipelines.evaluate.model import measures
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from tests.support import scene
 from tests.support.training import examples
 from train.data import sample
@@ -108,7 +109,7 @@ def test_frechet_of_two_normals():
     expected = 3 + float(((scale - 1).square() * draw.var(0)).sum())
     other = draw * scale + (1 - draw.mean(0) * (scale - 1))
     assert measures.frechet(_normal(draw), _normal(other)) == pytest.approx(expected, rel=1e-9)
-    with pytest.raises(ValueError, match="at least two"):
+    with pytest.raises(InputError, match="at least two"):
         measures.frechet(_normal(draw[:1]), _normal(draw))
 
 
@@ -245,7 +246,7 @@ def test_without_depth_object_motion_is_unknown_not_zero():
     assert measures.is_object_dynamic(blind) is None
     assert set(measures.video_quality(blind)) == {"dynamic"}
     still = replace(clip.cameras, degenerate="static_camera")
-    with pytest.raises(ValueError, match="its frames, whose cameras are flagged static_camera"):
+    with pytest.raises(InputError, match="its frames, whose cameras are flagged static_camera"):
         measures.geometry(clip, blind.with_(cameras=still))
 
 

@@ -8,6 +8,7 @@ import torch
 from torch import Tensor, nn
 
 from pipelines.evaluate.model import networks
+from shared.errors import InputError
 
 
 class _Mean(nn.Module):
@@ -122,10 +123,10 @@ def test_weights_are_told_by_their_hash(tmp_path):
 
 def test_what_is_no_network_is_refused(tmp_path):
     (tmp_path / "x.pt").write_bytes(b"nothing")
-    with pytest.raises(ValueError, match=r"x\.pt: not a TorchScript"):
+    with pytest.raises(InputError, match=r"x\.pt: not a TorchScript"):
         networks.backbone(str(tmp_path / "x.pt"))
-    with pytest.raises(ValueError, match="no such file"):
+    with pytest.raises(InputError, match="no such file"):
         networks.frame_features(str(tmp_path / "missing"))
     (tmp_path / "config.json").write_text("{}")
-    with pytest.raises(ValueError, match="not a model of transformers"):
+    with pytest.raises(InputError, match="not a model of transformers"):
         networks.backbone(str(tmp_path))

@@ -8,6 +8,7 @@ import pytest
 
 from pipelines.evaluate.labels import protocol_evaluation
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from tests.pipelines.evaluate.test_labels import write
 from tests.support import scene
 
@@ -54,10 +55,10 @@ def test_a_missing_frame_is_told(tmp_path: Path) -> None:
     clip = scene.tiny("orbit", frames=5)
     truth, pred = write(tmp_path / "true", clip), publish(tmp_path / "pred", clip)
     next(pred.rglob("frame_0004.npy")).unlink()
-    with pytest.raises(ValueError, match="4 depths, but 5 frames"):
+    with pytest.raises(InputError, match="4 depths, but 5 frames"):
         protocol_evaluation.evaluate(str(pred), truth, "pi3")
 
 
 def test_an_unknown_protocol_is_refused() -> None:
-    with pytest.raises(ValueError, match="expected monst3r"):
+    with pytest.raises(InputError, match="expected monst3r"):
         protocol_evaluation.evaluate("a", "b", "monster")

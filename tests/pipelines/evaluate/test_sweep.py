@@ -16,6 +16,7 @@ from pipelines.evaluate.thresholds.strictness import tightened
 from pipelines.train import run as training
 from shared import shards
 from shared.config import load
+from shared.errors import InputError
 from tests.support import scene
 
 FAST = [
@@ -72,7 +73,7 @@ def test_points_are_done_once_and_measured_alike(
     assert (tmp_path / first["run"] / "metrics.jsonl").exists()
     assert (tmp_path / "sweep.png").stat().st_size > 1000
     assert "| strictness 0 | 2 | 1 |" in capsys.readouterr().out
-    with pytest.raises(ValueError, match="holds a sweep with another recipe, expected the same again"):
+    with pytest.raises(InputError, match="holds a sweep with another recipe, expected the same again"):
         sweep.sweep(out, str(tmp_path), load(sweep.SweepRecipe, recipe, ["seeds=[1]"]))
 
 
@@ -105,11 +106,11 @@ def test_a_control_trains_on_as_many_clips_drawn_from_all(out: str, tmp_path: Pa
 
 
 def test_what_cannot_be_swept_is_refused(out: str, tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match="no clip is held out, expected some"):
+    with pytest.raises(InputError, match="no clip is held out, expected some"):
         sweep.sweep(out, str(tmp_path), sweep.sweep_recipe("default", [*FAST, "curate.splits.validation=0"]))
-    with pytest.raises(ValueError, match=r"unknown option pixels\.edge, did you mean pixels\.edge_px"):
+    with pytest.raises(InputError, match=r"unknown option pixels\.edge, did you mean pixels\.edge_px"):
         sweep.sweep_recipe("default", ["vary={pixels.edge: [1]}"])
-    with pytest.raises(ValueError, match="a sweep trains on `train` alone"):
+    with pytest.raises(InputError, match="a sweep trains on `train` alone"):
         sweep.sweep_recipe("default", ["train.splits=[train,test]"])
 
 

@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 from pipelines.evaluate.ground_truth import trajectories
+from shared.errors import InputError
 
 POSES = np.array([np.eye(4), [[0, -1, 0, 1], [1, 0, 0, 2], [0, 0, 1, 3], [0, 0, 0, 1]]], np.float64)
 """world_from_cam: at rest, then turned by 90 degrees about z."""
@@ -30,5 +31,5 @@ def test_each_format_gives_the_same_poses(tmp_path: Path, text: str) -> None:
 
 def test_other_lines_are_refused(tmp_path: Path) -> None:
     (tmp_path / "poses.txt").write_text("1 2 3\n")
-    with pytest.raises(ValueError, match="lines of 3 numbers, expected 8"):
+    with pytest.raises(InputError, match="lines of 3 numbers, expected 8"):
         trajectories.read(str(tmp_path / "poses.txt"))

@@ -17,6 +17,7 @@ from pipelines.export.publish import clips as publishing
 from pipelines.export.publish.hub import create
 from pipelines.train import run as training
 from shared import shards
+from shared.errors import InputError
 from tests.support import scene
 from tests.support.command import refusal, worldreel
 from tests.support.servers import hub_server
@@ -159,5 +160,5 @@ def test_private_is_refused_for_a_repository_that_is_public(hub: hub_server.Hub,
         create("me/hidden", kind, private=True)
     assert hub.private == {"me/hidden"}
     create("me/open", kind, private=False)
-    with pytest.raises(ValueError, match="me/open: exists on the hub and is public, but --private was given"):
+    with pytest.raises(InputError, match="me/open: exists on the hub and is public, but --private was given"):
         create("me/open", kind, private=True)

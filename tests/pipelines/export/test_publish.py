@@ -14,6 +14,7 @@ from curate.select import curate as select
 from pipelines.export.publish import clips as publishing
 from pipelines.export.publish import data_card
 from shared import read_member, shards
+from shared.errors import InputError
 from shared.shards import codecs, members
 from tests.support import scene
 
@@ -63,7 +64,7 @@ def test_licences_are_text_in_the_card() -> None:
 
 
 def test_clips_are_chosen_by_verdict_and_by_commercial_licence(out: str, tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match="run `worldreel curate"):
+    with pytest.raises(InputError, match="run `worldreel curate"):
         publishing.publish(out, str(tmp_path / "a"), kept=True)
     select(out, CurateRecipe())
     kept = {row["clip_id"] for row in shards.read_index(out).to_pylist() if row["licence"]}
@@ -81,7 +82,7 @@ def test_it_resumes_and_refuses_a_folder_of_other_clips(out: str, tmp_path: Path
     publishing.publish(out, dest)
     assert shard.stat().st_mtime_ns == before
     shards.write_shard(str(Path(dest, "shards")), "clips-000000", [])
-    with pytest.raises(ValueError, match="holds other clips"):
+    with pytest.raises(InputError, match="holds other clips"):
         publishing.publish(out, dest)
 
 

@@ -13,6 +13,7 @@ import pytest
 from pipelines.export import run as exporting
 from shared import files, shards, video
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from shared.shards import codecs
 from shared.video import exr
 from tests.support import scene, shot
@@ -76,7 +77,7 @@ def test_depth_and_flow_are_those_of_the_clip(truth: AnnotatedClip, folder: Path
 
 
 def test_an_existing_folder_is_not_overwritten(folder: Path) -> None:
-    with pytest.raises(ValueError, match="expected the name of a new folder"):
+    with pytest.raises(InputError, match="expected the name of a new folder"):
         exporting.export(str(folder.parent), None, str(folder))
     assert len(list((folder / "images").iterdir())) == 9
 

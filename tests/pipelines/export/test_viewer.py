@@ -22,6 +22,7 @@ from pipelines.curate import search
 from pipelines.export import viewer
 from shared import shards
 from shared.clip import AnnotatedClip, Tracks
+from shared.errors import InputError
 from tests.support import scene, shot
 from tests.support.browser import CHROMIUM, Browser
 from tests.support.command import worldreel
@@ -197,7 +198,7 @@ def test_ply_points_lie_in_the_world(truth: AnnotatedClip) -> None:
 
 
 def test_a_wrong_id_names_the_nearest(run: str, tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match="no clip blond; the nearest is blind"):
+    with pytest.raises(InputError, match="no clip blond; the nearest is blind"):
         viewer.look(run, "blond", str(tmp_path))
 
 
@@ -210,7 +211,7 @@ def test_clips_are_listed_before_and_after_curation(
         truth.id: "annotated",
         "blind": "annotated",
     }
-    with pytest.raises(ValueError, match="nothing was selected yet"):
+    with pytest.raises(InputError, match="nothing was selected yet"):
         list(search.list_clips(out, kept=True))
     select.curate(out, CurateRecipe(min_frames=99))
     capsys.readouterr()
@@ -230,7 +231,7 @@ def test_reasons_are_listed_and_found_in_words(truth: AnnotatedClip, tmp_path: P
 
 def test_rerun_is_asked_for_by_name(truth: AnnotatedClip, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setitem(sys.modules, "rerun", None)
-    with pytest.raises(ValueError, match=r"pip install 'worldreel\[rerun\]'"):
+    with pytest.raises(InputError, match=r"pip install 'worldreel\[rerun\]'"):
         viewer.write_rerun(truth, str(tmp_path / "clip.rrd"))
 
 

@@ -17,6 +17,7 @@ from pipelines.sources import datasets
 from pipelines.sources.datasets import DATASETS
 from shared import config, files, shards
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from tests.support.miniatures import bedlam, drawing, dynamic_replica, extras, omniworld, point_odyssey, spatialvid
 from tests.support.miniatures.independent import movi
 from tests.support.miniatures.independent.world import World
@@ -156,10 +157,10 @@ def test_how_a_source_names_a_dataset(tmp_path: Path, monkeypatch: pytest.Monkey
     assert sources.parse_dataset("s3://bucket/videos") is None
     assert sources.parse_dataset("/data/a:b.mp4") is None
     assert sources.canonical("pointodyssey:data") == f"pointodyssey:{tmp_path}/data"
-    with pytest.raises(ValueError, match=r"there is no dataset 'odyssey'; `worldreel datasets` lists them"):
+    with pytest.raises(InputError, match=r"there is no dataset 'odyssey'; `worldreel datasets` lists them"):
         sources.entries("odyssey:/data")
     (tmp_path / "empty").mkdir()
-    with pytest.raises(ValueError, match=r"holds no scene of PointOdyssey v1.2, expected \{train,val,test\}"):
+    with pytest.raises(InputError, match=r"holds no scene of PointOdyssey v1.2, expected \{train,val,test\}"):
         sources.entries("pointodyssey:empty")
 
 
@@ -194,15 +195,15 @@ def test_options_of_a_dataset_choose_scenes_and_are_saved(tmp_path: Path) -> Non
     assert recipes.for_source(saved, source) is saved
     assert [entry.uri[-7:] for entry in sources.entries(source, recipe.source)] == ["train/a", "train/b"]
     scenes = worker.clip_source("pointodyssey", saved)
-    with pytest.raises(ValueError, match=r"train/b: excluded \(b: blurred\)"):
+    with pytest.raises(InputError, match=r"train/b: excluded \(b: blurred\)"):
         scenes.cut({"uri": f"{tmp_path}/po/train/b", "dataset": "pointodyssey", "licence": ""}, str(tmp_path / "cut"))
     assert datasets.DATASETS["pointodyssey"].open(f"{tmp_path}/po/train/b")
     nothing = recipes.annotate_recipe("embedded", ["source.only=[test]"], source)
-    with pytest.raises(ValueError, match=r"holds no scene of PointOdyssey v1.2 that `only` names \(test\)"):
+    with pytest.raises(InputError, match=r"holds no scene of PointOdyssey v1.2 that `only` names \(test\)"):
         sources.entries(source, nothing.source)
-    with pytest.raises(ValueError, match="SOURCE names no dataset"):
+    with pytest.raises(InputError, match="SOURCE names no dataset"):
         recipes.annotate_recipe("embedded", ["source.only=[test]"], "videos/")
-    with pytest.raises(ValueError, match=r"unknown option source\.onyl, did you mean source\.only"):
+    with pytest.raises(InputError, match=r"unknown option source\.onyl, did you mean source\.only"):
         recipes.annotate_recipe("embedded", ["source.onyl=[test]"], source)
     assert recipes.for_source(recipe, "videos/").source is None
 
@@ -214,5 +215,5 @@ def test_the_options_of_one_dataset_are_listed(capsys: pytest.CaptureFixture[str
     told = capsys.readouterr().out
     for name in ("only", "exclude", "exclude_list", "edge_px", "max_range_m", "fps"):
         assert f"--set source.{name}=" in told
-    with pytest.raises(ValueError, match="there is no dataset"):
+    with pytest.raises(InputError, match="there is no dataset"):
         datasets.show("nosuch")

@@ -13,6 +13,7 @@ import pytest
 
 from pipelines import sources
 from shared import files, shards, video
+from shared.errors import InputError
 from shared.files import buckets, web
 from shared.source_map import load_frames
 from tests.pipelines.annotate.test_run import _annotate
@@ -108,7 +109,7 @@ def test_cameras_are_read(header: str, row: str, camera: dict, tmp_path: Path) -
     ],
 )
 def test_a_wrong_cell_is_refused_with_its_line(header: str, row: str, message: str, tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match=f"list.csv, line 2: .*{message}"):
+    with pytest.raises(InputError, match=f"list.csv, line 2: .*{message}"):
         entry_of(tmp_path, header, row)
 
 
@@ -163,10 +164,10 @@ def test_a_folder_of_numbered_images_is_a_video(tmp_path: Path) -> None:
 def test_a_damaged_image_and_two_sequences_are_refused_by_name(tmp_path: Path) -> None:
     write_frames(tmp_path, panning(3, 48, 64))
     (tmp_path / "frame_8.png").write_bytes(b"")
-    with pytest.raises(ValueError, match=r"frame_8\.png: cannot be decoded"):
+    with pytest.raises(InputError, match=r"frame_8\.png: cannot be decoded"):
         list(video.frames(video.probe(str(tmp_path))))
     write_frames(tmp_path, panning(3, 48, 64), "depth_{}.png")
-    with pytest.raises(ValueError, match=r"holds images named depth_\* and frame_\*"):
+    with pytest.raises(InputError, match=r"holds images named depth_\* and frame_\*"):
         video.probe(str(tmp_path))
 
 
@@ -224,7 +225,7 @@ def test_an_address_can_be_the_source_but_not_the_output(site: ThreadingHTTPServ
     (tmp_path / "list.csv").write_text("video\na.mp4\n")
     for name in ("list.csv", "a.mp4"):
         assert [entry.uri for entry in sources.entries(f"{site.address}/{name}")] == [f"{site.address}/a.mp4"]
-    with pytest.raises(ValueError, match="an address can only be read"):
+    with pytest.raises(InputError, match="an address can only be read"):
         files.write_whole(f"{site.address}/out", b"")
 
 

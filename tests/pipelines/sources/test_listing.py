@@ -10,6 +10,7 @@ from pipelines import sources
 from pipelines.engine import manifest
 from pipelines.engine.manifest import Manifest, Run
 from shared import files
+from shared.errors import InputError
 
 
 @pytest.fixture
@@ -67,7 +68,7 @@ def test_lists_carry_scores_of_other_models(folder: Path) -> None:
     (folder / "list.csv").write_text("path,clip_score\nb.mp4,0.31\na.MOV,\n")
     assert [entry.scores for entry in sources.entries(f"{folder}/list.csv")] == [{"clip_score": 0.31}, {}]
     (folder / "list.csv").write_text("path,clip_score\nb.mp4,good\n")
-    with pytest.raises(ValueError, match="column clip_score holds 'good', expected a number"):
+    with pytest.raises(InputError, match="column clip_score holds 'good', expected a number"):
         list(sources.entries(f"{folder}/list.csv"))
 
 
@@ -89,7 +90,7 @@ def test_what_holds_nothing_is_refused_in_a_sentence(
         (tmp_path / name).mkdir()
     elif content is not None:
         (tmp_path / name).write_text(content)
-    with pytest.raises(ValueError, match=message) as refusal:
+    with pytest.raises(InputError, match=message) as refusal:
         sources.entries(str(tmp_path / name))
     assert "\n" not in str(refusal.value)
 

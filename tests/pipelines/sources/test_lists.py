@@ -10,6 +10,7 @@ import pytest
 
 from pipelines import sources
 from shared import files, shards, video
+from shared.errors import InputError
 from tests.pipelines.annotate.test_run import _annotate
 from tests.support.workers import quick
 
@@ -63,7 +64,7 @@ def test_metadata_of_something_else_is_no_list(folder: Path, text: str) -> None:
 
 def test_metadata_with_a_wrong_row_is_refused(folder: Path) -> None:
     (folder / "metadata.csv").write_text("file_name,text\na.mp4,A man, walking\n")
-    with pytest.raises(ValueError, match=r"metadata\.csv, line 2: has 3 cells, but 2 columns"):
+    with pytest.raises(InputError, match=r"metadata\.csv, line 2: has 3 cells, but 2 columns"):
         captions(folder)
 
 
@@ -72,7 +73,7 @@ def test_videos_txt_has_its_captions_in_prompts_txt(folder: Path) -> None:
     (folder / "prompts.txt").write_text("A man walks\nTwo dogs\n\n")
     assert captions(folder) == captions(folder / "videos.txt") == BOTH
     (folder / "prompts.txt").write_text("A man walks\nTwo dogs\nA cat\n")
-    with pytest.raises(ValueError, match=r"prompts.txt, line 3: has no video on the same line of videos.txt"):
+    with pytest.raises(InputError, match=r"prompts.txt, line 3: has no video on the same line of videos.txt"):
         captions(folder)
 
 
@@ -146,7 +147,7 @@ def test_a_list_of_names_as_people_type_them(folder: Path, monkeypatch: pytest.M
         f"{folder}/sub/i.mp4",
     ]
     (folder / "list.txt").write_text("C:\\videos\\a.mp4\n")
-    with pytest.raises(ValueError, match=r"line 1: .* is a Windows path"):
+    with pytest.raises(InputError, match=r"line 1: .* is a Windows path"):
         sources.entries(str(folder / "list.txt"))
 
 
@@ -157,10 +158,10 @@ def test_a_table_that_excel_saved_as_text_is_a_table(folder: Path) -> None:
 
 def test_what_names_no_video_is_refused_with_its_line(folder: Path) -> None:
     (folder / "list.csv").write_text("path,caption\na.mp4,A man walks\n,Two dogs\n")
-    with pytest.raises(ValueError, match=r"list\.csv, line 3: names no video"):
+    with pytest.raises(InputError, match=r"list\.csv, line 3: names no video"):
         captions(folder / "list.csv")
     (folder / "list.xlsx").write_bytes(b"PK\x03\x04")
-    with pytest.raises(ValueError, match="save the sheet as CSV"):
+    with pytest.raises(InputError, match="save the sheet as CSV"):
         captions(folder / "list.xlsx")
 
 
@@ -176,6 +177,6 @@ def test_a_text_that_cannot_be_a_caption_is_reported_and_left(folder: Path, caps
 def test_a_wrong_row_is_found_before_anything_is_written(folder: Path) -> None:
     rows = [f"{number}.mp4,A man\n" for number in range(1500)]
     (folder / "list.csv").write_text("path,caption\n" + "".join(rows) + "a.mp4,A man, walking\n")
-    with pytest.raises(ValueError, match=r"list\.csv, line 1502: has 3 cells, but 2 columns"):
+    with pytest.raises(InputError, match=r"list\.csv, line 1502: has 3 cells, but 2 columns"):
         _annotate(folder / "list.csv", folder / "out")
     assert not (folder / "out").exists()

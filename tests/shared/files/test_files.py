@@ -19,6 +19,7 @@ import pytest
 
 from shared import files, shards
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from shared.files import buckets
 from tests.support.servers.http_handler import Handler
 
@@ -51,7 +52,7 @@ def test_what_was_written_is_read(root: str) -> None:
     assert files.read_range(uri, 199_990, 10) == data[-10:]
     assert files.read_range(uri, 7, 0) == b""
     assert files.read_up_to(uri, 199_990, 100) == data[-10:]
-    with pytest.raises(ValueError, match=r"x\.bin: ends after 10 of 100 bytes at 199990"):
+    with pytest.raises(InputError, match=r"x\.bin: ends after 10 of 100 bytes at 199990"):
         files.read_range(uri, 199_990, 100)
     files.write_whole(uri, b"")
     assert files.size(uri) == 0
@@ -255,7 +256,7 @@ def test_identity_changes_with_the_content_and_not_with_the_path(root: str) -> N
     ],
 )
 def test_uris_that_lead_nowhere(uri: str, sentence: str) -> None:
-    with pytest.raises(ValueError, match="^" + sentence):
+    with pytest.raises(InputError, match="^" + sentence):
         files.read_bytes(uri)
 
 
@@ -372,7 +373,7 @@ def test_keys_with_an_empty_name_are_listed_and_refused_by_name(bucket: str, s3_
     found = [uri.removeprefix(f"{bucket}/in") for uri in files.list_files(f"{bucket}/in", (".mp4",))]
     assert found == ["//a.mp4", "/b.mp4", "/sub//d.mp4", "/sub/c.mp4"]
     assert files.list_folder(f"{bucket}/in") == ["/a.mp4", "b.mp4", "empty/", "sub/"]
-    with pytest.raises(ValueError, match=r"in//a\.mp4: has an empty name between two slashes"):
+    with pytest.raises(InputError, match=r"in//a\.mp4: has an empty name between two slashes"):
         files.read_bytes(f"{bucket}/in//a.mp4")
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from shared import files
+from shared.errors import InputError
 from shared.files import lock
 from shared.files.lock import Lock, is_locked
 
@@ -28,7 +29,7 @@ def folder(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 def test_a_second_writer_is_refused(folder: str) -> None:
     assert not is_locked(folder)
     with Lock(folder) as held:
-        with pytest.raises(ValueError, match=r"out: another run is at work here \(process \d+\); wait for it"):
+        with pytest.raises(InputError, match=r"out: another run is at work here \(process \d+\); wait for it"):
             Lock(folder).__enter__()
         assert is_locked(folder)
         held.check()
@@ -54,7 +55,7 @@ def test_the_lock_of_a_killed_process_is_free_at_once(folder: str, monkeypatch: 
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as other:
         assert other.stdout is not None
         child = int(other.stdout.readline())
-        with pytest.raises(ValueError, match=f"another training is at work here .process {other.pid}"):
+        with pytest.raises(InputError, match=f"another training is at work here .process {other.pid}"):
             Lock(folder, "training").__enter__()
         other.kill()
         other.wait()
@@ -79,7 +80,7 @@ def test_in_a_bucket_another_machine_is_known_by_its_heartbeats(bucket: str) -> 
     heart.start()
     while not files.exists(uri):
         pass
-    with pytest.raises(ValueError, match=r"process 7 on other"):
+    with pytest.raises(InputError, match=r"process 7 on other"):
         Lock(f"{bucket}/out").__enter__()
     over.set()
     heart.join()
@@ -94,7 +95,7 @@ def test_in_a_bucket_a_writer_that_was_taken_over_from_stops(bucket: str, monkey
         held.check()
         for uri in lock._list_locks(f"{bucket}/out"):
             files.remove(uri)
-        with pytest.raises(ValueError, match="another has taken over"):
+        with pytest.raises(InputError, match="another has taken over"):
             held.check()
 
 

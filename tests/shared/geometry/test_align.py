@@ -7,6 +7,7 @@ import pytest
 import torch
 from scipy.spatial.transform import Rotation
 
+from shared.errors import InputError
 from shared.geometry import align
 
 
@@ -106,5 +107,5 @@ def test_a_similarity_moves_poses_as_it_moves_points() -> None:
 
 def test_nothing_to_align_is_refused() -> None:
     for solve in (align.median_scale, align.lad_scale, align.lad_scale_shift):
-        with pytest.raises(ValueError, match="no value is valid in both"):
+        with pytest.raises(InputError, match="no value is valid in both"):
             solve(torch.zeros(0), torch.zeros(0))

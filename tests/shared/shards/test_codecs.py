@@ -12,6 +12,7 @@ import cv2
 import numpy as np
 import pytest
 
+from shared.errors import InputError
 from shared.shards import codecs
 
 RANDOM = np.random.default_rng(0)
@@ -66,7 +67,7 @@ def test_true_depth_is_as_fine_as_its_range_allows() -> None:
 def test_depth_refuses_what_is_no_depth(bad: float) -> None:
     z = np.ones((1, 2, 2), np.float32)
     z[0, 1, 1] = bad
-    with pytest.raises(ValueError, match="expected finite values of 0"):
+    with pytest.raises(InputError, match="expected finite values of 0"):
         codecs.encode_depth(z)
 
 
@@ -102,7 +103,7 @@ def test_flow_keeps_zeros_and_multiples_of_its_step() -> None:
 def test_flow_refuses_what_is_no_number(bad: float) -> None:
     flow = np.zeros((1, 2, 2, 2), np.float32)
     flow[0, 0, 0, 1] = bad
-    with pytest.raises(ValueError, match="not finite"):
+    with pytest.raises(InputError, match="not finite"):
         codecs.encode_flow(flow)
 
 
@@ -131,7 +132,7 @@ def test_scene_flow_and_points_keep_their_error_at_any_scale(shape: tuple[int, i
 def test_scene_flow_refuses_what_is_no_displacement(bad: float) -> None:
     array = np.zeros((1, 2, 2, 3), np.float32)
     array[0, 1, 1, 2] = bad
-    with pytest.raises(ValueError, match=r"1 values are not finite|reaches 3e\+38, expected less than 1\.7e38"):
+    with pytest.raises(InputError, match=r"1 values are not finite|reaches 3e\+38, expected less than 1\.7e38"):
         codecs.encode_scene_flow(array)
 
 
@@ -155,7 +156,7 @@ def test_tracks_keep_their_error_and_what_is_not_valid(shape: tuple[int, int], s
 def test_tracks_refuse_invalid_positions(bad: float) -> None:
     p_world = np.zeros((2, 3, 3), np.float32)
     p_world[1, 2, 0] = bad
-    with pytest.raises(ValueError, match=r"1 values are not finite|reaches 3e\+38, expected less than 1\.7e38"):
+    with pytest.raises(InputError, match=r"1 values are not finite|reaches 3e\+38, expected less than 1\.7e38"):
         codecs.encode_tracks(p_world)
 
 
@@ -195,11 +196,11 @@ def test_cameras_and_plain_arrays_are_exact() -> None:
 def test_nothing_is_unpickled() -> None:
     file = io.BytesIO()
     np.save(file, np.array([{"a": 1}], object), allow_pickle=True)
-    with pytest.raises(ValueError, match="no npy array"):
+    with pytest.raises(InputError, match="no npy array"):
         codecs.decode_plain(file.getvalue())
     file = io.BytesIO()
     np.savez(file, world_from_cam=np.array([{}], object), intrinsics=np.zeros((1, 4)))
-    with pytest.raises(ValueError, match="no npz"):
+    with pytest.raises(InputError, match="no npz"):
         codecs.decode_cameras(file.getvalue())
 
 
@@ -227,7 +228,7 @@ def test_bytes_that_are_no_member_are_refused_in_a_sentence() -> None:
         (data.replace(b"[2,5,6]", b"[2,5,-6]"), "shape"),
         (codecs.encode_mask(np.ones((2, 5, 6), bool)), "kind bits .*expected log"),
     ):
-        with pytest.raises(ValueError, match=why):
+        with pytest.raises(InputError, match=why):
             codecs.decode_depth(bad)
 
 
@@ -313,7 +314,7 @@ def test_a_window_equals_its_part_of_the_whole(fps: float) -> None:
     for first, count in ((0, 5), (11, 3), (12, 1), (25, 15), (39, 1)):
         assert (codecs.decode_rgb(mp4, first, count) == whole[first : first + count]).all()
     assert (codecs.decode_rgb(mp4, 30) == whole[30:]).all()
-    with pytest.raises(ValueError, match="ends before frame 40"):
+    with pytest.raises(InputError, match="ends before frame 40"):
         codecs.decode_rgb(mp4, 38, 3)
 
 

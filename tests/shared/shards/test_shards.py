@@ -19,6 +19,7 @@ from pyarrow import parquet
 
 from shared import files, shards
 from shared.clip import AnnotatedClip, Points
+from shared.errors import InputError
 from shared.shards.index import INDEX
 
 GOLDEN = Path(__file__).parents[2] / "golden"
@@ -95,7 +96,7 @@ def test_what_is_invalid_is_stored_as_zero(make_clip: MakeClip) -> None:
 
 def test_what_does_not_fit_names_clip_and_member(make_clip: MakeClip) -> None:
     clip = make_clip()
-    with pytest.raises(ValueError, match=r"a1b2c3d4: {'bad': nan} is not finite"):
+    with pytest.raises(InputError, match=r"a1b2c3d4: {'bad': nan} is not finite"):
         shards.encode(clip.with_(scores={"bad": float("nan")}), COMPACT)
 
 
@@ -198,7 +199,7 @@ def test_the_index_has_all_columns_and_all_clips(make_clip: MakeClip, tmp_path: 
     assert (good["first_frame"], good["last_frame"], good["num_frames"]) == (10, 34, 9)
     assert [clip.id for clip in shards.read_clips(tmp_path)] == ["a1b2c3d4", "b0"]
     assert [clip.id for clip in shards.read_clips(tmp_path / "shards" / "s-000001.tar")] == ["b0"]
-    with pytest.raises(ValueError, match="f00: has no members, its status is failed"):
+    with pytest.raises(InputError, match="f00: has no members, its status is failed"):
         shards.read_clip(tmp_path / "shards", bad)
 
 
@@ -225,7 +226,7 @@ def test_a_tar_without_index_does_not_exist(make_clip: MakeClip, tmp_path: Path)
     (tmp_path / "s-000000.parquet").unlink()
     assert not shards.is_committed(tmp_path, "s-000000")
     assert [clip.id for clip in shards.read_clips(tmp_path)] == ["b0"]
-    with pytest.raises(ValueError, match=r"s-000000.tar: not committed: it has no index s-000000.parquet"):
+    with pytest.raises(InputError, match=r"s-000000.tar: not committed: it has no index s-000000.parquet"):
         list(shards.read_clips(tmp_path / "s-000000.tar"))
 
 
@@ -239,11 +240,11 @@ def test_a_failing_write_leaves_nothing(make_clip: MakeClip, tmp_path: Path) -> 
     with pytest.raises(RuntimeError):
         shards.write_shard(tmp_path, "s-000000", items())
     assert list(tmp_path.iterdir()) == []
-    with pytest.raises(ValueError, match="clip id 'a1b2c3d4' is there twice"):
+    with pytest.raises(InputError, match="clip id 'a1b2c3d4' is there twice"):
         shards.write_shard(tmp_path, "s-000000", [good, good])
-    with pytest.raises(ValueError, match="unknown index columns colour"):
+    with pytest.raises(InputError, match="unknown index columns colour"):
         shards.write_shard(tmp_path, "s-000000", [(good[0], good[1], {"colour": 1})])
-    with pytest.raises(ValueError, match="index column height"):
+    with pytest.raises(InputError, match="index column height"):
         shards.write_shard(tmp_path, "s-000000", [(good[0], good[1], {"height": "tall"})])
     assert not shards.is_committed(tmp_path, "s-000000")
 
@@ -255,13 +256,13 @@ def test_a_newer_format_is_refused_in_one_sentence(make_clip: MakeClip, tmp_path
     schema = parquet.read_schema(index)
     table = parquet.read_table(index)
     parquet.write_table(table.replace_schema_metadata({**schema.metadata, b"worldreel.format": b"7"}), index)
-    with pytest.raises(ValueError, match=r"s-000000.parquet: written in format 7, this worldreel reads up to 1"):
+    with pytest.raises(InputError, match=r"s-000000.parquet: written in format 7, this worldreel reads up to 1"):
         shards.read_index(tmp_path)
-    with pytest.raises(ValueError, match="written in format 7"):
+    with pytest.raises(InputError, match="written in format 7"):
         next(shards.read_clips(tmp_path))
     members = shards.encode(clip, COMPACT)
     facts = shards.unseal(members["json"]) | {"format": 7}
-    with pytest.raises(ValueError, match="clip a1b2c3d4: written in format 7, this worldreel reads up to 1: update it"):
+    with pytest.raises(InputError, match="clip a1b2c3d4: written in format 7, this worldreel reads up to 1: update it"):
         shards.decode(clip.id, members | {"json": shards.seal(facts)})
 
 
@@ -269,7 +270,7 @@ def test_labels_belong_to_their_frames(make_clip: MakeClip) -> None:
     """The facts of a clip hold checksums of its frames and of every label."""
     mine = shards.encode(make_clip(), COMPACT)
     others = shards.encode(make_clip().with_(rgb=255 - make_clip().rgb), COMPACT)
-    with pytest.raises(ValueError, match=r"a1b2c3d4: rgb\.mp4 is corrupt, or of another clip"):
+    with pytest.raises(InputError, match=r"a1b2c3d4: rgb\.mp4 is corrupt, or of another clip"):
         shards.decode("a1b2c3d4", mine | {"rgb.mp4": others["rgb.mp4"]})
 
 
@@ -283,16 +284,16 @@ def test_every_damaged_member_is_named(make_clip: MakeClip, tmp_path: Path) -> N
         damaged = bytearray(whole)
         damaged[part["offset"] + part["size"] // 2] ^= 1
         tar.write_bytes(damaged)
-        with pytest.raises(ValueError, match=rf"s-000000.tar: clip a1b2c3d4: {part['name']} is .*corrupt"):
+        with pytest.raises(InputError, match=rf"s-000000.tar: clip a1b2c3d4: {part['name']} is .*corrupt"):
             shards.read_clip(tmp_path, row)
-        with pytest.raises(ValueError, match="its sha256 is not the one in its index"):
+        with pytest.raises(InputError, match="its sha256 is not the one in its index"):
             shards.verify(tmp_path, "s-000000")
         tar.write_bytes(whole[: part["offset"] + part["size"] // 2])
-        with pytest.raises(ValueError, match=rf"s-000000.tar: clip a1b2c3d4: {part['name']} is torn"):
+        with pytest.raises(InputError, match=rf"s-000000.tar: clip a1b2c3d4: {part['name']} is torn"):
             shards.read_clip(tmp_path, row)
         assert not shards.is_committed(tmp_path, "s-000000")
     tar.unlink()
-    with pytest.raises(ValueError, match=r"s-000000.tar: no such file"):
+    with pytest.raises(InputError, match=r"s-000000.tar: no such file"):
         shards.read_clip(tmp_path, row)
 
 
@@ -315,7 +316,7 @@ def test_a_forged_index_is_refused(make_clip: MakeClip, tmp_path: Path, column: 
     place = table.column_names.index(column)
     forged = table.set_column(place, column, pa.array([value], table.schema.field(column).type))
     parquet.write_table(forged, index)
-    with pytest.raises(ValueError, match=re.escape(words)):
+    with pytest.raises(InputError, match=re.escape(words)):
         next(shards.read_clips(tmp_path))
 
 
@@ -328,17 +329,17 @@ def test_an_index_of_another_tar_is_noticed(make_clip: MakeClip, tmp_path: Path)
     shards.write_shard(tmp_path, "s-000000", [item(make_clip())])
     (row,) = shards.read_index(tmp_path).to_pylist()
     shards.write_shard(tmp_path, "s-000000", [item(make_clip("b1b2c3d4"))])
-    with pytest.raises(ValueError, match=r"s-000000.tar: clip a1b2c3d4: its json is of clip b1b2c3d4"):
+    with pytest.raises(InputError, match=r"s-000000.tar: clip a1b2c3d4: its json is of clip b1b2c3d4"):
         shards.read_clip(tmp_path, row)
 
 
 @pytest.mark.parametrize("content", [b"", b"PAR1", b"PAR1" + bytes(99) + b"PAR1"])
 def test_a_broken_index_is_refused_in_one_sentence(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "s-000000.parquet").write_bytes(content)
-    with pytest.raises(ValueError, match=r"s-000000.parquet: a torn or corrupt index"):
+    with pytest.raises(InputError, match=r"s-000000.parquet: a torn or corrupt index"):
         shards.read_index(tmp_path)
     parquet.write_table(pa.table({"a": [1]}), tmp_path / "s-000000.parquet")
-    with pytest.raises(ValueError, match=r"s-000000.parquet: no index of a shard"):
+    with pytest.raises(InputError, match=r"s-000000.parquet: no index of a shard"):
         shards.read_index(tmp_path)
 
 
@@ -352,7 +353,7 @@ def test_only_the_folder_itself_is_looked_at(make_clip: MakeClip, tmp_path: Path
 def test_no_folder_and_no_shards(tmp_path: Path) -> None:
     assert shards.read_index(tmp_path).schema == INDEX
     assert list(shards.read_clips(tmp_path)) == []
-    with pytest.raises(ValueError, match="nowhere: no such folder of shards"):
+    with pytest.raises(InputError, match="nowhere: no such folder of shards"):
         shards.read_index(tmp_path / "nowhere")
     shards.write_shard(tmp_path, "s-000000", [])
     assert shards.read_index(tmp_path).num_rows == 0
@@ -387,7 +388,7 @@ def test_a_torn_foreign_tar_is_refused(make_clip: MakeClip, tmp_path: Path) -> N
         (b"not a tar at all" * 100, "no whole tar"),
     ):
         (tmp_path / "t.tar").write_bytes(content)
-        with pytest.raises(ValueError, match=why):
+        with pytest.raises(InputError, match=why):
             shards.index_plain_tar(tmp_path / "t.tar")
 
 
@@ -395,7 +396,7 @@ def test_an_artifact_comes_back_whole(make_clip: MakeClip, tmp_path: Path) -> No
     clip_id, members, row = item(make_clip())
     shards.write_artifact(tmp_path / "artifacts" / "a1b2c3d4.tar", clip_id, members, row)
     assert shards.read_artifact(tmp_path / "artifacts" / "a1b2c3d4.tar") == (clip_id, members, row)
-    with pytest.raises(ValueError, match=r"x: {'score.a': nan} is not finite"):
+    with pytest.raises(InputError, match=r"x: {'score.a': nan} is not finite"):
         shards.write_artifact(tmp_path / "bad", "x", {}, {"score.a": float("nan")})
     shards.write_artifact(tmp_path / "bad", "f00", {}, {"status": "failed", "reason": "café"})
     assert shards.read_artifact(tmp_path / "bad") == ("f00", {}, {"status": "failed", "reason": "café"})
@@ -412,9 +413,9 @@ def test_a_torn_artifact_is_detected(make_clip: MakeClip, tmp_path: Path) -> Non
         damaged[offset + size // 2] ^= 4
         for content in (whole[: offset + size // 2], whole[: offset - 512], bytes(damaged)):
             path.write_bytes(content)
-            with pytest.raises(ValueError, match=r"a\.tar: "):
+            with pytest.raises(InputError, match=r"a\.tar: "):
                 shards.read_artifact(path)
-    with pytest.raises(ValueError, match="no such file"):
+    with pytest.raises(InputError, match="no such file"):
         shards.read_artifact(tmp_path / "missing.tar")
 
 

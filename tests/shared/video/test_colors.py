@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 
 from shared import video
+from shared.errors import InputError
 from tests.support import videos
 
 RED = (199, 40, 40)
@@ -113,7 +114,7 @@ def test_gray_videos_have_their_black_at_16(codec: str, pixel_format: str, tmp_p
 def test_colors_that_cannot_be_read_are_refused_by_name(
     tags: Any, how: dict[str, Any], name: str, tmp_path: Path
 ) -> None:
-    with pytest.raises(ValueError, match=f"colors are stored as {name}"):
+    with pytest.raises(InputError, match=f"colors are stored as {name}"):
         video.probe(write(tmp_path / "x.mp4", (400, 512, 512), tags, **how))
 
 

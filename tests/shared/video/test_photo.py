@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 from PIL import Image, ImageCms
 
+from shared.errors import InputError
 from shared.video import photo
 from tests.support import videos
 
@@ -78,5 +79,5 @@ def test_what_is_not_an_image_or_too_large_is_refused_in_one_sentence(tmp_path: 
     Image.fromarray(IMAGE).save(tmp_path / "whole.png")
     (tmp_path / "torn.png").write_bytes((tmp_path / "whole.png").read_bytes()[:300])
     for name, reason in {"big": "too large", "text": "not an image", "torn": "not an image", "none": "no such"}.items():
-        with pytest.raises(ValueError, match=rf"{name}.png: {reason}.*expected"):
+        with pytest.raises(InputError, match=rf"{name}.png: {reason}.*expected"):
             photo.read(str(tmp_path / f"{name}.png"))

@@ -14,6 +14,7 @@ import numpy as np
 import pytest
 
 from shared import files, video
+from shared.errors import InputError
 from shared.video import decoding
 from tests.support import videos
 
@@ -153,7 +154,7 @@ def test_mirrored_frames_are_shown_as_players_do(
 def test_odd_angles_are_refused(write: Write) -> None:
     path = write("h264_b_frames.mp4", count=3)
     videos.turn(path, (0.7071, 0.7071, -0.7071, 0.7071))
-    with pytest.raises(ValueError, match="rotation of -45 degrees"):
+    with pytest.raises(InputError, match="rotation of -45 degrees"):
         video.probe(str(path))
 
 
@@ -179,7 +180,7 @@ def test_flipped_bits_end_the_video_where_they_are_noticed(write: Write) -> None
     assert " of 3.00 s: " in found.unused
     assert 0 < found.num_frames < COUNT
     assert len(list(video.frames(found))) == found.num_frames
-    with pytest.raises(ValueError, match="expected some of 0 to"):
+    with pytest.raises(InputError, match="expected some of 0 to"):
         video.read(found, np.array([found.num_frames]))
 
 
@@ -275,7 +276,7 @@ def test_what_is_no_video_is_refused_in_one_sentence(tmp_path: Path, write: Writ
         "missing.mp4": "no such file",
     }
     for name, reason in expected.items():
-        with pytest.raises(ValueError, match=reason) as refusal:
+        with pytest.raises(InputError, match=reason) as refusal:
             video.probe(str(tmp_path / name))
         assert str(refusal.value).startswith(str(tmp_path))
         assert "\n" not in str(refusal.value)
@@ -284,10 +285,10 @@ def test_what_is_no_video_is_refused_in_one_sentence(tmp_path: Path, write: Writ
 def test_absurd_sizes_are_refused_before_a_frame_is_decoded(write: Write) -> None:
     path = write("msmpeg4.avi")
     videos.declare_size(path, 16, 70000)
-    with pytest.raises(ValueError, match="70000 x 16"):
+    with pytest.raises(InputError, match="70000 x 16"):
         video.probe(str(path))
     videos.declare_size(path, 30000, 30000)
-    with pytest.raises(ValueError, match="can be decoded"):
+    with pytest.raises(InputError, match="can be decoded"):
         video.probe(str(path))
 
 
@@ -350,7 +351,7 @@ def test_a_video_in_a_bucket_reads_like_a_local_one(bucket: str, write: Write) -
     remote, local = video.probe(uri), video.probe(str(path))
     assert (remote.num_frames, remote.fps) == (local.num_frames, local.fps)
     assert np.array_equal(video.read(remote, wanted), video.read(local, wanted))
-    with pytest.raises(ValueError, match="missing"):
+    with pytest.raises(InputError, match="missing"):
         video.probe(f"{bucket}/missing.mp4")
 
 
@@ -383,7 +384,7 @@ def test_decord_reads_the_same_pixels(kind: str, write: Write) -> None:
 def test_decord_is_refused_where_it_would_be_wrong(kind: str, write: Write) -> None:
     pytest.importorskip("decord", reason="decord is not installed (it has wheels for Linux on x86-64 only)")
     found = video.probe(str(write(kind)), decoder="decord")
-    with pytest.raises(ValueError, match=REFUSED_WITH_DECORD[kind]):
+    with pytest.raises(InputError, match=REFUSED_WITH_DECORD[kind]):
         video.read(found, np.arange(20, 30))
 
 
@@ -391,14 +392,14 @@ def test_decord_is_refused_where_an_edit_list_hides_frames(write: Write) -> None
     pytest.importorskip("decord", reason="decord is not installed (it has wheels for Linux on x86-64 only)")
     path = write("h264_b_frames.mp4")
     videos.edit(path, skip_seconds=1.0, show_seconds=1.5)
-    with pytest.raises(ValueError, match="expected the 36 that are shown"):
+    with pytest.raises(InputError, match="expected the 36 that are shown"):
         video.read(video.probe(str(path), decoder="decord"), np.arange(4))
 
 
 def test_missing_decord_names_the_command(write: Write, monkeypatch: pytest.MonkeyPatch) -> None:
     found = video.probe(str(write("h264_b_frames.mp4")), decoder="decord")
     monkeypatch.setitem(sys.modules, "decord", None)
-    with pytest.raises(ValueError, match="pip install decord"):
+    with pytest.raises(InputError, match="pip install decord"):
         video.read(found, np.arange(4))
 
 

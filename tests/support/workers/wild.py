@@ -11,6 +11,7 @@ from typing import Any
 
 from pipelines.engine.tasks import Task
 from shared import files
+from shared.errors import InputError
 from shared.files import buckets
 from shared.process import heartbeat
 
@@ -20,7 +21,7 @@ class Wild:
 
     def __init__(self, *, refuse: str = "", hang: bool = False) -> None:
         if refuse:
-            raise ValueError(refuse)
+            raise InputError(refuse)
         if hang:
             time.sleep(1000)
 
@@ -50,10 +51,12 @@ def misbehave(video: Path) -> None:
     match what:
         case "raise":
             raise RuntimeError("a bug")
+        case "shape":  # a bug, of the class that NumPy raises for shapes
+            (_,) = 1, 2
         case "device":
             raise AcceleratorError("an illegal memory access")
         case "refuse":
-            raise ValueError(f"{video}: its flow is flat")
+            raise InputError(f"{video}: its flow is flat")
         case "full":
             raise OSError(28, "No space left on device")
         case "storage":

@@ -21,6 +21,7 @@ from PIL import Image
 from safetensors.torch import load_file
 
 from pipelines.export.publish import model as publishing_model
+from shared.errors import InputError
 from tests.support import scene
 from tests.support.training import ranks
 from train import bases, loop
@@ -173,7 +174,7 @@ def _image(built: parts.Models, count: int) -> torch.Tensor:
 def test_a_size_that_the_base_would_crop_is_refused(folder):
     recipe = ranks.recipe(model=_config(folder), sizes=(Size(frames=9, height=32, width=48),))
     cropped = bases.find(folder).side == 32
-    with pytest.raises(ValueError, match="the nearest is 9x32x64") if cropped else nullcontext():
+    with pytest.raises(InputError, match="the nearest is 9x32x64") if cropped else nullcontext():
         preflight.check_sizes(recipe)
 
 
@@ -311,5 +312,5 @@ def test_nothing_else_in_the_trainer_names_a_base():
 
 
 def test_what_is_missing_is_named(tmp_path):
-    with pytest.raises(ValueError, match="no transformer in the diffusers layout"):
+    with pytest.raises(InputError, match="no transformer in the diffusers layout"):
         parts.build(_config(tmp_path))

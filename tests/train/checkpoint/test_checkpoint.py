@@ -12,6 +12,7 @@ import pytest
 import torch
 from torch import nn
 
+from shared.errors import InputError
 from shared.files import StorageError
 from train.checkpoint.checkpoints import Checkpoints, committed
 from train.config.recipes import TINY
@@ -156,7 +157,7 @@ def test_a_damaged_checkpoint_is_set_aside_for_the_one_before(saved, tmp_path, c
 def test_a_run_does_not_begin_anew_by_itself(saved, tmp_path):
     for name in ("00000001", "00000002"):
         flipped(tmp_path / name / "state.json")
-    with pytest.raises(ValueError, match=r"00000002/state.json is damaged, and no older checkpoint is intact"):
+    with pytest.raises(InputError, match=r"00000002/state.json is damaged, and no older checkpoint is intact"):
         saved[0].latest()
     assert len(committed(tmp_path)) == 2
 
@@ -169,7 +170,7 @@ def test_an_old_checkpoint_that_would_run_code_is_refused(world, tmp_path):
     (tmp_path / "00000001").mkdir()
     (tmp_path / "00000001" / "state.json").write_text(json.dumps({"recipe": TINY.model_dump(mode="json")}))
     (tmp_path / "00000001" / ".metadata").write_bytes(pickle.dumps(Harmful()))
-    with pytest.raises(ValueError, match=r"00000001/.metadata.*does not belong there"):
+    with pytest.raises(InputError, match=r"00000001/.metadata.*does not belong there"):
         Checkpoints(tmp_path, world)
     assert not (tmp_path / "ran").exists()
 

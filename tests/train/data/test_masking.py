@@ -14,6 +14,7 @@ from pipelines.export.publish import model as publishing_model
 from pipelines.train import run as training
 from shared import shards
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from shared.labels.pixel_filter import PixelFilter
 from shared.shards.index import LABELS, SELECTION, TRUST, WORDS
 from tests.support import scene
@@ -203,7 +204,7 @@ def test_partial_clips_are_drawn_by_their_weight_if_asked_for(rows_in_memory, tm
     assert sorted(on[position].row for position in range(3)) == [0, 0, 1]
     old = _write(tmp_path / "old", _clip(), {})
     assert Stream(old).hash == Stream(old, partial_clips=True).hash == off.hash != on.hash
-    with pytest.raises(ValueError, match="set partial_clips=true"):
+    with pytest.raises(InputError, match="set partial_clips=true"):
         Stream(_write(tmp_path / "none", _clip(), _partial("depth")))
 
 

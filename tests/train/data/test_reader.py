@@ -13,6 +13,7 @@ import pytest
 import torch
 
 from shared import files, shards
+from shared.errors import InputError
 from shared.labels.pixel_filter import PixelFilter
 from shared.shards.index import SELECTION
 from tests.support import scene
@@ -228,7 +229,7 @@ def test_what_is_kept_is_the_same_and_read_once(root, monkeypatch):
     keeping = HERE.model_copy(update={"keep": True})
     assert_same(everything(reader.batches(samples(root, stream, config=keeping, last=9))), plain)
     assert len(reads) == len(set(reads)) == stream.num_clips
-    with pytest.raises(ValueError, match="set workers=0"):
+    with pytest.raises(InputError, match="set workers=0"):
         Reading(keep=True, workers=1)
 
 
@@ -293,7 +294,7 @@ def test_a_batch_that_cannot_be_sent_never_hangs_the_trainer(root):
     lost = Unsendable(
         stream, str(root), [Joint()], Reading(workers=1, threads=1), first_step=0, last_step=3, micro_batch=1
     )
-    with pytest.raises(ValueError, match="a decoding worker died, perhaps because memory or /dev/shm is full"):
+    with pytest.raises(InputError, match="a decoding worker died, perhaps because memory or /dev/shm is full"):
         next(reader.batches(lost))
 
 
@@ -302,7 +303,7 @@ def test_too_little_shared_memory_is_refused_before_the_first_step(monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: free)
     reader.check_shared_memory(Reading(workers=2), [SHORT], 1)
     reader.check_shared_memory(Reading(workers=0), [Size()], 1)
-    with pytest.raises(ValueError, match=r"has 64 MB free, 2 reading.workers take \d{4}: .*--shm-size=8g"):
+    with pytest.raises(InputError, match=r"has 64 MB free, 2 reading.workers take \d{4}: .*--shm-size=8g"):
         reader.check_shared_memory(Reading(workers=2), [SHORT, Size()], 1)
 
 
@@ -310,7 +311,7 @@ def test_a_worker_that_dies_is_a_sentence(root):
     stream = Stream(root, batch=1, sizes=[SHORT], splits=ALL)
     config = Reading(workers=1, threads=1)
     dying = Dying(stream, str(root), [Joint()], config, first_step=0, last_step=3, micro_batch=1)
-    with pytest.raises(ValueError, match="a decoding worker died"):
+    with pytest.raises(InputError, match="a decoding worker died"):
         next(reader.batches(dying))
 
 

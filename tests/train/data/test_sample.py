@@ -7,6 +7,7 @@ import pytest
 import torch
 
 from shared.clip import AnnotatedClip, Depth
+from shared.errors import InputError
 from tests.support import scene
 from train.data import sample
 
@@ -76,12 +77,12 @@ def test_a_resized_picture_shows_the_same():
     ],
 )
 def test_illegal_sizes_are_refused_with_the_nearest_legal_one(size, nearest):
-    with pytest.raises(ValueError, match=f"nearest is {nearest}$"):
+    with pytest.raises(InputError, match=f"nearest is {nearest}$"):
         sample.check_size(*size)
 
 
 def test_a_window_beyond_the_clip_is_refused():
-    with pytest.raises(ValueError, match="9 frames from frame 4"):
+    with pytest.raises(InputError, match="9 frames from frame 4"):
         sample.from_clip(scene.tiny("static"), 9, 48, 64, start=4)
 
 
@@ -122,5 +123,5 @@ def test_the_sky_is_no_depth():
 
 
 def test_a_batch_has_one_size():
-    with pytest.raises(ValueError, match="expected one size"):
+    with pytest.raises(InputError, match="expected one size"):
         sample.collate([sample.placeholder(9, 48, 64, id="a"), sample.placeholder(9, 64, 64, id="b")])

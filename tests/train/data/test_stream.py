@@ -8,6 +8,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from shared.errors import InputError
 from shared.shards.index import SELECTION
 from train.config import Size
 from train.data import clips
@@ -64,7 +65,7 @@ def test_a_tiny_share_still_has_its_turn():
 
 @pytest.mark.parametrize("weights", [{}, {"a": 0.0}, {"a": 1.0, "b": -1.0}, {"a": float("nan")}])
 def test_mixtures_that_mean_nothing_are_refused(weights):
-    with pytest.raises(ValueError, match="mixture"):
+    with pytest.raises(InputError, match="mixture"):
         Schedule(weights)
 
 
@@ -160,22 +161,22 @@ def test_the_hash_pins_what_is_trained_on():
 
 
 def test_refusals_are_one_sentence(tmp_path):
-    with pytest.raises(ValueError, match=r"selection.parquet does not exist: run `worldreel curate .*` first"):
+    with pytest.raises(InputError, match=r"selection.parquet does not exist: run `worldreel curate .*` first"):
         Stream(tmp_path)
     pq.write_table(pa.table({"clip_id": ["a"]}), tmp_path / "selection.parquet")
-    with pytest.raises(ValueError, match="no column caption, dataset"):
+    with pytest.raises(InputError, match="no column caption, dataset"):
         Stream(tmp_path)
-    with pytest.raises(ValueError, match="no clip to train on; 2 listed, 0 kept"):
+    with pytest.raises(InputError, match="no clip to train on; 2 listed, 0 kept"):
         Stream(selection({"a": 2}, keep=False))
-    with pytest.raises(ValueError, match="no clip has 49 frames"):
+    with pytest.raises(InputError, match="no clip has 49 frames"):
         Stream(selection({"a": 2}), sizes=[Size()])
-    with pytest.raises(ValueError, match="no clip has the 9 frames and 16 pixels"):
+    with pytest.raises(InputError, match="no clip has the 9 frames and 16 pixels"):
         Stream(selection({"a": 2}, num_frames=8))
-    with pytest.raises(ValueError, match="mixture names z, but the selection has clips of a"):
+    with pytest.raises(InputError, match="mixture names z, but the selection has clips of a"):
         Stream(selection({"a": 2}), sizes=[SMALL], mixture={"z": 1.0})
-    with pytest.raises(ValueError, match="batch of 6 does not divide among 4 ranks"):
+    with pytest.raises(InputError, match="batch of 6 does not divide among 4 ranks"):
         Stream(selection({"a": 2}), sizes=[SMALL], batch=6).positions(0, 0, 4)
-    with pytest.raises(ValueError, match="begins at 0"):
+    with pytest.raises(InputError, match="begins at 0"):
         Stream(selection({"a": 2}), sizes=[SMALL])[-1]
 
 
@@ -183,7 +184,7 @@ def test_refusals_are_one_sentence(tmp_path):
 def test_sizes_the_model_cannot_take_name_the_nearest_that_it_can(wrong):
     """240 x 360 is the trap: one model returns 44 of its 45 columns without a word."""
     with pytest.raises(
-        ValueError, match=r"expected 8N\+1 frames and sides that are multiples of 16, the nearest is \d+x\d+x\d+"
+        InputError, match=r"expected 8N\+1 frames and sides that are multiples of 16, the nearest is \d+x\d+x\d+"
     ):
         Size(**wrong)
 
@@ -202,7 +203,7 @@ def test_a_selection_is_read_from_the_run_folder(tmp_path, monkeypatch, in_memor
         assert shipped.row(stream[position]) == whole.row(whole[position])
     pq.write_table(table.slice(1), tmp_path / "selection.parquet")
     if not in_memory:
-        with pytest.raises(ValueError, match="has changed while it was trained on"):
+        with pytest.raises(InputError, match="has changed while it was trained on"):
             pickle.loads(pickle.dumps(stream))[0]
 
 
@@ -210,7 +211,7 @@ def test_a_selection_is_read_from_the_run_folder(tmp_path, monkeypatch, in_memor
 def test_a_selection_may_not_name_files_outside_its_folder(tmp_path, shard):
     table = selection({"a": 2}, shard=lambda number: (shard, "shards/x.tar")[number])
     pq.write_table(table, tmp_path / "selection.parquet")
-    with pytest.raises(ValueError, match=rf"shard '{shard}' leads out of the folder"):
+    with pytest.raises(InputError, match=rf"shard '{shard}' leads out of the folder"):
         Stream(tmp_path, sizes=[SMALL])
     assert Stream(clips.Selection(tmp_path, shards_elsewhere=True), sizes=[SMALL]).num_clips == 2
 

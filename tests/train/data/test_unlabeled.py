@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 import webdataset
 
+from shared.errors import InputError
 from shared.shards import codecs
 from tests.support import scene
 from tests.support.training import ranks
@@ -70,7 +71,7 @@ def test_the_generators_rgb_half_trains_on_them(tars, tmp_path):
 def test_tars_without_videos_are_refused(tmp_path):
     with webdataset.TarWriter(str(tmp_path / "x.tar")) as writer:
         writer.write({"__key__": "a", "txt": "only words"})
-    with pytest.raises(ValueError, match="no tar there holds a video"):
+    with pytest.raises(InputError, match="no tar there holds a video"):
         unlabeled.selection(str(tmp_path))
 
 

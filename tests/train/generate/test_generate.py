@@ -9,6 +9,7 @@ import torch
 
 from shared import shards
 from shared.clip import Clip
+from shared.errors import InputError
 from tests.support import scene
 from tests.support.command import worldreel
 from tests.support.training import corpus, examples, ranks
@@ -73,7 +74,7 @@ def test_without_a_geometry_latent_depth_is_known_at_latent_frames():
 
 
 def test_an_illegal_size_is_refused():
-    with pytest.raises(ValueError, match="nearest is 17x48x64"):
+    with pytest.raises(InputError, match="nearest is 17x48x64"):
         generate(examples.built(), scene.tiny("orbit").rgb[0], "", frames=15, height=48, width=64)
 
 

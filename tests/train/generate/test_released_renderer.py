@@ -13,6 +13,7 @@ import torch
 from safetensors.torch import load_file, save_file
 
 from pipelines import recipes
+from shared.errors import InputError
 from tests.support import scene
 from tests.support.networks import filling
 from train import upgrade
@@ -60,7 +61,7 @@ def test_a_renderer_continues_from_that_of_its_base(model):
     loaded = parts.load(model)
     config, kept = loaded.config.changed(base=str(model)), loaded.renderer.state_dict()
     assert all(torch.equal(value, kept[name]) for name, value in parts.build(config).renderer.state_dict().items())
-    with pytest.raises(ValueError, match=r"is not a renderer for model\.detail=1"):
+    with pytest.raises(InputError, match=r"is not a renderer for model\.detail=1"):
         parts.build(config.changed(detail=1))
 
 

@@ -12,6 +12,7 @@ import torch
 from pipelines.train.run import SHIPPED
 from shared import camera
 from shared.config import load
+from shared.errors import InputError
 from shared.geometry import warp
 from shared.video import photo
 from tests.support import scene
@@ -84,9 +85,9 @@ def test_a_renderer_adds_detail():
     clip = generate(models, image, "a room", frames=17, height=32, width=64, steps=1, guidance=1.0)
     assert clip.shape == (17, 32, 64)
     assert clip.motion.key_scene_flow.shape == (4, 32, 64, 3)
-    with pytest.raises(ValueError, match=r"16N \+ 1 frames.* the nearest is 17x64x64"):
+    with pytest.raises(InputError, match=r"16N \+ 1 frames.* the nearest is 17x64x64"):
         generate(models, image, "a room", frames=9, height=48, width=64)
-    with pytest.raises(ValueError, match="only the stage `renderer` trains at that size"):
+    with pytest.raises(InputError, match="only the stage `renderer` trains at that size"):
         ROOMS_RENDERER.changed(phases=TINY.phases)
 
 

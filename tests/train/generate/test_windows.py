@@ -5,6 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from shared.errors import InputError
 from tests.support import scene
 from tests.support.training import examples
 from train.generate import windows
@@ -102,7 +103,7 @@ def test_what_left_the_picture_is_remembered():
 
 def test_a_length_is_so_many_windows():
     assert [windows.count(frames, 49, 9) for frames in (13, 49, 53, 89, 97)] == [1, 1, 2, 2, 3]
-    with pytest.raises(ValueError, match=r"expected 4N \+ 1, the nearest is 97"):
+    with pytest.raises(InputError, match=r"expected 4N \+ 1, the nearest is 97"):
         windows.count(96, 49, 9)
     short, true = windows.shortened(_part(0, 17), 13), _part(0, 13)
     assert np.array_equal(short.flow.backward, true.flow.backward)
@@ -110,7 +111,7 @@ def test_a_length_is_so_many_windows():
 
 
 def test_overlaps_fill_latent_frames():
-    with pytest.raises(ValueError, match="overlap by 4"):
+    with pytest.raises(InputError, match="overlap by 4"):
         windows.generate_long(
             examples.built(),
             scene.tiny("orbit").rgb[0],

@@ -5,6 +5,7 @@ import torch
 from diffusers.schedulers.scheduling_ddim_cogvideox import CogVideoXDDIMScheduler
 from diffusers.schedulers.scheduling_dpm_cogvideox import CogVideoXDPMScheduler
 
+from shared.errors import InputError
 from train.losses import supervised
 from train.models import diffusion
 
@@ -102,7 +103,7 @@ def _no_overlay(latent: torch.Tensor) -> torch.Tensor:
 
 
 def test_half_precision_is_refused():
-    with pytest.raises(ValueError, match="float32"):
+    with pytest.raises(InputError, match="float32"):
         diffusion.noised(torch.zeros(1, 2).bfloat16(), torch.zeros(1, 2).bfloat16(), torch.ones(1))
 
 

@@ -5,6 +5,7 @@ import torch
 from diffusers.models.transformers.cogvideox_transformer_3d import CogVideoXTransformer3DModel
 from diffusers.pipelines.cogvideo.pipeline_cogvideox_image2video import CogVideoXImageToVideoPipeline
 
+from shared.errors import InputError
 from train import bases
 from train.bases import cogvideox
 from train.models import diffusion, dit, lora
@@ -119,9 +120,9 @@ def test_the_full_size_model_widens():
 
 
 def test_other_generations_and_widened_models_are_refused():
-    with pytest.raises(ValueError, match=r"1\.5"):
+    with pytest.raises(InputError, match=r"1\.5"):
         dit.widen(_base(patch_size_t=2, patch_bias=False))
-    with pytest.raises(ValueError, match="is it widened"):
+    with pytest.raises(InputError, match="is it widened"):
         dit.widen(dit.widen(_base()))
 
 

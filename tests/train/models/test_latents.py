@@ -6,6 +6,7 @@ import pytest
 import torch
 
 from pipelines.evaluate.model import measures
+from shared.errors import InputError
 from tests.support.training import examples
 from train.config import Generator, LatentConfig
 from train.data import sample
@@ -148,7 +149,7 @@ def test_cached_captions_equal_live_ones(tmp_path):
     latents.cache_text(live, ["a room"], tmp_path)
     cached = latents.CachedText(tmp_path)
     assert torch.equal(cached(["a room", ""]), live(["a room", ""]))
-    with pytest.raises(ValueError, match="no embedding of 'a house'"):
+    with pytest.raises(InputError, match="no embedding of 'a house'"):
         cached(["a house"])
 
 

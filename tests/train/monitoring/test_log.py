@@ -11,6 +11,7 @@ import pytest
 import torch
 from PIL import Image
 
+from shared.errors import InputError
 from shared.shards import codecs
 from train.config import Logging
 from train.monitoring.log import Log, Sums, _smooth, check, drop_after, plot, read
@@ -138,14 +139,14 @@ def test_wandb_takes_steps_that_are_done_again(tmp_path, monkeypatch):
 def test_wandb_that_cannot_be_is_one_sentence(monkeypatch):
     found = find_spec("wandb")
     monkeypatch.setattr("train.monitoring.log.find_spec", lambda _: None)
-    with pytest.raises(ValueError, match="pip install 'worldreel\\[wandb\\]'"):
+    with pytest.raises(InputError, match="pip install 'worldreel\\[wandb\\]'"):
         check(Logging(wandb="project"))
     if found:
         monkeypatch.undo()
         for name in "WANDB_API_KEY", "WANDB_MODE":
             monkeypatch.delenv(name, raising=False)
         monkeypatch.setenv("WANDB_BASE_URL", "http://127.0.0.1:9")  # nobody there, and nobody has a key for it
-        with pytest.raises(ValueError, match="not logged in to W&B: run `wandb login`"):
+        with pytest.raises(InputError, match="not logged in to W&B: run `wandb login`"):
             check(Logging(wandb="project"))
 
 

@@ -5,6 +5,7 @@ import re
 import pytest
 import torch
 
+from shared.errors import InputError
 from tests.support.command import refusal, worldreel
 from tests.support.training import ranks
 from train.config import PAPER_MODEL, Size
@@ -23,14 +24,14 @@ def test_it_names_data_model_memory_and_time(root):
 
 
 def test_a_missing_selection_is_one_sentence(tmp_path):
-    with pytest.raises(ValueError, match="worldreel curate"):
+    with pytest.raises(InputError, match="worldreel curate"):
         dry_run.report(ranks.BASE.changed(model=PAPER_MODEL, sizes=(Size(),)), str(tmp_path), "run", 1)
 
 
 def test_what_the_run_would_refuse_is_refused(root):
-    with pytest.raises(ValueError, match="does not divide among 32 ranks: set batch=32"):
+    with pytest.raises(InputError, match="does not divide among 32 ranks: set batch=32"):
         dry_run.report(ranks.BASE, str(root), "run", 32)
-    with pytest.raises(ValueError, match="nowhere"):
+    with pytest.raises(InputError, match="nowhere"):
         dry_run.report(ranks.recipe(validation={"prompts": "nowhere.csv"}), str(root), "run", 1)
 
 

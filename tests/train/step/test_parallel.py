@@ -10,6 +10,7 @@ from safetensors.torch import load_file
 from torch import nn
 from torch.distributed.tensor import DTensor
 
+from shared.errors import InputError
 from tests.support.training import ranks
 from train import loop
 from train.config import Autoencoder, Generator, Joint, ModelConfig, Parallel, Phase, Rendering, Size
@@ -210,7 +211,7 @@ def test_tokens_are_padded_only_where_ranks_do_not_divide_them(tokens, padded):
 
 
 def test_heads_that_ranks_cannot_share_are_refused():
-    with pytest.raises(ValueError, match="the transformer's 2 heads do not divide among so many ranks"):
+    with pytest.raises(InputError, match="the transformer's 2 heads do not divide among so many ranks"):
         sequence.divide_tokens(parts.build(ModelConfig()).dit, None, 3)
 
 
@@ -282,19 +283,19 @@ def test_half_precision_masters_are_refused():
     """Small updates would be rounded away."""
     with (
         parallel.join() as world,
-        pytest.raises(ValueError, match=r"weight is torch.bfloat16, trained weights must be float32"),
+        pytest.raises(InputError, match=r"weight is torch.bfloat16, trained weights must be float32"),
     ):
         parallel.place(nn.Linear(2, 2).bfloat16(), Parallel(), world)
 
 
 def test_batches_that_ranks_cannot_share_are_refused():
-    with pytest.raises(ValueError, match="batch is 2, which does not divide among 3 ranks"):
+    with pytest.raises(InputError, match="batch is 2, which does not divide among 3 ranks"):
         parallel.check(ranks.BASE, 3)
-    with pytest.raises(ValueError, match=r"share of the batch is 1, not a multiple of parallel\.micro_batch=4"):
+    with pytest.raises(InputError, match=r"share of the batch is 1, not a multiple of parallel\.micro_batch=4"):
         parallel.check(ranks.recipe(parallel=Parallel(micro_batch=4)), 2)
-    with pytest.raises(ValueError, match=r"parallel\.sequence_parallel is 2, which does not divide 3 ranks"):
+    with pytest.raises(InputError, match=r"parallel\.sequence_parallel is 2, which does not divide 3 ranks"):
         parallel.check(ranks.recipe(parallel=Parallel(sequence_parallel=2)), 3)
-    with pytest.raises(ValueError, match=r"with compile=true was never tried: set parallel\.compile=false"):
+    with pytest.raises(InputError, match=r"with compile=true was never tried: set parallel\.compile=false"):
         Parallel(sequence_parallel=2, compile=True)
 
 
@@ -313,5 +314,5 @@ def test_a_group_that_is_there_is_joined_and_left_alone():
 
 
 def test_float8_is_refused_where_no_device_has_it(root, tmp_path):
-    with pytest.raises(ValueError, match="needs an H100"):
+    with pytest.raises(InputError, match="needs an H100"):
         loop.train(ranks.recipe(parallel=Parallel(precision="float8")), str(root), str(tmp_path))

@@ -8,6 +8,7 @@ import torch
 from pydantic import TypeAdapter
 
 from shared.config import Config
+from shared.errors import InputError
 from tests.support.training import examples
 from train.config import (
     ARMS,
@@ -180,13 +181,13 @@ def test_the_saved_folder_is_a_diffusers_pipeline_of_parts(tmp_path):
 
 
 def test_a_folder_without_a_model_is_refused(tmp_path):
-    with pytest.raises(ValueError, match=r"model\.yaml is missing"):
+    with pytest.raises(InputError, match=r"model\.yaml is missing"):
         parts.load(tmp_path)
     examples.built().save(tmp_path, only=("vae",))
-    with pytest.raises(ValueError, match="lacks transformer, decoder"):
+    with pytest.raises(InputError, match="lacks transformer, decoder"):
         parts.load(tmp_path)
 
 
 def test_a_base_that_is_not_there_is_refused(tmp_path):
-    with pytest.raises(ValueError, match="no transformer in the diffusers layout"):
+    with pytest.raises(InputError, match="no transformer in the diffusers layout"):
         parts.build(ModelConfig(base=str(tmp_path)))

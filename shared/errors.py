@@ -1,0 +1,36 @@
+"""The errors that are not bugs. Every other exception is one: it keeps its traceback, and counts against a run's failure limit."""
+
+import traceback
+from importlib.metadata import entry_points
+
+
+class InputError(ValueError):
+    """A deliberate refusal of a file, an option or an environment.
+
+    Its message is one sentence: which file, what was found, what was expected, and what to do.
+    """
+
+
+class NotFound(InputError):
+    """There is no such file or folder."""
+
+
+class StorageError(Exception):
+    """Storage is unavailable: access denied, disk full, server unreachable, no such bucket. The data is not at fault.
+
+    This is neither a ValueError nor an OSError, so that code which handles bad data does not catch it.
+    """
+
+
+def is_refusal(error: BaseException) -> bool:
+    """True if an error says that the input is bad, and False for a bug.
+
+    worldreel refuses with `InputError`. A plug-in may refuse with any ValueError, as the manual of earlier releases said.
+    """
+    if isinstance(error, InputError):
+        return True
+    if not isinstance(error, ValueError):
+        return False
+    packages = {entry.module.partition(".")[0] for entry in entry_points() if entry.group.startswith("worldreel.")}
+    modules = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__))
+    return any(module.partition(".")[0] in packages for module in modules)
