@@ -11,9 +11,8 @@ from jaxtyping import Float64, UInt8
 from shared import video as videos
 from shared.errors import InputError
 from shared.geometry import distortion as distortions
+from shared.geometry.resize import Resize, Size, covering_size
 
-Size = tuple[int, int]
-"""Height and width."""
 Box = tuple[int, int, int, int]
 """Left, top, right and bottom in pixels; right and bottom are not included."""
 
@@ -47,11 +46,10 @@ class SourceMap:
     def centered(cls, source_size: Size, size: Size, crop: Box | None = None, pixel_aspect: float = 1.0) -> "SourceMap":
         """The crop (None: the whole frame) with square pixels, resized to cover `size` and cut at the center."""
         left, top, right, bottom = crop = crop or (0, 0, source_size[1], source_size[0])
-        shown_height, shown_width = bottom - top, (right - left) * pixel_aspect
-        scale = max(size[0] / shown_height, size[1] / shown_width)
-        height, width = max(round(shown_height * scale), size[0]), max(round(shown_width * scale), size[1])
-        step_x, step_y = (right - left) / width, (bottom - top) / height
-        corner = left + (width - size[1]) // 2 * step_x, top + (height - size[0]) // 2 * step_y
+        resized = covering_size((bottom - top, (right - left) * pixel_aspect), size)
+        resize = Resize((bottom - top, right - left), resized, size)
+        step_x, step_y = (right - left) / resized[1], (bottom - top) / resized[0]
+        corner = left + resize.corner[1] * step_x, top + resize.corner[0] * step_y
         window = (*corner, size[1] * step_x, size[0] * step_y)
         return cls(source_size=source_size, crop=crop, window=window, pixel_aspect=pixel_aspect)
 

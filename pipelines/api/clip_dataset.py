@@ -15,7 +15,7 @@ from pipelines.curate.kept import no_selection
 from shared import shards
 from shared.clip import AnnotatedClip, Motion
 from shared.errors import InputError
-from shared.geometry.resize import View
+from shared.geometry.resize import Resize
 
 _PARTS = ("rgb", "cameras", "depth", "flow.forward", "motion.dynamic", "motion.scene_flow", "motion.scene_flow_valid")
 _REQUIRED = {"cameras", "depth", "flow"}
@@ -83,11 +83,11 @@ class ClipDataset(Dataset[dict[str, Any]]):
 
     def _arrays(self, clip: AnnotatedClip) -> dict[str, np.ndarray]:
         assert clip.cameras and clip.depth and clip.flow  # noqa: PT018
-        view, steps = View.covering(clip.shape[1:], self.size), self.frames - 1
+        view, steps = Resize.covering(clip.shape[1:], self.size), self.frames - 1
         motion = clip.motion or Motion.of_masks(np.zeros(clip.shape, bool), "")
 
         def fitted(fit: Callable[[np.ndarray], np.ndarray], label: np.ndarray) -> np.ndarray:
-            return label if view.stored == view.size else np.stack([fit(frame) for frame in label])
+            return label if view.source == view.size else np.stack([fit(frame) for frame in label])
 
         return {
             "rgb": fitted(view.rgb, clip.rgb[: self.frames]),

@@ -12,7 +12,7 @@ from pipelines.export.shots import Shot
 from pipelines.export.source import SourceReader
 from shared.clip import AnnotatedClip, Depth
 from shared.errors import InputError
-from shared.geometry.resize import View
+from shared.geometry.resize import Resize
 from shared.process import heartbeat
 from shared.source_map import Size
 
@@ -30,7 +30,7 @@ class Frame:
     clip: AnnotatedClip
     t: int
     """Its position in the clip."""
-    view: View
+    view: Resize
 
     @property
     def world_from_cam(self) -> Float64[np.ndarray, "4 4"]:
@@ -93,9 +93,9 @@ class Sequence:
         except InputError as error:
             self._without_source(error)
         if isinstance(size, str):
-            self.view = View(stored, full, (full[0] // 2 * 2, full[1] // 2 * 2) if even else full)
+            self.view = Resize(stored, full, (full[0] // 2 * 2, full[1] // 2 * 2) if even else full)
         else:
-            self.view = View.covering(stored, size)
+            self.view = Resize.covering(stored, size)
 
     def has(self, label: str) -> bool:
         """Whether every clip has this slot, such as `depth`."""

@@ -1,70 +1,106 @@
-"""A clip's frames, labels and intrinsics at another size."""
+"""Resizes a clip or its ground truth and crops it at the center: frames, labels and intrinsics alike.
+
+Convention: corner origin. A pixel coordinate (u, v) becomes (u * scale_x - left, v * scale_y - top).
+"""
 
 from dataclasses import dataclass
 
-import cv2
 import numpy as np
-from jaxtyping import Float32, Float64, UInt8
+from jaxtyping import Float, Float32, Float64, UInt8
 
-from shared import camera
-from shared.source_map import Size
+Size = tuple[int, int]
+"""Height and width."""
 
 _SAME_SURFACE = 0.03
 """Depth is interpolated only where that changes it by less than this share, so that no point lies between two surfaces."""
 
 
-@dataclass(frozen=True)
-class View:
-    """Frames of the size `stored` are resized to `resized`, and then cropped to `size` at the center."""
+def covering_size(source: tuple[int, int | float], size: Size) -> Size:
+    """The smallest size in whole pixels that has the shape of `source` and covers `size`."""
+    scale = max(size[0] / source[0], size[1] / source[1])
+    return max(round(source[0] * scale), size[0]), max(round(source[1] * scale), size[1])
 
-    stored: Size
+
+@dataclass(frozen=True)
+class Resize:
+    """Frames of the size `source` are resized to `resized`, and then cropped to `size` at the center."""
+
+    source: Size
     resized: Size
     size: Size
+    exact_ties: bool = True
+    """A pixel center on the border of two source pixels takes the second. If False, floating-point rounding decides: imported
+    datasets and training samples are made that way, and their bytes must stay the same."""
 
     @classmethod
-    def covering(cls, stored: Size, size: Size) -> "View":
-        """The view that fills `size` without stretching."""
-        scale = max(size[0] / stored[0], size[1] / stored[1])
-        return cls(stored, (max(round(stored[0] * scale), size[0]), max(round(stored[1] * scale), size[1])), size)
+    def covering(cls, source: Size, size: Size, *, exact_ties: bool = True) -> "Resize":
+        """The resize that fills `size` without stretching."""
+        return cls(source, covering_size(source, size), size, exact_ties)
+
+    @property
+    def scale(self) -> Float64[np.ndarray, " 2"]:
+        """The scale factors of u and v. They may differ slightly, because frames are resized to whole pixels."""
+        return np.divide(self.resized, self.source)[::-1]
 
     @property
     def corner(self) -> tuple[int, int]:
-        """The top and left of the crop."""
+        """The top and left of the crop in the resized frame."""
         return (self.resized[0] - self.size[0]) // 2, (self.resized[1] - self.size[1]) // 2
 
-    def intrinsics(self, stored: Float64[np.ndarray, "*batch 4"]) -> Float64[np.ndarray, "*batch 4"]:
-        return camera.resized(stored, self.stored, self.resized) - (0, 0, *self.corner[::-1])
+    @property
+    def window(self) -> tuple[slice, slice]:
+        """The rows and columns of the crop in the resized frame."""
+        top, left = self.corner
+        return slice(top, top + self.size[0]), slice(left, left + self.size[1])
+
+    def source_coordinates(self) -> tuple[Float64[np.ndarray, " w"], Float64[np.ndarray, " h"]]:
+        """The u of each column's center and the v of each row's center, in the source frame."""
+        v, u = (first + np.arange(count) + 0.5 for first, count in zip(self.corner, self.size))
+        if self.exact_ties:
+            return u * self.source[1] / self.resized[1], v * self.source[0] / self.resized[0]
+        return u / self.scale[0], v / self.scale[1]
+
+    def intrinsics(self, intrinsics: Float[np.ndarray, "*batch 4"]) -> Float64[np.ndarray, "*batch 4"]:
+        return intrinsics * np.tile(self.scale, 2) - (0, 0, *self.corner[::-1])
 
     def pixels(self, uv: Float64[np.ndarray, "N 2"]) -> Float64[np.ndarray, "N 2"]:
-        """The pixel coordinates in the view of pixel coordinates in the stored frames."""
-        return uv * self._zoom - self.corner[::-1]
+        """Converts pixel coordinates of the source frame to those of the crop."""
+        return uv * self.scale - self.corner[::-1]
 
     def rgb(self, image: UInt8[np.ndarray, "H W 3"]) -> UInt8[np.ndarray, "h w 3"]:
-        return self._fit(image, cv2.INTER_AREA if len(image) > self.resized[0] else cv2.INTER_CUBIC)
+        import cv2
+
+        return self._interpolate(image, cv2.INTER_AREA if len(image) > self.resized[0] else cv2.INTER_CUBIC)
 
     def depth(self, z: Float32[np.ndarray, "H W"]) -> Float32[np.ndarray, "h w"]:
         nearest, smooth = self.nearest(z), self.linear(z)
         return np.where(np.abs(smooth - nearest) < _SAME_SURFACE * nearest, smooth, nearest)
 
     def flow(self, flow: Float32[np.ndarray, "H W 2"]) -> Float32[np.ndarray, "h w 2"]:
-        return self.linear(flow) * self._zoom.astype(np.float32)
+        return self.linear(flow) * self.scale.astype(np.float32)
 
     def linear(self, image: np.ndarray) -> np.ndarray:
-        return self._fit(image, cv2.INTER_LINEAR)
+        import cv2
+
+        return self._interpolate(image, cv2.INTER_LINEAR)
 
     def nearest(self, image: np.ndarray) -> np.ndarray:
-        """For masks, IDs and everything else that must not be blended."""
-        rows, columns = (
-            ((first + np.arange(count) + camera.CENTER) * stored / resized).astype(int)
-            for first, count, stored, resized in zip(self.corner, self.size, self.stored, self.resized)
-        )
-        return image.take(rows, 0).take(columns, 1)
+        """Resamples one map `H W ...` by nearest neighbor: for masks, IDs and everything else that must not be blended."""
+        return self.nearest_frames(image[None])[0]
 
-    @property
-    def _zoom(self) -> Float64[np.ndarray, " 2"]:
-        return np.divide(self.resized, self.stored)[::-1]
+    def nearest_frames(self, maps: np.ndarray) -> np.ndarray:
+        """Resamples maps `N H W ...` by nearest neighbor. The result is contiguous and writable, and may share their memory."""
+        if maps.shape[1:3] == self.source == self.resized:
+            return np.require(maps[:, *self.window], requirements=["C", "W"])
+        u, v = self.source_coordinates()
+        return maps.take(v.astype(int), axis=1).take(u.astype(int), axis=2)
 
-    def _fit(self, image: np.ndarray, interpolation: int) -> np.ndarray:
-        top, left = self.corner
-        image = cv2.resize(image, self.resized[::-1], interpolation=interpolation)
-        return np.ascontiguousarray(image[top : top + self.size[0], left : left + self.size[1]])
+    def nearest_flow(self, flow: Float32[np.ndarray, "N H W 2"]) -> Float32[np.ndarray, "N h w 2"]:
+        """Resamples flow by nearest neighbor, and scales its vectors."""
+        flow = self.nearest_frames(flow)
+        return flow if self.resized == self.source else flow * self.scale.astype(np.float32)
+
+    def _interpolate(self, image: np.ndarray, interpolation: int) -> np.ndarray:
+        import cv2
+
+        return np.ascontiguousarray(cv2.resize(image, self.resized[::-1], interpolation=interpolation)[self.window])

@@ -18,6 +18,7 @@ from shared import camera
 from shared.clip import KEY_STRIDE, AnnotatedClip, Flow, Motion, num_keys
 from shared.errors import InputError
 from shared.geometry import warp
+from shared.geometry.resize import Resize
 from train.config import nearest_size
 from train.data import masking
 
@@ -184,51 +185,13 @@ def check_size(frames: int, height: int, width: int, side: int = 16, detail: int
         )
 
 
-@dataclass(frozen=True, kw_only=True)
-class _Crop:
-    """Resizes to cover the target size and crops the center: target pixel = source pixel * scale - offset."""
-
-    height: int
-    width: int
-    source: tuple[int, int]
-
-    @property
-    def resized(self) -> tuple[int, int]:
-        cover = max(self.height / self.source[0], self.width / self.source[1])
-        return max(self.height, round(self.source[0] * cover)), max(self.width, round(self.source[1] * cover))
-
-    @property
-    def scale_uv(self) -> np.ndarray:
-        return np.array([self.resized[1] / self.source[1], self.resized[0] / self.source[0]])
-
-    @property
-    def offset_uv(self) -> np.ndarray:
-        return np.array([(self.resized[1] - self.width) // 2, (self.resized[0] - self.height) // 2])
-
-    def nearest(self, maps: np.ndarray) -> np.ndarray:
-        """Maps `N H W ...` at the target size. Each pixel is the source's nearest: geometry is never mixed across edges."""
-        (sx, sy), (ox, oy) = self.scale_uv, self.offset_uv
-        if self.resized == self.source:  # copies only if torch needs it
-            return np.require(maps[:, oy : oy + self.height, ox : ox + self.width], requirements=["C", "W"])
-        rows = ((np.arange(self.height) + 0.5 + oy) / sy).astype(np.int64)
-        columns = ((np.arange(self.width) + 0.5 + ox) / sx).astype(np.int64)
-        return maps.take(rows, axis=1).take(columns, axis=2)
-
-    def flow(self, flow: np.ndarray) -> np.ndarray:
-        resized = self.nearest(flow)
-        return resized if self.resized == self.source else resized * self.scale_uv.astype(np.float32)
-
-    def intrinsics(self, intrinsics: np.ndarray) -> np.ndarray:
-        return intrinsics * np.tile(self.scale_uv, 2) - np.concatenate((np.zeros(2), self.offset_uv))
-
-    def rgb(self, rgb: np.ndarray) -> UInt8[Tensor, "T H W C"]:
-        """Antialiased; frames that have the size already are not resampled."""
-        ox, oy = self.offset_uv
-        if self.resized == self.source:
-            return torch.from_numpy(self.nearest(rgb))
-        image = torch.tensor(rgb).permute(0, 3, 1, 2)
-        image = F.interpolate(image, self.resized, mode="bilinear", antialias=True, align_corners=False)
-        return image[:, :, oy : oy + self.height, ox : ox + self.width].permute(0, 2, 3, 1).contiguous()
+def _resize_rgb(rgb: np.ndarray, crop: Resize) -> UInt8[Tensor, "T H W C"]:
+    """Resizes and crops frames with antialiasing. Frames that need only the crop are not resampled."""
+    if crop.resized == crop.source:
+        return torch.from_numpy(crop.nearest_frames(rgb))
+    image = torch.tensor(rgb).permute(0, 3, 1, 2)
+    image = F.interpolate(image, crop.resized, mode="bilinear", antialias=True, align_corners=False)
+    return image[:, :, *crop.window].permute(0, 2, 3, 1).contiguous()
 
 
 def from_clip(
@@ -254,7 +217,7 @@ def from_clip(
             f" windows start at multiples of {KEY_STRIDE}"
         )
     clip = masking.without_overlay(clip)
-    crop = _Crop(height=height, width=width, source=clip.shape[1:])
+    crop = Resize.covering(clip.shape[1:], (height, width), exact_ties=False)
     keys = slice(start, start + frames, KEY_STRIDE)
     key_pairs = slice(start // KEY_STRIDE, (start + frames - 1) // KEY_STRIDE)
     window = slice(start, start + (frames if first_frame is None else 1))
@@ -269,9 +232,9 @@ def from_clip(
     overlay = _overlay(clip, crop, start, frames)
     key_flow_valid = _flow_valid(clip.key_flow, crop, key_pairs)
     return Sample(
-        rgb=crop.rgb(clip.rgb[window]) if first_frame is None else first_frame[None],
+        rgb=_resize_rgb(clip.rgb[window], crop) if first_frame is None else first_frame[None],
         depth=_depth(clip, crop, window),
-        depth_valid=torch.from_numpy(crop.nearest(depth_valid[window])),
+        depth_valid=torch.from_numpy(crop.nearest_frames(depth_valid[window])),
         flow=_flow(clip.flow, crop, slice(window.start, window.stop - 1)),
         key_flow=_flow(clip.key_flow, crop, key_pairs),
         key_flow_valid=key_flow_valid if clip.overlay is None else key_flow_valid & ~overlay[:-1],
@@ -300,7 +263,7 @@ def from_clip(
 
 def image(rgb: UInt8[np.ndarray, "h w 3"], height: int, width: int) -> Float32[Tensor, "H W 3"]:
     """An image in -1..1, resized and cropped as the frames of a clip are."""
-    return unit(_Crop(height=height, width=width, source=(rgb.shape[0], rgb.shape[1])).rgb(rgb[None])[0])
+    return unit(_resize_rgb(rgb[None], Resize.covering(rgb.shape[:2], (height, width)))[0])
 
 
 def unit(rgb: UInt8[Tensor, "*shape"]) -> Float32[Tensor, "*shape"]:
@@ -355,10 +318,10 @@ def _divide(values: Float32[Tensor, "*shape"], scale: Float32[Tensor, ""]) -> Fl
     return values / scale if any(values.stride()) else values  # expanded zeros stay as they are
 
 
-def _depth(clip: AnnotatedClip, crop: _Crop, frames: slice) -> Float32[Tensor, "N H W"]:
+def _depth(clip: AnnotatedClip, crop: Resize, frames: slice) -> Float32[Tensor, "N H W"]:
     if clip.depth is None:
-        return _zeros(len(clip.rgb[frames]), crop.height, crop.width)
-    return torch.from_numpy(crop.nearest(clip.depth.z[frames]))
+        return _zeros(len(clip.rgb[frames]), *crop.size)
+    return torch.from_numpy(crop.nearest_frames(clip.depth.z[frames]))
 
 
 def _depth_valid(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"]:
@@ -369,25 +332,25 @@ def _depth_valid(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"]:
     return clip.depth.valid if sky is None else clip.depth.valid & ~sky
 
 
-def _overlay(clip: AnnotatedClip, crop: _Crop, start: int, frames: int) -> Bool[Tensor, "K H W"]:
+def _overlay(clip: AnnotatedClip, crop: Resize, start: int, frames: int) -> Bool[Tensor, "K H W"]:
     """The union of the overlay over each latent frame's frames. It is resized like the colors, so that no thin line is lost."""
     if clip.overlay is None:
-        return torch.zeros((), dtype=torch.bool).expand(num_keys(frames), crop.height, crop.width)
+        return torch.zeros((), dtype=torch.bool).expand(num_keys(frames), *crop.size)
     window = clip.overlay[start : start + frames]
     groups = np.concatenate((window[:1], window[1:].reshape(-1, KEY_STRIDE, *window.shape[1:]).any(1)))
-    return crop.rgb(groups[..., None] * np.uint8(255))[..., 0] > 0
+    return _resize_rgb(groups[..., None] * np.uint8(255), crop)[..., 0] > 0
 
 
 def _cameras(
-    clip: AnnotatedClip, crop: _Crop, keys: slice
+    clip: AnnotatedClip, crop: Resize, keys: slice
 ) -> tuple[Float64[Tensor, "K 4 4"], Float64[Tensor, "K 4"], Float64[Tensor, "4 4"]]:
     """`world_from_cam` (the world is the window's first camera), intrinsics, and `first_from_world` from the clip's world.
 
     Without cameras: the identity, and a focal length equal to the image's width.
     """
     if clip.cameras is None:
-        count = len(clip.rgb[keys])
-        intrinsics = torch.tensor([crop.width, crop.width, crop.width / 2, crop.height / 2], dtype=torch.float64)
+        count, (height, width) = len(clip.rgb[keys]), crop.size
+        intrinsics = torch.tensor([width, width, width / 2, height / 2], dtype=torch.float64)
         identity = torch.eye(4, dtype=torch.float64)
         return identity.repeat(count, 1, 1), intrinsics.repeat(count, 1), identity
     world_from_cam = torch.from_numpy(clip.cameras.world_from_cam[keys].copy())
@@ -398,19 +361,19 @@ def _cameras(
 
 def _points(
     clip: AnnotatedClip,
-    crop: _Crop,
+    crop: Resize,
     keys: slice,
     depth_valid: Bool[np.ndarray, "T h w"],
     world_from_cam: Float64[Tensor, "K 4 4"],
     intrinsics: Float64[Tensor, "K 4"],
 ) -> tuple[Float32[Tensor, "K H W 3"], Bool[Tensor, "K H W"]]:
     """Stored points if the clip has them, otherwise depth lifted by the cameras; and where they are valid."""
-    valid = torch.from_numpy(crop.nearest(depth_valid[keys]))
+    valid = torch.from_numpy(crop.nearest_frames(depth_valid[keys]))
     if clip.cameras is None or (clip.depth is None and clip.points is None):
         return _zeros(*valid.shape, 3), valid
     if clip.points is not None:
-        valid = valid & torch.from_numpy(crop.nearest(clip.points.valid[keys]))
-        p_cam = torch.from_numpy(crop.nearest(clip.points.p_cam[keys])).double()
+        valid = valid & torch.from_numpy(crop.nearest_frames(clip.points.valid[keys]))
+        p_cam = torch.from_numpy(crop.nearest_frames(clip.points.p_cam[keys])).double()
         points = camera.transform(world_from_cam[:, None, None], p_cam).float()
     else:
         points = torch.empty((*valid.shape, 3))
@@ -428,39 +391,41 @@ def _mean_length(points: Float32[Tensor, "K H W C"], valid: Bool[Tensor, "K H W"
     return (squares.sqrt_().masked_fill_(~valid, 0).sum(dtype=torch.float64) / count).float()
 
 
-def _flow(flow: Flow | None, crop: _Crop, pairs: slice) -> Float32[Tensor, "P H W 2"]:
+def _flow(flow: Flow | None, crop: Resize, pairs: slice) -> Float32[Tensor, "P H W 2"]:
     if flow is None:
-        return _zeros(pairs.stop - pairs.start, crop.height, crop.width, 2)
-    return torch.from_numpy(crop.flow(flow.forward[pairs]))
+        return _zeros(pairs.stop - pairs.start, *crop.size, 2)
+    return torch.from_numpy(crop.nearest_flow(flow.forward[pairs]))
 
 
-def _flow_valid(flow: Flow | None, crop: _Crop, pairs: slice) -> Bool[Tensor, "P H W"]:
+def _flow_valid(flow: Flow | None, crop: Resize, pairs: slice) -> Bool[Tensor, "P H W"]:
     """Where forward and backward flow agree."""
     if flow is None:
-        return torch.zeros((), dtype=torch.bool).expand(pairs.stop - pairs.start, crop.height, crop.width)
+        return torch.zeros((), dtype=torch.bool).expand(pairs.stop - pairs.start, *crop.size)
     agree = warp.cycle_ok(torch.tensor(flow.forward[pairs]), torch.tensor(flow.backward[pairs]))
-    return torch.from_numpy(crop.nearest(agree.numpy()))
+    return torch.from_numpy(crop.nearest_frames(agree.numpy()))
 
 
 def _motion(
-    motion: Motion | None, crop: _Crop, keys: slice, key_pairs: slice, first_from_world: Float64[Tensor, "4 4"]
+    motion: Motion | None, crop: Resize, keys: slice, key_pairs: slice, first_from_world: Float64[Tensor, "4 4"]
 ) -> tuple[Bool[Tensor, "K H W"], Float32[Tensor, "K H W 3"], Bool[Tensor, "K H W"]]:
     """The dynamic mask, scene flow in the frame of the first camera, and where that is valid; the last latent frame has none."""
-    dynamic = torch.zeros((key_pairs.stop - key_pairs.start + 1, crop.height, crop.width), dtype=torch.bool)
+    dynamic = torch.zeros((key_pairs.stop - key_pairs.start + 1, *crop.size), dtype=torch.bool)
     scene_flow, valid = _zeros(*dynamic.shape, 3), torch.zeros_like(dynamic)
     if motion is None:
         return dynamic, scene_flow, valid
-    dynamic = torch.from_numpy(crop.nearest(motion.dynamic[keys]))
+    dynamic = torch.from_numpy(crop.nearest_frames(motion.dynamic[keys]))
     if motion.key_scene_flow is not None and motion.key_scene_flow_valid is not None:
         scene_flow = torch.zeros((*dynamic.shape, 3))
-        valid[:-1] = torch.from_numpy(crop.nearest(motion.key_scene_flow_valid[key_pairs]))
+        valid[:-1] = torch.from_numpy(crop.nearest_frames(motion.key_scene_flow_valid[key_pairs]))
         rotation = first_from_world[:3, :3].float().transpose(0, 1)
-        torch.matmul(torch.from_numpy(crop.nearest(motion.key_scene_flow[key_pairs])), rotation, out=scene_flow[:-1])
+        torch.matmul(
+            torch.from_numpy(crop.nearest_frames(motion.key_scene_flow[key_pairs])), rotation, out=scene_flow[:-1]
+        )
         scene_flow.masked_fill_(~valid[..., None], 0)
     return dynamic, scene_flow, valid
 
 
-def _instances(motion: Motion | None, crop: _Crop, keys: slice, shape: torch.Size) -> Int32[Tensor, "K H W"]:
+def _instances(motion: Motion | None, crop: Resize, keys: slice, shape: torch.Size) -> Int32[Tensor, "K H W"]:
     if motion is None or motion.instances is None:
         return torch.zeros((), dtype=torch.int32).expand(shape)
-    return torch.from_numpy(crop.nearest(motion.instances[keys]))
+    return torch.from_numpy(crop.nearest_frames(motion.instances[keys]))

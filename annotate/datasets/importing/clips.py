@@ -105,7 +105,7 @@ def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tu
     """Reads all frames of a clip at the clip's resolution. Only one frame at a time is in memory at the native resolution."""
     facts, known = scene.facts, numbers.tolist()
     height, width = cutting.clip_size(facts.height, float(facts.width), cut)
-    fit = Fit(height=facts.height, width=facts.width, to_height=height, to_width=width)
+    fit = Fit.between((facts.height, facts.width), (height, width))
     arrays: Arrays = {}
     flows = Flows()
 

@@ -65,7 +65,7 @@ class SpatialVID(Choice):
         paths = _Paths.of(clip.source)
         if not files.exists(files.join(paths.annotations, "poses.npy")):
             return clip
-        fit = Fit(height=video.height, width=video.width, to_height=clip.shape[1], to_width=clip.shape[2])
+        fit = Fit.between((video.height, video.width), clip.shape[1:])
         cameras = _AnnotatedFrames.read(paths)
         clip = _with_cameras(clip, cameras, fit, video, self.kind)
         indices = cameras.find(clip.frames)

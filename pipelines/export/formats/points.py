@@ -10,7 +10,7 @@ from pipelines.export.joining import at, static_with_depth
 from shared import camera
 from shared.clip import AnnotatedClip
 from shared.geometry import warp
-from shared.geometry.resize import View
+from shared.geometry.resize import Resize
 
 POINTS_PER_FRAME = 8000
 MAX_ERROR_PX = 1.0
@@ -29,7 +29,7 @@ class Tracked:
     error_px: Float64[np.ndarray, " M"]
 
 
-def track(clip: AnnotatedClip, view: View) -> Tracked:
+def track(clip: AnnotatedClip, view: Resize) -> Tracked:
     """Starts a point from depth in every grid cell that has none, and follows it by optical flow while it reprojects there.
 
     Points with only one observation are left out. In a clip without flow, the observations are the projections.
@@ -74,6 +74,6 @@ def _sample(flow: Float32[np.ndarray, "H W 2"], uv: Float64[np.ndarray, "N 2"]) 
     return warp.sample(torch.tensor(flow), torch.from_numpy(uv)).numpy()
 
 
-def _is_inside(uv: Float64[np.ndarray, "N 2"], view: View) -> np.ndarray:
+def _is_inside(uv: Float64[np.ndarray, "N 2"], view: Resize) -> np.ndarray:
     u, v = view.pixels(uv).T
     return (u >= 0) & (u < view.size[1]) & (v >= 0) & (v < view.size[0])

@@ -86,5 +86,5 @@ def test_depth_is_never_mixed_across_an_edge() -> None:
     z = np.full((8, 8), 2.0, np.float32)
     z[:, 4:] = 8.0
     z[0] = 0
-    found = Fit(height=8, width=8, to_height=5, to_width=5).depth(z)
+    found = Fit.between((8, 8), (5, 5)).depth(z)
     assert set(np.unique(found)) <= {0.0, 2.0, 8.0}
