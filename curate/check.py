@@ -12,7 +12,7 @@ import numpy as np
 from jaxtyping import Bool, Float
 
 from shared.config import Config
-from shared.shards.index import LABELS
+from shared.shards.selection import LABELS
 
 if TYPE_CHECKING:
     from curate.label_grid import View

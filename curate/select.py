@@ -8,8 +8,7 @@ some 70 bytes a clip and the sort's share. The same clips give the same selectio
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import closing
-from functools import partial
-from typing import Any, BinaryIO
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -28,7 +27,8 @@ from curate.verdicts.rules import FAIL, JudgedTable
 from shared import files, shards
 from shared.config import save
 from shared.errors import InputError
-from shared.shards.index import INDEX, LABELS, SCORE, SELECTION, TRUST, WORDS
+from shared.shards.index import INDEX, SCORE
+from shared.shards.selection import CURATED, LABELS, read_selection, write_selection
 
 BATCH = 50_000
 """Rows that are judged at once, from as many indexes as it takes."""
@@ -36,8 +36,7 @@ BATCH_BYTES = 32 << 20
 """Embeddings make rows ten times as large."""
 ROW_GROUP = 5_000
 """The trainer reads this many rows to get one of them, if a selection is too large for its memory."""
-_SCHEMA = pa.schema([*SELECTION, *WORDS, *TRUST])
-_COPIED = [name for name in _SCHEMA.names if name in INDEX.names and name != "shard"]
+_COPIED = [name for name in CURATED.names if name in INDEX.names and name != "shard"]
 _COMPLEXITY = {"parallax": 1.0, "rot_angle_rad": 1.0, "motion_strength": 30.0}
 """How much moves in 3-D: the camera's path in median depths, its rotation in radians, and 30 frames of object motion."""
 
@@ -73,21 +72,10 @@ def curate(out_uri: str, recipe: CurateRecipe, dry_run: bool = False, to: str | 
         if dry_run:
             deque(decided, maxlen=0)  # only counts
         else:
-            files.write_whole(files.join(target, "selection.parquet"), partial(_write, decided, recipe))
+            write_selection(target, decided, CURATED.with_metadata(recipe.pixels.metadata()), row_group=ROW_GROUP)
             files.write_whole(files.join(target, "selection.yaml"), save(recipe))
     summary.sample = sample.rows
     return summary
-
-
-def read_selection(out_uri: str, columns: list[str] | None = None) -> pa.Table | None:
-    """These columns of a run's selection, by default those that every release wrote; None if there is no selection yet."""
-    from pyarrow import parquet
-
-    uri = files.join(out_uri, "selection.parquet")
-    if not files.exists(uri):
-        return None
-    with files.open_input(uri) as file:
-        return parquet.read_table(file, columns=columns or SELECTION.names)
 
 
 def _judged_tables(out_uri: str, recipe: CurateRecipe) -> Iterator[JudgedTable]:
@@ -214,12 +202,3 @@ def _kept_before(out_uri: str) -> UInt64[np.ndarray, " M"] | None:
     """Sorted hashes of the clips that the present selection keeps; None if there is none."""
     selection = read_selection(out_uri, ["clip_id", "keep"])
     return None if selection is None else np.sort(hash_texts(selection.filter(selection["keep"])["clip_id"]))
-
-
-def _write(tables: Iterator[pa.Table], recipe: CurateRecipe, file: BinaryIO) -> None:
-    from pyarrow import parquet
-
-    schema = _SCHEMA.with_metadata(recipe.pixels.metadata())
-    with parquet.ParquetWriter(file, schema, compression="zstd") as writer:
-        for table in tables:
-            writer.write_table(table.select(schema.names).cast(schema), row_group_size=ROW_GROUP)

@@ -9,7 +9,7 @@ import pyarrow.compute as pc
 from shared import files, shards
 from shared.errors import InputError
 from shared.process import terminal
-from shared.shards.index import TRUST
+from shared.shards.selection import find_selected
 
 
 def find_row(out_uri: str, clip_id: str) -> dict[str, Any]:
@@ -25,32 +25,6 @@ def find_row(out_uri: str, clip_id: str) -> dict[str, Any]:
     hint = f"; the nearest is {nearest}" if nearest else ""
     every = terminal.command("worldreel", "clips", out_uri)
     raise InputError(f"{out_uri}: holds no clip {clip_id}{hint} (`{every}` lists all)")
-
-
-def find_selected(out_uri: str, clip_id: str) -> dict[str, Any] | None:
-    """The clip's row of the selection; None without a selection, or if the clip is newer."""
-    from pyarrow import parquet
-
-    uri = files.join(out_uri, "selection.parquet")
-    if not files.exists(uri):
-        return None
-    columns = [
-        "clip_id",
-        "keep",
-        "outcome",
-        "reasons",
-        "weight",
-        "split",
-        "shard",
-        *TRUST.names,
-    ]  # older selections lack TRUST
-    with files.open_input(uri) as file:  # without threads: one that still reads when Python ends would abort it
-        selection = parquet.ParquetFile(file)
-        for group in range(selection.num_row_groups):
-            ids = selection.read_row_group(group, ["clip_id"], use_threads=False)
-            if len(_with_id(ids, clip_id)):
-                return _with_id(selection.read_row_group(group, columns, use_threads=False), clip_id).to_pylist()[0]
-    return None
 
 
 def index_rows(out_uri: str, wanted: Iterable[Mapping[str, Any]]) -> dict[str, dict[str, Any]]:

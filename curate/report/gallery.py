@@ -16,7 +16,8 @@ from curate.verdicts.explain import label_words, object_words, plain_reasons, pl
 from shared import files, shards
 from shared.errors import InputError
 from shared.shards import codecs
-from shared.shards.index import TRUST, WORDS
+from shared.shards.index import WORDS
+from shared.shards.selection import TRUST, iter_selection
 
 MOST_ROWS = 20_000
 """Rows of the selection that are searched for the gallery's clips. They are in the order of a hash: the first are a fair sample."""
@@ -98,17 +99,14 @@ def _card(row: Mapping[str, Any], preview: str | None, damage: str) -> Card:
 
 def _sample(out_uri: str, number: int) -> list[dict[str, Any]]:
     """Half kept and half dropped clips; if there are too few of one, more of the other."""
-    from pyarrow import parquet
-
     rows: list[dict[str, Any]] = []
     columns = ["clip_id", "source", "keep", "outcome", "reasons", "width", "height", "work_key", "shard", "parts"]
     columns += ["caption", *WORDS.names, *TRUST.names]
-    with files.open_input(files.join(out_uri, "selection.parquet")) as file:
-        for batch in parquet.ParquetFile(file).iter_batches(1000, columns=columns):
-            rows += [dict.fromkeys(columns) | row for row in batch.to_pylist()]  # that of an audit lacks some
-            num_kept = sum(row["keep"] for row in rows)
-            if len(rows) >= MOST_ROWS or min(num_kept, len(rows) - num_kept) >= number // 2:
-                break
+    for batch in iter_selection(out_uri, columns):
+        rows += [dict.fromkeys(columns) | row for row in batch]  # the selection of an audit lacks some columns
+        num_kept = sum(row["keep"] for row in rows)
+        if len(rows) >= MOST_ROWS or min(num_kept, len(rows) - num_kept) >= number // 2:
+            break
     kept = [row for row in rows if row["keep"]]
     dropped = [row for row in rows if not row["keep"]]
     kept = kept[: max(number - number // 2, number - len(dropped))]

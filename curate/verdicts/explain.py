@@ -10,11 +10,12 @@ import pyarrow as pa
 from curate.check import OUTCOMES, Check, Outcome, thresholds_of
 from curate.checks import FORMER_NAMES, Checks
 from curate.config import CurateRecipe
-from curate.corpus.find import find_row, find_selected
+from curate.corpus.find import find_row
 from curate.verdicts import rules
 from shared.config import meanings
 from shared.process import terminal
 from shared.shards.index import SCORE
+from shared.shards.selection import find_selected
 
 _COMPLAINTS = {
     "duplicates": "looks like another clip",

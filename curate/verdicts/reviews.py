@@ -3,7 +3,7 @@
 from curate.check import DEPTH, GEOMETRY, MASKS
 from shared import tables
 from shared.errors import InputError
-from shared.shards.index import LABELS
+from shared.shards.selection import LABELS
 
 DOUBTS = {"drop": LABELS, "wrong depth": DEPTH, "wrong camera": GEOMETRY, "wrong mask": MASKS}
 """The labels that each mark rejects."""

@@ -20,7 +20,8 @@ from curate.corpus.sorted_rows import distinct_texts
 from curate.verdicts import licences
 from curate.verdicts.reviews import DOUBTS
 from shared.config import Config
-from shared.shards.index import LABELS, SCORE
+from shared.shards.index import SCORE
+from shared.shards.selection import LABELS
 
 Rows = Int64[np.ndarray, " N"]
 FAIL = OUTCOMES.index("fail")

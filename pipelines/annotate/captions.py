@@ -30,6 +30,7 @@ from shared.config import Config
 from shared.errors import InputError
 from shared.files.lock import Lock
 from shared.process import terminal
+from shared.shards.selection import has_selection
 
 Label = Literal["caption", "embedding"]
 COMMANDS: dict[Label, str] = {"caption": "caption", "embedding": "embed"}
@@ -86,7 +87,7 @@ def add(
                         if counts.failures.total() <= SHOWN_FAILURES:
                             print(terminal.plain(f"clip {task.key}: {outcome.message}"), file=sys.stderr)
     print(f"{number(counts.added, label)} added, {counts.failures.total()} failed, {counts.skipped} there before")
-    if counts.added and files.exists(files.join(out, "selection.parquet")):
+    if counts.added and has_selection(out):
         print(f"run `{terminal.command('worldreel', 'curate', out)}` again to bring them into the selection")
     if counts.failures:
         ((reason, _),) = counts.failures.most_common(1)

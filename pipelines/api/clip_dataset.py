@@ -10,12 +10,11 @@ import numpy as np
 import torch
 from torch.utils.data import Dataset
 
-from curate.select import read_selection
-from pipelines.curate.kept import no_selection
 from shared import shards
 from shared.clip import AnnotatedClip, Motion
 from shared.errors import InputError
 from shared.geometry.resize import Resize
+from shared.shards.selection import no_selection, read_selection
 
 _PARTS = ("rgb", "cameras", "depth", "flow.forward", "motion.dynamic", "motion.scene_flow", "motion.scene_flow_valid")
 _REQUIRED = {"cameras", "depth", "flow"}

@@ -8,11 +8,9 @@ import numpy as np
 
 from curate.config import Licences
 from curate.corpus.sorted_rows import hash_texts
-from curate.select import read_selection
 from curate.verdicts import licences
 from shared import shards
-from shared.errors import InputError
-from shared.process import terminal
+from shared.shards.selection import no_selection, read_selection
 
 Row = dict[str, Any]
 
@@ -23,10 +21,6 @@ def kept_clips(out: str) -> np.ndarray:
     if selection is None:
         raise no_selection(out)
     return np.sort(hash_texts(selection.filter(selection["keep"])["clip_id"]))
-
-
-def no_selection(out: str) -> InputError:
-    return InputError(f"{out}: has no selection, run `{terminal.command('worldreel', 'curate', out)}` first")
 
 
 def clips_of(out: str, kept: np.ndarray | None, left_out: Counter[str], *, commercial: bool) -> Iterator[Row]:

@@ -9,10 +9,10 @@ import numpy as np
 import pyarrow as pa
 
 from curate.verdicts.explain import plain_reasons
-from shared import files, shards
+from shared import shards
 from shared.errors import InputError
 from shared.process import terminal
-from shared.shards.index import TRUST
+from shared.shards.selection import TRUST, has_selection, iter_selection
 
 
 def show(out: str, *, kept: bool = False, reason: str | None = None, as_json: bool = False) -> None:
@@ -84,9 +84,8 @@ def _how_to_embed(out: str) -> str:
 
 def list_clips(out: str, *, kept: bool = False, reason: str | None = None) -> Iterator[dict[str, Any]]:
     """The clips of the selection or, if there is none yet, of the indexes. One batch at a time is in memory."""
-    selection = files.join(out, "selection.parquet")
-    if files.exists(selection):
-        clips = _read_selection(selection)
+    if has_selection(out):
+        clips = _read_selection(out)
     elif not kept:
         clips = _read_indexes(out)
     else:
@@ -101,14 +100,10 @@ def _has_reason(reasons: list[str], text: str) -> bool:
     return any(text in reason for reason in reasons) or text in _in_words(reasons)
 
 
-def _read_selection(uri: str) -> Iterator[dict[str, Any]]:
-    from pyarrow import parquet
-
-    with files.open_input(uri) as file:
-        columns = ["clip_id", "source", "keep", "reasons", *TRUST.names]  # older selections lack TRUST
-        for batch in parquet.ParquetFile(file).iter_batches(columns=columns):
-            for row in batch.to_pylist():
-                yield {"verdict": "kept" if row.pop("keep") else "dropped", **row}
+def _read_selection(out: str) -> Iterator[dict[str, Any]]:
+    for rows in iter_selection(out, ["clip_id", "source", "keep", "reasons", *TRUST.names]):
+        for row in rows:
+            yield {"verdict": "kept" if row.pop("keep") else "dropped", **row}
 
 
 def _read_indexes(out: str) -> Iterator[dict[str, Any]]:

@@ -14,10 +14,9 @@ import yaml
 from jaxtyping import Float32, UInt8
 
 from curate.config import CurateRecipe
-from curate.corpus.find import find_row, find_selected
+from curate.corpus.find import find_row
 from curate.report import clip_page
 from curate.report.cloud import cloud
-from curate.select import read_selection
 from pipelines.annotate import status
 from pipelines.curate import kept as chosen
 from pipelines.engine.shard import artifacts_folder, find_waiting
@@ -29,6 +28,7 @@ from shared.config import load
 from shared.errors import InputError
 from shared.process import terminal
 from shared.shards.members import decode
+from shared.shards.selection import find_selected, read_selection
 
 MOST_POINTS = 400_000
 """The most points that the viewer of a laptop rotates smoothly."""

@@ -24,6 +24,7 @@ from pipelines.sources.lists import Entry
 from pipelines.sources.moves import Move
 from shared import files, shards
 from shared.process import terminal
+from shared.shards.selection import has_selection
 
 
 def apply(listing: Listing, out: str, run: Run) -> None:
@@ -35,7 +36,7 @@ def apply(listing: Listing, out: str, run: Run) -> None:
     with contextlib.suppress(files.NotFound):  # the run refuses it itself, if anything is left to do
         corrections.apply(iter(listing))
     if corrections.num_corrected:
-        advice = "; run `worldreel curate` again" * files.exists(files.join(out, "selection.parquet"))
+        advice = "; run `worldreel curate` again" if has_selection(out) else ""
         corrected = f"updated the captions, licences or scores of {number(corrections.num_corrected, 'video')}{advice}"
         print(terminal.plain(f"{source}: {corrected}"), file=sys.stderr)
     if corrections.num_other_cameras:

@@ -5,11 +5,10 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 
 from annotate.datasets.synthetic import rooms
-from shared import files, shards
-from shared.shards.index import SELECTION
+from shared import shards
+from shared.shards.selection import SELECTION, has_selection, write_selection
 from train.config import Size
 
 PER_SHARD = 100
@@ -30,7 +29,7 @@ def prepare_data(out: str, folder: Path, size: Size, *, held_out: int = 0) -> st
 
 def planned(out: str, folder: Path, size: Size) -> pa.Table | None:
     """The selection that `prepare_data` would render first, or None if there is nothing to render. All rooms are as the first."""
-    if not out.startswith("rooms:") or (folder / "data" / "selection.parquet").exists():
+    if not out.startswith("rooms:") or has_selection(folder / "data"):
         return None
     numbers = _numbers(out.removeprefix("rooms:"))
     row = {**_item(size, numbers[0])[2], **_KEPT, "split": "train"}
@@ -46,7 +45,7 @@ def render(numbers: str, out: Path, size: Size = SMALL, *, held_out: int = 0) ->
     out.mkdir(parents=True, exist_ok=True)
     with (out / "rendering").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (out / "selection.parquet").exists():
+        if not has_selection(out):
             _render(for_training, out, size, held_out)
     return str(out)
 
@@ -67,7 +66,7 @@ def _render(for_training: Sequence[int], out: Path, size: Size, held_out: int) -
         split = "test" if row["clip_id"] in test_ids else "train"
         selection.append({**row, **_KEPT, "shard": f"shards/{row['shard']}", "split": split})
     table = pa.Table.from_pylist(selection, schema=SELECTION)
-    files.write_whole(out / "selection.parquet", lambda file: pq.write_table(table, file))
+    write_selection(out, [table], compression="snappy")
 
 
 def _parts(numbers: Sequence[int]) -> Iterator[Sequence[int]]:

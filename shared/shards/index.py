@@ -1,4 +1,4 @@
-"""Schemas of the two tables with one row for each clip: the index beside every shard, and the selection that `curate` makes.
+"""The schema of the index beside every shard, which has one row for each clip.
 
 Each score has its own column `score.NAME`, float32 and null where a clip has none, so that scores can be added and thresholds tried
 without reading a shard.
@@ -54,8 +54,7 @@ WORDS = pa.schema(
         ),
     ]
 )
-"""Motion in words; see `shared.labels.motion_words`. A selection has these columns after those of `SELECTION`, unless a release
-up to 4adf171 wrote it."""
+"""Motion in words; see `shared.labels.motion_words`."""
 
 INDEX = pa.schema(
     [
@@ -93,40 +92,6 @@ INDEX = pa.schema(
     ]
 )
 """Every index has these columns, then its `score.*` columns."""
-
-SELECTION = pa.schema(
-    [
-        ("clip_id", pa.string()),
-        ("source", pa.string()),
-        ("dataset", pa.string()),
-        ("keep", pa.bool_()),
-        ("weight", pa.float32()),  # how often, relative to the other clips of its dataset; 0 where not kept
-        ("outcome", pa.string()),  # pass, flag or fail: the worst verdict
-        ("reasons", pa.list_(pa.string())),
-        ("split", pa.string()),  # train, validation or test: a hash of the source decides
-        ("num_frames", pa.int32()),
-        ("height", pa.int32()),
-        ("width", pa.int32()),
-        ("fps", pa.float32()),
-        ("caption", pa.string()),
-        ("work_key", pa.string()),
-        ("shard", pa.string()),  # path of the tar, relative to the run's folder: "shards/x.tar"; or a whole uri
-        ("parts", PARTS),
-    ]
-)
-"""With this table alone the trainer can read the byte ranges of any kept clip."""
-
-LABELS = ("video", "flow", "cameras", "depth", "dynamic", "scene_flow")
-"""The labels that get a verdict of their own."""
-
-TRUST = pa.schema(
-    [
-        ("trusted", pa.list_(pa.string())),  # of LABELS, those that the clip has and no failed check doubts
-        ("partial_weight", pa.float32()),  # `weight` of a clip that is not kept only for doubtful labels; otherwise 0
-        ("quality", pa.float32()),  # from 0 to 1, higher is better
-    ]
-)
-"""The verdict for each label, and the quality score. A selection has these columns unless a release up to 4adf171 wrote it."""
 
 _OUTSIDE = r"^/|^$|://|(^|/)\.\.(/|$)|\x00"
 """Matches names that lead out of the folder that they are joined to."""

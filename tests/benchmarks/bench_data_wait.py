@@ -22,8 +22,8 @@ import torch
 
 from shared import shards
 from shared.clip import AnnotatedClip, Flow
-from shared.shards.index import SELECTION
 from shared.shards.members import Store
+from shared.shards.selection import SELECTION
 from tests.support import scene
 from train.config import (
     Generator,

@@ -23,6 +23,7 @@ from curate import select
 from curate.config import CurateRecipe, Duplicates
 from curate.corpus import search
 from shared.shards.index import FORMAT, INDEX
+from shared.shards.selection import read_selection
 
 SIZE, TOPICS, CLIPS_PER_INDEX, COPY_EVERY = 768, 2000, 2000, 20
 
@@ -80,7 +81,7 @@ def measure(out: str, count: int) -> None:
     query = np.ones(SIZE, np.float32)
     measured("search", lambda: search.nearest(out, query, 10, lambda ids: np.ones(len(ids), bool)))
     measured("curate", lambda: select.curate(out, CurateRecipe(duplicates=Duplicates(min_similarity=0.92))))
-    selection = select.read_selection(out, ["clip_id", "keep", "reasons"])
+    selection = read_selection(out, ["clip_id", "keep", "reasons"])
     dropped = selection.filter(np.logical_not(selection["keep"].to_numpy())).to_pylist()
     pairs = [sorted((int(row["clip_id"]), int(row["reasons"][0].split()[-1]))) for row in dropped]
     right = sum(first % COPY_EVERY == 0 and second == first + 1 for first, second in pairs)

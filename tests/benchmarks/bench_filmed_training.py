@@ -18,7 +18,7 @@ import pyarrow.parquet as pq
 
 from pipelines.train import rooms
 from pipelines.train import run as training
-from shared.shards.index import SELECTION
+from shared.shards.selection import SELECTION
 from train import loop
 from train.config import Decoder, Generator, Phase, Reading, Size, TrainRecipe
 from train.config.recipes import SHIPPED

@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from shared.shards.index import SELECTION
+from shared.shards.selection import SELECTION
 from train.config import Size
 from train.data.stream import Stream
 

@@ -20,6 +20,7 @@ from shared.config import load
 from shared.errors import InputError
 from shared.labels.pixel_filter import PixelFilter
 from shared.shards.index import INDEX
+from shared.shards.selection import SELECTION, read_selection
 
 curate_recipe = partial(load, CurateRecipe)
 ALL = CurateRecipe(evaluation_clips=10)
@@ -45,7 +46,7 @@ def write(out: Path, *groups: list[dict[str, Any]], names: str = "x") -> str:
 
 
 def selected(out: str) -> dict[str, dict[str, Any]]:
-    table = select.read_selection(out)
+    table = read_selection(out)
     assert table is not None
     return {r["clip_id"]: r for r in table.to_pylist()}
 
@@ -217,7 +218,7 @@ def test_many_small_indexes_are_as_one(tmp_path: Path, monkeypatch: pytest.Monke
     many = select.curate(write(tmp_path / "many", *(rows[n : n + 3] for n in range(0, 40, 3))), ALL)
     assert many.lines() == one.lines()
     columns = ["clip_id", "keep", "weight", "reasons", "split"]
-    tables = [select.read_selection(str(tmp_path / name), columns) for name in ("one", "many")]
+    tables = [read_selection(str(tmp_path / name), columns) for name in ("one", "many")]
     assert tables[0].equals(tables[1])
 
 
@@ -308,13 +309,13 @@ def test_any_order_any_files_one_selection(tmp_path: Path, monkeypatch: pytest.M
     shuffled = [rows[i] for i in np.random.default_rng(1).permutation(len(rows))]
     write(tmp_path / "one", rows)
     write(tmp_path / "many", *(shuffled[i::7] for i in range(7)))
-    columns = [name for name in select.SELECTION.names if name not in ("shard", "parts")]
+    columns = [name for name in SELECTION.names if name not in ("shard", "parts")]
     recipe = curate_recipe(ALL, ["mixture={video: 1, kubric: 3}", "report.sample=100"])
     first = select.curate(str(tmp_path / "one"), recipe)
     monkeypatch.setattr(sorted_rows, "IN_MEMORY", 500)  # now the sort spills
     monkeypatch.setattr(select, "BATCH", 333)
     second = select.curate(str(tmp_path / "many"), recipe)
-    tables = [select.read_selection(str(tmp_path / name), columns) for name in ("one", "many")]
+    tables = [read_selection(str(tmp_path / name), columns) for name in ("one", "many")]
     assert tables[0].equals(tables[1])
     assert 0 < first.kept < 3000
     assert first.numbers() == second.numbers()
@@ -336,7 +337,7 @@ def test_no_shard_is_opened(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
 def test_dry_run_tells_and_writes_nothing(tmp_path: Path) -> None:
     out = write(tmp_path, [row("a", score_fb_ok=0.55), row("b", score_fb_ok=0.3)])
     assert select.curate(out, ALL, dry_run=True).kept == 1
-    assert select.read_selection(out) is None
+    assert read_selection(out) is None
     select.curate(out, ALL)
     before = (tmp_path / "selection.parquet").read_bytes()
     loose = curate_recipe(ALL, ["checks.flow_cycle.fb_ok.fail_below=0.2"])
@@ -350,7 +351,7 @@ def test_a_clip_in_two_shards_is_there_once(tmp_path: Path) -> None:
     out = write(tmp_path, [row("a"), row("b")], [row("a"), row("c", status="failed", reason="x")], [row("c")])
     summary = select.curate(out, ALL)
     clips = selected(out)
-    assert len(clips) == select.read_selection(out).num_rows == 3
+    assert len(clips) == read_selection(out).num_rows == 3
     assert clips["a"]["shard"] == "shards/x-000000.tar"
     assert clips["c"]["keep"]
     assert "2 of them rows of clips" in "\n".join(summary.lines())
@@ -360,20 +361,20 @@ def test_nothing_annotated_is_refused(tmp_path: Path) -> None:
     out = write(tmp_path, [row("a", status="failed", reason="no video")])
     with pytest.raises(InputError, match="annotated none of the 1 clips that it found"):
         select.curate(out, ALL)
-    assert select.read_selection(out) is None
+    assert read_selection(out) is None
 
 
 def test_selection_has_its_schema_and_its_recipe(tmp_path: Path) -> None:
     out = write(tmp_path, [row("a")])
     select.curate(out, curate_recipe(ALL, ["checks.sampson=null"]))
-    assert select.read_selection(out).schema.equals(select.SELECTION)
+    assert read_selection(out).schema.equals(SELECTION)
     again = curate_recipe(tmp_path / "selection.yaml", [])
     assert again.checks == Checks(sampson=None)
     json.dumps(select.curate(out, again).numbers())
 
 
 def test_index_columns_that_selections_need_exist() -> None:
-    carried = set(select.SELECTION.names) - {"keep", "weight", "outcome", "reasons", "split"}
+    carried = set(SELECTION.names) - {"keep", "weight", "outcome", "reasons", "split"}
     assert carried <= set(INDEX.names)
     assert pa.types.is_int64(INDEX.field("phash").type)
 
@@ -381,7 +382,7 @@ def test_index_columns_that_selections_need_exist() -> None:
 def test_gates_on_pixels_are_numbers_in_the_selection(tmp_path: Path) -> None:
     out = write(tmp_path, [row("a")])
     select.curate(out, curate_recipe(ALL, ["pixels.edge_px=6", "pixels.uncertainty=1.5"]))
-    selection = select.read_selection(out)
+    selection = read_selection(out)
     assert selection is not None
     assert PixelFilter.of(selection.schema.metadata) == PixelFilter(edge_px=6, uncertainty=1.5)
-    assert selection.schema.remove_metadata().equals(select.SELECTION)
+    assert selection.schema.remove_metadata().equals(SELECTION)

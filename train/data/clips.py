@@ -14,7 +14,8 @@ from jaxtyping import Float32, Int32
 
 from shared import files
 from shared.errors import InputError
-from shared.shards.index import LABELS, SELECTION, TRUST, WORDS, checked
+from shared.shards.index import checked
+from shared.shards.selection import LABELS, selection_uri, stored_schema
 
 MAX_ROWS_IN_MEMORY = 100_000
 """A selection with more rows stays on disk."""
@@ -28,7 +29,7 @@ MAX_CACHED_ROWS = 1000
 
 def find(folder: str) -> str:
     """The selection in the folder of a run, which may also be named itself. Raises InputError if there is none."""
-    uri = folder if folder.endswith(".parquet") else files.join(folder, "selection.parquet")
+    uri = folder if folder.endswith(".parquet") else selection_uri(folder)
     if not files.exists(uri):
         raise InputError(f"{uri} does not exist: run `worldreel curate {folder}` first")
     return uri
@@ -51,12 +52,8 @@ class Selection:
         self.uri = find(str(selection))
         self._identity = files.identity(self.uri)
         schema = self._parquet().schema_arrow
-        if missing := set(SELECTION.names) - set(schema.names):
-            raise InputError(
-                f"{self.uri}: no column {', '.join(sorted(missing))}, expected a selection written by curate"
-            )
         self.metadata: Mapping[bytes, bytes] | None = schema.metadata
-        self._schema = pa.schema([*SELECTION, *(field for field in (*WORDS, *TRUST) if field.name in schema.names)])
+        self._schema = stored_schema(schema, self.uri)
         if self._parquet().metadata.num_rows <= MAX_ROWS_IN_MEMORY:
             self._table = self._parquet().read(self._schema.names).cast(self._schema)
 

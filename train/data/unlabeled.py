@@ -13,7 +13,7 @@ from shared import files, shards, tables
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
 from shared.shards import codecs
-from shared.shards.index import SELECTION
+from shared.shards.selection import SELECTION
 
 WORK_KEY = "unlabeled"
 """Marks the rows of such tars in a selection."""

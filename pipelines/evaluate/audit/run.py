@@ -35,7 +35,7 @@ from shared.clip import AnnotatedClip
 from shared.config import digest
 from shared.errors import InputError
 from shared.geometry import warp
-from shared.shards.index import SELECTION
+from shared.shards.selection import SELECTION
 
 CLIPS_PER_SHARD = 32
 FRAMES, WIDTH = 13, 160

@@ -28,7 +28,7 @@ from shared import files, shards
 from shared.config import Config, dump, load
 from shared.config.old_options import OldOptions, below
 from shared.errors import InputError
-from shared.shards.index import SELECTION
+from shared.shards.selection import SELECTION, read_selection
 from train.config import Decoder, Logging, Phase, TrainRecipe
 from train.config.recipes import TINY
 from train.data.stream import Stream
@@ -187,7 +187,7 @@ def _held_out(out: str, root: Path, recipe: SweepRecipe) -> pa.Table:
 def _select(out: str, recipe: CurateRecipe, folder: Path) -> pa.Table:
     """The clips that the recipe keeps. Shards have absolute uris, so that clips of several runs can be in one selection."""
     select.curate(out, recipe, to=str(folder))
-    table = select.read_selection(str(folder))
+    table = read_selection(str(folder))
     assert table is not None
     table = table.filter(table["keep"])
     absolute = out if files.is_remote(out) else str(Path(out).resolve())

@@ -13,7 +13,7 @@ from curate.verdicts.rules import JudgedTable
 from pipelines.evaluate.ground_truth.filmed import Filmed
 from pipelines.evaluate.labels import errors, report
 from pipelines.evaluate.thresholds import agreement, markdown
-from shared.shards.index import LABELS
+from shared.shards.selection import LABELS
 
 Labels = Mapping[str, bool]
 """For each label that has ground truth, whether it is right. `coverage` counts as a label of its own."""

@@ -13,13 +13,13 @@ import numpy as np
 import yaml
 
 from curate.corpus.sorted_rows import hash_texts
-from curate.select import read_selection
 from pipelines.export.publish import hub
 from pipelines.export.publish.clips import clips_of
 from pipelines.export.publish.data_card import table
 from pipelines.train import run as training
 from shared import files
 from shared.config import load
+from shared.shards.selection import read_selection
 from train import upgrade
 from train.checkpoint import export
 from train.config import ModelConfig, TrainRecipe

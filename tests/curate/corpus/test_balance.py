@@ -11,6 +11,7 @@ import pytest
 from curate import select
 from curate.corpus import similar
 from pipelines.recipes import curate_recipe
+from shared.shards.selection import read_selection
 from tests.curate.test_select import row, write
 from tests.support.browser import CHROMIUM, Browser
 from tests.support.command import refusal, worldreel
@@ -30,7 +31,7 @@ def out(tmp_path: Path) -> str:
 
 def kept(out: str, *options: str) -> dict[str, float]:
     select.curate(out, curate_recipe("default", options))
-    return {clip["clip_id"]: clip["weight"] for clip in select.read_selection(out).to_pylist() if clip["keep"]}
+    return {clip["clip_id"]: clip["weight"] for clip in read_selection(out).to_pylist() if clip["keep"]}
 
 
 def totals(weights: dict[str, float], part: int) -> dict[str, float]:

@@ -12,7 +12,7 @@ from curate.config import PerSource, checks_for
 from curate.report import gallery
 from curate.verdicts.explain import explain, plain_reasons
 from pipelines.curate.search import list_clips
-from shared.shards.index import LABELS, SELECTION
+from shared.shards.selection import LABELS, SELECTION
 from tests.curate.test_select import ALL, curate_recipe, write
 from tests.curate.test_select import row as bare_row
 

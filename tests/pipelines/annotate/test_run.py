@@ -40,6 +40,7 @@ from shared.config import load
 from shared.errors import InputError
 from shared.files.lock import Lock
 from shared.shards import codecs
+from shared.shards.selection import read_selection
 from shared.video import Video
 from tests.support import scene
 from tests.support.command import SMALL
@@ -162,7 +163,7 @@ def test_scores_that_a_list_gives_are_judged_like_those_measured(videos: Path, t
     }
     assert rows["b.mp4", "annotated"]["score.vlm"] is None
     select.curate(str(out), load(CurateRecipe, CurateRecipe(duplicates=None), ["checks.image.aesthetic.fail_below=4"]))
-    table = select.read_selection(str(out))
+    table = read_selection(str(out))
     assert table is not None
     reported = {Path(row["source"]).name: row["reasons"] for row in table.to_pylist() if not row["keep"]}
     assert reported["b.mp4"] == ["image: aesthetic is 3, below 4"]

@@ -10,13 +10,13 @@ import pytest
 
 from curate import measure
 from curate.checks import Checks
-from curate.select import read_selection
 from pipelines.evaluate.experiments import sweep
 from pipelines.evaluate.thresholds.strictness import tightened
 from pipelines.train import run as training
 from shared import shards
 from shared.config import load
 from shared.errors import InputError
+from shared.shards.selection import read_selection
 from tests.support import scene
 
 FAST = [

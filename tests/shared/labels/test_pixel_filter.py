@@ -11,7 +11,7 @@ import pytest
 from shared.clip import AnnotatedClip
 from shared.labels import pixel_filter
 from shared.labels.pixel_filter import PixelFilter
-from shared.shards.index import SELECTION
+from shared.shards.selection import SELECTION
 from tests.support import scene
 
 

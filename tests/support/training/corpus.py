@@ -6,8 +6,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from shared import shards
-from shared.shards.index import SELECTION
 from shared.shards.members import Store
+from shared.shards.selection import SELECTION
 from tests.support import scene
 
 KINDS = ("lateral", "orbit", "follow", "many_moving", "dolly", "handheld")

@@ -16,7 +16,8 @@ from shared import shards
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
 from shared.labels.pixel_filter import PixelFilter
-from shared.shards.index import LABELS, SELECTION, TRUST, WORDS
+from shared.shards.index import WORDS
+from shared.shards.selection import LABELS, SELECTION, TRUST
 from tests.support import scene
 from tests.support.training import ranks
 from train import loop

@@ -15,7 +15,7 @@ import torch
 from shared import files, shards
 from shared.errors import InputError
 from shared.labels.pixel_filter import PixelFilter
-from shared.shards.index import SELECTION
+from shared.shards.selection import SELECTION
 from tests.support import scene
 from train.config import Decoder, Decoding, Generator, Joint, Reading, Size
 from train.data import reader

@@ -9,7 +9,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from shared.errors import InputError
-from shared.shards.index import SELECTION
+from shared.shards.selection import SELECTION
 from train.config import Size
 from train.data import clips
 from train.data.mixture import PERIOD, Schedule, derive_seed, permute

@@ -1,0 +1,128 @@
+"""The selection: the table that says which clips of a run are kept, how often they are drawn, and why the others are not.
+
+This module alone knows its file name and its columns, and reads and writes it. Parquet is imported where it is used, so that
+commands and workers that need no selection start faster.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, BinaryIO, Literal
+
+import pyarrow as pa
+
+from shared import files
+from shared.errors import InputError
+from shared.process import terminal
+from shared.shards.index import PARTS, WORDS
+
+SELECTION = pa.schema(
+    [
+        ("clip_id", pa.string()),
+        ("source", pa.string()),
+        ("dataset", pa.string()),
+        ("keep", pa.bool_()),
+        ("weight", pa.float32()),  # how often, relative to the other clips of its dataset; 0 where not kept
+        ("outcome", pa.string()),  # pass, flag or fail: the worst verdict
+        ("reasons", pa.list_(pa.string())),
+        ("split", pa.string()),  # train, validation or test: a hash of the source decides
+        ("num_frames", pa.int32()),
+        ("height", pa.int32()),
+        ("width", pa.int32()),
+        ("fps", pa.float32()),
+        ("caption", pa.string()),
+        ("work_key", pa.string()),
+        ("shard", pa.string()),  # path of the tar, relative to the run's folder: "shards/x.tar"; or a whole uri
+        ("parts", PARTS),
+    ]
+)
+"""The columns that every selection has. With them alone the trainer can read the byte ranges of any kept clip."""
+
+LABELS = ("video", "flow", "cameras", "depth", "dynamic", "scene_flow")
+"""The labels that get a verdict of their own."""
+
+TRUST = pa.schema(
+    [
+        ("trusted", pa.list_(pa.string())),  # of LABELS, those that the clip has and no failed check doubts
+        ("partial_weight", pa.float32()),  # `weight` of a clip that is not kept only for doubtful labels; otherwise 0
+        ("quality", pa.float32()),  # from 0 to 1, higher is better
+    ]
+)
+"""The verdict for each label, and the quality score."""
+
+CURATED = pa.schema([*SELECTION, *WORDS, *TRUST])
+"""The columns that `curate` writes. Selections of audits, of synthetic rooms and of earlier releases have only `SELECTION`."""
+
+
+def selection_uri(out: str | Path) -> str:
+    return files.join(str(out), "selection.parquet")
+
+
+def has_selection(out: str | Path) -> bool:
+    return files.exists(selection_uri(out))
+
+
+def no_selection(out: str) -> InputError:
+    return InputError(f"{out}: has no selection, run `{terminal.command('worldreel', 'curate', out)}` first")
+
+
+def stored_schema(found: pa.Schema, uri: str) -> pa.Schema:
+    """The columns of `CURATED` that a file with the schema `found` has. Raises InputError if the file is no selection."""
+    if missing := set(SELECTION.names) - set(found.names):
+        raise InputError(f"{uri}: no column {', '.join(sorted(missing))}, expected a selection written by curate")
+    return pa.schema([field for field in CURATED if field.name in found.names])
+
+
+def read_selection(out: str | Path, columns: list[str] | None = None) -> pa.Table | None:
+    """Reads these columns of a run's selection, by default those of `SELECTION`. Returns None if there is no selection yet."""
+    from pyarrow import parquet
+
+    if not has_selection(out):
+        return None
+    with files.open_input(selection_uri(out)) as file:
+        return parquet.read_table(file, columns=columns or SELECTION.names)
+
+
+def iter_selection(out: str, columns: Sequence[str]) -> Iterator[list[dict[str, Any]]]:
+    """Yields the rows of a run's selection, 1000 at a time, with those of these columns that it has."""
+    from pyarrow import parquet
+
+    with files.open_input(selection_uri(out)) as file:
+        for batch in parquet.ParquetFile(file).iter_batches(1000, columns=columns):
+            yield batch.to_pylist()
+
+
+def find_selected(out: str, clip_id: str) -> dict[str, Any] | None:
+    """Reads the verdict of one clip. Returns None without a selection, or if the clip is newer than it."""
+    from pyarrow import parquet
+
+    if not has_selection(out):
+        return None
+    columns = ["clip_id", "keep", "outcome", "reasons", "weight", "split", "shard", *TRUST.names]
+    with files.open_input(
+        selection_uri(out)
+    ) as file:  # without threads: one that still reads when Python ends would abort it
+        selection = parquet.ParquetFile(file)
+        for group in range(selection.num_row_groups):
+            row = selection.read_row_group(group, ["clip_id"], use_threads=False)["clip_id"].index(clip_id).as_py()
+            if row >= 0:
+                return selection.read_row_group(group, columns, use_threads=False).slice(row, 1).to_pylist()[0]
+    return None
+
+
+def write_selection(
+    out: str | Path,
+    tables: Iterable[pa.Table],
+    schema: pa.Schema = SELECTION,
+    *,
+    row_group: int | None = None,
+    compression: Literal["zstd", "snappy"] = "zstd",
+) -> None:
+    """Writes the columns of `schema` of all tables as a run's selection, whole or not at all. One table at a time is in memory."""
+    from pyarrow import parquet
+
+    def write(file: BinaryIO) -> None:
+        with parquet.ParquetWriter(file, schema, compression=compression) as writer:
+            for table in tables:
+                writer.write_table(table.select(schema.names).cast(schema), row_group_size=row_group)
+
+    files.write_whole(selection_uri(out), write)
