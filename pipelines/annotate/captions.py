@@ -18,8 +18,8 @@ from annotate.plan import Plan
 from annotate.text.base import Describer, Off
 from annotate.text.embedding import Embedding
 from annotate.text.transformers import TransformersCaptioner
-from pipelines.engine import task_list
 from pipelines.engine.config import Fleet
+from pipelines.engine.parallel import map_tasks
 from pipelines.engine.progress import number
 from pipelines.engine.tasks import Done, Task, Worker
 from pipelines.engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
@@ -78,7 +78,7 @@ def add(
         with closing(pool):
             tasks = _tasks(out, label, options.fleet, counts, redo=redo)
             with closing(_Indexes(out, lock, options, label)) as indexes:
-                for task, outcome in task_list.run(pool, tasks):
+                for task, outcome in map_tasks(pool, tasks):
                     if isinstance(outcome, Done):
                         counts.added += 1
                         indexes.add(task, outcome.value, counts.added)
@@ -141,7 +141,7 @@ def _start(
     worker = Worker(
         factory=f"{__name__}:ClipDescriber",
         arguments={"options": options.model_dump(mode="json"), "label": label, "folder": shards.folder_of(out)},
-        kinds=frozenset(("annotate",)),
+        kinds=frozenset(("describe",)),
         threads=max(1, int(model.cpus)),
         cpus=model.cpus,
         gpus=model.gpus,
@@ -174,7 +174,7 @@ def _rows_without(out: str, label: Label, counts: Counts, *, redo: bool) -> Iter
 def _tasks(out: str, label: Label, fleet: Fleet, counts: Counts, *, redo: bool) -> Iterator[Task]:
     for row in _rows_without(out, label, counts, redo=redo):
         shard = row["shard"].removesuffix(".tar")
-        yield Task(kind="annotate", key=row["clip_id"], shard=shard, arguments=row, timeout_s=fleet.clip_timeout_s)
+        yield Task(kind="describe", key=row["clip_id"], shard=shard, arguments=row, timeout_s=fleet.clip_timeout_s)
 
 
 class _Indexes:

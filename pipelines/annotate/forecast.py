@@ -16,7 +16,7 @@ from annotate.ingest import cut_list, given, sampling
 from pipelines import sources, upgrade
 from pipelines.annotate import redo
 from pipelines.annotate import run as annotation
-from pipelines.annotate.worker import Worker
+from pipelines.annotate.worker import TaskRunner
 from pipelines.engine import manifest
 from pipelines.engine.progress import Progress, duration, number
 from pipelines.engine.tasks import Task
@@ -136,7 +136,7 @@ def _cost_of_trial(entries: list[Entry], recipe: AnnotateRecipe, mean_frames: fl
     cut = recipe.cut
     affordable = max(_TRIAL_PIXELS // (cut.height * cut.width), _MIN_TRIAL_FRAMES)
     trial = (recipe if is_complete else embedded).changed(cut=cut.changed(frames=min(cut.frames, affordable)))
-    worker = Worker(**annotation.worker(trial, annotates=True).arguments)
+    worker = TaskRunner(**annotation.worker(trial, annotates=True).arguments)
     for entry in entries:
         with contextlib.suppress(ValueError), tempfile.TemporaryDirectory() as folder:
             frames, seconds, num_bytes = _label_first_clip(worker, entry, folder)
@@ -151,7 +151,7 @@ def _methods(recipe: AnnotateRecipe) -> list[tuple[str, float]]:
     return [(stage.kind, stage.gpus) for stage in recipe.plan.stages]
 
 
-def _label_first_clip(worker: Worker, entry: Entry, folder: str) -> tuple[int, float, int]:
+def _label_first_clip(worker: TaskRunner, entry: Entry, folder: str) -> tuple[int, float, int]:
     """The frames, seconds and bytes of an entry's first clip. Raises InputError if it has none."""
     uri, end = files.join(folder, "clips.json"), min(entry.start + _TRIAL_SECONDS, entry.end or np.inf)
     arguments = {"entry": asdict(replace(entry, end=end)), "to": uri}

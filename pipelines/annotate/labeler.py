@@ -18,7 +18,7 @@ _TRIAL_SHAPE = (5, 128, 192)
 """Frames, height and width: the smallest clip that every network accepts."""
 
 
-class Chain:
+class Labeler:
     """The loaded annotators of a recipe."""
 
     def __init__(self, recipe: AnnotateRecipe, threads: int) -> None:

@@ -38,7 +38,7 @@ _BYTES_PER_PIXEL = 150
 """Memory per pixel of every frame while a clip is annotated: frames, labels and intermediate results."""
 _PROCESS_BYTES = 2 << 30
 """The memory of a process with torch and the other libraries, before it gets a clip."""
-_WORKER, _NETWORKS = "pipelines.annotate.worker:Worker", "pipelines.annotate.worker:load_networks"
+_WORKER, _NETWORKS = "pipelines.annotate.worker:TaskRunner", "pipelines.annotate.worker:load_networks"
 
 
 @dataclass(frozen=True, kw_only=True)

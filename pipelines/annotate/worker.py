@@ -131,7 +131,7 @@ def clip_source(dataset: str, recipe: "AnnotateRecipe") -> ClipSource:
     return VideoClips(recipe, config) if isinstance(config, Footage) else SceneClips(recipe, config)
 
 
-class Worker:
+class TaskRunner:
     """Holds the loaded annotators. It is called with a task and returns numbers and strings."""
 
     def __init__(
@@ -158,15 +158,15 @@ class Worker:
         self._recipe = AnnotateRecipe.model_validate(recipe)
         self._source, self._earlier = source, earlier
         self._clip_sources: dict[str, ClipSource] = {}
-        self._chain = self._load(threads) if annotates else None
+        self._labeler = self._load(threads) if annotates else None
 
     def _load(self, threads: int) -> Annotators:
-        from pipelines.annotate.labeler import Chain  # not at the top: it imports torch
+        from pipelines.annotate.labeler import Labeler  # not at the top: it imports torch
 
         with sharing.loading_through(sharing.Client(calls.caller) if calls.caller else None):
-            chain = Chain(self._recipe, threads)
-        chain.trial()
-        return chain
+            labeler = Labeler(self._recipe, threads)
+        labeler.trial()
+        return labeler
 
     def __call__(self, task: Task) -> dict[str, Any]:
         try:
@@ -192,17 +192,17 @@ class Worker:
 
     def _annotate(self, *, dataset: str, cut_uri: str, number: int, to: str, shard: str) -> dict[str, Any]:
         """Annotate one clip and write it as an artifact."""
-        assert self._chain is not None, "a worker without models was given a clip"
+        assert self._labeler is not None, "a worker without models was given a clip"
         clock, source = calls.CallerClock(calls.caller) if calls.caller else Clock(), self._clip_source(dataset)
         clip = source.load(cut_uri, number)
         clock.lap("decode")
-        licences, kept = self._chain.licences(clip), []
+        licences, kept = self._labeler.licences(clip), []
         if self._earlier is not None:
             earlier = redo.Earlier(**self._earlier)
             clip, kept = redo.fill(clip, earlier, shard, redo.label_keys(self._recipe))
             licences |= redo.text_licences(clip, earlier)
             clock.lap("reuse")
-        clip = self._chain(clip, clock, kept)
+        clip = self._labeler(clip, clock, kept)
         key = redo.work_key(clip.id, self._recipe)
         row = shards.index_row(clip, dataset=dataset, work_key=key, annotator_licences=licences)
         members = shards.encode(clip, self._recipe.store, truth=source.truth)

@@ -18,7 +18,7 @@ from shared.errors import InputError
 from shared.process.clock import Clock
 
 if TYPE_CHECKING:
-    from pipelines.annotate.labeler import Chain
+    from pipelines.annotate.labeler import Labeler
     from pipelines.recipes import AnnotateRecipe
 
 LABELS = ("rgb", "overlay", "cameras", "depth", "points", "flow", "key_flow", "motion", "tracks")
@@ -66,7 +66,7 @@ def label(
     try:
         config = _recipe(recipe, options)
         clips = given if isinstance(source, np.ndarray) else _clips_of_video(os.fspath(source), fps, config)
-        return [_chain(config.model_dump_json())(clip, Clock()) for clip in clips]
+        return [_load_labeler(config.model_dump_json())(clip, Clock()) for clip in clips]
     finally:
         cv2.setNumThreads(threads)  # annotators set it for the process, which is the caller's here
 
@@ -88,16 +88,16 @@ def _automatic() -> "AnnotateRecipe | dict":
 
 
 @functools.lru_cache(maxsize=1)
-def _chain(recipe_json: str) -> "Chain":
+def _load_labeler(recipe_json: str) -> "Labeler":
     import torch
 
-    from pipelines.annotate.labeler import Chain
+    from pipelines.annotate.labeler import Labeler
     from pipelines.recipes import AnnotateRecipe
 
     recipe = AnnotateRecipe.model_validate_json(recipe_json)
     for annotator in recipe.annotators:
         annotator.check()
-    return Chain(recipe, torch.get_num_threads())
+    return Labeler(recipe, torch.get_num_threads())
 
 
 def _clip_of_array(rgb: np.ndarray, fps: float) -> AnnotatedClip:

@@ -18,7 +18,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from dataclasses import replace
-from typing import Any, TypeVar, get_args
+from typing import Any, TypeVar
 
 from pipelines.engine.config import Fleet
 from pipelines.engine.journal import Journal
@@ -28,6 +28,7 @@ from pipelines.engine.shard import Folders, OpenShard, remove_all
 from pipelines.engine.tasks import (
     MAX_WAIT_S,
     RULES,
+    SCHEDULED,
     Done,
     Failure,
     FailureKind,
@@ -77,7 +78,7 @@ class Scheduler:
         self._pool: WorkerPool
         self._workers: Sequence[Worker] = ()
         self._open: dict[str, OpenShard] = {}
-        self._todo: dict[TaskKind, list[Pending]] = {kind: [] for kind in get_args(TaskKind)}
+        self._todo: dict[TaskKind, list[Pending]] = {kind: [] for kind in SCHEDULED}
         self._alone: list[Pending] = []
         """Tasks that need a machine to themselves."""
         self._paused: list[tuple[float, Callable[[], None]]] = []

@@ -9,9 +9,16 @@ from pipelines.engine.config import Fleet
 LOG_BYTES = 4000
 """A failure keeps at most this much of the worker's last output."""
 
-TaskKind = Literal["pack", "annotate", "cut"]
-"""Most urgent first: a task near the end of its shard frees the disk."""
-TIME_LIMITS: dict[TaskKind, str] = {"pack": "video_timeout_s", "annotate": "clip_timeout_s", "cut": "video_timeout_s"}
+TaskKind = Literal["pack", "annotate", "cut", "describe", "export"]
+SCHEDULED: tuple[TaskKind, ...] = ("pack", "annotate", "cut")
+"""The kinds that the scheduler runs, the most urgent first: a task near the end of its shard frees the disk."""
+TIME_LIMITS: dict[TaskKind, str] = {
+    "pack": "video_timeout_s",
+    "annotate": "clip_timeout_s",
+    "cut": "video_timeout_s",
+    "describe": "clip_timeout_s",
+    "export": "clip_timeout_s",
+}
 """The options of `fleet` that limit the time in which a task makes no progress."""
 FailureKind = Literal[
     "refused",  # by an InputError: the data are not what they should be
@@ -60,7 +67,7 @@ MAX_WAIT_S = 30.0
 
 @dataclass(frozen=True, kw_only=True)
 class Task:
-    """One unit of work: cut and screen a video, annotate a clip, or pack a shard."""
+    """One unit of work: cut and screen a video, pack a shard, or annotate, describe (caption or embed) or export a clip."""
 
     kind: TaskKind
     key: str
@@ -142,7 +149,7 @@ class Worker:
     arguments: dict[str, Any] = field(default_factory=dict)
     path: tuple[str, ...] = ()
     """Folders that are added to the module search path."""
-    kinds: frozenset[TaskKind] = frozenset(("pack", "annotate", "cut"))
+    kinds: frozenset[TaskKind] = frozenset(SCHEDULED)
     """Tasks that it accepts."""
     at_first: "Worker | None" = None
     """A lighter worker that the process runs until it gets a task which that one does not accept. It has no models, so it starts

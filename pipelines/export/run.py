@@ -22,8 +22,8 @@ from typing import Any
 from curate.corpus.find import find_row
 from pipelines.curate import kept as chosen
 from pipelines.curate.kept import Row
-from pipelines.engine import task_list
 from pipelines.engine.config import Fleet
+from pipelines.engine.parallel import map_tasks
 from pipelines.engine.progress import number
 from pipelines.engine.tasks import Done, Task, Worker
 from pipelines.engine.workers.pool import InlinePool, LocalPool, this_machine
@@ -83,11 +83,11 @@ def export_all(
     _check_destination(to, settings)
     count = 1 if clip_id is not None else workers or int(this_machine(with_gpus=False)["CPU"])
     arguments = {"folder": shards.folder_of(out), "to": to, "format_name": format_name, "size": size}
-    worker = Worker(factory=f"{__name__}:Exporter", arguments=arguments)
+    worker = Worker(factory=f"{__name__}:Exporter", arguments=arguments, kinds=frozenset(("export",)))
     with Lock(to, "export"), closing(InlinePool(worker) if count == 1 else LocalPool([worker] * count)) as pool:
         files.write_whole(files.join(to, SETTINGS), json.dumps(settings).encode())
         report = _Report(others=set(files.sizes(files.join(to, RECORDS))))
-        for task, outcome in task_list.run(pool, _tasks(runs, to, report)):
+        for task, outcome in map_tasks(pool, _tasks(runs, to, report)):
             if isinstance(outcome, Done):
                 report.add(outcome.value, is_new=True)
             else:
@@ -208,7 +208,7 @@ def _tasks(runs: Iterable[list[Row]], to: str, report: _Report) -> Iterator[Task
                 continue
             files.remove(uri)
         arguments = {"rows": rows, "digest": digest, "uri": uri}
-        yield Task(kind="annotate", key=key, shard=rows[0]["shard"], arguments=arguments, timeout_s=timeout_s)
+        yield Task(kind="export", key=key, shard=rows[0]["shard"], arguments=arguments, timeout_s=timeout_s)
 
 
 class Exporter:

@@ -34,7 +34,7 @@ def fit_workers(
     num_assistants = (fleet.cpu_workers or max(cpus_left, 0)) if (annotator.networks or annotator).gpus else 0
     are_enough = num_assistants >= (len(workers) if annotator.networks else 1)
     if are_enough and all_fit:  # otherwise assistants may find no room, and annotators must do everything
-        workers = [replace(worker, kinds=frozenset(("annotate",))) for worker in workers]
+        workers = [replace(worker, kinds=worker.kinds - assistant.kinds) for worker in workers]
     if len(workers) > 1 and not (num_assistants or annotator.gpus or grows):  # on a cluster, the others may come late
         workers[-1] = replace(workers[-1], at_first=assistant)
     return workers + [assistant] * num_assistants
@@ -52,7 +52,7 @@ def _fit_copies(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bo
 
 
 def _fit_groups(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bool) -> tuple[list[Worker], float, bool]:
-    """The same for workers that share networks: one group for each GPU, or without GPUs for each machine.
+    """Like `_fit_copies`, for workers that share networks: one group for each GPU, or without GPUs for each machine.
 
     All groups have the size that the smallest machine allows, so that Ray can place any of them on any machine.
     """

@@ -19,7 +19,7 @@ import numpy as np
 import yaml
 from matplotlib.figure import Figure  # not pyplot: it keeps global state and looks for a display
 
-from pipelines.annotate.labeler import Chain
+from pipelines.annotate.labeler import Labeler
 from pipelines.evaluate.experiments import arms as ablation
 from pipelines.evaluate.model import measures as evaluate
 from pipelines.evaluate.model import run as model_evaluation
@@ -146,7 +146,7 @@ def _train_and_measure(
     models, has_decoder = parts.load(folder / "model"), ablation.has_decoder(recipe)
     for module in models.modules:
         module.to(usual_device())
-    chain, per_clip = Chain(annotators, threads=1), []
+    chain, per_clip = Labeler(annotators, threads=1), []
     true_features, generated_features = evaluate.Normal(), evaluate.Normal()
     for index, batch in enumerate(batches):
         clip = ablation.continued(models, batch, steps=steps, seed=index)

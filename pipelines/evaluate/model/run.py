@@ -16,7 +16,7 @@ import numpy as np
 from jaxtyping import UInt8
 from torch import Tensor
 
-from pipelines.annotate.labeler import Chain
+from pipelines.annotate.labeler import Labeler
 from pipelines.engine.progress import number
 from pipelines.evaluate.model import judges, networks
 from pipelines.evaluate.model import measures as evaluate
@@ -86,7 +86,7 @@ def evaluate_model(
     # all paths are opened before the first clip is measured, so that a wrong one is refused at once
     distances, quality_networks = _load_distances(options), _load_quality_networks(options)
     clips_of = {folder: _read_clips(folder) for folder in generated}
-    chain, finished = Chain(recipe, threads=1), _read_partial(json_)
+    chain, finished = Labeler(recipe, threads=1), _read_partial(json_)
     results: dict[str, Any] = {}
     for folder, clips in clips_of.items():
         measured: dict[str, Any] = {}

@@ -20,15 +20,15 @@ def _needs_a_trial(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_trial_passes_every_annotator_of_the_embedded_recipe() -> None:
-    labeler.Chain(AnnotateRecipe(), 1).trial()
+    labeler.Labeler(AnnotateRecipe(), 1).trial()
 
 
 def test_a_recipe_without_weights_or_gpus_needs_no_trial(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.undo()
     monkeypatch.setattr(labeler, "trial_clip", None)
-    labeler.Chain(AnnotateRecipe(), 1).trial()
+    labeler.Labeler(AnnotateRecipe(), 1).trial()
     with pytest.raises(TypeError):
-        labeler.Chain(AnnotateRecipe(flow=Dis(gpus=0.5)), 1).trial()
+        labeler.Labeler(AnnotateRecipe(flow=Dis(gpus=0.5)), 1).trial()
 
 
 def test_a_model_that_fails_on_its_first_frames_ends_the_run_before_a_clip_is_touched(
@@ -55,7 +55,7 @@ def test_cameras_that_cannot_be_tried_on_a_few_frames_are_given(monkeypatch: pyt
     recipe = AnnotateRecipe()
     monkeypatch.setattr(type(recipe.cameras), "tries_small", False)
     monkeypatch.setattr(type(recipe.cameras), "load", lambda self: lambda clip, flow: 1 / 0)
-    labeler.Chain(recipe, 1).trial()
+    labeler.Labeler(recipe, 1).trial()
     monkeypatch.setattr(type(recipe.cameras), "tries_small", True)
     with pytest.raises(InputError, match=r"cameras \(flow_ba\): fails on a trial"):
-        labeler.Chain(recipe, 1).trial()
+        labeler.Labeler(recipe, 1).trial()

@@ -140,4 +140,4 @@ def test_a_machine_that_does_not_share_the_disk_is_refused(tmp_path: Path) -> No
     """Otherwise its labels would lie where nobody looks for them."""
     missing = str(tmp_path / "out" / "recipe.yaml")
     with pytest.raises(InputError, match=r"out/recipe\.yaml: is not on .*; the machines of a cluster need a disk"):
-        worker.Worker(recipe={}, annotates=False, threads=1, shared=(missing,))
+        worker.TaskRunner(recipe={}, annotates=False, threads=1, shared=(missing,))

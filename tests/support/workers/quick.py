@@ -28,7 +28,7 @@ from tests.support.workers.wild import misbehave
 ROOT = Path(__file__).resolve().parents[3]
 
 
-class QuickWorker(worker.Worker):
+class QuickWorker(worker.TaskRunner):
     """The real worker with `Labels` in the annotators' place."""
 
     def _load(self, threads: int) -> worker.Annotators:
