@@ -1,8 +1,7 @@
 """Any depth model of the transformers library, by its hub id: Depth Anything, Depth Pro, ZoeDepth, DPT and what comes next."""
 
-import math
 from dataclasses import replace
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
+from typing import Annotated, Any, ClassVar, Literal
 
 import numpy as np
 from jaxtyping import Float32, UInt8
@@ -16,9 +15,6 @@ from annotate.stage import Stage
 from shared.clip import AnnotatedClip, RawDepth
 from shared.errors import InputError
 
-if TYPE_CHECKING:
-    from torch import Tensor
-
 (ZOE_DEPTH,) = hub_weights("Intel/zoedepth-nyu-kitti", None, "MIT")
 """The model that the benchmark on filmed footage was run with."""
 
@@ -27,6 +23,7 @@ class Transformers(Annotator):
     """A model of `AutoModelForDepthEstimation`, one frame at a time."""
 
     provides: ClassVar = ("raw_depth",)
+    version: ClassVar[int] = 2
 
     kind: Literal["transformers"] = "transformers"
     model: str = "depth-anything/Depth-Anything-V2-Small-hf"
@@ -69,8 +66,15 @@ class Loaded:
     """Fills depth."""
 
     def __init__(self, config: Transformers, processor: Any, net: Any) -> None:
+        from annotate.networks import int8, zoedepth
+
         self._config, self._processor, self._device = config, processor, device_of(config.gpus)
         self._net = net.float().to(self._device).eval()  # transformers keeps the precision of the file
+        self._name = f"{config.model}@{config.revision}"
+        self._is_tuned = net.config.model_type == "zoedepth" and self._device == "cpu"
+        if self._is_tuned:
+            zoedepth.tune_for_cpu(self._net)
+            self._name += f" {zoedepth.NUM_PIXELS_ON_CPU} {int8.precision_on_cpu()}"
         kind = getattr(net.config, "depth_estimation_type", "relative" if _is_midas(net.config) else "metric")
         self._relative = kind == "relative" if config.relative is None else config.relative
 
@@ -87,29 +91,24 @@ class Loaded:
 
     def _run(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> Float32[np.ndarray, "B H W"]:
         """The model's output, z or relative inverse depth, at the size of the frames."""
-        return cached(f"{self._config.model}@{self._config.revision}", [rgb], lambda: [self._predict(rgb)])[0]
+        return cached(self._name, [rgb], lambda: [self._predict(rgb)])[0]
 
     def _predict(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> Float32[np.ndarray, "B H W"]:
         import torch
 
+        from annotate.networks import zoedepth
+
         size = rgb.shape[1], rgb.shape[2]
+        options = zoedepth.options_on_cpu(*size) if self._is_tuned else {}
         with torch.inference_mode():
-            outputs = self._net(**self._processor(images=list(rgb), return_tensors="pt").to(self._device))
+            outputs = self._net(**self._processor(images=list(rgb), return_tensors="pt", **options).to(self._device))
             if self._net.config.model_type == "zoedepth":
-                depth = _without_padding(outputs.predicted_depth, size, self._processor.do_pad)
+                padded = options.get("do_pad", self._processor.do_pad)
+                depth = zoedepth.without_padding(outputs.predicted_depth, size, padded)
             else:
                 resized = self._processor.post_process_depth_estimation(outputs, target_sizes=[size] * len(rgb))
                 depth = torch.stack([output["predicted_depth"].squeeze() for output in resized])
         return np.nan_to_num(depth.float().cpu().numpy(), posinf=0, neginf=0).clip(min=0)
-
-
-def _without_padding(depth: "Tensor", size: tuple[int, int], padded: bool) -> "Tensor":
-    """ZoeDepth's output at the size of the frames. Its processor's own method for this needs torchvision."""
-    from torch.nn.functional import interpolate
-
-    top, left = (int(3 * math.sqrt(side / 2)) * padded for side in size)
-    resized = interpolate(depth[:, None], (size[0] + 2 * top, size[1] + 2 * left), mode="bilinear")
-    return resized[:, 0, top : top + size[0], left : left + size[1]]
 
 
 def _is_midas(config: Any) -> bool:

@@ -4,8 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from annotate.depth.transformers import Transformers, _without_padding
+from annotate.depth.transformers import Transformers
 from annotate.flow.dis import Dis
+from annotate.networks.zoedepth import without_padding
 from shared.errors import InputError
 from tests.support import scene
 from tests.support.labeling import bare, label
@@ -82,5 +83,5 @@ def test_zoe_depth_loses_its_padding():
 
     padded = torch.zeros(1, 80, 108)
     padded[:, 15:-15, 18:-18] = 1
-    assert (_without_padding(padded, (50, 72), padded=True) == 1).all()
-    assert _without_padding(padded, (50, 72), padded=False).mean() < 0.5
+    assert (without_padding(padded, (50, 72), padded=True) == 1).all()
+    assert without_padding(padded, (50, 72), padded=False).mean() < 0.5

@@ -1,0 +1,48 @@
+"""ZoeDepth (arXiv 2302.12288) of `transformers`: how frames go in and depth comes out, and its tuning for a CPU."""
+
+import functools
+import math
+from typing import Any
+
+import torch
+from jaxtyping import Float
+from torch import Tensor, nn
+from torch.nn.functional import interpolate
+
+from annotate.networks import int8
+
+NUM_PIXELS_ON_CPU = 256 * 384
+"""Frames of this size without padding give depth as good as the processor's, in half the time. Smaller ones give far worse."""
+MULTIPLE = 32
+"""The network takes sides that are multiples of this."""
+
+
+def tune_for_cpu(net: Any) -> None:
+    """Changes the network in place. The bins of the metric head stay float32: a rounded depth turns surfaces into stairs."""
+    if int8.is_fast():
+        int8.quantize(net.backbone, net.neck, net.relative_head)
+    for parameter in net.parameters():  # while one of them points into the file, all of it stays in memory
+        parameter.data = parameter.data.clone()
+    net.to(memory_format=torch.channels_last)
+    for module in net.modules():
+        if type(module).__name__ == "BeitRelativePositionBias":
+            _remember_last(module)
+
+
+def _remember_last(module: nn.Module) -> None:
+    """For a module whose output depends only on the size of the frame."""
+    module.forward = functools.lru_cache(maxsize=1)(module.forward)
+
+
+def options_on_cpu(height: int, width: int) -> dict[str, Any]:
+    """The options of the processor for frames of this size."""
+    scale = math.sqrt(NUM_PIXELS_ON_CPU / (height * width))
+    rows, columns = (MULTIPLE * max(round(side * scale / MULTIPLE), 1) for side in (height, width))
+    return {"do_pad": False, "keep_aspect_ratio": False, "size": {"height": rows, "width": columns}}
+
+
+def without_padding(depth: Float[Tensor, "B h w"], size: tuple[int, int], padded: bool) -> Float[Tensor, "B H W"]:
+    """The network's output at the size of the frames. The processor's own method for this needs torchvision."""
+    top, left = (int(3 * math.sqrt(side / 2)) if padded else 0 for side in size)
+    resized = interpolate(depth[:, None], (size[0] + 2 * top, size[1] + 2 * left), mode="bilinear")
+    return resized[:, 0, top : top + size[0], left : left + size[1]]
