@@ -13,9 +13,10 @@ from torch import Tensor
 from shared.clip import AnnotatedClip, Clip, num_keys
 from train.data import sample
 from train.data.noise import Noise
-from train.generate.rendering import detail, labels, warping
-from train.models import diffusion, dit, latents, outputs
+from train.generate import warping
+from train.models import detail, diffusion, dit, latents, outputs
 from train.models.parts import Models
+from train.renderer import labels
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -18,11 +18,10 @@ from shared.clip import KEY_STRIDE, AnnotatedClip
 from shared.errors import InputError
 from shared.geometry import metrics, warp
 from train.data import sample
-from train.generate import sampling
-from train.generate.rendering import splatting
-from train.generate.rendering.detail import coarser
+from train.generate import sampling, splatting
 from train.generate.sampling import Sampler, denoise
 from train.models import dit, latents
+from train.models.detail import coarser
 from train.models.parts import Models
 
 

@@ -24,10 +24,9 @@ from train.bases.base import Base, pretrained
 from train.config import DecoderConfig, ModelConfig
 from train.data.latent_cache import LatentWriter
 from train.data.sample import FPS, Batch, Predicted, check_size
-from train.generate.rendering import detail
-from train.generate.rendering.renderer import Renderer
-from train.models import dit, latents, lora
+from train.models import detail, dit, latents, lora
 from train.models.dpt import TemporalDPT
+from train.renderer.network import Renderer
 
 PARTS = ("vae", "text_encoder", "transformer", "decoder", "renderer")
 WEIGHTS = "diffusion_pytorch_model.safetensors"

@@ -15,10 +15,10 @@ from shared.errors import InputError
 from train.config import Autoencoder, Decoder, Generator, Joint, Phase, Rendering, SelfSupervised, Stage
 from train.data.noise import Noise
 from train.data.sample import Batch, sent, unit
-from train.generate.rendering.losses import weighted_losses as rendering_losses
 from train.losses import autoencoder, supervised, terms
 from train.models import diffusion, dit, latents, lora
 from train.models.parts import Models
+from train.renderer.losses import weighted_losses as rendering_losses
 
 Losses = dict[str, Tensor]
 

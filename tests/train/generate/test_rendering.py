@@ -21,10 +21,11 @@ from train.config import ModelConfig, Parallel, Rendering
 from train.config.recipes import ROOMS_RENDERER, TINY
 from train.data import sample
 from train.data.noise import Noise
-from train.generate.rendering import losses, splatting
-from train.generate.rendering.renderer import Renderer
+from train.generate import splatting
 from train.generate.sampling import Sampler, decode, denoise, generate
 from train.models import parts
+from train.renderer import losses
+from train.renderer.network import Renderer
 from train.step import parallel
 
 SAMPLER = Sampler(steps=1, guidance=1.0)

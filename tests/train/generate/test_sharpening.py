@@ -17,9 +17,9 @@ from shared.geometry import metrics
 from tests.support.training import examples
 from train.config import LatentConfig, ModelConfig
 from train.data import sample
-from train.generate.rendering import detail, warping
+from train.generate import warping
 from train.generate.sampling import generate
-from train.models import inbetween, latents, outputs
+from train.models import detail, inbetween, latents, outputs
 
 ROOM = 6
 """A ball rolls away while the camera orbits. Objects that leave the view or hide each other are followed less well."""

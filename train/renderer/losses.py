@@ -11,13 +11,13 @@ from shared.geometry import warp
 from train.config import Rendering
 from train.data.noise import Noise
 from train.data.sample import Batch, sent, unit
-from train.generate.rendering.detail import coarser
-from train.generate.rendering.geometry_head import Geometry
-from train.generate.rendering.splatting import NEAR_PLANE
+from train.generate.splatting import NEAR_PLANE
 from train.losses import supervised
 from train.losses.reduce import masked_mean
 from train.models import diffusion, dit, latents, outputs, pose
+from train.models.detail import coarser
 from train.models.parts import Models
+from train.renderer.geometry_head import Geometry
 
 GRID_STEP_PX = 4
 """The spacing of the points whose tracks are compared."""

@@ -14,10 +14,10 @@ from torch.nn import functional as F
 from shared import camera
 from shared.geometry import warp
 from train.data.sample import Predicted
-from train.generate.rendering import splatting
-from train.generate.rendering.geometry_head import Geometry, GeometryHead, dilate
-from train.generate.rendering.unet import UNet, zero_init
+from train.generate import splatting
 from train.models import outputs, pose
+from train.renderer.geometry_head import Geometry, GeometryHead, dilate
+from train.renderer.unet import UNet, zero_init
 
 WIDTHS = (64, 96, 128)
 """Channels at four times, twice and once the resolution of the latents."""

@@ -13,8 +13,8 @@ from torch.nn import functional as F
 from shared.clip import KEY_STRIDE
 from shared.geometry import warp
 from train.data.sample import Predicted
-from train.generate.rendering.unet import Bottleneck, UNet, zero_init
 from train.models import outputs, pose
+from train.renderer.unet import Bottleneck, UNet, zero_init
 
 WIDTHS = (48, 80, 128)
 """Channels at four times, twice and once the resolution of the latents."""
