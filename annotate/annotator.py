@@ -57,7 +57,7 @@ class Annotator(Config):
     """The licence of its code and its published weights."""
 
     provides: ClassVar[tuple[str, ...]] = ()
-    """This and the next five are explained in `Stage`. An annotator that provides nothing gets the defaults of its recipe key."""
+    """`Stage` explains `provides` to `version`. An annotator that provides nothing gets the defaults of its recipe key."""
     offers: ClassVar[tuple[str, ...]] = ()
     requires: ClassVar[tuple[str, ...]] = ()
     uses: ClassVar[tuple[str, ...]] = ()
@@ -65,21 +65,31 @@ class Annotator(Config):
     version: ClassVar[int] = 1
 
     needs_cameras: ClassVar[bool] = True
-    """For a depth annotator that declares no labels. False: it runs before the cameras, which then start from its depth."""
+    """Whether a depth annotator that declares no labels runs after the cameras. False: they start from its depth."""
 
-    tries_small: ClassVar[bool] = True
-    """Whether a trial on a few small frames tells if it works. False: its `load()` tells."""
+    supports_smoke_test: ClassVar[bool] = True
+    """Whether a smoke test on a few small frames tells if it works. False: its `load()` tells."""
 
-    sure: ClassVar[bool] = False
-    """Whether it works on every CPU as long as its options ask for no network, so that it needs no trial."""
+    skip_smoke_test: ClassVar[bool] = False
+    """Whether it works on every CPU as long as its options ask for no network, so that it needs no smoke test."""
+
+    tries_small: ClassVar[bool]
+    sure: ClassVar[bool]
+    """Plug-ins may still set `tries_small` and `sure`, the earlier names of the two fields of the smoke test."""
 
     is_shareable: ClassVar[bool] = False
-    """See `Stage`. It need not be set if `load` itself is marked."""
+    """Whether workers can share its networks (see `Stage`). It need not be set if `load` itself is marked."""
 
     cpus: float = 1.0
     """Cores that a worker reserves for it."""
     gpus: float = 0.0
     """Share of a GPU that is reserved for it; 0 runs on the CPU."""
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
+        for old, new in ("tries_small", "supports_smoke_test"), ("sure", "skip_smoke_test"):
+            if old in vars(cls):
+                setattr(cls, new, vars(cls)[old])
 
     def terms(self) -> str:
         """The licence of the weights in use, which the index row of every clip names."""
@@ -93,7 +103,7 @@ class Annotator(Config):
         raise InputError(f"{type(self).__name__} has no load(), which every annotator needs")
 
     def stages(self, key: str) -> tuple[Stage, ...]:
-        """Its part of the plan, when a recipe has it under this key."""
+        """The stages that the annotator adds to the plan, when a recipe has it under this key."""
         stage = Stage(
             name=key,
             kind=getattr(self, "kind", key),
@@ -110,10 +120,14 @@ class Annotator(Config):
             is_shareable=self.is_shareable or hasattr(self.load, "is_shareable"),
             networks=self.networks() if isinstance(self, HasNetworks) else (),
         )
-        return (stage if self.provides or key not in ("cameras", "depth") else _undeclared(stage, self.needs_cameras),)
+        return (
+            stage
+            if self.provides or key not in ("cameras", "depth")
+            else _with_default_labels(stage, self.needs_cameras),
+        )
 
 
-def _undeclared(stage: Stage, needs_cameras: bool) -> Stage:
+def _with_default_labels(stage: Stage, needs_cameras: bool) -> Stage:
     """The stage of a depth or camera annotator that declares no labels.
 
     It may fill any empty slot, and it reads and writes unaligned depth as `clip.depth`, as plug-ins did before stages had labels.

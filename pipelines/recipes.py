@@ -40,18 +40,8 @@ from shared.config.store import Store
 from shared.errors import InputError
 from shared.plugins import Kinds, defined_in, with_installed
 from train.config import TrainRecipe
-from train.config.recipes import (
-    MEDIUM,
-    PAPER,
-    ROOMS,
-    ROOMS_ARMS,
-    ROOMS_DECODER,
-    ROOMS_RENDERER,
-    ROOMS_VAE,
-    SHIPPED,
-    SMALL,
-    TINY,
-)
+from train.config.recipes import MEDIUM, PAPER, SHIPPED, SMALL, TINY
+from train.config.studies import ROOMS, ROOMS_ARMS, ROOMS_DECODER, ROOMS_RENDERER, ROOMS_VAE
 
 R = TypeVar("R", bound=Config)
 

@@ -14,3 +14,22 @@ sys.meta_path.insert(
         }
     ),
 )
+
+OLD_MODEL_OPTIONS = {
+    "learned_positions": "",  # b531e8c
+    "painter": "renderer",  # 4adf171
+}
+"""Options of a model in earlier releases, and what replaces them (see `shared.config.old_options`)."""
+OLD_RECIPE_OPTIONS = {
+    # b531e8c
+    "foreign": "unlabeled",
+    "parallel.recompute": "parallel.activation_checkpointing",
+    "parallel.sequence": "parallel.sequence_parallel",
+    # the same, in the unit of today
+    "phases.*.stage.decoding.cameras.huber_delta=0.1": "phases.*.stage.decoding.cameras.huber_delta=1.0",
+    # 4adf171
+    "phases.*.stage.kind=painter": "phases.*.stage.kind=renderer",
+    "phases.*.stage.ways_weight": "phases.*.stage.track_weight",
+    "phases.*.stage.outline_weight": "phases.*.stage.mask_weight",
+}
+"""Other options of a recipe in earlier releases. What those releases stored is read by `train.upgrade`."""

@@ -63,17 +63,22 @@ def renderer_folder(model: Path) -> Path:
     return model / ("painter" if (model / "painter").is_dir() else "renderer")
 
 
-def renderer_name(stored: str) -> str:
+def rename_renderer_weight(stored: str) -> str:
     """Today's name of one of a renderer's weights."""
     return next(
         (new + stored.removeprefix(old) for old, new in _RENDERER_NAMES.items() if stored.startswith(old)), stored
     )
 
 
-def checkpoint_name(stored: str) -> str:
+def rename_checkpoint_tensor(stored: str) -> str:
     """Today's name of a tensor in a checkpoint."""
     group, is_old, weight = stored.partition("/painter.")
-    return f"{group}/renderer.{renderer_name(weight)}" if is_old else stored
+    return f"{group}/renderer.{rename_renderer_weight(weight)}" if is_old else stored
+
+
+def may_be_missing(name: str) -> bool:
+    """True for tensors that checkpoints of the releases up to 4adf171 lack: the running statistics of the VAE."""
+    return name.startswith("statistics/")
 
 
 def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dict[str, Tensor]:
@@ -116,12 +121,12 @@ def read_checkpoint(path: Path) -> tuple[dict[str, Tensor], dict[str, Any]] | No
     }
     with warnings.catch_warnings(action="ignore"):  # about being the only process, which is meant
         dcp.load(entries, storage_reader=reader, no_dist=True)
-    tensors = {_name(name): value if value.ndim else value.view(1) for name, value in entries.items()}
+    tensors = {_rename_old_tensor(name): value if value.ndim else value.view(1) for name, value in entries.items()}
     _upgrade_decoder_in(tensors, load(TrainRecipe, state["recipe"]).model.decoder_config)
     return tensors, state
 
 
-def _name(old: str) -> str:
+def _rename_old_tensor(old: str) -> str:
     """`optimizer.state.dpt.embed.weight.exp_avg` is `optimizer/dpt.embed.weight/exp_avg` today."""
     if old.startswith("optimizer.state."):
         parameter, _, part = old.removeprefix("optimizer.state.").rpartition(".")
@@ -130,7 +135,7 @@ def _name(old: str) -> str:
 
 
 def _upgrade_decoder_in(tensors: dict[str, Tensor], config: DecoderConfig) -> None:
-    """The same for the weights, their averages and the state of their optimizer in a checkpoint."""
+    """Upgrades the decoder's weights, their averages and the state of their optimizer in a checkpoint."""
     for group in ("model/dpt.", "ema/dpt."):
         weights = {name.removeprefix(group): value for name, value in tensors.items() if name.startswith(group)}
         if weights:

@@ -20,7 +20,7 @@ class FlowBA(Annotator):
     uses: ClassVar = ("raw_depth", "instances")
     is_fallback: ClassVar[bool] = True
     version: ClassVar[int] = 5
-    sure: ClassVar[bool] = True
+    skip_smoke_test: ClassVar[bool] = True
 
     kind: Literal["flow_ba"] = "flow_ba"
     long_side_px: Annotated[int, Field(ge=160, le=640)] = 384

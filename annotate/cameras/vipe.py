@@ -25,7 +25,7 @@ class Vipe(Annotator):
     licence: ClassVar[str] = "AGPL-3.0 AND CC-BY-NC-4.0"
     provides: ClassVar = ("cameras",)
     offers: ClassVar = ("raw_depth", "instances")
-    tries_small: ClassVar[bool] = False
+    supports_smoke_test: ClassVar[bool] = False
 
     kind: Literal["vipe"] = "vipe"
     gpus: float = 1.0

@@ -18,7 +18,7 @@ class Multiview(Annotator):
     requires: ClassVar = ("flow", "cameras", "camera_flags", "dynamic")
     is_fallback: ClassVar[bool] = True
     version: ClassVar[int] = 3
-    sure: ClassVar[bool] = True
+    skip_smoke_test: ClassVar[bool] = True
 
     kind: Literal["multiview"] = "multiview"
     long_side_px: Annotated[int, Field(ge=160, le=640)] = 384

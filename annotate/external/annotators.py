@@ -25,7 +25,7 @@ if TYPE_CHECKING:  # it imports OpenCV, which a recipe does not need
 class _ExternalModel(Annotator):
     """The options of all external models."""
 
-    tries_small: ClassVar[bool] = False
+    supports_smoke_test: ClassVar[bool] = False
 
     kind: Literal["external"] = "external"
     command: Annotated[tuple[str, ...], Field(min_length=1)]

@@ -47,7 +47,7 @@ class Motion(Annotator):
     CPU.
     """
     accept_licence: ClassVar[bool] = True
-    sure: ClassVar[bool] = True
+    skip_smoke_test: ClassVar[bool] = True
 
     def networks(self) -> tuple[Network, ...]:
         if self.objects == "none":

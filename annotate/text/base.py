@@ -35,7 +35,7 @@ LICENCES = {
 class Off(Annotator):
     """No model."""
 
-    sure: ClassVar[bool] = True
+    skip_smoke_test: ClassVar[bool] = True
 
     kind: Literal["none"] = "none"
 
@@ -46,7 +46,7 @@ class Off(Annotator):
 class Describer(Annotator):
     """The base class of models that describe a clip from a few of its frames."""
 
-    sure: ClassVar[bool] = True
+    skip_smoke_test: ClassVar[bool] = True
     """A trial run would show nothing, because failures are not raised."""
     incidental: ClassVar[tuple[str, ...]] = ("cpus", "gpus")
     """Options that `--redo` may change without computing the label again."""

@@ -39,10 +39,12 @@ class Labeler:
 
         It is skipped if the recipe needs no weights and no GPU. Raises InputError, one sentence, with the stage's name.
         """
-        if not any(weights.needed(self._recipe)) and all(a.sure and not a.gpus for a in self._recipe.annotators):
+        if not any(weights.needed(self._recipe)) and all(
+            a.skip_smoke_test and not a.gpus for a in self._recipe.annotators
+        ):
             return
         clip = trial_clip()
-        if not self._recipe.cameras.tries_small:
+        if not self._recipe.cameras.supports_smoke_test:
             clip = clip.with_(cameras=_still_cameras(clip))
         try:
             self(clip, Clock())

@@ -9,6 +9,7 @@ from pipelines import recipes
 from pipelines.annotate import run as annotation
 from pipelines.curate import run as curation
 from pipelines.export import viewer
+from pipelines.train import generate
 from pipelines.train import run as training
 from pipelines.train.rooms import HELD_OUT
 from shared.errors import InputError
@@ -38,11 +39,11 @@ def demo(folder: str) -> None:
         "3/4 train  all stages at tiny size on the trusted labels: proof that every part runs, far too short to learn"
     )
     training.train(data, run, recipes.train_recipe("tiny", ["partial_clips=true"]))
-    true = rooms.clip(HELD_OUT[0], **training.size_of(None).model_dump())
+    true = rooms.clip(HELD_OUT[0], **generate.size_of(None).model_dump())
     _print_title(
         f'4/4 generate  "{true.caption}", from the first frame of a room that no training saw, by the model that ships'
     )
-    viewer.show(training.generator(None)(true.rgb[0], true.caption), str(root / "generated"), truth=true)
+    viewer.show(generate.generator(None)(true.rgb[0], true.caption), str(root / "generated"), truth=true)
     _list_results(root, data, run, time.monotonic() - started)
 
 

@@ -105,27 +105,14 @@ def generate(
         raise typer.BadParameter(f"expected [RUN] OUT, found {len(run_and_out)} folders")
     first_frame = photo.read(image)
     model = str(hub.model_folder(run[0])) if run else None
-    from pipelines.train import (
-        run as training,  # it takes seconds to load, and a bad image or folder is refused at once
-    )
+    # imported late: they take seconds to load, and a bad image or folder is refused at once
+    from pipelines.train.generate import generate
+    from train.generate.sampling import Sampler
 
-    training.generate(
-        model,
-        out,
-        first_frame,
-        prompt,
-        then=then or (),
-        step=step,
-        seed=seed,
-        steps=steps,
-        method=sampler,
-        guidance=guidance,
-        frames=frames,
-        fps=fps,
-        overlap=overlap,
-        gate_scene_flow=gate,
-        render=render,
+    options = Sampler(
+        method=sampler, steps=steps, guidance=guidance, seed=seed, gate_scene_flow=gate, render=render, fps=fps
     )
+    generate(model, out, first_frame, [prompt, *(then or ())], options, step=step, frames=frames, overlap=overlap)
 
 
 @app.command()

@@ -8,9 +8,11 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from typing import ClassVar
 
 import pytest
 
+from annotate.annotator import Annotator
 from shared import shards
 from shared.shards import codecs
 from tests.support import scene
@@ -72,7 +74,7 @@ COMMANDS = {
 }
 PROGRAM = """
 import json, sys
-from tests.command import SMALL, refusal, worldreel
+from tests.support.command import SMALL, refusal, worldreel
 
 said = {}
 for name, stages in json.loads(sys.argv[1]).items():
@@ -128,3 +130,12 @@ def test_an_installed_stage_runs_after_its_inputs_and_before_its_readers(folder:
     (clip,) = shards.read_clips(folder / "valid")
     assert clip.scores["farthest"] == pytest.approx(clip.depth.z.max(), rel=0.01)
     assert clip.depth.valid.any()
+
+
+def test_a_plug_in_may_set_the_earlier_names_of_the_smoke_test() -> None:
+    class Earlier(Annotator):
+        tries_small = False
+        sure: ClassVar[bool] = True
+
+    assert (Earlier().supports_smoke_test, Earlier().skip_smoke_test) == (False, True)
+    assert (Annotator.supports_smoke_test, Annotator.skip_smoke_test) == (True, False)

@@ -16,8 +16,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from pipelines.train import rooms
-from pipelines.train import run as training
+from pipelines.train import generate, rooms
 from shared.shards.selection import SELECTION
 from train import loop
 from train.config import Decoder, Generator, Phase, Reading, Size, TrainRecipe
@@ -107,7 +106,7 @@ if __name__ == "__main__":
     parser.add_argument("out")
     parser.add_argument("folder", type=Path)
     parser.add_argument("--held-out", nargs="+", required=True, help="patterns of the videos that are not trained on")
-    parser.add_argument("--vae", default=str(training.SHIPPED / "model"), help="a model whose VAE is used")
+    parser.add_argument("--vae", default=str(generate.SHIPPED / "model"), help="a model whose VAE is used")
     parser.add_argument(
         "--steps", type=int, default=160, help="of the decoder, a multiple of 4; the generator gets half"
     )

@@ -19,9 +19,9 @@ import torch
 from pipelines.evaluate.experiments import arms
 from pipelines.evaluate.model import measures as evaluate
 from pipelines.train import rooms
-from pipelines.train.run import SHIPPED
+from pipelines.train.generate import SHIPPED
 from train.config import LABELS, NORM, DepthConsistencyTerm, Joint, Regularizing, SmoothFlowTerm
-from train.config.recipes import ROOMS
+from train.config.studies import ROOMS
 from train.data import reader
 from train.data.noise import Noise
 from train.data.sample import Batch

@@ -15,7 +15,7 @@ from itertools import islice
 import numpy as np
 
 from annotate.datasets.synthetic import rooms
-from pipelines.train import run as training
+from pipelines.train import generate
 from pipelines.train.rooms import HELD_OUT
 from train.generate import windows
 from train.generate.sampling import Sampler
@@ -29,7 +29,7 @@ def _caption(number: int) -> str:
 
 
 def main(count: int) -> None:
-    models = parts.load(training.SHIPPED / "model")
+    models = parts.load(generate.SHIPPED / "model")
     found: dict[bool, list[float]] = {True: [], False: []}
     turning = (number for number in HELD_OUT if {"pans", "orbits"} & set(_caption(number).split()))
     for number in islice(turning, count):

@@ -7,7 +7,7 @@ worldreel ablate rooms:2000 arms --recipe rooms-arms --set model.base=base --arm
 import sys
 from dataclasses import replace
 
-from pipelines.train.run import SHIPPED
+from pipelines.train.generate import SHIPPED
 from train.models import parts
 
 

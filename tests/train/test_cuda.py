@@ -3,8 +3,7 @@
 import pytest
 import torch
 
-from tests.support.training import examples, ranks
-from tests.train import test_loop
+from tests.support.training import examples, ranks, runs
 from train.config import Decoder, Generator, Joint, ModelConfig, Parallel
 from train.data.noise import Noise
 from train.models import parts
@@ -29,16 +28,16 @@ def float32_sums():
 def of_the_cpu(recipe, root, run, monkeypatch):
     with monkeypatch.context() as without:
         without.setattr(torch.cuda, "is_available", lambda: False)
-        test_loop.train(recipe, root, run)
-    return dict(test_loop.losses(run))
+        runs.train(recipe, root, run)
+    return dict(runs.losses(run))
 
 
 @pytest.mark.parametrize("precision", ["float32", "bfloat16"])
 @pytest.mark.parametrize("recompute", ["none", "selective", "full"])
 def test_every_stage_gives_the_losses_of_a_cpu(root, tmp_path, monkeypatch, float32_sums, precision, recompute):
     config = Parallel(activation_checkpointing=recompute, precision=precision)
-    assert test_loop.train(ranks.recipe(preflight=True, parallel=config), root, tmp_path / "gpu").finished
-    found = dict(test_loop.losses(tmp_path / "gpu"))
+    assert runs.train(ranks.recipe(preflight=True, parallel=config), root, tmp_path / "gpu").finished
+    found = dict(runs.losses(tmp_path / "gpu"))
     expected = of_the_cpu(ranks.BASE, root, tmp_path / "cpu", monkeypatch)
     assert found == pytest.approx(expected, rel=1e-3 if precision == "float32" else 0.05)
 
@@ -46,33 +45,31 @@ def test_every_stage_gives_the_losses_of_a_cpu(root, tmp_path, monkeypatch, floa
 def test_compiled_blocks_give_the_same_losses(root, tmp_path):
     for name, compiled in (("plain", False), ("compiled", True)):
         config = Parallel(activation_checkpointing="selective", precision="float32", compile=compiled)
-        assert test_loop.train(ranks.generator(2, parallel=config), root, tmp_path / name).finished
-    assert dict(test_loop.losses(tmp_path / "compiled")) == pytest.approx(
-        dict(test_loop.losses(tmp_path / "plain")), rel=1e-3
-    )
+        assert runs.train(ranks.generator(2, parallel=config), root, tmp_path / name).finished
+    assert dict(runs.losses(tmp_path / "compiled")) == pytest.approx(dict(runs.losses(tmp_path / "plain")), rel=1e-3)
 
 
 def test_previews_work_with_offloaded_weights(root, tmp_path):
     recipe = ranks.generator(1, parallel=Parallel(offload=True), logging=ranks.BASE.logging.changed(sample_every=1))
-    assert test_loop.train(recipe, root, tmp_path).finished
+    assert runs.train(recipe, root, tmp_path).finished
     assert (tmp_path / "samples" / "00000001.mp4").exists()
 
 
 def test_two_and_two_steps_are_four(root, tmp_path):
     """Bit for bit: at this size no kernel of the step adds in an order of its own."""
-    assert test_loop.train(ranks.generator(4), root, tmp_path / "four").finished
-    test_loop.train(ranks.generator(2), root, tmp_path / "halves")
-    assert test_loop.train(ranks.generator(4), root, tmp_path / "halves").finished
-    assert test_loop.losses(tmp_path / "halves") == test_loop.losses(tmp_path / "four")
-    test_loop.assert_equal(test_loop.weights(tmp_path / "halves"), test_loop.weights(tmp_path / "four"))
+    assert runs.train(ranks.generator(4), root, tmp_path / "four").finished
+    runs.train(ranks.generator(2), root, tmp_path / "halves")
+    assert runs.train(ranks.generator(4), root, tmp_path / "halves").finished
+    assert runs.losses(tmp_path / "halves") == runs.losses(tmp_path / "four")
+    runs.assert_equal(runs.weights(tmp_path / "halves"), runs.weights(tmp_path / "four"))
 
 
 def test_kept_latents_train_the_same_bits(root, tmp_path):
     for name in ("live", "filling", "kept"):
         cache = "" if name == "live" else str(tmp_path / "cache")
-        assert test_loop.train(ranks.recipe(latent_cache=cache), root, tmp_path / name).finished
-    assert test_loop.losses(tmp_path / "filling") == test_loop.losses(tmp_path / "live")
-    assert test_loop.losses(tmp_path / "kept") == test_loop.losses(tmp_path / "live")
+        assert runs.train(ranks.recipe(latent_cache=cache), root, tmp_path / name).finished
+    assert runs.losses(tmp_path / "filling") == runs.losses(tmp_path / "live")
+    assert runs.losses(tmp_path / "kept") == runs.losses(tmp_path / "live")
 
 
 @pytest.mark.parametrize("stage", [Generator(), Decoder(), Joint()], ids=lambda stage: stage.kind)

@@ -22,6 +22,7 @@ from shared.files.lock import Lock
 from shared.shards import codecs
 from tests.support.servers import bucket_server
 from tests.support.training import ranks
+from tests.support.training.runs import assert_equal, events, losses, train, weights
 from train import loop
 from train.checkpoint import export
 from train.checkpoint.checkpoints import committed
@@ -33,28 +34,6 @@ from train.monitoring.log import read
 from train.preflight import dry_run, memory
 from train.step import update
 from train.step.parallel import World
-
-
-def train(recipe, root, run):
-    return loop.train(recipe, str(root), str(run))
-
-
-def events(run, kind):
-    lines = (run / "events.jsonl").read_text().splitlines()
-    return [event for line in lines if (event := json.loads(line))["event"] == kind]
-
-
-def losses(run):
-    return [(record["step"], record["loss.total"]) for record in read(run / "metrics.jsonl")]
-
-
-def weights(run, part="transformer"):
-    return load_file(run / "model" / part / "diffusion_pytorch_model.safetensors")
-
-
-def assert_equal(left, right):
-    assert left.keys() == right.keys()
-    assert all(torch.equal(left[name], right[name]) for name in left)
 
 
 @pytest.fixture(scope="module")

@@ -137,12 +137,12 @@ class Checkpoints:
             for file_path in sorted(path.glob("rank-*.safetensors")):
                 file: Any = open_files.enter_context(safe_open(file_path, "pt"))
                 for name, row in json.loads(file.metadata()["rows"]).items():
-                    pieces[upgrade.checkpoint_name(name)].append((row, file, name))
+                    pieces[upgrade.rename_checkpoint_tensor(name)].append((row, file, name))
             if optimizer is not None:
                 named = nn.ModuleDict(dict(trained)).named_parameters()
                 create_state(optimizer, [value for name, value in named if f"optimizer/{name}/step" in pieces])
             for name, tensor in _named_tensors(trained, optimizer, ema):
-                if name in pieces or not name.startswith("statistics/"):  # releases up to 4adf171 saved none
+                if name in pieces or not upgrade.may_be_missing(name):
                     _read_rows(tensor, name, pieces, path)
 
     def _commit(self) -> None:

@@ -7,6 +7,7 @@ from pydantic import Field, model_validator
 from shared.config import Config
 from shared.config.old_options import OldOptions
 from shared.errors import InputError
+from train import OLD_MODEL_OPTIONS
 
 Count = Annotated[int, Field(ge=1)]
 Share = Annotated[float, Field(ge=0, le=1)]
@@ -185,10 +186,7 @@ class ModelConfig(Config):
     fps: Annotated[float, Field(gt=0)] | None = None
     """The default frame rate of a generated clip. With null, the exported model stores the rate of most training samples."""
 
-    old_options: ClassVar[OldOptions] = {
-        "learned_positions": "",  # b531e8c
-        "painter": "renderer",  # 4adf171
-    }
+    old_options: ClassVar[OldOptions] = OLD_MODEL_OPTIONS
 
     @model_validator(mode="after")
     def _agree(self) -> "ModelConfig":

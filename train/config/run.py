@@ -7,6 +7,7 @@ from pydantic import Field, model_validator
 from shared.config import Config
 from shared.config.old_options import OldOptions, below
 from shared.errors import InputError
+from train import OLD_RECIPE_OPTIONS
 from train.config.model import Count, ModelConfig, Share, Size
 from train.config.stages import Rendering, Stage
 
@@ -197,19 +198,7 @@ class TrainRecipe(Config):
     allow_other_selection: bool = False
     """Resume although the selection is not the one that the checkpoint was trained on."""
 
-    old_options: ClassVar[OldOptions] = {
-        **below("model", ModelConfig.old_options),
-        # b531e8c
-        "foreign": "unlabeled",
-        "parallel.recompute": "parallel.activation_checkpointing",
-        "parallel.sequence": "parallel.sequence_parallel",
-        # the same, in the unit of today
-        "phases.*.stage.decoding.cameras.huber_delta=0.1": "phases.*.stage.decoding.cameras.huber_delta=1.0",
-        # 4adf171
-        "phases.*.stage.kind=painter": "phases.*.stage.kind=renderer",
-        "phases.*.stage.ways_weight": "phases.*.stage.track_weight",
-        "phases.*.stage.outline_weight": "phases.*.stage.mask_weight",
-    }
+    old_options: ClassVar[OldOptions] = {**below("model", ModelConfig.old_options), **OLD_RECIPE_OPTIONS}
 
     @model_validator(mode="after")
     def _whole(self) -> "TrainRecipe":

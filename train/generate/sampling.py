@@ -11,12 +11,13 @@ from jaxtyping import Float, UInt8
 from torch import Tensor
 
 from shared.clip import AnnotatedClip, Clip, num_keys
+from train.config import ModelConfig
 from train.data import sample
 from train.data.noise import Noise
 from train.generate import warping
 from train.models import detail, diffusion, dit, latents, outputs
 from train.models.parts import Models
-from train.renderer import labels
+from train.renderer import hook
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -25,9 +26,10 @@ class Sampler:
 
     method: Literal["ddim", "dpm"] = "ddim"
     """ddim is deterministic. dpm is SDE-DPM-Solver++ (2M), as the base was published with; it draws noise at every step."""
-    steps: int = 50
-    guidance: float = 6.0
-    """Strength of classifier-free guidance, the same at all times and for both latents. 1 is off, and takes half the time."""
+    steps: int | None = None
+    """The number of denoising steps; None: the model's own."""
+    guidance: float | None = None
+    """The scale of classifier-free guidance for both latents. 1 is off, and takes half the time; None: the model's own."""
     seed: int = 0
     gate_scene_flow: bool = True
     """Set scene flow to 0 where the motion mask is static (equation 5)."""
@@ -35,6 +37,12 @@ class Sampler:
     """Sharpen the video, if the model has `warp` or a renderer. False: the VAE's video, with the same labels."""
     fps: float | None = field(default=None, repr=False)
     """The frame rate that the prompt asks for and the clip is written at; None: the model's own."""
+
+    def steps_of(self, model: ModelConfig) -> int:
+        return model.sampling_steps if self.steps is None else self.steps
+
+    def guidance_of(self, model: ModelConfig) -> float:
+        return model.guidance if self.guidance is None else self.guidance
 
 
 @torch.no_grad()
@@ -78,12 +86,10 @@ def decode(
 
     With `model.warp` the image `first` sharpens the video. With a renderer, video and labels are rendered from it instead.
     """
-    decoded, predicted = models.decoded(z0)
+    decoded, predicted = models.decode(z0)
     clip_of = partial(_clip, clip_id=clip_id, prompt=prompt, fps=sampler.fps or models.fps)
     if models.renderer is not None:
-        world, rendered = models.renderer(first[None], z0, decoded, predicted)
-        rgb = torch.cat((first[None], rendered.video[0, 1:])) if sampler.render else decoded[0]
-        return labels.annotate(clip_of(rgb), world, rendered)
+        return hook.render_clip(models.renderer, first, z0, decoded, predicted, clip_of, keep_video=not sampler.render)
     upscale, geometry = models.config.upscale, None
     if dit.has_geometry(models.dit):
         geometry = detail.finer(latents.decode(models.vae, z0[:, :, models.base.channels :]), upscale)[0]
@@ -128,10 +134,11 @@ def denoise(
     xt = start = noise.normal("start", (num_latent, models.dit.config.out_channels, *cells), first)
     condition = models.base.image_condition(models.vae, first[None], num_latent, noise, blur=False)
     prompt = sample.prompt(prompt, (sampler.fps or models.fps) / models.config.upscale)
-    prompts = [prompt] if sampler.guidance == 1 else [prompt, ""]
+    guidance = sampler.guidance_of(models.config)
+    prompts = [prompt] if guidance == 1 else [prompt, ""]
     text = models.context(prompts, first.expand(len(prompts), -1, -1, -1))
     condition = condition.expand(len(prompts), -1, -1, -1, -1)
-    times = diffusion.trailing(sampler.steps, len(models.alpha_bar)).tolist()
+    times = diffusion.trailing(sampler.steps_of(models.config), len(models.alpha_bar)).tolist()
     before = None
     for t, t_next in zip(times, [*times[1:], None]):
         a = models.alpha_bar[t : t + 1].to(first.device)
@@ -139,7 +146,7 @@ def denoise(
         xt = _keep_fixed(xt, fixed, start, a)
         both = xt.expand(len(prompts), -1, -1, -1, -1)
         v = dit.predict(models.dit, both, condition, text, torch.full((len(prompts),), t, device=first.device))
-        v = diffusion.guided(v[:1], v[-1:], sampler.guidance)
+        v = diffusion.guided(v[:1], v[-1:], guidance)
         if sampler.method == "ddim":
             xt = diffusion.ddim(xt, v, a, a_next)
         else:

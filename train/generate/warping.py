@@ -17,7 +17,7 @@ from shared.clip import AnnotatedClip
 from shared.geometry import warp
 from train.generate import sprites
 from train.models import holes
-from train.renderer.geometry_head import dilate
+from train.models.holes import dilate
 
 COLOR_TOLERANCE = 20.0
 """Of 255. Where the generated colors of both frames differ by this much, the warped image has the weight 1/e."""

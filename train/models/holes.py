@@ -1,4 +1,4 @@
-"""Fills holes in maps by push-pull interpolation."""
+"""Grows masks, and fills holes in maps by push-pull interpolation."""
 
 import torch
 from jaxtyping import Bool, Float
@@ -20,3 +20,8 @@ def push_pull(summed: Float[Tensor, "N C H W"]) -> Float[Tensor, "N D H W"]:
         return mean
     coarse = push_pull(F.avg_pool2d(torch.cat((mean * known, known), dim=1), 2, ceil_mode=True))
     return torch.where(known, mean, F.interpolate(coarse, summed.shape[-2:], mode="bilinear"))
+
+
+def dilate(mask: Bool[Tensor, "B H W"], pixels: int = 1) -> Bool[Tensor, "B H W"]:
+    """Grows the masks by so many pixels to each side."""
+    return F.max_pool2d(mask[:, None].float(), 2 * pixels + 1, stride=1, padding=pixels)[:, 0] > 0

@@ -17,7 +17,6 @@ from torch.distributed.tensor import DTensor
 
 from shared import config as config_of
 from shared import files
-from shared.clip import KEY_STRIDE
 from shared.errors import InputError
 from train import bases, upgrade
 from train.bases.base import Base, pretrained
@@ -26,7 +25,7 @@ from train.data.latent_cache import LatentWriter
 from train.data.sample import FPS, Batch, Predicted, check_size
 from train.models import detail, dit, latents, lora
 from train.models.dpt import TemporalDPT
-from train.renderer.network import Renderer
+from train.renderer import hook
 
 PARTS = ("vae", "text_encoder", "transformer", "decoder", "renderer")
 WEIGHTS = "diffusion_pytorch_model.safetensors"
@@ -43,7 +42,7 @@ class Models:
     dit: dit.Transformer
     dpt: TemporalDPT
     alpha_bar: Float64[Tensor, " steps"]
-    renderer: Renderer | None = None
+    renderer: hook.Renderer | None = None
     extra_parts: Mapping[str, Any] = field(default_factory=dict)
     """Further parts that the base needs, by their folder."""
     cache: LatentWriter | None = None
@@ -76,7 +75,7 @@ class Models:
         channels = self.base.channels
         return x0[:, :, :channels] if self.dpt.config.reads == "rgb" else x0[:, :, channels:]
 
-    def decoded(self, x0: Float[Tensor, "B F Z h w"]) -> tuple[Float[Tensor, "B T H W 3"], Predicted]:
+    def decode(self, x0: Float[Tensor, "B F Z h w"]) -> tuple[Float[Tensor, "B T H W 3"], Predicted]:
         """The video and the DPT's output for clean latents, at the size of training samples."""
         # first, because ranks may share the weights of the DPT: one whose memory the VAE exceeds must not leave the others waiting
         predicted = self.dpt(self.decoder_input(x0))
@@ -174,7 +173,7 @@ def build(config: ModelConfig) -> Models:
             transformer = lora.add(transformer, config.lora_rank)
         dpt = TemporalDPT(config.decoder_config, in_channels=base.channels, cell=base.cell)
         known = upgrade.renderer_folder(Path(config.base)) / WEIGHTS
-        renderer = _renderer(config, base, transformer, known if known.exists() else None)
+        renderer = hook.build(config, transformer.config.out_channels, base.cell, known if known.exists() else None)
     if renderer is not None and (Path(config.base) / "decoder").is_dir():
         dpt = _load_decoder(Path(config.base), base)  # a renderer learns behind a model that was trained whole
     return _assemble(config, base, vae, text, transformer, dpt, renderer, base.load_extra_parts(config.base))
@@ -205,7 +204,7 @@ def load(folder: Path) -> Models:
     if config.lora_rank:
         transformer = lora.add(transformer, config.lora_rank)
     dpt = _load_decoder(folder, base)
-    renderer = _renderer(config, base, transformer, upgrade.renderer_folder(folder) / WEIGHTS)
+    renderer = hook.build(config, transformer.config.out_channels, base.cell, upgrade.renderer_folder(folder) / WEIGHTS)
     text = _text(config, base, folder)
     return _assemble(config, base, vae, text, transformer, dpt, renderer, base.load_extra_parts(folder))
 
@@ -217,7 +216,7 @@ def _assemble(
     text: Any,
     transformer: Any,
     dpt: TemporalDPT,
-    renderer: Renderer | None,
+    renderer: hook.Renderer | None,
     extra: Mapping[str, Any],
 ) -> Models:
     base.check(transformer, vae)
@@ -247,24 +246,6 @@ def _load_decoder(folder: Path, base: Base) -> TemporalDPT:
         dpt = TemporalDPT(config, in_channels=base.channels, cell=base.cell)
     dpt.load_state_dict(upgrade.upgrade_decoder(load_file(folder / "decoder" / WEIGHTS), config))
     return dpt
-
-
-def _renderer(config: ModelConfig, base: Base, transformer: Any, weights: Path | None) -> Renderer | None:
-    """The model's renderer, if it has one, with the weights of this file or else with new ones."""
-    if not config.renderer:
-        return None
-    with torch.device("cpu"):  # it is small: every rank can read it
-        renderer = Renderer(transformer.config.out_channels, config.detail * base.cell, config.detail * KEY_STRIDE)
-    if weights is not None:
-        state = {upgrade.renderer_name(name): value for name, value in load_file(weights).items()}
-        expected = {name: value.shape for name, value in renderer.state_dict().items()}
-        if {name: value.shape for name, value in state.items()} != expected:
-            raise InputError(
-                f"{weights}: is not a renderer for model.detail={config.detail}; take the value that its model.yaml names, "
-                "or remove its folder to train a new one"
-            )
-        renderer.load_state_dict(state)
-    return renderer
 
 
 def _text(config: ModelConfig, base: Base, folder: Path) -> latents.TextEncoder:

@@ -1,7 +1,6 @@
-"""Optional rendering behind the temporal DPT. It is not part of the paper's model.
+"""The trained renderer (`model.renderer`): optional, and part of neither the paper's model nor the shipped one.
 
-A small video VAE is blurry, but the first frame is known exactly, so it is warped into every other frame. There are two methods:
+    latents, first frame, DPT -> geometry_head -> splatting -> network -> video and labels
 
-    model.warp       labels of the DPT, first frame -> warping                                    no weights; the labels stay
-    model.renderer   latents, first frame, DPT -> geometry_head -> splatting -> renderer -> labels    trained; it makes the labels
+The rest of worldreel imports only `hook`. `train.generate.warping` sharpens a video without weights, and leaves its labels.
 """

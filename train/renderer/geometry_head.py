@@ -14,6 +14,7 @@ from shared.clip import KEY_STRIDE
 from shared.geometry import warp
 from train.data.sample import Predicted
 from train.models import outputs, pose
+from train.models.holes import dilate
 from train.renderer.unet import Bottleneck, UNet, zero_init
 
 WIDTHS = (48, 80, 128)
@@ -106,10 +107,6 @@ class GeometryHead(nn.Module):
     def _motion(self, by_pair: Float[Tensor, "B G h w D"]) -> Float[Tensor, "B T h w 3"]:
         steps = self.motion_out(by_pair).unflatten(-1, (self.frames, 3)).movedim(-2, 2).flatten(1, 2)
         return _integrate(steps) * TYPICAL_STEP / self.frames
-
-
-def dilate(mask: Bool[Tensor, "B H W"], pixels: int = 1) -> Bool[Tensor, "B H W"]:
-    return F.max_pool2d(mask[:, None].float(), 2 * pixels + 1, stride=1, padding=pixels)[:, 0] > 0
 
 
 def _smooth_boundary(image: Float[Tensor, "B H W 3"], region: Bool[Tensor, "B H W"]) -> Float[Tensor, "B H W 3"]:

@@ -6,18 +6,16 @@ from torch import Tensor
 from torch.nn import functional as F
 
 from shared import camera
-from shared.clip import KEY_STRIDE, num_keys
+from shared.clip import KEY_STRIDE
 from shared.geometry import warp
 from train.config import Rendering
-from train.data.noise import Noise
-from train.data.sample import Batch, sent, unit
+from train.data.sample import Batch, Predicted, unit
 from train.generate.splatting import NEAR_PLANE
 from train.losses import supervised
 from train.losses.reduce import masked_mean
-from train.models import diffusion, dit, latents, outputs, pose
-from train.models.detail import coarser
-from train.models.parts import Models
+from train.models import outputs, pose
 from train.renderer.geometry_head import Geometry
+from train.renderer.network import Renderer
 
 GRID_STEP_PX = 4
 """The spacing of the points whose tracks are compared."""
@@ -29,61 +27,37 @@ MAX_INSTANCES = 64
 Losses = dict[str, Float[Tensor, " B"]]
 
 
-def weighted_losses(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Losses:
-    """The losses by name. Only latent frames are rendered: they have all labels, and the other frames are no different."""
-    assert models.renderer is not None
+def weighted_losses(
+    stage: Rendering,
+    renderer: Renderer,
+    z: Float[Tensor, "B F Z h w"],
+    decoded: Float[Tensor, "B T H W 3"],
+    predicted: Predicted,
+    batch: Batch,
+) -> Losses:
+    """The losses by name, for generated latents `z` and what the VAE and the DPT make of them.
+
+    Only latent frames are rendered: they have all labels, and the other frames are no different.
+    """
     video, keys = unit(batch.rgb), slice(None, None, KEY_STRIDE)
-    coarse = coarser(video, models.config.detail)
-    with torch.set_grad_enabled(stage.latent_weight > 0):
-        z = _generate(models, coarse[:, 0], batch.captions, coarse.shape[1], noise)
-        decoded, predicted = models.decoded(z)
-    geometry, rendered = models.renderer(video[:, 0], z, decoded, predicted, keys)
+    geometry, rendered = renderer(video[:, 0], z, decoded, predicted, keys)
     log_z = torch.cat((geometry.depth.log()[:, None], rendered.log_z), dim=1)
     logit = torch.cat((geometry.dynamic_logit[:, None], rendered.dynamic_logit), dim=1)
     depth, valid, dynamic = (_first_twice(label) for label in (batch.key_depth, batch.key_valid, batch.dynamic))
     mask_loss = F.binary_cross_entropy_with_logits(logit, dynamic.float(), reduction="none")
     colors = torch.where(batch.overlay[..., None], video[:, keys], rendered.video)  # the overlay has no error
-    losses = {
+    return {
         "color": _color(colors, video[:, keys]) + _blur(colors, video[:, keys], batch.dynamic),
         "depth": masked_mean((log_z - depth.clamp_min(outputs.MIN_DEPTH).log()).abs(), valid),
         "mask": stage.mask_weight * masked_mean(mask_loss, ~_first_twice(batch.overlay)) * batch.has_motion,
         "motion": _cameras(geometry, batch) + _scene_flow(geometry, batch),
         "tracks": stage.track_weight * (_tracks(geometry, batch) + _centers(geometry, batch) / 2),
     }
-    return losses | ({"latent": stage.latent_weight * _latent(models, z, batch)} if stage.latent_weight else {})
-
-
-def _generate(
-    models: Models, first: Float[Tensor, "B H W 3"], captions: tuple[str, ...], frames: int, noise: Noise
-) -> Float[Tensor, "B F Z h w"]:
-    """Clean latents in one step from pure noise. More steps give nearly the same if image and caption determine the clip."""
-    num_latent = num_keys(frames)
-    cells = first.shape[1] // models.base.cell, first.shape[2] // models.base.cell
-    start = noise.normal("start", (num_latent, models.dit.config.out_channels, *cells), first)
-    image = models.base.image_condition(models.vae, first, num_latent, noise, blur=False)
-    t = torch.full((len(first),), len(models.alpha_bar) - 1, device=first.device)
-    v = dit.predict(models.dit, start, image, models.context(captions, first), t)
-    return diffusion.x0_of(start, v, sent(models.alpha_bar, first.device)[t])
 
 
 def _first_twice(label: Tensor) -> Tensor:
     """The first frame is predicted twice: by the geometry head and by the renderer."""
     return torch.cat((label[:, :1], label), dim=1)
-
-
-def _latent(models: Models, z: Float[Tensor, "B F Z h w"], batch: Batch) -> Float[Tensor, " B"]:
-    """The squared error of the generated latents; of the geometry latent only if the clip has its labels."""
-
-    def error(generated: Tensor, video: Tensor) -> Tensor:
-        target = latents.encode(models.vae, coarser(video, models.config.detail)).mean
-        return supervised.diffusion(generated, target, batch.overlay)
-
-    channels = models.base.channels
-    total = error(z[:, :, :channels], unit(batch.rgb))
-    if dit.has_geometry(models.dit):
-        geometry = latents.geometry_video(batch, models.config.latent)[0]
-        total = total + error(z[:, :, channels:], geometry) * (batch.has_depth & batch.has_flow)
-    return total
 
 
 def _color(rendered: Float[Tensor, "B P H W 3"], target: Float[Tensor, "B P H W 3"]) -> Float[Tensor, " B"]:

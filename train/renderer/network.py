@@ -16,7 +16,8 @@ from shared.geometry import warp
 from train.data.sample import Predicted
 from train.generate import splatting
 from train.models import outputs, pose
-from train.renderer.geometry_head import Geometry, GeometryHead, dilate
+from train.models.holes import dilate
+from train.renderer.geometry_head import Geometry, GeometryHead
 from train.renderer.unet import UNet, zero_init
 
 WIDTHS = (64, 96, 128)

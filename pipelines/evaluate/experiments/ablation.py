@@ -24,7 +24,7 @@ from pipelines.evaluate.experiments import arms as ablation
 from pipelines.evaluate.model import measures as evaluate
 from pipelines.evaluate.model import run as model_evaluation
 from pipelines.recipes import AnnotateRecipe
-from pipelines.train import rooms
+from pipelines.train import generate, rooms
 from pipelines.train import run as training
 from shared import files
 from shared.clip import AnnotatedClip
@@ -150,7 +150,7 @@ def _train_and_measure(
     true_features, generated_features = evaluate.Normal(), evaluate.Normal()
     for index, batch in enumerate(batches):
         clip = ablation.continued(models, batch, steps=steps, seed=index)
-        training.save_clip(clip, str(folder / "generated"))
+        generate.save_clip(clip, str(folder / "generated"))
         true_features.add(ablation.features(models, batch.rgb[0].numpy()))
         generated_features.add(ablation.features(models, clip.rgb))
         seen = chain(model_evaluation.pixels_only(clip), Clock())

@@ -16,7 +16,7 @@ from jaxtyping import Bool, Float64, UInt8
 from PIL import Image
 
 from annotate.datasets.synthetic import rooms
-from pipelines.train import run as training
+from pipelines.train.generate import generator, size_of
 from pipelines.train.rooms import HELD_OUT
 from shared.clip import KEY_STRIDE, AnnotatedClip
 from shared.geometry import metrics
@@ -131,8 +131,8 @@ def _angle(rotation: Float64[np.ndarray, "3 3"]) -> float:
 
 def evaluate(run: str | None, to: str, *, count: int = 50, render: bool = True) -> dict[str, float]:
     """Write the mean scores of held-out rooms to `to`/scores.json, the first rooms to clips.png and, moving, to clips.webp."""
-    generate, scores, shown = training.generator(run, render=render), [], []
-    room = partial(rooms.clip, **training.size_of(run).model_dump())
+    generate, scores, shown = generator(run, render=render), [], []
+    room = partial(rooms.clip, **size_of(run).model_dump())
     for number in HELD_OUT[:count]:
         true, true_opposite, opposite = room(number), room(number, reverse="camera"), None
         generated = generate(true.rgb[0], true.caption)

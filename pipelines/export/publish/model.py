@@ -16,7 +16,7 @@ from curate.corpus.sorted_rows import hash_texts
 from pipelines.export.publish import hub
 from pipelines.export.publish.clips import clips_of
 from pipelines.export.publish.data_card import table
-from pipelines.train import run as training
+from pipelines.train.generate import SHIPPED
 from shared import files
 from shared.config import load
 from shared.shards.selection import read_selection
@@ -45,7 +45,7 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
     with _in_todays_layout(export.folder(Path(run), step)) as model:
         card = _card(Path(run), model, recipe, Path(dest).name, repository)
         extra = {
-            _IMAGE: (training.SHIPPED / "room.png").read_bytes(),
+            _IMAGE: (SHIPPED / "room.png").read_bytes(),
             "recipe.yaml": (Path(run) / "recipe.yaml").read_bytes(),
             "README.md": card.encode(),
         }

@@ -53,9 +53,9 @@ def test_a_model_that_fails_on_its_first_frames_ends_the_run_before_a_clip_is_to
 
 def test_cameras_that_cannot_be_tried_on_a_few_frames_are_given(monkeypatch: pytest.MonkeyPatch) -> None:
     recipe = AnnotateRecipe()
-    monkeypatch.setattr(type(recipe.cameras), "tries_small", False)
+    monkeypatch.setattr(type(recipe.cameras), "supports_smoke_test", False)
     monkeypatch.setattr(type(recipe.cameras), "load", lambda self: lambda clip, flow: 1 / 0)
     labeler.Labeler(recipe, 1).trial()
-    monkeypatch.setattr(type(recipe.cameras), "tries_small", True)
+    monkeypatch.setattr(type(recipe.cameras), "supports_smoke_test", True)
     with pytest.raises(InputError, match=r"cameras \(flow_ba\): fails on a trial"):
         labeler.Labeler(recipe, 1).trial()

@@ -8,23 +8,23 @@ import numpy as np
 
 from annotate.datasets.synthetic import rooms as made_rooms
 from pipelines.evaluate.model import rooms as rooms_evaluation
-from pipelines.train import rooms
-from pipelines.train import run as training
+from pipelines.train import generate, rooms
 from shared import shards
 from shared.config import load
 from train.checkpoint import export
 from train.config import TrainRecipe
-from train.config.recipes import ROOMS, SHIPPED
+from train.config.recipes import SHIPPED
+from train.config.studies import ROOMS
 from train.data.stream import Stream
 
 
 def test_the_shipped_model_moves_what_the_caption_says():
     """Means over two rooms, with thresholds somewhat below the means of 50 on the results page."""
-    generate, scores = training.generator(None), []
+    generate_clip, scores = generate.generator(None), []
     for number in rooms.HELD_OUT[:2]:
-        room = partial(made_rooms.clip, number, **training.size_of(None).model_dump())
+        room = partial(made_rooms.clip, number, **generate.size_of(None).model_dump())
         true, true_other = room(), room(reverse="object")
-        clip, other = (generate(true.rgb[0], one.caption) for one in (true, true_other))
+        clip, other = (generate_clip(true.rgb[0], one.caption) for one in (true, true_other))
         assert clip.shape == (17, 128, 192)
         assert rooms_evaluation.redirected(clip, other, true, true_other)["object_obeys"]
         scores.append(vars(rooms_evaluation.score(clip, true, None)))
@@ -37,16 +37,16 @@ def test_the_shipped_model_moves_what_the_caption_says():
 
 
 def test_the_shipped_model_was_trained_by_its_recipe():
-    stored = load(TrainRecipe, training.SHIPPED / "recipe.yaml")
+    stored = load(TrainRecipe, generate.SHIPPED / "recipe.yaml")
     assert stored == SHIPPED.changed(parallel=SHIPPED.parallel.changed(compile=True))
-    assert export.is_finished(training.SHIPPED, SHIPPED.num_steps)
+    assert export.is_finished(generate.SHIPPED, SHIPPED.num_steps)
 
 
 def test_sampling_options_that_a_model_was_not_trained_for_are_named(capsys):
-    training._warn_about_sampling(SHIPPED, steps=1, guidance=1.0)
-    training._warn_about_sampling(ROOMS, steps=20, guidance=6.0)
+    generate._warn_about_sampling(SHIPPED, steps=1, guidance=1.0)
+    generate._warn_about_sampling(ROOMS, steps=20, guidance=6.0)
     assert not capsys.readouterr().err
-    training._warn_about_sampling(SHIPPED, steps=20, guidance=6.0)
+    generate._warn_about_sampling(SHIPPED, steps=20, guidance=6.0)
     assert re.search(r"use --steps 1\n.*use --guidance 1", capsys.readouterr().err)
 
 

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 import torch
 
-from pipelines.train.run import SHIPPED
+from pipelines.train.generate import SHIPPED
 from shared import camera
 from shared.config import load
 from shared.errors import InputError
@@ -18,7 +18,8 @@ from shared.video import photo
 from tests.support import scene
 from tests.support.training import examples
 from train.config import ModelConfig, Parallel, Rendering
-from train.config.recipes import ROOMS_RENDERER, TINY
+from train.config.recipes import TINY
+from train.config.studies import ROOMS_RENDERER
 from train.data import sample
 from train.data.noise import Noise
 from train.generate import splatting
@@ -26,7 +27,7 @@ from train.generate.sampling import Sampler, decode, denoise, generate
 from train.models import parts
 from train.renderer import losses
 from train.renderer.network import Renderer
-from train.step import parallel
+from train.step import parallel, stages
 
 SAMPLER = Sampler(steps=1, guidance=1.0)
 
@@ -75,8 +76,8 @@ def test_a_renderer_learns_a_clip():
     adam, found = torch.optim.Adam(models.renderer.parameters(), 3e-4), []
     for _ in range(8):
         adam.zero_grad()
-        found.append(losses.weighted_losses(Rendering(), models, of, Noise(seed=0, positions=(0,))))
-        sum(found[-1].values()).sum().backward()
+        found.append(stages.loss(Rendering(), models, of, Noise(seed=0, positions=(0,))))
+        found[-1]["total"].backward()
         adam.step()
     assert all(found[-1][name] < found[0][name] for name in ("depth", "mask", "motion", "tracks"))
 
