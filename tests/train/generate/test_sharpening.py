@@ -9,10 +9,10 @@ import cv2
 import numpy as np
 import pytest
 import torch
+from pydantic import ValidationError
 
 from annotate.datasets.synthetic import rooms
 from shared.clip import AnnotatedClip
-from shared.errors import InputError
 from shared.geometry import metrics
 from tests.support.training import examples
 from train.config import LatentConfig, ModelConfig
@@ -74,5 +74,5 @@ def test_a_model_upscales_and_warps_at_twice_its_frame_rate(true):
     clip = generate(models, true.rgb[0], "a room", frames=17, height=96, width=128, steps=1, guidance=1.0)
     assert (clip.shape, clip.fps) == ((17, 96, 128), 16)
     assert np.array_equal(clip.rgb[0], true.rgb[0])
-    with pytest.raises(InputError, match="warp and upscale need geometry_latent=true"):
+    with pytest.raises(ValidationError, match="warp and upscale need geometry_latent=true"):
         ModelConfig(warp=True, geometry_latent=False)
