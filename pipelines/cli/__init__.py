@@ -14,7 +14,7 @@ from pipelines.cli.common import app as app
 from shared.errors import StorageError, is_refusal
 from shared.process import signals, terminal
 
-for _group in ("labeling", "models", "sharing", "measuring", "experiments", "setup"):  # in the order of `--help`
+for _group in ("annotate", "train", "clips", "evaluate", "experiments", "tools"):  # in the order of `--help`
     import_module(f"{__name__}.{_group}")
 
 _INTERRUPTED = 130

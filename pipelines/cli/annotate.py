@@ -121,7 +121,7 @@ def curate(
     config = config.changed(reviews=reviews) if reviews else config
     summary = curation.curate(out, config, dry_run=dry_run, explain=explain)
     if materialize and summary and not dry_run:
-        from pipelines.cli.sharing import publish
+        from pipelines.cli.clips import publish
 
         command = terminal.command("worldreel", "publish", out, materialize, "--kept")
         print(f"--materialize is now a command of its own: {command}", file=sys.stderr)
