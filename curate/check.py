@@ -71,10 +71,10 @@ class Check(Config):
     advice: ClassVar[Mapping[str, str]] = {}
     """Score -> what to do about the clips that it rejects."""
     notices: ClassVar[Mapping[str, tuple[str, ...]]] = {}
-    """Score -> the errors that it exists for, by their names in `pipelines.evaluate.thresholds.corrupt`. `worldreel calibrate`
-    tries how many of them the threshold rejects."""
+    """Score -> the errors that it exists for, by their names in `pipelines.evaluate.thresholds.corrupt`.
+    `worldreel evaluate calibrate` tries how many of them the threshold rejects."""
     is_confidence: ClassVar[bool] = False
-    """Whether the scores measure errors of labels. They then grade the quality, and `worldreel sweep` scales their thresholds."""
+    """Whether the scores measure errors of labels. They then grade the quality, and `evaluate sweep` scales their thresholds."""
 
     @staticmethod
     @abstractmethod

@@ -5,7 +5,7 @@
 #     ray attach pipelines/cluster.yaml
 #     cd worldreel && source .venv/bin/activate
 #     export AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=...       # for the buckets; every worker gets them from this shell
-#     worldreel check-cluster --recipe open --out s3://clips
+#     worldreel tools check-cluster --recipe open --out s3://clips
 #     worldreel annotate s3://videos s3://clips --recipe open --address auto --set fleet.workers=32
 #
 # The scheduler runs on the head and loses nothing if it is killed. A preempted machine costs its clips no attempt. The code of
@@ -53,7 +53,7 @@ setup_commands:
   - sudo apt-get -o DPkg::Lock::Timeout=600 update && sudo apt-get -o DPkg::Lock::Timeout=600 install --yes python3-venv
   - cd ~/worldreel && python3 -m venv .venv && .venv/bin/pip install --quiet --editable '.[cluster]'
   # `paper` asks to accept a licence first: add --set depth.accept_licence=true
-  - cd ~/worldreel && .venv/bin/worldreel weights fetch --recipe open
+  - cd ~/worldreel && .venv/bin/worldreel tools weights fetch --recipe open
 
 head_start_ray_commands:
   - ~/worldreel/.venv/bin/ray stop

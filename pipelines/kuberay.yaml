@@ -4,14 +4,14 @@
 #
 #     FROM rayproject/ray:2.61.0-py312-gpu
 #     COPY --chown=ray . worldreel
-#     RUN pip install --editable './worldreel[cluster]' && worldreel weights fetch --recipe open
+#     RUN pip install --editable './worldreel[cluster]' && worldreel tools weights fetch --recipe open
 #
 # The credentials for the buckets are in a secret that every machine reads:
 #
 #     kubectl create secret generic buckets --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=...
 #     kubectl apply -f pipelines/kuberay.yaml
 #     kubectl exec -it $(kubectl get pod -l ray.io/node-type=head -o name) -- bash
-#     worldreel check-cluster --recipe open --out s3://clips
+#     worldreel tools check-cluster --recipe open --out s3://clips
 #     worldreel annotate s3://videos s3://clips --recipe open --address auto --set fleet.workers=32
 
 apiVersion: ray.io/v1

@@ -164,7 +164,7 @@ class _Trainer:
             self.log.tell(
                 "no_captions",
                 "no clip has a caption, so the model will not learn to follow descriptions of a scene: "
-                f"run `worldreel caption {self.root}`, then `worldreel curate {self.root}`",
+                f"run `worldreel tools caption {self.root}`, then `worldreel curate {self.root}`",
             )
         if recipe.motion_words and not any(selection.has(name, recipe.partial_clips) for name in WORDS.names):
             self.log.tell(

@@ -41,7 +41,7 @@ class Vipe(Annotator):
     overrides: tuple[str, ...] = ()
     """Overrides of ViPE's configuration, such as pipeline.slam.ba.dense_disp_alpha=0.01."""
     weights_dir: str | None = None
-    """A folder for ViPE's weights, with its TORCH_HOME as torch/ and its HF_HOME as hf/. Only `weights fetch` downloads to it."""
+    """A folder for ViPE's weights, with its TORCH_HOME as torch/ and its HF_HOME as hf/. `tools weights fetch` fills it."""
     timeout_s: Annotated[float, Field(gt=0)] | None = None
     """Seconds that one clip may take; None: 120, and 2 for each frame."""
     clips_per_process: Annotated[int, Field(ge=1)] = 200
@@ -83,7 +83,7 @@ class Vipe(Annotator):
             if self.weights_dir and weights.find(network) is None:
                 raise InputError(
                     f"cameras.weights_dir: {self.weights_dir} lacks {network.name}: "
-                    "run `worldreel weights fetch` with the same options"
+                    "run `worldreel tools weights fetch` with the same options"
                 )
             weights.get(network)
         return Session(self._attempts(), self._environment(), self.timeout_s, self.clips_per_process)

@@ -141,7 +141,7 @@ def get(network: Network) -> Path:
             ("its server", network.source) if network.is_url else ("the hub", f"{network.file} of {network.source}")
         )
         raise InputError(
-            f"{network.name}: not on this machine, and {server} did not provide it ({reason}): run `worldreel weights fetch` "
+            f"{network.name}: not on this machine, and {server} did not provide it ({reason}): run `worldreel tools weights fetch` "
             f"with an internet connection, or put {what} at {network.place}"
         ) from None
 

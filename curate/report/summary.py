@@ -116,7 +116,7 @@ class Summary:
             lack = (
                 lack if self.kept_captions else "no kept clip has a caption: a model will not learn to follow prompts"
             )
-            lines += [f"{lack}; `{terminal.command('worldreel', 'caption', out)}` writes them"]
+            lines += [f"{lack}; `{terminal.command('worldreel', 'tools', 'caption', out)}` writes them"]
         if self.newly_kept is not None:
             lines += [
                 f"compared with the previous selection: {self.newly_kept} newly kept, {self.newly_dropped} newly dropped"

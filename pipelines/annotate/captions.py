@@ -1,4 +1,4 @@
-"""`worldreel caption` and `worldreel embed`: add captions or embeddings to the index of a run. No tar and no other label changes.
+"""`worldreel tools caption` and `embed`: add captions or embeddings to the index of a run. No tar and no other label changes.
 
 Workers look at one clip at a time, and the driver alone writes the indexes. A clip that has the label is skipped, so the same
 command resumes.
@@ -37,11 +37,11 @@ COMMANDS: dict[Label, str] = {"caption": "caption", "embedding": "embed"}
 SAVE_EVERY_S = 20.0
 SHOWN_FAILURES = 10
 _EMBEDDING_FILE = "embedding.yaml"
-"""Names the model of the embeddings that `worldreel embed` added, which search needs for the query."""
+"""Names the model of the embeddings that `worldreel tools embed` added, which search needs for the query."""
 
 
 class Options(Config):
-    """Options of `worldreel caption` and `worldreel embed`: those keys of a recipe of `annotate`."""
+    """Options of `worldreel tools caption` and `worldreel tools embed`: those keys of a recipe of `annotate`."""
 
     caption: CaptionChoice = Off()
     embedding: EmbeddingChoice = Off()
@@ -100,7 +100,7 @@ def report_missing(out: str, plan: Plan) -> None:
     provided = {label for stage in plan.stages for label in stage.provides}
     for label, name in COMMANDS.items():
         if label in provided and (missing := sum(1 for _ in _rows_without(out, label, Counts(), redo=False))):
-            command = terminal.command("worldreel", name, out)
+            command = terminal.command("worldreel", "tools", name, out)
             print(
                 f"{number(missing, 'clip')} got no {label}, because the model failed: `{command}` tries again and says why"
             )

@@ -85,7 +85,7 @@ def text_licences(clip: AnnotatedClip, earlier: Earlier) -> set[str]:
 def _with_text(clip: AnnotatedClip, row: dict[str, Any], earlier: Earlier, keys: Mapping[str, str]) -> AnnotatedClip:
     """The clip with the caption and the embedding of the earlier run, unless their stages have changed.
 
-    If neither run has the stage, `worldreel caption` or `worldreel embed` added them.
+    If neither run has the stage, `worldreel tools caption` or `worldreel tools embed` added them.
     """
     unchanged = [name for name in _IN_INDEX if earlier.keys.get(name) == keys.get(name)]
     if "caption" in unchanged and row["caption_source"] and not clip.caption:

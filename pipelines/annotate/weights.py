@@ -1,4 +1,4 @@
-"""`worldreel weights list|fetch|check`: the published networks that a recipe needs."""
+"""`worldreel tools weights list|fetch|check`: the published networks that a recipe needs."""
 
 import sys
 from pathlib import Path
@@ -50,8 +50,8 @@ def check(recipe: Config, name: str) -> list[dict[str, Any]]:
             problems.append(str(error))
     if missing:
         problems.append(
-            f"this machine lacks the weights of {', '.join(missing)}: run `worldreel weights fetch --recipe {name}`, or put "
-            "them where `worldreel weights list` says"
+            f"this machine lacks the weights of {', '.join(missing)}: run `worldreel tools weights fetch --recipe {name}`, or put "
+            "them where `worldreel tools weights list` says"
         )
     if problems:
         raise InputError("; ".join(problems))

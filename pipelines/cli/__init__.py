@@ -1,4 +1,4 @@
-"""The command line, one file for each group of commands. Nothing heavy is imported here, so that `--help` answers at once."""
+"""The command line: a file for each command or group. Nothing heavy is imported here, so that `--help` answers at once."""
 
 import atexit
 import os
@@ -14,8 +14,8 @@ from pipelines.cli.common import app as app
 from shared.errors import StorageError, is_refusal
 from shared.process import signals, terminal
 
-for _group in ("annotate", "train", "clips", "evaluate", "experiments", "tools"):  # in the order of `--help`
-    import_module(f"{__name__}.{_group}")
+for _name in ("annotate", "curate", "clips", "train", "config", "evaluate", "experiments", "tools", "old_commands"):
+    import_module(f"{__name__}.{_name}")  # registers its commands, in the order of `--help`
 
 _INTERRUPTED = 130
 """The exit status that Typer gives for KeyboardInterrupt."""

@@ -1,10 +1,10 @@
-"""The commands that show clips and write them for others."""
+"""The commands that show a run's clips and write them for others: `status`, `clips`, `look`, `export` and `publish`."""
 
 from typing import Annotated, Literal
 
 import typer
 
-from pipelines.cli.common import INSPECT, Clip, Out, app
+from pipelines.cli.common import RESULTS, Clip, Out, app
 from shared.errors import InputError
 from shared.process import terminal
 
@@ -15,15 +15,15 @@ Shot = Annotated[
 ]
 
 
-@app.command(rich_help_panel=INSPECT)
+@app.command(rich_help_panel=RESULTS)
 def status(out: Out, json_: Annotated[bool, typer.Option("--json", help="Print JSON, for programs.")] = False) -> None:
     """Show the progress of an annotation or a training, while it runs or afterwards."""
-    from pipelines.annotate import status as status_
+    from pipelines.annotate.status import show
 
-    status_.show(out, as_json=json_)
+    show(out, as_json=json_)
 
 
-@app.command(rich_help_panel=INSPECT)
+@app.command(rich_help_panel=RESULTS)
 def clips(
     out: Out,
     kept: Kept = False,
@@ -35,16 +35,19 @@ def clips(
     top: Annotated[int, typer.Option(min=1, help="How many clips --search and --like list.")] = 10,
     json_: Annotated[bool, typer.Option("--json", help="Print one JSON object per line.")] = False,
 ) -> None:
-    """List the clips of a run: ID, verdict, source, reasons. --search and --like need embeddings: see `worldreel embed`."""
-    from pipelines.curate import search as clips_
+    """List the clips of a run: ID, verdict, source, reasons.
+
+    --search and --like need embeddings: see `worldreel tools embed`.
+    """
+    from pipelines.curate.search import show, show_similar
 
     if search is None and like is None:
-        clips_.show(out, kept=kept, reason=reason, as_json=json_)
+        show(out, kept=kept, reason=reason, as_json=json_)
     else:
-        clips_.search(out, text=search, like=like, top=top, kept=kept, reason=reason, as_json=json_)
+        show_similar(out, text=search, like=like, top=top, kept=kept, reason=reason, as_json=json_)
 
 
-@app.command(rich_help_panel=INSPECT)
+@app.command(rich_help_panel=RESULTS)
 def look(
     out: Out,
     clip: Clip = None,
@@ -57,12 +60,12 @@ def look(
     rerun: Annotated[str | None, typer.Option(help="Also write all labels to this .rrd file, for rerun.")] = None,
 ) -> None:
     """Write a web page that shows a clip or shot in 3-D, with its labels as videos and its verdict. It opens without a server."""
-    from pipelines.export import viewer as look_
+    from pipelines.export import viewer
 
-    look_.look(out, clip, to, shot=shot, beside=beside, ply=ply, rerun=rerun)
+    viewer.look(out, clip, to, shot=shot, beside=beside, ply=ply, rerun=rerun)
 
 
-@app.command(rich_help_panel=INSPECT)
+@app.command(rich_help_panel=RESULTS)
 def export(
     out: Out,
     clip: Annotated[
@@ -101,16 +104,16 @@ def export(
         raise InputError(
             "--kept and --commercial choose many clips, which need a --format; see `worldreel export --help`"
         )
-    from pipelines.export import run as exporting
+    from pipelines.export import run
 
     if format_ is None:
-        exporting.export(out, clip, to, size=size or "stored", shot=shot)
+        run.export(out, clip, to, size=size or "stored", shot=shot)
     else:
         choice = {"kept": kept, "commercial": commercial, "shot": shot}
-        exporting.export_all(out, to, format_, clip_id=clip, size=size or "source", workers=workers, **choice)
+        run.export_all(out, to, format_, clip_id=clip, size=size or "source", workers=workers, **choice)
 
 
-@app.command(rich_help_panel=INSPECT)
+@app.command(rich_help_panel=RESULTS)
 def publish(
     out: Annotated[str, typer.Argument(help="The folder of an annotated run, or of a training run.")],
     dest: Annotated[

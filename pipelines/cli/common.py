@@ -11,7 +11,7 @@ from shared.errors import InputError
 from shared.version import version
 
 
-class _Commands(typer.Typer):
+class Commands(typer.Typer):
     """Refuses empty arguments: in `worldreel curate "$OUT"` without the variable, OUT would be the root of the disk."""
 
     def command(self, *args: Any, **options: Any) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
@@ -37,25 +37,20 @@ def _refuse_empty(function: Callable[..., Any]) -> Callable[..., Any]:
     return checked
 
 
-app = _Commands(
+app = Commands(
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,
     help="Turn videos into clips with depth, cameras, flow, scene flow and motion masks, and train a WorldReel model on them.",
 )
-INSPECT, MEASURE, STUDY, CONFIGURE = (
-    "Inspect and share clips",
-    "Measure quality",
-    "Experiments",
-    "Options and downloads",
+RESULTS, MORE = "Use clips and models", "Measure and set up"
+"""The panels of `worldreel --help` below that of the three main commands."""
+evaluate_app = Commands(no_args_is_help=True, help="Measure labels, thresholds and models, and run experiments.")
+app.add_typer(evaluate_app, name="evaluate", rich_help_panel=MORE)
+tools_app = Commands(
+    no_args_is_help=True, help="Add captions, embeddings or scores; fetch weights; list datasets; check a cluster."
 )
-"""Groups of commands in `worldreel --help`."""
-evaluate_app = _Commands(no_args_is_help=True, help="Measure labels or generated clips.")
-app.add_typer(evaluate_app, name="evaluate", rich_help_panel=MEASURE)
-weights_app = _Commands(
-    no_args_is_help=True, help="List, download and check the published networks that a recipe needs."
-)
-app.add_typer(weights_app, name="weights", rich_help_panel=CONFIGURE)
+app.add_typer(tools_app, name="tools", rich_help_panel=MORE)
 
 
 def set_option(example: str, listed_by: str = "") -> Any:
@@ -67,7 +62,7 @@ Source = Annotated[
     str,
     typer.Argument(
         help="A video, a folder, a glob pattern, a list of videos (.txt, .csv, .jsonl, .parquet), an s3:// or gs:// address, or a "
-        "dataset as KIND:FOLDER (see `worldreel datasets`)."
+        "dataset as KIND:FOLDER (see `worldreel tools datasets`)."
     ),
 ]
 Out = Annotated[str, typer.Argument(help="The folder of the annotated run: a path, s3:// or gs://.")]
@@ -85,6 +80,7 @@ JudgeWith = "The recipe of `annotate` that labels the generated videos."
 Address = Annotated[
     str | None, typer.Option(help="The address of a running Ray cluster. Default: work on this machine.")
 ]
+Inline = Annotated[bool, typer.Option("--inline", help="Work in this process, for debugging.")]
 Json = Annotated[str | None, typer.Option("--json", help="Also write all numbers to this JSON file.")]
 
 

@@ -1,11 +1,10 @@
-"""The commands that measure the quality of labels and models."""
+"""`worldreel evaluate`: the commands that measure labels, thresholds and models."""
 
 from typing import Annotated
 
 import typer
 
 from pipelines.cli.common import (
-    MEASURE,
     Address,
     CurateWith,
     Json,
@@ -15,13 +14,12 @@ from pipelines.cli.common import (
     SetCurate,
     SetProtocol,
     SetTrain,
-    app,
     evaluate_app,
 )
 from shared.errors import InputError
 
 
-@app.command(rich_help_panel=MEASURE)
+@evaluate_app.command(rich_help_panel="Check labels and thresholds")
 def audit(
     source: Annotated[str, typer.Argument(help="A dataset (KIND:FOLDER), or the folder of an annotated run.")],
     report: Annotated[str, typer.Argument(help="The folder to write the findings and their page to.")],
@@ -36,7 +34,7 @@ def audit(
     auditing.run(source, report, sample=sample, repair=repair, workers=workers, address=address)
 
 
-@app.command(rich_help_panel=MEASURE)
+@evaluate_app.command(rich_help_panel="Check labels and thresholds")
 def calibrate(
     clips: Annotated[str, typer.Argument(help="An annotated run. Without an option below: one with ground truth.")],
     truth: Annotated[str | None, typer.Option(help="Compare the verdicts with the ground truth of this run.")] = None,
@@ -72,14 +70,6 @@ def calibrate(
         calibration.compare_with_truth(clips, truth, config, to)
     else:
         calibration.corrupt_and_measure(clips, config, to)
-
-
-@app.command(rich_help_panel=MEASURE)
-def score(out: Out) -> None:
-    """Compute scores that clips lack because their check is newer than they are. Existing scores stay."""
-    from pipelines.curate import score as scoring
-
-    scoring.score(out)
 
 
 @evaluate_app.command("labels")
@@ -127,7 +117,7 @@ def evaluate_model(
 ) -> None:
     """Measure motion, image quality and geometry of generated clips, in the layout of the paper's tables.
 
-    `worldreel weights fetch --recipe evaluate` downloads the networks that some columns need.
+    `worldreel tools weights fetch --recipe evaluate` downloads the networks that some columns need.
     """
     from pipelines import recipes
     from pipelines.evaluate.model import run as model_evaluation

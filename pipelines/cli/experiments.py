@@ -1,20 +1,19 @@
-"""The commands that train several models and compare them."""
+"""The commands of `worldreel evaluate` that train several models and compare them."""
 
 from typing import Annotated
 
 import typer
 
 from pipelines.cli.common import (
-    STUDY,
     JudgeWith,
     Out,
     SetSweep,
     SetTrain,
-    app,
+    evaluate_app,
 )
 
 
-@app.command(rich_help_panel=STUDY)
+@evaluate_app.command(rich_help_panel="Experiments")
 def ablate(
     out: Out,
     folder: Annotated[str, typer.Argument(help="The folder to write the runs, the table and the plot to.")],
@@ -46,7 +45,7 @@ def ablate(
     )
 
 
-@app.command(rich_help_panel=STUDY)
+@evaluate_app.command(rich_help_panel="Experiments")
 def sweep(
     out: Out,
     folder: Annotated[str, typer.Argument(help="The folder to write the runs, the table and the plot to.")],

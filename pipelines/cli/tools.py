@@ -1,43 +1,73 @@
-"""The commands that list options, download weights and check a cluster."""
+"""`worldreel tools`: the commands that prepare a run or add to one."""
 
-from typing import Annotated, Literal
+from typing import Annotated
 
 import typer
 
 from pipelines.cli.common import (
-    CONFIGURE,
+    Address,
+    Commands,
+    Inline,
     Out,
     SetAnnotate,
     SetTrain,
-    app,
     set_option,
-    weights_app,
+    tools_app,
 )
 
+_ADD, _PREPARE = "Add to an annotated run", "Prepare a run"
+weights_app = Commands(
+    no_args_is_help=True, help="List, download and check the published networks that a recipe needs."
+)
+tools_app.add_typer(weights_app, name="weights", rich_help_panel=_PREPARE)
 
-@app.command("config", rich_help_panel=CONFIGURE)
-def config_(
-    command: Annotated[Literal["annotate", "curate", "train"], typer.Argument(help="The command to list options of.")],
-    recipe: Annotated[str | None, typer.Option(help="One of the command's recipes, or a .yaml file.")] = None,
-    set_: Annotated[list[str], set_option("cut.fps=12")] = [],  # noqa: B006
+
+@tools_app.command(rich_help_panel=_ADD)
+def caption(
+    out: Out,
+    set_: Annotated[list[str], set_option("caption.kind=server", "annotate --recipe open")] = [],  # noqa: B006
+    address: Address = None,
+    inline: Inline = False,
+    redo: Annotated[bool, typer.Option("--redo", help="Also replace captions that a model wrote.")] = False,
 ) -> None:
-    """Print all options of a recipe with their meaning, range and default, as YAML that you can edit and pass to --recipe."""
-    from pipelines import recipes
+    """Write a caption for each clip of a run that has none. No label changes. Run it again to resume."""
+    from pipelines.annotate import captions
 
-    print(recipes.explained(command, recipe, set_), end="")
+    captions.add(out, "caption", set_, address=address, inline=inline, redo=redo)
 
 
-@app.command(rich_help_panel=CONFIGURE)
+@tools_app.command(rich_help_panel=_ADD)
+def embed(
+    out: Out,
+    set_: Annotated[list[str], set_option("embedding.model=NAME")] = [],  # noqa: B006
+    address: Address = None,
+    inline: Inline = False,
+) -> None:
+    """Give each clip of a run an embedding, for `clips --search` and so that `curate` finds copies. Run it again to resume."""
+    from pipelines.annotate import captions
+
+    captions.add(out, "embedding", set_, address=address, inline=inline)
+
+
+@tools_app.command(rich_help_panel=_ADD)
+def score(out: Out) -> None:
+    """Compute scores that clips lack because their check is newer than they are. Existing scores stay."""
+    from pipelines.curate.score import add_scores
+
+    add_scores(out)
+
+
+@tools_app.command(rich_help_panel=_PREPARE)
 def datasets(
     name: Annotated[str | None, typer.Argument(help="Show this dataset only, with its options.")] = None,
 ) -> None:
-    """List the datasets that `annotate` and `audit` read: their names, addresses, licences, sizes and layouts."""
-    from pipelines.sources import datasets as datasets_
+    """List the datasets that `annotate` and `evaluate audit` read: their names, addresses, licences, sizes and layouts."""
+    from pipelines.sources.datasets import show
 
-    datasets_.show(name)
+    show(name)
 
 
-@app.command("check-cluster", rich_help_panel=CONFIGURE)
+@tools_app.command("check-cluster", rich_help_panel=_PREPARE)
 def check_cluster(
     address: Annotated[
         str, typer.Option(help="The address of the Ray cluster; auto works on its own machines.")
@@ -56,7 +86,7 @@ def check_cluster(
     check.check(address, recipe, recipes.annotate_recipe(recipe, set_), source=source, out=out)
 
 
-@app.command("cache-text", rich_help_panel=CONFIGURE)
+@tools_app.command("cache-text", rich_help_panel=_PREPARE)
 def cache_text(
     out: Out,
     folder: Annotated[str, typer.Argument(help="The folder to write the embeddings to.")],

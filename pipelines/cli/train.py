@@ -1,4 +1,4 @@
-"""The commands that train a model and use it."""
+"""`worldreel train`, and the commands that run a model: `generate` and `demo`."""
 
 import os
 from typing import Annotated, Literal
@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 import typer
 
 from pipelines.cli.common import (
+    RESULTS,
     Out,
     Run,
     SetTrain,
@@ -17,7 +18,9 @@ from pipelines.cli.common import (
 def train(
     out: Out,
     run: Run,
-    recipe: Annotated[str, typer.Option(help="The recipe: tiny, small, medium, paper, or a .yaml file.")] = "tiny",
+    recipe: Annotated[
+        str, typer.Option(help="tiny, small, medium, paper, shipped (that of the model that ships), or a .yaml file.")
+    ] = "tiny",
     set_: SetTrain = [],  # noqa: B006
     address: Annotated[str | None, typer.Option(help="The Ray cluster to train on. Default: this machine.")] = None,
     ranks: Annotated[
@@ -45,7 +48,7 @@ def train(
         training.train(out, run, config, address=address, ranks=ranks)
 
 
-@app.command()
+@app.command(rich_help_panel=RESULTS)
 def generate(
     run_and_out: Annotated[
         list[str],
@@ -115,7 +118,7 @@ def generate(
     generate(model, out, first_frame, [prompt, *(then or ())], options, step=step, frames=frames, overlap=overlap)
 
 
-@app.command()
+@app.command(rich_help_panel=RESULTS)
 def demo(folder: Annotated[str, typer.Argument(help="The folder to write.")] = "demo") -> None:
     """Annotate, curate, train and generate once, on a short video that ships with a package. Needs no GPU."""
     from pipelines.cli import demo as demo_

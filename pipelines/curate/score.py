@@ -1,4 +1,4 @@
-"""`worldreel score`: compute the scores and motion words that clips lack because they are older."""
+"""`worldreel tools score`: compute the scores and motion words that clips lack because they are older."""
 
 from typing import Any
 
@@ -7,7 +7,7 @@ from shared import shards
 from shared.shards.index import SCORE
 
 
-def score(out: str) -> int:
+def add_scores(out: str) -> int:
     """Add the missing scores and motion words of every annotated clip to the index, shard by shard. Returns the number of clips.
 
     Existing scores stay, because they were measured before the labels were compressed.

@@ -30,7 +30,7 @@ def _in_words(reasons: list[str]) -> str:
     return "; ".join(f"{words} ({scores})" if scores else words for words, scores in plain_reasons(reasons).items())
 
 
-def search(
+def show_similar(
     out: str, *, text: str | None, like: str | None, top: int, kept: bool, reason: str | None, as_json: bool
 ) -> None:
     """Print the clips that are most similar to the text, or to the clip `like`: id, cosine similarity, source and caption."""
@@ -79,7 +79,7 @@ def _query(out: str, text: str | None, like: str | None) -> np.ndarray:
 
 
 def _how_to_embed(out: str) -> str:
-    return f"run `{terminal.command('worldreel', 'embed', out)}`"
+    return f"run `{terminal.command('worldreel', 'tools', 'embed', out)}`"
 
 
 def list_clips(out: str, *, kept: bool = False, reason: str | None = None) -> Iterator[dict[str, Any]]:

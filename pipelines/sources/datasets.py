@@ -1,4 +1,4 @@
-"""`worldreel datasets`, and the list of all datasets that can be a SOURCE."""
+"""`worldreel tools datasets`, and the list of all datasets that can be a SOURCE."""
 
 import re
 from collections.abc import Iterator
@@ -85,13 +85,13 @@ def show(name: str | None = None) -> None:
     if name is not None:
         kind = kind_of(name.partition(":")[0])
         if kind is None:
-            raise InputError(f"there is no dataset {name!r}; `worldreel datasets` lists them")
+            raise InputError(f"there is no dataset {name!r}; `worldreel tools datasets` lists them")
         _show(DATASETS[kind])
         _show_options(DATASETS[kind])
         return
     for dataset in DATASETS.values():
         _show(dataset)
-    print("`worldreel datasets NAME` lists the options of one.")
+    print("`worldreel tools datasets NAME` lists the options of one.")
 
 
 def _show(dataset: Dataset | Footage) -> None:

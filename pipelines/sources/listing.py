@@ -29,7 +29,9 @@ from shared.video import frame_folder
 
 ANNOUNCED = 1000
 """This many videos of a folder are checked for captions before a run starts."""
-_NO_CAPTION = "no video has a caption, which training needs for prompts; `worldreel caption OUT` writes them afterwards"
+_NO_CAPTION = (
+    "no video has a caption, which training needs for prompts; `worldreel tools caption OUT` writes them afterwards"
+)
 _PREFIX = re.compile(r"^([A-Za-z][A-Za-z0-9_-]+):(?!//)(.*)$")
 
 
@@ -223,7 +225,7 @@ def parse_dataset(source: str) -> tuple[str, str] | None:
         return None
     kind = datasets.kind_of(match[1])
     if kind is None:
-        raise InputError(f"{source}: there is no dataset {match[1]!r}; `worldreel datasets` lists them")
+        raise InputError(f"{source}: there is no dataset {match[1]!r}; `worldreel tools datasets` lists them")
     return kind, match[2]
 
 

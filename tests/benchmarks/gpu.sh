@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # What one GPU does, in blocks of at most nine minutes, each useful alone. First activate the environment that has torch for it,
-# and run `worldreel weights fetch --recipe open`.
+# and run `worldreel tools weights fetch --recipe open`.
 #
 #     make gpu                  all blocks, about an hour
 #     make gpu BLOCK=steps      one; or several, in quotes

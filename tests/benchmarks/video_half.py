@@ -1,7 +1,7 @@
 """The transformer that ships without its geometry channels, as the one base model of all arms of an ablation on rooms.
 
 python tests/benchmarks/video_half.py base
-worldreel ablate rooms:2000 arms --recipe rooms-arms --set model.base=base --arms without_geometry_latent,full --clips 40
+worldreel evaluate ablate rooms:2000 arms --recipe rooms-arms --set model.base=base --arms without_geometry_latent,full --clips 40
 """
 
 import sys

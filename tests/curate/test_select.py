@@ -208,7 +208,7 @@ def test_missing_captions_are_said_once(tmp_path: Path) -> None:
     assert sum("no kept clip has a caption" in line for line in select.curate(out, ALL).lines()) == 1
     out = write(tmp_path, [row("a"), row("b", caption="a street")])
     (line,) = (line for line in select.curate(out, ALL).lines("data") if "caption" in line)
-    assert line.endswith("of the kept clips lack a caption; `worldreel caption data` writes them")
+    assert line.endswith("of the kept clips lack a caption; `worldreel tools caption data` writes them")
 
 
 def test_many_small_indexes_are_as_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -139,7 +139,7 @@ class TextConfig(Config):
     """Words that a new encoder of the base model `rooms` ignores. It reads each word with the four before it, and these must reach
     from a direction back to the color of the object that moves that way."""
     folder: str = ""
-    """The folder of the `cached` embeddings, which `worldreel cache-text` writes."""
+    """The folder of the `cached` embeddings, which `worldreel tools cache-text` writes."""
     dtype: Literal["float32", "bfloat16"] = "bfloat16"
     """The precision of the text encoder."""
 

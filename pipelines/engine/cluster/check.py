@@ -1,4 +1,4 @@
-"""`worldreel check-cluster`: finds the problems of each machine of a cluster before a run starts."""
+"""`worldreel tools check-cluster`: finds the problems of each machine of a cluster before a run starts."""
 
 import importlib.metadata
 import os

@@ -118,7 +118,7 @@ def test_what_the_set_up_lacks_is_said_before_any_clip(options, monkeypatch):
         ({"accept_licence": False}, "Set cameras.accept_licence=true"),
         ({"python": "/nowhere/python"}, r"cannot import ViPE \(No such file"),
         ({"python": sys.executable}, "No module named 'vipe'.*docs/vipe.md"),
-        ({"weights_dir": "/nowhere"}, "lacks ViPE's DROID-SLAM: run `worldreel weights fetch`"),
+        ({"weights_dir": "/nowhere"}, "lacks ViPE's DROID-SLAM: run `worldreel tools weights fetch`"),
     ):
         with pytest.raises(InputError, match=words):
             options.changed(**wrong).load()

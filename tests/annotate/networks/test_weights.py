@@ -104,10 +104,12 @@ def test_missing_weights_are_one_sentence_with_the_command_and_the_path(offline)
     with pytest.raises(InputError, match="SEA-RAFT S: not on this machine") as refused:
         SeaRaft(variant="S").load()
     sentence = str(refused.value)
-    assert "run `worldreel weights fetch`" in sentence
+    assert "run `worldreel tools weights fetch`" in sentence
     assert str(SeaRaft(variant="S").networks()[0].place) in sentence
     assert "\n" not in sentence
-    with pytest.raises(InputError, match="lacks the weights of SEA-RAFT S, MoGe-2 S: run `worldreel weights fetch"):
+    with pytest.raises(
+        InputError, match="lacks the weights of SEA-RAFT S, MoGe-2 S: run `worldreel tools weights fetch"
+    ):
         command.check(Recipe(), "open")
 
 

@@ -1,4 +1,4 @@
-"""`worldreel caption`, `worldreel embed`, search, and captions through `annotate`."""
+"""`worldreel tools caption`, `worldreel tools embed`, search, and captions through `annotate`."""
 
 import json
 import shutil
@@ -74,8 +74,8 @@ def test_a_model_that_cannot_be_loaded_is_refused(out: Path, tmp_path: Path) -> 
 
 
 def test_embed_then_search(out: Path, tmp_path: Path) -> None:
-    assert "worldreel embed" in refusal("clips", out, "--search", "a dog")
-    assert "worldreel embed" in refusal("clips", out, "--like", "red")
+    assert "worldreel tools embed" in refusal("clips", out, "--search", "a dog")
+    assert "worldreel tools embed" in refusal("clips", out, "--like", "red")
     save_embedder(model := tmp_path / "siglip")
     assert "4 embeddings added" in worldreel("embed", out, "--inline", f"--set=embedding.model={model}")
     assert "cannot be mixed" in refusal("embed", out, "--set=embedding.model=other")

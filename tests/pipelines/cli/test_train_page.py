@@ -65,7 +65,9 @@ def test_every_command_runs(trained: Path, tmp_path: Path, monkeypatch: pytest.M
     shutil.copytree(trained / "data", "out")
     cv2.imwrite("first.png", np.full((64, 96, 3), 99, np.uint8))
     steps, done = 0, set()
-    for name, *arguments in commands():
+    for words in commands():
+        length = 2 if words[0] in ("tools", "evaluate") else 1
+        name, arguments = words[length - 1], words[length:]
         if name in ELSEWHERE:
             assert (Path(__file__).parents[1] / f"{ELSEWHERE[name]}.py").exists()
             continue
@@ -75,7 +77,7 @@ def test_every_command_runs(trained: Path, tmp_path: Path, monkeypatch: pytest.M
             arguments[1] = "planned" if dry else arguments[1]  # a batch for eight ranks does not fit the run of one
             phases = f"phases=[{{stage: {{kind: generator}}, steps: {steps}}}]"
             arguments += ["--set", phases, "--set", f"batch={8 if dry else 1}", "--set", "preflight=false"]
-        said = worldreel(name, *arguments)
+        said = worldreel(*words[:length], *arguments)
         assert name != "train" or ("memory" if dry else f"trained {steps} steps") in said
         done.add(name)
     assert steps >= 5

@@ -18,7 +18,7 @@ def test_scores_are_added_and_tars_stay(tmp_path: Path, monkeypatch: pytest.Monk
     items = [(clip.id, shards.encode(clip, STORE), shards.index_row(clip)) for clip in clips]
     shards.write_shard(tmp_path / "shards", "a-000000", [*items, ("broken", {}, failed)])
     tar = (tmp_path / "shards" / "a-000000.tar").read_bytes()
-    assert score.score(str(tmp_path)) == 2
+    assert score.add_scores(str(tmp_path)) == 2
     assert (tmp_path / "shards" / "a-000000.tar").read_bytes() == tar
     rows = {row["clip_id"]: row for row in shards.read_index(tmp_path).to_pylist()}
     for clip in clips:
@@ -30,7 +30,7 @@ def test_scores_are_added_and_tars_stay(tmp_path: Path, monkeypatch: pytest.Monk
     shards.verify(tmp_path / "shards", "a-000000")
     before = (tmp_path / "shards" / "a-000000.parquet").read_bytes()
     monkeypatch.setattr(measure, "scores", lambda clip: {"redness": float(clip.rgb[..., 0].mean())})
-    score.score(str(tmp_path))
+    score.add_scores(str(tmp_path))
     rows = shards.read_index(tmp_path).to_pylist()
     assert [row["score.redness"] for row in rows] == [*(pytest.approx(c.rgb[..., 0].mean()) for c in clips), None]
     assert rows[0]["score.fb_ok"] is not None

@@ -41,8 +41,8 @@ def test_a_corrected_list_corrects_the_index_and_leaves_the_labels(
     assert facts(out) == [("a", "", "CC0-1.0", 5.5)] * 2 + [("b", "", "MIT", None)] * 2
     said = capsys.readouterr().err
     assert (
-        f"{listed}: no video has a caption, which training needs for prompts; `worldreel caption OUT` writes them afterwards; "
-        "columns that are not read: says" in said
+        f"{listed}: no video has a caption, which training needs for prompts; `worldreel tools caption OUT` writes them "
+        "afterwards; columns that are not read: says" in said
     )
     tars = {path.name: path.read_bytes() for path in (out / "shards").glob("*.tar")}
 

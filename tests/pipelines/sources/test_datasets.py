@@ -157,7 +157,7 @@ def test_how_a_source_names_a_dataset(tmp_path: Path, monkeypatch: pytest.Monkey
     assert sources.parse_dataset("s3://bucket/videos") is None
     assert sources.parse_dataset("/data/a:b.mp4") is None
     assert sources.canonical("pointodyssey:data") == f"pointodyssey:{tmp_path}/data"
-    with pytest.raises(InputError, match=r"there is no dataset 'odyssey'; `worldreel datasets` lists them"):
+    with pytest.raises(InputError, match=r"there is no dataset 'odyssey'; `worldreel tools datasets` lists them"):
         sources.entries("odyssey:/data")
     (tmp_path / "empty").mkdir()
     with pytest.raises(InputError, match=r"holds no scene of PointOdyssey v1.2, expected \{train,val,test\}"):

@@ -261,7 +261,7 @@ def test_it_trains_all_stages_and_plain_diffusers_generates_the_same(folder, roo
 
 
 def test_a_cached_base_loads_by_its_name_without_a_network(folder, tmp_path, monkeypatch):
-    """All tests run with HF_HUB_OFFLINE. The cache holds only the files that `weights fetch --training` asks for."""
+    """All tests run with HF_HUB_OFFLINE. The cache holds only the files that `tools weights fetch --training` asks for."""
     cached, revision = tmp_path / "models--someone--base", "0" * 40
     for part in snapshot.PARTS:
         if (folder / part).exists():

@@ -253,5 +253,5 @@ def test_a_run_says_which_text_is_missing(tmp_path):
     root = _write(tmp_path / "out", _clip(), {"caption": ""})
     loop.train(ranks.generator(1, batch=1, motion_words=0.5), root, str(tmp_path / "run"))
     events = (tmp_path / "run" / "events.jsonl").read_text()
-    assert f"worldreel caption {root}" in events
+    assert f"worldreel tools caption {root}" in events
     assert "no clip of the selection has motion words" in events
