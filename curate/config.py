@@ -7,9 +7,9 @@ from pydantic import Field, model_validator
 from curate.checks import Checks
 from curate.corpus.facets import Facet
 from shared.config import Config, load
-from shared.config.old_options import OldOptions
 from shared.errors import InputError
 from shared.labels.pixel_filter import PixelFilter
+from shared.old_names import OldOptions
 
 
 class PerSource(Config):

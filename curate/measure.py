@@ -3,8 +3,8 @@
 import math
 
 from curate.checks import Checks
+from curate.upgrade import former_scores
 from shared.clip import AnnotatedClip
-from shared.shards.index import FORMER_SCORES
 
 
 def scores(clip: AnnotatedClip) -> dict[str, float]:
@@ -13,5 +13,5 @@ def scores(clip: AnnotatedClip) -> dict[str, float]:
 
     view = View(clip)
     measured = {name: score for _, check in Checks() for name, score in check.measure(view).items()}
-    measured |= {old: measured.get(new) for old, new in FORMER_SCORES.items()}
+    measured |= former_scores(measured)
     return {name: score for name, score in measured.items() if score is not None and math.isfinite(score)}

@@ -29,15 +29,15 @@ from annotate.text.embedding import Embedding
 from annotate.text.server import ServerCaptioner
 from annotate.text.transformers import TransformersCaptioner
 from curate.config import CurateRecipe
-from pipelines import sources
+from pipelines import sources, upgrade
 from pipelines.engine.config import Fleet
 from pipelines.engine.workers.pool import this_machine
 from pipelines.sources import datasets
 from shared import config, files
 from shared.config import Config, load
-from shared.config.old_options import OldOptions
 from shared.config.store import Store
 from shared.errors import InputError
+from shared.old_names import OldOptions
 from shared.plugins import Kinds, defined_in, with_installed
 from train.config import TrainRecipe
 from train.config.recipes import MEDIUM, PAPER, SHIPPED, SMALL, TINY
@@ -71,23 +71,7 @@ class AnnotateRecipe(Config):
     store: Store = Store()
     fleet: Fleet = Fleet()
 
-    old_options: ClassVar[OldOptions] = {
-        # b531e8c
-        "cameras.second_opinion": "",
-        "cameras.second_opinion_timeout_s": "",
-        "depth.kind=moge": "depth.kind=moge2 depth.variant=L depth.num_tokens=2500",
-        "depth.level": "",
-        "fleet.block_videos": "fleet.videos_per_shard",
-        "fleet.fault_window": "",
-        "fleet.lost_attempts": "",
-        "fleet.max_fault_share": "fleet.max_failure_share",
-        "fleet.max_refused_videos": "",
-        "fleet.open_blocks": "",
-        "fleet.overlap": "",
-        "fleet.screeners": "fleet.cpu_workers",
-        "fleet.spool": "fleet.scratch",
-        "fleet.spool_gib": "fleet.scratch_gib",
-    }
+    old_options: ClassVar[OldOptions] = upgrade.ANNOTATE_OPTIONS
 
     @property
     def annotators(self) -> tuple[Annotator, ...]:
@@ -143,9 +127,8 @@ def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[s
     saved = files.join(out, "recipe.yaml") if out else ""
     if saved and files.exists(saved):
         began = yaml.safe_load(files.read_bytes(saved))
-        has_captions = began.get("caption", {}).get("kind", "none") != "none"  # releases up to 4adf171 wrote none
         on_cpu = [f"{part}.gpus=0" for part in _NETWORKS if not began.get(part, {}).get("gpus")]
-        return on_cpu if has_captions else [*on_cpu, "caption.kind=none"]
+        return [*on_cpu, *upgrade.caption_options(began)]
     if name == "paper" or on_cluster or this_machine(with_gpus=True)["GPU"]:
         return []
     print("This machine has no GPU: the networks run on its CPU, slowly.", file=sys.stderr)
@@ -235,9 +218,9 @@ TRAIN = {
     "rooms": ROOMS,
     "rooms-decoder": ROOMS_DECODER,
     "rooms-renderer": ROOMS_RENDERER,
-    "rooms-painter": ROOMS_RENDERER,  # its name up to 4adf171
     "rooms-arms": ROOMS_ARMS,
 }
+TRAIN |= {old: TRAIN[new] for old, new in upgrade.TRAIN_RECIPES.items()}
 
 
 def train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:

@@ -1,6 +1,6 @@
-"""Lets `annotate` and `status` resume and read runs that earlier releases started.
+"""What exists only for earlier releases: their names of options, recipes and folders, and the runs that they started.
 
-b531e8c had OUT/plan for OUT/manifest, with blocks for shards, and OUT/spool for OUT/artifacts; it kept no progress.
+The first release had OUT/plan for OUT/manifest, with blocks for shards, and OUT/spool for OUT/artifacts; it kept no progress.
 """
 
 import json
@@ -9,17 +9,34 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from pipelines.annotate.redo import label_options
 from pipelines.engine import manifest, packing
 from pipelines.engine.manifest import Run
 from pipelines.engine.progress import Progress
 from pipelines.sources.lists import Entry
 from shared import files
-from shared.config import load
+from shared.old_names import OldOptions
+
+ANNOTATE_OPTIONS: OldOptions = {
+    "cameras.second_opinion": "",
+    "cameras.second_opinion_timeout_s": "",
+    "depth.kind=moge": "depth.kind=moge2 depth.variant=L depth.num_tokens=2500",
+    "depth.level": "",
+    "fleet.block_videos": "fleet.videos_per_shard",
+    "fleet.fault_window": "",
+    "fleet.lost_attempts": "",
+    "fleet.max_fault_share": "fleet.max_failure_share",
+    "fleet.max_refused_videos": "",
+    "fleet.open_blocks": "",
+    "fleet.overlap": "",
+    "fleet.screeners": "fleet.cpu_workers",
+    "fleet.spool": "fleet.scratch",
+    "fleet.spool_gib": "fleet.scratch_gib",
+}
+TRAIN_RECIPES = {"rooms-painter": "rooms-renderer"}
 
 
-def upgrade(out: str) -> None:
-    """Writes the plan of b531e8c as a manifest, and keeps the clips that wait for their shard. Call it with OUT locked."""
+def upgrade_run(out: str) -> None:
+    """Writes the first release's plan as a manifest, and keeps the clips that wait for their shard. Call it with OUT locked."""
     for uri in _plan(out):
         header, *videos = map(json.loads, files.read_bytes(uri).splitlines())
         run = Run(name=header["run"], source=header["source"], recipe=header["knobs"])
@@ -34,18 +51,27 @@ def upgrade(out: str) -> None:
         spool.rename(Path(out, "artifacts"))
 
 
-def todays_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """The stored options of a run as `reuse.label_options` has them today: new ones with their defaults, old ones replaced."""
-    from pipelines.recipes import AnnotateRecipe
-
-    own = {
+def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Removes `after` from the stored options of a run. The order of stages now follows from what they declare."""
+    slots = {
         slot: {name: value for name, value in options[slot].items() if name != "after"} for slot in ("cameras", "depth")
     }
-    return label_options(load(AnnotateRecipe, {**options, **own}))
+    return {**options, **slots}
+
+
+def caption_options(saved_recipe: Mapping[str, Any]) -> list[str]:
+    """The options that keep a resumed run without captions if it began so: `open` and `paper` wrote none at first."""
+    return ["caption.kind=none"] if saved_recipe.get("caption", {}).get("kind", "none") == "none" else []
+
+
+def link_old_folders(export: Path) -> None:
+    """Gives the folders of an exported clip their former names too."""
+    if (export / "instances").exists():
+        (export / "things").symlink_to("instances")
 
 
 def count_progress(out: str) -> Progress | None:
-    """The progress of a run of b531e8c, counted from its shards; None for other runs."""
+    """The progress of a run of the first release, counted from its shards; None for other runs."""
     blocks = [json.loads(line)["block"] for uri in _plan(out) for line in files.read_bytes(uri).splitlines()[1:]]
     if not blocks:
         return None

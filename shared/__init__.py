@@ -21,15 +21,6 @@ These conventions hold everywhere:
 
 import sys
 
-from shared.old_names import OldNames
+from shared.old_names import SHARED_NAMES, OldNames
 
-sys.meta_path.insert(
-    0,
-    OldNames(
-        {
-            # b531e8c
-            "shared.knobs": {"Knobs": "shared.config.Config", "*": "shared.config"},
-            "shared.shards": {"index_foreign": "shared.shards.index_plain_tar"},
-        }
-    ),
-)
+sys.meta_path.insert(0, OldNames(SHARED_NAMES))

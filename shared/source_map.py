@@ -179,7 +179,7 @@ def load_frames(clip: CutFromVideo, size: Size | None = None) -> UInt8[np.ndarra
     if mapping is None and videos.is_frame_folder(clip.source):
         raise InputError(f"{clip.source}: a scene of a dataset, expected a video to read frames from again")
     video = videos.probe(clip.source)
-    if mapping is None:  # releases up to 4adf171 stored no map, and cropped only at the center
+    if mapping is None:  # earlier releases stored no map, and cropped only at the center
         mapping = SourceMap.centered((video.height, video.width), clip.shape[1:], pixel_aspect=video.pixel_aspect)
     first = int(clip.frames[0])
     if mapping.first_pts is not None and video.pts[first : first + 1].tolist() != [mapping.first_pts]:

@@ -19,7 +19,7 @@ OLD_MODEL_OPTIONS = {
     "learned_positions": "",  # b531e8c
     "painter": "renderer",  # 4adf171
 }
-"""Options of a model in earlier releases, and what replaces them (see `shared.config.old_options`)."""
+"""Options of a model in earlier releases, and what replaces them (see `shared.old_names`)."""
 OLD_RECIPE_OPTIONS = {
     # b531e8c
     "foreign": "unlabeled",

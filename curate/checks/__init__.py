@@ -11,9 +11,9 @@ from typing import Any
 
 from pydantic import model_validator
 
+from curate.upgrade import rename_checks
 from shared.config import Config
 from shared.plugins import with_installed
-from shared.shards.index import FORMER_SCORES
 
 _FIRST = (
     "image",
@@ -34,8 +34,6 @@ _FIRST = (
     "scene_flow",
 )
 """The order of recipes and reasons: causes before their effects. Other checks follow."""
-FORMER_NAMES = {"picture": "image", "things": "instances"}
-"""Up to release 4adf171. Recipes and the reasons of stored selections may have them."""
 
 
 def _found() -> dict[str, type[Config]]:
@@ -56,20 +54,4 @@ class Checks(Config):
     @model_validator(mode="before")
     @classmethod
     def _with_former_names(cls, options: Any) -> Any:
-        """Merges them into today's. `old_options` would replace all thresholds of a check where `--set` names one."""
-        return _renamed(options)
-
-
-def _renamed(options: Any, names: dict[str, str] = FORMER_NAMES) -> Any:
-    """The options of the checks, or with other `names` those of one check."""
-    if not isinstance(options, dict):
-        return options
-    options = options | {key: _renamed(options[key], FORMER_SCORES) for key in {"things", "instances"} & set(options)}
-    current = {name: value for name, value in options.items() if name not in names}
-    return _merged(current, {new: options[old] for old, new in names.items() if old in options})
-
-
-def _merged(options: Any, changes: Any) -> Any:
-    if not (isinstance(options, dict) and isinstance(changes, dict)):
-        return changes
-    return options | {name: _merged(options.get(name), value) for name, value in changes.items()}
+        return rename_checks(options)

@@ -8,9 +8,10 @@ import numpy as np
 import pyarrow as pa
 
 from curate.check import OUTCOMES, Check, Outcome, thresholds_of
-from curate.checks import FORMER_NAMES, Checks
+from curate.checks import Checks
 from curate.config import CurateRecipe
 from curate.corpus.find import find_row
+from curate.upgrade import FORMER_CHECKS
 from curate.verdicts import rules
 from shared.config import meanings
 from shared.process import terminal
@@ -140,7 +141,7 @@ def plain_reasons(reasons: Iterable[str]) -> dict[str, str]:
     details: dict[str, list[str]] = {}
     for reason in reasons:
         gate, _, text = reason.partition(": ")
-        gate = FORMER_NAMES.get(gate, gate)
+        gate = FORMER_CHECKS.get(gate, gate)
         if gate in Checks.model_fields:
             score = text.partition(" ")[0]
             detail = score.removeprefix("is_").replace("_", " ") if score.startswith("is_") else text

@@ -13,7 +13,7 @@ import numpy as np
 
 from annotate.datasets.dataset import Dataset
 from annotate.ingest import cut_list, given, sampling
-from pipelines import sources, upgrade
+from pipelines import sources
 from pipelines.annotate import redo
 from pipelines.annotate import run as annotation
 from pipelines.annotate.worker import TaskRunner
@@ -96,7 +96,7 @@ def _count_and_sample(entries: Iterator[Entry]) -> tuple[int, list[Entry]]:
 
 def _progress_of_recipe(out: str, recipe: AnnotateRecipe) -> Progress:
     """The progress of the run in OUT if it has this recipe, and otherwise an empty one."""
-    if [upgrade.todays_options(run.recipe) for run in manifest.runs(out).values()] == [redo.label_options(recipe)]:
+    if [redo.stored_options(run.recipe) for run in manifest.runs(out).values()] == [redo.label_options(recipe)]:
         with contextlib.suppress(ValueError):
             return Progress.read(out)
     return Progress()

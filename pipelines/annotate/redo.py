@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from annotate.labels import LABELS
+from pipelines import upgrade
 from shared import files, shards
 from shared.clip import AnnotatedClip, Motion
-from shared.config import digest
+from shared.config import digest, load
 
 if TYPE_CHECKING:
     from pipelines.recipes import AnnotateRecipe
@@ -28,13 +29,20 @@ class Earlier:
     shards_uri: str
     run: str
     keys: dict[str, str]
-    """The cache keys of its labels. Runs of releases up to 4adf171 have none, so nothing of them is kept."""
+    """The cache keys of its labels. Runs of early releases have none, so nothing of them is kept."""
 
 
 def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
     """The options of a recipe that affect labels."""
     options = recipe.model_dump(mode="json")
     return {name: config for name, config in options.items() if name != "fleet" and config is not None}
+
+
+def stored_options(options: dict[str, Any]) -> dict[str, Any]:
+    """The stored options of a run as `label_options` gives them today: new ones with their defaults, old ones replaced."""
+    from pipelines.recipes import AnnotateRecipe
+
+    return label_options(load(AnnotateRecipe, upgrade.upgrade_options(options)))
 
 
 def label_keys(recipe: "AnnotateRecipe") -> dict[str, str]:

@@ -13,7 +13,7 @@ import yaml
 
 from pipelines import sources, upgrade
 from pipelines.annotate import preflight, status
-from pipelines.annotate import redo as reuse
+from pipelines.annotate.redo import Earlier, label_keys, label_options, stored_options
 from pipelines.engine import manifest, packing
 from pipelines.engine.journal import Journal
 from pipelines.engine.manifest import Manifest, Run, Shard
@@ -125,9 +125,9 @@ def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) 
 
     Raises InputError if OUT has another recipe and `redo` is not set.
     """
-    upgrade.upgrade(out)
-    runs = [replace(run, recipe=upgrade.todays_options(run.recipe)) for run in manifest.runs(out).values()]
-    uri, options = files.join(out, "recipe.yaml"), reuse.label_options(recipe)
+    upgrade.upgrade_run(out)
+    runs = [replace(run, recipe=stored_options(run.recipe)) for run in manifest.runs(out).values()]
+    uri, options = files.join(out, "recipe.yaml"), label_options(recipe)
     if runs and files.exists(uri) and not redo:
         earlier_recipe = config.load(type(recipe), yaml.safe_load(files.read_bytes(uri))).model_dump(mode="json")
         if difference := _first_difference(earlier_recipe, recipe.model_dump(mode="json")):
@@ -146,7 +146,7 @@ def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) 
         )
     earlier = next((other for other in runs if other is not run), None)
     if run is None:
-        run = Run.of(earlier.source if earlier else source, options, versions, reuse.label_keys(recipe))
+        run = Run.of(earlier.source if earlier else source, options, versions, label_keys(recipe))
         if earlier is not None:
             manifest.adopt(out, earlier, run)
     return run, earlier
@@ -183,7 +183,7 @@ def _pool_starter(
     """A function that starts workers in this process, on this machine or on a cluster."""
     reused = None
     if earlier is not None:
-        run = reuse.Earlier(shards_uri=folders.shards, run=earlier.name, keys=earlier.keys)
+        run = Earlier(shards_uri=folders.shards, run=earlier.name, keys=earlier.keys)
         reused = asdict(run)
     place = sources.place(source)
     local = (uri for uri in (place, files.join(folders.out, "recipe.yaml")) if uri and files.has_path(uri))

@@ -45,7 +45,7 @@ class Run:
     recipe: dict[str, Any]
     """The options that labels depend on."""
     versions: dict[str, int] = field(default_factory=dict)
-    """The version of each stage when the run started. Releases up to 4adf171 stored none."""
+    """The version of each stage when the run started. Early releases stored none."""
     keys: dict[str, str] = field(default_factory=dict)
     """The cache key of each label."""
 
@@ -174,7 +174,7 @@ def read_header(uri: str) -> Run:
         header = json.loads(file.readline())
     if (version := header.pop("format")) != _FORMAT:
         raise InputError(f"{uri}: the manifest has format {version}, expected {_FORMAT}; update worldreel")
-    header.pop("version", None)  # releases up to 4adf171 had one for all stages
+    header.pop("version", None)  # early releases had one for all stages
     return Run(**header)
 
 

@@ -18,8 +18,8 @@ import yaml
 from pydantic import BaseModel, ConfigDict, ValidationError
 from pydantic_core import to_jsonable_python
 
-from shared.config.old_options import OldOptions, replace_old
 from shared.errors import InputError
+from shared.old_names import OldOptions, replace_old
 from shared.version import version
 
 R = TypeVar("R", bound="Config")

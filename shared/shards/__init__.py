@@ -22,7 +22,8 @@ from shared.config.store import Store as Store
 from shared.errors import InputError
 from shared.labels.instances import dynamic_instances
 from shared.labels.motion_words import camera_motion, object_motion
-from shared.shards.index import FORMAT, INDEX, SCORE, checked, former_names, with_both_names
+from shared.old_names import former_names, with_both_names
+from shared.shards.index import FORMAT, INDEX, SCORE, checked
 from shared.shards.members import checksums, decode, is_part, ordered, seal, unseal
 from shared.shards.members import encode as encode  # for callers of this module
 
@@ -132,7 +133,7 @@ def update_index(folder: files.Uri, name: str, changes: Mapping[str, Mapping[str
         table = table.drop_columns([column]) if column in table.column_names else table
         kind = pa.float32() if column.startswith(SCORE) else INDEX.field(column).type
         table = table.append_column(column, pa.array(values, kind))
-    table = with_both_names(table)
+    table = with_both_names(table, INDEX)
     table = table.select([*INDEX.names, *sorted(set(table.column_names) - set(INDEX.names))])
     files.write_whole(index_uri, _to_parquet(table, {key: facts[key].decode() for key in (_FORMAT, _SHA256, _BYTES)}))
 
@@ -388,7 +389,7 @@ def _make_table(shard: str, rows: list[Row]) -> pa.Table:
             columns[field.name] = pa.array([row.get(field.name) for row in rows], field.type)
         except (pa.ArrowInvalid, pa.ArrowTypeError, OverflowError) as error:
             raise InputError(f"{shard}: index column {field.name}: {error}") from None
-    return with_both_names(pa.table(columns, schema=schema))
+    return with_both_names(pa.table(columns, schema=schema), INDEX)
 
 
 def _to_parquet(table: pa.Table, facts: Mapping[bytes, str]) -> bytes:
@@ -411,7 +412,7 @@ def _read_table(uri: str, columns: Collection[str] | None = None) -> pa.Table:
     for place, name in enumerate(name for name in INDEX.names if columns is None or name in columns):
         if name not in there:  # the index is older than this column
             table = table.add_column(place, INDEX.field(name), pa.nulls(len(table), INDEX.field(name).type))
-    table = with_both_names(table)
+    table = with_both_names(table, INDEX)
     if columns is not None:
         table = table.select([name for name in table.column_names if name in columns])
     return checked(table, uri, int(facts[_BYTES]))

@@ -4,11 +4,10 @@ Each score has its own column `score.NAME`, float32 and null where a clip has no
 without reading a shard.
 """
 
-from collections.abc import Collection
-
 import pyarrow as pa
 
 from shared.errors import InputError
+from shared.old_names import FORMER_FIELDS
 
 FORMAT = 1
 """Version of shards and tables. Readers refuse a newer one."""
@@ -39,11 +38,6 @@ _INSTANCE = [
     ("rigid", pa.float32()),
 ]
 """See `shared.labels.instances.Instance`."""
-
-FORMER_SCORES = {"num_movers": "num_dynamic_instances", "largest_mover": "largest_dynamic_share"}
-_FORMER_FIELDS = {"id": "number", "path_length": "way", "rotation_deg": "turn_deg"}
-_FORMER_COLUMNS = {"things": "instances"} | {SCORE + old: SCORE + new for old, new in FORMER_SCORES.items()}
-"""Names up to release 4adf171. Other programs read indexes directly, so these are written under both names."""
 
 WORDS = pa.schema(
     [
@@ -81,7 +75,7 @@ INDEX = pa.schema(
         ("degenerate", pa.string()),  # the cameras' flags; null if none
         ("metric", pa.bool_()),
         ("instances", pa.list_(pa.struct(_INSTANCE))),  # the dynamic ones, the largest first; null if the clip has none
-        ("things", pa.list_(pa.struct([(_FORMER_FIELDS.get(name, name), kind) for name, kind in _INSTANCE]))),
+        ("things", pa.list_(pa.struct([(FORMER_FIELDS.get(name, name), kind) for name, kind in _INSTANCE]))),
         *zip(WORDS.names, WORDS.types),
         ("embedding", pa.list_(pa.float32())),  # of length 1; null unless the recipe asks for it
         ("phash", pa.int64()),  # perceptual hash of a frame near the middle; null where there is none
@@ -95,25 +89,6 @@ INDEX = pa.schema(
 
 _OUTSIDE = r"^/|^$|://|(^|/)\.\.(/|$)|\x00"
 """Matches names that lead out of the folder that they are joined to."""
-
-
-def former_names(columns: Collection[str]) -> list[str]:
-    """Under which an older index has some of these columns."""
-    return [old for old, new in _FORMER_COLUMNS.items() if new in columns]
-
-
-def with_both_names(table: pa.Table) -> pa.Table:
-    """The table with each renamed column under its former and its present name. A resumed run may have rows of both kinds."""
-    import pyarrow.compute as pc
-
-    for old, new in _FORMER_COLUMNS.items():
-        there = [table[name].combine_chunks() for name in (new, old) if name in table.column_names]
-        for name in (new, old) if there else ():
-            kind = pa.float32() if name.startswith(SCORE) else INDEX.field(name).type
-            values = pc.coalesce(*(column.view(kind) for column in there))  # pyright: ignore[reportAttributeAccessIssue]
-            place = table.schema.get_field_index(name)
-            table = table.append_column(name, values) if place < 0 else table.set_column(place, name, values)
-    return table
 
 
 def checked(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.Table:

@@ -5,8 +5,8 @@ from typing import Annotated, ClassVar, Literal
 from pydantic import Field, model_validator
 
 from shared.config import Config
-from shared.config.old_options import OldOptions
 from shared.errors import InputError
+from shared.old_names import OldOptions
 from train import OLD_MODEL_OPTIONS
 
 Count = Annotated[int, Field(ge=1)]

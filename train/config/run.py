@@ -5,8 +5,8 @@ from typing import Annotated, ClassVar, Literal
 from pydantic import Field, model_validator
 
 from shared.config import Config
-from shared.config.old_options import OldOptions, below
 from shared.errors import InputError
+from shared.old_names import OldOptions, below
 from train import OLD_RECIPE_OPTIONS
 from train.config.model import Count, ModelConfig, Share, Size
 from train.config.stages import Rendering, Stage

@@ -26,8 +26,8 @@ from pipelines.evaluate.thresholds.strictness import tightened
 from pipelines.train import run as training
 from shared import files, shards
 from shared.config import Config, dump, load
-from shared.config.old_options import OldOptions, below
 from shared.errors import InputError
+from shared.old_names import OldOptions, below
 from shared.shards.selection import SELECTION, read_selection
 from train.config import Decoder, Logging, Phase, TrainRecipe
 from train.config.recipes import TINY

@@ -5,6 +5,7 @@ from pathlib import Path
 import cv2
 import numpy as np
 
+from pipelines import upgrade
 from pipelines.export.formats import colmap, nerfstudio, writers
 from pipelines.export.sequence import Frame, Sequence
 from shared.video import exr
@@ -15,8 +16,7 @@ def write(sequence: Sequence, folder: Path) -> None:
     nerfstudio.write_frames(sequence, (_with_labels_written(frame, folder) for frame in sequence.frames()), folder)
     if sequence.has("cameras"):
         colmap.write_model(sequence, folder)
-    if (folder / "instances").exists():
-        (folder / "things").symlink_to("instances")  # its name in releases up to 4adf171
+    upgrade.link_old_folders(folder)
 
 
 def _with_labels_written(frame: Frame, folder: Path) -> Frame:

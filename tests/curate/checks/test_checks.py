@@ -18,7 +18,8 @@ from pipelines.evaluate.thresholds.corrupt import CORRUPTIONS
 from pipelines.evaluate.thresholds.strictness import tightened
 from shared.clip import AnnotatedClip, Cameras
 from shared.config import Config
-from shared.shards.index import FORMER_SCORES, SCORE
+from shared.old_names import FORMER_SCORES
+from shared.shards.index import SCORE
 from tests.support import scene
 
 CHECKS = Checks()

@@ -1,0 +1,37 @@
+"""The names that checks and scores had in earlier releases. Recipes and the reasons of stored selections may have them."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from shared.old_names import FORMER_SCORES
+
+FORMER_CHECKS = {"picture": "image", "things": "instances"}
+
+
+def rename_checks(options: Any) -> Any:
+    """Merges the options of renamed checks and scores into today's.
+
+    `old_options` cannot do this: it would replace all thresholds of a check where `--set` names one.
+    """
+    if not isinstance(options, dict):
+        return options
+    with_scores = {key: _rename(options[key], FORMER_SCORES) for key in {"things", "instances"} & set(options)}
+    return _rename(options | with_scores, FORMER_CHECKS)
+
+
+def former_scores(scores: Mapping[str, Any]) -> dict[str, Any]:
+    """The renamed scores under their former names, which programs that read clips may still use."""
+    return {old: scores.get(new) for old, new in FORMER_SCORES.items()}
+
+
+def _rename(options: Any, names: dict[str, str]) -> Any:
+    if not isinstance(options, dict):
+        return options
+    current = {name: value for name, value in options.items() if name not in names}
+    return _merge(current, {new: options[old] for old, new in names.items() if old in options})
+
+
+def _merge(options: Any, changes: Any) -> Any:
+    if not (isinstance(options, dict) and isinstance(changes, dict)):
+        return changes
+    return options | {name: _merge(options.get(name), value) for name, value in changes.items()}
