@@ -73,7 +73,7 @@ class View:
 
     @property
     def camera_flags(self) -> list[str]:
-        """Why the cameras may be wrong, such as `rotation_only`."""
+        """The reasons why the cameras may be wrong, such as `rotation_only`."""
         return ((self.clip.cameras and self.clip.cameras.degenerate) or "").split(",")
 
     @property
@@ -116,7 +116,7 @@ class View:
 
     @cached_property
     def median_depth(self) -> float | None:
-        """Of valid static pixels; of all valid ones if none is static."""
+        """The median depth of valid static pixels; of all valid ones if none is static."""
         if self.z is None:
             return None
         static = self.z[(self.z > 0) & self.static]
@@ -173,7 +173,7 @@ class View:
 
 
 def median(values: Tensor) -> float | None:
-    """None without values."""
+    """The median, or None if there are no values."""
     return float(values.median()) if values.numel() else None
 
 

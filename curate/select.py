@@ -96,23 +96,23 @@ def _judged_tables(out_uri: str, recipe: CurateRecipe) -> Iterator[JudgedTable]:
 
 
 def _batches(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    """The same rows in tables of up to `BATCH`: to judge a table takes time, however small it is."""
+    """Regroups the rows into tables of up to `BATCH`: to judge a table takes time, however small it is."""
     held: list[pa.Table] = []
     num_held = num_bytes = 0
     for table in tables:
         for begin in range(0, len(table), BATCH):
             part = table.slice(begin, BATCH)
             if num_held + len(part) > BATCH or num_bytes > BATCH_BYTES:
-                yield _joined(held)
+                yield _concatenate(held)
                 held, num_held, num_bytes = [], 0, 0
             held.append(part)
             num_bytes += part.nbytes
             num_held += len(part)
     if held:
-        yield _joined(held)
+        yield _concatenate(held)
 
 
-def _joined(tables: list[pa.Table]) -> pa.Table:
+def _concatenate(tables: list[pa.Table]) -> pa.Table:
     return pa.concat_tables(tables, promote_options="default").combine_chunks()
 
 
@@ -187,7 +187,7 @@ def _decide(clip: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, rec
 
 
 def _split(source_hash: UInt64[np.ndarray, " N"], splits: Splits) -> np.ndarray:
-    """By the source's hash as a number from 0 to 1: test first, then validation, then train."""
+    """Assigns splits by the source's hash as a number from 0 to 1: test first, then validation, then train."""
     share = source_hash / 2.0**64
     held_out = np.where(share < splits.test, "test", "validation")
     return np.where(share < splits.test + splits.validation, held_out, "train")

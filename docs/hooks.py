@@ -18,7 +18,7 @@ def on_page_markdown(markdown: str, **_: Any) -> str:
 def options() -> str:
     """The default recipe of each command, then every other method that can be chosen."""
     parts = [
-        f"## {name}\n\n```yaml\n{recipes.explained(name, recipe, [])}```"
+        f"## {name}\n\n```yaml\n{recipes.dump_recipe(name, recipe, [])}```"
         for name, recipe in (("annotate", "light"), ("curate", "default"), ("train", "paper"))
     ]
     for name, choice in (

@@ -135,8 +135,8 @@ def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[s
     return [f"{part}.gpus=0" for part in _NETWORKS]
 
 
-def automatic(out: str, *, fetch: bool = True) -> tuple[AnnotateRecipe | dict[str, Any], str]:
-    """The recipe to use if none is named, and a sentence that says why.
+def choose_and_fetch(out: str, *, fetch: bool = True) -> tuple[AnnotateRecipe | dict[str, Any], str]:
+    """Chooses the recipe to use if none is named, and downloads its weights. Returns it with a sentence that says why.
 
     A run that exists in OUT continues with its recipe. A new one gets the networks of `light` as far as their weights can be
     had, ZoeDepth if MoGe-2 cannot, and the methods of `embedded` for the rest.
@@ -146,33 +146,41 @@ def automatic(out: str, *, fetch: bool = True) -> tuple[AnnotateRecipe | dict[st
         return yaml.safe_load(files.read_bytes(saved)), f"Recipe: the one that {out} began with."
     light, notes = ANNOTATE["light"], []
 
-    def can_be_had(network: weights.Network) -> bool:
-        reason = _cannot_be_had(network, fetch)
-        notes.append(f"without {_size(network)}, because {reason}" if reason else f"with {_size(network)}")
-        return not reason
+    def obtain(network: weights.Network) -> bool:
+        error = _fetch_weights(network, dry_run=not fetch)
+        notes.append(f"without {_size(network)}, because {error}" if error else f"with {_size(network)}")
+        return error is None
 
     moge, sam, detector = (network for _, _, network in weights.needed(light))
-    depth = light.depth if can_be_had(moge) else _ZOE_DEPTH if can_be_had(ZOE_DEPTH) else Multiview()
-    motion = Motion() if not can_be_had(sam) else light.motion
-    motion = motion.changed(detector=None) if motion is light.motion and not can_be_had(detector) else motion
-    name = "embedded" if isinstance(depth, Multiview) else "light"
+    if obtain(moge):
+        name, depth = "light", light.depth
+    elif obtain(ZOE_DEPTH):
+        name, depth = "light", _ZOE_DEPTH
+    else:
+        name, depth = "embedded", Multiview()
+    if not obtain(sam):
+        motion = Motion()
+    elif not obtain(detector):
+        motion = light.motion.changed(detector=None)
+    else:
+        motion = light.motion
     return light.changed(depth=depth, motion=motion), f"Recipe: {name}, {'; '.join(notes)}."
 
 
-def _cannot_be_had(network: weights.Network, fetch: bool) -> str:
-    """Why; empty if its weights are here, or were fetched now."""
+def _fetch_weights(network: weights.Network, *, dry_run: bool) -> str | None:
+    """Downloads the network's weights unless they are here. Returns the error, or None. `dry_run` only asks the hub."""
     if weights.find(network) is not None:
-        return ""
+        return None
     if not weights.is_offered(network):
         return "its weights are not here and huggingface.co does not offer them"
-    if not fetch:
-        return ""
+    if dry_run:
+        return None
     print(f"Fetching weights, once: {_size(network)}.", file=sys.stderr, flush=True)
     try:
         weights.get(network)
     except InputError as error:
         return f"weights could not be fetched: {error}"
-    return ""
+    return None
 
 
 def _size(network: weights.Network) -> str:
@@ -238,7 +246,7 @@ def recipe_of_run(run: str, name_or_file: str, overrides: Sequence[str]) -> Trai
     return load(TrainRecipe, base, overrides)
 
 
-def explained(command: str, name_or_file: str | None, overrides: Sequence[str]) -> str:
+def dump_recipe(command: str, name_or_file: str | None, overrides: Sequence[str]) -> str:
     """A recipe of `annotate`, `curate` or `train` as YAML with a comment for every option."""
     recipes = {
         "annotate": (annotate_recipe, "embedded", "SOURCE OUT"),

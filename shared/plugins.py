@@ -26,7 +26,7 @@ _entry_points = cache(entry_points)
 
 
 @cache
-def installed(group: str) -> dict[str, type[Config]]:
+def load_installed(group: str) -> dict[str, type[Config]]:
     """The classes that installed packages register under `worldreel.GROUP`, by name."""
     classes = {}
     for entry in _entry_points().select(group=f"worldreel.{group}"):
@@ -52,7 +52,7 @@ class Kinds:
         self.group, self.ours = group, ours
 
     def members(self, source: Any) -> tuple[Any, ...]:
-        return (*(self.ours or get_args(source)), *installed(self.group).values())
+        return (*(self.ours or get_args(source)), *load_installed(self.group).values())
 
     def __get_pydantic_core_schema__(self, source: Any, handler: GetCoreSchemaHandler) -> CoreSchema:
         members = Union[(*self.members(source),)]
@@ -90,7 +90,7 @@ def with_installed(
     def extend(model: M) -> M:
         fields: dict[str, Any] = {
             name: (added | None, added() if switched_on else None)
-            for name, added in {**ours, **installed(group)}.items()
+            for name, added in {**ours, **load_installed(group)}.items()
         }
         return create_model(
             model.__name__, __base__=model, __module__=model.__module__, __doc__=model.__doc__, **fields

@@ -101,7 +101,7 @@ def rotation_angles(world_from_cam: Float64[np.ndarray, "N 4 4"]) -> Float64[np.
 
 
 def count_anomalies(centers: Centers) -> int:
-    """How often SpatialVID's extrapolation misses twice in a row.
+    """Counts how often SpatialVID's extrapolation misses twice in a row.
 
     p̂[t+3] = p[t+2] + v₁ + ½ (v₁ - v₂), where v₁ is the last step and v₂ the one before.
     """
@@ -130,7 +130,7 @@ def count_turns(centers: Centers) -> int:
     if not len(lengths) or lengths.max() <= 0:
         return 0
     cosine = np.divide((from_start * to_end).sum(1), lengths, out=np.ones_like(lengths), where=lengths > 0)
-    theta = _smoothed(np.arccos(cosine.clip(-1, 1))).round(9)  # on an arc it is constant, but for rounding
+    theta = _smooth(np.arccos(cosine.clip(-1, 1))).round(9)  # on an arc it is constant, but for rounding
     highest = int(theta.argmax())
     theta = np.pad(theta, (int(highest == 0), int(highest == len(theta) - 1)))  # else an end is no peak
     steps = np.diff(theta)
@@ -139,8 +139,8 @@ def count_turns(centers: Centers) -> int:
     return int((theta[tops] >= 0.45).sum())
 
 
-def _smoothed(values: Float64[np.ndarray, " N"], sigma: int = 5) -> Float64[np.ndarray, " N"]:
-    """By a Gaussian, mirrored at both ends. SciPy does it too, but takes a second to import in every worker."""
+def _smooth(values: Float64[np.ndarray, " N"], sigma: int = 5) -> Float64[np.ndarray, " N"]:
+    """Smooths with a Gaussian, mirrored at both ends. SciPy's takes a second to import in every worker."""
     reach = np.arange(-4 * sigma, 4 * sigma + 1)
     weight = np.exp(-0.5 * (reach / sigma) ** 2)
     return np.convolve(np.pad(values, 4 * sigma, "symmetric"), weight / weight.sum(), "valid")

@@ -12,7 +12,7 @@ ROUNDS = 20
 
 
 def beyond_cap(groups: Groups, max_clips: int) -> Bool[np.ndarray, " N"]:
-    """Of clips that are ordered best first: True for those that come after the first `max_clips` of their group."""
+    """True for the clips that come after the first `max_clips` of their group. Clips are ordered best first."""
     order = np.argsort(groups, kind="stable")
     by_group = groups[order]
     beyond = np.empty(len(groups), bool)
@@ -23,7 +23,7 @@ def beyond_cap(groups: Groups, max_clips: int) -> Bool[np.ndarray, " N"]:
 def factors(
     weights: Float64[np.ndarray, " N"], facets: Sequence[Groups], max_factor: float
 ) -> Float64[np.ndarray, " N"]:
-    """What to multiply the weights with, so that all groups of each facet have the same total (iterative proportional fitting).
+    """The factors of the weights that give all groups of each facet the same total (iterative proportional fitting).
 
     The sum of the weights stays. No factor exceeds `max_factor`, so very small groups stay less frequent.
     """

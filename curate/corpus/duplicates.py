@@ -23,7 +23,7 @@ def best_alike(
     max_distance_bits: int,
     within_source: bool,
 ) -> Int64[np.ndarray, " N"]:
-    """For each clip, the index of the clip that it must yield to, or -1. Those with fewer faults stay."""
+    """The index of the duplicate that each clip must yield to, or -1. Those with fewer faults stay."""
     original = first_alike(phash, source, clip, max_distance_bits, within_source, faults)
     if within_source:
         return original
@@ -42,7 +42,7 @@ def first_alike(
     within_source: bool,
     faults: Int64[np.ndarray, " N"] | int = 0,
 ) -> Int64[np.ndarray, " N"]:
-    """For each clip, the index of the clip that it must yield to, or -1.
+    """The index of the duplicate that each clip must yield to, or -1.
 
     Clips are ranked by (faults, hash of the source, hash of the clip). A clip yields to the first-ranked clip within the distance,
     if that one ranks before it and, unless `within_source`, comes from another source. The order of the clips does not matter.
@@ -67,7 +67,7 @@ def first_alike(
 
 
 def _lowest_near(values: Hashes, rank: Int32[np.ndarray, " N"], distance: int) -> Int32[np.ndarray, " N"]:
-    """For each distinct hash, the lowest rank among all hashes within the distance, itself included."""
+    """The lowest rank among the hashes within the distance of each distinct hash, itself included."""
     lowest = rank.copy()
     if distance == 0:
         return lowest

@@ -70,7 +70,7 @@ class Composition:
                 counts[row["name"]].update(annotated=row["keep_count"], kept=row["keep_sum"], weight=row["weight_sum"])
 
     def largest(self) -> dict[str, list[dict[str, Any]]]:
-        """By facet, the largest groups with their `name`, `annotated` and `kept` clips and summed `weight`; then all others."""
+        """The largest groups of each facet with their `name`, `annotated` and `kept` clips and summed `weight`; then all others."""
         found = {}
         for facet, counts in self._counts.items():
             names = sorted(filter(None, counts), key=lambda name: (-counts[name]["annotated"], name))[:MOST_SHOWN]

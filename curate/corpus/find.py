@@ -48,7 +48,7 @@ def _with_id(table: pa.Table, clip_id: str) -> pa.Table:
 
 
 def _likeness(clip_id: str, other: str) -> int:
-    """How many letters are alike from the beginning and from the end: all but one after a typing error."""
+    """The number of letters that are alike from the beginning and from the end: all but one after a typing error."""
     return sum(
         next((index for index, (a, b) in enumerate(zip(one, two)) if a != b), min(len(one), len(two)))
         for one, two in ((clip_id, other), (clip_id[::-1], other[::-1]))

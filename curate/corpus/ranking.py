@@ -86,14 +86,14 @@ class Corpus:
             self._reject_duplicates(columns, used, is_whole, recipe.duplicates)
         self._ids.clear()
         for facet, max_clips in recipe.balance.max_clips.items():
-            rows = _ranked(used, columns["clip"], -columns["quality"], level)
+            rows = _rank_rows(used, columns["clip"], -columns["quality"], level)
             beyond = rows[balance.beyond_cap(columns[facets.column(facet)][rows], max_clips)]
             self._reject(columns, used, beyond, f"balance: more than {max_clips} clips have its {facet}")
         kept = used & is_whole
         self._keep_best(columns, kept, recipe.best)
         weight = np.where(level > 0, recipe.flagged_weight, 1.0) * kept
         if recipe.balance.by and kept.any():
-            rows = _ranked(kept, columns["clip"])
+            rows = _rank_rows(kept, columns["clip"])
             groups = [columns[facets.column(facet)][rows] for facet in recipe.balance.by]
             factors = balance.factors(weight[rows], groups, recipe.balance.max_factor)
             self._balanced = columns["clip"][rows], factors.astype(np.float32)
@@ -114,7 +114,7 @@ class Corpus:
             yield from ((row, reason + original) for row, original in zip(rows.tolist(), ids))
 
     def factors(self, clip: Hashes, datasets: pa.ChunkedArray) -> Float32[np.ndarray, " N"]:
-        """What balance and mixture multiply the weights with; 1 for clips that failed before their dataset was known."""
+        """The factors of the weights from balance and mixture; 1 for clips that failed before their dataset was known."""
         names, codes = distinct_texts(datasets)
         factors = np.array([self._mixture_factors.get(name, 1.0) for name in names], np.float32)[codes]
         rows, indices = _find(self._balanced[0], clip)
@@ -124,7 +124,7 @@ class Corpus:
     def _keep_best(self, columns: Columns, kept: Bool[np.ndarray, " N"], best: Best) -> None:
         for amount, unit, size in ((best.clips, "clips", 1.0), (best.hours, "hours", columns["seconds"] / 3600)):
             if amount is not None:
-                rows = _ranked(kept, columns["clip"], -columns["quality"])
+                rows = _rank_rows(kept, columns["clip"], -columns["quality"])
                 total = np.broadcast_to(size, kept.shape)[rows].cumsum(dtype=np.float64)
                 self._reject(columns, kept, rows[total > amount], f"best: not among the best {amount:.10g} {unit}")
 
@@ -139,7 +139,7 @@ class Corpus:
         clip, source, phash, faults = (columns[name][rows] for name in ("clip", "source", "phash", "faults"))
         reject(rows, duplicates.best_alike(phash, source, clip, faults, config.max_distance_bits, config.within_source))
         if config.min_similarity is not None:
-            rows = _ranked(kept & (columns["embedding"] >= 0), columns["clip"], columns["source"], columns["faults"])
+            rows = _rank_rows(kept & (columns["embedding"] >= 0), columns["clip"], columns["source"], columns["faults"])
             groups = columns["clip" if config.within_source else "source"][rows]
             positions = columns["embedding"][rows].astype(np.int64)
             reject(rows, self._embeddings.originals(positions, groups, config.min_similarity))
@@ -158,7 +158,7 @@ class Corpus:
         kept[rows] = False
 
 
-def _ranked(is_chosen: Bool[np.ndarray, " N"], *keys: np.ndarray) -> Int64[np.ndarray, " M"]:
+def _rank_rows(is_chosen: Bool[np.ndarray, " N"], *keys: np.ndarray) -> Int64[np.ndarray, " M"]:
     """The chosen rows, ordered by the keys; the last key counts most."""
     rows = np.flatnonzero(is_chosen)
     return rows[np.lexsort([key[rows] for key in keys])]

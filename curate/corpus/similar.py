@@ -40,7 +40,7 @@ class Embeddings:
         return np.arange(self._count - len(vectors), self._count)
 
     def originals(self, ranked: Rows, groups: UInt64[np.ndarray, " N"], min_similarity: float) -> Rows:
-        """For each of these positions, best clip first, the index of the best earlier one that it is a copy of; or -1.
+        """The index of the best earlier clip that each one is a copy of, or -1. `ranked` has their positions, best clip first.
 
         Clips of one group are not compared. Raises InputError if FAISS is not installed.
         """

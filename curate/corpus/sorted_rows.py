@@ -108,7 +108,7 @@ class SortedRows:
 
 
 def _sort(hashes: Hashes, table: pa.Table) -> tuple[UInt64[np.ndarray, " M"], pa.Table]:
-    """By hash. Of several rows of one clip, only the one with the best level stays; of equal ones, that of the first shard."""
+    """Sorts rows by hash. Each clip keeps only its row with the best level, and of equal ones that of the first shard."""
     order = np.argsort(hashes, kind="stable")
     if (hashes[order[1:]] == hashes[order[:-1]]).any():
         keyed = table.select(["level", "shard"]).append_column("hash", pa.array(hashes))

@@ -78,7 +78,7 @@ def _duration(hours: float) -> tuple[str, str]:
 
 
 def _steps(summary: Summary) -> list[Bar]:
-    """From the clips that were found to those that are kept."""
+    """The steps from the clips that were found to those that are kept."""
     rows = [("found by annotation", summary.found, "pass")]
     rows += [(name, number, "fail") for name, number in sorted(summary.status.items()) if name != "annotated"]
     rows += [("annotated", summary.status["annotated"], "pass"), ("kept", summary.kept, "kept")]

@@ -158,14 +158,14 @@ def object_words(instances: Iterable[Mapping[str, Any]]) -> list[str]:
 
 
 def complaint(gate: str) -> str:
-    """What is wrong with the clips that a gate rejects, in plain words."""
+    """Says what is wrong with the clips that a gate rejects, in plain words."""
     check = Checks.model_fields.get(gate.partition(".")[0])
     words = type(check.default).complaint if check else _COMPLAINTS.get(gate, gate)
     return words[0].upper() + words[1:]
 
 
 def advice(gate: str) -> str:
-    """What to do about the clips that a gate rejects; empty where there is no general advice."""
+    """Says what to do about the clips that a gate rejects; empty where there is no general advice."""
     name, _, score = gate.partition(".")
     check = Checks.model_fields[name].default if name in Checks.model_fields else None
     return check.advice.get(score, "") if isinstance(check, Check) else ""

@@ -29,7 +29,7 @@ COMMERCIAL = (
 
 
 def refusal(config: Licences, pixels: str | None, annotators: Iterable[str]) -> str:
-    """Why a clip with these licences is not kept; empty if it is."""
+    """The reason why a clip with these licences is not kept; empty if it is."""
     name = (pixels or "").strip().lower()
     if config.allowed is not None and not _matches(name, [glob.lower() for glob in config.allowed]):
         return f"licences: {pixels or 'no licence'} of the pixels is not among those allowed"

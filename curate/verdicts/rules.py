@@ -81,7 +81,7 @@ class JudgedTable:
         return pa.ListArray.from_arrays(pa.array(ends, pa.int32()), by_row)
 
     def trusted(self, keep: Outcome) -> Bool[np.ndarray, "N L"]:
-        """For each of `LABELS`: True if the clip has it, and no finding that is worse than `keep` doubts it."""
+        """True for each of `LABELS` that a clip has and that no finding worse than `keep` doubts."""
         trusted = np.repeat(self.annotated()[:, None], len(LABELS), axis=1)
         for label, slots in _SLOTS.items():
             sources = [pc.map_lookup(self.table["annotators"], slot, "first") for slot in slots]  # pyright: ignore

@@ -96,7 +96,7 @@ def add(
 
 
 def report_missing(out: str, plan: Plan) -> None:
-    """After `annotate`: says on how many clips the plan's models for captions and embeddings failed."""
+    """Prints on how many clips the plan's models for captions and embeddings failed during `annotate`."""
     provided = {label for stage in plan.stages for label in stage.provides}
     for label, name in COMMANDS.items():
         if label in provided and (missing := sum(1 for _ in _rows_without(out, label, Counts(), redo=False))):

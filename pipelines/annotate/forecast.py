@@ -77,7 +77,7 @@ def lines(source: str, out: str, recipe: AnnotateRecipe, *, limit: int | None, o
 
 
 def size(num_bytes: int | float) -> str:
-    """For example `0.4 MB`, `297 MB` or `6.2 GB`."""
+    """Formats a size, such as `0.4 MB`, `297 MB` or `6.2 GB`."""
     scale, unit = next((pair for pair in ((1e12, "TB"), (1e9, "GB")) if num_bytes >= pair[0]), (1e6, "MB"))
     return f"{num_bytes / scale:.{int(num_bytes < 10 * scale)}f} {unit}"
 
@@ -165,7 +165,7 @@ def _label_first_clip(worker: TaskRunner, entry: Entry, folder: str) -> tuple[in
 
 
 def _count_workers(recipe: AnnotateRecipe, on_cluster: bool) -> tuple[int, int]:
-    """How many workers would annotate, and with how many copies of the networks. On a cluster only `fleet.workers` is known."""
+    """Counts the workers that would annotate, and their copies of the networks. On a cluster only `fleet.workers` is known."""
     if on_cluster and not recipe.fleet.workers:
         return 1, 1
     with contextlib.suppress(ValueError):

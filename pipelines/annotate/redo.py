@@ -81,7 +81,7 @@ def fill(clip: AnnotatedClip, earlier: Earlier, shard: str, keys: Mapping[str, s
 
 
 def text_licences(clip: AnnotatedClip, earlier: Earlier) -> set[str]:
-    """Of the models whose caption and embedding a filled clip has kept. The recipe need not have those models."""
+    """The licences of the models whose caption and embedding a filled clip has kept. The recipe need not have those models."""
     from pipelines.annotate.captions import model_of_run  # not at the top: it imports the recipes
 
     licences = set(re.findall(r" \(licence: (.*)\)$", clip.caption_source))

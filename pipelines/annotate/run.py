@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import yaml
@@ -111,13 +112,14 @@ def annotate(
             _reopen_shards(folders, run, retry, lock)
         if start_pool is None:
             start_pool = _pool_starter(recipe, source, folders, earlier, inline=inline, address=address)
-        progress = _annotate_remaining(recipe, listing, folders, run, lock, start_pool, limit, Display(out, console))
+        remaining = _Remaining(recipe, listing, folders, run, limit)
+        remaining.annotate(start_pool, lock, Display(out, console))
         if earlier is not None:
             packing.remove_run(folders.shards, earlier.name)
             manifest.remove(out, earlier)
         for folder in (out, folders.shards, files.join(out, "manifest")):
             files.sweep(folder)  # partial files of killed workers and schedulers
-    return _summary(progress, source, out)
+    return _summary(remaining.progress, source, out)
 
 
 def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) -> tuple[Run, Run | None]:
@@ -248,75 +250,80 @@ def _clip_bytes(recipe: "AnnotateRecipe") -> int:
     return recipe.cut.frames * recipe.cut.height * recipe.cut.width * _BYTES_PER_PIXEL
 
 
-def _annotate_remaining(
-    recipe: "AnnotateRecipe",
-    listing: sources.Listing,
-    folders: Folders,
-    run: Run,
-    lock: Lock,
-    start_pool: Callable[[], WorkerPool],
-    limit: int | None,
-    display: Display,
-) -> Progress:
-    """Run the scheduler on all shards that are not committed yet."""
-    fleet, clip_bytes = recipe.fleet, _clip_bytes(recipe)
-    committed = packing.committed_shards(folders.shards)
-    remove_leftovers(folders.artifacts, set(committed))
-    progress, journal = Progress(), Journal(folders.out)
-    with ThreadPoolExecutor(16) as readers:
-        own_shards = [indexes for shard, indexes in committed.items() if shard.startswith(f"{run.name}-")]
-        for rows in readers.map(packing.read_rows, own_shards):
-            progress.add_rows(rows)
-    progress.shards_committed = len(own_shards)
-    if own_shards:
-        progress.keep_timing(folders.out)
+class _Remaining:
+    """The shards of a run that are not committed yet. `progress` counts the committed ones too."""
 
-    def entries() -> Iterator[Entry]:
+    def __init__(
+        self, recipe: "AnnotateRecipe", listing: sources.Listing, folders: Folders, run: Run, limit: int | None
+    ) -> None:
+        self._recipe, self._listing, self._folders, self._run = recipe, listing, folders, run
+        self._committed = packing.committed_shards(folders.shards)
+        remove_leftovers(folders.artifacts, set(self._committed))
+        self.progress = self._count_committed()
+        self._manifest = Manifest(
+            folders.out, run, self._list_videos, videos_per_shard=recipe.fleet.videos_per_shard, limit=limit
+        )
+
+    def annotate(self, start_pool: Callable[[], WorkerPool], lock: Lock, display: Display) -> None:
+        """Runs the scheduler on these shards, and records in the journal how the run ended."""
+        journal = Journal(self._folders.out)
+        scheduler = Scheduler(
+            partial(self._start, start_pool),
+            self._folders,
+            self._recipe.fleet,
+            clip_bytes=_clip_bytes(self._recipe),
+            progress=self.progress,
+            display=display,
+            journal=journal,
+            check_lock=lock.check,
+        )
+        journal.write(
+            "run", run=self._run.name, source=self._listing.source, recipe=self._recipe.model_dump(mode="json")
+        )
         try:
-            return iter(listing)
+            scheduler.run(self._list_shards(scheduler))
+            self.progress.complete = True
+            journal.write("ended", annotated=self.progress.annotated)
+        except BaseException as error:
+            journal.write("stopped", why=str(error) or type(error).__name__)
+            raise
+        finally:
+            display.update(self.progress, (), 0, last=True)
+            journal.flush()
+        remove_leftovers(self._folders.artifacts, set())
+
+    def _count_committed(self) -> Progress:
+        own_shards = [indexes for shard, indexes in self._committed.items() if shard.startswith(f"{self._run.name}-")]
+        progress = Progress(shards_committed=len(own_shards))
+        with ThreadPoolExecutor(16) as readers:
+            for rows in readers.map(packing.read_rows, own_shards):
+                progress.add_rows(rows)
+        if own_shards:
+            progress.keep_timing(self._folders.out)
+        return progress
+
+    def _list_videos(self) -> Iterator[Entry]:
+        try:
+            return iter(self._listing)
         except files.NotFound:
-            if not 0 < videos.num_shards == progress.shards_committed:
+            if not 0 < self._manifest.num_shards == self.progress.shards_committed:
                 raise
-            print(f"{listing.source} no longer exists; all videos that were found in it are annotated", file=sys.stderr)
+            print(
+                f"{self._listing.source} no longer exists; all videos that were found in it are annotated",
+                file=sys.stderr,
+            )
             return iter(())
 
-    videos = Manifest(folders.out, run, entries, videos_per_shard=fleet.videos_per_shard, limit=limit)
-
-    def start() -> WorkerPool:
-        pool = start_pool()
-        preflight.check_room(folders.artifacts, clip_bytes, len(pool.workers))
-        return pool
-
-    scheduler = Scheduler(
-        start,
-        folders,
-        fleet,
-        clip_bytes=clip_bytes,
-        progress=progress,
-        display=display,
-        journal=journal,
-        check_lock=lock.check,
-    )
-
-    def shards() -> Iterator[Shard]:
-        for shard in videos.shards(scheduler.retry_storage):
-            progress.videos, progress.shards = videos.num_videos, videos.num_shards
-            if shard.name not in committed:
+    def _list_shards(self, scheduler: Scheduler) -> Iterator[Shard]:
+        for shard in self._manifest.shards(scheduler.retry_storage):
+            self.progress.videos, self.progress.shards = self._manifest.num_videos, self._manifest.num_shards
+            if shard.name not in self._committed:
                 yield shard
 
-    journal.write("run", run=run.name, source=listing.source, recipe=recipe.model_dump(mode="json"))
-    try:
-        scheduler.run(shards())
-        progress.complete = True
-        journal.write("ended", annotated=progress.annotated)
-    except BaseException as error:
-        journal.write("stopped", why=str(error) or type(error).__name__)
-        raise
-    finally:
-        display.update(progress, (), 0, last=True)
-        journal.flush()
-    remove_leftovers(folders.artifacts, set())
-    return progress
+    def _start(self, start_pool: Callable[[], WorkerPool]) -> WorkerPool:
+        pool = start_pool()
+        preflight.check_room(self._folders.artifacts, _clip_bytes(self._recipe), len(pool.workers))
+        return pool
 
 
 def _summary(progress: Progress, source: str, out: str) -> Summary:

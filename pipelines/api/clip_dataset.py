@@ -85,18 +85,18 @@ class ClipDataset(Dataset[dict[str, Any]]):
         view, steps = Resize.covering(clip.shape[1:], self.size), self.frames - 1
         motion = clip.motion or Motion.of_masks(np.zeros(clip.shape, bool), "")
 
-        def fitted(fit: Callable[[np.ndarray], np.ndarray], label: np.ndarray) -> np.ndarray:
+        def resize_frames(fit: Callable[[np.ndarray], np.ndarray], label: np.ndarray) -> np.ndarray:
             return label if view.source == view.size else np.stack([fit(frame) for frame in label])
 
         return {
-            "rgb": fitted(view.rgb, clip.rgb[: self.frames]),
+            "rgb": resize_frames(view.rgb, clip.rgb[: self.frames]),
             "world_from_cam": clip.cameras.world_from_cam[: self.frames].astype(np.float32),
             "intrinsics": view.intrinsics(clip.cameras.intrinsics[: self.frames]).astype(np.float32),
-            "depth": fitted(view.depth, clip.depth.z[: self.frames]),
-            "dynamic": fitted(view.nearest, motion.dynamic[: self.frames]),
-            "flow": fitted(view.flow, clip.flow.forward[:steps]),
-            "scene_flow": fitted(view.nearest, motion.scene_flow[:steps]),
-            "scene_flow_valid": fitted(view.nearest, motion.scene_flow_valid[:steps]),
+            "depth": resize_frames(view.depth, clip.depth.z[: self.frames]),
+            "dynamic": resize_frames(view.nearest, motion.dynamic[: self.frames]),
+            "flow": resize_frames(view.flow, clip.flow.forward[:steps]),
+            "scene_flow": resize_frames(view.nearest, motion.scene_flow[:steps]),
+            "scene_flow_valid": resize_frames(view.nearest, motion.scene_flow_valid[:steps]),
         }
 
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from pipelines.curate import kept as chosen
+from pipelines.curate.kept import ClipFilter
 from shared import files, shards, video
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
@@ -37,7 +37,7 @@ def read_clips(
     if unknown := [name for name in labels or () if name.partition(".")[0] not in LABELS]:
         raise InputError(f"labels has {unknown[0]!r}, expected a list with some of {', '.join(LABELS)}")
     folder = shards.folder_of(out)
-    rows = chosen.clips_of(out, chosen.kept_clips(out) if kept else None, Counter(), commercial=False)
+    rows = ClipFilter(kept=kept).rows(out, Counter())
     return (shards.read_clip(folder, row, labels) for row in rows)
 
 
@@ -82,7 +82,7 @@ def _automatic() -> "AnnotateRecipe | dict":
     from pipelines import recipes
 
     with files.scratch_folder() as new_run:
-        recipe, why = recipes.automatic(new_run)
+        recipe, why = recipes.choose_and_fetch(new_run)
     print(why, file=sys.stderr)
     return recipe
 

@@ -54,7 +54,7 @@ def annotate(
 
     base: Any = recipe
     if recipe == "auto":
-        base, why = recipes.automatic(out, fetch=not dry_run)
+        base, why = recipes.choose_and_fetch(out, fetch=not dry_run)
         print(why, file=sys.stderr)
     elsewhere = recipes.without_gpu(recipe, out, on_cluster=address is not None)
     config = recipes.annotate_recipe(base, [*elsewhere, *set_], source)

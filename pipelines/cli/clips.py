@@ -138,16 +138,20 @@ def publish(
 ) -> None:
     """Write a run's clips as a dataset, or a trained model, with a card. Others can load it without worldreel."""
     from pipelines.annotate import status
-    from pipelines.export.publish import clips as publishing
+    from pipelines.curate.kept import ClipFilter
+    from pipelines.export.publish import clips
 
     if status.holds_training(out):
-        from pipelines.export.publish import model as publishing_model  # it imports torch
+        from pipelines.export.publish import model  # it imports torch
 
-        card = publishing_model.publish(out, dest, step, private=private, dry_run=dry_run)
+        card = model.publish(out, dest, step, private=private, dry_run=dry_run)
         done = f"the model is published in {terminal.plain(dest)}"
     else:
-        options = {"kept": kept, "commercial": commercial, "private": private, "dry_run": dry_run}
-        found = publishing.publish(out, dest, codec=codec, **options)
+        which = ClipFilter(kept=kept, commercial=commercial)
+        if dry_run:
+            found = clips.describe(out, dest, which, codec)
+        else:
+            found = clips.publish(out, dest, which, codec=codec, private=private)
         done = f"{found.clips} clips published in {terminal.plain(dest)}, {found.left_out.total()} left out"
         card = found.card
     print(f"{card}\ndry run, nothing is written: {done}" if dry_run else f"{done}; see its README.md")

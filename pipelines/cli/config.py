@@ -16,4 +16,4 @@ def config(
     """Print all options of a recipe with their meaning, range and default, as YAML that you can edit and pass to --recipe."""
     from pipelines import recipes
 
-    print(recipes.explained(command, recipe, set_), end="")
+    print(recipes.dump_recipe(command, recipe, set_), end="")

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from annotate.datasets.synthetic import rooms
 from pipelines import recipes
-from pipelines.annotate import run as annotation
-from pipelines.curate import run as curation
+from pipelines.annotate.run import annotate
+from pipelines.curate.run import curate
 from pipelines.export import viewer
 from pipelines.train import generate
 from pipelines.train import run as training
@@ -21,19 +21,17 @@ CUT = ("cut.frames=17", "cut.fps=12.5", "cut.height=144", "cut.width=336")
 """The shots last 0.3 to 2.4 s, too short for the default of 49 frames at 8 per second."""
 
 
-def demo(folder: str) -> None:
+def run_demo(folder: str) -> None:
     """Annotate, curate, train and generate into `folder`. If it is run again, each stage continues where it stopped."""
     video, root = sample_video(), Path(folder)
     data, run = str(root / "data"), str(root / "run")
     started = time.monotonic()
     _print_title(f"1/4 annotate  {video.name} -> clips with depth, cameras, flow, scene flow, masks")
-    recipe, why = recipes.automatic(data)
+    recipe, why = recipes.choose_and_fetch(data)
     print(why, flush=True)
-    print(annotation.annotate(str(video), data, recipes.annotate_recipe(recipe, list(CUT))))
+    print(annotate(str(video), data, recipes.annotate_recipe(recipe, list(CUT))))
     _print_title("2/4 curate  which clips to keep, and why")
-    curation.curate(
-        data, recipes.curate_recipe("default", []), partial_clips=True
-    )  # without networks none is kept whole
+    curate(data, recipes.curate_recipe("default", []), partial_clips=True)  # without networks none is kept whole
     viewer.look(data, None, str(root / "look"))
     _print_title(
         "3/4 train  all stages at tiny size on the trusted labels: proof that every part runs, far too short to learn"

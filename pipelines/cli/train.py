@@ -121,6 +121,6 @@ def generate(
 @app.command(rich_help_panel=RESULTS)
 def demo(folder: Annotated[str, typer.Argument(help="The folder to write.")] = "demo") -> None:
     """Annotate, curate, train and generate once, on a short video that ships with a package. Needs no GPU."""
-    from pipelines.cli import demo as demo_
+    from pipelines.cli.demo import run_demo
 
-    demo_.demo(folder)
+    run_demo(folder)

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
@@ -15,7 +16,24 @@ from shared.shards.selection import no_selection, read_selection
 Row = dict[str, Any]
 
 
-def kept_clips(out: str) -> np.ndarray:
+@dataclass(frozen=True, kw_only=True)
+class ClipFilter:
+    """The options `--kept` and `--commercial`."""
+
+    kept: bool = False
+    """Only clips that `curate` kept."""
+    commercial: bool = False
+    """Only clips whose pixels and annotators are known to allow commercial use."""
+
+    def rows(self, out: str, left_out: Counter[str]) -> Iterator[Row]:
+        """The index rows of the clips that pass; see `clips_of`. Raises InputError if `kept` is set and nothing was curated."""
+        return clips_of(out, _kept_hashes(out) if self.kept else None, left_out, commercial=self.commercial)
+
+
+ALL_CLIPS = ClipFilter()
+
+
+def _kept_hashes(out: str) -> np.ndarray:
     """The sorted hashes of the IDs of kept clips. Raises InputError if the run was not curated."""
     selection = read_selection(out, ["clip_id", "keep"])
     if selection is None:

@@ -3,9 +3,9 @@
 import json
 import sys
 
+from curate import select
 from curate.config import CurateRecipe
 from curate.report.summary import Summary
-from curate.select import curate as select
 from curate.verdicts.explain import explain as explain_clip
 from shared import files
 from shared.errors import InputError
@@ -22,7 +22,7 @@ def curate(
     if explain is not None:
         print(explain_clip(out, explain, recipe))
         return None
-    summary = select(out, recipe, dry_run=dry_run)
+    summary = select.curate(out, recipe, dry_run=dry_run)
     print("\n".join(map(terminal.plain, summary.lines(out))))
     if dry_run:
         return summary
@@ -35,8 +35,7 @@ def curate(
 
 def _write_report(out: str, summary: Summary, recipe: CurateRecipe) -> str:
     """Write OUT/report/index.html with a page for some clips, and summary.json; return the uri of index.html."""
-    from curate.report import gallery, histograms
-    from curate.report import page as report
+    from curate.report import gallery, histograms, page
 
     scores = histograms.histograms(summary.sample, recipe) if summary.sample is not None else []
     numbers = json.dumps(summary.numbers(), indent=1) + "\n"
@@ -47,5 +46,5 @@ def _write_report(out: str, summary: Summary, recipe: CurateRecipe) -> str:
             f"the report lacks previews of {len(damaged)} of its clips: {terminal.plain(damaged[0])}", file=sys.stderr
         )
     uri = files.join(out, "report", "index.html")
-    files.write_whole(uri, report.page(out, summary, recipe, scores, cards).encode())
+    files.write_whole(uri, page.page(out, summary, recipe, scores, cards).encode())
     return uri

@@ -2,5 +2,5 @@
 
 Read in this order: `tasks` (what scheduler and workers exchange, and what a failure costs), `scheduler` (what is done next),
 `guard` (supervises a worker), `pool` and `ray_pool` (where workers run), `sizing` (how many), `calls` (how they share networks),
-`shard` and `packing` (from artifacts to a committed shard), `manifest`. `ranks` and `parallel` use Ray for other commands.
+`shard` and `packing` (from artifacts to a committed shard), `manifest`. `parallel` and `ranks` serve other commands.
 """

@@ -45,13 +45,13 @@ def pack(
     entries = [Entry(**video) for video in videos]
     rows = [row for entry in entries for row in _rows(folder, entry, failed)]
     stated = {(entry.uri, entry.tag): entry.stated for entry in entries}
-    groups = list(_grouped(rows, clips_per_shard))
+    groups = list(_group_rows(rows, clips_per_shard))
     further = (files.join(shards_uri, f"{name}-{number:02d}.parquet") for number in itertools.count(len(groups)))
     for uri in itertools.takewhile(files.exists, further):
         files.remove(uri)  # left by an interrupted call, when the shard had more clips
     try:
         for number in reversed(range(len(groups))):
-            clips = _restated(_read_clips(folder, groups[number]), stated)
+            clips = _restate_clips(_read_clips(folder, groups[number]), stated)
             shards.write_shard(shards_uri, f"{name}-{number:02d}", clips)
     except _Damaged as damaged:
         return {"missing": list(damaged.args)}
@@ -115,7 +115,7 @@ def _rows(folder: str, entry: Entry, failed: dict[str, str]) -> Iterator[dict[st
         }
 
 
-def _grouped(rows: list[dict[str, Any]], clips_per_shard: int) -> Iterator[list[dict[str, Any]]]:
+def _group_rows(rows: list[dict[str, Any]], clips_per_shard: int) -> Iterator[list[dict[str, Any]]]:
     """Splits rows into groups with at most `clips_per_shard` annotated clips each."""
     group: list[dict[str, Any]] = []
     annotated = 0
@@ -144,7 +144,7 @@ def _read_clips(folder: str, rows: list[dict[str, Any]]) -> Iterator[tuple[str, 
         yield clip_id, members, {**complete_row, "phash": row["phash"], "unused": row["unused"]}
 
 
-def _restated(
+def _restate_clips(
     clips: Iterator[tuple[str, Mapping[str, bytes], dict[str, Any]]], stated: Mapping[tuple[str, str], dict[str, Any]]
 ) -> Iterator[tuple[str, Mapping[str, bytes], dict[str, Any]]]:
     """The clips with the source's current captions, licences and scores, which may have been corrected since annotation."""

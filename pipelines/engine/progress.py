@@ -155,10 +155,10 @@ class Progress:
         in_part = f", {self.videos_partly_used} used only in part" if self.videos_partly_used else ""
         yield f"{number(self.videos, 'video')}, {self.videos_cut} cut{failed_videos}{in_part}"
         reasons = ", ".join(f"{times} {reason}" for reason, times in self.screened.most_common(4))
-        screened = f"{self.screened.total()} screened out" + f" ({reasons})" * bool(reasons)
+        screened = f"{self.screened.total()} screened out" + (f" ({reasons})" if reasons else "")
         yield f"{number(self.clips_found, 'clip')}, {screened}"
         failed = ", ".join(f"{times} {kind}" for kind, times in self.failed.most_common(4))
-        yield f"{self.annotated} annotated" + f", {self.failed.total()} failed ({failed})" * bool(failed)
+        yield f"{self.annotated} annotated" + (f", {self.failed.total()} failed ({failed})" if failed else "")
         yield f"{self.shards_committed} of {number(self.shards, 'shard')} committed"
 
     def time_left(self) -> str:
@@ -271,24 +271,24 @@ class Display:
 
 
 def _slowest(seconds: Mapping[str, float]) -> str:
-    """For example `flow (52 %), followed by depth (30 %) and instances (9 %)`."""
+    """Names the slowest stages, such as `flow (52 %), followed by depth (30 %) and instances (9 %)`."""
     total = sum(seconds.values())
     first, *others = (f"{stage} ({100 * part / total:.0f} %)" for stage, part in Counter(seconds).most_common(3))
     return f"{first}, followed by {' and '.join(others)}" if others else first
 
 
 def left(seconds: float) -> str:
-    """For example `about 12 min left`."""
+    """Formats the remaining time, such as `about 12 min left`."""
     return f"about {duration(seconds)} left"
 
 
 def duration(seconds: float) -> str:
-    """For example `40 s`, `12 min` or `3.5 hours`."""
+    """Formats a duration, such as `40 s`, `12 min` or `3.5 hours`."""
     if seconds < 90:
         return f"{seconds:.0f} s"
     return f"{seconds / 60:.0f} min" if seconds < 90 * 60 else f"{seconds / 3600:,.1f} hours"
 
 
 def number(count: int, noun: str) -> str:
-    """For example `1 video` or `2 videos`."""
+    """Formats a count with its noun, such as `1 video` or `2 videos`."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from pipelines.engine.tasks import Failure, Outcome, Task, Worker
-from pipelines.engine.workers.pool import LocalPool, finished, groups
+from pipelines.engine.workers.pool import LocalPool, completed_future, groups
 from pipelines.engine.workers.sizing import Machine
 from shared.errors import InputError
 
@@ -82,7 +82,7 @@ class RayPool:
         try:
             actor = self._actors[number] = self._actor_of_group(number)
         except Exception as error:  # the head is gone
-            return finished(_vanished(error))
+            return completed_future(_vanished(error))
         return self._call(actor, "start", number)
 
     def submit(self, number: int, task: Task) -> Future[Outcome]:
@@ -90,7 +90,7 @@ class RayPool:
         if (
             actor is None or actor.is_lost
         ):  # the task is not tried, so that idle workers of a lost machine cost it nothing
-            return finished(replace(_vanished("it was idle"), starting=True))
+            return completed_future(replace(_vanished("it was idle"), starting=True))
         return self._call(actor, "run", number, task)
 
     def close(self) -> None:
@@ -234,7 +234,7 @@ def runtime_env() -> dict[str, Any]:
 
 
 def explain(error: Exception) -> str:
-    """Why Ray does not connect."""
+    """Says why Ray does not connect."""
     if "auth_token" in str(error):
         return (
             "the cluster does not know this machine's token: run `ray get-auth-token` on the cluster's head, and put "

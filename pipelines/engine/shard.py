@@ -42,7 +42,7 @@ class Folders:
 
 
 def artifacts_folder(out: str, scratch: str | None, *, on_cluster: bool) -> str:
-    """Where finished clips of a run wait for their shard. `scratch` is the recipe's `fleet.scratch`."""
+    """The folder where finished clips of a run wait for their shard. `scratch` is the recipe's `fleet.scratch`."""
     if scratch is not None:
         return files.join(scratch, digest(out))
     if on_cluster or not files.is_remote(out):

@@ -20,8 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from curate.corpus.find import find_row
-from pipelines.curate import kept as chosen
-from pipelines.curate.kept import Row
+from pipelines.curate.kept import ClipFilter, Row, why_none
 from pipelines.engine.config import Fleet
 from pipelines.engine.parallel import map_tasks
 from pipelines.engine.progress import number
@@ -79,7 +78,7 @@ def export_all(
     if format_.has_video and not isinstance(size_choice, str) and (size_choice[0] % 2 or size_choice[1] % 2):
         raise InputError(f"--size {size}: expected an even width and height, which H.264 video needs")
     left_out, settings = Counter[str](), {"format": format_name, "size": size, "shot": shot}
-    runs = _chosen_runs(out, clip_id, left_out, kept=kept, commercial=commercial, shot=shot)
+    runs = _chosen_runs(out, clip_id, ClipFilter(kept=kept, commercial=commercial), left_out, shot=shot)
     _check_destination(to, settings)
     count = 1 if clip_id is not None else workers or int(this_machine(with_gpus=False)["CPU"])
     arguments = {"folder": shards.folder_of(out), "to": to, "format_name": format_name, "size": size}
@@ -99,14 +98,14 @@ def export_all(
 
 
 def _chosen_runs(
-    out: str, clip_id: str | None, left_out: Counter[str], *, kept: bool, commercial: bool, shot: bool
+    out: str, clip_id: str | None, which: ClipFilter, left_out: Counter[str], *, shot: bool
 ) -> Iterator[list[Row]]:
     """The index rows of the clips that are exported together. Raises InputError at once if there are none."""
-    rows = chosen.clips_of(out, chosen.kept_clips(out) if kept else None, left_out, commercial=commercial)
+    rows = which.rows(out, left_out)
     runs = shots.consecutive(rows) if shot else ([row] for row in rows)
     if clip_id is None:
         if (first := next(runs, None)) is None:
-            raise InputError(f"{out}: no clip can be exported ({chosen.why_none(left_out)})")
+            raise InputError(f"{out}: no clip can be exported ({why_none(left_out)})")
         return itertools.chain([first], runs)
     row = find_row(out, clip_id)
     if (run := next((run for run in runs if shots.has_clip(run, clip_id)), None)) is None:
@@ -160,8 +159,10 @@ class _Report:
     def add(self, record: dict[str, Any], *, is_new: bool) -> None:
         for sequence in record["sequences"]:
             self.captions[sequence["name"]] = sequence["caption"]
-            self.new += len(sequence["clips"]) * is_new
-            self.old += len(sequence["clips"]) * (not is_new)
+            if is_new:
+                self.new += len(sequence["clips"])
+            else:
+                self.old += len(sequence["clips"])
             for note in sequence["notes"]:
                 self.notes += 1
                 if self.notes <= SHOWN_NOTES:
@@ -220,7 +221,7 @@ class Exporter:
         self._size: SizeChoice = _parse_size(size)
 
     def __call__(self, task: Task) -> dict[str, Any]:
-        written = [self._write(shot) for shot in shots.joined(task.arguments["rows"], self._read)]
+        written = [self._write(shot) for shot in shots.join_clips(task.arguments["rows"], self._read)]
         record = {"digest": task.arguments["digest"], "sequences": written}
         files.write_whole(task.arguments["uri"], json.dumps(record, indent=1).encode())
         return record

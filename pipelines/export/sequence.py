@@ -51,7 +51,7 @@ class Frame:
 
     @property
     def flow(self) -> Float32[np.ndarray, "H W 2"] | None:
-        """To the next frame. The last frame of each clip has none."""
+        """The flow to the next frame. The last frame of each clip has none."""
         flow = self.clip.flow
         return None if flow is None or self.t == len(flow.forward) else self.view.flow(flow.forward[self.t])
 

@@ -53,7 +53,7 @@ class Shot:
         for row, world_from_clip in zip(self.rows, self.world_from_clip):
             heartbeat.move_on()
             clip = self.read(row, parts)
-            clip = _moved(clip, world_from_clip, self.metric) if self.joins else clip
+            clip = _transform_clip(clip, world_from_clip, self.metric) if self.joins else clip
             if (motion := clip.motion) is not None and (ids := motion.instances) is not None:
                 before = len(classes)
                 classes += [*motion.classes, *[""] * (int(ids.max(initial=0)) - len(motion.classes))]
@@ -84,7 +84,7 @@ def _follows(earlier: Row, later: Row) -> bool:
     return 0 < later["first_frame"] - earlier["last_frame"] <= math.ceil(step)
 
 
-def joined(rows: Sequence[Row], read: Read) -> Iterator[Shot]:
+def join_clips(rows: Sequence[Row], read: Read) -> Iterator[Shot]:
     """Consecutive clips as one shot, or as several where a join is refused. Memory holds two clips at a time."""
     first, placed, joins, refusal = 0, [_IDENTITY], list[joining.Join](), ""
     clips = (read(row, joining.PARTS) for row in rows if len(rows) > 1)
@@ -124,7 +124,7 @@ def _shot(rows: Sequence[Row], read: Read, placed: list[Similarity], joins: list
     return Shot(rows=rows, read=read, world_from_clip=placed, joins=joins, refusal=refusal)
 
 
-def _moved(clip: AnnotatedClip, world_from_clip: Similarity, metric: bool) -> AnnotatedClip:
+def _transform_clip(clip: AnnotatedClip, world_from_clip: Similarity, metric: bool) -> AnnotatedClip:
     """The clip with cameras, depth and scene flow in another world. It loses the other labels that have a unit."""
     slots: dict[str, Any] = {"points": None, "tracks": None}
     if clip.cameras is not None:
@@ -180,7 +180,7 @@ def _per_frame(clip: AnnotatedClip) -> dict[str, np.ndarray]:
     assert clip.cameras and clip.depth  # noqa: PT018
     motion = clip.motion or Motion.of_masks(np.zeros(clip.shape, bool), "")
 
-    def padded(steps: np.ndarray) -> np.ndarray:
+    def pad(steps: np.ndarray) -> np.ndarray:
         return np.concatenate((steps, np.zeros((1, *steps.shape[1:]), steps.dtype)))
 
     return {
@@ -189,9 +189,9 @@ def _per_frame(clip: AnnotatedClip) -> dict[str, np.ndarray]:
         "poses": clip.cameras.world_from_cam,
         "intrinsics": clip.cameras.intrinsics,
         "z": clip.depth.z,
-        "flow": padded(clip.flow.forward) if clip.flow else np.zeros((*clip.shape, 2), np.float32),
+        "flow": pad(clip.flow.forward) if clip.flow else np.zeros((*clip.shape, 2), np.float32),
         "dynamic": motion.dynamic,
-        "scene_flow": padded(motion.scene_flow),
-        "scene_flow_valid": padded(motion.scene_flow_valid),
+        "scene_flow": pad(motion.scene_flow),
+        "scene_flow_valid": pad(motion.scene_flow_valid),
         "instances": np.zeros(clip.shape, np.int32) if motion.instances is None else motion.instances,
     }

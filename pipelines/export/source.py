@@ -36,7 +36,7 @@ class SourceReader:
         return self.frames(one, None).shape[1:3]
 
     def frames(self, clip: Clip, size: Size | None) -> UInt8[np.ndarray, "T H W 3"]:
-        """As `source_map.load_frames`. Raises InputError also if the source shows something else than the stored frames."""
+        """Reads the clip's frames from its source. Raises InputError if that is gone or differs from the stored frames."""
         mapping, first = clip.source_map, int(clip.frames[0])
         if mapping is not None and (probed := self._probe(clip.source)).pts[first : first + 1].tolist() == [
             mapping.first_pts

@@ -18,7 +18,7 @@ from curate.corpus.find import find_row
 from curate.report import clip_page
 from curate.report.cloud import cloud
 from pipelines.annotate import status
-from pipelines.curate import kept as chosen
+from pipelines.curate.kept import ALL_CLIPS
 from pipelines.engine.shard import artifacts_folder, find_waiting
 from pipelines.export import shots
 from pipelines.export.formats import ply as ply_files
@@ -100,11 +100,9 @@ def find_shot(out: str, clip_id: str | None, *, join: bool) -> shots.Shot:
     found = shots.Shot(rows=[row], read=lambda row, parts: clip)
     if not join:
         return found
-    rows = (
-        other for other in chosen.clips_of(out, None, Counter(), commercial=False) if other["source"] == row["source"]
-    )
+    rows = (other for other in ALL_CLIPS.rows(out, Counter()) if other["source"] == row["source"])
     for run in filter(lambda run: shots.has_clip(run, clip.id), shots.consecutive(rows)):
-        for shot in shots.joined(run, functools.partial(shards.read_clip, shards.folder_of(out))):
+        for shot in shots.join_clips(run, functools.partial(shards.read_clip, shards.folder_of(out))):
             if shot.refusal:
                 print(terminal.plain(shot.refusal), file=sys.stderr)
             found = shot if shots.has_clip(shot.rows, clip.id) else found

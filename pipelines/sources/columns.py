@@ -59,7 +59,7 @@ def camera(row: tables.Row, columns: Mapping[str, str]) -> dict[str, Any]:
     numbers = {name: _number(row, columns[name], "°|deg|degrees" if name == "fov" else "px") for name in names}
     values: dict[str, Any] = {name: value for name, value in numbers.items() if value is not None}
     if "fx" not in values and "fov" not in values:
-        if given := [*values, *["distortion"] * ("distortion" in columns)]:
+        if given := [*values, "distortion"] if "distortion" in columns else [*values]:
             raise InputError(f"{row.where}: gives {', '.join(given)} without a focal length, expected fx or fov too")
         return {}
     model = _model(row, columns)
@@ -81,7 +81,7 @@ def _model(row: tables.Row, columns: Mapping[str, str]) -> Model:
 
 
 def _coefficients(row: tables.Row, columns: Mapping[str, str], model: Model, named: dict[str, float]) -> list[float]:
-    """In OpenCV's order, without zeros at the end: from the column `distortion`, or else from a column for each."""
+    """Reads distortion coefficients from the column `distortion` or a column each: in OpenCV's order, without final zeros."""
     names = COEFFICIENTS[model]
     if "distortion" in columns:
         cell = row.cells[columns["distortion"]]
@@ -101,7 +101,7 @@ def _coefficients(row: tables.Row, columns: Mapping[str, str], model: Model, nam
 
 
 def _seconds(row: tables.Row, column: str) -> float | None:
-    """From a number, or from a time such as 1:02.5 or 00:01:02,500."""
+    """Parses seconds from a number, or from a time such as 1:02.5 or 00:01:02,500."""
     value = row.cells[column]
     if isinstance(value, datetime.timedelta):
         return value.total_seconds()

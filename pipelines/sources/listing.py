@@ -170,14 +170,15 @@ def _videos(source: str) -> Iterator[Entry]:
     stem, suffix = os.path.splitext(source)
     if files.is_web(source):
         files.size(source)  # a wrong address is refused before a run begins
-        return iter([Entry(uri=source)] * (suffix != ".tar"))
+        return iter([] if suffix == ".tar" else [Entry(uri=source)])
     if not files.exists(source) and suffix:  # texts match the same pattern with another suffix
         names = heapq.merge(files.list_files(source, VIDEO_SUFFIXES), files.list_files(f"{stem}.txt", (".txt",)))
     elif not files.exists(source) or files.is_folder(source):
         return lists.with_texts(_with_frame_folders(source))
     else:
         text = f"{stem}.txt"
-        names = iter([source] * (suffix != ".tar") + [text] * (text != source and files.exists(text)))
+        videos = [] if suffix == ".tar" else [source]
+        names = iter([*videos, text] if text != source and files.exists(text) else videos)
     return lists.with_texts(_pair(names))
 
 

@@ -158,7 +158,7 @@ def _open(uri: str) -> tables.Table:
 
 @functools.lru_cache(maxsize=1024)
 def _meaning(column: str) -> tuple[str, int]:
-    """What a column holds (uri, caption, start, score.NAME, ...; "" if it is not read), and its rank among columns of that kind."""
+    """The kind of a column (uri, caption, start, score.NAME, ...; "" if it is not read), and its rank among columns of that kind."""
     if column.lower().startswith(SCORE):
         return f"{SCORE}{column[len(SCORE) :]}", 0
     written = tables.column_name(column)
@@ -191,7 +191,7 @@ def _names_videos(uri: str) -> bool:
 
 @functools.lru_cache(maxsize=1024)
 def _columns(names: tuple[str, ...]) -> dict[str, str]:
-    """What the columns hold -> name. If several hold the same kind of value, the first in the order of `_MEANINGS` counts."""
+    """Maps each kind of value to its column. If several hold the same kind, the first in the order of `_MEANINGS` counts."""
     return {_meaning(name)[0]: name for name in sorted(names, key=_meaning, reverse=True)}
 
 

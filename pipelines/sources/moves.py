@@ -31,7 +31,7 @@ class Move:
     """Whether the stored clips were shown to come from these videos. Names alone prove nothing."""
 
     def uri_before(self, uri: str) -> str:
-        """Where a video was before it was moved; the same uri if it was not."""
+        """The uri of a video before it was moved; the same uri if it was not."""
         is_moved = self.is_proven and uri.startswith(f"{self.now}/")
         return f"{self.before}{uri.removeprefix(self.now)}" if is_moved else uri
 

@@ -110,7 +110,7 @@ def save(recipe: Config) -> bytes:
 
 
 def dump_with_help(recipe: Config) -> str:
-    """The same YAML, with a comment above each option: its meaning, allowed values and default."""
+    """The recipe as YAML, with a comment above each option: its meaning, allowed values and default."""
     return "\n".join(_help_lines(recipe, type(recipe).model_json_schema(), "")) + "\n"
 
 

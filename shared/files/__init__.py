@@ -122,7 +122,8 @@ def list_files(uri: Uri, suffixes: Collection[str] = ()) -> Iterator[str]:
     a name takes 0.7 kB, because pyarrow lists a folder at once. On gs pyarrow lists the whole tree at once.)
     """
     if is_web(uri):  # a server cannot be listed, and a question mark is no wildcard
-        yield from [os.fspath(uri)] * _has_suffix(urlsplit(os.fspath(uri)).path, suffixes)
+        if _has_suffix(urlsplit(os.fspath(uri)).path, suffixes):
+            yield os.fspath(uri)
         return
     path = split(uri)[1]
     text = path if os.fspath(uri).startswith("file://") else os.fspath(uri).rstrip("/") or "/"
@@ -386,14 +387,16 @@ def _list_names(folder: str) -> list[str]:
         names = _list_s3(folder)
     else:
         with explain_errors(folder, "list"), os.scandir(split(folder)[1]) as entries:
-            names = {entry.name + "/" * entry.is_dir() for entry in entries if entry.is_dir() or entry.is_file()}
+            names = {
+                entry.name + ("/" if entry.is_dir() else "") for entry in entries if entry.is_dir() or entry.is_file()
+            }
     return sorted(name for name in names if name and not _HIDDEN.search(name))
 
 
 def _list_s3(folder: str) -> set[str]:
     """Names in a folder. Keys with an empty name between two slashes are among them as "/file", to be refused by name when they are
     opened: pyarrow lists them only with the whole tree, and otherwise the folder itself in their place."""
-    names = {name + "/" * is_folder for name, is_folder in _list_remote(folder, recursive=False)}
+    names = {name + ("/" if is_folder else "") for name, is_folder in _list_remote(folder, recursive=False)}
     if "/" in names:
         nameless = (name for name, is_folder in _list_remote(folder, recursive=True) if not is_folder)
         names = (names - {"/"}) | {name for name in nameless if name.startswith("/")}

@@ -23,7 +23,7 @@ _DELTA = 1e-6
 
 
 def distort(xy: Any, model: Model, coefficients: Sequence[Any] | Any) -> Any:
-    """Where the lens shows the points (..., 2) that a pinhole shows at `xy`."""
+    """The coordinates at which the lens shows the points (..., 2) that a pinhole shows at `xy`."""
     library: Any = np if isinstance(xy, np.ndarray) else importlib.import_module("torch")  # shards are read without it
     padded = [*coefficients, *[0.0] * (len(COEFFICIENTS[model]) - len(coefficients))]
     x, y = xy[..., 0], xy[..., 1]

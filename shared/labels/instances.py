@@ -124,12 +124,12 @@ def _points(
         p_cam, valid = clip.points.p_cam[t].reshape(-1, 3)[pixels].astype(np.float64), clip.points.valid[t]
     else:
         assert clip.depth is not None
-        return _unprojected(clip, t, pixels), clip.depth.valid[t].ravel()[pixels]
+        return _unproject(clip, t, pixels), clip.depth.valid[t].ravel()[pixels]
     pose = clip.cameras.world_from_cam[t]
     return p_cam @ pose[:3, :3].T + pose[:3, 3], valid.ravel()[pixels]
 
 
-def _unprojected(clip: AnnotatedClip, t: int, pixels: Int64[np.ndarray, " N"]) -> Float64[np.ndarray, "N 3"]:
+def _unproject(clip: AnnotatedClip, t: int, pixels: Int64[np.ndarray, " N"]) -> Float64[np.ndarray, "N 3"]:
     """World-frame points of some pixels, by the clip's depth and cameras."""
     assert clip.cameras is not None
     assert clip.depth is not None

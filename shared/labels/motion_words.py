@@ -70,7 +70,7 @@ def camera_words(cameras: Cameras, depth: float, fps: float) -> list[str]:
     `depth` is the median depth of the scene, in the unit of the cameras.
     """
     trajectory = _trajectory(cameras, depth)
-    smooth = _smoothed(trajectory, fps)
+    smooth = _smooth(trajectory, fps)
     shake = np.sqrt(np.square(trajectory - smooth).sum(1).mean())
     steadiness = "shaky" if shake > SHAKY_ABOVE else "steady"
     if not (motions := _motions(smooth)):
@@ -91,7 +91,7 @@ def _trajectory(cameras: Cameras, depth: float) -> Trajectory:
     return np.vstack((np.zeros(len(AXES)), np.hstack((translation, rotation, zoom)).cumsum(0)))
 
 
-def _smoothed(trajectory: Trajectory, fps: float) -> Trajectory:
+def _smooth(trajectory: Trajectory, fps: float) -> Trajectory:
     """Smooths with a quadratic Savitzky-Golay filter. SciPy's would take a second to import in every worker."""
     count = len(trajectory)
     window = min(count, max(5, round(SMOOTHING_S * fps) | 1))
@@ -127,7 +127,7 @@ def object_motion(clip: AnnotatedClip, instances: Sequence[Instance]) -> Iterato
 
 
 def _direction(instance: Instance, cameras: Cameras) -> str:
-    """Where it goes in the world, in the camera's axes: a runner whom the camera follows still goes `left`."""
+    """The instance's direction in the world, in the camera's axes: a runner whom the camera follows still goes `left`."""
     keys = [key for key, position in enumerate(instance.path) if position is not None]
     if len(keys) < 2:
         return ""

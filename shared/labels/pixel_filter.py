@@ -57,7 +57,7 @@ class PixelFilter(Config):
         return frozenset(part for option, parts in needed.items() if getattr(self, option) for part in parts)
 
     def metadata(self) -> dict[bytes, bytes]:
-        """For the schema of a selection; empty if no option is set."""
+        """These options as metadata for the schema of a selection; empty if no option is set."""
         return {METADATA: json.dumps(self.model_dump()).encode()} if self.parts else {}
 
     @classmethod

@@ -15,10 +15,10 @@ def plain(text: str) -> str:
 
 def command(*words: str) -> str:
     """A command line that a shell splits into these words again."""
-    return " ".join(_quoted(word) for word in words)
+    return " ".join(_quote(word) for word in words)
 
 
-def _quoted(word: str) -> str:
+def _quote(word: str) -> str:
     if not _CONTROL.search(word):
         return shlex.quote(word)
     escaped = word.replace("\\", "\\\\").replace("'", "\\'")

@@ -23,7 +23,7 @@ from shared.errors import InputError
 from shared.labels.instances import dynamic_instances
 from shared.labels.motion_words import camera_motion, object_motion
 from shared.old_names import former_names, with_both_names
-from shared.shards.index import FORMAT, INDEX, SCORE, checked
+from shared.shards.index import FORMAT, INDEX, SCORE, check_paths
 from shared.shards.members import checksums, decode, is_part, ordered, seal, unseal
 from shared.shards.members import encode as encode  # for callers of this module
 
@@ -415,7 +415,7 @@ def _read_table(uri: str, columns: Collection[str] | None = None) -> pa.Table:
     table = with_both_names(table, INDEX)
     if columns is not None:
         table = table.select([name for name in table.column_names if name in columns])
-    return checked(table, uri, int(facts[_BYTES]))
+    return check_paths(table, uri, int(facts[_BYTES]))
 
 
 def _read_facts(uri: str) -> dict[bytes, bytes]:

@@ -115,7 +115,7 @@ def decode_flow(data: bytes) -> Float32[np.ndarray, "P H W 2"]:
 
 
 def encode_scene_flow(scene_flow: Float32[np.ndarray, "P H W 3"]) -> bytes:
-    """As f16: the error is at most 2^-11 of a component or 2^-38 of the largest one, whichever is more. 0 stays exactly 0."""
+    """Encodes as f16, off by at most the larger of 2^-11 of a component and 2^-38 of the largest one. 0 stays exactly 0."""
     step = _half_step(scene_flow)
     sample = scene_flow[::_TRIAL_STRIDE]  # differences make smooth flow smaller, but noise larger
     delta = len(_pack_half(sample, step, delta=True)) < len(_pack_half(sample, step))

@@ -91,7 +91,7 @@ _OUTSIDE = r"^/|^$|://|(^|/)\.\.(/|$)|\x00"
 """Matches names that lead out of the folder that they are joined to."""
 
 
-def checked(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.Table:
+def check_paths(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.Table:
     """Returns the table if no name or offset leads out of its folder or tar: it may come from an untrusted source.
 
     Raises InputError with the first clip id, shard or part that does.

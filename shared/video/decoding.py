@@ -106,7 +106,7 @@ def _priority(stream: av.VideoStream) -> int:
     """The ffmpeg program takes the stream with the most pixels, and counts five million more for the default one."""
     context = stream.codec_context
     pixels = context.width * context.height if context else 0
-    return pixels + 5_000_000 * bool(stream.disposition & Disposition.default)
+    return pixels + 5_000_000 if stream.disposition & Disposition.default else pixels
 
 
 def inspect(uri: str) -> Facts:

@@ -21,7 +21,7 @@ def network(monkeypatch, tmp_path):
 
 
 def test_without_weights_and_hub_it_is_embedded(network, tmp_path):
-    recipe, why = recipes.automatic(str(tmp_path / "out"))
+    recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
     assert recipe == ANNOTATE["embedded"]
     assert why.startswith("Recipe: embedded")
     assert "141 MB, licence MIT" in why
@@ -46,7 +46,7 @@ def test_weights_that_can_be_had_are_fetched_once(network, monkeypatch, tmp_path
     monkeypatch.setattr("huggingface_hub.get_hf_file_metadata", lambda *_, **__: "there")
     monkeypatch.setattr("huggingface_hub.hf_hub_download", download)
     for said in ("MoGe-2 S (141 MB, licence MIT)", ""):
-        recipe, why = recipes.automatic(str(tmp_path / "out"))
+        recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
         assert recipe == ANNOTATE["light"]
         assert why.startswith("Recipe: light")
         fetching = capsys.readouterr().err
@@ -58,7 +58,7 @@ def test_masks_are_taken_though_the_weights_of_depth_cannot_be_had(network, tmp_
     place = ANNOTATE["light"].motion.networks()[0].place
     place.parent.mkdir(parents=True)
     place.write_bytes(b"weights")
-    recipe, why = recipes.automatic(str(tmp_path / "out"))
+    recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
     assert recipe == ANNOTATE["embedded"].changed(motion=ANNOTATE["light"].motion.changed(detector=None))
     assert "SAM 2.1 tiny (156 MB, licence Apache-2.0)" in why
 
@@ -66,7 +66,7 @@ def test_masks_are_taken_though_the_weights_of_depth_cannot_be_had(network, tmp_
 def test_zoe_depth_is_taken_if_only_its_weights_can_be_had(network, tmp_path):
     ZOE_DEPTH.place.parent.mkdir(parents=True)
     ZOE_DEPTH.place.write_bytes(b"weights")
-    recipe, why = recipes.automatic(str(tmp_path / "out"))
+    recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
     assert (recipe.depth.model, recipe.depth.terms()) == (ZOE_DEPTH.source, "MIT")
     assert why.startswith("Recipe: light, without MoGe-2 S")
 
@@ -74,7 +74,7 @@ def test_zoe_depth_is_taken_if_only_its_weights_can_be_had(network, tmp_path):
 def test_a_run_resumes_with_what_it_began_with(network, tmp_path):
     began_with = ANNOTATE["open"].changed(cut=ANNOTATE["open"].cut.changed(fps=12))
     (tmp_path / "recipe.yaml").write_text(config.dump(began_with))
-    recipe, _ = recipes.automatic(str(tmp_path))
+    recipe, _ = recipes.choose_and_fetch(str(tmp_path))
     assert recipes.annotate_recipe(recipe, []) == began_with
 
 

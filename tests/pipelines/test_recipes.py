@@ -24,7 +24,7 @@ def test_a_saved_recipe_loads_back_equal(name, tmp_path):
 )
 def test_what_config_prints_is_the_recipe(command, name, tmp_path):
     path = tmp_path / "my.yaml"
-    path.write_text(recipes.explained(command, name, []))
+    path.write_text(recipes.dump_recipe(command, name, []))
     made = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe, "train": recipes.train_recipe}[
         command
     ]

@@ -14,7 +14,7 @@ from jaxtyping import Float32, Int32
 
 from shared import files
 from shared.errors import InputError
-from shared.shards.index import checked
+from shared.shards.index import check_paths
 from shared.shards.selection import LABELS, selection_uri, stored_schema
 
 MAX_ROWS_IN_MEMORY = 100_000
@@ -69,7 +69,7 @@ class Selection:
             batches = self._parquet().iter_batches(columns=columns)
         for batch in batches:
             if self.uri and not self._elsewhere:
-                checked(pa.Table.from_batches([batch]), self.uri)
+                check_paths(pa.Table.from_batches([batch]), self.uri)
             yield batch
 
     def has(self, column: str, partial_clips: bool = False) -> bool:

@@ -11,7 +11,7 @@ _SHOW_GPUS = {"RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0"}
 
 
 def ask(address: str, question: Callable[..., list[str]], *arguments: Any) -> dict[str, list[str]]:
-    """What `question(CPUs, GPUs, *arguments)` returns on each machine, by the machine's name; or why it did not answer."""
+    """Calls `question(CPUs, GPUs, *arguments)` on each machine. Returns each one's answer by its name, or why it gave none."""
     ray, must_shut_down = ray_pool.connect(address)
     from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 

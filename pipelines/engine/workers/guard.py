@@ -320,7 +320,7 @@ def memory_gib() -> float:
 
 
 def _count_oom_kills() -> int:
-    """How many processes the system has killed so far because it had no memory left."""
+    """Counts the processes that the system has killed so far because it had no memory left."""
     count = 0
     for file in ("/proc/vmstat", "/sys/fs/cgroup/memory.events"):
         with contextlib.suppress(OSError):

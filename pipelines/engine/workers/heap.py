@@ -13,7 +13,7 @@ _NEVER = -1
 
 
 def keep() -> None:
-    """From now on, freed memory stays with this process until `release`."""
+    """Makes freed memory stay with this process until `release`."""
     if hasattr(libc := ctypes.CDLL(None), "malloc_trim"):
         libc.mallopt(_M_MMAP_MAX, 0)
         libc.mallopt(_M_TRIM_THRESHOLD, _NEVER)
@@ -27,7 +27,7 @@ def release() -> None:
 
 @contextlib.contextmanager
 def lasting() -> Iterator[None]:
-    """For loading modules and models: the garbage collector does not search them, neither now nor later."""
+    """Hides the modules and models that are loaded inside from the garbage collector, now and later."""
     gc.disable()
     try:
         yield

@@ -41,10 +41,10 @@ class InlinePool:
 
     def start(self, number: int) -> Future[Outcome]:
         self._loaded, outcome = worker_process.load(self.workers[0])
-        return finished(replace(outcome, value=describe_machine()) if isinstance(outcome, Done) else outcome)
+        return completed_future(replace(outcome, value=describe_machine()) if isinstance(outcome, Done) else outcome)
 
     def submit(self, number: int, task: Task) -> Future[Outcome]:
-        return finished(worker_process.attempt(self._loaded, task))
+        return completed_future(worker_process.attempt(self._loaded, task))
 
     def close(self) -> None:
         self._loaded = None
@@ -108,7 +108,7 @@ def _visible_gpus() -> list[str]:
     return [str(number) for number in range(torch.cuda.device_count())]
 
 
-def finished(outcome: Outcome) -> Future[Outcome]:
+def completed_future(outcome: Outcome) -> Future[Outcome]:
     """A future that has this result already."""
     future: Future[Outcome] = Future()
     future.set_result(outcome)

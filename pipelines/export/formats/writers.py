@@ -44,7 +44,7 @@ def video(path: Path, sequence: Sequence) -> Iterator[Callable[[np.ndarray], Non
 
 
 def png(image: np.ndarray) -> bytes:
-    """Of an RGB image, or of one channel with 8 or 16 bits."""
+    """Encodes an RGB image, or one channel with 8 or 16 bits."""
     return cv2.imencode(".png", image[..., ::-1] if image.ndim == 3 else image)[1].tobytes()
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import cv2
 import numpy as np
 
-from pipelines.curate.kept import Row, clips_of, kept_clips, why_none
+from pipelines.curate.kept import ALL_CLIPS, ClipFilter, Row, why_none
 from pipelines.export.publish import data_card, hub
 from pipelines.export.publish.data_card import Codec, Published
 from shared import files, read_member, shards
@@ -25,38 +25,38 @@ _NAMES = {"json": "worldreel.txt"}
 _SHARD_COLUMNS = ("format", "shard", "parts")
 
 
-def publish(
-    out: str,
-    dest: str,
-    *,
-    kept: bool = False,
-    commercial: bool = False,
-    codec: Codec = "compact",
-    private: bool = False,
-    dry_run: bool = False,
-) -> Published:
-    """Write DEST/shards, DEST/README.md and previews, and upload them if DEST is `hf://datasets/USER/NAME`.
+def describe(out: str, dest: str, which: ClipFilter, codec: Codec) -> Published:
+    """Counts the clips that `publish` would write, and makes their card. Nothing is written and the hub is not contacted.
 
-    `kept`: only clips that `curate` kept. `commercial`: only clips whose pixels and annotators are known to allow commercial use.
-    `dry_run`: nothing is written and the hub is not contacted. An interrupted call resumes when it is repeated.
-    Raises InputError if no clip is left, if DEST holds other clips, or if the hub refuses.
+    Raises InputError if no clip is left.
     """
     repository = hub.repository(dest, "dataset")
     folder = _staging_folder(out, repository) if repository else dest
-    kept_hashes = kept_clips(out) if kept else None
     published = Published()
-    for row in clips_of(out, kept_hashes, published.left_out, commercial=commercial):
+    for row in which.rows(out, published.left_out):
         published.add(row)
     if not published.clips:
         raise InputError(f"{out}: no clip can be published ({why_none(published.left_out)})")
     title = (repository or folder.rstrip("/")).rpartition("/")[2]
     published.card = data_card.write(published, title, repository, codec)
-    if dry_run:
-        return published
+    return published
+
+
+def publish(
+    out: str, dest: str, which: ClipFilter = ALL_CLIPS, *, codec: Codec = "compact", private: bool = False
+) -> Published:
+    """Writes DEST/shards, DEST/README.md and previews, and uploads them if DEST is `hf://datasets/USER/NAME`.
+
+    An interrupted call resumes when it is repeated. Raises InputError if no clip is left, if DEST holds other clips, or if the
+    hub refuses.
+    """
+    published = describe(out, dest, which, codec)
+    repository = hub.repository(dest, "dataset")
+    folder = _staging_folder(out, repository) if repository else dest
     if repository:
         hub.create(repository, "dataset", private=private)
     for name, labels in published.tables.items():
-        rows = clips_of(out, kept_hashes, Counter(), commercial=commercial)
+        rows = which.rows(out, Counter())
         _write_table(out, folder, name, (row for row in rows if data_card.labels(row) == labels), codec)
     if shards.is_committed(files.join(folder, "shards"), f"clips-{len(published.tables) + 1}-000000"):
         raise _other_clips(folder)

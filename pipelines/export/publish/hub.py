@@ -35,7 +35,7 @@ def create(name: str, kind: Kind, *, private: bool) -> None:
         raise InputError(
             f"{name}: no token for the hub was found: log in with `hf auth login` or set HF_TOKEN; --dry-run needs none"
         )
-    with _explained(name):
+    with _explain_errors(name):
         HfApi().create_repo(name, repo_type=kind, private=private or None, exist_ok=True)
         if private and not HfApi().repo_info(name, repo_type=kind).private:
             raise InputError(
@@ -54,7 +54,7 @@ def upload(folder: str | Path, name: str, kind: Kind, extra: Mapping[str, bytes]
     api: Any = HfApi()
     # newer versions have only the second, which resumes too
     send = getattr(api, "upload_large_folder", api.upload_folder)
-    with _explained(name, "run the same command again: what has arrived is not sent again"):
+    with _explain_errors(name, "run the same command again: what has arrived is not sent again"):
         send(repo_id=name, folder_path=folder, repo_type=kind)
         for path, content in extra.items():
             api.upload_file(path_or_fileobj=content, path_in_repo=path, repo_id=name, repo_type=kind)
@@ -69,7 +69,7 @@ def model_folder(run: str) -> Path:
     if not folder.exists() and _NAME.fullmatch(name):
         from huggingface_hub import snapshot_download
 
-        with _explained(name, f"{run} is not a folder on this machine either"):
+        with _explain_errors(name, f"{run} is not a folder on this machine either"):
             folder = Path(snapshot_download(name))
     if not (folder / "recipe.yaml").exists():
         raise InputError(f"{folder}: holds no recipe.yaml, expected the folder of a `worldreel train` run")
@@ -86,7 +86,7 @@ def was_downloaded(model: str) -> bool:
 
 
 @contextmanager
-def _explained(name: str, advice: str = "") -> Iterator[None]:
+def _explain_errors(name: str, advice: str = "") -> Iterator[None]:
     """Turns the many kinds of errors of the hub's client into an InputError of one sentence."""
     from huggingface_hub import constants
     from huggingface_hub.errors import RepositoryNotFoundError

@@ -13,8 +13,8 @@ import numpy as np
 import yaml
 
 from curate.corpus.sorted_rows import hash_texts
+from pipelines.curate.kept import clips_of
 from pipelines.export.publish import hub
-from pipelines.export.publish.clips import clips_of
 from pipelines.export.publish.data_card import table
 from pipelines.train.generate import SHIPPED
 from shared import files

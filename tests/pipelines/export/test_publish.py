@@ -11,6 +11,7 @@ import pytest
 from curate import measure
 from curate.config import CurateRecipe
 from curate.select import curate as select
+from pipelines.curate.kept import ClipFilter
 from pipelines.export.publish import clips as publishing
 from pipelines.export.publish import data_card
 from shared import read_member, shards
@@ -65,10 +66,10 @@ def test_licences_are_text_in_the_card() -> None:
 
 def test_clips_are_chosen_by_verdict_and_by_commercial_licence(out: str, tmp_path: Path) -> None:
     with pytest.raises(InputError, match="run `worldreel curate"):
-        publishing.publish(out, str(tmp_path / "a"), kept=True)
+        publishing.publish(out, str(tmp_path / "a"), ClipFilter(kept=True))
     select(out, CurateRecipe())
     kept = {row["clip_id"] for row in shards.read_index(out).to_pylist() if row["licence"]}
-    sold = publishing.publish(out, str(tmp_path / "b"), kept=True, commercial=True)
+    sold = publishing.publish(out, str(tmp_path / "b"), ClipFilter(kept=True, commercial=True))
     assert sold.clips == 2
     assert {clip.id for clip in shards.read_clips(str(tmp_path / "b"))} == kept
     assert sum(sold.left_out.values()) == 1

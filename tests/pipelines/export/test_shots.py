@@ -22,7 +22,7 @@ def clips(tmp_path_factory: pytest.TempPathFactory) -> list[AnnotatedClip]:
 
 def joined(clips: list[AnnotatedClip]) -> list[shots.Shot]:
     by_id = {clip.id: clip for clip in clips}
-    return list(shots.joined([shards.index_row(clip) for clip in clips], lambda row, parts: by_id[row["clip_id"]]))
+    return list(shots.join_clips([shards.index_row(clip) for clip in clips], lambda row, parts: by_id[row["clip_id"]]))
 
 
 def test_three_worlds_become_one(clips: list[AnnotatedClip]) -> None:
@@ -87,7 +87,7 @@ def test_a_long_shot_reads_each_clip_once_and_holds_few(clips: list[AnnotatedCli
 
     alive: weakref.WeakSet[AnnotatedClip] = weakref.WeakSet()
     rows = [{"clip_id": str(number), "metric": False} for number in range(12)]
-    (whole,) = shots.joined(rows, read)
+    (whole,) = shots.join_clips(rows, read)
     assert len(held) == 12
     assert sum(1 for _ in whole.clips()) == 12
     assert max(held) <= 3
