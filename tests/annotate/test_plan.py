@@ -1,21 +1,28 @@
 """The plan follows from what stages declare, and a recipe without a valid plan is refused when it loads.
 
-The stages come from a package that is installed for these tests, so the real command runs in a process of its own.
+One test installs a package with stages, so it runs the real command in a process of its own.
 """
 
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
-from typing import ClassVar
+from typing import Any, ClassVar
 
 import pytest
 
 from annotate.annotator import Annotator
+from annotate.flow.dis import Dis
+from annotate.plan import Plan
+from annotate.stage import Stage
+from pipelines import recipes
 from shared import shards
+from shared.errors import InputError
 from shared.shards import codecs
 from tests.support import scene
+from tests.support.command import SMALL
 
 PACKAGE = """
 from typing import ClassVar
@@ -46,42 +53,8 @@ class Boxes(Annotator):
             return clip.with_(instances=Instances(ids=ids, classes=("box",), source="boxes"))
 
         return annotate
-
-
-class Shading(Annotator):
-    requires: ClassVar = ("normals",)
-    provides: ClassVar = ("shading",)
-
-
-class Normals(Annotator):
-    requires: ClassVar = ("shading",)
-    provides: ClassVar = ("normals",)
-
-
-class Odometry(Annotator):
-    provides: ClassVar = ("cameras",)
-
-
-class Slam(Odometry):
-    pass
 """
-STAGES = ("farthest", "boxes", "shading", "normals", "odometry", "slam")
-COMMANDS = {
-    "missing input": ["shading"],
-    "two providers": ["odometry", "slam"],
-    "cycle": ["shading", "normals"],
-    "valid": ["farthest", "boxes"],
-}
-PROGRAM = """
-import json, sys
-from tests.support.command import SMALL, refusal, worldreel
-
-said = {}
-for name, stages in json.loads(sys.argv[1]).items():
-    options = ["--recipe=embedded", "--inline", *SMALL, *(f"--set={stage}={{}}" for stage in stages)]
-    said[name] = (worldreel if name == "valid" else refusal)("annotate", "video.mp4", name, *options)
-print(json.dumps(said))
-"""
+STAGES = ("farthest", "boxes")
 
 
 @pytest.fixture(scope="module")
@@ -99,31 +72,49 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-@pytest.fixture(scope="module")
-def said(folder: Path) -> dict[str, str]:
-    """What `worldreel annotate` prints with each set of stages switched on."""
-    path = os.pathsep.join(map(str, (folder / "site", Path(__file__).resolve().parents[2])))
-    command = [sys.executable, "-c", PROGRAM, json.dumps(COMMANDS)]
-    done = subprocess.run(command, cwd=folder, env=os.environ | {"PYTHONPATH": path}, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout)
+def stage(name: str, provides: str, **declared: Any) -> Stage:
+    return Stage(name=name, kind=name, load=object, provides=(provides,), **declared)
+
+
+def test_stages_run_after_their_inputs_and_otherwise_keep_their_order() -> None:
+    stages = [stage("c", "z", requires=("x",), uses=("y",)), stage("b", "y"), stage("a", "x")]
+    assert [one.name for one in Plan.of(stages).stages] == ["b", "a", "c"]
+
+
+SHADING = stage("shading", "shading", requires=("normals",))
 
 
 @pytest.mark.parametrize(
-    ("name", "message"),
+    ("stages", "message"),
     [
-        ("missing input", "shading (shading) requires normals, which no stage provides"),
-        ("two providers", "odometry (odometry) and slam (slam) both provide cameras"),
-        ("cycle", "shading (shading) and normals (normals) require each other's labels"),
+        ([SHADING], "shading (shading) requires normals, which no stage provides"),
+        (
+            [stage("odometry", "cameras"), stage("slam", "cameras")],
+            "odometry (odometry) and slam (slam) both provide cameras",
+        ),
+        (
+            [SHADING, stage("normals", "normals", requires=("shading",))],
+            "shading (shading) and normals (normals) require each other's labels",
+        ),
     ],
 )
-def test_a_recipe_without_a_valid_plan_is_refused(folder: Path, said: dict[str, str], name: str, message: str) -> None:
-    assert message in said[name]
-    assert not (folder / name).exists()
+def test_stages_without_a_valid_plan_are_refused(stages: list[Stage], message: str) -> None:
+    with pytest.raises(InputError, match=re.escape(message)):
+        Plan.of(stages)
 
 
-def test_an_installed_stage_runs_after_its_inputs_and_before_its_readers(folder: Path, said: dict[str, str]) -> None:
-    assert said["valid"].startswith("1 clip annotated")
+def test_a_recipe_is_refused_when_it_loads_if_it_has_no_plan(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Dis, "requires", ("normals",))
+    with pytest.raises(InputError, match="requires normals, which no stage provides"):
+        recipes.annotate_recipe("embedded", [])
+
+
+def test_an_installed_stage_runs_after_its_inputs_and_before_its_readers(folder: Path) -> None:
+    path = os.pathsep.join(map(str, (folder / "site", Path(__file__).resolve().parents[2])))
+    options = ["--recipe=embedded", "--inline", *SMALL, *(f"--set={name}={{}}" for name in STAGES)]
+    command = [sys.executable, "-m", "pipelines.cli", "annotate", "video.mp4", "valid", *options]
+    done = subprocess.run(command, cwd=folder, env=os.environ | {"PYTHONPATH": path}, capture_output=True, text=True)
+    assert done.stdout.startswith("1 clip annotated"), done.stderr
     events = map(json.loads, (folder / "valid" / "journal.jsonl").read_text().splitlines())
     (order,) = (list(event["cpu"]) for event in events if "cpu" in event)
     assert order.index("boxes") < order.index("cameras") < order.index("alignment") < order.index("farthest")

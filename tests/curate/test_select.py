@@ -1,7 +1,6 @@
 """Selections: why each clip is kept or not, in any order, at any size, without opening a shard."""
 
 import json
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -11,44 +10,15 @@ import pytest
 
 from curate import select
 from curate.checks import Checks
-from curate.config import CurateRecipe
 from curate.corpus import find, sorted_rows
 from curate.report import gallery
 from curate.verdicts.explain import explain
 from shared import files, shards
-from shared.config import load
 from shared.errors import InputError
 from shared.labels.pixel_filter import PixelFilter
 from shared.shards.index import INDEX
 from shared.shards.selection import SELECTION, read_selection
-
-curate_recipe = partial(load, CurateRecipe)
-ALL = CurateRecipe(evaluation_clips=10)
-
-
-def row(clip_id: str, **changes: Any) -> dict[str, Any]:
-    scores = {name.removeprefix("score_"): changes.pop(name) for name in list(changes) if name.startswith("score_")}
-    base = {
-        "clip_id": clip_id, "status": "annotated", "reason": "", "source": f"s3://b/{clip_id}.mp4", "dataset": "video",
-        "first_frame": 0, "last_frame": 48, "num_frames": 49, "height": 240, "width": 368, "fps": 8.0, "caption": "",
-        "licence": "CC0-1.0", "annotators": {}, "annotator_licences": ["Apache-2.0"], "degenerate": None, "metric": False,
-        "phash": None, "work_key": "k",
-    }  # fmt: skip
-    return base | changes | {f"score.{name}": value for name, value in scores.items()}
-
-
-def write(out: Path, *groups: list[dict[str, Any]], names: str = "x") -> str:
-    """A shard a group: tars are written, for no one to open."""
-    for number, rows in enumerate(groups):
-        items = [(r["clip_id"], {"json": b"{}"} if r["status"] == "annotated" else {}, r) for r in rows]
-        shards.write_shard(str(out / "shards"), f"{names}-{number:06d}", items)
-    return str(out)
-
-
-def selected(out: str) -> dict[str, dict[str, Any]]:
-    table = read_selection(out)
-    assert table is not None
-    return {r["clip_id"]: r for r in table.to_pylist()}
+from tests.support.curation import ALL, curate_recipe, row, selected, write
 
 
 def test_each_clip_has_its_reason(tmp_path: Path) -> None:

@@ -5,22 +5,20 @@ from dataclasses import replace
 from typing import ClassVar
 
 import numpy as np
-import pyarrow as pa
 import pytest
 from scipy.ndimage import minimum_filter
 from scipy.spatial.transform import Rotation
 
 from curate import measure
-from curate.check import OUTCOMES, Check, Thresholds, thresholds_of
+from curate.check import Check, Thresholds, thresholds_of
 from curate.checks import Checks, camera_path
-from curate.verdicts import rules
 from pipelines.evaluate.thresholds.corrupt import CORRUPTIONS
 from pipelines.evaluate.thresholds.strictness import tightened
 from shared.clip import AnnotatedClip, Cameras
 from shared.config import Config
 from shared.old_names import FORMER_SCORES
-from shared.shards.index import SCORE
 from tests.support import scene
+from tests.support.curation import judge
 
 CHECKS = Checks()
 SIZE = {"frames": 17, "height": 96, "width": 128, "focal": 120.0}
@@ -29,14 +27,6 @@ Change = Callable[[AnnotatedClip], AnnotatedClip]
 
 def true(kind: str) -> AnnotatedClip:
     return scene.clip(kind, **SIZE)
-
-
-def judge(scores: dict[str, float], checks: Config = CHECKS) -> dict[str, tuple[str, str]]:
-    """Check -> (its worst outcome, the reason) for one clip; a check that finds nothing is left out."""
-    table = pa.table({SCORE + name: pa.array([value], pa.float32()) for name, value in scores.items()} | {"id": ["x"]})
-    found = [finding for finding in rules.judge_scores(table, checks, np.arange(1)) if len(finding.rows)]
-    found.sort(key=lambda finding: OUTCOMES.index(finding.outcome))
-    return {finding.gate.partition(".")[0]: (finding.outcome, finding.reasons[0]) for finding in found}
 
 
 def with_cameras(clip: AnnotatedClip, **changes: object) -> AnnotatedClip:

@@ -8,8 +8,8 @@ import pytest
 
 from curate import measure
 from shared.clip import AnnotatedClip, Motion, RawDepth
-from tests.curate.checks.test_checks import judge
 from tests.support import scene
+from tests.support.curation import judge
 from tests.support.labeling import bare, label
 
 TRUTH = scene.clip("lateral", frames=9, height=96, width=128, focal=150.0)

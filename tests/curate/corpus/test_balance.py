@@ -12,9 +12,9 @@ from curate import select
 from curate.corpus import similar
 from pipelines.recipes import curate_recipe
 from shared.shards.selection import read_selection
-from tests.curate.test_select import row, write
 from tests.support.browser import CHROMIUM, Browser
 from tests.support.command import refusal, worldreel
+from tests.support.curation import row, write
 
 
 def clips(number: int, motion: str, name: str | None, **columns: Any) -> list[dict[str, Any]]:

@@ -11,7 +11,7 @@ from curate.config import CurateRecipe
 from curate.verdicts import reviews, rules
 from pipelines.evaluate.thresholds import agreement
 from shared.errors import InputError
-from tests.curate.test_select import row, selected, write
+from tests.support.curation import row, selected, write
 
 
 def test_a_person_goes_before_the_thresholds_of_scores(tmp_path: Path) -> None:

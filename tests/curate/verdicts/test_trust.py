@@ -13,8 +13,8 @@ from curate.report import gallery
 from curate.verdicts.explain import explain, plain_reasons
 from pipelines.curate.search import list_clips
 from shared.shards.selection import LABELS, SELECTION
-from tests.curate.test_select import ALL, curate_recipe, write
-from tests.curate.test_select import row as bare_row
+from tests.support.curation import ALL, curate_recipe, write
+from tests.support.curation import row as bare_row
 
 
 def row(clip_id: str, **changes: Any) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from pipelines.annotate import run as annotation
 from pipelines.engine.tasks import Failure
 from pipelines.engine.workers.pool import InlinePool
 from pipelines.recipes import AnnotateRecipe
+from shared.clip import AnnotatedClip
 from shared.errors import InputError
 
 
@@ -19,16 +20,30 @@ def _needs_a_trial(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Dis, "sure", False)
 
 
+def labeled_in_trial(recipe: AnnotateRecipe) -> list[AnnotatedClip]:
+    """The clips that a labeler finishes during its trial."""
+    clips = []
+
+    class Recording(labeler.Labeler):
+        def __call__(self, *arguments: Any) -> AnnotatedClip:
+            clips.append(super().__call__(*arguments))
+            return clips[-1]
+
+    Recording(recipe, 1).trial()
+    return clips
+
+
 def test_a_trial_passes_every_annotator_of_the_embedded_recipe() -> None:
-    labeler.Labeler(AnnotateRecipe(), 1).trial()
+    (clip,) = labeled_in_trial(AnnotateRecipe())
+    assert all(label is not None for label in (clip.cameras, clip.depth, clip.motion, clip.flow))
+    assert np.median(clip.flow.forward[..., 0]) == pytest.approx(-2, abs=0.2)  # the wall's speed
+    assert clip.scores
 
 
-def test_a_recipe_without_weights_or_gpus_needs_no_trial(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_a_recipe_with_weights_or_gpus_needs_a_trial(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.undo()
-    monkeypatch.setattr(labeler, "trial_clip", None)
-    labeler.Labeler(AnnotateRecipe(), 1).trial()
-    with pytest.raises(TypeError):
-        labeler.Labeler(AnnotateRecipe(flow=Dis(gpus=0.5)), 1).trial()
+    assert not labeled_in_trial(AnnotateRecipe())
+    assert len(labeled_in_trial(AnnotateRecipe(flow=Dis(gpus=0.5)))) == 1
 
 
 def test_a_model_that_fails_on_its_first_frames_ends_the_run_before_a_clip_is_touched(

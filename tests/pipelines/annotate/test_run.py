@@ -11,8 +11,7 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -46,6 +45,7 @@ from tests.support import scene
 from tests.support.command import SMALL
 from tests.support.videos import blank
 from tests.support.workers import quick
+from tests.support.workers.threads import ThreadPool, run_annotate
 
 _NAMES = ("a", "b", "c", "d", "e", "f")
 
@@ -56,42 +56,6 @@ def videos(tmp_path: Path) -> Path:
     for seed, name in enumerate(_NAMES):
         quick.video(tmp_path / "in" / f"{name}.mp4", seed)
     return tmp_path / "in"
-
-
-class ThreadPool:
-    """Workers in threads of this process: as many at once as processes, without their start."""
-
-    def __init__(self, recipe: AnnotateRecipe, count: int, source: str = "") -> None:
-        self.workers = [quick.quick_worker(recipe, source)] * count
-        self._pools = [InlinePool(worker) for worker in self.workers]
-        self._threads = ThreadPoolExecutor(count)
-        self._busy, self.most_busy = 0, 0
-
-    def start(self, number: int) -> Future[Outcome]:
-        return self._pools[number].start(0)
-
-    def submit(self, number: int, task: Task) -> Future[Outcome]:
-        self._busy += 1
-        self.most_busy = max(self.most_busy, self._busy)
-        return self._threads.submit(self._do, number, task)
-
-    def _do(self, number: int, task: Task) -> Outcome:
-        try:
-            return self._pools[number].submit(0, task).result()
-        finally:
-            self._busy -= 1
-
-    def close(self) -> None:
-        self._threads.shutdown()
-
-
-def _annotate(
-    source: Path | str, out: Path | str, recipe: AnnotateRecipe | None = None, workers: int = 1, **more: Any
-) -> annotation.Summary:
-    recipe = recipe or quick.recipe()
-    return annotation.annotate(
-        str(source), str(out), recipe, **{"start_pool": lambda: ThreadPool(recipe, workers)} | more
-    )
 
 
 def _rows(out: Path | str) -> list[dict[str, Any]]:
@@ -115,7 +79,7 @@ def test_a_single_worker_is_given_its_next_task_at_once(
 ) -> None:
     waits: list[float] = []
     monkeypatch.setattr(time, "sleep", waits.append)
-    assert _annotate(videos, tmp_path / "out").annotated == 12
+    assert run_annotate(videos, tmp_path / "out").annotated == 12
     assert not waits
 
 
@@ -123,7 +87,7 @@ def test_shards_do_not_depend_on_the_number_of_workers_or_on_order(videos: Path,
     for name in _NAMES[::2]:
         (videos / f"{name}.mp4").rename(videos / f"nod_{name}.mp4")  # takes a random time
     for workers in (1, 4):
-        assert _annotate(videos, tmp_path / str(workers), workers=workers).annotated == 12
+        assert run_annotate(videos, tmp_path / str(workers), workers=workers).annotated == 12
     found = _bytes(tmp_path / "1")
     assert _bytes(tmp_path / "4") == found
     assert len([name for name in found if name.endswith(".tar")]) == 3  # of the first shard two: it has eight clips
@@ -131,7 +95,7 @@ def test_shards_do_not_depend_on_the_number_of_workers_or_on_order(videos: Path,
 
 def test_the_files_of_a_finished_run(videos: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
-    first = _annotate(videos, out)
+    first = run_annotate(videos, out)
     names = {"journal.jsonl", "lock", "manifest", "metrics.prom", "progress.json", "recipe.yaml", "shards"}
     assert {path.name for path in out.iterdir()} == names
     clips = list(shards.read_clips(out))
@@ -145,7 +109,7 @@ def test_the_files_of_a_finished_run(videos: Path, tmp_path: Path) -> None:
     def no_pool() -> Any:
         raise AssertionError("a worker was started")
 
-    assert _annotate(videos, out, start_pool=no_pool) == first  # there is nothing to do
+    assert run_annotate(videos, out, start_pool=no_pool) == first  # there is nothing to do
 
 
 def test_scores_that_a_list_gives_are_judged_like_those_measured(videos: Path, tmp_path: Path) -> None:
@@ -154,7 +118,7 @@ def test_scores_that_a_list_gives_are_judged_like_those_measured(videos: Path, t
     names, marks = ["a.mp4", "b.mp4", "broken.mp4"], [5.0, 3.0, 4.5]
     pq.write_table(pa.table({"path": names, "aesthetic": marks, "score.vlm": [1, None, 0]}), videos / "list.parquet")
     out = tmp_path / "out"
-    _annotate(videos / "list.parquet", out)
+    run_annotate(videos / "list.parquet", out)
     rows = {(Path(row["source"]).name, row["status"]): row for row in _rows(out)}
     assert {key: row["score.aesthetic"] for key, row in rows.items()} == {
         ("a.mp4", "annotated"): 5.0,
@@ -172,10 +136,10 @@ def test_scores_that_a_list_gives_are_judged_like_those_measured(videos: Path, t
 
 def test_new_videos_become_new_shards(videos: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
-    _annotate(videos, out)
+    run_annotate(videos, out)
     before = _bytes(out)
     quick.video(videos / "aa.mp4", 99)
-    summary = _annotate(videos, out)
+    summary = run_annotate(videos, out)
     after = _bytes(out)
     assert (summary.videos, summary.annotated) == (7, 14)
     assert {name: after[name] for name in before} == before
@@ -189,7 +153,7 @@ def test_a_failure_costs_its_own_clips_and_is_reported(videos: Path, tmp_path: P
     (videos / "zz.mp4").write_text("no video at all")
     Path(os.fsdecode(bytes(videos) + b"/caf\xe9.mp4")).write_bytes((videos / "a.mp4").read_bytes())
     out = tmp_path / "out"
-    summary = _annotate(videos, out, start_pool=quick.pool(quick.recipe()))
+    summary = run_annotate(videos, out, start_pool=quick.pool(quick.recipe()))
     assert (summary.annotated, summary.failed) == (14, 5)
     failed: dict[str, list[str]] = {}
     for row in _rows(out):
@@ -210,17 +174,17 @@ def test_retry_gives_quarantined_clips_another_chance(videos: Path, tmp_path: Pa
     quick.video(videos / "once_raise_g.mp4", 7)
     (videos / "zz.mp4").write_text("no video at all")
     out = tmp_path / "out"
-    _annotate(videos, out, quick.recipe(attempts=1))
+    run_annotate(videos, out, quick.recipe(attempts=1))
     assert _status(out) == {"annotated": 13, "failed": 2}  # the first clip of g failed, the second did not
     with pytest.raises(InputError, match="--retry all: expected failed or quarantined"):
-        _annotate(videos, out, retry="all")
-    summary = _annotate(videos, out, retry="quarantined")
+        run_annotate(videos, out, retry="all")
+    summary = run_annotate(videos, out, retry="quarantined")
     assert (summary.annotated, summary.failed) == (14, 1)
     assert Counter(event["event"] for event in _journal(out) if event.get("task") == "annotate")["done"] == 14
     quick.video(videos / "zz.mp4", 8)
-    assert _annotate(videos, out, retry="failed").annotated == 16
+    assert run_annotate(videos, out, retry="failed").annotated == 16
     assert not list((out / "failures").rglob("*.json"))
-    _annotate(videos, tmp_path / "fresh")
+    run_annotate(videos, tmp_path / "fresh")
     assert _bytes(out) == _bytes(tmp_path / "fresh")
 
 
@@ -236,7 +200,7 @@ def test_the_first_clips_of_a_film_can_be_looked_at_while_the_rest_is_still_cut(
     film: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     out, close, seen = tmp_path / "out", cut_list.Writer.close, []
-    _annotate(film.parent, tmp_path / "calm")
+    run_annotate(film.parent, tmp_path / "calm")
 
     def close_late(self: cut_list.Writer, video: Video) -> None:
         end = time.monotonic() + 30
@@ -249,7 +213,7 @@ def test_the_first_clips_of_a_film_can_be_looked_at_while_the_rest_is_still_cut(
 
     monkeypatch.setattr(cut_list.Writer, "close", close_late)
     monkeypatch.setattr(scheduler, "_LOOK_S", 0.1)
-    assert _annotate(film.parent, out, workers=2).annotated == 6
+    assert run_annotate(film.parent, out, workers=2).annotated == 6
     assert _bytes(out) == _bytes(tmp_path / "calm")
     assert [clip.depth is not None for clip in seen] == [True, True]
     assert seen[0].id == seen[1].id in {row["clip_id"] for row in _rows(out)}
@@ -265,9 +229,9 @@ def test_a_film_whose_cut_is_interrupted_is_cut_again_to_the_same_bytes(
     with monkeypatch.context() as patch:
         patch.setattr(cut_list.Writer, "close", interrupt)
         with pytest.raises(KeyboardInterrupt):
-            _annotate(film.parent, out)
+            run_annotate(film.parent, out)
     assert len(list(out.glob("artifacts/*/*.cut.json.*"))) == 2
-    assert _annotate(film.parent, out) == replace(_annotate(film.parent, tmp_path / "calm"), out=str(out))
+    assert run_annotate(film.parent, out) == replace(run_annotate(film.parent, tmp_path / "calm"), out=str(out))
     assert _bytes(out) == _bytes(tmp_path / "calm")
 
 
@@ -278,12 +242,12 @@ def test_a_film_that_crashes_late_keeps_its_first_clips(
         raise RuntimeError("a bug in a decoder")
 
     monkeypatch.setattr(cut_list.Writer, "close", crash)
-    summary = _annotate(film.parent, tmp_path / "out")
+    summary = run_annotate(film.parent, tmp_path / "out")
     assert (summary.annotated, summary.failed) == (5, 1)
     reported = {row["status"]: row["reason"] or row["unused"] for row in _rows(tmp_path / "out")}
     assert set(reported) == {"annotated", "failed"}
     assert set(reported.values()) == {"exception: RuntimeError: a bug in a decoder"}
-    assert _annotate(film.parent, tmp_path / "out") == summary
+    assert run_annotate(film.parent, tmp_path / "out") == summary
 
 
 def test_the_unused_part_of_a_damaged_video_is_reported_everywhere(
@@ -292,7 +256,7 @@ def test_the_unused_part_of_a_damaged_video_is_reported_everywhere(
     damaged, out = quick.video(videos / "a.mp4", 0, frames=32), tmp_path / "out with space"
     whole = damaged.read_bytes()
     blank(damaged, 0.6, 0.7)
-    summary = _annotate(videos, out)
+    summary = run_annotate(videos, out)
     assert str(summary).splitlines()[-1] == f"1 video was used only in part: `worldreel status '{out}'`"
     reported = next(row["unused"] for row in _rows(out) if row["source"] == str(damaged))
     assert re.fullmatch(r"[\d.]+ of 4.00 s: damaged at frame \d+", reported)
@@ -303,9 +267,9 @@ def test_the_unused_part_of_a_damaged_video_is_reported_everywhere(
     assert "used only in part" in shown
     assert f"unused part of {damaged}: {reported}" in shown
     assert select.curate(str(out), CurateRecipe(duplicates=None), dry_run=True).partly_used == {str(damaged): reported}
-    assert _annotate(videos, out) == summary
+    assert run_annotate(videos, out) == summary
     damaged.write_bytes(whole)
-    repaired = _annotate(videos, out, retry="failed")
+    repaired = run_annotate(videos, out, retry="failed")
     assert (repaired.videos_partly_used, repaired.annotated) == (0, 6 + 10)
 
 
@@ -315,7 +279,7 @@ def test_clips_that_are_screened_out_are_counted_by_threshold_not_by_value(tmp_p
         flat = codecs.encode_rgb(np.full((5, 48, 64, 3), level, np.uint8), 8.0)
         (tmp_path / "in" / f"{number}.mp4").write_bytes(flat)
     with pytest.raises(InputError, match=r"3 contrast below 1"):
-        _annotate(tmp_path / "in", tmp_path / "out")
+        run_annotate(tmp_path / "in", tmp_path / "out")
     assert 'screened{kind="contrast below 1"} 3' in (tmp_path / "out" / "metrics.prom").read_text()
 
 
@@ -324,16 +288,16 @@ def test_another_recipe_is_refused_unless_it_takes_over(
 ) -> None:
     monkeypatch.setattr(annotation, "_WORKER", "tests.support.workers.quick:QuickWorker")
     out = tmp_path / "out"
-    _annotate(videos, out)
-    _annotate(videos, out, quick.recipe(workers=1))  # the fleet is free to change
+    run_annotate(videos, out)
+    run_annotate(videos, out, quick.recipe(workers=1))  # the fleet is free to change
     before = {clip.id: clip for clip in shards.read_clips(out)}
     keys = {row["clip_id"]: row["work_key"] for row in _rows(out)}
     with pytest.raises(InputError, match=r"another recipe \(motion.max_speed_ratio: 2.0, now 3.0\).*--redo"):
-        _annotate(videos, out, quick.recipe().changed(motion={"max_speed_ratio": 3.0}))
+        run_annotate(videos, out, quick.recipe().changed(motion={"max_speed_ratio": 3.0}))
 
     def redone(**config: Any) -> Counter[str]:
         recipe = AnnotateRecipe.model_validate(quick.recipe().model_dump() | config)
-        _annotate(videos, out, recipe, redo=True, inline=True, start_pool=None)
+        run_annotate(videos, out, recipe, redo=True, inline=True, start_pool=None)
         clips = list(shards.read_clips(out))
         assert {clip.id for clip in clips} == set(before)
         assert len(manifest.runs(str(out))) == 1
@@ -381,7 +345,7 @@ def test_a_run_that_resumes_with_newer_stages_says_so_and_redo_labels_again(
 def test_missing_captions_are_reported_unless_the_recipe_writes_them(
     film: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], kind: str
 ) -> None:
-    _annotate(film, tmp_path / "out", quick.recipe().changed(caption={"kind": kind}))
+    run_annotate(film, tmp_path / "out", quick.recipe().changed(caption={"kind": kind}))
     said = capsys.readouterr().err
     assert ("no video has a caption" in said) == ("`worldreel tools caption OUT`" in said) == (kind == "none")
 
@@ -394,14 +358,14 @@ def test_an_empty_source_writes_nothing(tmp_path: Path, name: str, message: str)
     (tmp_path / "empty").mkdir()
     (tmp_path / "file.txt").write_text("")
     with pytest.raises(InputError, match=message):
-        _annotate(tmp_path / name, tmp_path / "out")
+        run_annotate(tmp_path / name, tmp_path / "out")
     assert not (tmp_path / "out").exists()
 
 
 def test_an_output_that_cannot_be_written_is_refused(videos: Path, tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(files.StorageError, match="file") as refusal:
-        _annotate(videos, tmp_path / "file" / "out")
+        run_annotate(videos, tmp_path / "file" / "out")
     assert "\n" not in str(refusal.value)
     assert "write-check" not in str(refusal.value)
 
@@ -411,7 +375,7 @@ def test_no_clip_at_all_is_a_failed_run(tmp_path: Path) -> None:
         (tmp_path / "in").mkdir(exist_ok=True)
         (tmp_path / "in" / name).write_bytes(b"\0" * 1000)
     with pytest.raises(InputError, match=r"2 videos gave no annotated clip \(2 refused, for example .*[ab].mp4"):
-        _annotate(tmp_path / "in", tmp_path / "out")
+        run_annotate(tmp_path / "in", tmp_path / "out")
     assert _status(tmp_path / "out") == {"failed": 2}
 
 
@@ -419,79 +383,73 @@ def test_a_run_whose_tasks_fail_alike_is_aborted(tmp_path: Path) -> None:
     for number in range(30):
         quick.video(tmp_path / "in" / f"raise_{number}.mp4", number)
     with pytest.raises(InputError, match=r"run aborted: \d+ of the last 50 tasks failed in the same way \(exception\)"):
-        _annotate(tmp_path / "in", tmp_path / "out")
+        run_annotate(tmp_path / "in", tmp_path / "out")
     assert len(_journal(tmp_path / "out")) < 150
 
 
 def test_a_worker_that_cannot_load_ends_the_run_and_blames_no_clip(videos: Path, tmp_path: Path) -> None:
     worker = annotation.Worker(factory="tests.support.workers.wild:Wild", arguments={"refuse": "x.pt: no weights here"})
     with pytest.raises(InputError, match=r"^x\.pt: no weights here$"):
-        _annotate(videos, tmp_path / "out", start_pool=lambda: InlinePool(worker))
+        run_annotate(videos, tmp_path / "out", start_pool=lambda: InlinePool(worker))
     assert not (tmp_path / "out" / "failures").exists()
 
 
 def test_bytes_in_flight_are_bounded_but_one_always_runs(videos: Path, tmp_path: Path) -> None:
     recipe = quick.recipe(in_flight_gib=1e-6)
     pool = ThreadPool(recipe, 3)
-    assert _annotate(videos, tmp_path / "out", recipe, start_pool=lambda: pool).annotated == 12
+    assert run_annotate(videos, tmp_path / "out", recipe, start_pool=lambda: pool).annotated == 12
     assert pool.most_busy == 1
 
 
 # Storage
 
 
-@pytest.fixture
-def vanishing(videos: Path) -> Iterator[Callable[[float], None]]:
-    """Takes the folder of videos away, as a disk that is no longer mounted, and brings it back."""
-    away, threads = videos.with_name("away"), []
-
-    def vanish(seconds: float) -> None:
-        videos.rename(away)
-        videos.mkdir()
-
-        def back() -> None:
-            time.sleep(seconds)
-            videos.rmdir()
-            away.rename(videos)
-
-        threads.append(threading.Thread(target=back))
-        threads[-1].start()
-
-    yield vanish
-    for thread in threads:
-        thread.join()
+def _unmount(folder: Path) -> None:
+    """Leaves the folder empty, like a disk that is no longer mounted."""
+    folder.rename(folder.with_name("away"))
+    folder.mkdir()
 
 
-def test_a_source_that_vanishes_for_a_while_costs_nothing(
-    videos: Path, tmp_path: Path, vanishing: Callable[[float], None]
-) -> None:
+def _mount(folder: Path) -> None:
+    folder.with_name("away").replace(folder)
+
+
+def test_a_source_that_vanishes_for_a_while_costs_nothing(videos: Path, tmp_path: Path) -> None:
     out, recipe = tmp_path / "out", quick.recipe()
 
-    def start() -> ThreadPool:
-        vanishing(2.0)
-        return ThreadPool(recipe, 2, str(videos))
+    first_failure = threading.Lock()
 
-    assert _annotate(videos, out, start_pool=start).annotated == 12
+    class Remounting(ThreadPool):
+        """The folder comes back as soon as a task has missed it."""
+
+        def _do(self, number: int, task: Task) -> Outcome:
+            outcome = super()._do(number, task)
+            if isinstance(outcome, Failure) and first_failure.acquire(blocking=False):
+                _mount(videos)
+            return outcome
+
+    def start() -> ThreadPool:
+        _unmount(videos)
+        return Remounting(recipe, 1, str(videos))
+
+    assert run_annotate(videos, out, start_pool=start).annotated == 12
     assert "storage unavailable" in {event["event"] for event in _journal(out)}
     assert _status(out) == {"annotated": 12}
 
 
-def test_unavailable_storage_stops_the_run_and_the_same_command_resumes(
-    videos: Path, tmp_path: Path, vanishing: Callable[[float], None]
-) -> None:
+def test_unavailable_storage_stops_the_run_and_the_same_command_resumes(videos: Path, tmp_path: Path) -> None:
     out, recipe = tmp_path / "out", quick.recipe(storage_patience_s=0.2)
 
     def start() -> ThreadPool:
-        vanishing(8.0)
+        _unmount(videos)
         return ThreadPool(recipe, 2, str(videos))
 
     with pytest.raises(files.StorageError, match="in: is gone; nothing is lost or marked failed") as error:
-        _annotate(videos, out, recipe, start_pool=start)
+        run_annotate(videos, out, recipe, start_pool=start)
     assert "\n" not in str(error.value)
     assert not (out / "failures").exists()
-    while not (videos / "a.mp4").exists():
-        time.sleep(0.1)
-    assert _annotate(videos, out).annotated == 12
+    _mount(videos)
+    assert run_annotate(videos, out).annotated == 12
     assert _status(out) == {"annotated": 12}
 
 
@@ -512,7 +470,9 @@ class Unlucky(ThreadPool):
 
 def test_patience_with_storage_begins_anew_after_a_failure(videos: Path, tmp_path: Path) -> None:
     recipe, kinds = quick.recipe(storage_patience_s=1.0), ["storage", "exception", "storage"]
-    assert _annotate(videos, tmp_path / "out", recipe, start_pool=lambda: Unlucky(recipe, kinds, 0.6)).annotated == 12
+    assert (
+        run_annotate(videos, tmp_path / "out", recipe, start_pool=lambda: Unlucky(recipe, kinds, 0.6)).annotated == 12
+    )
     assert not kinds
 
 
@@ -528,7 +488,7 @@ def test_patience_with_storage_begins_anew_after_a_failure(videos: Path, tmp_pat
 )
 def test_how_many_failures_a_clip_survives(videos: Path, tmp_path: Path, kinds: list[FailureKind], reason: str) -> None:
     out, recipe = tmp_path / "out", quick.recipe()
-    summary = _annotate(videos, out, start_pool=lambda: Unlucky(recipe, kinds))
+    summary = run_annotate(videos, out, start_pool=lambda: Unlucky(recipe, kinds))
     assert (summary.failed, kinds) == (bool(reason), [])
     assert [row["reason"] for row in _rows(out) if row["status"] == "failed"] == [reason] * bool(reason)
 
@@ -536,9 +496,9 @@ def test_how_many_failures_a_clip_survives(videos: Path, tmp_path: Path, kinds: 
 def test_a_clip_whose_machine_vanishes_every_time_is_left_to_the_next_run(videos: Path, tmp_path: Path) -> None:
     out, recipe = tmp_path / "out", quick.recipe()
     with pytest.raises(files.StorageError, match="bad luck, 10 times; nothing is lost or marked failed"):
-        _annotate(videos, out, start_pool=lambda: Unlucky(recipe, ["vanished"] * 10))
+        run_annotate(videos, out, start_pool=lambda: Unlucky(recipe, ["vanished"] * 10))
     assert not (out / "failures").exists()
-    assert _annotate(videos, out).annotated == 12
+    assert run_annotate(videos, out).annotated == 12
 
 
 @pytest.mark.parametrize("times", [9, 10])
@@ -554,7 +514,7 @@ def test_a_worker_may_be_killed_nine_times_while_it_starts(videos: Path, tmp_pat
             return killed
 
     def run() -> int:
-        return _annotate(videos, tmp_path / "out", start_pool=lambda: Slow(quick.recipe(), 1)).annotated
+        return run_annotate(videos, tmp_path / "out", start_pool=lambda: Slow(quick.recipe(), 1)).annotated
 
     if times == 9:
         assert run() == 12
@@ -578,7 +538,9 @@ def test_a_clip_for_which_memory_did_not_suffice_is_tried_alone(videos: Path, tm
     recipe = quick.recipe()
     for name in _NAMES:
         (videos / f"{name}.mp4").rename(videos / f"nod_{name}.mp4")  # takes a while
-    assert _annotate(videos, tmp_path / "out", start_pool=lambda: Watched(recipe, ["no memory left"])).annotated == 12
+    assert (
+        run_annotate(videos, tmp_path / "out", start_pool=lambda: Watched(recipe, ["no memory left"])).annotated == 12
+    )
     unlucky = next(key for key, _, _ in times if [other for other, _, _ in times].count(key) == 2)
     _, began, ended = [span for span in times if span[0] == unlucky][-1]
     assert [key for key, first, last in times if first < ended and last > began] == [unlucky]
@@ -586,7 +548,7 @@ def test_a_clip_for_which_memory_did_not_suffice_is_tried_alone(videos: Path, tm
 
 def test_a_full_disk_is_waited_for(videos: Path, tmp_path: Path) -> None:
     quick.video(videos / "once_full_g.mp4", 7)
-    assert _annotate(videos, tmp_path / "out").annotated == 14
+    assert run_annotate(videos, tmp_path / "out").annotated == 14
     assert not (tmp_path / "out" / "failures").exists()
 
 
@@ -602,8 +564,8 @@ def test_an_artifact_that_is_damaged_is_made_again(videos: Path, tmp_path: Path)
                 self.damaged.write_bytes(self.damaged.read_bytes()[:-2000])
             return super().submit(number, task)
 
-    assert _annotate(videos, out, start_pool=lambda: Damaging(quick.recipe(), 1)).annotated == 12
-    _annotate(videos, whole)
+    assert run_annotate(videos, out, start_pool=lambda: Damaging(quick.recipe(), 1)).annotated == 12
+    run_annotate(videos, whole)
     assert _bytes(out) == _bytes(whole)
 
 
@@ -631,7 +593,7 @@ def test_the_death_of_drivers_costs_nothing(videos: Path, tmp_path: Path) -> Non
     assert not (out / "failures").exists()
     done = Counter(e["key"] for e in _journal(out) if e["event"] == "done" and e["task"] == "annotate")
     assert set(done.values()) == {1}
-    _annotate(videos, tmp_path / "calm")
+    run_annotate(videos, tmp_path / "calm")
     assert _bytes(out) == _bytes(tmp_path / "calm")
 
 
@@ -640,7 +602,7 @@ def test_a_second_driver_is_refused(videos: Path, tmp_path: Path) -> None:
         Lock(str(tmp_path / "out")),
         pytest.raises(InputError, match=r"another run is at work here \(process \d+\)"),
     ):
-        _annotate(videos, tmp_path / "out")
+        run_annotate(videos, tmp_path / "out")
 
 
 def test_from_bucket_to_bucket(videos: Path, tmp_path: Path, bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -655,11 +617,11 @@ def test_from_bucket_to_bucket(videos: Path, tmp_path: Path, bucket: str, monkey
             scratch.append((tmp_path / "cache" / "worldreel").stat().st_mode & 0o777)
             return super().submit(number, task)
 
-    summary = _annotate(f"{bucket}/in", f"{bucket}/out", start_pool=lambda: Looking(quick.recipe(), 1))
+    summary = run_annotate(f"{bucket}/in", f"{bucket}/out", start_pool=lambda: Looking(quick.recipe(), 1))
     assert summary.annotated == 4
     assert set(scratch) == {0o700}
-    assert _annotate(f"{bucket}/in", f"{bucket}/out") == summary
+    assert run_annotate(f"{bucket}/in", f"{bucket}/out") == summary
     clips = list(shards.read_clips(f"{bucket}/out"))
     assert {clip.source for clip in clips} == {f"{bucket}/in/a.mp4", f"{bucket}/in/b.mp4"}
     with Lock(f"{bucket}/out"), pytest.raises(InputError, match="another run is at work here"):
-        _annotate(f"{bucket}/in", f"{bucket}/out")
+        run_annotate(f"{bucket}/in", f"{bucket}/out")

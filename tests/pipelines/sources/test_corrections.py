@@ -14,8 +14,8 @@ from pipelines.engine.tasks import Outcome, Task
 from pipelines.export.publish import clips as publishing
 from pipelines.sources.lists import Entry
 from shared import files, shards
-from tests.pipelines.annotate.test_run import ThreadPool, _annotate
 from tests.support.workers import quick
+from tests.support.workers.threads import ThreadPool, run_annotate
 
 
 @pytest.fixture
@@ -37,7 +37,7 @@ def test_a_corrected_list_corrects_the_index_and_leaves_the_labels(
     listed: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     out = tmp_path / "out"
-    _annotate(listed, out)
+    run_annotate(listed, out)
     assert facts(out) == [("a", "", "CC0-1.0", 5.5)] * 2 + [("b", "", "MIT", None)] * 2
     said = capsys.readouterr().err
     assert (
@@ -47,7 +47,7 @@ def test_a_corrected_list_corrects_the_index_and_leaves_the_labels(
     tars = {path.name: path.read_bytes() for path in (out / "shards").glob("*.tar")}
 
     listed.write_text("path,caption,licence,clip_score\na.mp4,A man walks,CC0-1.0,0.25\nb.mp4,,CC-BY-4.0,\n")
-    _annotate(listed, out)
+    run_annotate(listed, out)
     assert facts(out) == [("a", "A man walks", "CC0-1.0", None)] * 2 + [("b", "", "CC-BY-4.0", None)] * 2
     assert shards.read_index(str(out))["score.clip_score"].to_pylist().count(0.25) == 2
     said = capsys.readouterr().err
@@ -56,14 +56,14 @@ def test_a_corrected_list_corrects_the_index_and_leaves_the_labels(
     assert {path.name: path.read_bytes() for path in (out / "shards").glob("*.tar")} == tars
     assert sorted(clip.caption for clip in shards.read_clips(str(out))) == ["", "", "A man walks", "A man walks"]
 
-    _annotate(listed, out)
+    run_annotate(listed, out)
     assert "updated the captions" not in capsys.readouterr().err
 
 
 def test_a_run_that_resumes_lists_its_source_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for seed, name in enumerate("ab"):
         quick.video(tmp_path / "in" / f"{name}.mp4", seed)
-    _annotate(tmp_path / "in", tmp_path / "out")
+    run_annotate(tmp_path / "in", tmp_path / "out")
     quick.video(tmp_path / "in" / "c.mp4", 2)
     (tmp_path / "in" / "a.txt").write_text("A man walks")
     listings, entries = [], sources.entries
@@ -73,7 +73,7 @@ def test_a_run_that_resumes_lists_its_source_once(tmp_path: Path, monkeypatch: p
         return entries(*source)
 
     monkeypatch.setattr(sources.listing, "entries", counted)
-    assert _annotate(tmp_path / "in", tmp_path / "out").videos == 3
+    assert run_annotate(tmp_path / "in", tmp_path / "out").videos == 3
     assert [row[1] for row in facts(tmp_path / "out")] == ["A man walks"] * 2 + [""] * 4
     assert len(listings) == 1
 
@@ -82,7 +82,7 @@ def test_a_correction_that_was_interrupted_is_made_again(
     listed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     out = tmp_path / "out"
-    _annotate(listed, out)
+    run_annotate(listed, out)
     listed.write_text(listed.read_text().replace("says", "caption"))
     write, written = files.write_whole, []
 
@@ -94,10 +94,10 @@ def test_a_correction_that_was_interrupted_is_made_again(
 
     monkeypatch.setattr(files, "write_whole", interrupted)
     with pytest.raises(KeyboardInterrupt):
-        _annotate(listed, out)
+        run_annotate(listed, out)
     monkeypatch.undo()
     assert any(uri.endswith(".parquet") for uri in written)
-    _annotate(listed, out)
+    run_annotate(listed, out)
     assert [row[1] for row in facts(out)] == ["A man walks"] * 2 + ["Two dogs"] * 2
 
 
@@ -112,19 +112,19 @@ def test_clips_that_wait_for_their_shard_are_corrected_too(listed: Path, tmp_pat
 
     out = tmp_path / "out"
     with pytest.raises(KeyboardInterrupt):
-        _annotate(listed, out, start_pool=lambda: Ending(quick.recipe(), 1))
+        run_annotate(listed, out, start_pool=lambda: Ending(quick.recipe(), 1))
     assert len(list((out / "artifacts").rglob("*.clip"))) == 4
     listed.write_text(listed.read_text().replace("says", "caption"))
-    _annotate(listed, out)
+    run_annotate(listed, out)
     assert [row[1] for row in facts(out)] == ["A man walks"] * 2 + ["Two dogs"] * 2
     assert captions_in_tars(out) == ["A man walks"] * 2 + ["Two dogs"] * 2
 
 
 def test_a_published_dataset_has_the_corrected_captions(listed: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
-    _annotate(listed, out)
+    run_annotate(listed, out)
     listed.write_text(listed.read_text().replace("says", "caption"))
-    _annotate(listed, out)
+    run_annotate(listed, out)
     publishing.publish(str(out), str(tmp_path / "set"))
     assert captions_in_tars(tmp_path / "set") == ["A man walks"] * 2 + ["Two dogs"] * 2
 
@@ -133,20 +133,20 @@ def test_videos_that_were_moved_keep_their_clips(
     listed: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     out, elsewhere = tmp_path / "out", tmp_path / "new" / "place"
-    _annotate(listed, out)
+    run_annotate(listed, out)
     before = sorted(shards.read_index(str(out))["clip_id"].to_pylist())
     elsewhere.mkdir(parents=True)
     for path in (listed, tmp_path / "a.mp4", tmp_path / "b.mp4"):
         path.rename(elsewhere / path.name)
     capsys.readouterr()
-    summary = _annotate(elsewhere / "list.csv", out)
+    summary = run_annotate(elsewhere / "list.csv", out)
     assert (summary.videos, summary.annotated) == (2, 4)
     assert sorted(shards.read_index(str(out))["clip_id"].to_pylist()) == before
     assert f"{elsewhere}: 2 videos moved here from {tmp_path}; their clips are kept" in capsys.readouterr().err
 
     moved = elsewhere / "list.csv"
     moved.write_text(moved.read_text().replace("says", "caption"))
-    _annotate(moved, out)
+    run_annotate(moved, out)
     assert [row[1] for row in facts(out)] == ["A man walks"] * 2 + ["Two dogs"] * 2
 
 
@@ -154,12 +154,12 @@ def test_other_videos_of_the_same_names_are_new(
     listed: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     out = tmp_path / "out"
-    _annotate(listed, out)
+    run_annotate(listed, out)
     (tmp_path / "b.mp4").unlink()
     (tmp_path / "a.mp4").unlink()
     for seed, name in enumerate("ab"):
         quick.video(tmp_path / "other" / f"{name}.mp4", seed + 5)
-    assert _annotate(tmp_path / "other", out).annotated == 8
+    assert run_annotate(tmp_path / "other", out).annotated == 8
     assert f"other: has videos with the same names as those in {tmp_path}; no clip" in capsys.readouterr().err
 
 

@@ -16,10 +16,10 @@ from shared import files, shards, video
 from shared.errors import InputError
 from shared.files import buckets, web
 from shared.source_map import load_frames
-from tests.pipelines.annotate.test_run import _annotate
 from tests.support import videos
 from tests.support.disturbances import panning
 from tests.support.workers import quick
+from tests.support.workers.threads import run_annotate
 
 
 def rows_of(out: Path, *columns: str) -> list[tuple]:
@@ -39,7 +39,7 @@ def test_each_row_of_one_video_gives_its_own_clips(tmp_path: Path, capsys: pytes
         "video,start,end,caption\na.mp4,0,1,one\na.mp4,0:01,2,two\na.mp4,1,24,rest\na.mp4,9,10,late\na.mp4,0,1,again\n"
     )
     listed.write_text(text)
-    assert _annotate(listed, out).videos == 4
+    assert run_annotate(listed, out).videos == 4
     expected = [(0, "one"), (8, "two"), (8, "rest"), (13, "rest"), (18, "rest"), (None, "late")]
     assert rows_of(out, "first_frame", "caption") == expected
     assert len(set(rows_of(out, "clip_id"))) == 6
@@ -48,7 +48,7 @@ def test_each_row_of_one_video_gives_its_own_clips(tmp_path: Path, capsys: pytes
     assert "1 row left out, because an earlier row has the same video and time range" in capsys.readouterr().err
 
     listed.write_text(text.replace("two", "second"))
-    _annotate(listed, out)
+    run_annotate(listed, out)
     assert [caption for (caption,) in rows_of(out, "caption")] == ["one", "second", "rest", "rest", "rest", "late"]
     assert "4 videos, 3 cut, 1 failed" in capsys.readouterr().err
 
@@ -119,7 +119,7 @@ def test_known_intrinsics_reach_the_clips_and_a_later_change_is_reported(
     quick.video(tmp_path / "a.mp4", 0, frames=5)
     for fov in (90, 60):
         (tmp_path / "list.csv").write_text(f"video,fov\na.mp4,{fov}\n")
-        _annotate(tmp_path / "list.csv", tmp_path / "out")
+        run_annotate(tmp_path / "list.csv", tmp_path / "out")
         (clip,) = shards.read_clips(str(tmp_path / "out"))
         assert clip.known_intrinsics == pytest.approx((32, 32, 32, 24))
         assert ("gives other intrinsics" in capsys.readouterr().err) == (fov == 60)
@@ -129,13 +129,13 @@ def test_an_empty_caption_leaves_a_models_and_a_given_one_replaces_it(tmp_path: 
     quick.video(tmp_path / "a.mp4", 0, frames=5)
     listed, out = tmp_path / "list.csv", tmp_path / "out"
     listed.write_text("video,caption,licence\na.mp4,,\n")
-    _annotate(listed, out)
+    run_annotate(listed, out)
     ((clip_id, tar),) = rows_of(out, "clip_id", "shard")
     written = {"caption": "by a model", "caption_source": "model"}
     shards.update_index(out / "shards", tar.removesuffix(".tar"), {clip_id: written})
     for caption, expected in (("", ("by a model", "model", "MIT")), ("mine", ("mine", "", "MIT"))):
         listed.write_text(f"video,caption,licence\na.mp4,{caption},MIT\n")
-        _annotate(listed, out)
+        run_annotate(listed, out)
         assert rows_of(out, "caption", "caption_source", "licence") == [expected]
 
 
@@ -151,13 +151,13 @@ def test_a_folder_of_numbered_images_is_a_video(tmp_path: Path) -> None:
     write_frames(tmp_path / "in" / "videos", frames[:2], "{}.jpg")  # thumbnails
     quick.video(tmp_path / "in" / "videos" / "7.mp4", 0, frames=5)
     (tmp_path / "in" / "walk.txt").write_text("A walk")
-    assert _annotate(tmp_path / "in", tmp_path / "out").videos == 2
+    assert run_annotate(tmp_path / "in", tmp_path / "out").videos == 2
     (clip,) = (clip for clip in shards.read_clips(str(tmp_path / "out")) if clip.source.endswith("walk"))
     assert (clip.caption, clip.fps) == ("A walk", 24)
     assert np.array_equal(load_frames(clip), frames)
 
     (tmp_path / "list.csv").write_text("path,fps\nin/walk,5\n")
-    _annotate(tmp_path / "list.csv", tmp_path / "slow")
+    run_annotate(tmp_path / "list.csv", tmp_path / "slow")
     assert rows_of(tmp_path / "slow", "status", "fps") == [("annotated", 5)]
 
 
@@ -212,7 +212,7 @@ def test_addresses_are_read_and_a_dead_link_costs_only_its_row(site: ThreadingHT
     path = quick.video(tmp_path / "a café.mp4", 0, frames=5)
     (tmp_path / "list.csv").write_text(f"url\n{site.address}/a café.mp4?key=1\n{site.address}/gone.mp4\n", "utf-8")
     site.troubles += [503, 429, 200, None]
-    _annotate(tmp_path / "list.csv", tmp_path / "out")
+    run_annotate(tmp_path / "list.csv", tmp_path / "out")
     done, gone = rows_of(tmp_path / "out", "status", "reason")
     assert (done[0], gone[0]) == ("annotated", "failed")
     assert "gone.mp4: the server answers 404" in gone[1]

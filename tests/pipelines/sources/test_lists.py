@@ -11,8 +11,8 @@ import pytest
 from pipelines import sources
 from shared import files, shards, video
 from shared.errors import InputError
-from tests.pipelines.annotate.test_run import _annotate
 from tests.support.workers import quick
+from tests.support.workers.threads import run_annotate
 
 
 def captions(source: Path | str) -> dict[str, str]:
@@ -131,7 +131,7 @@ def test_tars_and_folders_with_metadata_are_annotated_once(tmp_path: Path) -> No
     tars.mkdir()
     tar(tars / "0.tar", {"a.mp4": films[0], "a.txt": b"A man walks", "b.mp4": films[1]})
     for source in (folder, tars):
-        assert _annotate(source, tmp_path / f"{source.name}-out").videos == 2
+        assert run_annotate(source, tmp_path / f"{source.name}-out").videos == 2
         clips = shards.read_clips(f"{tmp_path}/{source.name}-out")
         assert sorted(clip.caption for clip in clips) == ["", "", "A man walks", "A man walks"]
 
@@ -178,5 +178,5 @@ def test_a_wrong_row_is_found_before_anything_is_written(folder: Path) -> None:
     rows = [f"{number}.mp4,A man\n" for number in range(1500)]
     (folder / "list.csv").write_text("path,caption\n" + "".join(rows) + "a.mp4,A man, walking\n")
     with pytest.raises(InputError, match=r"list\.csv, line 1502: has 3 cells, but 2 columns"):
-        _annotate(folder / "list.csv", folder / "out")
+        run_annotate(folder / "list.csv", folder / "out")
     assert not (folder / "out").exists()

@@ -1,0 +1,54 @@
+"""Runs that consist of index rows alone, and their verdicts."""
+
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from curate.check import OUTCOMES
+from curate.checks import Checks
+from curate.config import CurateRecipe
+from curate.verdicts import rules
+from shared import shards
+from shared.config import Config, load
+from shared.shards.index import SCORE
+from shared.shards.selection import read_selection
+
+_CHECKS = Checks()
+curate_recipe = partial(load, CurateRecipe)
+ALL = CurateRecipe(evaluation_clips=10)
+
+
+def row(clip_id: str, **changes: Any) -> dict[str, Any]:
+    scores = {name.removeprefix("score_"): changes.pop(name) for name in list(changes) if name.startswith("score_")}
+    base = {
+        "clip_id": clip_id, "status": "annotated", "reason": "", "source": f"s3://b/{clip_id}.mp4", "dataset": "video",
+        "first_frame": 0, "last_frame": 48, "num_frames": 49, "height": 240, "width": 368, "fps": 8.0, "caption": "",
+        "licence": "CC0-1.0", "annotators": {}, "annotator_licences": ["Apache-2.0"], "degenerate": None, "metric": False,
+        "phash": None, "work_key": "k",
+    }  # fmt: skip
+    return base | changes | {f"score.{name}": value for name, value in scores.items()}
+
+
+def write(out: Path, *groups: list[dict[str, Any]], names: str = "x") -> str:
+    """A shard a group: tars are written, for no one to open."""
+    for number, rows in enumerate(groups):
+        items = [(r["clip_id"], {"json": b"{}"} if r["status"] == "annotated" else {}, r) for r in rows]
+        shards.write_shard(str(out / "shards"), f"{names}-{number:06d}", items)
+    return str(out)
+
+
+def selected(out: str) -> dict[str, dict[str, Any]]:
+    table = read_selection(out)
+    assert table is not None
+    return {r["clip_id"]: r for r in table.to_pylist()}
+
+
+def judge(scores: dict[str, float], checks: Config = _CHECKS) -> dict[str, tuple[str, str]]:
+    """Check -> (its worst outcome, the reason) for one clip; a check that finds nothing is left out."""
+    table = pa.table({SCORE + name: pa.array([value], pa.float32()) for name, value in scores.items()} | {"id": ["x"]})
+    found = [finding for finding in rules.judge_scores(table, checks, np.arange(1)) if len(finding.rows)]
+    found.sort(key=lambda finding: OUTCOMES.index(finding.outcome))
+    return {finding.gate.partition(".")[0]: (finding.outcome, finding.reasons[0]) for finding in found}

@@ -1,0 +1,45 @@
+"""Runs `annotate` with quick workers in threads of the test's process."""
+
+from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+from pipelines.annotate import run
+from pipelines.engine.tasks import Outcome, Task
+from pipelines.engine.workers.pool import InlinePool
+from pipelines.recipes import AnnotateRecipe
+from tests.support.workers import quick
+
+
+class ThreadPool:
+    """Workers in threads of this process: as many at once as processes, without their start."""
+
+    def __init__(self, recipe: AnnotateRecipe, count: int, source: str = "") -> None:
+        self.workers = [quick.quick_worker(recipe, source)] * count
+        self._pools = [InlinePool(worker) for worker in self.workers]
+        self._threads = ThreadPoolExecutor(count)
+        self._busy, self.most_busy = 0, 0
+
+    def start(self, number: int) -> Future[Outcome]:
+        return self._pools[number].start(0)
+
+    def submit(self, number: int, task: Task) -> Future[Outcome]:
+        self._busy += 1
+        self.most_busy = max(self.most_busy, self._busy)
+        return self._threads.submit(self._do, number, task)
+
+    def _do(self, number: int, task: Task) -> Outcome:
+        try:
+            return self._pools[number].submit(0, task).result()
+        finally:
+            self._busy -= 1
+
+    def close(self) -> None:
+        self._threads.shutdown()
+
+
+def run_annotate(
+    source: Path | str, out: Path | str, recipe: AnnotateRecipe | None = None, workers: int = 1, **more: Any
+) -> run.Summary:
+    recipe = recipe or quick.recipe()
+    return run.annotate(str(source), str(out), recipe, **{"start_pool": lambda: ThreadPool(recipe, workers)} | more)
