@@ -117,7 +117,7 @@ class Table:
                 raise InputError(f"{where}: has {found}; put texts that hold a {separator!r} into quotes")
             values = {name: cell for name, cell in zip(columns, cells) if name and cell not in _NO_VALUE}
             if values and cells != columns:  # files that were joined repeat the header
-                yield Row(where=where, cells=_check_rows(where, values), decimal_comma=separator == ";")
+                yield Row(where=where, cells=_check_cells(where, values), decimal_comma=separator == ";")
 
     def _parse(self, text: Iterator[str], separator: str, above: int) -> Iterator[tuple[str, list[str]]]:
         """Yields the location and cells of every row. `above` is the number of lines that were skipped before."""
@@ -159,7 +159,7 @@ class Table:
             if not self.columns.keys() >= item.keys():
                 self._add_columns(where, list(item))
             if values := {name: value for name, value in item.items() if value is not None and value != ""}:
-                yield Row(where=where, cells=_check_rows(where, values))
+                yield Row(where=where, cells=_check_cells(where, values))
 
     def _parquet_rows(self) -> Iterator[Row]:
         import pyarrow as pa
@@ -177,7 +177,7 @@ class Table:
                 for number, row in zip(numbers, batch.to_pylist()):
                     where = f"{self.uri}, row {number}"
                     yield Row(
-                        where=where, cells=_check_rows(where, {k: v for k, v in row.items() if v not in (None, "")})
+                        where=where, cells=_check_cells(where, {k: v for k, v in row.items() if v not in (None, "")})
                     )
 
 
@@ -350,7 +350,7 @@ def decode(data: bytes, where: str) -> str:
     return decoded
 
 
-def _check_rows(where: str, cells: dict[str, Any]) -> dict[str, Any]:
+def _check_cells(where: str, cells: dict[str, Any]) -> dict[str, Any]:
     for name, value in cells.items():
         if isinstance(value, str) and len(value) > MAX_CELL:
             found = f"a text of {len(value):,} characters"

@@ -158,7 +158,7 @@ def _open(uri: str) -> tables.Table:
 
 @functools.lru_cache(maxsize=1024)
 def _meaning(column: str) -> tuple[str, int]:
-    """The kind of a column (uri, caption, start, score.NAME, ...; "" if it is not read), and its rank among columns of that kind."""
+    """The kind of a column (uri, caption, start, score.NAME, ...; "" if it is not read), and its rank within that kind."""
     if column.lower().startswith(SCORE):
         return f"{SCORE}{column[len(SCORE) :]}", 0
     written = tables.column_name(column)

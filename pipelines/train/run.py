@@ -1,4 +1,4 @@
-"""`worldreel train` and `worldreel cache-text`."""
+"""`worldreel train` and `worldreel tools cache-text`."""
 
 from pathlib import Path
 from typing import Any
@@ -47,7 +47,7 @@ def plan(out: str, run: str, recipe: TrainRecipe, ranks: int) -> str:
 
 
 def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any]]:
-    """The row of `worldreel weights` for the base model, which is downloaded if `fetched`. Random weights have no row."""
+    """The row of `worldreel tools weights` for the base model, which is downloaded if `fetched`. Random weights have no row."""
     base = recipe.model.base
     if base in (*bases.FREE, bases.ROOMS):
         return []
@@ -68,7 +68,7 @@ def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any
             "megabytes": round((sum(file.stat().st_size for file in files) or PAPER_BASE_BYTES) / 1e6, 1),
             "licence": "see its page on the hub",
             "path": str(path) if path else None,
-            "place": "the hub's cache: `worldreel weights fetch --training`, or the first `worldreel train`",
+            "place": "the hub's cache: `worldreel tools weights fetch --training`, or the first `worldreel train`",
         }
     ]
 

@@ -85,4 +85,4 @@ ROOMS_ARMS = ROOMS.model_copy(
         "parallel": Parallel(micro_batch=8, precision="bfloat16", activation_checkpointing="none"),
     }
 )
-"""All stages, for the arms of `worldreel ablate`: a quarter of an hour each on one core, from a model that knows video alone."""
+"""All stages, for the arms of `evaluate ablate`: a quarter of an hour each on one core, from a model that knows video alone."""
