@@ -17,7 +17,7 @@ from shared.errors import InputError
 
 @pytest.fixture(autouse=True)
 def _needs_a_trial(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Dis, "sure", False)
+    monkeypatch.setattr(Dis, "skip_smoke_test", False)
 
 
 def labeled_in_trial(recipe: AnnotateRecipe) -> list[AnnotatedClip]:
