@@ -14,7 +14,7 @@ sys.meta_path.insert(
             "curate.check": {"Limit": "curate.check.Thresholds"},
             # b531e8c and 71253f1
             "curate.corrupt": {"*": "pipelines.evaluate.thresholds.corrupt"},
-            "curate.usable": {"*": "pipelines.evaluate.thresholds.usable"},
+            "curate.usable": {"*": "pipelines.evaluate.labels.right"},
         }
     ),
 )

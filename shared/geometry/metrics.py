@@ -4,6 +4,9 @@ The caller aligns the prediction first (`shared.geometry.align`), except for cam
 are between 0 and 1, lengths are in the unit of the ground truth, and angles are in degrees.
 """
 
+from collections.abc import Callable, Mapping, Sequence
+
+import numpy as np
 import torch
 from jaxtyping import Bool, Float, Float64, UInt8
 from torch import Tensor
@@ -37,6 +40,11 @@ def depth(predicted: Float[Tensor, " N"], truth: Float[Tensor, " N"]) -> dict[st
     }
 
 
+def scaled_depth(predicted: Float[Tensor, " N"], truth: Float[Tensor, " N"]) -> dict[str, float]:
+    """The errors of `depth` after the prediction is aligned by its median scale."""
+    return depth(align.median_scale(predicted, truth) * predicted, truth)
+
+
 def cameras(
     predicted: Float64[Tensor, "T 4 4"], truth: Float64[Tensor, "T 4 4"], *, scene_depth: float
 ) -> dict[str, float]:
@@ -61,6 +69,27 @@ def cameras(
         "near_still": float(still),
     }
     return errors if still else {**errors, "ate_percent": 100 * ate / path}
+
+
+def trajectory(predicted: Float64[Tensor, "T 4 4"], truth: Float64[Tensor, "T 4 4"]) -> dict[str, float]:
+    """The errors of a whole trajectory of world_from_cam, absolute and relative to the true motion.
+
+    `ate_cm` is the ATE after a Sim(3), if the truth is in meters. `ate_of_spread` divides it by the RMS distance of the true
+    centers from their mean, so a camera that stands still has 1. `drift_deg` is the largest error of a rotation relative to the
+    first frame, and `drift_of_rotation` divides it by `largest_rotation_deg`, the largest true one.
+    """
+    centers, true_centers = predicted[:, :3, 3], truth[:, :3, 3]
+    ate = _rms((align.sim3(centers, true_centers).points(centers) - true_centers).norm(dim=-1))
+    spread = _rms((true_centers - true_centers.mean(0)).norm(dim=-1))
+    rotations, true_rotations = (poses[0, :3, :3].T @ poses[:, :3, :3] for poses in (predicted, truth))
+    drift, largest = float(angle_deg(rotations.mT @ true_rotations).max()), float(angle_deg(true_rotations).max())
+    return {
+        "ate_cm": 100 * ate,
+        "ate_of_spread": ate / spread if spread else float("nan"),
+        "drift_deg": drift,
+        "drift_of_rotation": drift / largest if largest else float("nan"),
+        "largest_rotation_deg": largest,
+    }
 
 
 def pairwise_auc(
@@ -144,8 +173,24 @@ def points(predicted: Float[Tensor, "N 3"], truth: Float[Tensor, "N 3"]) -> dict
     return {"rel": _mean(relative), "delta": _fraction(relative < 0.25)}
 
 
+def prefixed(prefix: str, values: Mapping[str, float]) -> dict[str, float]:
+    """The same values, with `prefix` before each name."""
+    return {prefix + name: value for name, value in values.items()}
+
+
+def average(
+    clips: Sequence[Mapping[str, float]], weigh: Callable[[Mapping[str, float], str], float] = lambda clip, name: 1.0
+) -> dict[str, float]:
+    """The mean of every metric over the clips that have it. `weigh` gives the weight of a clip for a metric."""
+    means = {}
+    for name in dict.fromkeys(name for clip in clips for name in clip):
+        values, weights = zip(*((clip[name], weigh(clip, name)) for clip in clips if name in clip))
+        means[name] = float(np.average(values, weights=weights))
+    return means
+
+
 def _steps(world_from_cam: Float64[Tensor, "T 4 4"]) -> Float64[Tensor, "P 4 4"]:
-    """this_from_next of neighboring frames."""
+    """The pose of each camera in the frame of the one before it."""
     return torch.linalg.inv(world_from_cam[:-1]) @ world_from_cam[1:]
 
 

@@ -25,7 +25,6 @@ from pipelines.evaluate.audit import run as auditing
 from pipelines.evaluate.thresholds import edits
 from pipelines.sources.datasets import DATASETS
 from shared.clip import AnnotatedClip
-from tests.pipelines.evaluate.test_audit import ERRORS
 from tests.support import scene
 from tests.support.miniatures import imported
 from tests.support.miniatures.independent import (
@@ -33,6 +32,7 @@ from tests.support.miniatures.independent import (
     paper_sets,
     world,
 )
+from tests.support.wrong_labels import ERRORS
 
 KINDS = ("lateral", "orbit", "dolly", "handheld", "follow", "many_moving", "static", "pure_rotation")
 BLIND = {"static": {"focal length", "inverted poses", "OpenGL axes"}}

@@ -3,8 +3,8 @@
     python tests/benchmarks/bench_cameras.py [--only NAMES] [--json FILE]
 
 The clips are closed-form rooms with other trajectories, focal lengths, sizes, lengths and seeds than those of `bench_labels.py`,
-and simulated scenes. Some are degraded by noise, blur, compression, flicker, distortion or zoom. Cameras are wrong if the ATE is
-above 2 % of the path, or the focal length is off by more than 10 %.
+and simulated scenes. Some are degraded by noise, blur, compression, flicker, distortion or zoom. The rule for right cameras is
+`CAMERAS` in `pipelines/evaluate/labels/right.py`.
 """
 
 import argparse
@@ -21,12 +21,13 @@ import torch
 
 from annotate.datasets.synthetic.simulated import Mujoco
 from annotate.motion.training import train_motion_unet
-from pipelines.evaluate.ground_truth.truth import Truth
-from pipelines.evaluate.labels.run import evaluate_clip
-from shared.clip import AnnotatedClip, Cameras
+from pipelines.evaluate.ground_truth.truth import GroundTruth
+from pipelines.evaluate.labels import right
+from pipelines.evaluate.labels.compare import compare
+from shared.clip import AnnotatedClip
 from tests.support import labeling, scene
 
-WRONG_ATE_PERCENT, WRONG_FOCAL_PERCENT = 2.0, 10.0
+REPORTED = ("ate_percent", "rpe_rotation_deg", "focal_error_percent")
 Path6 = Callable[[np.ndarray], np.ndarray]
 """stage_from_cam of frames counted from the middle one."""
 
@@ -201,7 +202,7 @@ def main() -> None:
     print(f"flagged and right: {', '.join(flagged_right) or 'none'}")
 
 
-def clips(only: list[str] | None) -> Iterator[tuple[str, AnnotatedClip, Truth]]:
+def clips(only: list[str] | None) -> Iterator[tuple[str, AnnotatedClip, GroundTruth]]:
     """The name, the frames and the true cameras of each clip."""
     for name, shot in SHOTS.items():
         if not only or name in only:
@@ -211,7 +212,7 @@ def clips(only: list[str] | None) -> Iterator[tuple[str, AnnotatedClip, Truth]]:
             yield name, *simulated(name, seed)
 
 
-def rendered(name: str, shot: Shot) -> tuple[AnnotatedClip, Truth]:
+def rendered(name: str, shot: Shot) -> tuple[AnnotatedClip, GroundTruth]:
     """Renders the shot, zooms it and degrades it."""
     world = scene.build(
         shot.kind, frames=shot.frames, height=shot.height, width=shot.width, focal=shot.focal, seed=shot.seed
@@ -227,7 +228,7 @@ def rendered(name: str, shot: Shot) -> tuple[AnnotatedClip, Truth]:
     return _pair(name, shot.degrade(rgb) if shot.degrade else rgb, poses, intrinsics)
 
 
-def simulated(name: str, seed: int) -> tuple[AnnotatedClip, Truth]:
+def simulated(name: str, seed: int) -> tuple[AnnotatedClip, GroundTruth]:
     """Every third frame of three seconds at 24 a second, as `annotate` would cut it."""
     seen = Mujoco(height=240, width=320, frames=73).open(f"mujoco://{seed:06d}")
     every = [seen.frame(t) for t in range(0, 73, 3)]
@@ -244,44 +245,34 @@ def _enlarged(frame: np.ndarray, ratio: float) -> np.ndarray:
     return cv2.warpAffine(frame, middle, (width, height), flags=cv2.INTER_CUBIC)
 
 
-def _pair(name: str, rgb: np.ndarray, poses: np.ndarray, intrinsics: np.ndarray) -> tuple[AnnotatedClip, Truth]:
+def _pair(name: str, rgb: np.ndarray, poses: np.ndarray, intrinsics: np.ndarray) -> tuple[AnnotatedClip, GroundTruth]:
     frames = np.arange(len(rgb))
-    truth = Truth(
-        name=name, frames=frames, world_from_cam=poses, intrinsics=intrinsics, pairs=np.zeros((0, 2), np.int64)
+    truth = GroundTruth(
+        frames=range(len(rgb)),
+        size=rgb.shape[1:3],
+        world_from_cam=dict(enumerate(poses)),
+        intrinsics=dict(enumerate(intrinsics)),
     )
     return AnnotatedClip(id=name, rgb=rgb, fps=8.0, source=name, frames=frames), truth
 
 
-def measure(clip: AnnotatedClip, truth: Truth) -> dict[str, Any]:
+def measure(clip: AnnotatedClip, truth: GroundTruth) -> dict[str, Any]:
     """Errors and flags after the whole plan of `embedded`."""
     run = labeling.runner()
     start = time.process_time()
     out = run(clip)
     seconds = time.process_time() - start
     assert out.cameras is not None
-    found = errors(clip, out.cameras, truth)
+    errors = compare(clip.with_(cameras=out.cameras), truth)
     numbers = {
         "flags": out.cameras.degenerate or "",
         "focal_source": out.cameras.focal_source,
         "ci_percent": 100 * (out.cameras.focal_rel_ci or 0),
         "cpu_s_per_frame": seconds / len(clip.rgb),
-        **{f"ours.{name}": value for name, value in found.items()},
+        **{f"ours.{name}": errors[f"cameras.{name}"] for name in REPORTED if f"cameras.{name}" in errors},
         **dict(out.scores),
     }
-    return numbers | {"wrong": is_wrong(found)}
-
-
-def errors(clip: AnnotatedClip, cameras: Cameras, truth: Truth) -> dict[str, float]:
-    """What `evaluate labels` says of cameras."""
-    seen = evaluate_clip(clip.with_(cameras=cameras), truth)
-    names = ("ate_percent", "rpe_rotation_deg", "focal_error_percent")
-    return {name: seen[f"cameras.{name}"] for name in names if f"cameras.{name}" in seen}
-
-
-def is_wrong(found: dict[str, float]) -> bool:
-    """Too far off to train on."""
-    far = found.get("ate_percent", 0.0) > WRONG_ATE_PERCENT
-    return far or found["focal_error_percent"] > WRONG_FOCAL_PERCENT
+    return numbers | {"wrong": bool(right.CAMERAS.failures(errors))}
 
 
 def line(name: str, numbers: dict[str, Any]) -> str:

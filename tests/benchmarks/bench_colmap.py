@@ -21,10 +21,10 @@ import numpy as np
 import pycolmap
 from jaxtyping import UInt8
 
-from pipelines.evaluate.ground_truth import layouts
-from pipelines.evaluate.ground_truth.filmed import GroundTruth
-from pipelines.evaluate.labels import errors, report
-from pipelines.evaluate.labels.protocol_evaluation import text_table
+from pipelines.evaluate import tables
+from pipelines.evaluate.ground_truth import filmed, layouts
+from pipelines.evaluate.ground_truth.truth import GroundTruth
+from pipelines.evaluate.labels.compare import compare
 from shared import source_map
 from shared.clip import AnnotatedClip, Cameras
 from tests.benchmarks import bench_cpu
@@ -50,7 +50,7 @@ def main() -> None:
     before = children_cpu()
     run = bench_cpu.one_clip_each(sequences, asked.out, "embedded")
     whole = children_cpu() - before
-    rows, omitted = report.index_rows(run, sequences)
+    rows, omitted = filmed.match_rows(run, sequences)
     booked = {event["key"]: sum(event["cpu"].values()) for event in bench_cpu.annotated_clips(run)}
     shared = (whole - sum(booked.values())) / len(rows)
     if shared < 0:
@@ -58,10 +58,10 @@ def main() -> None:
             f"{run}: the command took {whole:.0f} CPU seconds, less than its journal; run it without a cluster"
         )
 
-    table, of_colmap, failed = [list(TITLES)], 0.0, []
-    for name, clip, truth in report.clips_with_truth(run, rows, sequences):
+    table, of_colmap, failed = [], 0.0, []
+    for name, clip, truth in filmed.read_clips(run, rows, sequences):
         rgb, began = source_map.load_frames(clip, clip.shape[1:]), time.process_time()
-        cameras, registered = by_colmap(rgb)
+        cameras, registered = run_colmap(rgb)
         ours, theirs = booked[clip.id] + shared, time.process_time() - began
         of_colmap += theirs
         failed += [] if cameras else [name]
@@ -69,7 +69,7 @@ def main() -> None:
         cells = ["-" if math.isnan(value) else f"{value:.3g}" for value in figures]
         table.append([name, str(len(rgb)), *cells, str(registered), ",".join(clip.cameras.flags)])
         print(f"COLMAP has finished {name} after {theirs:.0f} CPU seconds", file=sys.stderr)
-    print(text_table(table), "", *omitted, sep="\n")
+    print(tables.text(TITLES, table), "", *omitted, sep="\n")
     print(f"In all {whole:.0f} and {of_colmap:.0f} CPU seconds, a ratio of {whole / of_colmap:.2f}.")
     print(f"Without the start, cutting and packing ({shared:.1f} s a clip): {sum(booked.values()) / of_colmap:.2f}.")
     print(f"COLMAP fails on {len(failed)} of {len(rows)} clips{': ' if failed else '.'}{', '.join(failed)}")
@@ -82,11 +82,11 @@ def children_cpu() -> float:
 
 
 def ate(clip: AnnotatedClip, cameras: Cameras | None, truth: GroundTruth | None) -> float:
-    """In percent of the path; NaN without cameras or without true ones."""
-    return errors.measure(clip.with_(cameras=cameras), truth).get("ate_percent", math.nan) if cameras else math.nan
+    """The ATE in percent of the path; NaN without cameras or without true ones."""
+    return compare(clip.with_(cameras=cameras), truth).get("cameras.ate_percent", math.nan)
 
 
-def by_colmap(rgb: UInt8[np.ndarray, "T H W 3"]) -> tuple[Cameras | None, int]:
+def run_colmap(rgb: UInt8[np.ndarray, "T H W 3"]) -> tuple[Cameras | None, int]:
     """COLMAP's cameras, or None if it does not register every frame, and the number of frames that it registers."""
     with tempfile.TemporaryDirectory(prefix="colmap-") as scratch:
         folder, database = Path(scratch), Path(scratch) / "database.db"

@@ -15,9 +15,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from pipelines.evaluate import tables
 from pipelines.evaluate.ground_truth import layouts
-from pipelines.evaluate.ground_truth.filmed import Filmed, GroundTruth
-from pipelines.evaluate.labels.protocol_evaluation import text_table
+from pipelines.evaluate.ground_truth.filmed import Filmed
+from pipelines.evaluate.ground_truth.truth import GroundTruth
 from shared import files
 from shared.shards import codecs
 from tests.benchmarks import bench_filmed
@@ -47,7 +48,7 @@ def main() -> None:
     if len(runs) > 1:
         rows["ratio to the first"] = [total / totals[0] for total in totals]
     cells = [[name, *(f"{value:.2f}" for value in values)] for name, values in rows.items()]
-    print(text_table([["CPU seconds a clip", *map(str, runs)], *cells]))
+    print(tables.text(["CPU seconds a clip", *map(str, runs)], cells))
 
 
 def annotated_clips(run: Path) -> list[dict[str, Any]]:
@@ -81,7 +82,7 @@ def rendered(kinds: Sequence[str], out: Path) -> dict[str, Filmed]:
         clip, name = scene.clip(kind, width=368), f"rendered_{kind}"
         files.write_whole(out / f"{name}.mp4", codecs.encode_rgb(clip.rgb, clip.fps))
         poses = dict(enumerate(clip.cameras.world_from_cam))
-        truth = GroundTruth(height=clip.shape[1], width=clip.shape[2], world_from_cam=poses)
+        truth = GroundTruth(frames=range(len(poses)), size=clip.shape[1:], world_from_cam=poses)
         sequences[name] = Filmed(name=name, video=out / f"{name}.mp4", ground_truth=lambda truth=truth: truth)
     return sequences
 

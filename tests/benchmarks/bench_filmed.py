@@ -14,8 +14,9 @@ from pathlib import Path
 from annotate.networks import cache
 from pipelines.evaluate.ground_truth import layouts
 from pipelines.evaluate.ground_truth.filmed import Filmed
-from pipelines.evaluate.labels import report
 from shared import files
+from shared.errors import InputError
+from tests.benchmarks import filmed_report
 
 BUILD = Path(__file__).resolve().parents[2] / "build"
 
@@ -36,7 +37,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         parser.error("--run scores a run as it is, so --recipe and --set cannot be given with it")
 
     sequences = layouts.find(asked.data, asked.only.split())
-    static = layouts.matching(list(layouts.find(asked.data)), asked.static.split())
+    static = layouts.match_names(list(layouts.find(asked.data)), asked.static.split())
     variant = asked.run.resolve().name if asked.run else Path(asked.recipe).stem
     out = asked.out or BUILD / "filmed" / f"{asked.data.resolve().name}-{variant}"
     run = asked.run or annotate(sequences, out / "annotated", asked)
@@ -44,7 +45,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     # `curate` also fails if it keeps no clip, and that is a result.
     if not selection.exists() and worldreel("curate", run) and not selection.exists():
         sys.exit(1)
-    print(report.write(run, sequences, out, static))
+    print(filmed_report.write(run, sequences, out, static))
     print(f"The figures and the contact sheets are in {out}")
 
 
@@ -58,7 +59,9 @@ def annotate(sequences: Mapping[str, Filmed], folder: Path, asked: argparse.Name
             print(f"{sequence.name}: taking the first {asked.images} of {len(sequence.images)} images", flush=True)
         sequence.write_video(folder / "videos", asked.images)
     options = [f"--set={option}" for text in asked.set for option in re.split(r"\s+(?=[\w.]+=)", text.strip())]
-    options += ["--recipe", asked.recipe, *["--inline"] * asked.inline]
+    options += ["--recipe", asked.recipe]
+    if asked.inline:
+        options.append("--inline")
     if worldreel("annotate", folder / "videos", folder / "run", *options):
         sys.exit(1)
     return folder / "run"
@@ -72,5 +75,5 @@ def worldreel(*arguments: object) -> int:
 if __name__ == "__main__":
     try:
         main()
-    except (ValueError, OSError) as error:
+    except (InputError, OSError) as error:
         sys.exit(str(error))

@@ -4,7 +4,7 @@
 
 The clips are the closed-form scenes, or those of PATHS: videos, folders of them, or annotated runs whose labels are true
 (`worldreel annotate mujoco:3 TRUE`). The ground truth of a video is the `.npz` of its name beside it, in the layout of
-`pipelines/evaluate/ground_truth/truth.py`. They are labeled by the plan of `embedded`. CPU seconds are those of all its stages,
+`pipelines/evaluate/ground_truth/npz.py`. They are labeled by the plan of `embedded`. CPU seconds are those of all its stages,
 in one thread.
 
 `--stand-in` adds the depth stage of `light`. The true depth takes the network's place, with the errors that networks make
@@ -29,9 +29,9 @@ from annotate.datasets.importing import dynamics
 from annotate.datasets.synthetic.simulated import Mujoco
 from annotate.depth import moge2
 from annotate.motion.training.train_motion_unet import compressed
-from pipelines.evaluate.ground_truth import truth as truths
-from pipelines.evaluate.ground_truth.truth import Truth
-from pipelines.evaluate.labels.run import evaluate_clip
+from pipelines.evaluate.ground_truth import npz
+from pipelines.evaluate.ground_truth.truth import GroundTruth, stack, video_name
+from pipelines.evaluate.labels.compare import compare
 from pipelines.sources import VIDEO_SUFFIXES
 from shared import files, shards, video
 from shared.clip import AnnotatedClip
@@ -59,7 +59,7 @@ COLUMNS = {
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class WithInstances(Truth):
+class WithInstances(GroundTruth):
     """Ground truth that also has instance IDs."""
 
     instances: Int32[np.ndarray, "T H W"] | None
@@ -92,7 +92,7 @@ def main() -> None:
 
 
 def print_table(
-    wanted: Iterable[tuple[str, AnnotatedClip, Truth]], options: Sequence[str], *, stand_in: bool
+    wanted: Iterable[tuple[str, AnnotatedClip, GroundTruth]], options: Sequence[str], *, stand_in: bool
 ) -> dict[str, dict[str, Any]]:
     """Label and judge each clip; returns every number of each."""
     found: dict[str, dict[str, Any]] = {}
@@ -105,10 +105,8 @@ def print_table(
     return found
 
 
-def network_of(clip: AnnotatedClip, truth: Truth) -> StandIn:
-    assert truth.z is not None
-    assert truth.intrinsics is not None
-    return StandIn(clip.rgb, truth.z, float(truth.intrinsics[0, 0]))
+def network_of(clip: AnnotatedClip, truth: GroundTruth) -> StandIn:
+    return StandIn(clip.rgb, stack(truth.depth), float(stack(truth.intrinsics)[0, 0]))
 
 
 def label(clip: AnnotatedClip, *options: str, network: Any = None) -> tuple[AnnotatedClip, float]:
@@ -121,7 +119,7 @@ def label(clip: AnnotatedClip, *options: str, network: Any = None) -> tuple[Anno
     return run(clip), time.process_time() - start
 
 
-def clips(focals: bool, only: list[str] | None) -> Iterator[tuple[str, AnnotatedClip, Truth]]:
+def clips(focals: bool, only: list[str] | None) -> Iterator[tuple[str, AnnotatedClip, GroundTruth]]:
     """The name, the frames and the ground truth of each clip."""
     wanted = [(kind, 300.0) for kind in scene.KINDS]
     wanted += [(kind, focal) for kind in FOCAL_KINDS for focal in FOCALS_PX] if focals else []
@@ -132,7 +130,7 @@ def clips(focals: bool, only: list[str] | None) -> Iterator[tuple[str, Annotated
             yield name, labeling.bare(true), truth_of(true)
 
 
-def patterned(seed: int) -> tuple[str, AnnotatedClip, Truth]:
+def patterned(seed: int) -> tuple[str, AnnotatedClip, GroundTruth]:
     """33 frames at 8, 24 or 12 a second, by the seed."""
     fps = (8.0, 24.0, 12.0)[seed % 3]
     world = Mujoco(patterned=True, height=240, width=320, frames=34, fps=fps).open(f"mujoco://{seed:06d}")
@@ -145,37 +143,34 @@ def patterned(seed: int) -> tuple[str, AnnotatedClip, Truth]:
         for part in ("rgb", "z", "instances", "world_from_cam", "intrinsics")
     )
     moves = np.linalg.norm(steps, axis=-1) > np.maximum(dynamics.LEAST_M, dynamics.LEAST_OF_Z * z)
-    true = {"intrinsics": intrinsics, "dynamic": moves, "instances": instances, "z": z}
+    true = {"intrinsics": intrinsics, "dynamic": moves, "instances": instances, "depth": z}
     return rendered(f"patterned-{seed}", rgb, fps, poses, np.stack(steps), instances < world.first_soft, **true)
 
 
-def path_traced(seed: int) -> tuple[str, AnnotatedClip, Truth]:
+def path_traced(seed: int) -> tuple[str, AnnotatedClip, GroundTruth]:
     """A room of `traced.py`."""
     rgb, instances, poses, z, steps = traced.room(seed)
     intrinsics = np.tile((traced.FOCAL, traced.FOCAL, traced.WIDTH / 2, traced.HEIGHT / 2), (len(rgb), 1))
-    true = {"intrinsics": intrinsics, "dynamic": instances > 0, "instances": instances, "z": z}
+    true = {"intrinsics": intrinsics, "dynamic": instances > 0, "instances": instances, "depth": z}
     return rendered(f"traced-{seed}", rgb, 24.0, poses, steps, instances < traced.CLOTH, **true)
 
 
 def rendered(
     name: str, rgb: np.ndarray, fps: float, poses: np.ndarray, steps: np.ndarray, rigid: np.ndarray, **true: Any
-) -> tuple[str, AnnotatedClip, Truth]:
+) -> tuple[str, AnnotatedClip, GroundTruth]:
     """Rendered frames after compression, and their ground truth. Scene flow is measured on rigid surfaces only."""
     numbers = np.arange(len(rgb))
+    moved = {"world_from_cam": poses, "scene_flow": steps[:-1], "scene_flow_valid": rigid[:-1]}
     truth = WithInstances(
-        name=name,
-        frames=numbers,
-        world_from_cam=np.linalg.inv(poses[0]) @ poses,
-        valid=true["z"] > 0,
-        pairs=np.stack((numbers[:-1], numbers[1:]), -1),
-        scene_flow=(steps[:-1] @ poses[0, :3, :3]).astype(np.float32),
-        scene_flow_valid=rigid[:-1],
-        **true,
+        frames=range(len(rgb)),
+        size=rgb.shape[1:3],
+        instances=true.pop("instances"),
+        **{label: dict(enumerate(values)) for label, values in (true | moved).items()},
     )
     return name, AnnotatedClip(id=name, rgb=compressed(rgb, crf=20), fps=fps, source=name, frames=numbers), truth
 
 
-def brought(paths: list[str]) -> Iterator[tuple[str, AnnotatedClip, Truth]]:
+def brought(paths: list[str]) -> Iterator[tuple[str, AnnotatedClip, GroundTruth]]:
     """Clips of these paths, read one by one."""
     runs, pairs = [], []
     for path in paths:
@@ -191,20 +186,20 @@ def brought(paths: list[str]) -> Iterator[tuple[str, AnnotatedClip, Truth]]:
     return itertools.chain(((path.stem, *encoded(path)) for path in pairs), *map(true_clips, runs))
 
 
-def true_clips(run: str) -> Iterator[tuple[str, AnnotatedClip, Truth]]:
+def true_clips(run: str) -> Iterator[tuple[str, AnnotatedClip, GroundTruth]]:
     for true in shards.read_clips(run):
-        yield truths.stem(true.source), labeling.bare(true), truth_of(true)
+        yield video_name(true.source), labeling.bare(true), truth_of(true)
 
 
 def truth_of(clip: AnnotatedClip) -> WithInstances:
     """The clip's labels."""
-    return WithInstances(**vars(truths.from_clip(clip)), instances=clip.motion and clip.motion.instances)
+    return WithInstances(**vars(GroundTruth.from_clip(clip)), instances=clip.motion and clip.motion.instances)
 
 
-def encoded(path: Path) -> tuple[AnnotatedClip, Truth]:
+def encoded(path: Path) -> tuple[AnnotatedClip, GroundTruth]:
     """The frames as the file has them, and the ground truth beside it. Exits with a message if either cannot be read."""
     try:
-        truth = truths.from_npz(path.with_suffix(".npz"))
+        truth = npz.read_packed(path.with_suffix(".npz"))
         seen = video.probe(str(path))
         frames = np.arange(seen.num_frames)
         clip = AnnotatedClip(id=path.stem, rgb=video.read(seen, frames), fps=seen.fps, source=str(path), frames=frames)
@@ -215,7 +210,7 @@ def encoded(path: Path) -> tuple[AnnotatedClip, Truth]:
     return clip, truth
 
 
-def measure(clip: AnnotatedClip, truth: Truth, seconds: float) -> dict[str, Any]:
+def measure(clip: AnnotatedClip, truth: GroundTruth, seconds: float) -> dict[str, Any]:
     """Compares the labeled clip with the ground truth."""
     assert clip.cameras is not None
     assert clip.motion is not None
@@ -224,15 +219,16 @@ def measure(clip: AnnotatedClip, truth: Truth, seconds: float) -> dict[str, Any]
     flags = {"degenerate": clip.cameras.degenerate, "cpu_s_per_frame": seconds / len(clip.rgb)}
     found, instances = clip.motion.instances, truth.instances if isinstance(truth, WithInstances) else None
     named = {} if found is None or instances is None else {"switches": switches(found, instances)}
-    return evaluate_clip(clip, truth) | moving_depth(clip, truth) | flags | named | dict(clip.scores)
+    return compare(clip, truth) | moving_depth(clip, truth) | flags | named | dict(clip.scores)
 
 
-def moving_depth(clip: AnnotatedClip, truth: Truth) -> dict[str, float]:
+def moving_depth(clip: AnnotatedClip, truth: GroundTruth) -> dict[str, float]:
     """AbsRel of dynamic pixels, at the scale of the whole clip."""
-    if truth.z is None or truth.dynamic is None:
+    if not truth.depth or not truth.dynamic:
         return {}
-    known = clip.depth.valid & truth.valid
-    ratio, moves = clip.depth.z[known] / truth.z[known], truth.dynamic[known]
+    z = stack(truth.depth)
+    known = clip.depth.valid & (z > 0)
+    ratio, moves = clip.depth.z[known] / z[known], stack(truth.dynamic)[known]
     return {"moving_depth": float(np.abs(ratio[moves] / np.median(ratio) - 1).mean())} if moves.any() else {}
 
 

@@ -16,7 +16,7 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float32, Float64, Int64
 
-from pipelines.evaluate.thresholds.edits import scale_depth, scale_focal, sliced_depth, with_poses
+from pipelines.evaluate.thresholds.edits import scale_depth, scale_focal, slice_depth, with_poses
 from shared import camera
 from shared.clip import AnnotatedClip, Flow
 from shared.errors import InputError
@@ -357,7 +357,7 @@ def _shift_labels(clip: AnnotatedClip, by: int) -> AnnotatedClip:
             **dict.fromkeys(("key_scene_flow", "key_scene_flow_valid", "sky", "instances")),
         )
     if clip.depth is not None:
-        parts["depth"] = sliced_depth(clip.depth, labels)
+        parts["depth"] = slice_depth(clip.depth, labels)
     if clip.cameras is not None:
         poses = _from_first(clip.cameras.world_from_cam[labels])
         poses[:, 3] = (0, 0, 0, 1)

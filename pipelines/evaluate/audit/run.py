@@ -28,7 +28,7 @@ from pipelines import sources
 from pipelines.engine import parallel
 from pipelines.evaluate.audit import diagnose
 from pipelines.evaluate.audit.diagnose import Audit, Measured
-from pipelines.evaluate.thresholds.edits import sliced_depth
+from pipelines.evaluate.thresholds.edits import slice_depth
 from pipelines.sources import datasets
 from shared import files, shards
 from shared.clip import AnnotatedClip
@@ -198,7 +198,7 @@ def _reduce(clip: AnnotatedClip) -> AnnotatedClip:
     if clip.overlay is not None:
         small["overlay"] = clip.overlay[frames, at, at]
     if clip.depth is not None:
-        small["depth"] = sliced_depth(clip.depth, (frames, at, at))
+        small["depth"] = slice_depth(clip.depth, (frames, at, at))
     if clip.cameras is not None:
         poses, lens = clip.cameras.world_from_cam[frames], clip.cameras.intrinsics[frames] / step
         small["cameras"] = replace(clip.cameras, world_from_cam=poses, intrinsics=lens)

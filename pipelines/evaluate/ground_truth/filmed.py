@@ -1,35 +1,19 @@
-"""What is known about a filmed sequence, whichever dataset it comes from."""
+"""A filmed sequence with its ground truth, and the clips of a run that belong to such sequences."""
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+import itertools
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
 from annotate.datasets import reading
-from shared import files
+from pipelines.evaluate.ground_truth.truth import GroundTruth
+from shared import files, shards
+from shared.clip import AnnotatedClip
 from shared.errors import InputError
 from shared.shards import codecs
-
-PerFrame = Mapping[int, Callable[[], np.ndarray]]
-"""For each frame number that has a label, a function that reads it. A label covers the whole frame, at any resolution."""
-
-
-@dataclass(frozen=True, kw_only=True, eq=False)
-class GroundTruth:
-    """Labels by the frame numbers of the video. Any label may be missing for any frame."""
-
-    height: int
-    width: int
-    world_from_cam: Mapping[int, np.ndarray] = field(default_factory=dict)
-    """In meters, with the axes of OpenCV."""
-    focal_px: float | None = None
-    """The horizontal focal length, in pixels of the video."""
-    depth: PerFrame = field(default_factory=dict)
-    """In meters along the optical axis; 0 where it is unknown."""
-    dynamic: PerFrame = field(default_factory=dict)
-    static: bool = False
-    """Whether it is known that nothing in the scene moves."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -56,3 +40,44 @@ class Filmed:
         path = folder / f"{self.name}.mp4"
         files.write_whole(path, codecs.encode_rgb(np.stack(frames), self.fps))
         return path
+
+
+def match_rows(run: Path, sequences: Mapping[str, Filmed]) -> tuple[list[tuple[str, dict[str, Any]]], list[str]]:
+    """The annotated clips of these sequences in order, each with its sequence's name, and a sentence for each omission.
+
+    A clip belongs to the sequence whose video is its source, or else to the one that its source is named after.
+    """
+    by_video = {sequence.video.resolve(): name for name, sequence in sequences.items() if sequence.video}
+    rows, omitted, seen, others = [], [], set(), 0
+    for row in itertools.chain.from_iterable(table.to_pylist() for table in shards.iter_index(run)):
+        source = Path(row["source"])
+        seen.add(name := by_video.get(source.resolve(), source.stem))
+        if name not in sequences:
+            others += 1
+        elif row["status"] == "annotated":
+            rows.append((name, row))
+        else:
+            omitted.append(f"Not annotated: {name}, {row['status']}: {row['reason']}")
+    if seen.isdisjoint(sequences):
+        raise InputError(f"{run}: has no clip of these sequences, expected videos named like {next(iter(sequences))}")
+    omitted += [f"Not in the run: {name}" for name in sequences if name not in seen]
+    if others:
+        omitted.append(f"Clips of other videos, which are not scored: {others}")
+    return sorted(rows, key=lambda entry: (entry[0], entry[1]["first_frame"])), omitted
+
+
+def read_clips(
+    run: Path, rows: Sequence[tuple[str, dict[str, Any]]], sequences: Mapping[str, Filmed], static: Collection[str] = ()
+) -> Iterator[tuple[str, AnnotatedClip, GroundTruth | None]]:
+    """Reads the clips of `match_rows` with their sequence's name and ground truth. One sequence at a time is in memory."""
+    for name, group in itertools.groupby(rows, key=lambda entry: entry[0]):
+        truth = read() if (read := sequences[name].ground_truth) else None
+        for _, row in group:
+            clip = shards.read_clip(shards.folder_of(run), row)
+            if None in (clip.cameras, clip.depth, clip.motion):
+                raise InputError(
+                    f"{clip.source}: clip {clip.id} lacks a label, expected cameras, depth and dynamic masks"
+                )
+            if name in static:
+                truth = replace(truth or GroundTruth(frames=()), static=True)
+            yield name, clip, truth

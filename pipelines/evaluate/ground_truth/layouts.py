@@ -9,18 +9,23 @@ from pathlib import Path
 import numpy as np
 
 from annotate.datasets import poses, reading
-from pipelines.evaluate.ground_truth import trajectories
-from pipelines.evaluate.ground_truth.filmed import Filmed, GroundTruth, PerFrame
+from pipelines.evaluate.ground_truth import npz, trajectories
+from pipelines.evaluate.ground_truth.filmed import Filmed
+from pipelines.evaluate.ground_truth.truth import GroundTruth, OnDemand
 from pipelines.sources import VIDEO_SUFFIXES
-from shared import tables, video
+from shared import tables
 from shared.errors import InputError
 
-TUM_FOCAL_PX = {"1": 517.3, "2": 520.9, "3": 535.4}
-"""Of the color cameras freiburg1, freiburg2 and freiburg3."""
+TUM_INTRINSICS = {
+    "1": (517.3, 516.5, 319.1, 255.8),
+    "2": (520.9, 521.0, 325.6, 250.2),
+    "3": (535.4, 539.2, 320.6, 248.1),
+}
+"""The intrinsics of the color cameras freiburg1, freiburg2 and freiburg3, with the corners of pixels at integers."""
 TUM_DYNAMIC = ("desk_with_person", "sitting", "walking")
 """The sequences of the dataset's category "Dynamic Objects"."""
 TUM_MAX_GAP_S = 0.02
-"""Between a frame and its depth or pose, as in the dataset's own tools."""
+"""The longest time between a frame and its depth or pose, as in the dataset's own tools."""
 
 KINECT_DEPTH_INTRINSICS = np.array([585.0, 585.0, 320.0, 240.0])
 KINECT_COLOR_MATRIX = np.array([[525.0, 0, 320], [0, 525, 240], [0, 0, 1]])
@@ -35,15 +40,15 @@ def find(folder: Path, only: Sequence[str] = ()) -> dict[str, Filmed]:
     if not folder.is_dir():
         raise InputError(f"{folder}: is not a folder, expected one with videos or a dataset")
     root, found = folder.resolve(), dict[str, Filmed]()
-    for sequence in _below(root, root):
+    for sequence in _find_below(root, root):
         if found.setdefault(sequence.name, sequence) is not sequence:
             raise InputError(f"{folder}: holds two sequences called {sequence.name}; name a folder with one of them")
     if not found:
         raise InputError(f"{folder}: holds no video, and none of DAVIS, TUM RGB-D, 7-Scenes and KITTI odometry")
-    return {name: found[name] for name in matching(list(found), only)} if only else found
+    return {name: found[name] for name in match_names(list(found), only)} if only else found
 
 
-def matching(names: Sequence[str], patterns: Sequence[str]) -> list[str]:
+def match_names(names: Sequence[str], patterns: Sequence[str]) -> list[str]:
     """The names that match a shell pattern. Raises InputError for a pattern that matches none."""
     for pattern in patterns:
         if not any(fnmatchcase(name, pattern) for name in names):
@@ -51,54 +56,29 @@ def matching(names: Sequence[str], patterns: Sequence[str]) -> list[str]:
     return [name for name in names if any(fnmatchcase(name, pattern) for pattern in patterns)]
 
 
-def _below(folder: Path, root: Path) -> Iterator[Filmed]:
+def _find_below(folder: Path, root: Path) -> Iterator[Filmed]:
     if (folder / "truth.npz").exists():
-        yield Filmed(name=folder.name, video=folder / "video.mp4", ground_truth=partial(_arrays_truth, folder))
+        yield Filmed(name=folder.name, video=folder / "video.mp4", ground_truth=partial(npz.read_plain, folder))
     elif (folder / "JPEGImages" / "480p").is_dir():
-        yield from _davis(folder)
+        yield from _find_davis(folder)
     elif (folder / "rgb.txt").exists():
-        images = _tum_list(folder / "rgb.txt")[1]
-        yield Filmed(name=folder.name, images=images, fps=30.0, ground_truth=partial(_tum_truth, folder))
+        images = _read_tum_list(folder / "rgb.txt")[1]
+        yield Filmed(name=folder.name, images=images, fps=30.0, ground_truth=partial(_read_tum, folder))
     elif images := sorted(folder.glob("frame-*.color.png")):
         name = f"{folder.parent.name}_{folder.name}"
-        yield Filmed(name=name, images=images, fps=30.0, ground_truth=partial(_seven_scenes_truth, images))
-    elif (folder / "calib.txt").exists() and (images := _kitti_images(folder)):
-        yield Filmed(name=f"kitti_{folder.name}", images=images, fps=10.0, ground_truth=partial(_kitti_truth, images))
+        yield Filmed(name=name, images=images, fps=30.0, ground_truth=partial(_read_seven_scenes, images))
+    elif (folder / "calib.txt").exists() and (images := _list_kitti_images(folder)):
+        yield Filmed(name=f"kitti_{folder.name}", images=images, fps=10.0, ground_truth=partial(_read_kitti, images))
     else:
         for path in sorted(folder.glob("[!.]*")):
             if path.is_dir():
-                yield from _below(path, root)
+                yield from _find_below(path, root)
             elif path.suffix.lower() in VIDEO_SUFFIXES:
                 yield Filmed(name="_".join(path.relative_to(root).with_suffix("").parts), video=path)
 
 
-def _arrays_truth(folder: Path) -> GroundTruth:
-    """Reads `truth.npz`, which lies beside `video.mp4`."""
-    path, probed = folder / "truth.npz", video.probe(str(folder / "video.mp4"))
-    with reading.expect(str(path), "arrays of ground truth with their frame numbers"), np.load(path) as stored:
-
-        def by_frame(label: str) -> dict[int, np.ndarray]:
-            if label not in stored:
-                return {}
-            numbers = stored[f"{label}_frames" if f"{label}_frames" in stored else "frames"]
-            return dict(zip(numbers.tolist(), stored[label], strict=True))
-
-        def readers(label: str) -> PerFrame:
-            return {number: partial(np.asarray, values) for number, values in by_frame(label).items()}
-
-        return GroundTruth(
-            height=probed.height,
-            width=probed.width,
-            world_from_cam=by_frame("world_from_cam"),
-            focal_px=float(stored["K"][0, 0]) if "K" in stored else None,
-            depth=readers("depth"),
-            dynamic=readers("dynamic"),
-            static=bool(stored.get("static", False)),
-        )
-
-
-def _davis(folder: Path) -> Iterator[Filmed]:
-    """The validation set of 2016, as the archives of 2016 and of 2017 list it; without such a list, every sequence."""
+def _find_davis(folder: Path) -> Iterator[Filmed]:
+    """Finds the validation set of DAVIS 2016, as the archives of 2016 and of 2017 list it, or else every sequence."""
     frames = folder / "JPEGImages" / "480p"
     names = reading.folders_in(str(frames))
     for listing in (folder / "ImageSets" / "480p" / "val.txt", folder / "ImageSets" / "2016" / "val.txt"):
@@ -108,92 +88,96 @@ def _davis(folder: Path) -> Iterator[Filmed]:
     for name in names:
         if not (images := sorted((frames / name).glob("*.jpg"))):
             raise InputError(f"{frames / name}: holds no .jpg file, expected the frames of a sequence of DAVIS")
-        truth = partial(_davis_truth, images, folder / "Annotations" / "480p" / name)
+        truth = partial(_read_davis, images, folder / "Annotations" / "480p" / name)
         yield Filmed(name=name, images=images, fps=24.0, ground_truth=truth)
 
 
-def _davis_truth(images: Sequence[Path], annotations: Path) -> GroundTruth:
-    height, width = _size(images)
-    masks = _existing([annotations / f"{image.stem}.png" for image in images])
-    return GroundTruth(height=height, width=width, dynamic={n: partial(reading.mask, uri) for n, uri in masks.items()})
+def _read_davis(images: Sequence[Path], annotations: Path) -> GroundTruth:
+    masks = _number_existing([annotations / f"{image.stem}.png" for image in images])
+    return GroundTruth(frames=range(len(images)), size=_read_size(images), dynamic=OnDemand(reading.mask, masks))
 
 
-def _tum_truth(folder: Path) -> GroundTruth:
+def _read_tum(folder: Path) -> GroundTruth:
     """Color, depth and motion capture have their own timestamps. Depth is registered to the color camera."""
-    seconds, images = _tum_list(folder / "rgb.txt")
-    depth_seconds, depths = _tum_list(folder / "depth.txt")
+    seconds, images = _read_tum_list(folder / "rgb.txt")
+    depth_seconds, depths = _read_tum_list(folder / "depth.txt")
     world_from_cam = {}
     if (trajectory := folder / "groundtruth.txt").exists():  # the validation sequences have none
-        captured, nearest = trajectories.read(str(trajectory)), _nearest(seconds, tables.numbers(str(trajectory))[:, 0])
+        captured, nearest = (
+            trajectories.read(str(trajectory)),
+            _match_times(seconds, tables.numbers(str(trajectory))[:, 0]),
+        )
         world_from_cam = {number: captured[at] for number, at in nearest.items()}
-    height, width = _size(images)
+    frames = range(len(images))
     camera = re.search(r"(?:freiburg|fr)([123])", folder.name)
     return GroundTruth(
-        height=height,
-        width=width,
+        frames=frames,
+        size=_read_size(images),
         world_from_cam=world_from_cam,
-        focal_px=TUM_FOCAL_PX[camera[1]] if camera else None,
-        depth={number: partial(_tum_depth, depths[at]) for number, at in _nearest(seconds, depth_seconds).items()},
+        intrinsics=dict.fromkeys(frames, np.array(TUM_INTRINSICS[camera[1]])) if camera else {},
+        depth=OnDemand(
+            _read_tum_depth, {number: depths[at] for number, at in _match_times(seconds, depth_seconds).items()}
+        ),
         static=camera is not None and not any(word in folder.name for word in TUM_DYNAMIC),
     )
 
 
-def _tum_list(path: Path) -> tuple[np.ndarray, list[Path]]:
+def _read_tum_list(path: Path) -> tuple[np.ndarray, list[Path]]:
     rows = [words for line in tables.lines(str(path)) if (words := line.partition("#")[0].split())]
     with reading.expect(str(path), "lines of a timestamp and a file name"):
         seconds, names = zip(*rows, strict=True)
         return np.array(seconds, np.float64), [path.parent / name for name in names]
 
 
-def _tum_depth(path: Path) -> np.ndarray:
+def _read_tum_depth(path: Path) -> np.ndarray:
     return reading.uint16(str(path)) / 5000
 
 
-def _nearest(seconds: np.ndarray, measured: np.ndarray) -> dict[int, int]:
+def _match_times(seconds: np.ndarray, measured: np.ndarray) -> dict[int, int]:
     """For each frame the index of the measurement that is nearest in time, if that is near enough."""
     order = np.argsort(measured)
     nearest = order[np.interp(seconds, measured[order], np.arange(len(order))).round().astype(int)]
     return {int(n): int(nearest[n]) for n in np.flatnonzero(np.abs(measured[nearest] - seconds) <= TUM_MAX_GAP_S)}
 
 
-def _seven_scenes_truth(images: Sequence[Path]) -> GroundTruth:
+def _read_seven_scenes(images: Sequence[Path]) -> GroundTruth:
     """Poses and depth are those of the depth camera, and are moved to the color camera."""
-    height, width = _size(images)
+    frames = range(len(images))
     pose_files, depth_files = (
-        _existing([image.with_name(image.name.replace("color.png", suffix)) for image in images])
+        _number_existing([image.with_name(image.name.replace("color.png", suffix)) for image in images])
         for suffix in ("pose.txt", "depth.png")
     )
     return GroundTruth(
-        height=height,
-        width=width,
-        world_from_cam={number: _seven_scenes_pose(uri) for number, uri in pose_files.items()},
-        focal_px=float(KINECT_COLOR_MATRIX[0, 0]),
-        depth={number: partial(_seven_scenes_depth, uri) for number, uri in depth_files.items()},
+        frames=frames,
+        size=_read_size(images),
+        world_from_cam={number: _read_kinect_pose(uri) for number, uri in pose_files.items()},
+        intrinsics=dict.fromkeys(frames, KINECT_COLOR_MATRIX[(0, 1, 0, 1), (0, 1, 2, 2)]),
+        depth=OnDemand(_read_kinect_depth, depth_files),
         static=True,
     )
 
 
-def _seven_scenes_pose(uri: str) -> np.ndarray:
+def _read_kinect_pose(uri: str) -> np.ndarray:
     with reading.expect(uri, "a matrix of 4 x 4"):
         return tables.numbers(uri).reshape(4, 4) @ poses.inverse(KINECT_COLOR_FROM_DEPTH)
 
 
-def _seven_scenes_depth(uri: str) -> np.ndarray:
+def _read_kinect_depth(uri: str) -> np.ndarray:
     millimeters = reading.uint16(uri)
     known = (millimeters > 0) & (millimeters < 65535)
     points = poses.unproject((millimeters / 1000).astype(np.float32), KINECT_DEPTH_INTRINSICS)[known]
-    return _depth_of_points(points, KINECT_COLOR_MATRIX @ KINECT_COLOR_FROM_DEPTH[:3], *millimeters.shape)
+    return _project_depth(points, KINECT_COLOR_MATRIX @ KINECT_COLOR_FROM_DEPTH[:3], *millimeters.shape)
 
 
-def _kitti_images(folder: Path) -> list[Path]:
-    """Those of the left color camera, or else of the left gray one."""
+def _list_kitti_images(folder: Path) -> list[Path]:
+    """The images of the left color camera, or else of the left gray one."""
     return sorted(folder.glob("image_2/*.png")) or sorted(folder.glob("image_0/*.png"))
 
 
-def _kitti_truth(images: Sequence[Path]) -> GroundTruth:
+def _read_kitti(images: Sequence[Path]) -> GroundTruth:
     """Poses, and the projection matrices P0 to P3, refer to camera 0. `Tr` leads from the lidar to it."""
-    folder, (height, width) = images[0].parents[1], _size(images)
-    scans = _existing([folder / "velodyne" / f"{image.stem}.bin" for image in images])
+    folder, (height, width) = images[0].parents[1], _read_size(images)
+    scans = _number_existing([folder / "velodyne" / f"{image.stem}.bin" for image in images])
     calibration = str(folder / "calib.txt")
     with reading.expect(calibration, "the matrices P0 to P3, and Tr if there are lidar scans"):
         lines = (line.split(":") for line in tables.lines(calibration) if line.strip())
@@ -208,21 +192,21 @@ def _kitti_truth(images: Sequence[Path]) -> GroundTruth:
     # KITTI has the centers of pixels at integers, and we have their corners there.
     to_pixels = np.array([[1, 0, 0.5], [0, 1, 0.5], [0, 0, 1]]) @ from_lidar
     return GroundTruth(
-        height=height,
-        width=width,
+        frames=range(len(images)),
+        size=(height, width),
         world_from_cam=world_from_cam,
-        focal_px=float(projection[0, 0]),
-        depth={number: partial(_lidar_depth, uri, to_pixels, height, width) for number, uri in scans.items()},
+        intrinsics=dict.fromkeys(range(len(images)), npz.intrinsics_of(projection)),
+        depth=OnDemand(lambda uri: _read_lidar_depth(uri, to_pixels, height, width), scans),
     )
 
 
-def _lidar_depth(uri: str, projection: np.ndarray, height: int, width: int) -> np.ndarray:
+def _read_lidar_depth(uri: str, projection: np.ndarray, height: int, width: int) -> np.ndarray:
     with reading.expect(uri, "x, y, z and reflectance of each point as float32"):
         points = np.fromfile(uri, "<f4").reshape(-1, 4)[:, :3]
-    return _depth_of_points(points, projection, height, width)
+    return _project_depth(points, projection, height, width)
 
 
-def _depth_of_points(points: np.ndarray, projection: np.ndarray, height: int, width: int) -> np.ndarray:
+def _project_depth(points: np.ndarray, projection: np.ndarray, height: int, width: int) -> np.ndarray:
     """The depth of the nearest point in each pixel, and 0 where there is none. `projection` is 3 x 4."""
     projected = points @ projection[:, :3].T + projection[:, 3]
     projected = projected[projected[:, 2] > 0]
@@ -233,10 +217,10 @@ def _depth_of_points(points: np.ndarray, projection: np.ndarray, height: int, wi
     return np.where(np.isfinite(depth), depth, 0)
 
 
-def _existing(paths: Sequence[Path]) -> dict[int, str]:
+def _number_existing(paths: Sequence[Path]) -> dict[int, str]:
     return {number: str(path) for number, path in enumerate(paths) if path.exists()}
 
 
-def _size(images: Sequence[Path]) -> tuple[int, int]:
+def _read_size(images: Sequence[Path]) -> tuple[int, int]:
     height, width, _ = reading.read_rgb(str(images[0])).shape
     return height, width

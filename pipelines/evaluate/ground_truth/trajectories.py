@@ -13,6 +13,11 @@ _COLMAP_IMAGE = re.compile(r"\s*\d+((?:\s+[-+.\deE]+){7})\s+\d+\s+(.*[^-+.\deE\s
 """IMAGE_ID, QW, QX, QY, QZ, TX, TY, TZ, CAMERA_ID, NAME. The line after it holds only numbers, or nothing."""
 
 
+def frame_order(name: str) -> tuple[int, str]:
+    """The key that sorts file names by their last number."""
+    return int((re.findall(r"\d+", name) or [-1])[-1]), name
+
+
 def read(uri: str) -> Float64[np.ndarray, "T 4 4"]:
     """world_from_cam of every frame.
 
@@ -21,7 +26,7 @@ def read(uri: str) -> Float64[np.ndarray, "T 4 4"]:
     """
     images = [match for line in tables.lines(uri) if (match := _COLMAP_IMAGE.match(line))]
     if images:
-        images.sort(key=lambda match: (int((re.findall(r"\d+", match[2]) or [-1])[-1]), match[2]))
+        images.sort(key=lambda match: frame_order(match[2]))
         rows = np.array([match[1].split() for match in images], np.float64)
         return poses.inverse(poses.pose(poses.rotation(rows[:, :4]), rows[:, 4:]))
     rows = tables.numbers(uri)

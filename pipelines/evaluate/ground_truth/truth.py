@@ -1,211 +1,137 @@
-"""Ground truth from a dataset's shards or from .npz files, cut and resized like the clip that is compared with it.
+"""The one type of ground truth. The other modules of this package read files, datasets and runs into it."""
 
-A ground-truth file is an `.npz` named like its video. Its arrays: `shape` (T, H, W), `depth_delta` (u16, see `_depth`),
-`valid`, `dynamic` and `visible` as packed bits, `world_from_cam` (T, 4, 4), `intrinsics` (fx, fy, cx, cy), and for the
-pairs that start at `frames`: `flow_forward`, `scene_flow`.
-"""
-
-import io
-import itertools
-import math
-import zipfile
-import zlib
-from collections.abc import Collection, Iterator
-from dataclasses import dataclass, replace
-from pathlib import Path, PurePosixPath
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import pairwise
+from pathlib import PurePosixPath
 from typing import Any
 
 import numpy as np
-from jaxtyping import Bool, Float32, Float64, Int64
 
-from shared import files, shards
-from shared.clip import AnnotatedClip
-from shared.errors import InputError
+from shared.clip import AnnotatedClip, Clip
+from shared.source_map import Size, SourceMap
+
+PerFrame = Mapping[int, np.ndarray]
+"""A label by frame number. Frames without the label are missing."""
+
+_OF_STEPS = ("flow", "visible", "scene_flow", "scene_flow_valid")
+
+
+class OnDemand(PerFrame):
+    """A label that is read when it is asked for, so that a long video need not fit in memory: `read(sources[number])`."""
+
+    def __init__(self, read: Callable[[Any], np.ndarray], sources: Mapping[int, Any]) -> None:
+        self._read, self._sources = read, sources
+
+    def __getitem__(self, number: int) -> np.ndarray:
+        return self._read(self._sources[number])
+
+    def __contains__(self, number: object) -> bool:
+        return number in self._sources
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._sources)
+
+    def __len__(self) -> int:
+        return len(self._sources)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Truth:
-    """Ground truth for some frames of a source. Flow and scene flow lead from the first to the second frame of each pair."""
+class GroundTruth:
+    """The labels of a video, with the conventions of `AnnotatedClip`. A map covers the whole frame, at any resolution."""
 
-    name: str
-    """The source's file name without folder and suffix."""
-    frames: Int64[np.ndarray, " T"]
-    z: Float32[np.ndarray, "T H W"] | None = None
-    valid: Bool[np.ndarray, "T H W"] | None = None
-    world_from_cam: Float64[np.ndarray, "T 4 4"] | None = None
-    intrinsics: Float64[np.ndarray, "T 4"] | None = None
-    dynamic: Bool[np.ndarray, "T H W"] | None = None
-    pairs: Int64[np.ndarray, "P 2"]
-    flow: Float32[np.ndarray, "P H W 2"] | None = None
-    visible: Bool[np.ndarray, "P H W"] | None = None
-    scene_flow: Float32[np.ndarray, "P H W 3"] | None = None
-    scene_flow_valid: Bool[np.ndarray, "P H W"] | None = None
+    frames: Sequence[int]
+    """The numbers of the video's frames. Flow and scene flow lead from each to the next of these."""
+    size: Size | None = None
+    """The frame size that intrinsics, flow and `track_px` refer to. None if only depth, masks and poses are known."""
+    shows_source: bool = True
+    """False for the labels of a clip, whose frames are already cropped."""
+    world_from_cam: PerFrame = field(default_factory=dict)
+    intrinsics: PerFrame = field(default_factory=dict)
+    depth: PerFrame = field(default_factory=dict)
+    """0 where it is unknown."""
+    dynamic: PerFrame = field(default_factory=dict)
+    flow: PerFrame = field(default_factory=dict)
+    visible: PerFrame = field(default_factory=dict)
+    """True where a pixel is also seen in the next frame."""
+    scene_flow: PerFrame = field(default_factory=dict)
+    scene_flow_valid: PerFrame = field(default_factory=dict)
+    """If it is empty, scene flow is valid everywhere."""
+    track: PerFrame = field(default_factory=dict)
+    """The position of one moving point in the camera's frame. Without poses, the camera is taken to be fixed."""
+    track_px: PerFrame = field(default_factory=dict)
+    """The pixel coordinates at which the point of `track` is seen."""
+    static: bool = False
+    """Whether it is known that nothing in the scene moves."""
 
-    def covers(self, clip: AnnotatedClip) -> bool:
-        return bool(np.isin(clip.frames, self.frames).all())
+    @classmethod
+    def from_clip(cls, clip: AnnotatedClip) -> "GroundTruth":
+        """Takes the labels of a clip as ground truth."""
+        frames, labels = clip.frames.tolist(), {}
+        if clip.depth is not None:
+            labels["depth"] = np.where(clip.depth.valid, clip.depth.z, np.float32(0))
+        if clip.cameras is not None:
+            labels |= {"world_from_cam": clip.cameras.world_from_cam, "intrinsics": clip.cameras.intrinsics}
+        if clip.flow is not None:
+            labels["flow"] = clip.flow.forward
+        if clip.motion is not None:
+            labels |= {name: getattr(clip.motion, name) for name in ("dynamic", "scene_flow", "scene_flow_valid")}
+        by_frame: dict[str, Any] = {name: dict(zip(frames, values)) for name, values in labels.items()}
+        return cls(frames=frames, size=clip.shape[1:], shows_source=False, **by_frame)
 
-    def for_clip(self, clip: AnnotatedClip) -> "Truth":
-        """The ground truth of the clip's frames at the clip's size, in the frame of the clip's first camera."""
-        return self._select_pairs(clip)._select_frames(clip)._resize(*clip.shape[1:])
+    def covers(self, clip: Clip) -> bool:
+        return set(clip.frames.tolist()) <= set(self.frames)
 
-    def _select_pairs(self, clip: AnnotatedClip) -> "Truth":
-        wanted = set(zip(clip.frames[:-1].tolist(), clip.frames[1:].tolist()))
-        kept = np.array([tuple(pair) in wanted for pair in self.pairs.tolist()], bool)
-        per_pair = ("pairs", "flow", "visible", "scene_flow", "scene_flow_valid")
-        return replace(self, **{name: part[kept] for name in per_pair if (part := getattr(self, name)) is not None})
+    def for_clip(self, clip: Clip) -> "GroundTruth":
+        """The labels by position in the clip, resized and cropped as its frames were, in the frame of the first camera."""
+        numbers, size, mapping = clip.frames.tolist(), clip.shape[1:], self._source_map(clip)
+        steps = set(pairwise(self.frames))
+        starts = {first for first, second in pairwise(numbers) if (first, second) in steps}
+        zoom = np.divide(mapping.source_size, self.size or mapping.source_size)[::-1]  # the video may be a resized copy
+        centers = np.stack(np.meshgrid(np.arange(size[1]), np.arange(size[0])), -1) + 0.5
+        x, y = np.moveaxis(mapping.to_source(centers, size) / mapping.source_size[::-1], -1, 0)
 
-    def _select_frames(self, clip: AnnotatedClip) -> "Truth":
-        order = np.argsort(self.frames)
-        at = order[np.searchsorted(self.frames, clip.frames, sorter=order)]
-        names = ("frames", "z", "valid", "world_from_cam", "intrinsics", "dynamic")
-        parts: dict[str, Any] = {name: part[at] for name in names if (part := getattr(self, name)) is not None}
-        if self.world_from_cam is None:
-            return replace(self, **parts)
-        first_from_world = np.linalg.inv(self.world_from_cam[at[0]])
-        parts["world_from_cam"] = first_from_world @ parts["world_from_cam"]
-        if self.scene_flow is not None:
-            parts["scene_flow"] = (self.scene_flow @ first_from_world[:3, :3].T).astype(np.float32)
-        return replace(self, **parts)
+        def take_nearest(values: np.ndarray) -> np.ndarray:
+            height, width = values.shape[:2]
+            return values[(y * height).astype(int).clip(0, height - 1), (x * width).astype(int).clip(0, width - 1)]
 
-    def _resize(self, height: int, width: int) -> "Truth":
-        """Resize to cover this size and crop the center, as `annotate` does with videos. Each pixel takes the nearest value."""
-        arrays = [part for part in (self.z, self.dynamic, self.flow, self.scene_flow) if part is not None]
-        if not arrays or arrays[0].shape[1:3] == (height, width):
-            return self
-        from_height, from_width = arrays[0].shape[1:3]
-        scale = max(height / from_height, width / from_width)
-        left, top = (from_width * scale - width) / 2, (from_height * scale - height) / 2
-        rows = (((np.arange(height) + 0.5 + top) / scale).astype(int)).clip(0, from_height - 1)
-        columns = (((np.arange(width) + 0.5 + left) / scale).astype(int)).clip(0, from_width - 1)
-        names = ("z", "valid", "dynamic", "flow", "visible", "scene_flow", "scene_flow_valid")
-        parts: dict[str, Any] = {
-            name: part[:, rows[:, None], columns] for name in names if (part := getattr(self, name)) is not None
-        }
-        if self.flow is not None:
-            parts["flow"] = parts["flow"] * np.float32(scale)
-        if self.intrinsics is not None:
-            parts["intrinsics"] = self.intrinsics * scale - (0, 0, left, top)
-        return replace(self, **parts)
+        def select(name: str, convert: Callable[[Any], np.ndarray]) -> dict[int, np.ndarray]:
+            label = getattr(self, name)
+            known = starts.intersection(label) if name in _OF_STEPS else label
+            return {t: convert(label[number]) for t, number in enumerate(numbers) if number in known}
 
+        first_from_world = np.linalg.inv(next(iter(select("world_from_cam", np.asarray).values()), np.eye(4)))
+        flow_scale = (zoom * size[::-1] / mapping.window[2:]).astype(np.float32)
+        return GroundTruth(
+            frames=range(len(numbers)),
+            size=size,
+            shows_source=False,
+            world_from_cam=select("world_from_cam", lambda pose: first_from_world @ pose.astype(np.float64)),
+            intrinsics=select("intrinsics", lambda k: mapping.clip_intrinsics(tuple(k * np.tile(zoom, 2)), size)),
+            depth=select("depth", lambda z: np.nan_to_num(take_nearest(z).astype(np.float32), posinf=0)),
+            dynamic=select("dynamic", lambda mask: take_nearest(mask) > 0),
+            flow=select("flow", lambda flow: take_nearest(flow) * flow_scale),
+            visible=select("visible", take_nearest),
+            scene_flow=select("scene_flow", lambda flow: np.float32(take_nearest(flow) @ first_from_world[:3, :3].T)),
+            scene_flow_valid=select("scene_flow_valid", take_nearest),
+            track=select("track", np.asarray),
+            track_px=select("track_px", lambda uv: mapping.from_source(uv * zoom, size)),
+            static=self.static,
+        )
 
-class TruthSet:
-    """All ground truth of a run or of a folder of .npz files, by the name of its source. One clip at a time is in memory."""
-
-    def __init__(self, uri: str) -> None:
-        self._uri = uri
-        self._entries: dict[str, list[Any]] = {}
-        """URIs of ground-truth files, or rows of an index."""
-        for entry in list(files.list_files(uri, (".npz",))) or list(self._rows()):
-            name = stem(entry if isinstance(entry, str) else entry["source"])
-            self._entries.setdefault(name, []).append(entry)
-        if not self._entries:
-            raise InputError(f"{uri}: holds no ground truth, expected annotated shards or .npz files")
-
-    def __len__(self) -> int:
-        return sum(map(len, self._entries.values()))
-
-    @property
-    def names(self) -> Collection[str]:
-        return self._entries.keys()
-
-    def named(self, name: str) -> Iterator[Truth]:
-        return map(self._read, self._entries.get(name, []))
-
-    def in_order(self) -> Iterator[Truth]:
-        return map(self._read, itertools.chain.from_iterable(self._entries.values()))
-
-    def _rows(self) -> Iterator[dict[str, Any]]:
-        for table in shards.iter_index(self._uri):
-            for row in table.select(["clip_id", "status", "source", "shard", "parts"]).to_pylist():
-                if row["status"] == "annotated":
-                    yield row
-
-    def _read(self, entry: Any) -> Truth:
-        if isinstance(entry, str):
-            return from_npz(entry)
-        return from_clip(shards.read_clip(shards.folder_of(self._uri), entry))
+    def _source_map(self, clip: Clip) -> SourceMap:
+        """Where the clip's pixels are in these labels. A clip that stores no map was cropped at the center."""
+        if self.shows_source and clip.source_map is not None:
+            return clip.source_map
+        maps = (values.shape[:2] for label in (self.depth, self.dynamic) for values in label.values())
+        return SourceMap.centered(self.size or next(maps, clip.shape[1:]), clip.shape[1:])
 
 
-def stem(uri: str) -> str:
-    """`bucket/a.b.mp4` -> `a.b`."""
+def stack(label: PerFrame, numbers: Iterable[int] | None = None) -> np.ndarray:
+    """One array of a label's frames: those with these numbers, or all."""
+    return np.stack([label[number] for number in (label if numbers is None else numbers)])
+
+
+def video_name(uri: str) -> str:
+    """The name by which a video and its ground truth are matched: `bucket/a.b.mp4` -> `a.b`."""
     return PurePosixPath(uri.rstrip("/")).stem
-
-
-def from_clip(clip: AnnotatedClip) -> Truth:
-    """Use the labels of a clip as ground truth."""
-    depth, cameras, motion = clip.depth, clip.cameras, clip.motion
-    return Truth(
-        name=stem(clip.source),
-        frames=clip.frames,
-        z=depth and depth.z,
-        valid=depth and depth.valid,
-        world_from_cam=cameras and cameras.world_from_cam,
-        intrinsics=cameras and cameras.intrinsics,
-        dynamic=motion and motion.dynamic,
-        pairs=np.stack((clip.frames[:-1], clip.frames[1:]), axis=1),
-        flow=clip.flow and clip.flow.forward,
-        scene_flow=motion and motion.scene_flow,
-        scene_flow_valid=motion and motion.scene_flow_valid,
-    )
-
-
-def from_npz(path: str | Path) -> Truth:
-    """Read a ground-truth file. Raises an InputError that names the array that is missing or has the wrong shape."""
-    data = files.read_bytes(str(path))
-    try:
-        with zipfile.ZipFile(io.BytesIO(data)), np.load(io.BytesIO(data), allow_pickle=False) as arrays:
-            return _truth(stem(str(path)), {name: arrays[name] for name in arrays.files})
-    except KeyError as missing:
-        raise InputError(f"{path}: holds no array {missing}, expected a ground-truth file") from None
-    except (ValueError, zipfile.BadZipFile, zlib.error) as error:
-        raise InputError(f"{path}: not a ground-truth file: {error}") from None
-
-
-def _truth(name: str, arrays: dict[str, np.ndarray]) -> Truth:
-    shape = tuple(arrays["shape"].tolist())
-    starts = arrays["frames"].astype(np.int64)
-    _check_shapes(arrays, shape, len(starts))
-    valid = _bits(arrays["valid"], shape)
-    return Truth(
-        name=name,
-        frames=np.arange(shape[0]),
-        z=np.where(valid, _depth(arrays["depth_delta"]), np.float32(0)),
-        valid=valid,
-        world_from_cam=arrays["world_from_cam"],
-        intrinsics=np.tile(arrays["intrinsics"], (shape[0], 1)),
-        dynamic=_bits(arrays["dynamic"], shape),
-        pairs=np.stack((starts, starts + 1), axis=1),
-        flow=arrays["flow_forward"].astype(np.float32),
-        visible=_bits(arrays["visible"], (len(starts), *shape[1:])),
-        scene_flow=arrays["scene_flow"].astype(np.float32),
-    )
-
-
-def _check_shapes(arrays: dict[str, np.ndarray], shape: tuple[int, ...], pairs: int) -> None:
-    """Check the shapes of all arrays, because missing bits would otherwise be read as zeros."""
-    if len(shape) != 3:
-        raise InputError(f"shape is {shape}, expected frames, height and width")
-    frames, *size = shape
-    shapes: dict[str, tuple[int, ...]] = {
-        "depth_delta": shape,
-        "valid": (-(-math.prod(shape) // 8),),
-        "dynamic": (-(-math.prod(shape) // 8),),
-        "visible": (-(-pairs * math.prod(size) // 8),),
-        "world_from_cam": (frames, 4, 4),
-        "intrinsics": (4,),
-        "flow_forward": (pairs, *size, 2),
-        "scene_flow": (pairs, *size, 3),
-    }
-    for name, expected in shapes.items():
-        if arrays[name].shape != expected:
-            raise InputError(f"{name} has the shape {arrays[name].shape}, expected {expected}")
-
-
-def _depth(delta: np.ndarray) -> np.ndarray:
-    """z = exp(q · 1.5e-4 - 3), q the running sum of `delta` along a row, modulo 2¹⁶."""
-    q = np.cumsum(delta, axis=-1, dtype=np.uint16)
-    return np.exp(q * 1.5e-4 - 3).astype(np.float32)
-
-
-def _bits(packed: np.ndarray, shape: tuple[int, ...]) -> np.ndarray:
-    return np.unpackbits(packed, count=int(np.prod(shape))).reshape(shape).astype(bool)

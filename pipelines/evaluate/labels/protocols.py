@@ -64,6 +64,10 @@ class DepthRule(Config):
     min_pixels: Annotated[int, Field(ge=1)] = 1
     """Frames with fewer valid pixels are left out."""
 
+    def weigh(self, sequence: Mapping[str, float], _name: str) -> float:
+        """The weight of a sequence with these scores in the mean over sequences."""
+        return sequence["pixels"] if self.weigh_by_pixels else 1.0
+
 
 class CameraRule(Config):
     """How camera trajectories are compared: by ATE and relative pose errors after Sim(3) alignment, and by the AUC of
@@ -208,9 +212,8 @@ class DepthScore:
         frames = [self._align(frame) for frame in self._frames] if self._rule.per_frame else self._align_together()
         if self._rule.average == "pixels":
             frames = [_concatenate(frames)]
-        errors = [metrics.depth(estimate, true) for estimate, true in frames]
+        means = metrics.average([metrics.depth(estimate, true) for estimate, true in frames])
         pixels = sum(len(true) for _, true in frames)
-        means = {name: float(np.mean([error[name] for error in errors])) for name in errors[0]}
         return {**means, "pixels": float(pixels), "coverage": pixels / self._true_pixels}
 
     def _align_together(self) -> list[tuple[Values, Values]]:
@@ -226,13 +229,16 @@ class DepthScore:
         return _clip(_invert(moved.clamp(min=1e-3)) if inverse else moved, self._rule.clip_after), true
 
 
-def depth_total(rule: DepthRule, sequences: Sequence[Mapping[str, float]]) -> dict[str, float]:
-    """The mean over sequences, weighted by pixels if the rule says so."""
-    weights = [scores["pixels"] if rule.weigh_by_pixels else 1.0 for scores in sequences]
-    return {name: float(np.average([scores[name] for scores in sequences], weights=weights)) for name in sequences[0]}
+def score_cameras(
+    rule: CameraRule, predicted: Float[Tensor, "T 4 4"], truth: Float[Tensor, "T 4 4"]
+) -> dict[str, float]:
+    """ATE, relative pose errors and the AUC of pairs of one sequence."""
+    errors = metrics.cameras(predicted, truth, scene_depth=0.0)
+    aucs = {f"auc{deg}": metrics.pairwise_auc(predicted, truth, deg, fold=rule.fold_direction) for deg in rule.auc_deg}
+    return {name: errors[name] for name in ("ate", "rpe_translation", "rpe_rotation_deg")} | aucs
 
 
-def region_and_boundary(
+def score_masks(
     rule: MaskRule, predicted: Sequence[Bool[np.ndarray, "H W"]], truth: Sequence[Bool[np.ndarray, "H W"]]
 ) -> dict[str, float]:
     """J, F and their mean over the frames of one sequence."""

@@ -8,8 +8,10 @@ poses of a static camera, is not counted.
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+import cv2
 import numpy as np
 from jaxtyping import Float32, Float64
+from scipy.spatial.transform import Rotation
 
 from pipelines.evaluate.thresholds.edits import scale_depth, scale_focal, with_poses
 from shared.clip import AnnotatedClip, Flow
@@ -30,7 +32,7 @@ class Corruption:
     harmful: float
 
 
-def changed(clip: AnnotatedClip, other: AnnotatedClip) -> bool:
+def labels_differ(clip: AnnotatedClip, other: AnnotatedClip) -> bool:
     """Whether any label differs by more than rounding."""
     return any(np.abs(a - b).max(initial=0) > 1e-9 for a, b in zip(_arrays(clip), _arrays(other)))
 
@@ -48,31 +50,29 @@ def _arrays(clip: AnnotatedClip) -> list[np.ndarray]:
     return arrays
 
 
-def _scale_drift(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
+def _drift_scale(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
     ramp = np.exp(rng.choice((-1, 1)) * np.log1p(strength) * np.linspace(0, 1, clip.shape[0]))
     return scale_depth(clip, ramp)
 
 
-def _scale_flicker(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
+def _flicker_scale(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
     return scale_depth(clip, np.exp(rng.normal(0, strength, clip.shape[0])))
 
 
-def _other_unit(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
+def _change_unit(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
     """Depth in another unit than the cameras. No change if the camera never moves: then its positions have no unit."""
     if np.ptp(_poses(clip)[:, :3, 3], axis=0).max() < 1e-6 * _median_depth(clip):
         return clip
     return scale_depth(clip, (1 + strength) ** rng.choice((-1, 1)))
 
 
-def _uneven_depth(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
+def _bend_depth(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
     waves = np.stack([_smooth_noise(clip.shape[1:], 0.15, rng) for _ in range(clip.shape[0])])
     return scale_depth(clip, np.exp(strength * waves))
 
 
-def _wide_edges(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
+def _widen_edges(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
     """Near surfaces grow over what is behind them."""
-    import cv2
-
     assert clip.depth is not None
     reach = max(1, round(strength * clip.shape[2] / 720))
     kernel = cv2.getStructuringElement(cv2.MORPH_ELLIPSE, (2 * reach + 1, 2 * reach + 1))
@@ -80,22 +80,20 @@ def _wide_edges(clip: AnnotatedClip, strength: float, rng: np.random.Generator) 
     return clip.with_(depth=replace(clip.depth, z=np.where(clip.depth.valid, z, 0).astype(np.float32)))
 
 
-def _center_jitter(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
+def _jitter_centers(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
     poses = _poses(clip).copy()
     poses[1:, :3, 3] += rng.normal(0, strength * _median_depth(clip), (len(poses) - 1, 3))
     return with_poses(clip, poses)
 
 
-def _rotation_jitter(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
-    from scipy.spatial.transform import Rotation
-
+def _jitter_rotations(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
     poses = _poses(clip).copy()
     rotations = Rotation.from_rotvec(rng.normal(0, strength, (len(poses) - 1, 3)), degrees=True)
     poses[1:, :3, :3] = poses[1:, :3, :3] @ rotations.as_matrix()
     return with_poses(clip, poses)
 
 
-def _longer_focal(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
+def _change_focal(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
     return scale_focal(clip, (1 + strength) ** rng.choice((-1, 1)))
 
 
@@ -103,7 +101,7 @@ def _zoom(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> Ann
     return scale_focal(clip, np.linspace(1, 1 + strength, clip.shape[0]))
 
 
-def _noisy_flow(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
+def _add_flow_noise(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
     """The errors are of patches, as flow networks make them, not of single pixels."""
     error = strength * clip.shape[2] / 720 / np.sqrt(2)
 
@@ -116,60 +114,60 @@ def _noisy_flow(clip: AnnotatedClip, strength: float, rng: np.random.Generator) 
     return clip.with_(flow=noisy(clip.flow), key_flow=noisy(clip.key_flow))
 
 
-def _swapped_poses(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
-    """`strength` pairs of cameras, four frames apart, change places."""
+def _swap_poses(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
+    """`strength` pairs of cameras, four frames apart, are swapped."""
     order = np.arange(clip.shape[0])
     for start in rng.choice(np.arange(1, clip.shape[0] - 4), round(strength), replace=False):
         order[[start, start + 4]] = order[[start + 4, start]]
     return with_poses(clip, _poses(clip)[order])
 
 
-def _frozen(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
+def _freeze_camera(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
     """The camera stops after 1 - `strength` of the clip."""
     last = int((1 - strength) * (clip.shape[0] - 1))
     return with_poses(clip, _poses(clip)[np.minimum(np.arange(clip.shape[0]), last)])
 
 
-def _inverted(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
+def _invert_poses(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
     return with_poses(clip, np.linalg.inv(_poses(clip)))
 
 
-def _missed_objects(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
+def _erase_motion(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
     assert clip.motion is not None
     static = replace(clip.motion, dynamic=np.zeros_like(clip.motion.dynamic))
-    return _with_scene_flow(clip.with_(motion=static), np.zeros_like)
+    return _change_scene_flow(clip.with_(motion=static), np.zeros_like)
 
 
-def _wrong_scene_flow(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
-    """An error of `strength` times its length, in one random direction."""
+def _skew_scene_flow(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
+    """Adds to scene flow an error of `strength` times its length, in one random direction."""
     axis = rng.normal(size=3)
     axis *= strength / np.linalg.norm(axis)
-    return _with_scene_flow(clip, lambda flow: flow + np.linalg.norm(flow, axis=-1, keepdims=True) * axis)
+    return _change_scene_flow(clip, lambda flow: flow + np.linalg.norm(flow, axis=-1, keepdims=True) * axis)
 
 
-def _leaking_scene_flow(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
-    """As if it held camera motion: everything moves by `strength` of the median depth."""
+def _shift_scene_flow(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
+    """Moves everything by `strength` of the median depth, as if scene flow included the camera's motion."""
     offset = strength * _median_depth(clip)
-    return _with_scene_flow(clip, lambda flow: flow + offset)
+    return _change_scene_flow(clip, lambda flow: flow + offset)
 
 
 CORRUPTIONS = (
-    Corruption(name="scale_drift", what="depth grows by {:.0%} through the clip", apply=_scale_drift, mild=0.05, harmful=0.4),
-    Corruption(name="scale_flicker", what="depth scale of each frame off by {:.1%}", apply=_scale_flicker, mild=0.01, harmful=0.2),
-    Corruption(name="other_unit", what="depth {:.0%} larger than the cameras' unit", apply=_other_unit, mild=0.03, harmful=0.5),
-    Corruption(name="uneven_depth", what="depth of patches off by {:.0%}", apply=_uneven_depth, mild=0.02, harmful=0.2),
-    Corruption(name="wide_edges", what="near surfaces {:.0f} px too wide", apply=_wide_edges, mild=3.0, harmful=24.0),
-    Corruption(name="center_jitter", what="centers off by {:.2%} of the depth", apply=_center_jitter, mild=0.0003, harmful=0.02),
-    Corruption(name="rotation_jitter", what="cameras rotated by {:.2f}° an axis", apply=_rotation_jitter, mild=0.02, harmful=0.5),
-    Corruption(name="focal_error", what="focal length off by {:.0%}", apply=_longer_focal, mild=0.03, harmful=0.5),
+    Corruption(name="scale_drift", what="depth grows by {:.0%} through the clip", apply=_drift_scale, mild=0.05, harmful=0.4),
+    Corruption(name="scale_flicker", what="depth scale of each frame off by {:.1%}", apply=_flicker_scale, mild=0.01, harmful=0.2),
+    Corruption(name="other_unit", what="depth {:.0%} larger than the cameras' unit", apply=_change_unit, mild=0.03, harmful=0.5),
+    Corruption(name="uneven_depth", what="depth of patches off by {:.0%}", apply=_bend_depth, mild=0.02, harmful=0.2),
+    Corruption(name="wide_edges", what="near surfaces {:.0f} px too wide", apply=_widen_edges, mild=3.0, harmful=24.0),
+    Corruption(name="center_jitter", what="centers off by {:.2%} of the depth", apply=_jitter_centers, mild=0.0003, harmful=0.02),
+    Corruption(name="rotation_jitter", what="cameras rotated by {:.2f}° an axis", apply=_jitter_rotations, mild=0.02, harmful=0.5),
+    Corruption(name="focal_error", what="focal length off by {:.0%}", apply=_change_focal, mild=0.03, harmful=0.5),
     Corruption(name="zoom", what="focal length drifts by {:.0%}", apply=_zoom, mild=0.02, harmful=0.5),
-    Corruption(name="flow_noise", what="flow of patches off by {:.1f} px", apply=_noisy_flow, mild=0.5, harmful=6.0),
-    Corruption(name="swapped_poses", what="{:.0f} pairs of cameras exchanged", apply=_swapped_poses, mild=None, harmful=2.0),
-    Corruption(name="frozen_camera", what="the camera stops for the last {:.0%}", apply=_frozen, mild=None, harmful=0.9),
-    Corruption(name="inverted_poses", what="world-from-camera is camera-from-world", apply=_inverted, mild=None, harmful=1.0),
-    Corruption(name="missed_objects", what="no pixel is marked dynamic", apply=_missed_objects, mild=None, harmful=1.0),
-    Corruption(name="wrong_scene_flow", what="scene flow off by {:.0%} of itself", apply=_wrong_scene_flow, mild=0.05, harmful=1.0),
-    Corruption(name="leaking_scene_flow", what="all moves {:.1%} of depth", apply=_leaking_scene_flow, mild=None, harmful=0.005),
+    Corruption(name="flow_noise", what="flow of patches off by {:.1f} px", apply=_add_flow_noise, mild=0.5, harmful=6.0),
+    Corruption(name="swapped_poses", what="{:.0f} pairs of cameras exchanged", apply=_swap_poses, mild=None, harmful=2.0),
+    Corruption(name="frozen_camera", what="the camera stops for the last {:.0%}", apply=_freeze_camera, mild=None, harmful=0.9),
+    Corruption(name="inverted_poses", what="world-from-camera is camera-from-world", apply=_invert_poses, mild=None, harmful=1.0),
+    Corruption(name="missed_objects", what="no pixel is marked dynamic", apply=_erase_motion, mild=None, harmful=1.0),
+    Corruption(name="wrong_scene_flow", what="scene flow off by {:.0%} of itself", apply=_skew_scene_flow, mild=0.05, harmful=1.0),
+    Corruption(name="leaking_scene_flow", what="all moves {:.1%} of depth", apply=_shift_scene_flow, mild=None, harmful=0.005),
 )  # fmt: skip
 
 
@@ -178,8 +176,8 @@ def _poses(clip: AnnotatedClip) -> Float64[np.ndarray, "T 4 4"]:
     return clip.cameras.world_from_cam
 
 
-def _with_scene_flow(clip: AnnotatedClip, change: Callable[[np.ndarray], np.ndarray]) -> AnnotatedClip:
-    """From frame to frame, and between latent frames where there is one."""
+def _change_scene_flow(clip: AnnotatedClip, change: Callable[[np.ndarray], np.ndarray]) -> AnnotatedClip:
+    """Applies `change` to the scene flow between frames, and to that between latent frames."""
     assert clip.motion is not None
     flows = {"scene_flow": clip.motion.scene_flow, "key_scene_flow": clip.motion.key_scene_flow}
     changed = {name: change(flow).astype(np.float32) for name, flow in flows.items() if flow is not None}
@@ -199,9 +197,7 @@ def _patches(like: Float32[np.ndarray, "P H W 2"], rng: np.random.Generator) -> 
 
 
 def _smooth_noise(shape: tuple[int, ...], part: float, rng: np.random.Generator) -> Float64[np.ndarray, "H W"]:
-    """With a standard deviation of 1, in patches as large as `part` of the longer side."""
-    import cv2
-
+    """Noise with a standard deviation of 1, in patches as large as `part` of the longer side."""
     sigma = part * max(shape)
     noise = cv2.GaussianBlur(rng.normal(size=shape), (0, 0), sigma)
     return (noise - noise.mean()) / noise.std()

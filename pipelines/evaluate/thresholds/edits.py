@@ -9,7 +9,7 @@ from shared.clip import AnnotatedClip, Depth
 
 
 def scale_depth(clip: AnnotatedClip, factor: float | np.ndarray) -> AnnotatedClip:
-    """By one factor, one for each frame (T), or one for each pixel (T H W)."""
+    """Multiplies depth by one factor, by one for each frame (T), or by one for each pixel (T H W)."""
     assert clip.depth is not None
     factor = np.asarray(factor)
     z = clip.depth.z * (factor if factor.ndim == 3 else factor.reshape(-1, 1, 1))
@@ -17,21 +17,21 @@ def scale_depth(clip: AnnotatedClip, factor: float | np.ndarray) -> AnnotatedCli
 
 
 def scale_focal(clip: AnnotatedClip, factor: float | np.ndarray) -> AnnotatedClip:
-    """By one factor, or one for each frame (T)."""
+    """Multiplies the focal length by one factor, or by one for each frame (T)."""
     assert clip.cameras is not None
     intrinsics = clip.cameras.intrinsics.copy()
     intrinsics[:, :2] *= np.reshape(factor, (-1, 1))
     return clip.with_(cameras=replace(clip.cameras, intrinsics=intrinsics))
 
 
-def sliced_depth(depth: Depth, where: slice | tuple[slice, ...]) -> Depth:
-    """Some of its frames, rows and columns."""
+def slice_depth(depth: Depth, where: slice | tuple[slice, ...]) -> Depth:
+    """Selects some frames, rows and columns of depth."""
     confidence = None if depth.confidence is None else depth.confidence[where]
     return replace(depth, z=depth.z[where], valid=depth.valid[where], confidence=confidence)
 
 
 def with_poses(clip: AnnotatedClip, world_from_cam: Float64[np.ndarray, "T 4 4"]) -> AnnotatedClip:
-    """The last rows are made exact, as `Cameras` needs them."""
+    """The clip with other poses, whose last rows are made exact, as `Cameras` needs them."""
     assert clip.cameras is not None
     world_from_cam = world_from_cam.copy()
     world_from_cam[:, 3] = (0, 0, 0, 1)

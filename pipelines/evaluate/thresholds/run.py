@@ -1,4 +1,7 @@
-"""`worldreel calibrate`: how well the checks find wrong labels, on corrupted true labels or on the errors of annotators."""
+"""`worldreel calibrate`: how well the checks find wrong labels, on corrupted true labels or on the errors of annotators.
+
+Each function prints a page of Markdown and returns it. If `to` is given, it also writes the page to that file.
+"""
 
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -9,16 +12,19 @@ import pyarrow.compute as pc
 
 from curate.config import CurateRecipe
 from curate.verdicts import reviews, rules
-from pipelines.evaluate.thresholds import agreement, calibrate, usable
-from pipelines.evaluate.thresholds.usable import Usable
+from pipelines.evaluate.ground_truth import filmed, layouts
+from pipelines.evaluate.labels import right
+from pipelines.evaluate.labels.compare import compare
+from pipelines.evaluate.labels.run import evaluate_labels
+from pipelines.evaluate.thresholds import corruption_report, report
+from pipelines.evaluate.thresholds.report import Reference
 from shared import files, shards
 from shared.errors import InputError
 
 
 def corrupt_and_measure(clips: str, recipe: CurateRecipe, to: str | None) -> str:
-    """Corrupt the true labels of a run in known ways, and print how many of the errors each check finds.
+    """Corrupts the true labels of a run in known ways, and prints how many of the errors each check finds.
 
-    Like the others here it prints a page of Markdown, and writes it to the file `to` as well if that is given.
     Raises InputError if a clip has no true depth, cameras, flow and motion.
     """
     for table in shards.iter_index(clips):
@@ -31,68 +37,59 @@ def corrupt_and_measure(clips: str, recipe: CurateRecipe, to: str | None) -> str
                     f"{clips}: clip {row['clip_id']} {why}, expected the ground truth of a dataset; to judge estimated labels, "
                     "give --truth TRUE or --filmed FOLDER"
                 )
-    observed = calibrate.observe(shards.read_clips(clips))
-    return _print_page(calibrate.page(observed, recipe.checks, f"worldreel calibrate {clips}"), to)
+    observed = corruption_report.observe(shards.read_clips(clips))
+    return _print_page(corruption_report.page(observed, recipe.checks, f"worldreel calibrate {clips}"), to)
 
 
 def compare_with_truth(clips: str, truth: str, recipe: CurateRecipe, to: str | None) -> str:
-    """Judge estimated labels by their stored scores, and print how well the verdicts agree with the errors against ground truth.
-
-    Raises InputError if there is truth of none of the clips.
-    """
-    from pipelines.evaluate.labels import run as evaluate
-
-    table, result = evaluate.evaluate_labels(clips, truth)
+    """Prints how well the verdicts agree with exact ground truth. Raises InputError if no clip has any."""
+    table, result = evaluate_labels(clips, truth)
     print(table, end="\n\n")
-    errors = {
-        clip_id: {name: value for name, value in clip.items() if isinstance(value, float)}
-        for clip_id, clip in result["clips"].items()
-    }
-    rows = _index_rows(clips, errors)
-    errors_in_order = [errors[clip_id] for clip_id in rows["clip_id"].to_pylist()]
-    origin = f"Made by `worldreel calibrate {clips} --truth {truth}`."
-    return _print_page(usable.page(rules.judge(rows, recipe), errors_in_order, recipe, Usable(), origin), to)
+    judged, ids = _judge(clips, result["clips"], recipe)
+    reference = Reference.from_errors([result["clips"][clip_id] for clip_id in ids], right.EXACT)
+    return _print_page(report.page(judged, reference, recipe, f"worldreel calibrate {clips} --truth {truth}"), to)
 
 
 def compare_with_filmed(
     clips: str, folder: str, recipe: CurateRecipe, to: str | None, *, static: Sequence[str], held_out: Sequence[str]
 ) -> str:
-    """Print how well the verdicts agree with the ground truth of filmed datasets, and which thresholds would agree best.
+    """Prints how well the verdicts agree with filmed ground truth. Raises InputError if no clip has any.
 
-    `static` and `held_out` are shell patterns of sequences. Raises InputError if no clip of the run has ground truth.
+    `static` and `held_out` are shell patterns of sequences.
     """
-    from pipelines.evaluate.ground_truth import layouts
-    from pipelines.evaluate.thresholds import filmed
-
     sequences = layouts.find(Path(folder))
-    static, held_out = (layouts.matching(list(sequences), patterns) for patterns in (static, held_out))
-    found = {clip: (name, right) for clip, name, right in filmed.right_labels(Path(clips), sequences, static)}
-    if not found:
-        raise InputError(f"{folder}: has ground truth for no clip of {clips}, expected poses, depth or masks")
-    rows = _index_rows(clips, found)
-    names, labels = zip(*(found[clip_id] for clip_id in rows["clip_id"].to_pylist()))
+    static, held_out = (layouts.match_names(list(sequences), patterns) for patterns in (static, held_out))
+    rows, omitted = filmed.match_rows(Path(clips), sequences)
+    for sentence in omitted:
+        print(sentence)
+    errors, is_held_out = {}, {}
+    for name, clip, truth in filmed.read_clips(Path(clips), rows, sequences, static):
+        if right.FILMED.has_ground_truth(measured := compare(clip, truth)):
+            errors[clip.id], is_held_out[clip.id] = measured, name in held_out
+    if not errors:
+        raise InputError(f"{folder}: has ground truth for no clip of {clips}, expected poses, depth, masks or a track")
+    judged, ids = _judge(clips, errors, recipe)
+    reference = Reference.from_errors([errors[clip_id] for clip_id in ids], right.FILMED)
     command = f"worldreel calibrate {clips} --filmed {folder}"
-    page = filmed.page(rules.judge(rows, recipe), labels, np.isin(names, held_out), recipe, command)
-    return _print_page(page, to)
+    return _print_page(report.page(judged, reference, recipe, command, np.array([is_held_out[i] for i in ids])), to)
 
 
 def compare_with_reviews(clips: str, file: str, recipe: CurateRecipe, to: str | None) -> str:
-    """Print how well the verdicts agree with a person's reviews, and which thresholds would agree best.
-
-    Raises InputError if the run has none of the reviewed clips.
-    """
-    reviewed = reviews.read(file)
-    rows = _index_rows(clips, reviewed)
-    if not len(rows):
-        raise InputError(f"{clips}: holds none of the {len(reviewed)} clips of {file}")
-    command = f"worldreel calibrate {clips} --reviews {file}"
-    return _print_page(agreement.page(rules.judge(rows, recipe), reviewed, recipe, command), to)
+    """Prints how well the verdicts agree with a person's reviews. Raises InputError if the run has no reviewed clip."""
+    marks = reviews.read(file)
+    judged, ids = _judge(clips, marks, recipe)
+    if not ids:
+        raise InputError(f"{clips}: holds none of the {len(marks)} clips of {file}")
+    reference = Reference(name="the person", marks=np.array([marks[clip_id] for clip_id in ids]))
+    return _print_page(report.page(judged, reference, recipe, f"worldreel calibrate {clips} --reviews {file}"), to)
 
 
-def _index_rows(clips: str, clip_ids: Iterable[str]) -> pa.Table:
+def _judge(clips: str, clip_ids: Iterable[str], recipe: CurateRecipe) -> tuple[rules.JudgedTable, list[str]]:
+    """Returns the verdicts on these clips of a run, and their IDs in the same order."""
     ids = pa.array(list(clip_ids), pa.string())
     indexes = [index.filter(pc.is_in(index["clip_id"], ids)) for index in shards.iter_index(clips)]  # pyright: ignore[reportAttributeAccessIssue]
-    return pa.concat_tables(indexes, promote_options="default")
+    rows = pa.concat_tables(indexes, promote_options="default")
+    return rules.judge(rows, recipe), rows["clip_id"].to_pylist()
 
 
 def _print_page(page: str, to: str | None) -> str:

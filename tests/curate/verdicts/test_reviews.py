@@ -9,7 +9,7 @@ import pytest
 
 from curate.config import CurateRecipe
 from curate.verdicts import reviews, rules
-from pipelines.evaluate.thresholds import agreement
+from pipelines.evaluate.thresholds import report
 from shared.errors import InputError
 from tests.support.curation import row, selected, write
 
@@ -45,14 +45,15 @@ def test_thresholds_are_learned_where_the_person_draws_them() -> None:
     rows = [row(f"c{i}", score_rigid_flow_px=v, score_fb_ok=n) for i, (v, n) in enumerate(zip(values.tolist(), noise))]
     table = pa.Table.from_pylist(rows)
     said = {f"c{i}": "wrong depth" if (v > 0.5) != s else "keep" for i, (v, s) in enumerate(zip(values, wrong))}
-    page = agreement.page(rules.judge(table, CurateRecipe()), said, CurateRecipe(), "x")
+    reference = report.Reference(name="the person", marks=np.array(list(said.values())))
+    page = report.page(rules.judge(table, CurateRecipe()), reference, CurateRecipe(), "x")
     bound = float(page.partition("checks.rigid_flow.rigid_flow_px.fail_above=")[2].split()[0])
     assert bound == pytest.approx(0.5, abs=0.05)
     assert "flow_cycle" not in page.partition("agree best")[2]  # noise teaches no threshold
     assert "they agree with the person on 9" in page
-    assert f"of the {list(said.values()).count('keep')} good ones" in page
+    assert f"of the {list(said.values()).count('keep')} right ones" in page
     alike = table.set_column(table.column_names.index("source"), "source", pa.array(["one.mp4"] * 300))
-    assert "at least two sources" in agreement.page(rules.judge(alike, CurateRecipe()), said, CurateRecipe(), "x")
-    few = {name: said[name] for name in list(said)[:10]}
+    assert "at least two sources" in report.page(rules.judge(alike, CurateRecipe()), reference, CurateRecipe(), "x")
+    few = report.Reference(name="the person", marks=reference.marks[:10])
     judged = rules.judge(table.slice(0, 10), CurateRecipe())
-    assert "at least 20 clips" in agreement.page(judged, few, CurateRecipe(), "x")
+    assert "at least 20 clips" in report.page(judged, few, CurateRecipe(), "x")

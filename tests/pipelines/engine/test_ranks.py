@@ -16,8 +16,8 @@ from pipelines.evaluate.audit import run as auditing
 from pipelines.train import run as training
 from shared import shards
 from shared.errors import InputError
-from tests.pipelines.evaluate.test_audit import ERRORS, true_clip
 from tests.support.training import corpus
+from tests.support.wrong_labels import ERRORS, true_clip
 from train import loop
 from train.config import Adam, Generator, Logging, Parallel, Phase, Reading, Saving, Size, TrainRecipe
 

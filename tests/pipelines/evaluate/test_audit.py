@@ -1,6 +1,5 @@
-"""Labels made wrong in one way each: the audit finds the clip, names the cause, and mends what can be mended."""
+"""Labels made wrong in one way each: the audit finds the clip, names the cause, and repairs what can be repaired."""
 
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -11,28 +10,8 @@ from pipelines.evaluate.audit import diagnose
 from pipelines.evaluate.audit import run as auditing
 from pipelines.evaluate.thresholds import edits
 from shared import shards
-from shared.clip import AnnotatedClip
 from tests.support import scene
-
-
-def true_clip() -> AnnotatedClip:
-    return scene.clip("lateral", frames=13, height=96, width=128, focal=120.0)
-
-
-def mirrored_mask(clip: AnnotatedClip) -> AnnotatedClip:
-    assert clip.motion is not None
-    return clip.with_(motion=replace(clip.motion, dynamic=np.ascontiguousarray(clip.motion.dynamic[:, ::-1, ::-1])))
-
-
-ERRORS: dict[str, Callable[[AnnotatedClip], AnnotatedClip]] = {
-    "focal length": lambda clip: edits.scale_focal(clip, 1.25),
-    "inverted poses": diagnose._invert_poses,
-    "OpenGL axes": diagnose._flip_axes,
-    "depth scale": lambda clip: edits.scale_depth(clip, np.where(np.arange(13) >= 6, 1.1, 1.0)),
-    "shifted frames": lambda clip: diagnose._shift_labels(clip, -1),
-    "flow length": lambda clip: diagnose._scale_flow(clip, 0.5),
-    "motion mask": mirrored_mask,
-}
+from tests.support.wrong_labels import ERRORS, true_clip
 
 
 def test_overlays_and_confidence_are_cut_with_the_frames() -> None:

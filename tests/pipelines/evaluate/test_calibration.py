@@ -8,7 +8,7 @@ import pytest
 
 from curate import measure
 from curate.config import CurateRecipe
-from pipelines.evaluate.thresholds import run as calibration
+from pipelines.evaluate.thresholds.run import compare_with_truth
 from shared import shards
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
@@ -37,14 +37,14 @@ def test_verdicts_are_held_against_the_truth(tmp_path: Path, capsys: pytest.Capt
     bent = truth[2].with_(depth=replace(truth[2].depth, z=truth[2].depth.z * bend))
     made = write(tmp_path / "made", [truth[0], unmarked, bent], 2)
     to = tmp_path / "page.md"
-    page = calibration.compare_with_truth(made, write(tmp_path / "true", truth, 3), CurateRecipe(), str(to))
-    assert "Of 3 clips 1 are usable; 2 are kept, 1 of them usable: precision 50 %, recall\n100 %." in page
+    page = compare_with_truth(made, write(tmp_path / "true", truth, 3), CurateRecipe(), str(to))
+    assert "| all | 3 | 1 | 2 | 1 of 2 | 1 of 1 |" in page
     assert "| masks | dynamic.iou below 0.5 | 1 | 1 |" in page
     assert "| depth | static_depth.abs_rel above 0.1 | 1 | 0 |" in page
     assert f"calibrate {made} --truth" in page
     assert to.read_text() == page
     said = capsys.readouterr().out
-    assert said.index("total of 3") < said.index("# How good the verdicts are")
+    assert said.index("total of 3") < said.index("# Verdicts and the ground truth")
 
 
 def test_verdicts_are_compared_with_filmed_ground_truth(tmp_path: Path) -> None:
@@ -71,4 +71,4 @@ def test_truth_of_other_clips_is_refused(tmp_path: Path) -> None:
     clips = [scene.tiny("orbit"), scene.tiny("static", frames=5)]
     made, truth = (write(tmp_path / name, [clip], 1) for name, clip in zip("ab", clips))
     with pytest.raises(InputError, match="has its source and frames in"):
-        calibration.compare_with_truth(made, truth, CurateRecipe(), None)
+        compare_with_truth(made, truth, CurateRecipe(), None)

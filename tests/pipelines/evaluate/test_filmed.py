@@ -8,16 +8,19 @@ from pathlib import Path
 import numpy as np
 import pytest
 from PIL import Image
+from scipy.ndimage import distance_transform_edt
 
 from annotate.datasets import poses
-from pipelines.evaluate.ground_truth import layouts
-from pipelines.evaluate.ground_truth.filmed import GroundTruth
-from pipelines.evaluate.labels import errors, report, sheet
+from pipelines.evaluate.ground_truth import layouts, npz
+from pipelines.evaluate.ground_truth.truth import GroundTruth
+from pipelines.evaluate.labels.compare import compare
+from pipelines.evaluate.labels.right import FILMED
 from shared import shards
 from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from shared.shards import codecs
 from shared.source_map import SourceMap
-from tests.benchmarks import bench_filmed
+from tests.benchmarks import bench_filmed, filmed_report, filmed_sheet
 from tests.support import command, scene
 
 
@@ -26,13 +29,13 @@ def truth_of(clip: AnnotatedClip) -> GroundTruth:
 
     def widened(label: np.ndarray) -> dict:
         wide = np.pad(label, ((0, 0), (0, 0), (8, 8)), constant_values=1).repeat(2, 1).repeat(2, 2)
-        return {n: frame.copy for n, frame in enumerate(wide)}
+        return dict(enumerate(wide))
 
     return GroundTruth(
-        height=2 * clip.shape[1],
-        width=2 * (clip.shape[2] + 16),
+        frames=range(clip.shape[0]),
+        size=(2 * clip.shape[1], 2 * (clip.shape[2] + 16)),
         world_from_cam=dict(enumerate(clip.cameras.world_from_cam)),
-        focal_px=2 * clip.cameras.intrinsics[0, 0],
+        intrinsics=dict(enumerate(2 * (clip.cameras.intrinsics + np.array([0, 0, 8, 0])))),
         depth=widened(clip.depth.z),
         dynamic=widened(clip.motion.dynamic),
     )
@@ -45,19 +48,19 @@ def test_true_labels_in_another_world_and_unit_have_no_error() -> None:
     clip = true.with_(
         cameras=replace(true.cameras, world_from_cam=moved), depth=replace(true.depth, z=3 * true.depth.z)
     )
-    found = errors.measure(clip, truth_of(true))
-    for name in ("ate_cm", "rotation_error_deg", "focal_error_percent", "abs_rel"):
+    found = compare(clip, truth_of(true))
+    for name in ("cameras.ate_cm", "cameras.drift_deg", "cameras.focal_bias_percent", "depth.median.abs_rel"):
         assert found[name] == pytest.approx(0, abs=1e-5)
-    assert (found["coverage"], found["jaccard"], errors.wrong_labels(found)) == (1, 1, [])
+    assert (found["coverage"], found["dynamic.jaccard"], FILMED.failures(found)) == (1, 1, [])
 
 
 def test_ground_truth_follows_the_stored_crop() -> None:
     true = scene.tiny("orbit")
-    beside_a_bar = {n: np.pad(z, ((0, 0), (30, 0)), constant_values=1).copy for n, z in enumerate(true.depth.z)}
-    truth = GroundTruth(height=48, width=94, depth=beside_a_bar)
+    beside_a_bar = {n: np.pad(z, ((0, 0), (30, 0)), constant_values=1) for n, z in enumerate(true.depth.z)}
+    truth = GroundTruth(frames=range(9), size=(48, 94), depth=beside_a_bar)
     cropped = true.with_(source_map=SourceMap.centered((48, 94), (48, 64), crop=(30, 0, 94, 48)))
-    assert errors.measure(cropped, truth)["abs_rel"] == 0
-    assert errors.measure(true, truth)["abs_rel"] > 0.12
+    assert compare(cropped, truth)["depth.median.abs_rel"] == 0
+    assert compare(true, truth)["depth.median.abs_rel"] > 0.12
 
 
 def test_each_planted_error_is_found_in_its_label() -> None:
@@ -68,31 +71,79 @@ def test_each_planted_error_is_found_in_its_label() -> None:
     rotated[-1, :3, :3] @= poses.rotation(np.array([1, 0, np.tan(np.radians(3)), 0]))
     top = np.broadcast_to(np.arange(48)[:, None] < 24, true.shape).copy()
     for label, planted, figure, value in (
-        ("trajectory", {"cameras": replace(cameras, world_from_cam=standing)}, "ate_of_spread", 1),
-        ("rotation", {"cameras": replace(cameras, world_from_cam=rotated)}, "rotation_error_deg", 6),
-        ("depth", {"depth": replace(depth, z=np.where(top, depth.z, depth.z / 2))}, "abs_rel", 0.25),
+        ("trajectory", {"cameras": replace(cameras, world_from_cam=standing)}, "cameras.ate_of_spread", 1),
+        ("rotation", {"cameras": replace(cameras, world_from_cam=rotated)}, "cameras.drift_deg", 6),
+        ("depth", {"depth": replace(depth, z=np.where(top, depth.z, depth.z / 2))}, "depth.median.abs_rel", 0.25),
         ("coverage", {"depth": replace(depth, valid=top)}, "coverage", 0.5),
-        ("masks", {"motion": replace(motion, dynamic=~motion.dynamic)}, "jaccard", 0),
+        ("masks", {"motion": replace(motion, dynamic=~motion.dynamic)}, "dynamic.jaccard", 0),
     ):
-        found = errors.measure(true.with_(**planted), truth)
-        assert (errors.wrong_labels(found), found[figure]) == ([label], pytest.approx(value))
-    marked = errors.measure(true.with_(motion=replace(motion, dynamic=top)), replace(truth, dynamic={}, static=True))
-    assert (errors.wrong_labels(marked), marked["false_dynamic"]) == (["masks"], 0.5)
-    erased = errors.measure(true.with_(depth=replace(depth, valid=top & ~top)), truth)
-    assert errors.wrong_labels(erased) == ["depth", "coverage"]
+        found = compare(true.with_(**planted), truth)
+        assert (FILMED.failures(found), found[figure]) == ([label], pytest.approx(value))
+    marked = compare(true.with_(motion=replace(motion, dynamic=top)), replace(truth, dynamic={}, static=True))
+    assert (FILMED.failures(marked), marked["dynamic.false_share"]) == (["masks"], 0.5)
+    erased = compare(true.with_(depth=replace(depth, valid=top & ~top)), truth)
+    assert FILMED.failures(erased) == ["depth", "coverage"]
+
+
+def track_of(clip: AnnotatedClip) -> dict[str, np.ndarray]:
+    """The arrays of `truth.npz` for a point in the middle of a dynamic object, which is followed by the flow."""
+    y, x = np.unravel_index(distance_transform_edt(clip.motion.instances[0] == 1).argmax(), clip.shape[1:])
+    points, pixels = [clip.pointmap()[0, y, x]], [np.array([x, y], float)]
+    for flow, scene_flow in zip(clip.flow.forward, clip.motion.scene_flow):
+        x, y = pixels[-1].round().astype(int)
+        points.append(points[-1] + scene_flow[y, x])
+        pixels.append(pixels[-1] + flow[y, x])
+    in_camera = [np.linalg.solve(pose, (*point, 1))[:3] for pose, point in zip(clip.cameras.world_from_cam, points)]
+    return {"track": np.array(in_camera), "track_px": np.array(pixels)}
+
+
+def test_a_track_measures_points_and_scene_flow_relative_to_its_motion(tmp_path: Path) -> None:
+    true = scene.clip("lateral", frames=9, height=96, width=128, focal=120.0)
+    (tmp_path / "video.mp4").write_bytes(codecs.encode_rgb(true.rgb, 24.0))
+    arrays = {"frames": true.frames, "world_from_cam": true.cameras.world_from_cam, **track_of(true)}
+    np.savez(tmp_path / "truth.npz", **arrays)
+    truth, motion = npz.read_plain(tmp_path), true.motion
+    exact = compare(true, truth)
+    assert (exact["track.error"] < 0.2, exact["track.scene_flow_error"] < 0.05) == (True, True)
+    assert FILMED.labels(exact) == {"cameras": True, "coverage": True, "scene_flow": True}
+    for changed, error in (
+        (replace(motion, scene_flow=motion.scene_flow / 4), 0.75),
+        (replace(motion, scene_flow_valid=np.zeros_like(motion.scene_flow_valid)), 1),
+    ):
+        errors = compare(true.with_(motion=changed), truth)
+        assert errors["track.scene_flow_error"] == pytest.approx(error, abs=0.03)
+        assert FILMED.failures(errors) == ["scene_flow"]
+    flicker = np.where(motion.dynamic & (true.frames % 2 == 1)[:, None, None], np.float32(1.3), np.float32(1))
+    assert compare(true.with_(depth=replace(true.depth, z=true.depth.z * flicker)), truth)["track.error"] > 0.5
+    no_depth = replace(true.depth, z=np.zeros_like(true.depth.z), valid=np.zeros_like(true.depth.valid))
+    assert compare(true.with_(depth=no_depth), truth)["track.error"] == 1
+    del arrays["track_px"]
+    np.savez(tmp_path / "truth.npz", **arrays)
+    with pytest.raises(InputError, match="only one of track and track_px"):
+        npz.read_plain(tmp_path)
+
+
+def test_the_sky_needs_no_depth_unless_the_ground_truth_has_some_there() -> None:
+    true = scene.tiny("lateral")
+    top = np.broadcast_to(np.arange(48)[:, None] < 24, true.shape).copy()
+    holed = true.with_(depth=replace(true.depth, valid=~top))
+    with_sky = holed.with_(motion=replace(true.motion, sky=top))
+    assert compare(holed, None)["coverage"] < 0.6
+    assert compare(with_sky, None)["coverage"] == 1
+    assert compare(with_sky, truth_of(true))["coverage"] == 0.5
 
 
 def test_an_existing_run_without_ground_truth(annotated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     run = shutil.copytree(annotated / "data", tmp_path / "run")
     command.worldreel("curate", run)
-    monkeypatch.setattr(sheet, "CLIPS_PER_PAGE", 1)
-    text = report.write(run, layouts.find(annotated / "videos"), tmp_path)
+    monkeypatch.setattr(filmed_sheet, "CLIPS_PER_PAGE", 1)
+    text = filmed_report.write(run, layouts.find(annotated / "videos"), tmp_path)
     results = json.loads((tmp_path / "results.json").read_text())
     assert [results["summary"][name] for name in ("clips", "with_ground_truth", "right")] == [2, 0, 0]
     assert all(name in text for name in ("good@0", "empty", "sound", "truncated"))
     assert sorted(path.name for path in tmp_path.glob("*.png")) == ["sheet-01.png", "sheet-02.png"]
 
-    report.write(run, layouts.find(annotated / "videos"), tmp_path, static=["good"])
+    filmed_report.write(run, layouts.find(annotated / "videos"), tmp_path, static=["good"])
     worst = max(clip.motion.dynamic.mean() for clip in shards.read_clips(run))
     assert json.loads((tmp_path / "results.json").read_text())["summary"]["worst_false_dynamic"] == worst
 
@@ -102,13 +153,13 @@ def test_the_benchmark_annotates_curates_and_scores(tmp_path: Path, monkeypatch:
     folder.mkdir(parents=True)
     (folder / "video.mp4").write_bytes(codecs.encode_rgb(true.rgb, 24.0))
     labels = {"world_from_cam": true.cameras.world_from_cam, "depth": true.depth.z[::2], "static": True}
-    np.savez(folder / "truth.npz", frames=true.frames, depth_frames=true.frames[::2], **labels)
+    np.savez(folder / "truth.npz", frames=true.frames, depth_frames=true.frames[::2], **labels, **track_of(true))
     monkeypatch.setenv("WORLDREEL_NETWORK_CACHE", str(tmp_path / "cache"))
     options = " ".join(option.removeprefix("--set=") for option in command.SMALL)
     bench_filmed.main([str(folder.parent), "--recipe=embedded", "--inline", "--set", options, f"--out={tmp_path}"])
     (clip,) = json.loads((tmp_path / "results.json").read_text())["clips"]
     assert clip["sequence"] == "room"
-    assert clip["errors"].keys() >= {"ate_cm", "abs_rel", "false_dynamic"}
-    assert clip["wrong"] == errors.wrong_labels(clip["errors"])
+    assert clip["errors"].keys() >= {"ate_cm", "abs_rel", "false_dynamic", "track_error", "scene_flow_error"}
+    assert clip["wrong"] == FILMED.failures({filmed_report.ERRORS[name]: e for name, e in clip["errors"].items()})
     with Image.open(tmp_path / "sheet-01.png") as page:
-        assert np.asarray(page)[sheet.TITLE_PX :, : sheet.PANEL[0]].std() > 10
+        assert np.asarray(page)[filmed_sheet.TITLE_PX :, : filmed_sheet.PANEL[0]].std() > 10

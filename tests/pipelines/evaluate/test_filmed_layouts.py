@@ -37,8 +37,8 @@ def test_davis_gives_its_validation_set(tmp_path: Path, listing: str, text: str)
     put(root / "ImageSets" / listing / "val.txt", text)
     (dog,) = layouts.find(tmp_path).values()
     truth = dog.ground_truth()
-    assert [read().mean() for read in truth.dynamic.values()] == [0, 1, 0]
-    assert (dog.name, truth.height, truth.width, truth.static) == ("dog", 48, 64, False)
+    assert [mask.mean() for mask in truth.dynamic.values()] == [0, 1, 0]
+    assert (dog.name, *truth.size, truth.static) == ("dog", 48, 64, False)
     written = video.probe(str(dog.write_video(tmp_path, 2)))
     assert written.fps == 24
     assert [rgb.mean() for _, rgb in video.frames(written)] == pytest.approx([0, 80], abs=3)
@@ -54,10 +54,10 @@ def test_tum_is_matched_by_time(tmp_path: Path, name: str, focal: float, static:
     poses = "# timestamp tx ty tz qx qy qz qw\n9.99 9 9 9 0 0 0 1\n10.001 1 2 3 0 0 0.7071 0.7071\n10.2 4 5 6 0 0 0 1\n"
     put(root / "groundtruth.txt", poses)
     truth = layouts.find(tmp_path)[root.name].ground_truth()
-    assert {n: read().mean() for n, read in truth.depth.items()} == {1: 1, 2: 2}
+    assert {n: z.mean() for n, z in truth.depth.items()} == {1: 1, 2: 2}
     assert list(truth.world_from_cam) == [0, 2]
     np.testing.assert_allclose(truth.world_from_cam[0] @ (1, 0, 0, 1), (1, 3, 3, 1), atol=1e-9)
-    assert (truth.focal_px, truth.static) == (focal, static)
+    assert (truth.intrinsics[0][0], truth.static) == (focal, static)
 
 
 def test_seven_scenes_is_moved_to_the_color_camera(tmp_path: Path) -> None:
@@ -67,7 +67,7 @@ def test_seven_scenes_is_moved_to_the_color_camera(tmp_path: Path) -> None:
     put(folder / "frame-000000.depth.png", depth)
     put(folder / "frame-000000.pose.txt", "0\t-1\t0\t1.0e+000\t\n1\t0\t0\t2\t\n0\t0\t1\t3\t\n0\t0\t0\t1\t\n")
     truth = layouts.find(tmp_path)["chess_seq-01"].ground_truth()
-    seen = truth.depth[0]()
+    seen = truth.depth[0]
     ((y, x),) = np.argwhere(seen)
     assert (x, y) == (470, 110)  # by the published matrix of the calibration
     in_color = np.array([(x + 0.5 - 320) / 525, (y + 0.5 - 240) / 525, 1]) * seen[y, x]
@@ -84,7 +84,7 @@ def test_kitti_is_moved_to_the_camera_of_its_images(tmp_path: Path, camera: int,
     matrices = [f"P{n}: 50 0 32 {25 * (n == 2)} 0 50 24 0 0 0 1 0\n" for n in range(4)]
     put(folder / "calib.txt", "".join(matrices) + "Tr: 0 -1 0 0 0 0 -1 0 1 0 0 -1\n")
     bare = layouts.find(tmp_path)["kitti_04"].ground_truth()
-    assert (bare.world_from_cam, bare.depth, bare.focal_px, bare.static) == ({}, {}, 50, False)
+    assert (bare.world_from_cam, bare.depth, bare.intrinsics[0][0], bare.static) == ({}, {}, 50, False)
 
     put(tmp_path / "dataset/poses/04.txt", "1 0 0 0 0 1 0 0 0 0 1 0\n1 0 0 0 0 1 0 0 0 0 1 2\n")
     (folder / "velodyne").mkdir()
@@ -92,7 +92,7 @@ def test_kitti_is_moved_to_the_camera_of_its_images(tmp_path: Path, camera: int,
     np.array([near, hidden, behind], "<f4").tofile(folder / "velodyne" / "000001.bin")
     truth = layouts.find(folder)["kitti_04"].ground_truth()
     np.testing.assert_allclose(truth.world_from_cam[1][:3, 3], (center_x, 0, 2))
-    depth = truth.depth[1]()
+    depth = truth.depth[1]
     assert (list(truth.depth), depth[24, column], np.count_nonzero(depth)) == ([1], 5, 1)
 
 

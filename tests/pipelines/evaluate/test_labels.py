@@ -7,20 +7,14 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pipelines.evaluate.ground_truth import truth
-from pipelines.evaluate.labels import run as evaluate
-from shared import shards
+from pipelines.evaluate.ground_truth.npz import read_packed
+from pipelines.evaluate.ground_truth.truth import GroundTruth, video_name
+from pipelines.evaluate.labels.compare import compare
+from pipelines.evaluate.labels.run import evaluate_labels
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
 from tests.support import scene
-
-PLAIN = shards.Store(codec="plain")
-
-
-def write(folder: Path, *clips: AnnotatedClip) -> str:
-    items = [(clip.id, shards.encode(clip, PLAIN), shards.index_row(clip)) for clip in clips]
-    shards.write_shard(str(folder / "shards"), "x-000000", items)
-    return str(folder)
+from tests.support.wrong_labels import write_run
 
 
 def npz(folder: Path, clip: AnnotatedClip) -> Path:
@@ -29,7 +23,7 @@ def npz(folder: Path, clip: AnnotatedClip) -> Path:
     q = np.round((np.log(clip.depth.z.astype(np.float64)) + 3) / 1.5e-4).astype(np.int64)
     delta = np.diff(q, axis=-1, prepend=0).astype(np.uint16)
     starts = np.arange(0, shape[0] - 1, 4)
-    path = folder / f"{truth.stem(clip.source)}.npz"
+    path = folder / f"{video_name(clip.source)}.npz"
     np.savez(
         path,
         shape=shape,
@@ -48,12 +42,12 @@ def npz(folder: Path, clip: AnnotatedClip) -> Path:
 
 
 def numbers(clip: AnnotatedClip, true: AnnotatedClip) -> dict[str, float]:
-    return evaluate.evaluate_clip(clip, truth.from_clip(true))
+    return compare(clip, GroundTruth.from_clip(true))
 
 
 def test_the_ground_truth_has_no_error(tmp_path: Path) -> None:
     clips = [scene.tiny("orbit"), scene.tiny("many_moving")]
-    table, found = evaluate.evaluate_labels(write(tmp_path / "a", *clips), write(tmp_path / "b", *clips))
+    table, found = evaluate_labels(write_run(tmp_path / "a", *clips), write_run(tmp_path / "b", *clips))
     total = found["total"]
     assert set(found["clips"]) == {clip.id for clip in clips}
     assert total["depth.median.abs_rel"] < 1e-6
@@ -130,7 +124,7 @@ def test_ground_truth_files_are_matched_by_name_and_frames(tmp_path: Path) -> No
             instances=None,
         ),
     )
-    _, found = evaluate.evaluate_labels(write(tmp_path / "run", part, other), str(folder))
+    _, found = evaluate_labels(write_run(tmp_path / "run", part, other), str(folder))
     numbers = found["clips"]["part"]
     assert numbers["depth.median.abs_rel"] < 1e-4
     assert numbers["cameras.ate"] < 1e-6
@@ -146,7 +140,7 @@ def test_one_agreeing_name_is_enough_for_names_to_decide(tmp_path: Path) -> None
     folder = tmp_path / "truth"
     folder.mkdir()
     npz(folder, second)
-    _, found = evaluate.evaluate_labels(write(tmp_path / "run", first, second), str(folder))
+    _, found = evaluate_labels(write_run(tmp_path / "run", first, second), str(folder))
     assert list(found["clips"]) == [second.id]
     assert found["unmatched"] == [first.id]
     assert found["matched_by"] == "name"
@@ -154,13 +148,13 @@ def test_one_agreeing_name_is_enough_for_names_to_decide(tmp_path: Path) -> None
 
 def test_foreign_names_are_taken_in_order_only_if_there_are_as_many(tmp_path: Path) -> None:
     clips = [scene.tiny("orbit"), scene.tiny("dolly")]
-    run = write(tmp_path / "run", *(replace(clip, source=f"other-{i}.mp4") for i, clip in enumerate(clips)))
-    table, found = evaluate.evaluate_labels(run, write(tmp_path / "true", *clips))
+    run = write_run(tmp_path / "run", *(replace(clip, source=f"other-{i}.mp4") for i, clip in enumerate(clips)))
+    table, found = evaluate_labels(run, write_run(tmp_path / "true", *clips))
     assert found["total"]["depth.median.abs_rel"] < 1e-6
     assert found["matched_by"] == "order"
     assert table.endswith("no file names match, so clips were compared in order")
     with pytest.raises(InputError, match="none of 2 clips has its source"):
-        evaluate.evaluate_labels(run, write(tmp_path / "one", clips[0]))
+        evaluate_labels(run, write_run(tmp_path / "one", clips[0]))
 
 
 def test_a_resized_prediction_meets_resized_ground_truth() -> None:
@@ -178,9 +172,9 @@ def test_a_resized_prediction_meets_resized_ground_truth() -> None:
         cameras=replace(large.cameras, intrinsics=large.cameras.intrinsics - (0, 0, 8, 0)),
         flow=replace(large.flow, forward=large.flow.forward[:, :, crop], backward=large.flow.backward[:, :, crop]),
     )
-    true = truth.from_clip(small).for_clip(pred)
+    true = GroundTruth.from_clip(small).for_clip(pred)
     assert np.allclose(true.intrinsics[0], (90, 90, 40, 36))
-    found = evaluate.evaluate_clip(pred, truth.from_clip(small))
+    found = compare(pred, GroundTruth.from_clip(small))
     assert found["cameras.focal_error_percent"] < 1e-9
     assert found["flow.epe"] < 0.15
     assert found["depth.median.abs_rel"] < 0.02
@@ -188,23 +182,23 @@ def test_a_resized_prediction_meets_resized_ground_truth() -> None:
 
 def test_a_still_camera_is_flagged(tmp_path: Path) -> None:
     clip = scene.tiny("static")
-    table, found = evaluate.evaluate_labels(write(tmp_path / "a", clip), write(tmp_path / "b", clip))
+    table, found = evaluate_labels(write_run(tmp_path / "a", clip), write_run(tmp_path / "b", clip))
     assert found["clips"][clip.id]["cameras.near_still"] == 1
     assert "cameras.auc30" not in found["clips"][clip.id]  # it goes nowhere: there is no direction to be right about
     assert "near_still" in table
 
 
 def test_nothing_to_compare_is_refused(tmp_path: Path) -> None:
-    run = write(tmp_path / "a", scene.tiny("orbit"))
+    run = write_run(tmp_path / "a", scene.tiny("orbit"))
     (tmp_path / "empty").mkdir()
     with pytest.raises(InputError, match="holds no ground truth"):
-        evaluate.evaluate_labels(run, str(tmp_path / "empty"))
+        evaluate_labels(run, str(tmp_path / "empty"))
     with pytest.raises(InputError, match="none of 1 clips"):
-        evaluate.evaluate_labels(run, write(tmp_path / "b", scene.tiny("dolly", frames=5)))
+        evaluate_labels(run, write_run(tmp_path / "b", scene.tiny("dolly", frames=5)))
     (tmp_path / "bad").mkdir()
     np.savez(tmp_path / "bad" / "orbit-0.npz", shape=(9, 48, 64))
     with pytest.raises(InputError, match="holds no array 'frames'"):
-        evaluate.evaluate_labels(run, str(tmp_path / "bad"))
+        evaluate_labels(run, str(tmp_path / "bad"))
 
 
 def test_a_ground_truth_file_whose_arrays_disagree_is_refused(tmp_path: Path) -> None:
@@ -214,24 +208,24 @@ def test_a_ground_truth_file_whose_arrays_disagree_is_refused(tmp_path: Path) ->
     for name in ("valid", "dynamic", "visible", "world_from_cam", "intrinsics", "scene_flow"):
         np.savez(path, **{**whole, name: whole[name][:1]})
         with pytest.raises(InputError, match=rf"orbit-0.npz: not a ground-truth file: {name} has the shape"):
-            truth.from_npz(path)
+            read_packed(path)
     for data in (path.read_bytes()[:2000], b"text"):
         path.write_bytes(data)
         with pytest.raises(InputError, match="not a ground-truth file: File is not a zip file"):
-            truth.from_npz(path)
+            read_packed(path)
 
 
 def test_a_ground_truth_file_agrees_with_itself(tmp_path: Path) -> None:
     """Its depth and cameras, as we read them, give its own flow on static pixels."""
-    found = truth.from_npz(npz(tmp_path, scene.tiny("orbit")))
+    found = read_packed(npz(tmp_path, scene.tiny("orbit")))
     fx, fy, cx, cy = found.intrinsics[0]
-    for pair, (a, b) in enumerate(found.pairs):
-        v, u = np.mgrid[: found.z.shape[1], : found.z.shape[2]] + 0.5
-        z = found.z[a].astype(np.float64)
+    for a, flow in found.flow.items():
+        v, u = np.mgrid[: found.size[0], : found.size[1]] + 0.5
+        z = found.depth[a].astype(np.float64)
         p = np.stack(((u - cx) / fx * z, (v - cy) / fy * z, z, np.ones_like(z)), -1)
-        x, y, depth, _ = np.moveaxis(p @ (np.linalg.inv(found.world_from_cam[b]) @ found.world_from_cam[a]).T, -1, 0)
-        still = found.valid[a] & ~found.dynamic[a]
-        error = np.hypot(
-            fx * x / depth + cx - u - found.flow[pair, ..., 0], fy * y / depth + cy - v - found.flow[pair, ..., 1]
+        x, y, depth, _ = np.moveaxis(
+            p @ (np.linalg.inv(found.world_from_cam[a + 1]) @ found.world_from_cam[a]).T, -1, 0
         )
+        still = (z > 0) & ~found.dynamic[a]
+        error = np.hypot(fx * x / depth + cx - u - flow[..., 0], fy * y / depth + cy - v - flow[..., 1])
         assert np.percentile(error[still], 99) < 0.02

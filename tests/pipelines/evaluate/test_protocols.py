@@ -11,8 +11,7 @@ from pipelines.evaluate.labels.protocols import (
     DepthRule,
     DepthScore,
     MaskRule,
-    depth_total,
-    region_and_boundary,
+    score_masks,
 )
 from shared.geometry import metrics
 
@@ -40,7 +39,7 @@ def scored(name: str, videos: list[tuple[np.ndarray, np.ndarray]], *, disparity:
         for p, g in zip(predicted, truth):
             score.add(p, g, disparity=disparity)
         found.append(score.numbers())
-    return depth_total(rule, found)
+    return metrics.average(found, rule.weigh)
 
 
 def test_depthcrafter(videos: list[tuple[np.ndarray, np.ndarray]]) -> None:
@@ -134,8 +133,8 @@ def test_masks_are_scored_frame_by_frame() -> None:
     truth[:, 20:40, 20:40] = True
     moved = np.roll(truth, 10, axis=2)
     moved[[0, -1]] = False
-    found = region_and_boundary(MaskRule(), list(moved), list(truth))
+    found = score_masks(MaskRule(), list(moved), list(truth))
     assert found["J"] == pytest.approx(1 / 3)
     assert 0.3 < found["F"] < 0.8
-    same = region_and_boundary(MaskRule(), list(truth), list(truth))
+    same = score_masks(MaskRule(), list(truth), list(truth))
     assert (same["J"], same["F"]) == (1, 1)

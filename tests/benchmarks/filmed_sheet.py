@@ -6,8 +6,7 @@ import cv2
 import numpy as np
 from PIL import Image, ImageDraw, ImageOps
 
-from pipelines.evaluate.ground_truth.filmed import GroundTruth
-from pipelines.evaluate.labels import errors
+from pipelines.evaluate.ground_truth.truth import GroundTruth
 from shared.clip import AnnotatedClip
 from shared.labels import visualize
 
@@ -17,7 +16,7 @@ TITLE_PX = 44
 GAP_PX = 12
 
 
-def row(clip: AnnotatedClip, truth: GroundTruth | None, title: str, color: str) -> Image.Image:
+def draw_row(clip: AnnotatedClip, truth: GroundTruth | None, title: str, color: str) -> Image.Image:
     """Depth has one color range for the clip. The boundary of the true mask is green."""
     assert clip.depth is not None
     assert clip.motion is not None
@@ -26,18 +25,18 @@ def row(clip: AnnotatedClip, truth: GroundTruth | None, title: str, color: str) 
     instances = np.zeros(dynamic.shape, np.int32) if clip.motion.instances is None else clip.motion.instances[times]
     depths = visualize.depth(clip.depth.z[times], clip.depth.valid[times])
     masks = np.ascontiguousarray(visualize.instances(rgb, instances, dynamic))
-    true_masks = errors.resampled(truth.dynamic, clip, truth) if truth else {}
+    true_masks = truth.for_clip(clip).dynamic if truth else {}
     group_px = 3 * PANEL[0] + GAP_PX
     image = Image.new("RGB", (len(times) * group_px - GAP_PX, TITLE_PX + PANEL[1]))
     ImageDraw.Draw(image).text((2, 5), title, color, font_size=15)
     for group, t in enumerate(times):
         if t in true_masks:
-            boundary, _ = cv2.findContours((true_masks[t] > 0).astype(np.uint8), cv2.RETR_LIST, cv2.CHAIN_APPROX_NONE)
+            boundary, _ = cv2.findContours(true_masks[t].astype(np.uint8), cv2.RETR_LIST, cv2.CHAIN_APPROX_NONE)
             cv2.drawContours(masks[group], boundary, -1, (0, 255, 0))
         for column, panel in enumerate((rgb[group], depths[group], masks[group])):
             image.paste(ImageOps.pad(Image.fromarray(panel), PANEL), (group * group_px + column * PANEL[0], TITLE_PX))
     return image
 
 
-def page(rows: Sequence[Image.Image]) -> Image.Image:
+def join_rows(rows: Sequence[Image.Image]) -> Image.Image:
     return Image.fromarray(np.concatenate([np.asarray(image) for image in rows]))

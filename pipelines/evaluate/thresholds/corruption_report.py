@@ -1,4 +1,4 @@
-"""How good the thresholds are: what each one says of ground truth with controlled errors.
+"""The report on corrupted labels: what each threshold says of ground truth with controlled errors.
 
 For every score that a check may reject by:
 
@@ -6,7 +6,7 @@ For every score that a check may reject by:
   to notice.
 * The **precision** of a bound is the share of bad clips among those that it rejects, if good and bad are equally many.
 * The bound for 95 % precision is the strictest that keeps it; the bound for 95 % recall is the loosest that still rejects 95 % of
-  the bad. Any bound between the two will do, and the suggested one is their geometric mean.
+  the bad. Any bound between the two will do.
 """
 
 from collections.abc import Iterable, Iterator
@@ -17,16 +17,16 @@ import numpy as np
 from curate import measure
 from curate.check import Check, Side, is_beyond, rejecting_bounds
 from curate.checks import Checks
-from pipelines.evaluate.thresholds import markdown
-from pipelines.evaluate.thresholds.corrupt import CORRUPTIONS, Corruption, changed
+from pipelines.evaluate import tables
+from pipelines.evaluate.thresholds.corrupt import CORRUPTIONS, Corruption, labels_differ
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
 
-BETWEEN = 3
-"""Strengths that are tried between mild and harmful, evenly spaced in their logarithm."""
+NUM_BETWEEN = 3
+"""The number of strengths that are tried between mild and harmful, evenly spaced in their logarithm."""
 
 _ERROR_HEAD = ("error", "mild", "harmful", "harmful rejected", "95 % rejected from", "mild kept", "by")
-_GATE_HEAD = (
+_THRESHOLD_HEAD = (
     "score",
     "rejects",
     "exists for",
@@ -38,9 +38,9 @@ _GATE_HEAD = (
     "95 % recall up to",
 )
 
-MOST = 0.95
+TARGET_SHARE = 0.95
 """The precision and the recall that bounds are given for; errors that are rejected less often count as not caught."""
-CAUGHT = 0.5
+MIN_NAMED_SHARE = 0.5
 """A score is named beside an error if it rejects at least this share of the clips with it."""
 
 Scores = dict[str, float]
@@ -52,7 +52,7 @@ class Observations:
 
     true: list[Scores] = field(default_factory=list)
     sources: list[str] = field(default_factory=list)
-    """Of the true clips."""
+    """The sources of the true clips."""
     mild: dict[str, list[Scores]] = field(default_factory=dict)
     harmful: dict[str, list[Scores]] = field(default_factory=dict)
     between: dict[str, dict[float, list[Scores]]] = field(default_factory=dict)
@@ -63,36 +63,8 @@ class Observations:
         return [row for rows in self.mild.values() for row in rows]
 
 
-@dataclass(frozen=True, kw_only=True)
-class Gate:
-    """The quality of one bound, and the bounds that the score could have."""
-
-    check: str
-    score: str
-    exists_for: tuple[str, ...]
-    """Errors of labels."""
-    side: Side
-    bound: float
-    precision: float
-    recall: float
-    """Share of rejected clips among those with a harmful corruption that the score is there to notice."""
-    true_kept: float
-    """Share of true clips that are kept."""
-    mild_kept: float
-    bound_for_precision: float | None
-    bound_for_recall: float | None
-
-    @property
-    def suggested(self) -> float | None:
-        a, b = self.bound_for_precision, self.bound_for_recall
-        if a is None or b is None:
-            return a
-        stricter_first = a <= b if self.side == "above" else a >= b
-        return float(np.sqrt(a * b)) if stricter_first and a * b > 0 else a
-
-
 def observe(clips: Iterable[AnnotatedClip], seed: int = 0) -> Observations:
-    """Measure every clip with every corruption. Raises InputError if a clip lacks a true label."""
+    """Measures every clip with every corruption. Raises InputError if a clip lacks a true label."""
     observations = Observations()
     for number, clip in enumerate(clips):
         if None in (clip.depth, clip.cameras, clip.flow, clip.motion):
@@ -104,7 +76,7 @@ def observe(clips: Iterable[AnnotatedClip], seed: int = 0) -> Observations:
         for index, corruption in enumerate(CORRUPTIONS):
             for strength, rows in _strengths(observations, corruption):
                 corrupted = corruption.apply(clip, strength, np.random.default_rng([seed, number, index]))
-                if changed(clip, corrupted):
+                if labels_differ(clip, corrupted):
                     rows.append(measure.scores(corrupted))
     if not observations.true:
         raise InputError("calibration asks for clips with ground truth, found none")
@@ -118,17 +90,17 @@ def _strengths(observations: Observations, corruption: Corruption) -> list[tuple
     if corruption.mild is None:
         return [harmful]
     mild = (corruption.mild, observations.mild.setdefault(name, []))
-    steps = np.geomspace(corruption.mild, corruption.harmful, BETWEEN + 2)[1:-1].tolist()
+    steps = np.geomspace(corruption.mild, corruption.harmful, NUM_BETWEEN + 2)[1:-1].tolist()
     between = observations.between.setdefault(name, {})
     return [mild, *((strength, between.setdefault(strength, [])) for strength in steps), harmful]
 
 
 def page(observations: Observations, checks: Checks, command: str) -> str:
-    """What each gate says of the errors, as Markdown."""
+    """The report as Markdown."""
     recall = recall_of(observations, checks)
-    missed = ", ".join(name for name, by_score in recall.items() if by_score["any"] < MOST) or "none"
+    missed = ", ".join(name for name, by_score in recall.items() if by_score["any"] < TARGET_SHARE) or "none"
     true_kept, mild_kept = (
-        markdown.percent(1 - rejected_share(rows, checks)) for rows in (observations.true, observations.all_mild)
+        tables.percent(1 - rejected_share(rows, checks)) for rows in (observations.true, observations.all_mild)
     )
     sources = f", {min(observations.sources)} to {max(observations.sources)}" if observations.sources else ""
     return f"""# How well the checks find corrupted labels
@@ -140,9 +112,9 @@ Of untouched clips {true_kept} are kept; of those with a mild error {mild_kept}.
 
 ## Which errors are caught
 
-{markdown.table(_ERROR_HEAD, _error_rows(observations, checks, recall))}
+{tables.markdown(_ERROR_HEAD, _error_rows(observations, checks, recall))}
 
-*95 % rejected from* is the least strength, of {BETWEEN} between mild and harmful and harmful itself, from which on 95 %
+*95 % rejected from* is the least strength, of {NUM_BETWEEN} between mild and harmful and harmful itself, from which on 95 %
 of the clips are rejected: what is weaker may pass. Not caught at 95 %: {missed}. A clip whose labels an error leaves as they were
 (the order of a static camera's poses) is not counted.
 
@@ -152,7 +124,7 @@ Precision and recall are of the harmful errors that a score exists for, against 
 Any threshold between the one for 95 % precision (the strictest) and the one for 95 % recall (the loosest) does on these clips. The
 thresholds that ship lie between, nearer to the loose end, because real labels have more kinds of errors.
 
-{markdown.table(_GATE_HEAD, _gate_rows(observations, checks))}
+{tables.markdown(_THRESHOLD_HEAD, rate_thresholds(observations, checks))}
 """
 
 
@@ -165,52 +137,48 @@ def _error_rows(
         by_score = recall[corruption.name]
         smallest = rejected_from(observations, corruption, checks)
         mild = observations.mild.get(corruption.name)
-        caught = sorted((-share, score) for score, share in by_score.items() if score != "any" and share >= CAUGHT)
+        caught = sorted(
+            (-share, score) for score, share in by_score.items() if score != "any" and share >= MIN_NAMED_SHARE
+        )
         yield (
             corruption.name,
             corruption.what.format(corruption.mild) if corruption.mild is not None else "–",
             corruption.what.format(corruption.harmful),
-            f"{markdown.percent(by_score['any'])} of {len(observations.harmful[corruption.name])}",
+            f"{tables.percent(by_score['any'])} of {len(observations.harmful[corruption.name])}",
             "–" if smallest is None else corruption.what.format(smallest),
-            markdown.percent(1 - rejected_share(mild, checks)) if mild else "–",
+            tables.percent(1 - rejected_share(mild, checks)) if mild else "–",
             ", ".join(score for _, score in caught) or "–",
         )
 
 
-def _gate_rows(observations: Observations, checks: Checks) -> Iterator[tuple[str, ...]]:
-    for gate in gates(observations, checks):
-        yield (
-            gate.score,
-            f"{gate.side} {gate.bound:g}",
-            ", ".join(gate.exists_for),
-            markdown.percent(gate.precision),
-            markdown.percent(gate.recall),
-            markdown.percent(gate.true_kept),
-            markdown.percent(gate.mild_kept),
-            markdown.number(gate.bound_for_precision),
-            markdown.number(gate.bound_for_recall),
+def rate_thresholds(observations: Observations, checks: Checks) -> Iterator[tuple[str, ...]]:
+    """A row of `_THRESHOLD_HEAD` for every threshold that rejects, if its score exists for some error of labels."""
+    notices = {score: errors for _, one in checks if isinstance(one, Check) for score, errors in one.notices.items()}
+    for _, score, side, bound in rejecting_bounds(checks):
+        if score not in notices:
+            continue
+        true, mild = _values(observations.true, score), _values(observations.all_mild, score)
+        harmful = _values([row for name in notices[score] for row in observations.harmful.get(name, [])], score)
+        good, bad = (values[np.isfinite(values)] for values in (np.concatenate((true, mild)), harmful))
+        recall, false, true_rejected, mild_rejected = (
+            is_beyond(v, side, bound).mean() for v in (bad, good, true, mild)
         )
+        shares = recall / (recall + false) if recall + false else 1.0, recall, 1 - true_rejected, 1 - mild_rejected
+        bounds = map(tables.number, (_strictest_bound(good, bad, side), _loosest_bound(bad, side)))
+        yield score, f"{side} {bound:g}", ", ".join(notices[score]), *map(tables.percent, shares), *bounds
 
 
 def rejected_from(observations: Observations, corruption: Corruption, checks: Checks) -> float | None:
-    """The smallest tried strength from which on `MOST` clips are rejected; None: not even at the harmful one."""
+    """The smallest tried strength from which on `TARGET_SHARE` clips are rejected; None: not even at the harmful one."""
     by_strength = observations.between.get(corruption.name, {}) | {
         corruption.harmful: observations.harmful.get(corruption.name, [])
     }
     smallest = None
     for strength, rows in sorted(by_strength.items(), reverse=True):
-        if not rows or rejected_share(rows, checks) < MOST:
+        if not rows or rejected_share(rows, checks) < TARGET_SHARE:
             break
         smallest = strength
     return smallest
-
-
-def gates(observations: Observations, checks: Checks) -> list[Gate]:
-    """One for every bound that rejects, of the scores that exist for some error of labels."""
-    notices = {
-        score: errors for _, check in checks if isinstance(check, Check) for score, errors in check.notices.items()
-    }
-    return [_gate(observations, notices[bound[1]], *bound) for bound in rejecting_bounds(checks) if bound[1] in notices]
 
 
 def recall_of(observations: Observations, checks: Checks) -> dict[str, dict[str, float]]:
@@ -232,51 +200,24 @@ def _rejected_shares(rows: list[Scores], checks: Checks) -> dict[str, float]:
     return {score: float(clips.mean()) for score, clips in rejected.items()}
 
 
-def _gate(
-    observations: Observations, exists_for: tuple[str, ...], check: str, score: str, side: Side, bound: float
-) -> Gate:
-    mild = observations.all_mild
-    harmful = [row for name in exists_for for row in observations.harmful.get(name, [])]
-    good, bad = (_measured(rows, score) for rows in ([*observations.true, *mild], harmful))
-    recall, false = float(is_beyond(bad, side, bound).mean()), float(is_beyond(good, side, bound).mean())
-    return Gate(
-        check=check,
-        score=score,
-        exists_for=exists_for,
-        side=side,
-        bound=bound,
-        precision=recall / (recall + false) if recall + false else 1.0,
-        recall=recall,
-        true_kept=1 - float(is_beyond(_values(observations.true, score), side, bound).mean()),
-        mild_kept=1 - float(is_beyond(_values(mild, score), side, bound).mean()),
-        bound_for_precision=_strictest_bound(good, bad, side),
-        bound_for_recall=_loosest_bound(bad, side),
-    )
-
-
 def _strictest_bound(good: np.ndarray, bad: np.ndarray, side: Side) -> float | None:
-    """The strictest bound with a precision of `MOST`, if good and bad are equally many; None: there is none."""
+    """The strictest bound with a precision of `TARGET_SHARE`, if good and bad are equally many; None: there is none."""
     candidates = np.unique(np.concatenate((good, bad)))
     for bound in candidates if side == "above" else candidates[::-1]:
         hit, false = is_beyond(bad, side, bound).mean(), is_beyond(good, side, bound).mean()
-        if hit and hit / (hit + false) >= MOST:
+        if hit and hit / (hit + false) >= TARGET_SHARE:
             return float(bound)
     return None
 
 
 def _loosest_bound(bad: np.ndarray, side: Side) -> float | None:
-    """The loosest bound with a recall of `MOST`."""
+    """The loosest bound with a recall of `TARGET_SHARE`."""
     if not len(bad):
         return None
     from_good = np.sort(bad) if side == "above" else np.sort(bad)[::-1]
-    missed = int((1 - MOST) * len(bad))
+    missed = int((1 - TARGET_SHARE) * len(bad))
     return float(np.nextafter(from_good[missed], -np.inf if side == "above" else np.inf))
 
 
 def _values(rows: list[Scores], score: str) -> np.ndarray:
     return np.array([row.get(score, np.nan) for row in rows], np.float64)
-
-
-def _measured(rows: list[Scores], score: str) -> np.ndarray:
-    values = _values(rows, score)
-    return values[np.isfinite(values)]

@@ -2,15 +2,15 @@
 
 import numpy as np
 import pyarrow as pa
-import pytest
 
 from curate.check import Thresholds
 from curate.checks import Checks
 from curate.checks.rigid_flow import RigidFlow
 from curate.config import CurateRecipe
 from curate.verdicts import rules
-from pipelines.evaluate.thresholds import usable
-from pipelines.evaluate.thresholds.usable import Usable
+from pipelines.evaluate.labels.right import EXACT, Usable
+from pipelines.evaluate.thresholds import report
+from pipelines.evaluate.thresholds.report import Reference
 from shared.shards.index import INDEX
 
 RECIPE = CurateRecipe(
@@ -24,10 +24,12 @@ RECIPE = CurateRecipe(
 )
 
 
-def judged(values: list[float | None]) -> rules.JudgedTable:
+def page(values: list[float | None], errors: list[dict[str, float]]) -> str:
+    """The report on clips with these scores and errors."""
     rows = [{"clip_id": str(n), "status": "annotated", "num_frames": 9, "source": str(n)} for n in range(len(values))]
     table = pa.Table.from_pylist(rows, INDEX)
-    return rules.judge(table.append_column("score.rigid_key_px", pa.array(values, pa.float32())), RECIPE)
+    judged = rules.judge(table.append_column("score.rigid_key_px", pa.array(values, pa.float32())), RECIPE)
+    return report.page(judged, Reference.from_errors(errors, EXACT), RECIPE, "x")
 
 
 def errors(depth: list[float], iou: list[float]) -> list[dict[str, float]]:
@@ -38,11 +40,10 @@ def test_precision_and_recall_by_hand() -> None:
     """Ten clips whose scores are 0 to 9: three are kept, and seven are usable."""
     depth = [0.01, 0.02, 0.03, 0.04, 0.05, 0.5, 0.06, 0.07, 0.8, 0.9]
     given = errors(depth, [0.9] * 9 + [0.1])
-    said = usable.page(judged(list(range(10))), given, RECIPE, Usable(), "Made by x.")
-    assert "Of 10 clips 7 are usable; 3 are kept, 3 of them usable: precision 100 %, recall\n43 %." in said
-    assert "Of 3 that are not usable 3 are rejected." in said
-    (gate,) = usable.gates(judged([1.0] * 6 + [3.0] * 4), given, RECIPE, np.array(depth) > 0.1)
-    assert (gate.rejects, gate.rejects_unusable, gate.alone) == (4, 2, 2)
+    said = page(list(range(10)), given)
+    assert "3 both keep, 3 both drop; 4 right ones are dropped, 0 wrong ones are kept." in said
+    assert "| all | 10 | 7 | 3 | 3 of 3 | 3 of 7 |" in said
+    assert "| rigid_key_px | above 2 | 4 | 2 | 2 |" in page([1.0] * 6 + [3.0] * 4, given)
     assert "| depth | static_depth.abs_rel above 0.1 | 3 | 3 |" in said
     assert "| masks | dynamic.iou below 0.5 | 1 | 1 |" in said
 
@@ -56,10 +57,9 @@ def test_a_clip_without_a_number_is_not_too_wrong() -> None:
 
 def test_ranks_by_hand() -> None:
     iou = np.linspace(0.9, 0.2, 10).tolist()  # worse and worse as the score grows
-    (gate,) = usable.gates(judged(list(range(10))), errors([0.01] * 10, iou), RECIPE, np.zeros(10, bool))
-    assert gate.ranks == {"masks": pytest.approx(1.0)}  # all depths are alike: no rank
-    assert gate.usable_within == pytest.approx(0.95 * 9)
+    said = page(list(range(10)), errors([0.01] * 10, iou))
+    assert "| rigid_key_px | above 2 | 7 | 4 | 3 | 4.8 | – | 1 |" in said  # all depths are alike, so they have no rank
 
 
 def test_scores_that_no_clip_has_are_left_out() -> None:
-    assert usable.gates(judged([None, None]), [{}, {}], RECIPE, np.zeros(2, bool)) == []
+    assert "| rigid_key_px |" not in page([None, None], [{}, {}])

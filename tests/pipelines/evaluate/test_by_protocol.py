@@ -1,26 +1,27 @@
 """Labels of others, in the layouts they publish, against truth by a named protocol."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import cv2
 import numpy as np
 import pytest
 
-from pipelines.evaluate.labels import protocol_evaluation
+from pipelines.evaluate.labels import by_protocol
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
-from tests.pipelines.evaluate.test_labels import write
 from tests.support import scene
+from tests.support.wrong_labels import write_run
 
 
 def publish(folder: Path, clip: AnnotatedClip, scale: float = 2.0) -> Path:
-    """Depth as .npy at half size, a TUM trajectory and mask pictures."""
+    """Depth as .npy at half size, a TUM trajectory and mask images."""
     video = folder / Path(clip.source).stem
     (video / "masks").mkdir(parents=True)
     lines = []
     for t, world_from_cam in enumerate(clip.cameras.world_from_cam):
         np.save(video / f"frame_{t:04}.npy", clip.depth.z[t, ::2, ::2] * scale)
-        cv2.imwrite(str(video / "masks" / f"{t:05}.png"), clip.motion.dynamic[t].astype(np.uint8) * 255)
+        cv2.imwrite_run(str(video / "masks" / f"{t:05}.png"), clip.motion.dynamic[t].astype(np.uint8) * 255)
         vector, _ = cv2.Rodrigues(world_from_cam[:3, :3])
         angle = max(np.linalg.norm(vector), 1e-12)
         quaternion = (*(np.sin(angle / 2) * vector[:, 0] / angle), np.cos(angle / 2))
@@ -31,10 +32,10 @@ def publish(folder: Path, clip: AnnotatedClip, scale: float = 2.0) -> Path:
 
 def test_every_protocol_measures_a_published_folder_against_a_run(tmp_path: Path) -> None:
     clips = [scene.tiny("orbit", frames=9), scene.tiny("lateral", frames=9)]
-    truth = write(tmp_path / "true", *clips)
+    truth = write_run(tmp_path / "true", *clips)
     for clip in clips:
         publish(tmp_path / "pred", clip)
-    table, found = protocol_evaluation.evaluate(str(tmp_path / "pred"), truth, "all")
+    table, found = by_protocol.evaluate(str(tmp_path / "pred"), truth, "all")
     assert len(table.splitlines()) == 1 + len(found)
     for name in ("monst3r", "pi3", "depthcrafter"):
         assert found[name]["total"]["depth.abs_rel"] < 0.05, name
@@ -46,19 +47,26 @@ def test_every_protocol_measures_a_published_folder_against_a_run(tmp_path: Path
 
 def test_options_of_a_protocol_can_be_set(tmp_path: Path) -> None:
     clip = scene.tiny("orbit", frames=5)
-    truth, pred = write(tmp_path / "true", clip), str(publish(tmp_path / "pred", clip))
-    _, found = protocol_evaluation.evaluate(pred, truth, "pi3", ["depth.fit=none"])
+    truth, pred = write_run(tmp_path / "true", clip), str(publish(tmp_path / "pred", clip))
+    _, found = by_protocol.evaluate(pred, truth, "pi3", ["depth.fit=none"])
     assert found["pi3"]["total"]["depth.abs_rel"] == pytest.approx(1, abs=0.05)
+
+
+def test_every_clip_of_a_video_counts(tmp_path: Path) -> None:
+    first = scene.tiny("orbit", frames=5)
+    run = write_run(tmp_path, first, replace(first, id="later", frames=first.frames + 5))
+    _, found = by_protocol.evaluate(run, run, "davis")
+    assert list(found["davis"]["sequences"]) == ["orbit-0", "orbit-0@5"]
 
 
 def test_a_missing_frame_is_told(tmp_path: Path) -> None:
     clip = scene.tiny("orbit", frames=5)
-    truth, pred = write(tmp_path / "true", clip), publish(tmp_path / "pred", clip)
+    truth, pred = write_run(tmp_path / "true", clip), publish(tmp_path / "pred", clip)
     next(pred.rglob("frame_0004.npy")).unlink()
     with pytest.raises(InputError, match="4 depths, but 5 frames"):
-        protocol_evaluation.evaluate(str(pred), truth, "pi3")
+        by_protocol.evaluate(str(pred), truth, "pi3")
 
 
 def test_an_unknown_protocol_is_refused() -> None:
     with pytest.raises(InputError, match="expected monst3r"):
-        protocol_evaluation.evaluate("a", "b", "monster")
+        by_protocol.evaluate("a", "b", "monster")

@@ -8,8 +8,8 @@ import pytest
 from curate.check import Thresholds
 from curate.checks import Checks
 from curate.checks.depth_reprojection import ScaleDrift
-from pipelines.evaluate.thresholds import calibrate, corrupt
-from pipelines.evaluate.thresholds.calibrate import Observations
+from pipelines.evaluate.thresholds import corrupt, corruption_report
+from pipelines.evaluate.thresholds.corruption_report import Observations
 from shared.errors import InputError
 from tests.support import scene
 
@@ -28,37 +28,32 @@ def observations(good: np.ndarray, bad: np.ndarray) -> Observations:
 
 def test_bounds_by_hand() -> None:
     """Good 0..99, bad 90..189: above 94 lie 5 % of the good and 95 % of the bad, so the precision there is 95 %."""
-    (gate,) = calibrate.gates(observations(np.arange(100.0), np.arange(90.0, 190.0)), ONLY_DRIFT)
-    assert gate.bound_for_precision == 94
-    assert gate.bound_for_recall == pytest.approx(95)
-    assert (gate.recall, gate.true_kept) == (1.0, pytest.approx(0.06))
-    assert gate.precision == pytest.approx(1 / (1 + 0.94))
-    assert 94 < gate.suggested < 95
+    (row,) = corruption_report.rate_thresholds(observations(np.arange(100.0), np.arange(90.0, 190.0)), ONLY_DRIFT)
+    assert row[3:] == ("52 %", "100 %", "6 %", "6 %", "94", "95")
 
 
 def test_scores_that_tell_nothing_have_no_bound() -> None:
     same = np.linspace(0, 1, 50)
-    (gate,) = calibrate.gates(observations(same, same), ONLY_DRIFT)
-    assert gate.bound_for_precision is None
-    assert gate.suggested is None
+    (row,) = corruption_report.rate_thresholds(observations(same, same), ONLY_DRIFT)
+    assert row[-2] == "–"
 
 
 def test_missing_scores_are_not_rejected() -> None:
     observed = observations(np.arange(10.0), np.array([]))
     observed.harmful["scale_drift"] = [{}, {"scale_drift": 9.0}]
-    assert calibrate.recall_of(observed, ONLY_DRIFT)["scale_drift"] == {"scale_drift": 0.5, "any": 0.5}
+    assert corruption_report.recall_of(observed, ONLY_DRIFT)["scale_drift"] == {"scale_drift": 0.5, "any": 0.5}
 
 
 def test_gates_keep_ground_truth_and_reject_harm() -> None:
     clips = [scene.clip(kind, frames=13, height=72, width=96, focal=90.0) for kind in ("orbit", "handheld")]
-    observed = calibrate.observe(clips)
+    observed = corruption_report.observe(clips)
     assert len(observed.true) == 2
     assert set(observed.harmful) == {corruption.name for corruption in corrupt.CORRUPTIONS}
-    assert calibrate.rejected_share(observed.true, Checks()) == 0
-    rejected = {name: by["any"] for name, by in calibrate.recall_of(observed, Checks()).items()}
+    assert corruption_report.rejected_share(observed.true, Checks()) == 0
+    rejected = {name: by["any"] for name, by in corruption_report.recall_of(observed, Checks()).items()}
     uncaught = {name for name, share in rejected.items() if share < 1}
     assert uncaught <= {"wide_edges", "other_unit"}  # on a path of so few frames the unit shows little
-    page = calibrate.page(observed, Checks(), "worldreel calibrate x")
+    page = corruption_report.page(observed, Checks(), "worldreel calibrate x")
     assert page.count("\n| ") > 30
     assert "from 2 clips" in page
 
@@ -67,27 +62,27 @@ def test_gates_keep_ground_truth_and_reject_harm() -> None:
 def test_corruptions_change_labels_and_nothing_else(corruption: corrupt.Corruption) -> None:
     clip = scene.tiny("orbit")
     wrong = corruption.apply(clip, corruption.harmful, np.random.default_rng(0))
-    assert corrupt.changed(clip, wrong)
+    assert corrupt.labels_differ(clip, wrong)
     assert wrong.rgb is clip.rgb
     again = corruption.apply(clip, corruption.harmful, np.random.default_rng(0))
-    assert not corrupt.changed(wrong, again)
+    assert not corrupt.labels_differ(wrong, again)
 
 
 def test_a_static_cameras_order_is_no_corruption() -> None:
     swap = next(c for c in corrupt.CORRUPTIONS if c.name == "swapped_poses")
     clip = scene.tiny("static")
-    assert not corrupt.changed(clip, swap.apply(clip, swap.harmful, np.random.default_rng(0)))
+    assert not corrupt.labels_differ(clip, swap.apply(clip, swap.harmful, np.random.default_rng(0)))
 
 
 def test_clips_without_ground_truth_are_refused() -> None:
     with pytest.raises(InputError, match="found none"):
-        calibrate.observe([])
+        corruption_report.observe([])
     with pytest.raises(InputError, match="asks for true depth"):
-        calibrate.observe([scene.tiny().with_(depth=None)])
+        corruption_report.observe([scene.tiny().with_(depth=None)])
 
 
 def test_a_clip_without_any_depth_is_refused_by_name() -> None:
     clip = scene.tiny("orbit")
     nothing = replace(clip.depth, valid=np.zeros_like(clip.depth.valid), z=np.zeros_like(clip.depth.z))
     with pytest.raises(InputError, match=f"{clip.id}: no pixel has a depth"):
-        calibrate.observe([clip.with_(depth=nothing)])
+        corruption_report.observe([clip.with_(depth=nothing)])

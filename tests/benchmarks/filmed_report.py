@@ -1,10 +1,9 @@
 """Scores a curated run against filmed ground truth, and writes the figures and the contact sheets."""
 
-import itertools
 import json
 import math
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
@@ -12,13 +11,31 @@ import numpy as np
 from pyarrow import parquet
 
 from curate.verdicts import explain
-from pipelines.evaluate.ground_truth.filmed import Filmed, GroundTruth
-from pipelines.evaluate.labels import errors, sheet
-from pipelines.evaluate.labels.protocol_evaluation import text_table
-from shared import files, shards
+from pipelines.evaluate import tables
+from pipelines.evaluate.ground_truth import filmed
+from pipelines.evaluate.ground_truth.filmed import Filmed
+from pipelines.evaluate.ground_truth.truth import GroundTruth
+from pipelines.evaluate.labels.compare import compare
+from pipelines.evaluate.labels.right import FILMED
+from shared import files
 from shared.clip import AnnotatedClip
-from shared.errors import InputError
+from tests.benchmarks import filmed_sheet
 
+ERRORS = {
+    "coverage": "coverage",
+    "ate_cm": "cameras.ate_cm",
+    "ate_percent": "cameras.ate_percent",
+    "ate_of_spread": "cameras.ate_of_spread",
+    "rotation_deg": "cameras.largest_rotation_deg",
+    "rotation_error_deg": "cameras.drift_deg",
+    "abs_rel": "depth.median.abs_rel",
+    "focal_error_percent": "cameras.focal_bias_percent",
+    "jaccard": "dynamic.jaccard",
+    "false_dynamic": "dynamic.false_share",
+    "track_error": "track.error",
+    "scene_flow_error": "track.scene_flow_error",
+}
+"""By its name in the JSON file, each error of `compare` that the benchmark reports."""
 COLUMNS = {
     "ATE cm": "ate_cm",
     "ATE %": "ate_percent",
@@ -28,6 +45,8 @@ COLUMNS = {
     "coverage": "coverage",
     "J": "jaccard",
     "false dynamic": "false_dynamic",
+    "track": "track_error",
+    "scene flow": "scene_flow_error",
 }
 AGGREGATES: dict[str, tuple[str, Callable[[list[float]], Any], str]] = {
     "median_ate_percent": ("median ATE, % of the path", np.median, "ate_percent"),
@@ -36,6 +55,8 @@ AGGREGATES: dict[str, tuple[str, Callable[[list[float]], Any], str]] = {
     "least_coverage": ("least depth coverage", min, "coverage"),
     "mean_jaccard": ("mean J", np.mean, "jaccard"),
     "worst_false_dynamic": ("worst share marked dynamic in a static scene", max, "false_dynamic"),
+    "mean_track_error": ("mean track error, of the true motion", np.mean, "track_error"),
+    "mean_scene_flow_error": ("mean scene flow error, of the true motion", np.mean, "scene_flow_error"),
 }
 """By the name in the JSON file: the printed name, and which function of which error it is."""
 
@@ -68,64 +89,28 @@ class Scored:
 def write(run: Path, sequences: Mapping[str, Filmed], out: Path, static: Collection[str] = ()) -> str:
     """Writes `results.json` and `sheet-NN.png` to `out`, and returns the table. `static` names further static sequences."""
     selection = {row["clip_id"]: row for row in parquet.read_table(run / "selection.parquet").to_pylist()}
-    rows, omitted = index_rows(run, sequences)
+    rows, omitted = filmed.match_rows(run, sequences)
     out.mkdir(parents=True, exist_ok=True)
     for stale in out.glob("sheet-[0-9][0-9].png"):
         stale.unlink()
     results, page = list[Scored](), []
-    for name, clip, truth in clips_with_truth(run, rows, sequences, static):
+    for name, clip, truth in filmed.read_clips(run, rows, sequences, static):
         results.append(result := _score(name, clip, truth, selection[clip.id]))
         figures = [f"{title} {result.errors[key]:.3g}" for title, key in COLUMNS.items() if key in result.errors]
         title = (
             "   ".join((result.name, result.verdict, *figures, result.camera_flags)) + "\n" + "; ".join(result.reasons)
         )
         color = "white" if result.wrong is None else "salmon" if result.wrong else "lightgreen"
-        page.append(sheet.row(clip, truth, title, color))
-        if len(page) == sheet.CLIPS_PER_PAGE or len(results) == len(rows):
-            sheet.page(page).save(out / f"sheet-{math.ceil(len(results) / sheet.CLIPS_PER_PAGE):02}.png")
+        page.append(filmed_sheet.draw_row(clip, truth, title, color))
+        if len(page) == filmed_sheet.CLIPS_PER_PAGE or len(results) == len(rows):
+            filmed_sheet.join_rows(page).save(
+                out / f"sheet-{math.ceil(len(results) / filmed_sheet.CLIPS_PER_PAGE):02}.png"
+            )
             page = []
     summary = summarize(results)
-    clips = [asdict(r) | {"errors": {k: v if math.isfinite(v) else None for k, v in r.errors.items()}} for r in results]
-    document = {"summary": summary, "clips": clips, "omitted": omitted}
+    document = {"summary": summary, "clips": list(map(asdict, results)), "omitted": omitted}
     files.write_whole(out / "results.json", json.dumps(document, indent=1, allow_nan=False).encode() + b"\n")
     return "\n".join((_table(results), "", *_summary_lines(summary), *omitted))
-
-
-def index_rows(run: Path, sequences: Mapping[str, Filmed]) -> tuple[list[tuple[str, dict[str, Any]]], list[str]]:
-    """The annotated clips of these sequences in order, each with its sequence's name, and a sentence for each omission.
-
-    A clip belongs to the sequence whose video is its source, or else to the one that its source is named after.
-    """
-    by_video = {sequence.video.resolve(): name for name, sequence in sequences.items() if sequence.video}
-    rows, omitted, seen, others = [], [], set(), 0
-    for row in itertools.chain.from_iterable(table.to_pylist() for table in shards.iter_index(run)):
-        source = Path(row["source"])
-        seen.add(name := by_video.get(source.resolve(), source.stem))
-        if name not in sequences:
-            others += 1
-        elif row["status"] == "annotated":
-            rows.append((name, row))
-        else:
-            omitted.append(f"Not annotated: {name}, {row['status']}: {row['reason']}")
-    if seen.isdisjoint(sequences):
-        raise InputError(f"{run}: has no clip of these sequences, expected videos named like {next(iter(sequences))}")
-    omitted += [f"Not in the run: {name}" for name in sequences if name not in seen]
-    if others:
-        omitted.append(f"Clips of other videos, which are not scored: {others}")
-    return sorted(rows, key=lambda entry: (entry[0], entry[1]["first_frame"])), omitted
-
-
-def clips_with_truth(
-    run: Path, rows: Sequence[tuple[str, dict[str, Any]]], sequences: Mapping[str, Filmed], static: Collection[str] = ()
-) -> Iterator[tuple[str, AnnotatedClip, GroundTruth | None]]:
-    """The clips of `index_rows` with their sequence's name and ground truth. One sequence at a time is in memory."""
-    for name, group in itertools.groupby(rows, key=lambda entry: entry[0]):
-        truth = read() if (read := sequences[name].ground_truth) else None
-        for _, row in group:
-            clip = shards.read_clip(shards.folder_of(run), row)
-            if name in static:
-                truth = replace(truth or GroundTruth(height=clip.shape[1], width=clip.shape[2]), static=True)
-            yield name, clip, truth
 
 
 def summarize(results: Sequence[Scored]) -> dict[str, int | float | None]:
@@ -138,13 +123,13 @@ def summarize(results: Sequence[Scored]) -> dict[str, int | float | None]:
         "kept_and_wrong": sum(result.kept and bool(result.wrong) for result in results),
     }
     for name, (_, aggregate, key) in AGGREGATES.items():
-        values = [value for result in results if math.isfinite(value := result.errors.get(key, math.nan))]
+        values = [result.errors[key] for result in results if key in result.errors]
         summary[name] = float(aggregate(values)) if values else None
     return summary
 
 
 def _score(name: str, clip: AnnotatedClip, truth: GroundTruth | None, selected: Mapping[str, Any]) -> Scored:
-    measured = errors.measure(clip, truth)
+    measured = compare(clip, truth)
     return Scored(
         sequence=name,
         first_frame=int(clip.frames[0]),
@@ -152,15 +137,15 @@ def _score(name: str, clip: AnnotatedClip, truth: GroundTruth | None, selected: 
         kept=selected["keep"],
         reasons=list(explain.plain_reasons(selected["reasons"])),
         camera_flags=(clip.cameras and clip.cameras.degenerate) or "",
-        errors=measured,
-        wrong=errors.wrong_labels(measured) if errors.has_ground_truth(measured) else None,
+        errors={name: measured[metric] for name, metric in ERRORS.items() if metric in measured},
+        wrong=FILMED.failures(measured) if FILMED.has_ground_truth(measured) else None,
     )
 
 
 def _table(results: Sequence[Scored]) -> str:
     cells = [[result.name, *(_cell(result.errors.get(key)) for key in COLUMNS.values())] for result in results]
-    notes = [result.verdict + f" [{result.camera_flags}]" * bool(result.camera_flags) for result in results]
-    lines = text_table([["clip", *COLUMNS], *cells]).splitlines()
+    notes = [f"{one.verdict} [{one.camera_flags}]" if one.camera_flags else one.verdict for one in results]
+    lines = tables.text(["clip", *COLUMNS], cells).splitlines()
     return "\n".join(f"{line}  {note}" for line, note in zip(lines, ["verdict [camera flags]", *notes]))
 
 

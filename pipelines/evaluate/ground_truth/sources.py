@@ -1,0 +1,147 @@
+"""Finds the labels of all videos of an annotated run, a dataset, packed .npz files, or a folder that others published.
+
+A published folder has one folder per video, with any of these: depth as `*.npy`, `*.npz` or `*.exr`, or in `depth/` also as 16-bit
+`*.png`; one trajectory of TUM, KITTI or COLMAP as `*.txt`; `masks/*.png` (or MonST3R's `dynamic_mask_*.png`). Files are sorted
+by number.
+"""
+
+import re
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+import numpy as np
+from jaxtyping import Float32
+
+from annotate.datasets import reading
+from annotate.datasets.dataset import Dataset
+from pipelines import sources
+from pipelines.evaluate.ground_truth import npz, trajectories
+from pipelines.evaluate.ground_truth.truth import GroundTruth, OnDemand, PerFrame, video_name
+from pipelines.sources import datasets
+from shared import files, shards
+from shared.clip import Clip
+from shared.errors import InputError
+
+_TRAJECTORY = r"(?i)(truth|traj|pose|images).*\.txt$"
+"""Preferred names of trajectory files, because datasets also list images and measurements in text files."""
+
+Readers = dict[str, list[Callable[[], GroundTruth]]]
+"""By the name of a video, the functions that read its labels: one, or in a run one for each clip."""
+
+
+def find_files_or_run(uri: str) -> Readers:
+    """The packed .npz files below `uri`, or else the clips of its shards. Raises InputError if there are none."""
+    readers: Readers = {}
+    for path in files.list_files(uri, (".npz",)):
+        readers.setdefault(video_name(path), []).append(partial(npz.read_packed, path))
+    if not readers:
+        for row in annotated_rows(uri):
+            readers.setdefault(video_name(row["source"]), []).append(partial(_read_clip, uri, row))
+    if not readers:
+        raise InputError(f"{uri}: holds no ground truth, expected annotated shards or .npz files")
+    return readers
+
+
+def find_published(uri: str, values_per_unit: float) -> Readers:
+    """The scenes of a dataset, or the videos of a published folder, whose 16-bit depth has `values_per_unit`."""
+    if named := sources.parse_dataset(uri):
+        dataset = datasets.DATASETS[named[0]]
+        if not isinstance(dataset, Dataset):
+            raise InputError(f"{uri}: {named[0]} has no ground truth")
+        return {video_name(one): [partial(_read_scene, dataset, one)] for one in datasets.scenes(dataset, named[1])}
+    folders = [name for name in reading.folders_in(uri) if name not in ("depth", "masks")]
+    if not folders:
+        raise InputError(f"{uri}: holds neither an annotated run nor a folder of labels for each video")
+    return {name: [partial(_read_folder, files.join(uri, name), values_per_unit)] for name in folders}
+
+
+def read_covering(readers: Readers, clip: Clip) -> GroundTruth | None:
+    """Reads the ground truth that has the name of the clip's source and all its frames."""
+    candidates = (read() for read in readers.get(video_name(clip.source), []))
+    return next((truth for truth in candidates if truth.covers(clip)), None)
+
+
+def is_run(uri: str) -> bool:
+    return sources.parse_dataset(uri) is None and any(files.list_files(uri, (".parquet",)))
+
+
+def is_files_or_run(uri: str) -> bool:
+    """Whether `uri` is a run or has .npz files at its top. Those further down are the depth of a published folder."""
+    if sources.parse_dataset(uri) is not None:
+        return False
+    names = reading.folder(uri) if files.is_folder(uri) else [uri]
+    return any(name.endswith(".npz") for name in names) or is_run(uri)
+
+
+def annotated_rows(run: str) -> Iterator[dict[str, Any]]:
+    """The index rows of a run's annotated clips, with the columns that say where a clip is."""
+    for table in shards.iter_index(run):
+        for row in table.select(["clip_id", "status", "source", "shard", "parts"]).to_pylist():
+            if row["status"] == "annotated":
+                yield row
+
+
+def _read_clip(run: str, row: dict[str, Any]) -> GroundTruth:
+    return GroundTruth.from_clip(shards.read_clip(shards.folder_of(run), row))
+
+
+def _read_scene(dataset: Dataset, uri: str) -> GroundTruth:
+    scene = dataset.open(uri)
+    numbers = np.concatenate(scene.facts.shots).tolist()
+    first = scene.frame(numbers[0])
+
+    def read(part: str, number: int) -> np.ndarray:
+        if (values := getattr(scene.frame(number), part)) is None:
+            raise InputError(f"{uri}: frame {number} has no {part}, expected it as in the first frame")
+        return values
+
+    def label(part: str) -> PerFrame:
+        return {} if getattr(first, part) is None else OnDemand(partial(read, part), dict(zip(numbers, numbers)))
+
+    return GroundTruth(frames=numbers, depth=label("z"), world_from_cam=label("world_from_cam"))
+
+
+def _read_folder(folder: str, values_per_unit: float) -> GroundTruth:
+    if "depth/" in reading.folder(folder):
+        depth_files = _list_files(files.join(folder, "depth"), r"\.(npy|npz|exr|png)$")
+    else:
+        depth_files = _list_files(folder, r"\.(npy|npz|exr)$")
+    if len(depth_files) == 1 and (array := reading.array(depth_files[0])).ndim > 2:
+        depth = OnDemand(_squeeze, dict(enumerate(array)))
+    else:
+        depth = OnDemand(partial(_read_depth, values_per_unit=values_per_unit), dict(enumerate(depth_files)))
+    masks = _list_files(folder, r"dynamic_mask.*\.png$") or _list_files(files.join(folder, "masks"), r"\.png$")
+    texts = _list_files(folder, _TRAJECTORY) or [
+        uri for uri in _list_files(folder, r"\.txt$") if "intrinsics" not in uri
+    ]
+    poses = dict(enumerate(trajectories.read(texts[0]))) if texts else {}
+    counts = {"poses": len(poses), "masks": len(masks), "depths": len(depth)}
+    count = next(filter(None, counts.values()), 0)
+    if not count:
+        raise InputError(f"{folder}: holds no depth, masks or trajectory, expected files as in docs/audit.md")
+    for kind, found in counts.items():
+        if found not in (0, count):
+            raise InputError(f"{folder}: holds {found} {kind}, but {count} frames of the other labels")
+    dynamic = OnDemand(lambda uri: reading.pixels(uri) > 0, dict(enumerate(masks)))
+    return GroundTruth(frames=range(count), world_from_cam=poses, depth=depth, dynamic=dynamic)
+
+
+def _list_files(folder: str, pattern: str) -> list[str]:
+    """The files whose names match, in the order of their frames."""
+    names = sorted((name for name in reading.folder(folder) if re.search(pattern, name)), key=trajectories.frame_order)
+    return [files.join(folder, name) for name in names]
+
+
+def _read_depth(uri: str, values_per_unit: float) -> Float32[np.ndarray, "H W"]:
+    if uri.endswith(".png"):
+        return (reading.uint16(uri) / values_per_unit).astype(np.float32)
+    return _squeeze(reading.exr_channel(uri, ("Z", "depth", "R")) if uri.endswith(".exr") else reading.array(uri))
+
+
+def _squeeze(values: np.ndarray) -> Float32[np.ndarray, "H W"]:
+    """Removes axes of length 1."""
+    z = np.squeeze(values).astype(np.float32)
+    if z.ndim != 2:
+        raise InputError(f"an array of {values.shape} is not the depth of a frame, expected height and width")
+    return z

@@ -1,0 +1,155 @@
+"""`worldreel evaluate labels --protocol NAME`: errors of whole videos, measured as in published tables."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import torch
+
+from pipelines.evaluate import tables
+from pipelines.evaluate.ground_truth import sources
+from pipelines.evaluate.ground_truth.truth import GroundTruth, stack, video_name
+from pipelines.evaluate.labels import protocols
+from pipelines.evaluate.labels.protocols import Protocol
+from shared import shards
+from shared.clip import AnnotatedClip
+from shared.config import Config, load
+from shared.errors import InputError
+from shared.geometry import metrics
+
+COLUMNS = {
+    "AbsRel": "depth.abs_rel",
+    "δ<1.25": "depth.delta_1",
+    "log-RMSE": "depth.log_rmse",
+    "coverage": "depth.coverage",
+    "ATE": "cameras.ate",
+    "RPE t": "cameras.rpe_translation",
+    "RPE r°": "cameras.rpe_rotation_deg",
+    "AUC@3": "cameras.auc3",
+    "AUC@30": "cameras.auc30",
+    "J": "masks.J",
+    "F": "masks.F",
+    "J&F": "masks.J&F",
+}
+
+
+class FileOptions(Config):
+    """What the protocol does not say about the files. Set with `files.NAME=VALUE`."""
+
+    disparity: bool = False
+    """The predicted depth is disparity."""
+    predicted_png: float = 1000.0
+    """For predicted depth in 16-bit PNG files: the stored value of one ground-truth unit."""
+    true_png: float = 1000.0
+    """For ground-truth depth in 16-bit PNG files: the stored value of one unit. It is 256 for KITTI, 5000 for TUM and Bonn."""
+
+
+class _Prediction(NamedTuple):
+    """The predicted labels of one video, in the type of the ground truth."""
+
+    name: str
+    labels: GroundTruth
+    clip: AnnotatedClip | None = None
+    """Set for a clip of a run. Its frames are cut and resized, and its depth may be invalid."""
+
+
+def evaluate(pred: str, true: str, name: str, overrides: Sequence[str] = ()) -> tuple[str, dict[str, Any]]:
+    """Compares all videos that have both a prediction and ground truth.
+
+    Returns a table with one row per protocol, and {protocol: {rules, sequences, total}}. `name` is one of
+    `PROTOCOLS`, or `all`; `overrides` are `path=value` for options of the protocol or, after `files.`, of `FileOptions`.
+    """
+    if name != "all" and name not in protocols.PROTOCOLS:
+        raise InputError(f"--protocol {name}: expected {', '.join(protocols.PROTOCOLS)}, or all")
+    options = load(FileOptions, FileOptions(), [o.removeprefix("files.") for o in overrides if o.startswith("files.")])
+    rules = [override for override in overrides if not override.startswith("files.")]
+    names = protocols.PROTOCOLS if name == "all" else [name]
+    chosen = {each: load(Protocol, protocols.PROTOCOLS[each], rules) for each in names}
+    results = {each: _evaluate_protocol(pred, true, protocol, options) for each, protocol in chosen.items()}
+    if not any(result["total"] for result in results.values()):
+        raise InputError(f"{pred}: has no label that --protocol {name} measures and for which {true} has ground truth")
+    return _format_table(results), results
+
+
+def _evaluate_protocol(pred: str, true: str, protocol: Protocol, options: FileOptions) -> dict[str, Any]:
+    videos = {}
+    for prediction, truth in _match_videos(pred, true, protocol, options):
+        name = prediction.name if prediction.name not in videos else f"{prediction.name}@{prediction.labels.frames[0]}"
+        videos[name] = _score_video(prediction, truth, protocol, options)
+    if not videos:
+        raise InputError(f"{pred}: none of its videos has ground truth of the same name in {true}")
+    total: dict[str, float] = {}
+    for kind in ("depth", "cameras", "masks"):
+        scores = [video[kind] for video in videos.values() if kind in video]
+        rule = protocol.depth if kind == "depth" else None
+        means = metrics.average(scores, rule.weigh) if rule else metrics.average(scores)
+        total |= metrics.prefixed(f"{kind}.", means)
+    return {"rules": protocol.model_dump(mode="json"), "sequences": videos, "total": total}
+
+
+def _read_predictions(uri: str, options: FileOptions) -> Iterator[_Prediction]:
+    if sources.is_run(uri):
+        for clip in shards.read_clips(uri):
+            yield _Prediction(video_name(clip.source), GroundTruth.from_clip(clip), clip)
+    else:
+        for name, (read,) in sources.find_published(uri, options.predicted_png).items():
+            yield _Prediction(name, read())
+
+
+def _match_videos(
+    pred: str, true: str, protocol: Protocol, options: FileOptions
+) -> Iterator[tuple[_Prediction, GroundTruth]]:
+    """Each prediction that the protocol scores, with its ground truth. Published ground truth is never resized."""
+    is_published = not sources.is_files_or_run(true)
+    readers = sources.find_published(true, options.true_png) if is_published else sources.find_files_or_run(true)
+    names = readers.keys() & set(protocol.sequences) or readers.keys()
+    for prediction in _read_predictions(pred, options):
+        if prediction.name not in names:
+            continue
+        if is_published or prediction.clip is None:
+            yield prediction, readers[prediction.name][0]()
+        elif truth := sources.read_covering(readers, prediction.clip):
+            yield prediction, truth.for_clip(prediction.clip)
+
+
+def _select_frames(prediction: _Prediction, truth: GroundTruth, protocol: Protocol) -> tuple[list[int], list[int]]:
+    """The predicted and the true frames that the protocol scores. A prediction has all frames of the video, or just these."""
+    name, predicted, count = prediction.name, prediction.labels.frames, len(truth.frames)
+    chosen = range(count) if prediction.clip else protocol.frames.get(name, range(count))[: protocol.max_frames]
+    if max(chosen) >= count:
+        raise InputError(f"{name}: the ground truth has {count} frames, but the protocol needs frame {max(chosen)}")
+    if len(predicted) == count:
+        predicted = [predicted[t] for t in chosen]
+    if len(predicted) != len(chosen):
+        expected = f"all {count} or the protocol's {len(chosen)}"
+        raise InputError(f"{name}: the prediction has {len(predicted)} frames, expected {expected}")
+    return list(predicted), [truth.frames[t] for t in chosen]
+
+
+def _score_video(
+    prediction: _Prediction, truth: GroundTruth, protocol: Protocol, options: FileOptions
+) -> dict[str, dict[str, float]]:
+    frames, true_frames = _select_frames(prediction, truth, protocol)
+    labels, scores = prediction.labels, {}
+    if protocol.depth is not None and labels.depth and truth.depth:
+        score = protocols.DepthScore(protocol.depth)
+        for frame, true_frame in zip(frames, true_frames):
+            z = labels.depth[frame]
+            score.add(z, truth.depth[true_frame], z > 0 if prediction.clip else None, disparity=options.disparity)
+        scores["depth"] = score.numbers()
+    if protocol.cameras is not None and labels.world_from_cam and truth.world_from_cam:
+        poses = stack(labels.world_from_cam, frames), stack(truth.world_from_cam, true_frames)
+        scores["cameras"] = protocols.score_cameras(protocol.cameras, *map(torch.from_numpy, poses))
+    if protocol.masks is not None and labels.dynamic and truth.dynamic:
+        masks = [labels.dynamic[frame] for frame in frames], [truth.dynamic[frame] for frame in true_frames]
+        scores["masks"] = protocols.score_masks(protocol.masks, *masks)
+    return scores
+
+
+def _format_table(results: Mapping[str, dict[str, Any]]) -> str:
+    measured = {metric for result in results.values() for metric in result["total"]}
+    columns = {title: metric for title, metric in COLUMNS.items() if metric in measured}
+    rows = (
+        [name, len(result["sequences"]), *tables.cells(result["total"], columns.values(), ".4g")]
+        for name, result in results.items()
+    )
+    return tables.text(["protocol", "videos", *columns], rows)

@@ -1,0 +1,215 @@
+"""Compares the labels of a clip with ground truth. docs/benchmark.md defines the errors that decide whether a label is right."""
+
+import math
+from collections.abc import Mapping
+from typing import NamedTuple
+
+import numpy as np
+import torch
+from jaxtyping import Bool, Float32
+from torch import Tensor
+
+from pipelines.evaluate.ground_truth.truth import GroundTruth, PerFrame, stack
+from shared import camera
+from shared.clip import AnnotatedClip
+from shared.geometry import align, metrics
+
+AFFINE_PIXELS = 1 << 18
+"""Scale and shift are fitted on at most this many evenly spaced pixels."""
+
+Errors = dict[str, float]
+
+
+class _Depths(NamedTuple):
+    """Predicted and true depth in the frames that have ground truth."""
+
+    times: list[int]
+    predicted: Float32[Tensor, "K H W"]
+    true: Float32[Tensor, "K H W"]
+    both: Bool[Tensor, "K H W"]
+    """True where both are valid."""
+
+
+def compare(clip: AnnotatedClip, truth: GroundTruth | None) -> Errors:
+    """Computes every error that the labels and the ground truth allow, with names such as `depth.median.abs_rel`.
+
+    Only `coverage` needs no ground truth.
+    """
+    truth = (truth or GroundTruth(frames=())).for_clip(clip)
+    depths = _pair_depths(clip, truth)
+    point_errors, point_scale = _compare_points(clip, truth, depths)
+    errors = {
+        **_compare_depth(truth, depths),
+        **metrics.prefixed("cameras.", _compare_poses(clip, truth, depths) | _compare_focal_length(clip, truth)),
+        **metrics.prefixed("points.", point_errors),
+        **metrics.prefixed("flow.", _compare_flow(clip, truth)),
+        **metrics.prefixed("dynamic.", _compare_masks(clip, truth)),
+        **metrics.prefixed("scene_flow.", _compare_scene_flow(clip, truth, point_scale)),
+        **metrics.prefixed("track.", _compare_track(clip, truth)),
+    }
+    errors["coverage"] = errors.get("depth.coverage", _measure_coverage(clip))
+    return {name: value for name, value in errors.items() if math.isfinite(value)}
+
+
+def _measure_coverage(clip: AnnotatedClip) -> float:
+    """The share of the pixels that have depth, among those that the clip marks neither as dynamic nor as sky."""
+    if clip.depth is None or clip.motion is None:
+        return math.nan
+    expected = ~clip.motion.dynamic if clip.motion.sky is None else ~clip.motion.dynamic & ~clip.motion.sky
+    return _share(clip.depth.valid & expected, expected)
+
+
+def _pair_depths(clip: AnnotatedClip, truth: GroundTruth) -> _Depths | None:
+    if clip.depth is not None:
+        z, valid = clip.depth.z, clip.depth.valid
+    elif clip.points is not None:
+        z, valid = clip.points.p_cam[..., 2], clip.points.valid
+    else:
+        return None
+    if not any((true > 0).any() for true in truth.depth.values()):
+        return None
+    times, true = list(truth.depth), _stack(truth.depth)
+    predicted = torch.tensor(z[times])
+    return _Depths(times, predicted, true, torch.tensor(valid[times]) & (predicted > 0) & (true > 0))
+
+
+def _compare_depth(truth: GroundTruth, depths: _Depths | None) -> Errors:
+    if depths is None:
+        return {}
+    errors = {"depth.coverage": _share(depths.both, depths.true > 0), "depth.pixels": float(depths.both.sum())}
+    if depths.both.any():
+        predicted, true = depths.predicted[depths.both], depths.true[depths.both]
+        step = max(1, len(true) // AFFINE_PIXELS)
+        scale, shift = align.lad_scale_shift(predicted[::step], true[::step])
+        errors |= metrics.prefixed("depth.median.", metrics.scaled_depth(predicted, true))
+        errors |= metrics.prefixed("depth.lad.", metrics.depth(align.lad_scale(predicted, true) * predicted, true))
+        errors |= metrics.prefixed("depth.affine.", metrics.depth(scale * predicted + shift, true))
+    if truth.dynamic.keys() >= set(depths.times):
+        static = ~_stack(truth.dynamic, depths.times) & (depths.true > 0)
+        errors["static_depth.coverage"] = _share(depths.both & static, static)
+        if (both := depths.both & static).any():
+            errors |= metrics.prefixed("static_depth.", metrics.scaled_depth(depths.predicted[both], depths.true[both]))
+    return errors
+
+
+def _compare_poses(clip: AnnotatedClip, truth: GroundTruth, depths: _Depths | None) -> Errors:
+    if clip.cameras is None or len(truth.world_from_cam) < 2:
+        return {}
+    predicted, true = (
+        torch.tensor(clip.cameras.world_from_cam[list(truth.world_from_cam)]),
+        _stack(truth.world_from_cam),
+    )
+    if depths is not None and depths.both.any():  # depth gives the scale, even for a static camera
+        predicted[:, :3, 3] *= align.median_scale(depths.predicted[depths.both], depths.true[depths.both])
+    known = [z[z > 0] for z in truth.depth.values() if (z > 0).any()]
+    scene_depth = float(np.median(np.concatenate(known))) if known else metrics.path_length(true)
+    errors = metrics.cameras(predicted, true, scene_depth=scene_depth)
+    if not errors["near_still"]:  # a static camera has no direction of travel
+        errors["auc30"] = metrics.pairwise_auc(predicted, true)
+    return errors | metrics.trajectory(predicted, true)
+
+
+def _compare_focal_length(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
+    if clip.cameras is None or not truth.intrinsics:
+        return {}
+    predicted, true = clip.cameras.intrinsics[list(truth.intrinsics), :2], stack(truth.intrinsics)[:, :2]
+    return {
+        "focal_error_percent": 100 * float(np.abs(predicted.mean(1) / true.mean(1) - 1).mean()),
+        "focal_bias_percent": 100 * float(predicted[0, 0] / true[0, 0] - 1),
+    }
+
+
+def _compare_points(clip: AnnotatedClip, truth: GroundTruth, depths: _Depths | None) -> tuple[Errors, float]:
+    """Returns the errors of the pointmap in the frame of the first camera, and the scale that aligns it (1 if unknown)."""
+    if depths is None or clip.cameras is None or not depths.both.any():
+        return {}, 1.0
+    if not truth.world_from_cam.keys() & truth.intrinsics.keys() >= {0, *depths.times}:
+        return {}, 1.0
+    poses, intrinsics = _stack(truth.world_from_cam, depths.times), _stack(truth.intrinsics, depths.times)
+    true = camera.pointmap(depths.true.double(), poses, intrinsics).float()[depths.both]
+    predicted = torch.tensor(clip.pointmap()[depths.times])[depths.both]
+    scale = align.least_squares_scale(predicted, true)
+    return metrics.points(scale * predicted, true), scale
+
+
+def _compare_flow(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
+    if clip.flow is None or not truth.flow:
+        return {}
+    predicted, true = torch.tensor(clip.flow.forward[list(truth.flow)]), _stack(truth.flow)
+    errors = metrics.flow(predicted.reshape(-1, 2), true.reshape(-1, 2))
+    if truth.visible:
+        visible = _stack(truth.visible)
+        errors |= metrics.prefixed("visible.", metrics.flow(predicted[visible], true[visible]))
+    return errors
+
+
+def _compare_masks(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
+    if clip.motion is None:
+        return {}
+    errors = {"false_share": float(clip.motion.dynamic.mean())} if truth.static else {}
+    if truth.dynamic:
+        predicted, true = torch.tensor(clip.motion.dynamic[list(truth.dynamic)]), _stack(truth.dynamic)
+        errors |= metrics.mask(predicted, true)
+        errors["jaccard"] = float(np.mean([metrics.mask(*frames)["iou"] for frames in zip(predicted, true)]))
+    return errors
+
+
+def _compare_scene_flow(clip: AnnotatedClip, truth: GroundTruth, scale: float) -> Errors:
+    if clip.motion is None or not truth.scene_flow or not truth.dynamic:
+        return {}
+    times = list(truth.scene_flow)
+    predicted, true = scale * torch.tensor(clip.motion.scene_flow[times]), _stack(truth.scene_flow)
+    moving = _stack(truth.dynamic, times)
+    known = _stack(truth.scene_flow_valid) if truth.scene_flow_valid else torch.ones_like(moving)
+    valid = torch.tensor(clip.motion.scene_flow_valid[times]) & known
+    errors = {"kept": _share(valid & moving, known & moving)}
+    if (valid & moving).any():
+        errors |= metrics.scene_flow(predicted[valid & moving], true[valid & moving])
+    if (valid & ~moving).any():
+        length = predicted[valid & ~moving].norm(dim=-1)
+        errors |= {"static_epe3d": float(length.mean()), "static_zero": float((length == 0).double().mean())}
+    return errors
+
+
+def _compare_track(clip: AnnotatedClip, truth: GroundTruth) -> Errors:
+    """The errors of the pointmap and of scene flow at the tracked point, after one scale and relative to its true motion.
+
+    1 is no better than standing still. Invalid scene flow counts as no motion. Frames that do not show the point are left out.
+    """
+    if clip.depth is None or clip.cameras is None or clip.motion is None:
+        return {}
+    pixels = {t: uv for t, uv in truth.track_px.items() if ((uv >= 0) & (uv < clip.shape[:0:-1])).all()}
+    poses = truth.world_from_cam or dict.fromkeys(pixels, np.eye(4))
+    times = [t for t in pixels if t in poses and t in truth.track and np.isfinite(truth.track[t]).all()]
+    true = {t: (poses[t] @ (*truth.track[t], 1))[:3] for t in times}
+    true_steps = {t: true[t + 1] - true[t] for t in times if t + 1 in true}
+    if not any(step.any() for step in true_steps.values()):
+        return {}
+    points = _sample_around(clip.pointmap(), {t: pixels[t] for t in times})
+    flow = np.where(clip.motion.scene_flow_valid[..., None], clip.motion.scene_flow, 0)
+    steps = _sample_around(flow, {t: pixels[t] for t in true_steps})
+    has_depth = points[:, 2] != 0
+    scale = np.median(stack(true)[has_depth, 2] / points[has_depth, 2]) if has_depth.any() else 0.0
+    motion = stack(true) - stack(true).mean(0)
+    step_errors, step_lengths = np.linalg.norm((scale * steps - stack(true_steps), stack(true_steps)), axis=-1)
+    return {
+        "error": float(np.linalg.norm(scale * (points - points.mean(0)) - motion) / np.linalg.norm(motion)),
+        "scene_flow_error": float(step_errors.sum() / step_lengths.sum()),
+    }
+
+
+def _sample_around(maps: Float32[np.ndarray, "T H W 3"], pixels: Mapping[int, np.ndarray]) -> np.ndarray:
+    """For each frame of `pixels`, the median of the 3 x 3 values around its pixel coordinate."""
+    samples = []
+    for t, uv in pixels.items():
+        x, y = uv.astype(int)
+        samples.append(np.median(maps[t, max(y - 1, 0) : y + 2, max(x - 1, 0) : x + 2], axis=(0, 1)))
+    return np.array(samples, np.float64)
+
+
+def _stack(label: PerFrame, times: list[int] | None = None) -> Tensor:
+    return torch.from_numpy(stack(label, times))
+
+
+def _share(part: np.ndarray | Tensor, whole: np.ndarray | Tensor) -> float:
+    return int(part.sum()) / max(int(whole.sum()), 1)

@@ -1,0 +1,104 @@
+"""The rule that says when a label is right, from its errors against ground truth, and its presets."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Annotated, NamedTuple
+
+import numpy as np
+from jaxtyping import Bool
+from pydantic import AliasChoices, Field
+
+from curate.check import Side
+from shared.config import Config
+
+
+class Criterion(NamedTuple):
+    """`label` is wrong if `metric`, one of the errors of `compare`, is on this `side` of `threshold`."""
+
+    name: str
+    label: str
+    metric: str
+    side: Side
+    threshold: float
+    unless: tuple[str, float] | None = None
+    """Another metric and its threshold. The criterion is also met if that metric is not above it."""
+
+    def fails(self, errors: Mapping[str, float]) -> bool:
+        """False if the metric was not measured."""
+        if self.metric not in errors or (self.unless and errors.get(self.unless[0], np.inf) <= self.unless[1]):
+            return False
+        return errors[self.metric] > self.threshold if self.side == "above" else errors[self.metric] < self.threshold
+
+
+@dataclass(frozen=True)
+class Rule:
+    """A label is right if it fails no criterion, and a clip is right if all its labels are."""
+
+    criteria: Sequence[Criterion]
+
+    def failures(self, errors: Mapping[str, float]) -> list[str]:
+        """The names of the criteria that a clip fails."""
+        return list(dict.fromkeys(criterion.name for criterion in self.criteria if criterion.fails(errors)))
+
+    def labels(self, errors: Mapping[str, float]) -> dict[str, bool]:
+        """For each label of a clip that was measured, whether it is right."""
+        wrong = {criterion.label for criterion in self.criteria if criterion.fails(errors)}
+        return {one.label: one.label not in wrong for one in self.criteria if one.metric in errors}
+
+    def has_ground_truth(self, errors: Mapping[str, float]) -> bool:
+        """Whether any label was compared. Coverage is also measured without ground truth."""
+        return bool(self.labels(errors).keys() - {"coverage"})
+
+
+class Usable(Config):
+    """The thresholds for exact ground truth. The aliases are the names of earlier releases."""
+
+    depth: Annotated[float, Field(gt=0)] = 0.1
+    cover: Annotated[float, Field(ge=0, le=1)] = 0.2
+    position: Annotated[float, Field(gt=0)] = 2.0
+    rotation: Annotated[float, Field(gt=0, validation_alias=AliasChoices("rotation", "turn"))] = 0.25
+    masks: Annotated[float, Field(ge=0, le=1, validation_alias=AliasChoices("masks", "movers"))] = 0.5
+    flow: Annotated[float, Field(ge=0, le=1)] = 0.25
+
+    @property
+    def rule(self) -> Rule:
+        criteria = (
+            Criterion("depth", "depth", "static_depth.abs_rel", "above", self.depth),
+            Criterion("cover", "coverage", "static_depth.coverage", "below", self.cover),
+            Criterion("position", "cameras", "cameras.ate_percent", "above", self.position),
+            Criterion("rotation", "cameras", "cameras.rpe_rotation_deg", "above", self.rotation),
+            Criterion("masks", "dynamic", "dynamic.iou", "below", self.masks),
+            Criterion("flow", "flow", "flow.fl", "above", self.flow),
+        )
+        return Rule(criteria)
+
+    def beyond(self, errors: Sequence[Mapping[str, float]]) -> dict[str, Bool[np.ndarray, " N"]]:
+        """For each threshold, which of the clips with these errors are beyond it."""
+        return {one.name: np.array([one.fails(clip) for clip in errors], bool) for one in self.rule.criteria}
+
+
+EXACT = Usable().rule
+"""For rendered clips and datasets."""
+
+FILMED = Rule(
+    (
+        Criterion("trajectory", "cameras", "cameras.ate_cm", "above", 1.5, unless=("cameras.ate_of_spread", 0.15)),
+        Criterion("rotation", "cameras", "cameras.drift_deg", "above", 4.0, unless=("cameras.drift_of_rotation", 0.1)),
+        Criterion("depth", "depth", "depth.median.abs_rel", "above", 0.12),
+        Criterion("depth", "depth", "depth.pixels", "below", 101),
+        Criterion("coverage", "coverage", "coverage", "below", 0.6),
+        Criterion("masks", "dynamic", "dynamic.jaccard", "below", 0.6),
+        Criterion("masks", "dynamic", "dynamic.false_share", "above", 0.05),
+        Criterion("scene_flow", "scene_flow", "track.error", "above", 0.5),
+        Criterion("scene_flow", "scene_flow", "track.scene_flow_error", "above", 0.5),
+    )
+)
+"""For filmed ground truth, which has errors of its own: COLMAP is up to 3.2 degrees away from it."""
+
+CAMERAS = Rule(
+    (
+        Criterion("position", "cameras", "cameras.ate_percent", "above", 2.0),
+        Criterion("focal length", "cameras", "cameras.focal_error_percent", "above", 10.0),
+    )
+)
+"""For cameras that carry no flag, against exact ground truth."""

@@ -1,0 +1,248 @@
+"""The calibration report: how well the verdicts of `curate` agree with marks that say which clips are right.
+
+The marks are a person's reviews, or follow from errors against ground truth. The report also learns the thresholds that agree best.
+"""
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+from jaxtyping import Bool, Float64
+from scipy import stats
+
+from curate.check import OUTCOMES, Side, is_beyond, rejecting_bounds
+from curate.config import CurateRecipe
+from curate.corpus.sorted_rows import distinct_texts
+from curate.verdicts import rules
+from curate.verdicts.quality import quality
+from curate.verdicts.reviews import MARKS
+from curate.verdicts.rules import JudgedTable
+from pipelines.evaluate import tables
+from pipelines.evaluate.labels.right import Criterion, Rule
+from shared.shards.selection import LABELS
+
+MAX_FOLDS = 25
+"""Up to so many sources, each is held out alone."""
+MAX_THRESHOLDS = 6
+MIN_CLIPS_TO_LEARN = 20
+MIN_CLIPS_TO_CORRELATE = 8
+
+Bound = tuple[str, str, Side]
+"""Check, score and side of a threshold that rejects."""
+Clips = Bool[np.ndarray, " N"]
+
+_MARKS = {"cameras": "wrong camera", "depth": "wrong depth", "coverage": "wrong depth", "dynamic": "wrong mask"}
+_COUNTS = ("clips", "right", "kept", "kept that are right", "right that are kept", "right that are flagged")
+_THRESHOLDS = ("score", "rejects", "clips", "wrong", "right, alone", "95 % of right within")
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Reference:
+    """What is known of the judged clips, in their order."""
+
+    name: str
+    """Who gave the marks: the person, or the ground truth."""
+    marks: np.ndarray
+    """`keep` for a right clip, otherwise what is wrong with it."""
+    errors: Sequence[Mapping[str, float]] = ()
+    rule: Rule | None = None
+    """The rule by which the marks follow from `errors`."""
+
+    @classmethod
+    def from_errors(cls, errors: Sequence[Mapping[str, float]], rule: Rule) -> "Reference":
+        """Marks each clip by its first wrong label."""
+        wrong = ([label for label, is_right in rule.labels(clip).items() if not is_right] for clip in errors)
+        marks = [_MARKS.get(labels[0], f"wrong {labels[0]}") if labels else "keep" for labels in wrong]
+        return cls(name="the ground truth", marks=np.array(marks), errors=errors, rule=rule)
+
+    @property
+    def right(self) -> Clips:
+        return self.marks == "keep"
+
+
+def page(
+    judged: JudgedTable, reference: Reference, recipe: CurateRecipe, command: str, held_out: Clips | None = None
+) -> str:
+    """The report as Markdown. The clips in `held_out` are also counted apart."""
+    right, kept = reference.right, judged.levels() <= OUTCOMES.index(recipe.keep)
+    marks = list(dict.fromkeys((*MARKS, *reference.marks.tolist())))
+    parts = [
+        f"# Verdicts and {reference.name}",
+        f"Made by `{command}`.",
+        f"Of {len(right)} clips the verdict agrees with {reference.name} on {(kept == right).sum()}, "
+        f"{_format_share(kept == right)}: {(kept & right).sum()} both keep, {(~kept & ~right).sum()} both drop; "
+        f"{(~kept & right).sum()} right ones are dropped, {(kept & ~right).sum()} wrong ones are kept.",
+        tables.markdown(("recordings", *_COUNTS, "quality AUC"), _count_clips(judged, right, kept, recipe, held_out)),
+        "The AUC is the probability that a right clip has a higher quality than a wrong one; 0.5 is chance.",
+    ]
+    criteria = [] if reference.rule is None else reference.rule.criteria
+    criteria = [one for one in criteria if any(one.metric in clip for clip in reference.errors)]
+    if criteria:
+        labels = _count_labels(judged, reference, recipe)
+        parts += [
+            "## Each label",
+            tables.markdown(("label", "trusted that are right", "right that are trusted"), labels),
+            tables.markdown(("error", "wrong if", "clips", "rejected"), _count_failures(criteria, reference, kept)),
+        ]
+    thresholds = _rate_thresholds(judged, reference, recipe, criteria)
+    parts += [
+        "## Each check",
+        "How many of the clips with each mark it rejects.",
+        tables.markdown(("check", *marks), _count_rejected(judged, reference.marks, marks, recipe)),
+        "## Each threshold",
+        "How many clips it rejects, how many of them are wrong, and how many right ones no other threshold rejects. Further "
+        "columns are Spearman's rank correlations with each error, positive where a worse score goes with a larger error.",
+        tables.markdown((*_THRESHOLDS, *(one.metric for one in criteria)), thresholds),
+        "## The thresholds that would agree best",
+        _propose_thresholds(judged, ~right, kept == right, recipe, reference.name),
+    ]
+    return "\n\n".join(parts) + "\n"
+
+
+def _count_clips(
+    judged: JudgedTable, right: Clips, kept: Clips, recipe: CurateRecipe, held_out: Clips | None
+) -> Iterator[Sequence[object]]:
+    qualities, flagged = quality(judged, recipe), judged.levels() == OUTCOMES.index("flag")
+    splits = {"held out": held_out, "others": ~held_out} if held_out is not None and held_out.any() else {}
+    for name, rows in (splits | {"all": np.ones_like(right)}).items():
+        counts = (np.count_nonzero(rows & clips) for clips in (rows, right, kept))
+        parts = map(_format_count, (right[rows & kept], kept[rows & right], flagged[rows & right]))
+        yield name, *counts, *parts, tables.number(_auc(qualities[rows & right], qualities[rows & ~right]))
+
+
+def _auc(of_right: np.ndarray, of_wrong: np.ndarray) -> float | None:
+    """The area under the ROC curve; None unless there are both right and wrong clips."""
+    pairs = len(of_right) * len(of_wrong)
+    return float(stats.mannwhitneyu(of_right, of_wrong, method="asymptotic")[0]) / pairs if pairs else None
+
+
+def _count_labels(judged: JudgedTable, reference: Reference, recipe: CurateRecipe) -> Iterator[Sequence[str]]:
+    assert reference.rule is not None
+    clips = [reference.rule.labels(errors) for errors in reference.errors]
+    for label, trusted in zip(LABELS, judged.trusted(recipe.keep).T):
+        if any(measured := [label in clip for clip in clips]):
+            right, trusted = np.array([clip[label] for clip in clips if label in clip]), trusted[measured]
+            yield label, _format_count(right[trusted]), _format_count(trusted[right])
+
+
+def _count_failures(criteria: Sequence[Criterion], reference: Reference, kept: Clips) -> Iterator[Sequence[object]]:
+    for one in criteria:
+        fails = np.array([one.fails(clip) for clip in reference.errors])
+        also = " and {} above {:g}".format(*one.unless) if one.unless else ""
+        yield one.name, f"{one.metric} {one.side} {one.threshold:g}{also}", fails.sum(), (fails & ~kept).sum()
+
+
+def _count_rejected(
+    judged: JudgedTable, marks: np.ndarray, columns: Sequence[str], recipe: CurateRecipe
+) -> Iterator[Sequence[object]]:
+    """The number of clips with each mark: first of all clips, then of those that each check rejects."""
+    yield "clips", *((marks == mark).sum() for mark in columns)
+    for name, _ in recipe.checks:
+        if rows := [f.rows for f in judged.findings if f.outcome == "fail" and f.gate.startswith(f"{name}.")]:
+            rejected = marks[np.unique(np.concatenate(rows))]
+            yield name, *((rejected == mark).sum() for mark in columns)
+
+
+def _rate_thresholds(
+    judged: JudgedTable, reference: Reference, recipe: CurateRecipe, criteria: Sequence[Criterion]
+) -> Iterator[Sequence[object]]:
+    """A row for each threshold that rejects, if some clip has its score."""
+    right, is_only_failure = reference.right, judged.failures() == 1
+    for check, score, side, bound in rejecting_bounds(recipe.checks):
+        values = rules.column(judged.table, score).astype(np.float64)
+        if not np.isfinite(values).any():
+            continue
+        rejected = np.zeros_like(right)
+        for finding in judged.findings:
+            if (finding.gate, finding.outcome) == (f"{check}.{score}", "fail"):
+                rejected[finding.rows] = True
+        of_right = values[right & np.isfinite(values)]
+        within = float(np.quantile(of_right, 0.05 if side == "below" else 0.95)) if len(of_right) else None
+        counts = rejected.sum(), (rejected & ~right).sum(), (rejected & right & is_only_failure).sum()
+        correlations = (_correlate(values, side, reference, criterion) for criterion in criteria)
+        yield score, f"{side} {bound:g}", *counts, *map(tables.number, (within, *correlations))
+
+
+def _correlate(scores: Float64[np.ndarray, " N"], side: Side, reference: Reference, error: Criterion) -> float | None:
+    errors = np.array([clip.get(error.metric, np.nan) for clip in reference.errors])
+    both = np.isfinite(scores) & np.isfinite(errors)
+    if both.sum() < MIN_CLIPS_TO_CORRELATE or not np.ptp(scores[both]) or not np.ptp(errors[both]):
+        return None
+    correlation: Any = stats.spearmanr(scores[both], errors[both])
+    return correlation.statistic if side == error.side else -correlation.statistic
+
+
+def _propose_thresholds(judged: JudgedTable, bad: Clips, agrees: Clips, recipe: CurateRecipe, reference: str) -> str:
+    if len(bad) < MIN_CLIPS_TO_LEARN or bad.all() or not bad.any():
+        return f"They are learned from at least {MIN_CLIPS_TO_LEARN} clips, some right and some wrong according to {reference}."
+    scores = {
+        (check, score, side): rules.column(judged.table, score).astype(np.float64)
+        for check, score, side, _ in rejecting_bounds(recipe.checks)
+    }
+    fold = distinct_texts(judged.table["source"])[1] % MAX_FOLDS  # clips of one source are alike: never on both sides
+    if not fold.any():
+        return "They are learned from clips of at least two sources, so that one can be held out."
+    kept = np.zeros(len(bad), bool)
+    for number in np.unique(fold):
+        test = fold == number
+        bounds = fit_bounds({bound: values[~test] for bound, values in scores.items()}, bad[~test])
+        kept[test] = ~is_rejected(scores, bounds)[test]
+    agrees_held_out = kept != bad
+    gain, differ = agrees_held_out.mean() - agrees.mean(), (agrees_held_out != agrees).mean()
+    text = (
+        f"On sources that they were not learned from, they keep {kept.sum()} clips, among them {(kept & ~bad).sum()} of the "
+        f"{(~bad).sum()} right ones. So they agree with {reference} on {_format_share(agrees_held_out)}; "
+        f"the present thresholds on {_format_share(agrees)}. "
+    )
+    if gain <= 0:
+        return text + "No other thresholds are better: keep the present ones."
+    needed = math.ceil(4 * differ / gain**2)
+    text += f"To tell a gain of {100 * gain:.0f} points from chance takes about {needed} clips; there are {len(bad)}."
+    best = fit_bounds(scores, bad)
+    options = "\n".join(f"--set checks.{c}.{s}.fail_{side}={value:.4g}" for (c, s, side), value in best.items())
+    return f"{text} These figures hold if no other threshold rejects:\n\n```\n{options or 'none'}\n```"
+
+
+def fit_bounds(scores: Mapping[Bound, Float64[np.ndarray, " N"]], bad: Clips) -> dict[Bound, float]:
+    """The bounds that together reject most of the bad and fewest of the good clips, chosen greedily."""
+    bounds: dict[Bound, float] = {}
+    least_gain = max(1, len(bad) // 100)  # a threshold that settles fewer clips is learned from noise
+    while len(bounds) < MAX_THRESHOLDS:
+        rejected = is_rejected(scores, bounds)
+        steps = [
+            (int(((rejected | is_beyond(values, bound[2], value)) == bad).sum()), bound, value)
+            for bound, values in scores.items()
+            if bound not in bounds
+            for value in _candidates(values)
+        ]
+        num_right, bound, value = max(steps, key=lambda step: step[0], default=(0, None, 0.0))
+        if bound is None or num_right <= (rejected == bad).sum() + least_gain:
+            break
+        bounds[bound] = value
+    return bounds
+
+
+def is_rejected(scores: Mapping[Bound, Float64[np.ndarray, " N"]], bounds: Mapping[Bound, float]) -> Clips:
+    """True where a clip is beyond one of the bounds."""
+    rejected = np.zeros(len(next(iter(scores.values()))), bool)
+    for bound, value in bounds.items():
+        rejected |= is_beyond(scores[bound], bound[2], value)
+    return rejected
+
+
+def _candidates(values: Float64[np.ndarray, " N"]) -> list[float]:
+    """Values between neighboring scores, about 50 at most."""
+    known = np.unique(values[np.isfinite(values)])
+    between = (known[1:] + known[:-1]) / 2
+    return between[:: max(1, math.ceil(len(between) / 50))].tolist()
+
+
+def _format_count(true: Clips) -> str:
+    return f"{true.sum()} of {len(true)}"
+
+
+def _format_share(true: Clips) -> str:
+    """The share of true values in percent, with two standard errors."""
+    return f"{100 * true.mean():.0f} % ± {200 * math.sqrt(true.mean() * (1 - true.mean()) / len(true)):.0f}"

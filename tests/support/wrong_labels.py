@@ -1,0 +1,40 @@
+"""A clip with true labels, errors that can be added to them, and a run to hold such clips."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+
+from pipelines.evaluate.audit import diagnose
+from pipelines.evaluate.thresholds import edits
+from shared import shards
+from shared.clip import AnnotatedClip
+from tests.support import scene
+
+
+def write_run(folder: Path, *clips: AnnotatedClip) -> str:
+    """Writes the clips without loss, as one shard."""
+    items = [(clip.id, shards.encode(clip, shards.Store(codec="plain")), shards.index_row(clip)) for clip in clips]
+    shards.write_shard(str(folder / "shards"), "x-000000", items)
+    return str(folder)
+
+
+def true_clip() -> AnnotatedClip:
+    return scene.clip("lateral", frames=13, height=96, width=128, focal=120.0)
+
+
+def mirrored_mask(clip: AnnotatedClip) -> AnnotatedClip:
+    assert clip.motion is not None
+    return clip.with_(motion=replace(clip.motion, dynamic=np.ascontiguousarray(clip.motion.dynamic[:, ::-1, ::-1])))
+
+
+ERRORS: dict[str, Callable[[AnnotatedClip], AnnotatedClip]] = {
+    "focal length": lambda clip: edits.scale_focal(clip, 1.25),
+    "inverted poses": diagnose._invert_poses,
+    "OpenGL axes": diagnose._flip_axes,
+    "depth scale": lambda clip: edits.scale_depth(clip, np.where(np.arange(13) >= 6, 1.1, 1.0)),
+    "shifted frames": lambda clip: diagnose._shift_labels(clip, -1),
+    "flow length": lambda clip: diagnose._scale_flow(clip, 0.5),
+    "motion mask": mirrored_mask,
+}
