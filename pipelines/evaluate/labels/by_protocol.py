@@ -1,5 +1,6 @@
 """`worldreel evaluate labels --protocol NAME`: errors of whole videos, measured as in published tables."""
 
+import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -83,7 +84,8 @@ def _evaluate_protocol(pred: str, true: str, protocol: Protocol, options: FileOp
         rule = protocol.depth if kind == "depth" else None
         means = metrics.average(scores, rule.weigh) if rule else metrics.average(scores)
         total |= metrics.prefixed(f"{kind}.", means)
-    return {"rules": protocol.model_dump(mode="json"), "sequences": videos, "total": total}
+    rules = json.loads(protocol.model_dump_json())  # JSON has no infinity, so such a bound becomes null
+    return {"rules": rules, "sequences": videos, "total": total}
 
 
 def _read_predictions(uri: str, options: FileOptions) -> Iterator[_Prediction]:

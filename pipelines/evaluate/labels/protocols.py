@@ -22,6 +22,8 @@ from shared.geometry import align, metrics
 
 Positive = Annotated[float, Field(gt=0)]
 Values = Float[Tensor, " _"]
+Bounds = tuple[float | None, float | None]
+"""A lower and an upper bound; None where there is none."""
 
 
 class DepthRule(Config):
@@ -49,9 +51,9 @@ class DepthRule(Config):
     """Only pixels whose ground-truth depth is above this count, in the unit of the ground truth."""
     below_max: Positive | None = None
     """Only pixels whose ground-truth depth is below this count. If unset, there is no upper bound."""
-    clip_before: tuple[float, float | None] | None = None
+    clip_before: Bounds | None = None
     """Bounds to which the prediction is clipped before the fit."""
-    clip_after: tuple[float, float | None] | None = None
+    clip_after: Bounds | None = None
     """Bounds to which the prediction is clipped after the fit."""
     width: Annotated[int, Field(ge=14)] | None = None
     """If set, the ground truth is first resized to this width (nearest neighbor, height a multiple of 14)."""
@@ -124,7 +126,7 @@ _OMEGA_FRAMES = {
     "temple_3": (31, 25, 34, 3, 33, 19, 49, 7, 10, 41),
 }
 _MONST3R = DepthRule(
-    fit="adam_l1", below_max=70.0, clip_after=(-np.inf, 70.0), resize="cubic", weigh_by_pixels=True
+    fit="adam_l1", below_max=70.0, clip_after=(None, 70.0), resize="cubic", weigh_by_pixels=True
 )  # for Sintel; for KITTI set depth.below_max=null and depth.clip_after=null
 
 PROTOCOLS: dict[str, Protocol] = {
@@ -331,8 +333,8 @@ def _invert(values: Values) -> Values:
     return torch.where(values > 0, 1 / values.clamp(min=1e-12), 0.0)
 
 
-def _clip(values: Values, bounds: tuple[float, float | None] | None) -> Values:
-    return values if bounds is None else values.clamp(*bounds)
+def _clip(values: Values, bounds: Bounds | None) -> Values:
+    return values if bounds is None or bounds == (None, None) else values.clamp(*bounds)
 
 
 def _concatenate(frames: list[tuple[Values, Values]]) -> tuple[Values, Values]:

@@ -1,5 +1,6 @@
 """Labels of others, in the layouts they publish, against truth by a named protocol."""
 
+import json
 from dataclasses import replace
 from pathlib import Path
 
@@ -21,7 +22,7 @@ def publish(folder: Path, clip: AnnotatedClip, scale: float = 2.0) -> Path:
     lines = []
     for t, world_from_cam in enumerate(clip.cameras.world_from_cam):
         np.save(video / f"frame_{t:04}.npy", clip.depth.z[t, ::2, ::2] * scale)
-        cv2.imwrite_run(str(video / "masks" / f"{t:05}.png"), clip.motion.dynamic[t].astype(np.uint8) * 255)
+        cv2.imwrite(str(video / "masks" / f"{t:05}.png"), clip.motion.dynamic[t].astype(np.uint8) * 255)
         vector, _ = cv2.Rodrigues(world_from_cam[:3, :3])
         angle = max(np.linalg.norm(vector), 1e-12)
         quaternion = (*(np.sin(angle / 2) * vector[:, 0] / angle), np.cos(angle / 2))
@@ -42,6 +43,7 @@ def test_every_protocol_measures_a_published_folder_against_a_run(tmp_path: Path
     assert found["monst3r"]["total"]["cameras.ate"] < 1e-4
     assert found["vggt"]["total"]["cameras.auc30"] == 1
     assert found["davis"]["total"]["masks.J"] == 1
+    assert json.loads(json.dumps(found, allow_nan=False))["monst3r"]["rules"]["depth"]["clip_after"] == [None, 70]
     assert found["davis"]["rules"]["masks"]["skip_ends"]
 
 
