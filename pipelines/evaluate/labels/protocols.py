@@ -198,7 +198,7 @@ class DepthScore:
             valid &= truth < rule.below_max
         self._true_pixels += int(valid.sum())
         if known is not None:
-            valid &= cv2.resize(known.astype(np.uint8), truth.shape[::-1], interpolation=cv2.INTER_NEAREST) > 0
+            valid &= _resize_mask(known, truth.shape)
         if valid.sum() < rule.min_pixels:
             return
         estimate = torch.from_numpy(_resize(predicted, truth.shape, rule.resize)[valid])
@@ -243,8 +243,9 @@ def score_cameras(
 def score_masks(
     rule: MaskRule, predicted: Sequence[Bool[np.ndarray, "H W"]], truth: Sequence[Bool[np.ndarray, "H W"]]
 ) -> dict[str, float]:
-    """J, F and their mean over the frames of one sequence."""
-    pairs = list(zip(predicted, truth))[1:-1] if rule.skip_ends else list(zip(predicted, truth))
+    """J, F and their mean over the frames of one sequence. Predicted masks are resized to the true ones."""
+    pairs = [(_resize_mask(mask, true.shape), true) for mask, true in zip(predicted, truth)]
+    pairs = pairs[1:-1] if rule.skip_ends else pairs
     if not pairs:
         raise InputError(f"{len(truth)} masks, expected at least 3: the first and the last do not count")
     region = float(np.mean([metrics.mask(torch.from_numpy(p), torch.from_numpy(g))["iou"] for p, g in pairs]))
@@ -326,6 +327,10 @@ def _resize(
         tensor = torch.from_numpy(np.ascontiguousarray(values))[None, None]
         return F.interpolate(tensor, shape, mode="bilinear", align_corners=False, antialias=True)[0, 0].numpy()
     return cv2.resize(values, shape[::-1], interpolation=cv2.INTER_CUBIC if method == "cubic" else cv2.INTER_LINEAR)
+
+
+def _resize_mask(mask: Bool[np.ndarray, "h w"], shape: tuple[int, ...]) -> Bool[np.ndarray, "H W"]:
+    return cv2.resize(mask.astype(np.uint8), shape[::-1], interpolation=cv2.INTER_NEAREST) > 0
 
 
 def _invert(values: Values) -> Values:
