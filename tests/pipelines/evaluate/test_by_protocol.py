@@ -22,7 +22,9 @@ def publish(folder: Path, clip: AnnotatedClip, scale: float = 2.0) -> Path:
     lines = []
     for t, world_from_cam in enumerate(clip.cameras.world_from_cam):
         np.save(video / f"frame_{t:04}.npy", clip.depth.z[t, ::2, ::2] * scale)
-        cv2.imwrite(str(video / "masks" / f"{t:05}.png"), np.kron(clip.motion.dynamic[t], np.full((2, 2), 255, np.uint8)))
+        cv2.imwrite(
+            str(video / "masks" / f"{t:05}.png"), np.kron(clip.motion.dynamic[t], np.full((2, 2), 255, np.uint8))
+        )
         vector, _ = cv2.Rodrigues(world_from_cam[:3, :3])
         angle = max(np.linalg.norm(vector), 1e-12)
         quaternion = (*(np.sin(angle / 2) * vector[:, 0] / angle), np.cos(angle / 2))
