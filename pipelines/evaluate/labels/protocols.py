@@ -241,7 +241,7 @@ def score_cameras(
 
 
 def score_masks(
-    rule: MaskRule, predicted: Sequence[Bool[np.ndarray, "H W"]], truth: Sequence[Bool[np.ndarray, "H W"]]
+    rule: MaskRule, predicted: Sequence[Bool[np.ndarray, "h w"]], truth: Sequence[Bool[np.ndarray, "H W"]]
 ) -> dict[str, float]:
     """J, F and their mean over the frames of one sequence. Predicted masks are resized to the true ones."""
     pairs = [(_resize_mask(mask, true.shape), true) for mask, true in zip(predicted, truth)]
