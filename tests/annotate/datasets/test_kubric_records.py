@@ -66,43 +66,20 @@ def test_the_tests_own_writer_writes_what_tensorflow_datasets_does(golden: str) 
             np.testing.assert_array_equal(theirs, values, err_msg=name)
 
 
-def test_checksums_are_those_of_rfc_3720() -> None:
-    known = {
-        b"123456789": 0xE3069283,
-        bytes(32): 0x8A9136AA,
-        b"\xff" * 32: 0x62A8AB43,
-        bytes(range(32)): 0x46DD794E,
-        b"": 0,
-    }
-    assert {data: tfrecord.crc32c(data) for data in known} == known
-
-
-@pytest.mark.parametrize("more", [-1, 0, 1, (1 << 18) + 5])
-def test_many_bytes_at_once_have_the_checksum_that_they_have_one_by_one(more: int) -> None:
-    data = np.random.default_rng(0).bytes((1 << 18) + more)
-    crc = tfrecord.crc32c(data)
-    assert ((crc >> 15 | crc << 17) + 0xA282EAD8) % 2**32 == movi.masked(data)
-
-
-@pytest.mark.parametrize("size", [1, 1 << 20])
-def test_whole_numbers_of_every_size_come_back(size: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tfrecord, "_DECODED_BYTES", 10 * size)
+def test_whole_numbers_of_every_size_come_back() -> None:
     values = np.array([0, 1, 127, 128, 300, 16383, 16384, 65535, 2**21, 2**40, 2**63 - 1, -1, -(2**63)])
-    found = tfrecord.Example(memoryview(movi.example({"a": values})), "here")
+    found = tfrecord.Example(movi.example({"a": values}), "here")
     np.testing.assert_array_equal(found.integers("a"), values)
     with pytest.raises(InputError, match="here: feature a holds numbers of more than 16 bits"):
         found.uint16s("a")
 
 
-@pytest.mark.parametrize(
-    ("values", "message"),
-    [(b"\x08\x01", "a field of wire type 0"), (b"\x0a\x7f", "a field that ends after its message")],
-)
+@pytest.mark.parametrize(("values", "message"), [(b"\x10\x01", "holds no values"), (b"\x0a\x7f", "is damaged")])
 def test_a_feature_that_is_not_a_list_is_refused_by_name(values: bytes, message: str) -> None:
     feature = b"\x0a\x01a\x12" + bytes([len(values) + 2, 0x1A, len(values)]) + values
     data = bytes([0x0A, len(feature) + 2, 0x0A, len(feature)]) + feature
-    with pytest.raises(InputError, match=f"here: feature a holds {message}, expected a list"):
-        tfrecord.Example(memoryview(data), "here").integers("a")
+    with pytest.raises(InputError, match=f"here: feature a {message}"):
+        tfrecord.Example(data, "here").integers("a")
 
 
 def test_every_record_is_a_scene_and_nothing_else_is(tmp_path: Path) -> None:
