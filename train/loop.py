@@ -39,7 +39,7 @@ from train.monitoring import preview
 from train.monitoring.flops import Meter
 from train.monitoring.log import Log
 from train.monitoring.validation import Validation
-from train.preflight import checks as preflight
+from train.preflight import checks
 from train.step import parallel, stages
 from train.step.parallel import World
 from train.step.update import SPIKE_WINDOW, Stepper, StepResult, mean_losses
@@ -74,7 +74,7 @@ def train(
     folder, stop = Path(run), stop or threading.Event()
     # clusters send SIGTERM some time before they take a machine back
     with parallel.join() as world, signals.handled(signal.SIGTERM, stop.set):
-        preflight.check_machine(recipe, world.size)
+        checks.check_machine(recipe, world.size)
         world = parallel.with_sequence_parallel(world, recipe.parallel)
         if export.is_finished(folder, recipe.num_steps):
             return Outcome(step=recipe.num_steps, finished=True, message=f"{run} is finished; its model is {run}/model")
@@ -105,29 +105,22 @@ class _Trainer:
         stop: threading.Event,
         show: preview.Show | None,
     ) -> None:
-        """Everything before the first step: checks, models on their devices, and the checkpoint to resume from."""
+        """Prepares the first step: opens the data, builds the models, and resumes from the newest checkpoint."""
         self.recipe, self.root, self.folder, self.world, self.stop = recipe, root, folder, world, stop
         self.show = show
         selection = Selection(
             str(_list_tars(root, folder, world)) if recipe.unlabeled else root, shards_elsewhere=recipe.shards_elsewhere
         )
-        self.stream = preflight.open_stream(recipe, selection)
+        self.stream = checks.open_stream(recipe, selection)
         self.checkpoints = Checkpoints(folder / "checkpoints", world, keep=recipe.checkpoints.keep)
         self.resumed_from, state = self.checkpoints.latest() or (None, {"step": 0, "norms": [], "num_corrupt": 0})
         if self.resumed_from is not None:
-            state["recipe"] = preflight.check_resumed(recipe, self.stream, self.resumed_from, state)
+            state["recipe"] = checks.check_resumed(recipe, self.stream, self.resumed_from, state)
         draws = recipe.validation.prompts or recipe.logging.sample_every
         self.examples = preview.examples(recipe, root, self.stream) if draws else []
-        preflight.check_sizes(recipe)
+        checks.check_sizes(recipe)
         self.models = _build(recipe.model.changed(fps=recipe.model.fps or self.stream.fps), world)
-        needs_preflight = recipe.preflight and self.resumed_from is None
-        if needs_preflight:
-            preflight.check_data(recipe, root, self.stream, world)
-            preflight.check_memory(recipe, self.models, world)
-            preflight.check_disk(recipe, self.models, folder)
-        self.trained = _place(recipe, self.models, world)
-        if needs_preflight:
-            preflight.check_steps(recipe, root, self.stream, world, self.models, self.trained, folder)
+        self.trained = self._check_and_place()
         self.ema = export.copy_weights(self.trained) if recipe.adam.ema_decay is not None else {}
         self.validation = Validation(recipe, root, selection, self.models, world)
         self.latents: LatentWriter | None = None
@@ -142,12 +135,29 @@ class _Trainer:
         if self.resumed_from is not None:
             self.checkpoints.restore(self.resumed_from, self.trained, None, self.ema)
             self._tell_changes(state["recipe"])
-        if world.is_first:
-            files.write_whole(folder / "recipe.yaml", config.save(recipe))
-        data = {"data": root, "selection": self.stream.hash, "num_too_short": self.stream.num_too_short}
-        self.log.event("start", step=self.step, ranks=world.size, **data)
+        self._record_start(selection)
+
+    def _check_and_place(self) -> dict[str, nn.Module]:
+        """Moves the networks to their devices, and returns those that are trained. A new run is checked before and after."""
+        recipe, world = self.recipe, self.world
+        needs_preflight = recipe.preflight and self.resumed_from is None
+        if needs_preflight:
+            checks.check_data(recipe, self.root, self.stream, world)
+            checks.check_memory(recipe, self.models, world)
+            checks.check_disk(recipe, self.models, self.folder)
+        trained = _place(recipe, self.models, world)
+        if needs_preflight:
+            checks.check_steps(recipe, self.root, self.stream, world, self.models, trained, self.folder)
+        return trained
+
+    def _record_start(self, selection: Selection) -> None:
+        """Writes the recipe and the first event, and says what the data lacks."""
+        if self.world.is_first:
+            files.write_whole(self.folder / "recipe.yaml", config.save(self.recipe))
+        data = {"data": self.root, "selection": self.stream.hash, "num_too_short": self.stream.num_too_short}
+        self.log.event("start", step=self.step, ranks=self.world.size, **data)
         self._warn_about_data(selection)
-        if recipe.logging.validate_every and self.validation.stream is None:
+        if self.recipe.logging.validate_every and self.validation.stream is None:
             self.log.tell(
                 "no_validation",
                 "no validation losses are logged, because the validation split has no clip that is long enough",
@@ -213,7 +223,7 @@ class _Trainer:
                 self._record_metrics(phase, stepper, meter, result)
                 if self.step % self.recipe.checkpoints.every == 0 or self.step == last or self.stopping:
                     self._save(stepper)
-                self._judge(phase)
+                self._validate_and_sample(phase)
                 self.checkpoints.poll()
 
     def _open_latent_cache(self, phase: Phase) -> None:
@@ -289,7 +299,7 @@ class _Trainer:
             self.log.metrics(self.step, {"phase": kind} | losses | facts | speed)
             self.log.step(self.step, f"{kind} loss {losses.get('loss.total', float('nan')):.4g}")
 
-    def _judge(self, phase: Phase) -> None:
+    def _validate_and_sample(self, phase: Phase) -> None:
         """Writes the validation losses and clips that are due. They take minutes, so the step is saved before."""
         logging = self.recipe.logging
         if logging.validate_every and self.step % logging.validate_every == 0:

@@ -11,6 +11,7 @@ single precision; the cameras and their reduced system have double.
 
 import math
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 import torch
 import torch.nn.functional as F
@@ -24,14 +25,21 @@ NEAREST = 100.0
 """The largest inverse depth, in medians: rocks in front of a mountainside come close to it."""
 NEAR = 0.05
 """Points closer than this (in units of the median depth) are projected as if they were here."""
+IN_FRONT = 0.1
+"""A point is in front of a camera if it keeps this share of its depth in the source camera."""
 BEHIND_COST = 9.0
 """The cost of a point behind the camera."""
 PRIOR_OUTLIER = 0.5
 """The scale of the prior's Cauchy kernel, in ln of depth."""
-MIN_SIGMA_PX = 0.15
+MIN_SIGMA_PX, MAX_SIGMA_PX = 0.15, 4.0
+"""The range of the scale of the robust kernel."""
+SIGMA_PER_MEDIAN = 1.2
+"""The scale of the robust kernel in median residuals."""
+MAX_POSE_STEP, MAX_LOG_FOCAL_STEP = 0.3, 0.15
+"""One iteration changes no parameter of a pose, and not ln f, by more."""
 CONFIDENT = 0.3
 """Weight above which the flow at a point counts as confident."""
-OWN = 7
+PARAMS_PER_KEYFRAME = 7
 """The unknowns of one keyframe."""
 ZOOM_SIGMA = 1e-3
 """The standard deviation of the change of a zoom's speed from one frame to the next, in ln f a frame."""
@@ -52,20 +60,20 @@ class Problem:
     """A network's inverse depth, each keyframe in a unit of its own; 0 where it is not known."""
 
     def intrinsics(self, focal: Float[Tensor, " E"]) -> Float[Tensor, "E 1 4"]:
-        """With square pixels and the principal point in the middle."""
+        """The intrinsics for these focal lengths, with square pixels and the principal point in the middle."""
         return torch.stack((focal, focal, *(torch.full_like(focal, side / 2) for side in self.size[::-1])), -1)[:, None]
 
     def to(self, device: str) -> "Problem":
-        """The same on another device; what is solved for follows."""
+        """Moves the problem to a device. States that start from it are on that device too."""
         moved = {name: getattr(self, name).to(device) for name in ("points", "edges", "target", "weight")}
         return replace(self, prior=None if self.prior is None else self.prior.to(device), **moved)
 
     def only(self, keep: Bool[Tensor, " E"]) -> "Problem":
-        """Some of the edges."""
+        """The problem with only these edges."""
         return replace(self, edges=self.edges[keep], target=self.target[keep], weight=self.weight[keep])
 
-    def thinned(self) -> "Problem":
-        """Every second row and column of the grid."""
+    def subsample(self) -> "Problem":
+        """Keeps every second row and column of the grid."""
         kept = torch.arange(len(self.points), device=self.points.device).view(self.grid)[::2, ::2]
         grid, kept = (kept.shape[0], kept.shape[1]), kept.flatten()
         return replace(
@@ -134,7 +142,7 @@ class Solve:
     damping: float = 1e-6
     """Tiny on purpose: the diagonal of B is not that of its Schur complement, and 1e-4 froze the focal length."""
     smoothing: float = 1e-4
-    """Of inverse depth towards its neighbors. More biases the focal length: by 5 % at 0.002."""
+    """The pull of inverse depth towards its neighbors. More biases the focal length: by 5 % at 0.002."""
     tolerance: float = 1e-4
     noise_per_edge: bool = False
     """Each edge has a kernel of its own width, so that a pose that starts far off is not taken for an outlier."""
@@ -142,7 +150,7 @@ class Solve:
 
 @dataclass(frozen=True, kw_only=True)
 class Fit:
-    """How well it went: the noise scale, and the standard deviation of ln f (0 if it was not free)."""
+    """The quality of a solution: the noise scale, and the standard deviation of ln f (0 if it was not free)."""
 
     sigma_px: float
     focal_std: float = 0.0
@@ -197,21 +205,29 @@ def relative(state: State, edges: Int[Tensor, "E 2"]) -> tuple[Float[Tensor, "E 
     return rotation, translation
 
 
-Predicted = tuple[Float[Tensor, "E 2 N"], Float[Tensor, "E 3 N"]]
+class Predicted(NamedTuple):
+    """What a state predicts for the points of every edge."""
+
+    residual: Float[Tensor, "E 2 N"]
+    points: Float[Tensor, "E 3 N"]
+    """The points in the target camera, in units of their depth in the source camera."""
+
+    def squared_error(self) -> Float[Tensor, "E N"]:
+        return dot(self.residual, self.residual)
 
 
 def predict(problem: Problem, state: State) -> Predicted:
-    """Residuals, and the points in the second camera in units of their depth in the first."""
+    """Projects the points of every edge into its target camera, and compares them with the flow."""
     rotation, translation = (part.to(problem.points) for part in relative(state, problem.edges))
     focal = state.log_focal.exp().to(problem.points)[problem.edges[:, 1]]
     d = state.inverse_depth[problem.edges[:, 0]]
     y = torch.addcmul(rotation @ rays(problem, state), translation[..., None], d[:, None])
-    return (-camera.project(y.mT, problem.intrinsics(focal), NEAR) + problem.target).mT, y
+    return Predicted(residual=(-camera.project(y.mT, problem.intrinsics(focal), NEAR) + problem.target).mT, points=y)
 
 
 def in_front(predicted: Predicted) -> Bool[Tensor, "E N"]:
-    """Of the second camera."""
-    return predicted[1][:, 2] >= 0.1
+    """True where a point is in front of the target camera."""
+    return predicted.points[:, 2] >= IN_FRONT
 
 
 def linearize(problem: Problem, state: State, predicted: Predicted, weight: Float[Tensor, "E N"]) -> Linear:
@@ -222,7 +238,7 @@ def linearize(problem: Problem, state: State, predicted: Predicted, weight: Floa
     """
     residual, y = predicted
     rotation, translation = relative(state, problem.edges)
-    adjoint = _from_first_pose(rotation, translation)
+    adjoint = _adjoint(rotation, translation)
     rotation, translation = rotation.to(weight), translation.to(weight)
     focal, root = state.log_focal.exp().to(weight)[problem.edges[:, 1]], weight.sqrt()
     x, root_focal = rays(problem, state), root * focal[:, None]
@@ -234,7 +250,7 @@ def linearize(problem: Problem, state: State, predicted: Predicted, weight: Floa
         return camera.projected_motion(y.mT, motion.mT, problem.intrinsics(focal), NEAR).mT * root[:, None]
 
     scaled_d, scaled_y = scale * state.inverse_depth[problem.edges[:, 0]], scale[:, None] * y
-    columns = x.new_zeros(len(y), OWN + 1, 2, y.shape[2])
+    columns = x.new_zeros(len(y), PARAMS_PER_KEYFRAME + 1, 2, y.shape[2])
     columns[:, 0, 0] = columns[:, 1, 1] = scaled_d
     columns[:, 2] = -scaled_d[:, None] * p
     columns[:, 3] = -scaled_p * y[:, 1:2]
@@ -252,9 +268,9 @@ def linearize(problem: Problem, state: State, predicted: Predicted, weight: Floa
     )
 
 
-def _from_first_pose(rotation: Float[Tensor, "E 3 3"], translation: Float[Tensor, "E 3"]) -> Float[Tensor, "E 8 7"]:
-    """What moves points as (v_i, w_i, s_i) does: w_j = -R w_i, v_j = -R v_i - t x R w_i, s_j = -s_i, ln f = s_i."""
-    adjoint = rotation.new_zeros(len(rotation), OWN + 1, OWN)
+def _adjoint(rotation: Float[Tensor, "E 3 3"], translation: Float[Tensor, "E 3"]) -> Float[Tensor, "E 8 7"]:
+    """The step of pose j that equals (v_i, w_i, s_i): w_j = -R w_i, v_j = -R v_i - t x R w_i, s_j = -s_i, ln f = s_i."""
+    adjoint = rotation.new_zeros(len(rotation), PARAMS_PER_KEYFRAME + 1, PARAMS_PER_KEYFRAME)
     adjoint[:, :3, :3] = adjoint[:, 3:6, 3:6] = -rotation
     adjoint[:, :3, 3:6] = -cross_matrix(translation) @ rotation
     adjoint[:, 6, 6], adjoint[:, 7, 6] = -1, 1
@@ -262,51 +278,55 @@ def _from_first_pose(rotation: Float[Tensor, "E 3 3"], translation: Float[Tensor
 
 
 def dot(a: Float[Tensor, "*_ 2 N"], b: Float[Tensor, "*_ 2 N"]) -> Float[Tensor, "*_ N"]:
-    """Of pixel vectors; a sum over a dimension of two takes three times as long."""
+    """The dot products of pixel vectors; a sum over a dimension of two takes three times as long."""
     return torch.addcmul(a[..., 0, :] * b[..., 0, :], a[..., 1, :], b[..., 1, :])
 
 
 def _noise(problem: Problem, predicted: Predicted) -> float:
-    return noise_px(dot(predicted[0], predicted[0]), problem.weight, MIN_SIGMA_PX)
+    return noise_px(predicted.squared_error(), problem.weight, MIN_SIGMA_PX)
 
 
 def _noise_per_edge(problem: Problem, predicted: Predicted) -> Float[Tensor, "E 1"]:
-    squared = torch.where(problem.weight > CONFIDENT, dot(predicted[0], predicted[0]), torch.nan)
-    return (1.2 * squared.nanmedian(1, keepdim=True).values.sqrt()).nan_to_num(1).clamp(min=MIN_SIGMA_PX)
+    squared = torch.where(problem.weight > CONFIDENT, predicted.squared_error(), torch.nan)
+    return (SIGMA_PER_MEDIAN * squared.nanmedian(1, keepdim=True).values.sqrt()).nan_to_num(1).clamp(min=MIN_SIGMA_PX)
 
 
 def noise_px(squared: Tensor, weight: Tensor, least: float) -> float:
-    """The scale of the robust kernel: 1.2 times the median residual of confident flow, from `least` to 4 pixels."""
+    """The scale of the robust kernel, from the median residual of confident flow; at least `least`."""
     confident = squared[weight > CONFIDENT]
-    return float((1.2 * (confident if len(confident) else squared).median().sqrt()).clamp(least, 4.0))
+    return float(
+        (SIGMA_PER_MEDIAN * (confident if len(confident) else squared).median().sqrt()).clamp(least, MAX_SIGMA_PX)
+    )
 
 
 def cost(problem: Problem, predicted: Predicted, sigma_px: float) -> float:
     """The weighted mean of the Cauchy cost ln(1 + |r|²/σ²)."""
-    residual, _ = predicted
-    each = torch.where(in_front(predicted), torch.log1p(dot(residual, residual) / sigma_px**2), BEHIND_COST)
+    each = torch.where(in_front(predicted), torch.log1p(predicted.squared_error() / sigma_px**2), BEHIND_COST)
     return float((problem.weight * each).sum() / problem.weight.sum().clamp(min=1e-9))
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Mixing:
-    """Which columns a keyframe's depths are mixed with: its own pose and ln f, then the poses it has edges to.
+class SchurSparsity:
+    """The columns that a keyframe's depths are coupled with: its own pose and ln f, then the poses it has edges to.
 
     With 29 keyframes these are a sixth of all columns, so eliminating the depths is that much cheaper.
     """
 
     columns: Int[Tensor, "K W"]
-    """M, one more than there are, where a keyframe has fewer edges than others."""
+    """The columns of each keyframe. One with fewer edges than others is padded with M, which is no column."""
     rank: Int[Tensor, " E"]
-    """Of an edge among those from the same keyframe."""
+    """The index of each edge among those from the same keyframe."""
 
     @classmethod
-    def of(cls, edges: Int[Tensor, "E 2"], num_keys: int) -> "Mixing":
+    def of(cls, edges: Int[Tensor, "E 2"], num_keys: int) -> "SchurSparsity":
         """W = 8 + 7 times the most edges that a keyframe has."""
         i, j = edges.T
         rank = ((i[:, None] == i).tril(-1)).sum(1)
-        own, size = torch.arange(OWN * num_keys, device=i.device).view(-1, OWN), OWN * num_keys + 1
-        others = i.new_full((num_keys, int(rank.max()) + 1, OWN), size)
+        own, size = (
+            torch.arange(PARAMS_PER_KEYFRAME * num_keys, device=i.device).view(-1, PARAMS_PER_KEYFRAME),
+            PARAMS_PER_KEYFRAME * num_keys + 1,
+        )
+        others = i.new_full((num_keys, int(rank.max()) + 1, PARAMS_PER_KEYFRAME), size)
         others[i, rank] = own[j]
         return cls(columns=torch.cat((own, own[:, :1] * 0 + size - 1, others.flatten(1)), 1), rank=rank)
 
@@ -315,9 +335,9 @@ class Mixing:
 class Depths:
     """The part of the normal equations that depths have."""
 
-    mixing: Mixing
+    sparsity: SchurSparsity
     mixed: Float[Tensor, "K W N"]
-    """Eᵀ, only the rows that `mixing` names."""
+    """Eᵀ, only the rows that `sparsity` names."""
     diagonal: Float[Tensor, "K N"]
     gradient: Float[Tensor, "K N"]
 
@@ -329,23 +349,25 @@ class Normal:
     hessian: Float[Tensor, "M M"]
     gradient: Float[Tensor, " M"]
     depths: Depths | None
-    """None: they stay."""
+    """None: the depths stay."""
 
 
 def normal_equations(
-    problem: Problem, state: State, sigma_px: float | Tensor, mixing: Mixing | None, predicted: Predicted | None = None
+    problem: Problem,
+    state: State,
+    sigma_px: float | Tensor,
+    sparsity: SchurSparsity | None,
+    predicted: Predicted | None = None,
 ) -> Normal:
-    """Of the reweighted least squares; M = 7 K + 1 columns, ln f last. Without `mixing` the depths stay."""
+    """Builds the reweighted normal equations: M = 7 K + 1 columns, ln f last. Without `sparsity` the depths stay."""
     predicted = predicted or predict(problem, state)
-    weight = (
-        problem.weight * in_front(predicted) * cauchy_weight(dot(predicted[0], predicted[0]), sigma_px) / sigma_px**2
-    )
+    weight = problem.weight * in_front(predicted) * cauchy_weight(predicted.squared_error(), sigma_px) / sigma_px**2
     linear = linearize(problem, state, predicted, weight)
     i, j = problem.edges.T
-    size = OWN * len(state.rotation) + 1
-    own = torch.arange(size - 1, device=i.device).view(-1, OWN)
+    size = PARAMS_PER_KEYFRAME * len(state.rotation) + 1
+    own = torch.arange(size - 1, device=i.device).view(-1, PARAMS_PER_KEYFRAME)
     where = torch.cat((own[i], own[j], i[:, None] * 0 + size - 1), 1)
-    both = torch.cat((linear.adjoint, torch.eye(OWN + 1).to(linear.adjoint).expand(len(i), -1, -1)), 2)
+    both = torch.cat((linear.adjoint, torch.eye(PARAMS_PER_KEYFRAME + 1).to(linear.adjoint).expand(len(i), -1, -1)), 2)
     columns = linear.columns.flatten(2)
     blocks = both.mT @ (columns @ columns.mT).to(both) @ both
     right = (linear.residual.flatten(1)[:, None] @ columns.mT).to(both) @ both
@@ -354,21 +376,25 @@ def normal_equations(
     return Normal(
         hessian=new(size * size).index_add_(0, at.flatten(), blocks.flatten()).view(size, size),
         gradient=new(size).index_add_(0, where.flatten(), right.flatten()),
-        depths=None if mixing is None else _of_depths(linear, i, mixing),
+        depths=None if sparsity is None else _depth_equations(linear, i, sparsity),
     )
 
 
-def _of_depths(linear: Linear, i: Int[Tensor, " E"], mixing: Mixing) -> Depths:
-    num_keys, width = mixing.columns.shape
+def _depth_equations(linear: Linear, i: Int[Tensor, " E"], sparsity: SchurSparsity) -> Depths:
+    num_keys, width = sparsity.columns.shape
     new, num_points = linear.depth.new_zeros, linear.depth.shape[2]
     products = dot(linear.columns, linear.depth[:, None])
     mixed = new(num_keys, width, num_points)
     of_first = F.pad(linear.adjoint, (0, 1)).mT.to(products)  # its pose and ln f, from the columns of the second
-    of_first[:, OWN, OWN] = 1
-    mixed[:, : OWN + 1] = new(num_keys, OWN + 1, num_points).index_add_(0, i, of_first @ products)
-    mixed[:, OWN + 1 :].unflatten(1, (-1, OWN))[i, mixing.rank] = products[:, :OWN]
+    of_first[:, PARAMS_PER_KEYFRAME, PARAMS_PER_KEYFRAME] = 1
+    mixed[:, : PARAMS_PER_KEYFRAME + 1] = new(num_keys, PARAMS_PER_KEYFRAME + 1, num_points).index_add_(
+        0, i, of_first @ products
+    )
+    mixed[:, PARAMS_PER_KEYFRAME + 1 :].unflatten(1, (-1, PARAMS_PER_KEYFRAME))[i, sparsity.rank] = products[
+        :, :PARAMS_PER_KEYFRAME
+    ]
     return Depths(
-        mixing=mixing,
+        sparsity=sparsity,
         mixed=mixed,
         diagonal=new(num_keys, num_points).index_add_(0, i, dot(linear.depth, linear.depth)),
         gradient=new(num_keys, num_points).index_add_(0, i, dot(linear.depth, linear.residual)),
@@ -380,7 +406,7 @@ def solve_step(
 ) -> tuple[Float[Tensor, " M"], Float[Tensor, "K N"] | None, Float[Tensor, "F F"]]:
     """The step of the free columns and of the depths, and the system it came from (M = B - Σ EᵀE/C)."""
     hessian, gradient = (
-        (normal.hessian, normal.gradient) if normal.depths is None else _eliminated(normal, normal.depths)
+        (normal.hessian, normal.gradient) if normal.depths is None else _eliminate_depths(normal, normal.depths)
     )
     diagonal = normal.hessian.diagonal()[columns]
     system = hessian.index_select(0, columns).index_select(1, columns) + torch.diag(
@@ -391,14 +417,14 @@ def solve_step(
     if normal.depths is None:
         return step, None, system
     depths = normal.depths
-    of_rows = F.pad(step, (0, 1))[depths.mixing.columns].to(depths.mixed)
+    of_rows = F.pad(step, (0, 1))[depths.sparsity.columns].to(depths.mixed)
     back = (of_rows[:, None] @ depths.mixed)[:, 0]
     return step, (depths.gradient - back) / depths.diagonal, system
 
 
-def _eliminated(normal: Normal, depths: Depths) -> tuple[Float[Tensor, "M M"], Float[Tensor, " M"]]:
-    """B and g without what the depths take over; one row more holds what is padding."""
-    at = depths.mixing.columns
+def _eliminate_depths(normal: Normal, depths: Depths) -> tuple[Float[Tensor, "M M"], Float[Tensor, " M"]]:
+    """Returns the Schur complement of the depths and its gradient. An extra row takes the padding of `SchurSparsity`."""
+    at = depths.sparsity.columns
     scaled = depths.mixed * (-1 / depths.diagonal[:, None])
     hessian, gradient = F.pad(normal.hessian, (0, 1, 0, 1)), F.pad(normal.gradient, (0, 1))
     both = (at[:, :, None] * len(hessian) + at[:, None]).flatten()
@@ -416,7 +442,7 @@ def neighbor_mean(d: Float[Tensor, "K N"], grid: tuple[int, int]) -> Float[Tenso
 def solve(problem: Problem, state: State, how: Solve) -> tuple[State, Fit]:
     """Iteratively reweighted Gauss-Newton until the robust cost changes by less than the tolerance."""
     columns = _free_columns(len(state.rotation), how).to(problem.edges.device)
-    mixing = Mixing.of(problem.edges, len(state.rotation)) if how.depths else None
+    sparsity = SchurSparsity.of(problem.edges, len(state.rotation)) if how.depths else None
     predicted = predict(problem, state)
     sigma = _noise(problem, predicted)
     last, system = cost(problem, predicted, sigma), None
@@ -425,9 +451,9 @@ def solve(problem: Problem, state: State, how: Solve) -> tuple[State, Fit]:
             renewed = _noise(problem, predicted)
             last, sigma = (last if renewed == sigma else cost(problem, predicted, renewed)), renewed
         width = _noise_per_edge(problem, predicted) if how.noise_per_edge else sigma
-        normal = _regularized(normal_equations(problem, state, width, mixing, predicted), problem, state, how)
+        normal = _regularize(normal_equations(problem, state, width, sparsity, predicted), problem, state, how)
         step, depth_step, system = solve_step(normal, columns, how.damping)
-        state = _moved(state, step, depth_step)
+        state = _apply_step(state, step, depth_step)
         predicted = predict(problem, state)
         now = cost(problem, predicted, sigma)
         if abs(last - now) < how.tolerance * last:
@@ -447,16 +473,16 @@ def _last_std(system: Float[Tensor, "F F"]) -> float:
 
 def _free_columns(num_keys: int, how: Solve) -> Int[Tensor, " F"]:
     free = how.free if how.free is not None else torch.arange(num_keys) > 0
-    pose = free[:, None].repeat(1, OWN)
+    pose = free[:, None].repeat(1, PARAMS_PER_KEYFRAME)
     pose[:, :3] &= how.translations
     pose[:, 6] &= how.zoom_frames is not None
     return torch.cat((pose.flatten(), torch.tensor([how.focal_prior is not None]))).nonzero()[:, 0]
 
 
-def _regularized(normal: Normal, problem: Problem, state: State, how: Solve) -> Normal:
-    """With the priors on the focal length and the zoom, and the smoothing of inverse depth."""
+def _regularize(normal: Normal, problem: Problem, state: State, how: Solve) -> Normal:
+    """Adds the priors on the focal length and the zoom, and the smoothing of inverse depth."""
     hessian, gradient, depths = normal.hessian.clone(), normal.gradient.clone(), normal.depths
-    zooms = slice(OWN - 1, None, OWN)
+    zooms = slice(PARAMS_PER_KEYFRAME - 1, None, PARAMS_PER_KEYFRAME)
     if how.focal_prior is not None:
         mean, std = how.focal_prior
         of_mean = torch.zeros_like(gradient)
@@ -471,7 +497,7 @@ def _regularized(normal: Normal, problem: Problem, state: State, how: Solve) -> 
         smooth = how.smoothing * depths.diagonal.median()
         away = neighbor_mean(state.inverse_depth, problem.grid) - state.inverse_depth
         if problem.prior is not None and how.prior_sigma is not None:
-            depths = _with_prior(depths, problem.prior, state.inverse_depth, how.prior_sigma)
+            depths = _add_prior(depths, problem.prior, state.inverse_depth, how.prior_sigma)
         depths = replace(depths, diagonal=depths.diagonal + smooth + 1e-6, gradient=depths.gradient + smooth * away)
     return Normal(hessian=hessian, gradient=gradient, depths=depths)
 
@@ -484,8 +510,8 @@ def _bending(times: Float[Tensor, " K"]) -> Float[Tensor, "K K"]:
     return change.mT @ (change / ((times[2:] - times[:-2]) / 2)[:, None])
 
 
-def _with_prior(depths: Depths, prior: Float[Tensor, "K N"], d: Float[Tensor, "K N"], sigma: float) -> Depths:
-    """With a robust pull towards the prior, at the scale that fits each keyframe best.
+def _add_prior(depths: Depths, prior: Float[Tensor, "K N"], d: Float[Tensor, "K N"], sigma: float) -> Depths:
+    """Adds a robust pull towards the prior, at the scale that fits each keyframe best.
 
     Its weight is constant, and that of the flow grows with the square of the parallax: so the prior fades where it is not needed.
     """
@@ -500,14 +526,14 @@ def _with_prior(depths: Depths, prior: Float[Tensor, "K N"], d: Float[Tensor, "K
     return replace(depths, diagonal=depths.diagonal + weight, gradient=depths.gradient + weight * (expected - d))
 
 
-def _moved(state: State, step: Float[Tensor, " M"], depth_step: Float[Tensor, "K N"] | None) -> State:
+def _apply_step(state: State, step: Float[Tensor, " M"], depth_step: Float[Tensor, "K N"] | None) -> State:
     """The state after a limited step, with the world's free scale fixed."""
-    pose = step[:-1].view(-1, OWN)
-    pose = pose * (0.3 / pose.abs().max().clamp(min=0.3))
+    pose = step[:-1].view(-1, PARAMS_PER_KEYFRAME)
+    pose = pose * (MAX_POSE_STEP / pose.abs().max().clamp(min=MAX_POSE_STEP))
     update = rotate(pose[:, 3:6])
     rotation = update @ state.rotation
     translation = (update @ state.translation[..., None])[..., 0] + pose[:, :3]
-    log_focal = state.log_focal + pose[:, 6] + step[-1].clamp(-0.15, 0.15)
+    log_focal = state.log_focal + pose[:, 6] + step[-1].clamp(-MAX_LOG_FOCAL_STEP, MAX_LOG_FOCAL_STEP)
     if depth_step is None:
         return replace(state, rotation=rotation, translation=translation, log_focal=log_focal)
     longest = 0.5 * state.inverse_depth.clamp(min=1)

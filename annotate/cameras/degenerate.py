@@ -1,6 +1,6 @@
 """Measures of how well cameras explain the flow, and of how much the flow says about them."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import torch
 from jaxtyping import Bool, Float
@@ -12,7 +12,17 @@ from annotate.cameras.bundle import Problem, State
 STILL_PX = 0.35
 """Flow below this is noise."""
 BORDER = 2
-"""Its width in points of the coarse grid."""
+"""The width of the frame's border, in points of the coarse grid."""
+BACKGROUND_BORDER, BACKGROUND_SEPARATION = 0.73, 0.94
+"""A background explains more of the border, and has a higher `Agreement.inlier_separation`, than an object or a compromise."""
+STILL_BORDER = 0.3
+"""The share of the border that stands still: 0.35 and more before still cameras, below 0.1 before moving ones."""
+MAX_ROTATION_RESIDUAL_PX = 0.8
+"""A rotation model with a larger median residual leaves useful parallax."""
+MIN_ROTATION_AGREEMENT = 0.8
+"""The share of the full model's inliers that the rotation model must have."""
+BORDER_QUANTILE = 0.2
+"""Shares of the border are summarized over pairs of frames by this quantile."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -22,16 +32,17 @@ class Agreement:
     agreeing: float
     """Share of the flow's weight within max(1, 4σ) pixels."""
     agreeing_border: float
-    """The same of the frame's border."""
-    parted: float
-    """What is within that distance, as a share of what is within twice: near 1, nothing is half explained."""
+    """Share of the weight along the frame's border within that threshold."""
+    inlier_separation: float
+    """Inliers at that threshold over inliers at twice that threshold: near 1, inliers and outliers are far apart."""
 
     def is_doubtful(self, least: float) -> bool:
         """Whether the solution may be that of an object, or a compromise: it explains less than `least`, and unlike a background.
 
         A background behind large objects is still seen along most of the border, and misses its outliers by far.
         """
-        return self.agreeing < least and not (self.agreeing_border > 0.73 and self.parted > 0.94)
+        is_background = self.agreeing_border > BACKGROUND_BORDER and self.inlier_separation > BACKGROUND_SEPARATION
+        return self.agreeing < least and not is_background
 
 
 def far(problem: Problem) -> Bool[Tensor, " E"]:
@@ -42,12 +53,12 @@ def far(problem: Problem) -> Bool[Tensor, " E"]:
 
 def median_residual(problem: Problem, state: State) -> float:
     """Median over edges of each edge's median |r| of confident points."""
-    size = bundle.predict(problem, state)[0].norm(dim=1)
+    size = bundle.predict(problem, state).residual.norm(dim=1)
     return _median_of_medians(size, problem.weight)
 
 
 def median_flow(problem: Problem) -> float:
-    """The same of the flow itself."""
+    """Median over edges of each edge's median flow of confident points."""
     return _median_of_medians((problem.target - problem.points).norm(dim=-1), problem.weight)
 
 
@@ -65,7 +76,7 @@ def still_border(problem: Problem) -> float:
         return (weight * still[:, where]).sum(1) / weight.sum(1).clamp(min=1e-9)
 
     both = torch.minimum(share(ring), share(lower))
-    return float(torch.quantile(both, 0.2))
+    return float(torch.quantile(both, BORDER_QUANTILE))
 
 
 def border_points(grid: tuple[int, int]) -> tuple[Bool[Tensor, " N"], Bool[Tensor, " N"]]:
@@ -84,37 +95,30 @@ def _median_of_medians(size: Float[Tensor, "E N"], weight: Float[Tensor, "E N"])
 
 
 def parallax_spread(problem: Problem, state: State) -> float:
-    """How unevenly translation moves the frame: 90th minus 10th percentile, median over edges."""
-    full, _ = bundle.predict(problem, state)
-    rotated, _ = bundle.predict(
-        problem,
-        State(
-            rotation=state.rotation,
-            translation=torch.zeros_like(state.translation),
-            inverse_depth=torch.zeros_like(state.inverse_depth),
-            log_focal=state.log_focal,
-        ),
+    """The spread of the flow that translation adds: 90th minus 10th percentile, median over edges."""
+    rotation_only = replace(
+        state, translation=torch.zeros_like(state.translation), inverse_depth=torch.zeros_like(state.inverse_depth)
     )
-    added = (full - rotated).norm(dim=1)
+    added = (bundle.predict(problem, state).residual - bundle.predict(problem, rotation_only).residual).norm(dim=1)
     ends = torch.quantile(added, added.new_tensor([0.1, 0.9]), dim=1)
     return float((ends[1] - ends[0]).median())
 
 
 def agreement(problem: Problem, state: State, sigma_px: float) -> Agreement:
-    """What a solution explains of these edges."""
-    size, threshold = bundle.predict(problem, state)[0].norm(dim=1), max(1.0, 4 * sigma_px)
+    """Measures how much of these edges a solution explains."""
+    size, threshold = bundle.predict(problem, state).residual.norm(dim=1), max(1.0, 4 * sigma_px)
     ring = border_points(problem.grid)[0].to(size.device)
     near, total = problem.weight * (size < threshold), problem.weight.sum()
     return Agreement(
         agreeing=float(near.sum() / total.clamp(min=1e-9)),
         agreeing_border=float(near[:, ring].sum() / problem.weight[:, ring].sum().clamp(min=1e-9)),
-        parted=float(near.sum() / (problem.weight * (size < 2 * threshold)).sum().clamp(min=1e-9)),
+        inlier_separation=float(near.sum() / (problem.weight * (size < 2 * threshold)).sum().clamp(min=1e-9)),
     )
 
 
 def is_static(problem: Problem) -> bool:
-    """Whether only objects move. Still cameras have a still border of 0.35 and more, moving ones below 0.1."""
-    return median_flow(problem) < STILL_PX or still_border(problem) > 0.3
+    """Whether only objects move."""
+    return median_flow(problem) < STILL_PX or still_border(problem) > STILL_BORDER
 
 
 def only_rotates(problem: Problem, rotating: State, full: State, sigma_px: float) -> bool:
@@ -123,9 +127,10 @@ def only_rotates(problem: Problem, rotating: State, full: State, sigma_px: float
     It must explain as much of the frame too, because a large object that keeps pace with the camera seems only to rotate.
     """
     left_px = median_residual(problem, rotating)
-    if left_px >= min(max(STILL_PX, 2 * median_residual(problem, full)), 0.8):
+    if left_px >= min(max(STILL_PX, 2 * median_residual(problem, full)), MAX_ROTATION_RESIDUAL_PX):
         return False
-    return agreement(problem, rotating, sigma_px).agreeing > 0.8 * agreement(problem, full, sigma_px).agreeing
+    of_rotating, of_full = (agreement(problem, state, sigma_px).agreeing for state in (rotating, full))
+    return of_rotating > MIN_ROTATION_AGREEMENT * of_full
 
 
 def ground_cue(problem: Problem, state: State, static: Float[Tensor, "K N"]) -> float:

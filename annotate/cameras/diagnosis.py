@@ -17,9 +17,11 @@ from shared import camera
 from shared.clip import AnnotatedClip, Cameras
 
 LOW_PARALLAX_PX = 1.5
-"""Of the spread of parallax."""
+"""Below this `degenerate.parallax_spread` the flow says little about depth."""
 WEAK_FOCAL = 0.15
 """The relative standard deviation above which a focal length is little more than a guess."""
+POOR_FIT_PX, POOR_FIT_CYCLES = 0.3, 3
+"""A fit is poor if its noise exceeds these pixels, and so many forward-backward errors of the flow."""
 MIN_EXPLAINED, MIN_CONFIDENT = 0.65, 0.35
 """The shares of the flow that the cameras must explain, and that must be consistent."""
 
@@ -28,7 +30,7 @@ def with_flags(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
     """The clip with `cameras.degenerate`. Flags that the cameras' own source set stay."""
     cameras = clip.cameras
     assert cameras is not None
-    flags, scores = _diagnosed(clip, cameras, flow) if len(clip.rgb) > 1 else (["static_camera"], {})
+    flags, scores = _diagnose(clip, cameras, flow) if len(clip.rgb) > 1 else (["static_camera"], {})
     if "static_camera" not in flags and (cameras.focal_rel_ci or 0) > WEAK_FOCAL:
         flags.append("focal_weak")
     if cameras.intrinsics[:, 0].max() >= MIN_ZOOM * cameras.intrinsics[:, 0].min():
@@ -38,22 +40,25 @@ def with_flags(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
     return clip.with_(cameras=replace(cameras, degenerate=joined or None), scores=scores)
 
 
-def _diagnosed(clip: AnnotatedClip, cameras: Cameras, flow: FlowModel) -> tuple[list[str], dict[str, float]]:
+def _diagnose(clip: AnnotatedClip, cameras: Cameras, flow: FlowModel) -> tuple[list[str], dict[str, float]]:
     views = Views.of(clip, flow, LONG_SIDE_PX)
     intrinsics = camera.resized(cameras.intrinsics, clip.shape[1:], views.pairs.size)
     views = replace(views, known_intrinsics=intrinsics)
-    far, (state, fit) = views.far, _with_depth(views, cameras, float(np.median(intrinsics[:, 0])))
+    far, (state, fit) = views.far, _solve_depth(views, cameras, float(np.median(intrinsics[:, 0])))
     scores = {"flow_px": degenerate.median_flow(far), "keyframes": float(len(views.keys))}
     if degenerate.is_static(far) or (cameras.world_from_cam == np.eye(4)).all():
         return ["static_camera"], scores
     agreement = degenerate.agreement(far, state, fit.sigma_px)
     _, confidence, cycle_px = views.pairs.at_points(np.array(views.keys)[far.edges.numpy()], far.points)
-    scores |= vars(agreement) | {
+    scores |= {
+        "agreeing": agreement.agreeing,
+        "agreeing_border": agreement.agreeing_border,
+        "parted": agreement.inlier_separation,  # its name in stored indexes
         "sigma_px": fit.sigma_px,
         "spread_px": degenerate.parallax_spread(far, state),
         "confident": float((confidence > 0.5).double().mean()),
         "cycle_px": float(cycle_px.median()),
-        "ground": degenerate.ground_cue(far, state, epipolar.by_residual(far, state, fit.sigma_px)),
+        "ground": degenerate.ground_cue(far, state, epipolar.static_by_residual(far, state, fit.sigma_px)),
     }
     if not cameras.world_from_cam[:, :3, 3].any():
         return ["rotation_only"], scores
@@ -62,14 +67,14 @@ def _diagnosed(clip: AnnotatedClip, cameras: Cameras, flow: FlowModel) -> tuple[
     tests = {
         "rotation_only": only_rotates,
         "low_parallax": not only_rotates and scores["spread_px"] < LOW_PARALLAX_PX,
-        "poor_fit": fit.sigma_px > max(0.3, 3 * scores["cycle_px"]),
+        "poor_fit": fit.sigma_px > max(POOR_FIT_PX, POOR_FIT_CYCLES * scores["cycle_px"]),
         "dynamic_dominated": agreement.is_doubtful(MIN_EXPLAINED),
         "flow_unreliable": scores["confident"] < MIN_CONFIDENT,
     }
     return [flag for flag, fires in tests.items() if fires], scores
 
 
-def _with_depth(views: Views, cameras: Cameras, focal_px: float) -> tuple[State, Fit]:
+def _solve_depth(views: Views, cameras: Cameras, focal_px: float) -> tuple[State, Fit]:
     """The keyframes' poses in the unit of the median depth, and the depth that fits them best."""
     assert views.known_intrinsics is not None
     unit = triangulate.median_depth(views.pairs, cameras.world_from_cam, views.known_intrinsics)
@@ -82,5 +87,5 @@ def _with_depth(views: Views, cameras: Cameras, focal_px: float) -> tuple[State,
     )
     how = Solve(iterations=6, free=torch.zeros(len(poses), dtype=torch.bool))
     state, _ = bundle.solve(views.coarse, state, how)
-    inliers = epipolar.weighted(views.coarse, epipolar.by_residual(views.coarse, state, COMMON_NOISE_PX))
+    inliers = epipolar.reweight(views.coarse, epipolar.static_by_residual(views.coarse, state, COMMON_NOISE_PX))
     return bundle.solve(inliers, state, how)  # so that objects without a mask do not count as noise

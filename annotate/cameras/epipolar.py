@@ -17,9 +17,11 @@ from shared.geometry.solver import cauchy_weight
 
 THRESHOLD_PX = 0.6
 FEWEST_POINTS = 60
-"""Confident ones, for two views to be compared."""
+"""Two views are compared only if so many points are confident."""
 MAX_SAMPLES = 300
-"""Of RANSAC. They find a fundamental matrix that three fifths of the points agree on, and an essential one that half do."""
+"""So many RANSAC samples find a fundamental matrix with 60 % inliers, and an essential matrix with 50 %."""
+MIN_AGREEMENT, MIN_STATIC = 0.02, 0.005
+"""No point loses all of its weight by a vote, because the vote may be wrong."""
 
 
 def vote(problem: Problem, num_keyframes: int) -> tuple[Float[Tensor, "E N"], Float[Tensor, "K N"]]:
@@ -42,21 +44,21 @@ def tally(problem: Problem, agreement: Float[Tensor, "E N"], num_keyframes: int)
     i, weight = problem.edges[:, 0], problem.weight
     zeros = weight.new_zeros(num_keyframes, len(problem.points))
     total = zeros.index_add(0, i, weight)
-    votes = zeros.index_add(0, i, weight * agreement.clamp(min=0.02).log())
+    votes = zeros.index_add(0, i, weight * agreement.clamp(min=MIN_AGREEMENT).log())
     static = torch.where(total > 0, votes / total.clamp(min=1e-12), 0.0).exp()
     return bundle.neighbor_mean(static, problem.grid) ** 2
 
 
-def by_residual(problem: Problem, state: State, sigma_px: float) -> Float[Tensor, "K N"]:
-    """The same from a solution's own residuals: what it does not explain."""
-    size = bundle.predict(problem, state)[0].norm(dim=1)
+def static_by_residual(problem: Problem, state: State, sigma_px: float) -> Float[Tensor, "K N"]:
+    """How static each point is, 0..1, judged by the residuals of a solution."""
+    size = bundle.predict(problem, state).residual.norm(dim=1)
     return tally(problem, falloff(size, max(0.4, 2 * sigma_px)), len(state.rotation))
 
 
-def weighted(problem: Problem, static: Float[Tensor, "K N"], agreement: Float[Tensor, "E N"] | None = None) -> Problem:
-    """The problem with less weight on what does not move with the rest; never 0, because the vote may be wrong."""
-    weight = problem.weight * static[problem.edges[:, 0]].clamp(0.005, 1)
-    return replace(problem, weight=weight if agreement is None else weight * agreement.clamp(min=0.02))
+def reweight(problem: Problem, static: Float[Tensor, "K N"], agreement: Float[Tensor, "E N"] | None = None) -> Problem:
+    """The problem with less weight on what does not move with the rest."""
+    weight = problem.weight * static[problem.edges[:, 0]].clamp(MIN_STATIC, 1)
+    return replace(problem, weight=weight if agreement is None else weight * agreement.clamp(min=MIN_AGREEMENT))
 
 
 def falloff(error: Tensor, width: float | Tensor) -> Tensor:
@@ -81,7 +83,7 @@ def _fundamental(
 def _agreement(
     points: Float[Tensor, "N 2"], target: Float[Tensor, "N 2"], fundamental: Float[Tensor, "3 3"]
 ) -> Float[Tensor, " N"]:
-    """By the Sampson distance in pixels."""
+    """The agreement of each point with the fundamental matrix, 0..1, by its Sampson distance in pixels."""
     one = torch.ones_like(points[:, :1])
     here, there = (torch.cat((uv, one), 1).to(fundamental) for uv in (points, target))
     line_there, line_here = here @ fundamental.T, there @ fundamental

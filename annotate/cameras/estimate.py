@@ -42,28 +42,28 @@ def estimate(views: Views, focal: Focal) -> Estimate:
         return still
     if (steadied := steady.rotations(views, focal.px)) is not None:
         found = Solution.of(views.coarse, *steadied)
-        return still if steady.is_still(found.state) else _rotating(views, found, focal, calibrate=False)
-    found = search.search(views, focal) if views.prior is None else _from_prior(views, focal)
+        return still if steady.is_still(found.state) else _solve_rotating(views, found, focal, calibrate=False)
+    found = search.search(views, focal) if views.prior is None else _solve_from_prior(views, focal)
     if (zooming := zoom.on_a_tripod(views, found, focal)) is not None:
-        return _rotating(views, *zooming)
+        return _solve_rotating(views, *zooming)
     if views.prior is not None:
-        return _moving(views, found, focal)
+        return _solve_moving(views, found, focal)
     rotating = Solution.of(views.coarse, *start.rotating(views.coarse, len(views.keys), focal.px, focal))
     if degenerate.only_rotates(views.far, rotating.state, found.state, found.fit.sigma_px):
-        return _rotating(views, rotating, focal)
-    found, is_ambiguous = search.unmirrored(views.coarse, found, focal)
-    return replace(_moving(views, found, focal), is_ambiguous=is_ambiguous)
+        return _solve_rotating(views, rotating, focal)
+    found, is_ambiguous = search.resolve_mirror(views.coarse, found, focal)
+    return replace(_solve_moving(views, found, focal), is_ambiguous=is_ambiguous)
 
 
-def _from_prior(views: Views, focal: Focal) -> Solution:
+def _solve_from_prior(views: Views, focal: Focal) -> Solution:
     """The solution that starts from the network's depth."""
     problem = views.coarse
     assert problem.prior is not None
     state, fit = start.from_depth(problem, torch.where(problem.prior > 0, problem.prior, 1e-3), focal.px)
     found = Solution.of(problem, state, fit)
     for sigma in (PRIOR_SIGMA, None):
-        how = focal.loosely(Solve(iterations=12, prior_sigma=sigma or _prior_sigma(views, found), tolerance=1e-3))
-        found = Solution.of(problem, *bundle.solve(epipolar.weighted(problem, found.static), found.state, how))
+        how = focal.free_in(Solve(iterations=12, prior_sigma=sigma or _prior_sigma(views, found), tolerance=1e-3))
+        found = Solution.of(problem, *bundle.solve(epipolar.reweight(problem, found.static), found.state, how))
     return found
 
 
@@ -71,36 +71,36 @@ def _prior_sigma(views: Views, found: Solution) -> float:
     return PRIOR_SIGMA * max(1.0, degenerate.parallax_spread(views.far, found.state) / FADE_PX)
 
 
-def _moving(views: Views, found: Solution, focal: Focal) -> Estimate:
+def _solve_moving(views: Views, found: Solution, focal: Focal) -> Estimate:
     """A coarse solution with its final focal length, refined on the fine grid."""
     coarse, fine = views.coarse, views.problem(views.keys, views.edges, FINE)
     how = Solve(iterations=12, prior_sigma=_prior_sigma(views, found))
     if (zooming := zoom.while_moving(views, found, focal, how)) is not None:
         found, how = zooming, replace(how, zoom_frames=views.keys)
-    state, fit, found_focal = focal.solve(epipolar.weighted(coarse, found.static), found.state, how)
-    static = _enlarged(epipolar.by_residual(coarse, state, fit.sigma_px), coarse.grid, fine.grid)
-    state = replace(state, inverse_depth=_enlarged(state.inverse_depth, coarse.grid, fine.grid))
+    state, fit, found_focal = focal.solve(epipolar.reweight(coarse, found.static), found.state, how)
+    static = _resize_grid(epipolar.static_by_residual(coarse, state, fit.sigma_px), coarse.grid, fine.grid)
+    state = replace(state, inverse_depth=_resize_grid(state.inverse_depth, coarse.grid, fine.grid))
     how = replace(how, iterations=6)
     if found_focal is not focal:
-        how = focal.loosely(how)
-    state, _ = bundle.solve(epipolar.weighted(fine, static), state, how)
-    return _all_frames(views, state, static, FINE, how, found_focal)
+        how = focal.free_in(how)
+    state, _ = bundle.solve(epipolar.reweight(fine, static), state, how)
+    return _solve_all_frames(views, state, static, FINE, how, found_focal)
 
 
-def _rotating(views: Views, found: Solution, focal: Focal, *, calibrate: bool = True) -> Estimate:
+def _solve_rotating(views: Views, found: Solution, focal: Focal, *, calibrate: bool = True) -> Estimate:
     """The rotation model, solved once more on its inliers."""
-    inliers, how = epipolar.weighted(views.coarse, found.static), start.ROTATING
+    inliers, how = epipolar.reweight(views.coarse, found.static), start.ROTATING
     state = found.state
     if state.zoom > 1:
         how = replace(how, zoom_frames=views.keys)
     if calibrate:
         state, _, focal = focal.solve(inliers, state, how)
-    estimated = _all_frames(views, state, found.static, COARSE, how, focal)
+    estimated = _solve_all_frames(views, state, found.static, COARSE, how, focal)
     estimated.world_from_cam[:, :3, 3] = 0
     return estimated
 
 
-def _all_frames(
+def _solve_all_frames(
     views: Views, state: State, static: Float[Tensor, "K N"], long_side_points: int, how: Solve, focal: Focal
 ) -> Estimate:
     """The cameras of all frames: each one between keyframes is solved against the depth of the four keyframes around it."""
@@ -108,11 +108,11 @@ def _all_frames(
     between = sorted(set(range(len(views.pairs.rgb))) - set(keys))
     if between:
         edges = np.array([(k, len(keys) + b) for b, t in enumerate(between) for k in keyframes.not_beside(keys, t)])
-        problem = epipolar.weighted(views.problem([*keys, *between], edges, long_side_points), static)
+        problem = epipolar.reweight(views.problem([*keys, *between], edges, long_side_points), static)
         free = torch.arange(len(keys) + len(between)) >= len(keys)
         resect = Solve(iterations=8, free=free, translations=how.translations, depths=False, noise_per_edge=True)
         resect = replace(resect, zoom_frames=how.zoom_frames and [*keys, *between])
-        state, _ = bundle.solve(problem, _interpolated(state, keys, between), resect)
+        state, _ = bundle.solve(problem, _interpolate_poses(state, keys, between), resect)
     order = np.argsort([*keys, *between])
     return Estimate(
         world_from_cam=world_from_cam(state.cam_from_world().cpu().numpy()[order]),
@@ -121,7 +121,7 @@ def _all_frames(
     )
 
 
-def _interpolated(state: State, keys: list[int], between: list[int]) -> State:
+def _interpolate_poses(state: State, keys: list[int], between: list[int]) -> State:
     """The state with the poses of more frames at its end. Their depth is not used."""
     after = np.searchsorted(keys, between)
     a, b = (torch.from_numpy(k).to(state.rotation.device) for k in (after - 1, after))
@@ -139,8 +139,8 @@ def _interpolated(state: State, keys: list[int], between: list[int]) -> State:
     )
 
 
-def _enlarged(values: Float[Tensor, "K n"], grid: tuple[int, int], wanted: tuple[int, int]) -> Float[Tensor, "K N"]:
-    """From one grid to another, bilinearly."""
+def _resize_grid(values: Float[Tensor, "K n"], grid: tuple[int, int], wanted: tuple[int, int]) -> Float[Tensor, "K N"]:
+    """Interpolates values bilinearly from one grid to another."""
     return F.interpolate(values.view(-1, 1, *grid), size=wanted, mode="bilinear", align_corners=False).flatten(1)
 
 

@@ -31,8 +31,8 @@ class Focal:
     def is_given(self) -> bool:
         return self.rel_sigma is None
 
-    def loosely(self, how: Solve) -> Solve:
-        """These settings with the focal length free, unless it is given. The prior only keeps it from collapsing."""
+    def free_in(self, how: Solve) -> Solve:
+        """Frees the focal length in these settings, unless it is given. The prior only keeps it from collapsing."""
         return how if self.rel_sigma is None else replace(how, focal_prior=(math.log(self.px), 2 * self.rel_sigma))
 
     def solve(self, problem: Problem, state: State, how: Solve) -> tuple[State, Fit, "Focal"]:
@@ -43,11 +43,11 @@ class Focal:
             rel_sigma = CORRELATED * fit.focal_std
             if 2 * rel_sigma**2 < self.rel_sigma**2:
                 return free, fit, Focal(free.focal, "self_calibrated", rel_sigma)
-        return *bundle.solve(problem, _refocused(state, self.px), how), self
+        return *bundle.solve(problem, _set_focal(state, self.px), how), self
 
 
-def _refocused(state: State, focal_px: float) -> State:
-    """The state with another focal length. A longer lens sees the same expansion as a longer step forward."""
+def _set_focal(state: State, focal_px: float) -> State:
+    """The state with another focal length. A longer focal length sees the same expansion as a longer step forward."""
     translation = state.translation.clone()
     translation[:, 2] *= focal_px / state.focal
     return replace(state, log_focal=state.log_focal + math.log(focal_px / state.focal), translation=translation)

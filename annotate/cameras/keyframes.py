@@ -21,7 +21,12 @@ FEWEST, MOST = 8, 36
 APART = 4
 """Keyframes from one to the farthest that it has an edge to, loops aside."""
 LEAST_PX = 24
-"""Of the short side, for flow at reduced size."""
+"""The shortest side of frames whose flow is computed at reduced size."""
+NEAR_CONFIDENT, NEAR_MEDIAN, NEAR_FAST = 0.55, 0.04, 0.1
+"""A frame is near a keyframe if this share of its flow is confident, and its median and 80th percentile stay within these long
+sides."""
+MAX_LOOP_FLOW = 0.15
+"""Keyframes close a loop only if the median flow between them is below this share of the long side."""
 
 
 def point_grid(size: tuple[int, int], long_side_points: int) -> tuple[tuple[int, int], Float[Tensor, "N 2"]]:
@@ -53,7 +58,8 @@ def choose(pairs: PairFlows) -> list[int]:
     while t < num_frames:
         flow, confidence, _ = pairs.at_points(np.array([[keys[-1], t]]), points)
         moved = flow[0].norm(dim=-1)[confidence[0] > 0.5] / long_side
-        near = len(moved) >= 0.55 * len(points) and moved.median() <= 0.04 and moved.quantile(0.8) <= 0.1
+        is_confident = len(moved) >= NEAR_CONFIDENT * len(points)
+        near = is_confident and moved.median() <= NEAR_MEDIAN and moved.quantile(0.8) <= NEAR_FAST
         if near or t == keys[-1] + 1:
             t += 1
         if not near:
@@ -62,9 +68,9 @@ def choose(pairs: PairFlows) -> list[int]:
         keys.pop()
     if keys[-1] != num_frames - 1:
         keys.append(num_frames - 1)
-    if not FEWEST <= len(keys) <= MOST:
-        keys = evenly(keys if len(keys) > MOST else list(range(num_frames)), MOST if len(keys) > MOST else FEWEST)
-    return keys
+    if len(keys) < FEWEST:
+        return pick_evenly(list(range(num_frames)), FEWEST)
+    return pick_evenly(keys, MOST) if len(keys) > MOST else keys
 
 
 def around(keys: list[int], t: int) -> list[int]:
@@ -83,8 +89,8 @@ def not_beside(keys: list[int], t: int) -> list[int]:
     return sorted(far, key=lambda k: abs(keys[k] - t))[:4] if len(far) > 1 else around(keys, t)
 
 
-def evenly(values: list[int], count: int) -> list[int]:
-    """So many of them at most, from the first to the last."""
+def pick_evenly(values: list[int], count: int) -> list[int]:
+    """Picks at most `count` of the values, evenly from the first to the last."""
     indices = np.linspace(0, len(values) - 1, min(count, len(values))).round().astype(int)
     return [values[index] for index in indices]
 
@@ -96,7 +102,7 @@ def make_problem(
     long_side_points: int,
     intrinsics: Float[np.ndarray, "*frames 4"] | None = None,
 ) -> Problem:
-    """What the flows of these edges say at the grid points; the weight is their confidence times the texture there.
+    """Samples the flows of these edges at the grid points; the weight is their confidence times the texture there.
 
     With `intrinsics`, of the clip or of each frame, as a camera would see it that has their median focal length and is centered.
     """
@@ -170,12 +176,12 @@ def loop_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:
     """
     small = pairs.at_most(max(max(pairs.size) // 4, -(-LEAST_PX * max(pairs.size) // min(pairs.size))))
     _, points = point_grid(small.size, 20)
-    moved = _moved(small, keys, points)
+    moved = _chained_flow(small, keys, points)
     taken: list[tuple[int, int]] = []
     refuted: list[tuple[int, int]] = []
     for index in np.argsort(moved, axis=None, kind="stable"):
         a, b = divmod(int(index), len(keys))
-        if moved[a, b] >= 0.15 or len(refuted) == len(keys):
+        if moved[a, b] >= MAX_LOOP_FLOW or len(refuted) == len(keys):
             break
         if _is_new(a, b, taken) and not _is_beside(a, b, refuted):
             (taken if _see_the_same(pairs, small, keys[a], keys[b]) else refuted).append((a, b))
@@ -193,7 +199,7 @@ def _see_the_same(pairs: PairFlows, small: PairFlows, first: int, last: int) -> 
     return bool(pairs.at_points(pair, point_grid(pairs.size, 20)[1])[1].mean() >= 0.5)
 
 
-def _moved(small: PairFlows, keys: list[int], points: Float[Tensor, "N 2"]) -> Float64[np.ndarray, "K K"]:
+def _chained_flow(small: PairFlows, keys: list[int], points: Float[Tensor, "N 2"]) -> Float64[np.ndarray, "K K"]:
     """Median flow from each keyframe to those farther apart than `APART`, in long sides, frame by frame; others infinite."""
     moved, start = np.full((len(keys), len(keys)), np.inf), points.float().numpy()
     for a in range(len(keys)):
@@ -206,7 +212,7 @@ def _moved(small: PairFlows, keys: list[int], points: Float[Tensor, "N 2"]) -> F
 
 
 def _is_new(a: int, b: int, taken: list[tuple[int, int]]) -> bool:
-    """At most three loops a keyframe, and none beside one that is there."""
+    """Whether a loop may be added: a keyframe has at most three, and no two lie beside each other."""
     crowded = any(sum(k in pair for pair in taken) >= 3 for k in (a, b))
     return not crowded and not _is_beside(a, b, taken)
 

@@ -26,6 +26,8 @@ DOUBTFUL = 0.75
 """If the best solution explains less of the flow, it may be that of a large object, and further starts are tried."""
 GROUND = 0.4
 """A correlation of nearness with the image row that shows which way round a scene is."""
+MAX_REFITS, MIN_GROWTH = 10, 1.001
+"""A solution is refitted so many times at most, and only while its inliers grow by this factor."""
 AS_GOOD = 0.9
 """A solution that explains this share of what another does cannot be ruled out by the flow."""
 
@@ -39,28 +41,28 @@ class Solution:
 
     @classmethod
     def of(cls, problem: Problem, state: State, fit: Fit) -> "Solution":
-        return cls(state=state, fit=fit, static=epipolar.by_residual(problem, state, fit.sigma_px))
+        return cls(state=state, fit=fit, static=epipolar.static_by_residual(problem, state, fit.sigma_px))
 
 
 def search(views: Views, focal: Focal) -> Solution:
     """The best solution on the coarse grid."""
     problem = views.coarse
-    best = settled(problem, largest(problem, _starts(views, focal)), focal)
+    best = refit_on_inliers(problem, best_of(problem, _starts(views, focal)), focal)
     if _agreement(views, best).agreeing < DOUBTFUL:
-        best = _forgiven(problem, best, focal)
+        best = _refit_at_fixed_noise(problem, best, focal)
     if _agreement(views, best).is_doubtful(DOUBTFUL):
-        best = largest(problem, [best, *of_parts(problem, best, focal)])
+        best = best_of(problem, [best, *solve_parts(problem, best, focal)])
     return best
 
 
-def largest(problem: Problem, solutions: Iterable[Solution]) -> Solution:
+def best_of(problem: Problem, solutions: Iterable[Solution]) -> Solution:
     """The solution that explains most of the flow."""
     return max(solutions, key=lambda one: explained(problem, one.state))
 
 
 def explained(problem: Problem, state: State) -> float:
     """The share of the flow's weight that a solution explains at the common noise."""
-    return area(problem, epipolar.by_residual(problem, state, COMMON_NOISE_PX))
+    return area(problem, epipolar.static_by_residual(problem, state, COMMON_NOISE_PX))
 
 
 def area(problem: Problem, static: Float[Tensor, "K N"]) -> float:
@@ -68,20 +70,18 @@ def area(problem: Problem, static: Float[Tensor, "K N"]) -> float:
     return float((problem.weight * static[problem.edges[:, 0]]).sum() / problem.weight.sum().clamp(min=1e-9))
 
 
-def settled(problem: Problem, found: Solution, focal: Focal) -> Solution:
-    """Solved again on its own inliers while they grow, which leaves out bit by bit an object that bent it."""
-    how = focal.loosely(Solve(iterations=15, tolerance=1e-5))
-    for _ in range(10):
-        last, found = (
-            found,
-            Solution.of(problem, *bundle.solve(epipolar.weighted(problem, found.static), found.state, how)),
-        )
-        if area(problem, found.static) < 1.001 * area(problem, last.static):
+def refit_on_inliers(problem: Problem, found: Solution, focal: Focal) -> Solution:
+    """Solves again on the solution's inliers while they grow, which leaves out bit by bit an object that bent it."""
+    how = focal.free_in(Solve(iterations=15, tolerance=1e-5))
+    for _ in range(MAX_REFITS):
+        last = found
+        found = Solution.of(problem, *bundle.solve(epipolar.reweight(problem, last.static), last.state, how))
+        if area(problem, found.static) < MIN_GROWTH * area(problem, last.static):
             break
     return found
 
 
-def unmirrored(problem: Problem, found: Solution, focal: Focal) -> tuple[Solution, bool]:
+def resolve_mirror(problem: Problem, found: Solution, focal: Focal) -> tuple[Solution, bool]:
     """The solution or its mirror image in depth, and whether the choice is a guess.
 
     The flow decides if it can. Otherwise the one wins that has the ground in front.
@@ -90,35 +90,40 @@ def unmirrored(problem: Problem, found: Solution, focal: Focal) -> tuple[Solutio
         return found, False
     d = found.state.inverse_depth
     mirrored = (2 * d.median(1, keepdim=True).values - d).clamp(0.1, 3)
-    inliers = epipolar.weighted(problem, found.static)
-    twin = settled(problem, Solution.of(problem, *start.from_depth(inliers, mirrored, found.state.focal)), focal)
+    inliers = epipolar.reweight(problem, found.static)
+    twin = refit_on_inliers(
+        problem, Solution.of(problem, *start.from_depth(inliers, mirrored, found.state.focal)), focal
+    )
     ours, theirs = explained(problem, found.state), explained(problem, twin.state)
     has_flipped_back = (found.static * (d - 1).sign() * (twin.state.inverse_depth - 1).sign()).sum() > 0
     if has_flipped_back or min(ours, theirs) < AS_GOOD * max(ours, theirs):
-        return found if ours >= theirs else twin, False
+        better = found if ours >= theirs else twin
+        return better, False
     twin_ground = degenerate.ground_cue(problem, twin.state, twin.static)
-    return found if ground >= twin_ground else twin, abs(ground - twin_ground) < GROUND
+    better = found if ground >= twin_ground else twin
+    is_guess = abs(ground - twin_ground) < GROUND
+    return better, is_guess
 
 
-def of_parts(problem: Problem, found: Solution, focal: Focal) -> Iterator[Solution]:
+def solve_parts(problem: Problem, found: Solution, focal: Focal) -> Iterator[Solution]:
     """Solutions of the outliers of another one, and of what moves least, which is mostly the background behind large objects."""
-    outliers, slowest, focals = epipolar.weighted(problem, 1 - found.static), start.slowest(problem), _focals(focal)
+    outliers, slowest, focals = epipolar.reweight(problem, 1 - found.static), start.slowest(problem), _focals(focal)
     for part, focal_px in ((outliers, focals[0]), *((slowest, f) for f in focals[:2])):
         first = _first_solution(part, start.before_a_plane(part, len(found.static), focal_px), focal)
-        yield _forgiven(problem, settled(problem, Solution.of(problem, *first), focal), focal)
+        yield _refit_at_fixed_noise(problem, refit_on_inliers(problem, Solution.of(problem, *first), focal), focal)
 
 
 def _starts(views: Views, focal: Focal) -> Iterator[Solution]:
-    """One start before a plane, then one from essential matrices for each focal length, until two agree and explain enough."""
+    """Yields solutions from a plane, then from essential matrices for each focal length, until two agree and explain enough."""
     problem, num_keys, focals = views.coarse, len(views.keys), _focals(focal)
     agreement, static = epipolar.vote(problem, num_keys)
-    voted = epipolar.weighted(problem, static, agreement)
+    voted = epipolar.reweight(problem, static, agreement)
     begins = [(start.before_a_plane, focals[0]), *((start.by_two_views, f) for f in (*focals[1:], focals[0]))]
     seen: list[Tensor] = []
     for begin, focal_px in begins:
         found = Solution.of(problem, *_first_solution(voted, begin(problem, num_keys, focal_px), focal))
         yield found
-        static = epipolar.by_residual(problem, found.state, COMMON_NOISE_PX)
+        static = epipolar.static_by_residual(problem, found.state, COMMON_NOISE_PX)
         is_repeated = any(torch.mean((static - other).abs()) < SAME for other in seen)
         if is_repeated and not _agreement(views, found).is_doubtful(DOUBTFUL):
             return
@@ -128,16 +133,16 @@ def _starts(views: Views, focal: Focal) -> Iterator[Solution]:
 def _first_solution(problem: Problem, state: State, focal: Focal) -> tuple[State, Fit]:
     """Depth is smoothed more than usual until the basin is found."""
     state, fit = bundle.solve(problem, state, Solve(iterations=25, damping=1e-5, tolerance=1e-3, smoothing=0.002))
-    return (
-        (state, fit)
-        if focal.is_given
-        else bundle.solve(problem, state, focal.loosely(Solve(iterations=8, tolerance=1e-3)))
+    if focal.is_given:
+        return state, fit
+    return bundle.solve(problem, state, focal.free_in(Solve(iterations=8, tolerance=1e-3)))
+
+
+def _refit_at_fixed_noise(problem: Problem, found: Solution, focal: Focal) -> Solution:
+    """Refits a solution on its inliers at the common noise: by its own noise, a bent solution rejects too much."""
+    return refit_on_inliers(
+        problem, replace(found, static=epipolar.static_by_residual(problem, found.state, COMMON_NOISE_PX)), focal
     )
-
-
-def _forgiven(problem: Problem, found: Solution, focal: Focal) -> Solution:
-    """Settled again on its inliers at the common noise: by its own noise, a bent solution rejects too much."""
-    return settled(problem, replace(found, static=epipolar.by_residual(problem, found.state, COMMON_NOISE_PX)), focal)
 
 
 def _agreement(views: Views, found: Solution) -> degenerate.Agreement:

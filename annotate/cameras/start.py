@@ -16,20 +16,20 @@ from annotate.cameras.focal import Focal
 ROTATING = Solve(iterations=12, translations=False, depths=False, damping=1e-5)
 """The rotation model."""
 THRESHOLD_PX, FARTHEST = 0.5, 1e3
-"""From a point to its epipolar line, and depth in steps of the camera."""
+"""An inlier is at most so far from its epipolar line, and at most so many steps of the camera deep."""
 SLOW = 0.4
 """Share of the flow that is slow."""
 
 
 def rotating(problem: Problem, num_keyframes: int, focal_px: float, focal: Focal | None = None) -> tuple[State, Fit]:
     """The rotation model: no translation, everything at infinity. With `focal`, its focal length is then freed."""
-    state, fit = roughly(problem, State.start(problem, num_keyframes, focal_px), ROTATING)
-    return (state, fit) if focal is None or focal.is_given else roughly(problem, state, focal.loosely(ROTATING))
+    state, fit = solve_roughly(problem, State.start(problem, num_keyframes, focal_px), ROTATING)
+    return (state, fit) if focal is None or focal.is_given else solve_roughly(problem, state, focal.free_in(ROTATING))
 
 
-def roughly(problem: Problem, state: State, how: Solve) -> tuple[State, Fit]:
+def solve_roughly(problem: Problem, state: State, how: Solve) -> tuple[State, Fit]:
     """A rotation model from a quarter of the points. It has so few unknowns that this is enough for a start or a test."""
-    thinned, far = problem.thinned(), torch.zeros_like(state.inverse_depth)
+    thinned, far = problem.subsample(), torch.zeros_like(state.inverse_depth)
     state, fit = bundle.solve(thinned, replace(state, inverse_depth=far[:, : len(thinned.points)]), how)
     return replace(state, inverse_depth=far), fit
 
@@ -56,7 +56,7 @@ def slowest(problem: Problem) -> Problem:
 
 
 def by_two_views(problem: Problem, num_keyframes: int, focal: float) -> State:
-    """Each pose from that of the keyframe before, by the essential matrix of the flow between them; the median depth is always 1.
+    """Chains poses by the essential matrices of the flow between neighboring keyframes; the median depth is always 1.
 
     Right where a large object outvotes the rotation model; a plane has no such matrix.
     """

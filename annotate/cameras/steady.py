@@ -1,6 +1,7 @@
 """A camera on a tripod or in a steady hand, found by comparing frames: flow drags the background along with a large person."""
 
 import itertools
+from typing import NamedTuple
 
 import cv2
 import numpy as np
@@ -15,9 +16,9 @@ from annotate.cameras.views import Views
 WINDOW_PX = 15
 """Side of the windows that are compared."""
 MIN_CORRELATION = 0.9
-"""Of two windows that show the same. It allows a shift of about 2 px."""
+"""Two windows show the same if they correlate so well. It allows a shift of about 2 px."""
 MIN_VARIANCE = 4.0
-"""Of a window's gray levels; what is flatter says nothing."""
+"""A window whose gray levels vary less says nothing."""
 MIN_BORDER_SHARE = 0.08
 """Measured: 0.08 to 0.4 before a steady camera with people who fill the frame, below 0.03 where the camera travels or pans."""
 STEADY_PX = 0.6
@@ -26,14 +27,14 @@ STEADY_PX = 0.6
 
 def rotations(views: Views, focal_px: float) -> tuple[State, Fit] | None:
     """The rotation model of a background that hardly moves, if there is one and the model explains it."""
-    problem, compared = views.coarse, keyframes.evenly(views.keys, 9)
+    problem, compared = views.coarse, keyframes.pick_evenly(views.keys, 9)
     if len(compared) < 3:
         return None
     weight = None if views.weight is None else views.at_points(views.weight, compared, problem)
     often, border_share = background(views.pairs.rgb[compared], problem.points, problem.grid, weight)
     if border_share < MIN_BORDER_SHARE:
         return None
-    steady = epipolar.weighted(problem, often.to(problem.weight).expand(len(views.keys), -1))
+    steady = epipolar.reweight(problem, often.to(problem.weight).expand(len(views.keys), -1))
     state, fit = bundle.solve(steady, State.start(steady, len(views.keys), focal_px, inverse_depth=0.0), start.ROTATING)
     return (state, fit) if degenerate.median_residual(steady, state) < STEADY_PX else None
 
@@ -55,7 +56,7 @@ def background(
     """
     column, row = points.long().T.cpu().numpy()
     windows = [_window_moments(frame) for frame in frames]
-    told = [torch.from_numpy(moments[2][row, column] > MIN_VARIANCE) for moments in windows]
+    told = [torch.from_numpy(moments.variance[row, column] > MIN_VARIANCE) for moments in windows]
     textures = [keyframes.texture(frame, points.cpu()) * tells for frame, tells in zip(frames, told)]
     pairs = [(i, j) for i, j in itertools.combinations(range(len(frames)), 2) if j - i > 1]
     same = torch.stack(
@@ -68,19 +69,23 @@ def background(
 
     whole, lower = map(share, degenerate.border_points(grid))
     often = (texture * same).sum(0) / texture.sum(0).clamp(min=1e-9)
-    return often, float(torch.quantile(torch.minimum(whole, lower), 0.2))
+    return often, float(torch.quantile(torch.minimum(whole, lower), degenerate.BORDER_QUANTILE))
 
 
-Moments = tuple[Float32[np.ndarray, "H W"], Float32[np.ndarray, "H W"], Float32[np.ndarray, "H W"]]
+class Moments(NamedTuple):
+    """The gray levels of a frame, and their mean and variance in the window around each pixel."""
+
+    gray: Float32[np.ndarray, "H W"]
+    mean: Float32[np.ndarray, "H W"]
+    variance: Float32[np.ndarray, "H W"]
 
 
 def _window_moments(frame: UInt8[np.ndarray, "H W 3"]) -> Moments:
-    """Gray levels, and the mean and variance of the window around each pixel."""
     gray = cv2.GaussianBlur(cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY).astype(np.float32), (0, 0), 1)
     mean = cv2.blur(gray, (WINDOW_PX, WINDOW_PX))
-    return gray, mean, np.maximum(cv2.blur(gray * gray, (WINDOW_PX, WINDOW_PX)) - mean * mean, 0)
+    return Moments(gray, mean, np.maximum(cv2.blur(gray * gray, (WINDOW_PX, WINDOW_PX)) - mean * mean, 0))
 
 
 def _correlation(a: Moments, b: Moments) -> Float32[np.ndarray, "H W"]:
-    covariance = cv2.blur(a[0] * b[0], (WINDOW_PX, WINDOW_PX)) - a[1] * b[1]
-    return covariance / np.sqrt((a[2] + 1) * (b[2] + 1))
+    covariance = cv2.blur(a.gray * b.gray, (WINDOW_PX, WINDOW_PX)) - a.mean * b.mean
+    return covariance / np.sqrt((a.variance + 1) * (b.variance + 1))

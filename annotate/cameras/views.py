@@ -21,7 +21,7 @@ LONG_SIDE_PX = 384
 COARSE, FINE = 20, 40
 """Grid points along the long side."""
 MOVABLE_WEIGHT = 0.003
-"""Of instances that can move. It is not 0, because they may be all that a frame shows."""
+"""The weight of instances that can move. It is not 0, because they may be all that a frame shows."""
 SMEAR_PX = 6
 """How far flow spreads the motion of an object or an overlay beyond its mask."""
 
@@ -36,12 +36,12 @@ class Views:
     prior: Float32[np.ndarray, "T h2 w2"] | None = None
     """A network's inverse depth; 0 where it is not known."""
     known_intrinsics: Float[np.ndarray, "*frames 4"] | None = None
-    """Of the clip or of each frame. Bundle adjustment models one centered camera, to which the measurements are then moved."""
+    """The intrinsics of the clip or of each frame. Measurements are moved to the one centered camera of bundle adjustment."""
     device: str = "cpu"
 
     @classmethod
     def of(cls, clip: AnnotatedClip, flow: FlowModel, long_side_px: int, device: str = "cpu") -> "Views":
-        """Without its overlays and with little weight on what can move."""
+        """The views of a clip, without its overlays and with little weight on what can move."""
         pairs = PairFlows.of(clip.rgb, flow).at_most(long_side_px)
         movable = clip.motion.dynamic if clip.motion else clip.instances.ids > 0 if clip.instances else None
         weight, kernel = None, np.ones((2 * SMEAR_PX + 1,) * 2, np.uint8)

@@ -1,4 +1,4 @@
-"""Whether the lens zooms. A zoom looks much like a step forward, so it is taken only if it is large and explains clearly more."""
+"""Whether the camera zooms. A zoom looks much like a step forward, so it is taken only if it is large and explains clearly more."""
 
 from dataclasses import replace
 
@@ -11,7 +11,7 @@ from annotate.cameras.views import Views
 MIN_ZOOM = 1.08
 """The longest focal length over the shortest. Errors of the flow and focus breathing stay below."""
 MAX_COST = 0.98
-"""Of the cost with one focal length. Most of either is the noise of the flow."""
+"""A zoom must lower the cost to this share of that with one focal length. Most of either is the noise of the flow."""
 
 
 def on_a_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solution, Focal] | None:
@@ -24,7 +24,7 @@ def on_a_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solution,
     problem, how = views.coarse, replace(start.ROTATING, zoom_frames=views.keys, tolerance=1e-3)
     state = bundle.State.start(problem, len(views.keys), focal.px)
     for is_free in (False, True):
-        state, fit = start.roughly(problem, state, focal.loosely(replace(how, iterations=30)) if is_free else how)
+        state, fit = start.solve_roughly(problem, state, focal.free_in(replace(how, iterations=30)) if is_free else how)
         if state.zoom < MIN_ZOOM:
             break
         if degenerate.only_rotates(views.far, state, moving.state, moving.fit.sigma_px):
@@ -37,8 +37,8 @@ def while_moving(views: Views, constant: Solution, focal: Focal, how: Solve) -> 
     """The solution with a zoom, if it is clearly better than this one with a constant focal length."""
     if focal.is_given:
         return None
-    problem, how = views.coarse, focal.loosely(replace(how, tolerance=1e-3))
-    inliers = epipolar.weighted(problem, epipolar.by_residual(problem, constant.state, search.COMMON_NOISE_PX))
+    problem, how = views.coarse, focal.free_in(replace(how, tolerance=1e-3))
+    inliers = epipolar.reweight(problem, epipolar.static_by_residual(problem, constant.state, search.COMMON_NOISE_PX))
     state, fit = bundle.solve(inliers, constant.state, replace(how, zoom_frames=views.keys))
     if state.zoom < MIN_ZOOM:
         return None

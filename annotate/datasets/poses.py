@@ -1,4 +1,7 @@
-"""Rotations, poses and points in float64, for converting the conventions of datasets."""
+"""Rotations, poses and points in float64, for converting the conventions of datasets.
+
+Recipes import the readers and must load without torch, so this module cannot use `shared.camera`.
+"""
 
 import numpy as np
 from jaxtyping import Float32, Float64

@@ -122,7 +122,9 @@ class Example:
         feature = self._parse("Feature", self._features[name], f"feature {name} is damaged, expected a list")
         kinds = [field.name for field, _ in feature.ListFields()]
         if kinds != [expected]:
-            raise InputError(f"{self._source}: feature {name} holds {' and '.join(kinds) or 'no list'}, expected {expected}")
+            raise InputError(
+                f"{self._source}: feature {name} holds {' and '.join(kinds) or 'no list'}, expected {expected}"
+            )
         if not (values := getattr(feature, expected).values):
             raise InputError(f"{self._source}: feature {name} holds no values")
         return values

@@ -98,7 +98,7 @@ def median_depth(
     """In the unit of the cameras' translations; 1 if there is no parallax."""
     _, points = keyframes.point_grid(pairs.size, 20)
     medians = []
-    for t in keyframes.evenly(list(range(len(pairs.rgb))), 8):
+    for t in keyframes.pick_evenly(list(range(len(pairs.rgb))), 8):
         seen = _observe(pairs, world_from_cam, intrinsics, t, points)
         d = seen.linear()[seen.weight.sum(0) > 0.5]
         if (positive := d[d > 0]).numel():

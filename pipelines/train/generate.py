@@ -73,7 +73,7 @@ def generate(
         measures = ", ".join(f"{name} {value:.3g}" for name, value in vars(drift).items())
         print(f"seam {seam} (experimental): {measures}")
     if frames is not None and frames < len(clip.rgb):
-        clip = replace(windows.shortened(clip, frames), id=f"{clip.id}-{frames}")
+        clip = replace(windows.shorten(clip, frames), id=f"{clip.id}-{frames}")
     save_clip(clip, out)
     print(terminal.plain(str(viewer.show(clip, f"{out}/look"))))
 

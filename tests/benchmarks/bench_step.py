@@ -157,7 +157,7 @@ def ours(config: Parallel, world: parallel.World) -> Callable[[torch.nn.Module, 
         t = torch.full((len(x0),), 500, device=x0.device)
         signal = diffusion.alpha_bar().to(x0.device)[t]
         eps = torch.randn_like(x0)
-        noisy, target = diffusion.noised(x0, eps, signal), diffusion.velocity(x0, eps, signal)
+        noisy, target = diffusion.add_noise(x0, eps, signal), diffusion.velocity(x0, eps, signal)
         with parallel.precision(config, world.device):
             v = dit.predict(net, noisy, image, text, t)
         return (v - target).square().mean()

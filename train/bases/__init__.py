@@ -8,8 +8,7 @@ from torch import nn
 from shared.errors import InputError
 from train.bases.base import Base, network_config
 from train.bases.cogvideox import FREE, CogVideoX, SmallCogVideoX
-from train.bases.rooms import NAME as ROOMS
-from train.bases.rooms import Rooms
+from train.bases.rooms import ROOMS, Rooms
 from train.bases.wan import Wan
 from train.bases.wan22 import Wan22
 

@@ -80,7 +80,7 @@ class Base(ABC):
 
     @abstractmethod
     def scheduler(self, transformer: Any) -> Any:
-        """The same noise schedule as a scheduler of diffusers."""
+        """The base's noise schedule as a scheduler of diffusers."""
 
     def networks(self, folder: str | Path, config: ModelConfig) -> tuple[Any, Any]:
         """Loads the VAE and the transformer."""
@@ -100,7 +100,7 @@ class Base(ABC):
         """Predicts the velocity of the noisy latents, in float32."""
 
     def image_latent(self, vae: Any, image: Float[Tensor, "B H W 3"], frames: int) -> Float[Tensor, "B F C h w"] | None:
-        """What `image_condition` encodes, if that has no noise: it can be computed once and kept. Else None."""
+        """The latent that `image_condition` encodes, if it has no noise and so can be computed once and kept. Else None."""
         return None
 
     @abstractmethod
@@ -114,7 +114,7 @@ class Base(ABC):
         blur: bool,
         latent: Float[Tensor, "B G D h w"] | None = None,
     ) -> ImageChannels:
-        """What shows the first frame to the transformer; zeros show none.
+        """The channels that show the first frame to the transformer; zeros show none.
 
         `blur` adds noise to the frame, if the base was trained so. It is never set when sampling. `latent` is the `image_latent`,
         if that is known already.

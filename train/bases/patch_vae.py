@@ -18,7 +18,7 @@ from torch.nn import functional as F
 SIDE, GROUP = 8, 4
 """Side of a patch in pixels, and its frames."""
 LOG_VARIANCE = -4.6
-"""Of every latent: its noise has a tenth of its deviation, so that the decoder learns to tolerate small errors in latents."""
+"""The noise of every latent is a tenth of its deviation, so that the decoder learns to tolerate small errors in latents."""
 
 
 class PatchVAE(ModelMixin, ConfigMixin):

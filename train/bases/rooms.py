@@ -21,7 +21,7 @@ from train.data.noise import Noise
 from train.data.sample import sent
 from train.models import diffusion, latents
 
-NAME = "rooms"
+ROOMS = "rooms"
 WORDS = (
     "a an red orange yellow green blue purple pink white ball box rolls bounces slides to the left right closer away camera pans "
     "orbits moves forward back stands still"
@@ -52,13 +52,13 @@ class Rooms(CogVideoX):
     min_noise = 1.0
 
     def networks(self, folder: str | Path, config: ModelConfig) -> tuple[Any, Any]:
-        if folder != NAME:
+        if folder != ROOMS:
             return super().networks(folder, config)
         vae = pretrained(PatchVAE, config.vae, "vae", torch.float32) if config.vae else PatchVAE()
         return vae, new_transformer(RoomsTransformer, config, SHAPE)
 
     def text(self, folder: str | Path, config: TextConfig) -> latents.T5:
-        if str(folder) != NAME:
+        if str(folder) != ROOMS:
             return super().text(folder, config)
         tokenizer = words.tokenizer(WORDS, config.skipped)
         return latents.T5(tokenizer, words.encoder(len(tokenizer), config.width), config.length)

@@ -131,7 +131,7 @@ class Wan(Base):
         return flow.float().transpose(1, 2)
 
     def image_latent(self, vae: Any, image: Float[Tensor, "B H W 3"], frames: int) -> Float[Tensor, "B F C h w"]:
-        """Of a video that is gray after the first frame."""
+        """The latent of a video that is gray after the first frame."""
         gray = image.new_zeros(len(image), 4 * (frames - 1), *image.shape[1:])
         return latents.encode(vae, torch.cat((image[:, None], gray), dim=1)).mean
 

@@ -48,7 +48,7 @@ class Wan22(Wan):
         return torch.where(_known(x0, image), latent, x0)
 
     def image_latent(self, vae: Any, image: Float[Tensor, "B H W 3"], frames: int) -> Float[Tensor, "B F C h w"]:
-        """Of the image alone: one latent frame."""
+        """The latent of the image alone: one latent frame."""
         return latents.encode(vae, image[:, None]).mean
 
     def _shown(self, latent: Float[Tensor, "B G D h w"], frames: int) -> ImageChannels:

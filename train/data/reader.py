@@ -59,7 +59,7 @@ class Loaded:
     failures: tuple[Failure, ...]
 
     def pin_memory(self) -> "Loaded":
-        """In page-locked memory, from which a GPU copies while it computes. `DataLoader` calls it."""
+        """Copies the batch to page-locked memory, from which a GPU copies while it computes. `DataLoader` calls it."""
         return replace(self, batch=self.batch.map_tensors(Tensor.pin_memory))
 
 

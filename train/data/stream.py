@@ -102,7 +102,7 @@ class Stream:
         """A hash of the clips, their weights, their labels and the pixel filter."""
 
     def with_batch(self, batch: int) -> "Stream":
-        """The same clips in steps of another size."""
+        """A stream of the same clips, in steps of another size."""
         stream = copy.copy(self)
         stream.batch = batch
         return stream

@@ -20,7 +20,7 @@ WORK_KEY = "unlabeled"
 _READERS = 16
 """Tars that are looked through at once: in a bucket each request waits for its answer."""
 _TARS = b"worldreel.tars"
-"""In the metadata of the table: uri, size and number of rows of each tar."""
+"""The key in the table's metadata that holds uri, size and number of rows of each tar."""
 VIDEOS = ("mp4", "mov", "mkv", "webm")
 CAPTIONS = ("txt", "caption", "json")
 

@@ -92,10 +92,10 @@ def decode(
         return hook.render_clip(models.renderer, first, z0, decoded, predicted, clip_of, keep_video=not sampler.render)
     upscale, geometry = models.config.upscale, None
     if dit.has_geometry(models.dit):
-        geometry = detail.finer(latents.decode(models.vae, z0[:, :, models.base.channels :]), upscale)[0]
+        geometry = detail.upscale_video(latents.decode(models.vae, z0[:, :, models.base.channels :]), upscale)[0]
     clip = outputs.annotate(
-        clip_of(detail.finer(decoded, upscale)[0]),
-        detail.larger_world(predicted, upscale),
+        clip_of(detail.upscale_video(decoded, upscale)[0]),
+        detail.enlarge_world(predicted, upscale),
         geometry,
         min_flow_diagonals=models.config.latent.min_flow_diagonals / upscale,
         gate_scene_flow=sampler.gate_scene_flow,
@@ -128,7 +128,7 @@ def denoise(
 ) -> Float[Tensor, "1 F Z h w"]:
     """Clean latents of a clip that begins with the image `first`. `fixed` are clean latents that its first frames must keep."""
     noise = Noise(seed=sampler.seed, positions=(0,))
-    first = detail.coarser(first[None, None], models.config.output_factor)[0, 0]
+    first = detail.downscale_video(first[None, None], models.config.output_factor)[0, 0]
     num_latent = num_keys(1 + (frames - 1) // models.config.output_factor)
     cells = (side // models.base.cell for side in first.shape[:2])
     xt = start = noise.normal("start", (num_latent, models.dit.config.out_channels, *cells), first)
@@ -146,7 +146,7 @@ def denoise(
         xt = _keep_fixed(xt, fixed, start, a)
         both = xt.expand(len(prompts), -1, -1, -1, -1)
         v = dit.predict(models.dit, both, condition, text, torch.full((len(prompts),), t, device=first.device))
-        v = diffusion.guided(v[:1], v[-1:], guidance)
+        v = diffusion.apply_guidance(v[:1], v[-1:], guidance)
         if sampler.method == "ddim":
             xt = diffusion.ddim(xt, v, a, a_next)
         else:
@@ -165,7 +165,7 @@ def _keep_fixed(
     if fixed is None:
         return xt
     num = fixed.shape[1]
-    return torch.cat((diffusion.noised(fixed, start[:, :num], a), xt[:, num:]), dim=1)
+    return torch.cat((diffusion.add_noise(fixed, start[:, :num], a), xt[:, num:]), dim=1)
 
 
 def clip_id_of(image: np.ndarray, prompt: str, size: tuple[int, ...], sampler: Sampler) -> str:

@@ -12,7 +12,7 @@ from shared.geometry import warp
 from train.models import holes, outputs
 
 NEAR_PLANE = 0.05
-"""In units of the scene. Nearer points are not visible."""
+"""Points nearer than this, in units of the scene, are not visible."""
 OCCLUSION_LOG_Z = 0.12
 """A point is occluded by a neighboring one whose log depth is smaller by this much."""
 
@@ -22,7 +22,7 @@ class Layer:
     """A part of the first frame, such as its static pixels, in every frame. Holes have the flow and depth of their surroundings."""
 
     flow: Float[Tensor, "B T H W 2"]
-    """From each pixel to the first frame."""
+    """The flow from each pixel to the first frame."""
     log_z: Float[Tensor, "B T H W"]
     coverage: Float[Tensor, "B T H W"]
     """The share of the surrounding 5 x 5 pixels that points fall on. They drift apart on surfaces that come closer."""

@@ -16,7 +16,7 @@ from train.models.inbetween import INNER
 CORE_PX, MARGIN_PX = 2, 3
 """The true boundary of an object is expected at most this far inside its generated mask, and at most this far outside."""
 MIN_CONTRAST = 10.0
-"""Of 255. A boundary pixel is transparent if object and background differ by much less."""
+"""A boundary pixel is transparent if object and background differ by much less than so many of 255 levels."""
 MASK_GAIN = 0.5
 """Flow drifts and masks jitter. In each frame an object moves by its flow, and then by this part of its offset from the mask."""
 
@@ -26,7 +26,7 @@ class Sprite:
     """An object that keeps its appearance. It is only translated and scaled."""
 
     alpha: Float32[Tensor, "H W 1"]
-    """In the first frame."""
+    """The object's opacity in the first frame."""
     center: Float32[Tensor, "T 2"]
     z: Float32[Tensor, " T"]
 

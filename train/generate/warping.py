@@ -20,7 +20,7 @@ from train.models import holes
 from train.models.holes import dilate
 
 COLOR_TOLERANCE = 20.0
-"""Of 255. Where the generated colors of both frames differ by this much, the warped image has the weight 1/e."""
+"""Where the generated colors of both frames differ by so many of 255 levels, the warped image has the weight 1/e."""
 WINDOW_PX = 5
 """The side of the squares in which these colors are compared."""
 HALO_PX = 4

@@ -7,10 +7,11 @@ looks the same when it comes back; other models forget it. `Drift` measures how 
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 import numpy as np
 import torch
-from jaxtyping import Float, UInt8
+from jaxtyping import Bool, Float, UInt8
 from torch import Tensor
 
 from shared import camera
@@ -21,7 +22,7 @@ from train.data import sample
 from train.generate import sampling, splatting
 from train.generate.sampling import Sampler, denoise
 from train.models import dit, latents
-from train.models.detail import coarser
+from train.models.detail import downscale_video
 from train.models.parts import Models
 
 
@@ -114,7 +115,7 @@ def _encode_overlap(
 
     They are encoded again, because a latent depends on the frames before it.
     """
-    videos = [coarser(shown, models.config.output_factor)]
+    videos = [downscale_video(shown, models.config.output_factor)]
     length = videos[0].shape[1]
     if dit.has_geometry(models.dit):
         geometry = latents.decode(models.vae, z0[:, :, models.base.channels :])
@@ -123,13 +124,21 @@ def _encode_overlap(
     return torch.cat([latents.encode(models.vae, video[:, :whole]).mean for video in videos], dim=2)
 
 
+class _Recalled(NamedTuple):
+    """An earlier frame, warped into each frame of a window."""
+
+    colors: UInt8[Tensor, "T H W 3"]
+    in_view: Bool[Tensor, "T H W"]
+    is_static: Bool[Tensor, "T H W"]
+
+
 def _recall(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> AnnotatedClip:
     """The later window, in the earlier one's world. Static regions outside its first frame get their earlier colors."""
     assert after.cameras is not None and after.motion is not None  # noqa: PT018
     cameras = [torch.tensor(one[None]).float() for one in (after.cameras.world_from_cam, after.cameras.intrinsics)]
 
-    def seen_from(clip: AnnotatedClip, t: int) -> tuple[Tensor, Tensor, Tensor]:
-        """Its colors in each frame of the window, where it reaches, and where it shows static pixels."""
+    def seen_from(clip: AnnotatedClip, t: int) -> _Recalled:
+        """Warps frame t of a clip into each frame of the window."""
         assert clip.depth is not None and clip.cameras is not None and clip.motion is not None  # noqa: PT018
         parts = clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics
         points = camera.pointmap(*(torch.tensor(part[t : t + 1]).float() for part in parts))
@@ -139,12 +148,13 @@ def _recall(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> Annota
             torch.cat((torch.tensor(clip.rgb[t]), ~static[..., None]), -1).float(), layer.source_uv()[0]
         )
         inside = warp.in_bounds(layer.source_uv()[0], *clip.shape[1:])
-        return shown[..., :3].round().byte(), inside, inside & layer.is_covered()[0] & (shown[..., 3] == 0)
+        is_static = inside & layer.is_covered()[0] & (shown[..., 3] == 0)
+        return _Recalled(colors=shown[..., :3].round().byte(), in_view=inside, is_static=is_static)
 
-    rgb, known = torch.tensor(after.rgb), seen_from(after, 0)[1] | torch.tensor(after.motion.dynamic)
+    rgb, known = torch.tensor(after.rgb), seen_from(after, 0).in_view | torch.tensor(after.motion.dynamic)
     for key in range(0, len(before.rgb) - overlap, KEY_STRIDE):
-        colors, _, fits = seen_from(before, key)
-        rgb, known = torch.where((fits & ~known)[..., None], colors, rgb), known | fits
+        seen = seen_from(before, key)
+        rgb, known = torch.where((seen.is_static & ~known)[..., None], seen.colors, rgb), known | seen.is_static
     return replace(after, rgb=rgb.numpy())
 
 
@@ -185,13 +195,13 @@ def transform(clip: AnnotatedClip, world_from_window: np.ndarray, scale: float) 
 
 
 def join(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> AnnotatedClip:
-    """One clip: all of the earlier, and the frames of the later that do not overlap."""
+    """Joins all of the earlier clip and the frames of the later that do not overlap."""
     shared = _entries(after, overlap)
     return _with_arrays(lambda old, new: np.concatenate((old, new[shared[len(new)] :])), before, after)
 
 
-def shortened(clip: AnnotatedClip, frames: int) -> AnnotatedClip:
-    """Its first frames, 4N + 1 of them."""
+def shorten(clip: AnnotatedClip, frames: int) -> AnnotatedClip:
+    """Keeps the first frames of a clip, 4N + 1 of them."""
     kept = _entries(clip, frames)
     return _with_arrays(lambda array: array[: kept[len(array)]], clip)
 

@@ -84,7 +84,7 @@ def select(values: Tensor, frames: Int64[Tensor, "B N"]) -> Tensor:
 
 
 def _static_and_visible(batch: Batch, pairs: Int64[Tensor, "B N 2"], max_depth_gap: float) -> Bool[Tensor, "B N H W"]:
-    """By the labels alone: depth is valid and static in both frames, and the depth of frame j is that of the point."""
+    """True where, by the labels alone, depth is valid and static in both frames, and the depth of frame j is that of the point."""
     uv, z, inside = reproject(batch.key_depth, batch.world_from_cam, batch.intrinsics, pairs)
     source, target = pairs.unbind(-1)
     static = (batch.key_valid & ~batch.dynamic).to(z.dtype)

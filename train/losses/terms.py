@@ -70,7 +70,7 @@ def self_supervising(config: SelfSupervision, predicted: Predicted, batch: Batch
     return terms
 
 
-def weighted(config: Decoding | Regularizing | SelfSupervision, terms: Mapping[str, Tensor]) -> Float[Tensor, " B"]:
+def weighted_sum(config: Decoding | Regularizing | SelfSupervision, terms: Mapping[str, Tensor]) -> Float[Tensor, " B"]:
     """Σ weight · term for each sample."""
     weights: dict[str, float] = {name: term.weight for name, term in config if isinstance(term, Term)}
     return torch.stack([weights[name] * value for name, value in terms.items()]).sum(0)

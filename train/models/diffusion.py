@@ -33,7 +33,9 @@ def alpha_bar(
     return ((root - root[-1]) * root[0] / (root[0] - root[-1])) ** 2
 
 
-def noised(x0: Float[Tensor, "B ..."], eps: Float[Tensor, "B ..."], a: Float[Tensor, " B"]) -> Float[Tensor, "B ..."]:
+def add_noise(
+    x0: Float[Tensor, "B ..."], eps: Float[Tensor, "B ..."], a: Float[Tensor, " B"]
+) -> Float[Tensor, "B ..."]:
     """x_t = sqrt(a) x_0 + sqrt(1 - a) eps."""
     signal, noise = _roots(a, x0)
     return signal * x0 + noise * eps
@@ -80,7 +82,7 @@ def ddim(
     a_next: Float[Tensor, " B"],
 ) -> Float[Tensor, "B ..."]:
     """x at the next, less noisy time: the predicted x_0, noised again with the predicted eps. The last step has `a_next` = 1."""
-    return noised(x0_of(xt, v, a), eps_of(xt, v, a), a_next)
+    return add_noise(x0_of(xt, v, a), eps_of(xt, v, a), a_next)
 
 
 def dpm(
@@ -118,7 +120,7 @@ def dpm(
     )
 
 
-def guided(
+def apply_guidance(
     conditional: Float[Tensor, "B ..."], unconditional: Float[Tensor, "B ..."], guidance: float
 ) -> Float[Tensor, "B ..."]:
     """Classifier-free guidance, away from the prediction without the prompt; 1 is the plain conditional prediction."""

@@ -93,7 +93,7 @@ def _path(
 def mean_shift(
     mask: Bool[Tensor, "H W"], center: Float32[Tensor, " 2"], offsets: Float32[Tensor, "N 2"]
 ) -> Float32[Tensor, " 2"]:
-    """From the center of an object whose pixels have these offsets to the center of the mask around it; 0 if there is none."""
+    """The step from the center of an object with these pixel offsets to that of the mask around it; 0 if there is none."""
     on_mask = warp.sample(mask[..., None].float(), center + OUTER * offsets)
     return (OUTER * offsets * on_mask).sum(0) / on_mask.sum().clamp_min(1)
 

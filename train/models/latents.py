@@ -126,7 +126,7 @@ def encode_batch(
     )
 
 
-def scaled(vae: VideoVAE, encoded: Encoded) -> Latents:
+def scale_latents(vae: VideoVAE, encoded: Encoded) -> Latents:
     """The latents in float32 and in the transformer's scale."""
     return Latents(
         rgb=_scaled_moments(vae, encoded.rgb_mean, encoded.rgb_std),
@@ -150,7 +150,7 @@ def _scaled_moments(vae: VideoVAE, mean: Tensor, std: Tensor) -> Moments:
 
 
 def _scaling_factor(vae: VideoVAE) -> float:
-    """From the VAE's scale to the transformer's; 1 for VAEs without a factor."""
+    """The factor from the VAE's scale to the transformer's; 1 for VAEs without a factor."""
     return getattr(vae.config, "scaling_factor", 1.0)
 
 

@@ -24,7 +24,7 @@ def add(transformer: Transformer, rank: int) -> Transformer:
     return transformer
 
 
-def merged(transformer: Transformer) -> Transformer:
+def merge(transformer: Transformer) -> Transformer:
     """The transformer with its adapters merged into the weights; the transformer itself if it has none."""
     if not _adapted_layers(transformer):
         return transformer

@@ -20,9 +20,9 @@ from train.models import inbetween, pose
 
 SOURCE = "worldreel"
 MIN_DEPTH = 1e-4
-"""In units of the scene. Depth at a valid pixel must be above zero."""
+"""The least depth, in units of the scene: depth at a valid pixel must be above zero."""
 MIN_SPEED = 0.005
-"""In units of the scene, from latent frame to latent frame. The labels call slower points static."""
+"""The labels call points static that move less from one latent frame to the next, in units of the scene."""
 
 
 def annotate(

@@ -15,7 +15,7 @@ from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
 from torch.distributed.tensor import DTensor
 
-from shared import config as config_of
+import shared.config
 from shared import files
 from shared.errors import InputError
 from train import bases, upgrade
@@ -68,10 +68,10 @@ class Models:
             )
             if self.cache is not None:
                 self.cache.put(batch, encoded)
-        return latents.scaled(self.vae, encoded)
+        return latents.scale_latents(self.vae, encoded)
 
     def decoder_input(self, x0: Float[Tensor, "B F Z h w"]) -> Float[Tensor, "B F C h w"]:
-        """Of both clean latents, the one that the decoder reads."""
+        """The one of both clean latents that the decoder reads."""
         channels = self.base.channels
         return x0[:, :, :channels] if self.dpt.config.reads == "rgb" else x0[:, :, channels:]
 
@@ -80,7 +80,7 @@ class Models:
         # first, because ranks may share the weights of the DPT: one whose memory the VAE exceeds must not leave the others waiting
         predicted = self.dpt(self.decoder_input(x0))
         video = latents.decode(self.vae, x0[:, :, : self.base.channels])
-        return detail.finer(video, self.config.detail), detail.finer_world(predicted, self.config.detail)
+        return detail.upscale_video(video, self.config.detail), detail.upscale_world(predicted, self.config.detail)
 
     def check_size(self, frames: int, height: int, width: int) -> None:
         """Raises InputError, with the nearest legal size, for clips that the model cannot generate."""
@@ -94,7 +94,7 @@ class Models:
         return [self.vae, self.dit, self.dpt, *renderer, *text, *self.extra_networks]
 
     def frozen(self, trained: Collection[str]) -> list[nn.Module]:
-        """Those of our four networks that are not trained, given the names of those that are."""
+        """The networks that are not trained, given the names of those that are."""
         names = (name for name in ("vae", "dit", "dpt", "renderer") if name not in trained)
         return [network for name in names if (network := getattr(self, name)) is not None]
 
@@ -114,7 +114,7 @@ class Models:
         """
         folder, dtype = Path(folder), getattr(torch, self.config.export_dtype)
         folder.mkdir(parents=True, exist_ok=True)
-        (folder / "model.yaml").write_bytes(config_of.save(self.config))
+        (folder / "model.yaml").write_bytes(shared.config.save(self.config))
         self.base.scheduler(self.dit).save_pretrained(folder / "scheduler")
         if self.base.pipeline:
             self._save_index(folder)
@@ -126,7 +126,7 @@ class Models:
         for name, part in self.extra_parts.items():
             part.save_pretrained(folder / name)
         if "transformer" in only:
-            _save(lora.merged(self.dit), dtype, folder / "transformer")
+            _save(lora.merge(self.dit), dtype, folder / "transformer")
             if self.config.lora_rank and self.base.pipeline:
                 lora.save(self.dit, self.base.pipeline, folder / "adapters")
         if "decoder" in only:
@@ -194,7 +194,7 @@ def load(folder: Path) -> Models:
     """Loads a model that `Models.save` wrote."""
     if not (folder / "model.yaml").exists():
         raise InputError(f"{folder} holds no model: model.yaml is missing")
-    config = config_of.load(ModelConfig, folder / "model.yaml")
+    config = shared.config.load(ModelConfig, folder / "model.yaml")
     needed = ("vae", "transformer", "decoder", *([upgrade.renderer_folder(folder).name] if config.renderer else []))
     missing = [name for name in needed if not (folder / name).is_dir()]
     if missing:

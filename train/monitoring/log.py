@@ -250,7 +250,7 @@ class _TensorBoard:
         self._writer.flush()
 
     def videos(self, step: int, clips: Sequence[tuple[str, Path]]) -> None:
-        """As torch's own `add_video` does, which needs one more package to write a GIF."""
+        """Logs videos as GIFs, without torch's own `add_video`, which needs one more package to write a GIF."""
         from tensorboard.compat.proto.summary_pb2 import Summary, SummaryMetadata  # pyright: ignore
 
         for number, (prompt, path) in enumerate(clips):

@@ -97,7 +97,7 @@ def check_disk(recipe: TrainRecipe, models: Models, folder: Path) -> None:
 
 
 def free_bytes(folder: Path) -> int:
-    """On the disk where the folder is, or will be."""
+    """The free bytes on the disk where the folder is, or will be."""
     there = next(path for path in (folder, *folder.absolute().parents) if path.exists())
     return shutil.disk_usage(there).free
 

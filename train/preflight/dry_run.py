@@ -14,8 +14,7 @@ from train.data import unlabeled
 from train.data.clips import Selection
 from train.models import parts
 from train.monitoring import flops, preview
-from train.preflight import checks as preflight
-from train.preflight import memory
+from train.preflight import checks, memory
 from train.step import stages
 from train.step.parallel import World
 
@@ -28,16 +27,16 @@ def report(recipe: TrainRecipe, root: str, run: str, gpus: int, table: pa.Table 
 
     `table` is the selection, if there is none in `root` yet.
     """
-    preflight.check_machine(recipe, gpus)
+    checks.check_machine(recipe, gpus)
     if recipe.unlabeled:
         table = unlabeled.selection(root)
     selection = Selection(root if table is None else table, shards_elsewhere=recipe.shards_elsewhere)
-    stream = preflight.open_stream(recipe, selection)
+    stream = checks.open_stream(recipe, selection)
     if saved := committed(Path(run) / "checkpoints"):
-        preflight.check_resumed(recipe, stream, saved[-1], json.loads((saved[-1] / STATE).read_text()))
+        checks.check_resumed(recipe, stream, saved[-1], json.loads((saved[-1] / STATE).read_text()))
     if recipe.validation.prompts:
         preview.examples(recipe, root, stream)
-    preflight.check_sizes(recipe)
+    checks.check_sizes(recipe)
     steps_by_size = Counter(stream.size(step) for step in range(1000))
     sizes = ", ".join(f"{size} in {count / 10:.0f} % of the steps" for size, count in steps_by_size.most_common())
     lines = [f"data    {root}: {stream.num_clips} clips; {sizes}"]
@@ -52,7 +51,7 @@ def report(recipe: TrainRecipe, root: str, run: str, gpus: int, table: pa.Table 
     if recipe.validation.prompts or recipe.logging.sample_every:
         needed += f"; {memory.of_video(recipe, models, world) / 2**30:.0f} while it makes a video"
     lines.append(needed)
-    disk, free = memory.on_disk(recipe, models) / 2**30, preflight.free_bytes(Path(run)) / 2**30
+    disk, free = memory.on_disk(recipe, models) / 2**30, checks.free_bytes(Path(run)) / 2**30
     lines.append(
         f"disk    about {disk:.0f} GiB in {run}, for {recipe.checkpoints.keep} checkpoints and the model; {free:.0f} are free"
     )

@@ -57,7 +57,8 @@ def of_host(recipe: TrainRecipe, models: Models) -> float:
 def on_disk(recipe: TrainRecipe, models: Models) -> float:
     """Room for the checkpoints that are kept, the one being written, and the exported model."""
     trained = _largest_phase(recipe, models)  # its two running means are saved in float32, its gradient is not
-    checkpoint = 4.0 * (_trained(recipe, models) * (1 + (recipe.adam.ema_decay is not None)) + 2 * trained)
+    copies = 1 if recipe.adam.ema_decay is None else 2
+    checkpoint = 4.0 * (copies * _trained(recipe, models) + 2 * trained)
     exported = sum(p.nbytes for module in models.modules for p in module.parameters())
     return (recipe.checkpoints.keep + 1) * checkpoint + exported
 

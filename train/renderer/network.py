@@ -33,7 +33,7 @@ class Rendered:
     """Some frames of a video."""
 
     video: Float[Tensor, "B P H W 3"]
-    """In -1..1, or slightly beyond."""
+    """Colors in -1..1, or slightly beyond."""
     log_z: Float[Tensor, "B P H W"]
     dynamic_logit: Float[Tensor, "B P H W"]
     source_uv: Float[Tensor, "B P H W 2"]

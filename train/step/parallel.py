@@ -110,7 +110,7 @@ def join() -> Iterator[World]:
 
 
 def with_sequence_parallel(world: World, config: Parallel) -> World:
-    """The same ranks, grouped so that `sequence_parallel` neighbors share each sample. Every rank must call it."""
+    """Groups the ranks so that `sequence_parallel` neighbors share each sample. Every rank must call it."""
     count = config.sequence_parallel
     if count == 1:
         return world

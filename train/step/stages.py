@@ -18,7 +18,7 @@ from train.data.noise import Noise
 from train.data.sample import Batch, sent, unit
 from train.losses import autoencoder, supervised, terms
 from train.models import diffusion, dit, latents, lora
-from train.models.detail import coarser
+from train.models.detail import downscale_video
 from train.models.parts import Models
 from train.renderer import hook
 
@@ -61,12 +61,12 @@ def loss(stage: Stage, models: Models, batch: Batch, noise: Noise, total_weight:
             total = _sum(losses)
         case Decoder():
             losses = terms.decoding(stage.decoding, models.dpt(clean(models, batch)), batch)
-            total = terms.weighted(stage.decoding, losses)
+            total = terms.weighted_sum(stage.decoding, losses)
         case Joint():
             losses, total = _joint(stage, models, batch, noise)
         case SelfSupervised():
             losses = terms.self_supervising(stage.supervision, models.dpt(clean(models, batch)), batch)
-            total = terms.weighted(stage.supervision, losses)
+            total = terms.weighted_sum(stage.supervision, losses)
         case Rendering():
             losses = _render(stage, models, batch, noise)
             total = _sum(losses)
@@ -81,9 +81,9 @@ def _joint(stage: Joint, models: Models, batch: Batch, noise: Noise) -> tuple[Lo
     regularizing = terms.regularizing(stage.regularizing, predicted, batch, noise)
     geometry = torch.zeros_like(denoised.signal)
     if decoding:
-        geometry = geometry + stage.dpt_weight * terms.weighted(stage.decoding, decoding)
+        geometry = geometry + stage.dpt_weight * terms.weighted_sum(stage.decoding, decoding)
     if regularizing:
-        geometry = geometry + stage.reg_weight * terms.weighted(stage.regularizing, regularizing)
+        geometry = geometry + stage.reg_weight * terms.weighted_sum(stage.regularizing, regularizing)
     if models.dpt.config.reads == "geometry":  # without depth and flow, the decoder has read pure noise
         geometry = geometry * (batch.has_depth & batch.has_flow)
     if stage.weigh_by_signal:
@@ -112,7 +112,7 @@ def denoise(stage: Generator | Joint, models: Models, batch: Batch, noise: Noise
     t = noise.times(len(models.alpha_bar), x0, stage.least_time)
     signal = sent(models.alpha_bar, x0.device)[t]
     eps = noise.normal("diffusion", tuple(x0.shape[1:]), x0)
-    xt, target = diffusion.noised(x0, eps, signal), diffusion.velocity(x0, eps, signal)
+    xt, target = diffusion.add_noise(x0, eps, signal), diffusion.velocity(x0, eps, signal)
     has_geometry = batch.has_depth & batch.has_flow
     channels = models.base.channels
     if dit.has_geometry(models.dit):
@@ -156,7 +156,7 @@ def clean(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
 def _render(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Losses:
     """The renderer's losses on latents that the transformer generates, and the error of those if it learns too."""
     assert models.renderer is not None
-    coarse = coarser(unit(batch.rgb), models.config.detail)
+    coarse = downscale_video(unit(batch.rgb), models.config.detail)
     with torch.set_grad_enabled(stage.latent_weight > 0):
         z = _generate(models, coarse[:, 0], batch.captions, coarse.shape[1], noise)
         decoded, predicted = models.decode(z)
@@ -183,7 +183,7 @@ def _latent_error(models: Models, z: Float[Tensor, "B F Z h w"], batch: Batch) -
     """The squared error of the generated latents; of the geometry latent only if the clip has its labels."""
 
     def error(generated: Tensor, video: Tensor) -> Tensor:
-        target = latents.encode(models.vae, coarser(video, models.config.detail)).mean
+        target = latents.encode(models.vae, downscale_video(video, models.config.detail)).mean
         return supervised.diffusion(generated, target, batch.overlay)
 
     channels = models.base.channels

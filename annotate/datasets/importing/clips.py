@@ -13,9 +13,8 @@ from annotate.datasets.dataset import Facts, Field, Frame, Scene
 from annotate.datasets.importing import dynamics
 from annotate.datasets.importing.fitting import Fit
 from annotate.datasets.importing.flows import Fields, Flows
-from annotate.ingest import cut as cutting
 from annotate.ingest import sampling
-from annotate.ingest.cut import Cut, Span
+from annotate.ingest.cut import Cut, Span, clip_size, spans_of
 from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, Tracks
 from shared.errors import InputError
 from shared.video import Video
@@ -34,7 +33,7 @@ def spans(scene: Scene, cut: Cut, scores: Mapping[str, float], known_as: str = "
         seconds = numbers / (video.fps * facts.step)
         windows = sampling.windows(seconds, 0, len(numbers), cut)
         windows = replace(windows, frames=[numbers[window] for window in windows.frames])
-        found += cutting.spans_of(video, windows, numbers, cut)
+        found += spans_of(video, windows, numbers, cut)
     return [replace(span, scores={**span.scores, **scores}, **_hash_middle_frame(scene, span)) for span in found]
 
 
@@ -104,7 +103,7 @@ def load(scene: Scene, span: Span, cut: Cut, source: str) -> AnnotatedClip:
 def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tuple[Arrays, Flows]:
     """Reads all frames of a clip at the clip's resolution. Only one frame at a time is in memory at the native resolution."""
     facts, known = scene.facts, numbers.tolist()
-    height, width = cutting.clip_size(facts.height, float(facts.width), cut)
+    height, width = clip_size(facts.height, float(facts.width), cut)
     fit = Fit.between((facts.height, facts.width), (height, width))
     arrays: Arrays = {}
     flows = Flows()

@@ -16,7 +16,7 @@ LEAST_M, LEAST_OF_Z = 0.002, 0.002
 """A pixel is dynamic if its scene flow exceeds both thresholds, in meters and as a fraction of depth. Less is rounding
 error."""
 TRACK_M, TRACK_OF_Z = 0.010, 0.005
-"""The same thresholds for tracks and for quantized depth."""
+"""The thresholds of motion for tracks and for quantized depth."""
 MIN_RESIDUAL_PX, MIN_RESIDUAL_OF_FLOW, NOISE_FACTOR = 0.1, 0.01, 15.0
 """A pixel is dynamic if its flow differs from rigid flow by more than a number of pixels plus a fraction of the flow, and
 by more than a multiple of the noise level. The noise level is the 25th percentile of the residual, because most pixels of a

@@ -149,9 +149,10 @@ class _Object:
 
     def positions(self, s: np.ndarray) -> np.ndarray:
         """Returns (right, ahead) at these fractions of the clip."""
-        return np.array(self.start)[:, None] + np.outer(DIRECTIONS[self.direction], s) * TRAVEL_M * (not self.still)
+        travel_m = 0.0 if self.still else TRAVEL_M
+        return np.array(self.start)[:, None] + np.outer(DIRECTIONS[self.direction], s) * travel_m
 
-    def reversed(self) -> "_Object":
+    def reverse(self) -> "_Object":
         return replace(self, direction=_opposite(self.direction))
 
     def caption(self) -> str:
@@ -179,7 +180,7 @@ def build(number: int, *, frames: int, height: int, width: int, reverse: Reverse
     high = np.array([rng.uniform(3.2, 4.5), EYE_M, rng.uniform(6.2, 7.5)])
     camera, objects = CAMERAS[rng.integers(len(CAMERAS))], _objects(rng)
     camera = _opposite(camera) if reverse == "camera" else camera
-    objects[0] = objects[0].reversed() if reverse == "object" else objects[0]
+    objects[0] = objects[0].reverse() if reverse == "object" else objects[0]
     named = [_body(rng, obj, instance, s, yaw) for instance, obj in enumerate(objects, 1)]
     world = World(
         low=low,
@@ -213,10 +214,12 @@ def _objects(rng: np.random.Generator) -> list[_Object]:
                 start=(ahead * rng.uniform(-0.36, 0.36), ahead),
                 direction=tuple(DIRECTIONS)[rng.integers(len(DIRECTIONS))],
                 still=still,
-                bounce_m=rng.uniform(0.4, 0.7) * (kind == 1 and not still),
+                bounce_m=rng.uniform(0.4, 0.7),  # drawn for every object, so that a room's number keeps its meaning
             )
+            if kind != 1 or still:
+                obj = replace(obj, bounce_m=0.0)
             right, ahead = obj.positions(np.ones(1))[:, 0]
-            others = (*objects, *(one.reversed() for one in objects[:1]))
+            others = (*objects, *(one.reverse() for one in objects[:1]))
             if abs(right) > IN_VIEW * ahead or not all(_apart(obj, other) for other in others):
                 break
             objects.append(obj)
@@ -238,9 +241,10 @@ def _body(rng: np.random.Generator, obj: _Object, instance: int, s: np.ndarray, 
     up = obj.bounce_m * np.abs(np.sin(np.pi * (1.3 * s + 0.7)))
     right, ahead = obj.positions(s)
     x, z = _stage_xz(right, ahead, yaw)
+    angle = rng.uniform(0, 90)
     return Body(
         half_m=half,
-        stage_from_body=poses(x, EYE_M - half[1] - up, z, yaw_deg=yaw + rng.uniform(0, 90) * obj.is_box),
+        stage_from_body=poses(x, EYE_M - half[1] - up, z, yaw_deg=yaw + angle if obj.is_box else yaw),
         instance=0 if obj.still else instance,
         round=not obj.is_box,
         color=tuple(np.clip(np.array(COLORS[obj.color]) + rng.uniform(-0.05, 0.05, 3), 0, 1)),

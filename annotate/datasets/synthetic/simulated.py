@@ -424,7 +424,7 @@ def _pattern(rng: np.random.Generator) -> bytes:
     if kind in ("bricks", "tiles"):
         line = np.minimum(u % 1, v % 1 / (2 if kind == "bricks" else 1)) < 0.08
     else:
-        line = (np.floor(2 * u) + np.floor(2 * v) * (kind == "checks")) % 2 > 0
+        line = (np.floor(2 * u) + (np.floor(2 * v) if kind == "checks" else 0)) % 2 > 0
     colors = 128 + rng.uniform(-60, 60, (2, 1)) + rng.uniform(-30, 30, (2, 3))
     grain = cv2.resize(rng.normal(0, 4, (32, 32)), (TEXELS, TEXELS), interpolation=cv2.INTER_CUBIC)
     return png(np.where(line[..., None], *colors) + grain[..., None])

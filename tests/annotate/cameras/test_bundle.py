@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from annotate.cameras import bundle, epipolar, estimate, keyframes
-from annotate.cameras.bundle import Depths, Mixing, Problem, Solve, State
+from annotate.cameras.bundle import Depths, Problem, SchurSparsity, Solve, State
 
 EDGES = torch.tensor([(0, 1), (1, 0), (1, 2), (2, 1), (0, 2), (2, 0)])
 
@@ -35,7 +35,7 @@ def problem(state: State) -> Problem:
         weight=0.5 + torch.rand(len(EDGES), len(points), dtype=torch.float64),
         size=(24, 32),
     )
-    seen = -bundle.predict(blank, state)[0].mT
+    seen = -bundle.predict(blank, state).residual.mT
     return Problem(**{**vars(blank), "target": seen + 0.1 * torch.randn_like(seen)})
 
 
@@ -58,14 +58,14 @@ def jacobian(problem: Problem, state: State) -> torch.Tensor:
 
     def residual(unknowns: torch.Tensor) -> torch.Tensor:
         depth = unknowns[7 * num_keys + 1 :].view(num_keys, num_points)
-        return bundle.predict(problem, moved(state, unknowns[: 7 * num_keys + 1], depth))[0].flatten()
+        return bundle.predict(problem, moved(state, unknowns[: 7 * num_keys + 1], depth)).residual.flatten()
 
     eye = 1e-6 * torch.eye(count, dtype=torch.float64)
     return torch.stack([(residual(-e) - residual(e)) / 2e-6 for e in eye], 1)
 
 
 def dense_weight(problem: Problem, state: State, sigma: float) -> torch.Tensor:
-    size = bundle.predict(problem, state)[0].square().sum(1)
+    size = bundle.predict(problem, state).residual.square().sum(1)
     weight = problem.weight / (1 + size / sigma**2) / sigma**2
     return weight[:, None].expand(-1, 2, -1).flatten()
 
@@ -76,7 +76,7 @@ def mixed(depths: Depths) -> torch.Tensor:
     full = torch.zeros(7 * num_keys + 2, num_keys, num_points, dtype=torch.float64)
     for k in range(num_keys):
         for w in range(width):
-            full[depths.mixing.columns[k, w], k] += depths.mixed[k, w]
+            full[depths.sparsity.columns[k, w], k] += depths.mixed[k, w]
     return full[:-1].flatten(1)
 
 
@@ -84,9 +84,9 @@ def mixed(depths: Depths) -> torch.Tensor:
 @pytest.mark.parametrize("kept", [[True] * 6, [True, True, True, False, False, False]])
 def test_normal_equations_are_those_of_numerical_derivatives(problem: Problem, state: State, kept: list[bool]) -> None:
     sigma, problem = 0.3, problem.only(torch.tensor(kept))
-    normal = bundle.normal_equations(problem, state, sigma, Mixing.of(problem.edges, 3))
+    normal = bundle.normal_equations(problem, state, sigma, SchurSparsity.of(problem.edges, 3))
     j, w = jacobian(problem, state), dense_weight(problem, state, sigma)
-    full, r = j.T @ (w[:, None] * j), bundle.predict(problem, state)[0].flatten()
+    full, r = j.T @ (w[:, None] * j), bundle.predict(problem, state).residual.flatten()
     size = len(normal.gradient)
     assert normal.depths is not None
     torch.testing.assert_close(normal.hessian, full[:size, :size], rtol=1e-6, atol=1e-4)
@@ -99,7 +99,7 @@ def test_normal_equations_are_those_of_numerical_derivatives(problem: Problem, s
 @pytest.mark.parametrize("kept", [[True] * 6, [True, True, True, True, False, False]])
 def test_eliminating_depths_gives_the_step_of_the_full_system(problem: Problem, state: State, kept: list[bool]) -> None:
     problem = problem.only(torch.tensor(kept))
-    normal = bundle.normal_equations(problem, state, 0.3, Mixing.of(problem.edges, 3))
+    normal = bundle.normal_equations(problem, state, 0.3, SchurSparsity.of(problem.edges, 3))
     depths = normal.depths
     assert depths is not None
     columns = torch.arange(7, len(normal.gradient))
@@ -121,10 +121,10 @@ def test_eliminating_depths_gives_the_step_of_the_full_system(problem: Problem, 
 def test_depths_are_mixed_only_with_what_they_see(problem: Problem, state: State) -> None:
     """A chain of keyframes: what has no edge is left out, and depths that stay change nothing for the cameras."""
     chain = problem.only(torch.tensor([True, True, True, True, False, False]))
-    mixing = Mixing.of(chain.edges, 3)
-    poses = [[int(c) // 7 for c in row[row < 21][::7]] for row in mixing.columns]
+    sparsity = SchurSparsity.of(chain.edges, 3)
+    poses = [[int(c) // 7 for c in row[row < 21][::7]] for row in sparsity.columns]
     assert poses == [[0, 1], [1, 0, 2], [2, 1]]
-    both = [bundle.normal_equations(chain, state, 0.3, which) for which in (mixing, None)]
+    both = [bundle.normal_equations(chain, state, 0.3, which) for which in (sparsity, None)]
     torch.testing.assert_close(both[0].hessian, both[1].hessian)
     step, depth_step, _ = bundle.solve_step(both[1], torch.arange(7, 22), 1e-6)
     expected = torch.linalg.solve(both[1].hessian[7:, 7:], both[1].gradient[7:])
@@ -133,7 +133,7 @@ def test_depths_are_mixed_only_with_what_they_see(problem: Problem, state: State
 
 
 def test_solving_finds_the_cameras_that_made_the_flow(problem: Problem, state: State) -> None:
-    seen = problem.target + bundle.predict(problem, state)[0].mT * -1
+    seen = problem.target + bundle.predict(problem, state).residual.mT * -1
     exact = Problem(**{**vars(problem), "target": seen})
     step = 0.01 * torch.randn(22, dtype=torch.float64)
     start = moved(state, step, torch.zeros_like(state.inverse_depth))
@@ -143,7 +143,7 @@ def test_solving_finds_the_cameras_that_made_the_flow(problem: Problem, state: S
     found, _ = bundle.solve(exact, start, how)
     assert (found.log_focal - state.log_focal).abs().max() < 1e-3
     assert (found.rotation - state.rotation).abs().max() < 1e-3
-    assert bundle.predict(exact, found)[0].abs().median() < 2e-3
+    assert bundle.predict(exact, found).residual.abs().median() < 2e-3
 
 
 def test_the_prior_holds_depth_without_parallax_and_fades_with_it(problem: Problem, state: State) -> None:
@@ -152,7 +152,7 @@ def test_the_prior_holds_depth_without_parallax_and_fades_with_it(problem: Probl
 
     def share_of_prior(baseline: float) -> float:
         true = replace(state, translation=baseline * state.translation)
-        exact = replace(problem, target=problem.target - bundle.predict(problem, true)[0].mT, prior=prior)
+        exact = replace(problem, target=problem.target - bundle.predict(problem, true).residual.mT, prior=prior)
         how = Solve(iterations=10, free=torch.zeros(3, dtype=torch.bool), prior_sigma=0.1, tolerance=0.0)
         ratio = bundle.solve(exact, true, how)[0].inverse_depth / state.inverse_depth
         return float(ratio[:, 1::2].mean() / ratio[:, ::2].mean() - 1) / 0.2
@@ -172,13 +172,13 @@ def test_everything_stays_on_the_device(problem: Problem, state: State) -> None:
     there = replace(problem, prior=state.inverse_depth).to("meta")
     start = State.start(there, len(state.rotation), 30.0)
     how = Solve(iterations=1, focal_prior=(3.0, 0.5), prior_sigma=0.1, zoom_frames=[0, 2, 4])
-    mixing = Mixing.of(problem.edges, len(state.rotation))
-    mixing = Mixing(columns=mixing.columns.to("meta"), rank=mixing.rank.to("meta"))
-    normal = bundle._regularized(bundle.normal_equations(there, start, 0.3, mixing), there, start, how)
+    sparsity = SchurSparsity.of(problem.edges, len(state.rotation))
+    sparsity = SchurSparsity(columns=sparsity.columns.to("meta"), rank=sparsity.rank.to("meta"))
+    normal = bundle._regularize(bundle.normal_equations(there, start, 0.3, sparsity), there, start, how)
     columns = bundle._free_columns(len(state.rotation), how).to("meta")
     step, depth_step, _ = bundle.solve_step(normal, columns, how.damping)
-    found = bundle._moved(start, step, depth_step)
-    between = estimate._interpolated(found, [0, 2, 4], [1, 3])
+    found = bundle._apply_step(start, step, depth_step)
+    between = estimate._interpolate_poses(found, [0, 2, 4], [1, 3])
     static = epipolar.tally(there, there.weight, len(state.rotation))
-    for tensor in (*vars(between).values(), static, epipolar.weighted(there, static).weight, between.cam_from_world()):
+    for tensor in (*vars(between).values(), static, epipolar.reweight(there, static).weight, between.cam_from_world()):
         assert tensor.is_meta

@@ -53,7 +53,7 @@ def test_what_keeps_pace_does_not_make_the_camera_still() -> None:
 
 
 @pytest.mark.parametrize(
-    ("agreeing", "border", "parted", "doubtful"),
+    ("agreeing", "border", "inlier_separation", "doubtful"),
     [
         (0.9, 0.6, 0.85, False),
         (0.56, 0.84, 0.998, False),  # a room behind large dynamic objects
@@ -62,9 +62,9 @@ def test_what_keeps_pace_does_not_make_the_camera_still() -> None:
     ],
 )
 def test_little_is_enough_if_it_is_the_border_and_apart(
-    agreeing: float, border: float, parted: float, doubtful: bool
+    agreeing: float, border: float, inlier_separation: float, doubtful: bool
 ) -> None:
-    found = Agreement(agreeing=agreeing, agreeing_border=border, parted=parted)
+    found = Agreement(agreeing=agreeing, agreeing_border=border, inlier_separation=inlier_separation)
     assert found.is_doubtful(0.65) is doubtful
 
 
@@ -76,7 +76,7 @@ def test_agreement_counts_what_is_near_what_is_said() -> None:
     found = degenerate.agreement(seen(flow), still, 0.15)
     points, moving = len(POINTS), (GRID[0] - 4) * 7
     assert found.agreeing == pytest.approx(1 - 2 * moving / points)
-    assert found.parted == pytest.approx((points - 2 * moving) / (points - moving))
+    assert found.inlier_separation == pytest.approx((points - 2 * moving) / (points - moving))
     assert found.agreeing < found.agreeing_border < 1
 
 

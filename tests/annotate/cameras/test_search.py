@@ -56,7 +56,7 @@ def problem(room: State, moving: State) -> Problem:
         weight=torch.ones(blank.shape[:2]),
         size=SIZE,
     )
-    seen, other = (-bundle.predict(problem, state)[0].mT for state in (room, moving))
+    seen, other = (-bundle.predict(problem, state).residual.mT for state in (room, moving))
     target = torch.where((points[:, 0] > 0.6 * SIZE[1])[:, None], other, seen)
     return replace(problem, target=target)
 
@@ -72,8 +72,8 @@ def test_a_poor_fit_does_not_forgive_itself(problem: Problem, room: State, movin
     poor = solution(problem, replace(room, translation=0.95 * room.translation), sigma_px=4.0)
     small, good = solution(problem, moving), solution(problem, room)
     assert search.area(problem, poor.static) > search.area(problem, small.static)
-    assert search.largest(problem, [poor, small]) is small
-    assert search.largest(problem, [small, poor, good]) is good
+    assert search.best_of(problem, [poor, small]) is small
+    assert search.best_of(problem, [small, poor, good]) is good
 
 
 def assert_is_the_room(problem: Problem, found: Solution, room: State) -> None:
@@ -89,12 +89,14 @@ def assert_is_the_room(problem: Problem, found: Solution, room: State) -> None:
 def test_behind_a_moving_object_the_room_is_found(problem: Problem, room: State, moving: State) -> None:
     of_object = solution(problem, moving)
     assert search.area(problem, of_object.static) == pytest.approx(0.4, abs=0.1)
-    assert_is_the_room(problem, search.largest(problem, [of_object, *search.of_parts(problem, of_object, GUESS)]), room)
+    assert_is_the_room(
+        problem, search.best_of(problem, [of_object, *search.solve_parts(problem, of_object, GUESS)]), room
+    )
 
 
 def test_what_moves_least_is_tried_too(problem: Problem, room: State) -> None:
     """Nothing of the room is among the room's outliers."""
-    found = search.largest(problem, search.of_parts(problem, solution(problem, room), GUESS))
+    found = search.best_of(problem, search.solve_parts(problem, solution(problem, room), GUESS))
     assert_is_the_room(problem, found, room)
 
 
@@ -105,12 +107,12 @@ def test_a_scene_that_is_inside_out_is_turned_back_or_flagged(problem: Problem, 
     ground = (0.5 + problem.points[:, axis] / SIZE[1 - axis] + 0.3 * true.inverse_depth) / 1.3
     true = replace(true, inverse_depth=ground, log_focal=true.log_focal + math.log(12))
     noise = 0.2 * torch.randn(problem.target.shape, generator=torch.Generator().manual_seed(0))
-    problem = replace(problem, target=problem.target - bundle.predict(problem, true)[0].mT + noise)
+    problem = replace(problem, target=problem.target - bundle.predict(problem, true).residual.mT + noise)
     lens = Focal.known(true.focal, None, max(SIZE))
     mirrored = Solution.of(problem, *start.from_depth(problem, 2 - ground, true.focal))
-    mirrored = search.settled(problem, mirrored, lens)
+    mirrored = search.refit_on_inliers(problem, mirrored, lens)
     assert np.corrcoef(mirrored.state.inverse_depth.flatten(), ground.flatten())[0, 1] < -0.5
-    found, is_ambiguous = search.unmirrored(problem, mirrored, lens)
+    found, is_ambiguous = search.resolve_mirror(problem, mirrored, lens)
     assert is_ambiguous == (axis == 0)
     assert is_ambiguous or np.corrcoef(found.state.inverse_depth.flatten(), ground.flatten())[0, 1] > 0.9
 
@@ -119,7 +121,7 @@ def test_a_scene_that_is_inside_out_is_turned_back_or_flagged(problem: Problem, 
 def test_the_focal_length_is_frozen_where_it_is_not_observable(problem: Problem, yaw_deg: float, source: str) -> None:
     """A camera that only translates fits any focal length."""
     true = trajectory((-0.06, 0.01, -0.01), yaw_deg, seed=0)
-    problem = replace(problem, target=problem.target - bundle.predict(problem, true)[0].mT)
+    problem = replace(problem, target=problem.target - bundle.predict(problem, true).residual.mT)
     state, _, found = Focal.known(None, 330.0, max(SIZE)).solve(problem, true, Solve(iterations=12))
     assert found.source == source
     assert state.focal == pytest.approx(300 if yaw_deg else 330, rel=0.02 if yaw_deg else 1e-6)

@@ -35,9 +35,9 @@ def upscaled(true) -> AnnotatedClip:
     """The labels of the same room at half the size, with a blurred video."""
     size = {"frames": examples.FRAMES, "height": examples.HEIGHT, "width": examples.WIDTH}
     batch = sample.collate([sample.from_clip(rooms.clip(ROOM, **size), **size)])
-    geometry = detail.finer(latents.geometry_video(batch, LatentConfig())[0], 2)[0]
+    geometry = detail.upscale_video(latents.geometry_video(batch, LatentConfig())[0], 2)[0]
     blurred = replace(true, rgb=np.stack([cv2.GaussianBlur(frame, (0, 0), 2.5) for frame in true.rgb]))
-    return outputs.annotate(blurred, detail.larger_world(examples.truth(batch), 2), geometry, min_flow_diagonals=0.005)
+    return outputs.annotate(blurred, detail.enlarge_world(examples.truth(batch), 2), geometry, min_flow_diagonals=0.005)
 
 
 def psnr(clip: AnnotatedClip, true: AnnotatedClip) -> float:

@@ -105,7 +105,7 @@ def test_a_length_is_so_many_windows():
     assert [windows.count(frames, 49, 9) for frames in (13, 49, 53, 89, 97)] == [1, 1, 2, 2, 3]
     with pytest.raises(InputError, match=r"expected 4N \+ 1, the nearest is 97"):
         windows.count(96, 49, 9)
-    short, true = windows.shortened(_part(0, 17), 13), _part(0, 13)
+    short, true = windows.shorten(_part(0, 17), 13), _part(0, 13)
     assert np.array_equal(short.flow.backward, true.flow.backward)
     assert np.array_equal(short.motion.key_scene_flow, true.motion.key_scene_flow)
 
@@ -129,7 +129,7 @@ def test_overlay_and_depth_confidence_are_cut_and_joined_with_the_frames():
     plain = _part(0, 17)
     overlay = np.random.default_rng(0).random(plain.shape) < 0.1
     clip = plain.with_(overlay=overlay, depth=replace(plain.depth, confidence=overlay.astype(np.float32)))
-    short = windows.shortened(clip, 9)
+    short = windows.shorten(clip, 9)
     assert np.array_equal(short.overlay, overlay[:9])
     assert np.array_equal(short.depth.confidence, overlay[:9])
     joined = windows.join(clip, _part(12, 25), 5)

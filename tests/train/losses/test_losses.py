@@ -143,7 +143,9 @@ def test_soft_depth_is_not_better_for_being_flat():
         predicted = examples.changed(truth, depth=mean + contrast * (soft - mean))
         regular = terms.regularizing(stage.regularizing, predicted, batch, noise)
         depth = terms.decoding(stage.decoding, predicted, batch)["depth"]
-        return float((stage.dpt_weight * depth + stage.reg_weight * terms.weighted(stage.regularizing, regular)).sum())
+        return float(
+            (stage.dpt_weight * depth + stage.reg_weight * terms.weighted_sum(stage.regularizing, regular)).sum()
+        )
 
     assert min(np.arange(0.1, 1.6, 0.05), key=cost) == pytest.approx(1, abs=0.1)
 
@@ -154,7 +156,7 @@ def test_self_supervision_grows_with_each_error():
 
     def _total(predicted: Predicted) -> float:
         found = terms.self_supervising(SelfSupervision(mask=None), predicted, batch)
-        return terms.weighted(SelfSupervision(mask=None), found).item()
+        return terms.weighted_sum(SelfSupervision(mask=None), found).item()
 
     at_truth = _total(truth)
     bend = torch.linspace(0.8, 1.2, 64)
@@ -286,12 +288,12 @@ def test_gradients_are_those_of_finite_differences(family):
     def _total(*values: torch.Tensor) -> torch.Tensor:
         predicted = Predicted(**dict(zip(names, values)))
         if family == "decoding":
-            return terms.weighted(Decoding(), terms.decoding(Decoding(), predicted, batch))
+            return terms.weighted_sum(Decoding(), terms.decoding(Decoding(), predicted, batch))
         if family == "regularizing":
             found = terms.regularizing(Regularizing(), predicted, batch, NOISE)
-            return terms.weighted(Regularizing(), found)
+            return terms.weighted_sum(Regularizing(), found)
         found = terms.self_supervising(SelfSupervision(), predicted, batch)
-        return terms.weighted(SelfSupervision(), found)
+        return terms.weighted_sum(SelfSupervision(), found)
 
     assert torch.autograd.gradcheck(_total, [leaves[name] for name in names], fast_mode=True, eps=1e-7, atol=1e-5)
 

@@ -5,7 +5,6 @@ import torch
 from diffusers.schedulers.scheduling_ddim_cogvideox import CogVideoXDDIMScheduler
 from diffusers.schedulers.scheduling_dpm_cogvideox import CogVideoXDPMScheduler
 
-from shared.errors import InputError
 from train.losses import supervised
 from train.models import diffusion
 
@@ -76,7 +75,7 @@ def test_fifty_steps_are_the_published_ones():
 def test_every_quantity_can_be_had_back():
     x0, eps = _draw(5, 3, 2), _draw(5, 2, 3).reshape(5, 3, 2)
     a = diffusion.alpha_bar()[[0, 1, 500, 998, 999]]
-    xt, v = diffusion.noised(x0, eps, a), diffusion.velocity(x0, eps, a)
+    xt, v = diffusion.add_noise(x0, eps, a), diffusion.velocity(x0, eps, a)
     assert torch.allclose(diffusion.x0_of(xt, v, a), x0)
     assert torch.allclose(diffusion.eps_of(xt, v, a), eps)
     assert torch.equal(xt[-1], eps[-1])
@@ -85,7 +84,7 @@ def test_every_quantity_can_be_had_back():
 def test_the_loss_on_v_is_the_weighted_loss_on_x0():
     x0, eps, guess = _draw(4, 3, 2, 2, 2), _draw(4, 3, 2, 4).reshape(4, 3, 2, 2, 2), _draw(4, 24).reshape(4, 3, 2, 2, 2)
     a = diffusion.alpha_bar()[[1, 300, 700, 990]]
-    xt, v = diffusion.noised(x0, eps, a), diffusion.velocity(x0, eps, a)
+    xt, v = diffusion.add_noise(x0, eps, a), diffusion.velocity(x0, eps, a)
     published = (diffusion.x0_of(xt, guess, a) - x0).square().flatten(1).mean(1) / (1 - a)
     assert torch.allclose(supervised.diffusion(guess, v, _no_overlay(v)), published, rtol=1e-12)
 
@@ -103,11 +102,11 @@ def _no_overlay(latent: torch.Tensor) -> torch.Tensor:
 
 
 def test_half_precision_is_refused():
-    with pytest.raises(InputError, match="float32"):
-        diffusion.noised(torch.zeros(1, 2).bfloat16(), torch.zeros(1, 2).bfloat16(), torch.ones(1))
+    with pytest.raises(ValueError, match="float32"):
+        diffusion.add_noise(torch.zeros(1, 2).bfloat16(), torch.zeros(1, 2).bfloat16(), torch.ones(1))
 
 
 def test_guidance_one_is_the_plain_prediction():
     with_prompt, without = _draw(2, 3), _draw(3, 2).reshape(2, 3)
-    assert torch.allclose(diffusion.guided(with_prompt, without, 1.0), with_prompt)
-    assert torch.allclose(diffusion.guided(with_prompt, without, 0.0), without)
+    assert torch.allclose(diffusion.apply_guidance(with_prompt, without, 1.0), with_prompt)
+    assert torch.allclose(diffusion.apply_guidance(with_prompt, without, 0.0), without)

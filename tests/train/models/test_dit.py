@@ -185,7 +185,7 @@ def test_adapters_start_as_nothing_train_alone_and_merge():
         (dit.predict(adapted, *inputs) - 1).square().mean().backward()
         optimizer.step()
     assert all(value.grad is not None for value in moving)
-    plain, after = lora.merged(adapted), dit.predict(adapted, *inputs)
+    plain, after = lora.merge(adapted), dit.predict(adapted, *inputs)
     assert (after - before).abs().max() > 1e-3
     assert torch.allclose(dit.predict(plain, *inputs), after, atol=1e-5)
     assert plain.state_dict().keys() == _base().state_dict().keys()
