@@ -177,10 +177,11 @@ class TaskRunner:
                     return self._annotate(**task.arguments, shard=task.shard)
                 case "pack":
                     return packing.pack(**task.arguments)
+                case _:
+                    raise ValueError(f"annotate has no task of the kind {task.kind}")
         except ValueError:
-            if task.kind != "pack" and _is_gone(
-                self._source
-            ):  # otherwise a disk that was unmounted looks like bad videos
+            # otherwise a disk that was unmounted looks like bad videos
+            if task.kind != "pack" and _is_gone(self._source):
                 raise files.StorageError(f"{self._source}: is gone") from None
             raise
 
