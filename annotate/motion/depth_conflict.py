@@ -8,7 +8,7 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float32
 
-from annotate.cameras.keyframes import evenly
+from annotate.cameras.keyframes import pick_evenly
 from annotate.flow import warping
 from annotate.flow.pairs import read
 from annotate.motion import evidence
@@ -34,7 +34,7 @@ Map = Float32[np.ndarray, "h w"]
 def weigh(cameras: Cameras, depth: RawDepth, flow: Flow, static: Bool[np.ndarray, "T h w"]) -> evidence.Odds:
     """On the grid of the flow, which carries it from frames that the network saw. `static`: by the other evidence."""
     frames, shares = list(depth.frames or range(len(static))), np.zeros(static.shape, np.float32)
-    frames = evenly(frames, 2 + len(static) // EVERY)
+    frames = pick_evenly(frames, 2 + len(static) // EVERY)
     tracks = Tracks(flow, cameras, depth.z.shape[1:])
     for t, z in zip(frames, warping.resized(depth.z[frames], static.shape[1:], cv2.INTER_NEAREST_EXACT)):
         shares[t] = _conflict(z if depth.inverse else (z > 0) / z.clip(1e-6), *_parallax(tracks, t), static[t])

@@ -235,12 +235,12 @@ def test_an_explained_option_has_meaning_range_and_default() -> None:
 
 def test_options_are_frozen_and_changes_are_validated() -> None:
     fast = Fast()
-    with pytest.raises(InputError, match="frozen"):
+    with pytest.raises(ValueError, match="frozen"):
         fast.window = 5  # pyright: ignore[reportAttributeAccessIssue]
     assert fast.changed(window=7) == Fast(window=7)
-    with pytest.raises(InputError, match="greater than or equal to 1"):
+    with pytest.raises(ValueError, match="greater than or equal to 1"):
         fast.changed(window=0)
-    with pytest.raises(InputError, match="windw"):
+    with pytest.raises(ValueError, match="windw"):
         fast.changed(windw=7)
 
 
