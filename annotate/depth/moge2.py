@@ -11,6 +11,7 @@ from jaxtyping import Bool, Float32, UInt8
 from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
+from annotate.networks.idle_cores import map_frames
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import Network, device_of, get
 from shared.clip import AnnotatedClip, RawDepth
@@ -33,6 +34,7 @@ class MoGe2(Annotator):
     licence: ClassVar[str] = "MIT"
     accept_licence: ClassVar[bool] = True
     provides: ClassVar = ("raw_depth",)
+    version: ClassVar[int] = 2
 
     kind: Literal["moge2"] = "moge2"
     variant: Literal["S", "B", "L"] = "S"
@@ -76,7 +78,10 @@ class MoGe2(Annotator):
     @shareable
     def load(self) -> Annotate:
         """Raises InputError if the weights cannot be had or are not of this variant."""
-        return Loaded(self, self._build().load_checkpoint(get(self.networks()[0])))
+        net = self._build().load_checkpoint(get(self.networks()[0]))
+        if not self.gpus:
+            net.tune_for_cpu(is_float32=self.precision == "float32")
+        return Loaded(self, net)
 
 
 class Loaded:
@@ -87,7 +92,8 @@ class Loaded:
 
         self._config, self._device = config, device_of(config.gpus)
         self._net: Any = net.to(self._device)
-        self._net.to(memory_format=torch.channels_last)  # on a CPU a fifth faster
+        if config.gpus:
+            self._net.to(memory_format=torch.channels_last)
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
         """Frames without a valid pixel have no depth."""
@@ -97,7 +103,8 @@ class Loaded:
         config, num_frames = self._config, len(clip.rgb)
         frames, size = seen_frames(clip, config.every, config.gpus), config.frames_at_once
         parts = [frames[start : start + size] for start in range(0, len(frames), size)]
-        z, focal = _depth_with_one_focal([maps for part in parts for maps in self._run(clip.rgb[part])])
+        found = map_frames(lambda part: self._run(clip.rgb[part]), parts, on_cpu=self._device == "cpu")
+        z, focal = _depth_with_one_focal([maps for part in found for maps in part])
         focal = focal_px(focal, *clip.shape[1:]) if focal else None
         source = f"moge2-{config.variant}"
         return clip.with_(

@@ -9,6 +9,7 @@ from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.networks.cache import cached
+from annotate.networks.idle_cores import map_frames
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import device_of, hub_weights
 from annotate.stage import Stage
@@ -74,7 +75,7 @@ class Loaded:
         self._is_tuned = net.config.model_type == "zoedepth" and self._device == "cpu"
         if self._is_tuned:
             zoedepth.tune_for_cpu(self._net)
-            self._name += f" {zoedepth.NUM_PIXELS_ON_CPU} {int8.precision_on_cpu()}"
+            self._name += f" {zoedepth.NUM_PIXELS_ON_CPU} {int8.precision_on(self._device)}"
         kind = getattr(net.config, "depth_estimation_type", "relative" if _is_midas(net.config) else "metric")
         self._relative = kind == "relative" if config.relative is None else config.relative
 
@@ -84,7 +85,7 @@ class Loaded:
         config, num_frames = self._config, len(clip.rgb)
         frames, size = seen_frames(clip, config.every, config.gpus), config.frames_at_once
         parts = [clip.rgb[frames[start : start + size]] for start in range(0, len(frames), size)]
-        z = np.concatenate([self._run(rgb) for rgb in parts])
+        z = np.concatenate(map_frames(self._run, parts, on_cpu=self._device == "cpu"))
         source, relative = f"transformers({config.model})", self._relative
         depth = RawDepth.of_frames(z, frames, num_frames, metric=not relative, inverse=relative, source=source)
         return clip.with_(raw_depth=depth)

@@ -8,6 +8,7 @@ from annotate.annotator import FlowModel
 from annotate.instances.detector import Detect
 from annotate.instances.segmenter import Segment
 from annotate.instances.tracking import MIN_QUALITY, Proposal, Tracker, is_mostly_free
+from annotate.networks.idle_cores import map_frames
 from shared.clip import AnnotatedClip, Instances
 
 SURE_SCORE = 0.9
@@ -22,6 +23,7 @@ class DetectInstances:
     segment: Segment
     every: int
     source: str
+    on_cpu: bool = False
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
         assert clip.flow is not None
@@ -39,7 +41,8 @@ class DetectInstances:
                     taken = taken | (logits > 0)
             return proposals
 
-        tracks = tracker.track(propose, lambda t: nothing)
+        proposed = dict(zip(tracker.keyframes, map_frames(propose, tracker.keyframes, on_cpu=self.on_cpu)))
+        tracks = tracker.track(proposed.__getitem__, lambda t: nothing)
         classes = tuple(one.name for one in tracks)
         return clip.with_(
             instances=Instances(ids=tracker.ids(tracks, clip.shape[1:]), classes=classes, source=self.source)

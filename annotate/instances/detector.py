@@ -48,24 +48,38 @@ def default_weights() -> Network:
 @shareable
 def load(model: str, device: str) -> Detect:
     """`model` is a hub id or a folder. Raises InputError if it cannot be loaded, or knows no class that can move."""
-    from transformers import AutoImageProcessor, AutoModelForObjectDetection, DetrImageProcessor
+    from transformers import AutoImageProcessor, AutoModelForObjectDetection
+
+    from annotate.networks import int8
 
     try:
         if model == DEFAULT:
-            side = SHORT_SIDE_ON_CPU_PX if device == "cpu" else SHORT_SIDE_PX
-            processor = DetrImageProcessor(size={"shortest_edge": side, "longest_edge": 2 * side})
-            net = _build().load_checkpoint(get(default_weights())).model
+            processor, net = _load_default(device)
         else:
-            processor, net = (
-                AutoImageProcessor.from_pretrained(model),
-                AutoModelForObjectDetection.from_pretrained(model),
-            )
+            processor = AutoImageProcessor.from_pretrained(model)
+            net = AutoModelForObjectDetection.from_pretrained(model)
     except (OSError, ValueError, ImportError) as error:
         reason = " ".join(str(error).split())[:400]
         raise InputError(
             f"motion.detector={model}: cannot be loaded ({reason}); null does without a detector"
         ) from None
-    return _Detector(f"{model} {processor.size}", processor, net, device)
+    precision = int8.precision_on(device) if model == DEFAULT else "float32"
+    return _Detector(f"{model} {processor.size} {precision}", processor, net, device)
+
+
+def _load_default(device: str) -> tuple[Any, Any]:
+    """The processor and the network."""
+    import torch
+    from transformers import DetrImageProcessor
+
+    path = get(default_weights())
+    with torch.device("meta"):  # random weights would take longer than the real ones
+        net = _build()
+    net.load_checkpoint(path)
+    if device == "cpu":
+        net.tune_for_cpu()
+    side = SHORT_SIDE_ON_CPU_PX if device == "cpu" else SHORT_SIDE_PX
+    return DetrImageProcessor(size={"shortest_edge": side, "longest_edge": 2 * side}), net.model
 
 
 def _build() -> "Detr":

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Literal
 import numpy as np
 from jaxtyping import Float32, UInt8
 
-from annotate.networks.cache import cached
+from annotate.networks.cache import Arrays, cached
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import Network, get
 from shared.errors import InputError
@@ -29,6 +29,8 @@ SIZE_PX, SIZE_ON_CPU_PX = 1024, 448
 windows fill it exactly, while those of 512 px need padding."""
 AT_ONCE = 64
 """Prompts in one call of the network."""
+REMEMBERED_ON_CPU = 32
+"""The number of recent frames whose embeddings are kept, at 3 MB each: two stages ask about the same frames of a clip."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -65,13 +67,18 @@ def load(variant: Variant, device: str) -> Segment:
     """SAM 2.1. Raises InputError if its weights cannot be had."""
     import torch
 
+    from annotate.networks import int8
+
     try:
         path = get(weights_of(variant))
     except InputError as error:
         raise InputError(f"{error}; motion.objects=none does without it") from None
     with torch.device("meta"):  # random weights would take longer than the real ones
         net = _build(variant, SIZE_ON_CPU_PX if device == "cpu" else SIZE_PX)
-    return Segmenter(f"SAM 2.1 {variant} {net.size_px}", net.load_checkpoint(path), device)
+    net.load_checkpoint(path)
+    if device == "cpu":
+        net.tune_for_cpu()
+    return Segmenter(f"SAM 2.1 {variant} {net.size_px} {int8.precision_on(device)}", net, device)
 
 
 def _build(variant: Variant, size_px: int) -> "Sam2":
@@ -85,15 +92,21 @@ class Segmenter:
 
     def __init__(self, name: str, net: "Sam2", device: str) -> None:
         self._name, self._net, self._device = name, net.to(device).eval(), device
+        self._embed_once = functools.lru_cache(REMEMBERED_ON_CPU if device == "cpu" else 0)(self._embed)
+
+    def _embed(self, pixels: bytes, shape: tuple[int, ...]) -> Arrays:
+        import torch
+
+        rgb = np.frombuffer(pixels, np.uint8).reshape(shape)
+        image = torch.tensor(rgb, device=self._device).permute(2, 0, 1)[None].float() / 255
+        return cached(self._name, [rgb], lambda: [level.cpu().numpy() for level in self._net.embed(image)])
 
     def __call__(self, rgb: UInt8[np.ndarray, "H W 3"]) -> Ask:
         import torch
 
         @functools.cache
         def embedded() -> list[torch.Tensor]:
-            image = torch.tensor(rgb, device=self._device).permute(2, 0, 1)[None].float() / 255
-            arrays = cached(self._name, [rgb], lambda: [level.cpu().numpy() for level in self._net.embed(image)])
-            return [torch.from_numpy(level) for level in arrays]
+            return [torch.from_numpy(level) for level in self._embed_once(rgb.tobytes(), rgb.shape)]
 
         @torch.inference_mode()
         def predict(prompts: Float32[np.ndarray, "N C"]) -> list[np.ndarray]:

@@ -12,7 +12,7 @@ from annotate.networks.weights import Network, device_of
 from annotate.stage import Stage
 
 EVERY_ON_CPU = 4
-"""The detector and SAM 2.1 together take a core a second and a half a frame."""
+"""The detector and SAM 2.1 together take a core a second a frame."""
 
 
 class Motion(Annotator):
@@ -69,7 +69,7 @@ class Motion(Annotator):
             provides=("instances",),
             requires=("flow",),
             is_fallback=True,
-            version=2,
+            version=3,
             options=options(*of_sam, "detector"),
             licence=self.licence if self.detector == detectors.DEFAULT else self.detector_licence,
             gpus=self.gpus,
@@ -85,7 +85,7 @@ class Motion(Annotator):
             requires=("flow", "cameras", "camera_flags"),
             uses=("instances", "raw_depth"),
             is_fallback=True,
-            version=5,
+            version=6,
             options=options(*of_sam, "long_side_px", "still_instance_px"),
             gpus=self.gpus,
             is_shareable=True,
@@ -116,7 +116,8 @@ class Motion(Annotator):
         assert segment is not None
         assert self.detector is not None
         detect = detectors.load(self.detector, device_of(self.gpus))
-        return DetectInstances(detect=detect, segment=segment, every=self._every, source=f"sam2({self.detector})")
+        source = f"sam2({self.detector})"
+        return DetectInstances(detect=detect, segment=segment, every=self._every, source=source, on_cpu=not self.gpus)
 
     def _load_dynamic(self, segment: segmenter.Segment | None) -> Annotate:
         from annotate.motion import evidence

@@ -5,9 +5,13 @@ under other key names, so the weights are renamed here.
 """
 
 import re
+from typing import Any
 
+import torch
 from torch import nn
+from torch.nn.utils.fusion import fuse_conv_bn_weights
 
+from annotate.networks import int8
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
 
 _COCO = {
@@ -39,6 +43,7 @@ _RENAMED = (
     (r"\.mlp\.fc", ".fc"),
 )
 """Substitutions that normalize the keys of the published file and of every version of `transformers`."""
+_NORM_EPS = 1e-5
 
 
 class Detr(nn.Module):
@@ -64,6 +69,24 @@ class Detr(nn.Module):
         }
         load_strictly(self.model, used, name)
         return self
+
+    def tune_for_cpu(self) -> None:
+        """Changes the network in place. The heads for boxes and classes stay float32."""
+        for layer in list(self.model.modules()):
+            if hasattr(layer, "convolution"):
+                _fold_normalization(layer)
+        self.model.to(memory_format=torch.channels_last)
+        if int8.is_fast():
+            int8.quantize(self.model.model)
+
+
+def _fold_normalization(layer: Any) -> None:
+    """Makes the frozen batch normalization of a ResNet layer a part of its convolution."""
+    convolution, norm = layer.convolution, layer.normalization
+    convolution.weight, convolution.bias = fuse_conv_bn_weights(
+        convolution.weight, convolution.bias, norm.running_mean, norm.running_var, _NORM_EPS, norm.weight, norm.bias
+    )
+    layer.normalization = nn.Identity()
 
 
 def _normalized_key(key: str) -> str:

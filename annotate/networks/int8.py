@@ -21,9 +21,9 @@ def is_fast() -> bool:
     return has_vectors and torch.backends.mkldnn.is_available()
 
 
-def precision_on_cpu() -> str:
+def precision_on(device: str) -> str:
     """The precision of a network that is quantized where that is fast."""
-    return "int8" if is_fast() else "float32"
+    return "int8" if device == "cpu" and is_fast() else "float32"
 
 
 def quantize(*nets: nn.Module) -> None:

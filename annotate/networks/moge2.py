@@ -7,13 +7,14 @@ more pyramid each for points, normals and validity. The class token gives the me
 import math
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import Literal
+from typing import Any, Literal
 
 import torch
 import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
+from annotate.networks import winograd
 from annotate.networks.dinov2 import IMAGENET_MEAN, IMAGENET_STD, PATCH, DINOv2
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
 from annotate.networks.moge import Residual, check_image, convolution, enlarge, uv_grid
@@ -59,6 +60,34 @@ class MoGe2(nn.Module):
             depth = len(self.encoder.backbone.blocks)
             self.encoder.blocks = tuple(range(depth - blocks, depth) if isinstance(blocks, int) else blocks)
         return load_strictly(self, state.get("model", state), name)
+
+    @torch.no_grad()
+    def tune_for_cpu(self, *, is_float32: bool = True) -> None:
+        """Changes the network in place into one that computes the same faster. In float32 it needs fewer products."""
+        if is_float32:
+            self._narrow_last_level()
+        if not (is_float32 and winograd.is_fast()):
+            self.to(memory_format=torch.channels_last)
+            return
+        pyramids = (self.neck, self.points_head, self.normal_head, self.mask_head)
+        winograd.convert(*pyramids)
+        for pyramid in pyramids:  # enlarging is four times as fast in this layout
+            pyramid.resamplers[-1].register_forward_pre_hook(
+                lambda _, inputs: inputs[0].contiguous(memory_format=torch.channels_last)
+            )
+
+    def _narrow_last_level(self) -> None:
+        """The finest level is linear up to the heads' outputs, so it needs only as many channels as they have: 7 instead of 32."""
+        heads: Any = (self.points_head, self.normal_head, self.mask_head)
+        for head in heads:
+            head.mix_last_level(head.output_blocks[-1].weight)
+            head.input_blocks[-1].bias += head.output_blocks[-1].bias
+            head.output_blocks[-1] = nn.Identity()
+        from_neck = [head.input_blocks[-1].weight for head in heads]
+        self.neck.mix_last_level(torch.cat(from_neck))
+        counts = [len(matrix) for matrix in from_neck]
+        for head, own_channels in zip(heads, torch.eye(sum(counts)).split(counts)):
+            head.input_blocks[-1].weight = nn.Parameter(own_channels[..., None, None])
 
     def forward(
         self, image: Float[Tensor, "B 3 H W"], num_tokens: int, *, normals: bool = True
@@ -134,6 +163,14 @@ class Pyramid(nn.Module):
         self.resamplers.append(nn.Sequential(nn.Upsample(scale_factor=2, mode="bilinear"), convolution(*widths[-2:])))
         last = nn.Identity() if outputs is None else nn.Conv2d(widths[-1], outputs, 1)
         self.output_blocks = nn.ModuleList([*(nn.Identity() for _ in LEVELS), last])
+
+    def mix_last_level(self, matrix: Float[Tensor, "O C 1 1"]) -> None:
+        """From now on the last level has the channels that this matrix makes of its present ones."""
+        resampler: Any = self.resamplers[-1]
+        for layer in (resampler[-1], self.input_blocks[-1]):
+            layer.weight = nn.Parameter(torch.einsum("oc,cihw->oihw", matrix.flatten(1), layer.weight))
+            layer.bias = nn.Parameter(matrix.flatten(1) @ layer.bias)
+            layer.out_channels = len(matrix)
 
     def forward(self, inputs: Sequence[Float[Tensor, "B _ _ _"]]) -> list[Float[Tensor, "B _ _ _"]]:
         levels = [self.res_blocks[0](self.input_blocks[0](inputs[0]))]

@@ -1,9 +1,12 @@
 """Segment Anything 2.1 (arXiv 2408.00714) on single frames: masks for points and boxes, by `transformers`."""
 
+import functools
+
 import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
+from annotate.networks import int8
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
 
 _BACKBONES = {
@@ -63,6 +66,13 @@ class Sam2(nn.Module):
         state, name = read_state_dict(weights)
         load_strictly(self.model, {key: state[key] for key in state if not key.startswith(_VIDEO_ONLY)}, name)
         return self
+
+    def tune_for_cpu(self) -> None:
+        """Changes the network in place. The mask decoder stays float32: its layers are too small to gain."""
+        positions = self.model.vision_encoder.neck.position_encoding
+        positions.forward = functools.cache(positions.forward)  # they depend only on the size of a level
+        if int8.is_fast():
+            int8.quantize(self.model.vision_encoder.backbone)
 
     def embed(self, image: Float[Tensor, "B 3 H W"]) -> list[Tensor]:
         """Computes the embeddings that `forward` needs, for images in 0..1 of any size and aspect."""

@@ -10,6 +10,7 @@ import contextlib
 import functools
 import pickle
 import sys
+import threading
 import traceback
 import uuid
 import weakref
@@ -157,20 +158,22 @@ class Client:
     def __init__(self, send: Callable[[Request], Any]) -> None:
         self._send = send
         self._remotes: weakref.WeakSet[Remote] = weakref.WeakSet()
+        self._lock = threading.Lock()
 
     def load(self, name: str, load: Callable[[], Any]) -> Any:
         """The model of the host, or else one of this worker's own."""
         return self.ask(name, ()) or load()
 
     def ask(self, model: str, calls: Calls) -> Any:
-        in_use = frozenset(call for remote in self._remotes for call, _ in remote.calls)
-        answer = self._send(Request(model=model, calls=calls, in_use=in_use))
-        if isinstance(answer, Exception):
-            raise answer
-        if isinstance(answer, _Function):
-            answer = Remote(client=self, model=model, calls=calls, source=answer.source)
-            self._remotes.add(answer)
-        return answer
+        with self._lock:  # a stage may ask from several threads
+            in_use = frozenset(call for remote in self._remotes for call, _ in remote.calls)
+            answer = self._send(Request(model=model, calls=calls, in_use=in_use))
+            if isinstance(answer, Exception):
+                raise answer
+            if isinstance(answer, _Function):
+                answer = Remote(client=self, model=model, calls=calls, source=answer.source)
+                self._remotes.add(answer)
+            return answer
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

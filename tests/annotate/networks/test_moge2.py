@@ -1,5 +1,7 @@
 """MoGe-2 against the official program's numbers, and its annotator against a scene."""
 
+import copy
+
 import numpy as np
 import pytest
 import torch
@@ -62,6 +64,14 @@ def test_the_network_is_the_official_one(small, name, num_tokens, step):
     assert official.error(normal[:, ::step, ::step], f"moge2.{name}_normal") < 2e-5
     assert official.error(mask, f"moge2.{name}_mask") < 2e-5
     assert official.error(metric_scale, f"moge2.{name}_metric_scale") < 2e-5
+
+
+def test_tuning_for_a_cpu_changes_only_the_rounding(small):
+    tuned, image = copy.deepcopy(small), official.images("moge2.B_image").float() / 255
+    tuned.tune_for_cpu()
+    with torch.inference_mode():
+        for found, expected in zip(tuned(image, 60), small(image, 60), strict=True):
+            torch.testing.assert_close(found, expected, rtol=1e-3, atol=1e-4)
 
 
 def test_the_camera_is_the_official_one(small):

@@ -1,0 +1,42 @@
+"""Runs a network on several frames at once while cores are idle, as they are when a run has fewer clips than workers.
+
+More threads within torch would change the order of its sums, and so the labels. Whole frames side by side give the same bytes.
+"""
+
+import os
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import TypeVar
+
+from shared.process.clock import in_network
+
+MAX_AT_ONCE = 8
+"""Each frame in a network takes some hundred MB."""
+LOAD = Path("/proc/loadavg")
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+
+
+def map_frames(run: Callable[[Item], Result], items: Sequence[Item], *, on_cpu: bool) -> list[Result]:
+    """The results of `run`, in the order of the items. It must not change anything that its calls share."""
+    import torch
+
+    threads = torch.get_num_threads()
+    at_once = min(len(items), MAX_AT_ONCE, free_cores() // threads) if on_cpu else 1
+    if at_once <= 1:
+        return [run(item) for item in items]
+    with in_network(), ThreadPoolExecutor(at_once, initializer=torch.set_num_threads, initargs=(threads,)) as pool:
+        return list(pool.map(run, items))
+
+
+def free_cores() -> int:
+    """The cores of this process that no other thread wants at this moment; 1 if the system does not tell."""
+    try:
+        running = int(LOAD.read_text().split()[3].partition("/")[0])
+    except OSError:
+        return 1
+    if running == 0:  # this thread runs, so the file is a sandbox's placeholder
+        return 1
+    return max(len(os.sched_getaffinity(0)) - (running - 1), 1)

@@ -1,0 +1,44 @@
+"""3x3 convolutions in float32 by Winograd's algorithm (arXiv 1509.09308), from the NNPACK that is part of torch."""
+
+import torch
+import torch.nn.functional as F
+from jaxtyping import Float32
+from torch import Tensor, nn
+
+MIN_CHANNELS = 64
+"""With fewer, transforming the tiles takes longer than the products that it saves."""
+
+
+def is_fast() -> bool:
+    """Whether it beats oneDNN on this CPU. NNPACK has no kernels for AVX-512."""
+    return torch.backends.cpu.get_cpu_capability() == "AVX2" and torch.backends.nnpack.is_available()
+
+
+def convert(*nets: nn.Module) -> None:
+    """Replaces the wide 3x3 convolutions that repeat the border within these networks, which then run only on a CPU."""
+    for net in nets:
+        for name, layer in net.named_children():
+            if type(layer) is nn.Conv2d and _fits(layer):
+                setattr(net, name, Conv2d(layer))
+            else:
+                convert(layer)
+
+
+def _fits(layer: nn.Conv2d) -> bool:
+    is_plain = layer.stride == layer.dilation == layer.padding == (1, 1) and layer.groups == 1
+    is_wide = min(layer.in_channels, layer.out_channels) >= MIN_CHANNELS
+    return is_plain and is_wide and layer.kernel_size == (3, 3) and layer.padding_mode == "replicate"
+
+
+class Conv2d(nn.Module):
+    """A 3x3 `nn.Conv2d` that repeats the border. Its output is channels first."""
+
+    def __init__(self, layer: nn.Conv2d) -> None:
+        super().__init__()
+        self._weight, self._bias = layer.weight.detach().contiguous(), layer.bias
+
+    def forward(self, x: Float32[Tensor, "B I H W"]) -> Float32[Tensor, "B O H W"]:
+        padded = F.pad(x.contiguous(), (1, 1, 1, 1), "replicate")
+        # NNPACK takes another algorithm for a batch, which rounds differently
+        outputs = [torch._nnpack_spatial_convolution(one, self._weight, self._bias, 0) for one in padded.split(1)]
+        return outputs[0] if len(outputs) == 1 else torch.cat(outputs)

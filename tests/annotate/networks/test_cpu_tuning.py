@@ -1,0 +1,138 @@
+"""Networks that are tuned for a CPU give what the published ones give, whatever runs beside them."""
+
+import copy
+import threading
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from torch import Tensor, nn
+
+from annotate.depth.transformers import Loaded, Transformers
+from annotate.flow.dis import Dis
+from annotate.instances.segmenter import Segmenter
+from annotate.networks import idle_cores, int8, zoedepth
+from annotate.networks.detr import Detr
+from annotate.networks.sam2 import Sam2
+from tests.support import scene
+from tests.support.networks import filling
+
+needs_int8 = pytest.mark.skipif(not int8.is_fast(), reason="this CPU has no 8-bit kernels")
+LAYERS = {
+    "linear": (lambda: nn.Linear(96, 64), (3, 5, 96)),
+    "3x3": (lambda: nn.Conv2d(64, 16, 3, padding=1), (3, 64, 7, 9)),
+    "strided": (lambda: nn.Conv2d(64, 64, (1, 3), stride=2, padding=(0, 1), bias=False), (3, 64, 7, 9)),
+}
+
+
+def relative_error(found: Tensor, expected: Tensor) -> float:
+    return float((found - expected).norm() / expected.norm())
+
+
+def with_quantized(layer: nn.Module) -> tuple[nn.Module, nn.Module]:
+    quantized = nn.Sequential(copy.deepcopy(layer))
+    int8.quantize(quantized)
+    assert type(quantized[0]) is not type(layer)
+    return layer, quantized
+
+
+@needs_int8
+@pytest.mark.parametrize("name", LAYERS)
+@pytest.mark.parametrize("offset", [-1.0, 0.0, 0.4, 1.0])
+@torch.no_grad()
+def test_an_8_bit_layer_is_close_for_small_and_large_inputs_in_one_batch(name: str, offset: float) -> None:
+    build, shape = LAYERS[name]
+    layer, quantized = with_quantized(build())
+    x = filling.noise("x", shape) + offset
+    x[0], x[1] = 1000 * x[0], 0
+    for one, found, expected in zip(x, quantized(x), layer(x)):
+        assert (found - expected).norm() <= 0.02 * expected.norm() + 1e-6
+        assert torch.equal(found, quantized(one[None])[0])
+
+
+@needs_int8
+@pytest.mark.parametrize("name", LAYERS)
+@torch.no_grad()
+def test_the_largest_products_do_not_overflow(name: str) -> None:
+    build, shape = LAYERS[name]
+    layer, x = build(), torch.ones(shape)
+    nn.init.ones_(layer.weight)
+    x[..., 0] = 0
+    layer, quantized = with_quantized(layer)
+    assert relative_error(quantized(x), layer(x)) < 1e-4
+
+
+@torch.no_grad()
+def test_the_tuned_detector_computes_the_same_features() -> None:
+    with torch.device("meta"):
+        net = Detr().eval()
+    net.load_checkpoint(filling.state(net.model))
+    image = filling.noise("image", (1, 3, 64, 96))
+    expected = net.model(image).encoder_last_hidden_state
+    net.tune_for_cpu()
+    assert relative_error(net.model(image).encoder_last_hidden_state, expected) < 0.06
+
+
+def test_sam_embeds_a_frame_once_for_two_stages() -> None:
+    with torch.device("meta"):
+        net = Sam2("tiny", 64)
+    net.load_checkpoint(filling.state(net.model)).tune_for_cpu()
+    calls = []
+    net.model.vision_encoder.register_forward_hook(lambda *_: calls.append(1))
+    segment, rgb, point = Segmenter("filled", net, "cpu"), scene.tiny().rgb, np.float32([(0.5, 0.5)])
+    first, other, again = (segment(rgb[t].copy())(point).logits for t in (0, 1, 0))
+    assert len(calls) == 2
+    assert np.array_equal(first, again)
+    assert not np.array_equal(first, other)
+
+
+@pytest.mark.parametrize(
+    ("frame", "seen"), [((240, 368), (256, 384)), ((720, 480), (384, 256)), ((176, 512), (192, 544))]
+)
+def test_zoe_depth_sees_the_same_area_of_any_frame(frame: tuple[int, int], seen: tuple[int, int]) -> None:
+    assert tuple(zoedepth.options_on_cpu(*frame)["size"].values()) == seen
+
+
+def test_zoe_depth_gives_the_same_bytes_on_any_number_of_cores(monkeypatch: pytest.MonkeyPatch) -> None:
+    from transformers import BeitConfig, ZoeDepthConfig, ZoeDepthForDepthEstimation, ZoeDepthImageProcessor
+
+    sizes = {"hidden_size": 64, "intermediate_size": 64, "num_hidden_layers": 4, "num_attention_heads": 2}
+    backbone = BeitConfig(
+        **sizes, out_indices=[1, 2, 3, 4], reshape_hidden_states=False, use_relative_position_bias=True
+    )
+    config = ZoeDepthConfig(
+        backbone_config=backbone, neck_hidden_sizes=[64] * 4, fusion_hidden_size=64, bottleneck_features=64
+    )
+    monkeypatch.setattr(zoedepth, "NUM_PIXELS_ON_CPU", 64 * 96)
+    model = Loaded(Transformers(every=1), ZoeDepthImageProcessor(), ZoeDepthForDepthEstimation(config))
+    clip, found = scene.clip("lateral", frames=3, height=56, width=70, focal=70.0).with_(depth=None), []
+    for cores in (3, 1):
+        monkeypatch.setattr(idle_cores, "free_cores", lambda cores=cores: cores)
+        found.append(model(clip, Dis().load()).raw_depth.z)
+    assert found[0].shape == clip.shape
+    assert (found[0] > 0).all()
+    assert np.array_equal(*found)
+
+
+@pytest.mark.parametrize(("running", "free"), [(1, 4), (3, 2), (9, 1), (0, 1), (None, 1)])
+def test_only_cores_that_nothing_else_wants_are_free(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, running: int | None, free: int
+) -> None:
+    monkeypatch.setattr(idle_cores.os, "sched_getaffinity", lambda _: {0, 1, 2, 3})
+    monkeypatch.setattr(idle_cores, "LOAD", tmp_path / "loadavg")
+    if running is not None:
+        idle_cores.LOAD.write_text(f"0.20 0.18 0.12 {running}/80 11206\n")
+    assert idle_cores.free_cores() == free
+
+
+def test_frames_run_side_by_side_on_a_cpu_only(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(idle_cores, "free_cores", lambda: 2)
+    both_running = threading.Barrier(2, timeout=120)
+
+    def meet(frame: int) -> int:
+        both_running.wait()
+        return frame
+
+    assert idle_cores.map_frames(meet, [3, 1, 4, 2], on_cpu=True) == [3, 1, 4, 2]
+    assert set(idle_cores.map_frames(lambda _: threading.get_ident(), [0, 1], on_cpu=False)) == {threading.get_ident()}
