@@ -29,9 +29,9 @@ def audit(
     address: Address = None,
 ) -> None:
     """Find wrong labels and name the cause, by comparing them with optical flow measured in each clip's frames."""
-    from pipelines.evaluate.audit import run as auditing
+    from pipelines.evaluate.audit import run
 
-    auditing.run(source, report, sample=sample, repair=repair, workers=workers, address=address)
+    run.audit(source, report, sample=sample, repair=repair, workers=workers, address=address)
 
 
 @evaluate_app.command(rich_help_panel="Check labels and thresholds")
@@ -55,7 +55,7 @@ def calibrate(
 ) -> None:
     """Measure how well the checks of `curate` find wrong labels: corrupted on purpose, or the errors of an annotator."""
     from pipelines import recipes
-    from pipelines.evaluate.thresholds import run as calibration
+    from pipelines.evaluate.thresholds import run
 
     config = recipes.curate_recipe(recipe, set_)
     if sum(option is not None for option in (truth, reviews, filmed)) > 1:
@@ -63,13 +63,13 @@ def calibrate(
     if filmed is None and (static or held_out):
         raise InputError("--static and --held-out name filmed sequences, expected --filmed FOLDER with them")
     if filmed is not None:
-        calibration.compare_with_filmed(clips, filmed, config, to, static=static, held_out=held_out)
+        run.compare_with_filmed(clips, filmed, config, to, static=static, held_out=held_out)
     elif reviews is not None:
-        calibration.compare_with_reviews(clips, reviews, config, to)
+        run.compare_with_reviews(clips, reviews, config, to)
     elif truth is not None:
-        calibration.compare_with_truth(clips, truth, config, to)
+        run.compare_with_truth(clips, truth, config, to)
     else:
-        calibration.corrupt_and_measure(clips, config, to)
+        run.corrupt_and_measure(clips, config, to)
 
 
 @evaluate_app.command("labels")
@@ -90,9 +90,9 @@ def evaluate_labels(
     json_: Json = None,
 ) -> None:
     """Compare depth, cameras, flow, scene flow and motion masks with ground truth, per clip and in total."""
-    from pipelines.evaluate.labels import run as evaluate
+    from pipelines.evaluate.labels.run import print_labels
 
-    evaluate.print_labels(pred, truth, json_, protocol=protocol, overrides=set_)
+    print_labels(pred, truth, json_, protocol=protocol, overrides=set_)
 
 
 @evaluate_app.command("model")
@@ -120,9 +120,9 @@ def evaluate_model(
     `worldreel tools weights fetch --recipe evaluate` downloads the networks that some columns need.
     """
     from pipelines import recipes
-    from pipelines.evaluate.model import run as model_evaluation
+    from pipelines.evaluate.model import run
 
-    options = model_evaluation.Networks(
+    options = run.Networks(
         subject=subject,
         background=background,
         image_background=image_background,
@@ -134,7 +134,7 @@ def evaluate_model(
         images=images,
     )
     judges = recipes.annotate_recipe(recipe, [*recipes.without_gpu(recipe), "caption.kind=none", *set_])
-    model_evaluation.evaluate_model(generated, judges, json_, options=options)
+    run.evaluate_model(generated, judges, json_, options=options)
 
 
 @evaluate_app.command("latents")
@@ -146,9 +146,9 @@ def evaluate_latents(
 ) -> None:
     """Measure how much depth and flow change when the video VAE encodes and decodes them."""
     from pipelines import recipes
-    from pipelines.evaluate.model import run as model_evaluation
+    from pipelines.evaluate.model import run
 
-    model_evaluation.evaluate_latents(out, recipes.train_recipe(recipe, set_), clips)
+    run.evaluate_latents(out, recipes.train_recipe(recipe, set_), clips)
 
 
 @evaluate_app.command("rooms")

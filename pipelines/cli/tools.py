@@ -113,10 +113,10 @@ def weights_list(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> Non
     """List the networks: address, size, licence, and where they are on this machine."""
     from pipelines import recipes
     from pipelines.annotate import weights
-    from pipelines.evaluate.model import judges
+    from pipelines.evaluate.model import published
 
     if recipe == "evaluate":
-        weights.show(judges.rows())
+        weights.show(published.rows())
         return
     rows = weights.list_rows(recipes.annotate_recipe(recipe, set_))
     if recipe in recipes.TRAIN:
@@ -137,10 +137,10 @@ def weights_fetch(
     """Download the networks that are missing. Some licences must first be accepted with --set; the error message says how."""
     from pipelines import recipes
     from pipelines.annotate import weights
-    from pipelines.evaluate.model import judges
+    from pipelines.evaluate.model import published
 
     if recipe == "evaluate":
-        weights.show(judges.rows(fetched=True))
+        weights.show(published.rows(fetched=True))
         return
     weights.show(weights.fetch(recipes.annotate_recipe(recipe, set_)))
     if training:
@@ -154,10 +154,10 @@ def weights_check(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> No
     """Check that every file is on this machine and holds the tensors that its network expects."""
     from pipelines import recipes
     from pipelines.annotate import weights
-    from pipelines.evaluate.model import judges
+    from pipelines.evaluate.model import published
 
     if recipe == "evaluate":
-        judges.check()
-        weights.show(judges.rows())
+        published.check()
+        weights.show(published.rows())
         return
     weights.show(weights.check(recipes.annotate_recipe(recipe, set_), recipe))

@@ -21,7 +21,7 @@ import numpy as np
 import torch
 
 from pipelines.evaluate.audit import diagnose
-from pipelines.evaluate.audit import run as auditing
+from pipelines.evaluate.audit.run import examine
 from pipelines.evaluate.thresholds import edits
 from pipelines.sources.datasets import DATASETS
 from shared.clip import AnnotatedClip
@@ -88,7 +88,7 @@ def main() -> None:
         else:
             kind = KINDS[number % len(KINDS)]
             clip = _scene(asked.first + number, kind)
-        sound = auditing.examine(clip)
+        sound = examine(clip)
         verdicts[sound.verdict] += 1
         if sound.verdict != "sound":
             print(
@@ -97,7 +97,7 @@ def main() -> None:
         able = [cause for cause in ERRORS if cause not in BLIND.get(kind, ()) and _has(clip, cause)]
         cause = able[number // len(KINDS) % len(able)]
         wrong = _wrong(clip, cause, asked.first + number)
-        looked = auditing.examine(wrong)
+        looked = examine(wrong)
         right = bool(looked.findings) and looked.findings[0].cause.startswith(cause)
         tried[cause], found[cause] = tried[cause] + 1, found[cause] + (looked.verdict == "wrong")
         named[cause] += right

@@ -46,7 +46,7 @@ class Shot:
     seed: int = 11
     degrade: Callable[[np.ndarray], np.ndarray] | None = None
     zoom: float = 1.0
-    """How much longer the focal length is at the end."""
+    """The factor by which the focal length grows until the last frame."""
 
 
 def _scaled(kind: str, pace: float) -> Path6:

@@ -96,7 +96,7 @@ def write(root: Path, size: Size, num_clips: int) -> pa.Table:
 
 
 def keep_latents(samples: reader.Samples) -> None:
-    """As the trainer would have kept them for every clip."""
+    """Stores the latents of every clip, as the trainer would have cached them."""
     assert samples._fetcher.latents is not None
     for item in range(len(samples)):
         batch = samples[item].batch

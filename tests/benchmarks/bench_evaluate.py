@@ -17,14 +17,13 @@ import numpy as np
 import torch
 
 from pipelines import recipes
-from pipelines.evaluate.model import amt
-from pipelines.evaluate.model import run as model_evaluation
+from pipelines.evaluate.model import amt, run
 from shared.shards import codecs
 from tests.support import scene
 
 
 class Colors(torch.nn.Module):
-    """As many features of a frame, or of a video, as Inception gives."""
+    """A network that gives as many features of a frame, or of a video, as Inception does."""
 
     def forward(self, pixels: torch.Tensor) -> torch.Tensor:
         return torch.nn.functional.adaptive_avg_pool1d(pixels.flatten(1).float(), 2048)
@@ -46,7 +45,7 @@ def main() -> None:
     asked = parser.parse_args()
     torch.set_num_threads(1)
     cv2.setNumThreads(1)
-    judge, counted = model_evaluation.judge, itertools.count(1)
+    judge, counted = run.measure_clip, itertools.count(1)
 
     def judge_and_report(*clips, **seeing):
         found, number = judge(*clips, **seeing), next(counted)
@@ -56,7 +55,7 @@ def main() -> None:
             print(f"{number} clips: peak {peak:.2f} GiB, now {now:.3f}", flush=True)
         return found
 
-    model_evaluation.judge = judge_and_report
+    run.measure_clip = judge_and_report
     with tempfile.TemporaryDirectory() as place:
         here = Path(place)
         movie(here / "large", asked.clips, 49, 480, 720)
@@ -64,11 +63,9 @@ def main() -> None:
         torch.save(amt.AMT().state_dict(), here / "amt.pth")
         torch.jit.script(Colors()).save(str(here / "colors.pt"))
         colors = str(here / "colors.pt")
-        options = model_evaluation.Networks(
-            interpolator=str(here / "amt.pth"), fid=colors, fvd=colors, real=str(here / "large")
-        )
+        options = run.Networks(interpolator=str(here / "amt.pth"), fid=colors, fvd=colors, real=str(here / "large"))
         folders = [str(here / "large"), str(here / "small")]
-        model_evaluation.evaluate_model(folders, recipes.annotate_recipe("embedded", []), options=options)
+        run.evaluate_model(folders, recipes.annotate_recipe("embedded", []), options=options)
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ from pipelines.evaluate.ground_truth import layouts
 from pipelines.evaluate.ground_truth.filmed import Filmed
 from shared import files
 from shared.errors import InputError
+from shared.shards.selection import has_selection
 from tests.benchmarks import filmed_report
 
 BUILD = Path(__file__).resolve().parents[2] / "build"
@@ -41,9 +42,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     variant = asked.run.resolve().name if asked.run else Path(asked.recipe).stem
     out = asked.out or BUILD / "filmed" / f"{asked.data.resolve().name}-{variant}"
     run = asked.run or annotate(sequences, out / "annotated", asked)
-    selection = run / "selection.parquet"
     # `curate` also fails if it keeps no clip, and that is a result.
-    if not selection.exists() and worldreel("curate", run) and not selection.exists():
+    if not has_selection(run) and worldreel("curate", run) and not has_selection(run):
         sys.exit(1)
     print(filmed_report.write(run, sequences, out, static))
     print(f"The figures and the contact sheets are in {out}")

@@ -17,9 +17,10 @@ import numpy as np
 import torch
 
 from pipelines.evaluate.experiments import arms
-from pipelines.evaluate.model import measures as evaluate
+from pipelines.evaluate.model import measures
 from pipelines.train import rooms
 from pipelines.train.generate import SHIPPED
+from shared.geometry import metrics
 from train.config import LABELS, NORM, DepthConsistencyTerm, Joint, Regularizing, SmoothFlowTerm
 from train.config.studies import ROOMS
 from train.data import reader
@@ -50,12 +51,12 @@ MEASURES = {
     "mask IoU": "noisy mask IoU",
     "depth gap": "made depth_gap",
 }
-"""Of held-out clips, from behind noise or from clean latents; the last says how well depth and cameras of generated clips agree."""
+"""Errors on held-out clips, from noisy or clean latents. The last says how well depth and cameras of generated clips agree."""
 BATCH, WARMUP = 4, 10
 
 
 def shipped() -> Models:
-    """At the size of its training, and without warping."""
+    """The shipped model at the size of its training, and without warping."""
     models = parts.load(SHIPPED / "model")
     return replace(models, config=models.config.changed(warp=False, upscale=1))
 
@@ -82,10 +83,10 @@ def train(models: Models, stage: Joint, stream: Stream, root: str, seed: int, st
 def measure(models: Models, clips: list[Batch]) -> dict[str, float]:
     rows = []
     for index, clip in enumerate(clips):
-        made = evaluate.signatures(arms.continued(models, clip, steps=None, seed=index)).measures
-        errors = arms.held_out(models, clip, index, decoder=True)
+        made = measures.find_signatures(arms.generate_from(models, clip, steps=None, seed=index)).measures
+        errors = arms.measure_held_out(models, clip, index, decoder=True)
         rows.append(errors | {f"made {name}": value for name, value in made.items()})
-    return evaluate.averaged(rows)
+    return metrics.average(rows)
 
 
 def table(results: Path) -> str:

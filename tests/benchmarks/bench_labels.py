@@ -35,7 +35,6 @@ from pipelines.evaluate.labels.compare import compare
 from pipelines.sources import VIDEO_SUFFIXES
 from shared import files, shards, video
 from shared.clip import AnnotatedClip
-from tests.benchmarks import traced
 from tests.support import labeling, scene
 from tests.support.networks.stand_in import StandIn
 
@@ -73,9 +72,7 @@ def main() -> None:
     parser.add_argument(
         "--clips", nargs="+", metavar="PATH", help="these alone: videos, folders, or runs with ground truth"
     )
-    seeds = {"nargs": "+", "type": int, "default": [], "metavar": "SEED"}
-    parser.add_argument("--patterned", **seeds, help="simulated worlds of bricks, stripes and hard shadows alone")
-    parser.add_argument("--traced", **seeds, help="path-traced rooms with a cloth alone; pip install mitsuba")
+    parser.add_argument("--patterned", nargs="+", type=int, metavar="SEED", help="only worlds with stripes and shadows")
     parser.add_argument("--stand-in", action="store_true", help="with depth as a network would give it")
     parser.add_argument("--objects", help="short for --set motion.objects=OBJECTS")
     parser.add_argument("--set", action="append", default=[], help="an option of the recipe; may be repeated")
@@ -83,8 +80,8 @@ def main() -> None:
     asked = parser.parse_args()
     torch.set_num_threads(1)
     wanted = brought(asked.clips) if asked.clips else clips(asked.focals, asked.only)
-    if asked.patterned or asked.traced:
-        wanted = itertools.chain(map(patterned, asked.patterned), map(path_traced, asked.traced))
+    if asked.patterned:
+        wanted = map(patterned, asked.patterned)
     options = [*asked.set, *([f"motion.objects={asked.objects}"] if asked.objects else [])]
     found = print_table(wanted, options, stand_in=asked.stand_in)
     if asked.json:
@@ -145,14 +142,6 @@ def patterned(seed: int) -> tuple[str, AnnotatedClip, GroundTruth]:
     moves = np.linalg.norm(steps, axis=-1) > np.maximum(dynamics.LEAST_M, dynamics.LEAST_OF_Z * z)
     true = {"intrinsics": intrinsics, "dynamic": moves, "instances": instances, "depth": z}
     return rendered(f"patterned-{seed}", rgb, fps, poses, np.stack(steps), instances < world.first_soft, **true)
-
-
-def path_traced(seed: int) -> tuple[str, AnnotatedClip, GroundTruth]:
-    """A room of `traced.py`."""
-    rgb, instances, poses, z, steps = traced.room(seed)
-    intrinsics = np.tile((traced.FOCAL, traced.FOCAL, traced.WIDTH / 2, traced.HEIGHT / 2), (len(rgb), 1))
-    true = {"intrinsics": intrinsics, "dynamic": instances > 0, "instances": instances, "depth": z}
-    return rendered(f"traced-{seed}", rgb, 24.0, poses, steps, instances < traced.CLOTH, **true)
 
 
 def rendered(
@@ -233,7 +222,7 @@ def moving_depth(clip: AnnotatedClip, truth: GroundTruth) -> dict[str, float]:
 
 
 def switches(found: Int32[np.ndarray, "T H W"], true: Int32[np.ndarray, "T H W"]) -> int:
-    """How often a true instance continues under another ID than it had when it was last found."""
+    """The number of times that a true instance continues under another ID than it had when it was last found."""
     count, names = 0, {}
     for here, instances in zip(found, true):
         for instance in np.unique(instances[instances > 0]):

@@ -73,7 +73,7 @@ def rate(act: Callable[..., int], *inputs: Any, **how: Any) -> Rate:
 
 
 def by_webdataset(folder: Path, wanted: set[str] | None = None, parts: Iterable[str] | None = None) -> int:
-    """As its users read: tars in order; what is not wanted is passed over by its own `select_files`."""
+    """Reads as users of webdataset do: tars in order, skipping unwanted members with `select_files`."""
 
     def select(name: str) -> bool:
         clip_id, _, suffix = name.partition(".")
@@ -109,7 +109,7 @@ def by_map(folder: Path, rows: list[dict[str, Any]], parts: Iterable[str], *, ve
 
 
 def by_verified_ranges(root: str, rows: list[dict[str, Any]], parts: Iterable[str]) -> int:
-    """As training does: each member's checksum is compared when it is decoded."""
+    """Reads as training does: each member's checksum is compared when it is decoded."""
     for row in rows:
         for member in shards.read_members(root, row, tuple(parts)).values():
             zlib.crc32(member)
@@ -117,7 +117,7 @@ def by_verified_ranges(root: str, rows: list[dict[str, Any]], parts: Iterable[st
 
 
 def by_copy(folder: Path, rows: list[dict[str, Any]], parts: Iterable[str]) -> int:
-    """The same bytes into one buffer that is there already, a system call a sample: more, no reader that copies can give."""
+    """Reads the bytes into one existing buffer, with one system call a sample. No reader that copies can be faster."""
     handles = {str(row["shard"]): os.open(folder / row["shard"], os.O_RDONLY) for row in rows}
     spans = []
     for row in rows:
@@ -144,7 +144,7 @@ def by_member(root: str, rows: list[dict[str, Any]], parts: Iterable[str]) -> in
 
 
 class Store(BaseHTTPRequestHandler):
-    """As much of S3 as reading takes, LATENCY_SECONDS away."""
+    """Serves the part of S3 that reading needs, with a latency of LATENCY_SECONDS."""
 
     protocol_version = "HTTP/1.1"
     folder: Path
@@ -177,7 +177,7 @@ class Store(BaseHTTPRequestHandler):
 
 
 def serve(folder: Path, ports: "multiprocessing.Queue[int]") -> None:
-    """In a process of its own, so that it takes nothing of the reader's time."""
+    """The server runs in a process of its own, so that it takes nothing of the reader's time."""
     Store.folder = folder
     server = ThreadingHTTPServer(("127.0.0.1", 0), Store)
     ports.put(server.server_port)

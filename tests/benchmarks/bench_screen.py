@@ -44,7 +44,7 @@ def real_clips() -> list[Path]:
 
 
 def enlarged(source: Path, folder: Path) -> Iterator[Path]:
-    """The same footage, cropped to 16:9, at 720p and 1080p."""
+    """Writes the footage, cropped to 16:9, at 720p and 1080p."""
     from tests.support import videos  # the writer of test videos
 
     found = video.probe(str(source))

@@ -7,6 +7,7 @@ import argparse
 import pickle
 import tempfile
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
@@ -22,7 +23,7 @@ PARTS = [{"name": f"part{number}.wrz", "offset": 10**7 * number, "size": 10**6} 
 
 
 def write(path: Path, clips: int) -> None:
-    """In groups of rows as `curate` writes them."""
+    """Writes a selection in row groups, as `curate` does."""
     plain = dict.fromkeys(SELECTION.names) | {
         "source": "s3://bucket/videos/some/long/name.mp4", "keep": True, "weight": 1.0, "outcome": "pass", "reasons": [],
         "split": "train", "num_frames": 49, "height": 480, "width": 720, "fps": 8.0, "caption": "a few words " * 10,
@@ -48,10 +49,10 @@ def own_mib() -> float:
     return next(int(line.split()[1]) for line in lines if line.startswith("RssAnon")) / 1024
 
 
-def main() -> None:
+def main(arguments: Sequence[str] | None = None) -> None:
     parse = argparse.ArgumentParser(description=__doc__)
     parse.add_argument("--clips", type=int, default=1_000_000)
-    clips = parse.parse_args().clips
+    clips = parse.parse_args(arguments).clips
     with tempfile.TemporaryDirectory() as folder:
         write(Path(folder, "selection.parquet"), clips)
         before, started, cpu = own_mib(), time.perf_counter(), time.process_time()

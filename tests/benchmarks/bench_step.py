@@ -74,7 +74,7 @@ PARTS = {
     "fused (triton)": ("triton",),
     "copies": ("memcpy", "copy", "memset", "cat"),
 }
-"""Of a step's kernels, told by their names; the first that fits."""
+"""The kinds of a step's kernels, recognized by their names. The first that matches counts."""
 
 
 def ceilings(size: Size) -> float:

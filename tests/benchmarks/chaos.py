@@ -79,7 +79,7 @@ class Chaos:
         yield from self._kill_children("networks", '{"share_networks": true}')
 
     def _kill_children(self, name: str, fleet: str) -> Iterator[str]:
-        """At most one for each finished task: a run rightly ends if its workers never get through their start."""
+        """At most one worker is killed for each finished task: a run rightly ends if its workers never get through their start."""
         out, kills, finished = self.folder / name, 0, 0
         driver = drive(self.videos, out, fleet=fleet)
         while driver.poll() is None:
@@ -193,7 +193,7 @@ class Chaos:
         yield from (f"{name} is nowhere" for name in names if name not in found)
 
     def compare(self, out: Path) -> Iterator[str]:
-        """With the undisturbed run."""
+        """Compares a run with the undisturbed one."""
         if _bytes(out) != _bytes(self.calm):
             yield f"{out.name}: shards differ from those of an undisturbed run"
         if (out / "failures").exists():

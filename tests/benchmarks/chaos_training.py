@@ -101,7 +101,7 @@ class Chaos:
         return max((int(record["step"]) for record in log.read(metrics)), default=0) if metrics.exists() else 0
 
     def compare(self) -> Iterator[str]:
-        """With the undisturbed training."""
+        """Compares a training run with the undisturbed one."""
         ours, calm = (log.read(run / "metrics.jsonl") for run in (self.run, self.folder / "calm"))
         if [record["step"] for record in ours] != [record["step"] for record in calm]:
             yield "steps are missing, or were done twice"

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from pyarrow import parquet
 
 from curate.verdicts import explain
 from pipelines.evaluate import tables
@@ -19,6 +18,7 @@ from pipelines.evaluate.labels.compare import compare
 from pipelines.evaluate.labels.right import FILMED
 from shared import files
 from shared.clip import AnnotatedClip
+from shared.shards.selection import read_selection
 from tests.benchmarks import filmed_sheet
 
 ERRORS = {
@@ -35,7 +35,7 @@ ERRORS = {
     "track_error": "track.error",
     "scene_flow_error": "track.scene_flow_error",
 }
-"""By its name in the JSON file, each error of `compare` that the benchmark reports."""
+"""The errors of `compare` that the benchmark reports, by their names in the JSON file."""
 COLUMNS = {
     "ATE cm": "ate_cm",
     "ATE %": "ate_percent",
@@ -58,7 +58,7 @@ AGGREGATES: dict[str, tuple[str, Callable[[list[float]], Any], str]] = {
     "mean_track_error": ("mean track error, of the true motion", np.mean, "track_error"),
     "mean_scene_flow_error": ("mean scene flow error, of the true motion", np.mean, "scene_flow_error"),
 }
-"""By the name in the JSON file: the printed name, and which function of which error it is."""
+"""The summary's figures by their names in the JSON file: the printed name, the aggregate function, and its error."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -70,7 +70,7 @@ class Scored:
     clip_id: str
     kept: bool
     reasons: Sequence[str]
-    """What `worldreel curate` objects to."""
+    """The objections of `worldreel curate`."""
     camera_flags: str
     errors: Mapping[str, float]
     wrong: Sequence[str] | None
@@ -88,7 +88,7 @@ class Scored:
 
 def write(run: Path, sequences: Mapping[str, Filmed], out: Path, static: Collection[str] = ()) -> str:
     """Writes `results.json` and `sheet-NN.png` to `out`, and returns the table. `static` names further static sequences."""
-    selection = {row["clip_id"]: row for row in parquet.read_table(run / "selection.parquet").to_pylist()}
+    selection = {row["clip_id"]: row for row in read_selection(run).to_pylist()}
     rows, omitted = filmed.match_rows(run, sequences)
     out.mkdir(parents=True, exist_ok=True)
     for stale in out.glob("sheet-[0-9][0-9].png"):

@@ -4,6 +4,11 @@ import re
 from importlib import import_module
 from pathlib import Path
 
+import pytest
+
+from tests.benchmarks import bench_cameras, bench_labels, bench_selection
+from tests.support import scene
+
 ROOT = Path(__file__).resolve().parents[2]
 FOLDER = ROOT / "tests" / "benchmarks"
 NAMES = sorted(path.stem for path in FOLDER.glob("bench_*.py"))
@@ -12,6 +17,31 @@ NAMES = sorted(path.stem for path in FOLDER.glob("bench_*.py"))
 def test_every_benchmark_can_be_imported() -> None:
     for name in NAMES:
         import_module(f"tests.benchmarks.{name}")
+
+
+def test_the_label_benchmark_prints_no_error_for_true_labels() -> None:
+    true = scene.tiny("many_moving")
+    numbers = bench_labels.measure(true, bench_labels.truth_of(true), seconds=true.shape[0])
+    cells = dict(zip(bench_labels.COLUMNS, bench_labels.line("true", numbers).split()[1:]))
+    assert [cells[name] for name in ("ATE %", "AbsRel", "dynamic", "EPE3D")] == ["0.000"] * 4
+    assert [cells[name] for name in ("IoU", "switches", "s/frame")] == ["1.00", "0", "1.000"]
+
+
+def test_the_camera_benchmark_calls_a_wrong_focal_length_wrong() -> None:
+    shot = bench_cameras.Shot(kind="orbit", frames=5, height=48, width=64, focal=60.0)
+    clip, truth = bench_cameras.rendered("small", shot)
+    for intrinsics in truth.intrinsics.values():
+        intrinsics[:2] *= 10
+    numbers = bench_cameras.measure(clip, truth)
+    assert numbers["wrong"]
+    assert numbers["ours.focal_error_percent"] > 50
+    assert bench_cameras.line("small", numbers).startswith("small")
+
+
+def test_the_selection_benchmark_runs(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bench_selection, "ROWS", 100)
+    bench_selection.main(["--clips", "200"])
+    assert re.match(r"200 clips: .* to start\n.* own memory.*\n.* a draw", capsys.readouterr().out)
 
 
 def test_the_docs_cite_every_benchmark() -> None:

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import numpy as np
 
-from pipelines.evaluate.audit import diagnose
 from pipelines.evaluate.thresholds import edits
 from shared import shards
 from shared.clip import AnnotatedClip
@@ -31,10 +30,10 @@ def mirrored_mask(clip: AnnotatedClip) -> AnnotatedClip:
 
 ERRORS: dict[str, Callable[[AnnotatedClip], AnnotatedClip]] = {
     "focal length": lambda clip: edits.scale_focal(clip, 1.25),
-    "inverted poses": diagnose._invert_poses,
-    "OpenGL axes": diagnose._flip_axes,
+    "inverted poses": edits.invert_poses,
+    "OpenGL axes": edits.flip_axes,
     "depth scale": lambda clip: edits.scale_depth(clip, np.where(np.arange(13) >= 6, 1.1, 1.0)),
-    "shifted frames": lambda clip: diagnose._shift_labels(clip, -1),
-    "flow length": lambda clip: diagnose._scale_flow(clip, 0.5),
+    "shifted frames": lambda clip: edits.shift_labels(clip, -1),
+    "flow length": lambda clip: edits.scale_flow(clip, 0.5),
     "motion mask": mirrored_mask,
 }

@@ -9,72 +9,78 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Literal
+from typing import Literal
 
 import cv2
 import numpy as np
 import torch
 from jaxtyping import Bool, Float32, Float64, Int64
 
-from pipelines.evaluate.thresholds.edits import scale_depth, scale_focal, slice_depth, with_poses
+from pipelines.evaluate.thresholds.edits import (
+    flip_axes,
+    invert_poses,
+    scale_depth,
+    scale_flow,
+    scale_focal,
+    shift_labels,
+)
 from shared import camera
-from shared.clip import AnnotatedClip, Flow
+from shared.clip import AnnotatedClip
 from shared.errors import InputError
 
 Repair = Callable[[AnnotatedClip], AnnotatedClip]
 
-OPENCV_FROM_OPENGL = np.diag([1.0, -1.0, -1.0, 1.0])
 FACTORS = np.geomspace(0.6, 1.7, 19)
 """Errors of the focal length and of the unit of depth that are tried."""
-SOUND = 0.7
-"""Labels with a lower agreement (see `_agreement`) are doubtful."""
-REPAIRED, REMAINS = 0.6, 0.75
-"""A repair is believed if it brings the agreement to the first, and leaves at most the second share of the disagreement."""
-LEAST_FACTOR = 0.07
+MIN_AGREEMENT = 0.7
+"""Labels with a lower agreement (see `_measure_agreement`) are doubtful."""
+MIN_REPAIRED_AGREEMENT, MAX_REMAINING_DISAGREEMENT = 0.6, 0.75
+"""A repair is accepted if it reaches this agreement, and leaves at most this share of the disagreement."""
+MIN_FACTOR_ERROR = 0.07
 """Flow cannot tell smaller errors of a factor."""
-FEW_PAIRS = 6
-CERTAIN, FAR_PX = 1.5, 3.0
+NUM_REPAIR_PAIRS = 6
+MIN_SHIFT_Z_SCORE, MAX_MISFIT_PX = 1.5, 3.0
 """Labels belong to another frame if its flow fits them better by this many standard errors; and the largest misfit that counts."""
-LEAST_OVERLAP = ((0.05, 0.6), (0.01, 0.4))
+MIN_OVERLAPS = ((0.05, 0.6), (0.01, 0.4))
 """(Area, IoU): a mask with this share of the frame is not of these frames if it overlaps less with what moves. Small and slow
 objects are hard to see."""
-CONTRADICTS = 4
+MIN_COLOR_GAIN = 4
 """Something moves if colors differ by so many of 255 levels more along the camera's flow than along the measured flow."""
-CAPTION_PX = 1.0
+MIN_CAPTION_FLOW_PX = 1.0
 """Median flow over four frames that contradicts what a caption says of the camera."""
-CAMERA_GOES = re.compile(
+CAMERA_PHRASE = re.compile(
     r"\bcamera (?:\w+ly )?(?:pan|turn|move|track|truck|slide|glide|tilt)(?:s|es|ing)? (?:\w+ly )?(?:to the |towards the )?"
     r"(left|right|up|down)\b",
     re.I,
 )
 """What a caption says of the camera, where frames can tell whether it is true."""
-FLOW_OF = {"left": (0, 1.0), "right": (0, -1.0), "up": (1, 1.0), "down": (1, -1.0)}
+FLOW_BY_DIRECTION = {"left": (0, 1.0), "right": (0, -1.0), "up": (1, 1.0), "down": (1, -1.0)}
 """The component of flow, and its sign, when a camera goes there."""
-MOVES_PX = 0.4
-"""With less median flow, the frames say nothing about depth and cameras."""
+MIN_FLOW_PX = 0.4
+"""Below this median flow, the frames say nothing about depth and cameras."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Measured:
+class MeasuredFlow:
     """Flow measured between pairs of frames."""
 
     pairs: Int64[np.ndarray, "N 2"]
     flow: Float32[np.ndarray, "N H W 2"]
     known: Bool[np.ndarray, "N H W"]
-    """True where the flow back agrees."""
+    """True where the backward flow agrees with the forward flow."""
 
-    def take(self, chosen: np.ndarray) -> "Measured":
-        """Only these pairs, by index or by mask."""
-        return Measured(pairs=self.pairs[chosen], flow=self.flow[chosen], known=self.known[chosen])
+    def take(self, chosen: np.ndarray) -> "MeasuredFlow":
+        """Selects pairs by index or by mask."""
+        return MeasuredFlow(pairs=self.pairs[chosen], flow=self.flow[chosen], known=self.known[chosen])
 
     @property
-    def neighbors(self) -> "Measured":
-        """Only from each frame to the next."""
+    def neighbors(self) -> "MeasuredFlow":
+        """The pairs of adjacent frames."""
         return self.take(np.diff(self.pairs)[:, 0] == 1)
 
     @property
-    def far(self) -> "Measured":
-        """Only between frames farther apart: between neighbors much moves too little to be seen."""
+    def far(self) -> "MeasuredFlow":
+        """The pairs of frames that are farther apart, in which slow motion is large enough to be seen."""
         return self.take(np.ptp(self.pairs, axis=1) > 1)
 
 
@@ -85,13 +91,13 @@ class Pair:
     first: int
     second: int
     flow: Float32[np.ndarray, "H W 2"]
-    """Measured."""
+    """The measured flow."""
     rigid: Float64[np.ndarray, "H W 2"]
-    """Predicted by depth and cameras for a static scene."""
+    """The flow that depth and cameras predict for a static scene."""
     z_second: Float64[np.ndarray, "H W"]
     """Predicted depth in the second camera."""
     known: Bool[np.ndarray, "H W"]
-    """True where flow and depth are."""
+    """True where both flow and depth are known."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -111,34 +117,34 @@ class Audit:
     verdict: Literal["sound", "doubtful", "wrong"]
     findings: tuple[Finding, ...]
     agreement: float | None
-    """Of depth and cameras with the frames, 0 to 1; None: the camera hardly moves, or one of them is missing."""
+    """The agreement of depth and cameras with the frames, 0 to 1. None if the camera hardly moves, or one label is missing."""
 
 
-def audit(clip: AnnotatedClip, measured: Measured) -> Audit:
-    """Find what is wrong with the labels of a clip, most certain first."""
+def audit(clip: AnnotatedClip, measured: MeasuredFlow) -> Audit:
+    """Finds what is wrong with the labels of a clip, most certain first."""
     findings: list[Finding] = []
     agreement = None
     if clip.depth is not None and clip.cameras is not None:
-        agreement = _agreement(clip, measured) if _moves(measured) else None
-        finding = _depth_jump(clip, measured) or _shifted_frames(clip, measured)
+        agreement = _measure_agreement(clip, measured) if _has_motion(measured) else None
+        finding = _find_depth_jump(clip, measured) or _find_frame_shift(clip, measured)
         if finding is None and agreement is not None:
-            finding = _geometry(clip, _longest(measured))
+            finding = _find_geometry_error(clip, _select_longest(measured))
         if finding is not None:
             findings.append(finding)
             repaired_clip = finding.repair(clip) if finding.repair else clip
             if len(repaired_clip.rgb) < len(clip.rgb):
                 measured = _shift_pairs(measured, int(finding.factor or 0), len(clip.rgb))
             clip = repaired_clip
-    for test in (_flow_unit, _foreign_mask, _foreign_caption):
+    for test in (_find_flow_scale, _find_wrong_mask, _find_wrong_caption):
         if (finding := test(clip, measured)) is not None:
             findings.append(finding)
     if findings:
         return Audit(verdict="wrong", findings=tuple(findings), agreement=agreement)
-    doubtful = agreement is not None and agreement < SOUND
+    doubtful = agreement is not None and agreement < MIN_AGREEMENT
     return Audit(verdict="doubtful" if doubtful else "sound", findings=(), agreement=agreement)
 
 
-def repaired(clip: AnnotatedClip, findings: Iterable[Finding]) -> AnnotatedClip:
+def apply_repairs(clip: AnnotatedClip, findings: Iterable[Finding]) -> AnnotatedClip:
     """The clip with corrected labels. Raises InputError with the first cause that cannot be repaired."""
     for finding in findings:
         if finding.repair is None:
@@ -147,37 +153,43 @@ def repaired(clip: AnnotatedClip, findings: Iterable[Finding]) -> AnnotatedClip:
     return clip
 
 
-def _moves(measured: Measured) -> bool:
-    return float(np.median(np.linalg.norm(measured.flow, axis=-1))) > MOVES_PX
+def _has_motion(measured: MeasuredFlow) -> bool:
+    return float(np.median(np.linalg.norm(measured.flow, axis=-1))) > MIN_FLOW_PX
 
 
-def _longest(measured: Measured) -> Measured:
-    """The `FEW_PAIRS` with the longest flow: they tell most, and many repairs are tried on them."""
+def _select_longest(measured: MeasuredFlow) -> MeasuredFlow:
+    """Selects the few pairs with the longest flow: they are the most informative, and every repair is tried on them."""
     lengths = np.median(np.linalg.norm(measured.flow[:, ::4, ::4], axis=-1), axis=(1, 2))
-    return measured.take(np.sort(np.argsort(-lengths)[:FEW_PAIRS]))
+    return measured.take(np.sort(np.argsort(-lengths)[:NUM_REPAIR_PAIRS]))
 
 
-def _geometry(clip: AnnotatedClip, measured: Measured) -> Finding | None:
+def _find_geometry_error(clip: AnnotatedClip, measured: MeasuredFlow) -> Finding | None:
     """The repair of cameras or of units that explains the frames best; None if there is none, or no need of one."""
-    before = _agreement(clip, measured) or 0.0
+    before = _measure_agreement(clip, measured) or 0.0
     repairs: dict[str, Repair] = {}
     factors: dict[str, float] = {}
-    if before < SOUND:
+    if before < MIN_AGREEMENT:
         repairs = {
-            "inverted poses: they are cam_from_world, expected world_from_cam": _invert_poses,
-            "OpenGL axes: y is up and z backward, expected OpenCV's": _flip_axes,
-            "inverted poses with OpenGL axes: expected world_from_cam with OpenCV's": _invert_poses_and_flip_axes,
+            "inverted poses: they are cam_from_world, expected world_from_cam": invert_poses,
+            "OpenGL axes: y is up and z backward, expected OpenCV's": flip_axes,
+            "inverted poses with OpenGL axes: expected world_from_cam with OpenCV's": lambda one: flip_axes(
+                invert_poses(one)
+            ),
         }
     for name, scale in (("focal length", scale_focal), ("unit of depth", scale_depth)):
-        tried = np.array([_agreement(scale(clip, 1 / factor), measured) or 0.0 for factor in FACTORS])
+        tried = np.array([_measure_agreement(scale(clip, 1 / factor), measured) or 0.0 for factor in FACTORS])
         factor = _peak(FACTORS, tried)
-        if abs(factor - 1) > LEAST_FACTOR:
+        if abs(factor - 1) > MIN_FACTOR_ERROR:
             factors[name], repairs[name] = factor, partial(scale, factor=1 / factor)
-    scores = {name: _agreement(repair(clip), measured) or 0.0 for name, repair in repairs.items()}
+    scores = {name: _measure_agreement(repair(clip), measured) or 0.0 for name, repair in repairs.items()}
     best = max(scores, key=lambda name: scores[name], default="")
     if "focal length" in scores and scores["focal length"] > scores[best] - 0.02:
-        best = "focal length"  # a camera that only glides cannot tell it from another unit
-    if not best or scores[best] < REPAIRED or 1 - scores[best] > REMAINS * (1 - before):
+        best = "focal length"  # a camera that only translates cannot tell it from another unit
+    if (
+        not best
+        or scores[best] < MIN_REPAIRED_AGREEMENT
+        or 1 - scores[best] > MAX_REMAINING_DISAGREEMENT * (1 - before)
+    ):
         return None
     factor = factors.get(best)
     return Finding(
@@ -188,16 +200,16 @@ def _geometry(clip: AnnotatedClip, measured: Measured) -> Finding | None:
     )
 
 
-def _agreement(clip: AnnotatedClip, measured: Measured) -> float | None:
+def _measure_agreement(clip: AnnotatedClip, measured: MeasuredFlow) -> float | None:
     """How well depth and cameras explain the measured flow of static pixels: the mean of 1 - error / tolerance, not below 0.
 
     The tolerance is 12 % of the flow and at least a pixel: small errors of a factor show, those of measured flow hardly do.
     None: hardly a pixel is static while the camera moves.
     """
     agreements = []
-    for pair in _pairs(clip, measured):
+    for pair in _predict_pairs(clip, measured):
         length = np.linalg.norm(pair.flow, axis=-1)
-        counted = pair.known & (length > MOVES_PX)
+        counted = pair.known & (length > MIN_FLOW_PX)
         if clip.motion is not None:
             counted &= ~clip.motion.dynamic[pair.first]
         if counted.sum() > 50:
@@ -206,7 +218,7 @@ def _agreement(clip: AnnotatedClip, measured: Measured) -> float | None:
     return float(np.median(agreements)) if agreements else None
 
 
-def _pairs(clip: AnnotatedClip, measured: Measured) -> Iterator[Pair]:
+def _predict_pairs(clip: AnnotatedClip, measured: MeasuredFlow) -> Iterator[Pair]:
     assert clip.depth is not None
     assert clip.cameras is not None
     poses, intrinsics = torch.tensor(clip.cameras.world_from_cam), torch.tensor(clip.cameras.intrinsics)
@@ -237,31 +249,11 @@ def _peak(factors: Float64[np.ndarray, " F"], scores: Float64[np.ndarray, " F"])
     return float(factors[best])
 
 
-def _invert_poses(clip: AnnotatedClip) -> AnnotatedClip:
-    assert clip.cameras is not None
-    return with_poses(clip, _from_first(np.linalg.inv(clip.cameras.world_from_cam)))
-
-
-def _flip_axes(clip: AnnotatedClip) -> AnnotatedClip:
-    """From OpenGL's to OpenCV's, or back."""
-    assert clip.cameras is not None
-    return with_poses(clip, _from_first(clip.cameras.world_from_cam @ OPENCV_FROM_OPENGL))
-
-
-def _invert_poses_and_flip_axes(clip: AnnotatedClip) -> AnnotatedClip:
-    return _flip_axes(_invert_poses(clip))
-
-
-def _from_first(poses: Float64[np.ndarray, "T 4 4"]) -> Float64[np.ndarray, "T 4 4"]:
-    """The same poses in the frame of the first camera."""
-    return np.linalg.inv(poses[0]) @ poses
-
-
-def _depth_jump(clip: AnnotatedClip, measured: Measured) -> Finding | None:
-    """One step in the scale of depth: what is seen in two neighboring frames is suddenly farther away."""
+def _find_depth_jump(clip: AnnotatedClip, measured: MeasuredFlow) -> Finding | None:
+    """Finds a jump in the scale of depth: points that two adjacent frames show are suddenly nearer or farther."""
     assert clip.depth is not None
     changes: dict[int, float] = {}  # of log depth from the frame before, by frame
-    for pair in _pairs(clip, measured.neighbors):
+    for pair in _predict_pairs(clip, measured.neighbors):
         height, width = pair.known.shape
         v, u = np.nonzero(pair.known)
         ends = (np.stack((u, v), axis=1) + pair.flow[v, u]).round().astype(int)
@@ -286,15 +278,15 @@ def _depth_jump(clip: AnnotatedClip, measured: Measured) -> Finding | None:
     )
 
 
-def _shifted_frames(clip: AnnotatedClip, measured: Measured) -> Finding | None:
+def _find_frame_shift(clip: AnnotatedClip, measured: MeasuredFlow) -> Finding | None:
     """Labels predict how pixels move from frame to frame. If they fit the frame before or after better, they are one off."""
-    misfits = _misfits(clip, measured)
+    misfits = _measure_misfits(clip, measured)
     if len(misfits) < 5:
         return None
     gains = misfits[:, [1]] - misfits[:, [0, 2]]
     certainty = gains.mean(0) / (gains.std(0) / np.sqrt(len(gains)) + 1e-6)
     best = int(certainty.argmax())
-    if certainty[best] < CERTAIN or certainty[1 - best] > 0:
+    if certainty[best] < MIN_SHIFT_Z_SCORE or certainty[1 - best] > 0:
         return None
     by, word = ((-1, "earlier"), (1, "later"))[best]
     own, other = misfits.mean(0)[[1, 2 * best]]
@@ -302,16 +294,16 @@ def _shifted_frames(clip: AnnotatedClip, measured: Measured) -> Finding | None:
         cause=f"shifted frames: labels belong to the frame one {word}",
         evidence=f"their flow differs {other / own:.2f} times as much from that frame's flow as from their own frame's",
         factor=float(by),
-        repair=partial(_shift_labels, by=by),
+        repair=partial(shift_labels, by=by),
     )
 
 
-def _misfits(clip: AnnotatedClip, measured: Measured) -> Float64[np.ndarray, "N 3"]:
+def _measure_misfits(clip: AnnotatedClip, measured: MeasuredFlow) -> Float64[np.ndarray, "N 3"]:
     """Mean distance of each frame's labeled flow, scaled to fit best, from that measured one frame earlier, there, and one later.
 
-    In pixels, at most `FAR_PX` each. Without labeled flow: that predicted by depth and cameras, where nothing moves.
+    In pixels, at most `MAX_MISFIT_PX` each. Without labeled flow: that predicted by depth and cameras, where nothing moves.
     """
-    pairs = {pair.first: pair for pair in _pairs(clip, measured.neighbors)}
+    pairs = {pair.first: pair for pair in _predict_pairs(clip, measured.neighbors)}
     misfits = []
     for t in sorted(pairs):
         if t - 1 not in pairs or t + 1 not in pairs:
@@ -326,48 +318,21 @@ def _misfits(clip: AnnotatedClip, measured: Measured) -> Float64[np.ndarray, "N 
             both = known & pair.known
             ours, theirs = labeled[both], pair.flow[both]
             scale = (ours * theirs).sum() / max(np.square(ours).sum(), 1e-6)
-            distance = np.linalg.norm(theirs - scale * ours, axis=-1).clip(max=FAR_PX)
+            distance = np.linalg.norm(theirs - scale * ours, axis=-1).clip(max=MAX_MISFIT_PX)
             row.append(distance.mean() if both.any() else np.nan)
         misfits.append(row)
     rows = np.array(misfits, np.float64).reshape(-1, 3)
     return rows[np.isfinite(rows).all(1)]
 
 
-def _shift_pairs(measured: Measured, by: int, num_frames: int) -> Measured:
-    """Measured flow of the frames that `_shift_labels` leaves."""
+def _shift_pairs(measured: MeasuredFlow, by: int, num_frames: int) -> MeasuredFlow:
+    """The measured flow of the frames that `shift_labels` leaves."""
     pairs = measured.pairs - max(by, 0)
     return replace(measured, pairs=pairs).take((pairs.min(1) >= 0) & (pairs.max(1) < num_frames - 1))
 
 
-def _shift_labels(clip: AnnotatedClip, by: int) -> AnnotatedClip:
-    """Give each frame the labels of the one before it (`by` 1) or after it (-1). One frame at an end is lost."""
-    count = clip.shape[0] - 1
-    frames, labels = (slice(1, None), slice(0, count)) if by > 0 else (slice(0, count), slice(1, None))
-    pairs = slice(0, count - 1) if by > 0 else slice(1, None)
-    parts: dict[str, Any] = dict.fromkeys(("points", "key_flow", "tracks"))
-    if clip.flow is not None:
-        forward, backward = clip.flow.forward[pairs], clip.flow.backward[pairs]
-        parts["flow"] = replace(clip.flow, forward=forward, backward=backward, uncertainty=None)
-    if clip.motion is not None:
-        parts["motion"] = replace(
-            clip.motion,
-            dynamic=clip.motion.dynamic[labels],
-            scene_flow=clip.motion.scene_flow[pairs],
-            scene_flow_valid=clip.motion.scene_flow_valid[pairs],
-            **dict.fromkeys(("key_scene_flow", "key_scene_flow_valid", "sky", "instances")),
-        )
-    if clip.depth is not None:
-        parts["depth"] = slice_depth(clip.depth, labels)
-    if clip.cameras is not None:
-        poses = _from_first(clip.cameras.world_from_cam[labels])
-        poses[:, 3] = (0, 0, 0, 1)
-        parts["cameras"] = replace(clip.cameras, world_from_cam=poses, intrinsics=clip.cameras.intrinsics[labels])
-    overlay = None if clip.overlay is None else clip.overlay[frames]
-    return replace(clip, rgb=clip.rgb[frames], frames=clip.frames[frames], overlay=overlay, **parts)
-
-
-def _flow_unit(clip: AnnotatedClip, measured: Measured) -> Finding | None:
-    """Labeled flow is longer or shorter than the measured flow, or points in the opposite direction."""
+def _find_flow_scale(clip: AnnotatedClip, measured: MeasuredFlow) -> Finding | None:
+    """Finds labeled flow that is longer or shorter than the measured flow, or points in the opposite direction."""
     if clip.flow is None:
         return None
     ratios = []
@@ -387,37 +352,28 @@ def _flow_unit(clip: AnnotatedClip, measured: Measured) -> Finding | None:
         cause=f"flow length: {factor:.2f} times that in the frames",
         evidence=f"along measured flow, half of the pixels lie within {spread:.2f} of that",
         factor=float(factor),
-        repair=partial(_scale_flow, factor=1 / factor) if abs(factor) > 0.02 else None,
+        repair=partial(scale_flow, factor=1 / factor) if abs(factor) > 0.02 else None,
     )
 
 
-def _scale_flow(clip: AnnotatedClip, factor: float) -> AnnotatedClip:
-    def scaled(flow: Flow | None) -> Flow | None:
-        if flow is None:
-            return None
-        return replace(flow, forward=flow.forward * np.float32(factor), backward=flow.backward * np.float32(factor))
-
-    return clip.with_(flow=scaled(clip.flow), key_flow=scaled(clip.key_flow))
-
-
-def _foreign_mask(clip: AnnotatedClip, measured: Measured) -> Finding | None:
+def _find_wrong_mask(clip: AnnotatedClip, measured: MeasuredFlow) -> Finding | None:
     """Depth and cameras do not explain the flow of what moves. A mask that marks other pixels is not of these frames."""
     if clip.motion is None or clip.depth is None or clip.cameras is None or not clip.motion.dynamic.any():
         return None
     num_both, num_marked, num_moving = 0, 0, 0
-    for pair in _pairs(clip, measured.far):
+    for pair in _predict_pairs(clip, measured.far):
         error, length = np.linalg.norm(pair.rigid - pair.flow, axis=-1), np.linalg.norm(pair.flow, axis=-1)
         marked = pair.known & clip.motion.dynamic[pair.first]
         frames = clip.rgb[pair.first], clip.rgb[pair.second]
         by_camera, by_flow = (_color_difference(*frames, flow) for flow in (pair.rigid, pair.flow))
         moving = pair.known & (error > np.maximum(1.0, 0.25 * length))
-        moving &= marked | (by_camera > by_flow + CONTRADICTS)  # flow also errs where a texture repeats
+        moving &= marked | (by_camera > by_flow + MIN_COLOR_GAIN)  # flow also errs where a texture repeats
         moving = cv2.medianBlur(moving.astype(np.uint8), 5) > 0
         num_both += int((moving & marked).sum())
         num_marked += int(marked.sum())
         num_moving += int(moving.sum())
     area = min(num_marked, num_moving) / max(1, measured.far.known.size)
-    least_overlap = next((overlap for least, overlap in LEAST_OVERLAP if area >= least), 0.0)
+    least_overlap = next((overlap for least, overlap in MIN_OVERLAPS if area >= least), 0.0)
     if num_both >= least_overlap * (num_marked + num_moving - num_both):
         return None
     return Finding(
@@ -428,19 +384,19 @@ def _foreign_mask(clip: AnnotatedClip, measured: Measured) -> Finding | None:
 
 
 def _color_difference(frame: np.ndarray, other: np.ndarray, flow: np.ndarray) -> Float32[np.ndarray, "H W"]:
-    """Between the surroundings of each pixel and those of the point where the flow leads."""
+    """The mean color difference between the surroundings of each pixel and those of its flow target."""
     ends = np.moveaxis(np.indices(flow.shape[:2], np.float32)[::-1], 0, -1) + flow.clip(-1e4, 1e4).astype(np.float32)
     there = cv2.remap(other, ends, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)  # pyright: ignore
     return cv2.blur(np.abs(there.astype(np.float32) - frame).mean(-1), (5, 5))
 
 
-def _foreign_caption(clip: AnnotatedClip, measured: Measured) -> Finding | None:
-    """The caption says that the camera moves in one direction, and the flow shows the opposite one."""
-    if (match := CAMERA_GOES.search(clip.caption)) is None:
+def _find_wrong_caption(clip: AnnotatedClip, measured: MeasuredFlow) -> Finding | None:
+    """Finds a caption that has the camera move in one direction, while the flow shows the opposite one."""
+    if (match := CAMERA_PHRASE.search(clip.caption)) is None:
         return None
-    axis, sign = FLOW_OF[match[1].lower()]
+    axis, sign = FLOW_BY_DIRECTION[match[1].lower()]
     flow = sign * np.median(measured.far.flow[..., axis], axis=(1, 2))
-    if not len(flow) or np.median(flow) > -CAPTION_PX or (flow < 0).mean() < 0.8:
+    if not len(flow) or np.median(flow) > -MIN_CAPTION_FLOW_PX or (flow < 0).mean() < 0.8:
         return None
     return Finding(
         cause="caption: it is of another clip",

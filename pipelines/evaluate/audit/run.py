@@ -1,4 +1,4 @@
-"""`worldreel audit`: find wrong labels of a dataset or a run, by comparing them with flow measured in each clip's frames.
+"""`worldreel evaluate audit`: finds wrong labels of a dataset or a run, by comparing them with flow measured in each clip's frames.
 
 REPORT has the layout of an annotated run: its index has one row per clip with the findings, its selection keeps the clips with
 correct labels, and its pages show the others. Work is done shard by shard; finished shards are not done again.
@@ -16,26 +16,27 @@ import torch
 from jaxtyping import Int64
 
 from annotate.datasets.dataset import Dataset, Footage
-from annotate.datasets.importing import clips as importing
+from annotate.datasets.importing import clips
 from annotate.flow.dis import Dis
 from annotate.ingest.cut import Cut
 from curate.config import CurateRecipe
 from curate.corpus.sorted_rows import hash_texts
 from curate.report import gallery
-from curate.report import page as report
+from curate.report.page import page
 from curate.report.summary import Summary
 from pipelines import sources
 from pipelines.engine import parallel
 from pipelines.evaluate.audit import diagnose
-from pipelines.evaluate.audit.diagnose import Audit, Measured
-from pipelines.evaluate.thresholds.edits import slice_depth
+from pipelines.evaluate.audit.diagnose import Audit, MeasuredFlow
+from pipelines.evaluate.ground_truth.sources import annotated_rows
+from pipelines.evaluate.thresholds.edits import slice_labels
 from pipelines.sources import datasets
 from shared import files, shards
 from shared.clip import AnnotatedClip
 from shared.config import digest
 from shared.errors import InputError
 from shared.geometry import warp
-from shared.shards.selection import SELECTION
+from shared.shards.selection import SELECTION, write_selection
 
 CLIPS_PER_SHARD = 32
 FRAMES, WIDTH = 13, 160
@@ -43,9 +44,9 @@ FRAMES, WIDTH = 13, 160
 STEPS = (1, 4)
 """Flow is measured between frames this far apart."""
 CUT = Cut(frames=17, fps=8.0, max_clips_per_shot=1)
-"""How clips are cut from the scenes of a dataset."""
+"""The options by which clips are cut from the scenes of a dataset."""
 _SEPARATOR = " | "
-"""Between verdict and findings in the `reason` of an index row."""
+"""The text between verdict and findings in the `reason` of an index row."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -60,7 +61,7 @@ class _Part:
     repair: str | None
 
 
-def run(
+def audit(
     source: str,
     to: str,
     *,
@@ -69,7 +70,7 @@ def run(
     workers: int | None = None,
     address: str | None = None,
 ) -> Summary:
-    """Audit SOURCE, a dataset (`KIND:FOLDER`) or the folder of an annotated run. Write the findings to the folder `to`.
+    """Audits SOURCE, a dataset (`KIND:FOLDER`) or the folder of an annotated run. Writes the findings to the folder `to`.
 
     `sample` audits only this many clips, chosen by a hash of their names. `repair` is a folder for shards of the clips with correct
     labels or errors that can be repaired with certainty. Runs in `workers` processes of this machine, or on the Ray cluster at
@@ -77,7 +78,7 @@ def run(
     """
     source, to = sources.canonical(source), files.absolute(to)  # a cluster's processes run in other folders
     repair = None if repair is None else files.absolute(repair)
-    items = _items(source, sample)
+    items = _list_items(source, sample)
     parts = [
         _Part(name=f"audit-{number:06d}-{digest(group, 6)}", source=source, items=group, report=to, repair=repair)
         for number, group in enumerate(iter(lambda: list(itertools.islice(items, CLIPS_PER_SHARD)), []))
@@ -94,32 +95,28 @@ def run(
         raise InputError(
             f"{to}: is another folder on other machines of the cluster; use a disk that all share, or a bucket"
         )
-    summary = _select(to)
+    summary = Summary()
+    write_selection(to, _read_verdicts(to, summary))
     uri = files.join(to, "report", "index.html")
-    files.write_whole(uri, report.page(to, summary, CurateRecipe(), [], gallery.cards(to, CurateRecipe())).encode())
-    print(_table(summary))
+    files.write_whole(uri, page(to, summary, CurateRecipe(), [], gallery.cards(to, CurateRecipe())).encode())
+    print(_format_summary(summary))
     print(uri)
     return summary
 
 
 def examine(clip: AnnotatedClip) -> Audit:
-    """Find what is wrong with a clip's labels, from its first frames at a small size."""
+    """Finds what is wrong with a clip's labels, from its first frames at a small size."""
     small = _reduce(clip)
     return diagnose.audit(small, _measure_flow(small))
 
 
-def _items(source: str, sample: int | None) -> Iterator[str]:
+def _list_items(source: str, sample: int | None) -> Iterator[str]:
     """The clips to audit, as in `_Part.items`. A sample is in the order of the hashes."""
     is_dataset = sources.parse_dataset(source) is not None
     if is_dataset:
         items = (entry.uri for entry in sources.entries(source))
     else:
-        rows = (
-            row
-            for table in shards.iter_index(source)
-            for row in table.select(["shard", "clip_id", "status"]).to_pylist()
-        )
-        items = (f"{row['shard']}/{row['clip_id']}" for row in rows if row["status"] == "annotated")
+        items = (f"{row['shard']}/{row['clip_id']}" for row in annotated_rows(source))
     if sample is None:
         return items
     all_items = list(items)
@@ -151,14 +148,14 @@ def _audit_part(part: _Part) -> None:
         is_shown = result.verdict != "sound" or len(audited) < 4
         audited.append((clip.id, shards.encode(scored, shards.Store()) if is_shown else {}, row))
         if part.repair is not None and result.verdict != "doubtful" and all(one.repair for one in result.findings):
-            clip = diagnose.repaired(clip, result.findings)
+            clip = diagnose.apply_repairs(clip, result.findings)
             repaired.append((clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip, dataset=dataset)))
     if part.repair is not None:
         shards.write_shard(files.join(part.repair, "shards"), part.name, repaired)
     shards.write_shard(files.join(part.report, "shards"), part.name, audited)
 
 
-def _read_clips(part: _Part) -> Iterator[tuple[str, str, AnnotatedClip | InputError]]:
+def _read_clips(part: _Part) -> Iterator[tuple[str, str, AnnotatedClip | ValueError]]:
     """Each item with the name of its dataset and the clip, or the error if the clip cannot be read."""
     if (named := sources.parse_dataset(part.source)) is not None:
         for uri in part.items:
@@ -182,43 +179,23 @@ def _clip_of_scene(dataset: Dataset | Footage, uri: str) -> AnnotatedClip:
     if isinstance(dataset, Footage):
         raise InputError(f"{uri}: {dataset.kind} is real video: annotate it, then audit the run")
     scene = dataset.open(uri)
-    span = next((span for span in importing.spans(scene, CUT, {}) if not span.reason), None)
+    span = next((span for span in clips.spans(scene, CUT, {}) if not span.reason), None)
     if span is None:
         raise InputError(f"{uri}: is shorter than {CUT.min_frames} frames")
-    return importing.load(scene, span, CUT, dataset.kind)
+    return clips.load(scene, span, CUT, dataset.kind)
 
 
 def _reduce(clip: AnnotatedClip) -> AnnotatedClip:
     """The first frames at a small size: every n-th pixel of depth, flow and masks, averaged colors. Other labels are dropped."""
-    frames, step = slice(0, FRAMES), max(1, round(clip.shape[2] / WIDTH))
+    frames, step = slice(0, min(FRAMES, clip.shape[0])), max(1, round(clip.shape[2] / WIDTH))
     at = slice(step // 2, None, step)
     height, width = clip.rgb[0, at, at].shape[:2]
     rgb = np.stack([cv2.resize(frame, (width, height), interpolation=cv2.INTER_AREA) for frame in clip.rgb[frames]])
-    small: dict[str, Any] = dict.fromkeys(("points", "key_flow", "tracks"))
-    if clip.overlay is not None:
-        small["overlay"] = clip.overlay[frames, at, at]
-    if clip.depth is not None:
-        small["depth"] = slice_depth(clip.depth, (frames, at, at))
-    if clip.cameras is not None:
-        poses, lens = clip.cameras.world_from_cam[frames], clip.cameras.intrinsics[frames] / step
-        small["cameras"] = replace(clip.cameras, world_from_cam=poses, intrinsics=lens)
-    pairs = slice(0, len(rgb) - 1)
-    if clip.flow is not None:
-        forward, backward = (flow[pairs, at, at] / np.float32(step) for flow in (clip.flow.forward, clip.flow.backward))
-        small["flow"] = replace(clip.flow, forward=forward, backward=backward, uncertainty=None)
-    if clip.motion is not None:
-        bare = dict.fromkeys(("key_scene_flow", "key_scene_flow_valid", "sky", "instances"))
-        small["motion"] = replace(
-            clip.motion,
-            dynamic=clip.motion.dynamic[frames, at, at],
-            scene_flow=clip.motion.scene_flow[pairs, at, at],
-            scene_flow_valid=clip.motion.scene_flow_valid[pairs, at, at],
-            **bare,
-        )
-    return replace(clip, rgb=rgb, frames=clip.frames[frames], **small)
+    overlay = None if clip.overlay is None else clip.overlay[frames, at, at]
+    return replace(clip, rgb=rgb, frames=clip.frames[frames], overlay=overlay, **slice_labels(clip, frames, step))
 
 
-def _measure_flow(clip: AnnotatedClip) -> Measured:
+def _measure_flow(clip: AnnotatedClip) -> MeasuredFlow:
     """Flow between neighboring frames, and from every second frame to the one four later."""
     last = clip.shape[0] - 1
     starts = [(t, t + step) for step in STEPS for t in range(0, last - step + 1, 1 if step == 1 else 2)]
@@ -226,44 +203,36 @@ def _measure_flow(clip: AnnotatedClip) -> Measured:
     model = Dis().load()
     forward, backward = model(clip.rgb, pairs).flow, model(clip.rgb, np.ascontiguousarray(pairs[:, ::-1])).flow
     known = warp.cycle_ok(torch.from_numpy(forward), torch.from_numpy(backward)).numpy()
-    return Measured(pairs=pairs, flow=forward, known=known)
+    return MeasuredFlow(pairs=pairs, flow=forward, known=known)
 
 
-def _select(to: str) -> Summary:
-    """Write REPORT/selection.parquet from the indexes, and count the outcomes."""
-    from pyarrow import parquet
-
-    summary = Summary()
+def _read_verdicts(to: str, summary: Summary) -> Iterator[pa.Table]:
+    """Yields the selection, one table for each index of the report, and counts the outcomes in `summary`."""
     outcomes = {"sound": "pass", "doubtful": "flag", "wrong": "fail"}
-
-    def write(file: Any) -> None:
-        with parquet.ParquetWriter(file, SELECTION, compression="zstd") as writer:
-            for table in shards.iter_index(to):
-                rows = []
-                for row in table.to_pylist():
-                    summary.found += 1
-                    summary.status[row["status"]] += 1
-                    if row["status"] != "annotated":
-                        summary.not_annotated = summary.not_annotated or row["reason"]
-                        continue
-                    verdict, *reasons = row["reason"].split(_SEPARATOR)
-                    if verdict == "doubtful":
-                        reasons = ["depth and cameras explain the measured flow badly, and no cause was found"]
-                    outcome = outcomes[verdict]
-                    counted = summary.failed_by if outcome == "fail" else summary.flagged_by
-                    counted.update(reason.partition(":")[0] for reason in reasons)
-                    summary.outcome[outcome] += 1
-                    summary.kept += outcome == "pass"
-                    summary.kept_frames[row["fps"]] += row["num_frames"] * (outcome == "pass")
-                    decision = {"keep": outcome == "pass", "weight": 1.0, "outcome": outcome, "split": "test"}
-                    rows.append({**row, **decision, "reasons": reasons, "shard": f"shards/{row['shard']}"})
-                writer.write_table(pa.Table.from_pylist(rows, SELECTION))
-
-    files.write_whole(files.join(to, "selection.parquet"), write)
-    return summary
+    for table in shards.iter_index(to):
+        rows = []
+        for row in table.to_pylist():
+            summary.found += 1
+            summary.status[row["status"]] += 1
+            if row["status"] != "annotated":
+                summary.not_annotated = summary.not_annotated or row["reason"]
+                continue
+            verdict, *reasons = row["reason"].split(_SEPARATOR)
+            if verdict == "doubtful":
+                reasons = ["depth and cameras explain the measured flow badly, and no cause was found"]
+            outcome = outcomes[verdict]
+            counted = summary.failed_by if outcome == "fail" else summary.flagged_by
+            counted.update(reason.partition(":")[0] for reason in reasons)
+            summary.outcome[outcome] += 1
+            if outcome == "pass":
+                summary.kept += 1
+                summary.kept_frames[row["fps"]] += row["num_frames"]
+            decision = {"keep": outcome == "pass", "weight": 1.0, "outcome": outcome, "split": "test"}
+            rows.append({**row, **decision, "reasons": reasons, "shard": f"shards/{row['shard']}"})
+        yield pa.Table.from_pylist(rows, SELECTION)
 
 
-def _table(summary: Summary) -> str:
+def _format_summary(summary: Summary) -> str:
     sound, doubtful, wrong = (summary.outcome[outcome] for outcome in ("pass", "flag", "fail"))
     lines = [f"{summary.found} clips: {sound} sound, {doubtful} doubtful, {wrong} wrong"]
     if unread := summary.found - sum(summary.outcome.values()):

@@ -1,4 +1,4 @@
-"""`worldreel ablate`: the paper's ablation at any size. Each arm is an ordinary training run, measured on held-out clips.
+"""`worldreel evaluate ablate`: the paper's ablation at any size. Each arm is an ordinary training run, measured on held-out clips.
 
 What an arm decodes from the latents of held-out clips, with and without noise, is compared with their labels. From the first
 frame of each clip it also generates one, which is compared with the true clip and judged by annotators from its pixels, as in the
@@ -17,30 +17,31 @@ from typing import Any
 import cv2
 import numpy as np
 import yaml
-from matplotlib.figure import Figure  # not pyplot: it keeps global state and looks for a display
 
 from pipelines.annotate.labeler import Labeler
-from pipelines.evaluate.experiments import arms as ablation
-from pipelines.evaluate.model import measures as evaluate
-from pipelines.evaluate.model import run as model_evaluation
+from pipelines.evaluate import tables
+from pipelines.evaluate.experiments import arms
+from pipelines.evaluate.experiments.seeds import Measures, format_mean, plot
+from pipelines.evaluate.model.decoder import read_batches
+from pipelines.evaluate.model.measures import Gaussian, frechet
+from pipelines.evaluate.model.run import QUALITY, measure_clip, strip_labels
 from pipelines.recipes import AnnotateRecipe
 from pipelines.train import generate, rooms
-from pipelines.train import run as training
+from pipelines.train.run import STOPPED
 from shared import files
 from shared.clip import AnnotatedClip
 from shared.config import dump, load
 from shared.errors import InputError
+from shared.geometry import metrics
 from shared.process.clock import Clock
 from train import loop
-from train.config import LABELS, TrainRecipe
-from train.data import reader
+from train.config import TrainRecipe
 from train.data.sample import Batch, usual_device
 from train.data.stream import Stream
 from train.models import parts
 
 Run = tuple[str, int]
 """An arm and a seed."""
-Measures = dict[str, float]
 
 COLUMNS = {
     "L rgb": "diffusion_rgb",
@@ -69,7 +70,8 @@ COLUMNS = {
 }
 """Columns of the table and their measures. The first half is about held-out clips, the second about generated ones."""
 RENDERING, HOW = ("PSNR", "flow gap"), ("unrendered", "rendered", "change")
-"""The second table, of arms with a renderer: how near the video is to the true one, and to its own world (`ablation.flow_gap`)."""
+RENDERING_COLUMNS = {f"{name} {how}": f"made {name} {how}" for name in RENDERING for how in HOW}
+"""The second table, of arms with a renderer: how near the video is to the true one, and to its own world (`arms.flow_gap`)."""
 RESULT = "ablation.json"
 BASELINE = "(constant baseline)"
 """The row of a prediction that learned nothing: constant depth, a static camera and a static scene."""
@@ -79,7 +81,7 @@ def ablate(
     out: str,
     to: str,
     recipe: TrainRecipe,
-    arms: Sequence[str],
+    names: Sequence[str],
     seeds: Sequence[int],
     annotators: AnnotateRecipe,
     *,
@@ -87,16 +89,17 @@ def ablate(
     steps: int | None = None,
     at_once: int = 1,
 ) -> dict[str, Any]:
-    """Train and measure every arm with every seed. Writes `to`/ablation.md, .json and .png; returns the content of the JSON file.
+    """Trains and measures every arm of `names` with every seed. Returns the rows of the JSON file.
 
+    It writes `to`/ablation.md, .json and .png.
     `at_once` runs are trained in parallel processes, since small models leave a GPU idle. The table grows as runs end.
     `out` may be `rooms:COUNT`: these rooms are then rendered into `to`/data first, with `clips` more of them held out.
     Raises InputError for an unknown arm, and if no clip is held out.
     """
     folder = Path(to)
     out = rooms.prepare_data(out, folder, recipe.sizes[0], held_out=clips)
-    runs = {(arm, seed): ablation.recipe_of(recipe, arm, seed) for seed in seeds for arm in arms}
-    baseline = evaluate.averaged([ablation.constant_baseline(batch) for batch in _held_out(out, recipe, clips)])
+    runs = {(arm, seed): arms.recipe_of(recipe, arm, seed) for seed in seeds for arm in names}
+    baseline = metrics.average([arms.measure_baseline(batch) for batch in _read_held_out(out, recipe, clips)])
     rows: list[dict[str, Any]] = [{"arm": BASELINE, "seed": None, "measures": baseline}]
     tasks = {
         (arm, seed): partial(
@@ -106,8 +109,7 @@ def ablate(
     }
     for (arm, seed), measures in _run_tasks(runs, tasks, at_once):
         rows.append({"arm": arm, "seed": seed, "measures": measures})
-        _write(folder, rows, (BASELINE, *arms), clips)
-    _plot(folder / "ablation.png", rows, (BASELINE, *arms))
+        _write_results(folder, rows, (BASELINE, *names), clips)
     print((folder / "ablation.md").read_text())
     return {"rows": rows}
 
@@ -124,7 +126,7 @@ def _run_tasks(
         while waiting or active:
             unfinished = {*waiting, *active.values()}
             for run in list(waiting):
-                if not any(ablation.begins_with(runs[run], runs[other]) for other in unfinished):
+                if not any(arms.begins_with(runs[run], runs[other]) for other in unfinished):
                     waiting.remove(run)
                     active[pool.submit(tasks[run])] = run
             for future in wait(active, return_when=FIRST_COMPLETED).done:
@@ -138,68 +140,64 @@ def _train_and_measure(
     if (measures := _read_result(folder, recipe, clips, steps)) is not None:
         return measures
     _copy_shared_stages(folder, recipe)
-    batches = _held_out(out, recipe, clips)
+    batches = _read_held_out(out, recipe, clips)
     outcome = loop.train(recipe, out, str(folder))
     print(f"{folder.name}: {outcome.message}")
     if not outcome.finished:
-        raise SystemExit(training.STOPPED)
-    models, has_decoder = parts.load(folder / "model"), ablation.has_decoder(recipe)
+        raise SystemExit(STOPPED)
+    models, has_decoder = parts.load(folder / "model"), arms.has_decoder(recipe)
     for module in models.modules:
         module.to(usual_device())
-    chain, per_clip = Labeler(annotators, threads=1), []
-    true_features, generated_features = evaluate.Normal(), evaluate.Normal()
+    labeler, per_clip = Labeler(annotators, threads=1), []
+    true_features, generated_features = Gaussian(), Gaussian()
     for index, batch in enumerate(batches):
-        clip = ablation.continued(models, batch, steps=steps, seed=index)
+        clip = arms.generate_from(models, batch, steps=steps, seed=index)
         generate.save_clip(clip, str(folder / "generated"))
-        true_features.add(ablation.features(models, batch.rgb[0].numpy()))
-        generated_features.add(ablation.features(models, clip.rgb))
-        seen = chain(model_evaluation.pixels_only(clip), Clock())
-        of_generated = model_evaluation.judge(clip, seen)["measures"]
+        true_features.add(arms.latent_features(models, batch.rgb[0].numpy()))
+        generated_features.add(arms.latent_features(models, clip.rgb))
+        estimated = labeler(strip_labels(clip), Clock())
+        made = measure_clip(clip, estimated)["measures"]
         if not has_decoder:
-            of_generated = {name: of_generated[name] for name in of_generated if name in model_evaluation.QUALITY}
-        of_generated |= ablation.beside_truth(clip, batch, decoder=has_decoder)
+            made = {name: value for name, value in made.items() if name in QUALITY}
+        made |= arms.measure_generated(clip, batch, decoder=has_decoder)
         if models.renderer is not None:
-            soft = ablation.continued(models, batch, steps=steps, seed=index, render=False)
-            of_generated |= _by_rendering(
-                batch, (clip, seen), (soft, chain(model_evaluation.pixels_only(soft), Clock()))
-            )
-        measures = ablation.held_out(models, batch, index, decoder=has_decoder)
-        per_clip.append(measures | {f"made {name}": value for name, value in of_generated.items()})
-    means = evaluate.averaged(per_clip)
+            plain = arms.generate_from(models, batch, steps=steps, seed=index, render=False)
+            unrendered = _measure_rendering(batch, plain, labeler(strip_labels(plain), Clock()))
+            made |= _compare_rendering(_measure_rendering(batch, clip, estimated), unrendered)
+        per_clip.append(
+            arms.measure_held_out(models, batch, index, decoder=has_decoder) | metrics.prefixed("made ", made)
+        )
+    means = metrics.average(per_clip)
     if len(per_clip) > 1:
-        for name in means.keys() & {f"made {one} {how}" for one in RENDERING for how in HOW}:
+        for name in means.keys() & RENDERING_COLUMNS.values():
             means[f"{name} error"] = float(np.std([one[name] for one in per_clip], ddof=1) / len(per_clip) ** 0.5)
-        means["made latent FVD"] = evaluate.frechet(true_features, generated_features)
+        means["made latent FVD"] = frechet(true_features, generated_features)
     if has_decoder:
-        images = [ablation.maps(models, batch) for batch in batches[:: max(1, len(batches) // 4)][:4]]
+        images = [arms.draw_maps(models, batch) for batch in batches[:: max(1, len(batches) // 4)][:4]]
         cv2.imwrite(str(folder / "maps.png"), np.concatenate(images)[..., ::-1])
     record = {"recipe": dump(recipe), "clips": clips, "steps": steps, "measures": means, "each": per_clip}
     files.write_whole(str(folder / RESULT), json.dumps(record, indent=1).encode())
     return means
 
 
-def _by_rendering(batch: Batch, *clips: tuple[AnnotatedClip, AnnotatedClip]) -> Measures:
-    """Of the rendered and the unrendered clip, each with what annotators see in it."""
-    rendered, unrendered = (
-        (ablation.beside_truth(clip, batch, decoder=False)["PSNR"], ablation.flow_gap(clip, seen.key_flow))
-        for clip, seen in clips
-        if seen.key_flow is not None
-    )
-    return {
-        f"{name} {how}": value
-        for name, before, after in zip(RENDERING, unrendered, rendered)
-        for how, value in zip(HOW, (before, after, after - before))
-    }
+def _measure_rendering(batch: Batch, clip: AnnotatedClip, estimated: AnnotatedClip) -> Measures:
+    """The measures of `RENDERING` of a generated clip. `estimated` has the labels that annotators find in its frames."""
+    assert estimated.key_flow is not None
+    return arms.measure_generated(clip, batch, decoder=False) | {"flow gap": arms.flow_gap(clip, estimated.key_flow)}
 
 
-def _held_out(out: str, recipe: TrainRecipe, clips: int) -> list[Batch]:
+def _compare_rendering(rendered: Measures, unrendered: Measures) -> Measures:
+    change = {name: rendered[name] - unrendered[name] for name in RENDERING}
+    return {f"{name} {how}": one[name] for how, one in zip(HOW, (unrendered, rendered, change)) for name in RENDERING}
+
+
+def _read_held_out(out: str, recipe: TrainRecipe, clips: int) -> list[Batch]:
     """The first clips of the test split, each as a batch of one."""
     try:
         stream = Stream(out, seed=0, batch=1, sizes=recipe.sizes, splits=("test",))
     except InputError as error:
         raise InputError(f"{out}: the test split has no clip to evaluate ({error}); curate with splits.test") from None
-    count = min(clips, stream.num_clips)
-    return [reader.read(stream, out, LABELS, recipe.reading, [position]).batch for position in range(count)]
+    return list(read_batches(stream, out, recipe, clips))
 
 
 def _read_result(folder: Path, recipe: TrainRecipe, clips: int, steps: int | None) -> Measures | None:
@@ -223,7 +221,7 @@ def _copy_shared_stages(folder: Path, recipe: TrainRecipe) -> None:
     num_stages = {}
     for result in folder.parent.glob(f"*/{RESULT}"):
         other = load(TrainRecipe, yaml.safe_load(json.loads(result.read_text())["recipe"]))
-        if ablation.begins_with(recipe, other):
+        if arms.begins_with(recipe, other):
             num_stages[result.parent] = len(other.phases)
     if num_stages:
         partial_copy = folder / "checkpoints.partial"
@@ -232,57 +230,17 @@ def _copy_shared_stages(folder: Path, recipe: TrainRecipe) -> None:
         partial_copy.rename(folder / "checkpoints")
 
 
-def _write(to: Path, rows: Sequence[Mapping[str, Any]], arms: Sequence[str], clips: int) -> None:
-    """Write table and numbers of the runs that are done."""
-    by_arm = _by_arm(rows, arms)
-    with_renderer = {arm: runs for arm, runs in by_arm.items() if runs and "made PSNR change" in runs[0]}
-    lines = _table(by_arm, COLUMNS)
-    if with_renderer:
-        lines += ["", *_table(with_renderer, {f"{one} {how}": f"made {one} {how}" for one in RENDERING for how in HOW})]
-    files.write_whole(str(to / "ablation.md"), ("\n".join(lines) + "\n").encode())
+def _write_results(to: Path, rows: Sequence[Mapping[str, Any]], names: Sequence[str], clips: int) -> None:
+    """Writes table, plot and numbers of the runs that are done, with the arms in the order of `names`."""
+    by_arm = {arm: runs for arm in names if (runs := [row["measures"] for row in rows if row["arm"] == arm])}
+    page = _format_table(by_arm, COLUMNS)
+    if with_renderer := {arm: runs for arm, runs in by_arm.items() if "made PSNR change" in runs[0]}:
+        page += "\n" + _format_table(with_renderer, RENDERING_COLUMNS)
+    files.write_whole(str(to / "ablation.md"), page.encode())
     files.write_whole(str(to / "ablation.json"), json.dumps({"clips": clips, "rows": list(rows)}, indent=1).encode())
+    plot(to / "ablation.png", by_arm, COLUMNS)
 
 
-def _by_arm(rows: Sequence[Mapping[str, Any]], arms: Sequence[str]) -> dict[str, list[Measures]]:
-    return {arm: [row["measures"] for row in rows if row["arm"] == arm] for arm in arms}
-
-
-def _table(by_arm: Mapping[str, Sequence[Measures]], columns: Mapping[str, str]) -> list[str]:
-    rows = (
-        f"|{arm}|{'|'.join(_cell(runs, name) for name in columns.values())}|" for arm, runs in by_arm.items() if runs
-    )
-    return [f"|arm|{'|'.join(columns)}|", "|---" * (len(columns) + 1) + "|", *rows]
-
-
-def _cell(runs: Sequence[Measures], name: str) -> str:
-    """The mean over seeds ± half of their range; of one seed ± the standard error over its clips, where that is measured."""
-    values = [run[name] for run in runs if name in run]
-    if not values:
-        return "-"
-    spread = (max(values) - min(values)) / 2 if len(values) > 1 else runs[0].get(f"{name} error")
-    return f"{np.mean(values):.3f}" + ("" if spread is None else f" ±{spread:.3f}")
-
-
-def _plot(path: Path, rows: Sequence[Mapping[str, Any]], arms: Sequence[str]) -> None:
-    """One panel per column that has values. In it, each arm has a bar for its mean and a dot for each seed."""
-    by_arm = _by_arm(rows, arms)
-    panels = {
-        title: values
-        for title, name in COLUMNS.items()
-        if any(values := [[run[name] for run in runs if name in run] for runs in by_arm.values()])
-    }
-    across = 5
-    down = max(1, -(-len(panels) // across))
-    figure = Figure(figsize=(3 * across, 2.5 * down), dpi=80, layout="constrained")
-    for number, (title, values) in enumerate(panels.items()):
-        axis = figure.add_subplot(down, across, number + 1)
-        axis.set_title(title, fontsize=9)
-        for row, of_arm in enumerate(values):
-            if of_arm:
-                axis.barh(row, np.mean(of_arm), alpha=0.5, color=f"C{row % 10}")
-                axis.plot(of_arm, [row] * len(of_arm), "k.")
-        is_first = number % across == 0
-        axis.set_yticks(range(len(by_arm)), list(by_arm) if is_first else [""] * len(by_arm), fontsize=7)
-        axis.set_ylim(len(by_arm) - 0.4, -0.6)  # all rows of the table, also those of arms without a value
-        axis.set_xlim(left=0)
-    files.write_whole(str(path), figure.savefig)
+def _format_table(by_arm: Mapping[str, Sequence[Measures]], columns: Mapping[str, str]) -> str:
+    rows = ((arm, *(format_mean(runs, name) for name in columns.values())) for arm, runs in by_arm.items())
+    return tables.markdown(("arm", *columns), rows) + "\n"

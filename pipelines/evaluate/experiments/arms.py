@@ -8,7 +8,7 @@ from jaxtyping import Float, UInt8
 from torch import Tensor
 from torch.nn import functional as F
 
-from pipelines.evaluate.model import measures as evaluate
+from pipelines.evaluate.model.decoder import gate_scene_flow, measure_prediction
 from shared.clip import KEY_STRIDE, AnnotatedClip, Flow
 from shared.errors import InputError
 from shared.geometry import metrics, warp
@@ -21,7 +21,7 @@ from train.models import latents, pose
 from train.models.parts import Models
 from train.step import stages
 
-CLEAN, NOISY = "clean", "noisy"
+CLEAN, NOISY = "clean ", "noisy "
 """Prefixes of measures: the decoder read the latent of the true clip, or the transformer's prediction of it from a noisy one."""
 NUM_TIMES = 9
 """Each clip is denoised from so many different diffusion times."""
@@ -62,7 +62,7 @@ def has_decoder(recipe: TrainRecipe) -> bool:
 
 
 @torch.no_grad()
-def held_out(models: Models, batch: Batch, index: int, *, decoder: bool) -> dict[str, float]:
+def measure_held_out(models: Models, batch: Batch, index: int, *, decoder: bool) -> dict[str, float]:
     """Measures of one clip (a batch of one) that was not trained on. `index` determines its noise, which is the same for every arm.
 
     These are the diffusion losses and, with a `decoder`, the errors of its output. Both are means over nine diffusion times.
@@ -74,14 +74,14 @@ def held_out(models: Models, batch: Batch, index: int, *, decoder: bool) -> dict
         denoised = _denoise(models, batch, position)
         measures = {name: float(value) for name, value in denoised.losses.items()}
         if decoder:
-            measures |= _prefixed(NOISY, _errors(models, models.decoder_input(denoised.x0), labels))
+            measures |= metrics.prefixed(NOISY, _measure_latent(models, models.decoder_input(denoised.x0), labels))
         by_time.append(measures)
-    clean = _prefixed(CLEAN, _errors(models, stages.clean(models, batch), labels)) if decoder else {}
-    return clean | evaluate.averaged(by_time)
+    clean = metrics.prefixed(CLEAN, _measure_latent(models, stages.clean(models, batch), labels)) if decoder else {}
+    return clean | metrics.average(by_time)
 
 
-def constant_baseline(batch: Batch) -> dict[str, float]:
-    """The same errors for a constant depth, a camera at rest, a static world and the first frame repeated.
+def measure_baseline(batch: Batch) -> dict[str, float]:
+    """The errors of a constant depth, a camera at rest, a static world and the first frame repeated.
 
     A trained model has to beat them.
     """
@@ -93,13 +93,13 @@ def constant_baseline(batch: Batch) -> dict[str, float]:
         dynamic_logit=torch.full_like(batch.key_depth, -1.0),
         scene_flow=torch.zeros_like(batch.scene_flow),
     )
-    errors = evaluate.prediction(constant, batch)
+    errors = measure_prediction(constant, batch)
     rgb = batch.rgb[0]
     psnr = metrics.psnr(rgb[:1].expand_as(rgb[1:]), rgb[1:])
-    return _prefixed(CLEAN, errors) | _prefixed(NOISY, errors) | {"made PSNR": psnr}
+    return metrics.prefixed(CLEAN, errors) | metrics.prefixed(NOISY, errors) | {"made PSNR": psnr}
 
 
-def continued(models: Models, batch: Batch, *, steps: int | None, seed: int, render: bool = True) -> AnnotatedClip:
+def generate_from(models: Models, batch: Batch, *, steps: int | None, seed: int, render: bool = True) -> AnnotatedClip:
     """The clip that the model generates from the first frame and caption of another (a batch of one).
 
     `steps` defaults to the model's own number of sampling steps.
@@ -119,7 +119,7 @@ def continued(models: Models, batch: Batch, *, steps: int | None, seed: int, ren
     )
 
 
-def beside_truth(clip: AnnotatedClip, batch: Batch, *, decoder: bool) -> dict[str, float]:
+def measure_generated(clip: AnnotatedClip, batch: Batch, *, decoder: bool) -> dict[str, float]:
     """Errors of a generated clip against the true clip with the same first frame (a batch of one), at latent frames.
 
     They mean something only where the caption says what happens after the first frame.
@@ -130,7 +130,7 @@ def beside_truth(clip: AnnotatedClip, batch: Batch, *, decoder: bool) -> dict[st
     keys, valid = slice(None, None, KEY_STRIDE), batch.key_valid[0]
     if valid.any():
         ours, true = torch.tensor(clip.depth.z[keys])[valid], batch.key_depth[0][valid]
-        errors["true depth log-RMSE"] = metrics.depth(ours * (true / ours).median(), true)["log_rmse"]
+        errors["true depth log-RMSE"] = metrics.scaled_depth(ours, true)["log_rmse"]
     if bool(batch.has_cameras):
         world_from_generated = torch.tensor(clip.cameras.world_from_cam[keys, :3, :3])
         true_from_generated = world_from_generated.mT @ batch.world_from_cam[0, :, :3, :3].double()
@@ -149,7 +149,7 @@ def flow_gap(clip: AnnotatedClip, seen: Flow) -> float:
 
 
 @torch.no_grad()
-def features(models: Models, rgb: UInt8[np.ndarray, "T H W 3"]) -> Float[Tensor, "1 D"]:
+def latent_features(models: Models, rgb: UInt8[np.ndarray, "T H W 3"]) -> Float[Tensor, "1 D"]:
     """Features of a video for a Fréchet distance that needs no further network.
 
     They are its latents, without that of the first frame, averaged over 2 x 3 parts of the image.
@@ -159,7 +159,7 @@ def features(models: Models, rgb: UInt8[np.ndarray, "T H W 3"]) -> Float[Tensor,
 
 
 @torch.no_grad()
-def maps(models: Models, batch: Batch) -> UInt8[np.ndarray, "H W 3"]:
+def draw_maps(models: Models, batch: Batch) -> UInt8[np.ndarray, "H W 3"]:
     """An image of the middle latent frame of one clip. Columns: RGB, depth, motion mask, length of scene flow.
 
     Rows: the labels, the decoder's output for the clean latent, and for the latent that the transformer predicts from a noisy one.
@@ -169,7 +169,7 @@ def maps(models: Models, batch: Batch) -> UInt8[np.ndarray, "H W 3"]:
         stages.clean(models, on_device),
         models.decoder_input(_denoise(models, on_device, position=3).x0),  # from time 181 of 1000
     )
-    predictions = [evaluate.gated(models.dpt(latent)).cpu() for latent in latents]
+    predictions = [gate_scene_flow(models.dpt(latent)).cpu() for latent in latents]
     rows = [
         (batch.key_depth, batch.dynamic.float(), batch.scene_flow),
         *((one.depth, one.dynamic_logit.sigmoid(), one.scene_flow) for one in predictions),
@@ -191,13 +191,9 @@ def _denoise(models: Models, batch: Batch, position: int) -> stages.Denoised:
     return stages.denoise(Generator(caption_dropout=0, image_dropout=0), models, batch, noise)
 
 
-def _errors(models: Models, latent: Tensor, labels: Batch) -> dict[str, float]:
+def _measure_latent(models: Models, latent: Tensor, labels: Batch) -> dict[str, float]:
     """Errors of the decoder's output for a latent; `labels` are on the CPU."""
-    return evaluate.prediction(evaluate.gated(models.dpt(latent).cpu()), labels)
-
-
-def _prefixed(prefix: str, measures: dict[str, float]) -> dict[str, float]:
-    return {f"{prefix} {name}": value for name, value in measures.items()}
+    return measure_prediction(gate_scene_flow(models.dpt(latent).cpu()), labels)
 
 
 def _phases(base: TrainRecipe, stage: Stage, name: str) -> list[Phase]:

@@ -1,6 +1,6 @@
-"""`worldreel sweep`: do stricter thresholds on label errors give a better model? It selects, trains and measures once per point.
+"""`worldreel evaluate sweep`: do stricter thresholds on label errors give a better model?
 
-Every point of the sweep is a folder with its selection, its training run and, when it is done, its result. The same command
+Every point of the sweep selects, trains and measures, in a folder that holds its selection, run and result. The same command
 continues an interrupted sweep. All points are measured on the same held-out clips, on which none is trained.
 """
 
@@ -15,15 +15,16 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
-from matplotlib.figure import Figure  # not pyplot: it keeps global state and looks for a display
 from pydantic import Field, model_validator
 
 from curate import select
 from curate.checks import Checks
 from curate.config import CurateRecipe, Report, Splits
-from pipelines.evaluate.model import held_out as measuring
-from pipelines.evaluate.thresholds.strictness import tightened
-from pipelines.train import run as training
+from pipelines.evaluate import tables
+from pipelines.evaluate.experiments.seeds import format_mean, plot
+from pipelines.evaluate.model import decoder
+from pipelines.evaluate.thresholds.strictness import tighten
+from pipelines.train.run import train
 from shared import files, shards
 from shared.config import Config, dump, load
 from shared.errors import InputError
@@ -42,8 +43,16 @@ SHORT = TINY.model_copy(
 )
 """Trains only the decoder, on clean latents: of all parts it learns fastest, and depends most on the labels."""
 
-
-HIGHER_IS_BETTER = ("mask IoU", "d1.25 scaled")
+MEASURES = {
+    "depth log-RMSE scaled": "↓",
+    "d1.25 scaled": "↑",
+    "camera position": "↓",
+    "camera angle": "↓",
+    "mask IoU": "↑",
+    "scene flow moving": "↓",
+    "scene flow static": "↓",
+}
+"""The errors of the decoder that are reported, with the direction in which each is better."""
 
 
 class SweepRecipe(Config):
@@ -117,17 +126,17 @@ def points(recipe: SweepRecipe) -> list[Point]:
 def _curate_recipe(recipe: SweepRecipe, point: Point) -> CurateRecipe:
     overrides = [f"{path}={'null' if value is None else value}" for path, value in point.varied.items()]
     chosen = load(CurateRecipe, recipe.curate, overrides)
-    return chosen.model_copy(update={"checks": tightened(chosen.checks, 0.0 if point.control else point.strictness)})
+    return chosen.model_copy(update={"checks": tighten(chosen.checks, 0.0 if point.control else point.strictness)})
 
 
 def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
-    """Run all points that are not done, and write and print a table and a plot. Returns one row per point.
+    """Runs all points that are not done, and writes and prints a table and a plot. Returns one row per point.
 
     Raises InputError if `folder` holds another sweep, or if no clip is held out.
     """
     root = Path(folder)
     _check_definition(root, out, recipe)
-    held_out = _held_out(out, root, recipe)
+    held_out = _select_held_out(out, root, recipe)
     results: list[dict[str, Any]] = []
     for number, point in enumerate(points(recipe)):
         place = root / "points" / f"{number:03d}"
@@ -135,9 +144,8 @@ def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
             result = _run_point(out, place, point, recipe, held_out, results)
             files.write_whole(str(place / "result.json"), (json.dumps(result, indent=1) + "\n").encode())
         results.append(json.loads((place / "result.json").read_text()))
-        files.write_whole(str(root / "table.md"), (_table(results) + "\n").encode())
-        _plot(root / "sweep.png", results)
-    print(_table(results))
+        _write_results(root, results)
+    print((root / "table.md").read_text(), end="")
     print(f"{root / 'table.md'}  {root / 'sweep.png'}")
     return results
 
@@ -169,7 +177,7 @@ def _fingerprint(out: str) -> str:
     return digest.hexdigest()
 
 
-def _held_out(out: str, root: Path, recipe: SweepRecipe) -> pa.Table:
+def _select_held_out(out: str, root: Path, recipe: SweepRecipe) -> pa.Table:
     """The clips that every point is measured on, as the validation split."""
     if recipe.held_out:
         keep_all = CurateRecipe(checks=Checks(**dict.fromkeys(Checks.model_fields)), duplicates=None)
@@ -202,7 +210,7 @@ def _with_split(table: pa.Table, split: str) -> pa.Table:
 def _run_point(
     out: str, place: Path, point: Point, recipe: SweepRecipe, held_out: pa.Table, done: list[dict[str, Any]]
 ) -> dict[str, Any]:
-    """Select, train, measure. If an earlier point has the same selection and seed, its result is copied."""
+    """Selects, trains and measures one point. If an earlier point has the same selection and seed, its result is copied."""
     curate = _curate_recipe(recipe, point)
     kept = _select(out, curate, place / "curated")
     is_held_out = pc.is_in(kept["source"], value_set=pc.unique(held_out["source"]))  # pyright: ignore[reportAttributeAccessIssue]
@@ -214,22 +222,22 @@ def _run_point(
         return row | {"note": "no clip is kept"}
     both = pa.concat_tables([kept, held_out]).cast(SELECTION.with_metadata(curate.pixels.metadata()))
     files.write_whole(str(place / "selection.parquet"), lambda file: pq.write_table(both, file, compression="zstd"))
-    train = recipe.train.model_copy(update={"seed": point.seed, "shards_elsewhere": True})
-    selection = Stream(kept, sizes=train.sizes).hash
+    training = recipe.train.model_copy(update={"seed": point.seed, "shards_elsewhere": True})
+    selection = Stream(kept, sizes=training.sizes).hash
     for other in done:
         if (other.get("selection"), other["seed"]) == (selection, point.seed):
             same = {name: other[name] for name in ("run", "measures", "selection", "held_out")}
             return row | same | {"note": f"the selection of {other['label']}"}
-    training.train(str(place), str(place / "run"), train)
-    test_clips = held_out.cast(
-        SELECTION
-    )  # without the pixel filter, so that all points are measured on the same pixels
-    measures = measuring.measure(place / "run" / "model", train, str(place), test_clips, recipe.held_out_clips)
+    train(str(place), str(place / "run"), training)
+    # `SELECTION` has no pixel filter, so all points are measured on the same pixels.
+    stream = Stream(held_out.cast(SELECTION), seed=0, batch=1, sizes=training.sizes, splits=("validation",))
+    batches = decoder.read_batches(stream, str(place), training, recipe.held_out_clips)
+    errors = decoder.measure_held_out(place / "run" / "model", training, batches)
     return row | {
         "run": str((place / "run").relative_to(place.parent.parent)),
         "selection": selection,
         "held_out": min(recipe.held_out_clips, len(held_out)),
-        "measures": measures,
+        "measures": {name: errors[name] for name in MEASURES if name in errors},
     }
 
 
@@ -244,54 +252,19 @@ def _draw(table: pa.Table, number: int, seed: int) -> pa.Table:
     return table.take(pa.array(np.sort(rng.choice(len(table), min(number, len(table)), replace=False))))
 
 
-def _table(results: list[dict[str, Any]]) -> str:
-    """A row for each set of thresholds, with the mean over seeds and ± half of their range."""
-    names = _measure_names(results)
-    arrows = [f"{name} {'↑' if name in HIGHER_IS_BETTER else '↓'}" for name in names]
-    header = ("thresholds", "training clips", "seeds", *arrows, "")
-    lines = [header, ("---",) * len(header)]
-    for label, rows in _by_label(results).items():
-        cells = [_cell([row["measures"][name] for row in rows if name in row["measures"]]) for name in names]
-        lines.append((label, str(rows[0]["clips"]), str(len(rows)), *cells, rows[0].get("note", "")))
-    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
-
-
-def _cell(values: list[float]) -> str:
-    if not values:
-        return "–"
-    spread = f" ± {(max(values) - min(values)) / 2:.2g}" if len(values) > 1 else ""
-    return f"{np.mean(values):.3g}{spread}"
-
-
-def _plot(path: Path, results: list[dict[str, Any]]) -> None:
-    """One panel per measure. In it, each set of thresholds has a point for the mean over seeds and a line for their range."""
-    groups = _by_label(results)
-    names = ["training clips", *_measure_names(results)]
-    columns = min(4, len(names))
-    rows = -(-len(names) // columns)
-    figure = Figure(figsize=(3.4 * columns, 2.8 * rows + 0.3 * max(map(len, groups)) / 4), layout="constrained")
-    for panel, name in enumerate(names):
-        axis = figure.add_subplot(rows, columns, panel + 1)
-        for x, group in enumerate(groups.values()):
-            values = [row["clips"] if panel == 0 else row["measures"].get(name) for row in group]
-            values = [value for value in values if value is not None]
-            if values:
-                axis.plot([x, x], [min(values), max(values)], color="tab:blue", alpha=0.4, linewidth=4)
-                axis.plot(x, np.mean(values), "o", color="tab:blue")
-        better = "" if panel == 0 else f" ({'higher' if name in HIGHER_IS_BETTER else 'lower'} is better)"
-        axis.set_title(name + better, fontsize=8)
-        axis.set_xticks(range(len(groups)), list(groups), rotation=30, ha="right", fontsize=7)
-        axis.tick_params(axis="y", labelsize=7)
-        axis.grid(axis="y", alpha=0.3)
-    files.write_whole(str(path), lambda file: figure.savefig(file, dpi=110))
-
-
-def _measure_names(results: list[dict[str, Any]]) -> list[str]:
-    return list(dict.fromkeys(name for row in results for name in row["measures"]))
-
-
-def _by_label(results: list[dict[str, Any]]) -> dict[str, list[dict[str, Any]]]:
+def _write_results(root: Path, results: list[dict[str, Any]]) -> None:
+    """Writes the plot and the table, which has a row for each set of thresholds."""
     groups: dict[str, list[dict[str, Any]]] = {}
     for row in results:
         groups.setdefault(row["label"], []).append(row)
-    return groups
+    runs = {label: [row["measures"] | {"clips": row["clips"]} for row in rows] for label, rows in groups.items()}
+    titles = {
+        f"{name} {arrow}": name for name, arrow in MEASURES.items() if any(name in r["measures"] for r in results)
+    }
+    lines = []
+    for label, rows in groups.items():
+        means = (format_mean(runs[label], name) for name in titles.values())
+        lines.append((label, rows[0]["clips"], len(rows), *means, rows[0].get("note", "")))
+    table = tables.markdown(("thresholds", "training clips", "seeds", *titles, ""), lines)
+    files.write_whole(str(root / "table.md"), (table + "\n").encode())
+    plot(root / "sweep.png", runs, {"training clips": "clips", **titles})

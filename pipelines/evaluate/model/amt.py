@@ -47,7 +47,7 @@ class AMT(nn.Module):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "AMT":
-        """The official `amt-s.pth`, or its state dict."""
+        """Loads the official `amt-s.pth`, or its state dict."""
         state, name = read_state_dict(weights)
         return load_strictly(self, state.get("state_dict", state), name)
 

@@ -43,7 +43,7 @@ class ViT(nn.Module):
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "ViT":
-        """The official file, or its state dict."""
+        """Loads the official file, or its state dict."""
         return load_strictly(self, *read_state_dict(weights))
 
     def forward(self, image: Float[Tensor, "B 3 H W"]) -> Float[Tensor, "B C"]:

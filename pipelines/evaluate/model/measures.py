@@ -4,8 +4,8 @@ The caller provides the networks (features of frames, frames between frames); no
 Convention: features have one row for each frame; flow is in pixels; lengths are in units of the clip's median depth.
 """
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from itertools import pairwise
 
 import numpy as np
@@ -18,20 +18,18 @@ from shared import camera
 from shared.clip import KEY_STRIDE, AnnotatedClip
 from shared.errors import InputError
 from shared.geometry import align, metrics, warp
-from train.config import LatentConfig
-from train.data.sample import Batch, Predicted
-from train.models import latents, outputs, pose
+from train.models import outputs
 
-MIN_KNOWN = 0.5
+MIN_DEPTH_SHARE = 0.5
 """Object motion is unknown if the share of pixels with depth is smaller."""
 MIN_CAMERA_PATH = 0.02
 """Length of the camera's path, in median depths, below which the camera counts as static."""
 MAX_FLOW_GAP = 0.01
-"""In image diagonals; see `signatures`."""
+"""The largest `flow_gap` of a consistent clip, in image diagonals; see `find_signatures`."""
 MAX_DEPTH_GAP = 0.05
-"""Relative; see `signatures`."""
+"""The largest `depth_gap` of a consistent clip; see `find_signatures`."""
 MAX_LEAK = 0.2
-"""See `outputs.scene_flow_leak`."""
+"""The most scene flow that static pixels may have; see `outputs.scene_flow_leak`."""
 
 Frames = UInt8[np.ndarray, "T H W 3"]
 Features = Float[Tensor, "T D"]
@@ -108,7 +106,7 @@ def is_object_dynamic(clip: AnnotatedClip) -> bool | None:
     if clip.depth is None or clip.cameras is None or clip.flow is None:
         return None
     remainder, known = object_flow(clip)
-    if known.size == 0 or known.mean() < MIN_KNOWN:
+    if known.size == 0 or known.mean() < MIN_DEPTH_SHARE:
         return None
     return is_dynamic(sum_between_sampled(remainder, clip.flow.forward, clip.fps))
 
@@ -138,7 +136,7 @@ def smoothness(rgb: Frames, interpolate: Interpolator) -> float:
     return float((255 - np.abs(interpolate(even).astype(np.float64) - odd.astype(np.float64)).mean()) / 255)
 
 
-class Normal:
+class Gaussian:
     """Mean and covariance of features that are added in parts and not kept in memory."""
 
     def __init__(self) -> None:
@@ -158,7 +156,7 @@ class Normal:
         return self.scatter / (self.count - 1)
 
 
-def frechet(real: Normal, generated: Normal) -> float:
+def frechet(real: Gaussian, generated: Gaussian) -> float:
     """Fréchet distance of two sets of features (FID, FVD). Few samples bias it upwards, so report their number.
 
     |μ - μ'|² + Tr(Σ + Σ' - 2 (Σ Σ')^½); the trace of the root is the sum of the roots of the eigenvalues of Σ^½ Σ' Σ^½.
@@ -175,7 +173,7 @@ def frechet(real: Normal, generated: Normal) -> float:
     return max(0.0, float(distance))  # with fewer samples than features, the roots of rounding errors add up
 
 
-def geometry(clip: AnnotatedClip, reference: AnnotatedClip) -> dict[str, float]:
+def measure_geometry(clip: AnnotatedClip, reference: AnnotatedClip) -> dict[str, float]:
     """Errors of a generated clip's depth and cameras against `reference`, the same clip with labels estimated from its pixels.
 
     Depth is compared after the clip's median scale, and after a scale and shift (`_fitted`); cameras after a similarity: ATE, and
@@ -192,7 +190,7 @@ def geometry(clip: AnnotatedClip, reference: AnnotatedClip) -> dict[str, float]:
     if not both.any():
         raise InputError(f"{clip.id}: clip and reference share no pixel with valid depth")
     ours, theirs = torch.tensor(clip.depth.z)[both].double(), torch.tensor(reference.depth.z)[both].double()
-    scaled = metrics.depth(ours * align.median_scale(ours, theirs), theirs)
+    scaled = metrics.scaled_depth(ours, theirs)
     stride = max(1, len(ours) // 100_000)
     scale, shift = align.lad_scale_shift(ours[::stride], theirs[::stride])
     fitted = metrics.depth(ours * scale + shift, theirs)
@@ -214,55 +212,6 @@ def geometry(clip: AnnotatedClip, reference: AnnotatedClip) -> dict[str, float]:
     }
 
 
-@torch.no_grad()
-def round_trip(vae: latents.VideoVAE, batch: Batch, config: LatentConfig) -> dict[str, float]:
-    """Errors of depth and flow after the geometry video of one clip (a batch of one) went through the VAE and back.
-
-    AbsRel of depth and end-point error of flow in pixels, over pixels with valid depth. `limit` is the error without the VAE, which
-    comes from clipping the video's ranges.
-    """
-    video, ranges = latents.geometry_video(batch, config)
-    decoded = latents.decode(vae, latents.encode(vae, video).mean)
-    valid, errors = batch.depth_valid, {}
-    for suffix, frames in (("", decoded), (" limit", video)):
-        depth, flow = latents.depth_and_flow(frames, ranges)
-        errors[f"AbsRel{suffix}"] = float(((depth - batch.depth).abs() / batch.depth)[valid].mean())
-        errors[f"EPE{suffix}"] = float((flow - batch.flow).norm(dim=-1)[valid[:, :-1]].mean())
-    return errors
-
-
-def gated(predicted: Predicted) -> Predicted:
-    """The prediction with scene flow set to 0 where the motion mask is static (equation 5)."""
-    return replace(predicted, scene_flow=predicted.scene_flow * (predicted.dynamic_logit > 0)[..., None])
-
-
-def prediction(predicted: Predicted, batch: Batch) -> dict[str, float]:
-    """Errors of the decoder's output for one clip (a batch of one) against its labels, in units of the scene.
-
-    Depth is measured as it is, and after the clip's median scale; cameras relative to the first, angles in degrees; scene flow over
-    moving, static and all pixels. Measures whose label the clip lacks are left out.
-    """
-    errors: dict[str, float] = {}
-    valid = batch.key_valid
-    if valid.any():
-        ours, true = predicted.depth[valid], batch.key_depth[valid]
-        scaled = metrics.depth(ours * (true / ours).median(), true)
-        errors["depth log-RMSE"] = metrics.depth(ours, true)["log_rmse"]
-        errors |= {"depth log-RMSE scaled": scaled["log_rmse"], "d1.25 scaled": scaled["delta_1"]}
-    if bool(batch.has_cameras):
-        world_from_cam, _ = pose.decode(predicted.camera, *batch.key_depth.shape[-2:])
-        true_from_predicted = (camera.invert(world_from_cam) @ batch.world_from_cam)[0, 1:].double()
-        if valid.any():
-            errors["points"] = float((predicted.points - batch.points).norm(dim=-1)[valid].mean())
-        errors["camera position"] = float(true_from_predicted[:, :3, 3].norm(dim=-1).mean())
-        errors["camera angle"] = float(metrics.angle_deg(true_from_predicted[:, :3, :3]).mean())
-    if bool(batch.has_motion):
-        errors["mask IoU"] = metrics.mask(predicted.dynamic_logit > 0, batch.dynamic)["iou"]
-    distance, known = (predicted.scene_flow - batch.scene_flow).norm(dim=-1), batch.scene_flow_valid
-    regions = {"moving": known & batch.dynamic, "static": known & ~batch.dynamic, "all": known}
-    return errors | {f"scene flow {name}": float(distance[part].mean()) for name, part in regions.items() if part.any()}
-
-
 @dataclass(frozen=True, kw_only=True)
 class Signatures:
     """Which of the three known failures a clip shows, and the measures that decide it."""
@@ -276,7 +225,7 @@ class Signatures:
     """Static pixels have scene flow."""
 
 
-def signatures(clip: AnnotatedClip) -> Signatures:
+def find_signatures(clip: AnnotatedClip) -> Signatures:
     """Looks for the known failures in a clip. Raises InputError unless it has depth, cameras, flow, key flow and motion.
 
     `flow_gap` is the median of |π(P + F3d) - (u + F2d)| over key pairs, in image diagonals; `depth_gap` the median relative
@@ -306,22 +255,7 @@ def signatures(clip: AnnotatedClip) -> Signatures:
     )
 
 
-def table(rows: Mapping[str, Mapping[str, float]], columns: Sequence[str]) -> str:
-    """A Markdown table with a row for each model, as in the paper; a dash where a measure is missing."""
-    lines = [f"|method|{'|'.join(columns)}|", "|---" * (len(columns) + 1) + "|"]
-    for name, measures in rows.items():
-        cells = (f"{measures[column]:.3f}" if column in measures else "-" for column in columns)
-        lines.append(f"|{name}|{'|'.join(cells)}|")
-    return "\n".join(lines)
-
-
-def averaged(clips: Sequence[Mapping[str, float]]) -> dict[str, float]:
-    """The mean of every measure over the clips that have it."""
-    names = dict.fromkeys(name for clip in clips for name in clip)
-    return {name: float(np.mean([clip[name] for clip in clips if name in clip])) for name in names}
-
-
-def video_quality(
+def measure_quality(
     clip: AnnotatedClip,
     *,
     image: UInt8[np.ndarray, "H W 3"] | None = None,
@@ -362,7 +296,7 @@ def _scene_flow_leak(clip: AnnotatedClip, unit: float) -> float:
 
 
 def _key_gaps(clip: AnnotatedClip) -> tuple[float, float]:
-    """The `flow_gap` and `depth_gap` of `signatures`."""
+    """The `flow_gap` and `depth_gap` of `find_signatures`."""
     assert clip.depth is not None
     assert clip.cameras is not None
     assert clip.motion is not None

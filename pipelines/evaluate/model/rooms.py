@@ -32,22 +32,22 @@ class Score:
     first_half: float
     second_half: float
     copied_first_half: float
-    """The same for a video that repeats the given frame."""
+    """The PSNR of a video that repeats the given frame."""
     copied_second_half: float
     edges: float
     """Mean difference between neighboring pixels, as a share of the true clip's: below 1 is softer."""
     mask_iou: float
-    """At every fourth frame."""
+    """The IoU of the dynamic masks of the latent frames."""
     mask_iou_of_all: float
-    """At all frames."""
+    """The IoU of the dynamic masks of all frames."""
     depth_log_rmse: float
-    """After alignment by one scale per clip."""
+    """The error of depth after alignment by one scale per clip."""
     scene_flow: float
     """The error of the objects' scene flow over four frames, relative to its length. Predicting no motion gives 1."""
     camera_deg: float
     """Error of the last camera's rotation."""
     still_camera_deg: float
-    """The same for a camera that does not rotate, which is the mean of the training data."""
+    """The rotation error of a camera that does not rotate, which is the mean of the training data."""
     obeys: float
     """1 if a prompt with the opposite camera motion gives a video closer to the room filmed that way; nan for a static camera."""
     object_obeys: float = float("nan")
@@ -55,11 +55,11 @@ class Score:
     others_px: float = float("nan")
     """How many pixels the other dynamic objects then deviate, from the first frame to the last. The ground truth is 0."""
     rest_px: float = float("nan")
-    """The same for the static pixels."""
+    """How many pixels the static scene then deviates."""
 
 
 def score(generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndarray, AnnotatedClip] | None) -> Score:
-    """`opposite`: frames generated for the opposite camera motion, and the true clip of it."""
+    """Scores a generated room. `opposite` has the frames generated for the opposite camera motion, and their true clip."""
     half = len(true.rgb) // 2 + 1
     copied = np.broadcast_to(true.rgb[:1], true.rgb.shape)
     keys = slice(None, None, KEY_STRIDE)
@@ -85,23 +85,23 @@ def score(generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndar
     )
 
 
-def redirected(
+def score_reversed_object(
     generated: AnnotatedClip, other: AnnotatedClip, true: AnnotatedClip, true_other: AnnotatedClip
 ) -> dict[str, float]:
-    """`other` is generated from the same frame, but its caption reverses the direction of instance 1."""
+    """Scores `other`, which is generated from the same frame with a caption that reverses the direction of instance 1."""
     ids, other_ids = (clip.motion.instances[:-1:KEY_STRIDE] for clip in (true, true_other))
 
-    def apart(one: AnnotatedClip, another: AnnotatedClip, where: Bool[np.ndarray, "Q H W"]) -> float:
+    def flow_distance(one: AnnotatedClip, another: AnnotatedClip, where: Bool[np.ndarray, "Q H W"]) -> float:
         """The median distance between their flows, summed over every fourth frame."""
         distances = np.linalg.norm(one.key_flow.forward - another.key_flow.forward, axis=-1)
         medians = [np.median(distance[here]) for distance, here in zip(distances, where) if here.any()]
         return float(np.sum(medians)) if medians else float("nan")
 
-    turned, same = (ids == 1) & (other_ids == 1), ids == other_ids
+    reversed_, same = (ids == 1) & (other_ids == 1), ids == other_ids
     return {
-        "object_obeys": float(apart(other, true_other, turned) < apart(other, true, turned)),
-        "others_px": apart(generated, other, same & (ids > 1)),
-        "rest_px": apart(generated, other, same & (ids == 0)),
+        "object_obeys": float(flow_distance(other, true_other, reversed_) < flow_distance(other, true, reversed_)),
+        "others_px": flow_distance(generated, other, same & (ids > 1)),
+        "rest_px": flow_distance(generated, other, same & (ids == 0)),
     }
 
 
@@ -110,7 +110,7 @@ def _iou(generated: Bool[np.ndarray, "T H W"], true: Bool[np.ndarray, "T H W"]) 
 
 
 def _scene_flow_error(generated: AnnotatedClip, true: AnnotatedClip, scale: float) -> float:
-    """Over the pixels that move in both clips; nan if there are none."""
+    """The relative error of scene flow over the pixels that move in both clips; nan if there are none."""
     moves = (generated.motion.dynamic & true.motion.dynamic)[:-1:KEY_STRIDE]
     steps, true_steps = (clip.motion.key_scene_flow[moves] for clip in (generated, true))
     length = np.linalg.norm(true_steps, axis=-1).sum()
@@ -130,7 +130,7 @@ def _angle(rotation: Float64[np.ndarray, "3 3"]) -> float:
 
 
 def evaluate(run: str | None, to: str, *, count: int = 50, render: bool = True) -> dict[str, float]:
-    """Write the mean scores of held-out rooms to `to`/scores.json, the first rooms to clips.png and, moving, to clips.webp."""
+    """Writes the mean scores of held-out rooms to `to`/scores.json, the first rooms to clips.png and, moving, to clips.webp."""
     generate, scores, shown = generator(run, render=render), [], []
     room = partial(rooms.clip, **size_of(run).model_dump())
     for number in HELD_OUT[:count]:
@@ -139,8 +139,8 @@ def evaluate(run: str | None, to: str, *, count: int = 50, render: bool = True) 
         if true_opposite.caption != true.caption:
             opposite = generate(true.rgb[0], true_opposite.caption).rgb, true_opposite
         true_other = room(number, reverse="object")
-        turned = redirected(generated, generate(true.rgb[0], true_other.caption), true, true_other)
-        scores.append(replace(score(generated, true, opposite), **turned))
+        of_object = score_reversed_object(generated, generate(true.rgb[0], true_other.caption), true, true_other)
+        scores.append(replace(score(generated, true, opposite), **of_object))
         if len(shown) < SHOWN:
             shown.append((generated, true))
     means = {f.name: float(np.nanmean([getattr(one, f.name) for one in scores])) for f in fields(Score)}
@@ -149,7 +149,7 @@ def evaluate(run: str | None, to: str, *, count: int = 50, render: bool = True) 
     folder.mkdir(parents=True, exist_ok=True)
     (folder / "scores.json").write_text(json.dumps({"rooms": count} | means | released, indent=1))
     rows = [_draw_row(*pair) for pair in shown]
-    cv2.imwrite(str(folder / "clips.png"), np.concatenate([_titles(rows[0].shape[1]), *rows])[..., ::-1])
+    cv2.imwrite(str(folder / "clips.png"), np.concatenate([_draw_titles(rows[0].shape[1]), *rows])[..., ::-1])
     _animate(shown, folder / "clips.webp")
     return means
 
@@ -171,15 +171,15 @@ def _draw_row(generated: AnnotatedClip, true: AnnotatedClip) -> UInt8[np.ndarray
     scale = np.median(true.depth.z / generated.depth.z)
     depths = [(z - nearest) / (farthest - nearest) for z in (generated.depth.z[0] * scale, true.depth.z[0])]
     masks = [clip.motion.dynamic[-1].astype(float) for clip in (generated, true)]
-    panels = [true.rgb[0], *generated.rgb[keys], *true.rgb[keys], *map(_colored, depths), *map(_colored, masks)]
+    panels = [true.rgb[0], *generated.rgb[keys], *true.rgb[keys], *map(_colorize, depths), *map(_colorize, masks)]
     return np.concatenate([np.pad(panel, ((0, 2), (0, 2), (0, 0)), constant_values=255) for panel in panels], 1)
 
 
-def _colored(values: np.ndarray) -> UInt8[np.ndarray, "H W 3"]:
+def _colorize(values: np.ndarray) -> UInt8[np.ndarray, "H W 3"]:
     return cv2.applyColorMap((values.clip(0, 1) * 255).astype(np.uint8), cv2.COLORMAP_TURBO)[..., ::-1]
 
 
-def _titles(width: int) -> UInt8[np.ndarray, "20 w 3"]:
+def _draw_titles(width: int) -> UInt8[np.ndarray, "20 w 3"]:
     """A strip with the titles of the 13 columns."""
     strip, column = np.full((20, width, 3), 255, np.uint8), width // 13
     for number, title in ((0, "given"), (1, "generated"), (5, "true"), (9, "depth, true"), (11, "mask, true")):

@@ -7,7 +7,7 @@ import glob
 import itertools
 import json
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any
@@ -18,33 +18,32 @@ from torch import Tensor
 
 from pipelines.annotate.labeler import Labeler
 from pipelines.engine.progress import number
-from pipelines.evaluate.model import judges, networks
-from pipelines.evaluate.model import measures as evaluate
+from pipelines.evaluate import tables
+from pipelines.evaluate.model import decoder, measures, networks, published
 from pipelines.recipes import AnnotateRecipe
 from pipelines.sources import VIDEO_SUFFIXES
 from shared import files, shards, video
 from shared.clip import AnnotatedClip, Clip
 from shared.errors import InputError
+from shared.geometry import metrics
 from shared.process.clock import Clock
 from shared.video import photo
 from train.config import LATENT, TrainRecipe
-from train.data import reader
 from train.data.stream import Stream
 from train.models import parts
 
 QUALITY = ("dynamic", "object dynamic", "m.s.", "i2v-s", "i2v-b", "s.c.", "b.c.", "FVD", "FID")
-"""Table 1. `dynamic` is VBench's rule applied to the recipe's flow; VBench itself uses RAFT. `object dynamic` and background
-consistency are not in the paper."""
+"""The columns of the paper's Table 1. `dynamic` is VBench's rule applied to the recipe's flow; VBench itself uses RAFT.
+`object dynamic` and background consistency are not in the paper."""
 GEOMETRY = ("log_rmse", "delta_1.25", "ate", "rte", "rre_deg", "length", "rotation_deg")
-"""Table 2."""
+"""The columns of the paper's Table 2."""
 _PARTIAL = ".partial.jsonl"
 SIGNATURES = ("static_collapse", "geometric_inconsistency", "camera_scene_confusion")
 
 
 @dataclass(frozen=True, kw_only=True)
 class Networks:
-    """Paths of networks, published files (see `pipelines.evaluate.model.judges`) or others (see
-    `pipelines.evaluate.model.networks`), and what they are applied to.
+    """The paths of networks, in the formats of `published` or of `networks`, and what they are applied to.
 
     Networks that are not given are those that `worldreel weights fetch --recipe evaluate` downloaded.
     """
@@ -76,7 +75,7 @@ class Networks:
 def evaluate_model(
     generated: Sequence[str], recipe: AnnotateRecipe, json_: str | None = None, *, options: Networks | None = None
 ) -> dict[str, Any]:
-    """Measure every clip of some folders and print the paper's tables, with a row per folder, or per clip if there is one folder.
+    """Measures every clip of some folders and prints the paper's tables, with a row per folder, or per clip if there is one folder.
 
     A folder holds shards that `worldreel generate` wrote, or videos of any model. The recipe's annotators label the pixels alone;
     their labels are the reference. With `json_` the numbers of each clip are saved at once, and an interrupted call continues.
@@ -86,27 +85,29 @@ def evaluate_model(
     # all paths are opened before the first clip is measured, so that a wrong one is refused at once
     distances, quality_networks = _load_distances(options), _load_quality_networks(options)
     clips_of = {folder: _read_clips(folder) for folder in generated}
-    chain, finished = Labeler(recipe, threads=1), _read_partial(json_)
+    labeler, finished = Labeler(recipe, threads=1), _read_partial(json_)
     results: dict[str, Any] = {}
     for folder, clips in clips_of.items():
         measured: dict[str, Any] = {}
-        normals = {name: evaluate.Normal() for name in distances}
+        gaussians = {name: measures.Gaussian() for name in distances}
         for clip in clips:
             key = json.dumps([folder, clip.id])
             if key not in finished:
                 image = None if options.images is None else _find_image(options.images, clip.id)
-                finished[key] = judge(clip, chain(pixels_only(clip), Clock()), image=image, **quality_networks)
+                finished[key] = measure_clip(
+                    clip, labeler(strip_labels(clip), Clock()), image=image, **quality_networks
+                )
                 _append_partial(json_, key, finished[key])
             measured[clip.id] = finished[key]
             for name, distance in distances.items():
-                normals[name].add(distance.features(clip.rgb))
-        total = evaluate.averaged([clip["measures"] for clip in measured.values()])
-        total |= {name: evaluate.frechet(distance.real, normals[name]) for name, distance in distances.items()}
+                gaussians[name].add(distance.features(clip.rgb))
+        total = metrics.average([clip["measures"] for clip in measured.values()])
+        total |= {name: measures.frechet(distance.real, gaussians[name]) for name, distance in distances.items()}
         results[folder] = {"clips": measured, "total": total}
     _print_tables(results)
     for name, distance in distances.items():
         print(f"{name}: {distance.note}")
-    _print_judges(options, recipe)
+    _print_networks(options, recipe)
     _print_refusals(results)
     if json_ is not None:
         files.write_whole(json_, json.dumps(results, indent=2).encode())
@@ -115,8 +116,15 @@ def evaluate_model(
 
 
 def add_fetched(options: Networks) -> Networks:
-    """Fill in the published networks that are on this machine, where none is given."""
-    return replace(options, **{name: j.find() for name, j in judges.JUDGES.items() if getattr(options, name) is None})
+    """Fills in the published networks that are on this machine, where none is given."""
+    return replace(
+        options, **{name: j.find() for name, j in published.NETWORKS.items() if getattr(options, name) is None}
+    )
+
+
+def format_table(rows: Mapping[str, Mapping[str, float]], columns: Sequence[str]) -> str:
+    """A Markdown table with a row for each model, as in the paper."""
+    return tables.markdown(("method", *columns), ((name, *tables.cells(row, columns)) for name, row in rows.items()))
 
 
 def _print_tables(results: dict[str, Any]) -> None:
@@ -125,7 +133,7 @@ def _print_tables(results: dict[str, Any]) -> None:
         (result,) = results.values()
         rows = {name: clip["measures"] for name, clip in result["clips"].items()} | {"mean": result["total"]}
     for columns in (QUALITY, GEOMETRY, SIGNATURES):
-        print(evaluate.table(rows, columns), end="\n\n")
+        print(format_table(rows, columns), end="\n\n")
     clips = [clip for result in results.values() for clip in result["clips"].values()]
     count = sum("log_rmse" in clip["measures"] for clip in clips)
     print(
@@ -137,7 +145,7 @@ def _print_tables(results: dict[str, Any]) -> None:
 
 
 def _print_refusals(results: dict[str, Any]) -> None:
-    """Print why clips have no geometry or signatures, the most frequent reason first."""
+    """Prints why clips have no geometry or signatures, the most frequent reason first."""
     refused = Counter(
         f"no {kind}: {reason.partition(': ')[2] or reason}"
         for result in results.values()
@@ -155,7 +163,7 @@ def _read_clips(folder: str) -> Iterator[AnnotatedClip]:
     first = next(iter(clips), None)
     if first is None:
         raise InputError(f"{folder}: holds no clip, expected what `worldreel generate` writes, or videos")
-    return itertools.chain((first,), clips)
+    return itertools.labeler((first,), clips)
 
 
 def _read_video(uri: str) -> AnnotatedClip:
@@ -195,40 +203,40 @@ def _append_partial(json_: str | None, key: str, clip: dict[str, Any]) -> None:
 
 
 def evaluate_latents(out: str, recipe: TrainRecipe, clips: int) -> dict[str, float]:
-    """Print the mean errors of depth and flow of kept clips after the recipe's VAE has encoded and decoded them."""
+    """Prints the mean errors of depth and flow of kept clips after the recipe's VAE has encoded and decoded them."""
     stream = Stream(out, batch=1, sizes=recipe.sizes, splits=("train", "validation", "test"))
     models = parts.build(recipe.model)
-    count = min(clips, stream.num_clips)
-    batches = (reader.read(stream, out, LATENT, recipe.reading, [position]).batch for position in range(count))
-    errors = evaluate.averaged([evaluate.round_trip(models.vae, batch, recipe.model.latent) for batch in batches])
+    batches = decoder.read_batches(stream, out, recipe, clips, LATENT)
+    per_clip = [decoder.measure_round_trip(models.vae, batch, recipe.model.latent) for batch in batches]
+    errors = metrics.average(per_clip)
     without_vae = {name.removesuffix(" limit"): value for name, value in errors.items() if name.endswith(" limit")}
-    print(f"{count} clips at {recipe.sizes[0]}, VAE of {recipe.model.base}")
-    print(evaluate.table({"with the VAE": errors, "without": without_vae}, ("AbsRel", "EPE")))
+    print(f"{len(per_clip)} clips at {recipe.sizes[0]}, VAE of {recipe.model.base}")
+    print(format_table({"with the VAE": errors, "without": without_vae}, ("AbsRel", "EPE")))
     return errors
 
 
-def pixels_only(clip: AnnotatedClip) -> AnnotatedClip:
+def strip_labels(clip: AnnotatedClip) -> AnnotatedClip:
     """The clip without labels."""
     return AnnotatedClip(**{part.name: getattr(clip, part.name) for part in fields(Clip)})
 
 
-def judge(clip: AnnotatedClip, reference: AnnotatedClip, **quality_networks: Any) -> dict[str, Any]:
-    """Measure one clip, and say why some measures are missing. `quality_networks` are the arguments of `evaluate.video_quality`."""
-    measures, refused = dict(evaluate.video_quality(reference, **quality_networks)), {}
+def measure_clip(clip: AnnotatedClip, reference: AnnotatedClip, **quality_networks: Any) -> dict[str, Any]:
+    """Measures one clip, and says why some measures are missing. `quality_networks` are passed to `measure_quality`."""
+    values, refused = dict(measures.measure_quality(reference, **quality_networks)), {}
     try:
         if clip.depth is not None and reference.depth is not None and clip.depth.source == reference.depth.source:
             raise InputError(f"{clip.id}: its depth comes from the annotator that would judge it ({clip.depth.source})")
-        measures |= evaluate.geometry(clip, reference)
+        values |= measures.measure_geometry(clip, reference)
     except InputError as error:
         refused["geometry"] = str(error)
     try:
-        signatures = evaluate.signatures(clip)
-        measures |= {name: float(getattr(signatures, name)) for name in SIGNATURES}
-        measures |= {f"own {name}": value for name, value in signatures.measures.items()}
+        signatures = measures.find_signatures(clip)
+        values |= {name: float(getattr(signatures, name)) for name in SIGNATURES}
+        values |= {f"own {name}": value for name, value in signatures.measures.items()}
     except InputError as error:
         refused["signatures"] = str(error)
     degenerate = reference.cameras.degenerate if reference.cameras else None
-    return {"measures": measures, "refused": refused, "reference_flags": degenerate}
+    return {"measures": values, "refused": refused, "reference_flags": degenerate}
 
 
 class _Distance:
@@ -236,7 +244,7 @@ class _Distance:
 
     def __init__(self, path: str, network: Callable[..., Tensor], real: str, num_frames: int | None) -> None:
         self._network, self._num_frames = network, num_frames
-        self.real, count = evaluate.Normal(), 0
+        self.real, count = measures.Gaussian(), 0
         for clip in _read_clips(real):
             self.real.add(self.features(clip.rgb))
             count += 1
@@ -258,9 +266,9 @@ def _load_distances(options: Networks) -> dict[str, _Distance]:
 
 
 def _load_quality_networks(options: Networks) -> dict[str, Any]:
-    """The networks of `evaluate.video_quality`, each with the crop of the frame that VBench gives it."""
-    paths = {name: getattr(options, name) for name in judges.JUDGES}
-    loaded = {name: judges.load(name, path) for name, path in paths.items() if path is not None}
+    """The networks of `measures.measure_quality`, each with the crop of the frame that VBench gives it."""
+    paths = {name: getattr(options, name) for name in published.NETWORKS}
+    loaded = {name: published.load(name, path) for name, path in paths.items() if path is not None}
     result: dict[str, Any] = {}
     if "subject" in loaded:
         result["subject"] = networks.backbone(loaded["subject"])
@@ -274,9 +282,9 @@ def _load_quality_networks(options: Networks) -> dict[str, Any]:
     return result
 
 
-def _print_judges(options: Networks, recipe: AnnotateRecipe) -> None:
-    """Print which networks and annotators were used, and which are missing."""
-    for option, network in judges.JUDGES.items():
+def _print_networks(options: Networks, recipe: AnnotateRecipe) -> None:
+    """Prints which networks and annotators were used, and which are missing."""
+    for option, network in published.NETWORKS.items():
         path = getattr(options, option)
         if path is None:
             how = "`worldreel weights fetch --recipe evaluate` downloads it"

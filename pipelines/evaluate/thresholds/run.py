@@ -1,4 +1,4 @@
-"""`worldreel calibrate`: how well the checks find wrong labels, on corrupted true labels or on the errors of annotators.
+"""`worldreel evaluate calibrate`: how well the checks find wrong labels, on corrupted true labels or on the errors of annotators.
 
 Each function prints a page of Markdown and returns it. If `to` is given, it also writes the page to that file.
 """
@@ -38,7 +38,7 @@ def corrupt_and_measure(clips: str, recipe: CurateRecipe, to: str | None) -> str
                     "give --truth TRUE or --filmed FOLDER"
                 )
     observed = corruption_report.observe(shards.read_clips(clips))
-    return _print_page(corruption_report.page(observed, recipe.checks, f"worldreel calibrate {clips}"), to)
+    return _print_page(corruption_report.page(observed, recipe.checks, f"worldreel evaluate calibrate {clips}"), to)
 
 
 def compare_with_truth(clips: str, truth: str, recipe: CurateRecipe, to: str | None) -> str:
@@ -47,7 +47,9 @@ def compare_with_truth(clips: str, truth: str, recipe: CurateRecipe, to: str | N
     print(table, end="\n\n")
     judged, ids = _judge(clips, result["clips"], recipe)
     reference = Reference.from_errors([result["clips"][clip_id] for clip_id in ids], right.EXACT)
-    return _print_page(report.page(judged, reference, recipe, f"worldreel calibrate {clips} --truth {truth}"), to)
+    return _print_page(
+        report.page(judged, reference, recipe, f"worldreel evaluate calibrate {clips} --truth {truth}"), to
+    )
 
 
 def compare_with_filmed(
@@ -70,7 +72,7 @@ def compare_with_filmed(
         raise InputError(f"{folder}: has ground truth for no clip of {clips}, expected poses, depth, masks or a track")
     judged, ids = _judge(clips, errors, recipe)
     reference = Reference.from_errors([errors[clip_id] for clip_id in ids], right.FILMED)
-    command = f"worldreel calibrate {clips} --filmed {folder}"
+    command = f"worldreel evaluate calibrate {clips} --filmed {folder}"
     return _print_page(report.page(judged, reference, recipe, command, np.array([is_held_out[i] for i in ids])), to)
 
 
@@ -81,7 +83,9 @@ def compare_with_reviews(clips: str, file: str, recipe: CurateRecipe, to: str | 
     if not ids:
         raise InputError(f"{clips}: holds none of the {len(marks)} clips of {file}")
     reference = Reference(name="the person", marks=np.array([marks[clip_id] for clip_id in ids]))
-    return _print_page(report.page(judged, reference, recipe, f"worldreel calibrate {clips} --reviews {file}"), to)
+    return _print_page(
+        report.page(judged, reference, recipe, f"worldreel evaluate calibrate {clips} --reviews {file}"), to
+    )
 
 
 def _judge(clips: str, clip_ids: Iterable[str], recipe: CurateRecipe) -> tuple[rules.JudgedTable, list[str]]:

@@ -8,7 +8,7 @@ from shared.config import Config
 C = TypeVar("C", bound=Config)
 
 
-def tightened(checks: C, times: float) -> C:
+def tighten(checks: C, times: float) -> C:
     """The checks with thresholds on label errors that are `times` as strict: 2 allows half the error, 0.5 twice; 0 turns them off.
 
     Upper thresholds are errors and are divided by `times`. Lower ones are shares of right pixels: their distance to 1 is divided.
@@ -17,13 +17,13 @@ def tightened(checks: C, times: float) -> C:
     for name, check in checks:
         if isinstance(check, Check) and check.is_confidence:
             tighter = {
-                score: _tighten(thresholds, times) for score, thresholds in thresholds_of(check).items() if times
+                score: _tighten_bounds(thresholds, times) for score, thresholds in thresholds_of(check).items() if times
             }
             changes[name] = check.changed(**tighter) if times else None
     return checks.model_copy(update=changes)
 
 
-def _tighten(thresholds: Thresholds, times: float) -> Thresholds:
+def _tighten_bounds(thresholds: Thresholds, times: float) -> Thresholds:
     bounds = {}
     for outcome, side, bound in thresholds.bounds():
         bounds[f"{outcome}_{side}"] = bound / times if side == "above" else 1 - (1 - bound) / times

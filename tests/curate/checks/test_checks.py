@@ -13,7 +13,7 @@ from curate import measure
 from curate.check import Check, Thresholds, thresholds_of
 from curate.checks import Checks, camera_path
 from pipelines.evaluate.thresholds.corrupt import CORRUPTIONS
-from pipelines.evaluate.thresholds.strictness import tightened
+from pipelines.evaluate.thresholds.strictness import tighten
 from shared.clip import AnnotatedClip, Cameras
 from shared.config import Config
 from shared.old_names import FORMER_SCORES
@@ -338,7 +338,7 @@ def test_a_check_that_is_no_more_than_options_is_judged() -> None:
         redness: Redness | None = Redness()
 
     assert judge({"redness": 0.95}, Theirs()) == {"redness": ("fail", "redness: redness is 0.95, above 0.9")}
-    assert tightened(Theirs(), 2.0) == Theirs()
+    assert tighten(Theirs(), 2.0) == Theirs()
 
 
 # SpatialVID's statistics and the bugs of their code that ours must not have

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from pipelines.engine.cluster import ranks
-from pipelines.evaluate.audit import run as auditing
+from pipelines.evaluate.audit.run import audit
 from pipelines.train import run as training
 from shared import shards
 from shared.errors import InputError
@@ -97,7 +97,7 @@ def test_an_audit_on_a_cluster_finds_what_one_machine_finds(cluster: Any, tmp_pa
     clips = [clip, replace(ERRORS["flow length"](clip), id="half")]
     items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in clips]
     shards.write_shard(str(tmp_path / "out" / "shards"), "a", items)
-    summary = auditing.run(str(tmp_path / "out"), str(tmp_path / "report"), address="auto")
+    summary = audit(str(tmp_path / "out"), str(tmp_path / "report"), address="auto")
     assert dict(summary.outcome) == {"pass": 1, "fail": 1}
     assert _freed(cluster)
 

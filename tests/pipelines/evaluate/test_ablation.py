@@ -9,8 +9,7 @@ import pytest
 import torch
 
 from pipelines import recipes
-from pipelines.evaluate.experiments import ablation
-from pipelines.evaluate.experiments import arms as arms_of
+from pipelines.evaluate.experiments import ablation, arms
 from shared.config import dump, load
 from shared.errors import InputError
 from tests.support import scene
@@ -55,7 +54,7 @@ def test_all_arms_one_table_nothing_twice(root, tmp_path):
     events = [json.loads(line) for line in (tmp_path / "frozen_backbone-0" / "events.jsonl").read_text().splitlines()]
     assert [event["step"] for event in events if event["event"] == "start"] == [2]  # after the stages it shares
     table = (tmp_path / "ablation.md").read_text()
-    assert [line.split("|")[1] for line in table.splitlines()[2:]] == [ablation.BASELINE, *ARMS]
+    assert [line.split("|")[1].strip() for line in table.splitlines()[2:]] == [ablation.BASELINE, *ARMS]
     assert (tmp_path / "ablation.png").stat().st_size > 1000
     results = {path: path.stat().st_mtime_ns for path in tmp_path.glob(f"*/{ablation.RESULT}")}
     assert _ablate(root, tmp_path) == found
@@ -66,76 +65,74 @@ def test_all_arms_one_table_nothing_twice(root, tmp_path):
 
 def test_a_generated_clip_is_held_against_the_true_one():
     clip, batch = scene.tiny("many_moving"), examples.batch("many_moving")
-    found = arms_of.beside_truth(clip, batch, decoder=True)
+    found = arms.measure_generated(clip, batch, decoder=True)
     assert found["PSNR"] > 60
     assert found["true depth log-RMSE"] < 1e-4
     assert found["true camera angle"] < 1e-2
     assert found["true mask IoU"] == 1
     still = clip.with_(motion=None, cameras=None, depth=None)
-    assert set(arms_of.beside_truth(still, batch, decoder=True)) == {"PSNR"}
-    repeated = arms_of.constant_baseline(batch)["made PSNR"]
+    assert set(arms.measure_generated(still, batch, decoder=True)) == {"PSNR"}
+    repeated = arms.measure_baseline(batch)["made PSNR"]
     assert 5 < repeated < found["PSNR"] - 10
 
 
 def test_arms_with_a_renderer_say_what_rendering_changes(tmp_path):
-    rendered = ablation._by_rendering(
-        examples.batch("many_moving"),
-        (clip := scene.tiny("many_moving"), clip),
-        (replace(clip, rgb=clip.rgb // 2), scene.tiny("static")),
-    )
+    batch, clip = examples.batch("many_moving"), scene.tiny("many_moving")
+    unrendered = ablation._measure_rendering(batch, replace(clip, rgb=clip.rgb // 2), scene.tiny("static"))
+    rendered = ablation._compare_rendering(ablation._measure_rendering(batch, clip, clip), unrendered)
     assert rendered["flow gap rendered"] == 0 > rendered["flow gap change"]
     assert rendered["PSNR change"] > 10
     measures = {f"made {name}": value for name, value in rendered.items()} | {"made flow gap rendered error": 0.25}
-    ablation._write(tmp_path, [{"arm": "full", "measures": measures}], ["full"], 2)
-    assert "|0.000 ±0.250|" in (tmp_path / "ablation.md").read_text().splitlines()[-1]
-    full, plain = (arms_of.recipe_of(ROOMS_ARMS, arm, 0) for arm in ("without_joint", "base_finetuned"))
+    ablation._write_results(tmp_path, [{"arm": "full", "measures": measures}], ["full"], 2)
+    assert "| 0 ± 0.25 |" in (tmp_path / "ablation.md").read_text().splitlines()[-1]
+    full, plain = (arms.recipe_of(ROOMS_ARMS, arm, 0) for arm in ("without_joint", "base_finetuned"))
     assert [phase.stage.kind for phase in full.phases] == ["generator", "decoder", "renderer"]
     assert not plain.model.renderer
 
 
 def test_an_arm_asked_for_later_goes_on_from_what_is_there(tmp_path):
-    before, later = arms_of.recipe_of(TINY, "without_joint", 0), arms_of.recipe_of(TINY, "reg_weight_5", 0)
+    before, later = arms.recipe_of(TINY, "without_joint", 0), arms.recipe_of(TINY, "reg_weight_5", 0)
     done = tmp_path / "without_joint-0"
     (done / "checkpoints").mkdir(parents=True)
     (done / "checkpoints" / "weights").write_text("w")
     (done / ablation.RESULT).write_text(json.dumps({"recipe": dump(before)}))
     ablation._copy_shared_stages(tmp_path / "reg_weight_5-0", later)
     assert (tmp_path / "reg_weight_5-0" / "checkpoints" / "weights").read_text() == "w"
-    ablation._copy_shared_stages(tmp_path / "other-1", arms_of.recipe_of(TINY, "full", 1))
+    ablation._copy_shared_stages(tmp_path / "other-1", arms.recipe_of(TINY, "full", 1))
     assert not (tmp_path / "other-1").exists()
 
 
 def test_side_by_side_an_arm_waits_for_the_one_it_begins_with():
-    runs = {(arm, 0): arms_of.recipe_of(TINY, arm, 0) for arm in ("full", "frozen_backbone", "without_joint")}
+    runs = {(arm, 0): arms.recipe_of(TINY, arm, 0) for arm in ("full", "frozen_backbone", "without_joint")}
     found = list(ablation._run_tasks(runs, dict.fromkeys(runs, partial(dict, measure=1.0)), 2))
     assert dict(found) == {key: {"measure": 1.0} for key in runs}
     assert found[0][0] == ("without_joint", 0)
 
 
 def test_an_arm_takes_its_steps_from_the_recipe():
-    found = arms_of.recipe_of(SMALL, "self_supervised", 3)
+    found = arms.recipe_of(SMALL, "self_supervised", 3)
     assert [phase.stage.kind for phase in found.phases] == ["generator", "self_supervised"]
     assert [phase.steps for phase in found.phases] == [phase.steps for phase in SMALL.phases[:2]]
     assert found.seed == found.model.seed == 3
-    full, base = (arms_of.recipe_of(SMALL, arm, 0) for arm in ("full", "base_finetuned"))
-    assert arms_of.begins_with(full, arms_of.recipe_of(SMALL, "without_joint", 0))
-    assert not arms_of.begins_with(full, full)
-    assert not arms_of.begins_with(arms_of.recipe_of(SMALL, "without_geometry_latent", 0), base)
+    full, base = (arms.recipe_of(SMALL, arm, 0) for arm in ("full", "base_finetuned"))
+    assert arms.begins_with(full, arms.recipe_of(SMALL, "without_joint", 0))
+    assert not arms.begins_with(full, full)
+    assert not arms.begins_with(arms.recipe_of(SMALL, "without_geometry_latent", 0), base)
     with pytest.raises(InputError, match="arm 'half': expected one of full"):
-        arms_of.recipe_of(SMALL, "half", 0)
+        arms.recipe_of(SMALL, "half", 0)
 
 
 def test_an_arm_keeps_the_config_of_the_recipe_and_sets_its_own():
     overrides = ["batch=4", "phases.0.learning_rate=0.5", "phases.1.stage.decoding.cameras.weight=7"]
     asked = load(TrainRecipe, SMALL, [*overrides, "phases.2.stage.dpt_weight=0.3", "phases.2.stage.reg_weight=0.2"])
-    full, frozen, without = (arms_of.recipe_of(asked, arm, 0) for arm in ("full", "frozen_backbone", "reg_weight_0"))
+    full, frozen, without = (arms.recipe_of(asked, arm, 0) for arm in ("full", "frozen_backbone", "reg_weight_0"))
     assert full.phases == asked.phases
     assert full.batch == 4
     assert frozen.phases[:2] == full.phases[:2]
     assert frozen.phases[2].stage == full.phases[2].stage.changed(freeze_backbone=True)
     assert without.phases[2].stage == full.phases[2].stage.changed(reg_weight=0.0)
     with pytest.raises(InputError, match="arm full: the recipe has no phase of kind joint"):
-        arms_of.recipe_of(asked.changed(phases=asked.phases[:2]), "full", 0)
+        arms.recipe_of(asked.changed(phases=asked.phases[:2]), "full", 0)
 
 
 def test_without_held_out_clips_there_is_nothing_to_measure(tmp_path):

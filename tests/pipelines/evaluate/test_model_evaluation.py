@@ -8,7 +8,7 @@ import torch
 from torch import Tensor, nn
 
 from pipelines import recipes
-from pipelines.evaluate.model import run as model_evaluation
+from pipelines.evaluate.model import run
 from pipelines.evaluate.model.run import Networks
 from shared import shards
 from shared.errors import InputError
@@ -47,17 +47,17 @@ def test_every_column_of_the_papers_tables(made, network, tmp_path, capsys):
     options = Networks(
         subject=network, background=network, image_background=network, fid=network, fvd=network, real=made
     )
-    found = model_evaluation.evaluate_model([made], JUDGE, str(tmp_path / "x.json"), options=options)
+    found = run.evaluate_model([made], JUDGE, str(tmp_path / "x.json"), options=options)
     total = found[made]["total"]
     assert {"dynamic", "object dynamic", "i2v-s", "i2v-b", "s.c.", "b.c.", "FVD", "FID"} <= set(total)
     assert abs(total["FVD"]) < 1e-6  # made and real are the same clips
     assert abs(total["FID"]) < 1e-6
-    assert set(model_evaluation.GEOMETRY) <= set(total)
+    assert set(run.GEOMETRY) <= set(total)
     assert 0.2 < total["delta_1.25"] <= 1  # nine small frames tell the annotator little
-    assert not any(total[name] for name in model_evaluation.SIGNATURES)
+    assert not any(total[name] for name in run.SIGNATURES)
     printed = capsys.readouterr().out
-    assert "|method|dynamic|object dynamic|m.s.|i2v-s|i2v-b|s.c.|b.c.|FVD|FID|" in printed
-    assert "|method|log_rmse|delta_1.25|ate|rte|rre_deg|length|rotation_deg|" in printed
+    assert "| method | dynamic | object dynamic | m.s. | i2v-s | i2v-b | s.c. | b.c. | FVD | FID |" in printed
+    assert "| method | log_rmse | delta_1.25 | ate | rte | rre_deg | length | rotation_deg |" in printed
     assert "FVD: 2 real clips, covariance with N - 1, weights " in printed
     assert "no m.s.: AMT-S is not on this machine; `worldreel weights fetch --recipe evaluate` downloads it" in printed
     assert "reference: flow_ba cameras" in printed
@@ -71,7 +71,7 @@ def test_videos_of_any_model_beside_ours(made, network, tmp_path, capsys, monkey
     for clip in shards.read_clips(made):
         (videos / f"{clip.id}.mp4").write_bytes(codecs.encode_rgb(clip.rgb, clip.fps, crf=10))
     result = str(tmp_path / "x.json")
-    places, judge, calls = [str(videos), made], model_evaluation.judge, []
+    places, judge, calls = [str(videos), made], run.measure_clip, []
 
     def counted(*clips, **seeing):
         calls.append(clips[0].id)
@@ -79,17 +79,17 @@ def test_videos_of_any_model_beside_ours(made, network, tmp_path, capsys, monkey
             raise KeyboardInterrupt
         return judge(*clips, **seeing)
 
-    monkeypatch.setattr(model_evaluation, "judge", counted)
+    monkeypatch.setattr(run, "measure_clip", counted)
     with pytest.raises(KeyboardInterrupt):
-        model_evaluation.evaluate_model(places, JUDGE, result, options=Networks(subject=network))
-    found = model_evaluation.evaluate_model(places, JUDGE, result, options=Networks(subject=network))
+        run.evaluate_model(places, JUDGE, result, options=Networks(subject=network))
+    found = run.evaluate_model(places, JUDGE, result, options=Networks(subject=network))
     assert len(calls) == 5  # four clips, one of them twice
     theirs, ours = (found[place]["total"] for place in places)
     assert theirs["s.c."] == pytest.approx(ours["s.c."], abs=0.01)
     assert "log_rmse" not in theirs
     printed = capsys.readouterr().out
-    assert "|theirs|" in printed
-    assert "|made|" in printed
+    assert "| theirs |" in printed
+    assert "| made |" in printed
     assert "no geometry: the geometry metrics need depth and cameras" in printed
 
 
@@ -101,7 +101,7 @@ def test_distances_ask_for_real_clips(network):
 def test_nothing_to_judge_is_refused(tmp_path):
     (tmp_path / "shards").mkdir()
     with pytest.raises(InputError, match=r"no clip|no shard"):
-        model_evaluation.evaluate_model([str(tmp_path)], JUDGE)
+        run.evaluate_model([str(tmp_path)], JUDGE)
 
 
 def test_a_video_of_two_sizes_is_refused_by_its_name(tmp_path):
@@ -110,4 +110,4 @@ def test_a_video_of_two_sizes_is_refused_by_its_name(tmp_path):
     with pytest.raises(
         InputError, match=rf"^{path}: holds 8 frames of 64 x 48 and 128 x 96, expected at least 2 of one"
     ):
-        model_evaluation.evaluate_model([str(tmp_path)], JUDGE)
+        run.evaluate_model([str(tmp_path)], JUDGE)

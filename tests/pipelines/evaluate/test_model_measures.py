@@ -6,9 +6,11 @@ import numpy as np
 import pytest
 import torch
 
-from pipelines.evaluate.model import measures
+from pipelines.evaluate.model import decoder, measures
+from pipelines.evaluate.model.run import format_table
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
+from shared.geometry import metrics
 from tests.support import scene
 from tests.support.training import examples
 from train.data import sample
@@ -93,8 +95,8 @@ def test_smooth_motion_scores_one():
     assert measures.smoothness(rgb, _halfway) == pytest.approx(1 - 51 / 255 / 4)
 
 
-def _normal(features: torch.Tensor, parts: int = 7) -> measures.Normal:
-    normal = measures.Normal()
+def _normal(features: torch.Tensor, parts: int = 7) -> measures.Gaussian:
+    normal = measures.Gaussian()
     for part in features.chunk(parts):
         normal.add(part)
     return normal
@@ -116,11 +118,11 @@ def test_frechet_of_two_normals():
 def test_what_is_decoded_is_measured_apart_where_objects_move():
     batch = examples.batch("many_moving")
     truth = examples.truth(batch)
-    found = measures.prediction(truth, batch)
+    found = decoder.measure_prediction(truth, batch)
     assert max(value for name, value in found.items() if name not in ("d1.25 scaled", "mask IoU")) < 1e-2
     assert found["mask IoU"] == 1
     leaking = examples.changed(truth, scene_flow=truth.scene_flow + 0.1)
-    raw, gated = (measures.prediction(one, batch) for one in (leaking, measures.gated(leaking)))
+    raw, gated = (decoder.measure_prediction(one, batch) for one in (leaking, decoder.gate_scene_flow(leaking)))
     assert raw["scene flow static"] == pytest.approx(0.1 * 3**0.5, rel=1e-4)
     assert gated["scene flow static"] == 0
     assert gated["scene flow moving"] == pytest.approx(raw["scene flow moving"])
@@ -132,7 +134,7 @@ def test_geometry_against_itself_is_perfect_whatever_its_unit():
     poses = clip.cameras.world_from_cam.copy()
     poses[:, :3, 3] *= 0.1
     made = clip.with_(depth=shrunk, cameras=replace(clip.cameras, world_from_cam=poses, metric=False))
-    found = measures.geometry(made, clip)
+    found = measures.measure_geometry(made, clip)
     assert found["log_rmse"] < 1e-5
     assert found["delta_1.25"] == 1
     assert found["ate"] < 1e-6
@@ -147,7 +149,7 @@ def test_geometry_notices_wrong_depth_and_wrong_cameras():
         depth=replace(clip.depth, z=bent),
         cameras=replace(clip.cameras, world_from_cam=np.tile(np.eye(4), (9, 1, 1))),
     )
-    found = measures.geometry(made, clip)
+    found = measures.measure_geometry(made, clip)
     assert found["log_rmse"] > 0.1
     assert found["ate"] > 0.001
     assert found["rre_deg"] > 0.05
@@ -155,7 +157,7 @@ def test_geometry_notices_wrong_depth_and_wrong_cameras():
 
 @pytest.mark.parametrize("kind", ["orbit", "many_moving", "handheld", "dolly"])
 def test_truth_shows_no_failure(kind):
-    found = measures.signatures(scene.tiny(kind))
+    found = measures.find_signatures(scene.tiny(kind))
     assert not found.geometric_inconsistency
     assert not found.camera_scene_confusion
     assert not found.static_collapse
@@ -179,7 +181,7 @@ def _frozen(clip: AnnotatedClip) -> AnnotatedClip:
 
 
 def test_a_frozen_clip_is_a_static_collapse():
-    found = measures.signatures(_frozen(scene.tiny("orbit")))
+    found = measures.find_signatures(_frozen(scene.tiny("orbit")))
     assert found.static_collapse
     assert not found.geometric_inconsistency
 
@@ -187,7 +189,7 @@ def test_a_frozen_clip_is_a_static_collapse():
 def test_depth_that_wobbles_is_inconsistent():
     clip = scene.tiny("orbit")
     wobble = np.where(np.arange(9) % 8 < 4, 1.0, 1.15).astype(np.float32)[:, None, None]
-    found = measures.signatures(clip.with_(depth=replace(clip.depth, z=clip.depth.z * wobble)))
+    found = measures.find_signatures(clip.with_(depth=replace(clip.depth, z=clip.depth.z * wobble)))
     assert found.geometric_inconsistency
     assert not found.static_collapse
 
@@ -195,34 +197,34 @@ def test_depth_that_wobbles_is_inconsistent():
 def test_scene_flow_against_the_flow_is_inconsistent():
     clip = scene.tiny("many_moving")
     wrong = clip.motion.key_scene_flow + np.float32(0.3)
-    found = measures.signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=wrong)))
+    found = measures.find_signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=wrong)))
     assert found.geometric_inconsistency
 
 
 def test_camera_motion_told_as_scene_motion_is_confusion():
     clip = scene.tiny("many_moving")
     drift = clip.motion.key_scene_flow + np.where(clip.motion.dynamic[:-1:4, ..., None], 0, 0.1).astype(np.float32)
-    found = measures.signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=drift)))
+    found = measures.find_signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=drift)))
     assert found.camera_scene_confusion
 
 
 def test_a_world_that_as_good_as_stands_still_confuses_nothing():
     tremble = np.float32(1e-4) * np.ones_like(scene.tiny("orbit").motion.key_scene_flow)
     clip = _frozen(scene.tiny("orbit"))
-    found = measures.signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=tremble)))
+    found = measures.find_signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=tremble)))
     assert not found.camera_scene_confusion
-    assert measures.signatures(
+    assert measures.find_signatures(
         clip.with_(motion=replace(clip.motion, key_scene_flow=1000 * tremble))
     ).camera_scene_confusion
 
 
 def test_tables_have_the_papers_layout():
     rows = {"ours": {"dynamic": 1.0, "m.s.": 0.9871}, "base": {"m.s.": 0.5}}
-    assert (
-        measures.table(rows, ["dynamic", "m.s."])
-        == "|method|dynamic|m.s.|\n|---|---|---|\n|ours|1.000|0.987|\n|base|-|0.500|"
-    )
-    assert measures.averaged([{"a": 1.0, "b": 2.0}, {"a": 3.0}]) == {"a": 2.0, "b": 2.0}
+    assert format_table(rows, ["dynamic", "m.s."]).splitlines()[2:] == [
+        "| ours | 1.000 | 0.987 |",
+        "| base | - | 0.500 |",
+    ]
+    assert metrics.average([{"a": 1.0, "b": 2.0}, {"a": 3.0}]) == {"a": 2.0, "b": 2.0}
 
 
 def test_video_quality_uses_what_it_is_given():
@@ -232,11 +234,11 @@ def test_video_quality_uses_what_it_is_given():
         return torch.tensor(rgb).float().flatten(1)
 
     seeing = dict.fromkeys(("subject", "image_subject", "background", "image_background"), _colors)
-    found = measures.video_quality(clip, **seeing, interpolate=lambda rgb: rgb[:-1])
+    found = measures.measure_quality(clip, **seeing, interpolate=lambda rgb: rgb[:-1])
     assert set(found) == {"dynamic", "object dynamic", "m.s.", "i2v-s", "s.c.", "i2v-b", "b.c."}
     assert 0.5 < found["s.c."] <= 1
-    assert set(measures.video_quality(clip)) == {"dynamic", "object dynamic"}
-    assert set(measures.video_quality(clip, background=_colors)) == {"dynamic", "object dynamic", "b.c."}
+    assert set(measures.measure_quality(clip)) == {"dynamic", "object dynamic"}
+    assert set(measures.measure_quality(clip, background=_colors)) == {"dynamic", "object dynamic", "b.c."}
 
 
 def test_without_depth_object_motion_is_unknown_not_zero():
@@ -244,10 +246,10 @@ def test_without_depth_object_motion_is_unknown_not_zero():
     assert measures.is_object_dynamic(clip) is not None
     blind = clip.with_(depth=replace(clip.depth, z=0 * clip.depth.z, valid=np.zeros_like(clip.depth.valid)))
     assert measures.is_object_dynamic(blind) is None
-    assert set(measures.video_quality(blind)) == {"dynamic"}
+    assert set(measures.measure_quality(blind)) == {"dynamic"}
     still = replace(clip.cameras, degenerate="static_camera")
     with pytest.raises(InputError, match="its frames, whose cameras are flagged static_camera"):
-        measures.geometry(clip, blind.with_(cameras=still))
+        measures.measure_geometry(clip, blind.with_(cameras=still))
 
 
 def test_errors_of_the_truth_are_none_and_what_is_not_labeled_is_left_out():
@@ -260,11 +262,11 @@ def test_errors_of_the_truth_are_none_and_what_is_not_labeled_is_left_out():
         dynamic_logit=batch.dynamic.float() - 0.5,
         scene_flow=batch.scene_flow,
     )
-    found = measures.prediction(perfect, batch)
+    found = decoder.measure_prediction(perfect, batch)
     assert found.pop("mask IoU") == found.pop("d1.25 scaled") == 1
     assert found.pop("depth log-RMSE") == pytest.approx(np.log(3), rel=1e-3)
     assert list(found.values()) == pytest.approx([0] * len(found), abs=2e-3)
     assert {"camera position", "scene flow moving"} <= found.keys()
     bare = sample.collate([sample.from_clip(clip.with_(cameras=None, motion=None), 9, 48, 64)])
-    names = measures.prediction(perfect, bare).keys()
+    names = decoder.measure_prediction(perfect, bare).keys()
     assert {name.split()[0] for name in names} == {"depth", "d1.25"}

@@ -11,7 +11,7 @@ import pytest
 from curate import measure
 from curate.checks import Checks
 from pipelines.evaluate.experiments import sweep
-from pipelines.evaluate.thresholds.strictness import tightened
+from pipelines.evaluate.thresholds.strictness import tighten
 from pipelines.train import run as training
 from shared import shards
 from shared.config import load
@@ -115,9 +115,9 @@ def test_what_cannot_be_swept_is_refused(out: str, tmp_path: Path) -> None:
 
 
 def test_strictness_divides_what_is_borne() -> None:
-    twice = tightened(Checks(), 2.0)
+    twice = tighten(Checks(), 2.0)
     assert twice.rigid_flow.rigid_flow_px.fail_above == Checks().rigid_flow.rigid_flow_px.fail_above / 2
     assert twice.flow_cycle.fb_ok.fail_below == pytest.approx(0.75)  # half may be wrong: now a quarter
     assert twice.focal == Checks().focal
-    assert tightened(Checks(), 1.0) == Checks()
-    assert tightened(Checks(), 0.0).rigid_flow is None
+    assert tighten(Checks(), 1.0) == Checks()
+    assert tighten(Checks(), 0.0).rigid_flow is None

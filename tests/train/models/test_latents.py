@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 import torch
 
-from pipelines.evaluate.model import measures
+from pipelines.evaluate.model import decoder
 from shared.errors import InputError
 from tests.support.training import examples
 from train.config import Generator, LatentConfig
@@ -154,6 +154,6 @@ def test_cached_captions_equal_live_ones(tmp_path):
 
 
 def test_the_way_through_the_vae_is_measured():
-    found = measures.round_trip(examples.built().vae, examples.batch("orbit"), CONFIG)
+    found = decoder.measure_round_trip(examples.built().vae, examples.batch("orbit"), CONFIG)
     assert 0 < found["AbsRel limit"] < found["AbsRel"] < 0.2
     assert 0 <= found["EPE limit"] < found["EPE"] < 2

@@ -17,7 +17,7 @@ _DINO = "https://dl.fbaipublicfiles.com/dino/dino_vitbase16_pretrain/dino_vitbas
 
 
 @dataclass(frozen=True, kw_only=True)
-class Judge:
+class Network:
     """One published network."""
 
     name: str
@@ -31,12 +31,12 @@ class Judge:
     """The file or folder below the folder of weights that is the value of the option."""
 
     def find(self) -> str | None:
-        """Its path on this machine; None if a file is missing."""
+        """Returns the network's path on this machine; None if a file is missing."""
         is_complete = all((weights.folder() / file).exists() for file in self.files)
         return str(weights.folder() / self.place) if is_complete else None
 
     def fetch(self) -> str:
-        """Its path, after missing files are downloaded. Raises InputError with the address if that fails."""
+        """Downloads missing files, and returns the path. Raises InputError with the address if that fails."""
         from torch.hub import download_url_to_file
 
         for file, url in self.files.items():
@@ -58,8 +58,8 @@ class Judge:
         return str(weights.folder() / self.place)
 
 
-JUDGES = {
-    "subject": Judge(
+NETWORKS = {
+    "subject": Network(
         name="DINO ViT-B/16",
         columns="i2v-s and s.c.",
         licence="Apache-2.0",
@@ -67,7 +67,7 @@ JUDGES = {
         files={"dreamsim/" + dreamsim.DINO_FILE: _DINO},
         place="dreamsim/" + dreamsim.DINO_FILE,
     ),
-    "background": Judge(
+    "background": Network(
         name="CLIP ViT-B/32",
         columns="b.c.",
         licence="MIT",
@@ -78,7 +78,7 @@ JUDGES = {
         },
         place="clip",
     ),
-    "image_background": Judge(
+    "image_background": Network(
         name="DreamSim",
         columns="i2v-b",
         licence="MIT",
@@ -90,7 +90,7 @@ JUDGES = {
         },
         place="dreamsim",
     ),
-    "interpolator": Judge(
+    "interpolator": Network(
         name="AMT-S",
         columns="m.s.",
         licence="CC-BY-NC-4.0",
@@ -99,7 +99,7 @@ JUDGES = {
         place="amt-s.pth",
     ),
 }
-"""By their option of `evaluate model`. FID and FVD also need real clips, so the user provides their networks too."""
+"""The networks by their option of `evaluate model`. FID and FVD also need real clips, so the user provides their networks too."""
 
 
 def load(option: str, path: str) -> str | nn.Module:
@@ -114,12 +114,12 @@ def load(option: str, path: str) -> str | nn.Module:
 
 
 def check() -> None:
-    """Load every network. Raises InputError that names one that is missing or has other weights."""
-    for option, judge in JUDGES.items():
-        if (path := judge.find()) is None:
-            raise InputError(f"{judge.name}: not on this machine, run `worldreel weights fetch --recipe evaluate`")
-        if isinstance(network := load(option, path), str):
-            networks.backbone(network)
+    """Loads every network. Raises InputError that names one that is missing or has other weights."""
+    for option, network in NETWORKS.items():
+        if (path := network.find()) is None:
+            raise InputError(f"{network.name}: not on this machine, run `worldreel weights fetch --recipe evaluate`")
+        if isinstance(load(option, path), str):
+            networks.backbone(path)
 
 
 def rows(*, fetched: bool = False) -> list[dict[str, Any]]:
@@ -127,14 +127,14 @@ def rows(*, fetched: bool = False) -> list[dict[str, Any]]:
     return [
         {
             "option": f"`evaluate model`: {option}",
-            "name": judge.name,
-            "source": next(iter(judge.files.values())).rpartition("/")[0],
-            "file": ", ".join(url.rpartition("/")[2] for url in judge.files.values()),
+            "name": network.name,
+            "source": next(iter(network.files.values())).rpartition("/")[0],
+            "file": ", ".join(url.rpartition("/")[2] for url in network.files.values()),
             "revision": None,
-            "megabytes": judge.megabytes,
-            "licence": judge.licence,
-            "path": judge.fetch() if fetched else judge.find(),
-            "place": str(weights.folder() / judge.place),
+            "megabytes": network.megabytes,
+            "licence": network.licence,
+            "path": network.fetch() if fetched else network.find(),
+            "place": str(weights.folder() / network.place),
         }
-        for option, judge in JUDGES.items()
+        for option, network in NETWORKS.items()
     ]

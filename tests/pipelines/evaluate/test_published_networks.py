@@ -10,8 +10,7 @@ import pytest
 import torch
 from torch import Tensor, nn
 
-from pipelines.evaluate.model import amt, dreamsim, judges, networks
-from pipelines.evaluate.model import run as model_evaluation
+from pipelines.evaluate.model import amt, dreamsim, networks, published, run
 from shared.errors import InputError
 
 AMT = 0.569382, 0.022503, 0.229307, 0.595947
@@ -37,7 +36,7 @@ def picture(height: int, width: int, phase: float = 0.0) -> Tensor:
 @torch.no_grad()
 def test_amt_makes_the_original_frame(tmp_path: Path) -> None:
     torch.save({"state_dict": filled(amt.AMT())}, tmp_path / "amt-s.pth")
-    network = judges.load("interpolator", str(tmp_path / "amt-s.pth"))
+    network = published.load("interpolator", str(tmp_path / "amt-s.pth"))
     assert isinstance(network, nn.Module)
     made = network(picture(136, 150), picture(136, 150, 0.3)).flatten()
     found = made.mean(), made[100], made[len(made) // 2], made[-100]
@@ -70,7 +69,7 @@ def dreamsim_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @torch.no_grad()
 def test_dreamsim_gives_the_original_features(dreamsim_folder: Path) -> None:
-    network = judges.load("image_background", str(dreamsim_folder))
+    network = published.load("image_background", str(dreamsim_folder))
     assert isinstance(network, nn.Module)
     found = network(picture(224, 224))[0]
     assert found.shape == (48 + 2 * 32,)
@@ -88,20 +87,20 @@ def test_fetched_networks_are_taken_without_being_named(
             archive.write(path, path.relative_to(dreamsim_folder))
     places = {"dreamsim/pretrained.zip": "pretrained.zip", "amt-s.pth": "amt-s.pth"}
     for option in ("image_background", "interpolator"):
-        judge = judges.JUDGES[option]
+        judge = published.NETWORKS[option]
         files = {file: (tmp_path / places[file]).as_uri() for file in judge.files if file in places}
-        monkeypatch.setitem(judges.JUDGES, option, replace(judge, files=files))
-        assert judges.JUDGES[option].find() is None
-        assert judges.JUDGES[option].fetch() == judges.JUDGES[option].find()
+        monkeypatch.setitem(published.NETWORKS, option, replace(judge, files=files))
+        assert published.NETWORKS[option].find() is None
+        assert published.NETWORKS[option].fetch() == published.NETWORKS[option].find()
     with pytest.raises(
         InputError, match="CLIP ViT-B/32: not on this machine, run `worldreel weights fetch --recipe evaluate`"
     ):
-        judges.check()
+        published.check()
     (tmp_path / "amt-s.pth").unlink()
-    given = model_evaluation.add_fetched(model_evaluation.Networks())
+    given = run.add_fetched(run.Networks())
     assert given.background is None
-    assert given.interpolator == judges.JUDGES["interpolator"].fetch()
-    assert isinstance(judges.load("image_background", str(given.image_background)), nn.Module)
+    assert given.interpolator == published.NETWORKS["interpolator"].fetch()
+    assert isinstance(published.load("image_background", str(given.image_background)), nn.Module)
 
 
 def test_backbones_that_normalize_by_themselves_see_what_vbench_shows() -> None:

@@ -1,0 +1,92 @@
+"""Errors of the VAE and of the decoder on clips with labels, as the trainer reads them."""
+
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import torch
+
+from shared import camera
+from shared.errors import InputError
+from shared.geometry import metrics
+from train.config import LABELS, LatentConfig, TrainRecipe
+from train.data import reader
+from train.data.sample import Batch, Predicted
+from train.data.stream import Stream
+from train.models import latents, parts, pose
+from train.step import parallel, stages
+
+
+def read_batches(
+    stream: Stream, root: str, recipe: TrainRecipe, max_clips: int, labels: Collection[str] = LABELS
+) -> Iterator[Batch]:
+    """Reads the first clips of a stream, each as a batch of one. Raises InputError if none can be read."""
+    count, failures = min(max_clips, stream.num_clips), 0
+    for position in range(count):
+        loaded = reader.read(stream, root, labels, recipe.reading, [position])
+        if loaded.failures:
+            failures += 1
+        else:
+            yield loaded.batch
+    if failures == count:
+        raise InputError(f"{root}: none of the {count} clips to measure on could be read")
+    if failures:
+        print(f"{root}: {failures} of {count} clips could not be read, and are not measured")
+
+
+def measure_held_out(model: Path, recipe: TrainRecipe, batches: Iterator[Batch]) -> dict[str, float]:
+    """The mean errors of a trained decoder that reads the clean latents of these clips."""
+    models, errors = parts.load(model), []
+    with parallel.inference(models.modules, recipe.parallel):
+        for batch in batches:
+            errors.append(measure_prediction(models.dpt(stages.clean(models, batch.to(models.device))).cpu(), batch))
+    return metrics.average(errors)
+
+
+@torch.no_grad()
+def measure_round_trip(vae: latents.VideoVAE, batch: Batch, config: LatentConfig) -> dict[str, float]:
+    """Errors of depth and flow after the geometry video of one clip (a batch of one) went through the VAE and back.
+
+    AbsRel of depth and end-point error of flow in pixels, over pixels with valid depth. `limit` is the error without the VAE, which
+    comes from clipping the video's ranges.
+    """
+    video, ranges = latents.geometry_video(batch, config)
+    decoded = latents.decode(vae, latents.encode(vae, video).mean)
+    valid, errors = batch.depth_valid, {}
+    for suffix, frames in (("", decoded), (" limit", video)):
+        depth, flow = latents.depth_and_flow(frames, ranges)
+        errors[f"AbsRel{suffix}"] = float(((depth - batch.depth).abs() / batch.depth)[valid].mean())
+        errors[f"EPE{suffix}"] = float((flow - batch.flow).norm(dim=-1)[valid[:, :-1]].mean())
+    return errors
+
+
+def gate_scene_flow(predicted: Predicted) -> Predicted:
+    """The prediction with scene flow set to 0 where the motion mask is static (equation 5)."""
+    return replace(predicted, scene_flow=predicted.scene_flow * (predicted.dynamic_logit > 0)[..., None])
+
+
+def measure_prediction(predicted: Predicted, batch: Batch) -> dict[str, float]:
+    """Errors of the decoder's output for one clip (a batch of one) against its labels, in units of the scene.
+
+    Depth is measured as it is, and after the clip's median scale; cameras relative to the first, angles in degrees; scene flow over
+    moving, static and all pixels. Measures whose label the clip lacks are left out.
+    """
+    errors: dict[str, float] = {}
+    valid = batch.key_valid
+    if valid.any():
+        ours, true = predicted.depth[valid], batch.key_depth[valid]
+        scaled = metrics.scaled_depth(ours, true)
+        errors["depth log-RMSE"] = metrics.depth(ours, true)["log_rmse"]
+        errors |= {"depth log-RMSE scaled": scaled["log_rmse"], "d1.25 scaled": scaled["delta_1"]}
+    if bool(batch.has_cameras):
+        world_from_cam, _ = pose.decode(predicted.camera, *batch.key_depth.shape[-2:])
+        true_from_predicted = (camera.invert(world_from_cam) @ batch.world_from_cam)[0, 1:].double()
+        if valid.any():
+            errors["points"] = float((predicted.points - batch.points).norm(dim=-1)[valid].mean())
+        errors["camera position"] = float(true_from_predicted[:, :3, 3].norm(dim=-1).mean())
+        errors["camera angle"] = float(metrics.angle_deg(true_from_predicted[:, :3, :3]).mean())
+    if bool(batch.has_motion):
+        errors["mask IoU"] = metrics.mask(predicted.dynamic_logit > 0, batch.dynamic)["iou"]
+    distance, known = (predicted.scene_flow - batch.scene_flow).norm(dim=-1), batch.scene_flow_valid
+    regions = {"moving": known & batch.dynamic, "static": known & ~batch.dynamic, "all": known}
+    return errors | {f"scene flow {name}": float(distance[part].mean()) for name, part in regions.items() if part.any()}
