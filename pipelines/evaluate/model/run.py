@@ -163,7 +163,7 @@ def _read_clips(folder: str) -> Iterator[AnnotatedClip]:
     first = next(iter(clips), None)
     if first is None:
         raise InputError(f"{folder}: holds no clip, expected what `worldreel generate` writes, or videos")
-    return itertools.labeler((first,), clips)
+    return itertools.chain((first,), clips)
 
 
 def _read_video(uri: str) -> AnnotatedClip:

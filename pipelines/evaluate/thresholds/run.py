@@ -46,7 +46,8 @@ def compare_with_truth(clips: str, truth: str, recipe: CurateRecipe, to: str | N
     table, result = evaluate_labels(clips, truth)
     print(table, end="\n\n")
     judged, ids = _judge(clips, result["clips"], recipe)
-    reference = Reference.from_errors([result["clips"][clip_id] for clip_id in ids], right.EXACT)
+    errors = [{name: value for name, value in result["clips"][i].items() if isinstance(value, float)} for i in ids]
+    reference = Reference.from_errors(errors, right.EXACT)
     return _print_page(
         report.page(judged, reference, recipe, f"worldreel evaluate calibrate {clips} --truth {truth}"), to
     )

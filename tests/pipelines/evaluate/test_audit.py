@@ -44,7 +44,7 @@ def test_a_mend_holds_for_all_frames_of_a_long_clip() -> None:
     np.testing.assert_allclose(repaired.depth.z, clip.depth.z, rtol=0.02)
 
 
-def test_a_caption_that_pictures_contradict_is_of_another_clip() -> None:
+def test_a_caption_that_frames_contradict_is_of_another_clip() -> None:
     clip = true_clip()
     assert clip.cameras is not None
     right = clip.cameras.world_from_cam[-1, 0, 3] > 0

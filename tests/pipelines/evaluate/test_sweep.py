@@ -24,7 +24,7 @@ FAST = [
     "curate.corpus.duplicates=null",
     "train.sizes=[{frames: 9, height: 32, width: 48}]",
     "train.phases=[{stage: {kind: decoder}, steps: 1, learning_rate: 0.001}]",
-    "train.preflight.checks=false",
+    "train.preflight=false",
 ]
 
 
