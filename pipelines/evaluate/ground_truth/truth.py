@@ -101,6 +101,7 @@ class GroundTruth:
             return {t: convert(label[number]) for t, number in enumerate(numbers) if number in known}
 
         first_from_world = np.linalg.inv(next(iter(select("world_from_cam", np.asarray).values()), np.eye(4)))
+        rotation = first_from_world[:3, :3]
         flow_scale = (zoom * size[::-1] / mapping.window[2:]).astype(np.float32)
         return GroundTruth(
             frames=range(len(numbers)),
@@ -112,7 +113,7 @@ class GroundTruth:
             dynamic=select("dynamic", lambda mask: take_nearest(mask) > 0),
             flow=select("flow", lambda flow: take_nearest(flow) * flow_scale),
             visible=select("visible", take_nearest),
-            scene_flow=select("scene_flow", lambda flow: np.float32(take_nearest(flow) @ first_from_world[:3, :3].T)),
+            scene_flow=select("scene_flow", lambda flow: (take_nearest(flow) @ rotation.T).astype(np.float32)),
             scene_flow_valid=select("scene_flow_valid", take_nearest),
             track=select("track", np.asarray),
             track_px=select("track_px", lambda uv: mapping.from_source(uv * zoom, size)),

@@ -177,7 +177,7 @@ def _correlate(scores: Float64[np.ndarray, " N"], side: Side, reference: Referen
 def _propose_thresholds(judged: JudgedTable, bad: Clips, agrees: Clips, recipe: CurateRecipe, reference: str) -> str:
     if len(bad) < MIN_CLIPS_TO_LEARN or bad.all() or not bad.any():
         return f"They are learned from at least {MIN_CLIPS_TO_LEARN} clips, some right and some wrong according to {reference}."
-    scores = {
+    scores: dict[Bound, np.ndarray] = {
         (check, score, side): rules.column(judged.table, score).astype(np.float64)
         for check, score, side, _ in rejecting_bounds(recipe.checks)
     }

@@ -21,7 +21,7 @@ from tests.support import scene
 
 FAST = [
     "strictness=[0,1]",
-    "curate.corpus.duplicates=null",
+    "curate.duplicates=null",
     "train.sizes=[{frames: 9, height: 32, width: 48}]",
     "train.phases=[{stage: {kind: decoder}, steps: 1, learning_rate: 0.001}]",
     "train.preflight=false",
