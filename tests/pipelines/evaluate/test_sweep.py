@@ -12,12 +12,12 @@ from curate import measure
 from curate.checks import Checks
 from pipelines.evaluate.experiments import sweep
 from pipelines.evaluate.thresholds.strictness import tighten
-from pipelines.train import run as training
 from shared import shards
 from shared.config import load
 from shared.errors import InputError
 from shared.shards.selection import read_selection
 from tests.support import scene
+from train.config import TrainRecipe
 
 FAST = [
     "strictness=[0,1]",
@@ -47,19 +47,19 @@ def test_points_are_done_once_and_measured_alike(
 ) -> None:
     recipe = sweep.sweep_recipe("default", [*FAST, f"held_out={Path(out).parent / 'true'}"])
     trained: list[str] = []
-    train = training.train
+    train = sweep.train
 
-    def dies_after_one(root: str, run: str, recipe: training.TrainRecipe) -> None:
+    def dies_after_one(root: str, run: str, recipe: TrainRecipe) -> None:
         if trained:
             raise KeyboardInterrupt
         trained.append(run)
         train(root, run, recipe)
 
-    monkeypatch.setattr(training, "train", dies_after_one)
+    monkeypatch.setattr(sweep, "train", dies_after_one)
     with pytest.raises(KeyboardInterrupt):
         sweep.sweep(out, str(tmp_path), recipe)
     assert "strictness 1" not in (tmp_path / "table.md").read_text()
-    monkeypatch.setattr(training, "train", lambda root, run, recipe: (trained.append(run), train(root, run, recipe)))
+    monkeypatch.setattr(sweep, "train", lambda root, run, recipe: (trained.append(run), train(root, run, recipe)))
     first, second = sweep.sweep(out, str(tmp_path), recipe)
     assert [Path(run).parent.name for run in trained] == ["000", "001"]
     sweep.sweep(out, str(tmp_path), recipe)
