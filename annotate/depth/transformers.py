@@ -24,7 +24,7 @@ class Transformers(Annotator):
     """A model of `AutoModelForDepthEstimation`, one frame at a time."""
 
     provides: ClassVar = ("raw_depth",)
-    version: ClassVar[int] = 2
+    version: ClassVar[int] = 3
 
     kind: Literal["transformers"] = "transformers"
     model: str = "depth-anything/Depth-Anything-V2-Small-hf"
@@ -75,7 +75,7 @@ class Loaded:
         self._is_tuned = net.config.model_type == "zoedepth" and self._device == "cpu"
         if self._is_tuned:
             zoedepth.tune_for_cpu(self._net)
-            self._name += f" {zoedepth.NUM_PIXELS_ON_CPU} {int8.precision_on(self._device)}"
+            self._name += f" {zoedepth.NUM_PIXELS_ON_CPU} {zoedepth.MARGIN_PX} {int8.precision_on(self._device)}"
         kind = getattr(net.config, "depth_estimation_type", "relative" if _is_midas(net.config) else "metric")
         self._relative = kind == "relative" if config.relative is None else config.relative
 
@@ -100,13 +100,13 @@ class Loaded:
         from annotate.networks import zoedepth
 
         size = rgb.shape[1], rgb.shape[2]
-        options = zoedepth.options_on_cpu(*size) if self._is_tuned else {}
         with torch.inference_mode():
-            outputs = self._net(**self._processor(images=list(rgb), return_tensors="pt", **options).to(self._device))
-            if self._net.config.model_type == "zoedepth":
-                padded = options.get("do_pad", self._processor.do_pad)
-                depth = zoedepth.without_padding(outputs.predicted_depth, size, padded)
+            if self._is_tuned:
+                depth = zoedepth.predict_small(self._net, self._processor, rgb)
+            elif self._net.config.model_type == "zoedepth":
+                depth = zoedepth.predict(self._net, self._processor, rgb)
             else:
+                outputs = self._net(**self._processor(images=list(rgb), return_tensors="pt").to(self._device))
                 resized = self._processor.post_process_depth_estimation(outputs, target_sizes=[size] * len(rgb))
                 depth = torch.stack([output["predicted_depth"].squeeze() for output in resized])
         return np.nan_to_num(depth.float().cpu().numpy(), posinf=0, neginf=0).clip(min=0)

@@ -4,15 +4,18 @@ import functools
 import math
 from typing import Any
 
+import numpy as np
 import torch
-from jaxtyping import Float
+from jaxtyping import Float, UInt8
 from torch import Tensor, nn
-from torch.nn.functional import interpolate
+from torch.nn.functional import interpolate, pad
 
 from annotate.networks import int8
 
 NUM_PIXELS_ON_CPU = 256 * 384
-"""Frames of this size without padding give depth as good as the processor's, in half the time. Smaller ones give far worse."""
+"""An input of this size gives depth as good as the processor's, in half the time. Smaller ones give far worse."""
+MARGIN_PX = 16
+"""The input has a mirrored margin of one patch: the network's outermost three pixels are off by up to a tenth."""
 MULTIPLE = 32
 """The network takes sides that are multiples of this."""
 
@@ -34,11 +37,27 @@ def _remember_last(module: nn.Module) -> None:
     module.forward = functools.lru_cache(maxsize=1)(module.forward)
 
 
-def options_on_cpu(height: int, width: int) -> dict[str, Any]:
-    """The options of the processor for frames of this size."""
+def predict(net: Any, processor: Any, rgb: UInt8[np.ndarray, "B H W 3"]) -> Float[Tensor, "B H W"]:
+    """Depth in meters, with the size and padding of the published processor."""
+    depth = net(**processor(images=list(rgb), return_tensors="pt").to(net.device)).predicted_depth
+    return without_padding(depth, (rgb.shape[1], rgb.shape[2]), processor.do_pad)
+
+
+def predict_small(net: Any, processor: Any, rgb: UInt8[np.ndarray, "B H W 3"]) -> Float[Tensor, "B H W"]:
+    """Depth in meters from a smaller input with a narrow margin, for a CPU."""
+    height, width = (side - 2 * MARGIN_PX for side in small_size(rgb.shape[1], rgb.shape[2]))
+    options = {"do_pad": False, "keep_aspect_ratio": False, "size": {"height": height, "width": width}}
+    images = processor(images=list(rgb), return_tensors="pt", **options).pixel_values
+    depth = net(pad(images, (MARGIN_PX,) * 4, "reflect")).predicted_depth
+    inner = depth[:, None, MARGIN_PX:-MARGIN_PX, MARGIN_PX:-MARGIN_PX]
+    return interpolate(inner, rgb.shape[1:3], mode="bilinear")[:, 0]
+
+
+def small_size(height: int, width: int) -> tuple[int, int]:
+    """The size of the input of `predict_small` for frames of this size, with the margin."""
     scale = math.sqrt(NUM_PIXELS_ON_CPU / (height * width))
-    rows, columns = (MULTIPLE * max(round(side * scale / MULTIPLE), 1) for side in (height, width))
-    return {"do_pad": False, "keep_aspect_ratio": False, "size": {"height": rows, "width": columns}}
+    rows, columns = (MULTIPLE * max(round(side * scale / MULTIPLE), 2) for side in (height, width))
+    return rows, columns
 
 
 def without_padding(depth: Float[Tensor, "B h w"], size: tuple[int, int], padded: bool) -> Float[Tensor, "B H W"]:

@@ -40,15 +40,12 @@ def zoe_depth(rgb: np.ndarray) -> Case:
     from transformers import AutoImageProcessor, AutoModelForDepthEstimation
 
     processor = AutoImageProcessor.from_pretrained(ZOE_DEPTH.source)
-    net, size = AutoModelForDepthEstimation.from_pretrained(ZOE_DEPTH.source), (rgb.shape[0], rgb.shape[1])
-
-    def run(options: dict) -> Tensor:
-        depth = net(**processor(images=[rgb], return_tensors="pt", **options)).predicted_depth
-        depth = zoedepth.without_padding(depth, size, options.get("do_pad", True))
-        return depth / depth.median()
-
-    options = zoedepth.options_on_cpu(*size)
-    return Case(published=lambda: run({}), tune=lambda: zoedepth.tune_for_cpu(net), tuned=lambda: run(options))
+    net = AutoModelForDepthEstimation.from_pretrained(ZOE_DEPTH.source)
+    return Case(
+        published=lambda: zoedepth.predict(net, processor, rgb[None]),
+        tune=lambda: zoedepth.tune_for_cpu(net),
+        tuned=lambda: zoedepth.predict_small(net, processor, rgb[None]),
+    )
 
 
 def moge(rgb: np.ndarray) -> Case:

@@ -3,6 +3,7 @@
 import copy
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -91,7 +92,20 @@ def test_sam_embeds_a_frame_once_for_two_stages() -> None:
     ("frame", "seen"), [((240, 368), (256, 384)), ((720, 480), (384, 256)), ((176, 512), (192, 544))]
 )
 def test_zoe_depth_sees_the_same_area_of_any_frame(frame: tuple[int, int], seen: tuple[int, int]) -> None:
-    assert tuple(zoedepth.options_on_cpu(*frame)["size"].values()) == seen
+    assert zoedepth.small_size(*frame) == seen
+
+
+def test_zoe_depth_keeps_its_pixels_in_place_and_loses_its_bad_border() -> None:
+    from transformers import ZoeDepthImageProcessor
+
+    def red_with_bad_border(images: Tensor) -> SimpleNamespace:
+        red = (images[:, 0, 3:-3, 3:-3] + 1) * 127.5
+        return SimpleNamespace(predicted_depth=nn.functional.pad(red, (3,) * 4, value=1000))
+
+    rgb = np.zeros((1, 100, 150, 3), np.uint8)
+    rgb[..., 0] = np.arange(100)[:, None] + np.arange(150)
+    found = zoedepth.predict_small(red_with_bad_border, ZoeDepthImageProcessor(), rgb)
+    assert np.abs(found.numpy() - rgb[..., 0]).max() < 2
 
 
 def test_zoe_depth_gives_the_same_bytes_on_any_number_of_cores(monkeypatch: pytest.MonkeyPatch) -> None:
