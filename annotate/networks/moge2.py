@@ -67,7 +67,7 @@ class MoGe2(nn.Module):
         if is_float32:
             self._narrow_last_level()
         if not (is_float32 and winograd.is_fast()):
-            self.to(memory_format=torch.channels_last)
+            self.to(memory_format=torch.channels_last)  # pyright: ignore[reportCallIssue]
             return
         pyramids = (self.neck, self.points_head, self.normal_head, self.mask_head)
         winograd.convert(*pyramids)
@@ -166,8 +166,10 @@ class Pyramid(nn.Module):
 
     def mix_last_level(self, matrix: Float[Tensor, "O C 1 1"]) -> None:
         """From now on the last level has the channels that this matrix makes of its present ones."""
-        resampler: Any = self.resamplers[-1]
-        for layer in (resampler[-1], self.input_blocks[-1]):
+        for layer in (*self.resamplers[-1].children(), self.input_blocks[-1]):
+            if not isinstance(layer, nn.Conv2d):
+                continue
+            assert layer.bias is not None
             layer.weight = nn.Parameter(torch.einsum("oc,cihw->oihw", matrix.flatten(1), layer.weight))
             layer.bias = nn.Parameter(matrix.flatten(1) @ layer.bias)
             layer.out_channels = len(matrix)
