@@ -1,5 +1,6 @@
 """`import worldreel`, as docs/python.md shows it."""
 
+import pickle
 import re
 import shutil
 import subprocess
@@ -15,6 +16,7 @@ from torch.utils.data import DataLoader, DistributedSampler
 import worldreel
 from shared import camera, shards
 from shared.errors import InputError
+from shared.shards.selection import read_selection, write_selection
 from tests.support import command, labeling, scene, shot
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -102,3 +104,41 @@ def test_the_manual_s_code_runs(annotated: Path, out: Path, tmp_path: Path, monk
     exec(code.replace('["cut.frames=25"]', repr([*SMALL, "cut.max_clips_per_shot=1"])), names)
     assert names["again"].shape == (9, 96, 128)
     assert names["batch"]["depth"].shape == (2, 9, 48, 64)
+
+
+@pytest.mark.filterwarnings("ignore:.*are shortened")
+def test_an_item_holds_the_chosen_labels(out: Path) -> None:
+    whole = worldreel.ClipDataset(out)[3]
+    for labels, names in (
+        (["rgb"], {"rgb"}),
+        (["depth", "dynamic"], {"metric", "depth", "dynamic"}),
+        (["motion"], {"dynamic", "scene_flow", "scene_flow_valid"}),
+    ):
+        item = worldreel.ClipDataset(out, labels=labels)[3]
+        assert set(item) == {"id", "caption", "fps", *names}
+        assert all(np.array_equal(item[name], whole[name]) for name in item)
+    with pytest.raises(InputError, match="labels is 'rgb', expected a list"):
+        worldreel.ClipDataset(out, labels="rgb")
+
+
+def test_a_stream_deals_each_kept_clip_to_one_worker_of_one_rank(
+    out: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    table = read_selection(out)
+    (tmp_path / "shards").symlink_to(out / "shards")
+    write_selection(tmp_path, [table] * 3, row_group=2)
+    kept = table.filter(table["keep"])["clip_id"].to_pylist() * 3
+    options = {"frames": 9, "labels": ["cameras"]}
+    assert [item["id"] for item in worldreel.stream_clips(tmp_path, **options)] == kept
+    monkeypatch.setenv("WORLD_SIZE", "5")
+    seen = []
+    for rank in range(5):
+        monkeypatch.setenv("RANK", str(rank))
+        clips = pickle.loads(pickle.dumps(worldreel.stream_clips(tmp_path, shuffle=True, **options)))  # as spawn does
+        loader = DataLoader(clips, batch_size=None, num_workers=2 if rank == 0 else 0)
+        seen.append([item["id"] for item in loader])
+    assert [len(ids) for ids in seen] == [3, 3, 2, 2, 2]
+    assert sorted(clip_id for ids in seen for clip_id in ids) == sorted(kept)
+    write_selection(tmp_path, [table])
+    with pytest.raises(InputError, match="was curated again"):
+        next(iter(clips))
