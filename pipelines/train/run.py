@@ -76,9 +76,11 @@ def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any
 def cache_text(out: str, folder: str, recipe: TrainRecipe) -> None:
     """Write the text embedding of every prompt that training with this recipe can draw, and of the empty prompt."""
     selection = Selection(out, shards_elsewhere=True)  # no shard is read
-    options = {"partial_clips": recipe.partial_clips, "motion_words": recipe.motion_words > 0}
-    captions = sorted(prompts.of_selection(selection, **options))
-    latents.cache_text(parts.text_encoder(recipe.model), captions, Path(folder))
+    captions, encoder = sorted(set(prompts.of_selection(selection, recipe))), parts.text_encoder(recipe.model)
+    assert isinstance(encoder, latents.T5)
+    if too_long := prompts.describe_long(captions, encoder.fits):
+        print(too_long)
+    latents.cache_text(encoder, captions, Path(folder))
     print(
         f"{number(len(captions), 'caption')} in {folder}; train with --set model.text.kind=cached --set model.text.folder={folder}"
     )

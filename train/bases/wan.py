@@ -60,9 +60,7 @@ class UMT5(latents.T5):
 
     def __call__(self, captions: Sequence[str]) -> Float[Tensor, "B L D"]:
         cleaned = [" ".join(html.unescape(html.unescape(caption)).split()) for caption in captions]
-        tokens = self.tokenizer(
-            cleaned, padding="max_length", max_length=self.length, truncation=True, return_tensors="pt"
-        )
+        tokens = self.tokenize(cleaned)
         ids, mask = (sent(tokens[name], self.encoder.device) for name in ("input_ids", "attention_mask"))
         with torch.no_grad():
             return self.encoder(ids, mask)[0] * mask[..., None]

@@ -1,13 +1,21 @@
 """The prompts of a selection's clips: the caption, and optionally the camera motion and object motion in words."""
 
-from collections.abc import Mapping
+import bisect
+import re
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
+from train.config import TrainRecipe
 from train.data.clips import Selection, sampling_weights, untrusted
 from train.data.sample import prompt
 
 MAX_OBJECTS = 3
-"""Only the largest dynamic objects are named, because the text encoder truncates long prompts."""
+"""Only the largest dynamic objects are named, because their words take the caption's room in the text encoder."""
+_APPENDED = re.compile(r"( Camera: [^.:]*\.)?( Objects: [^.:]*\.)?( \(\d+ frames a second\))?\Z")
+"""Matches what `with_motion` and `prompt` append to a caption."""
+
+Fits = Callable[[str], bool]
+"""Whether the text encoder has room for all of a text."""
 
 
 def with_motion(row: Mapping[str, Any]) -> str | None:
@@ -33,13 +41,36 @@ def _object_phrase(instance: Mapping[str, Any]) -> str:
     return f"{instance['class'] or 'object'} moves {instance['direction'] or ''}".replace("_", " ").rstrip()
 
 
-def of_selection(selection: Selection, *, partial_clips: bool, motion_words: bool) -> set[str]:
-    """Every prompt that training or validation can draw with these options."""
-    found = set[str]()
+def of_selection(selection: Selection, recipe: TrainRecipe) -> Iterator[str]:
+    """Yields every prompt that training or validation can draw with this recipe, once for each clip that has it."""
     columns = ("keep", "weight", "partial_weight", "trusted", "caption", "fps", "camera_motion", "object_motion")
     for batch in selection.batches(columns):
-        for row in batch.filter(sampling_weights(batch, partial_clips) > 0).to_pylist():
-            found.add(prompt(row["caption"] or "", row["fps"]))
-            if motion_words and (longer := with_motion(row)):
-                found.add(longer)
-    return found
+        for row in batch.filter(sampling_weights(batch, recipe.partial_clips) > 0).to_pylist():
+            yield prompt(row["caption"] or "", row["fps"])
+            if recipe.motion_words and (longer := with_motion(row)):
+                yield longer
+
+
+def shorten(text: str, fits: Fits) -> str:
+    """Drops the end of a prompt's caption until the prompt fits, so that the motion words and the frame rate are kept.
+
+    A prompt is left for the tokenizer to truncate if nothing is appended to it, or if that leaves no room for the caption.
+    """
+    match = _APPENDED.search(text)
+    if match is None or not match[0] or fits(text):
+        return text
+    caption, appended = text[: match.start()], match[0]
+    length = bisect.bisect(range(1, len(caption)), False, key=lambda end: not fits(caption[:end] + appended))
+    if not length:
+        return text
+    whole_words = caption[: length + 1].rpartition(" ")[0]
+    has_spaces = 2 * len(whole_words) >= length  # Chinese, for example, has few
+    return (whole_words if has_spaces else caption[:length]) + appended
+
+
+def describe_long(texts: Collection[str], fits: Fits) -> str:
+    """A sentence that counts the prompts that do not fit; empty if all do."""
+    count = sum(not fits(text) for text in texts)
+    if not count:
+        return ""
+    return f"{count} of {len(texts)} prompts are too long for the text encoder, so the end of their caption is not read"

@@ -14,12 +14,14 @@ from typing import Any, Protocol, runtime_checkable
 
 import torch
 from jaxtyping import Bool, Float, Float32
+from safetensors import safe_open
 from safetensors.torch import load_file, save
 from torch import Tensor
 
 from shared import files
 from shared.errors import InputError
 from train.config import LatentConfig
+from train.data import prompts
 from train.data.noise import Noise
 from train.data.sample import Batch, Encoded, sent, unit
 
@@ -192,10 +194,16 @@ class T5:
 
     @torch.no_grad()
     def __call__(self, captions: Sequence[str]) -> Float[Tensor, "B L D"]:
-        tokens = self.tokenizer(
-            list(captions), padding="max_length", max_length=self.length, truncation=True, return_tensors="pt"
-        ).input_ids
-        return self.encoder(sent(tokens, self.encoder.device))[0]
+        return self.encoder(sent(self.tokenize(captions).input_ids, self.encoder.device))[0]
+
+    def fits(self, text: str) -> bool:
+        """Whether the encoder has room for all tokens of a text."""
+        return len(self.tokenizer(text, max_length=self.length + 1, truncation=True).input_ids) <= self.length
+
+    def tokenize(self, captions: Sequence[str]) -> Any:
+        """The padded tokens of prompts. Those that are too long lose the end of their caption."""
+        texts = [prompts.shorten(caption, self.fits) for caption in captions]
+        return self.tokenizer(texts, padding="max_length", max_length=self.length, truncation=True, return_tensors="pt")
 
 
 class CachedText:
@@ -217,11 +225,20 @@ class CachedText:
         return load_file(path)["embedding"]
 
 
-def cache_text(encoder: TextEncoder, captions: Sequence[str], folder: Path) -> None:
-    """Writes the embeddings that `folder` lacks: of each caption, and of the empty one."""
+def cache_text(encoder: T5, captions: Sequence[str], folder: Path) -> None:
+    """Writes the embeddings that `folder` lacks: of each caption, and of the empty one.
+
+    Those of long prompts are also written again if they were shortened in another way.
+    """
     for caption in ("", *captions):
-        if not (path := _text_path(folder, caption)).exists():
-            files.write_whole(path, save({"embedding": encoder([caption])[0].contiguous().cpu()}))
+        path, text = _text_path(folder, caption), prompts.shorten(caption, encoder.fits)
+        if not path.exists() or (text != caption and _embedded_text(path) != text):
+            files.write_whole(path, save({"embedding": encoder([text])[0].contiguous().cpu()}, {"text": text}))
+
+
+def _embedded_text(path: Path) -> str | None:
+    with safe_open(path, "pt") as file:
+        return (file.metadata() or {}).get("text")
 
 
 def _text_path(folder: Path, caption: str) -> Path:

@@ -4,6 +4,7 @@ They read a sample of every source, compare the memory needed with the device's,
 checkpoint.
 """
 
+import itertools
 import logging
 import math
 import os
@@ -20,11 +21,13 @@ from shared.errors import InputError
 from train import bases
 from train.checkpoint.checkpoints import Checkpoints
 from train.config import TrainRecipe
+from train.data import prompts
 from train.data.clips import Selection
 from train.data.noise import Noise
 from train.data.reader import check_shared_memory, read
 from train.data.sample import check_size
 from train.data.stream import Stream
+from train.models import latents
 from train.models.parts import Models
 from train.monitoring.log import check as check_trackers
 from train.preflight import memory
@@ -36,6 +39,7 @@ log = logging.getLogger(__name__)
 
 PINNED = ("seed", "batch", "sizes", "mixture", "splits", "model")
 """Options that decide which samples and weights a step means. A resumed run must have the ones it began with."""
+COUNTED_PROMPTS = 10_000
 TRIES = 3
 """A source counts as unreadable if none of its first so many clips can be read."""
 
@@ -85,6 +89,15 @@ def check_sizes(recipe: TrainRecipe) -> None:
     side = bases.find(recipe.model.base).side
     for size in recipe.sizes:
         check_size(size.frames, size.height, size.width, side, recipe.model.detail)
+
+
+def describe_long_prompts(recipe: TrainRecipe, selection: Selection, models: Models) -> str:
+    """A sentence that counts the prompts that are too long; empty if there is none, or if `cache-text` has counted them."""
+    if not isinstance(models.text, latents.T5):
+        return ""
+    first = list(itertools.islice(prompts.of_selection(selection, recipe), COUNTED_PROMPTS))
+    said = prompts.describe_long(set(first), models.text.fits)
+    return f"{said} (only the first clips were counted)" if said and len(first) == COUNTED_PROMPTS else said
 
 
 def check_disk(recipe: TrainRecipe, models: Models, folder: Path) -> None:

@@ -40,10 +40,11 @@ def report(recipe: TrainRecipe, root: str, run: str, gpus: int, table: pa.Table 
     steps_by_size = Counter(stream.size(step) for step in range(1000))
     sizes = ", ".join(f"{size} in {count / 10:.0f} % of the steps" for size, count in steps_by_size.most_common())
     lines = [f"data    {root}: {stream.num_clips} clips; {sizes}"]
-    lines += [f"        {note}" for note in (stream.describe_unused(), stream.describe_partial()) if note]
-    lines.append(_describe_base(recipe.model.base))
     with torch.device("meta"):
         models = parts.build(recipe.model)
+    notes = stream.describe_unused(), stream.describe_partial(), checks.describe_long_prompts(recipe, selection, models)
+    lines += [f"        {note}" for note in notes if note]
+    lines.append(_describe_base(recipe.model.base))
     world = World(rank=0, size=gpus, device=torch.device("cuda"), group=None)
     needed = f"memory  about {memory.of_step(recipe, models, world) / 2**30:.0f} GiB on each of {gpus} GPUs"
     if recipe.parallel.offload:
