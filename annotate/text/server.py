@@ -4,12 +4,13 @@ import base64
 import io
 import json
 import os
+import re
 import time
 import urllib.error
 import urllib.parse
 import urllib.request
 from http.client import HTTPException
-from typing import Annotated, ClassVar, Literal
+from typing import Annotated, Any, ClassVar, Literal
 
 import numpy as np
 from jaxtyping import UInt8
@@ -18,10 +19,13 @@ from pydantic import Field, field_validator
 from annotate.text.base import Frames
 from annotate.text.caption import Answer, Captioner
 from shared.errors import InputError
+from shared.files.web import parse_retry_after
 
 KEY_VARIABLE = "OPENAI_API_KEY"
 FIRST_WAIT_S, MAX_WAIT_S = 0.5, 30.0
 MAX_ANSWER_BYTES = 1 << 20
+REASONING_TOKENS = 4096
+"""Models that refuse `max_tokens` reason before they answer, and count that against `max_completion_tokens`."""
 
 
 class ServerCaptioner(Captioner):
@@ -61,7 +65,15 @@ class _Unavailable(Exception):
 
     def __init__(self, reason: str, retry_after: str = "") -> None:
         super().__init__(reason)
-        self.wait_s = float(retry_after) if retry_after.isdecimal() else 0.0
+        self.wait_s = parse_retry_after(retry_after)
+
+
+class _BadRequest(InputError):
+    """The server refuses something in the request; `answer` may say what."""
+
+    def __init__(self, sentence: str, answer: str = "") -> None:
+        super().__init__(sentence)
+        self.answer = answer
 
 
 class _Client:
@@ -70,6 +82,7 @@ class _Client:
         self._key = os.environ.get(KEY_VARIABLE, "").strip()
         if not (self._key.isascii() and self._key.isprintable()):
             raise InputError(f"{KEY_VARIABLE} holds non-ASCII or unprintable characters; set it again")
+        self._sampling: dict[str, Any] = {"max_tokens": config.max_tokens, "temperature": 0}
         self._is_down = False
         """After the patience has run out, each clip gets one attempt until the server is back, so that labeling continues."""
 
@@ -77,13 +90,27 @@ class _Client:
         """Raises InputError, one sentence without the key, if the server gives no answer."""
         images = [{"type": "image_url", "image_url": {"url": _data_url(frame)}} for frame in frames]
         message = {"role": "user", "content": [*images, {"type": "text", "text": self._config.prompt}]}
-        body = {"model": self._config.model, "messages": [message], "max_tokens": self._config.max_tokens}
-        data = self._post_patiently(json.dumps(body | {"temperature": 0}).encode())
+        data = self._complete({"model": self._config.model, "messages": [message]})
         try:
             choice = json.loads(data)["choices"][0]
             return (choice["message"]["content"] or "").strip(), choice.get("finish_reason") == "length"
         except (ValueError, LookupError, TypeError, AttributeError):
             raise InputError(f"{self._url}: answered {self._excerpt(data)}, expected a chat completion") from None
+
+    def _complete(self, body: dict[str, Any]) -> bytes:
+        """Posts the request. If the server refuses a field of sampling, this request and all later ones go without it."""
+        while True:
+            try:
+                return self._post_patiently(json.dumps(body | self._sampling).encode())
+            except _BadRequest as error:
+                refused = [
+                    name for name in ("max_tokens", "temperature") if name in self._sampling and name in error.answer
+                ]
+                if not refused or re.search("too large|exceed|context length", error.answer):
+                    raise
+                del self._sampling[refused[0]]
+                if refused[0] == "max_tokens":
+                    self._sampling["max_completion_tokens"] = self._config.max_tokens + REASONING_TOKENS
 
     def _post_patiently(self, body: bytes) -> bytes:
         deadline = time.monotonic() + (0 if self._is_down else self._config.patience_s)
@@ -112,9 +139,12 @@ class _Client:
             with error:
                 if error.code in (408, 429) or error.code >= 500:
                     raise _Unavailable(f"answered {error.code}", error.headers.get("Retry-After", "")) from None
-                said = self._excerpt(error.read(MAX_ANSWER_BYTES))
+                data = error.read(MAX_ANSWER_BYTES)
             advice = KEY_VARIABLE if error.code in (401, 403) else "caption.url, caption.model and caption.frames"
-            raise InputError(f"{self._url}: answered {error.code} {said}; check {advice}") from None
+            sentence = f"{self._url}: answered {error.code} {self._excerpt(data)}; check {advice}"
+            if error.code in (400, 422):
+                raise _BadRequest(sentence, data.decode(errors="replace")) from None
+            raise InputError(sentence) from None
         except (OSError, HTTPException) as error:
             raise _Unavailable(f"does not answer ({getattr(error, 'reason', error)})") from None
 

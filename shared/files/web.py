@@ -5,6 +5,7 @@ costs only its own row. Everything else is an OSError that `buckets.retry` retri
 """
 
 import contextlib
+import email.utils
 import errno
 import functools
 import http.client
@@ -13,6 +14,7 @@ import re
 import socket
 import ssl
 import tempfile
+import time
 import urllib.error
 import urllib.request
 import weakref
@@ -26,6 +28,8 @@ _TIMEOUT_SECONDS = 30.0
 _CHUNK_BYTES = 1 << 20
 _TRANSIENT_STATUSES = (408, 425, 429)
 """HTTP statuses below 500 that ask for a retry."""
+_pauses: dict[str, tuple[float, int]] = {}
+"""For each host that sent `Retry-After`: until when it gets no request from this process, and the status that it answered."""
 
 
 class File:
@@ -34,6 +38,8 @@ class File:
     def __init__(self, address: str) -> None:
         self._address, self._copy = address, None
         with _request(address, "bytes=0-0") as response:
+            self._target = response.url
+            """Where redirects led. Ranges are asked for there, because a hub counts the requests for the first address."""
             if response.status == 206 and (total := re.search(r"/(\d+)$", response.headers.get("Content-Range", ""))):
                 self._size = int(total[1])
                 return
@@ -49,14 +55,23 @@ class File:
     def read_at(self, length: int, offset: int) -> bytes:
         if self._copy is not None:
             return os.pread(self._copy.fileno(), length, offset)
-        with _request(self._address, f"bytes={offset}-{offset + length - 1}") as response:
+        try:
+            data = self._read_range(self._target, length, offset)
+        except NotFound:
+            if self._target == self._address:
+                raise
+            data = self._read_range(self._address, length, offset)  # the signature of the target may have expired
+        # some servers send less than the range that was asked for
+        return data + self.read_at(length - len(data), offset + len(data)) if 0 < len(data) < length else data
+
+    def _read_range(self, address: str, length: int, offset: int) -> bytes:
+        with _request(address, f"bytes={offset}-{offset + length - 1}") as response:
             stated = response.headers.get("Content-Range", "")
             if response.status != 206 or not re.fullmatch(rf"bytes {offset}-\d+/{self._size}", stated):
                 open_file.cache_clear()
                 raise OSError("the file has changed on the server while it was read")
-            data = response.read()
-        # some servers send less than the range that was asked for
-        return data + self.read_at(length - len(data), offset + len(data)) if 0 < len(data) < length else data
+            self._target = response.url
+            return response.read()
 
     def _download(self, response: http.client.HTTPResponse) -> None:
         self._copy = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as this object
@@ -76,9 +91,28 @@ def open_file(address: str) -> File:
     return File(address)
 
 
+def parse_retry_after(header: str) -> float:
+    """The seconds that a `Retry-After` header asks for, as a number or as a date; 0 if it is neither."""
+    if header.strip().isdecimal():
+        return float(header)
+    try:
+        return max(0.0, email.utils.parsedate_to_datetime(header).timestamp() - time.time())
+    except (ValueError, OverflowError):
+        return 0.0
+
+
+def _check_pause(host: str) -> None:
+    """Raises OSError while a host wants no requests. The caller's retries then wait without reaching it."""
+    until, status = _pauses.get(host, (0.0, 0))
+    if (left_s := until - time.monotonic()) > 0:
+        raise OSError(f"the server is unavailable (HTTP status {status}) and asks to wait {left_s:.0f} s more")
+
+
 @contextlib.contextmanager
 def _request(address: str, byte_range: str | None) -> Iterator[http.client.HTTPResponse]:
     headers = {"User-Agent": "worldreel"} | ({"Range": byte_range} if byte_range else {})
+    host = address.split("/")[2]
+    _check_pause(host)
     try:
         request = urllib.request.Request(quote(address, safe="%/:=&?~#+!$,;'@()*[]"), headers=headers)
         try:
@@ -92,6 +126,8 @@ def _request(address: str, byte_range: str | None) -> Iterator[http.client.HTTPR
     except urllib.error.HTTPError as error:
         error.close()
         if error.code >= 500 or error.code in _TRANSIENT_STATUSES:
+            if header := error.headers.get("Retry-After"):
+                _pauses[host] = time.monotonic() + parse_retry_after(header), error.code
             raise OSError(f"the server is unavailable (HTTP status {error.code})") from None
         raise NotFound(f"{address}: the server answers {error.code} {error.reason}, expected a file") from None
     except http.client.InvalidURL as error:

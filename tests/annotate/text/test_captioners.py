@@ -52,6 +52,21 @@ def test_a_busy_server_is_waited_for(server: ChatServer, waits: list[float]) -> 
     assert waits == [0.5, 3.0, 2.0]
 
 
+def test_fields_that_a_server_refuses_are_replaced_or_left_out(server: ChatServer) -> None:
+    server.script = [(400, "Unsupported parameter: 'max_tokens'"), (400, "'temperature' does not support 0")]
+    describe = load(server)
+    assert describe(FRAMES) == describe(FRAMES)
+    fields = [
+        sorted(name for name in request if "tokens" in name or name == "temperature") for request in server.requests
+    ]
+    assert fields == [
+        ["max_tokens", "temperature"],
+        ["max_completion_tokens", "temperature"],
+        *[["max_completion_tokens"]] * 2,
+    ]
+    assert server.requests[-1]["max_completion_tokens"] > 1000, "reasoning needs room"
+
+
 def test_a_server_that_stays_down_is_waited_for_once(server: ChatServer, waits: list[float]) -> None:
     describe, server.script = load(server, "caption.patience_s=3"), [(503, "")] * 6
     for _ in range(3):
@@ -65,6 +80,7 @@ def test_a_server_that_stays_down_is_waited_for_once(server: ChatServer, waits: 
     ("reply", "words"),
     [
         ((401, "wrong key sesame"), "401 'wrong key \\*\\*\\*'; check OPENAI_API_KEY"),
+        ((400, "max_tokens is too large"), "400 'max_tokens is too large'"),
         ((200, "<html>"), "expected a chat completion"),
         (completion(None), "no text"),
         (completion("<think>Well, ", "length"), "no text"),

@@ -1,0 +1,71 @@
+"""Servers that count requests: redirects, and `Retry-After`."""
+
+import email.utils
+import threading
+import time
+from collections.abc import Iterator
+from http.server import ThreadingHTTPServer
+from types import SimpleNamespace
+
+import pytest
+
+from shared import files
+from shared.files import buckets, web
+from tests.support.servers.http_handler import Handler
+
+DATA = bytes(range(100))
+
+
+class Hub(Handler):
+    """It redirects `/file` to an address with the current signature."""
+
+    def do_GET(self) -> None:
+        self.server.asked.append(self.path)
+        if self.server.busy:
+            self.server.busy -= 1
+            self.send(429, b"", {"Retry-After": "60"})
+        elif self.path == "/file":
+            self.send(302, b"", {"Location": self.server.signed})
+        elif self.path == self.server.signed:
+            first, last = map(int, self.headers["Range"].removeprefix("bytes=").split("-"))
+            self.send(206, DATA[first : last + 1], {"Content-Range": f"bytes {first}-{last}/{len(DATA)}"})
+        else:
+            self.send(403, b"", {})
+
+
+@pytest.fixture
+def hub(monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreadingHTTPServer]:
+    monkeypatch.setattr(web, "_pauses", {})
+    with ThreadingHTTPServer(("127.0.0.1", 0), Hub) as server:
+        server.asked, server.busy, server.signed = [], 0, "/blob?signature=a%2Fb"
+        server.url = f"http://127.0.0.1:{server.server_port}/file"
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        yield server
+        server.shutdown()
+    web.open_file.cache_clear()
+
+
+def test_a_redirect_is_followed_once_and_again_when_it_expires(hub) -> None:
+    file = web.File(hub.url)
+    assert [file.read_at(2, offset) for offset in (10, 20)] == [DATA[10:12], DATA[20:22]]
+    assert hub.asked.count("/file") == 1
+    hub.signed = "/blob?signature=renewed"
+    assert [file.read_at(2, offset) for offset in (30, 40)] == [DATA[30:32], DATA[40:42]]
+    assert hub.asked.count("/file") == 2
+
+
+def test_a_server_gets_no_request_before_the_time_that_it_names(hub, monkeypatch: pytest.MonkeyPatch) -> None:
+    slept: list[float] = []
+    for module in (web, buckets):
+        monkeypatch.setattr(module, "time", SimpleNamespace(sleep=slept.append, monotonic=lambda: sum(slept)))
+    monkeypatch.setattr(buckets, "patience_seconds", buckets.PATIENCE_SECONDS)
+    hub.busy = 1
+    assert files.size(hub.url) == len(DATA)
+    assert 60 <= sum(slept) <= 90
+    assert hub.asked == ["/file", "/file", hub.signed]
+
+
+def test_retry_after_is_seconds_or_a_date() -> None:
+    in_an_hour = email.utils.formatdate(time.time() + 3600, usegmt=True)
+    assert web.parse_retry_after(in_an_hour) == pytest.approx(3600, abs=600)
+    assert [web.parse_retry_after(text) for text in ("7", "", "soon", "Sun, 06 Nov 1994 08:49:37 GMT")] == [7, 0, 0, 0]
