@@ -22,8 +22,8 @@ def stream_clips(
     size: tuple[int, int] | None = None,
     labels: Collection[str] | None = None,
     shuffle: bool = False,
-) -> FluidWrapper:
-    """A pipeline of the items of `ClipDataset`, which explains the arguments.
+) -> Any:  # webdataset has no type annotations
+    """A `webdataset.DataPipeline` of the items of `ClipDataset`, which explains the arguments.
 
     In one pass, each item goes to one worker of one rank. `shuffle` gives another order in each pass.
     """
@@ -49,4 +49,5 @@ class _Share:
             np.random.default_rng().shuffle(groups)
         for group, rows in zip(groups, self._items.rows(groups.tolist())):
             own = np.arange((reader - first_item[group]) % num_readers, len(rows), num_readers)
-            yield from rows.take(own).to_pylist()
+            for row in rows.take(own).to_pylist():
+                yield row | {"__key__": row["clip_id"]}  # webdataset copies it into the item
