@@ -7,6 +7,7 @@ from typing import TextIO
 import numpy as np
 from scipy.spatial.transform import Rotation
 
+from annotate.cameras.flags import WITHOUT_PARALLAX
 from pipelines.export.formats import ply, points, writers
 from pipelines.export.sequence import Format, Frame, Sequence
 from shared import camera
@@ -18,6 +19,18 @@ def write(sequence: Sequence, root: Path) -> None:
     for frame in sequence.frames():
         write_image_and_mask(frame, root / sequence.name)
     write_model(sequence, root / sequence.name)
+    note_fixed_camera(sequence)
+
+
+def note_fixed_camera(sequence: Sequence) -> None:
+    """Adds a note if the camera stays in one place. nerfstudio and gsplat divide the scene by the spread of its cameras."""
+    cameras = [clip.cameras for clip in sequence.clips(("cameras", "depth")) if clip.cameras is not None]
+    centers = np.concatenate([one.world_from_cam[:, :3, 3] for one in cameras])
+    if np.allclose(centers, centers[0]) or all(one.degenerate in WITHOUT_PARALLAX for one in cameras):
+        sequence.notes.append(
+            "its camera stays in one place, so it does not suit Gaussian splatting or NeRF; "
+            "nerfstudio and gsplat fail when they scale the scene by the spread of the cameras"
+        )
 
 
 def image_name(number: int) -> str:

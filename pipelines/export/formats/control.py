@@ -1,10 +1,12 @@
 """Control videos of depth, optical flow and dynamic pixels, drawn as VACE and Cosmos-Transfer draw their own."""
 
+import math
 from contextlib import ExitStack
 from pathlib import Path
 
+import cv2
 import numpy as np
-from jaxtyping import Float32, UInt8
+from jaxtyping import Bool, Float32, UInt8
 from scipy import ndimage
 
 from pipelines.export.formats import writers
@@ -14,18 +16,23 @@ from shared.errors import InputError
 _WHEEL_STEPS = (0, 15, 21, 25, 36, 49, 55)
 _WHEEL_COLORS = ((1, 0, 0), (1, 1, 0), (0, 1, 0), (0, 1, 1), (0, 0, 1), (1, 0, 1), (1, 0, 0))
 """The Middlebury color wheel (Baker et al. 2011), which RAFT's visualization uses."""
+MISSING_GRAY = 128
+"""The value by which VACE knows that a pixel is to be generated."""
+MAX_HOLE_WIDTH = 0.04
+"""Holes in depth are filled where no square of this width fits into them. It is a share of the frame's shorter side."""
 
 
 def write(sequence: Sequence, root: Path) -> None:
     folder, (far, near) = root / sequence.name, _inverse_depth_range(sequence)
     with ExitStack() as stack:
-        video, depth, flow, mask = (
+        video, masked, depth, flow, mask = (
             stack.enter_context(writers.video(folder / f"{name}.mp4", sequence))
-            for name in ("video", "depth", "flow", "mask")
+            for name in ("video", "masked", "depth", "flow", "mask")
         )
         arriving = None
         for frame in sequence.frames():
             video(frame.rgb)
+            masked(np.where(frame.dynamic[..., None], np.uint8(MISSING_GRAY), frame.rgb))
             depth(np.rint(255 * ((_inverse_depth(frame) - far) / (near - far)).clip(0, 1)).astype(np.uint8))
             mask(frame.dynamic * np.uint8(255))
             # As in VACE, a frame shows the flow that arrives at it. The first frame of a clip shows the flow that leaves it.
@@ -54,14 +61,22 @@ def _inverse_depth_range(sequence: Sequence) -> tuple[float, float]:
 
 
 def _inverse_depth(frame: Frame) -> Float32[np.ndarray, "H W"]:
-    """A control video cannot say "unknown": the sky is infinitely far, and other holes take the nearest known depth."""
-    assert frame.clip.depth is not None
-    z, valid = frame.clip.depth.z[frame.t], frame.clip.depth.valid[frame.t]
-    inverse = np.divide(1, z, out=np.zeros_like(z), where=valid)
-    if valid.any():
-        nearest = ndimage.distance_transform_edt(~valid, return_distances=False, return_indices=True)
-        inverse = inverse[tuple(np.asarray(nearest))]
-    return frame.view.linear(inverse) * ~frame.sky
+    """A control video cannot say "unknown". The sky and large holes are infinitely far, because depth networks leave the sky
+    empty. Small holes take the value of the nearest pixel that has one."""
+    depth, motion = frame.clip.depth, frame.clip.motion
+    assert depth is not None
+    z, valid = depth.z[frame.t], depth.valid[frame.t]
+    is_far = _large_parts(~valid)
+    if motion is not None and motion.sky is not None:
+        is_far |= motion.sky[frame.t]
+    inverse = np.divide(1, z, out=np.zeros_like(z), where=valid & ~is_far)
+    nearest = ndimage.distance_transform_edt(~(valid | is_far), return_distances=False, return_indices=True)
+    return frame.view.linear(inverse[tuple(np.asarray(nearest))])
+
+
+def _large_parts(holes: Bool[np.ndarray, "h w"]) -> Bool[np.ndarray, "h w"]:
+    side = 2 * math.ceil(MAX_HOLE_WIDTH * min(holes.shape) / 2) + 1
+    return cv2.morphologyEx(holes.astype(np.uint8), cv2.MORPH_OPEN, np.ones((side, side), np.uint8)).astype(bool)
 
 
 def flow_colors(flow: Float32[np.ndarray, "H W 2"]) -> UInt8[np.ndarray, "H W 3"]:

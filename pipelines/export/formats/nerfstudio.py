@@ -19,6 +19,7 @@ def write(sequence: Sequence, root: Path) -> None:
     with open(folder / colmap.POINT_CLOUD, "wb") as file:
         clouds = (points.track(clip, sequence.view) for clip in sequence.clips())
         ply.write(file, ((cloud.p_world, cloud.color) for cloud in clouds))
+    colmap.note_fixed_camera(sequence)
 
 
 def write_frames(sequence: Sequence, frames: Iterable[Frame], folder: Path) -> None:

@@ -7,15 +7,14 @@ import numpy as np
 from pipelines.export.formats import writers
 from pipelines.export.sequence import Format, Sequence
 from shared import camera
-from shared.process import terminal
 
 VIDEO, POSES = "video_clips/{}.mp4", "pose_files/{}.txt"
 
 
 def write(sequence: Sequence, root: Path) -> None:
-    """Readers skip the first line. Each other line has the time in microseconds, intrinsics as shares of the width and height,
-    two zeros, and the first three rows of cam_from_world."""
-    lines, size = [terminal.plain(sequence.source)], np.tile(sequence.view.size[::-1], 2)
+    """The first line names the exported video. Each other line has the time in that video in microseconds, intrinsics as shares
+    of the width and height, two zeros, and the first three rows of cam_from_world."""
+    lines, size = [VIDEO.format(sequence.name)], np.tile(sequence.view.size[::-1], 2)
     with writers.video(root / VIDEO.format(sequence.name), sequence) as append:
         for frame in sequence.frames():
             append(frame.rgb)

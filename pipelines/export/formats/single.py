@@ -16,6 +16,7 @@ def write(sequence: Sequence, folder: Path) -> None:
     nerfstudio.write_frames(sequence, (_with_labels_written(frame, folder) for frame in sequence.frames()), folder)
     if sequence.has("cameras"):
         colmap.write_model(sequence, folder)
+        colmap.note_fixed_camera(sequence)
     upgrade.link_old_folders(folder)
 
 

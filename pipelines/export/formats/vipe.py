@@ -11,12 +11,20 @@ from shared.video import exr
 
 _FIRST_PHRASES = ("background", "sky", "dynamic")
 """Of the mask values 0, 1 and 2. The instances follow; `dynamic` marks dynamic pixels that belong to none."""
+SKY_DEPTH = 1000.0
+"""GEN3C drops pixels without depth, so the sky gets one that is beyond the scene."""
+GEN3C_FRAMES = 121
 
 
 def write(sequence: Sequence, root: Path) -> None:
     def path(folder: str, ending: str) -> Path:
         return writers.new_file(root / folder / f"{sequence.name}{ending}")
 
+    if sequence.num_frames < GEN3C_FRAMES:
+        sequence.notes.append(
+            f"it has {sequence.num_frames} frames, and GEN3C repeats the last one up to {GEN3C_FRAMES}; "
+            "--shot joins consecutive clips"
+        )
     poses, intrinsics, classes = [], [], ()
     with (
         writers.video(path("rgb", ".mp4"), sequence) as append,
@@ -27,7 +35,9 @@ def write(sequence: Sequence, root: Path) -> None:
             append(frame.rgb)
             poses.append(frame.world_from_cam)
             intrinsics.append(frame.intrinsics)
-            half = frame.depth.clip(max=np.finfo(np.float16).max).astype(np.float16)  # readers assume half floats
+            depth = frame.depth
+            depth = np.where(frame.sky, max(SKY_DEPTH, float(depth.max())), depth)
+            half = depth.clip(max=np.finfo(np.float16).max).astype(np.float16)  # readers assume half floats
             depths.writestr(zipfile.ZipInfo(f"{frame.number:05d}.exr"), exr.write({"Z": half}))
             masks.writestr(zipfile.ZipInfo(f"{frame.number:05d}.png"), writers.png(_mask(frame)))
             classes = frame.clip.motion.classes if frame.clip.motion else classes

@@ -3,6 +3,7 @@
 import json
 import zipfile
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import cv2
@@ -15,7 +16,7 @@ from annotate.external import vipe_artifacts
 from pipelines.export.formats import control
 from shared import video
 from shared.shards import codecs
-from tests.support import labeling, shot
+from tests.support import labeling, scene, shot
 from tests.support.command import worldreel
 
 NAME, LATER = "clip0-3", 12
@@ -82,6 +83,7 @@ def test_realestate10k_as_cameractrl_and_videox_fun_read_it(export: Export) -> N
     rows = np.array(
         [line.strip().split(" ") for line in (root / entry["pose_file"]).read_text().splitlines()[1:]], float
     )
+    assert (root / entry["pose_file"]).read_text().splitlines()[0] == entry["clip_path"], "the times are this video's"
     assert rows[:, 0].tolist() == [125_000 * t for t in range(shot.FRAMES)]
     cam_from_world = np.tile(np.eye(4), (len(rows), 1, 1))
     cam_from_world[:, :3] = rows[:, 7:].reshape(-1, 3, 4)
@@ -98,6 +100,7 @@ def test_vipe_as_gen3c_reads_it(export: Export) -> None:
         cameras = poses["data"], intrinsics["data"]
     with zipfile.ZipFile(root / "depth" / f"{NAME}.zip") as depths, depths.open("00000.exr") as file:
         depth = np.frombuffer(OpenEXR.InputFile(file).channel("Z"), np.float16).reshape(shot.SIZE).astype(np.float32)
+    assert "it has 15 frames, and GEN3C repeats the last one" in (root / "exported" / "clip0.json").read_text()
     blank = labeling.bare(shot.ground_truth()).with_(id=NAME)
     instances = vipe_artifacts.labeled(blank, root, "vipe").instances
     assert instances.classes == ["box"] * 3
@@ -131,10 +134,43 @@ def test_control_videos(export: Export) -> None:
     rgb, gray, flow, mask = (read_video(folder / name) for name in names)
     assert rgb.shape == gray.shape == flow.shape == mask.shape == truth.rgb.shape
     assert ((mask[..., 0] > 127) == truth.motion.dynamic).mean() > 0.99
+    masked, dynamic = read_video(folder / "masked.mp4").astype(int), truth.motion.dynamic
+    assert np.abs(masked - 128)[dynamic].mean() < 3 < np.abs(rgb.astype(int) - 128)[dynamic].mean()
+    assert np.abs(masked - rgb)[~dynamic].mean() < 3
     slope, offset = np.polyfit(gray[LATER, ..., 0].ravel().astype(float), 1 / truth.depth.z[LATER].ravel(), 1)
     assert slope > 0, "near is white"
     depth = 1 / (slope * gray[0, ..., 0] + offset)  # the same gray means the same depth in every clip
     assert_reprojects(rgb, truth.cameras.world_from_cam, truth.cameras.intrinsics, depth, mask[0, ..., 0] < 128)
+
+
+@pytest.mark.parametrize("has_label", [False, True])
+def test_the_sky_is_far_and_small_holes_are_filled(tmp_path: Path, has_label: bool) -> None:
+    clip = scene.tiny()
+    z, sky = np.full(clip.shape, 4, np.float32), np.zeros(clip.shape, bool)
+    sky[:, :20] = True
+    sky[:, 10:, 24:40], z[:, 10:, 24:40] = False, 1  # a person whose head is in front of the sky
+    z[sky] = z[:, 30, 26:38] = 0
+    motion = replace(clip.motion, sky=sky if has_label else None)
+    out = shot.store([clip.with_(depth=replace(clip.depth, z=z, valid=z > 0), motion=motion)], tmp_path / "out")
+    for name in ("control", "vipe"):
+        worldreel("export", out, "--format", name, "--size=stored", "--workers=1", "--to", tmp_path / name)
+    gray = read_video(tmp_path / "control" / clip.id / "depth.mp4")[..., 0]
+    assert gray[sky].max() < 40
+    assert gray[:, 12:, 26:38].min() > 215
+    with zipfile.ZipFile(tmp_path / "vipe" / "depth" / f"{clip.id}.zip") as depths, depths.open("00000.exr") as file:
+        assert np.frombuffer(OpenEXR.InputFile(file).channel("Z"), np.float16)[0] == (1000 if has_label else 0)
+
+
+@pytest.mark.parametrize("name", ["colmap", "nerfstudio"])
+def test_a_camera_that_stays_in_one_place_is_noted(tmp_path: Path, name: str) -> None:
+    moving = scene.tiny()
+    poses = moving.cameras.world_from_cam.copy()
+    poses[:, :3, 3] = 0
+    fixed = moving.with_(id="fixed", cameras=replace(moving.cameras, world_from_cam=poses))
+    out = shot.store([moving, fixed], tmp_path / "out")
+    worldreel("export", out, "--format", name, "--size=stored", "--workers=1", "--to", tmp_path / "to")
+    records = [(tmp_path / "to" / "exported" / f"{clip.id}.json").read_text() for clip in (moving, fixed)]
+    assert ["stays in one place" in record for record in records] == [False, True]
 
 
 @pytest.mark.parametrize(
