@@ -24,7 +24,8 @@ class PerSource(Config):
 
 
 class Duplicates(Config):
-    """Clips that look alike. One of them is kept: preferably one with a caption, then one without flags, then the largest."""
+    """Copies: clips that look alike, and whose frames then show the same recording. One of them is kept: preferably one with a
+    caption, then one without flags, then the largest."""
 
     max_distance_bits: Annotated[int, Field(ge=0, le=3)] = 3
     """Clips are alike if at most so many of the 64 bits of their perceptual hashes differ."""
@@ -109,7 +110,7 @@ class CurateRecipe(Config):
     """Keep only clips of this rate, give or take 5 %: steps of 1/8 s and of 1/24 s are not the same motion. None: any rate."""
     licences: Licences = Licences()
     reviews: str | None = None
-    """A file saved by the report's gallery. What a person said of a clip overrules the thresholds."""
+    """A file saved by the report's gallery. What a person said of a clip overrules the thresholds. OUT keeps the marks."""
     duplicates: Duplicates | None = Duplicates()
     balance: Balance = Balance()
     pixels: PixelFilter = PixelFilter()

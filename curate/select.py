@@ -1,12 +1,13 @@
 """From scores and thresholds to a selection: which clips are kept, how often they are drawn, and why the others are not.
 
 One pass over the indexes judges every clip by its own row, and gives the rows to a sort by the clip's hash. Then follows what
-depends on all clips (duplicates, balance, mixture), and the sorted rows are written. No shard is opened. Memory stays bounded:
-some 70 bytes a clip and the sort's share. The same clips give the same selection, whatever files and order they come in.
+depends on all clips (duplicates, balance, mixture), and the sorted rows are written. Shards are opened only to verify copies.
+Memory stays bounded: some 70 bytes a clip and the sort's share. The same clips give the same selection, whatever files and order
+they come in.
 """
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from typing import Any
 
@@ -39,18 +40,28 @@ ROW_GROUP = 5_000
 _COPIED = [name for name in CURATED.names if name in INDEX.names and name != "shard"]
 _COMPLEXITY = {"parallax": 1.0, "rot_angle_rad": 1.0, "motion_strength": 30.0}
 """How much moves in 3-D: the camera's path in median depths, its rotation in radians, and 30 frames of object motion."""
+OPTIONS = "selection.yaml"
+"""The recipe of the present selection, in OUT."""
 
 
-def curate(out_uri: str, recipe: CurateRecipe, dry_run: bool = False, to: str | None = None) -> Summary:
-    """Write selection.parquet and selection.yaml into OUT, or into the folder `to`; return the run statistics.
+def curate(
+    out_uri: str,
+    recipe: CurateRecipe,
+    dry_run: bool = False,
+    to: str | None = None,
+    marks: Mapping[str, str] | None = None,
+) -> Summary:
+    """Write the selection, its options and its marks into OUT, or into the folder `to`; return the run statistics.
 
-    `dry_run` writes nothing.
+    `dry_run` writes nothing. `marks` are all that people said of clips; None: those of OUT and of the recipe's reviews.
 
     Raises InputError if there is no annotated clip, or a dataset of the mixture has no clip that is kept.
     """
+    if marks is None:
+        marks = reviews.update(reviews.read_stored(out_uri) or {}, recipe.reviews)
     summary, sample = Summary(), Sample(recipe.report.sample)
-    with SortedRows() as rows, closing(Corpus(recipe)) as corpus:
-        for judged in _judged_tables(out_uri, recipe):
+    with SortedRows() as rows, closing(Corpus(out_uri, recipe)) as corpus:
+        for judged in _judged_tables(out_uri, recipe, marks):
             clip = hash_texts(judged.table["clip_id"])
             source = hash_texts(judged.table["source"], salt=f"{recipe.splits.seed}:")
             summary.count(judged)
@@ -72,14 +83,15 @@ def curate(out_uri: str, recipe: CurateRecipe, dry_run: bool = False, to: str | 
         if dry_run:
             deque(decided, maxlen=0)  # only counts
         else:
+            # The decisions come first: if the command is killed in between, the next one applies them.
+            reviews.store(target, marks)
+            files.write_whole(files.join(target, OPTIONS), save(recipe))
             write_selection(target, decided, CURATED.with_metadata(recipe.pixels.metadata()), row_group=ROW_GROUP)
-            files.write_whole(files.join(target, "selection.yaml"), save(recipe))
     summary.sample = sample.rows
     return summary
 
 
-def _judged_tables(out_uri: str, recipe: CurateRecipe) -> Iterator[JudgedTable]:
-    marks = reviews.read(recipe.reviews) if recipe.reviews else None
+def _judged_tables(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str]) -> Iterator[JudgedTable]:
     columns = {
         *_COPIED,
         "shard",

@@ -1,9 +1,10 @@
-"""The names that checks and scores had in earlier releases. Recipes and the reasons of stored selections may have them."""
+"""What earlier releases stored otherwise: the names of checks and scores, and the marks of reviews."""
 
 from collections.abc import Mapping
 from typing import Any
 
 from shared.old_names import FORMER_SCORES
+from shared.shards.selection import has_selection, iter_selection
 
 FORMER_CHECKS = {"picture": "image", "things": "instances"}
 
@@ -22,6 +23,20 @@ def rename_checks(options: Any) -> Any:
 def former_scores(scores: Mapping[str, Any]) -> dict[str, Any]:
     """The renamed scores under their former names, which programs that read clips may still use."""
     return {old: scores.get(new) for old, new in FORMER_SCORES.items()}
+
+
+def marks_in_selection(out_uri: str) -> dict[str, str]:
+    """The marks that rejected clips, from their reasons. Earlier releases kept no other record, and none of the mark `keep`."""
+    if not has_selection(out_uri):
+        return {}
+    prefix = "review: a person said "
+    return {
+        row["clip_id"]: reason.removeprefix(prefix)
+        for rows in iter_selection(out_uri, ["clip_id", "reasons"])
+        for row in rows
+        for reason in row["reasons"]
+        if reason.startswith(prefix)
+    }
 
 
 def _rename(options: Any, names: dict[str, str]) -> Any:

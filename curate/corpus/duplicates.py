@@ -15,55 +15,20 @@ _INDEX = np.int32
 """Half the memory of numpy's default, for up to two thousand million clips."""
 
 
-def best_alike(
-    phash: Hashes,
-    source: Hashes,
-    clip: Hashes,
-    faults: Int64[np.ndarray, " N"],
-    max_distance_bits: int,
-    within_source: bool,
-) -> Int64[np.ndarray, " N"]:
-    """The index of the duplicate that each clip must yield to, or -1. Those with fewer faults stay."""
-    original = first_alike(phash, source, clip, max_distance_bits, within_source, faults)
-    if within_source:
-        return original
-    # A clip that looks most like a better one of its own source is still there, and so may be its copy: then the source decides.
-    left = np.flatnonzero(original < 0)
-    again = first_alike(phash[left], source[left], clip[left], max_distance_bits, within_source)
-    original[left] = np.where(again >= 0, left[again], -1)
-    return original
+def group_alike(phash: Hashes, max_distance_bits: int) -> Int64[np.ndarray, " N"]:
+    """A group number for each hash. Hashes within the distance of one another, directly or through others, have the same."""
+    values, inverse = np.unique(phash, return_inverse=True)
+    group = np.arange(len(values), dtype=_INDEX)
+    while not np.array_equal(lowest := _lowest_near(values, group, max_distance_bits), group):
+        group = follow_to_roots(lowest)
+    return group[inverse].astype(np.int64)
 
 
-def first_alike(
-    phash: Hashes,
-    source: Hashes,
-    clip: Hashes,
-    max_distance_bits: int,
-    within_source: bool,
-    faults: Int64[np.ndarray, " N"] | int = 0,
-) -> Int64[np.ndarray, " N"]:
-    """The index of the duplicate that each clip must yield to, or -1.
-
-    Clips are ranked by (faults, hash of the source, hash of the clip). A clip yields to the first-ranked clip within the distance,
-    if that one ranks before it and, unless `within_source`, comes from another source. The order of the clips does not matter.
-    """
-    if not len(phash):
-        return np.zeros(0, np.int64)
-    order = np.lexsort((clip, source, np.broadcast_to(faults, len(clip)))).astype(_INDEX)
-    rank = np.empty_like(order)
-    rank[order] = np.arange(len(order), dtype=_INDEX)
-    by_hash = np.argsort(phash, kind="stable").astype(_INDEX)
-    hashes = phash[by_hash]
-    begins = np.flatnonzero(np.r_[True, hashes[1:] != hashes[:-1]])
-    best = np.minimum.reduceat(rank[by_hash], begins)
-    lowest = _lowest_near(hashes[begins], best, max_distance_bits)
-    winner = np.empty_like(rank)
-    winner[by_hash] = np.repeat(lowest, np.diff(np.r_[begins, len(hashes)]))
-    first = order[winner]
-    yields = winner < rank
-    if not within_source:
-        yields &= source[first] != source
-    return np.where(yields, first, -1).astype(np.int64)
+def follow_to_roots(parent: np.ndarray) -> np.ndarray:
+    """The index at which each chain of parents ends. A root is its own parent."""
+    while not np.array_equal(grandparent := parent[parent], parent):
+        parent = grandparent
+    return parent
 
 
 def _lowest_near(values: Hashes, rank: Int32[np.ndarray, " N"], distance: int) -> Int32[np.ndarray, " N"]:

@@ -10,7 +10,7 @@ from jaxtyping import Bool, Float32, Int8, Int64, UInt64
 
 from curate.check import OUTCOMES
 from curate.config import Best, CurateRecipe, Duplicates
-from curate.corpus import balance, duplicates, facets, search
+from curate.corpus import balance, copies, duplicates, facets, search
 from curate.corpus.similar import Embeddings
 from curate.corpus.sorted_rows import distinct_texts, hash_texts
 from curate.verdicts.rules import JudgedTable
@@ -23,8 +23,8 @@ Columns = dict[str, np.ndarray]
 class Corpus:
     """Call `add` for every table and `decide` once; then the other methods answer for any clip. `close` frees a temporary file."""
 
-    def __init__(self, recipe: CurateRecipe) -> None:
-        self._recipe = recipe
+    def __init__(self, out_uri: str, recipe: CurateRecipe) -> None:
+        self._out_uri, self._recipe = out_uri, recipe
         self._columns: dict[str, list[np.ndarray]] = {}
         self._ids: list[pa.Array] = []
         self._dataset_codes: dict[str, int] = {}
@@ -83,7 +83,7 @@ class Corpus:
         is_whole = level <= OUTCOMES.index(recipe.keep)
         used = is_whole | ~np.isin(columns["clip"], columns["clip"][is_whole])  # a clip may be in two shards
         if recipe.duplicates is not None:
-            self._reject_duplicates(columns, used, is_whole, recipe.duplicates)
+            self._reject_duplicates(columns, used, recipe.duplicates)
         self._ids.clear()
         for facet, max_clips in recipe.balance.max_clips.items():
             rows = _rank_rows(used, columns["clip"], -columns["quality"], level)
@@ -128,21 +128,28 @@ class Corpus:
                 total = np.broadcast_to(size, kept.shape)[rows].cumsum(dtype=np.float64)
                 self._reject(columns, kept, rows[total > amount], f"best: not among the best {amount:.10g} {unit}")
 
-    def _reject_duplicates(self, columns: Columns, kept: np.ndarray, is_whole: np.ndarray, config: Duplicates) -> None:
-        """First by perceptual hash, then by embedding among the clips that are left. A whole clip never yields to a partial one."""
+    def _reject_duplicates(self, columns: Columns, kept: np.ndarray, config: Duplicates) -> None:
+        """Perceptual hashes propose copies, then the embeddings of the clips that are left. The frames decide."""
+        clip, source = columns["clip"], columns["clip" if config.within_source else "source"]
 
-        def reject(rows: np.ndarray, original: np.ndarray) -> None:
-            is_copy = (original >= 0) & (is_whole[rows[original]] | ~is_whole[rows])
+        def rank(has_feature: np.ndarray) -> np.ndarray:
+            return _rank_rows(kept & has_feature, clip, columns["source"], columns["faults"])
+
+        def reject(rows: np.ndarray, group: np.ndarray, *, may_be_cropped: bool) -> None:
+            original = copies.find_originals(
+                self._out_uri, clip[rows], source[rows], group, may_be_cropped=may_be_cropped
+            )
+            is_copy = original >= 0
             self._reject(columns, kept, rows[is_copy], "duplicates: looks like ", rows[original[is_copy]])
 
-        rows = np.flatnonzero(columns["has_phash"] & kept)
-        clip, source, phash, faults = (columns[name][rows] for name in ("clip", "source", "phash", "faults"))
-        reject(rows, duplicates.best_alike(phash, source, clip, faults, config.max_distance_bits, config.within_source))
+        rows = rank(columns["has_phash"])
+        reject(rows, duplicates.group_alike(columns["phash"][rows], config.max_distance_bits), may_be_cropped=False)
         if config.min_similarity is not None:
-            rows = _rank_rows(kept & (columns["embedding"] >= 0), columns["clip"], columns["source"], columns["faults"])
-            groups = columns["clip" if config.within_source else "source"][rows]
+            rows = rank(columns["embedding"] >= 0)
             positions = columns["embedding"][rows].astype(np.int64)
-            reject(rows, self._embeddings.originals(positions, groups, config.min_similarity))
+            alike = self._embeddings.originals(positions, source[rows], config.min_similarity)
+            group = duplicates.follow_to_roots(np.where(alike >= 0, alike, np.arange(len(rows))))
+            reject(rows, group, may_be_cropped=True)
 
     def _reject(
         self, columns: Columns, kept: np.ndarray, rows: np.ndarray, reason: str, originals: np.ndarray | None = None

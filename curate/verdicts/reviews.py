@@ -1,7 +1,10 @@
-"""What a person said of clips in the report's gallery. `curate` obeys it."""
+"""What a person said of clips in the report's gallery. `curate` obeys it, and OUT keeps it until it is revoked."""
+
+import json
+from collections.abc import Mapping
 
 from curate.check import DEPTH, GEOMETRY, MASKS
-from shared import tables
+from shared import files, tables
 from shared.errors import InputError
 from shared.shards.selection import LABELS
 
@@ -9,14 +12,38 @@ DOUBTS = {"drop": LABELS, "wrong depth": DEPTH, "wrong camera": GEOMETRY, "wrong
 """The labels that each mark rejects."""
 MARKS = ("keep", *DOUBTS)
 """What a person can say of a clip; all but the first drop it."""
+REVOKED = "none"
+"""In a file, this word, an empty text or null revokes an earlier mark."""
+STORED = "selection.reviews.json"
+"""The marks that hold, in OUT. It is a file of reviews like any other."""
 
 
 def read(uri: str) -> dict[str, str]:
     """Clip id to mark. Raises InputError if the file does not hold reviews."""
+    return update({}, uri)
+
+
+def update(marks: Mapping[str, str], uri: str | None) -> dict[str, str]:
+    """The marks with those that the file adds, changes or revokes. Raises InputError if it does not hold reviews."""
+    if not uri:
+        return dict(marks)
     reviews = tables.read_json(uri)
-    if not isinstance(reviews, dict) or not all(isinstance(mark, str) for mark in reviews.values()):
+    if not isinstance(reviews, dict) or not all(isinstance(mark, str | None) for mark in reviews.values()):
         raise InputError(f"{uri}: expected an object of clip ids and what was said of them")
-    reviews = {clip: " ".join(mark.lower().split()) for clip, mark in reviews.items()}
-    if unknown := sorted(set(reviews.values()) - set(MARKS)):
-        raise InputError(f"{uri}: says {unknown[0]!r}, expected one of: {', '.join(MARKS)}")
-    return reviews
+    reviews = {clip.strip(): " ".join((mark or "").lower().split()) or REVOKED for clip, mark in reviews.items()}
+    if unknown := sorted(set(reviews.values()) - {*MARKS, REVOKED}):
+        raise InputError(f"{uri}: says {unknown[0]!r}, expected one of: {', '.join(MARKS)}, {REVOKED}")
+    return {clip: mark for clip, mark in {**marks, **reviews}.items() if mark != REVOKED}
+
+
+def read_stored(out_uri: str) -> dict[str, str] | None:
+    """The marks that OUT keeps; None if it has no file of them."""
+    uri = files.join(out_uri, STORED)
+    return read(uri) if files.exists(uri) else None
+
+
+def store(out_uri: str, marks: Mapping[str, str]) -> None:
+    """Replaces the marks that OUT keeps. A run that never had any gets no file."""
+    uri = files.join(out_uri, STORED)
+    if marks or files.exists(uri):
+        files.write_whole(uri, json.dumps(dict(marks), indent=1, sort_keys=True).encode())

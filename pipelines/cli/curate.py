@@ -5,31 +5,35 @@ from typing import Annotated
 
 import typer
 
-from pipelines.cli.common import CurateWith, Out, SetCurate, app
+from pipelines.cli.common import Out, SetCurate, app
 from shared.process import terminal
 
 
 @app.command()
 def curate(
     out: Out,
-    recipe: CurateWith = "default",
+    recipe: Annotated[
+        str | None, typer.Option(help="Replace the options that OUT was last curated with: default, or a .yaml file.")
+    ] = None,
     set_: SetCurate = [],  # noqa: B006
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Print what would change and write nothing.")] = False,
     explain: Annotated[
         str | None, typer.Option(help="Only print the scores and verdicts of the clip with this ID.")
     ] = None,
     reviews: Annotated[
-        str | None, typer.Option(help="Reviews saved from the report page: they override the checks.")
+        str | None,
+        typer.Option(help="Reviews saved from the report page: they override the checks, and OUT keeps them."),
     ] = None,
+    fresh: Annotated[bool, typer.Option("--fresh", help="Forget the options and reviews that OUT has.")] = False,
     materialize: Annotated[str | None, typer.Option(hidden=True)] = None,  # a released option; now `publish`
 ) -> None:
     """Decide which clips to keep, with reasons. Writes selection.parquet and report/index.html."""
-    from pipelines import recipes
-    from pipelines.curate import run
+    from pipelines.curate import decisions, run
 
-    config = recipes.curate_recipe(recipe, set_)
-    config = config.changed(reviews=reviews) if reviews else config
-    summary = run.curate(out, config, dry_run=dry_run, explain=explain)
+    decided = decisions.resolve(out, recipe, set_, reviews, fresh=fresh)
+    for note in decided.notes:
+        print(terminal.plain(note), file=sys.stderr)
+    summary = run.curate(out, decided.recipe, marks=decided.marks, dry_run=dry_run, explain=explain)
     if materialize and summary and not dry_run:
         from pipelines.cli.clips import publish
 

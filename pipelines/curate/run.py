@@ -2,6 +2,7 @@
 
 import json
 import sys
+from collections.abc import Mapping
 
 from curate import select
 from curate.config import CurateRecipe
@@ -13,7 +14,13 @@ from shared.process import terminal
 
 
 def curate(
-    out: str, recipe: CurateRecipe, *, dry_run: bool = False, explain: str | None = None, partial_clips: bool = False
+    out: str,
+    recipe: CurateRecipe,
+    *,
+    marks: Mapping[str, str] | None = None,
+    dry_run: bool = False,
+    explain: str | None = None,
+    partial_clips: bool = False,
 ) -> Summary | None:
     """Select clips, write the report and print the counts. With `explain`, only print the verdicts of the clip with this id.
 
@@ -22,7 +29,7 @@ def curate(
     if explain is not None:
         print(explain_clip(out, explain, recipe))
         return None
-    summary = select.curate(out, recipe, dry_run=dry_run)
+    summary = select.curate(out, recipe, dry_run=dry_run, marks=marks)
     print("\n".join(map(terminal.plain, summary.lines(out))))
     if dry_run:
         return summary

@@ -51,7 +51,8 @@ def test_weights_balance_several_facets_at_once(out: str) -> None:
 
 def test_caps_drop_clips_with_a_reason(out: str) -> None:
     assert totals(kept(out, "balance.max_clips.object_motion=6"), 1) == {"dog": 6, "None": 5}
-    assert "10 rejected by balance" in worldreel("curate", out, "--set=balance.max_clips.source=2", "--dry-run")
+    said = worldreel("curate", out, "--fresh", "--set=balance.max_clips.source=2", "--dry-run")
+    assert "10 rejected by balance" in said
 
 
 def test_a_cap_keeps_clips_without_doubts_in_any_order(tmp_path: Path) -> None:

@@ -1,0 +1,105 @@
+"""Finds the true copies among clips that look alike. Only the frames of such clips are read."""
+
+import logging
+from collections.abc import Callable
+from functools import lru_cache, partial
+from typing import Any
+
+import numpy as np
+from jaxtyping import Int64, UInt64
+
+from curate.corpus.same_footage import SIGNATURE_SIZE, Footage, is_same
+from curate.corpus.sorted_rows import hash_texts
+from shared import shards
+from shared.errors import InputError
+
+log = logging.getLogger(__name__)
+
+COMPARED = 3
+"""A clip is compared with so many better ones, those with the nearest signatures: one camera may have thousands of takes."""
+CACHED = 64
+"""Clips whose small frames stay in memory, about 1 MB each."""
+
+Hashes = UInt64[np.ndarray, " N"]
+Indices = Int64[np.ndarray, " N"]
+
+
+def find_originals(
+    out_uri: str, clip: Hashes, source: Hashes, group: Indices, *, may_be_cropped: bool = False
+) -> Indices:
+    """For each clip the index of the earlier one that it is a copy of, or -1. The clips are ordered best first.
+
+    Clips are compared if they are in one `group` and differ in `source`. An original is never a copy itself. A clip whose frames
+    cannot be read is no copy; for one that was stored without frames, its group decides.
+    """
+    original = np.full(len(clip), -1)
+    groups = _mixed_groups(group, source)
+    if not groups:
+        return original
+    reader = _Reader(out_uri, clip[np.concatenate(groups)])
+    for members in groups:
+        found = _find_in_group(reader, clip[members].tolist(), source[members], may_be_cropped)
+        original[members] = np.where(found >= 0, members[found], -1)
+    if reader.errors:
+        first = next(iter(reader.errors.values()))
+        log.warning("%d clips look like others, but stay because they cannot be read: %s", len(reader.errors), first)
+    return original
+
+
+def _mixed_groups(group: Indices, source: Hashes) -> list[np.ndarray]:
+    """The members of each group that has several sources, in their order."""
+    some_source = np.zeros(int(group.max(initial=0)) + 1, source.dtype)
+    some_source[group] = source
+    rows = np.flatnonzero(np.isin(group, group[source != some_source[group]]))
+    rows = rows[np.argsort(group[rows], kind="stable")]
+    return np.split(rows, np.flatnonzero(np.diff(group[rows])) + 1) if len(rows) else []
+
+
+class _Reader:
+    """Reads the footage of some clips by the hashes of their IDs."""
+
+    def __init__(self, out_uri: str, wanted: Hashes) -> None:
+        self._folder, self._rows = shards.folder_of(out_uri), dict[int, dict[str, Any]]()
+        self.errors: dict[int, InputError] = {}
+        self.read: Callable[[int], Footage | None] = lru_cache(CACHED)(self._read)
+        wanted = np.sort(wanted)
+        for table in shards.iter_index(out_uri, ["clip_id", "shard", "parts"]):
+            hashes = hash_texts(table["clip_id"])
+            rows = np.flatnonzero(wanted.searchsorted(hashes, "right") > wanted.searchsorted(hashes))
+            for clip, row in zip(hashes[rows].tolist(), table.take(rows).to_pylist()):
+                parts = [part for part in row["parts"] or () if part["name"].partition(".")[0] in ("json", "rgb")]
+                if len(parts) > 1:
+                    self._rows[clip] = row | {"parts": parts}
+
+    def _read(self, clip: int) -> Footage | None:
+        """None if the clip was stored without frames, or if they cannot be read; `errors` then says why."""
+        if clip not in self._rows:
+            return None
+        try:
+            stored = shards.read_clip(self._folder, self._rows[clip], ["rgb"])
+        except InputError as error:
+            self.errors[clip] = error
+            return None
+        return Footage.of(stored.rgb, stored.fps)
+
+
+def _find_in_group(reader: _Reader, clips: list[int], source: Hashes, may_be_cropped: bool) -> Indices:
+    same = partial(is_same, may_be_cropped=may_be_cropped)
+    original, stays = np.full(len(clips), -1), np.zeros(len(clips), bool)
+    signatures = np.zeros((len(clips), SIGNATURE_SIZE), np.float32)
+    for index, clip in enumerate(clips):
+        footage = reader.read(clip)
+        if clip in reader.errors:
+            continue
+        better = np.flatnonzero(stays[:index] & (source[:index] != source[index]))
+        if footage is not None:
+            signatures[index] = footage.signature
+            similarity = signatures[:index] @ signatures[index]
+            better = better[np.argsort(-similarity[better], kind="stable")]
+        for candidate in better[:COMPARED]:
+            other = reader.read(clips[candidate])
+            if clips[candidate] not in reader.errors and (footage is None or other is None or same(footage, other)):
+                original[index] = candidate
+                break
+        stays[index] = original[index] < 0
+    return original

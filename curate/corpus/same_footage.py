@@ -1,0 +1,168 @@
+"""Tells from their frames whether two clips show the same recording.
+
+A hash or an embedding cannot: takes from one fixed camera differ in a hundredth of the frame. So small frames are aligned in time,
+space and color, and no region of any frame may then differ by more than encoding and another sampling in time explain.
+"""
+
+from dataclasses import dataclass
+
+import numpy as np
+from jaxtyping import Bool, Float32, Float64, UInt8
+
+SIZE = (96, 64)
+"""Width and height at which frames are compared, whatever their shape."""
+NOISE = 8.0
+"""Of 255 levels, by which a region of a copy may differ from the original."""
+SIGNATURE_SIZE = 4 * 8 * 12
+_FEATURE_SCALE = 4
+_MIN_INLIERS = 12
+_REGION, _NEARBY = (3, 3), (5, 5)
+
+Frames = Float32[np.ndarray, "T h w 3"]
+Mask = Bool[np.ndarray, "h w"]
+
+
+@dataclass(frozen=True, eq=False)
+class Footage:
+    """What is compared of a clip."""
+
+    frames: UInt8[np.ndarray, "T h w 3"]
+    """Luma and chroma: encoders keep colors less exactly, and in RGB that would count as a difference."""
+    fps: float
+    middle: UInt8[np.ndarray, "H W"]
+    """The middle frame, gray and larger, by which cropped and mirrored copies are aligned."""
+
+    @classmethod
+    def of(cls, rgb: UInt8[np.ndarray, "T H W 3"], fps: float) -> "Footage":
+        import cv2
+
+        small = (cv2.resize(frame, SIZE, interpolation=cv2.INTER_AREA) for frame in rgb)
+        frames = np.stack([cv2.cvtColor(frame, cv2.COLOR_RGB2YCrCb) for frame in small])
+        gray = cv2.cvtColor(rgb[len(rgb) // 2], cv2.COLOR_RGB2GRAY)
+        size = SIZE[0] * _FEATURE_SCALE, SIZE[1] * _FEATURE_SCALE
+        return cls(frames, fps, cv2.resize(gray, size, interpolation=cv2.INTER_AREA))
+
+    @property
+    def signature(self) -> Float32[np.ndarray, " S"]:
+        """A unit vector of four tiny frames. Among many takes, a clip's copy has one of the nearest signatures."""
+        import cv2
+
+        chosen = self.frames[np.linspace(0, len(self.frames) - 1, 4).round().astype(int)].astype(np.float32)
+        cells = np.stack([cv2.resize(frame[..., 0], (12, 8), interpolation=cv2.INTER_AREA) for frame in chosen])
+        centered = cells.ravel() - cells.mean()
+        return centered / max(float(np.linalg.norm(centered)), 1e-6)
+
+
+def is_same(one: Footage, other: Footage, *, may_be_cropped: bool = False) -> bool:
+    """Whether the clips show the same recording for at least half of the shorter one.
+
+    Either may be re-encoded, resized, brightened, trimmed or of another rate; with `may_be_cropped` also cropped or mirrored.
+    """
+    import cv2
+
+    if one.fps > other.fps:
+        one, other = other, one
+    frames, other_frames = one.frames.astype(np.float32), other.frames.astype(np.float32)
+    step = other.fps / one.fps
+    if _agree(frames, other_frames, step, np.ones(SIZE[::-1], bool)):
+        return True
+    if not may_be_cropped or (transform := _find_transform(one.middle, other.middle)) is None:
+        return False
+    inside = cv2.warpAffine(np.ones(SIZE[::-1], np.float32), transform, SIZE) > 0.99
+    inside = cv2.erode(inside.astype(np.uint8), np.ones((5, 5), np.uint8)) > 0
+    warped = np.stack([cv2.warpAffine(frame, transform, SIZE, borderMode=cv2.BORDER_REPLICATE) for frame in frames])
+    return bool(inside.mean() > 0.25) and _agree(warped, other_frames, step, inside)
+
+
+def _agree(frames: Frames, other: Frames, step: float, inside: Mask) -> bool:
+    """Whether no region differs where the clips overlap in time. `step` frames of `other` last as long as one of `frames`."""
+    import cv2
+
+    frames, other = (np.stack([cv2.GaussianBlur(frame, (0, 0), 0.8) for frame in clip]) for clip in (frames, other))
+    own, matched = _align_in_time(frames, other, step, inside)
+    if not (_holds_motion(frames, own) and _holds_motion(other, matched)):
+        return False
+    frames, other = frames[own], other[matched]
+    frames = _match_colors(frames, other, inside)
+    difference = _regional(frames - other)
+    # Clips that were sampled at other moments differ where both of them change from frame to frame.
+    motion = np.minimum(_change_nearby(frames), _change_nearby(other))
+    allowed = NOISE + 2 * min(float(np.median(difference[:, inside])), NOISE / 2) + motion
+    differs = (difference > allowed)[:, inside]
+    return not (differs[1:-1] if len(differs) > 2 else differs).any()  # at the ends, motion is known on one side only
+
+
+def _align_in_time(frames: Frames, other: Frames, step: float, inside: Mask) -> tuple[np.ndarray, np.ndarray]:
+    """Indices of corresponding frames, at the shift in time with the least squared difference."""
+    own, others = (clip[:, inside].reshape(len(clip), -1).astype(np.float64) for clip in (frames, other))
+    own, others = own - own.mean(), others - others.mean()
+    errors = (own**2).sum(1)[:, None] + (others**2).sum(1) - 2 * own @ others.T
+    positions = np.arange(len(own)) * step
+    shifts = sorted(np.arange(-np.ceil(positions[-1]), len(others), 0.5), key=abs)
+    pairings = []
+    for shift in shifts:
+        matched = np.floor(positions + shift + 0.5).astype(int)
+        overlap = np.flatnonzero((matched >= 0) & (matched < len(others)))
+        pairings.append((overlap, matched[overlap]))
+    longest = max(len(overlap) for overlap, _ in pairings)
+    # A shorter overlap must fit much better.
+    return min(
+        (pairing for pairing in pairings if len(pairing[0]) > longest / 2),
+        key=lambda pairing: (errors[pairing].mean() + own.shape[1]) * (longest / len(pairing[0])) ** 2,
+    )
+
+
+def _holds_motion(frames: Frames, overlap: np.ndarray) -> bool:
+    """Whether a third of a clip's motion is in the overlap: different takes often begin or end with the same still scene."""
+    moves = _regional(np.diff(frames, axis=0, append=frames[-1:])).max(axis=(1, 2)) > NOISE
+    return bool(3 * moves[overlap[0] : overlap[-1]].sum() >= moves.sum())
+
+
+def _match_colors(frames: Frames, other: Frames, inside: Mask) -> Frames:
+    """The frames with the mean and the contrast that each channel of the others has."""
+    own, others = (clip[:, inside].reshape(-1, 3).astype(np.float64) for clip in (frames, other))
+    gain = (others.std(0) + 1) / (own.std(0) + 1)
+    return ((frames - own.mean(0)) * gain + others.mean(0)).astype(np.float32)
+
+
+def _regional(difference: Frames) -> Float32[np.ndarray, "T h w"]:
+    """The mean around each pixel of the absolute difference in luma, or of half that in chroma if it is more."""
+    import cv2
+
+    luma, red, blue = np.moveaxis(np.abs(difference), -1, 0)
+    return np.stack([cv2.blur(frame, _REGION) for frame in np.maximum(luma, np.maximum(red, blue) / 2)])
+
+
+def _change_nearby(frames: Frames) -> Float32[np.ndarray, "T h w"]:
+    """The largest change to the previous or the next frame around each pixel."""
+    import cv2
+
+    steps = _regional(np.diff(frames, axis=0, prepend=frames[:1], append=frames[-1:]))
+    return np.stack([cv2.dilate(frame, np.ones(_NEARBY, np.uint8)) for frame in np.maximum(steps[:-1], steps[1:])])
+
+
+def _find_transform(
+    image: UInt8[np.ndarray, "H W"], other: UInt8[np.ndarray, "H W"]
+) -> Float64[np.ndarray, "2 3"] | None:
+    """The affine map, perhaps a mirroring one, from small frames of `image` to those of `other`; None if features show none."""
+    import cv2
+
+    sift = cv2.SIFT.create(500, contrastThreshold=0.01, enable_precise_upscale=True)
+    everywhere = np.full_like(image, 255)
+    targets, target_descriptors = sift.detectAndCompute(other, everywhere)
+    best, most_inliers = None, _MIN_INLIERS - 1
+    for is_mirrored in (False, True):
+        features, descriptors = sift.detectAndCompute(cv2.flip(image, 1) if is_mirrored else image, everywhere)
+        if min(len(features), len(targets)) < _MIN_INLIERS:
+            continue
+        matches = cv2.BFMatcher(crossCheck=True).match(descriptors, target_descriptors)
+        if len(matches) < _MIN_INLIERS:
+            continue
+        points = np.array([(features[match.queryIdx].pt, targets[match.trainIdx].pt) for match in matches])
+        if is_mirrored:
+            points[:, 0, 0] = image.shape[1] - 1 - points[:, 0, 0]
+        points = (points + 0.5) / _FEATURE_SCALE - 0.5
+        transform, inliers = cv2.estimateAffine2D(points[:, 0].copy(), points[:, 1].copy(), ransacReprojThreshold=0.5)
+        if transform is not None and inliers.sum() > most_inliers:
+            best, most_inliers = transform, inliers.sum()
+    return best

@@ -1,0 +1,102 @@
+"""The options and marks that `worldreel curate` works with: what was decided for OUT holds until it is revoked."""
+
+import json
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import yaml
+
+from curate import select, upgrade
+from curate.config import CurateRecipe
+from curate.verdicts import reviews
+from pipelines import recipes
+from shared import files
+from shared.config import differences, load
+from shared.errors import InputError
+
+MOST_NAMED = 6
+"""Options that one message names."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Decisions:
+    recipe: CurateRecipe
+    marks: dict[str, str]
+    notes: list[str]
+    """Sentences on what continues from the last selection, and what is dropped."""
+
+
+def resolve(
+    out: str, recipe_name: str | None, overrides: Sequence[str], reviews_file: str | None, *, fresh: bool = False
+) -> Decisions:
+    """Combines what OUT was last curated with and the arguments `--recipe`, `--set`, `--reviews` and `--fresh`.
+
+    Raises InputError if an option is wrong, or a file cannot be read.
+    """
+    saved = None if fresh else read_options(out)
+    notes = []
+    if saved is not None and recipe_name is None:
+        recipe = load(CurateRecipe, saved, overrides)
+        options = _name_changes(CurateRecipe(), recipe) or "the defaults"
+        origin = "its options and those of --set" if overrides else "its options"
+        notes.append(f"{out} continues with {origin} ({options}); --fresh starts afresh")
+    else:
+        recipe = recipes.curate_recipe(recipe_name or "default", overrides)
+        if saved is not None and (dropped := _name_changes(recipe, saved)):
+            notes.append(f"--recipe replaces the options that {out} had ({dropped})")
+
+    revokes_all = recipe.reviews is None and any(override.startswith("reviews=") for override in overrides)
+    earlier = {} if fresh or revokes_all else _read_marks(out, saved, notes)
+    file = reviews_file or recipe.reviews
+    is_gone = not reviews_file and saved is not None and file and file == saved.reviews and not files.exists(file)
+    marks = reviews.update(earlier, None if is_gone else file)
+    if held := sum(marks.get(clip) == mark for clip, mark in earlier.items()):
+        clips = "1 clip" if held == 1 else f"{held} clips"
+        notes.append(f"{out} continues with its reviews of {clips}; --set reviews=null revokes them")
+    if file and "://" not in file:
+        file = os.path.abspath(Path(file).expanduser())  # the next command may run in another folder
+    return Decisions(recipe=recipe.changed(reviews=file), marks=marks, notes=notes)
+
+
+def read_options(out: str) -> CurateRecipe | None:
+    """The options that OUT was last curated with; None if it has none. Raises InputError if they cannot be read."""
+    uri = files.join(out, select.OPTIONS)
+    if not files.exists(uri):
+        return None
+    text = files.read_bytes(uri)
+    try:
+        options = yaml.safe_load(text)
+        if not isinstance(options, dict):
+            raise InputError("it is no mapping of options")
+        return load(CurateRecipe, options)
+    except (InputError, yaml.YAMLError) as error:
+        cause = " ".join(str(error).removeprefix("recipe: ").split())
+        raise InputError(f"{uri}: cannot be continued ({cause}); repair it, or start afresh with --fresh") from None
+
+
+def _read_marks(out: str, saved: CurateRecipe | None, notes: list[str]) -> dict[str, str]:
+    """The marks that OUT has. An earlier release stored only the name of their file."""
+    if (stored := reviews.read_stored(out)) is not None:
+        return stored
+    if saved is None or not saved.reviews:
+        return {}
+    marks = upgrade.marks_in_selection(out)
+    if files.exists(saved.reviews):
+        return reviews.update(marks, saved.reviews)
+    notes.append(f"{saved.reviews} is gone: its marks that reject clips hold, but a `keep` must be given again")
+    return marks
+
+
+def _name_changes(base: CurateRecipe, recipe: CurateRecipe) -> str:
+    """The options in which the recipe differs from the base, as `--set` takes them. Thresholds come last: they may be many."""
+    before, now = (options.model_dump(mode="json", exclude={"reviews"}) for options in (base, recipe))
+    found = differences(before, now)
+    paths = sorted(found, key=lambda path: path.startswith("checks."))
+    values = {path: found[path][1] for path in paths[:MOST_NAMED]}
+    named = [
+        path if isinstance(value, dict) else f"{path}={json.dumps(value, ensure_ascii=False)}"
+        for path, value in values.items()
+    ]
+    return ", ".join(named) + (f" and {len(paths) - MOST_NAMED} more" if len(paths) > MOST_NAMED else "")
