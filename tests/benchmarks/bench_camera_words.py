@@ -13,6 +13,8 @@ from pathlib import Path
 
 import numpy as np
 
+from pipelines.evaluate.ground_truth import npz
+from pipelines.evaluate.ground_truth.truth import PerFrame, stack
 from shared import shards
 from shared.clip import Cameras
 from shared.labels.motion_words import camera_motion, camera_words
@@ -20,23 +22,28 @@ from shared.labels.motion_words import camera_motion, camera_words
 Words = list[str]
 
 
+def nearest(label: PerFrame, frames: np.ndarray) -> list[int]:
+    """For each frame, the nearest one that has the label."""
+    return [min(label, key=lambda number: abs(number - frame)) for frame in frames.tolist()]
+
+
 def filmed(out: str, sets: str) -> Iterator[tuple[str, Words, Words]]:
     for clip in shards.read_clips(out, ["cameras", "depth", "motion.dynamic"]):
-        path = Path(sets, Path(clip.source).stem, "truth.npz")
-        if not path.exists() or "world_from_cam" not in (truth := np.load(path)):
+        folder = Path(sets, Path(clip.source).stem)
+        if not (folder / "truth.npz").exists() or not (truth := npz.read_plain(folder)).world_from_cam:
             continue
-        poses = truth["world_from_cam"][np.abs(truth["frames"] - clip.frames[:, None]).argmin(1)].astype(np.float64)
+        poses = stack(truth.world_from_cam, nearest(truth.world_from_cam, clip.frames)).astype(np.float64)
         u, _, vt = np.linalg.svd(poses[:, :3, :3])
         poses[:, :3, :3] = u @ vt
-        if "depth" in truth:
-            z = truth["depth"][np.unique(np.abs(truth["depth_frames"] - clip.frames[:, None]).argmin(1))]
+        if truth.depth:
+            z = stack(truth.depth, set(nearest(truth.depth, clip.frames)))
             depth = np.median(z[z > 0])
         else:
             true, own = (np.linalg.norm(p[:, :3, 3].std(0)) for p in (poses, clip.cameras.world_from_cam))
             depth = np.median(clip.depth.z[clip.depth.valid]) * true / max(own, 1e-9)
-        intrinsics = np.tile(truth["K"][(0, 1, 0, 1), (0, 1, 2, 2)].astype(np.float64), (len(poses), 1))
+        intrinsics = stack(truth.intrinsics, clip.frames.tolist())
         cameras = Cameras(world_from_cam=poses, intrinsics=intrinsics, metric=True, source="truth")
-        yield path.parent.name, camera_motion(clip) or [], camera_words(cameras, float(depth), clip.fps)
+        yield folder.name, camera_motion(clip) or [], camera_words(cameras, float(depth), clip.fps)
 
 
 def rendered() -> Iterator[tuple[str, Words, Words]]:
