@@ -41,7 +41,7 @@ def test_commands_and_options_exist(page: Path) -> None:
             command = command.commands[arguments.pop(0)]
         given = command.make_context("worldreel", arguments).params  # raises for an option that there is not
         if make := RECIPES.get(command.name):
-            recipe = given["recipe"]
+            recipe = given["recipe"] or "default"
             recipe = "embedded" if recipe == "auto" else recipe
             source = [given["source"]] if command.name == "annotate" else []
             if not recipe.endswith(".yaml"):
