@@ -9,6 +9,7 @@ import yaml
 from annotate.datasets.dataset import Dataset, Footage
 from annotate.datasets.readers.bedlam import Bedlam
 from annotate.datasets.readers.bedlam2 import Bedlam2
+from annotate.datasets.readers.capture import Capture
 from annotate.datasets.readers.dynamic_replica import DynamicReplica
 from annotate.datasets.readers.kubric import Kubric
 from annotate.datasets.readers.omniworld import OmniWorld
@@ -42,6 +43,7 @@ Source = Annotated[
     | TartanAirV2
     | Kubric
     | RealEstate10K
+    | Capture
     | Mujoco
     | MujocoRgb
     | Rooms,
@@ -52,7 +54,14 @@ Source = Annotated[
 DATASETS: dict[str, Dataset | Footage] = {dataset.kind: dataset for dataset in (cls() for cls in kinds(Source))}
 """Every dataset with its default options, by kind."""
 
-_ALIASES = {"vkitti2": "virtual_kitti2", "movi": "kubric", "re10k": "realestate10k", "panda": "panda70m"}
+_ALIASES = {
+    "vkitti2": "virtual_kitti2",
+    "movi": "kubric",
+    "re10k": "realestate10k",
+    "panda": "panda70m",
+    "colmap": "capture",
+    "nerfstudio": "capture",
+}
 _KINDS = {kind.replace("_", ""): kind for kind in DATASETS} | _ALIASES
 
 
@@ -100,7 +109,7 @@ def _show(dataset: Dataset | Footage) -> None:
     rows = {
         "source": f"worldreel annotate {dataset.kind}:{'COUNT' if is_generated(dataset.kind) else 'FOLDER'} OUT",
         "download": about.where,
-        "licence": dataset.licence,
+        "licence": dataset.licence or "not known",
         "size": about.size,
         "labels": about.brings,
         "layout": about.layout,

@@ -18,7 +18,16 @@ from pipelines.sources.datasets import DATASETS
 from shared import config, files, shards
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
-from tests.support.miniatures import bedlam, drawing, dynamic_replica, extras, omniworld, point_odyssey, spatialvid
+from tests.support.miniatures import (
+    bedlam,
+    capture,
+    drawing,
+    dynamic_replica,
+    extras,
+    omniworld,
+    point_odyssey,
+    spatialvid,
+)
 from tests.support.miniatures.independent import movi
 from tests.support.miniatures.independent.world import World
 from tests.support.workers import quick
@@ -38,6 +47,7 @@ WRITERS: dict[str, Callable[[Path], object]] = {
     "tartanair_v2": extras.tartanair_v2,
     "kubric": extras.kubric,
     "realestate10k": extras.realestate10k,
+    "capture": capture.write,
 }
 FPS = {"omniworld": 24.0, "virtual_kitti2": 10.0, "sintel": 24.0, "kubric": 12.0}
 

@@ -1,0 +1,218 @@
+"""A capture: numbered images with their cameras, and perhaps depth, in `transforms.json` or a COLMAP model."""
+
+import functools
+import itertools
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from typing import Annotated, Any, ClassVar, Literal
+
+import numpy as np
+from jaxtyping import Float32, Float64, UInt8
+from pydantic import Field as Option
+
+from annotate.datasets import reading
+from annotate.datasets.dataset import About, Choice, Facts, Frame, Scene
+from annotate.datasets.readers import capture_colmap, capture_transforms
+from annotate.datasets.readers.capture_views import Camera, View
+from shared import files, tables
+from shared.errors import InputError
+from shared.source_map import Size, SourceMap
+from shared.video import frame_folder
+
+_MILLIMETER = 0.001
+_SAME_ASPECT = 0.02
+_DEEPEST = 4
+
+
+class Capture(Choice):
+    """Reads captures; each folder with `transforms.json` or a COLMAP model is a scene."""
+
+    kind: Literal["capture"] = "capture"
+    licence: ClassVar[str] = ""
+    about: ClassVar[About] = About(
+        title="captures of nerfstudio, Instant-NGP or COLMAP",
+        where="your own, or those of `worldreel export --format nerfstudio` and `--format colmap`",
+        size="any",
+        layout="transforms.json with the images that it names; or images/ and sparse/0/{cameras,images}.{bin,txt}",
+        brings="cameras; depth if the capture has it",
+    )
+    fps: Annotated[float, Option(gt=0)] | None = None
+    """Frame rate of the images. If unset, that of worldreel's export; else every image is used at the recipe's frame rate."""
+    metric: bool | None = None
+    """Whether the poses are in meters. If unset, only those of worldreel's exports that say so."""
+    depth: bool = True
+    """Use the capture's depth. Without it, the recipe estimates depth."""
+    depth_unit: Annotated[float, Option(gt=0)] | None = None
+    """One step of the depth files in the unit of the poses. If unset, what the capture says; else 0.001 for integers, or 1."""
+
+    def scenes(self, root: str) -> Iterator[str]:
+        return _captures_below(root.rstrip("/"), _DEEPEST)
+
+    def open(self, uri: str) -> Scene:
+        has_transforms = files.exists(files.join(uri, capture_transforms.NAME))
+        return _Scene(uri, self, capture_transforms.read(uri) if has_transforms else capture_colmap.read(uri))
+
+
+def is_capture(folder: str) -> bool:
+    """Whether the folder has `transforms.json` or a COLMAP model. No file is read."""
+    return files.exists(files.join(folder, capture_transforms.NAME)) or capture_colmap.find_model(folder) is not None
+
+
+def _captures_below(folder: str, depth: int) -> Iterator[str]:
+    if is_capture(folder):
+        yield folder
+    elif depth:
+        for name in reading.folders_in(folder):
+            yield from _captures_below(files.join(folder, name), depth - 1)
+
+
+class _Scene(Scene):
+    def __init__(self, uri: str, config: Capture, views: list[View]) -> None:
+        self._config, exported = config, _read_export_record(uri)
+        shots = _number_views(uri, views)
+        self._views = {number: view for shot in shots for number, view in shot.items()}
+        self._has_depth = config.depth and any(view.depth for view in self._views.values())
+        self._pinhole = functools.lru_cache(maxsize=4)(_Pinhole.of)
+        text = f"{uri}.txt"
+        self._caption = tables.read_text(text).strip() if files.exists(text) else exported.get("caption", "")
+        height, width = _read_rgb(next(iter(self._views.values())).image).shape[:2]
+        steps = np.concatenate([np.diff(list(shot)) for shot in shots])
+        self.facts = Facts(
+            uri=uri,
+            licence=config.licence,
+            fps=config.fps or exported.get("fps"),
+            height=height,
+            width=width,
+            shots=tuple(np.array(list(shot), np.int64) for shot in shots),
+            metric=exported.get("metric", False) if config.metric is None else config.metric,
+            step=int(np.quantile(steps, 0.5, method="lower")) if len(steps) else 1,
+        )
+
+    def frame(self, number: int) -> Frame:
+        view = self._views[number]
+        rgb = _read_rgb(view.image)
+        size = rgb.shape[0], rgb.shape[1]
+        _check_shape(view.image, size, view.camera)
+        try:
+            pinhole = self._pinhole(view.camera, size)
+        except InputError as error:
+            raise InputError(f"{view.image}: {error}") from None
+        return Frame(
+            rgb=pinhole.resample_rgb(rgb),
+            z=pinhole.resample_depth(self._read_depth(view)) if self._has_depth else None,
+            world_from_cam=view.world_from_cam,
+            intrinsics=pinhole.intrinsics,
+        )
+
+    def caption(self, numbers: np.ndarray) -> str:
+        return self._caption
+
+    def _read_depth(self, view: View) -> Float32[np.ndarray, "h w"]:
+        """Depth at the resolution of its file, in the unit of the poses; 0 where it is unknown."""
+        if view.depth is None:
+            return np.zeros((1, 1), np.float32)
+        read = _DEPTH_READERS.get(view.depth.rpartition(".")[2].lower(), reading.pixels)
+        values = np.squeeze(read(view.depth))
+        if values.ndim != 2 or values.dtype.kind not in "uif" or values.dtype == np.uint8:
+            found = f"{values.dtype} of shape {values.shape}"
+            raise InputError(f"{view.depth}: holds {found}, expected depth in one channel of 16 bits or of floats")
+        _check_shape(view.depth, (values.shape[0], values.shape[1]), view.camera)
+        unit = self._config.depth_unit or view.depth_unit or (1.0 if values.dtype.kind == "f" else _MILLIMETER)
+        is_known = np.isfinite(values) & (values > 0)
+        if values.dtype == np.uint16:
+            is_known &= values < np.iinfo(np.uint16).max  # some sensors mark missing depth so
+        return np.where(is_known, values.astype(np.float32) * unit, 0).astype(np.float32)
+
+
+_DEPTH_READERS: dict[str, Callable[[str], np.ndarray]] = {
+    "npy": reading.array,
+    "npz": reading.array,
+    "exr": functools.partial(reading.exr_channel, names=("Z", "depth", "Y", "R")),
+    "bin": capture_colmap.read_depth_map,
+}
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class _Pinhole:
+    """Undistorts the images of one camera, at their own size."""
+
+    intrinsics: Float64[np.ndarray, " 4"]
+    resample_rgb: Callable[[np.ndarray], np.ndarray]
+    mapping: SourceMap
+
+    @classmethod
+    def of(cls, camera: Camera, size: Size) -> "_Pinhole":
+        fx, fy, cx, cy = (np.array(camera.intrinsics) * np.tile(size[::-1], 2)).tolist()
+        mapping = replace(SourceMap.centered(size, size), intrinsics=(fx, fy, cx, cy))
+        if camera.model is None:
+            return cls(intrinsics=np.array((fx, fy, cx, cy)), resample_rgb=lambda rgb: rgb, mapping=mapping)
+        mapping = mapping.undistorted(camera.model, camera.distortion, size)
+        intrinsics = mapping.clip_intrinsics((fx, fy, cx, cy), size)
+        return cls(intrinsics=intrinsics, resample_rgb=mapping.resampler(size), mapping=mapping)
+
+    def resample_depth(self, z: Float32[np.ndarray, "h w"]) -> Float32[np.ndarray, "H W"]:
+        """Takes the nearest value, so that no depth arises between two surfaces. Depth may have another resolution."""
+        if self.mapping.distortion_model is None and z.shape == self.mapping.source_size:
+            return z
+        columns, rows = np.moveaxis((self._source_fractions * z.shape[::-1]).astype(int), -1, 0)
+        return z[rows.clip(0, z.shape[0] - 1), columns.clip(0, z.shape[1] - 1)]
+
+    @functools.cached_property
+    def _source_fractions(self) -> Float64[np.ndarray, "H W 2"]:
+        height, width = size = self.mapping.source_size
+        centers = np.stack(np.meshgrid(np.arange(width), np.arange(height)), -1) + 0.5
+        return self.mapping.to_source(centers, size) / (width, height)
+
+
+def _read_rgb(uri: str) -> UInt8[np.ndarray, "H W 3"]:
+    """The pixels as they are stored: cameras are calibrated without regard to the rotation in EXIF."""
+    image = np.atleast_3d(reading.pixels(uri))
+    if image.dtype not in (np.uint8, np.uint16):
+        raise InputError(f"{uri}: holds {image.dtype}, expected an image of 8 or 16 bits")
+    rgb = image[..., :3] if image.shape[2] >= 3 else image[..., [0, 0, 0]]
+    return np.ascontiguousarray(rgb >> 8 if rgb.dtype == np.uint16 else rgb, np.uint8)
+
+
+def _check_shape(uri: str, size: Size, camera: Camera) -> None:
+    if abs(size[1] / size[0] / camera.aspect - 1) > _SAME_ASPECT:
+        raise InputError(f"{uri}: is {size[1]} x {size[0]}, expected the shape of its camera, {camera.aspect:.3g} : 1")
+
+
+def _number_views(uri: str, views: list[View]) -> list[dict[int, View]]:
+    """The views by frame number, in one shot for each sequence of images: a rig has several.
+
+    A frame's number is its position among the images of its sequence, so an image without a camera leaves a gap. So does a camera
+    without an image. Raises InputError if no image exists.
+    """
+    by_image, shots, first = {view.image: view for view in views}, [], 0
+    list_folder = functools.cache(reading.folder)
+    for (folder, *pattern), named in itertools.groupby(sorted(by_image, key=_sequence), key=_sequence):
+        there = (files.join(folder, name) for name in list_folder(folder))
+        existing = {image for image in there if _sequence(image) == (folder, *pattern)}
+        images = sorted(existing.union(named), key=_natural_order)
+        numbered = enumerate(images, first)
+        shots.append({number: by_image[image] for number, image in numbered if image in by_image and image in existing})
+        first += len(images)
+    if not any(shots):
+        raise InputError(f"{uri}: none of its {len(views)} images exists, expected for example {views[0].image}")
+    return list(filter(None, shots))
+
+
+def _sequence(image: str) -> tuple[str, str]:
+    """The folder of an image, and its name without the number."""
+    folder, _, name = image.rpartition("/")
+    return folder, frame_folder.pattern(name)
+
+
+def _natural_order(image: str) -> tuple[float, str]:
+    return frame_folder.number_in(image.rpartition("/")[2]), image
+
+
+def _read_export_record(uri: str) -> dict[str, Any]:
+    """What `worldreel export` recorded of this folder: `fps`, `metric` and `caption`. Empty for other captures."""
+    parent, _, name = uri.rpartition("/")
+    if not files.exists(record := files.join(parent, "exported", f"{name}.json")):
+        return {}
+    with reading.expect(record, "a record of `worldreel export`"):
+        sequence = tables.read_json(record)["sequences"][0]
+        return {"fps": float(sequence["fps"]), "metric": bool(sequence["metric"]), "caption": str(sequence["caption"])}

@@ -1,0 +1,173 @@
+"""Reads the cameras of a COLMAP model, text or binary, and its depth maps. COLMAP has our axes and pixel convention."""
+
+import os
+import posixpath
+import re
+import struct
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+from jaxtyping import Float32
+
+from annotate.datasets import poses, reading
+from annotate.datasets.readers.capture_views import Camera, View, file_in
+from shared import files, tables
+from shared.errors import InputError
+from shared.geometry.distortion import COEFFICIENTS
+from shared.video import frame_folder
+
+_MODELS = {
+    "SIMPLE_PINHOLE": "f cx cy",
+    "PINHOLE": "fx fy cx cy",
+    "SIMPLE_RADIAL": "f cx cy k1",
+    "RADIAL": "f cx cy k1 k2",
+    "OPENCV": "fx fy cx cy k1 k2 p1 p2",
+    "OPENCV_FISHEYE": "fx fy cx cy k1 k2 k3 k4",
+    "FULL_OPENCV": "fx fy cx cy k1 k2 p1 p2 k3 k4 k5 k6",
+    "FOV": "",
+    "SIMPLE_RADIAL_FISHEYE": "f cx cy k1",
+    "RADIAL_FISHEYE": "f cx cy k1 k2",
+}
+"""The parameters of the camera models, in the order of their numbers in binary files; empty: not supported."""
+_POINT_BYTES = 24
+_MAX_NAME_BYTES = 4096
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Image:
+    where: str
+    pose: Sequence[float]
+    """cam_from_world: a quaternion, w first, and a translation."""
+    camera_id: int
+    name: str
+
+
+def find_model(folder: str) -> tuple[str, str] | None:
+    """The URIs of the cameras and the images of the folder's first model; None if it has none."""
+    places = [files.join(folder, name) for name in ("sparse", "colmap/sparse")]
+    places = [below for place in places if files.is_folder(place) for below in (files.join(place, "0"), place)]
+    for place in (*places, folder):
+        for suffix in (".bin", ".txt"):
+            cameras, images = (files.join(place, name + suffix) for name in ("cameras", "images"))
+            if files.exists(cameras) and files.exists(images):
+                return cameras, images
+    return None
+
+
+def read(folder: str) -> list[View]:
+    """Raises InputError if there is no model, or if it is damaged."""
+    if (model := find_model(folder)) is None:
+        raise InputError(f"{folder}: holds no capture, expected transforms.json or a COLMAP model in sparse/0")
+    is_binary = model[0].endswith(".bin")
+    cameras = dict((_binary_cameras if is_binary else _text_cameras)(model[0]))
+    images = list((_binary_images if is_binary else _text_images)(model[1]))
+    if not images:
+        raise InputError(f"{model[1]}: lists no image, expected a model that COLMAP has reconstructed")
+    image_folder, depths = _find_image_folder(folder, images), _find_depths(folder)
+    views = []
+    for image in images:
+        if image.camera_id not in cameras:
+            raise InputError(f"{image.where}: has camera {image.camera_id}, which {model[0]} does not list")
+        pose = np.array(image.pose)
+        if not abs(np.linalg.norm(pose[:4]) - 1) < 0.01:
+            raise InputError(f"{image.where}: its quaternion is not of unit length")
+        cam_from_world = poses.checked(image.where, poses.pose(poses.rotation(pose[:4]), pose[4:]))
+        views.append(
+            View(
+                image=file_in(image_folder, image.name, image.where),
+                camera=cameras[image.camera_id],
+                world_from_cam=poses.inverse(cam_from_world),
+                depth=depths.get(posixpath.splitext(image.name)[0]),
+            )
+        )
+    return views
+
+
+def read_depth_map(uri: str) -> Float32[np.ndarray, "H W"]:
+    """A depth map of COLMAP's dense reconstruction: `width&height&1&`, then the rows."""
+    with reading.expect(uri, "a depth map of COLMAP"):
+        width, height, _, data = files.read_bytes(uri).split(b"&", 3)
+        return np.frombuffer(data, "<f4").reshape(int(height), int(width))
+
+
+def _find_image_folder(folder: str, images: list[_Image]) -> str:
+    """A model does not say where its images are: usually in `images`, else in the first folder that has one of them."""
+    others = [name for name in reading.folders_in(folder) if not frame_folder.is_label_name(name)]
+    for place in (files.join(folder, "images"), folder, *(files.join(folder, name) for name in others)):
+        if any(files.exists(file_in(place, image.name, image.where)) for image in images[:: len(images) // 4 + 1]):
+            return place
+    return files.join(folder, "images")
+
+
+def _find_depths(folder: str) -> dict[str, str]:
+    """Depth files by the name of their image without its suffix: those in `depth`, or of the dense reconstruction."""
+    for name, pattern in (("depth", r"(.*)\.(png|npy)"), ("stereo/depth_maps", r"(.*)\.\w+\.geometric\.bin")):
+        if files.is_folder(place := files.join(folder, name)):
+            matches = ((re.fullmatch(pattern, uri.removeprefix(f"{place}/")), uri) for uri in files.list_files(place))
+            return {match[1]: uri for match, uri in matches if match}
+    return {}
+
+
+def _parameter_names(where: str, model: str) -> list[str]:
+    if not _MODELS.get(model):
+        raise InputError(f"{where}: has the camera model {model}; run `colmap image_undistorter`, which gives PINHOLE")
+    return _MODELS[model].split()
+
+
+def _camera(where: str, model: str, width: float, height: float, parameters: Sequence[float]) -> Camera:
+    names = _parameter_names(where, model)
+    if len(parameters) != len(names):
+        raise InputError(f"{where}: has {len(parameters)} parameters, expected those of {model}: {', '.join(names)}")
+    values = dict(zip(names, parameters))
+    fx, fy = (values["f"], values["f"]) if "f" in values else (values["fx"], values["fy"])
+    lens = "fisheye" if model.endswith("FISHEYE") else "radial_tangential"
+    distortion = tuple(values.get(name, 0.0) for name in COEFFICIENTS[lens])
+    return Camera.from_pixels(where, (height, width), (fx, fy, values["cx"], values["cy"]), lens, distortion)
+
+
+def _text_cameras(uri: str) -> Iterator[tuple[int, Camera]]:
+    for where, line in tables.names(uri):
+        with reading.expect(where, "CAMERA_ID MODEL WIDTH HEIGHT PARAMETERS"):
+            camera_id, model, width, height, *parameters = line.split()
+            yield int(camera_id), _camera(where, model.upper(), int(width), int(height), [*map(float, parameters)])
+
+
+def _text_images(uri: str) -> Iterator[_Image]:
+    """Lines of points are known by their content and not by their position: editors remove them if they are empty."""
+    for where, line in tables.names(uri):
+        words = line.split()
+        if len(words) % 3 == 0 and re.fullmatch(r"-?\d+", words[-1]):
+            continue
+        with reading.expect(where, "IMAGE_ID QW QX QY QZ TX TY TZ CAMERA_ID NAME"):
+            words = line.split(maxsplit=9)
+            yield _Image(where=where, pose=[*map(float, words[1:8])], camera_id=int(words[8]), name=words[9])
+
+
+def _binary_cameras(uri: str) -> Iterator[tuple[int, Camera]]:
+    with reading.expect(uri, "the cameras of a COLMAP model"), files.open_input(uri) as file:
+        for _ in range(*_unpack(file, "Q")):
+            camera_id, number, width, height = _unpack(file, "IIQQ")
+            where, model = f"{uri}, camera {camera_id}", dict(enumerate(_MODELS)).get(number, f"number {number}")
+            parameters = _unpack(file, f"{len(_parameter_names(where, model))}d")
+            yield camera_id, _camera(where, model, width, height, parameters)
+
+
+def _binary_images(uri: str) -> Iterator[_Image]:
+    with reading.expect(uri, "the images of a COLMAP model"), files.open_input(uri) as file:
+        for _ in range(*_unpack(file, "Q")):
+            image_id, *pose, camera_id = _unpack(file, "I7dI")
+            start = file.tell()
+            name = file.read(_MAX_NAME_BYTES).partition(b"\0")[0]
+            file.seek(start + len(name) + 1)
+            (num_points,) = _unpack(file, "Q")
+            file.seek(num_points * _POINT_BYTES, os.SEEK_CUR)
+            yield _Image(where=f"{uri}, image {image_id}", pose=pose, camera_id=camera_id, name=os.fsdecode(name))
+
+
+def _unpack(file: Any, layout: str) -> tuple[Any, ...]:
+    size = struct.calcsize(f"<{layout}")
+    if len(data := file.read(size)) < size:
+        raise EOFError
+    return struct.unpack(f"<{layout}", data)

@@ -1,0 +1,98 @@
+"""Reads `transforms.json` of nerfstudio and Instant-NGP: poses have OpenGL's axes, and a frame may have own intrinsics."""
+
+import functools
+import math
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+
+from annotate.datasets import poses, reading
+from annotate.datasets.readers.capture_views import Camera, View, file_in
+from shared import files, tables
+from shared.errors import InputError
+from shared.geometry.distortion import COEFFICIENTS
+from shared.video import frame_folder
+
+NAME = "transforms.json"
+_PERSPECTIVE = ("OPENCV", "FULL_OPENCV", "PINHOLE", "SIMPLE_PINHOLE", "SIMPLE_RADIAL", "RADIAL")
+
+
+def read(folder: str) -> list[View]:
+    """Raises InputError, which names the frame, for a value that is missing or wrong."""
+    uri = files.join(folder, NAME)
+    content = tables.read_json(uri)
+    frames = content.get("frames") if isinstance(content, dict) else None
+    if not isinstance(frames, list) or not frames or not all(isinstance(frame, dict) for frame in frames):
+        raise InputError(f"{uri}: expected an object whose `frames` is a list of images with their poses")
+    reader = _Reader(folder)
+    return [reader.view(f"{uri}, frame {number}", content | frame) for number, frame in enumerate(frames)]
+
+
+class _Reader:
+    def __init__(self, folder: str) -> None:
+        self._folder = folder
+        self._names = functools.cache(lambda folder: set(reading.folder(folder)))
+        self._first_size: tuple[int, int] | None = None
+
+    def view(self, where: str, values: Mapping[str, Any]) -> View:
+        if not isinstance(path := values.get("file_path"), str) or not path.strip():
+            raise InputError(f"{where}: has no `file_path`, expected the path of its image")
+        image = self._add_suffix(file_in(self._folder, path, where))
+        depth = values.get("depth_file_path") or values.get("depth_path")
+        return View(
+            image=image,
+            camera=self._camera(where, values, image),
+            world_from_cam=_pose(where, values.get("transform_matrix")),
+            depth=file_in(self._folder, str(depth), where) if depth else None,
+            depth_unit=_number(where, values, "depth_unit_scale_factor")
+            or _number(where, values, "integer_depth_scale"),
+        )
+
+    def _add_suffix(self, uri: str) -> str:
+        """Scenes from Blender name their images without one."""
+        if uri.lower().endswith(frame_folder.SUFFIXES):
+            return uri
+        folder, _, name = uri.rpartition("/")
+        return next((uri + suffix for suffix in frame_folder.SUFFIXES if name + suffix in self._names(folder)), uri)
+
+    def _camera(self, where: str, values: Mapping[str, Any], image: str) -> Camera:
+        number = functools.partial(_number, where, values)
+        height, width = number("h"), number("w")
+        if not (height and width):
+            height, width = self._first_size = self._first_size or reading.pixels(image).shape[:2]
+        fx = number("fl_x") or _focal(width, number("camera_angle_x"))
+        fy = number("fl_y") or _focal(height, number("camera_angle_y"))
+        if not (focal := fx or fy):
+            raise InputError(f"{where}: has no focal length, expected `fl_x` in pixels or `camera_angle_x` in radians")
+        name = str(values.get("camera_model") or "OPENCV").strip().upper()
+        is_fisheye = name == "OPENCV_FISHEYE" or values.get("is_fisheye") is True
+        if not is_fisheye and name not in _PERSPECTIVE:
+            raise InputError(f"{where}: has the camera model {name!r}, expected OPENCV or OPENCV_FISHEYE")
+        model = "fisheye" if is_fisheye else "radial_tangential"
+        intrinsics = focal, fy or focal, number("cx") or width / 2, number("cy") or height / 2
+        distortion = tuple(number(coefficient) or 0.0 for coefficient in COEFFICIENTS[model])
+        return Camera.from_pixels(where, (height, width), intrinsics, model, distortion)
+
+
+def _focal(side: float, angle: float | None) -> float | None:
+    return side / 2 / math.tan(angle / 2) if angle else None
+
+
+def _number(where: str, values: Mapping[str, Any], name: str) -> float | None:
+    if (value := values.get(name)) is None:
+        return None
+    try:
+        return tables.parse_number(str(value))
+    except ValueError:
+        raise InputError(f"{where}: `{name}` is {str(value)[:40]!r}, expected a number") from None
+
+
+def _pose(where: str, matrix: Any) -> np.ndarray:
+    try:
+        rows = np.array(matrix, np.float64).reshape(-1, 4)
+    except (TypeError, ValueError):
+        rows = np.zeros((0, 4))
+    if len(rows) not in (3, 4):
+        raise InputError(f"{where}: expected a `transform_matrix` of 4 x 4 numbers")
+    return poses.checked(where, np.vstack((rows, (0, 0, 0, 1)))[:4]) @ poses.BLENDER_FROM_OPENCV

@@ -1,0 +1,70 @@
+"""What the file formats of a capture have in common: each lists images with their cameras."""
+
+import math
+import posixpath
+from dataclasses import dataclass
+
+import numpy as np
+from jaxtyping import Float64
+
+from shared import files
+from shared.errors import InputError
+from shared.geometry.distortion import Model
+
+
+@dataclass(frozen=True, kw_only=True)
+class Camera:
+    """Intrinsics as fractions of the image's width and height: captures are often downscaled after their calibration."""
+
+    intrinsics: tuple[float, float, float, float]
+    aspect: float
+    """Width over height of the calibrated image."""
+    model: Model | None = None
+    """None: a pinhole."""
+    distortion: tuple[float, ...] = ()
+
+    @classmethod
+    def from_pixels(
+        cls,
+        where: str,
+        size: tuple[float, float],
+        intrinsics: tuple[float, float, float, float],
+        model: Model,
+        distortion: tuple[float, ...],
+    ) -> "Camera":
+        """`size` is height and width. Raises InputError, which begins with `where`, if no camera has these values."""
+        (height, width), (fx, fy, cx, cy) = size, intrinsics
+        is_finite = all(map(math.isfinite, (*size, *intrinsics, *distortion)))
+        if not (is_finite and min(fx, fy) > 0 and 0 < cx < width and 0 < cy < height):
+            raise InputError(
+                f"{where}: has the focal length ({fx:g}, {fy:g}) and the center ({cx:g}, {cy:g}), "
+                f"expected finite, positive pixels of an image of {width:g} x {height:g}"
+            )
+        return cls(
+            intrinsics=(fx / width, fy / height, cx / width, cy / height),
+            aspect=width / height,
+            model=model if model == "fisheye" or any(distortion) else None,
+            distortion=distortion,
+        )
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class View:
+    """One image of a capture."""
+
+    image: str
+    camera: Camera
+    world_from_cam: Float64[np.ndarray, "4 4"]
+    depth: str | None = None
+    depth_unit: float | None = None
+    """The length of one step of its depth image in the unit of the poses; None if the capture does not say."""
+
+
+def file_in(folder: str, path: str, where: str) -> str:
+    """The URI of a file that a capture names. Raises InputError if it is outside of the folder: captures come from anywhere."""
+    relative = posixpath.normpath(path.strip().replace("\\", "/"))
+    if relative.startswith(f"{folder}/"):
+        return relative
+    if relative.startswith(("/", "../")) or ":/" in relative:
+        raise InputError(f"{where}: names {path!r}, expected a path below {folder}, relative to it")
+    return files.join(folder, relative)

@@ -1,0 +1,82 @@
+"""What a folder of numbered images is: footage, labels such as depth or masks, or a part of a capture with cameras."""
+
+import numpy as np
+
+from annotate.datasets import reading
+from annotate.datasets.dataset import place_below
+from annotate.datasets.readers.capture import is_capture
+from pipelines.sources.lists import Entry
+from shared import files
+from shared.errors import InputError
+from shared.video import frame_folder
+
+_LEVELS = 2
+"""The images of a capture are at most so many folders below it: `images/left`."""
+_SAMPLES = 3
+_MAX_LABELS, _MAX_PALETTE = 64, 256
+_MOST = 0.9
+"""Of the pixels of a label image, which continue their neighbor."""
+
+
+def find_capture(folder: str, root: str) -> Entry | None:
+    """The capture that a folder of numbered images belongs to, as the entry that takes its place; None if there is none.
+
+    A capture has `transforms.json` or a COLMAP model. It is the folder itself or one above it, but none above `root`, the folder
+    that is listed. Its images, depth and masks all give the same entry. No file is read.
+    """
+    root = root.rstrip("/")
+    for _ in range(_LEVELS + 1):
+        if is_capture(folder):
+            return Entry(uri=folder, dataset="capture", place=place_below(root, folder))
+        if not folder.startswith(f"{root}/"):
+            break
+        folder = folder.rpartition("/")[0]
+    return None
+
+
+def is_footage(folder: str) -> bool:
+    """False if a folder of numbered images holds depth, masks or other labels, by a few of its images and by its name.
+
+    True if it cannot be read: cutting it then says why.
+    """
+    try:
+        names = list(frame_folder.list_frames(folder))
+        picked = dict.fromkeys(names[index * len(names) // _SAMPLES] for index in range(_SAMPLES))
+        images = [np.atleast_3d(reading.pixels(files.join(folder, name)))[..., :3] for name in picked]
+    except InputError:
+        return True
+    if all(image.shape[2] == 1 and image.dtype != np.uint8 for image in images):
+        return False
+    if any(map(frame_folder.is_label_name, (folder.rpartition("/")[2], names[0]))):
+        return not all(map(_may_be_labels, images))
+    return not _are_masks(images)
+
+
+def _may_be_labels(image: np.ndarray) -> bool:
+    """Whether an image is gray, colored by a palette, or without texture, as compressed renderings of labels are."""
+    return _is_gray(image) or len(_colors(image)) <= _MAX_PALETTE or _smooth_share(image, 2) > _MOST
+
+
+def _are_masks(images: list[np.ndarray]) -> bool:
+    """Whether the images consist of flat regions in a few colors, which are gray or include a black background."""
+    colors = [_colors(image) for image in images]
+    is_flat = all(_smooth_share(image, 0) > _MOST for image in images)
+    is_gray_or_on_black = all(_is_gray(image) or 0 in found for image, found in zip(images, colors))
+    return is_flat and is_gray_or_on_black and 1 < max(map(len, colors)) <= _MAX_LABELS
+
+
+def _is_gray(image: np.ndarray) -> bool:
+    return bool((image == image[..., :1]).all())
+
+
+def _colors(image: np.ndarray) -> set[int]:
+    """The distinct colors on a grid of the image."""
+    step = max(image.shape[0] // 128, 1)
+    grid = image[::step, ::step].astype(np.int64)
+    return set(np.unique(grid @ (1 << 16) ** np.arange(grid.shape[2])).tolist())
+
+
+def _smooth_share(image: np.ndarray, levels: int) -> float:
+    """The share of pixels that differ from their left neighbor by at most so many levels."""
+    rows = image[:: max(image.shape[0] // 128, 1)].astype(np.int32)
+    return float((np.abs(np.diff(rows, axis=1, prepend=rows[:, :1])).max(axis=-1) <= levels).mean())

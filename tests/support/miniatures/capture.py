@@ -1,0 +1,23 @@
+"""The miniature scene as a capture of nerfstudio."""
+
+import json
+from pathlib import Path
+
+import numpy as np
+
+from tests.support.miniatures import drawing
+
+
+def write(root: Path) -> drawing.Truth:
+    """Writes `transforms.json` with its frames in reverse order, images numbered from 8 without zeros, and depth in millimeters."""
+    true, frames = drawing.true("dolly"), []
+    for t, pose in enumerate(true.world_from_cam):
+        image, depth = f"rgb/{t + 8}.png", f"depth/{t + 8}.png"
+        drawing.image(root / image, true.clip.rgb[t])
+        drawing.image(root / depth, np.rint(true.z[t] * 1000).astype(np.uint16))
+        matrix = (pose * (1, -1, -1, 1)).tolist()
+        frames.append({"file_path": image, "depth_file_path": depth, "transform_matrix": matrix})
+    camera = {"fl_x": true.k[0, 0], "fl_y": true.k[1, 1], "cx": true.k[0, 2], "cy": true.k[1, 2]}
+    content = camera | {"w": drawing.WIDTH, "h": drawing.HEIGHT, "frames": frames[::-1]}
+    drawing.text(root / "transforms.json", json.dumps(content))
+    return true
