@@ -20,7 +20,7 @@ import numpy as np
 import torch
 
 from annotate.datasets.synthetic.simulated import Mujoco
-from annotate.motion.training import train_motion_unet
+from pipelines.train.motion_unet import train_motion_unet
 from pipelines.evaluate.ground_truth.truth import GroundTruth
 from pipelines.evaluate.labels import right
 from pipelines.evaluate.labels.compare import compare

@@ -28,7 +28,7 @@ from jaxtyping import Int32
 from annotate.datasets.importing import dynamics
 from annotate.datasets.synthetic.simulated import Mujoco
 from annotate.depth import moge2
-from annotate.motion.training.train_motion_unet import compressed
+from pipelines.train.motion_unet.train_motion_unet import compressed
 from pipelines.evaluate.ground_truth import npz
 from pipelines.evaluate.ground_truth.truth import GroundTruth, stack, video_name
 from pipelines.evaluate.labels.compare import compare

@@ -11,7 +11,7 @@ from annotate.datasets.synthetic import rooms
 from annotate.flow.dis import Dis
 from annotate.flow.slots import fill_flow
 from annotate.motion import cues, evidence, filters
-from annotate.motion.training import train_motion_unet
+from pipelines.train.motion_unet import train_motion_unet
 from shared.clip import AnnotatedClip
 from tests.support import scene
 

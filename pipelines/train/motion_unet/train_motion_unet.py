@@ -1,4 +1,4 @@
-"""Trains the dynamic mask U-Net on a CPU: `python -m annotate.motion.training.train_motion_unet FOLDER`.
+"""Trains the dynamic mask U-Net on a CPU: `python -m pipelines.train.motion_unet.train_motion_unet FOLDER`.
 
 Scenes are rendered into FOLDER, 3 MB each; existing ones are reused. The result is FOLDER/motion_unet.safetensors.
 """
@@ -25,8 +25,8 @@ from torch.nn import functional as F
 from annotate.flow import warping
 from annotate.flow.dis import Dis
 from annotate.motion import cues
-from annotate.motion.training import playground
 from annotate.networks.motion_unet import SHIPPED, MotionUNet
+from pipelines.train.motion_unet import playground
 from shared import files
 from shared.clip import Cameras, Flow
 
