@@ -52,11 +52,13 @@ class RawDepth(Depth):
 
     from_network: bool = True
     frames: Sequence[int] | None = None
-    """The frames that the network saw, if not all. `z` is 0 in the others, and is propagated there by optical flow."""
+    """The frames that the network saw, if not all. `z` is 0 in the others, and is carried there by the alignment."""
     inverse: bool = False
     """`z` is inverse depth of unknown scale and shift, which only parallax can resolve."""
     in_unit_of_cameras: bool = False
     """`z` was computed from the clip's cameras, or together with them: there is nothing to align."""
+    marks_sky: bool = False
+    """The pixels that are not valid in the frames that the network saw are the sky."""
     focal_px: float | None = None
     """The focal length that the network estimated, in pixels of the clip."""
 

@@ -108,7 +108,9 @@ class Loaded:
         focal = focal_px(focal, *clip.shape[1:]) if focal else None
         source = f"moge2-{config.variant}"
         return clip.with_(
-            raw_depth=RawDepth.of_frames(z, frames, num_frames, metric=True, source=source, focal_px=focal)
+            raw_depth=RawDepth.of_frames(
+                z, frames, num_frames, metric=True, marks_sky=True, source=source, focal_px=focal
+            )
         )
 
     def _run(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> "list[FrameMaps]":

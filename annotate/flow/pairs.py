@@ -7,7 +7,7 @@ from itertools import groupby
 import cv2
 import numpy as np
 import torch
-from jaxtyping import Float, Float32, Int64, UInt8
+from jaxtyping import Float, Float32, Int64, Num, UInt8
 from torch import Tensor
 
 from annotate.annotator import FlowModel, PairFlow, Start
@@ -29,8 +29,8 @@ MAX_REMAP_WIDTH = 30_000
 
 
 def read(
-    image: Float32[np.ndarray, "H W *C"], u: Float32[np.ndarray, "n m"], v: Float32[np.ndarray, "n m"]
-) -> Float32[np.ndarray, "..."]:
+    image: Num[np.ndarray, "H W *C"], u: Float32[np.ndarray, "n m"], v: Float32[np.ndarray, "n m"]
+) -> Num[np.ndarray, "..."]:
     """Samples an image bilinearly at any number of coordinates (origin at the first pixel's center), replicating the
     border."""
     if u.shape[1] <= MAX_REMAP_WIDTH:

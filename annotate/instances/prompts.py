@@ -1,5 +1,6 @@
 """Instances of what moves and has no class: points where motion is likely prompt SAM."""
 
+from collections import Counter
 from dataclasses import replace
 
 import cv2
@@ -14,6 +15,8 @@ MAX_POINTS = 8
 """In a keyframe. Each costs a core about 0.03 s."""
 BORDER_CONTACT = 3.0
 """The square of an object's length along the frame's border over its area, at most. Half a disc has 2.5."""
+MAX_PART = 0.2
+"""The largest share of an instance's area that a part of it has."""
 WHOLE = 0.3
 """Of two masks that are nearly as good, the larger is taken: quality times area to this power decides."""
 
@@ -51,7 +54,7 @@ def with_prompted(given: Instances, tracker: Tracker, probability: Float32[np.nd
     tracks = tracker.track(propose, lambda t: given_ids[t] > 0)
     count = given.count
     new_ids = np.array(
-        [0, *(_owner(one, tracker, given_ids) or k for k, one in enumerate(tracks, count + 1))], np.int32
+        [0, *(_owner(one, tracker, given_ids, moves) or k for k, one in enumerate(tracks, count + 1))], np.int32
     )
     ids = tracker.ids(tracks, given.ids.shape[1:])
     for found, before in zip(ids, given.ids):
@@ -70,13 +73,24 @@ def without_resting(instances: Instances, dynamic: Bool[np.ndarray, "T H W"], nu
     return replace(instances, ids=((np.cumsum(stays) - 1) * stays).astype(np.int32)[instances.ids], classes=classes)
 
 
-def _owner(track: Track, tracker: Tracker, given_ids: Int32[np.ndarray, "T h w"]) -> int:
-    """The instance that a brief track touches throughout, or 0. It is a part that the detector missed for a moment."""
-    if 3 * len(track.logits) > len(tracker.keyframes):
-        return 0
+def _owner(
+    track: Track, tracker: Tracker, given_ids: Int32[np.ndarray, "T h w"], moves: Float32[np.ndarray, "T h w"]
+) -> int:
+    """The instance of which a track is a part, or 0: a limb that the detector missed for a moment, or a cap.
+
+    Such a track is brief and always touches the instance, or it is small and mostly touches an instance that moves.
+    """
     touched = {t: given_ids[t][cv2.dilate(one, np.ones((5, 5), np.uint8)) > 0] for t, one in track.logits.items()}
-    always = set.intersection(*(set(np.unique(ids).tolist()) for ids in touched.values())) - {0}
-    return max(sorted(always), key=lambda k: sum((ids == k).sum() for ids in touched.values()), default=0)
+    counts = Counter(k for ids in touched.values() for k in np.unique(ids[ids > 0]).tolist())
+    owner = max(sorted(counts), key=lambda k: (counts[k], sum((ids == k).sum() for ids in touched.values())), default=0)
+    frames = list(track.logits)
+    of_owner = moves[frames][given_ids[frames] == owner]
+    area = sum(np.count_nonzero(one > 0) for one in track.logits.values())
+    is_small = area < MAX_PART * len(of_owner) and of_owner.mean() > 0.5
+    is_brief = 3 * len(touched) <= len(tracker.keyframes)
+    if (is_brief and counts[owner] == len(touched)) or (is_small and 2 * counts[owner] > len(touched)):
+        return owner
+    return 0
 
 
 def points(region: Mask) -> Float32[np.ndarray, "N 2"]:

@@ -5,6 +5,7 @@ it. With SAM, what moves and has no instance yet prompts one, and little else co
 """
 
 from dataclasses import dataclass, replace
+from functools import reduce
 
 import cv2
 import numpy as np
@@ -12,20 +13,22 @@ from jaxtyping import Bool, Float32
 
 from annotate.annotator import FlowModel
 from annotate.cameras import flags
+from annotate.depth import between
+from annotate.depth.sky import find_sky
 from annotate.flow import warping
 from annotate.flow.pairs import PairFlows
 from annotate.instances import prompts
 from annotate.instances.segmenter import Segment
 from annotate.instances.tracking import Tracker
 from annotate.labels import has_measured_geometry
-from annotate.motion import depth_conflict, evidence, measured, voting
+from annotate.motion import depth_conflict, evidence, measured, verify, voting
 from annotate.motion.evidence import SURE, Odds, Weigh
 from shared.clip import AnnotatedClip, Flow, Instances, Motion
 from shared.geometry.nearest import nearest
 
-MOVES = 1.5
+DYNAMIC_LOGIT = 1.5
 """The log odds from which on a pixel moves. The network learned from rendered clips, and is too sure of filmed ones."""
-SURELY, REACH = 4.0, 0.03
+CONFIDENT_LOGIT, REACH = 4.0, 0.03
 """A pixel with these log odds is part of a moving instance that is within this share of the long side."""
 
 Masks = Bool[np.ndarray, "T H W"]
@@ -42,52 +45,87 @@ class FindDynamic:
     still_px: float
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
-        assert clip.flow is not None
-        instances, source = clip.instances, f"motion_unet({flow.source})"
+        sky = find_sky(clip)
         if len(clip.rgb) < 2:
-            return clip.with_(motion=_motion(np.zeros(clip.shape, bool), instances, source))
+            motion = _motion(np.zeros(clip.shape, bool), clip.instances, sky, f"motion_unet({flow.source})")
+            return clip.with_(motion=motion)
+        assert clip.flow is not None
+        hidden = reduce(
+            np.logical_or, (one for one in (clip.overlay, sky) if one is not None), np.zeros(clip.shape, bool)
+        )
         pairs = PairFlows.of(clip.rgb, flow).at_most(self.long_side_px)
         small = warping.reduced(clip.flow, warping.size_within(clip.shape[1:], evidence.NUM_PIXELS))
+        vote = voting.Vote(clip, pairs, small, self.still_px)
         if is_measured := has_measured_geometry(clip):
-            odds = of_objects = np.where(measured.not_rigid(clip, pairs), SURE, -SURE).astype(np.float32)
-            source = f"rigid({flow.source})"
+            logits = np.where(measured.not_rigid(clip, pairs), SURE, -SURE).astype(np.float32)
+            found = _Evidence(of_pixels=logits, of_objects=logits)
         else:
-            odds, of_objects = self._evidence(clip, small)
-
-        def moving(found: Instances, odds: Odds) -> Masks:
-            return voting.moving(clip, pairs, small, found, _probability(odds), self.still_px)
-
-        def above(odds: Odds, threshold: float) -> Masks:
-            return np.stack([cv2.resize(one, clip.shape[:0:-1]) > threshold for one in odds])
-
-        if self.segment is not None and not is_measured:
-            given = instances or Instances(ids=np.zeros(clip.shape, np.int32), source="sam2")
-            of_objects = prompts.without_stuff(of_objects, warping.resized_mask(given.ids, odds.shape[1:]) > 0)
+            found = self._gather_evidence(clip, small, hidden)
+        if self.segment is None or is_measured:
+            dynamic, instances = _decide_with_given(clip, found, vote), clip.instances
+        else:
             tracker = Tracker(clip, clip.flow, self.segment, self.every)
-            instances = prompts.with_prompted(given, tracker, _probability(of_objects))
-            dynamic = moving(instances, of_objects)
-            instances = prompts.without_resting(instances, dynamic, given.count)
-            dynamic, instances = _with_parts(dynamic, instances, above(np.minimum(odds, of_objects), SURELY))
-        elif instances is not None:
-            dynamic = np.where(instances.ids > 0, moving(instances, of_objects), above(odds, MOVES))
-        else:
-            dynamic = above(odds, MOVES)
-        for excluded in (clip.overlay, instances and instances.sky):
-            dynamic = dynamic if excluded is None else dynamic & ~excluded
-        return clip.with_(motion=_motion(dynamic, instances, source), scores=_scores(dynamic, odds))
+            dynamic, instances = _decide_with_sam(clip, found, vote, tracker, small)
+        dynamic &= ~hidden
+        source = f"{'rigid' if is_measured else 'motion_unet'}({flow.source})"
+        return clip.with_(motion=_motion(dynamic, instances, sky, source), scores=_scores(dynamic, found.of_pixels))
 
-    def _evidence(self, clip: AnnotatedClip, flow: Flow) -> tuple[Odds, Odds]:
-        """The log odds for single pixels, and those for whole objects, where a depth network has a say too."""
+    def _gather_evidence(self, clip: AnnotatedClip, flow: Flow, hidden: Masks) -> "_Evidence":
         cameras, raw = clip.cameras, clip.raw_depth
         assert cameras is not None
-        odds = of_objects = self.weigh(clip.rgb, cameras, flow)
+        of_pixels = self.weigh(clip.rgb, cameras, flow)
+        hidden = warping.resized_mask(hidden, of_pixels.shape[1:])
+        of_objects = of_pixels
         has_parallax = (flags.WITHOUT_PARALLAX | flags.IN_DOUBT | {"dynamic_dominated"}).isdisjoint(cameras.flags)
         if raw is not None and raw.from_network and not raw.in_unit_of_cameras and has_parallax:
-            of_objects = np.maximum(odds, depth_conflict.weigh(cameras, raw, flow, odds < 0))
-        if clip.overlay is not None:
-            hidden = warping.resized_mask(clip.overlay, odds.shape[1:])
-            odds[hidden] = of_objects[hidden] = -SURE
-        return odds, of_objects
+            of_objects = np.maximum(of_pixels, depth_conflict.weigh(cameras, raw, flow, (of_pixels < 0) & ~hidden))
+        least = np.float32(-SURE)
+        return _Evidence(of_pixels=np.where(hidden, least, of_pixels), of_objects=np.where(hidden, least, of_objects))
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class _Evidence:
+    """The log odds that a pixel moves."""
+
+    of_pixels: Odds
+    of_objects: Odds
+    """With the conflicts between parallax and a depth network, which are too coarse to decide single pixels."""
+
+
+def _decide_with_given(clip: AnnotatedClip, found: _Evidence, vote: voting.Vote) -> Masks:
+    """The instances that a clip came with move as a whole, and each other pixel by itself."""
+    dynamic = _exceed(found.of_pixels, DYNAMIC_LOGIT, clip.shape[1:])
+    if clip.instances is None:
+        return dynamic
+    return np.where(clip.instances.ids > 0, vote(clip.instances, _probability(found.of_objects)), dynamic)
+
+
+def _decide_with_sam(
+    clip: AnnotatedClip, found: _Evidence, vote: voting.Vote, tracker: Tracker, flow: Flow
+) -> tuple[Masks, Instances]:
+    """Only instances move: those that the clip has, and those that SAM finds where the evidence points."""
+    given = clip.instances or Instances(ids=np.zeros(clip.shape, np.int32), source="sam2")
+    odds = prompts.without_stuff(found.of_objects, warping.resized_mask(given.ids, found.of_objects.shape[1:]) > 0)
+    instances = prompts.with_prompted(given, tracker, _probability(odds))
+    dynamic = vote(instances, _probability(odds))
+    prompted = replace(instances, ids=instances.ids * (dynamic & (instances.ids > given.count)))
+    if prompted.ids.any():
+        conflict = (odds > DYNAMIC_LOGIT) & (found.of_objects > found.of_pixels) & _find_near(clip, flow)
+        dynamic &= ~verify.find_static(clip, flow, prompted, tracker.keyframes, conflict)[prompted.ids]
+    instances = prompts.without_resting(instances, dynamic, given.count)
+    return _with_parts(dynamic, instances, _exceed(np.minimum(found.of_pixels, odds), CONFIDENT_LOGIT, clip.shape[1:]))
+
+
+def _find_near(clip: AnnotatedClip, flow: Flow) -> Bool[np.ndarray, "#T #h #w"]:
+    """The pixels that a depth network has nearer than the median of the clip, on the grid of the flow."""
+    if clip.raw_depth is None or not clip.raw_depth.valid.any():
+        return np.zeros((1, 1, 1), bool)
+    return between.inverse_depth(clip.raw_depth, flow, flow.forward.shape[1:3]) > 1
+
+
+def _exceed(odds: Odds, threshold: float, size: tuple[int, ...]) -> Masks:
+    """True where the log odds, enlarged to this size, are above the threshold."""
+    return np.stack([cv2.resize(one, size[::-1]) > threshold for one in odds])
 
 
 def _with_parts(whole: Masks, instances: Instances, surely: Masks) -> tuple[Masks, Instances]:
@@ -99,19 +137,19 @@ def _with_parts(whole: Masks, instances: Instances, surely: Masks) -> tuple[Mask
     return dynamic, replace(instances, ids=ids)
 
 
-def _motion(dynamic: Masks, instances: Instances | None, source: str) -> Motion:
+def _motion(dynamic: Masks, instances: Instances | None, sky: Masks | None, source: str) -> Motion:
     if instances is None:
-        return Motion.of_masks(dynamic, source)
-    source = f"{source}, {instances.source}"
-    return Motion.of_masks(dynamic, source, instances=instances.ids, classes=instances.classes, sky=instances.sky)
+        return Motion.of_masks(dynamic, source, sky=sky)
+    ids = instances.ids if sky is None else instances.ids * ~sky
+    return Motion.of_masks(dynamic, f"{source}, {instances.source}", instances=ids, classes=instances.classes, sky=sky)
 
 
 def _scores(dynamic: Masks, odds: Odds) -> dict[str, float]:
     """The IoU of the mask and the evidence, if pixels of which the evidence is not sure count as right."""
     dynamic, spare = warping.resized_mask(dynamic, odds.shape[1:]), 0.005  # so that two empty masks agree
-    wrong = np.mean(np.where(dynamic, odds < 0, odds > SURELY))
-    return {"motion_mask_stability": float(1 - wrong / (np.mean(dynamic | (odds > SURELY)) + spare))}
+    wrong = np.mean(np.where(dynamic, odds < 0, odds > CONFIDENT_LOGIT))
+    return {"motion_mask_stability": float(1 - wrong / (np.mean(dynamic | (odds > CONFIDENT_LOGIT)) + spare))}
 
 
 def _probability(odds: Odds) -> Float32[np.ndarray, "T h w"]:
-    return 1 / (1 + np.exp(MOVES - odds))
+    return 1 / (1 + np.exp(DYNAMIC_LOGIT - odds))

@@ -1,5 +1,7 @@
 """Whether an instance moves: enough of its pixels must seem to, and they must get somewhere."""
 
+from itertools import pairwise
+
 import numpy as np
 from jaxtyping import Bool, Float32
 
@@ -13,29 +15,34 @@ PART = 0.35
 """An instance moves if this share of it does."""
 WINDOW = 8
 """Frames before and after over which it is judged."""
+MAX_PAUSE = 2 * WINDOW
+"""An instance stays dynamic through a pause of so many frames: evidence also fails for a while."""
 NUM_PIXELS = 60 * 80
 """Of the grid on which speed is measured, roughly."""
 
 
-def moving(
-    clip: AnnotatedClip,
-    pairs: PairFlows,
-    flow: Flow,
-    instances: Instances,
-    probability: Float32[np.ndarray, "T h w"],
-    still_px: float,
-) -> Bool[np.ndarray, "T H W"]:
-    """The pixels of the instances in the frames in which they move. `still_px`: per `KEY_STRIDE` frames, at the size of `pairs`."""
-    if not (count := instances.count):
-        return np.zeros(clip.shape, bool)
-    flow = warping.reduced(flow, warping.divided(flow.forward.shape[1:3], NUM_PIXELS))
-    speed_px = _speed(clip, pairs, flow) * KEY_STRIDE * max(pairs.size) / max(flow.forward.shape[1:3])
-    votes = probability * warping.resized_mask(speed_px > still_px, probability.shape[1:])
-    ids = warping.resized_mask(instances.ids, probability.shape[1:])
-    margins = np.stack([np.bincount(one.ravel(), vote.ravel() - PART, count + 1) for one, vote in zip(ids, votes)])
-    moves = np.stack([margins[max(t - WINDOW, 0) : t + WINDOW + 1].sum(0) > 0 for t in range(len(ids))])
-    moves[:, 0] = False
-    return np.stack([of_frame.take(one) for of_frame, one in zip(moves, instances.ids)])
+class Vote:
+    """Decides for the instances of one clip. `still_px`: per `KEY_STRIDE` frames, at the size of `pairs`."""
+
+    def __init__(self, clip: AnnotatedClip, pairs: PairFlows, flow: Flow, still_px: float) -> None:
+        self._clip, self._pairs, self._flow, self._still_px = clip, pairs, flow, still_px
+
+    def __call__(self, instances: Instances, probability: Float32[np.ndarray, "T h w"]) -> Bool[np.ndarray, "T H W"]:
+        """The pixels of the instances in the frames in which they move."""
+        if not (count := instances.count):
+            return np.zeros(self._clip.shape, bool)
+        flow = warping.reduced(self._flow, warping.divided(self._flow.forward.shape[1:3], NUM_PIXELS))
+        to_pairs = max(self._pairs.size) / max(flow.forward.shape[1:3])
+        is_fast = _speed(self._clip, self._pairs, flow) * KEY_STRIDE * to_pairs > self._still_px
+        votes = probability * warping.resized_mask(is_fast, probability.shape[1:])
+        ids = warping.resized_mask(instances.ids, probability.shape[1:])
+        margins = np.stack([np.bincount(one.ravel(), vote.ravel() - PART, count + 1) for one, vote in zip(ids, votes)])
+        moves = np.stack([margins[max(t - WINDOW, 0) : t + WINDOW + 1].sum(0) > 0 for t in range(len(ids))])
+        for of_instance in moves.T:
+            for last, following in pairwise(np.flatnonzero(of_instance)):
+                of_instance[last:following] |= following - last <= MAX_PAUSE
+        moves[:, 0] = False
+        return np.stack([of_frame.take(one) for of_frame, one in zip(moves, instances.ids)])
 
 
 def _speed(clip: AnnotatedClip, pairs: PairFlows, flow: Flow) -> Float32[np.ndarray, "T h w"]:

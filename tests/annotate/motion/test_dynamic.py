@@ -116,3 +116,21 @@ def test_an_overlay_is_not_dynamic() -> None:
     assert ground_truth.motion.dynamic[overlay].any()
     assert dynamic.any()
     assert not dynamic[overlay].any()
+
+
+def test_an_object_that_a_static_depth_explains_is_not_dynamic() -> None:
+    """The evidence is wrong about a piece of furniture, and SAM segments it."""
+    ground_truth = scene.clip("orbit", **SIZE)
+    box, ids = ground_truth.motion.dynamic, ground_truth.motion.instances.copy()
+    ids[:, 20:45, 8:35] = np.where(box[:, 20:45, 8:35], 1, 2)
+    masks = TrueMasks(ground_truth.with_(motion=replace(ground_truth.motion, instances=ids)))
+    motion = found(ground_truth, ids > 0, masks).motion
+    assert iou(motion.dynamic, box) > 0.9
+    assert motion.classes == ("",)
+
+
+def test_an_instance_stays_dynamic_while_its_evidence_fails() -> None:
+    ground_truth = scene.clip("lateral", **SIZE | {"frames": 25})
+    box, person = ground_truth.motion.dynamic, Instances(ids=ground_truth.motion.instances, source="detector")
+    has_evidence = (np.abs(np.arange(25) - 12) > 6)[:, None, None]
+    assert (found(ground_truth, box & has_evidence, instances=person).motion.dynamic == box).all()

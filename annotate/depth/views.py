@@ -1,0 +1,79 @@
+"""Moves the depth of a static scene from one camera of a clip to another.
+
+Depth is ln z, NaN where it is not known. Coordinates are array indices, as in `annotate.flow.warping`.
+"""
+
+from dataclasses import dataclass
+from functools import cached_property
+
+import cv2
+import numpy as np
+from jaxtyping import Float32, Float64, UInt8
+
+from annotate.flow import warping
+from annotate.flow.pairs import read
+from shared import camera
+
+NEAR = 0.05
+"""A point that another camera has nearer than this share of its depth counts as not seen."""
+CRACK = 1.05
+"""A pixel whose neighbors on both sides are this many times nearer lies in a crack between warped pixels."""
+
+Map = Float32[np.ndarray, "h w"]
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Views:
+    """The frames and cameras of a clip at one size."""
+
+    rgb: UInt8[np.ndarray, "T h w 3"]
+    world_from_cam: Float64[np.ndarray, "T 4 4"]
+    intrinsics: Float64[np.ndarray, "T 4"]
+
+    @property
+    def size(self) -> tuple[int, int]:
+        return self.rgb.shape[1], self.rgb.shape[2]
+
+    @cached_property
+    def _pixels(self) -> Float32[np.ndarray, "3 N"]:
+        u, v = warping.pixel_grid(self.size)
+        return np.stack((u, v, np.ones_like(u))).reshape(3, -1)
+
+    def resize(self, size: tuple[int, int]) -> "Views":
+        intrinsics = camera.resized(self.intrinsics, self.size, size)
+        return Views(rgb=warping.resized(self.rgb, size), world_from_cam=self.world_from_cam, intrinsics=intrinsics)
+
+    def project(self, log_z: Map, t: int, other: int) -> tuple[warping.Coordinates, Map]:
+        """Where another frame shows the pixels of frame t, and their ln z there: NaN for those outside it."""
+        source, target = self.intrinsics[[t, other]] - (0, 0, camera.CENTER, camera.CENTER)
+        other_from_t = camera.invert(self.world_from_cam[other]) @ self.world_from_cam[t]
+        far, by_depth = camera.plane_homographies(other_from_t, source, target).astype(np.float32)
+        x, y, growth = (far @ self._pixels + by_depth[:, 2:] * np.exp(-log_z).ravel()).reshape(3, *self.size)
+        growth = np.where(growth > NEAR, growth, np.float32(np.nan))
+        u, v = x / growth, y / growth
+        inside = (u > -0.5) & (u < self.size[1] - 0.5) & (v > -0.5) & (v < self.size[0] - 0.5)
+        return (np.where(inside, u, 0), np.where(inside, v, 0)), np.where(inside, log_z + np.log(growth), np.nan)
+
+    def warp(self, log_z: Map, t: int, other: int) -> Map:
+        """The depth map that another camera has of the surface in frame t."""
+        (u, v), there = self.project(log_z, t, other)
+        inverse = np.zeros(self.size, np.float32)
+        index = np.rint(v).astype(np.intp) * self.size[1] + np.rint(u).astype(np.intp)
+        np.maximum.at(inverse.ravel(), index.ravel(), np.fmax(np.exp(-there), 0).ravel())
+        closed = cv2.morphologyEx(inverse, cv2.MORPH_CLOSE, np.ones((3, 3), np.uint8))
+        warped = -to_log(np.where(closed > CRACK * inverse, closed, inverse))
+        at, back = self.project(warped, other, t)
+        rounding = (
+            read(log_z, *at) - back
+        )  # each point went to the nearest pixel, which leaves steps on slanted surfaces
+        return warped + np.where(np.abs(rounding) < np.log(CRACK), rounding, 0)
+
+    def compare_colors(self, t: int, other: int, at: warping.Coordinates) -> Map:
+        """By how many gray levels each pixel of frame t differs from these coordinates of another frame."""
+        difference = cv2.absdiff(self.rgb[t], read(self.rgb[other], *at))
+        return cv2.cvtColor(difference, cv2.COLOR_RGB2GRAY).astype(np.float32)
+
+
+def to_log(z: Float32[np.ndarray, "*frames h w"]) -> Float32[np.ndarray, "*frames h w"]:
+    """ln z, and NaN where z is 0."""
+    return np.log(np.where(z > 0, z, np.float32(np.nan)))
