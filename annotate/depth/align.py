@@ -9,11 +9,10 @@ from jaxtyping import Bool, Float32
 
 from annotate.annotator import FlowModel
 from annotate.cameras.views import LONG_SIDE_PX
-from annotate.depth import between, correction, witness
+from annotate.depth import layers, witness
 from annotate.depth.triangulate import Triangulation, triangulate
 from annotate.flow import warping
 from annotate.flow.pairs import PairFlows
-from shared import camera
 from shared.clip import AnnotatedClip, Cameras, Depth, RawDepth
 from shared.geometry.align import lad_scale_shift
 
@@ -36,7 +35,7 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
         depth = _masked(raw.plain(), np.full(clip.shape, raw.inverse))
     else:
         pairs = PairFlows.of(clip.rgb, flow).at_most(LONG_SIDE_PX)
-        found = triangulate(pairs, cameras, clip.shape[1:], SPACING_PX)
+        found = triangulate(pairs, cameras, clip.shape[1:], SPACING_PX, raw.frames)
         if raw.metric and cameras.metric and certain(clip, found).mean() < 0.1:  # noise must not overrule meters
             found = replace(found, precision=np.zeros_like(found.precision))
         depth, log_unit, more = (_corrected if raw.from_network else _rescaled)(clip, raw, found)
@@ -66,7 +65,7 @@ def _in_one_unit(depth: Depth, cameras: Cameras, log_unit: float) -> tuple[Depth
 def certain(clip: AnnotatedClip, found: Triangulation, rel_sigma: float = CERTAIN) -> Bool[np.ndarray, "T h w"]:
     """The static points whose inverse depth is well known."""
     is_sharp = found.inverse_depth * np.sqrt(found.precision) > 1 / rel_sigma
-    return is_sharp & ~found.is_outlier & _static(clip, found.precision.shape[1:])
+    return is_sharp & ~found.is_outlier & _static(clip, found)
 
 
 def confidence(
@@ -78,17 +77,17 @@ def confidence(
     return np.multiply(enlarged, valid, out=enlarged)
 
 
-def _static(clip: AnnotatedClip, grid: tuple[int, ...]) -> Bool[np.ndarray, "T h w"]:
+def _static(clip: AnnotatedClip, found: Triangulation) -> Bool[np.ndarray, "T h w"]:
     """Grid points that have no dynamic pixel and no overlay in their cell or beside it."""
     assert clip.motion is not None
     excluded = clip.motion.dynamic if clip.overlay is None else clip.motion.dynamic | clip.overlay
-    cells = warping.resized(excluded.view(np.uint8) * np.uint8(255), grid)
+    cells = warping.resized(excluded[found.frames].view(np.uint8) * np.uint8(255), found.precision.shape[1:])
     return np.stack([cv2.dilate(one, np.ones((3, 3), np.uint8)) == 0 for one in cells])
 
 
 def _rescaled(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tuple[Depth, float, dict[str, float]]:
     """Depth that keeps its shape, such as a dataset's: only its median ratio to triangulation is taken."""
-    z = warping.resized(raw.z, found.precision.shape[1:], cv2.INTER_NEAREST_EXACT)
+    z = warping.resized(raw.z[found.frames], found.precision.shape[1:], cv2.INTER_NEAREST_EXACT)
     ratios = np.log((z * found.inverse_depth)[certain(clip, found) & (z > 0)])
     if len(ratios) < MIN_POINTS:
         return raw.plain(), 0.0, {}
@@ -101,37 +100,20 @@ def _rescaled(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tuple
 
 
 def _corrected(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tuple[Depth, float, dict[str, float]]:
-    """A network's depth in all frames, corrected on the grid of the triangulation."""
-    assert clip.flow is not None
-    assert clip.cameras is not None
-    size, grid = clip.shape[1:], (found.precision.shape[1], found.precision.shape[2])
-    frames = list(range(len(clip.rgb))) if raw.frames is None else list(raw.frames)
-    seen = [raw.z[t] for t in frames]
+    """A network's depth in all frames, as layers."""
+    seen = raw.z[found.frames]
     if raw.inverse:
-        seen = _from_relative(np.stack(seen), found.inverse_depth[frames], certain(clip, found)[frames])
-    if not any(one.any() for one in seen):
+        seen = _from_relative(seen, found.inverse_depth, certain(clip, found))
+    if not seen.any():
         return _masked(raw.plain(), raw.valid), 0.0, {}
-    sharp = (between.without_ramps(between.log_depth(one)) for one in seen)
-    flow = warping.reduced(clip.flow)
-    log_z = between.carried(sharp, frames, flow, _dynamic_ids(clip))
-    coarse = warping.resized(log_z, grid, cv2.INTER_NEAREST_EXACT)
-    scene = correction.Scene(
-        triangulation=found,
-        static=_static(clip, grid),
-        flow=warping.reduced(flow, grid),
-        world_from_cam=clip.cameras.world_from_cam,
-        intrinsics=camera.resized(clip.cameras.intrinsics, size, grid),
-    )
-    fused, sigma, log_unit = correction.corrected(coarse, scene)
-    change = np.nan_to_num(fused - coarse, nan=-log_unit)
-    z = log_z
-    for t in range(len(z)):  # in place, and a frame at a time: it fits the processor's cache
-        z[t] = np.fmax(np.exp(log_z[t] + cv2.resize(change[t], size[::-1])), 0)
-    valid = z > 0
-    depth = Depth(
-        z=z, valid=valid, from_network=True, metric=raw.metric, source=raw.source, confidence=confidence(sigma, valid)
-    )
-    return depth, log_unit, {}
+    if clip.motion is not None and clip.motion.instances is not None:
+        # An instance may creep along unnoticed, and triangulation would then take it for a static one at another depth.
+        movable = warping.resized_mask(clip.motion.instances[found.frames], found.precision.shape[1:]) > 0
+        found = replace(found, precision=found.precision * ~movable)
+    layered = layers.build(clip, seen, found)
+    valid = layered.z > 0
+    facts = {"metric": raw.metric, "source": raw.source, "confidence": confidence(layered.sigma, valid)}
+    return Depth(z=layered.z, valid=valid, from_network=True, **facts), layered.log_unit, {}
 
 
 def _from_relative(
@@ -154,16 +136,3 @@ def _from_relative(
     inverse = relative * scales + shifts
     least = np.median(inverse) / 1000
     return np.where(inverse > least, 1 / np.maximum(inverse, least), 0).astype(np.float32)
-
-
-def _dynamic_ids(clip: AnnotatedClip) -> np.ndarray | None:
-    """The instances that move at some time, and as one more the dynamic pixels outside them."""
-    motion = clip.motion
-    if motion is None or motion.instances is None or not motion.dynamic.any():
-        return None
-    moves = np.bincount(motion.instances[motion.dynamic], minlength=motion.instances.max() + 1) > 0
-    kept, ids = np.arange(len(moves), dtype=np.int32) * moves, np.empty_like(motion.instances)
-    for t, (instances, dynamic) in enumerate(zip(motion.instances, motion.dynamic)):
-        ids[t] = kept.take(instances)
-        ids[t][dynamic & (instances == 0)] = len(moves)
-    return ids

@@ -1,28 +1,22 @@
-"""Which frames a depth network sees, and the depth of the frames between them, which flow carries there from both sides."""
+"""Which frames a depth network sees, and a first depth of the frames between them, from which the cameras start."""
 
-from collections.abc import Iterable
-from itertools import chain, pairwise
+from itertools import pairwise
 
 import cv2
 import numpy as np
-from jaxtyping import Bool, Float32, Int32
+from jaxtyping import Float32
 
+from annotate.depth.views import to_log
 from annotate.flow import warping
 from annotate.flow.pairs import read
 from annotate.flow.warping import DISTRUSTED
 from shared.clip import AnnotatedClip, Flow, RawDepth
-from shared.geometry.nearest import nearest
 from shared.geometry.solver import weighted_median
 
 EVERY_ON_CPU = 16
 """A small network takes a core 4 to 10 seconds a frame."""
 MIN_COVERED, MIN_GAP = 0.8, 4
 """The share of a frame that flow must follow to the seen frames around it, unless they are only so many frames apart."""
-EDGE = 0.1
-"""A change of ln z across three pixels that only a depth edge has."""
-
-LogDepth = Float32[np.ndarray, "T H W"]
-"""ln z, NaN where it is not known."""
 
 
 def seen_frames(clip: AnnotatedClip, every: int | None, gpus: float = 0) -> list[int]:
@@ -59,86 +53,26 @@ def inverse_depth(raw: RawDepth, flow: Flow, size: tuple[int, int]) -> Float32[n
     z = warping.resized(raw.z[frames], size, cv2.INTER_NEAREST_EXACT)
     if raw.inverse:
         z = 1 / (z + np.median(z, (1, 2), keepdims=True) / 3 + 1e-9)
-    inverse = np.nan_to_num(np.exp(-carried(log_depth(z), frames, warping.reduced(flow, size))))
+    inverse = np.nan_to_num(np.exp(-_carry(to_log(z), frames, warping.reduced(flow, size))))
     return inverse / np.median(inverse[inverse > 0]) if inverse.any() else inverse
 
 
-def log_depth(z: Float32[np.ndarray, "*frames H W"]) -> Float32[np.ndarray, "*frames H W"]:
-    return np.log(np.where(z > 0, z, np.float32(np.nan)))
-
-
-def without_ramps(log_z: Float32[np.ndarray, "H W"]) -> Float32[np.ndarray, "H W"]:
-    """A network smears depth edges into points that float between near and far: they take the depth of the nearest surface."""
-    out, known = log_z.copy(), np.isfinite(log_z)
-    ramp = cv2.morphologyEx(np.where(known, log_z, 0), cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)) > EDGE
-    smeared, source = nearest(known & ~ramp, known & ramp, within_px=4.0)
-    out[smeared] = out[source]
-    return out
-
-
-def carried(
-    log_z: Iterable[Float32[np.ndarray, "H W"]],
-    frames: list[int],
-    flow: Flow,
-    ids: Int32[np.ndarray, "T H W"] | None = None,
-) -> LogDepth:
-    """ln z of all frames from that of these. The flow may be on a smaller grid.
+def _carry(log_z: Float32[np.ndarray, "K h w"], frames: list[int], flow: Flow) -> Float32[np.ndarray, "T h w"]:
+    """ln z of all frames from that of these, before any camera is known. It is NaN where it is not known.
 
     Between two of them, ln z of a point goes linearly from one to the other. Where only one side shows the point, it changes as the
-    rest of the frame does in the median, so that nothing jumps where the network's scale does. Flow loses what is small and fast,
-    and would leave it the depth of the background: so each of the instances `ids` takes its depth only from itself.
+    rest of the frame does in the median, so that nothing jumps where the network's scale does.
     """
-    first = next(others := iter(log_z))
-    out = np.empty((len(flow.forward) + 1, *first.shape), np.float32)
-    for t, seen in zip(frames, chain([first], others)):
-        out[t] = seen if ids is None else _sharpened(seen, ids[t])
-    for t, sides in warping.from_both_sides(flow, frames, first.shape):
-        values, trusts = [], []
-        for key, _, at, trust in sides:
-            if ids is None:
-                values.append(read(out[key], *at))
-            else:
-                own = warping.nearest_values(ids[key], at) == ids[t]
-                values.append(_own(warping.nearest_values(out[key], at), own, ids[t], out[key], ids[key]))
-                trust = trust * own
-            trusts.append(trust)
-        out[t] = _blended(values, trusts, share=sides[1][1])
+    out = np.empty((len(flow.forward) + 1, *log_z.shape[1:]), np.float32)
+    out[frames] = log_z
+    for t, sides in warping.from_both_sides(flow, frames, log_z.shape[1:]):
+        values = [read(out[key], *at) for key, _, at, _ in sides]
+        out[t] = _blend(values, [trust for *_, trust in sides], share=sides[1][1])
     return out
 
 
-def _sharpened(log_z: Float32[np.ndarray, "H W"], ids: Int32[np.ndarray, "H W"]) -> Float32[np.ndarray, "H W"]:
-    """Along the boundary of an instance a network mixes the depths of both sides: there, each side takes that of its interior."""
-    interior = cv2.morphologyEx(ids.astype(np.float32), cv2.MORPH_GRADIENT, np.ones((5, 5), np.uint8)) == 0
-    filled = log_z.copy()
-    _fill(filled, interior, ids)
-    return np.where(np.isnan(log_z), log_z, filled)
-
-
-def _own(
-    values: np.ndarray, own: Bool[np.ndarray, "H W"], ids: np.ndarray, seen_log_z: np.ndarray, seen_ids: np.ndarray
-) -> Float32[np.ndarray, "H W"]:
-    """Carried values without those of other instances. An instance that flow has lost takes its median in the seen frame."""
-    for lost in _fill(values, own, ids):
-        if np.isfinite(of_instance := seen_log_z[seen_ids == lost]).any():
-            values[ids == lost] = np.nanmedian(of_instance)
-    return values
-
-
-def _fill(
-    values: Float32[np.ndarray, "H W"], right: Bool[np.ndarray, "H W"], ids: Int32[np.ndarray, "H W"]
-) -> list[int]:
-    """Gives each wrong pixel the value of the nearest right one of its instance. Returns the instances that have none."""
-    without = []
-    for instance in np.unique(ids[~right]).tolist():
-        own = ids == instance
-        wrong, source = nearest(own & right, own & ~right)
-        values[wrong] = values[source]
-        without += [] if len(wrong[0]) else [instance]
-    return without
-
-
-def _blended(values: list[np.ndarray], trusts: list[np.ndarray], share: float) -> Float32[np.ndarray, "H W"]:
-    """`share`: how far the frame is from the first side to the second."""
+def _blend(values: list[np.ndarray], trusts: list[np.ndarray], share: float) -> Float32[np.ndarray, "H W"]:
+    """Mixes the ln z of two sides. `share` is how far the frame is from the first side to the second."""
     (first, last), some = values, np.s_[:: 1 + len(values[0]) // 64, :: 1 + len(values[0]) // 64]
     change = last[some] - first[some]
     trend = weighted_median(

@@ -1,120 +1,128 @@
-"""Corrects a network's depth by triangulation, as far as triangulation is the more certain of the two, and steadies it over time.
+"""Corrects a network's depth by triangulation, as far as triangulation is the more certain of the two and the frames confirm it.
 
-Everything here is on the grid of the triangulation, and in ln z. What comes out is a correction, which is smooth enough to be
-applied at any size.
+Everything is ln z on the grid of the triangulation, for the frames that the network saw. It is NaN outside the static scene.
 """
 
-import math
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 import cv2
 import numpy as np
-from jaxtyping import Bool, Float32, Float64
+from jaxtyping import Float32
 
+from annotate.depth import static
 from annotate.depth.triangulate import Triangulation
-from annotate.flow import warping
-from annotate.flow.pairs import read
-from shared import camera
-from shared.clip import Flow
+from annotate.depth.views import Map, Views
 from shared.geometry.solver import cauchy_weight, weighted_median
 
 NETWORK_SIGMA = 0.15
 """The standard deviation of a network's ln z, once its scale is known."""
+SCALE_SIGMA, ANCHOR_SIGMA, LINK_SIGMA = 0.15, 0.06, 0.04
+"""Standard deviations of a frame's scale: around the clip's, by triangulation at best, and relative to another frame."""
 FLOW_BIAS = 5.0
 """The errors of flow and poses are shared by neighbors and do not average out: they are this many times the flow's residual."""
 RADII = (0.2, 0.04, 0.012)
 """The correction is found from coarse to fine, over these shares of the long side."""
 LAYER = 0.4
 """Points share a correction if their ln z differs by less than about this."""
-MEMORY = 0.9
-"""What a frame's depth counts in the next frame."""
-LINK = 0.003
-"""The standard deviation of the change of scale that flow measures between adjacent frames."""
-
-Maps = Float32[np.ndarray, "T h w"]
-Masks = Bool[np.ndarray, "T h w"]
+GAPS = (1, 4)
+"""A correction is tested on the frames that are this far before and after its own."""
+CLEAR_GAIN = 0.06
+"""A correction counts fully where it lowers the color differences by this share."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Scene:
-    """What geometry knows of a clip."""
-
-    triangulation: Triangulation
-    static: Masks
-    flow: Flow
-    world_from_cam: Float64[np.ndarray, "T 4 4"]
-    intrinsics: Float64[np.ndarray, "T 4"]
-
-    def growth(self, t: int, other: int, log_z: Float32[np.ndarray, "h w"]) -> Float32[np.ndarray, "h w"]:
-        """By how much ln z of the static points of frame t is larger in another camera."""
-        forward = (camera.invert(self.world_from_cam[other]) @ self.world_from_cam[t])[2]
-        rays = camera.rays(np.dstack(warping.pixel_grid(log_z.shape)) + camera.CENTER, self.intrinsics[t])
-        return np.log((rays @ forward[:3] + forward[3] * np.exp(-log_z)).clip(min=0.1)).astype(np.float32)
+class Corrected:
+    log_z: Float32[np.ndarray, "K h w"]
+    """In the unit of the cameras."""
+    sigma: Float32[np.ndarray, "K h w"]
+    """Its standard deviation."""
+    scales: Float32[np.ndarray, " K"]
+    """What each frame's ln z gained as a whole."""
 
 
-def corrected(log_z: Maps, scene: Scene) -> tuple[Maps, Maps, float]:
-    """ln z in the unit of the cameras, its standard deviation, and ln of the network's unit in that of the cameras.
-
-    `log_z` is NaN where it is not known, and stays so.
-    """
-    known = np.isfinite(log_z)
-    log_z = np.where(known, log_z, _median(log_z, known)).astype(np.float32)
-    found = scene.triangulation
-    usable = known & scene.static & ~found.is_outlier
-    precision = found.precision * usable / np.float32(FLOW_BIAS**2)
-    scales = _scales(log_z, precision, scene)
-    log_z = log_z + scales[:, None, None]
-    sigma = np.empty_like(log_z)
-    for t in range(len(log_z)):
-        log_z[t], sigma[t] = _fused(log_z[t], found.inverse_depth[t], precision[t], scene.static[t])
-    return np.where(known, _steadied(log_z, known, scene), np.nan), sigma, -float(np.median(scales))
+def correct(log_z: static.Maps, frames: Sequence[int], found: Triangulation, views: Views) -> Corrected:
+    """`views` are twice as fine as the grid or more, so that they show what a correction changes."""
+    precision = found.precision * (np.isfinite(log_z) & ~found.is_outlier) / np.float32(FLOW_BIAS**2)
+    anchors, certainty = _triangulate_scales(log_z, found.inverse_depth, precision)
+    scales = _solve_scales(log_z, frames, anchors, certainty, views.resize(log_z.shape[1:]))
+    corrected, sigma = log_z + scales[:, None, None], np.full(log_z.shape, NETWORK_SIGMA, np.float32)
+    for k in np.flatnonzero(certainty).tolist():
+        # Only the shape is corrected: flow can be consistently too short, which `_solve_scales` has weighed already.
+        unit = np.exp(anchors[k] - scales[k])
+        change, fused_sigma = _fuse(corrected[k], found.inverse_depth[k] * unit, precision[k] / unit**2)
+        corrected[k] += change * _confirm(corrected[k], change, frames[k], views)
+        sigma[k] = fused_sigma
+    return Corrected(log_z=corrected, sigma=sigma, scales=scales)
 
 
-def _median(log_z: Maps, known: Masks) -> float:
-    return float(np.median(log_z[known][::16])) if known.any() else 0.0
-
-
-def _scales(log_z: Maps, precision: Maps, scene: Scene) -> Float32[np.ndarray, " T"]:
-    """What each frame's ln z must gain to be in the unit of the cameras. Frames are tied to triangulation, and to each other."""
-    count, z = len(log_z), np.exp(log_z)
-    ratios, weights = scene.triangulation.inverse_depth * z, precision / z**2
+def _triangulate_scales(
+    log_z: static.Maps, inverse_depth: static.Maps, precision: static.Maps
+) -> tuple[Float32[np.ndarray, " K"], Float32[np.ndarray, " K"]]:
+    """What each frame's ln z must gain to agree with triangulation, and how certain that is: 0 to 1."""
+    z = np.exp(np.nan_to_num(log_z))
+    ratios, weights = inverse_depth * z, precision / z**2
     overall = weighted_median(ratios[:, ::2, ::2], weights[:, ::2, ::2])
     if not overall > 0:
-        overall, weights = 1.0, 0 * weights
-    weights = 1 / (NETWORK_SIGMA**2 + 1 / (weights * overall**2 + 1e-12))
-    anchors = np.log([max(weighted_median(ratio / overall, weight), 0.1) for ratio, weight in zip(ratios, weights)])
-    steps, grid = np.zeros(count - 1), warping.pixel_grid(log_z.shape[1:])
-    for t in range(count - 1):
-        at, trust = warping.followed(scene.flow, t, 1, grid)
-        change = log_z[t] + scene.growth(t, t + 1, log_z[t] - math.log(overall)) - read(log_z[t + 1], *at)
-        steps[t] = weighted_median(change, trust * scene.static[t])
-    certainty, differences = weights.mean((1, 2)), np.diff(np.eye(count), axis=0) / LINK
-    hessian = np.diag(certainty + 1e-4) + differences.T @ differences
-    scales = np.linalg.solve(hessian, -certainty * anchors + differences.T @ steps / LINK)
-    return (scales - np.log(overall)).astype(np.float32)
+        return np.zeros(len(z), np.float32), np.zeros(len(z), np.float32)
+    weights = 1 - cauchy_weight(weights * overall**2, 1 / NETWORK_SIGMA)
+    of_frames = [max(weighted_median(ratio, weight), overall / 10) for ratio, weight in zip(ratios, weights)]
+    return -np.log(of_frames, dtype=np.float32), weights.mean((1, 2), dtype=np.float32)
 
 
-def _fused(
-    log_z: Float32[np.ndarray, "h w"], inverse_depth: np.ndarray, precision: np.ndarray, static: np.ndarray
-) -> tuple[Float32[np.ndarray, "h w"], Float32[np.ndarray, "h w"]]:
-    """One frame's ln z with the triangulation fused in, and its standard deviation.
+def _solve_scales(
+    log_z: static.Maps, frames: Sequence[int], anchors: np.ndarray, certainty: np.ndarray, views: Views
+) -> Float32[np.ndarray, " K"]:
+    """One scale a frame, from triangulation, from the frames that show the same points, and from the network's own steadiness."""
+    count, overall = len(frames), weighted_median(anchors, certainty)
+    links, steps = np.zeros((count, count)), np.zeros((count, count))
+    for k, other, pair in static.compare_pairs(log_z + np.float32(overall), frames, views):
+        if (overlap := pair.agreement.mean()) > 0.02:
+            steps[k, other] = weighted_median(pair.offset[::2, ::2], pair.agreement[::2, ::2])
+            growth = np.average(np.abs(pair.growth), weights=pair.agreement)
+            links[k, other] = overlap / (LINK_SIGMA + growth / 2) ** 2
+    pulls, both_ways = links * steps, links + links.T
+    share = min(1.0, static.MAX_ANCHORS / count)  # the errors of frames that are close together are not independent
+    scales = np.zeros(count)
+    for _ in range(4):
+        trust = share * certainty / ANCHOR_SIGMA**2 * cauchy_weight((overall + scales - anchors) ** 2, NETWORK_SIGMA)
+        hessian = np.diag(trust + share / SCALE_SIGMA**2 + both_ways.sum(1)) - both_ways
+        scales = np.linalg.solve(hessian, trust * (anchors - overall) + pulls.sum(1) - pulls.sum(0))
+    return (overall + scales).astype(np.float32)
+
+
+def _fuse(log_z: Map, inverse_depth: Map, precision: Map) -> tuple[Map, Map]:
+    """The change that fuses triangulation into one frame's ln z, and the standard deviation after it.
 
     The measurement is the ratio of the inverse depths, whose noise is symmetric even without parallax. Its local mean is weighed
-    against no correction. Dynamic points take only the coarsest correction, so that they stay on the ground and keep their shape.
+    against no correction.
     """
-    support = np.zeros_like(log_z)
+    fused = log_z = np.nan_to_num(log_z, nan=np.nanmedian(log_z))
     for radius in RADII:
-        z = np.exp(log_z)
+        z = np.exp(fused)
         excess, variance = inverse_depth * z - 1, z**2 / (precision + 1e-12)
         weight = cauchy_weight(excess**2 / (variance + NETWORK_SIGMA**2), 3.0) / (variance + 0.02**2)
-        total, support = _layered_blur((weight * excess.clip(-1, 2), weight), log_z, radius)
-        change = -np.log1p((total / (support + NETWORK_SIGMA**-2)).clip(min=-0.8))
-        log_z = log_z + (change if radius == RADII[0] else change * static)
-    unexplained = np.minimum((inverse_depth * np.exp(log_z) - 1) ** 2, 1) * weight / (weight + NETWORK_SIGMA**-2)
-    return log_z, np.sqrt(1 / (support * static + NETWORK_SIGMA**-2) + cv2.blur(unexplained, (3, 3)))
+        total, support = _blur_by_depth((weight * excess.clip(-1, 2), weight), fused, radius)
+        fused = fused - np.log1p((total / (support + NETWORK_SIGMA**-2)).clip(min=-0.8))
+    unexplained = np.minimum((inverse_depth * np.exp(fused) - 1) ** 2, 1) * weight / (weight + NETWORK_SIGMA**-2)
+    return fused - log_z, np.sqrt(1 / (support + NETWORK_SIGMA**-2) + cv2.blur(unexplained, (3, 3)))
 
 
-def _layered_blur(values: tuple[np.ndarray, ...], log_z: Float32[np.ndarray, "h w"], radius: float) -> np.ndarray:
+def _confirm(log_z: Map, change: Map, t: int, views: Views) -> Map:
+    """0 to 1: how far the frames around frame t are warped better with this change than without it."""
+    fine = [cv2.resize(one, views.size[::-1], interpolation=cv2.INTER_NEAREST_EXACT) for one in (log_z, log_z + change)]
+    costs = np.zeros((2, *views.size), np.float32)
+    for other in (t + sign * gap for gap in GAPS for sign in (-1, 1)):
+        if 0 <= other < len(views.rgb):
+            (before, z_before), (after, z_after) = (views.project(one, t, other) for one in fine)
+            differences = np.stack([views.compare_colors(t, other, at) for at in (before, after)])
+            costs += np.minimum(differences, 2 * static.COLOR_NOISE) * np.isfinite(z_before + z_after)
+    coarse = tuple(cv2.resize(cost, log_z.shape[::-1], interpolation=cv2.INTER_AREA) for cost in costs)
+    without, with_change = _blur_by_depth(coarse, np.nan_to_num(log_z, nan=np.nanmedian(log_z)), RADII[1])
+    return ((without - with_change) / (CLEAR_GAIN * (without + 1))).clip(0, 1)
+
+
+def _blur_by_depth(values: tuple[np.ndarray, ...], log_z: Map, radius: float) -> Float32[np.ndarray, "N h w"]:
     """The mean of each map over the neighbors at a similar depth: a bilateral grid with linear weights."""
     side = 2 * round(radius * max(log_z.shape)) + 1
     low, high = np.percentile(log_z[::2, ::2], (1, 99))
@@ -125,32 +133,3 @@ def _layered_blur(values: tuple[np.ndarray, ...], log_z: Float32[np.ndarray, "h 
         for total, one in zip(out, (*values, 1)):
             total += share * cv2.blur(cv2.blur(one * share, (side, side)), (side, side))
     return out[:-1] / out[-1].clip(min=1e-9)
-
-
-def _steadied(log_z: Maps, known: Masks, scene: Scene) -> Maps:
-    """Each point's depth from a fit along its track, in which frames count the less the farther they are.
-
-    A static point is moved from camera to camera, and the fit is a mean. For a dynamic point it is a line: it may come steadily
-    nearer, but not jitter. The sums of the fit are carried from frame to frame, once forwards and once backwards.
-    """
-    grid, own = warping.pixel_grid(log_z.shape[1:]), known.astype(np.float32)
-    sums = np.zeros((5, *log_z.shape), np.float32)  # of w, w k, w k², w e and w k e: k frames away, ln z is e larger
-    for sign in (1, -1):
-        carried = np.zeros_like(sums[:, 0])
-        for t in range(len(log_z))[::sign][1:]:
-            before = t - sign
-            at, trust = warping.followed(scene.flow, t, -sign, grid)
-            offset = read(log_z[before], *at) - scene.growth(t, before, log_z[t]) - log_z[t]
-            is_same_kind = np.abs(read(scene.static[before].astype(np.float32), *at) - scene.static[t]) < 0.01
-            carried[0] += own[before]
-            w, wk, wkk, we, wke = (read(one, *at) for one in carried)
-            we, wke = we + w * offset, wke + wk * offset
-            carried = np.stack((w, wk - sign * w, wkk - 2 * sign * wk + w, we, wke - sign * we))
-            carried *= MEMORY * trust * is_same_kind * cauchy_weight(offset**2, NETWORK_SIGMA)
-            sums[:, t] += carried
-    w, wk, wkk, we, wke = sums
-    w, wkk = (
-        w + own + 1e-6,
-        wkk + np.where(scene.static, np.float32(1e9), np.float32(0.1)),
-    )  # the ridge leaves no slope, or any
-    return log_z + (wkk * we - wk * wke) / (w * wkk - wk**2)

@@ -17,5 +17,5 @@ ALIGNMENT = Stage(
     provides=("depth",),
     requires=("flow", "raw_depth", "cameras", "dynamic"),
     is_fallback=True,
-    version=3,
+    version=4,
 )

@@ -1,5 +1,6 @@
 """Inverse depth from known cameras and flow: every grid point by itself, against its neighbors in time."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 import cv2
@@ -25,10 +26,11 @@ OUTLIER_PX, OUTLIER_SHARE = 0.5, 0.03
 class Triangulation:
     """On a grid. Inverse depth is in the unit of the cameras' translations; noise can make it negative."""
 
-    inverse_depth: Float32[np.ndarray, "T h w"]
-    precision: Float32[np.ndarray, "T h w"]
+    frames: list[int]
+    inverse_depth: Float32[np.ndarray, "K h w"]
+    precision: Float32[np.ndarray, "K h w"]
     """The inverse of its variance, if the errors of flow were independent; 0 where fewer than two other frames see a point."""
-    is_outlier: Bool[np.ndarray, "T h w"]
+    is_outlier: Bool[np.ndarray, "K h w"]
     """No static point at any depth has this flow."""
     median_depth: float
     residual_px: float
@@ -60,18 +62,25 @@ class _Observations:
         return self.target - camera.project(p_cam, self.intrinsics, NEAR).mT, jacobian.mT
 
 
-def triangulate(pairs: PairFlows, cameras: Cameras, size: tuple[int, ...], spacing_px: int) -> Triangulation:
-    """For a clip of at least two frames, whose height and width are `size`, on a grid with this spacing in pixels of `pairs`."""
+def triangulate(
+    pairs: PairFlows, cameras: Cameras, size: tuple[int, ...], spacing_px: int, frames: Sequence[int] | None = None
+) -> Triangulation:
+    """Triangulates some or all frames of a clip of at least two, whose height and width are `size`.
+
+    The grid has this spacing in pixels of `pairs`.
+    """
+    frames = list(frames or range(len(pairs.rgb)))
     intrinsics = camera.resized(cameras.intrinsics, size, pairs.size)
     unit = median_depth(pairs, cameras.world_from_cam, intrinsics)
     grid, points = keyframes.point_grid(pairs.size, max(pairs.size) // spacing_px)
     found = []
-    for t in range(len(pairs.rgb)):
+    for t in frames:
         seen = _observe(pairs, cameras.world_from_cam, intrinsics, t, points)
         seen = replace(seen, translation=seen.translation / unit)
         found.append(_evaluate(seen, _solve(seen), grid, min_views=min(2, len(seen.weight))))
     d, precision, is_outlier, noise = (np.stack(part) for part in zip(*found))
     return Triangulation(
+        frames=frames,
         inverse_depth=d / np.float32(unit),
         precision=precision * np.float32(unit**2),
         is_outlier=is_outlier,

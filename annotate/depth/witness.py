@@ -18,15 +18,15 @@ MIN_RELIEF = 0.1
 MAX_FRAMES = 12
 
 
-def scores(raw: RawDepth, found: Triangulation, certain: Bool[np.ndarray, "T h w"]) -> dict[str, float]:
+def scores(raw: RawDepth, found: Triangulation, certain: Bool[np.ndarray, "K h w"]) -> dict[str, float]:
     """The mean rank correlation over frames that the network saw. There is none without parallax, or of a flat scene."""
-    seen, correlations = raw.frames or range(len(raw.z)), []
-    for t in seen[:: -(-len(seen) // MAX_FRAMES)]:
+    correlations = []
+    for k, t in list(enumerate(found.frames))[:: -(-len(found.frames) // MAX_FRAMES)]:
         (network,) = warping.resized(raw.z[t : t + 1], certain.shape[1:], cv2.INTER_NEAREST_EXACT)
-        known = certain[t] & (network > 0)
+        known = certain[k] & (network > 0)
         if known.sum() >= MIN_POINTS and np.log(network[known]).std() >= MIN_RELIEF:
             nearness = network[known] if raw.inverse else -network[known]
-            correlations.append(np.corrcoef(_ranks(nearness), _ranks(found.inverse_depth[t][known]))[0, 1])
+            correlations.append(np.corrcoef(_ranks(nearness), _ranks(found.inverse_depth[k][known]))[0, 1])
     return {"network_agreement": float(np.mean(correlations))} if correlations else {}
 
 

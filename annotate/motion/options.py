@@ -85,7 +85,7 @@ class Motion(Annotator):
             requires=("flow", "cameras", "camera_flags"),
             uses=("instances", "raw_depth"),
             is_fallback=True,
-            version=6,
+            version=7,
             options=options(*of_sam, "long_side_px", "still_instance_px"),
             gpus=self.gpus,
             is_shareable=True,
@@ -98,7 +98,7 @@ class Motion(Annotator):
             provides=("scene_flow",),
             requires=("flow", "cameras", "dynamic", "depth"),
             is_fallback=True,
-            version=2,
+            version=3,
             options=options("objects", "max_depth_ratio", "max_uncertainty", "max_speed_ratio"),
         )
         return *([instances] * detects), dynamic, scene_flow

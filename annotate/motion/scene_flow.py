@@ -6,7 +6,7 @@ scene_flow_t(u) = P_{t+1}(u + F_t(u)) - P_t(u)   where dynamic, else exactly 0; 
 from collections import Counter
 from dataclasses import replace
 from functools import reduce
-from typing import Literal
+from typing import Literal, Protocol, runtime_checkable
 
 import cv2
 import numpy as np
@@ -14,7 +14,6 @@ import torch
 from jaxtyping import Bool, Float32, Int64
 from torch import Tensor
 
-from annotate.motion.options import Motion
 from annotate.motion.rigid import labels
 from annotate.motion.rigid.crops import coordinates
 from shared import camera
@@ -26,7 +25,17 @@ BOUNDARY_PX = 2
 """The width of the boundary of a dynamic object, where flow and depth are unreliable."""
 
 
-def fill_scene_flow(clip: AnnotatedClip, config: Motion, estimated: str) -> AnnotatedClip:
+@runtime_checkable
+class Options(Protocol):
+    """The options of `annotate.motion.options` that scene flow reads."""
+
+    objects: Literal["none", "sam2"]
+    max_depth_ratio: float
+    max_uncertainty: float
+    max_speed_ratio: float
+
+
+def fill_scene_flow(clip: AnnotatedClip, config: Options, estimated: str) -> AnnotatedClip:
     """The clip with the scene flow of adjacent frames and of latent frames. Scene flow that it has already is kept.
 
     On rigid instances, a network's depth and the flow from the source `estimated` are repaired; those of a dataset are not.
@@ -66,7 +75,7 @@ def _trajectories(clip: AnnotatedClip) -> list[labels.Trajectory]:
 class _FromFlow:
     """Equation 5 at the dynamic pixels of a clip."""
 
-    def __init__(self, clip: AnnotatedClip, config: Motion) -> None:
+    def __init__(self, clip: AnnotatedClip, config: Options) -> None:
         geometry = clip.points or clip.depth
         assert geometry is not None
         assert clip.motion is not None

@@ -84,9 +84,9 @@ def repair_flow(clip: AnnotatedClip, trajectories: list[Trajectory], flow: Flow)
 
 
 def repair_depth(clip: AnnotatedClip, trajectories: list[Trajectory]) -> Depth:
-    """The clip's depth with each instance at the distance of its trajectory, so that its scene flow ends on it in the next frame.
+    """The clip's depth with the distance and the shape that each rigid instance was fitted with.
 
-    The shape of the instance stays, because a network gives it in more detail.
+    Its scene flow is read from the same fit, so it ends on the instance in the next frame.
     """
     assert clip.depth is not None
     assert clip.motion is not None
@@ -95,8 +95,8 @@ def repair_depth(clip: AnnotatedClip, trajectories: list[Trajectory]) -> Depth:
         reliable = {t: step for t, step in trajectory.items() if step.reliable}
         targets = {t + 1: step.target for t, step in reliable.items() if step.target}
         for t, pixels in (targets | {t: step.source for t, step in reliable.items()}).items():
-            before, dynamic = clip.depth.z[t].ravel()[pixels.index], clip.motion.dynamic[t].ravel()[pixels.index]
-            z[t].reshape(-1)[pixels.index[dynamic]] = before[dynamic] * np.median(pixels.p_cam[:, 2] / before)
+            dynamic = clip.motion.dynamic[t].ravel()[pixels.index]
+            z[t].reshape(-1)[pixels.index[dynamic]] = pixels.p_cam[dynamic, 2]
     return replace(clip.depth, z=z)
 
 

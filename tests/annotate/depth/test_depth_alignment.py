@@ -3,7 +3,6 @@
 from dataclasses import replace
 from functools import cache
 
-import cv2
 import numpy as np
 import pytest
 
@@ -146,15 +145,6 @@ def test_metric_depth_of_a_dataset_makes_estimated_cameras_metric():
     assert clip.cameras.world_from_cam[-1, 0, 3] == pytest.approx(
         ground_truth.cameras.world_from_cam[-1, 0, 3], rel=0.03
     )
-
-
-def test_an_instance_that_flow_loses_keeps_its_depth_and_a_sharp_boundary():
-    v, u = np.mgrid[:60, :80]
-    ball = np.stack([np.hypot(u - 15 - 6 * t, v - 30) < 8 for t in range(9)])
-    true, none = np.log(np.where(ball, 2, 5).astype(np.float32)), np.zeros((8, 60, 80, 2), np.float32)
-    soft, flow = np.stack([cv2.blur(z, (3, 3)) for z in true[::8]]), Flow(forward=none, backward=none, source="lost")
-    assert between.carried(soft, [0, 8], flow)[4][ball[4]] == pytest.approx(np.log(5))
-    np.testing.assert_allclose(between.carried(soft, [0, 8], flow, ball.astype(np.int32)), true, rtol=1e-5)
 
 
 @pytest.mark.parametrize(("step_px", "frames"), [(1, [0, 16]), (6, [0, 8, 16]), (30, [0, 4, 8, 12, 16])])

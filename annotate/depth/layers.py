@@ -1,0 +1,108 @@
+"""Turns a network's depth in some frames into the depth of a clip, layer by layer: the sky, the static scene and the instances."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import cv2
+import numpy as np
+from jaxtyping import Bool, Float32
+
+from annotate.depth import bodies, correction, static
+from annotate.depth.triangulate import Triangulation
+from annotate.depth.views import Map, Views, to_log
+from annotate.flow import warping
+from shared.clip import AnnotatedClip
+from shared.geometry.nearest import nearest
+
+EDGE = 0.1
+"""A change of ln z across three pixels that only a depth edge has."""
+HALO = 0.015
+"""The share of the long side by which a network smears the depth of an instance into what is behind it."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Layered:
+    z: Float32[np.ndarray, "T H W"]
+    """In the unit of the cameras; 0 where there is none."""
+    sigma: Float32[np.ndarray, "T h w"]
+    """The standard deviation of ln z, on the grid of the triangulation."""
+    log_unit: float
+    """ln of the network's units in one unit of the cameras."""
+
+
+def build(clip: AnnotatedClip, seen: Float32[np.ndarray, "K H W"], found: Triangulation) -> Layered:
+    """`seen` is the network's z in the frames of the triangulation, 0 where it gave none."""
+    assert clip.cameras is not None
+    assert clip.motion is not None
+    assert clip.flow is not None
+    frames, grid, size = found.frames, (found.precision.shape[1], found.precision.shape[2]), clip.shape[1:]
+    views = Views(rgb=clip.rgb, world_from_cam=clip.cameras.world_from_cam, intrinsics=clip.cameras.intrinsics)
+    ids, empty = bodies.find_ids(clip.motion), _without_depth(clip, seen, frames)
+    log_z = np.stack([_sharpen(to_log(one)) for one in seen])
+    scene = np.stack([_cut_out(one, ids[t] > 0, empty[t]) for one, t in zip(log_z, frames)])
+
+    coarse = warping.resized(scene, grid, cv2.INTER_NEAREST_EXACT)
+    corrected = correction.correct(coarse, frames, found, views.resize((2 * grid[0], 2 * grid[1])))
+    changes = static.merge(corrected.log_z, frames, views.resize(grid)) - coarse
+    for k, change in enumerate(changes):
+        scene[k] += cv2.resize(_fill(change, float(corrected.scales[k])), size[::-1])
+    z = np.stack(list(static.carry(scene, frames, views, (ids == 0) & ~empty)))
+
+    evidence = bodies.Evidence(frames=frames, network=log_z, scales=corrected.scales, gains=changes, scene=z)
+    bodies.paint(z, ids, evidence, clip)
+    for t in range(len(z)):  # in place, and a frame at a time: it fits the processor's cache
+        z[t] = np.fmax(np.exp(z[t]), 0) * ~empty[t]
+    sigma = _spread_sigma(corrected.sigma, frames, clip)
+    sigma[warping.resized_mask(ids, grid) > 0] = correction.NETWORK_SIGMA
+    return Layered(z=z, sigma=sigma, log_unit=-float(np.median(corrected.scales)))
+
+
+def _without_depth(
+    clip: AnnotatedClip, seen: Float32[np.ndarray, "K H W"], frames: Sequence[int]
+) -> Bool[np.ndarray, "T H W"]:
+    """The sky, overlays, and the pixels to which the network gave no depth."""
+    assert clip.motion is not None
+    empty = np.zeros(clip.shape, bool)
+    empty[frames] = seen <= 0
+    for masks in (clip.motion.sky, clip.overlay):
+        if masks is not None:
+            empty |= masks
+    return empty
+
+
+def _sharpen(log_z: Map) -> Map:
+    """A network smears depth edges into points that float between near and far: they take the depth of the nearest surface."""
+    known = np.isfinite(log_z)
+    ramp = cv2.morphologyEx(np.where(known, log_z, 0), cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)) > EDGE
+    smeared, source = nearest(known & ~ramp, known & ramp, within_px=4.0)
+    log_z[smeared] = log_z[source]
+    return log_z
+
+
+def _cut_out(log_z: Map, moving: Bool[np.ndarray, "h w"], empty: Bool[np.ndarray, "h w"]) -> Map:
+    """The static scene alone: without the bodies, and without the halo of pixels that a network pulls towards them."""
+    kernel = np.ones((2 * round(HALO * max(log_z.shape)) + 1,) * 2, np.uint8)
+    farthest = cv2.dilate(np.nan_to_num(log_z, nan=-np.inf), kernel)
+    halo = (cv2.dilate(moving.view(np.uint8), kernel) > 0) & (log_z < farthest - EDGE)
+    return np.where(moving | halo | empty, np.float32(np.nan), log_z)
+
+
+def _fill(values: Map, default: float) -> Map:
+    """Gives each NaN the nearest value, or the default if there is none."""
+    missing, source = nearest(np.isfinite(values), np.isnan(values))
+    values = values.copy()
+    values[missing] = values[source]
+    return np.nan_to_num(values, nan=default)
+
+
+def _spread_sigma(
+    sigma: Float32[np.ndarray, "K h w"], frames: list[int], clip: AnnotatedClip
+) -> Float32[np.ndarray, "T h w"]:
+    """The standard deviation in all frames: flow carries it from the seen ones."""
+    assert clip.flow is not None
+    spread = np.empty((len(clip.rgb), *sigma.shape[1:]), np.float32)
+    spread[frames] = sigma
+    flow = warping.reduced(warping.reduced(clip.flow), (sigma.shape[1], sigma.shape[2]))
+    for t, sides in warping.from_both_sides(flow, frames, sigma.shape[1:]):
+        spread[t] = sum(share * warping.nearest_values(spread[key], at) for key, share, at, _ in sides)
+    return spread

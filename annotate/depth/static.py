@@ -1,0 +1,122 @@
+"""The static layer: one surface from a network's depth in some frames, which the cameras carry to all frames.
+
+Depth is ln z, NaN where it is not known. The surface is fitted on a coarse grid, as a change to the network's depth, so that it
+keeps the network's detail.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import product
+
+import cv2
+import numpy as np
+from jaxtyping import Bool, Float32
+
+from annotate.cameras.keyframes import pick_evenly
+from annotate.depth.views import Map, Views
+from annotate.flow import warping
+from shared.geometry.nearest import nearest
+from shared.geometry.solver import cauchy_weight
+
+MAX_ANCHORS = 13
+"""The seen frames that make up the surface, at most. With more, it costs more and is no better."""
+SAME_SURFACE = 0.2
+"""Two estimates of ln z that differ by much more than this are of different surfaces; twice this, if their colors agree."""
+WINDOW_PX = 9
+"""The side of the window whose colors choose between two surfaces."""
+FADE = 0.06
+"""The share of the long side over which a warped map fades out."""
+COLOR_NOISE = 10.0
+"""Gray levels by which two frames may differ at the same point."""
+MAX_SOURCES = 6
+"""The seen frames in which a pixel's surface is looked for."""
+
+Maps = Float32[np.ndarray, "K h w"]
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Pair:
+    """The points of one seen frame as another shows them. All is 0 where it does not."""
+
+    growth: Map
+    """By how much their ln z is larger in the other camera."""
+    offset: Map
+    """By how much the other frame's ln z exceeds that."""
+    agreement: Map
+    """0 to 1: whether their colors are the same in both."""
+
+
+def choose_anchors(count: int, most: int = MAX_ANCHORS) -> list[int]:
+    """Indices of evenly spaced frames among so many."""
+    return pick_evenly(list(range(count)), most)
+
+
+def compare_pairs(log_z: Maps, frames: Sequence[int], views: Views) -> Iterator[tuple[int, int, Pair]]:
+    """Each of these frames with each anchor, by their indices."""
+    for k, other in product(range(len(frames)), choose_anchors(len(frames))):
+        if k != other:
+            at, expected = views.project(log_z[k], frames[k], frames[other])
+            offset = warping.nearest_values(log_z[other], at) - expected
+            agreement = _agreement(views, frames[k], frames[other], at) * np.isfinite(offset)
+            growth = np.nan_to_num(expected - log_z[k])
+            yield k, other, Pair(growth=growth, offset=np.nan_to_num(offset), agreement=agreement)
+
+
+def merge(log_z: Maps, frames: Sequence[int], views: Views) -> Maps:
+    """The depth of each of these frames as the mean of what all anchors say of its points, so that all show one surface."""
+    total, weights = np.zeros_like(log_z), np.full_like(log_z, 0.01)
+    weights[choose_anchors(len(frames))] = 1
+    for k, _, pair in compare_pairs(log_z, frames, views):
+        # A network is less sure of a point the farther it is, so frames that are farther from it count less.
+        weight = pair.agreement**2 * cauchy_weight(pair.offset**2, 2 * SAME_SURFACE) * np.exp(-4 * pair.growth.clip(0))
+        weights[k] += weight
+        total[k] += weight * pair.offset * np.exp(np.minimum(pair.growth, 0))
+    return log_z + total / weights
+
+
+def carry(
+    log_z: Float32[np.ndarray, "K H W"], frames: Sequence[int], views: Views, wanted: Bool[np.ndarray, "T H W"]
+) -> Iterator[Map]:
+    """The depth of every frame from that of these, at least at the `wanted` pixels.
+
+    A frame takes it from the seen frames before and after it. What they do not show, because an instance covers it or it is out of
+    view, comes from other seen frames, and last from the nearest pixel that is known.
+    """
+    for t in range(len(wanted)):
+        after = int(np.searchsorted(frames, t))
+        sides = [after] if frames[after] == t else [after - 1, after]
+        found = log_z[after].copy() if len(sides) == 1 else _interpolate(log_z[sides], frames[after - 1 :], t, views)
+        others = (k for k in choose_anchors(len(frames), MAX_SOURCES) if k not in sides)
+        for k in sorted(others, key=lambda k: abs(frames[k] - t)):
+            if np.mean(np.isnan(found) & wanted[t]) > 0.002:
+                found = np.where(np.isnan(found), views.warp(log_z[k], frames[k], t), found)
+        missing, source = nearest(np.isfinite(found), np.isnan(found) & wanted[t])
+        found[missing] = found[source]
+        yield found
+
+
+def _interpolate(log_z: Float32[np.ndarray, "2 H W"], frames: Sequence[int], t: int, views: Views) -> Map:
+    """The depth of frame t from the seen frames on both sides. Where they show different surfaces, the colors choose one."""
+    first, last = (views.warp(one, seen, t) for one, seen in zip(log_z, frames))
+    odds = np.full(views.size, np.log((t - frames[0]) / (frames[1] - t)), np.float32)
+    conflict = np.nan_to_num((last - first) / SAME_SURFACE) ** 2
+    if (conflict > 1).any():
+        early, late = (
+            _agreement(views, t, seen, views.project(one, t, seen)[0]) for one, seen in zip((first, last), frames)
+        )
+        odds += conflict / (1 + conflict) * cv2.blur(np.log(late / early), (WINDOW_PX, WINDOW_PX))
+    odds = odds * (1 + conflict) + _log_cover(last) - _log_cover(first)
+    share = (1 + np.tanh(odds / 2)) / 2
+    mixed = first + share * (last - first)
+    return np.fmax(first, last, out=mixed, where=np.isnan(mixed))
+
+
+def _log_cover(log_z: Map) -> Map:
+    """The ln of a weight that fades towards the holes and the border of a warped map, so that they leave no seam."""
+    side = 2 * round(FADE * max(log_z.shape)) + 1
+    return np.log((2 * cv2.blur(np.isfinite(log_z).astype(np.float32), (side, side)) - 1).clip(0.01))
+
+
+def _agreement(views: Views, t: int, other: int, at: warping.Coordinates) -> Map:
+    """0 to 1: how much the surroundings of each pixel of frame t look like those of these coordinates in another frame."""
+    return cauchy_weight(cv2.blur(views.compare_colors(t, other, at), (3, 3)) ** 2, COLOR_NOISE)
