@@ -40,7 +40,7 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
             found = replace(found, precision=np.zeros_like(found.precision))
         depth, log_unit, more = (_corrected if raw.from_network else _rescaled)(clip, raw, found)
         depth, cameras = _in_one_unit(depth, cameras, log_unit)
-        scores |= more | (witness.scores(raw, found, certain(clip, found)) if raw.from_network else {})
+        scores |= more | (witness.compare_order(raw, found, certain(clip, found)) if raw.from_network else {})
     depth = depth if clip.overlay is None else _masked(depth, clip.overlay)
     return clip.with_(depth=depth, cameras=cameras, scores=scores)
 
@@ -113,7 +113,7 @@ def _corrected(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tupl
     layered = layers.build(clip, seen, found)
     valid = layered.z > 0
     facts = {"metric": raw.metric, "source": raw.source, "confidence": confidence(layered.sigma, valid)}
-    return Depth(z=layered.z, valid=valid, from_network=True, **facts), layered.log_unit, {}
+    return Depth(z=layered.z, valid=valid, from_network=True, **facts), layered.log_unit, layered.scores
 
 
 def _from_relative(

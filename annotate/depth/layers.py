@@ -7,7 +7,7 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32
 
-from annotate.depth import bodies, correction, static
+from annotate.depth import bodies, correction, static, witness
 from annotate.depth.triangulate import Triangulation
 from annotate.depth.views import Map, Views, to_log
 from annotate.flow import warping
@@ -28,6 +28,7 @@ class Layered:
     """The standard deviation of ln z, on the grid of the triangulation."""
     log_unit: float
     """ln of the network's units in one unit of the cameras."""
+    scores: dict[str, float]
 
 
 def build(clip: AnnotatedClip, seen: Float32[np.ndarray, "K H W"], found: Triangulation) -> Layered:
@@ -43,18 +44,20 @@ def build(clip: AnnotatedClip, seen: Float32[np.ndarray, "K H W"], found: Triang
 
     coarse = warping.resized(scene, grid, cv2.INTER_NEAREST_EXACT)
     corrected = correction.correct(coarse, frames, found, views.resize((2 * grid[0], 2 * grid[1])))
-    changes = static.merge(corrected.log_z, frames, views.resize(grid)) - coarse
+    coarse_views = views.resize(grid)
+    scores = witness.compare_views(corrected.log_z, frames, coarse_views)
+    changes = static.merge(corrected.log_z, frames, coarse_views) - coarse
     for k, change in enumerate(changes):
         scene[k] += cv2.resize(_fill(change, float(corrected.scales[k])), size[::-1])
     z = np.stack(list(static.carry(scene, frames, views, (ids == 0) & ~empty)))
 
     evidence = bodies.Evidence(frames=frames, network=log_z, scales=corrected.scales, gains=changes, scene=z)
-    bodies.paint(z, ids, evidence, clip)
+    scores |= witness.predict_distances(bodies.paint(z, ids, evidence, clip), clip.cameras, clip.fps)
     for t in range(len(z)):  # in place, and a frame at a time: it fits the processor's cache
         z[t] = np.fmax(np.exp(z[t]), 0) * ~empty[t]
     sigma = _spread_sigma(corrected.sigma, frames, clip)
     sigma[warping.resized_mask(ids, grid) > 0] = correction.NETWORK_SIGMA
-    return Layered(z=z, sigma=sigma, log_unit=-float(np.median(corrected.scales)))
+    return Layered(z=z, sigma=sigma, log_unit=-float(np.median(corrected.scales)), scores=scores)
 
 
 def _without_depth(

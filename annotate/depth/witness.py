@@ -1,25 +1,33 @@
-"""Compares a network's depth with triangulation, before either has corrected the other.
+"""Measures a network's depth against evidence that it did not use. The results are scores, by which `curate` decides."""
 
-The cameras started from the network's depth, but each point is triangulated from its own flow alone. So the two agree only as far
-as the flow confirms the network.
-"""
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from itertools import pairwise
 
 import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int64
 
+from annotate.cameras.keyframes import pick_evenly
+from annotate.depth import distance, static
 from annotate.depth.triangulate import Triangulation
+from annotate.depth.views import Views
 from annotate.flow import warping
-from shared.clip import RawDepth
+from shared.clip import Cameras, RawDepth
 
 MIN_POINTS = 100
 MIN_RELIEF = 0.1
 """The standard deviation of the network's ln z below which a frame shows a flat scene, whose order in depth is noise."""
-MAX_FRAMES = 12
+MAX_FRAMES, HELD_OUT_FRAMES, MAX_BODIES = 12, 5, 3
+MAX_ERROR = 0.5
+"""A larger difference of ln z says no more."""
 
 
-def scores(raw: RawDepth, found: Triangulation, certain: Bool[np.ndarray, "K h w"]) -> dict[str, float]:
-    """The mean rank correlation over frames that the network saw. There is none without parallax, or of a flat scene."""
+def compare_order(raw: RawDepth, found: Triangulation, certain: Bool[np.ndarray, "K h w"]) -> dict[str, float]:
+    """The mean rank correlation of the network and triangulation. There is none without parallax, or of a flat scene.
+
+    The cameras started from the network's depth, but each point is triangulated from its own flow alone.
+    """
     correlations = []
     for k, t in list(enumerate(found.frames))[:: -(-len(found.frames) // MAX_FRAMES)]:
         (network,) = warping.resized(raw.z[t : t + 1], certain.shape[1:], cv2.INTER_NEAREST_EXACT)
@@ -28,6 +36,32 @@ def scores(raw: RawDepth, found: Triangulation, certain: Bool[np.ndarray, "K h w
             nearness = network[known] if raw.inverse else -network[known]
             correlations.append(np.corrcoef(_ranks(nearness), _ranks(found.inverse_depth[k][known]))[0, 1])
     return {"network_agreement": float(np.mean(correlations))} if correlations else {}
+
+
+def compare_views(log_z: static.Maps, frames: Sequence[int], views: Views) -> dict[str, float]:
+    """The mean difference of ln z between each seen frame and the next, carried there by the cameras, before they are merged."""
+    errors = []
+    for k, other in pairwise(static.choose_anchors(len(frames), HELD_OUT_FRAMES)):
+        difference = np.abs(views.warp(log_z[k], frames[k], frames[other]) - log_z[other])
+        if np.count_nonzero(np.isfinite(difference)) >= MIN_POINTS:
+            errors.append(np.nanmean(np.minimum(difference, MAX_ERROR)))
+    return {"depth_held_out": float(np.mean(errors))} if errors else {}
+
+
+def predict_distances(
+    bodies: Iterable[Mapping[int, distance.Sighting]], cameras: Cameras, fps: float
+) -> dict[str, float]:
+    """How far the ln z of the largest bodies, solved without the network around one frame, is from what it says there."""
+    errors, areas = [], []
+    for seen in sorted(bodies, key=lambda seen: -sum(one.size_px**2 for one in seen.values()))[:MAX_BODIES]:
+        known = [t for t, one in seen.items() if np.isfinite(one.network)]
+        for t in pick_evenly(known, HELD_OUT_FRAMES) if known else ():
+            near = [other for other in known if abs(other - t) < distance.CORRELATED_S * fps / 2]
+            if len(near) < len(known):
+                without = {**seen, **{other: replace(seen[other], network=np.nan) for other in near}}
+                errors.append(min(abs(distance.solve(without, cameras, fps)[t] - seen[t].network), MAX_ERROR))
+                areas.append(seen[t].size_px ** 2)
+    return {"depth_held_out_instances": float(np.average(errors, weights=areas))} if errors else {}
 
 
 def _ranks(values: Float32[np.ndarray, " N"]) -> Int64[np.ndarray, " N"]:

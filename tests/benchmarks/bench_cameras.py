@@ -20,10 +20,10 @@ import numpy as np
 import torch
 
 from annotate.datasets.synthetic.simulated import Mujoco
-from pipelines.train.motion_unet import train_motion_unet
 from pipelines.evaluate.ground_truth.truth import GroundTruth
 from pipelines.evaluate.labels import right
 from pipelines.evaluate.labels.compare import compare
+from pipelines.train.motion_unet import train_motion_unet
 from shared.clip import AnnotatedClip
 from tests.support import labeling, scene
 

@@ -28,11 +28,11 @@ from jaxtyping import Int32
 from annotate.datasets.importing import dynamics
 from annotate.datasets.synthetic.simulated import Mujoco
 from annotate.depth import moge2
-from pipelines.train.motion_unet.train_motion_unet import compressed
 from pipelines.evaluate.ground_truth import npz
 from pipelines.evaluate.ground_truth.truth import GroundTruth, stack, video_name
 from pipelines.evaluate.labels.compare import compare
 from pipelines.sources import VIDEO_SUFFIXES
+from pipelines.train.motion_unet.train_motion_unet import compressed
 from shared import files, shards, video
 from shared.clip import AnnotatedClip
 from tests.support import labeling, scene
