@@ -3,67 +3,63 @@
 
 const $ = (id) => document.getElementById(id);
 const frames = Math.max(...CLIPS.map((clip) => clip.frames));
-const INITIAL = { yaw: -0.42, pitch: 0.3, zoom: 1, x: 0, y: 0 };
+const INITIAL = { yaw: -0.1, pitch: 0.08, zoom: 1, x: 0, y: 0 };
 const view = { ...INITIAL, touched: location.hash !== "" || matchMedia("(prefers-reduced-motion: reduce)").matches, ride: 0, riding: false };
 const hidden = new Set();
 const instances = { hidden: new Set(), frozen: new Map(), isolated: 0 };  // by ID; `frozen` holds the frame
 const DRAW_MS = 50;  // the time that drawing may take during motion
 
 const LAYERS = {
-  world: ["World", "#8d93a5"], dynamic: ["Dynamic objects", "#ffffff"], guess: ["Dynamic objects, distance guessed", "#c9a5ff"],
-  flow: ["Scene flow", "#5ae1ff"], tracks: ["Tracks", "#9dffa8"], camera: ["Camera", "#ffb040"],
+  world: ["World", "#8d93a5"], sky: ["Sky", "#8fb8ee"], dynamic: ["Dynamic objects", "#ffffff"], guess: ["Dynamic objects, distance guessed", "#c9a5ff"],
+  paths: ["Paths", "#ff8fb1"], flow: ["Scene flow", "#5ae1ff"], tracks: ["Tracks", "#9dffa8"], camera: ["Camera", "#ffb040"],
 };
 
-const POINTS = `#version 300 es
-precision highp float;
-in vec3 p; in float size; in vec4 color; in vec3 p2;
-uniform mat3 rotation; uniform vec3 eye, low; uniform float unit, height, swell; uniform vec2 focal, range, pixel; uniform int mode;
+const MODES = ["surfaces", "hatched", "sky", "lines", "image"];
+const MODE_NUMBERS = MODES.map((mode, number) => `const int ${mode.toUpperCase()} = ${number};`).join(" ");
+
+const VERTICES = `#version 300 es
+precision highp float; ${MODE_NUMBERS}
+in vec3 p; in vec4 color; in vec3 p2;
+uniform mat3 rotation; uniform vec3 eye, low; uniform float unit; uniform vec2 focal, range, pixel; uniform int mode;
 out vec4 tint; out vec2 uv;
-vec4 project(vec3 at) {
-  vec3 q = rotation * (at * unit + low - eye);
+vec4 project(vec3 fromEye) {
+  vec3 q = rotation * fromEye;
   return vec4(focal.x * q.x, -focal.y * q.y, range.x * q.z + range.y, q.z);
 }
 void main() {
-  gl_Position = project(p);
+  gl_Position = project(p * unit + low - eye);
   tint = color;
-  if (mode < 2) gl_PointSize = clamp(swell * size * unit * focal.y * height * 0.5 / gl_Position.w, 1.5, 40.0);
-  if (mode == 2) {  // a segment from p to p2 as a strip of constant width
-    vec4 a = gl_Position, b = project(p2);
+  uv = vec2(gl_VertexID & 1, (gl_VertexID >> 1) & 1) * 0.5;
+  if (mode == SKY) gl_Position = project((p - 32767.5) * unit);  // a sphere around the cube's center, carried along by the eye
+  if (mode == LINES) {  // a segment from p to p2 as a strip of constant width
+    vec4 a = gl_Position, b = project(p2 * unit + low - eye);
     if (a.w < 1e-4 || b.w < 1e-4) { gl_Position = vec4(2, 2, 2, 1); return; }
     vec2 along = normalize((b.xy / b.w - a.xy / a.w) / pixel + 1e-6);
     vec4 end = gl_VertexID < 2 ? a : b;
     gl_Position = end + vec4(vec2(-along.y, along.x) * (gl_VertexID % 2 == 0 ? 1.0 : -1.0) * pixel * end.w, 0, 0);
   }
-  uv = vec2(gl_VertexID & 1, (gl_VertexID >> 1) & 1) * 0.5;
 }`;
 const COLORS = `#version 300 es
-precision highp float; precision highp int;
+precision highp float; precision highp int; ${MODE_NUMBERS}
 in vec4 tint; in vec2 uv; uniform int mode; uniform sampler2D image; out vec4 color;
 void main() {
   color = tint;
-  if (mode < 2 && length(gl_PointCoord - 0.5) > 0.5) discard;
-  if (mode == 1 && mod(gl_FragCoord.x + gl_FragCoord.y, 7.0) < 1.5) color.rgb *= 0.45;  // hatched: a guess
-  if (mode == 3) color = vec4(texture(image, uv).rgb, 1);
+  if (mode == HATCHED && mod(gl_FragCoord.x + gl_FragCoord.y, 7.0) < 1.5) color.rgb *= 0.45;
+  if (mode == IMAGE) color = vec4(texture(image, uv).rgb, 1);
 }`;
 const SCREEN = `#version 300 es
-void main() { gl_Position = vec4(gl_VertexID == 1 ? 3 : -1, gl_VertexID == 2 ? 3 : -1, 0, 1); }`;
-const SHADE = `#version 300 es
+out vec2 place;
+void main() {
+  place = vec2(gl_VertexID == 1 ? 3 : -1, gl_VertexID == 2 ? 3 : -1);
+  gl_Position = vec4(place, 0, 1);
+}`;
+const BACKDROP = `#version 300 es
 precision highp float;
-uniform sampler2D colors, depths; uniform vec2 range; uniform float reach; out vec4 color;
-float far(ivec2 at) {  // log2 of z; nothing is far away
-  float d = texelFetch(depths, clamp(at, ivec2(0), textureSize(depths, 0) - 1), 0).r;
-  return d == 1.0 ? 30.0 : log2(range.y / (2.0 * d - 1.0 - range.x));
-}
-void main() {  // eye-dome lighting: darker beside what is nearer
-  ivec2 at = ivec2(gl_FragCoord.xy);
-  float here = far(at), sum = 0.0;
-  for (int i = 0; i < 8; i++) {
-    float a = 0.7854 * float(i);
-    sum += min(max(0.0, here - far(at + ivec2(round(reach * vec2(cos(a), sin(a)))))), 0.25);
-  }
-  vec2 p = gl_FragCoord.xy / vec2(textureSize(depths, 0)) - 0.5;
-  vec3 ground = mix(vec3(0.085, 0.092, 0.11), vec3(0.03, 0.033, 0.04), smoothstep(0.0, 0.75, length(p)));
-  color = here > 29.0 ? vec4(ground, 1) : vec4(texelFetch(colors, at, 0).rgb * exp(-1.1 * sum), 1);
+in vec2 place; uniform vec2 focal; uniform vec3 up; uniform vec4 sky; out vec4 color;
+void main() {  // dark, but with the color of the clip's sky above the horizon
+  vec3 dark = mix(vec3(0.085, 0.092, 0.11), vec3(0.03, 0.033, 0.04), smoothstep(0.0, 1.5, length(place)));
+  float elevation = dot(up, normalize(vec3(place.x / focal.x, -place.y / focal.y, 1)));
+  color = vec4(mix(dark, sky.rgb, sky.a * smoothstep(-0.12, 0.04, elevation)), 1);
 }`;
 
 const dot = (a, b) => a[0] * b[0] + a[1] * b[1] + a[2] * b[2];
@@ -72,9 +68,27 @@ const sum = (a, p, b, q, c = a, r = 0) => a.map((x, i) => x * p + b[i] * q + c[i
 const unit = (a) => a.map((x) => x / Math.hypot(...a));
 const cross = (a, b) => [a[1] * b[2] - a[2] * b[1], a[2] * b[0] - a[0] * b[2], a[0] * b[1] - a[1] * b[0]];
 
-async function inflate(base64) {
+// Reverses `_pack` of clip_page.py.
+async function unpack(base64) {
   const bytes = Uint8Array.from(atob(base64), (letter) => letter.charCodeAt(0));
-  return new Response(new Blob([bytes]).stream().pipeThrough(new DecompressionStream("deflate"))).arrayBuffer();
+  const inflated = new Response(new Blob([bytes]).stream().pipeThrough(new DecompressionStream("deflate")));
+  const differences = new Uint8Array(await inflated.arrayBuffer()), rows = new Uint8Array(differences.length);
+  for (let column = 0, from = 0; column < 12; column++) {
+    for (let to = column, value = 0; to < rows.length; to += 12) rows[to] = value = (value + differences[from++]) & 255;
+  }
+  return rows;
+}
+
+// The point that the view orbits, how far from it the eye starts, and the axes (right, down, forward) of the middle camera,
+// made level with the ground. `tilt` is the angle by which that camera looks down.
+function orbit({ poses, distance, up }) {
+  const [center, , ownDown, forward] = poses[poses.length >> 1], down = up ? up.map((x) => -x) : ownDown;
+  const right = unit(cross(down, forward));
+  const behind = Math.max(...poses.map(([other]) => dot(sum(center, 1, other, -1), forward)));
+  return {
+    target: sum(center, 1, forward, distance), away: 1.25 * distance + Math.min(behind, 0.3 * distance),
+    level: [right, down, cross(right, down)], tilt: Math.asin(dot(forward, down)),
+  };
 }
 
 class Stage {
@@ -94,7 +108,7 @@ class Stage {
         this.video.style.transform = large ? `translate(${i % 2 ? -50 : 50}%, ${i > 1 ? -50 : 50}%) scale(2)` : "";
       };
     });
-    if (!clip.cloud) this.flat(clip.note); else root.querySelector(".space p").textContent = clip.note;
+    if (!clip.scene) this.flat(clip.note); else root.querySelector(".space p").textContent = clip.note;
   }
 
   flat(why) {  // shows only the videos, with the reason
@@ -104,96 +118,83 @@ class Stage {
   }
 
   async open() {
-    const gl = this.clip.cloud && this.canvas.getContext("webgl2", { preserveDrawingBuffer: true });
-    if (this.clip.cloud && !gl) this.flat("This browser has no WebGL2: only the videos are shown.");
+    const gl = this.clip.scene && this.canvas.getContext("webgl2", { preserveDrawingBuffer: true, antialias: false });
+    if (this.clip.scene && !gl) this.flat("This browser has no WebGL2: only the videos are shown.");
     if (!gl) return;
-    this.gl = gl;
-    this.points = program(gl, POINTS, COLORS);
-    this.shade = program(gl, SCREEN, SHADE);
-    gl.bindBuffer(gl.ARRAY_BUFFER, gl.createBuffer());
-    gl.bufferData(gl.ARRAY_BUFFER, await inflate(this.clip.cloud.vertices), gl.STATIC_DRAW);
-    this.image = texture(gl);
+    this.orbit = orbit(this.clip.scene);
+    this.geometry = program(gl, VERTICES, COLORS);
+    this.backdrop = program(gl, SCREEN, BACKDROP);
+    for (const [kind, packed] of [[gl.ARRAY_BUFFER, this.clip.scene.vertices], [gl.ELEMENT_ARRAY_BUFFER, this.clip.scene.triangles]]) {
+      gl.bindBuffer(kind, gl.createBuffer());
+      gl.bufferData(kind, await unpack(packed), gl.STATIC_DRAW);
+    }
+    bindTexture(gl);
     gl.texImage2D(gl.TEXTURE_2D, 0, gl.RGBA, 1, 1, 0, gl.RGBA, gl.UNSIGNED_BYTE, new Uint8Array([30, 32, 38, 255]));
-    this.colors = texture(gl); this.depths = texture(gl);
-    this.target = gl.createFramebuffer();
+    this.gl = gl;
     listen(this.canvas);
     new ResizeObserver(redraw).observe(this.canvas);
   }
 
   resize(share) {
-    const { gl, canvas } = this, scale = share * Math.min(devicePixelRatio, 2);
+    const { canvas } = this, scale = share * Math.min(devicePixelRatio, 2);
     const width = Math.max(1, Math.round(canvas.clientWidth * scale)), height = Math.max(1, Math.round(canvas.clientHeight * scale));
-    if (canvas.width === width && canvas.height === height && this.sized) return;
-    Object.assign(canvas, { width, height });
-    this.sized = true;
-    gl.bindTexture(gl.TEXTURE_2D, this.colors);
-    gl.texImage2D(gl.TEXTURE_2D, 0, gl.RGBA8, width, height, 0, gl.RGBA, gl.UNSIGNED_BYTE, null);
-    gl.bindTexture(gl.TEXTURE_2D, this.depths);
-    gl.texImage2D(gl.TEXTURE_2D, 0, gl.DEPTH_COMPONENT24, width, height, 0, gl.DEPTH_COMPONENT, gl.UNSIGNED_INT, null);
-    gl.bindFramebuffer(gl.FRAMEBUFFER, this.target);
-    gl.framebufferTexture2D(gl.FRAMEBUFFER, gl.COLOR_ATTACHMENT0, gl.TEXTURE_2D, this.colors, 0);
-    gl.framebufferTexture2D(gl.FRAMEBUFFER, gl.DEPTH_ATTACHMENT, gl.TEXTURE_2D, this.depths, 0);
+    if (canvas.width !== width || canvas.height !== height) Object.assign(canvas, { width, height });
   }
 
   // Where the eye is, its axes (right, down, forward) and its focal lengths over half the canvas: orbiting, riding along, or between.
   look() {
-    const { cloud } = this.clip, pose = (t) => cloud.poses[Math.min(t, cloud.poses.length - 1)];
-    const aspect = this.canvas.width / this.canvas.height, [center, ...base] = pose(cloud.poses.length >> 1);
-    const cy = Math.cos(view.yaw), sy = Math.sin(view.yaw), cp = Math.cos(view.pitch), sp = Math.sin(view.pitch);
-    const right = sum(base[0], cy, base[2], -sy), ahead = sum(base[0], sy, base[2], cy);
-    let axes = [right, sum(base[1], cp, ahead, -sp), sum(ahead, cp, base[1], sp)];
-    const about = sum(center, 1, base[2], 0.85 * cloud.distance), away = 1.5 * cloud.distance * view.zoom;
-    let eye = sum(about, 1, axes[2], -away).map((x, i) => x - away * (view.x * axes[0][i] + view.y * axes[1][i]));
-    let fy = Math.min(2.1, 1.5 * aspect);
+    const { scene } = this.clip, pose = (t) => scene.poses[Math.min(t, scene.poses.length - 1)];
+    const aspect = this.canvas.width / this.canvas.height, { target, level, tilt } = this.orbit, pitch = tilt + view.pitch;
+    const cy = Math.cos(view.yaw), sy = Math.sin(view.yaw), cp = Math.cos(pitch), sp = Math.sin(pitch);
+    const right = sum(level[0], cy, level[2], -sy), ahead = sum(level[0], sy, level[2], cy);
+    let axes = [right, sum(level[1], cp, ahead, -sp), sum(ahead, cp, level[1], sp)];
+    const away = this.orbit.away * view.zoom;
+    let eye = sum(target, 1, axes[2], -away).map((x, i) => x - away * (view.x * axes[0][i] + view.y * axes[1][i]));
+    const fy = Math.min(scene.focal[1], scene.focal[0] * aspect);  // the camera's whole frame fits the canvas
     if (view.ride > 0) {
       const s = view.ride * view.ride * (3 - 2 * view.ride), [own, ...ours] = pose(this.frame);
       eye = mix(eye, own, s);
       const forward = unit(mix(axes[2], ours[2], s)), side = mix(axes[0], ours[0], s);
       const x = unit(sum(side, 1, forward, -dot(side, forward)));
       axes = [x, cross(forward, x), forward];
-      fy += (Math.min(cloud.focal[1], cloud.focal[0] * aspect) - fy) * s;
     }
     return { eye, axes, focal: [fy / aspect, fy] };
   }
 
-  draw(whole = false) {  // during motion, a slow machine gets as many dots and pixels as it can draw in time
-    const { gl } = this, { cloud } = this.clip;
+  draw(whole = false) {  // during motion, a slow machine gets coarse triangles, and as many pixels as it can draw in time
+    const { gl } = this, { scene } = this.clip;
     if (!gl) return;
     this.share = whole || this.detail > 0.9 ? 1 : this.detail;
     this.resize(0.4 + 0.6 * this.share);
     const { eye, axes, focal } = this.look(), { width, height } = this.canvas;
-    const near = 0.01 * cloud.distance, far = 100 * cloud.distance;
+    const near = 0.01 * scene.distance, far = 100 * scene.distance;
     const range = [(far + near) / (far - near), (-2 * far * near) / (far - near)];
-    gl.bindFramebuffer(gl.FRAMEBUFFER, this.target);
     gl.viewport(0, 0, width, height);
-    gl.bindTexture(gl.TEXTURE_2D, this.image);
-    gl.enable(gl.DEPTH_TEST);
-    gl.clear(gl.COLOR_BUFFER_BIT | gl.DEPTH_BUFFER_BIT);
-    const { at, use } = this.points;
+    this.drawBackdrop(axes, focal);
+    const { at, use } = this.geometry;
     use();
     gl.uniformMatrix3fv(at.rotation, true, axes.flat());
     gl.uniform3fv(at.eye, eye);
-    gl.uniform3fv(at.low, cloud.low);
-    gl.uniform1f(at.unit, cloud.step);
-    gl.uniform1f(at.height, height);
-    gl.uniform1f(at.swell, Math.min(2.5, this.share ** -0.4));
+    gl.uniform3fv(at.low, scene.low);
+    gl.uniform1f(at.unit, scene.step);
     gl.uniform2fv(at.focal, focal);
     gl.uniform2fv(at.range, range);
-    const line = Math.max(1, 0.75 * Math.min(devicePixelRatio, 2));
-    gl.uniform2f(at.pixel, (2 * line) / width, (2 * line) / height);
-    for (const layer of cloud.layers) {
-      if (!hidden.has(layer.name) && isShown(layer) && (layer.name !== "camera" || view.ride < 0.6)) this.layer(layer, at);
-    }
-    gl.bindFramebuffer(gl.FRAMEBUFFER, null);
+    const shown = scene.layers.filter((layer) => isShown(layer) && (layer.name !== "camera" || view.ride < 0.6));
+    for (const layer of shown.filter(({ mode }) => mode === "sky")) this.layer(layer, at);
+    gl.enable(gl.DEPTH_TEST);
+    gl.clear(gl.DEPTH_BUFFER_BIT);
+    for (const layer of shown.filter(({ mode }) => mode !== "sky")) this.layer(layer, at);
     gl.disable(gl.DEPTH_TEST);
-    this.shade.use();
-    gl.activeTexture(gl.TEXTURE1); gl.bindTexture(gl.TEXTURE_2D, this.depths);
-    gl.activeTexture(gl.TEXTURE0); gl.bindTexture(gl.TEXTURE_2D, this.colors);
-    gl.uniform1i(this.shade.at.depths, 1);
-    gl.uniform2fv(this.shade.at.range, range);
-    gl.uniform1f(this.shade.at.reach, 1.4 * Math.min(devicePixelRatio, 2));
-    gl.drawArrays(gl.TRIANGLES, 0, 3);
     if (!whole && !this.timing) this.time();
+  }
+
+  drawBackdrop(axes, focal) {
+    const { gl } = this, { at, use } = this.backdrop, { sky } = this.clip.scene;
+    use();
+    gl.uniform2fv(at.focal, focal);
+    gl.uniform3fv(at.up, axes.map((axis) => -dot(axis, this.orbit.level[1])));
+    gl.uniform4fv(at.sky, sky && isShown({ name: "sky", instance: 0 }) ? [...sky, 1] : [0, 0, 0, 0]);
+    gl.drawArrays(gl.TRIANGLES, 0, 3);
   }
 
   time() {
@@ -210,26 +211,29 @@ class Stage {
     setTimeout(ask);
   }
 
-  layer({ name, mode, ranges, instance }, at) {
+  layer({ name, mode, ranges, coarse, instance }, at) {
     const frame = instances.frozen.get(instance) ?? this.frame;
-    const { gl } = this, [first, count] = ranges[Math.min(frame, ranges.length - 1)];
+    const { gl, canvas } = this, [first, count] = coarse && this.share < 1 ? coarse : ranges[Math.min(frame, ranges.length - 1)];
     if (!count) return;
-    const number = ["dots", "cards", "lines", "image"].indexOf(mode), perLine = mode === "lines";
-    gl.uniform1i(at.mode, number);
+    const perLine = mode === "lines", indexed = !perLine && mode !== "image";
+    gl.uniform1i(at.mode, MODES.indexOf(mode));
     const attribute = (input, size, type, offset) => {
-      const place = this.points.in[input];
+      const place = this.geometry.in[input];
       gl.enableVertexAttribArray(place);
-      gl.vertexAttribPointer(place, size, type, type === gl.UNSIGNED_BYTE, perLine ? 24 : 12, first * 12 + offset);
+      gl.vertexAttribPointer(place, size, type, type === gl.UNSIGNED_BYTE, perLine ? 24 : 12, (indexed ? 0 : first * 12) + offset);
       gl.vertexAttribDivisor(place, perLine ? 1 : 0);
     };
     attribute("p", 3, gl.UNSIGNED_SHORT, 0);
-    attribute("size", 1, gl.UNSIGNED_SHORT, 6);
     attribute("color", 4, gl.UNSIGNED_BYTE, 8);
     attribute("p2", 3, gl.UNSIGNED_SHORT, perLine ? 12 : 0);
-    if (perLine) return gl.drawArraysInstanced(gl.TRIANGLE_STRIP, 0, 4, count / 2);
-    if (mode === "image") this.upload();
-    const some = name === "world" ? Math.ceil(this.share * count) : count;  // they are in random order
-    gl.drawArrays(mode === "image" ? gl.TRIANGLE_STRIP : gl.POINTS, 0, some);
+    if (indexed) return gl.drawElements(gl.TRIANGLES, 3 * count, gl.UNSIGNED_INT, 12 * first);
+    if (perLine) {
+      const width = Math.max(1, ((name === "paths" ? 3.5 : 1.3) * canvas.width) / canvas.clientWidth);
+      gl.uniform2f(at.pixel, width / canvas.width, width / canvas.height);
+      return gl.drawArraysInstanced(gl.TRIANGLE_STRIP, 0, 4, count / 2);
+    }
+    this.upload();
+    gl.drawArrays(gl.TRIANGLE_STRIP, 0, 4);
   }
 
   upload() {
@@ -240,14 +244,13 @@ class Stage {
 }
 
 // An isolated instance is drawn without the world around it.
-const isShown = ({ name, instance }) => !instances.hidden.has(instance) && (!instances.isolated || instance === instances.isolated || name === "camera");
+const isShown = ({ name, instance }) =>
+  !hidden.has(name) && !instances.hidden.has(instance) && (!instances.isolated || instance === instances.isolated || name === "camera");
 
-function texture(gl) {
-  const made = gl.createTexture();
-  gl.bindTexture(gl.TEXTURE_2D, made);
+function bindTexture(gl) {
+  gl.bindTexture(gl.TEXTURE_2D, gl.createTexture());
   for (const side of [gl.TEXTURE_WRAP_S, gl.TEXTURE_WRAP_T]) gl.texParameteri(gl.TEXTURE_2D, side, gl.CLAMP_TO_EDGE);
-  for (const filter of [gl.TEXTURE_MIN_FILTER, gl.TEXTURE_MAG_FILTER]) gl.texParameteri(gl.TEXTURE_2D, filter, gl.NEAREST);
-  return made;
+  for (const filter of [gl.TEXTURE_MIN_FILTER, gl.TEXTURE_MAG_FILTER]) gl.texParameteri(gl.TEXTURE_2D, filter, gl.LINEAR);
 }
 
 function program(gl, ...sources) {
@@ -265,7 +268,7 @@ function program(gl, ...sources) {
     const { name } = gl.getActiveUniform(made, i);
     at[name] = gl.getUniformLocation(made, name);
   }
-  for (const name of ["p", "size", "color", "p2"]) inputs[name] = gl.getAttribLocation(made, name);
+  for (const name of ["p", "color", "p2"]) inputs[name] = gl.getAttribLocation(made, name);
   return { at, in: inputs, use: () => gl.useProgram(made) };
 }
 
@@ -307,7 +310,7 @@ function redraw() {
     drawing = 0;
     const passed = Math.min(now - last, 100) / 1000, playing = !stages[0].video.paused;
     last = now;
-    if (!view.touched && playing) view.yaw = INITIAL.yaw + 0.3 * Math.sin((view.sway = (view.sway ?? 0) + 0.45 * passed));
+    if (!view.touched && playing) view.yaw = INITIAL.yaw + 0.14 * Math.sin((view.sway = (view.sway ?? 0) + 0.45 * passed));
     const goal = view.riding ? 1 : 0, left = goal - view.ride;
     view.ride += Math.sign(left) * Math.min(Math.abs(left), 1.6 * passed);
     for (const stage of stages) stage.draw();
@@ -351,7 +354,7 @@ function follow(stage) {  // the first video is the clock
   });
 }
 
-const layers = new Set(CLIPS.flatMap(({ cloud }) => (cloud ? cloud.layers.map((layer) => layer.name) : [])));
+const layers = new Set(CLIPS.flatMap(({ scene }) => (scene ? scene.layers.map((layer) => layer.name) : [])));
 for (const name of Object.keys(LAYERS).filter((each) => layers.has(each))) {
   const button = $("layers").appendChild(document.createElement("button")), dotted = document.createElement("i");
   dotted.style.setProperty("--dot", LAYERS[name][1]);
@@ -363,7 +366,7 @@ for (const name of Object.keys(LAYERS).filter((each) => layers.has(each))) {
     redraw();
   };
 }
-const switched = new Map(CLIPS.flatMap(({ cloud }) => (cloud ? cloud.layers.filter((each) => each.instance) : []).map((each) => [each.instance, each.color])));
+const switched = new Map(CLIPS.flatMap(({ scene }) => (scene ? scene.layers.filter((each) => each.instance) : []).map((each) => [each.instance, each.color])));
 for (const [instance, color] of CLIPS.length > 1 ? [] : switched) {
   const group = $("instances").appendChild(document.createElement("span"));
   group.style.setProperty("--dot", color);

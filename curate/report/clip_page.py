@@ -13,7 +13,7 @@ from jaxtyping import UInt8
 from markupsafe import Markup
 
 from curate.config import CurateRecipe
-from curate.report.cloud import Cloud, cloud
+from curate.report.scene import Scene, build_scene
 from curate.verdicts.explain import (
     ExplainedScore,
     explained_checks,
@@ -87,44 +87,54 @@ def page(
 def labels(clip: AnnotatedClip) -> str:
     """What the page draws of a clip, as a line of JavaScript. It holds no text from outside, such as captions."""
     video, names = mosaic(clip, LARGEST_PANEL)
-    world = cloud(clip)
+    scene = build_scene(clip)
     data = {
         "frames": len(clip.rgb),
         "fps": clip.fps,
         "width": clip.shape[2],
         "height": clip.shape[1],
         "panels": names,
-        "note": _note(clip, world),
+        "note": _note(clip, scene),
         "video": base64.b64encode(codecs.encode_rgb(video, clip.fps, crf=24)).decode(),
-        "cloud": _cloud_data(clip, world) if world else None,
+        "scene": _scene_data(clip, scene) if scene else None,
     }
     return f"CLIPS.push({json.dumps(data)});"
 
 
-def _cloud_data(clip: AnnotatedClip, world: Cloud) -> dict[str, Any]:
+def _scene_data(clip: AnnotatedClip, scene: Scene) -> dict[str, Any]:
     assert clip.cameras is not None
     _, height, width = clip.shape
     poses = clip.cameras.world_from_cam
     fx, fy = clip.cameras.intrinsics[:, :2].mean(0)
     return {
-        "vertices": base64.b64encode(zlib.compress(world.vertices.tobytes(), 6)).decode(),
-        "layers": [vars(layer) for layer in world.layers],
-        "low": world.low.tolist(),
-        "step": world.step,
-        "distance": world.distance,
+        "vertices": _pack(scene.vertices),
+        "triangles": _pack(scene.triangles),
+        "layers": [vars(layer) for layer in scene.layers],
+        "low": scene.low.tolist(),
+        "step": scene.step,
+        "distance": scene.distance,
+        "up": None if scene.up is None else scene.up.tolist(),
+        "sky": None if scene.sky_color is None else (scene.sky_color / 255).tolist(),
         # the center, then the axes: right, down, forward
         "poses": np.concatenate((poses[:, None, :3, 3], poses[:, :3, :3].transpose(0, 2, 1)), axis=1).round(6).tolist(),
         "focal": [2 * fx / width, 2 * fy / height],
     }
 
 
-def _note(clip: AnnotatedClip, world: Cloud | None) -> str:
-    if world is None:
+def _pack(rows: np.ndarray) -> str:
+    """Compresses rows of 12 bytes, column by column and as differences, because neighboring rows are alike."""
+    columns = np.frombuffer(rows.tobytes(), np.uint8).reshape(-1, 12).T
+    differences = np.diff(columns, prepend=np.uint8(0))
+    return base64.b64encode(zlib.compress(differences.tobytes(), 4)).decode()
+
+
+def _note(clip: AnnotatedClip, scene: Scene | None) -> str:
+    if scene is None:
         missing = "cameras" if clip.cameras is None else "pixel with depth"
         flags = clip.cameras.degenerate if clip.cameras else None
         cause = f" ({_words(flags)})" if flags else ""
         return f"No 3-D view: this clip has no {missing}{cause}. Only its videos are shown."
-    if any(layer.name == "guess" for layer in world.layers):
+    if any(layer.name == "guess" for layer in scene.layers):
         return "Hatched: dynamic objects without depth, placed on the ground below them. Their distance is a guess."
     return ""
 

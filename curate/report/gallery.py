@@ -23,7 +23,7 @@ MOST_ROWS = 20_000
 """Rows of the selection that are searched for the gallery's clips. They are in the order of a hash: the first are a fair sample."""
 THUMBNAIL = 224
 """Pixels of the longer side of one label's panel."""
-PAGES = 3
+PAGES = 4
 """Version of the data of the pages. Increase it to write all files anew."""
 THREADS = 2
 """Clips in memory at once."""

@@ -16,7 +16,7 @@ from jaxtyping import Float32, UInt8
 from curate.config import CurateRecipe
 from curate.corpus.find import find_row
 from curate.report import clip_page
-from curate.report.cloud import cloud
+from curate.report.scene import build_scene
 from pipelines.annotate import status
 from pipelines.curate.kept import ALL_CLIPS
 from pipelines.engine.shard import artifacts_folder, find_waiting
@@ -166,7 +166,7 @@ def write_rerun(clip: AnnotatedClip, path: str) -> None:
         raise InputError("--rerun needs the package rerun-sdk: pip install 'worldreel[rerun]'") from None
     file = rr.RecordingStream("worldreel", recording_id=clip.id)
     file.save(path)
-    scene, (_, height, width) = cloud(clip), clip.shape
+    scene, (_, height, width) = build_scene(clip), clip.shape
     for t, image in enumerate(clip.rgb):
         file.set_time("frame", sequence=t)
         if clip.cameras is not None:
@@ -182,16 +182,15 @@ def write_rerun(clip: AnnotatedClip, path: str) -> None:
         if scene is None:
             continue
         for layer in scene.layers:
-            first, count = layer.ranges[t]
-            if layer.name == "camera" or (t and layer.ranges[t] == layer.ranges[t - 1]):
-                continue  # rerun draws cameras itself, and keeps what did not change
-            vertices = scene.vertices[first : first + count]
-            p_world, colors = vertices["p"] * scene.step + scene.low, vertices["color"]
+            if layer.name in ("camera", "sky") or (t and layer.ranges[t] == layer.ranges[t - 1]):
+                continue  # rerun draws cameras itself, has no infinite distance, and keeps what did not change
+            vertices = scene.layer_vertices(layer, t)
+            p_world, colors = scene.positions(vertices), vertices["color"]
             if layer.mode == "lines":
                 shape = rr.LineStrips3D(p_world.reshape(-1, 2, 3), colors=colors[::2])
             else:
-                shape = rr.Points3D(p_world, colors=colors, radii=vertices["size"] * scene.step / 2)
-            file.log(f"world/{layer.name}", shape)
+                shape = rr.Points3D(p_world, colors=colors)
+            file.log(f"world/{layer.name}/{layer.instance}", shape)
     file.flush()
 
 

@@ -46,7 +46,7 @@ def main() -> None:
     with Browser(Path(tempfile.mkdtemp())) as browser:
         browser.open(f"{page.as_uri()}#5")
         rate, share = browser.run(ROTATE)
-        print(f"rotates at {rate:.0f} frames a second with {share:.0%} of its dots; at rest it draws all")
+        print(f"rotates at {rate:.0f} frames a second at a detail of {share:.0%}; at rest it draws everything")
 
 
 if __name__ == "__main__":

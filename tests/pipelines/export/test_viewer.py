@@ -1,5 +1,6 @@
 """A clip as a page that opens from disk: its world is drawn, moves with the slider, and nothing is fetched."""
 
+import base64
 import json
 import re
 import shutil
@@ -8,20 +9,20 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
+import cv2
 import numpy as np
 import pytest
 from typer.testing import CliRunner
 
 from curate import measure, select
 from curate.config import CurateRecipe
-from curate.report import cloud
 from curate.verdicts import explain
 from pipelines import cli
 from pipelines.curate import run as curation
 from pipelines.curate import search
 from pipelines.export import viewer
 from shared import shards
-from shared.clip import AnnotatedClip, Tracks
+from shared.clip import AnnotatedClip
 from shared.errors import InputError
 from tests.support import scene, shot
 from tests.support.browser import CHROMIUM, Browser
@@ -76,6 +77,25 @@ def test_the_world_is_drawn_and_moves_with_the_slider(
     assert browser.run("$('at').value") == "8 / 9"
     assert not [uri for uri in browser.requests if not uri.startswith(("file://", "blob:"))]
     assert [uri for uri in browser.requests if uri.startswith("file://")] == [f"{page.as_uri()}#0".partition("#")[0]]
+    assert browser.errors == []
+
+
+def test_the_camera_sees_its_own_frame(truth: AnnotatedClip, browser: Browser, tmp_path: Path) -> None:
+    """With a sky, which has no depth, in the upper rows."""
+    sky = np.zeros(truth.shape, bool)
+    sky[:, :10] = True
+    depth = replace(truth.depth, z=np.where(sky, 0, truth.depth.z), valid=~sky)
+    clip = truth.with_(depth=depth, motion=replace(truth.motion, sky=sky & ~truth.motion.dynamic))
+    browser.open(f"{viewer.show(clip, str(tmp_path)).as_uri()}#4")
+    address = browser.run("""
+        Object.assign(view, { ride: 1, riding: true }); hidden.add('flow').add('paths');
+        stages[0].draw(true); stages[0].canvas.toDataURL()""")
+    drawn = cv2.imdecode(np.frombuffer(base64.b64decode(address.partition(",")[2]), np.uint8), cv2.IMREAD_COLOR_RGB)
+    border = (drawn.shape[1] - drawn.shape[0] * 64 // 48) // 2
+    frame = cv2.resize(drawn[:, border:-border], (64, 48), interpolation=cv2.INTER_AREA)
+    error = np.abs(frame.astype(int) - clip.rgb[4]).mean(-1)[1:-1, 1:-1]
+    assert error[:7].mean() < 6, "the sky"
+    assert error[11:].mean() < 8, "interpolating the noisy texture costs 6; the next frame differs by 12"
     assert browser.errors == []
 
 
@@ -150,39 +170,6 @@ def test_the_gallery_saves_reviews(run: str, browser: Browser, tmp_path: Path) -
     assert summary is not None
     assert summary.failed_by["review"] == 1
     assert [clip["clip_id"] for clip in search.list_clips(run, kept=True)] == [order[0]]
-
-
-def test_world_points_lie_on_the_true_surfaces(truth: AnnotatedClip) -> None:
-    made = cloud.cloud(truth)
-    assert made is not None
-    first, count = made.layers[0].ranges[0]
-    points = made.vertices["p"][first : first + count] * made.step + made.low
-    still = truth.pointmap()[truth.depth.valid & ~truth.motion.dynamic]
-    nearest = [np.linalg.norm(still - point, axis=1).min() for point in points[:: count // 50]]
-    assert max(nearest) < 0.05 * made.distance
-
-
-def test_dynamic_objects_without_depth_are_cards_near_the_ground_below(truth: AnnotatedClip) -> None:
-    hidden = replace(truth.depth, valid=truth.depth.valid & ~truth.motion.dynamic)
-    made = cloud.cloud(truth.with_(depth=replace(hidden, z=np.where(hidden.valid, hidden.z, 0))))
-    layers = {layer.name: layer for layer in made.layers}
-    assert "dynamic" not in layers
-    first, count = layers["guess"].ranges[4]
-    points = made.vertices["p"][first : first + count] * made.step + made.low
-    z = (points - truth.cameras.world_from_cam[4, :3, 3]) @ truth.cameras.world_from_cam[4, :3, 2]
-    assert np.ptp(z) < 0.01 * made.distance  # flat
-    assert 0.3 < np.median(z) / np.median(truth.depth.z[4][truth.motion.dynamic[4]]) < 3
-
-
-def test_tracks_end_where_their_points_are(truth: AnnotatedClip) -> None:
-    start = truth.pointmap()[0, 10, 10:14].astype(np.float32)
-    p_world = np.stack([start + 0.1 * t for t in range(len(truth.rgb))])
-    everywhere = np.ones(p_world.shape[:2], bool)
-    tracks = Tracks(p_world=p_world, valid=everywhere, visible=everywhere, source="test")
-    made = cloud.cloud(truth.with_(tracks=tracks))
-    first, count = next(layer for layer in made.layers if layer.name == "tracks").ranges[5]
-    ends = made.vertices["p"][first : first + count][1::2] * made.step + made.low
-    np.testing.assert_allclose(ends[-4:], p_world[5], atol=2 * made.step)
 
 
 def test_ply_points_lie_in_the_world(truth: AnnotatedClip) -> None:

@@ -1,0 +1,262 @@
+"""The 3-D view of a clip as vertices and triangles that the page only has to draw."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Literal
+
+import cv2
+import numpy as np
+from jaxtyping import Bool, Float32, Float64, UInt32
+
+from curate.report import static_scene
+from curate.report.mesh import FAR, Mesh, View, triangulate
+from shared.clip import AnnotatedClip
+from shared.labels.instances import Instance, dynamic_instances
+from shared.labels.visualize import instance_color
+
+VERTEX = np.dtype([("p", "<u2", 3), ("padding", "<u2"), ("color", "u1", 4)])
+"""Positions are in units of `Scene.step`."""
+Range = tuple[int, int]
+"""The first index and the count: of triangles in a layer of surfaces, and of vertices in the others."""
+Mode = Literal["surfaces", "hatched", "sky", "lines", "image"]
+
+LARGEST_CARD = 0.3
+"""A dynamic region without depth that covers more of the frame than this is fog or water, not an object on the ground."""
+DYNAMIC_VERTICES, FLOW_LINES, TRACKS = 400_000, 60, 400
+"""The largest numbers of vertices of dynamic objects in a clip, of flow lines in a frame, and of tracks in a clip."""
+FLOW_SECONDS, TRACK_FRAMES = 0.25, 8
+"""A line of scene flow shows the motion of this time, and a track that of this many preceding frames."""
+MAX_INSTANCES = 12
+"""The largest instances get a path and switches of their own."""
+PATH, FRUSTUM, FLOW = (255, 176, 64), (240, 240, 245), (90, 225, 255)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Layer:
+    """What one switch of the page shows or hides."""
+
+    name: str
+    mode: Mode
+    ranges: list[Range]
+    """What is drawn in each frame."""
+    coarse: Range | None = None
+    """The triangles that a slow machine draws instead while the view moves."""
+    instance: int = 0
+    """The ID of the instance that it shows, if that has switches of its own; otherwise 0."""
+    color: str = ""
+    """The color of that instance's switches."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Scene:
+    """What the page needs to draw a clip."""
+
+    vertices: np.ndarray
+    triangles: UInt32[np.ndarray, "M 3"]
+    layers: tuple[Layer, ...]
+    low: Float32[np.ndarray, "3"]
+    """World position of the coordinates 0, 0, 0."""
+    step: float
+    """World units of one step of a coordinate."""
+    distance: float
+    """The clip's median depth: it sets the first view."""
+    up: Float32[np.ndarray, "3"] | None
+    """The normal of the ground; None if no ground was found."""
+    sky_color: Float64[np.ndarray, "3"] | None
+    """The median color of the sky, from 0 to 255; None if the clip shows no sky."""
+
+    def layer_vertices(self, layer: Layer, t: int) -> np.ndarray:
+        """Returns the vertices that a layer draws in frame `t`."""
+        first, count = layer.ranges[t]
+        if layer.mode in ("lines", "image"):
+            return self.vertices[first : first + count]
+        return self.vertices[np.unique(self.triangles[first : first + count])]
+
+    def positions(self, vertices: np.ndarray) -> Float32[np.ndarray, "*batch 3"]:
+        """Returns the world positions of vertices."""
+        return vertices["p"] * np.float32(self.step) + self.low
+
+
+def build_scene(clip: AnnotatedClip) -> Scene | None:
+    """Returns None if the clip has no cameras, or no pixel with a depth."""
+    if clip.cameras is None or (depth := _median_depth(clip)) is None:
+        return None
+    num_frames, instances = len(clip.rgb), dynamic_instances(clip)
+    dynamic_ids = [instance.id for instance in instances]
+    buffers = _Buffers(clip.cameras.world_from_cam[:, :3, 3], 1.5 * FAR * depth)
+    views = [View.of(clip, t, depth, dynamic_ids) for t in static_scene.choose_frames(num_frames)]
+    sky = static_scene.sky(views, FAR * depth)
+    layers = [
+        _static_layer("world", "surfaces", static_scene.surfaces(views), num_frames, buffers),
+        _static_layer("sky", "sky", replace(sky, p_world=sky.p_world + buffers.center), num_frames, buffers),
+        *_dynamic_layers(clip, depth, dynamic_ids, buffers),
+        *(_path(instance, num_frames, buffers) for instance in instances[:MAX_INSTANCES]),
+        *_camera_layers(clip, 0.035 * depth, buffers),
+    ]
+    if clip.tracks is not None:
+        layers.append(_tracks(clip, buffers))
+    return Scene(
+        vertices=np.concatenate(buffers.vertices),
+        triangles=np.concatenate(buffers.triangles),
+        layers=tuple(layer for layer in layers if any(count for _, count in layer.ranges)),
+        low=buffers.low,
+        step=buffers.step,
+        distance=depth,
+        up=static_scene.find_up(views),
+        sky_color=np.median(sky.color, axis=0) if len(sky.color) else None,
+    )
+
+
+class _Buffers:
+    """Vertices in a cube around the camera centers, and their triangles. Positions outside are moved to its border."""
+
+    def __init__(self, centers: Float64[np.ndarray, "T 3"], reach: float) -> None:
+        side = float(np.ptp(centers, axis=0).max() + 2 * reach)
+        self.low, self.step = (centers.min(0) - reach).astype(np.float32), side / 65535
+        self.center = self.low + np.float32(side / 2)
+        self.vertices: list[np.ndarray] = []
+        self.triangles: list[np.ndarray] = []
+        self._num_vertices = self._num_triangles = 0
+
+    def add_vertices(self, p_world: np.ndarray, color: np.ndarray) -> Range:
+        part = np.zeros(len(p_world), VERTEX)
+        part["p"] = np.rint((p_world - self.low) / self.step).clip(0, 65535)
+        part["color"][:, :3], part["color"][:, 3] = color, 255
+        self.vertices.append(part)
+        self._num_vertices += len(part)
+        return self._num_vertices - len(part), len(part)
+
+    def add_triangles(self, triangles: np.ndarray, first_vertex: int) -> Range:
+        self.triangles.append((triangles + first_vertex).astype("<u4"))
+        self._num_triangles += len(triangles)
+        return self._num_triangles - len(triangles), len(triangles)
+
+    def add_mesh(self, mesh: Mesh) -> Range:
+        first, _ = self.add_vertices(mesh.p_world, mesh.color)
+        return self.add_triangles(mesh.triangles, first)
+
+
+def _median_depth(clip: AnnotatedClip) -> float | None:
+    if clip.depth is not None:
+        z, valid = clip.depth.z, clip.depth.valid
+    elif clip.points is not None:
+        z, valid = clip.points.p_cam[..., 2], clip.points.valid
+    else:
+        return None
+    z = z[::4, ::4, ::4][valid[::4, ::4, ::4]]
+    return float(np.median(z[z > 0])) if (z > 0).any() else None
+
+
+def _static_layer(name: str, mode: Mode, mesh: Mesh, num_frames: int, buffers: _Buffers) -> Layer:
+    first, _ = buffers.add_vertices(mesh.p_world, mesh.color)
+    fine, coarse = (buffers.add_triangles(triangles, first) for triangles in (mesh.triangles, mesh.coarse))
+    return Layer(name=name, mode=mode, ranges=[fine] * num_frames, coarse=coarse)
+
+
+def _dynamic_layers(clip: AnnotatedClip, depth: float, dynamic_ids: list[int], buffers: _Buffers) -> Iterator[Layer]:
+    """The surfaces of the dynamic objects in every frame, and their scene flow. The ID 0 stands for all without switches."""
+    if (motion := clip.motion) is None:
+        return
+    switched = dynamic_ids[:MAX_INSTANCES]
+    surfaces: dict[int, list[Range]] = {instance: [] for instance in (0, *switched)}
+    cards: dict[int, list[Range]] = {instance: [] for instance in surfaces}
+    flow: list[Range] = []
+    for t in range(len(clip.rgb)):
+        view = View.of(clip, t, depth, dynamic_ids)
+        ids = np.zeros(view.z.shape, np.int32) if motion.instances is None else motion.instances[t]
+        ids = np.where(np.isin(ids, switched), ids, 0)
+        stride = max(1, int(np.ceil(np.sqrt(view.moves.sum() * len(clip.rgb) / DYNAMIC_VERTICES))))
+        for instance in surfaces:
+            own = view.moves & (ids == instance)
+            surfaces[instance].append(buffers.add_mesh(triangulate(view, own, stride)))
+            cards[instance].append(buffers.add_mesh(_cards(view, own, stride)))
+        flow.append(buffers.add_vertices(_flow_lines(clip, t, view), np.array(FLOW)))
+    yield from (_instance_layer("dynamic", "surfaces", ranges, instance) for instance, ranges in surfaces.items())
+    yield from (_instance_layer("guess", "hatched", ranges, instance) for instance, ranges in cards.items())
+    yield Layer(name="flow", mode="lines", ranges=flow)
+
+
+def _instance_layer(name: str, mode: Mode, ranges: list[Range], instance: int) -> Layer:
+    color = "#{:02x}{:02x}{:02x}".format(*instance_color(instance)) if instance else ""
+    return Layer(name=name, mode=mode, ranges=ranges, instance=instance, color=color)
+
+
+def _path(instance: Instance, num_frames: int, buffers: _Buffers) -> Layer:
+    """The trajectory of an instance, as lines between its known centers."""
+    centers = np.array([center for center in instance.path if center is not None]).reshape(-1, 3)
+    lines = buffers.add_vertices(np.repeat(centers, 2, axis=0)[1:-1], instance_color(instance.id))
+    return _instance_layer("paths", "lines", [lines] * num_frames, instance.id)
+
+
+def _cards(view: View, own: Bool[np.ndarray, "H W"], stride: int) -> Mesh:
+    """Guesses the position of each dynamic region without depth: a flat card at the depth of the ground just below it."""
+    if view.z[own].all():
+        return Mesh()
+    count, label, stats, _ = cv2.connectedComponentsWithStats(own.astype(np.uint8))
+    z, ground = np.zeros_like(view.z), (view.z > 0) & ~view.moves
+    for number in range(1, count):
+        left, top, box_width, box_height, area = stats[number]
+        bottom, right = top + box_height, left + box_width
+        here = label[top:bottom, left:right] == number
+        if top == 0 or not 40 <= area <= LARGEST_CARD * label.size:
+            continue
+        if (view.z[top:bottom, left:right][here] > 0).mean() > 0.2:
+            continue  # it has a depth
+        below = np.s_[bottom : bottom + max(6, len(z) // 16), left:right]
+        around = np.s_[max(top - 6, 0) : bottom + 6, max(left - 6, 0) : right + 6]
+        for region in (below, around):
+            if ground[region].sum() >= 10:
+                z[top:bottom, left:right][here] = np.median(view.z[region][ground[region]])
+                break
+    return triangulate(replace(view, z=z), own, stride)
+
+
+def _flow_lines(clip: AnnotatedClip, t: int, view: View) -> Float32[np.ndarray, "N 3"]:
+    """Pairs of points: a pixel's position, and where its scene flow carries it in `FLOW_SECONDS`."""
+    if clip.motion is None or t >= len(clip.motion.scene_flow):
+        return np.zeros((0, 3), np.float32)
+    shown = view.moves & (view.z > 0) & clip.motion.scene_flow_valid[t]
+    stride = max(1, int(np.ceil(np.sqrt(shown.sum() / FLOW_LINES))))
+    grid = np.s_[stride // 2 :: stride, stride // 2 :: stride]
+    scene_flow = clip.motion.scene_flow[t][grid]
+    shown = shown[grid] & scene_flow.any(-1)
+    p = view.to_world(view.rays[grid][shown] * view.z[grid][shown][:, None])
+    return np.stack((p, p + FLOW_SECONDS * clip.fps * scene_flow[shown]), axis=1).reshape(-1, 3)
+
+
+def _camera_layers(clip: AnnotatedClip, size: float, buffers: _Buffers) -> Iterator[Layer]:
+    """The trajectory, and each frame's frustum with the image on its far side."""
+    assert clip.cameras is not None
+    num_frames, height, width = clip.shape
+    centers = clip.cameras.world_from_cam[:, :3, 3]
+    path = buffers.add_vertices(np.repeat(centers, 2, axis=0)[1:-1], np.array(PATH))
+    frustums, images = [], []
+    for pose, center, (fx, fy, cx, cy) in zip(clip.cameras.world_from_cam, centers, clip.cameras.intrinsics):
+        rays = np.array([((u - cx) / fx, (v - cy) / fy, 1) for v in (0, height) for u in (0, width)])
+        p = size * rays @ pose[:3, :3].T + center
+        ends = [*((center, corner) for corner in p), *((p[a], p[b]) for a, b in ((0, 1), (1, 3), (3, 2), (2, 0)))]
+        frustums.append(buffers.add_vertices(np.concatenate(ends), np.array(FRUSTUM)))
+        images.append(buffers.add_vertices(p, np.array(FRUSTUM)))
+    yield Layer(name="camera", mode="lines", ranges=[path] * num_frames)
+    yield Layer(name="camera", mode="lines", ranges=frustums)
+    yield Layer(name="camera", mode="image", ranges=images)
+
+
+def _tracks(clip: AnnotatedClip, buffers: _Buffers) -> Layer:
+    """The steps of all tracks, ordered by frame, so that those of the last few frames are one range."""
+    assert clip.tracks is not None
+    every = max(1, clip.tracks.valid.shape[1] // TRACKS)
+    p, valid = clip.tracks.p_world[:, ::every], clip.tracks.valid[:, ::every]
+    hue = np.linspace(0, 180, valid.shape[1], endpoint=False).astype(np.uint8)
+    hsv = np.stack((hue, np.full_like(hue, 110), np.full_like(hue, 255)), axis=-1)
+    colors = cv2.cvtColor(hsv[None], cv2.COLOR_HSV2RGB)[0]
+    steps = [(0, 0)]
+    for t in range(len(p) - 1):
+        both = valid[t] & valid[t + 1]
+        ends = np.stack((p[t, both], p[t + 1, both]), axis=1).reshape(-1, 3)
+        steps.append(buffers.add_vertices(ends, np.repeat(colors[both], 2, axis=0)))
+    ranges = []
+    for t in range(len(steps)):
+        recent = steps[max(t - TRACK_FRAMES + 1, min(t, 1)) : t + 1]
+        ranges.append((recent[0][0], sum(count for _, count in recent)))
+    return Layer(name="tracks", mode="lines", ranges=ranges)

@@ -1,0 +1,125 @@
+"""The static scene of a clip as one surface, its sky, and which way is up.
+
+The middle frame gives all that it sees. Other frames add only what no frame before them saw: what is beyond its borders,
+behind its surfaces, or behind its dynamic objects. Averaging the frames instead would blur wherever their depths disagree.
+An added part is bent to meet its neighbors, so it can differ from its frame's depth by as much as the frames disagree there.
+"""
+
+from dataclasses import replace
+
+import cv2
+import numpy as np
+from jaxtyping import Bool, Float32
+
+from curate.report.mesh import Mesh, View, join, triangulate
+
+MAX_VIEWS = 9
+"""The static scene is made of at most this many frames."""
+VIEW_VERTICES = 120_000
+"""Frames with more pixels are subsampled."""
+BEHIND = 1.2
+"""A point is hidden from a view if it is this many times as far as the surface there. A nearer one is the same surface."""
+MARGIN = 3
+"""Pixels this close to a dynamic object often have its color or depth, so another frame is preferred for them."""
+SEAM_PIXELS = 9
+"""An added part follows the depth of its neighbors over a few times this distance."""
+MAX_TILT_DEG, GROUND_DEG, MIN_GROUND = 55.0, 12.0, 0.06
+"""The ground is tilted by at most the first angle against the cameras, and its normals agree within the second. It covers at
+least this share of the frames."""
+
+
+def choose_frames(num_frames: int) -> list[int]:
+    """Returns the frames that make up the static scene: the middle one, and then the others from the outside in."""
+    middle = num_frames // 2
+    spread = set(np.linspace(0, num_frames - 1, MAX_VIEWS).round().astype(int).tolist()) - {middle}
+    return [middle, *sorted(spread, key=lambda t: -abs(t - middle))][:MAX_VIEWS]
+
+
+def surfaces(views: list[View]) -> Mesh:
+    """Returns what the views show of the static scene, each part from the first view that sees it."""
+    away_from_motion = [replace(view, z=np.where(_grow(view.moves, MARGIN), np.float32(0), view.z)) for view in views]
+    static = replace(views[0], z=np.where(views[0].moves, np.float32(0), views[0].z))
+    return _merge([*away_from_motion, static], _stride(views[0]))
+
+
+def sky(views: list[View], radius: float) -> Mesh:
+    """Returns the sky on a sphere around the origin. It is infinitely far away, so only the cameras' rotations matter."""
+    on_sphere = []
+    for view in views:
+        rotation = view.world_from_cam.copy()
+        rotation[:3, 3] = 0
+        z = np.where(view.sky, np.float32(radius) / np.linalg.norm(view.rays, axis=-1), np.float32(0))
+        on_sphere.append(replace(view, z=z, world_from_cam=rotation, median_depth=radius))
+    return _merge(on_sphere, _stride(views[0]))
+
+
+def find_up(views: list[View]) -> Float32[np.ndarray, "3"] | None:
+    """Returns the normal of the ground: the most common one of those that point roughly up. None if there are too few."""
+    cameras_up = -np.mean([view.world_from_cam[:3, 1] for view in views], axis=0)
+    normals = np.concatenate([_normals(view) for view in views])
+    upward = normals[normals @ cameras_up > np.cos(np.radians(MAX_TILT_DEG)) * np.linalg.norm(cameras_up)]
+    if not len(upward):
+        return None
+    agree = upward[:: 1 + len(upward) // 100] @ upward.T > np.cos(np.radians(GROUND_DEG))
+    ground = upward[agree[agree.sum(1).argmax()]]
+    if len(ground) < MIN_GROUND * len(normals):
+        return None
+    return ground.mean(0) / np.linalg.norm(ground.mean(0))
+
+
+def _normals(view: View) -> Float32[np.ndarray, "N 3"]:
+    """World-frame normals on a coarse grid, facing the camera; 0 where there is no static surface."""
+    step = max(1, min(view.z.shape) // 30)
+    grid = np.s_[::step, ::step]
+    p, known = view.to_world(view.rays[grid] * view.z[grid][..., None]), (view.z[grid] > 0) & ~view.moves[grid]
+    normals = np.cross(p[1:, :-1] - p[:-1, :-1], p[:-1, 1:] - p[:-1, :-1])
+    normals[~(known[1:, :-1] & known[:-1, 1:] & known[:-1, :-1])] = 0
+    return (normals / np.linalg.norm(normals, axis=-1, keepdims=True).clip(min=1e-30)).reshape(-1, 3)
+
+
+def _stride(view: View) -> int:
+    return int(np.ceil(np.sqrt(view.z.size / VIEW_VERTICES)))
+
+
+def _grow(mask: Bool[np.ndarray, "H W"], pixels: int) -> Bool[np.ndarray, "H W"]:
+    return cv2.dilate(mask.astype(np.uint8), np.ones((2 * pixels + 1, 2 * pixels + 1), np.uint8)) > 0
+
+
+def _merge(views: list[View], stride: int) -> Mesh:
+    """Triangulates what each view adds to those before it."""
+    meshes, placed = [], []
+    for view in views:
+        pixels = np.flatnonzero(view.z)
+        p_world = view.to_world(view.rays.reshape(-1, 3)[pixels] * view.z.reshape(-1, 1)[pixels])
+        ratio = np.zeros_like(view.z)
+        for earlier in placed:
+            found = _depth_ratio(p_world, earlier)
+            is_seen = found > 1 / BEHIND
+            ratio.flat[pixels[is_seen]] = found[is_seen]
+            pixels, p_world = pixels[~is_seen], p_world[~is_seen]
+        placed.append(replace(view, z=view.z * _spread(ratio)))
+        is_new = _grow((view.z > 0) & (ratio == 0), 2 * stride)  # the parts overlap, to leave no seam
+        meshes.append(triangulate(placed[-1], is_new, stride))
+    return join(meshes)
+
+
+def _spread(ratio: Float32[np.ndarray, "H W"]) -> Float32[np.ndarray, "H W"]:
+    """Smooths the depth ratios of the pixels where two views see one surface, and lets them fade to 1 away from there."""
+    weight = ((ratio > 0) & (ratio < BEHIND)).astype(np.float32)
+
+    def blur(image: np.ndarray) -> np.ndarray:
+        near, wide = ((size, size) for size in (SEAM_PIXELS, 5 * SEAM_PIXELS))
+        return cv2.blur(cv2.blur(image, near), near) + 0.05 * cv2.blur(cv2.blur(image, wide), wide)
+
+    return 1 + blur(weight * (ratio - 1)) / (blur(weight) + 1e-3)
+
+
+def _depth_ratio(p_world: Float32[np.ndarray, "N 3"], view: View) -> Float32[np.ndarray, " N"]:
+    """The depth that the view sees in the direction of each point, over that of the point; 0 where it sees none."""
+    height, width = view.z.shape
+    p_cam = (p_world - view.world_from_cam[:3, 3]) @ view.world_from_cam[:3, :3]
+    z = p_cam[:, 2].clip(min=1e-6 * view.median_depth)
+    u, v = (p_cam[:, :2] / z[:, None] * view.intrinsics[:2] + view.intrinsics[2:]).T
+    is_inside = (p_cam[:, 2] > 0) & (u >= 0) & (u < width) & (v >= 0) & (v < height)
+    seen = view.z[v.clip(0, height - 1).astype(int), u.clip(0, width - 1).astype(int)]
+    return np.where(is_inside, seen / z, np.float32(0))
