@@ -16,7 +16,7 @@ from shared.geometry.nearest import nearest
 
 EDGE = 0.1
 """A change of ln z across three pixels that only a depth edge has."""
-HALO = 0.015
+HALO = 0.008
 """The share of the long side by which a network smears the depth of an instance into what is behind it."""
 
 
@@ -85,9 +85,11 @@ def _sharpen(log_z: Map) -> Map:
 def _cut_out(log_z: Map, moving: Bool[np.ndarray, "h w"], empty: Bool[np.ndarray, "h w"]) -> Map:
     """The static scene alone: without the bodies, and without the halo of pixels that a network pulls towards them."""
     kernel = np.ones((2 * round(HALO * max(log_z.shape)) + 1,) * 2, np.uint8)
-    farthest = cv2.dilate(np.nan_to_num(log_z, nan=-np.inf), kernel)
-    halo = (cv2.dilate(moving.view(np.uint8), kernel) > 0) & (log_z < farthest - EDGE)
-    return np.where(moving | halo | empty, np.float32(np.nan), log_z)
+    around = cv2.dilate(moving.view(np.uint8), kernel) > 0
+    scene = np.where(moving | empty, np.float32(np.nan), log_z)
+    halo, beyond = nearest(np.isfinite(scene) & ~around, np.isfinite(scene) & around)
+    scene[halo] = np.where(scene[halo] < scene[beyond] - EDGE, np.nan, scene[halo])
+    return scene
 
 
 def _fill(values: Map, default: float) -> Map:
