@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from pipelines.engine import manifest, packing
+from pipelines.engine import journal, manifest, packing
 from pipelines.engine.manifest import Run
 from pipelines.engine.progress import Progress
 from pipelines.sources.lists import Entry
@@ -57,6 +57,11 @@ def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
         slot: {name: value for name, value in options[slot].items() if name != "after"} for slot in ("cameras", "depth")
     }
     return {**options, **slots}
+
+
+def start_time(out: str) -> float:
+    """When the run first started, or 0. Earlier releases stored no stamps, but a file that is older than this is unchanged."""
+    return next((event["time"] for event in journal.read(out, "run")), 0.0)
 
 
 def caption_options(saved_recipe: Mapping[str, Any]) -> list[str]:

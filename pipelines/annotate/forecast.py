@@ -159,7 +159,7 @@ def _label_first_clip(worker: TaskRunner, entry: Entry, folder: str) -> tuple[in
     clip = next((clip for clip in cut_list.read(uri) if not clip.reason), None)
     if clip is None:
         raise InputError(f"{entry.uri}: all of its first clips are screened out")
-    arguments = {"dataset": entry.dataset, "cut_uri": clip.uri, "number": clip.number, "to": files.join(folder, "clip")}
+    arguments = {"entry": asdict(entry), "cut_uri": clip.uri, "number": clip.number, "to": files.join(folder, "clip")}
     done = worker(Task(kind="annotate", key="", shard="", arguments=arguments, timeout_s=np.inf))
     return clip.row["num_frames"], sum(done["wall"].values()), done["bytes"]
 

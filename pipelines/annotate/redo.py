@@ -50,9 +50,9 @@ def label_keys(recipe: "AnnotateRecipe") -> dict[str, str]:
     return recipe.plan.keys(label_options(recipe).get("source"))
 
 
-def work_key(clip_id: str, recipe: "AnnotateRecipe") -> str:
-    """A hash of everything that the clip's stored labels depend on."""
-    return digest([clip_id, label_keys(recipe), recipe.store.model_dump(mode="json")])
+def work_key(clip_id: str, source_sha256: str | None, recipe: "AnnotateRecipe") -> str:
+    """A hash of everything that the clip's stored labels depend on. An uncompressed video keeps its clip IDs if it is replaced."""
+    return digest([clip_id, source_sha256, label_keys(recipe), recipe.store.model_dump(mode="json")])
 
 
 def kept_labels(earlier: Earlier, keys: Mapping[str, str]) -> list[str]:

@@ -4,6 +4,7 @@ It can be killed at any time; the same command resumes where it stopped.
 """
 
 import sys
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, replace
@@ -24,11 +25,14 @@ from pipelines.engine.shard import Folders, artifacts_folder, failure_files, rea
 from pipelines.engine.tasks import Worker
 from pipelines.engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
 from pipelines.engine.workers.sizing import Machine, fit_workers
-from pipelines.sources import corrections
+from pipelines.maintain import changes, edit
+from pipelines.maintain.stored import Stored
 from pipelines.sources.lists import Entry
 from shared import config, files
 from shared.errors import InputError
+from shared.files import addresses
 from shared.files.lock import Lock
+from shared.process import terminal
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -103,8 +107,12 @@ def annotate(
     files.check_writable(out)
     preflight.check_codecs()
     with Lock(out) as lock:
+        upgrade.upgrade_run(out)
+        edit.finish(out)
+        if not redo:
+            _refuse_other_recipe(out, recipe)
+        changed = changes.follow(listing, out)
         run, earlier = _choose_run(out, source, recipe, redo=redo)
-        corrections.apply(listing, out, run)
         folders = Folders(
             out=out, artifacts=artifacts_folder(out, recipe.fleet.scratch, on_cluster=address is not None)
         )
@@ -112,7 +120,7 @@ def annotate(
             _reopen_shards(folders, run, retry, lock)
         if start_pool is None:
             start_pool = _pool_starter(recipe, source, folders, earlier, inline=inline, address=address)
-        remaining = _Remaining(recipe, listing, folders, run, limit)
+        remaining = _Remaining(recipe, listing, changed, folders, run, limit)
         remaining.annotate(start_pool, lock, Display(out, console))
         if earlier is not None:
             packing.remove_run(folders.shards, earlier.name)
@@ -122,22 +130,23 @@ def annotate(
     return _summary(remaining.progress, source, out)
 
 
-def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) -> tuple[Run, Run | None]:
-    """The run of this recipe in OUT, new or continued, and the run of another recipe that it replaces, if there is one.
-
-    Raises InputError if OUT has another recipe and `redo` is not set.
-    """
-    upgrade.upgrade_run(out)
-    runs = [replace(run, recipe=stored_options(run.recipe)) for run in manifest.runs(out).values()]
-    uri, options = files.join(out, "recipe.yaml"), label_options(recipe)
-    if runs and files.exists(uri) and not redo:
+def _refuse_other_recipe(out: str, recipe: "AnnotateRecipe") -> None:
+    uri = files.join(out, "recipe.yaml")
+    if manifest.list_files(out) and files.exists(uri):
         earlier_recipe = config.load(type(recipe), yaml.safe_load(files.read_bytes(uri))).model_dump(mode="json")
         if difference := _first_difference(earlier_recipe, recipe.model_dump(mode="json")):
             raise InputError(
                 f"{out}: was annotated with another recipe ({difference}); choose another folder, or add --redo to relabel it"
             )
-    files.write_whole(uri, config.save(recipe))
-    versions = recipe.plan.versions()
+
+
+def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) -> tuple[Run, Run | None]:
+    """The run of this recipe in OUT, new or continued, and the run of another recipe that it replaces, if there is one.
+
+    Raises InputError if a new run could not replace the clips of a missing video.
+    """
+    runs = [replace(run, recipe=stored_options(run.recipe)) for run in manifest.runs(out).values()]
+    options, versions = label_options(recipe), recipe.plan.versions()
     run = next((run for run in runs if run.recipe == options and run.versions == versions), None)
     if run is None and not redo and (run := next((run for run in runs if run.recipe == options), None)):
         changed = ", ".join(name for name, version in versions.items() if run.versions.get(name) != version)
@@ -147,11 +156,25 @@ def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) 
             file=sys.stderr,
         )
     earlier = next((other for other in runs if other is not run), None)
-    if run is None:
-        run = Run.of(earlier.source if earlier else source, options, versions, label_keys(recipe))
-        if earlier is not None:
-            manifest.adopt(out, earlier, run)
+    is_new = run is None
+    run = run or Run.of(earlier.source if earlier else source, options, versions, label_keys(recipe))
+    if earlier is not None:
+        _refuse_losing_clips(out, run)
+    files.write_whole(files.join(out, "recipe.yaml"), config.save(recipe))
+    if is_new and earlier is not None:
+        manifest.adopt(out, earlier, run)
     return run, earlier
+
+
+def _refuse_losing_clips(out: str, run: Run) -> None:
+    """A run that replaces another cuts every video again, so it cannot keep the clips of a missing one."""
+    stored = Stored(out)
+    to_cut = (video for video in stored.videos() if manifest.shard_name(run.name, video.shard) not in stored.committed)
+    if gone := changes.find_irreplaceable(stored, to_cut):
+        raise InputError(
+            f"{files.printable(gone.entry.uri)}: cannot be read, so --redo would lose its clips; restore it, "
+            "or take it out with `worldreel remove`"
+        )
 
 
 def _first_difference(before: dict[str, Any], now: dict[str, Any]) -> str:
@@ -165,13 +188,20 @@ def _first_difference(before: dict[str, Any], now: dict[str, Any]) -> str:
 def _reopen_shards(folders: Folders, run: Run, retry: str, lock: Lock) -> None:
     """Unpack every shard that holds clips or videos to retry, and forget their failed attempts.
 
-    With `failed`, videos that were used only in part are cut again, too: they may have been replaced by whole copies.
+    With `failed`, videos that were used only in part are cut again, too. A shard with clips of a missing video stays as it is.
     """
+    stored, by_shard = Stored(folders.out), defaultdict(list)
+    for video in stored.videos():
+        by_shard[manifest.shard_name(run.name, video.shard)].append(video)
     for shard, indexes in packing.committed_shards(folders.shards).items():
         rows = packing.read_rows(indexes) if shard.startswith(f"{run.name}-") else []
         failed = {row["clip_id"]: row["reason"] for row in rows if row["status"] == "failed"}
         to_retry = {key for key, reason in failed.items() if retry == "failed" or not reason.startswith("refused")}
         if to_retry or (retry == "failed" and any(row["unused"] for row in rows)):
+            if gone := changes.find_irreplaceable(stored, by_shard[shard]):
+                why = f"cannot be read, so shard {shard} is not retried; restore it, or take it out with `worldreel remove`"
+                print(terminal.plain(f"{gone.entry.uri}: {why}"), file=sys.stderr)
+                continue
             lock.check()
             packing.unpack(indexes, files.join(folders.artifacts, shard), to_retry)
     for uri in failure_files(folders.failures):
@@ -190,7 +220,7 @@ def _pool_starter(
     place = sources.place(source)
     local = (uri for uri in (place, files.join(folders.out, "recipe.yaml")) if uri and files.has_path(uri))
     shared = () if address is None else tuple(filter(files.exists, local))
-    arguments: dict[str, Any] = {"source": place, "earlier": reused, "shared": shared}
+    arguments: dict[str, Any] = {"source": addresses.signed(place), "earlier": reused, "shared": shared}
 
     def start() -> WorkerPool:
         if inline:
@@ -254,8 +284,15 @@ class _Remaining:
     """The shards of a run that are not committed yet. `progress` counts the committed ones too."""
 
     def __init__(
-        self, recipe: "AnnotateRecipe", listing: sources.Listing, folders: Folders, run: Run, limit: int | None
+        self,
+        recipe: "AnnotateRecipe",
+        listing: sources.Listing,
+        changed: changes.Changes,
+        folders: Folders,
+        run: Run,
+        limit: int | None,
     ) -> None:
+        self._changed = changed
         self._recipe, self._listing, self._folders, self._run = recipe, listing, folders, run
         self._committed = packing.committed_shards(folders.shards)
         remove_leftovers(folders.artifacts, set(self._committed))
@@ -304,7 +341,7 @@ class _Remaining:
 
     def _list_videos(self) -> Iterator[Entry]:
         try:
-            return iter(self._listing)
+            return self._changed.without_left_out(iter(self._listing))
         except files.NotFound:
             if not 0 < self._manifest.num_shards == self.progress.shards_committed:
                 raise

@@ -4,7 +4,7 @@ import functools
 import itertools
 import os
 import socket
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
 
@@ -17,16 +17,26 @@ from annotate.ingest.given import KnownCamera
 from annotate.networks import sharing
 from pipelines.annotate import redo
 from pipelines.engine import packing
+from pipelines.engine.shard import read_source_hash, write_source_hash
 from pipelines.engine.tasks import Task
 from pipelines.engine.workers import calls
-from pipelines.sources import datasets
+from pipelines.maintain.removed import Removed
+from pipelines.sources import Entry, datasets
 from shared import files, shards, video
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
+from shared.files import addresses
 from shared.process.clock import Clock
 
 if TYPE_CHECKING:
     from pipelines.recipes import AnnotateRecipe
+
+
+IsWanted = Callable[[cutting.Span], bool]
+
+
+def _any_clip(span: cutting.Span) -> bool:
+    return True
 
 
 @runtime_checkable
@@ -45,8 +55,8 @@ class ClipSource(Protocol):
     truth: str
     """The `source` of labels that are ground truth; "" if there are none."""
 
-    def cut(self, entry: dict[str, Any], to: str) -> str:
-        """Write the list of the entry's clips to this URI; return what of the source could not be used, and why."""
+    def cut(self, entry: dict[str, Any], to: str, is_wanted: IsWanted = _any_clip) -> str:
+        """Write the list of the entry's wanted clips to this URI; return what of the source could not be used, and why."""
         ...
 
     def load(self, cut_uri: str, number: int) -> AnnotatedClip:
@@ -65,7 +75,7 @@ class VideoClips:
         if self._keeps_frames:
             self._cut = recipe.cut.changed(layout=recipe.cut.layout.changed(crop=False))
 
-    def cut(self, entry: dict[str, Any], to: str) -> str:
+    def cut(self, entry: dict[str, Any], to: str, is_wanted: IsWanted = _any_clip) -> str:
         """Raises InputError with the reason if the dataset excludes the video, or could not download it."""
         uri, caption, scores = entry["uri"], entry["caption"], entry.get("scores", {})
         if self._footage is not None:
@@ -79,7 +89,7 @@ class VideoClips:
         clips = cut_list.Writer(to, entry["dataset"])
 
         def found(spans: list[cutting.Span]) -> None:
-            clips.add([replace(span, scores={**span.scores, **scores}) for span in spans])
+            clips.add([replace(span, scores={**span.scores, **scores}) for span in spans if is_wanted(span)])
 
         camera = KnownCamera.of(entry["camera"]) if entry.get("camera") else None
         start, end = entry.get("start", 0.0), entry.get("end")
@@ -102,7 +112,7 @@ class SceneClips:
         self._dataset, self._cut, self.truth = dataset, recipe.cut, dataset.kind
         self._open = functools.lru_cache(maxsize=2)(self._dataset.open)
 
-    def cut(self, entry: dict[str, Any], to: str) -> str:
+    def cut(self, entry: dict[str, Any], to: str, is_wanted: IsWanted = _any_clip) -> str:
         """Raises InputError with the reason if the scene is excluded, or its labels fail a check."""
         # not at the top: they import torch, which a worker that only cuts videos does not need
         from annotate.datasets.importing import clips as importing
@@ -111,7 +121,9 @@ class SceneClips:
         self._dataset.refuse_excluded(entry["uri"], entry.get("place") or entry["uri"])
         scene = self._open(entry["uri"])
         spans = importing.spans(scene, self._cut, selfcheck.check(scene), entry.get("known_as", ""))
-        cut_list.write(to, entry["dataset"], importing.as_video(scene.facts, self._cut.fps), spans)
+        cut_list.write(
+            to, entry["dataset"], importing.as_video(scene.facts, self._cut.fps), list(filter(is_wanted, spans))
+        )
         return ""
 
     def load(self, cut_uri: str, number: int) -> AnnotatedClip:
@@ -156,7 +168,8 @@ class TaskRunner:
             )
         cv2.setNumThreads(threads)
         self._recipe = AnnotateRecipe.model_validate(recipe)
-        self._source, self._earlier = source, earlier
+        self._source, self._earlier = addresses.remember(source), earlier
+        self._read_removed = functools.cache(Removed)
         self._clip_sources: dict[str, ClipSource] = {}
         self._labeler = self._load(threads) if annotates else None
 
@@ -185,16 +198,25 @@ class TaskRunner:
                 raise files.StorageError(f"{self._source}: is gone") from None
             raise
 
-    def _cut(self, *, entry: dict[str, Any], to: str) -> dict[str, Any]:
-        if (name := files.printable(entry["uri"])) != entry["uri"]:
+    def _cut(self, *, entry: dict[str, Any], to: str, out: str | None = None) -> dict[str, Any]:
+        """List the clips of a video, except those that were removed from the run in `out`."""
+        listed, sha256 = Entry(**entry), None
+        if (name := files.printable(listed.uri)) != listed.uri:
             raise InputError(f"{name}: its name is not UTF-8, as every reader of the index expects; rename it")
-        unused = self._clip_source(entry["dataset"]).cut(entry, to)
+        addresses.remember(listed.signed)
+        if listed.dataset == "video":
+            sha256 = video.hash_content(listed.uri)
+            write_source_hash(to.rpartition("/")[0], listed, sha256)
+        is_wanted = self._read_removed(out).clip_filter(listed.uri, sha256, self._recipe.cut)
+        unused = self._clip_source(listed.dataset).cut(entry, to, is_wanted)
         return {"unused": unused} if unused else {}
 
-    def _annotate(self, *, dataset: str, cut_uri: str, number: int, to: str, shard: str) -> dict[str, Any]:
+    def _annotate(self, *, entry: dict[str, Any], cut_uri: str, number: int, to: str, shard: str) -> dict[str, Any]:
         """Annotate one clip and write it as an artifact."""
         assert self._labeler is not None, "a worker without models was given a clip"
-        clock, source = calls.CallerClock(calls.caller) if calls.caller else Clock(), self._clip_source(dataset)
+        listed = Entry(**entry)
+        addresses.remember(listed.signed)
+        clock, source = calls.CallerClock(calls.caller) if calls.caller else Clock(), self._clip_source(listed.dataset)
         clip = source.load(cut_uri, number)
         clock.lap("decode")
         licences, kept = self._labeler.licences(clip), []
@@ -204,8 +226,8 @@ class TaskRunner:
             licences |= redo.text_licences(clip, earlier)
             clock.lap("reuse")
         clip = self._labeler(clip, clock, kept)
-        key = redo.work_key(clip.id, self._recipe)
-        row = shards.index_row(clip, dataset=dataset, work_key=key, annotator_licences=licences)
+        key = redo.work_key(clip.id, read_source_hash(to.rpartition("/")[0], listed), self._recipe)
+        row = shards.index_row(clip, dataset=listed.dataset, work_key=key, annotator_licences=licences)
         members = shards.encode(clip, self._recipe.store, truth=source.truth)
         clock.lap("encode")
         shards.write_artifact(to, clip.id, members, row)

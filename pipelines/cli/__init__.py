@@ -14,7 +14,8 @@ from pipelines.cli.common import app as app
 from shared.errors import StorageError, is_refusal
 from shared.process import signals, terminal
 
-for _name in ("annotate", "curate", "clips", "train", "config", "evaluate", "experiments", "tools", "old_commands"):
+_FILES = ("annotate", "curate", "clips", "remove", "train", "config", "evaluate", "experiments", "tools")
+for _name in (*_FILES, "old_commands"):
     import_module(f"{__name__}.{_name}")  # registers its commands, in the order of `--help`
 
 _INTERRUPTED = 130

@@ -51,7 +51,9 @@ def annotate(
     """Cut videos into clips, label them, and write WebDataset shards. Run it again to resume."""
     from pipelines import recipes
     from pipelines.annotate import captions, run
+    from shared.files import addresses
 
+    source = addresses.remember(source)
     base: Any = recipe
     if recipe == "auto":
         base, why = recipes.choose_and_fetch(out, fetch=not dry_run)

@@ -1,4 +1,4 @@
-"""OUT/journal.jsonl: every event as a line of JSON, for people and dashboards. The engine never reads it.
+"""OUT/journal.jsonl: every event as a line of JSON, for people and dashboards. No result depends on it.
 
 Objects in a bucket cannot be appended to, so there the journal is a folder with a new object every few seconds.
 """
@@ -6,6 +6,8 @@ Objects in a bucket cannot be appended to, so there the journal is a folder with
 import json
 import os
 import time
+from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 from shared import files
@@ -47,3 +49,22 @@ class Journal:
         except (files.StorageError, OSError):
             return
         self._lines = [text[written:]] if written < len(text) else []
+
+
+def record(out: str, event: str, **facts: Any) -> None:
+    """Adds one event to the journal of a run, if OUT is a run and can be written."""
+    if files.exists(files.join(out, "recipe.yaml")):
+        journal = Journal(out)
+        journal.write(event, **facts)
+        journal.flush()
+
+
+def read(out: str, *events: str) -> Iterator[dict[str, Any]]:
+    """The events of these kinds, the oldest first. Lines that a crash has torn are skipped."""
+    place = files.join(out, "journal" if files.is_remote(out) else "journal.jsonl")
+    marks = [f'"event": "{event}"'.encode() for event in events]
+    for uri in files.list_files(place) if files.exists(place) else ():
+        with files.open_input(uri) as file:
+            for line in filter(lambda line: any(mark in line for mark in marks), file):
+                with suppress(ValueError):
+                    yield json.loads(line)

@@ -2,7 +2,7 @@
 
 `OUT/manifest/RUN-000000.jsonl` and so on: a header, then one line for each video. The source is listed during the run, with one
 file for every 10,000 videos. A resumed run finishes the recorded videos, then lists the source again for new ones. A file changes
-only if the source corrects or moves its videos (`pipelines/sources/corrections.py`).
+only if its videos change or are removed (`pipelines/maintain/`). It alone has the secrets of signed addresses.
 
 RUN is a hash of source and recipe. OUT holds one run, or two while a changed recipe replaces the old one (`--redo`).
 """
@@ -17,9 +17,11 @@ from typing import Any
 import numpy as np
 
 from pipelines.sources import Entry
+from pipelines.sources.lists import with_stamps
 from shared import files
 from shared.config import digest
 from shared.errors import InputError
+from shared.files import addresses
 
 FILE_VIDEOS = 10_000
 """The maximum number of videos in one file of the manifest."""
@@ -78,10 +80,12 @@ class Manifest:
         self._entries: Iterator[Entry] | None = None
         """The rest of the source, which is not recorded yet."""
         self.num_shards = 0
+        self._next_shard = 0
+        """The number of the next new shard. It is above `num_shards` if all videos of a shard were removed."""
         for uri in self._files:
             rows = list(read(uri))
             self._add_hashes(hash_key(entry.key) for _, entry in rows)
-            self.num_shards = rows[-1][0] + 1
+            self._count_shards({shard for shard, _ in rows})
 
     @property
     def num_videos(self) -> int:
@@ -95,7 +99,7 @@ class Manifest:
                 return
             rows = retry(lambda uri=self._files[number]: list(read(uri)))
             for shard, group in itertools.groupby(rows, key=lambda row: row[0]):
-                yield Shard(name=f"{self.run.name}-{shard:06d}", entries=tuple(entry for _, entry in group))
+                yield Shard(name=shard_name(self.run.name, shard), entries=tuple(entry for _, entry in group))
 
     def extend(self) -> bool:
         """Writes the next file of the manifest; False if the source holds no new video."""
@@ -105,12 +109,12 @@ class Manifest:
             new = self._next_videos(count)
             if not new:
                 return False
-            shards = (self.num_shards + number // self._videos_per_shard for number in range(len(new)))
-            write(uri, self.run, zip(shards, new.values()))
+            shards = [self._next_shard + number // self._videos_per_shard for number in range(len(new))]
+            write(uri, self.run, zip(shards, with_stamps(new.values())))
         except files.StorageError:
             self._entries = None  # whoever tries again needs the same videos: list from the start
             raise
-        self.num_shards += -(-len(new) // self._videos_per_shard)
+        self._count_shards(set(shards))
         self._files.append(uri)
         self._add_hashes(new)
         return True
@@ -126,8 +130,21 @@ class Manifest:
                 new.setdefault(key, entry)
         return new
 
+    def _count_shards(self, numbers: set[int]) -> None:
+        self.num_shards += len(numbers)
+        self._next_shard = max(numbers, default=self._next_shard - 1) + 1
+
     def _add_hashes(self, hashes: Iterable[int]) -> None:
         self._hashes = np.union1d(self._hashes, np.fromiter(hashes, np.uint64))
+
+
+def shard_name(run: str, number: int) -> str:
+    return f"{run}-{number:06d}"
+
+
+def signed_addresses(out: str) -> dict[str, str]:
+    """The signed address of each video of OUT that has one, by its public address."""
+    return {entry.uri: entry.signed for uri in list_files(out) for _, entry in read(uri) if entry.signed}
 
 
 def runs(out: str) -> dict[str, Run]:
@@ -163,7 +180,7 @@ def write(uri: str, run: Run, videos: Iterable[tuple[int, Entry]]) -> None:
     """Writes one file of the manifest from pairs of shard number and video."""
     lines: list[dict[str, Any]] = [{"format": _FORMAT, **asdict(run)}]
     for shard, entry in videos:
-        lines.append({"shard": shard, **{name: value for name, value in asdict(entry).items() if value}})
+        lines.append({"shard": shard, **{name: value for name, value in vars(entry).items() if value}})
     # JSON escapes the bytes of a file name that are not UTF-8, so that they are read back unchanged
     files.write_whole(uri, b"".join(json.dumps(line).encode() + b"\n" for line in lines))
 
@@ -182,6 +199,8 @@ def read(uri: str) -> Iterator[tuple[int, Entry]]:
     """The pairs of shard number and video in one file of the manifest."""
     for line in files.read_bytes(uri).splitlines()[1:]:
         row = json.loads(line)
+        if (address := addresses.public(row["uri"])) != row["uri"]:  # an earlier release knew it by its signed address
+            row |= {"uri": address, "signed": row["uri"], "known_as": row.get("known_as") or row["uri"]}
         yield row.pop("shard"), Entry(**row)
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from annotate.ingest import cut_list
 from annotate.ingest.given import tag_of
-from pipelines.engine.shard import clip_uri, cut_uri, video_key
+from pipelines.engine.shard import clip_uri, cut_uri, read_source_hash, video_key
 from pipelines.sources import Entry
 from shared import files, shards
 from shared.errors import InputError
@@ -70,12 +70,12 @@ def unpack(indexes: list[str], folder: str, again: set[str]) -> None:
     """
     shards_uri = indexes[0].rpartition("/")[0]
     for index in indexes:
-        for row in shards.read_index(_tar(index)).to_pylist():
+        for row in shards.read_index(tar(index)).to_pylist():
             if row["status"] == "annotated" and row["clip_id"] not in again:
                 members = shards.read_members(shards_uri, row)
                 uri = clip_uri(folder, row["clip_id"])
                 shards.write_artifact(uri, row["clip_id"], members, _artifact_row(row))
-    for uri in (*indexes, *map(_tar, indexes)):
+    for uri in (*indexes, *map(tar, indexes)):
         files.remove(uri)
 
 
@@ -89,23 +89,24 @@ def remove_run(shards_uri: str, run: str) -> None:
 def read_rows(indexes: list[str]) -> list[dict[str, Any]]:
     """Status and reason of every clip of a committed shard, with what progress counts."""
     columns = ["clip_id", "status", "reason", "source", "unused", "num_frames", "fps"]
-    return [row for uri in indexes for row in shards.read_index(_tar(uri)).select(columns).to_pylist()]
+    return [row for uri in indexes for row in shards.read_index(tar(uri)).select(columns).to_pylist()]
 
 
 def _rows(folder: str, entry: Entry, failed: dict[str, str]) -> Iterator[dict[str, Any]]:
     """Index rows of the clips of one video, with status and reason. Rows of annotated clips are completed by their artifacts."""
     key = video_key(entry)
-    uri = cut_uri(folder, key)
+    uri, sha256 = cut_uri(folder, key), read_source_hash(folder, entry)
     # a long video may have given clips before it failed
     clips = cut_list.read(uri) if key not in failed else cut_list.read_begun(uri)
     for clip in clips:
         reason = clip.reason or failed.get(clip.clip_id, "")
         status = "screened" if clip.reason else "failed" if reason else "annotated"
-        yield {"unused": failed.get(key), **clip.row, "status": status, "reason": reason}
+        yield {"unused": failed.get(key), **clip.row, "source_sha256": sha256, "status": status, "reason": reason}
     if key in failed:
         yield {
             "clip_id": key,
             "source": files.printable(entry.uri),
+            "source_sha256": sha256,
             "dataset": entry.dataset,
             "caption": entry.caption,
             "licence": entry.licence,
@@ -141,7 +142,9 @@ def _read_clips(folder: str, rows: list[dict[str, Any]]) -> Iterator[tuple[str, 
         except InputError:
             files.remove(uri)
             raise _Damaged(row["clip_id"]) from None
-        yield clip_id, members, {**complete_row, "phash": row["phash"], "unused": row["unused"]}
+        members["json"] = restate(members["json"], source=row["source"])  # the video may have been moved since
+        of_video = {name: row[name] for name in ("source", "source_sha256", "phash", "unused")}
+        yield clip_id, members, complete_row | of_video
 
 
 def _restate_clips(
@@ -153,11 +156,12 @@ def _restate_clips(
         if new and row.get("caption_source"):  # a caption of the user wins over a model's; an empty one does not
             new = new | ({"caption_source": ""} if new["caption"] else {"caption": row["caption"]})
         if members and any(row[name] != new.get(name, row[name]) for name in ("caption", "licence")):
-            members = {**members, "json": restate(members["json"], new["caption"], new["licence"])}
+            members = {**members, "json": restate(members["json"], caption=new["caption"], licence=new["licence"])}
         yield clip_id, members, {**row, **new}
 
 
-def _tar(index: str) -> str:
+def tar(index: str) -> str:
+    """The URI of the tar beside an index."""
     return index.removesuffix("parquet") + "tar"
 
 

@@ -11,6 +11,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+import yaml
+
 from annotate.ingest import cut_list
 from pipelines.engine.config import Fleet
 from pipelines.engine.manifest import Shard
@@ -52,6 +54,13 @@ def artifacts_folder(out: str, scratch: str | None, *, on_cluster: bool) -> str:
     with files.explain_errors(cache, "write"):
         cache.mkdir(mode=0o700, parents=True, exist_ok=True)
     return str(cache / digest(out))
+
+
+def artifacts_folders(out: str) -> list[str]:
+    """The folders in which the run in OUT may have left artifacts, on one machine or on a cluster."""
+    uri = files.join(out, "recipe.yaml")
+    scratch = yaml.safe_load(files.read_bytes(uri)).get("fleet", {}).get("scratch") if files.exists(uri) else None
+    return sorted({artifacts_folder(out, scratch, on_cluster=on_cluster) for on_cluster in (False, True)})
 
 
 def find_waiting(folder: str, clip_id: str | None) -> str | None:
@@ -102,7 +111,8 @@ class OpenShard:
             if key in lists and key not in given_up:
                 self._finish_cut(key)
             else:
-                tasks += self._add_task("cut", key, {"entry": asdict(entry), "to": uris[key]}, entry)
+                arguments = {"entry": asdict(entry), "to": uris[key], "out": self._folders.out}
+                tasks += self._add_task("cut", key, arguments, entry)
         return tasks
 
     def add_first_clips(self, keys: list[str]) -> list[Pending]:
@@ -143,7 +153,7 @@ class OpenShard:
         key, uri, number = self._clips[clip_id]
         entry = self.entries[key]
         arguments = {
-            "dataset": entry.dataset,
+            "entry": asdict(entry),
             "cut_uri": uri,
             "number": number,
             "to": clip_uri(self.folder, clip_id),
@@ -234,6 +244,19 @@ def video_key(entry: Entry) -> str:
 
 def cut_uri(folder: str, key: str) -> str:
     return files.join(folder, f"{key}.cut.json")
+
+
+def write_source_hash(folder: str, entry: Entry, sha256: str) -> None:
+    """Records which bytes a video had when it was cut."""
+    files.write_whole(files.join(folder, f"{video_key(entry)}.sha256"), sha256.encode())
+
+
+def read_source_hash(folder: str, entry: Entry) -> str | None:
+    """What `write_source_hash` recorded, if anything."""
+    try:
+        return files.read_bytes(files.join(folder, f"{video_key(entry)}.sha256")).decode()
+    except files.NotFound:
+        return None
 
 
 def clip_uri(folder: str, clip_id: str) -> str:

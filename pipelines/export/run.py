@@ -21,6 +21,7 @@ from typing import Any
 
 from curate.corpus.find import find_row
 from pipelines.curate.kept import ClipFilter, Row, why_none
+from pipelines.engine import journal
 from pipelines.engine.config import Fleet
 from pipelines.engine.parallel import map_tasks
 from pipelines.engine.progress import number
@@ -40,6 +41,8 @@ PROGRESS_EVERY_S = 20.0
 SHOWN_NOTES = 10
 _IDENTIFYING = ("clip_id", "work_key", "annotators", "caption", "licence")
 """If one of these columns of the index changes, the clip is exported again."""
+_WITHOUT_SOURCE = "its source cannot be read again"
+"""These words are in the note of a sequence that has the stored frames instead."""
 
 
 def export(out: str, clip_id: str | None, to: str, *, size: str = "stored", shot: bool = False) -> Path:
@@ -49,9 +52,11 @@ def export(out: str, clip_id: str | None, to: str, *, size: str = "stored", shot
     """
     if files.is_remote(to):
         raise InputError(f"{to}: is no local folder; an export to a bucket needs --format")
+    sources = SourceReader(out)
     with files.new_folder(to) as folder:
-        sequence = Sequence(viewer.find_shot(out, clip_id, join=shot), _parse_size(size), SourceReader(), even=False)
+        sequence = Sequence(viewer.find_shot(out, clip_id, join=shot), _parse_size(size), sources, even=False)
         single.write(sequence, folder)
+    journal.record(files.absolute(out), "exported", to=files.absolute(to))
     for note in sequence.notes:
         print(terminal.plain(f"{sequence.name}: {note}"), file=sys.stderr)
     print(terminal.plain(to))
@@ -81,12 +86,13 @@ def export_all(
     runs = _chosen_runs(out, clip_id, ClipFilter(kept=kept, commercial=commercial), left_out, shot=shot)
     _check_destination(to, settings)
     count = 1 if clip_id is not None else workers or int(this_machine(with_gpus=False)["CPU"])
-    arguments = {"folder": shards.folder_of(out), "to": to, "format_name": format_name, "size": size}
+    arguments = {"out": out, "to": to, "format_name": format_name, "size": size}
     worker = Worker(factory=f"{__name__}:Exporter", arguments=arguments, kinds=frozenset(("export",)))
     with Lock(to, "export"), closing(InlinePool(worker) if count == 1 else LocalPool([worker] * count)) as pool:
         files.write_whole(files.join(to, SETTINGS), json.dumps(settings).encode())
+        journal.record(out, "exported", to=to)
         report = _Report(others=set(files.sizes(files.join(to, RECORDS))))
-        for task, outcome in map_tasks(pool, _tasks(runs, to, report)):
+        for task, outcome in map_tasks(pool, _tasks(runs, to, report, SourceReader(out))):
             if isinstance(outcome, Done):
                 report.add(outcome.value, is_new=True)
             else:
@@ -196,7 +202,7 @@ class _Report:
             raise InputError(f"{to}: {failed} could not be exported ({reason}); the same command tries again")
 
 
-def _tasks(runs: Iterable[list[Row]], to: str, report: _Report) -> Iterator[Task]:
+def _tasks(runs: Iterable[list[Row]], to: str, report: _Report, sources: SourceReader) -> Iterator[Task]:
     """A task for each run of clips whose record is missing or out of date. The other runs are reported as done."""
     timeout_s = Fleet().clip_timeout_s
     for rows in runs:
@@ -204,7 +210,8 @@ def _tasks(runs: Iterable[list[Row]], to: str, report: _Report) -> Iterator[Task
         uri = files.join(to, RECORDS, name := f"{key}.json")
         if name in report.others:
             report.others.remove(name)
-            if (record := json.loads(files.read_bytes(uri)))["digest"] == digest:
+            record = json.loads(files.read_bytes(uri))
+            if record["digest"] == digest and not _has_other_source(record, rows[0]["source"], sources):
                 report.add(record, is_new=False)
                 continue
             files.remove(uri)
@@ -212,17 +219,30 @@ def _tasks(runs: Iterable[list[Row]], to: str, report: _Report) -> Iterator[Task
         yield Task(kind="export", key=key, shard=rows[0]["shard"], arguments=arguments, timeout_s=timeout_s)
 
 
+def _has_other_source(record: dict[str, Any], source: str, sources: SourceReader) -> bool:
+    """Whether the source has moved since the export, or could not be read then and has changed since."""
+    if any(sequence["source"] != source for sequence in record["sequences"]):
+        return True
+    return _lacks_source(record) and record.get("source_stamp") != sources.stamp(source)
+
+
+def _lacks_source(record: dict[str, Any]) -> bool:
+    return any(_WITHOUT_SOURCE in note for sequence in record["sequences"] for note in sequence["notes"])
+
+
 class Exporter:
     """The worker. It is called with the index rows of consecutive clips, and returns their record."""
 
-    def __init__(self, *, folder: str, to: str, format_name: str, size: str) -> None:
-        self._read, self._to = functools.partial(shards.read_clip, folder), to
-        self._format, self._sources = _format(format_name), SourceReader()
+    def __init__(self, *, out: str, to: str, format_name: str, size: str) -> None:
+        self._read, self._to = functools.partial(shards.read_clip, shards.folder_of(out)), to
+        self._format, self._sources = _format(format_name), SourceReader(out)
         self._size: SizeChoice = _parse_size(size)
 
     def __call__(self, task: Task) -> dict[str, Any]:
         written = [self._write(shot) for shot in shots.join_clips(task.arguments["rows"], self._read)]
         record = {"digest": task.arguments["digest"], "sequences": written}
+        if _lacks_source(record):
+            record["source_stamp"] = self._sources.stamp(written[0]["source"])
         files.write_whole(task.arguments["uri"], json.dumps(record, indent=1).encode())
         return record
 

@@ -7,9 +7,11 @@ import cv2
 import numpy as np
 from jaxtyping import UInt8
 
-from shared import source_map, video
+from pipelines.engine import manifest
+from shared import files, source_map, video
 from shared.clip import Clip
 from shared.errors import InputError
+from shared.files import addresses, stamps
 from shared.source_map import Size
 
 _THUMBNAIL = (32, 32)
@@ -20,8 +22,15 @@ _MAX_DIFFERENCE = 12.0
 class SourceReader:
     """Remembers the last video that it probed. Probing reads the whole file, and a long video has many clips."""
 
-    def __init__(self) -> None:
+    def __init__(self, out: str) -> None:
+        """`out` is the run whose manifest has the signed addresses of the videos."""
         self._probe = functools.lru_cache(maxsize=1)(video.probe)
+        self._signed = functools.cache(functools.partial(manifest.signed_addresses, out))
+
+    def stamp(self, source: str) -> str:
+        """A text that changes if the source is restored or replaced, or its address is renewed."""
+        self._sign(source)
+        return stamps.read(source)
 
     def full_size(self, clip: Clip) -> Size:
         """The size at which the clip has the resolution of its source. Raises InputError if the source cannot be read."""
@@ -37,6 +46,7 @@ class SourceReader:
 
     def frames(self, clip: Clip, size: Size | None) -> UInt8[np.ndarray, "T H W 3"]:
         """Reads the clip's frames from its source. Raises InputError if that is gone or differs from the stored frames."""
+        self._sign(clip.source)
         mapping, first = clip.source_map, int(clip.frames[0])
         if mapping is not None and (probed := self._probe(clip.source)).pts[first : first + 1].tolist() == [
             mapping.first_pts
@@ -49,3 +59,7 @@ class SourceReader:
         if cv2.absdiff(read, stored).mean() > _MAX_DIFFERENCE:
             raise InputError(f"{clip.source}: is another video now, expected the one that clip {clip.id} was cut from")
         return rgb
+
+    def _sign(self, source: str) -> None:
+        if files.is_web(source):
+            addresses.remember(self._signed().get(source, source))

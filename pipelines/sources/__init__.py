@@ -1,4 +1,4 @@
-"""What SOURCE can be: videos, folders, lists, tars and datasets; and what follows when a source changes after a run began."""
+"""What SOURCE can be: videos, folders, lists, tars and datasets."""
 
 from pipelines.sources.listing import VIDEO_SUFFIXES, Listing, canonical, check, entries, parse_dataset, place
 from pipelines.sources.lists import Entry

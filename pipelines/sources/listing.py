@@ -4,6 +4,7 @@ Entries are never all in memory. Their order is fixed, because the manifest divi
 """
 
 import array
+import functools
 import heapq
 import itertools
 import json
@@ -13,13 +14,12 @@ import sys
 import tempfile
 import weakref
 from collections.abc import Callable, Iterator
-from dataclasses import asdict
 
 import numpy as np
 
 from annotate.datasets.dataset import Dataset, Footage, place_below
 from pipelines.engine.progress import number
-from pipelines.sources import datasets, lists
+from pipelines.sources import datasets, lists, own_output
 from pipelines.sources.lists import Entry
 from shared import files
 from shared.errors import InputError
@@ -38,7 +38,7 @@ _PREFIX = re.compile(r"^([A-Za-z][A-Za-z0-9_-]+):(?!//)(.*)$")
 def entries(source: str, config: Dataset | Footage | None = None) -> Iterator[Entry]:
     """The entries of SOURCE in a fixed order; `config` has the options of its dataset, None: the defaults.
 
-    A video can come twice, from a list in its folder and from the folder: the first counts.
+    A list may name a video twice: the first row counts.
     Raises InputError, one sentence, if there are no entries.
     """
     if (named := parse_dataset(source)) is not None:
@@ -56,17 +56,16 @@ def entries(source: str, config: Dataset | Footage | None = None) -> Iterator[En
     if first is None:
         kinds = ", ".join(VIDEO_SUFFIXES[:5])
         raise InputError(f"{source}: holds no video, expected video files ({kinds}, ...) or numbered images")
-    return itertools.chain((first,), listing)
+    return map(lists.with_signature, itertools.chain((first,), listing))
 
 
 def _described_first(described: Iterator[Entry], videos: Iterator[Entry]) -> Iterator[Entry]:
-    """The rows of a folder's list, then its videos. A video with time ranges in the list is not also taken whole."""
-    in_ranges: set[str] = set()
+    """The rows of a folder's list, then the videos that it does not name."""
+    named: set[str] = set()
     for entry in described:
-        if entry.tag:
-            in_ranges.add(entry.uri)
+        named.add(entry.uri)
         yield entry
-    yield from (entry for entry in videos if entry.uri not in in_ranges)
+    yield from (entry for entry in videos if entry.uri not in named)
 
 
 class Listing:
@@ -108,7 +107,9 @@ class Listing:
             raise
         if entry is not None:
             self._known.seek(0, os.SEEK_END)
-            self._known.write(json.dumps(asdict(entry)).encode() + b"\n")
+            self._known.write(
+                json.dumps({name: value for name, value in vars(entry).items() if value}).encode() + b"\n"
+            )
             self._num_known += 1
         return entry
 
@@ -171,25 +172,27 @@ def _videos(source: str) -> Iterator[Entry]:
     if files.is_web(source):
         files.size(source)  # a wrong address is refused before a run begins
         return iter([] if suffix == ".tar" else [Entry(uri=source)])
+    choose = functools.partial(own_output.choose_footage, place(source))
     if not files.exists(source) and suffix:  # texts match the same pattern with another suffix
-        names = heapq.merge(files.list_files(source, VIDEO_SUFFIXES), files.list_files(f"{stem}.txt", (".txt",)))
+        texts = files.list_stamped(f"{stem}.txt", (".txt",))
+        found = heapq.merge(files.list_stamped(source, VIDEO_SUFFIXES, choose), texts)
     elif not files.exists(source) or files.is_folder(source):
-        return lists.with_texts(_with_frame_folders(source))
+        return lists.with_texts(_with_frame_folders(source, choose))
     else:
         text = f"{stem}.txt"
         videos = [] if suffix == ".tar" else [source]
-        names = iter([*videos, text] if text != source and files.exists(text) else videos)
-    return lists.with_texts(_pair(names))
+        found = ((uri, "") for uri in ([*videos, text] if text != source and files.exists(text) else videos))
+    return lists.with_texts(_pair(found))
 
 
-def _with_frame_folders(source: str) -> Iterator[tuple[str, str | None]]:
+def _with_frame_folders(source: str, choose: files.Choose) -> Iterator[tuple[Entry, str | None]]:
     """The videos below a folder with their texts, then the folders that hold numbered images and no video."""
     with_frames: dict[str, None] = {}
     with_videos: set[str] = set()
 
-    def without_images() -> Iterator[str]:
+    def without_images() -> Iterator[tuple[str, str]]:
         before = None
-        for uri in files.list_files(source, (*VIDEO_SUFFIXES, ".txt", *frame_folder.SUFFIXES)):
+        for uri, stamp in files.list_stamped(source, (*VIDEO_SUFFIXES, ".txt", *frame_folder.SUFFIXES), choose):
             folder, _, name = uri.rpartition("/")
             if name.lower().endswith(frame_folder.SUFFIXES):
                 sequence = folder, frame_folder.prefix(name)
@@ -199,21 +202,21 @@ def _with_frame_folders(source: str) -> Iterator[tuple[str, str | None]]:
                 continue
             if not name.lower().endswith(".txt"):
                 with_videos.add(folder)
-            yield uri
+            yield uri, stamp
 
     yield from _pair(without_images())
     for folder in with_frames:
         if folder not in with_videos:
-            yield folder, text if files.exists(text := f"{folder}.txt") else None
+            yield Entry(uri=folder), text if files.exists(text := f"{folder}.txt") else None
 
 
-def _pair(names: Iterator[str]) -> Iterator[tuple[str, str | None]]:
-    """Videos and the texts of the same name, from a sorted listing of both."""
-    for _, group in itertools.groupby(names, key=lambda uri: os.path.splitext(uri)[0]):
-        videos, texts = [], []
-        for uri in group:
-            (texts if uri.lower().endswith(".txt") else videos).append(uri)
-        yield from ((uri, texts[0] if texts else None) for uri in videos)
+def _pair(found: Iterator[tuple[str, str]]) -> Iterator[tuple[Entry, str | None]]:
+    """Videos and the texts of the same name, from a sorted listing of both with their stamps."""
+    for _, group in itertools.groupby(found, key=lambda file: os.path.splitext(file[0])[0]):
+        stamps = dict(group)
+        texts = [uri for uri in stamps if uri.lower().endswith(".txt")]
+        videos = (Entry(uri=uri, stamp=stamp) for uri, stamp in stamps.items() if uri not in texts)
+        yield from ((video, texts[0] if texts else None) for video in videos)
 
 
 def parse_dataset(source: str) -> tuple[str, str] | None:

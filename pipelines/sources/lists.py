@@ -12,13 +12,14 @@ import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from annotate.ingest.given import range_tag
 from pipelines.sources import columns as reading
 from shared import files, shards, tables
 from shared.errors import InputError
+from shared.files import addresses, stamps
 from shared.process import terminal
 from shared.shards.index import SCORE
 from shared.video import SUFFIXES as VIDEO_SUFFIXES
@@ -41,6 +42,7 @@ _ROWS_CHECKED = 20
 _PROMPTS = ("prompts.txt", "prompt.txt", "captions.txt")
 _READ_AT_ONCE = 64
 """The number of caption files that are read in parallel. In a bucket each takes a round trip."""
+_STAMPED_AT_ONCE = 10_000
 _reported: set[str] = set()
 """The folders whose text files were reported not to be captions. Each is reported once."""
 
@@ -67,6 +69,10 @@ class Entry:
     """The rate of a folder of frames; None: the recipe's."""
     camera: Mapping[str, Any] = field(default_factory=dict)
     """The fields of `annotate.ingest.given.KnownCamera`; empty if the camera is not known."""
+    stamp: str = field(default="", compare=False)
+    """Its size and time when it was seen last (`shared.files.stamps`). Scenes of datasets have none."""
+    signed: str = field(default="", repr=False)
+    """The address with its secrets, if it has any. It is stored in the manifest and nowhere else."""
 
     @property
     def tag(self) -> str:
@@ -111,13 +117,28 @@ def find(folder: str) -> str | None:
     return next((uri for uri in uris if files.exists(uri) and _names_videos(uri)), None)
 
 
-def with_texts(videos: Iterable[tuple[str, str | None]]) -> Iterator[Entry]:
-    """Entries for videos and the texts beside them, which hold their captions."""
+def with_texts(videos: Iterable[tuple[Entry, str | None]]) -> Iterator[Entry]:
+    """Videos with the captions in the texts beside them."""
     videos = iter(videos)
     with ThreadPoolExecutor(_READ_AT_ONCE) as readers:
         while group := list(itertools.islice(videos, 16 * _READ_AT_ONCE)):
             texts = readers.map(_read_caption, [text for _, text in group if text is not None])
-            yield from (Entry(uri=video, caption="" if text is None else next(texts)) for video, text in group)
+            yield from (video if text is None else replace(video, caption=next(texts)) for video, text in group)
+
+
+def with_stamps(entries: Iterable[Entry]) -> Iterator[Entry]:
+    """The entries with the stamps that their listing did not give them."""
+    entries, reader = iter(entries), stamps.Reader()
+    while group := list(itertools.islice(entries, _STAMPED_AT_ONCE)):
+        uris = [entry.uri for entry in group if entry.dataset == "video" and not entry.stamp]
+        found = dict(zip(uris, reader.read(uris)))
+        yield from (replace(entry, stamp=found[entry.uri]) if entry.uri in found else entry for entry in group)
+
+
+def with_signature(entry: Entry) -> Entry:
+    """The entry with the signed address that this process has for it, if there is one."""
+    signed = addresses.signed(entry.uri)
+    return entry if signed == entry.uri else replace(entry, signed=signed)
 
 
 def read_tars(uris: Iterable[str]) -> Iterator[Entry]:
@@ -260,6 +281,8 @@ def _locate(uri: str, where: str, name: str) -> str:
         name = name.replace("\\", "/")
     if name.startswith("$"):
         name = os.path.expandvars(name)
+    if files.is_web(uri):  # the list's login holds for its videos, and its signature does not
+        uri = addresses.signed(uri).partition("?")[0]
     return files.absolute(name if name.startswith("~") else files.join(uri.rpartition("/")[0], name))
 
 

@@ -16,12 +16,14 @@ import socket
 import tempfile
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import unquote, urlsplit
 
 from shared.errors import InputError, NotFound, StorageError
+from shared.files import addresses
 from shared.files.buckets import (
     Settings,
     Uri,
@@ -32,6 +34,7 @@ from shared.files.buckets import (
     retry,
     settings,
     split,
+    stamp_of_object,
 )
 
 if TYPE_CHECKING:
@@ -44,6 +47,9 @@ OPEN_HANDLES = 128
 """The number of handles that each process keeps open for range reads."""
 STALE_SECONDS = 3600.0
 """After this time without a change, a temporary file of another machine counts as abandoned."""
+
+Choose = Callable[[str, Collection[str]], Collection[str]]
+"""Given a folder and the names in it, as `list_folder` has them, it returns those that a listing takes."""
 
 _MEMBER = re.compile(r"(?P<tar>.+\.tar)/[^#]*#(?P<offset>\d+)\+(?P<size>\d+)")
 _HIDDEN = re.compile(r"(^|/)\.")
@@ -62,6 +68,12 @@ def member(tar: str, name: str, offset: int, size: int) -> str:
     return f"{tar}/{name}#{offset}+{size}"
 
 
+def split_member(uri: str) -> tuple[str, int] | None:
+    """The tar and the size of a file within a tar; None for other files."""
+    within = _MEMBER.fullmatch(uri) if "#" in uri else None
+    return None if within is None else (within["tar"], int(within["size"]))
+
+
 def has_path(uri: Uri) -> bool:
     """Whether other libraries can open the file by its path: it is on a disk, and not within a tar."""
     return not is_remote(uri) and _MEMBER.fullmatch(os.fspath(uri)) is None
@@ -75,10 +87,10 @@ def join(folder: Uri, *names: str) -> str:
 
 
 def absolute(uri: str) -> str:
-    """Returns an absolute local path without `file://`. Bucket URIs are unchanged."""
+    """Returns an absolute local path without `file://`. An address loses its secrets, and can still be read: see `addresses`."""
     if uri.startswith("file://"):
         uri = unquote(urlsplit(uri).path)
-    return uri if "://" in uri else os.path.abspath(os.path.expanduser(uri))
+    return addresses.remember(uri) if "://" in uri else os.path.abspath(os.path.expanduser(uri))
 
 
 def exists(uri: Uri) -> bool:
@@ -121,27 +133,37 @@ def list_files(uri: Uri, suffixes: Collection[str] = ()) -> Iterator[str]:
     Folders are listed when they are reached, so memory holds the names of one folder at each depth and never the whole tree. (On s3
     a name takes 0.7 kB, because pyarrow lists a folder at once. On gs pyarrow lists the whole tree at once.)
     """
+    return (found for found, _ in list_stamped(uri, suffixes))
+
+
+def list_stamped(uri: Uri, suffixes: Collection[str] = (), choose: Choose | None = None) -> Iterator[tuple[str, str]]:
+    """Like `list_files`, with the stamp of each file if the listing gives it for free, and otherwise ""; see `stamps`."""
     if is_web(uri):  # a server cannot be listed, and a question mark is no wildcard
         if _has_suffix(urlsplit(os.fspath(uri)).path, suffixes):
-            yield os.fspath(uri)
+            yield os.fspath(uri), ""
         return
     path = split(uri)[1]
     text = path if os.fspath(uri).startswith("file://") else os.fspath(uri).rstrip("/") or "/"
     if _WILDCARDS.search(text) and not exists(text):
-        yield from _match(text, suffixes)
+        yield from _match(text, suffixes, choose)
         return
     info = _stat(text)
     if info.type.name == "NotFound":
         raise NotFound(f"{text}: no such file or folder")
     if info.type.name == "File":
         if _has_suffix(info.base_name, suffixes):
-            yield text
+            yield text, ""
         return
-    yield from _walk(text, suffixes, ())
+    yield from _walk(text, suffixes, choose)
 
 
 def list_folder(uri: Uri) -> list[str]:
     """Sorted names in one folder. Names of folders end in a slash, hidden ones are skipped."""
+    return list(list_stamps(uri))
+
+
+def list_stamps(uri: Uri) -> dict[str, str]:
+    """The names of `list_folder`. Each file in a bucket has its stamp, and everything else ""."""
     return _list_names(os.fspath(uri).rstrip("/") or "/")
 
 
@@ -223,6 +245,18 @@ def open_to_readers(folder: Path) -> None:
     """Gives weight files the permissions of their folder, because safetensors writes files that only their owner can read."""
     for path in folder.rglob("*.safetensors"):
         path.chmod(path.parent.stat().st_mode & 0o666)
+
+
+def move(uri: Uri, to: Uri) -> None:
+    """Moves a file within a disk or a bucket, and replaces `to` atomically. After a kill it may be in both places."""
+    if is_remote(uri):
+        with open_input(uri) as file:  # a server copies at most 5 GB in one request
+            write_whole(to, functools.partial(shutil.copyfileobj, file))
+        remove(uri)
+        return
+    with explain_errors(to, "write"):
+        os.replace(split(uri)[1], split(to)[1])
+        _sync_folder(os.path.dirname(split(to)[1]))
 
 
 def remove(uri: Uri) -> None:
@@ -367,59 +401,79 @@ def _stat(uri: Uri) -> "FileInfo":
     return retry(uri, "read", lambda: filesystem.get_file_info(path))
 
 
-def _walk(folder: str, suffixes: Collection[str], ancestors: tuple[str, ...]) -> Iterator[str]:
-    real = folder if is_remote(folder) else os.path.realpath(split(folder)[1])
-    if real in ancestors:
-        return  # a link back to a folder above
-    for name in _list_google(folder) if split(folder)[0] == "gs" else _list_names(folder):
-        uri = f"{folder.rstrip('/')}/{name}"
-        if name.endswith("/"):
-            yield from _walk(uri[:-1], suffixes, (*ancestors, real))
-        elif _has_suffix(name, suffixes):
-            yield uri
+def _walk(folder: str, suffixes: Collection[str], choose: Choose | None) -> Iterator[tuple[str, str]]:
+    """The files below a folder with their stamps, in the order of their paths."""
+    list_names = _list_google_tree(folder).__getitem__ if split(folder)[0] == "gs" else _list_names
+    endings = tuple(suffix.lower() for suffix in suffixes) or ""
+
+    def walk(folder: str, ancestors: tuple[str, ...]) -> Iterator[tuple[str, str]]:
+        real = folder if is_remote(folder) else os.path.realpath(split(folder)[1])
+        if real in ancestors:
+            return  # a link back to a folder above
+        stamps = list_names(folder)
+        for name in sorted(choose(folder, stamps) if choose else stamps):
+            uri = f"{folder.rstrip('/')}/{name}"
+            if name.endswith("/"):
+                yield from walk(uri[:-1], (*ancestors, real))
+            elif name.lower().endswith(endings):
+                yield uri, stamps[name]
+
+    return walk(folder, ())
 
 
-def _list_names(folder: str) -> list[str]:
-    """Sorted names in a folder. Names of folders end in a slash, so that files are listed in the order of their whole paths."""
+def _list_names(folder: str) -> dict[str, str]:
+    """Stamps by name, sorted. Names of folders end in a slash, so that files are listed in the order of their whole paths."""
     if split(folder)[0] == "gs":
-        names = {name[: name.find("/") + 1] or name for name in _list_google(folder)}
+        stamps = _list_google_tree(folder)[folder]
     elif is_remote(folder):
-        names = _list_s3(folder)
+        stamps = _list_s3(folder)
     else:
         with explain_errors(folder, "list"), os.scandir(split(folder)[1]) as entries:
-            names = {
-                entry.name + ("/" if entry.is_dir() else "") for entry in entries if entry.is_dir() or entry.is_file()
-            }
-    return sorted(name for name in names if name and not _HIDDEN.search(name))
+            names = (each.name + ("/" if each.is_dir() else "") for each in entries if each.is_dir() or each.is_file())
+            stamps = dict.fromkeys(names, "")
+    return {name: stamps[name] for name in sorted(stamps) if name and not _HIDDEN.search(name)}
 
 
-def _list_s3(folder: str) -> set[str]:
-    """Names in a folder. Keys with an empty name between two slashes are among them as "/file", to be refused by name when they are
+def _list_s3(folder: str) -> dict[str, str]:
+    """Stamps by name. Keys with an empty name between two slashes are among them as "/file", to be refused by name when they are
     opened: pyarrow lists them only with the whole tree, and otherwise the folder itself in their place."""
-    names = {name + ("/" if is_folder else "") for name, is_folder in _list_remote(folder, recursive=False)}
-    if "/" in names:
-        nameless = (name for name, is_folder in _list_remote(folder, recursive=True) if not is_folder)
-        names = (names - {"/"}) | {name for name in nameless if name.startswith("/")}
-    return names
+    stamps = {name if stamp else f"{name}/": stamp for name, stamp in _list_remote(folder, recursive=False)}
+    if stamps.pop("/", None) is not None:
+        stamps |= {name: stamp for name, stamp in _list_remote(folder, recursive=True) if stamp and name[:1] == "/"}
+    return stamps
 
 
-def _list_google(folder: str) -> list[str]:
-    """Paths of all files below a folder, sorted: pyarrow misses folders that are not objects themselves."""
-    names = (name for name, is_folder in _list_remote(folder, recursive=True) if not is_folder)
-    return sorted(name for name in names if name and not name.endswith("/") and not _HIDDEN.search(name))
+def _list_google(folder: str) -> dict[str, str]:
+    """The stamps of all files below a folder, by path: pyarrow misses folders that are not objects themselves."""
+    found = _list_remote(folder, recursive=True)
+    return {name: stamp for name, stamp in found if stamp and name and not name.endswith("/")}
 
 
-def _list_remote(folder: str, *, recursive: bool) -> Iterator[tuple[str, bool]]:
-    """Paths relative to a folder of a bucket ("" for the folder itself), and whether they are folders."""
+def _list_google_tree(root: str) -> dict[str, dict[str, str]]:
+    """What `_list_names` gives for a folder and for each one below it, from one listing."""
+    tree: dict[str, dict[str, str]] = defaultdict(dict)
+    for path, stamp in _list_google(root).items():
+        if not _HIDDEN.search(path):
+            *parents, name = re.split(r"(?<=[^/])/", path)
+            folder = root
+            for parent in parents:
+                tree[folder][f"{parent}/"] = ""
+                folder = f"{folder}/{parent}"
+            tree[folder][name] = stamp
+    return tree
+
+
+def _list_remote(folder: str, *, recursive: bool) -> Iterator[tuple[str, str]]:
+    """Paths relative to a folder of a bucket ("" for the folder itself), and their stamps ("" for folders)."""
     from pyarrow import fs
 
     filesystem, path = resolve(folder)
     selector = fs.FileSelector(path, recursive=recursive)
     for info in retry(folder, "list", lambda: filesystem.get_file_info(selector)):
-        yield info.path[len(path) + 1 :], info.type == fs.FileType.Directory
+        yield info.path[len(path) + 1 :], "" if info.type == fs.FileType.Directory else stamp_of_object(info)
 
 
-def _match(pattern: str, suffixes: Collection[str]) -> Iterator[str]:
+def _match(pattern: str, suffixes: Collection[str], choose: Choose | None) -> Iterator[tuple[str, str]]:
     parts = pattern.split("/")
     fixed = next(i for i, part in enumerate(parts) if _WILDCARDS.search(part))
     base = "/".join(parts[:fixed]) or ("/" if fixed else ".")
@@ -427,9 +481,9 @@ def _match(pattern: str, suffixes: Collection[str]) -> Iterator[str]:
         raise NotFound(f"{pattern}: no such folder as {base}")
     prefix = len(base.rstrip("/")) + 1
     regex = re.compile(_WILDCARD_OR_LETTER.sub(_to_regex, "/".join(parts[fixed:])), re.DOTALL)
-    for uri in _walk(base, suffixes, ()):
+    for uri, stamp in _walk(base, suffixes, choose):
         if regex.fullmatch(uri[prefix:]):
-            yield uri if fixed else uri.removeprefix("./")
+            yield uri if fixed else uri.removeprefix("./"), stamp
 
 
 def _to_regex(match: re.Match[str]) -> str:
@@ -464,7 +518,7 @@ def _open_remote(uri: Uri) -> Any:
     if is_web(uri):
         from shared.files import web  # imported late: few commands need an HTTP client
 
-        return retry(uri, "read", lambda: web.open_file(os.fspath(uri)))
+        return retry(uri, "read", lambda: web.open_file(addresses.signed(os.fspath(uri))))
     filesystem, path = resolve(uri)
     return retry(uri, "read", lambda: filesystem.open_input_file(path))
 

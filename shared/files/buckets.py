@@ -23,10 +23,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import unquote, urlsplit
 
 from shared.errors import InputError, NotFound, StorageError
+from shared.files import addresses
 from shared.process import heartbeat
 
 if TYPE_CHECKING:
-    from pyarrow.fs import FileSystem
+    from pyarrow.fs import FileInfo, FileSystem
 
 PATIENCE_SECONDS = 300.0
 """How long a command retries a bucket whose server is busy or unreachable. S3 can answer "slow down" for minutes while it
@@ -39,6 +40,8 @@ FIRST_WAIT_SECONDS = 0.2
 """The wait after the first attempt, with 50 % jitter. It doubles after each attempt, up to `MAX_WAIT_SECONDS`."""
 MAX_WAIT_SECONDS = 20.0
 
+_COARSE_NS = 2 * 10**9
+"""The longest step of the times that buckets and disks store."""
 _GOOGLE_TIMEOUT_SECONDS = 5.0  # per attempt; by default the client retries for 15 minutes
 
 Uri = str | os.PathLike[str]
@@ -93,6 +96,21 @@ def split(uri: Uri) -> tuple[str, str]:
     if not rest.strip("/"):
         raise InputError(f"{text}: names no bucket")
     return scheme, rest.rstrip("/")
+
+
+def stamp(size: int, changed_ns: int) -> str:
+    """The stamp of a file; see `shared.files.stamps`.
+
+    If times are stored in whole seconds, a new file can change again and keep its time. So its stamp equals no later one.
+    """
+    now_ns = time.time_ns()
+    may_change_unseen = changed_ns % 10**9 == 0 and abs(now_ns - changed_ns) < _COARSE_NS
+    return f"{size} {changed_ns} {now_ns}" if may_change_unseen else f"{size} {changed_ns}"
+
+
+def stamp_of_object(info: "FileInfo") -> str:
+    """The stamp of an object, in whole seconds: a listing has milliseconds, but the answer for one object has not."""
+    return stamp(info.size, (info.mtime_ns or 0) // 10**9 * 10**9)
 
 
 def settings(scheme: str) -> Settings:
@@ -176,13 +194,16 @@ def explain_errors(uri: Uri, verb: str) -> Iterator[None]:
         yield
     except OSError as error:
         raise explain(uri, verb, error) from None
+    except NotFound as error:  # of a server, with the address that was requested
+        raise NotFound(addresses.redact(str(error), os.fspath(uri))) from None
     finally:
         heartbeat.signs[heartbeat.WAITS] = before
 
 
 def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
     """The error to raise instead of an OSError."""
-    text, name = " ".join(str(error).split()), os.fspath(uri)
+    name = addresses.public(os.fspath(uri))
+    text = " ".join(addresses.redact(str(error), os.fspath(uri)).split())
     if split(uri)[0] in ("s3", "gs") and (isinstance(error, FileNotFoundError) or _MISSING_WORDS.search(text)):
         if _has_no_bucket(name):  # unlike a missing file, a missing bucket says nothing about the data
             return StorageError(f"{name}: there is no such bucket")

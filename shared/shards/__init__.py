@@ -23,7 +23,7 @@ from shared.errors import InputError
 from shared.labels.instances import dynamic_instances
 from shared.labels.motion_words import camera_motion, object_motion
 from shared.old_names import former_names, with_both_names
-from shared.shards.index import FORMAT, INDEX, SCORE, check_paths
+from shared.shards.index import FORMAT, INDEX, SCORE, check_paths, without_secrets
 from shared.shards.members import checksums, decode, is_part, ordered, seal, unseal
 from shared.shards.members import encode as encode  # for callers of this module
 
@@ -41,9 +41,12 @@ because the bytes would have to be copied."""
 MANY_ROWS = 5_000
 """Smaller indexes are read by one thread: several would take longer to start than to read."""
 
+EDIT_PLAN = ".edit/plan.json"
+"""This file is in a folder of shards while clips are taken out of it, or their rows change. Its folder is hidden from listings."""
+
 _FORMAT, _SHA256, _BYTES = b"worldreel.format", b"worldreel.tar_sha256", b"worldreel.tar_bytes"
 _ROW = "row.json"
-_STATED = ("caption", "caption_source", "licence")
+_STATED = ("source", "caption", "caption_source", "licence")
 
 
 def index_row(
@@ -177,6 +180,11 @@ def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) ->
     """
     folder, name = _split_uri(shards_uri)
     if name is None:
+        if files.exists(files.join(folder, EDIT_PLAN)):
+            raise InputError(
+                f"{folder}: is being changed by `worldreel annotate` or `worldreel remove`; "
+                "wait for that command, or repeat it if it was interrupted"
+            )
         index_uris = files.list_files(folder, (".parquet",))
         yield from (_read_table(uri, columns) for uri in index_uris if uri.rpartition("/")[0] == folder)
     elif files.exists(index_uri := _uris(folder, name)[1]):
@@ -198,8 +206,8 @@ def read_clip(root_uri: files.Uri, row: Row, parts: Collection[str] | None = Non
     """Reads the clip of an index row (root: the folder of shards) or of a selection row (root: the folder of the run).
 
     `parts` names slots (`rgb`, `motion`) or single members (`flow.forward`, `motion.dynamic`); None: all. Other members are not
-    read; `decode` says what the clip holds in their place. Caption, licence and embedding are those of the row, where they may
-    have been added or corrected. Raises InputError that names shard, clip and member.
+    read; `decode` says what the clip holds in their place. Source, caption, licence and embedding are those of the row, where
+    they may have been added or corrected. Raises InputError that names shard, clip and member.
     """
     stated = {name: row[name] for name in _STATED if row.get(name) is not None}
     if row.get("embedding"):
@@ -404,7 +412,7 @@ def _to_parquet(table: pa.Table, facts: Mapping[bytes, str]) -> bytes:
 def _read_table(uri: str, columns: Collection[str] | None = None) -> pa.Table:
     file, facts = _open_index(uri)
     try:
-        names = None if columns is None else [*dict.fromkeys([*columns, *former_names(columns)])]
+        names = None if columns is None else [*dict.fromkeys([*columns, *former_names(columns), "source"])]
         table = file.read(names, use_threads=file.metadata.num_rows > MANY_ROWS).replace_schema_metadata()
     except (pa.ArrowException, OSError) as error:
         raise _torn(uri, error) from None
@@ -412,7 +420,7 @@ def _read_table(uri: str, columns: Collection[str] | None = None) -> pa.Table:
     for place, name in enumerate(name for name in INDEX.names if columns is None or name in columns):
         if name not in there:  # the index is older than this column
             table = table.add_column(place, INDEX.field(name), pa.nulls(len(table), INDEX.field(name).type))
-    table = with_both_names(table, INDEX)
+    table = without_secrets(with_both_names(table, INDEX))
     if columns is not None:
         table = table.select([name for name in table.column_names if name in columns])
     return check_paths(table, uri, int(facts[_BYTES]))

@@ -7,6 +7,7 @@ without reading a shard.
 import pyarrow as pa
 
 from shared.errors import InputError
+from shared.files import addresses
 from shared.old_names import FORMER_FIELDS
 
 FORMAT = 1
@@ -55,7 +56,8 @@ INDEX = pa.schema(
         ("clip_id", pa.string()),
         ("status", pa.string()),  # annotated, screened or failed: only annotated clips have parts
         ("reason", pa.string()),  # why it was screened out or failed; empty otherwise
-        ("source", pa.string()),  # uri of the video or scene
+        ("source", pa.string()),  # uri of the video or scene, where it was seen last
+        ("source_sha256", pa.string()),  # of the video's bytes; null for datasets, and in runs of earlier releases
         ("unused", pa.string()),  # what of the source gave no frames, and why; empty if all of it could be read
         ("dataset", pa.string()),  # "video", or the dataset's kind
         ("first_frame", pa.int64()),  # in the source
@@ -89,6 +91,29 @@ INDEX = pa.schema(
 
 _OUTSIDE = r"^/|^$|://|(^|/)\.\.(/|$)|\x00"
 """Matches names that lead out of the folder that they are joined to."""
+
+
+def without_secrets(table: pa.Table) -> pa.Table:
+    """The table with public addresses, in its reasons too. Earlier releases stored addresses with their signatures."""
+    import pyarrow.compute as pc
+
+    if "source" not in table.column_names:
+        return table
+    sources = table["source"]
+    suspects = sources.filter(pc.match_substring_regex(sources, "://.*[?@]"))  # pyright: ignore
+    if all(addresses.public(source) == source for source in suspects.unique().to_pylist()):
+        return table
+    for column in {"source", "reason", "unused", "reasons"} & set(table.column_names):
+        texts = map(_redact, table[column].to_pylist(), sources.to_pylist())
+        place = table.column_names.index(column)
+        table = table.set_column(place, table.field(place), pa.array(texts, table.field(place).type))
+    return table
+
+
+def _redact(value: str | list | None, source: str | None) -> str | list | None:
+    if isinstance(value, list):
+        return [_redact(text, source) for text in value]
+    return addresses.redact(value, source) if value and source else value
 
 
 def check_paths(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.Table:

@@ -16,6 +16,7 @@ from jaxtyping import Float32
 from shared.clip import AnnotatedClip, Cameras, Depth, Flow, Motion, Points, Tracks
 from shared.config.store import Store
 from shared.errors import InputError
+from shared.files import addresses
 from shared.shards import codecs
 from shared.shards.index import FORMAT
 from shared.source_map import SourceMap
@@ -130,7 +131,7 @@ def decode(clip_id: str, members: Mapping[str, bytes]) -> AnnotatedClip:
             id=facts["id"],
             rgb=rgb,
             fps=facts["fps"],
-            source=facts["source"],
+            source=addresses.public(facts["source"]),  # earlier releases stored its signature
             frames=np.array(facts["frames"], np.int64),
             caption=facts["caption"],
             caption_source=facts.get("caption_source", ""),
@@ -188,11 +189,12 @@ def unseal(data: bytes) -> dict[str, Any]:
     return facts
 
 
-def restate(data: bytes, caption: str, licence: str) -> bytes:
-    """Returns a clip's `json` member with its caption and licence replaced."""
+def restate(data: bytes, **stated: str) -> bytes:
+    """Returns a clip's `json` member with another `source`, `caption` or `licence`."""
     facts = unseal(data)
-    written = {"caption_source": ""} if facts.get("caption_source") and caption != facts["caption"] else {}
-    return seal(facts | {"caption": caption, "licence": licence} | written)
+    if facts.get("caption_source") and stated.get("caption", facts["caption"]) != facts["caption"]:
+        stated["caption_source"] = ""
+    return seal(facts | stated)
 
 
 def _canonical(facts: dict[str, Any]) -> bytes:

@@ -4,7 +4,7 @@ This module alone knows its file name and its columns, and reads and writes it. 
 commands and workers that need no selection start faster.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO, Literal
 
@@ -13,7 +13,7 @@ import pyarrow as pa
 from shared import files
 from shared.errors import InputError
 from shared.process import terminal
-from shared.shards.index import PARTS, WORDS
+from shared.shards.index import PARTS, WORDS, without_secrets
 
 SELECTION = pa.schema(
     [
@@ -79,7 +79,7 @@ def read_selection(out: str | Path, columns: list[str] | None = None) -> pa.Tabl
     if not has_selection(out):
         return None
     with files.open_input(selection_uri(out)) as file:
-        return parquet.read_table(file, columns=columns or SELECTION.names)
+        return without_secrets(parquet.read_table(file, columns=columns or SELECTION.names))
 
 
 def iter_selection(out: str, columns: Sequence[str]) -> Iterator[list[dict[str, Any]]]:
@@ -88,7 +88,7 @@ def iter_selection(out: str, columns: Sequence[str]) -> Iterator[list[dict[str, 
 
     with files.open_input(selection_uri(out)) as file:
         for batch in parquet.ParquetFile(file).iter_batches(1000, columns=columns):
-            yield batch.to_pylist()
+            yield without_secrets(pa.Table.from_batches([batch])).to_pylist()
 
 
 def find_selected(out: str, clip_id: str) -> dict[str, Any] | None:
@@ -126,3 +126,36 @@ def write_selection(
                 writer.write_table(table.select(schema.names).cast(schema), row_group_size=row_group)
 
     files.write_whole(selection_uri(out), write)
+
+
+def drop_clips(out: str, clip_ids: Collection[str]) -> None:
+    """Takes these clips out of a run's selection, if it has one."""
+    import pyarrow.compute as pc
+
+    dropped = pa.array(list(clip_ids), pa.string())
+    _rewrite(out, lambda table: table.filter(~pc.field("clip_id").isin(dropped)))
+
+
+def update_parts(out: str, parts: Mapping[str, Mapping[str, Any]]) -> None:
+    """Gives the selection the offsets of tars that were rewritten. `parts` has them by the name of the tar, then by clip."""
+
+    def update(table: pa.Table) -> pa.Table:
+        of_tars = [parts.get((shard or "").rpartition("/")[2], {}) for shard in table["shard"].to_pylist()]
+        if not any(of_tars):
+            return table
+        rows = zip(of_tars, table["clip_id"].to_pylist(), table["parts"].to_pylist())
+        column = pa.array([of_tar.get(clip_id, before) for of_tar, clip_id, before in rows], PARTS)
+        return table.set_column(table.column_names.index("parts"), "parts", column)
+
+    _rewrite(out, update)
+
+
+def _rewrite(out: str, change: Callable[[pa.Table], pa.Table]) -> None:
+    """Changes each row group of the selection, and keeps its columns and metadata."""
+    from pyarrow import parquet
+
+    if has_selection(out):
+        with files.open_input(selection_uri(out)) as file:
+            before = parquet.ParquetFile(file)
+            groups = (before.read_row_group(group, use_threads=False) for group in range(before.num_row_groups))
+            write_selection(out, filter(len, map(change, groups)), before.schema_arrow)

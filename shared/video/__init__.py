@@ -16,6 +16,8 @@ from jaxtyping import Float64, Int64, UInt8
 
 from shared import files
 from shared.errors import InputError
+from shared.files import addresses
+from shared.process import heartbeat
 from shared.video import frame_folder
 
 if TYPE_CHECKING:
@@ -124,6 +126,7 @@ def probe(
     """
     from shared.video import decoding
 
+    uri = addresses.remember(uri)
     if is_frame_folder(uri):
         return replace(_probe_folder(uri, known_as or uri, folder_fps), licence=licence, caption=caption)
     facts = decoding.inspect(uri)
@@ -152,6 +155,18 @@ def probe(
         video = replace(video, pts=pts, time_base=time_base)
     missing = max((facts.promised_seconds or 0.0) - facts.actual_seconds, 0.0)
     return replace(video, stated_seconds=_duration(video) + missing)
+
+
+def hash_content(uri: str) -> str:
+    """The SHA-256 of a video's file, or of the frames of a folder one after the other. A copy has the same hash."""
+    is_folder = is_frame_folder(uri)
+    digest = hashlib.sha256()
+    for part in [files.join(uri, name) for name in frame_folder.list_frames(uri)] if is_folder else [uri]:
+        with files.explain_errors(part, "read"), files.open_input(part) as file:
+            while block := file.read(files.READ_AHEAD_BYTES):
+                digest.update(block)
+                heartbeat.move_on()
+    return digest.hexdigest()
 
 
 def _probe_folder(uri: str, known_as: str, fps: float) -> Video:

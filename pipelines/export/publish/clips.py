@@ -10,13 +10,14 @@ import cv2
 import numpy as np
 
 from pipelines.curate.kept import ALL_CLIPS, ClipFilter, Row, why_none
+from pipelines.engine import journal
 from pipelines.export.publish import data_card, hub
 from pipelines.export.publish.data_card import Codec, Published
 from shared import files, read_member, shards
 from shared.errors import InputError
 from shared.labels import visualize
 from shared.shards.index import INDEX
-from shared.shards.members import restate
+from shared.shards.members import restate, unseal
 
 CLIPS_PER_SHARD = 256
 PREVIEWS = 6
@@ -55,6 +56,7 @@ def publish(
     folder = _staging_folder(out, repository) if repository else dest
     if repository:
         hub.create(repository, "dataset", private=private)
+    journal.record(files.absolute(out), "published", to=files.absolute(dest))
     for name, labels in published.tables.items():
         rows = which.rows(out, Counter())
         _write_table(out, folder, name, (row for row in rows if data_card.labels(row) == labels), codec)
@@ -75,14 +77,22 @@ def _write_table(out: str, folder: str, name: str, rows: Iterator[Row], codec: s
     for number in itertools.count():
         group = list(itertools.islice(rows, CLIPS_PER_SHARD))
         shard = f"{name}-{number:06d}"
+        there = []
         if shards.is_committed(target, shard):
-            ids = shards.read_index(files.join(target, f"{shard}.tar"))["clip_id"].to_pylist()
-            if ids != [row["clip_id"] for row in group]:
+            there = shards.read_index(files.join(target, f"{shard}.tar")).to_pylist()
+            if [row["clip_id"] for row in there] != [row["clip_id"] for row in group]:
                 raise _other_clips(folder)
-        elif group:
+        if group and (not there or any(_has_secret(target, row) for row in there)):
             shards.write_shard(target, shard, (_item(out, row, codec) for row in group), names=_NAMES)
         if not group:
             return
+
+
+def _has_secret(folder: str, row: Row) -> bool:
+    """Whether an earlier release published this clip with a signed address."""
+    return (
+        files.is_web(row["source"]) and unseal(shards.read_members(folder, row, ())["json"])["source"] != row["source"]
+    )
 
 
 def _other_clips(folder: str) -> InputError:
@@ -91,7 +101,8 @@ def _other_clips(folder: str) -> InputError:
 
 def _item(out: str, row: Row, codec: str) -> tuple[str, dict[str, bytes], Row]:
     members = shards.read_members(shards.folder_of(out), row)
-    members["json"] = restate(members["json"], row["caption"] or "", row["licence"] or "")  # the index may be corrected
+    stated = {name: row[name] or "" for name in ("source", "caption", "licence")}
+    members["json"] = restate(members["json"], **stated)  # the index may be corrected, and is read without secrets
     if codec == "plain":
         members = shards.encode(shards.decode(row["clip_id"], members), shards.Store(codec="plain"))
     names = ("clip_id", "source", "caption", "licence", "dataset", "fps", "num_frames", "height", "width")

@@ -151,3 +151,27 @@ def test_long_listings_are_written_piece_by_piece(
     monkeypatch.setattr(manifest, "FILE_VIDEOS", 2)
     assert _shards(tmp_path / "out", folder) == [("run-000000", ["a.MOV", "b.mp4"]), ("run-000001", ["c.webm"])]
     assert len(list((tmp_path / "out" / "manifest").iterdir())) == 2
+
+
+def test_own_output_inside_the_source_is_not_footage(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    ours = ["out/report/clips/a.mp4", "out/selection.parquet", "one/transforms.json", "one/depth_exr/0.exr"]
+    ours += ["x/export.json", "x/exported/a.json", "x/rgb/a.mp4", "run/recipe.yaml", "run/metrics.jsonl", "run/p/1.mp4"]
+    ours += [f"{folder}/images/{number}.png" for folder in ("x/a", "one") for number in (0, 1)]
+    theirs = ["a.mp4", "other/export.json", "other/report/b.mp4", "out/c.mp4"]
+    for name in ours + theirs:
+        files.write_whole(tmp_path / name, b"")
+    for source in (tmp_path, tmp_path / "**/*.mp4"):
+        found = [entry.uri.removeprefix(f"{tmp_path}/") for entry in sources.entries(str(source))]
+        assert found == ["a.mp4", "other/report/b.mp4", "out/c.mp4"]
+    assert f"{tmp_path}/x: is an export of worldreel, and is left out" in capsys.readouterr().err
+    assert f"{tmp_path}/x/rgb/a.mp4" in [entry.uri for entry in sources.entries(str(tmp_path / "x"))]
+
+
+def test_a_video_that_the_list_of_its_folder_names_counts_once(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for name in "abc":
+        (tmp_path / f"{name}.mp4").touch()
+    (tmp_path / "metadata.csv").write_text("file_name,caption\na.mp4,A dog\nb.mp4,A cat\n")
+    sources.check(sources.Listing(str(tmp_path)), writes_captions=False)
+    assert "2 captions for 3 videos" in capsys.readouterr().err

@@ -1,4 +1,7 @@
-"""Recognizes videos, and scenes of datasets, that were moved to another folder after they were annotated."""
+"""Recognizes videos, and scenes of datasets, that were moved to another folder, if the run has no hash of them.
+
+That holds for datasets, and for videos that earlier releases labeled. The IDs of their clips serve as proof.
+"""
 
 import itertools
 from collections import Counter
@@ -9,6 +12,7 @@ from typing import Any
 from annotate.datasets.dataset import Dataset
 from annotate.ingest import cut as cutting
 from annotate.ingest.cut import Cut
+from pipelines.maintain.stored import Recorded
 from pipelines.sources import datasets
 from pipelines.sources.lists import Entry
 from shared import files, video
@@ -38,33 +42,37 @@ class Move:
 
 def find(
     unknown: list[str],
-    known: Iterable[tuple[int, Entry]],
-    find_clip: Callable[[int, Entry], dict[str, Any] | None],
-    recipe: dict[str, Any],
+    known: Iterable[Recorded],
+    find_clip: Callable[[Recorded], dict[str, Any] | None],
+    recipes: list[dict[str, Any]],
 ) -> Move | None:
     """Looks for earlier videos with the names of unknown ones.
 
-    `known` has the videos of a manifest with their shards, `find_clip` gives the `json` member of one of their clips, and `recipe`
-    is the recipe of the run.
+    `find_clip` gives the `json` member of one of a known video's clips, and `recipes` are those of the runs in OUT.
     """
     by_name = _by_name(unknown)
     depth = next(iter(by_name)).count("/")
-    pairs = ((shard, entry, by_name[name]) for shard, entry in known if (name := _end(entry.uri, depth)) in by_name)
+    pairs = ((each, by_name[name]) for each in known if (name := _end(each.entry.uri, depth)) in by_name)
     same_name = list(itertools.islice(pairs, _MAX_SAME_NAME))
     if not same_name:
         return None
-    (before, now), _ = Counter(_folders(entry.uri, uri) for _, entry, uri in same_name).most_common(1)[0]
-    moved = [pair for pair in same_name if _folders(pair[1].uri, pair[2]) == (before, now)]
-    if files.exists(moved[0][1].uri):
+    (before, now), _ = Counter(folders(each.entry.uri, uri) for each, uri in same_name).most_common(1)[0]
+    moved = [(each, uri) for each, uri in same_name if folders(each.entry.uri, uri) == (before, now)]
+    if files.exists(moved[0][0].entry.uri):
         return None
-    clips = ((find_clip(shard, entry), entry, uri) for shard, entry, uri in moved)
+    clips = ((find_clip(each), each.entry, uri) for each, uri in moved)
     compared = itertools.islice(((clip, entry, uri) for clip, entry, uri in clips if clip is not None), _COMPARED)
-    proofs = [_is_from(clip, entry, uri, recipe) for clip, entry, uri in compared]
+    proofs = [is_from(clip, entry, uri, recipes) for clip, entry, uri in compared]
     return Move(before=before, now=now, is_proven=bool(proofs) and all(proofs))
 
 
-def _is_from(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any]) -> bool:
-    """Whether the video or scene at this uri would give the clip: its id is a hash of what is cut, and how."""
+def is_from(clip: dict[str, Any], entry: Entry, uri: str, recipes: list[dict[str, Any]]) -> bool:
+    """Whether the video or scene at this URI would give the clip under one of the recipes."""
+    return any(_has_id(clip, entry, uri, recipe) for recipe in recipes)
+
+
+def _has_id(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any]) -> bool:
+    """The ID of a clip is a hash of what is cut, and how."""
     cut, known_as = Cut.model_validate(recipe["cut"]), entry.known_as or entry.uri
     dataset = datasets.with_options(entry.dataset, recipe.get("source"))
     try:
@@ -90,7 +98,7 @@ def _end(uri: str, folders: int) -> str:
     return "/".join(uri.split("/")[-1 - folders :])
 
 
-def _folders(before: str, now: str) -> tuple[str, str]:
+def folders(before: str, now: str) -> tuple[str, str]:
     """Both uris without the name and the folders at their end that they share."""
     parts, other = before.split("/"), now.split("/")
     while parts and other and parts[-1] == other[-1]:

@@ -160,7 +160,9 @@ def test_other_videos_of_the_same_names_are_new(
     for seed, name in enumerate("ab"):
         quick.video(tmp_path / "other" / f"{name}.mp4", seed + 5)
     assert run_annotate(tmp_path / "other", out).annotated == 8
-    assert f"other: has videos with the same names as those in {tmp_path}; no clip" in capsys.readouterr().err
+    said = capsys.readouterr().err
+    assert "other: 2 new videos" in said
+    assert f"other: 2 videos missing ({tmp_path}/a.mp4, {tmp_path}/b.mp4)" in said
 
 
 def captions_in_tars(folder: Path) -> list[str]:

@@ -1,0 +1,373 @@
+"""Compares a run with its source, and brings it up to date. A video is read only if its stamp or its place is new.
+
+* A video with the same bytes keeps its clips, wherever it is now. Its index rows get its place, caption, licence and scores.
+* A video with other bytes leaves the run with its clips, and is then labeled as a new one.
+* A video that is missing keeps its clips.
+"""
+
+import functools
+import itertools
+import sys
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field, replace
+
+from pipelines import upgrade
+from pipelines.engine.progress import number
+from pipelines.maintain import moves
+from pipelines.maintain.edit import Edit
+from pipelines.maintain.hashes import READERS, Hashes
+from pipelines.maintain.removed import Removed
+from pipelines.maintain.stored import Recorded, Stored
+from pipelines.sources import Entry, Listing
+from pipelines.sources.lists import with_stamps
+from shared import files
+from shared.files import stamps
+from shared.process import terminal
+from shared.shards.selection import has_selection
+
+MISSING = "missing.txt"
+"""This file in OUT names the videos that the last listing lacked."""
+_NAMED = 3
+"""A message names at most this many videos."""
+_MAX_PAIRS = 100
+"""Videos without hash and size are compared with each new file if that makes at most this many pairs. Each pair reads a file."""
+
+
+@dataclass(kw_only=True)
+class Changes:
+    """How the source differed from the run. Lists hold URIs."""
+
+    num_new: int = 0
+    changed: list[str] = field(default_factory=list)
+    moved: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """How many videos were moved from one place to another."""
+    missing: list[str] = field(default_factory=list)
+    withdrawn: list[str] = field(default_factory=list)
+    """Videos that were deleted before they gave a clip."""
+    unreachable: list[str] = field(default_factory=list)
+    corrected: list[str] = field(default_factory=list)
+    other_cameras: list[str] = field(default_factory=list)
+    copies: list[Entry] = field(default_factory=list)
+    removed: list[Entry] = field(default_factory=list)
+    unproven: moves.Move | None = None
+
+    def without_left_out(self, entries: Iterator[Entry]) -> Iterator[Entry]:
+        """The entries that are neither copies of labeled videos nor removed."""
+        left_out = {entry.key for entry in (*self.copies, *self.removed)}
+        return (entry for entry in entries if entry.key not in left_out)
+
+    def lines(self, source: str, out: str) -> Iterator[str]:
+        """A sentence for each kind of change."""
+        remove = terminal.command("worldreel", "remove", out, "--list", files.join(out, MISSING))
+        by_kind = {
+            "changed since labeling{}; the old clips are removed": self.changed,
+            "missing{}; the clips are kept": self.missing,
+            "deleted before labeling{}": self.withdrawn,
+            "out of reach, and not checked for changes{}; the clips are kept": self.unreachable,
+            "not labeled again, because the run has the same bytes from another file{}": _uris(self.copies),
+            "removed earlier, and left out{}": _uris(self.removed),
+        }
+        if self.num_new:
+            yield f"{source}: {number(self.num_new, 'new video')}"
+        for sentence, uris in by_kind.items():
+            if uris:
+                advice = f", unless you run `{remove}`" if uris is self.missing else ""
+                yield f"{source}: {number(len(uris), 'video')} {sentence.format(_examples(uris))}{advice}"
+        for (before, now), count in self.moved.most_common(_NAMED):
+            yield f"{now}: {number(count, 'video')} moved here from {before}; their clips are kept"
+        if more := sum(count for _, count in self.moved.most_common()[_NAMED:]):
+            yield f"{source}: {number(more, 'more video')} moved; their clips are kept"
+        if self.unproven is not None:
+            same = f"has videos with the same names as those in {self.unproven.before}"
+            yield f"{self.unproven.now}: {same}; no clip proves a match, so they count as new"
+        if self.corrected:
+            yield f"{source}: updated the captions, licences or scores of {number(len(self.corrected), 'video')}"
+        if self.other_cameras:
+            changed = f"gives other intrinsics or another fps for {number(len(self.other_cameras), 'video')}"
+            advice = "this run keeps the old values; annotate into a new folder to use the new ones"
+            yield f"{source}: {changed} than when they were listed: {advice}"
+        if (self.changed or self.moved or self.corrected) and has_selection(out):
+            yield f"{out}: its selection is out of date; run `worldreel curate` again"
+
+
+def follow(listing: Listing, out: str) -> Changes:
+    """Brings the run in OUT up to date with its source, and says what changed. Call it with OUT locked."""
+    stored = Stored(out)
+    try:
+        entries = iter(listing)
+    except files.NotFound:  # the run refuses it itself, if anything is left to do
+        return Changes()
+    if not stored.runs:
+        return Changes()
+    changes = _Comparison(stored).apply(with_stamps(entries))
+    if changes.missing:
+        names = "".join(f"{uri}\n" for uri in dict.fromkeys(changes.missing))
+        files.write_whole(files.join(out, MISSING), names.encode(errors="surrogateescape"))
+    else:
+        files.remove(files.join(out, MISSING))
+    for line in changes.lines(listing.source, out):
+        print(terminal.plain(line), file=sys.stderr)
+    return changes
+
+
+def find_irreplaceable(stored: Stored, videos: Iterable[Recorded]) -> Recorded | None:
+    """One of these videos that has annotated clips and cannot be read any more. Cutting it again would lose them."""
+    videos, reader = (video for video in videos if video.entry.dataset == "video"), stamps.Reader()
+    while group := list(itertools.islice(videos, 1000)):
+        for video, stamp in zip(group, reader.read([video.entry.signed or video.entry.uri for video in group])):
+            is_gone = stamp in (stamps.ABSENT, stamps.UNREACHABLE)
+            if is_gone and any(row["status"] == "annotated" for row in stored.rows(video)):
+                return video
+    return None
+
+
+class _Comparison:
+    """Memory holds two numbers for each video, and the entries of those that differ."""
+
+    def __init__(self, stored: Stored) -> None:
+        self._stored, self._edit, self._changes = stored, Edit(stored), Changes()
+        self._hashes = Hashes(stored.out)
+        self._removed = Removed(stored.out)
+        self._sizes: set[tuple[int | None, str]] = set()
+        """The size and the tag of each video of the run."""
+        self._is_finished = True
+        """Whether all shards are committed."""
+        self._listed: dict[str, Entry] = {}
+        """What the source says of the known videos that differ, by key."""
+        self._unknown: list[Entry] = []
+        """The entries at new places that may be known videos."""
+
+    def apply(self, entries: Iterator[Entry]) -> Changes:
+        differing = self._find_differences(entries)
+        self._add_moves_by_name([video for video in differing if self._is_gone(video)])
+        gone = [video for video in differing if self._is_gone(video)]
+        present = [video for video in differing if not self._is_gone(video)]
+        with ThreadPoolExecutor(READERS) as readers:
+            verdicts = list(readers.map(self._has_same_bytes, present))
+        replaced = [video for video, is_same in zip(present, verdicts) if is_same is False]
+        for video, is_same in zip(present, verdicts):
+            now = self._listed[video.entry.key]
+            if is_same is None:
+                self._changes.unreachable.append(now.uri)
+                self._keep(video, replace(now, stamp=video.entry.stamp))
+            elif is_same:
+                self._keep(video, now)
+        moved = self._match([*self._unknown, *(self._listed[video.entry.key] for video in replaced)], gone + replaced)
+        for video, entry in moved.items():
+            self._keep(video, entry)
+        for video in replaced:
+            if video not in moved:
+                self._changes.changed.append(video.entry.uri)
+                self._edit.drop_video(video)
+        for video in gone:
+            if video not in moved:
+                self._keep_missing(video)
+        self._edit.apply()
+        self._sort_out_new(replaced, moved)
+        return self._changes
+
+    def _find_differences(self, entries: Iterator[Entry]) -> list[Recorded]:
+        """The videos of the run of which the source says something else now, or nothing."""
+        recorded: dict[int, int] = {}
+        shards: set[int] = set()
+        for video in self._stored.videos():
+            recorded[hash(video.entry.key)] = _fingerprint(video.entry)
+            self._sizes.add(_size(video.entry))
+            shards.add(video.shard)
+        self._is_finished = all(map(self._stored.indexes, shards))
+        has_no_sizes = any(size is None for size, _ in self._sizes)
+        is_same: dict[int, bool] = {}
+        for entry in entries:
+            if (key := hash(entry.key)) in is_same:  # the first entry counts, as in the manifest
+                continue
+            is_same[key] = recorded.get(key) == _fingerprint(entry)
+            if key not in recorded:
+                self._changes.num_new += 1
+                if has_no_sizes or _size(entry) in self._sizes or self._may_be_removed(entry):
+                    self._unknown.append(entry)
+            elif not is_same[key]:
+                self._listed[entry.key] = entry
+        if sum(is_same.values()) == len(recorded):
+            return []
+        return [video for video in self._stored.videos() if not is_same.get(hash(video.entry.key))]
+
+    def _is_gone(self, video: Recorded) -> bool:
+        now = self._listed.get(video.entry.key)
+        return now is None or now.stamp == stamps.ABSENT
+
+    def _add_moves_by_name(self, gone: list[Recorded]) -> None:
+        """Finds the new folder of videos that have no stamp, so that they are compared like those that stayed."""
+        without_stamp = [video for video in gone if not video.entry.stamp]
+        if not without_stamp or not self._unknown:
+            return
+        move = moves.find(
+            [entry.uri for entry in self._unknown], without_stamp, self._stored.find_clip, self._stored.recipes
+        )
+        if move is None or not move.is_proven:
+            self._changes.unproven = move
+            return
+        keys, unknown = {video.entry.key for video in without_stamp}, []
+        for entry in self._unknown:
+            if (key := replace(entry, uri=move.uri_before(entry.uri)).key) in keys:
+                self._listed[key] = entry
+                self._changes.num_new -= 1
+            else:
+                unknown.append(entry)
+        self._unknown = unknown
+
+    def _has_same_bytes(self, video: Recorded) -> bool | None:
+        """Whether the file is the one that was labeled; None if it cannot be read."""
+        before, now = video.entry, self._listed[video.entry.key]
+        if now.stamp == stamps.UNREACHABLE:
+            return None
+        if now.stamp == before.stamp:
+            return True
+        if not before.stamp and now.uri == before.uri and stamps.is_older(now.stamp, self._started):
+            return True
+        if labeled := self._stored.sha256(video):
+            return None if (sha256 := self._hashes.read(now)) is None else sha256 == labeled
+        if clip := self._stored.find_clip(video):
+            return moves.is_from(clip, before, now.uri, self._stored.recipes)
+        return not before.stamp or not self._stored.indexes(video.shard)  # no clip depends on it
+
+    @functools.cached_property
+    def _started(self) -> float:
+        return upgrade.start_time(self._stored.out)
+
+    def _match(self, arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recorded, Entry]:
+        """Pairs videos that left their place with the files that have their bytes. The cheapest proof comes first."""
+        moved: dict[Recorded, Entry] = {}
+        for pair in (_pair_by_stamp, self._pair_by_hash, self._pair_by_clips):
+            taken = {entry.key for entry in moved.values()}
+            files_left = [entry for entry in arrivals if entry.key not in taken and stamps.size(entry.stamp)]
+            moved |= pair(files_left, [video for video in vacated if video not in moved])
+        return moved
+
+    def _pair_by_hash(self, arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recorded, Entry]:
+        by_hash: dict[tuple[str | None, str], list[Recorded]] = defaultdict(list)
+        sizes = set(map(_size, arrivals))
+        for video in vacated:
+            if _size(video.entry) in sizes and (sha256 := self._stored.sha256(video)):
+                by_hash[sha256, video.entry.tag].append(video)
+        sizes = {_size(video.entry) for videos in by_hash.values() for video in videos}
+        candidates = [entry for entry in arrivals if _size(entry) in sizes]
+        hashed = zip(candidates, self._hashes.read_all(candidates))
+        return {by_hash[sha256, entry.tag].pop(0): entry for entry, sha256 in hashed if by_hash[sha256, entry.tag]}
+
+    def _pair_by_clips(self, arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recorded, Entry]:
+        """Earlier releases stored no hash. Their videos have a size only if this release has listed them once."""
+        by_size: dict[tuple[int | None, str], list[Entry]] = defaultdict(list)
+        for entry in arrivals:
+            by_size[_size(entry)].append(entry)
+        are_few = len(arrivals) * sum(not video.entry.stamp for video in vacated) <= _MAX_PAIRS
+        moved: dict[Recorded, Entry] = {}
+        taken: set[str] = set()
+        for video in vacated:
+            before = video.entry
+            candidates = arrivals if are_few and not before.stamp else by_size[_size(before)]
+            if not candidates or before.dataset != "video" or self._stored.sha256(video):
+                continue
+            clip = self._stored.find_clip(video)
+            for entry in (entry for entry in candidates if entry.tag == before.tag and entry.key not in taken):
+                if clip is not None and moves.is_from(clip, before, entry.uri, self._stored.recipes):
+                    moved[video] = entry
+                    taken.add(entry.key)
+                    break
+        return moved
+
+    def _sort_out_new(self, replaced: list[Recorded], moved: dict[Recorded, Entry]) -> None:
+        """Finds the removed videos and the copies among the files that no video of the run has moved to."""
+        changes, taken = self._changes, {entry.key for entry in moved.values()}
+        successors = [self._listed[video.entry.key] for video in replaced]
+        suspects = [
+            each for each in (*self._unknown, *successors) if each.key not in taken and self._may_be_removed(each)
+        ]
+        hashed = zip(suspects, self._hashes.read_all(suspects))
+        changes.removed = [entry for entry, sha256 in hashed if self._removed.has_video(entry.uri, sha256)]
+        taken |= {entry.key for entry in changes.removed}
+        changes.copies = self._find_copies([entry for entry in self._unknown if entry.key not in taken])
+        changes.num_new -= len(changes.copies) + sum(entry.key in taken for entry in self._unknown)
+        changes.num_new += sum(video in moved and now.key not in taken for video, now in zip(replaced, successors))
+        self._hashes.save([*changes.copies, *changes.removed])
+
+    def _find_copies(self, entries: list[Entry]) -> list[Entry]:
+        """The new files that have the bytes of a video which stays in the run.
+
+        An interrupted run takes no new file for a copy, because it would have labeled it without the interruption.
+        """
+        entries = [entry for entry in entries if self._is_finished or self._hashes.was_left_out(entry)]
+        sizes = {_size(entry) for entry in entries if stamps.size(entry.stamp)}
+        if not sizes:
+            return []
+        stored = Stored(self._stored.out)  # as it is after the edit
+        known = [video for video in stored.videos() if _size(video.entry) in sizes]
+        labeled = {(stored.sha256(each) or self._hashes.read(each.entry), _how_to_read(each.entry)) for each in known}
+        sizes = {_size(video.entry) for video in known}
+        candidates = [entry for entry in entries if _size(entry) in sizes]
+        hashed = zip(candidates, self._hashes.read_all(candidates))
+        return [entry for entry, sha256 in hashed if sha256 and (sha256, _how_to_read(entry)) in labeled]
+
+    def _may_be_removed(self, entry: Entry) -> bool:
+        return entry.uri in self._removed.places or stamps.size(entry.stamp) in self._removed.sizes
+
+    def _keep(self, video: Recorded, now: Entry) -> None:
+        before = video.entry
+        if now.uri != before.uri:
+            self._changes.moved[moves.folders(before.uri, now.uri)] += 1
+        if now.stated != before.stated:
+            self._changes.corrected.append(now.uri)
+        if (now.camera, now.fps) != (before.camera, before.fps):
+            self._changes.other_cameras.append(now.uri)
+        first_place = before.known_as or before.uri
+        now = replace(now, known_as="" if now.uri == first_place else first_place, camera=before.camera, fps=before.fps)
+        if now != before or now.stamp != before.stamp:
+            self._edit.update(video, now)
+
+    def _keep_missing(self, video: Recorded) -> None:
+        """Its row in a list may still correct it. If it is deleted before it gave a clip, the run forgets it."""
+        before, listed = video.entry, self._listed.get(video.entry.key)
+        is_untouched = not self._stored.indexes(video.shard) and not self._stored.rows(video)
+        if listed is not None:
+            self._keep(video, replace(listed, stamp=before.stamp))
+        elif is_untouched and before.dataset == "video" and stamps.read(before.uri) == stamps.ABSENT:
+            self._changes.withdrawn.append(before.uri)
+            self._edit.drop_video(video)
+            return
+        self._changes.missing.append(before.uri)
+
+
+def _fingerprint(entry: Entry) -> int:
+    """A hash of everything that the source says of a video."""
+    return hash((entry.stamp, entry.signed, entry.caption, entry.licence, repr(entry.scores), _how_to_read(entry)))
+
+
+def _how_to_read(entry: Entry) -> tuple[str, str, float | None]:
+    return entry.tag, repr(entry.camera), entry.fps
+
+
+def _size(entry: Entry) -> tuple[int | None, str]:
+    """Only entries with the same size and time range can be the same work."""
+    return stamps.size(entry.stamp), entry.tag
+
+
+def _pair_by_stamp(arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recorded, Entry]:
+    """A file on a disk keeps its name and its stamp if a folder above it is renamed. Times in whole seconds prove nothing."""
+
+    def identify(entry: Entry) -> tuple[str, str, str]:
+        return entry.uri.rpartition("/")[2], entry.stamp, entry.tag
+
+    by_stamp = {identify(video.entry): video for video in vacated}
+    exact = (entry for entry in arrivals if "://" not in entry.uri and not entry.stamp.endswith("0" * 9))
+    return {by_stamp.pop(identify(entry)): entry for entry in exact if identify(entry) in by_stamp}
+
+
+def _uris(entries: list[Entry]) -> list[str]:
+    return [entry.uri for entry in entries]
+
+
+def _examples(uris: list[str]) -> str:
+    distinct = list(dict.fromkeys(uris))
+    more = f" and {len(distinct) - _NAMED} more" if len(distinct) > _NAMED else ""
+    return f" ({', '.join(map(files.printable, distinct[:_NAMED]))}{more})"

@@ -1,0 +1,173 @@
+"""`worldreel remove`: takes videos and clips out of a run for good."""
+
+import os
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, field
+
+from pipelines import upgrade
+from pipelines.engine import journal, packing
+from pipelines.engine.progress import Progress, number
+from pipelines.maintain import edit
+from pipelines.maintain.hashes import Hashes
+from pipelines.maintain.removed import Removal, Removed, hash_cut
+from pipelines.maintain.stored import Recorded, Row, Stored
+from pipelines.sources import Entry
+from pipelines.sources.lists import with_stamps
+from shared import files, shards
+from shared.errors import InputError
+from shared.files import addresses, stamps
+from shared.files.lock import Lock
+from shared.process import terminal
+from shared.shards.selection import has_selection
+
+
+@dataclass(kw_only=True)
+class _Found:
+    """What the names of a command stand for."""
+
+    videos: list[Recorded] = field(default_factory=list)
+    clips: list[tuple[Recorded, Row]] = field(default_factory=list)
+    """Single clips, each with its video."""
+    names: set[str] = field(default_factory=set)
+    """The names that stand for something."""
+
+
+def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, dry_run: bool = False) -> None:
+    """Removes videos (by path or address) and clips (by ID) from the run in OUT, and prints what it did and what it cannot reach.
+
+    `listed` is a text with a name on each line. Raises InputError, and removes nothing, if the run never had one of the names.
+    """
+    out = files.absolute(out)
+    names = [addresses.remember(name) for name in (*names, *(_read_names(listed) if listed else ()))]
+    if not names:
+        raise InputError(f"{listed or out}: nothing to remove is named, expected videos or the IDs of clips")
+    if not files.exists(files.join(out, "recipe.yaml")):
+        raise InputError(f"{out}: holds no run of worldreel annotate")
+    with Lock(out):
+        upgrade.upgrade_run(out)
+        edit.finish(out)
+        stored = Stored(out)
+        found = _find(stored, names)
+        earlier = _removed_earlier(out, [name for name in names if name not in found.names])
+        rows = [*(row for video in found.videos for row in stored.rows(video)), *(row for _, row in found.clips)]
+        num_clips = len({row["clip_id"] for row in rows if row["status"] == "annotated"})
+        videos = list(dict.fromkeys(video.entry.uri for video in found.videos))
+        if not dry_run:
+            _remove_staged(out, {row["clip_id"] for row in rows})
+            _plan(stored, found).apply()
+            _count_again(out)
+            journal.record(out, "removed", videos=len(videos), clips=num_clips)
+    counts = f"{number(len(videos), 'video')} and {number(num_clips, 'clip')}"
+    lines = [f"{out}: {counts} {'would be removed' if dry_run else 'removed'}", *(f"  {uri}" for uri in videos[:20])]
+    if earlier:
+        lines.append(f"{number(earlier, 'name')} had been removed before.")
+    if has_selection(out) and not dry_run:
+        lines.append(f"Run `{terminal.command('worldreel', 'curate', out)}` to renew the weights and the report.")
+    print("\n".join(map(terminal.plain, [*lines, *_out_of_reach(out)])))
+
+
+def _read_names(uri: str) -> list[str]:
+    lines = (line.strip() for line in files.read_bytes(uri).removeprefix(b"\xef\xbb\xbf").splitlines())
+    return [os.fsdecode(line) for line in lines if line]
+
+
+def _find(stored: Stored, names: list[str]) -> _Found:
+    """The videos and clips with these names, and the videos that have the same bytes as a named one."""
+    found, by_place, clip_ids = _Found(), {files.absolute(name): name for name in names}, set(names)
+    for video in stored.videos():
+        if name := by_place.get(files.absolute(video.entry.uri)):
+            found.videos.append(video)
+            found.names.add(name)
+    places, sizes = {video.entry.uri for video in found.videos}, {_size(video.entry) for video in found.videos}
+    contents, has_clip_ids = set(map(stored.sha256, found.videos)) - {None}, bool(clip_ids - found.names)
+    for video in stored.videos():
+        if video.entry.uri not in places and _size(video.entry) in sizes and stored.sha256(video) in contents:
+            found.videos.append(video)
+        for row in stored.rows(video) if has_clip_ids else ():
+            if row["clip_id"] in clip_ids:
+                found.names.add(row["clip_id"])
+                if row["first_frame"] is None:  # the row of a video that could not be cut
+                    found.videos.append(video)
+                else:
+                    found.clips.append((video, row))
+    return found
+
+
+def _removed_earlier(out: str, names: list[str]) -> int:
+    """Counts names that the run no longer has. Raises InputError for one that it never had."""
+    removed = Removed(out)
+    clip_ids = {clip_id for removal in removed.all for clip_id in (removal.clip, *removal.clips)}
+    places = set(map(files.absolute, removed.places))
+    for name in names:
+        if name not in clip_ids and files.absolute(name) not in places:
+            listing = terminal.command("worldreel", "clips", out)
+            raise InputError(
+                f"{name}: is neither a video nor a clip of {out}, so nothing was removed; `{listing}` lists both"
+            )
+    return len(names)
+
+
+def _plan(stored: Stored, found: _Found) -> edit.Edit:
+    plan, hashes = edit.Edit(stored), Hashes(stored.out)
+    for video in (*found.videos, *(video for video, _ in found.clips)):
+        addresses.remember(video.entry.signed)
+    places = (Entry(uri=video.entry.uri, dataset=video.entry.dataset) for video in found.videos)
+    for video, now in zip(found.videos, with_stamps(places)):
+        plan.drop_video(video)
+        labeled = stored.sha256(video)
+        contents = {labeled: _size(video.entry)} if labeled else {}
+        if (not labeled or now.stamp != video.entry.stamp) and _size(now) is not None and (sha256 := hashes.read(now)):
+            contents[sha256] = _size(now)  # whoever names a file means what is in it now, too
+        clips = tuple(row["clip_id"] for row in stored.rows(video))
+        for sha256, size in (contents or {None: None}).items():
+            plan.remember(Removal(video=now.uri, sha256=sha256, size=size, clips=clips))
+    for video, row in found.clips:
+        cut = hash_cut(stored.recipes[0]["cut"])
+        plan.drop_clips(video, [row["clip_id"]])
+        frames = {name: row[name] for name in ("first_frame", "last_frame")}
+        sha256 = stored.sha256(video) or hashes.read(video.entry)
+        plan.remember(Removal(video=video.entry.uri, sha256=sha256, clip=row["clip_id"], cut=cut, **frames))
+    return plan
+
+
+def _remove_staged(out: str, clip_ids: set[str]) -> None:
+    """Removes the local copies of datasets on the hub that hold one of these clips. `publish` writes them again."""
+    folder = files.join(out, "published")
+    for name in files.list_folder(folder) if files.exists(folder) else ():
+        staged = files.join(folder, name.rstrip("/"))
+        tables = shards.iter_index(staged, ["clip_id"]) if name.endswith("/") else ()
+        if any(clip_ids.intersection(table["clip_id"].to_pylist()) for table in tables):
+            for tar in list(
+                files.list_files(staged, (".tar", ".jpg"))
+            ):  # first, so that a repeated command finds the indexes
+                files.remove(tar)
+            files.remove_folder(staged)
+
+
+def _count_again(out: str) -> None:
+    """Corrects the counts that `status` shows of a complete run. Other runs count again when they resume."""
+    if not files.exists(files.join(out, "progress.json")) or not Progress.read(out).complete:
+        return
+    stored = Stored(out)
+    count = len(stored.committed)
+    progress = Progress(videos=sum(1 for _ in stored.videos()), shards=count, shards_committed=count, complete=True)
+    for indexes in stored.committed.values():
+        progress.add_rows(packing.read_rows(indexes))
+    progress.keep_timing(out)
+    progress.write(out)
+
+
+def _out_of_reach(out: str) -> Iterator[str]:
+    """Lines that name the copies which were made of the run."""
+    copies = {event["to"]: event["event"] for event in journal.read(out, "exported", "published")}
+    if copies:
+        yield "These copies are out of reach, and may still hold the clips. Delete them, and make them again:"
+        yield from (f"  {how} to {to}" for to, how in copies.items())
+    yield (
+        "Not known to this run, and not changed: pages of `look`, models that were trained on the clips, "
+        "and exports and publications of earlier releases."
+    )
+
+
+def _size(entry: Entry) -> int | None:
+    return stamps.size(entry.stamp)

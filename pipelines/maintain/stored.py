@@ -1,0 +1,110 @@
+"""Finds what a run holds of each video: rows in committed shards, and finished clips that wait for their shard."""
+
+import contextlib
+import functools
+import json
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from annotate.ingest.given import tag_of
+from pipelines.annotate.redo import stored_options
+from pipelines.engine import manifest, packing
+from pipelines.engine.shard import artifacts_folders, read_source_hash
+from pipelines.sources import Entry
+from shared import files, shards
+from shared.errors import InputError
+from shared.files import addresses
+
+Row = dict[str, Any]
+
+_COLUMNS = ("clip_id", "status", "source", "source_sha256", "first_frame", "last_frame", "shard", "parts")
+
+
+@dataclass(frozen=True, eq=False)
+class Recorded:
+    """A video of the manifest, with the number of its shard."""
+
+    shard: int
+    entry: Entry
+
+
+class Stored:
+    """The state of OUT when it is made; OUT must be locked.
+
+    While `--redo` replaces a run, OUT has two with the same videos under the same shard numbers. They are treated as one.
+    """
+
+    def __init__(self, out: str) -> None:
+        self.out, self.shards = out, files.join(out, "shards")
+        self.runs = manifest.runs(out)
+        self.committed = packing.committed_shards(self.shards)
+        self._open: dict[str, list[str]] = defaultdict(list)
+        """The folders with the artifacts of each shard, by its name."""
+        for folder in filter(files.exists, artifacts_folders(out)):
+            for name in files.list_folder(folder):
+                self._open[name.rstrip("/")].append(files.join(folder, name.rstrip("/")))
+        self._rows = functools.lru_cache(maxsize=32)(self._read_rows)
+
+    @functools.cached_property
+    def recipes(self) -> list[dict[str, Any]]:
+        """The options of each run, under today's names."""
+        return [stored_options(run.recipe) for run in self.runs.values()]
+
+    def videos(self) -> Iterator[Recorded]:
+        """Every video of the manifest, in the order of the shards."""
+        seen: set[int] = set()
+        for uri in manifest.list_files(self.out):
+            videos = [Recorded(shard, entry) for shard, entry in manifest.read(uri) if shard not in seen]
+            seen.update(video.shard for video in videos)
+            yield from videos
+
+    def names(self, shard: int) -> list[str]:
+        """The name of the shard with this number in each run."""
+        return [manifest.shard_name(run, shard) for run in self.runs]
+
+    def indexes(self, shard: int) -> list[str]:
+        """The URIs of a shard's indexes; none if it is not committed."""
+        return [index for name in self.names(shard) for index in self.committed.get(name, ())]
+
+    def artifact_folders(self, shard: int) -> list[str]:
+        return [folder for name in self.names(shard) for folder in self._open.get(name, ())]
+
+    def rows(self, video: Recorded) -> list[Row]:
+        """The rows of a video's clips, or of its failure. Those of waiting clips have `artifact`, its URI."""
+        by_source, entry = self._rows(video.shard), video.entry
+        if rows := by_source.get((files.printable(entry.uri), entry.tag)):
+            return rows
+        # earlier releases left the first place of a moved video in the index, and stored no hash
+        first_place = files.printable(addresses.public(entry.known_as))
+        return [row for row in by_source.get((first_place, entry.tag), ()) if not row.get("source_sha256")]
+
+    def sha256(self, video: Recorded) -> str | None:
+        """The hash that a video had when it was cut. It is None if it was not cut yet, or by an earlier release."""
+        in_rows = next(filter(None, (row.get("source_sha256") for row in self.rows(video))), None)
+        in_artifacts = (read_source_hash(folder, video.entry) for folder in self.artifact_folders(video.shard))
+        return in_rows or next(filter(None, in_artifacts), None)
+
+    def find_clip(self, video: Recorded) -> dict[str, Any] | None:
+        """The `json` member of an annotated clip of this video."""
+        for row in self.rows(video):
+            if "artifact" in row:
+                return json.loads(shards.read_artifact(row["artifact"])[1]["json"])
+            if row["status"] == "annotated":
+                return json.loads(shards.read_members(self.shards, row, ())["json"])
+        return None
+
+    def _read_rows(self, shard: int) -> dict[tuple[str, str], list[Row]]:
+        """The rows of a shard by their source and the tag of their time range."""
+        tables = (table for index in self.indexes(shard) for table in shards.iter_index(packing.tar(index), _COLUMNS))
+        rows = [row for table in tables for row in table.to_pylist()]
+        for folder in self.artifact_folders(shard):
+            for uri in files.list_files(folder, (".clip",)):
+                with contextlib.suppress(InputError):  # packing removes a damaged artifact
+                    row = shards.read_artifact(uri)[2]
+                    rows.append({name: row.get(name) for name in _COLUMNS} | {"artifact": uri})
+        by_source = defaultdict(list)
+        for row in rows:
+            by_source[addresses.public(row["source"]), tag_of(row["clip_id"])].append(row)
+        return by_source

@@ -1,0 +1,121 @@
+"""A stamp shows that a file may have changed, without reading it. It is a text: the size, then a time or an ETag."""
+
+import contextlib
+import email.utils
+import functools
+import os
+import stat
+from collections import Counter
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+
+from shared import files
+from shared.errors import InputError, NotFound, StorageError
+from shared.files import addresses, buckets
+
+ABSENT = "absent"
+"""The stamp of a file that does not exist."""
+UNREACHABLE = "unreachable"
+"""The stamp of a file whose storage or server does not tell, for example because its address has expired."""
+
+_REQUESTS = 32
+"""The number of requests that are sent at once."""
+_WORTH_A_LISTING = 100
+"""A folder of a bucket is listed if this many of its files are asked for."""
+_LISTINGS_KEPT = 8
+
+
+class Reader:
+    """Reads stamps with few requests. It keeps its last listings, so use a new one to see later changes."""
+
+    def __init__(self) -> None:
+        self._list = functools.lru_cache(maxsize=_LISTINGS_KEPT)(_list_or_nothing)
+
+    def read(self, uris: Sequence[str]) -> list[str]:
+        """The stamp of each file, or of each folder with the files directly in it."""
+        in_buckets = Counter(_folder(uri) for uri in uris if uri.startswith(("s3://", "gs://")))
+        found: dict[str, str] = {}
+        for uri in sorted(uris) if in_buckets else ():
+            folder, _, name = uri.rpartition("/")
+            if in_buckets[folder] >= _WORTH_A_LISTING and name in self._list(folder):
+                found[uri] = self._list(folder)[name]
+        remote = list({uri for uri in uris if "://" in uri} - set(found))
+        with ThreadPoolExecutor(_REQUESTS) as requests:
+            found |= zip(remote, requests.map(read, remote))
+        return [found.get(uri) or read(uri) for uri in uris]
+
+
+def read(uri: str) -> str:
+    """The stamp of one file or folder, or `ABSENT` or `UNREACHABLE`."""
+    ask: Callable[[str], str] = _ask_server if files.is_web(uri) else _ask_bucket if "://" in uri else _ask_disk
+    try:
+        if (within := files.split_member(uri)) is None:
+            return ask(uri)
+        tar, size = within
+        return f"{size} {ask(tar).partition(' ')[2]}"
+    except (NotFound, FileNotFoundError, NotADirectoryError) as error:
+        status = getattr(error.__context__, "code", None)
+        return ABSENT if not files.is_web(uri) or status in (404, 410) else UNREACHABLE
+    except (ValueError, StorageError, OSError):
+        return UNREACHABLE
+
+
+def size(stamp: str) -> int | None:
+    """The bytes of the file; None if the stamp does not say."""
+    first = stamp.partition(" ")[0]
+    return int(first) if first.isdecimal() else None
+
+
+def is_older(stamp: str, seconds: float) -> bool:
+    """Whether the file is known to be unchanged since this Unix time."""
+    changed_ns = stamp.partition(" ")[2]
+    return changed_ns.isdecimal() and int(changed_ns) < seconds * 1e9
+
+
+def _ask_disk(path: str) -> str:
+    """The time is that of the last change of any kind, because `cp -p` and `rsync -t` restore the modification time."""
+    facts = os.stat(path)
+    if not stat.S_ISDIR(facts.st_mode):
+        return buckets.stamp(facts.st_size, facts.st_ctime_ns)
+    with os.scandir(path) as entries:
+        within = [entry.stat() for entry in entries if entry.is_file() and not entry.name.startswith(".")]
+    return buckets.stamp(sum(each.st_size for each in within), max(each.st_ctime_ns for each in (facts, *within)))
+
+
+def _ask_bucket(uri: str) -> str:
+    filesystem, path = files.resolve(uri)
+    info = buckets.retry(uri, "read", lambda: filesystem.get_file_info(path))
+    if info.type.name == "NotFound":
+        raise FileNotFoundError(uri)
+    if info.type.name == "File":
+        return buckets.stamp_of_object(info)
+    within = [stamp.split() for stamp in files.list_stamps(uri).values() if stamp]
+    changed_ns = max((int(words[1]) for words in within), default=0)
+    return buckets.stamp(sum(int(words[0]) for words in within), changed_ns)
+
+
+def _ask_server(uri: str) -> str:
+    """Asks for one byte, because an address that is signed for GET refuses HEAD. It asks once, so a busy server stalls nothing."""
+    from shared.files import web  # imported late: few commands need an HTTP client
+
+    with web._request(addresses.signed(uri), "bytes=0-0") as response:
+        headers = response.headers
+    total = headers.get("Content-Range", "").rpartition("/")[2] or headers.get("Content-Length", "unknown")
+    if etag := headers.get("ETag"):
+        return f"{total} etag:{etag}"
+    with contextlib.suppress(ValueError):
+        modified = email.utils.parsedate_to_datetime(headers.get("Last-Modified", ""))
+        return buckets.stamp(int(total), int(modified.timestamp()) * 10**9)
+    return total
+
+
+def _list_or_nothing(folder: str) -> dict[str, str]:
+    """A bucket may let its objects be read but not listed."""
+    try:
+        return files.list_stamps(folder)
+    except (InputError, StorageError):
+        return {}
+
+
+def _folder(uri: str) -> str:
+    return uri.rpartition("/")[0]

@@ -1,0 +1,210 @@
+"""A run follows its source: videos that are new, changed, moved, copied or missing."""
+
+import json
+import os
+import shutil
+import tarfile
+from pathlib import Path
+
+import cv2
+import numpy as np
+import pytest
+
+from pipelines.export.run import export_all
+from shared import files, shards, video
+from shared.errors import InputError
+from shared.source_map import load_frames
+from tests.support import living
+from tests.support.disturbances import panning
+from tests.support.workers import quick
+from tests.support.workers.threads import run_annotate
+
+Capture = pytest.CaptureFixture[str]
+
+
+@pytest.fixture
+def source(tmp_path: Path) -> Path:
+    living.put(tmp_path / "in", a=0, b=1)
+    return tmp_path / "in"
+
+
+@pytest.fixture
+def out(source: Path, tmp_path: Path) -> Path:
+    run_annotate(source, tmp_path / "out")
+    return tmp_path / "out"
+
+
+def resume_without_labels(source: Path | str, out: Path | str) -> None:
+    run_annotate(source, out, start_pool=lambda: pytest.fail("something is labeled again"))
+
+
+def check_sources(out: Path) -> None:
+    """The source that each clip names must show its frames."""
+    errors = [
+        np.abs(load_frames(clip, clip.shape[1:]).astype(int) - clip.rgb).mean() for clip in shards.read_clips(out)
+    ]
+    assert max(errors) < 8
+
+
+@pytest.mark.parametrize("is_earlier", [False, True], ids=["today", "earlier release"])
+def test_a_replaced_video_of_the_same_size_and_time_is_labeled_again(
+    source: Path, out: Path, tmp_path: Path, capsys: Capture, is_earlier: bool
+) -> None:
+    if is_earlier:
+        living.as_earlier_release(out)
+    living.curate(out)
+    before, times = living.clips(out), (source / "a.mp4").stat()
+    (source / "a.mp4").write_bytes(living.footage(2))
+    os.utime(source / "a.mp4", ns=(times.st_atime_ns, times.st_mtime_ns))
+    assert run_annotate(source, out).videos == 2
+    assert f"1 video changed since labeling ({source}/a.mp4)" in capsys.readouterr().err
+    run_annotate(source, tmp_path / "fresh")
+    assert living.clips(out) == living.clips(tmp_path / "fresh") != before
+    assert living.ids_in_tars(out) == {clip_id for clip_id, _ in living.clips(out).values()}
+    assert {name for name, _ in living.selected(out)} == {"b"}  # until the next curate
+
+
+def test_a_new_licence_never_reaches_the_old_pixels(source: Path, tmp_path: Path) -> None:
+    out, listed = tmp_path / "out", source / "metadata.csv"
+    listed.write_text("file_name,licence\na.mp4,CC-BY-NC-4.0\n")
+    run_annotate(source, out)
+    old = living.clips(out)["a", 0][0]
+    listed.write_text("file_name,licence\na.mp4,CC0-1.0\n")
+    living.put(source, a=2)
+    run_annotate(source, out)
+    free = [clip for clip in shards.read_clips(out) if clip.licence == "CC0-1.0"]
+    assert len(free) == 2
+    assert old not in living.ids_in_tars(out)
+
+
+@pytest.mark.parametrize("is_earlier", [False, True], ids=["today", "earlier release"])
+def test_the_same_bytes_are_not_labeled_again(source: Path, out: Path, capsys: Capture, is_earlier: bool) -> None:
+    if is_earlier:
+        living.as_earlier_release(out)
+    before = living.clips(out)
+    living.put(source, a=0, copy=1)
+    resume_without_labels(source, out)
+    assert living.clips(out) == before
+    assert f"the run has the same bytes from another file ({source}/copy.mp4)" in capsys.readouterr().err
+
+    (source / "b.mp4").unlink()
+    resume_without_labels(source, out)
+    assert living.clips(out)["copy", 0] == before["b", 0]
+
+
+def test_no_video_is_read_unless_it_differs(source: Path, out: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    living.put(source, a=0, copy=1)
+    resume_without_labels(source, out)
+    opened, open_input = [], files.open_input
+    monkeypatch.setattr(files, "open_input", lambda uri: opened.append(str(uri)) or open_input(uri))
+    resume_without_labels(source, out)
+    (source / "copy.mp4").unlink()
+    resume_without_labels(source.rename(source.with_name("renamed")), out)
+    assert [uri for uri in opened if uri.endswith(".mp4")] == []
+
+
+@pytest.mark.parametrize("is_earlier", [False, True], ids=["today", "earlier release"])
+def test_renamed_and_swapped_videos_keep_their_clips(source: Path, out: Path, is_earlier: bool) -> None:
+    if is_earlier:
+        living.as_earlier_release(out)
+    before = living.clips(out)
+    (source / "b.mp4").rename(source / "c.mp4")
+    (source / "a.mp4").rename(source / "b.mp4")
+    resume_without_labels(source, out)
+    assert living.clips(out) == {({"a": "b", "b": "c"}[name], first): clip for (name, first), clip in before.items()}
+    check_sources(out)
+
+
+def test_export_finds_a_moved_video(source: Path, out: Path, tmp_path: Path, capsys: Capture) -> None:
+    def export() -> str:
+        export_all(str(out), str(tmp_path / "x"), "npz", workers=1)
+        return "".join(capsys.readouterr())
+
+    elsewhere = source.rename(tmp_path / "elsewhere")
+    assert "no such file" in export()
+    assert "4 there before" in export()
+    elsewhere.rename(source)
+    assert "4 clips exported" in export()
+    resume_without_labels(source.rename(elsewhere), out)
+    assert "no such file" not in export()
+    records = [json.loads(path.read_text())["sequences"][0] for path in (tmp_path / "x" / "exported").iterdir()]
+    assert {(Path(record["source"]).parent, *record["notes"]) for record in records} == {(elsewhere,)}
+
+
+@pytest.mark.parametrize("rows", [None, "a.mp4\n", "a.mp4\nb.mp4\n"], ids=["folder", "row deleted", "row left"])
+def test_a_missing_video_is_reported_and_keeps_its_clips(source: Path, out: Path, capsys: Capture, rows: str) -> None:
+    before, listed = living.clips(out), source / "list.txt"
+    (source / "b.mp4").unlink()
+    listed.write_text(rows or "")
+    for _ in range(2):
+        resume_without_labels(listed if rows else source, out)
+        assert f"1 video missing ({source}/b.mp4); the clips are kept" in capsys.readouterr().err
+    assert (out / "missing.txt").read_text() == f"{source}/b.mp4\n"
+    assert living.clips(out) == before
+    living.put(source, b=1)
+    resume_without_labels(source, out)
+    assert not (out / "missing.txt").exists()
+
+
+def test_redo_and_retry_do_not_lose_the_clips_of_a_missing_video(source: Path, tmp_path: Path, capsys: Capture) -> None:
+    out, recipe = tmp_path / "out", quick.recipe()
+    (source / "broken.mp4").write_bytes(b"no video")
+    run_annotate(source, out)
+    before = living.clips(out)
+    (source / "b.mp4").unlink()
+    with pytest.raises(InputError, match=r"b\.mp4: cannot be read, so --redo would lose its clips"):
+        run_annotate(source, out, recipe.changed(cut=recipe.cut.changed(height=32)), redo=True)
+    run_annotate(source, out, retry="failed")
+    assert "b.mp4: cannot be read, so shard" in capsys.readouterr().err
+    assert living.clips(out) == before
+
+
+def test_a_broken_video_that_is_replaced_is_labeled(source: Path, tmp_path: Path) -> None:
+    (source / "b.mp4").write_bytes(b"no video")
+    assert run_annotate(source, tmp_path / "out").failed == 1
+    living.put(source, b=1)
+    summary = run_annotate(source, tmp_path / "out")
+    assert (summary.videos, summary.annotated, summary.failed) == (2, 4, 0)
+    assert not list((tmp_path / "out" / "failures").rglob("*.json"))
+
+
+def test_uncompressed_frames_that_are_replaced_get_other_labels(tmp_path: Path) -> None:
+    """Their sizes stay the same, and so does the ID of their clip."""
+    folder, out, keys = tmp_path / "in" / "walk", tmp_path / "out", set()
+    folder.mkdir(parents=True)
+    for frames in (panning(5, 48, 64), panning(5, 48, 64)[::-1]):
+        for number, rgb in enumerate(frames):
+            cv2.imwrite(str(folder / f"{number}.bmp"), rgb[..., ::-1])
+        run_annotate(folder.parent, out)
+        (row,) = shards.read_index(out).to_pylist()
+        assert row["source_sha256"] == video.hash_content(str(folder))
+        keys.add(row["work_key"])
+    assert len(keys) == 2
+
+
+def test_videos_in_a_tar_that_is_packed_again_keep_their_clips(source: Path, tmp_path: Path) -> None:
+    def pack(*names: str) -> None:
+        with tarfile.open(tmp_path / "set.tar", "w") as tar:
+            for name in names:
+                tar.add(source / f"{name}.mp4", f"{name}.mp4")
+
+    pack("a", "b")
+    run_annotate(tmp_path / "set.tar", tmp_path / "out")
+    pack("b", "a")
+    resume_without_labels(tmp_path / "set.tar", tmp_path / "out")
+    check_sources(tmp_path / "out")
+
+
+def test_a_change_that_is_killed_at_any_point_is_finished(source: Path, out: Path, tmp_path: Path) -> None:
+    """The two videos swap their places, which must not happen twice."""
+    before = living.clips(out)
+    living.put(source, a=1, b=0)
+    for changes in range(100):
+        copy = shutil.copytree(out, tmp_path / str(changes))
+        with living.killed_after(changes) as kills:
+            resume_without_labels(source, copy)
+        resume_without_labels(source, copy)
+        assert living.clips(copy) == {({"a": "b", "b": "a"}[name], first): c for (name, first), c in before.items()}
+        if not kills:
+            break
+    assert 5 < changes < 99

@@ -1,0 +1,125 @@
+"""The secrets of an address reach nothing but the manifest."""
+
+import json
+import threading
+from collections.abc import Iterator
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+
+from pipelines.export.publish.clips import publish
+from pipelines.export.run import export_all
+from shared import shards
+from shared.files import addresses, web
+from tests.support import living
+from tests.support.command import refusal, worldreel
+from tests.support.workers.threads import run_annotate
+
+
+class Signed(SimpleHTTPRequestHandler):
+    """Serves `/get?id=NAME` and `/NAME` to those who have the server's `signature`."""
+
+    def do_GET(self) -> None:
+        if f"X-Amz-Signature={self.server.signature}" not in self.path:
+            self.send_error(403)
+            return
+        self.path = "/" + self.path.partition("id=")[2].partition("&")[0] if "id=" in self.path else self.path
+        super().do_GET()
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreadingHTTPServer]:
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    monkeypatch.setattr(addresses, "_signed", {})
+    living.put(tmp_path / "site", a=0, b=1)
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(Signed, directory=tmp_path / "site")) as server:
+        server.address = f"http://127.0.0.1:{server.server_port}"
+        server.handle_error = lambda *_: None  # a client that wants only the headers hangs up
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        yield server
+        server.shutdown()
+    web.open_file.cache_clear()
+
+
+def sign(site: ThreadingHTTPServer, listed: Path, signature: str, *names: str) -> Path:
+    """Lets earlier signatures expire, forgets them as a new process would, and writes a list with the new one."""
+    site.signature = signature
+    addresses._signed.clear()
+    web.open_file.cache_clear()
+    query = f"X-Amz-Credential=KEY{signature}&X-Amz-Signature={signature}"
+    listed.write_text("".join(f"{site.address}/get?id={name}.mp4&{query}\n" for name in names))
+    return listed
+
+
+def test_a_signature_is_only_in_the_manifest_and_may_be_renewed(
+    site: ThreadingHTTPServer, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    made = tmp_path / "made"
+    out, listed = made / "out", tmp_path / "list.txt"
+    assert run_annotate(sign(site, listed, "SECRET1", "a", "b", "gone"), out).failed == 1
+    ids = shards.read_index(out)["clip_id"].to_pylist()
+    assert {clip.source for clip in shards.read_clips(out)} == {f"{site.address}/get?id={name}.mp4" for name in "ab"}
+
+    site.signature = "expired"
+    run_annotate(listed, out)
+    run_annotate(sign(site, listed, "SECRET2", "a", "b", "gone"), out, start_pool=lambda: pytest.fail("labeled again"))
+    assert shards.read_index(out)["clip_id"].to_pylist() == ids
+
+    addresses._signed.clear()
+    export_all(str(out), str(made / "x"), "realestate10k", workers=1)
+    publish(str(out), str(made / "set"))
+    living.curate(out)
+    said = "".join(capsys.readouterr())
+    assert "3 videos out of reach" in said
+    assert "cannot be read again" not in said
+    assert "SECRET" not in said + worldreel("status", out)
+    assert {Path(name).parent.name for name in living.files_with("SECRET", made)} == {"manifest"}
+
+
+def test_a_video_that_is_replaced_or_deleted_on_its_server_is_noticed(
+    site: ThreadingHTTPServer, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    out, listed = tmp_path / "out", sign(site, tmp_path / "list.txt", "SECRET", "a", "b")
+    run_annotate(listed, out)
+    before = living.ids_in_tars(out)
+    living.put(tmp_path / "site", a=2)
+    (tmp_path / "site" / "b.mp4").unlink()
+    run_annotate(sign(site, listed, "SECRET", "a", "b"), out)
+    said = capsys.readouterr().err
+    assert f"1 video changed since labeling ({site.address}/get?id=a.mp4)" in said
+    assert f"1 video missing ({site.address}/get?id=b.mp4)" in said
+    assert len(before - living.ids_in_tars(out)) == 2
+
+
+def test_what_an_earlier_release_stored_is_cleaned(site: ThreadingHTTPServer, tmp_path: Path) -> None:
+    out, listed, made = tmp_path / "out", tmp_path / "list.txt", tmp_path / "made"
+
+    def share() -> None:
+        export_all(str(out), str(made / "x"), "realestate10k", workers=1)
+        publish(str(out), str(made / "set"))
+
+    with pytest.MonkeyPatch.context() as earlier:
+        earlier.setattr(addresses, "public", lambda uri: uri)
+        run_annotate(sign(site, listed, "SECRET1", "a", "gone"), out)
+        living.as_earlier_release(out)
+        share()
+    assert len(living.files_with("SECRET", made)) >= 4
+    ids = living.ids_in_tars(out)
+    share()
+    assert living.files_with("SECRET", made) == set()
+    assert "SECRET" not in json.dumps(shards.read_index(out).select(["source", "reason"]).to_pylist())
+    run_annotate(sign(site, listed, "SECRET2", "a", "gone"), out, start_pool=lambda: pytest.fail("labeled again"))
+    assert living.ids_in_tars(out) == ids
+
+
+def test_a_source_that_is_signed_is_named_without_its_secrets(site: ThreadingHTTPServer, tmp_path: Path) -> None:
+    site.signature = "SECRET"
+    run_annotate(f"{site.address}/a.mp4?X-Amz-Signature=SECRET", tmp_path / "out")
+    assert {Path(name).parent.name for name in living.files_with("SECRET", tmp_path / "out")} == {"manifest"}
+    said = refusal("annotate", f"{site.address}/gone.mp4?X-Amz-Signature=SECRET", tmp_path / "new", "--recipe=embedded")
+    assert said.startswith(f"worldreel: {site.address}/gone.mp4: the server answers 404")

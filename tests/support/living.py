@@ -1,0 +1,119 @@
+"""Helps to test runs whose source changes: videos of one size, what a run holds, and a kill before any change to storage."""
+
+import contextlib
+import functools
+import json
+import tarfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import numpy as np
+
+from curate import select
+from curate.config import CurateRecipe
+from shared import files, shards
+from shared.shards import codecs
+from shared.shards.selection import read_selection
+
+_SIZE = 20_000
+
+
+@functools.cache
+def footage(seed: int) -> bytes:
+    """A video that gives two clips with `quick.recipe`. All have the same size, so that only their bytes tell them apart."""
+    texture = (
+        np.random.default_rng(seed).integers(0, 256, (6, 16, 3), dtype=np.uint8).repeat(8, axis=0).repeat(8, axis=1)
+    )
+    data = codecs.encode_rgb(np.stack([texture[:, 2 * t : 2 * t + 64] for t in range(10)]), 8.0)
+    padding = _SIZE - len(data)
+    return data + padding.to_bytes(4, "big") + b"free" + bytes(padding - 8)
+
+
+def put(folder: Path | str, **seeds: int) -> None:
+    """Writes NAME.mp4 for each seed, to a disk or a bucket."""
+    for name, seed in seeds.items():
+        files.write_whole(files.join(folder, f"{name}.mp4"), footage(seed))
+
+
+def clips(out: Path | str) -> dict[tuple[str, int], tuple[str, int]]:
+    """ID and sum of the pixels of each clip, by the name of its video and its first frame."""
+    found = list(shards.read_clips(out, ["rgb"]))
+    by_place = {(Path(clip.source).stem, int(clip.frames[0])): (clip.id, int(clip.rgb.sum())) for clip in found}
+    assert len(by_place) == len(found)
+    return by_place
+
+
+def curate(out: Path | str, **options: Any) -> None:
+    """Writes a selection, without a report."""
+    select.curate(str(out), CurateRecipe().changed(**options))
+
+
+def selected(out: Path | str) -> dict[tuple[str, int], dict[str, Any]]:
+    """The verdicts of the selection, with the pixels that its offsets lead to, by the keys of `clips`."""
+    selection = read_selection(out)
+    assert selection is not None
+    found = {}
+    for row in selection.to_pylist():
+        clip = shards.read_clip(out, row, ["rgb"])
+        verdict = {name: row[name] for name in ("keep", "weight", "outcome", "split", "caption")}
+        found[Path(row["source"]).stem, int(clip.frames[0])] = verdict | {"pixels": int(clip.rgb.sum())}
+    return found
+
+
+def files_with(text: str, folder: Path) -> set[str]:
+    """The files below a folder that have this text in their name or their content, compressed tables included."""
+    from pyarrow import parquet
+
+    found = set()
+    for path in filter(Path.is_file, folder.rglob("*")):
+        content = str(parquet.read_table(path).to_pylist()).encode() if path.suffix == ".parquet" else path.read_bytes()
+        if text in path.name or text.encode() in content:
+            found.add(str(path.relative_to(folder)))
+    return found
+
+
+def ids_in_tars(out: Path) -> set[str]:
+    """The clips that a reader finds who knows nothing of the index."""
+    found = set()
+    for path in (out / "shards").rglob("*.tar"):
+        with tarfile.open(path) as tar:
+            found |= {name.partition(".")[0] for name in tar.getnames()}
+    return found
+
+
+def as_earlier_release(out: Path) -> None:
+    """Takes from a run what earlier releases did not store: stamps and hashes."""
+    for path in (out / "manifest").glob("*.jsonl"):
+        lines = [json.loads(line) for line in path.read_text().splitlines()]
+        path.write_text("".join(json.dumps({k: v for k, v in line.items() if k != "stamp"}) + "\n" for line in lines))
+    for path in (out / "shards").glob("*.parquet"):
+        ids = shards.read_index(path.with_suffix(".tar"))["clip_id"].to_pylist()
+        shards.update_index(path.parent, path.stem, {clip_id: {"source_sha256": None} for clip_id in ids})
+
+
+class Killed(KeyboardInterrupt):
+    pass
+
+
+@contextlib.contextmanager
+def killed_after(changes: int) -> Iterator[list[bool]]:
+    """Lets this many files be written, moved or removed, and ends every later attempt. The list is empty if there was none."""
+    left, kills = changes, []
+
+    def counted(function: Any) -> Any:
+        def call(uri: Any, *arguments: Any) -> Any:
+            nonlocal left
+            if "/lock" not in str(uri):  # a process that is gone holds no lock
+                if left <= 0:
+                    kills.append(True)
+                    raise Killed
+                left -= 1
+            return function(uri, *arguments)
+
+        return call
+
+    counters = {name: counted(getattr(files, name)) for name in ("write_whole", "move", "remove", "remove_folder")}
+    with patch.multiple(files, **counters), contextlib.suppress(Killed):
+        yield kills
