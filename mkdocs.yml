@@ -23,6 +23,7 @@ nav:
       - Sources: sources.md
       - Captions and search: captions.md
       - Curate: curate.md
+      - Maintain a dataset: maintain.md
       - Export: export.md
       - Train: train.md
       - Generate: generate.md

@@ -111,7 +111,7 @@ def annotate(
         edit.finish(out)
         if not redo:
             _refuse_other_recipe(out, recipe)
-        changed = changes.follow(listing, out)
+        changed = changes.follow(listing, out, retries_failed=retry == "failed")
         run, earlier = _choose_run(out, source, recipe, redo=redo)
         folders = Folders(
             out=out, artifacts=artifacts_folder(out, recipe.fleet.scratch, on_cluster=address is not None)

@@ -92,8 +92,11 @@ class Changes:
             yield f"{out}: its selection is out of date; run `worldreel curate` again"
 
 
-def follow(listing: Listing, out: str) -> Changes:
-    """Brings the run in OUT up to date with its source, and says what changed. Call it with OUT locked."""
+def follow(listing: Listing, out: str, *, retries_failed: bool = False) -> Changes:
+    """Brings the run in OUT up to date with its source, and says what changed. Call it with OUT locked.
+
+    With `retries_failed`, videos that could not be cut stay in their shards even if they changed: the caller cuts them again.
+    """
     stored = Stored(out)
     try:
         entries = iter(listing)
@@ -101,7 +104,7 @@ def follow(listing: Listing, out: str) -> Changes:
         return Changes()
     if not stored.runs:
         return Changes()
-    changes = _Comparison(stored).apply(with_stamps(entries))
+    changes = _Comparison(stored).apply(with_stamps(entries), retries_failed=retries_failed)
     if changes.missing:
         names = "".join(f"{uri}\n" for uri in dict.fromkeys(changes.missing))
         files.write_whole(files.join(out, MISSING), names.encode(errors="surrogateescape"))
@@ -139,21 +142,25 @@ class _Comparison:
         self._unknown: list[Entry] = []
         """The entries at new places that may be known videos."""
 
-    def apply(self, entries: Iterator[Entry]) -> Changes:
+    def apply(self, entries: Iterator[Entry], *, retries_failed: bool) -> Changes:
         differing = self._find_differences(entries)
         self._add_moves_by_name([video for video in differing if self._is_gone(video)])
         gone = [video for video in differing if self._is_gone(video)]
         present = [video for video in differing if not self._is_gone(video)]
         with ThreadPoolExecutor(READERS) as readers:
             verdicts = list(readers.map(self._has_same_bytes, present))
-        replaced = [video for video, is_same in zip(present, verdicts) if is_same is False]
+        replaced: list[Recorded] = []
         for video, is_same in zip(present, verdicts):
             now = self._listed[video.entry.key]
-            if is_same is None:
+            if is_same:
+                self._keep(video, now)
+            elif is_same is None:
                 self._changes.unreachable.append(now.uri)
                 self._keep(video, replace(now, stamp=video.entry.stamp))
-            elif is_same:
-                self._keep(video, now)
+            elif retries_failed and self._has_failed(video):
+                self._keep(video, replace(now, stamp=video.entry.stamp))
+            else:
+                replaced.append(video)
         moved = self._match([*self._unknown, *(self._listed[video.entry.key] for video in replaced)], gone + replaced)
         for video, entry in moved.items():
             self._keep(video, entry)
@@ -196,6 +203,9 @@ class _Comparison:
     def _is_gone(self, video: Recorded) -> bool:
         now = self._listed.get(video.entry.key)
         return now is None or now.stamp == stamps.ABSENT
+
+    def _has_failed(self, video: Recorded) -> bool:
+        return [row["first_frame"] for row in self._stored.rows(video)] == [None]
 
     def _add_moves_by_name(self, gone: list[Recorded]) -> None:
         """Finds the new folder of videos that have no stamp, so that they are compared like those that stayed."""

@@ -43,7 +43,7 @@ def check_sources(out: Path) -> None:
     errors = [
         np.abs(load_frames(clip, clip.shape[1:]).astype(int) - clip.rgb).mean() for clip in shards.read_clips(out)
     ]
-    assert max(errors) < 8
+    assert max(errors) < 20  # compression gives 9, another video 80
 
 
 @pytest.mark.parametrize("is_earlier", [False, True], ids=["today", "earlier release"])
