@@ -96,3 +96,11 @@ def test_the_reader_of_the_data_format_reads(run: Path, monkeypatch: pytest.Monk
     np.testing.assert_allclose(found["cameras.npz"]["intrinsics"], clip.cameras.intrinsics)
     documented = (ROOT / "docs" / "data-format.md").read_text()
     assert {m for m in found if f"`{m}`" not in documented and not m.startswith(("key_flow", "motion.key"))} == set()
+
+
+def test_the_map_of_the_code_names_files_that_exist() -> None:
+    named = re.findall(
+        r"`((?:annotate|curate|pipelines|shared|train)/[\w/.]*)`", (ROOT / "docs" / "code.md").read_text()
+    )
+    assert len(named) > 10
+    assert [path for path in named if not (ROOT / path).exists()] == []
