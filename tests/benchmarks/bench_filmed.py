@@ -8,16 +8,17 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 
 from annotate.networks import cache
 from pipelines.evaluate.ground_truth import layouts
 from pipelines.evaluate.ground_truth.filmed import Filmed
+from pipelines.recipes import annotate_recipe
 from shared import files
 from shared.errors import InputError
 from shared.shards.selection import has_selection
-from tests.benchmarks import filmed_report
+from tests.benchmarks import filmed_report, filmed_schedules
 
 BUILD = Path(__file__).resolve().parents[2] / "build"
 
@@ -30,6 +31,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--inline", action="store_true", help="as for `worldreel annotate`")
     parser.add_argument("--only", default="", help="patterns of the sequences to take, separated by blanks")
     parser.add_argument("--static", default="", help="patterns of further sequences in which nothing moves")
+    parser.add_argument(
+        "--schedules", type=int, default=2, help="for how many sequences the networks also see all frames"
+    )
     parser.add_argument("--images", type=int, default=300, help="how many images of a sequence become its video")
     parser.add_argument("--run", type=Path, help="score this annotated run, and annotate nothing")
     parser.add_argument("--out", type=Path, help="the folder of the results; default: build/filmed/DATA-RECIPE")
@@ -46,6 +50,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     if not has_selection(run) and worldreel("curate", run) and not has_selection(run):
         sys.exit(1)
     print(filmed_report.write(run, sequences, out, static))
+    if asked.schedules and not asked.run:
+        compare_schedules(run, sequences, static, out / "all-frames", asked)
     print(f"The figures and the contact sheets are in {out}")
 
 
@@ -65,6 +71,24 @@ def annotate(sequences: Mapping[str, Filmed], folder: Path, asked: argparse.Name
     if worldreel("annotate", folder / "videos", folder / "run", *options):
         sys.exit(1)
     return folder / "run"
+
+
+def compare_schedules(
+    run: Path, sequences: Mapping[str, Filmed], static: Collection[str], folder: Path, asked: argparse.Namespace
+) -> None:
+    """Annotates a few sequences again as a GPU would, those with a track first, if the run's depth network skipped frames."""
+    recipe = annotate_recipe(str(run / "recipe.yaml"), [])
+    if getattr(recipe.depth, "every", 1) == 1 or recipe.depth.gpus:
+        return
+    names = sorted(sequences, key=lambda name: not _has_track(sequences[name]))[: asked.schedules]
+    few = {name: sequences[name] for name in names}
+    again = argparse.Namespace(**vars(asked) | {"recipe": str(run / "recipe.yaml"), "set": filmed_schedules.ALL_FRAMES})
+    runs = {"some frames": run, "all frames": annotate(few, folder, again)}
+    print(filmed_schedules.tabulate(runs, few, static, recipe))
+
+
+def _has_track(sequence: Filmed) -> bool:
+    return sequence.ground_truth is not None and sequence.ground_truth().track is not None
 
 
 def worldreel(*arguments: object) -> int:
