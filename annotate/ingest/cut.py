@@ -11,13 +11,14 @@ from typing import Any
 import numpy as np
 from jaxtyping import Float64, Int64
 
-from annotate.ingest import given, overlays, wide_lens
+from annotate.ingest import given, overlays, sampling, wide_lens
 from annotate.ingest.given import KnownCamera
 from annotate.ingest.layout import Layout
 from annotate.ingest.options import Cut
-from annotate.ingest.sampling import Windows, windows
+from annotate.ingest.sampling import Windows
 from annotate.ingest.scene_frames import SceneFrames
 from annotate.ingest.screen import Meter, Screen
+from annotate.ingest.shots import CutDetector
 from shared import video as videos
 from shared.clip import Clip
 from shared.errors import InputError
@@ -31,6 +32,7 @@ _LATE_CUT_FRAMES = 3
 """The detectors find a cut at most so many frames late, or those of the shortest shot."""
 _LATE_END_S = 1.0
 """A range that ends later than this after its video is reported: the list may count frames, or the file may be cut off."""
+_ROUNDING_S = 0.1
 _LEAST_KEPT = 0.745
 """Share of a frame that must remain after cropping: 16:9 may become 4:3."""
 _LONGEST_SHAPE = 3.0
@@ -45,7 +47,7 @@ class Span:
     """Hex digits: the same for the same bytes under the same uri, cut the same way, on any machine."""
     video: Video
     frames: Int64[np.ndarray, " T"]
-    """Numbers of source frames; all those of the shot if no clip fits into it."""
+    """Numbers of source frames; all those of a stretch if no clip fits into it."""
     fps: float
     scores: Mapping[str, float] = field(default_factory=dict)
     source_map: SourceMap | None = None
@@ -57,7 +59,7 @@ class Span:
 
 
 def screen_and_cut(video: Video, cut: Cut, screen: Screen) -> list[Span]:
-    """All clips of a video in order, and one refused span for each shot without a clip: see `find_clips`."""
+    """All clips of a video in order, and one refused span for each stretch without a clip: see `find_clips`."""
     spans: list[Span] = []
     seen = find_clips(video, cut, screen, spans.extend)
     return [replace(span, video=replace(span.video, unused=seen.unused)) for span in spans]
@@ -86,7 +88,11 @@ def find_clips(
     """Those with clips that were not found yet."""
     seconds, tag = video.seconds, given.range_tag(start, end)
 
+    counted_seconds = 0.0
+
     def report(spans: list[Span]) -> None:
+        nonlocal counted_seconds
+        counted_seconds += _count_seconds(spans)
         found([replace(span, id=span.id + tag) for span in spans])
 
     def measure(thumbnail: videos.Thumbnail, layout: Layout, shift: float) -> None:
@@ -104,11 +110,24 @@ def find_clips(
     seen = videos.scan_range(video, wanted, frames.add) if tag else videos.scan(video, frames.add)
     frames.flush()
     seconds = seen.seconds
-    for part in parts:
-        report(part.rest(seen, seconds))
+    *spans, last = (span for part in parts for span in part.rest(seen, seconds))
+    duration = min(end or np.inf, video.stated_seconds) - start
+    report([*spans, _with_missing_time(last, duration - counted_seconds - _count_seconds([*spans, last]), seen)])
     if end is not None and end > video.stated_seconds + _LATE_END_S and not seen.unused:
         return replace(seen, unused=f"{video.stated_seconds:.2f} to {end:g} s: the list's end is after the video's")
     return seen
+
+
+def _count_seconds(spans: list[Span]) -> float:
+    return sum(span.scores.get(name, 0.0) for span in spans for name in sampling.TIME_SCORES)
+
+
+def _with_missing_time(span: Span, seconds: float, video: Video) -> Span:
+    """The last span of a video also counts the time that lies in none of its shots."""
+    if seconds < max(2 / video.fps, _ROUNDING_S):
+        return span
+    name = sampling.UNREAD if video.unused else sampling.GAP
+    return replace(span, scores={**span.scores, name: round(span.scores.get(name, 0.0) + seconds, 3)})
 
 
 def _source_map(video: Video, size: Size, layout: Layout, camera: KnownCamera | None, cut: Cut) -> SourceMap:
@@ -129,17 +148,8 @@ class _Part:
 
     def __init__(self, thumbnail: videos.Thumbnail, mapping: SourceMap, reason: str, cut: Cut, screen: Screen) -> None:
         """`reason` says why its layout cannot be used, if so."""
-        from scenedetect import FrameTimecode
-        from scenedetect.detectors import AdaptiveDetector, ContentDetector
-
         self._mapping, self._reason, self._cut, self._screen = mapping, reason, cut, screen
-        if cut.detector == "adaptive":
-            self._detector = AdaptiveDetector(
-                cut.threshold, min_scene_len=cut.min_shot_frames, min_content_val=cut.min_content
-            )
-        else:
-            self._detector = ContentDetector(cut.threshold, min_scene_len=cut.min_shot_frames)
-        self._clock = FrameTimecode(0, 25.0)  # PySceneDetect needs a frame rate; a fixed one makes it count frames
+        self._detector = CutDetector(cut)
         self._numbers: list[int] = []
         self._shifts: list[float] = []
         """When each frame was filmed, minus when the file shows it. They differ where repeats were dropped."""
@@ -157,10 +167,7 @@ class _Part:
         self._shifts.append(shift)
         if self._reason:
             return
-        repeats = self._cut.min_shot_frames  # of the first frame: the detectors find no cut right after it
-        for step in range(0 if index == 0 else repeats, repeats + 1):
-            cuts = self._detector.process_frame(self._clock + (step + index), thumbnail.bgr)
-            self._cuts += [c.frame_num - repeats for c in cuts if c.frame_num > repeats]
+        self._cuts += self._detector.add(thumbnail.bgr)
         self._meter.add(replace(thumbnail, number=index))
 
     def settled(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
@@ -181,8 +188,8 @@ class _Part:
     def rest(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
         """The clips that are left when the part has ended."""
         if self._reason:
-            refused = Windows(frames=[], fps=self._cut.fps, reason=self._reason)
-            return spans_of(video, refused, np.array(self._numbers), self._cut)
+            numbers = np.array(self._numbers)
+            return spans_of(video, sampling.refuse(seconds[numbers], self._cut, self._reason), numbers, self._cut)
         spans = []
         while self._cuts:
             spans += self._next_shot(video, seconds, self._cuts.pop(0), is_cut=True)
@@ -201,12 +208,9 @@ class _Part:
         least_fps = self._meter.least_fps(shot.start, shot.stop)
         first = self._cut.trim_frames if shot.start > 0 and not self._is_begun else 0
         end = len(shot) - (self._cut.trim_frames if is_cut else 0)
-        clips = windows(times, first, end, self._cut, least_fps) if first < end else None
+        clips = sampling.windows(times, first, end, self._cut, least_fps) if first < end else None
         if clips is None or not clips.frames:
-            clips = windows(times, 0, len(shot), self._cut, least_fps)
-        if not clips.frames and self._is_begun:
-            return []
-        clips = replace(clips, frames=[numbers[frames] for frames in clips.frames])
+            clips = sampling.windows(times, 0, len(shot), self._cut, least_fps)
         return [self._with_scores(span) for span in spans_of(video, clips, numbers, self._cut, self._mapping)]
 
     def _with_scores(self, span: Span) -> Span:
@@ -214,7 +218,11 @@ class _Part:
         scores = self._meter.scores(first, last, span.video)
         shown = self._mapping.shown_size
         height, width = clip_size(*shown, self._cut)
-        scores |= {"aspect": shown[1] / shown[0], "upscale": max(height / shown[0], width / shown[1], 1.0)}
+        scores |= {
+            **span.scores,
+            "aspect": shown[1] / shown[0],
+            "upscale": max(height / shown[0], width / shown[1], 1.0),
+        }
         reason = span.reason or self._screen.reason(scores)
         return replace(span, scores=scores, phash=self._meter.phash(first, last), reason=reason)
 
@@ -271,11 +279,21 @@ def clip_size(shown_height: int, shown_width: float, cut: Cut) -> tuple[int, int
 def spans_of(
     video: Video, clips: Windows, shot: Int64[np.ndarray, " N"], cut: Cut, mapping: SourceMap | None = None
 ) -> list[Span]:
-    """The clips of a shot; if there are none, the whole shot with the reason. Their ids follow from what is cut and how."""
+    """The spans of a shot, whose frames have these numbers in the source. Their ids follow from what is cut and how."""
     spans = []
-    for frames in clips.frames or [shot]:
-        clip = clip_id(video, frames.tolist(), clips.fps, cut, mapping)
-        spans.append(Span(id=clip, video=video, frames=frames, fps=clips.fps, source_map=mapping, reason=clips.reason))
+    for window in clips.parts:
+        frames = shot[window.frames]
+        spans.append(
+            Span(
+                id=clip_id(video, frames.tolist(), window.fps, cut, mapping),
+                video=video,
+                frames=frames,
+                fps=window.fps,
+                scores=window.scores,
+                source_map=mapping,
+                reason=window.reason,
+            )
+        )
     return spans
 
 

@@ -17,10 +17,11 @@ class Cut(Config):
     min_frames: Annotated[int, Field(ge=1)] = 17
     """A shot with fewer frames than `frames`, even at its own rate, gives a clip of 4k + 1 frames, down to this many."""
     fps: Annotated[float, Field(gt=0)] = 8.0
-    """The lowest rate. A shot that is short or moves fast is sampled faster; each clip has its rate. A slower source keeps its own
-    rate, because no frame is used twice."""
+    """The lowest rate. Clips take every n-th frame, so that their steps are even: a source of 30 frames/s gives 10. A shot that is
+    short or moves fast is sampled faster; each clip has its rate. A slower source keeps its own, because no frame is used twice."""
     max_fps: Annotated[float, Field(gt=0)] | None = None
-    """The highest rate; None: the source's. If it equals `fps`, every clip has that rate, and slower sources are screened out."""
+    """The highest rate; None: the source's. If it equals `fps`, every clip has that rate, with uneven steps if need be,
+    and slower sources are screened out."""
     height: Annotated[int, Field(ge=16)] = 240
     """Height of a landscape clip in pixels."""
     width: Annotated[int, Field(ge=16)] = 368
@@ -31,7 +32,7 @@ class Cut(Config):
     threshold: Annotated[float, Field(gt=0)] = 3.0
     """The change that is a cut: as a multiple of the changes around it (adaptive), or as it is (content; 27 is usual)."""
     min_content: Annotated[float, Field(ge=0)] = 15.0
-    """Smallest change of hue, saturation and brightness that can be a cut (adaptive only)."""
+    """Smallest change of hue, saturation and brightness that can be a cut (adaptive only). Gray or dim footage needs less."""
     min_shot_frames: Annotated[int, Field(ge=1)] = 5
     """Shortest shot: a cut that follows another within fewer frames is ignored."""
     trim_frames: Annotated[int, Field(ge=0)] = 1

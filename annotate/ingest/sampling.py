@@ -1,94 +1,192 @@
-"""Which frames of a shot become clips, and at which rate."""
+"""Which frames of a shot become clips, at which rate, and what becomes of the rest of its time."""
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from itertools import groupby
 
 import numpy as np
-from jaxtyping import Float64, Int64
+from jaxtyping import Int64
 
+from annotate.ingest import stretches
 from annotate.ingest.options import Cut
+from annotate.ingest.stretches import Seconds, Stretch
+
+SOURCE, LEFTOVER, GAP, SKIPPED, UNREAD = TIME_SCORES = (
+    "source_seconds",
+    "leftover_seconds",
+    "gap_seconds",
+    "skipped_seconds",
+    "unread_seconds",
+)
+"""Scores that add up to a video's duration over its rows of the index: the time that a row spans, and the time beside it that is
+too short for another clip, has no frames, is beyond `cut.max_clips_per_shot`, or cannot be decoded.
+Those that are 0 are left out."""
+UNEVEN = "uneven_steps"
+"""The score of a clip whose steps in time differ: the largest difference from their mean, as a share of it."""
 
 _SAME_RATE = 0.02
 """Rates that differ by less than this share are the same: a source of 23.976 frames/s gives every frame to a clip of 24."""
+_SAME_STEP = 0.1
+_TOO_SHORT = "too short"
+_LEAST_SECONDS = 0.002
+"""Files round times to milliseconds."""
+
+Frames = Int64[np.ndarray, " T"]
 
 
-@dataclass(frozen=True, kw_only=True)
-class Windows:
-    """The frame numbers of the clips of a shot."""
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Window:
+    """The frames of one clip, or those of a stretch that gives none."""
 
-    frames: list[Int64[np.ndarray, " T"]]
+    frames: Frames
     fps: float
     reason: str = ""
-    """Why there are none."""
+    """Why it is no clip."""
+    scores: Mapping[str, float] = field(default_factory=dict)
 
 
-def windows(seconds: Float64[np.ndarray, " N"], first: int, end: int, cut: Cut, least_fps: float = 0.0) -> Windows:
-    """Clips in frames `first` to `end - 1`, one after the other, at the lowest rate at which `cut.frames` frames fit into the shot.
+@dataclass(frozen=True)
+class Windows:
+    """What a shot becomes, in order."""
 
-    `least_fps` is the lowest rate at which flow between frames can be followed. A shot that is too short at every rate gives one
-    shorter clip.
+    parts: list[Window]
+
+    @property
+    def frames(self) -> list[Frames]:
+        """Those of each clip."""
+        return [window.frames for window in self.parts if not window.reason]
+
+
+def windows(seconds: Seconds, first: int, end: int, cut: Cut, least_fps: float = 0.0) -> Windows:
+    """Clips in frames `first` to `end - 1` of a shot, one after the other, and the stretches without one. None crosses a gap.
+
+    Each stretch is sampled at the lowest rate at which `cut.frames` frames fit into it; one that is too short at every rate gives a
+    shorter clip. If a shot has several stretches, the rest of each also does: otherwise every break could cost a clip's length.
+    `least_fps` is the lowest rate at which flow between frames can be followed.
     """
-    shot = seconds[first:end]
-    source_fps = _rate(shot) if len(shot) > 1 else cut.fps
-    if source_fps < cut.fps * (1 - _SAME_RATE) and cut.max_fps == cut.fps:
-        reason = f"too slow: {source_fps:.4g} frames/s, expected at least {cut.fps:g} (cut.fps and cut.max_fps)"
-        return Windows(frames=[], fps=cut.fps, reason=reason)
-    rates = _rates(source_fps, cut)
-    for fps in [fps for fps in rates if fps >= least_fps] or rates[-1:]:
-        if clips := _pick_clips(shot, cut.frames, fps, source_fps):
-            kept = min(len(clips), cut.max_clips_per_shot or len(clips))
-            return Windows(frames=[first + clips[i * len(clips) // kept] for i in range(kept)], fps=fps)
-    for num_frames in range((cut.frames - 2) // 4 * 4 + 1, cut.min_frames - 1, -4):
-        if clips := _pick_clips(shot, num_frames, rates[-1], source_fps):
-            return Windows(frames=[first + clips[0]], fps=rates[-1])
     needed = min(cut.min_frames, cut.frames)
-    duration = float(shot[-1] - shot[0]) + 1 / source_fps
-    reason = (
-        f"too short: {len(shot)} frames in {duration:.2f} s, expected at least {needed} without a gap (cut.min_frames)"
-    )
-    return Windows(frames=[], fps=cut.fps, reason=reason)
+    relative = stretches.split(seconds[first:end], needed, (1 + _SAME_RATE) / cut.fps)
+    pieces = [replace(stretch, first=first + stretch.first, end=first + stretch.end) for stretch in relative]
+    is_broken = sum(piece.end - piece.first >= needed for piece in pieces) > 1
+    found = [window for piece in pieces for window in _sample(seconds, piece, cut, least_fps, with_rest=is_broken)]
+    parts: list[Window] = []
+    for reason, group in groupby(found, key=lambda window: window.reason):
+        alike = list(group)
+        parts += [_join_short(seconds, alike, cut)] if reason == _TOO_SHORT else alike
+    clips = [window for window in parts if not window.reason]
+    count = min(len(clips), cut.max_clips_per_shot or len(clips))
+    skipped = set(clips) - {clips[index * len(clips) // count] for index in range(count)}
+    return _with_times(seconds, [window for window in parts if window not in skipped], skipped, cut)
+
+
+def refuse(seconds: Seconds, cut: Cut, reason: str) -> Windows:
+    """A shot that gives no clip, for a reason other than its times."""
+    return _with_times(seconds, [Window(frames=np.arange(len(seconds)), fps=cut.fps, reason=reason)], set(), cut)
+
+
+def _sample(seconds: Seconds, stretch: Stretch, cut: Cut, least_fps: float, *, with_rest: bool) -> list[Window]:
+    """The clips of one stretch; if there are none, the stretch with the reason. `with_rest` adds a shorter clip at its end."""
+    times, whole = seconds[stretch.first : stretch.end], np.arange(stretch.first, stretch.end)
+    steps = np.diff(times) if len(times) > 1 else np.array([1 / cut.fps])
+    if len(times) < min(cut.min_frames, cut.frames):
+        return [Window(frames=whole, fps=cut.fps, reason=_TOO_SHORT)]
+    source_fps = 1 / float(steps.mean() if stretch.is_constant else np.median(steps))
+    gapless_fps = source_fps if stretch.is_constant else 1 / float(steps.max())
+    if gapless_fps < cut.fps * (1 - _SAME_RATE) and cut.max_fps == cut.fps:
+        reason = f"too slow: {gapless_fps:.4g} frames/s, expected at least {cut.fps:g} (cut.fps and cut.max_fps)"
+        return [Window(frames=whole, fps=cut.fps, reason=reason)]
+    rates = [fps for fps in _rates(source_fps, cut) if fps <= gapless_fps * (1 + 2 * _SAME_RATE)]
+    rates = rates or _rates(gapless_fps, cut)
+    if stretch.is_constant:
+        times = np.arange(len(times)) / source_fps  # without the jitter of the clock
+    for fps in [fps for fps in rates if fps >= least_fps] or rates[-1:]:
+        if clips := _pick_clips(times, cut.frames, fps, source_fps):
+            rest = int(clips[-1][-1]) + 1
+            if with_rest and (short := _pick_short_clip(times[rest:], cut, fps, source_fps)) is not None:
+                clips.append(rest + short)
+            return [Window(frames=stretch.first + frames, fps=fps) for frames in clips]
+    if (short := _pick_short_clip(times, cut, rates[-1], source_fps)) is not None:
+        return [Window(frames=stretch.first + short, fps=rates[-1])]
+    return [Window(frames=whole, fps=cut.fps, reason=_TOO_SHORT)]
+
+
+def _stride(source_fps: float, fps: float) -> int | None:
+    """The n for which every n-th frame of the source has this rate; None if there is none."""
+    stride = max(round(source_fps / fps), 1)
+    return stride if abs(source_fps / stride / fps - 1) <= _SAME_RATE else None
 
 
 def _rates(source_fps: float, cut: Cut) -> list[float]:
-    """Rates to try, from the lowest: the recipe's, then those that take every n-th frame of the source, for even steps."""
-    if abs(source_fps / cut.fps - 1) <= _SAME_RATE:
-        return [cut.fps]
+    """Rates to try, from the lowest: those that take every n-th frame of the source, so that steps are even.
+
+    Only if `cut.max_fps` allows none of them, it is the recipe's rate with uneven steps.
+    """
+    own = [cut.fps] if _stride(source_fps, cut.fps) else []
     if source_fps < cut.fps:
-        return [round(source_fps, 3)]
-    even = [round(source_fps / n, 3) for n in range(int(source_fps / cut.fps), 0, -1)]
+        return own or [round(source_fps, 3)]
+    even = [round(source_fps / stride, 3) for stride in range(int(source_fps / cut.fps), 0, -1)]
     highest = cut.max_fps or source_fps
-    return [cut.fps, *(fps for fps in even if cut.fps * (1 + _SAME_RATE) < fps <= highest * (1 + _SAME_RATE))]
+    return own + [fps for fps in even if cut.fps * (1 + _SAME_RATE) < fps <= highest * (1 + _SAME_RATE)] or [cut.fps]
 
 
-def _rate(seconds: Float64[np.ndarray, " N"]) -> float:
-    """Frames a second, leaving out gaps in time."""
-    steps = np.diff(seconds)
-    return 1 / float(steps[steps < 1.9 * np.median(steps)].mean())  # one missing frame makes a step twice as long
-
-
-def _pick_clips(
-    shot: Float64[np.ndarray, " N"], num_frames: int, fps: float, source_fps: float
-) -> list[Int64[np.ndarray, " T"]]:
-    """Frame numbers of all clips of this length, one after the other, none across a gap in time."""
-    step = 1 / source_fps if abs(source_fps / fps - 1) <= _SAME_RATE else 1 / fps
-    clips, start = [], 0
-    while start < len(shot) and shot[start] + (num_frames - 1) * step <= shot[-1] + 0.5 / source_fps:
-        frames, restart = _pick_frames(shot, start, num_frames, step)
-        if restart is None:
+def _pick_clips(times: Seconds, num_frames: int, fps: float, source_fps: float) -> list[Frames]:
+    """All clips of this length, one after the other: each has the frames nearest in time to even steps from its first."""
+    stride = _stride(source_fps, fps)
+    step = stride / source_fps if stride else 1 / fps
+    clips, start, midpoints = [], 0, (times[:-1] + times[1:]) / 2
+    while start < len(times) and times[start] + (num_frames - 1) * step <= times[-1] + 0.5 / source_fps:
+        frames = np.searchsorted(midpoints, times[start] + step * np.arange(num_frames))
+        if (np.diff(frames) > 0).all():
             clips.append(frames)
-        start = restart or int(frames[-1]) + 1
+            start = int(frames[-1])
+        start += 1
     return clips
 
 
-def _pick_frames(
-    shot: Float64[np.ndarray, " N"], start: int, num_frames: int, step: float
-) -> tuple[Int64[np.ndarray, " T"], int | None]:
-    """The frames nearest in time to even steps from `start` on; and if one is missing, where the next try has to start."""
-    wanted = shot[start] + step * np.arange(num_frames)
-    if len(shot) > 1:
-        after = np.clip(np.searchsorted(shot, wanted), 1, len(shot) - 1)
-        frames = after - (wanted - shot[after - 1] <= shot[after] - wanted)
-    else:
-        frames = np.zeros(num_frames, np.int64)
-    is_missing = np.abs(shot[frames] - wanted) > step / 2 + 1e-9
-    is_missing[1:] |= np.diff(frames) < 1
-    return frames, max(int(frames[is_missing.argmax()]), start + 1) if is_missing.any() else None
+def _pick_short_clip(times: Seconds, cut: Cut, fps: float, source_fps: float) -> Frames | None:
+    """The longest clip of 4k + 1 frames that is shorter than the recipe's; None if not even `cut.min_frames` fit."""
+    for num_frames in range((cut.frames - 2) // 4 * 4 + 1, cut.min_frames - 1, -4):
+        if clips := _pick_clips(times, num_frames, fps, source_fps):
+            return clips[0]
+    return None
+
+
+def _join_short(seconds: Seconds, short: list[Window], cut: Cut) -> Window:
+    """One window for consecutive stretches that are too short, with the whole reason."""
+    frames = np.concatenate([window.frames for window in short])
+    duration = sum(part.sum() for part in stretches.durations(seconds[frames], 1 / cut.fps))
+    expected = f"expected at least {min(cut.min_frames, cut.frames)} without a gap (cut.min_frames)"
+    return Window(
+        frames=frames, fps=cut.fps, reason=f"{_TOO_SHORT}: {len(frames)} frames in {duration:.2f} s, {expected}"
+    )
+
+
+def _with_times(seconds: Seconds, parts: list[Window], skipped: set[Window], cut: Cut) -> Windows:
+    """The windows with `TIME_SCORES`. Each counts the time up to the next one, and the first also the time before it."""
+    shown, gaps = stretches.durations(seconds, 1 / cut.fps)
+    by_frame = {LEFTOVER: shown.copy(), GAP: gaps, SKIPPED: np.zeros_like(shown), SOURCE: np.zeros_like(shown)}
+    for name, some in ((SKIPPED, skipped), (SOURCE, parts)):
+        for window in some:
+            first, last = window.frames[0], window.frames[-1]
+            by_frame[name][first : last + 1] = shown[first : last + 1]
+            by_frame[name][first:last] += gaps[first:last]
+            by_frame[LEFTOVER][first : last + 1] = gaps[first:last] = 0
+    starts = [0, *(window.frames[0] for window in parts[1:])]
+    sums = {name: np.add.reduceat(values, starts).round(3).tolist() for name, values in by_frame.items()}
+    timed = []
+    for index, window in enumerate(parts):
+        scores = {name: values[index] for name, values in sums.items() if values[index] >= _LEAST_SECONDS}
+        timed.append(replace(window, scores=scores | _uneven_score(seconds, window)))
+    return Windows(timed)
+
+
+def _uneven_score(seconds: Seconds, window: Window) -> dict[str, float]:
+    steps = np.diff(seconds[window.frames])
+    if window.reason or not len(steps):
+        return {}
+    difference = float(np.abs(steps - steps.mean()).max())
+    return (
+        {UNEVEN: difference / float(steps.mean())}
+        if difference > max(_SAME_STEP * steps.mean(), _LEAST_SECONDS)
+        else {}
+    )

@@ -1,9 +1,11 @@
 """`worldreel status`: the progress of an annotation run, as the run last wrote it to its folder."""
 
 import json
+from collections.abc import Sequence
 from pathlib import Path
 
 from pipelines import upgrade
+from pipelines.annotate import source_time
 from pipelines.engine.progress import Progress
 from shared import files
 from shared.files.lock import is_locked
@@ -37,15 +39,16 @@ def show(out: str, *, as_json: bool = False) -> None:
         return
     out = files.absolute(out)
     progress, is_running = upgrade.count_progress(out) or Progress.read(out), is_locked(out)
+    time = source_time.count(out)
     if as_json:
-        facts = {"complete": progress.complete, "at_work": is_running, **vars(progress)}
+        facts = {"complete": progress.complete, "at_work": is_running, **vars(progress), "source_time": vars(time)}
         print(json.dumps(facts, indent=1))
     else:
-        print("\n".join(map(terminal.plain, lines(progress, is_running))))
+        print("\n".join(map(terminal.plain, lines(progress, is_running, time.lines()))))
 
 
-def lines(progress: Progress, is_running: bool) -> list[str]:
-    """The progress in words."""
+def lines(progress: Progress, is_running: bool, on_time: Sequence[str] = ()) -> list[str]:
+    """The progress in words. `on_time` says what became of the source's time."""
     state = "The run stopped before its end; run the same command again to resume."
     if is_running:
         state = f"The run is in progress: {progress.clips_per_second * 60:.1f} clips/min, {progress.time_left()}."
@@ -61,6 +64,7 @@ def lines(progress: Progress, is_running: bool) -> list[str]:
     return [
         *progress.lines(),
         state,
+        *on_time,
         *filter(None, [progress.bottleneck()]),
         *failures,
         *([_DETAILS] if failures else []),

@@ -89,10 +89,8 @@ class Progress:
                 self.add_unused(entry[0], what)
 
     def add_reason(self, status: Literal["screened", "failed"], source: str, reason: str) -> None:
-        """Counts a clip or video that is not annotated. `reason` is `kind: message`, or the thresholds that its scores violate."""
-        kind, _, message = reason.partition(": ")
-        if beyond := _BEYOND_THRESHOLD.match(reason):
-            kind, message = f"{beyond['score']} {beyond['side']} {beyond['threshold']}", reason
+        """Counts a clip or video that is not annotated."""
+        kind, message = split_reason(reason)
         (self.screened if status == "screened" else self.failed)[kind] += 1
         examples = self.examples.setdefault(kind, [])
         if len(examples) < _MAX_EXAMPLES:
@@ -268,6 +266,14 @@ class Display:
             self._live = Live(console=self._console, refresh_per_second=4)
             self._live.start()
         self._live.update(Group(Padding(bar, 0), *map(Text, lines)))  # a bare bar would not end its line
+
+
+def split_reason(reason: str) -> tuple[str, str]:
+    """Kind and message of a reason of the index, which is `kind: message`, or the thresholds that a clip's scores violate."""
+    if beyond := _BEYOND_THRESHOLD.match(reason):
+        return f"{beyond['score']} {beyond['side']} {beyond['threshold']}", reason
+    kind, _, message = reason.partition(": ")
+    return kind, message
 
 
 def _slowest(seconds: Mapping[str, float]) -> str:

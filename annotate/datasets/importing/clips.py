@@ -25,14 +25,13 @@ Arrays = dict[str, np.ndarray | None]
 
 
 def spans(scene: Scene, cut: Cut, scores: Mapping[str, float], known_as: str = "") -> list[Span]:
-    """Returns all clips of a scene in order, each with the scene's `scores`. A shot without a clip yields one rejected
+    """Returns all clips of a scene in order, each with the scene's `scores`. A stretch without a clip yields a rejected
     span."""
     facts, found = scene.facts, []
     video = as_video(facts, cut.fps, known_as)
     for numbers in facts.shots:
         seconds = numbers / (video.fps * facts.step)
         windows = sampling.windows(seconds, 0, len(numbers), cut)
-        windows = replace(windows, frames=[numbers[window] for window in windows.frames])
         found += spans_of(video, windows, numbers, cut)
     return [replace(span, scores={**span.scores, **scores}, **_hash_middle_frame(scene, span)) for span in found]
 

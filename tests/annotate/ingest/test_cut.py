@@ -10,7 +10,7 @@ import pytest
 
 from annotate.ingest import cut as cutting
 from annotate.ingest.cut import Cut, Span, load_clip, screen_and_cut
-from annotate.ingest.sampling import windows
+from annotate.ingest.sampling import TIME_SCORES
 from annotate.ingest.screen import Range, Screen
 from shared import video
 from shared.errors import InputError
@@ -51,10 +51,10 @@ def test_clips_are_found_while_a_long_shot_goes_on(tmp_path: Path, monkeypatch: 
     """They are those that are found when it has ended."""
     film = video.probe(videos.write(tmp_path / "a.mp4", scene(120, seed=1), options=H264))
     cut = Cut(frames=9, fps=24, height=96, width=128)
-    in_the_end = [span.id for span in screen_and_cut(film, cut, Screen())]
+    in_the_end = [(span.id, span.scores) for span in screen_and_cut(film, cut, Screen())]
     monkeypatch.setattr(cutting, "_LONG_SHOT_S", 1.0)
-    calls: list[list[str]] = []
-    cutting.find_clips(film, cut, Screen(), lambda spans: calls.append([span.id for span in spans]))
+    calls: list[list[tuple]] = []
+    cutting.find_clips(film, cut, Screen(), lambda spans: calls.append([(span.id, span.scores) for span in spans]))
     assert [clip for clips in calls for clip in clips] == in_the_end
     assert len(calls) > 3
 
@@ -105,6 +105,20 @@ def test_cuts_are_found_to_the_frame_and_the_trim_stays_inside(tmp_path: Path) -
     ], "a shot exactly as long as the clip gives its clip in spite of the trim"
 
 
+@pytest.mark.parametrize(("contrast", "level", "is_gray"), [(0.2, 10, True), (0.15, 10, False), (0.15, 180, True)])
+def test_cuts_are_found_in_gray_dim_and_foggy_footage(
+    tmp_path: Path, contrast: float, level: int, is_gray: bool
+) -> None:
+    """The exposure also jumps, at frame 10: that is no cut."""
+    frames = np.stack([*scene(30, 1), *scene(30, 2)]) * contrast + level
+    frames[10:] += 6
+    videos.write(
+        tmp_path / "a.mp4", (frames[..., [1, 1, 1]] if is_gray else frames).astype(np.uint8, order="C"), options=H264
+    )
+    spans = spans_of(tmp_path / "a.mp4", Cut(frames=29, fps=24, trim_frames=0, min_frames=29))
+    assert [(span.frames[0], span.reason) for span in spans] == [(0, ""), (30, "")]
+
+
 def test_a_black_first_frame_is_in_no_clip(tmp_path: Path) -> None:
     path = tmp_path / "black.mp4"
     videos.write(path, [np.zeros((96, 128, 3), np.uint8), *scene(60, 0)], options=H264)
@@ -119,74 +133,6 @@ def test_a_video_without_a_cut_is_one_shot(tmp_path: Path) -> None:
     assert [span.frames[0] for span in spans] == [0, 10, 20, 30, 40, 50]
 
 
-@pytest.mark.parametrize("rate", [9.0, 12.5, 23.976, 25.0, 30.0, 59.94, 240.0])
-def test_frames_are_the_nearest_in_time_and_none_is_used_twice(rate: float) -> None:
-    seconds = np.arange(600) / rate
-    found = windows(seconds, 7, 590, Cut(frames=9, fps=8))
-    assert (found.reason, found.fps) == ("", 8)
-    used = np.concatenate(found.frames)
-    assert (np.diff(used) > 0).all()
-    assert used[0] == 7
-    assert used[-1] < 590
-    for frames in found.frames:
-        wanted = seconds[frames[0]] + np.arange(9) / 8
-        best = [np.abs(seconds - t).min() for t in wanted]
-        assert np.abs(seconds[frames] - wanted) == pytest.approx(best)
-
-
-def test_variable_rates_are_sampled_by_time() -> None:
-    seconds = np.cumsum(np.random.default_rng(0).uniform(0.01, 0.07, 500))
-    found = windows(seconds, 0, 500, Cut(frames=12, fps=8)).frames
-    assert len(found) > 5
-    for frames in found:
-        wanted = seconds[frames[0]] + np.arange(12) / 8
-        assert np.abs(seconds[frames] - wanted).max() <= 0.035
-
-
-def test_a_source_near_the_rate_gives_every_frame() -> None:
-    for rate in (23.976, 24.0, 24.4):
-        found = windows(np.arange(98) / rate, 0, 98, Cut(frames=49, fps=24)).frames
-        assert [frames.tolist() for frames in found] == [list(range(49)), list(range(49, 98))]
-
-
-def test_a_slower_source_keeps_its_rate_unless_the_recipe_fixes_one() -> None:
-    found = windows(np.arange(100) / 5, 0, 100, Cut())
-    assert ([frames.tolist() for frames in found.frames], found.fps) == ([list(range(49)), list(range(49, 98))], 5)
-    fixed = windows(np.arange(200) / 15, 0, 200, Cut(fps=24, max_fps=24))
-    assert (fixed.frames, fixed.reason) == ([], "too slow: 15 frames/s, expected at least 24 (cut.fps and cut.max_fps)")
-
-
-@pytest.mark.parametrize(
-    ("seconds", "rate", "frames", "fps"),
-    [
-        (13.0, 24, [49, 49], 8),  # long: as slow as the recipe says
-        (4.2, 24, [49], 12),
-        (2.1, 24, [49], 24),
-        (1.5, 24, [33], 24),  # 36 frames: the longest clip of 4k + 1
-        (4.2, 30, [49], 15),  # every second frame, though 12 a second would fit: steps stay even
-        (0.71, 24, [17], 24),
-        (0.6, 24, [], 8),
-    ],
-)
-def test_rate_and_length_follow_the_shot(seconds: float, rate: int, frames: list[int], fps: float) -> None:
-    times = np.arange(round(seconds * rate)) / rate
-    found = windows(times, 0, len(times), Cut())
-    assert [len(one) for one in found.frames] == frames
-    assert found.fps == fps
-    assert found.reason.partition(":")[0] == ("" if frames else "too short")
-    assert all(np.ptp(np.diff(one)) <= 1 for one in found.frames)
-
-
-def test_a_fast_shot_is_sampled_faster_unless_the_recipe_fixes_the_rate() -> None:
-    times = np.arange(300) / 24
-    assert windows(times, 0, 300, Cut(), least_fps=0.0).fps == 8
-    assert windows(times, 0, 300, Cut(), least_fps=12.0).fps == 12
-    assert windows(times, 0, 300, Cut(), least_fps=99.0).fps == 24
-    fixed = Cut(max_fps=8)
-    assert windows(times, 0, 300, fixed, least_fps=24.0).fps == 8
-    assert [len(one) for one in windows(times, 0, 72, fixed).frames] == [21], "a short shot gives a short clip"
-
-
 def test_the_rate_rises_until_flow_can_follow(tmp_path: Path) -> None:
     """A texture that moves by 12 px a frame, 36 from one frame of the clip to the next, and one that moves by 2."""
     for pace, fps in ((1, 8.0), (6, 24.0)):
@@ -195,24 +141,6 @@ def test_the_rate_rises_until_flow_can_follow(tmp_path: Path) -> None:
         (span, *_) = spans_of(path, Cut(frames=9))
         assert span.fps == fps
         assert load_clip(span, Cut(frames=9)).fps == fps
-
-
-def test_clips_do_not_reach_over_a_gap_in_time() -> None:
-    seconds = np.arange(100) / 24
-    seconds[40:] += 0.5
-    found = windows(seconds, 0, 100, Cut(frames=20, fps=24, trim_frames=0)).frames
-    assert [(frames[0], frames[-1]) for frames in found] == [(0, 19), (20, 39), (40, 59), (60, 79), (80, 99)]
-    broken = np.arange(100) / 24 + np.arange(100) // 10 * 0.3
-    refused = windows(broken, 0, 100, Cut(frames=20))
-    assert (refused.frames, refused.reason) == (
-        [],
-        "too short: 100 frames in 6.87 s, expected at least 17 without a gap (cut.min_frames)",
-    )
-
-
-def test_at_most_so_many_clips_of_a_shot_spread_over_it() -> None:
-    found = windows(np.arange(100) / 24, 0, 100, Cut(frames=10, fps=24, max_clips_per_shot=2)).frames
-    assert [frames[0] for frames in found] == [0, 50]
 
 
 def test_ids_are_stable_hex_and_change_with_what_is_cut(tmp_path: Path) -> None:
@@ -263,6 +191,9 @@ def test_damage_costs_only_the_clips_that_it_hits(tmp_path: Path) -> None:
     kept = [span for span in spans_of(path, cut) if not span.reason]
     assert "s: damaged at frame " in kept[0].video.unused
     assert kept[0].id == sound[0].id
+    spans = spans_of(path, cut)
+    assert sum(span.scores.get(name, 0) for span in spans for name in TIME_SCORES) == pytest.approx(4, abs=0.01)
+    assert spans[-1].scores["unread_seconds"] > 0.1
     assert 2 < len(kept) < len(sound)
     numbers = np.round(kept[-1].video.seconds * 24).astype(int)
     assert numbers[kept[-1].frames[0]] > 48, "nothing after the damage is used"

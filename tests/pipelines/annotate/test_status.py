@@ -15,7 +15,7 @@ from pipelines.annotate import status
 from pipelines.engine.progress import Display, Progress
 from pipelines.engine.tasks import Done
 from pipelines.engine.workers.pool import InlinePool
-from shared import files, shards
+from shared import files, shards, video
 from shared.errors import InputError
 from shared.files.lock import Lock
 from tests.support.command import worldreel
@@ -55,6 +55,16 @@ def test_progress_in_a_bucket_may_be_rewritten_while_it_is_read(bucket: str, mon
 
     monkeypatch.setattr(files, "open_input", open_input)
     assert Progress.read(bucket).videos == 10**9
+
+
+def test_status_says_where_the_time_of_the_source_went(out: Path) -> None:
+    time = json.loads(worldreel("status", out, "--json"))["source_time"]
+    duration = sum(video.probe(str(path)).stated_seconds for path in out.parent.glob("in/*") if path.stem != "zz")
+    assert time["in_clips"] + sum(time["lost"].values()) == pytest.approx(duration, abs=0.01)
+    assert {"screened out (too short)", "failed (exception)"} <= set(time["lost"])
+    said = worldreel("status", out)
+    assert f"{100 * time['in_clips'] / duration:.0f} % of the source's time" in said
+    assert "unknown for 1 row" in said
 
 
 def test_progress_agrees_with_the_index(out: Path) -> None:

@@ -1,0 +1,74 @@
+"""Finds the cuts between shots, frame by frame."""
+
+from collections import deque
+
+import numpy as np
+from jaxtyping import Float32, UInt8
+
+from annotate.ingest.options import Cut
+
+_AROUND = 2
+"""A change is compared with so many before and after it, as PySceneDetect's adaptive detector does."""
+_SMALL = (64, 36)
+_CONTRAST_PER_CONTENT = 0.04
+"""With the default `min_content` of 15, a faint cut changes luma by 0.6 of what shuffling the pixels would."""
+_NOISE = 2.0
+"""Mean change of luma that the keyframes of an encoder can cause."""
+
+
+class CutDetector:
+    """PySceneDetect's detector, and beside the adaptive one a test for faint cuts.
+
+    PySceneDetect measures hue, saturation and brightness in absolute levels, so it misses cuts in gray, dim or foggy footage.
+    A faint cut is a change of luma that is large for the contrast of its frames.
+    """
+
+    def __init__(self, cut: Cut) -> None:
+        from scenedetect import FrameTimecode
+        from scenedetect.detectors import AdaptiveDetector, ContentDetector
+
+        if cut.detector == "adaptive":
+            self._detector = AdaptiveDetector(
+                cut.threshold, min_scene_len=cut.min_shot_frames, min_content_val=cut.min_content
+            )
+        else:
+            self._detector = ContentDetector(cut.threshold, min_scene_len=cut.min_shot_frames)
+        self._clock = FrameTimecode(0, 25.0)  # PySceneDetect needs a frame rate; a fixed one makes it count frames
+        self._cut, self._count, self._last_cut = cut, 0, 0
+        self._luma: Float32[np.ndarray, "h w"] | None = None
+        self._changes: deque[tuple[float, float]] = deque(maxlen=2 * _AROUND + 1)
+        """Of the last frames: the change of luma to each, and the least change that can be a cut there."""
+
+    def add(self, bgr: UInt8[np.ndarray, "H W 3"]) -> list[int]:
+        """Takes the next frame. Returns the first frames of the shots that are found with it, counted from 0."""
+        index, repeats, cuts = self._count, self._cut.min_shot_frames, []
+        for step in range(0 if index == 0 else repeats, repeats + 1):  # the detectors find no cut right after frame 0
+            found = self._detector.process_frame(self._clock + (step + index), bgr)
+            cuts += [time.frame_num - repeats for time in found if time.frame_num > repeats]
+        self._count += 1
+        if self._cut.detector == "adaptive":
+            self._measure(bgr)
+            if not cuts and index - _AROUND - self._last_cut >= repeats and self._is_faint_cut():
+                cuts = [index - _AROUND]
+        self._last_cut = max([self._last_cut, *cuts])
+        return cuts
+
+    def _measure(self, bgr: UInt8[np.ndarray, "H W 3"]) -> None:
+        import cv2
+
+        luma = cv2.resize(cv2.cvtColor(bgr, cv2.COLOR_BGR2GRAY), _SMALL, interpolation=cv2.INTER_AREA).astype(
+            np.float32
+        )
+        before, self._luma = self._luma, luma - luma.mean()  # a change of exposure is no cut
+        if before is not None:
+            shuffled = np.sqrt(2 / np.pi * (before.var() + self._luma.var()))  # exact if luma is normally distributed
+            least = max(_CONTRAST_PER_CONTENT * self._cut.min_content * float(shuffled), _NOISE)
+            self._changes.append((float(np.abs(self._luma - before).mean()), least))
+
+    def _is_faint_cut(self) -> bool:
+        """Whether there is one in the middle of the last frames."""
+        if len(self._changes) <= 2 * _AROUND:
+            return False
+        change, least = self._changes[_AROUND]
+        around = (sum(other for other, _ in self._changes) - change) / (2 * _AROUND)
+        return change >= max(least, self._cut.threshold * around)

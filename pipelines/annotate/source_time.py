@@ -1,0 +1,67 @@
+"""Which share of the sources' time became clips, and where the rest went. It is summed from the indexes of a run."""
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+from annotate.ingest.sampling import GAP, LEFTOVER, SKIPPED, SOURCE, TIME_SCORES, UNEVEN, UNREAD
+from pipelines.engine.progress import duration, number, split_reason
+from shared import files, shards
+from shared.shards.index import SCORE
+
+_CAUSES = {
+    LEFTOVER: "left over at the ends of shots",
+    GAP: "gaps without frames",
+    SKIPPED: "beyond cut.max_clips_per_shot",
+    UNREAD: "damaged or missing",
+}
+
+
+@dataclass(kw_only=True)
+class SourceTime:
+    """Seconds of the videos in committed shards."""
+
+    in_clips: float = 0.0
+    lost: Counter[str] = field(default_factory=Counter)
+    """By cause."""
+    rows_without_times: int = 0
+    """Videos that could not be cut, and clips that an earlier release cut."""
+    uneven_clips: int = 0
+
+    def lines(self) -> list[str]:
+        """The shares as sentences."""
+        lines = []
+        if total := self.in_clips + self.lost.total():
+            rest = "; ".join(f"{_percent(seconds / total)} {cause}" for cause, seconds in self.lost.most_common())
+            share = f"{_percent(self.in_clips / total)} of the source's time ({duration(total)}) became clips."
+            lines.append(f"{share} The rest: {rest}." if rest else share)
+        if self.rows_without_times:
+            rows = number(self.rows_without_times, "row")
+            lines.append(f"The source's time is unknown for {rows} of the index: unreadable, or of an earlier release.")
+        if self.uneven_clips:
+            lines.append(
+                f"Steps in time are uneven in {number(self.uneven_clips, 'clip')} (score {UNEVEN}): "
+                "the source has no constant rate, or cut.max_fps allows none that divides it."
+            )
+        return lines
+
+
+def count(out: str) -> SourceTime:
+    """Reads a few columns of every index of the run."""
+    time, folder = SourceTime(), files.join(out, "shards")
+    columns = ["status", "reason", *(SCORE + name for name in (*TIME_SCORES, UNEVEN))]
+    for table in shards.iter_index(folder, columns) if files.exists(folder) else ():
+        for row in table.to_pylist():
+            time.lost.update({cause: row[SCORE + name] for name, cause in _CAUSES.items() if row.get(SCORE + name)})
+            if (seconds := row.get(SCORE + SOURCE)) is None:
+                time.rows_without_times += 1
+            elif row["status"] == "annotated":
+                time.in_clips += seconds
+                time.uneven_clips += row.get(SCORE + UNEVEN) is not None
+            else:
+                verdict = "screened out" if row["status"] == "screened" else row["status"]
+                time.lost.update({f"{verdict} ({split_reason(row['reason'])[0]})": seconds})
+    return time
+
+
+def _percent(share: float) -> str:
+    return f"{100 * share:.0f} %" if 0.01 <= share <= 0.99 or share in (0, 1) else f"{100 * share:.1f} %"

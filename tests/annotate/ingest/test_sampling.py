@@ -1,0 +1,154 @@
+"""Which frames of a shot become clips, from their times alone."""
+
+import numpy as np
+import pytest
+
+from annotate.ingest.options import Cut
+from annotate.ingest.sampling import TIME_SCORES, UNEVEN, Windows, windows
+
+
+def total(found: Windows, *names: str) -> float:
+    return sum(window.scores.get(name, 0) for window in found.parts for name in names)
+
+
+@pytest.mark.parametrize("rate", [9.0, 12.5, 23.976, 25.0, 30.0, 59.94, 240.0])
+def test_steps_are_even_and_no_frame_is_used_twice(rate: float) -> None:
+    found = windows(np.arange(600) / rate, 7, 590, Cut(frames=9, fps=8))
+    used = np.concatenate(found.frames)
+    assert (np.diff(used) > 0).all()
+    assert used[0] == 7
+    assert used[-1] < 590
+    for window in found.parts:
+        (stride,) = set(np.diff(window.frames))
+        assert window.fps == pytest.approx(rate / stride, rel=0.02)
+        assert rate / (stride + 1) < 8 <= window.fps
+        assert UNEVEN not in window.scores
+
+
+def test_variable_rates_are_sampled_by_time() -> None:
+    seconds = np.cumsum(np.random.default_rng(0).uniform(0.01, 0.07, 500))
+    found = windows(seconds, 0, 500, Cut(frames=12, fps=8))
+    assert len(found.frames) > 5
+    for window in filter(lambda window: not window.reason, found.parts):
+        wanted = seconds[window.frames[0]] + np.arange(12) / window.fps
+        assert np.abs(seconds[window.frames] - wanted).max() <= 0.035
+
+
+def test_a_source_near_the_rate_gives_every_frame() -> None:
+    for rate in (23.976, 24.0, 24.4):
+        found = windows(np.arange(98) / rate, 0, 98, Cut(frames=49, fps=24)).frames
+        assert [frames.tolist() for frames in found] == [list(range(49)), list(range(49, 98))]
+
+
+def test_a_slower_source_keeps_its_rate_unless_the_recipe_fixes_one() -> None:
+    found = windows(np.arange(100) / 5, 0, 100, Cut())
+    assert ([frames.tolist() for frames in found.frames], found.parts[0].fps) == (
+        [list(range(49)), list(range(49, 98))],
+        5,
+    )
+    fixed = windows(np.arange(200) / 15, 0, 200, Cut(fps=24, max_fps=24))
+    assert (fixed.frames, fixed.parts[0].reason) == (
+        [],
+        "too slow: 15 frames/s, expected at least 24 (cut.fps and cut.max_fps)",
+    )
+
+
+@pytest.mark.parametrize(
+    ("seconds", "rate", "frames", "fps"),
+    [
+        (13.0, 24, [49, 49], 8),  # long: as slow as the recipe says
+        (4.2, 24, [49], 12),
+        (2.1, 24, [49], 24),
+        (1.5, 24, [33], 24),  # 36 frames: the longest clip of 4k + 1
+        (4.2, 30, [49], 15),  # every second frame, though 12 a second would fit: steps stay even
+        (0.71, 24, [17], 24),
+        (0.6, 24, [], 8),
+    ],
+)
+def test_rate_and_length_follow_the_shot(seconds: float, rate: int, frames: list[int], fps: float) -> None:
+    times = np.arange(round(seconds * rate)) / rate
+    found = windows(times, 0, len(times), Cut())
+    assert [len(one) for one in found.frames] == frames
+    assert found.parts[0].fps == fps
+    assert found.parts[0].reason.partition(":")[0] == ("" if frames else "too short")
+    assert all(np.ptp(np.diff(one)) == 0 for one in found.frames)
+
+
+def test_a_fast_shot_is_sampled_faster_unless_the_recipe_fixes_the_rate() -> None:
+    times = np.arange(300) / 24
+    assert windows(times, 0, 300, Cut(), least_fps=0.0).parts[0].fps == 8
+    assert windows(times, 0, 300, Cut(), least_fps=12.0).parts[0].fps == 12
+    assert windows(times, 0, 300, Cut(), least_fps=99.0).parts[0].fps == 24
+    fixed = Cut(max_fps=8)
+    assert windows(times, 0, 300, fixed, least_fps=24.0).parts[0].fps == 8
+    assert [len(one) for one in windows(times, 0, 72, fixed).frames] == [21], "a short shot gives a short clip"
+
+
+def test_clips_do_not_reach_over_a_gap_in_time() -> None:
+    seconds = np.arange(100) / 24
+    seconds[40:] += 0.5
+    found = windows(seconds, 0, 100, Cut(frames=20, fps=24, trim_frames=0)).frames
+    assert [(frames[0], frames[-1]) for frames in found] == [(0, 19), (20, 39), (40, 59), (60, 79), (80, 99)]
+    broken = np.arange(100) / 24 + np.arange(100) // 10 * 0.3
+    refused = windows(broken, 0, 100, Cut(frames=20))
+    assert (refused.frames, refused.parts[0].reason) == (
+        [],
+        "too short: 100 frames in 6.87 s, expected at least 17 without a gap (cut.min_frames)",
+    )
+
+
+def test_at_most_so_many_clips_of_a_shot_spread_over_it() -> None:
+    found = windows(np.arange(100) / 24, 0, 100, Cut(frames=10, fps=24, max_clips_per_shot=2))
+    assert [frames[0] for frames in found.frames] == [0, 50]
+    assert total(found, "skipped_seconds") == pytest.approx(80 / 24, abs=0.01)
+
+
+def changing(*parts: tuple[float, float]) -> np.ndarray:
+    """The times of frames at these rates, each for so many seconds."""
+    return np.cumsum(np.concatenate([np.full(round(rate * seconds), 1 / rate) for rate, seconds in parts]))
+
+
+@pytest.mark.parametrize("fps", [8, 16, 24])
+@pytest.mark.parametrize(
+    "seconds",
+    [
+        changing((30, 4), (15, 6)),
+        changing((15, 6), (60, 6), (15, 4)),
+        changing((30, 6), (24, 6), (20, 6)),
+        np.flatnonzero(np.arange(300) % 40 < 38) / 30,
+        np.flatnonzero(np.arange(600) % 100 != 70) / 30,
+        np.arange(300) / 30 + np.arange(300) // 45 * 2.0,
+    ],
+)
+def test_every_stretch_of_one_rate_gives_even_clips(seconds: np.ndarray, fps: int) -> None:
+    found = windows(seconds, 0, len(seconds), Cut(fps=fps))
+    for window in found.parts:
+        assert window.reason or np.diff(seconds[window.frames]) == pytest.approx(1 / window.fps, rel=1e-3)
+    assert sum(frames[-1] - frames[0] + 1 for frames in found.frames) > 0.75 * len(seconds)
+    assert total(found, *TIME_SCORES) == pytest.approx(np.ptp(seconds) + seconds[-1] - seconds[-2], abs=0.02)
+
+
+def test_jitter_of_the_clock_changes_no_clip() -> None:
+    even = np.arange(900) / 30
+    jittered = even + np.random.default_rng(0).uniform(-0.004, 0.004, 900)
+    assert np.array_equal(windows(jittered, 0, 900, Cut()).frames, windows(even, 0, 900, Cut()).frames)
+
+
+def test_clips_with_uneven_steps_say_so() -> None:
+    fixed = windows(np.arange(300) / 30, 0, 300, Cut(fps=24, max_fps=24))
+    assert [(window.fps, window.scores[UNEVEN]) for window in fixed.parts] == [(24, pytest.approx(0.6))] * 4
+    seconds = np.flatnonzero(np.arange(600) % 7) / 30
+    dropping = windows(seconds, 0, len(seconds), Cut())
+    assert len(dropping.frames) == 4
+    assert all(UNEVEN in window.scores for window in dropping.parts)
+
+
+def test_a_stretch_that_is_too_short_has_a_reason_between_the_clips() -> None:
+    seconds = np.r_[0:50, 70:80, 100:150] / 24
+    found = windows(seconds, 0, 110, Cut())
+    assert [(window.frames[0], window.reason[:20]) for window in found.parts] == [
+        (0, ""),
+        (50, "too short: 10 frames"),
+        (60, ""),
+    ]
+    assert total(found, "gap_seconds") == pytest.approx(40 / 24, abs=0.01)
