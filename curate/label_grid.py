@@ -184,6 +184,6 @@ def quantile(values: Tensor, share: float) -> float | None:
     )
 
 
-def worst_frame(values: Tensor, usable: Tensor) -> float | None:
-    """The largest median of a single frame with 50 usable pixels: one bad frame would be lost in the clip's median."""
-    return max((float(v[u].median()) for v, u in zip(values, usable) if int(u.sum()) >= 50), default=None)
+def frame_medians(values: Tensor, usable: Tensor) -> Float64[np.ndarray, " P"]:
+    """The median of each frame; NaN where fewer than 50 pixels are usable."""
+    return np.array([float(v[u].median()) if int(u.sum()) >= 50 else math.nan for v, u in zip(values, usable)])

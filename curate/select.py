@@ -22,7 +22,7 @@ from curate.corpus import facets
 from curate.corpus.ranking import Corpus
 from curate.corpus.sorted_rows import SortedRows, hash_texts
 from curate.report.summary import Evaluation, Sample, Summary
-from curate.verdicts import reviews, rules
+from curate.verdicts import reviews, rules, stretches
 from curate.verdicts.quality import quality
 from curate.verdicts.rules import FAIL, JudgedTable
 from shared import files, shards
@@ -131,12 +131,14 @@ def _concatenate(tables: list[pa.Table]) -> pa.Table:
 def _selection_rows(judged: JudgedTable, source: UInt64[np.ndarray, " N"], recipe: CurateRecipe) -> pa.Table:
     """The columns of the selection that need no other clip, and those that `_decide` needs for the rest."""
     table = judged.table.select([name for name in _COPIED if name in judged.table.column_names])
+    doubted = judged.doubted(recipe.keep)
     return _with_columns(
         table,
         shard=pc.binary_join_element_wise("shards", judged.table["shard"], "/"),  # pyright: ignore[reportAttributeAccessIssue]
         level=judged.levels(),
         reasons=judged.reasons(),
-        trusted=_label_lists(judged.trusted(recipe.keep)),
+        trusted=_label_lists(doubted == 0),
+        **stretches.frame_columns(doubted, judged.table["num_frames"].fill_null(0).to_numpy()),
         usable=judged.usable(recipe.keep),
         source_hash=source,
         complexity=_complexity(judged.table),
@@ -186,16 +188,26 @@ def _decide(clip: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, rec
     keep = level <= OUTCOMES.index(recipe.keep)
     weight = np.where(level > 0, np.float32(recipe.flagged_weight), np.float32(1)) * keep
     factors = corpus.factors(clip, table["dataset"])
+    partial_weight = np.float32(recipe.partial_weight) * (usable & ~keep) * factors
     return _with_columns(
         table,
         keep=keep,
         weight=weight * factors,
-        partial_weight=np.float32(recipe.partial_weight) * (usable & ~keep) * factors,
+        partial_weight=partial_weight,
+        kept_frames=_long_runs(table["kept_frames"].combine_chunks(), keep | (partial_weight > 0), recipe.min_frames),
         outcome=np.array(OUTCOMES)[level],
         reasons=reasons,
         split=_split(table["source_hash"].to_numpy(), recipe.splits),
         level=level,
     )
+
+
+def _long_runs(runs: pa.ListArray, is_used: Bool[np.ndarray, " N"], min_frames: int) -> pa.ListArray:
+    """The runs of frames that are long enough, of the clips that are used."""
+    flat, row = runs.flatten(), runs.value_parent_indices().to_numpy()
+    stays = is_used[row] & (flat.field("last").to_numpy() - flat.field("first").to_numpy() + 1 >= min_frames)
+    offsets = np.r_[0, np.bincount(row[stays], minlength=len(runs)).cumsum()]
+    return pa.ListArray.from_arrays(pa.array(offsets, pa.int32()), flat.filter(pa.array(stays)))
 
 
 def _split(source_hash: UInt64[np.ndarray, " N"], splits: Splits) -> np.ndarray:

@@ -9,7 +9,7 @@ from jaxtyping import Bool, Float32
 
 from annotate.annotator import FlowModel
 from annotate.cameras.views import LONG_SIDE_PX
-from annotate.depth import layers, witness
+from annotate.depth import layers, meters, witness
 from annotate.depth.triangulate import Triangulation, triangulate
 from annotate.flow import warping
 from annotate.flow.pairs import PairFlows
@@ -30,6 +30,7 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
     assert raw is not None
     assert cameras is not None
     scores = {} if raw.focal_px is None else {"depth_focal_px": raw.focal_px}
+    has_metric_cameras = cameras.metric
     is_measured = raw.metric and cameras.metric and not raw.from_network
     if raw.in_unit_of_cameras or is_measured or len(clip.rgb) < 2 or not raw.valid.any():
         depth = _masked(raw.plain(), np.full(clip.shape, raw.inverse))
@@ -42,7 +43,8 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
         depth, cameras = _in_one_unit(depth, cameras, log_unit)
         scores |= more | (witness.compare_order(raw, found, certain(clip, found)) if raw.from_network else {})
     depth = depth if clip.overlay is None else _masked(depth, clip.overlay)
-    return clip.with_(depth=depth, cameras=cameras, scores=scores)
+    aligned = clip.with_(depth=depth, cameras=cameras, scores=scores)
+    return meters.check_meters(aligned) if raw.from_network and not has_metric_cameras else aligned
 
 
 def _masked(depth: Depth, invalid: Bool[np.ndarray, "T H W"]) -> Depth:

@@ -11,6 +11,7 @@ import numpy as np
 from jaxtyping import Float64
 
 from curate.check import GEOMETRY, Check, Thresholds
+from curate.verdicts.stretches import worst_steps
 
 if TYPE_CHECKING:
     from curate.label_grid import View
@@ -58,7 +59,7 @@ class CameraPath(Check):
         poses = view.clip.cameras.world_from_cam
         slow_poses = poses[:: max(1, int(0.2 * view.clip.fps))]
         scores = {
-            "pose_turn_deg": float(np.degrees(rotation_angles(poses).max())),
+            **worst_steps("pose_turn_deg", np.degrees(rotation_angles(poses))),
             "rot_angle_rad": float(rotation_angles(slow_poses).sum()),
             "traj_turns": float(count_turns(slow_poses[:, :3, 3])),
         }

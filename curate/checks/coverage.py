@@ -13,10 +13,10 @@ class Coverage(Check):
 
     complaint: ClassVar[str] = "too few pixels have a depth"
     doubts: ClassVar = DEPTH
-    advice: ClassVar = {
-        "is_without_parallax": "a static or rotating camera gives no parallax; `annotate --recipe light` has a depth network",
-        "static_cover": "triangulation needs texture and parallax; `annotate --recipe light` has a depth network",
-    }
+    advice: ClassVar = dict.fromkeys(
+        ("is_without_parallax", "static_cover"),
+        "triangulation needs texture and a camera that changes its position; `annotate --recipe light` has a depth network",
+    )
     depth_cover: Thresholds | None = Thresholds(fail_below=0.2, flag_below=0.5)
     """Share of pixels with valid depth, outside overlays."""
     static_cover: Thresholds | None = Thresholds(fail_below=0.6)

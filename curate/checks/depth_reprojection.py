@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING, ClassVar
 
 from curate.check import DEPTH, Check, Thresholds
+from curate.verdicts.stretches import worst_steps
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -27,7 +28,7 @@ class DepthReprojection(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
-        from curate.label_grid import median, worst_frame
+        from curate.label_grid import frame_medians, median
 
         scores = {}
         for stride in (1, 4, 8):
@@ -35,7 +36,7 @@ class DepthReprojection(Check):
             error = log_ratio.abs().expm1()
             scores[f"depth_ratio_{stride}"] = median(error[usable])
             if stride == 1:
-                scores["depth_ratio_worst"] = worst_frame(error, usable)
+                scores |= worst_steps("depth_ratio_worst", frame_medians(error, usable))
         return scores
 
 

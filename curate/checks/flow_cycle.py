@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING, ClassVar
 
 from curate.check import FLOW, Check, Thresholds
+from curate.verdicts.stretches import worst_steps
 
 if TYPE_CHECKING:
     from curate.label_grid import View
@@ -30,5 +31,5 @@ class FlowCycle(Check):
             return {}
         allowed = (0.01 * scale * cycle.forward.norm(dim=-1) + 0.5).clamp(min=1)
         good = inside & (scale * cycle.error_px < allowed)
-        by_pair = [float(g.sum() / i.sum()) for g, i in zip(good, inside) if i.any()]
-        return {"fb_ok": float(good.sum() / inside.sum()), "fb_ok_worst": min(by_pair)}
+        by_pair = (good.sum(1) / inside.sum(1)).numpy()
+        return {"fb_ok": float(good.sum() / inside.sum()), **worst_steps("fb_ok_worst", by_pair, min)}

@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING, ClassVar
 
 from curate.check import GEOMETRY, Check, Thresholds
+from curate.verdicts.stretches import worst_steps
 
 if TYPE_CHECKING:
     from jaxtyping import Bool
@@ -50,13 +51,13 @@ class RigidFlow(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
-        from curate.label_grid import median, quantile, worst_frame
+        from curate.label_grid import frame_medians, median, quantile
 
         error, usable = residual(view, 1)
         scores = {
             "rigid_flow_px": median(error[usable]),
             "rigid_flow_p90_px": quantile(error[usable], 0.9),
-            "rigid_flow_worst_px": worst_frame(error, usable),
+            **worst_steps("rigid_flow_worst_px", frame_medians(error, usable)),
         }
         error, usable = residual(view, 4)
         if usable.any():

@@ -12,7 +12,7 @@ from typing import Any
 from curate.config import CurateRecipe
 from curate.corpus.find import index_rows
 from curate.report import clip_page
-from curate.verdicts.explain import label_words, object_words, plain_reasons, plain_verdict
+from curate.verdicts.explain import object_words, plain_reasons, plain_verdict, trust_words
 from shared import files, shards
 from shared.errors import InputError
 from shared.shards import codecs
@@ -85,7 +85,7 @@ def _card(row: Mapping[str, Any], preview: str | None, damage: str) -> Card:
         gates=tuple(dict.fromkeys(reason.partition(":")[0] for reason in row["reasons"])),
         reasons=plain_reasons(row["reasons"]),
         quality=row["quality"],
-        trusted=label_words(row["trusted"]) if row["partial_weight"] else "",
+        trusted=trust_words(row) if row["partial_weight"] else "",
         caption=row["caption"] or "",
         camera_motion=row["camera_motion"] or [],
         object_motion=object_words(instances),

@@ -30,7 +30,7 @@ def page(
     out: str, summary: Summary, recipe: CurateRecipe, histograms: Sequence[Histogram], cards: Sequence[Card]
 ) -> str:
     """The whole page as HTML."""
-    annotated = summary.status["annotated"]
+    annotated, (duration, unit) = summary.status["annotated"], summary.kept_duration
     dropped = ("Why clips are not kept", "A clip may be beyond several thresholds.", _gates(summary, "fail"))
     doubtful = ("Why clips are flagged", _FLAGGED[recipe.keep], _gates(summary, "flag"))
     return pages.get_template("report.html").render(
@@ -39,7 +39,7 @@ def page(
             (f"{summary.found:,}", "clips found"),
             (f"{annotated:,}", "annotated"),
             (f"{summary.kept:,}", "kept"),
-            _duration(summary.kept_hours),
+            (duration, f"{unit} kept"),
             *([(f"{summary.partial:,}", "more usable in part")] if summary.partial else []),
             *([(f"{len(summary.partly_used):,}", "videos used only in part")] if summary.partly_used else []),
         ],
@@ -68,13 +68,6 @@ def _shares(groups: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
         {**group, "before": 100 * group["annotated"] / annotated, "after": 100 * group["weight"] / weight}
         for group in groups
     ]
-
-
-def _duration(hours: float) -> tuple[str, str]:
-    for size, unit in ((1, "hours"), (1 / 60, "minutes")):
-        if hours >= size:
-            return f"{hours / size:,.3g}", f"{unit} kept"
-    return f"{3600 * hours:.3g}", "seconds kept"
 
 
 def _steps(summary: Summary) -> list[Bar]:

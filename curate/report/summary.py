@@ -10,10 +10,14 @@ import pyarrow.compute as pc
 from jaxtyping import Bool, UInt64
 
 from curate.check import OUTCOMES
-from curate.verdicts.explain import advice
+from curate.verdicts.explain import advice, complaint
 from curate.verdicts.rules import JudgedTable
 from shared.process import terminal
 from shared.shards.index import SCORE
+from shared.shards.selection import kept_lengths
+
+MOST_REASONS = 4
+"""The main reasons that the terminal names."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -37,6 +41,10 @@ class Summary:
     kept: int = 0
     partial: int = 0
     """Clips that are not kept, but whose trusted labels a trainer may use."""
+    with_kept_frames: int = 0
+    """Those of them that have a stretch in which all labels are trusted."""
+    main_reasons: Counter[str] = field(default_factory=Counter)
+    """Check or other gate -> annotated clips that are not kept, and whose first reason it is."""
     kept_frames: Counter[float] = field(default_factory=Counter)
     """Frames a second -> frames."""
     kept_captions: int = 0
@@ -81,6 +89,13 @@ class Summary:
         kept = table.filter(table["keep"])
         self.kept += len(kept)
         self.partial += int(np.count_nonzero(table["partial_weight"].to_numpy()))
+        dropped = table.select(["keep", "num_frames", "kept_frames", "reasons"]).filter(
+            table["annotated"].to_numpy() & ~table["keep"].to_numpy()
+        )
+        self.with_kept_frames += int(np.count_nonzero(kept_lengths(dropped)))
+        _add_counts(
+            self.main_reasons, pc.list_element(pc.split_pattern(pc.list_element(dropped["reasons"], 0), ":"), 0)
+        )  # pyright: ignore
         for fps, frames in zip(kept["fps"].to_pylist(), kept["num_frames"].to_pylist()):
             self.kept_frames[fps] += frames
         self.kept_captions += len(kept) - kept["caption"].fill_null("").to_pylist().count("")
@@ -95,32 +110,49 @@ class Summary:
     def kept_hours(self) -> float:
         return sum(self.kept_frames[fps] / fps for fps in sorted(self.kept_frames)) / 3600
 
-    def lines(self, out: str = "OUT") -> list[str]:
-        """The run statistics, for a terminal."""
-        annotated = self.status["annotated"]
-        statuses = ", ".join(f"{n} {name}" for name, n in sorted(self.status.items()))
-        lines = [f"{self.found} {'clip' if self.found == 1 else 'clips'} found: {statuses}"]
+    @property
+    def kept_duration(self) -> tuple[str, str]:
+        """A number and its unit, for people."""
+        for size, unit in ((1, "hours"), (1 / 60, "minutes")):
+            if self.kept_hours >= size:
+                return f"{self.kept_hours / size:,.3g}", unit
+        return f"{3600 * self.kept_hours:.3g}", "seconds"
+
+    def lines(self, out: str = "OUT", *, verbose: bool = False) -> list[str]:
+        """The verdicts in a few lines, for a terminal. `verbose` adds the counts of every threshold and split."""
+        others = "".join(f"; {n} more {name}" for name, n in sorted(self.status.items()) if name != "annotated")
+        lines = [f"{self.kept} kept of {self.status['annotated']} annotated, {' '.join(self.kept_duration)}{others}"]
         if repeated := self.found - sum(self.outcome.values()):
             lines += [f"  {repeated} of them rows of clips that another shard holds too: left out"]
-        lines += [f"{self.kept} kept of {annotated} annotated, {self.kept_hours:.3g} hours"]
-        for gate, number in self.failed_by.most_common():
-            lines.append(f"  {number} rejected by {gate}" + (f": {help_}" if (help_ := advice(gate)) else ""))
-        lines += [f"  {n} flagged by {gate}" for gate, n in self.flagged_by.most_common()]
+        reasons = sorted(self.main_reasons.items(), key=lambda item: (-item[1], item[0]))
+        lines += [f"  {number} not kept: {complaint(gate)}" for gate, number in reasons[:MOST_REASONS]]
+        if rest := sum(number for _, number in reasons[MOST_REASONS:]):
+            lines += [f"  {rest} not kept for other reasons, which --verbose counts"]
         if self.partial:
+            stretches = f", {self.with_kept_frames} with a stretch in which all labels are trusted"
             lines += [
-                f"{self.partial} more usable in part: the column `trusted` of the selection names the good labels"
+                f"{self.partial} of those not kept are usable in part{stretches if self.with_kept_frames else ''}"
             ]
-        lines += ["splits: " + ", ".join(f"{n} {name}" for name, n in sorted(self.split.items()))] if self.kept else []
-        if self.kept_captions < self.kept:
-            lack = f"{self.kept - self.kept_captions} of the kept clips lack a caption"
-            lack = (
-                lack if self.kept_captions else "no kept clip has a caption: a model will not learn to follow prompts"
-            )
-            lines += [f"{lack}; `{terminal.command('worldreel', 'tools', 'caption', out)}` writes them"]
+        lines += self._count_lines() if verbose else []
+        lines += self._advice_lines(out)
         if self.newly_kept is not None:
             lines += [
                 f"compared with the previous selection: {self.newly_kept} newly kept, {self.newly_dropped} newly dropped"
             ]
+        return lines
+
+    def _count_lines(self) -> list[str]:
+        lines = [f"  {number} rejected by {gate}" for gate, number in self.failed_by.most_common()]
+        lines += [f"  {number} flagged by {gate}" for gate, number in self.flagged_by.most_common()]
+        splits = ", ".join(f"{number} {name}" for name, number in sorted(self.split.items()))
+        return [*lines, f"splits: {splits}"] if splits else lines
+
+    def _advice_lines(self, out: str) -> list[str]:
+        lines = list(dict.fromkeys(filter(None, map(advice, sorted(self.failed_by)))))
+        if self.kept_captions < self.kept:
+            lack = f"{self.kept - self.kept_captions} of the kept clips lack a caption"
+            lack = lack if self.kept_captions else "no kept clip has a caption"
+            lines += [f"{lack}; `{terminal.command('worldreel', 'tools', 'caption', out)}` writes them"]
         return lines
 
     def numbers(self) -> dict[str, Any]:

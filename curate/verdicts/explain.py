@@ -12,7 +12,7 @@ from curate.checks import Checks
 from curate.config import CurateRecipe
 from curate.corpus.find import find_row
 from curate.upgrade import FORMER_CHECKS
-from curate.verdicts import rules
+from curate.verdicts import rules, stretches
 from shared.config import meanings
 from shared.process import terminal
 from shared.shards.index import SCORE
@@ -93,7 +93,7 @@ def explained_checks(row: Mapping[str, Any], recipe: CurateRecipe) -> Iterator[E
     beyond: dict[str, Outcome] = {
         f.gate: f.outcome for f in rules.judge_scores(table, checks, np.arange(1)) if len(f.rows)
     }
-    not_judged = set(scores)
+    not_judged = {name for name in scores if stretches.SEPARATOR not in name}
     for name, check in checks:
         if check is None:
             continue
@@ -128,7 +128,18 @@ def trust_rows(selected: Mapping[str, Any]) -> list[tuple[str, str]]:
     """The quality and the trusted labels of a row of the selection, as names and values; none for an older selection."""
     if selected.get("quality") is None:
         return []
-    return [("quality", f"{selected['quality']:.2f}"), ("trusted labels", label_words(selected["trusted"]))]
+    return [("quality", f"{selected['quality']:.2f}"), ("trusted labels", trust_words(selected))]
+
+
+def trust_words(selected: Mapping[str, Any]) -> str:
+    """Says what is trusted of a row of the selection: `video, flow; cameras, depth in frames 0 to 16 and 24 to 48`."""
+    labels_by_frames: dict[str, list[str]] = {}
+    for label, runs in (selected.get("trusted_frames") or {}).items():
+        if runs and label not in selected["trusted"]:
+            frames = " and ".join(f"{run['first']} to {run['last']}" for run in runs)
+            labels_by_frames.setdefault(frames, []).append(label)
+    in_part = [f"{label_words(labels)} in frames {frames}" for frames, labels in labels_by_frames.items()]
+    return "; ".join([label_words(selected["trusted"]), *in_part])
 
 
 def label_words(labels: Iterable[str]) -> str:

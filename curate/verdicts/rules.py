@@ -11,13 +11,13 @@ from functools import cache
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from jaxtyping import Bool, Int8, Int64
+from jaxtyping import Bool, Int8, Int32, Int64
 
-from curate.check import OUTCOMES, Outcome, Side, doubted_labels, thresholds_of
+from curate.check import OUTCOMES, Outcome, Side, doubted_labels, is_beyond, thresholds_of
 from curate.checks import Checks
 from curate.config import CurateRecipe, checks_for
 from curate.corpus.sorted_rows import distinct_texts
-from curate.verdicts import licences
+from curate.verdicts import licences, stretches
 from curate.verdicts.reviews import DOUBTS
 from shared.config import Config
 from shared.shards.index import SCORE
@@ -47,6 +47,8 @@ class Finding:
     """One for each row."""
     doubts: tuple[str, ...] = ()
     """The labels that it is about; none if it says nothing about labels, as a wrong licence."""
+    where: Int32[np.ndarray, " N"] | None = None
+    """For each row, the set of stretches that lose these labels if the clip is not kept. None: all."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -82,13 +84,19 @@ class JudgedTable:
 
     def trusted(self, keep: Outcome) -> Bool[np.ndarray, "N L"]:
         """True for each of `LABELS` that a clip has and that no finding worse than `keep` doubts."""
-        trusted = np.repeat(self.annotated()[:, None], len(LABELS), axis=1)
+        return self.doubted(keep) == 0
+
+    def doubted(self, keep: Outcome) -> Int32[np.ndarray, "N L"]:
+        """For each of `LABELS`, the set of stretches in which a finding worse than `keep` doubts it, or `stretches.ABSENT`."""
+        present = np.repeat(self.annotated()[:, None], len(LABELS), axis=1)
         for label, slots in _SLOTS.items():
             sources = [pc.map_lookup(self.table["annotators"], slot, "first") for slot in slots]  # pyright: ignore
-            trusted[:, LABELS.index(label)] &= np.any([source.is_valid().to_numpy() for source in sources], axis=0)
+            present[:, LABELS.index(label)] &= np.any([source.is_valid().to_numpy() for source in sources], axis=0)
+        doubted = np.zeros(present.shape, np.int32)
         for finding in self._worse_than(keep):
-            trusted[finding.rows] &= ~np.isin(LABELS, finding.doubts)
-        return trusted
+            where = stretches.ALL if finding.where is None else finding.where[:, None]
+            doubted[finding.rows] |= np.where(np.isin(LABELS, finding.doubts), where, 0)
+        return np.where(present, doubted, np.int32(stretches.ABSENT))
 
     def usable(self, keep: Outcome) -> Bool[np.ndarray, " N"]:
         """True for the clips that pass, and for those that fail only because some labels are in doubt."""
@@ -105,7 +113,7 @@ def judge(table: pa.Table, recipe: CurateRecipe, reviews: Mapping[str, str] | No
     """Judge every clip by its own row. `reviews` (clip id to a person's mark) overrule the thresholds."""
     findings = [*_judge_facts(table, recipe)]
     for checks, rows in checks_of_rows(table, recipe):
-        findings += judge_scores(table, checks, rows)
+        findings += judge_scores(table, checks, rows, recipe.keep)
     if reviews:
         findings = _apply_reviews(table, findings, reviews)
     return JudgedTable(table=table, findings=tuple(finding for finding in findings if len(finding.rows)))
@@ -114,7 +122,8 @@ def judge(table: pa.Table, recipe: CurateRecipe, reviews: Mapping[str, str] | No
 def columns(recipe: CurateRecipe) -> set[str]:
     """The columns of an index by which this recipe judges."""
     every = [recipe.checks, *(checks_for(recipe.checks, entry) for entry in recipe.per_source)]
-    scores = {SCORE + score for checks in every for _, check in checks for score in thresholds_of(check)}
+    names = {score for checks in every for _, check in checks for score in thresholds_of(check)}
+    scores = {SCORE + name for score in names for name in (score, *stretches.score_names(score))}
     facts = {"clip_id", "status", "reason", "source", "dataset", "num_frames", "fps", "annotators"}
     return scores | facts | ({"licence", "annotator_licences"} if _judges_licences(recipe) else set())
 
@@ -136,15 +145,30 @@ def checks_of_rows(table: pa.Table, recipe: CurateRecipe) -> Iterator[tuple[Chec
     yield recipe.checks, rest
 
 
-def judge_scores(table: pa.Table, checks: Config, rows: Rows) -> Iterator[Finding]:
+def judge_scores(table: pa.Table, checks: Config, rows: Rows, keep: Outcome = "flag") -> Iterator[Finding]:
     """A clip may have a finding for each score, but only the worst one of that score's bounds."""
     for name, check in checks:
         for score, thresholds in thresholds_of(check).items():
             values = column(table, score)[rows]
+            losing = [(side, bound) for outcome, side, bound in thresholds.bounds() if outcome != keep]
             for outcome, side, bound, beyond in thresholds.decisions(values):
                 reasons = [_reason(name, score, side, bound, value) for value in values[beyond].tolist()]
                 gate, doubts = f"{name}.{score}", doubted_labels(check, score)
-                yield Finding(outcome=outcome, gate=gate, rows=rows[beyond], reasons=reasons, doubts=doubts)
+                where = _stretches_beyond(table, score, losing, rows[beyond])
+                yield Finding(
+                    outcome=outcome, gate=gate, rows=rows[beyond], reasons=reasons, doubts=doubts, where=where
+                )
+
+
+def _stretches_beyond(
+    table: pa.Table, score: str, bounds: list[tuple[Side, float]], rows: Rows
+) -> Int32[np.ndarray, " N"]:
+    """The stretches of these clips that are beyond a bound; all of a clip that has the score only as a whole."""
+    where = np.zeros(len(rows), np.int32)
+    for number, name in enumerate(stretches.score_names(score) if len(rows) else ()):
+        for side, bound in bounds:
+            where[is_beyond(column(table, name)[rows], side, bound)] |= 1 << number
+    return np.where(where == 0, np.int32(stretches.ALL), where)
 
 
 def _apply_reviews(table: pa.Table, findings: list[Finding], reviews: Mapping[str, str]) -> list[Finding]:
@@ -158,7 +182,9 @@ def _apply_reviews(table: pa.Table, findings: list[Finding], reviews: Mapping[st
         is_score = "." in finding.gate
         stays = [not is_score or mark != "keep" for mark in marks[finding.rows]]
         reasons = [text for text, stay in zip(finding.reasons, stays) if stay]
-        reviewed.append(replace(finding, rows=finding.rows[np.array(stays, bool)], reasons=reasons))
+        chosen = np.array(stays, bool)
+        where = None if finding.where is None else finding.where[chosen]
+        reviewed.append(replace(finding, rows=finding.rows[chosen], reasons=reasons, where=where))
     return reviewed
 
 

@@ -11,11 +11,12 @@ import pyarrow.compute as pc
 import torch
 from pyarrow import parquet
 
-from shared import files, shards
+from pipelines.curate.kept import read_kept
+from shared import files
 from shared.clip import AnnotatedClip, Motion
 from shared.errors import InputError
 from shared.geometry.resize import Resize
-from shared.shards.selection import has_selection, no_selection, selection_uri
+from shared.shards.selection import has_selection, kept_lengths, no_selection, selection_uri
 
 Split = Literal["train", "validation", "test"]
 Item = dict[str, Any]
@@ -32,12 +33,14 @@ _MEMBERS = {
 _REQUIRED = ("cameras", "depth", "flow")
 """A clip that lacks one of these is left out, if the label was asked for. A clip without motion labels counts as static."""
 _COLUMNS = ["clip_id", "keep", "split", "weight", "num_frames", "height", "width", "caption", "shard", "parts"]
+_COLUMNS += ["partial_weight", "kept_frames"]  # older selections lack these
 
 
 class Items:
     """The kept clips of a run that can be items of one shape. It holds no rows, so it is cheap to send to a loader's workers.
 
-    Warns if clips are left out, or shortened by default. Raises InputError if the run was not curated or no clip is left.
+    A clip that is not kept as a whole is an item if it has enough consecutive kept frames. Warns if clips are left out, or
+    shortened by default. Raises InputError if the run was not curated or no clip is left.
     """
 
     def __init__(
@@ -56,6 +59,7 @@ class Items:
         self._out, self._split, self._min_frames = out, split, frames or 2
         self._required = [name for name in _REQUIRED if name in self._labels]
         self._identity = files.identity(selection_uri(out))
+        self._min_run = frames or self._shortest_kept()
         self.counts: list[int] = []
         """The number of items in each row group of the selection."""
         lengths, sizes = self._survey()
@@ -69,22 +73,28 @@ class Items:
         """Yields the rows of the items, for each of these row groups of the selection; by default for all."""
         if files.identity(selection_uri(self._out)) != self._identity:
             raise InputError(f"{self._out}: was curated again since the dataset was made; make the dataset again")
-        for kept in self._kept_rows(groups):
+        for kept in self._kept_rows(self._min_run, groups):
             yield kept.filter(self._is_long(kept) & self._is_labeled(kept))
 
     def read(self, row: dict[str, Any]) -> Item:
         """Reads the item of a row. Only the bytes of the chosen labels are read."""
-        clip = shards.read_clip(self._out, row, [member for name in self._labels for member in _MEMBERS[name]])
+        clip = read_kept(self._out, row, [member for name in self._labels for member in _MEMBERS[name]])
         item: Item = {"id": clip.id, "caption": clip.caption, "fps": clip.fps}
-        if scaled := clip.cameras or clip.depth:
+        if scaled := ("cameras" in self._labels and clip.cameras) or clip.depth:
             item["metric"] = scaled.metric
         return item | {name: torch.tensor(array) for name, array in self._arrays(clip)}
+
+    def _shortest_kept(self) -> int:
+        """The length of the shortest item that is a whole clip. Runs of frames must not shorten the items further."""
+        wholes = (rows.filter(rows["keep"]) for rows in self._kept_rows(min_run=0))
+        items = (rows.filter(self._is_long(rows) & self._is_labeled(rows)) for rows in wholes)
+        return min((int(rows["num_frames"].to_numpy().min()) for rows in items if len(rows)), default=2)
 
     def _survey(self) -> tuple[set[int], Counter[tuple[int, int]]]:
         """Fills `counts`, says what is left out, and returns the lengths and the sizes of the clips that are left."""
         lengths, sizes = set[int](), Counter[tuple[int, int]]()
         num_kept = num_short = num_unlabeled = 0
-        for kept in self._kept_rows():
+        for kept in self._kept_rows(self._min_run):
             is_long, is_labeled = self._is_long(kept), self._is_labeled(kept)
             num_kept += len(kept)
             num_short += np.sum(~is_long)
@@ -103,12 +113,18 @@ class Items:
             warnings.warn(f"{self._out}: some clips are left out ({why})", stacklevel=4)
         return lengths, sizes
 
-    def _kept_rows(self, groups: Sequence[int] | None = None) -> Iterator[pa.Table]:
+    def _kept_rows(self, min_run: int, groups: Sequence[int] | None = None) -> Iterator[pa.Table]:
+        """Yields the kept clips, and those with a run of `min_run` kept frames, which get its length and `partial_weight`."""
         with files.open_input(selection_uri(self._out)) as file:
             selection = parquet.ParquetFile(file)
             for group in range(selection.num_row_groups) if groups is None else groups:
                 table = selection.read_row_group(group, _COLUMNS, use_threads=False)  # threads do not survive a fork
-                table = table.filter(table["keep"])
+                keep, lengths = table["keep"].to_numpy(), kept_lengths(table)
+                if "kept_frames" in table.column_names:
+                    weight = np.where(keep, table["weight"].to_numpy(), table["partial_weight"].to_numpy())
+                    table = table.drop_columns(["weight", "num_frames"])
+                    table = table.append_column("weight", [weight]).append_column("num_frames", [lengths])
+                table = table.filter(keep | (lengths >= min_run))
                 yield table if self._split is None else table.filter(table["split"].to_numpy() == self._split)
 
     def _is_long(self, rows: pa.Table) -> np.ndarray:
@@ -131,7 +147,7 @@ class Items:
 
         if "rgb" in self._labels:
             yield "rgb", resize_frames(view.rgb, clip.rgb[: self.frames])
-        if clip.cameras:
+        if clip.cameras and "cameras" in self._labels:
             yield "world_from_cam", clip.cameras.world_from_cam[: self.frames].astype(np.float32)
             yield "intrinsics", view.intrinsics(clip.cameras.intrinsics[: self.frames]).astype(np.float32)
         if clip.depth:

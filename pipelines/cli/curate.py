@@ -25,6 +25,7 @@ def curate(
         typer.Option(help="Reviews saved from the report page: they override the checks, and OUT keeps them."),
     ] = None,
     fresh: Annotated[bool, typer.Option("--fresh", help="Forget the options and reviews that OUT has.")] = False,
+    verbose: Annotated[bool, typer.Option("--verbose", help="Also count the clips beyond each threshold.")] = False,
     materialize: Annotated[str | None, typer.Option(hidden=True)] = None,  # a released option; now `publish`
 ) -> None:
     """Decide which clips to keep, with reasons. Writes selection.parquet and report/index.html."""
@@ -33,7 +34,7 @@ def curate(
     decided = decisions.resolve(out, recipe, set_, reviews, fresh=fresh)
     for note in decided.notes:
         print(terminal.plain(note), file=sys.stderr)
-    summary = run.curate(out, decided.recipe, marks=decided.marks, dry_run=dry_run, explain=explain)
+    summary = run.curate(out, decided.recipe, marks=decided.marks, dry_run=dry_run, explain=explain, verbose=verbose)
     if materialize and summary and not dry_run:
         from pipelines.cli.clips import publish
 

@@ -21,21 +21,22 @@ def curate(
     dry_run: bool = False,
     explain: str | None = None,
     partial_clips: bool = False,
+    verbose: bool = False,
 ) -> Summary | None:
     """Select clips, write the report and print the counts. With `explain`, only print the verdicts of the clip with this id.
 
-    Raises InputError, after the report is written, if no clip is kept; with `partial_clips`, only if none is usable in part either.
+    Raises InputError, after the report is written, if no frame is kept; with `partial_clips`, only if no label is usable either.
     """
     if explain is not None:
         print(explain_clip(out, explain, recipe))
         return None
     summary = select.curate(out, recipe, dry_run=dry_run, marks=marks)
-    print("\n".join(map(terminal.plain, summary.lines(out))))
+    print("\n".join(map(terminal.plain, summary.lines(out, verbose=verbose))))
     if dry_run:
         return summary
     page = _write_report(out, summary, recipe)
     print(terminal.plain(page))
-    if not summary.kept and not (partial_clips and summary.partial):
+    if not (summary.kept or summary.with_kept_frames or (partial_clips and summary.partial)):
         raise InputError(f"{out}: none of {summary.status['annotated']} annotated clips is kept; {page} says why")
     return summary
 

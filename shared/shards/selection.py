@@ -6,9 +6,11 @@ commands and workers that need no selection start faster.
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, BinaryIO, Literal
+from typing import Any, BinaryIO, Literal, NamedTuple
 
+import numpy as np
 import pyarrow as pa
+from jaxtyping import Int32
 
 from shared import files
 from shared.errors import InputError
@@ -40,17 +42,50 @@ SELECTION = pa.schema(
 LABELS = ("video", "flow", "cameras", "depth", "dynamic", "scene_flow")
 """The labels that get a verdict of their own."""
 
+FRAMES = pa.list_(pa.struct([("first", pa.int32()), ("last", pa.int32())]))
+"""Runs of frames of a clip, counted from 0 and in order. Both ends belong to a run."""
+
 TRUST = pa.schema(
     [
         ("trusted", pa.list_(pa.string())),  # of LABELS, those that the clip has and no failed check doubts
         ("partial_weight", pa.float32()),  # `weight` of a clip that is not kept only for doubtful labels; otherwise 0
         ("quality", pa.float32()),  # from 0 to 1, higher is better
+        ("trusted_frames", pa.struct([(label, FRAMES) for label in LABELS])),  # null for a label that the clip lacks
+        ("kept_frames", FRAMES),  # where all its labels are trusted; none if it is rejected for another reason
     ]
 )
 """The verdict for each label, and the quality score."""
 
 CURATED = pa.schema([*SELECTION, *WORDS, *TRUST])
 """The columns that `curate` writes. Selections of audits, of synthetic rooms and of earlier releases have only `SELECTION`."""
+
+
+class Frames(NamedTuple):
+    """A run of frames of a clip, with both ends."""
+
+    first: int
+    last: int
+
+    @property
+    def length(self) -> int:
+        return self.last - self.first + 1
+
+
+def longest_run(runs: Iterable[Mapping[str, int]]) -> Frames:
+    """The longest of the runs in a value of type `FRAMES`, which must have one."""
+    return max((Frames(**run) for run in runs), key=lambda run: run.length)
+
+
+def kept_lengths(rows: pa.Table | pa.RecordBatch) -> Int32[np.ndarray, " N"]:
+    """The most consecutive frames of each clip that are kept: all of a kept clip, otherwise its longest run of `kept_frames`."""
+    keep, num_frames = (rows[name].to_numpy(zero_copy_only=False) for name in ("keep", "num_frames"))
+    lengths = np.where(keep, num_frames, 0).astype(np.int32)
+    if "kept_frames" in rows.schema.names:
+        lists: Any = rows["kept_frames"]
+        lists = lists.combine_chunks() if isinstance(lists, pa.ChunkedArray) else lists
+        first, last = (lists.flatten().field(end).to_numpy() for end in Frames._fields)
+        np.maximum.at(lengths, lists.value_parent_indices().to_numpy(), last - first + 1)
+    return lengths
 
 
 def selection_uri(out: str | Path) -> str:

@@ -181,6 +181,17 @@ def test_missing_captions_are_said_once(tmp_path: Path) -> None:
     assert line.endswith("of the kept clips lack a caption; `worldreel tools caption data` writes them")
 
 
+def test_the_terminal_gives_main_reasons_in_words_and_each_advice_once(tmp_path: Path) -> None:
+    sparse = row("sparse", score_static_cover=0.1, score_scale_drift=1.0)
+    out = write(tmp_path, [row("good", caption="a street"), sparse, row("still", score_is_without_parallax=1.0)])
+    summary = select.curate(out, ALL)
+    first, reason, partial, advice = summary.lines()
+    assert (first, reason) == ("1 kept of 3 annotated, 6.12 seconds", "  2 not kept: Too few pixels have a depth")
+    assert partial.startswith("2 of those not kept are usable in part")
+    assert "--recipe light" in advice
+    assert "  1 rejected by scale_drift.scale_drift" in summary.lines(verbose=True)
+
+
 def test_many_small_indexes_are_as_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     rows = [row(f"c{n}", score_rigid_flow_px=n / 10, **({"score_fb_ok": 0.6} if n % 7 == 0 else {})) for n in range(40)]
     one = select.curate(write(tmp_path / "one", rows), ALL)

@@ -13,16 +13,19 @@ import pyarrow.parquet as pq
 from jaxtyping import Float32, Int32
 
 from shared import files
+from shared.clip import KEY_STRIDE
 from shared.errors import InputError
 from shared.shards.index import check_paths
-from shared.shards.selection import LABELS, selection_uri, stored_schema
+from shared.shards.selection import LABELS, Frames, kept_lengths, selection_uri, stored_schema
 
 MAX_ROWS_IN_MEMORY = 100_000
 """A selection with more rows stays on disk."""
 HASHED = ("clip_id", "dataset", "weight", "num_frames", "height", "width", "work_key", "shard")
 """Columns that decide a sample."""
-SUMMARY = (*HASHED, "keep", "split", "fps", "trusted", "partial_weight")
+SUMMARY = (*HASHED, "split", "fps", "trusted_frames")
 """Columns that are read for every clip."""
+WEIGHTING = ("keep", "weight", "partial_weight", "trusted", "num_frames", "kept_frames")
+"""Columns that decide how often a clip is drawn."""
 MAX_CACHED_ROWS = 1000
 """Reading ahead asks for each row several times."""
 
@@ -61,8 +64,8 @@ class Selection:
         return vars(self) | {"_file": None, "_cached_rows": {}}
 
     def batches(self, columns: Sequence[str] = SUMMARY) -> Iterator[pa.RecordBatch]:
-        """All rows, with those of these columns that the selection has."""
-        columns = [name for name in columns if name in self._schema.names]
+        """All rows, with those of these columns and of `WEIGHTING` that the selection has."""
+        columns = [name for name in dict.fromkeys((*columns, *WEIGHTING)) if name in self._schema.names]
         if self._table is not None:
             batches = iter(self._table.select(columns).to_batches())
         else:
@@ -76,7 +79,7 @@ class Selection:
         """Whether any clip that can be drawn has a value in this column that is not empty."""
         return column in self._schema.names and any(
             any(batch[column].filter(sampling_weights(batch, partial_clips) > 0).to_pylist())
-            for batch in self.batches((column, "keep", "weight", "partial_weight", "trusted"))
+            for batch in self.batches([column])
         )
 
     def row(self, number: int) -> dict[str, Any]:
@@ -117,11 +120,11 @@ class Clips:
     fps: Float32[np.ndarray, " n"]
     datasets: tuple[str, ...]
     shapes: tuple[tuple[int, int, int], ...]
-    """Frames, height, width."""
+    """Frames, height, width. Of a clip that is drawn for its kept frames, the frames are those of their longest run."""
     digest: bytes
     """A hash of the clips, their weights and their labels. It does not depend on how the selection is cut into batches."""
     num_partial: int
-    """Clips of these splits that were not kept but have some trusted labels, whether they are drawn or not."""
+    """Clips of these splits that were not kept and that only `partial_clips` draws, whether it is set or not."""
 
 
 def untrusted(trusted: Collection[str] | None) -> frozenset[str]:
@@ -129,11 +132,31 @@ def untrusted(trusted: Collection[str] | None) -> frozenset[str]:
     return frozenset() if trusted is None else frozenset(LABELS).difference(trusted)
 
 
-def sampling_weights(batch: pa.RecordBatch, partial_clips: bool) -> Float32[np.ndarray, " n"]:
-    """How often each row is drawn: `weight` if it is kept, otherwise `partial_weight` or 0. A clip needs a trusted video."""
+def untrusted_in(row: Mapping[str, Any], window: Frames) -> frozenset[str]:
+    """The labels of a row of the selection that are not trusted in all of these frames."""
+    return untrusted(row.get("trusted")) - {
+        label
+        for label, runs in (row.get("trusted_frames") or {}).items()
+        if any(run["first"] <= window.first and window.last <= run["last"] for run in runs or ())
+    }
+
+
+def window_starts(row: Mapping[str, Any], frames: int) -> list[int]:
+    """The latent frames at which a window of this length may start: within the kept frames of a clip, if it fits there."""
+    runs = row.get("kept_frames") or ()
+    starts = [start for run in runs for start in range(run["first"], run["last"] - frames + 2, KEY_STRIDE)]
+    return starts or list(range(0, row["num_frames"] - frames + 1, KEY_STRIDE))
+
+
+def sampling_weights(batch: pa.RecordBatch, partial_clips: bool, min_frames: int = 1) -> Float32[np.ndarray, " n"]:
+    """How often each row is drawn: `weight` if it is kept, otherwise `partial_weight` or 0. A clip needs a trusted video.
+
+    Without `partial_clips`, a clip that is not kept is drawn only if `min_frames` consecutive frames of it are.
+    """
     keep, weight = (batch[name].to_numpy(zero_copy_only=False) for name in ("keep", "weight"))
-    has_partial = partial_clips and "partial_weight" in batch.schema.names
-    otherwise = batch["partial_weight"].fill_null(0.0).to_numpy() if has_partial else 0.0
+    otherwise = batch["partial_weight"].fill_null(0.0).to_numpy() if "partial_weight" in batch.schema.names else 0.0
+    if not partial_clips:
+        otherwise = np.where(kept_lengths(batch) >= min_frames, otherwise, 0.0)
     weights = np.where(keep, weight, otherwise).astype(np.float32)
     if "trusted" in batch.schema.names:
         weights *= _per_trusted(batch, lambda trusted: trusted is None or "video" in trusted).astype(bool)
@@ -147,25 +170,26 @@ def _per_trusted(batch: pa.RecordBatch, function: Callable[[list[str] | None], A
     return np.array(values, object)[joined.indices.to_numpy()]
 
 
-def load_clips(selection: Selection, splits: Sequence[str], partial_clips: bool = False) -> Clips:
-    """The clips of these splits that `curate` kept; with `partial_clips`, also those that have only some trusted labels.
+def load_clips(selection: Selection, splits: Sequence[str], partial_clips: bool = False, min_frames: int = 1) -> Clips:
+    """The clips of these splits that `curate` kept, as a whole or for `min_frames` consecutive frames.
 
-    Raises InputError if there is none.
+    `partial_clips` adds those that have only some trusted labels. Raises InputError if there is none.
     """
     digest, datasets, shapes = hashlib.blake2b(digest_size=16), dict[str, int](), dict[int, int]()
     columns: list[tuple[np.ndarray, ...]] = []
     num_rows = num_kept = num_partial = 0
     for batch in selection.batches():
-        weight = sampling_weights(batch, partial_clips)
+        weight, whole_weight = (sampling_weights(batch, partial, min_frames) for partial in (partial_clips, False))
         in_splits = pc.is_in(batch["split"], value_set=pa.array(splits, pa.string()))  # pyright: ignore
         in_splits, keep = (column.to_numpy(zero_copy_only=False) for column in (in_splits, batch["keep"]))
-        num_partial += int(((sampling_weights(batch, True) > 0) & ~keep & in_splits).sum())
+        num_partial += int(((sampling_weights(batch, True) > 0) & (whole_weight == 0) & in_splits).sum())
         chosen = np.flatnonzero((weight > 0) & in_splits)
         clips = batch.take(pa.array(chosen))
         digest.update(_to_bytes(clips, weight[chosen]))
         names = clips["dataset"].dictionary_encode()
         codes = np.array([datasets.setdefault(name, len(datasets)) for name in names.dictionary.to_pylist()], np.int32)
         frames, height, width = (clips[name].to_numpy().astype(np.int64) for name in ("num_frames", "height", "width"))
+        frames = np.where((lengths := kept_lengths(clips)) >= min_frames, lengths, frames)
         packed, which = np.unique(frames << 40 | height << 20 | width, return_inverse=True)
         shape_codes = np.array([shapes.setdefault(int(shape), len(shapes)) for shape in packed], np.int32)
         rows = (chosen + num_rows).astype(np.int32)
@@ -199,5 +223,11 @@ def _to_bytes(batch: pa.RecordBatch, weight: Float32[np.ndarray, " n"]) -> bytes
     if "trusted" in batch.schema.names:
         names = _per_trusted(batch, lambda trusted: ",".join(sorted(untrusted(trusted))))
         masked = pa.array(np.where(batch["keep"].to_numpy(zero_copy_only=False), "", names), pa.string())
+    if "trusted_frames" in batch.schema.names:
+        masked, partial = masked.to_pylist(), np.flatnonzero(~batch["keep"].to_numpy(zero_copy_only=False))
+        for row, frames in zip(partial, batch["trusted_frames"].take(partial).to_pylist()):
+            in_part = {label: frames[label] for label in masked[row].split(",") if frames and frames.get(label)}
+            masked[row] += repr(in_part) if in_part else ""
+        masked = pa.array(masked, pa.string())
     joined: pa.StringArray = pc.binary_join_element_wise(*columns, masked, "\0", null_handling="replace")  # pyright: ignore
     return b"".join(memoryview(buffer) for buffer in joined.buffers()[2:] if buffer is not None)

@@ -202,7 +202,7 @@ class Samples(Dataset):
     def __getitem__(self, item: int) -> Loaded:
         draws = self._draws(item)
         if self.config.keep:
-            return _collate(draws, [self._kept_sample(replace(draw, start=0)) for draw in draws])
+            return _collate(draws, [self._kept_sample(self.stream.at_first_window(draw)) for draw in draws])
         self._fetch_ahead(item)
         return _load(self.stream, draws, [future.result() for future in self._pending.pop(item)], self._fetcher)
 

@@ -11,7 +11,7 @@ import hashlib
 import math
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
 
@@ -21,12 +21,12 @@ import torch
 from jaxtyping import Float64, Int32, Int64
 from torch import Tensor
 
-from shared.clip import KEY_STRIDE
 from shared.errors import InputError
 from shared.labels.pixel_filter import PixelFilter
+from shared.shards.selection import Frames
 from train.config import Size
 from train.data import prompts
-from train.data.clips import Clips, Selection, load_clips, untrusted
+from train.data.clips import Clips, Selection, load_clips, untrusted_in, window_starts
 from train.data.mixture import Schedule, derive_seed, permute
 from train.data.noise import generator
 from train.data.sample import FPS
@@ -47,7 +47,7 @@ class Draw:
     """How many times all clips of the dataset were drawn at this size before."""
     size: Size
     start: int
-    """The first frame of the window: any latent frame that leaves room for `size.frames`."""
+    """The first frame of the window: any latent frame that leaves room for `size.frames`, within the kept frames if possible."""
     row: int
     """Row number in the selection."""
     unlabeled: bool
@@ -79,7 +79,9 @@ class Stream:
         motion_words: float = 0.0,
     ) -> None:
         self._selection = selection if isinstance(selection, Selection) else Selection(selection)
-        clips = load_clips(self._selection, splits, partial_clips)
+        clips = load_clips(
+            self._selection, splits, partial_clips, min((size.frames for size in sizes or ()), default=1)
+        )
         self.pixel_filter = PixelFilter.of(self._selection.metadata)
         self.seed, self.batch, self._motion_words = seed, batch, motion_words
         self._partial_clips, self.num_partial = partial_clips, clips.num_partial
@@ -117,6 +119,8 @@ class Stream:
         epoch, turn = divmod(number, len(rows))
         row_number = int(rows[permute(turn, len(rows), derive_seed("epoch", self.seed, dataset, size, epoch))])
         row = self._selection.row(row_number)
+        frames = self._sizes[size].frames
+        start = self._choose_start(position, window_starts(row, frames))
         return Draw(
             position=position,
             step=step,
@@ -124,21 +128,26 @@ class Stream:
             dataset=dataset,
             epoch=epoch,
             size=self._sizes[size],
-            start=self._first_frame(position, row["num_frames"] - self._sizes[size].frames),
+            start=start,
             row=row_number,
             unlabeled=row["work_key"] == WORK_KEY,
-            untrusted=untrusted(row.get("trusted")),
+            untrusted=untrusted_in(row, Frames(start, start + frames - 1)),
             motion_prompt=prompts.with_motion(row) if self._gets_motion_words(position) else None,
         )
 
     def _gets_motion_words(self, position: int) -> bool:
         return float(torch.rand((), generator=generator(self.seed, position, "motion_words"))) < self._motion_words
 
-    def _first_frame(self, position: int, spare_frames: int) -> int:
-        num_starts = spare_frames // KEY_STRIDE + 1
-        if num_starts <= 1:
-            return 0
-        return KEY_STRIDE * int(torch.randint(num_starts, (), generator=generator(self.seed, position, "window")))
+    def _choose_start(self, position: int, starts: Sequence[int]) -> int:
+        if len(starts) == 1:
+            return starts[0]
+        return starts[int(torch.randint(len(starts), (), generator=generator(self.seed, position, "window")))]
+
+    def at_first_window(self, draw: Draw) -> Draw:
+        """The draw with the first window that its clip can have."""
+        row, frames = self.row(draw), draw.size.frames
+        start = window_starts(row, frames)[0]
+        return replace(draw, start=start, untrusted=untrusted_in(row, Frames(start, start + frames - 1)))
 
     def size(self, step: int) -> Size:
         """The size of every sample of this step."""

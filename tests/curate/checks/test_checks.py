@@ -251,14 +251,19 @@ def test_checks_are_checks_and_scores_have_one_home() -> None:
     names = [score for _, check in Checks() for score in type(check).model_fields]
     assert len(names) == len(set(names))
     described = {"dist_level"}
-    assert set(scores) <= {*names, *described, *FORMER_SCORES}
+    assert {name.partition("@")[0] for name in scores} <= {*names, *described, *FORMER_SCORES}
 
 
 def test_partly_filled_clips_have_fewer_scores() -> None:
     whole = true("lateral")
     bare = AnnotatedClip(id="bare", rgb=whole.rgb, fps=8.0, source="x", frames=whole.frames)
     assert measure.scores(bare) == {}
-    assert set(measure.scores(bare.with_(flow=whole.flow))) == {"fb_ok", "fb_ok_worst"}
+    assert set(measure.scores(bare.with_(flow=whole.flow))) == {
+        "fb_ok",
+        "fb_ok_worst",
+        "fb_ok_worst@0",
+        "fb_ok_worst@1",
+    }
     posed = measure.scores(bare.with_(cameras=whole.cameras))
     assert "pose_turn_deg" in posed
     assert "parallax" not in posed

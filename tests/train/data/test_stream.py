@@ -184,7 +184,7 @@ def test_refusals_are_one_sentence(tmp_path):
 def test_sizes_the_model_cannot_take_name_the_nearest_that_it_can(wrong):
     """240 x 360 is the trap: one model returns 44 of its 45 columns without a word."""
     with pytest.raises(
-        InputError, match=r"expected 8N\+1 frames and sides that are multiples of 16, the nearest is \d+x\d+x\d+"
+        ValueError, match=r"expected 8N\+1 frames and sides that are multiples of 16, the nearest is \d+x\d+x\d+"
     ):
         Size(**wrong)
 

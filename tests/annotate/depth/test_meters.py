@@ -1,0 +1,40 @@
+"""People and cars as a witness of meters."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from annotate.depth.meters import check_meters
+from shared import shards
+from shared.clip import AnnotatedClip
+from tests.support import scene
+
+
+def with_instance(name: str, rows: slice, columns: slice, z: float) -> AnnotatedClip:
+    """The focal length is 60 pixels, so 34 rows at 3 m are 1.7 m."""
+    clip = scene.tiny()
+    ids = np.zeros(clip.shape, np.int32)
+    ids[:, rows, columns] = 1
+    depth = replace(clip.depth, z=np.full(clip.shape, z, np.float32), valid=np.ones(clip.shape, bool))
+    return clip.with_(depth=depth, motion=replace(clip.motion, instances=ids, classes=(name,)))
+
+
+@pytest.mark.parametrize(("z", "metric"), [(3.0, True), (2.4, True), (1.2, False), (6.0, False)])
+def test_a_person_confirms_or_contradicts_meters(z: float, metric: bool) -> None:
+    clip = check_meters(with_instance("person", slice(6, 40), slice(20, 30), z))
+    assert clip.scores["depth_size_ratio"] == pytest.approx(z / 3)
+    assert clip.depth.metric == clip.cameras.metric == shards.index_row(clip)["metric"] == metric
+
+
+@pytest.mark.parametrize(
+    ("name", "rows", "columns", "metric"),
+    [
+        ("car", slice(10, 30), slice(10, 50), False),
+        ("person", slice(10, 30), slice(10, 50), True),  # lying, or half hidden
+        ("person", slice(14, 48), slice(20, 30), True),  # cut off by the frame
+        ("dog", slice(6, 40), slice(20, 30), True),
+    ],
+)
+def test_only_whole_instances_of_known_size_are_witnesses(name: str, rows: slice, columns: slice, metric: bool) -> None:
+    assert check_meters(with_instance(name, rows, columns, 1.0)).depth.metric == metric

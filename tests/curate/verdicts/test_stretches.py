@@ -1,0 +1,127 @@
+"""A clip with one bad stretch keeps the rest: in the selection, in training, as an item and in an export."""
+
+from collections import Counter
+from dataclasses import replace
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from pyarrow import parquet
+from scipy.spatial.transform import Rotation
+
+import worldreel
+from curate import select
+from curate.verdicts import stretches
+from curate.verdicts.explain import explain
+from pipelines.curate.kept import ClipFilter, read_kept
+from shared import shards
+from shared.clip import AnnotatedClip
+from shared.errors import InputError
+from tests.support import scene, shot
+from tests.support.curation import ALL, curate_recipe, row, write
+from train.config import Size
+from train.data.stream import Stream
+
+OPTIONS = ["duplicates=null", "splits.validation=0", "splits.test=0"]
+LABELED = dict.fromkeys(("flow", "cameras", "depth", "motion"), "x")
+
+
+def runs(*ends: tuple[int, int]) -> list[dict[str, int]]:
+    return [{"first": first, "last": last} for first, last in ends]
+
+
+def curated(out: str, *options: str) -> dict[str, dict[str, Any]]:
+    select.curate(out, curate_recipe(ALL, [*OPTIONS, *options]))
+    return {clip["clip_id"]: clip for clip in parquet.read_table(f"{out}/selection.parquet").to_pylist()}
+
+
+@pytest.fixture(scope="module")
+def truth() -> AnnotatedClip:
+    return scene.tiny("orbit", frames=25)
+
+
+@pytest.fixture(scope="module")
+def out(truth: AnnotatedClip, tmp_path_factory: pytest.TempPathFactory) -> str:
+    """One clip, in which the camera of frame 3 looks aside."""
+    poses = truth.cameras.world_from_cam.copy()
+    poses[3, :3, :3] = poses[3, :3, :3] @ Rotation.from_rotvec((0, 0.3, 0)).as_matrix()
+    clip = truth.with_(cameras=replace(truth.cameras, world_from_cam=poses))
+    folder = str(shot.store([clip], tmp_path_factory.mktemp("stretches")))
+    curated(folder)
+    return folder
+
+
+@pytest.mark.parametrize("num_frames", [1, 5, 9, 24, 49, 104, 105, 1000])
+def test_every_step_is_in_one_stretch(num_frames: int) -> None:
+    found = stretches.split(num_frames)
+    assert (found[0].first, found[-1].last) == (0, num_frames - 1)
+    assert all(one.last == other.first and other.first % 4 == 0 for one, other in pairwise(found))
+    assert len(found) <= stretches.MAX_STRETCHES
+
+
+def test_one_wrong_camera_costs_its_stretch(out: str, truth: AnnotatedClip) -> None:
+    (clip,) = parquet.read_table(f"{out}/selection.parquet").to_pylist()
+    assert (clip["keep"], clip["trusted"]) == (False, ["video", "flow", "dynamic"])
+    assert clip["trusted_frames"]["cameras"] == clip["kept_frames"] == runs((8, 24))
+    assert clip["trusted_frames"]["flow"] == runs((0, 24))
+    assert "video, flow, masks; cameras, depth, scene flow in frames 8 to 24" in explain(out, truth.id, ALL)
+
+
+@pytest.mark.parametrize(
+    ("turns", "options", "kept"),
+    [
+        ((1, 1, 1, 1, 1, 1), [], runs((0, 48))),
+        ((1, 20, 1, 1, 12, 1), [], runs((0, 8), (16, 48))),
+        ((1, 20, 1, 1, 12, 1), ["keep=pass"], runs((0, 8), (16, 32), (40, 48))),
+        ((1, 20, 1, 1, 1, 1), ["min_frames=17"], runs((16, 48))),
+        ((1, 20, 1, 1, 1, 1), ["partial_weight=0"], []),
+        ((1, 20, 1, 1, 1, 1), ["licences.allowed=[MIT]"], []),
+        ((1, 20, 20, 20, 20, 1), [], []),
+    ],
+)
+def test_kept_frames_follow_the_recipe(turns: tuple, options: list[str], kept: list, tmp_path: Path) -> None:
+    scores = {f"score_pose_turn_deg@{number}": float(turn) for number, turn in enumerate(turns)}
+    out = write(tmp_path, [row("a", annotators=LABELED, score_pose_turn_deg=float(max(turns)), **scores)])
+    assert curated(out, *options)["a"]["kept_frames"] == kept
+
+
+def test_a_clip_without_scores_of_stretches_loses_all_frames(tmp_path: Path) -> None:
+    clip = curated(write(tmp_path, [row("a", annotators={"cameras": "x"}, score_pose_turn_deg=20.0)]))["a"]
+    assert (clip["kept_frames"], clip["trusted_frames"]["cameras"], clip["trusted_frames"]["depth"]) == ([], [], None)
+
+
+def test_training_draws_windows_of_the_kept_frames(out: str) -> None:
+    short, whole = (Size(frames=frames, height=48, width=64) for frames in (9, 25))
+    stream = Stream(out, sizes=[short, whole])
+    draws = [stream[position] for position in range(40)]
+    assert {(draw.start, draw.size.frames, draw.untrusted) for draw in draws} == {
+        (n, 9, frozenset()) for n in (8, 12, 16)
+    }
+    assert stream.at_first_window(draws[0]).start == 8
+    with pytest.raises(InputError, match="set partial_clips=true to use 1"):
+        Stream(out, sizes=[whole])
+    assert Stream(out, sizes=[whole], partial_clips=True)[0].untrusted == {"cameras", "depth", "scene_flow"}
+
+
+def test_items_are_the_kept_frames_in_the_world_of_their_first_camera(out: str, truth: AnnotatedClip) -> None:
+    first_from_world = np.linalg.inv(truth.cameras.world_from_cam[8])
+    dataset = worldreel.ClipDataset(out)
+    assert dataset.weights == [0.5]
+    for item in (dataset[0], *worldreel.stream_clips(out)):
+        assert item["world_from_cam"].numpy() == pytest.approx(
+            first_from_world @ truth.cameras.world_from_cam[8:], abs=1e-4
+        )
+        assert (
+            np.abs(item["scene_flow"].numpy() - truth.motion.scene_flow[8:] @ first_from_world[:3, :3].T).max() < 5e-3
+        )
+    with pytest.raises(InputError, match="has no clip"):
+        worldreel.ClipDataset(out, frames=25)
+
+
+def test_exports_are_given_the_kept_frames(out: str, truth: AnnotatedClip) -> None:
+    assert not list(ClipFilter(kept=True).rows(out, Counter()))
+    (chosen,) = ClipFilter(kept=True, stretches=True).rows(out, Counter())
+    assert (chosen["first_frame"], chosen["num_frames"]) == (truth.frames[8], 17)
+    assert read_kept(shards.folder_of(out), chosen).frames.tolist() == truth.frames[8:].tolist()
