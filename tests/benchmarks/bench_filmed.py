@@ -88,7 +88,7 @@ def compare_schedules(
 
 
 def _has_track(sequence: Filmed) -> bool:
-    return sequence.ground_truth is not None and sequence.ground_truth().track is not None
+    return sequence.ground_truth is not None and bool(sequence.ground_truth().track)
 
 
 def worldreel(*arguments: object) -> int:
