@@ -31,6 +31,8 @@ def is_refusal(error: BaseException) -> bool:
         return True
     if not isinstance(error, ValueError):
         return False
-    packages = {entry.module.partition(".")[0] for entry in entry_points() if entry.group.startswith("worldreel.")}
+    installed = entry_points()
+    groups = (group for group in installed.groups if group.startswith("worldreel."))
+    packages = {entry.module.partition(".")[0] for group in groups for entry in installed.select(group=group)}
     modules = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__))
     return any(module.partition(".")[0] in packages for module in modules)

@@ -165,7 +165,7 @@ def _sight(
         network=network,
         ground=float(ground),
         ground_slope=float(slope),
-        behind=float(np.nanmin(behind)) if np.isfinite(behind).any() else np.nan,
+        behind=float(np.nanmedian(behind)) if np.isfinite(behind).any() else np.nan,
     )
 
 

@@ -23,6 +23,8 @@ CONTACT = 0.15
 """A body stands on the ground if their ln z differ by less than about this."""
 ACCELERATION = 3.0
 """Its standard deviation along the line of sight, in sizes of the body per second squared. A person's size is about 0.8 m."""
+SPEED, RESTING_SPEED = 8.0, 0.1
+"""The same of its speed, in sizes per second. The first only matters where a single frame measures the distance."""
 ITERATIONS = 5
 
 Vector = Float64[np.ndarray, " F"]
@@ -44,7 +46,7 @@ class Sighting:
     ground_slope: float
     """By how much that grows with each row upwards."""
     behind: float
-    """The nearest of the static scene that it covers."""
+    """The static scene that it covers."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -124,11 +126,13 @@ class _MotionPrior:
         self._origins, self._size, self._fps = poses[:, :3, 3], size, fps
         self._rests = (np.interp(steps, at, moves)[:-1] == 0).astype(float)
 
-    def linearize(self, unknowns: np.ndarray) -> tuple[_Rows, _Rows]:
+    def linearize(self, unknowns: np.ndarray) -> tuple[_Rows, ...]:
         # White noise: the steps of one correlated stretch add up to the variance of one.
         acceleration = ACCELERATION * np.sqrt(max(1, CORRELATED_S * self._fps)) / self._fps**2
-        return self._difference(unknowns, 2, acceleration, 1.0), self._difference(
-            unknowns, 1, 0.1 / self._fps, self._rests
+        return (
+            self._difference(unknowns, 2, acceleration, 1.0),
+            self._difference(unknowns, 1, SPEED / self._fps, 1 / len(self._rays)),
+            self._difference(unknowns, 1, RESTING_SPEED / self._fps, self._rests),
         )
 
     def _difference(self, unknowns: np.ndarray, order: int, sigma: float, weight: np.ndarray | float) -> _Rows:

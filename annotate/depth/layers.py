@@ -16,7 +16,7 @@ from shared.geometry.nearest import nearest
 
 EDGE = 0.1
 """A change of ln z across three pixels that only a depth edge has."""
-HALO = 0.008
+HALO = 0.012
 """The share of the long side by which a network smears the depth of an instance into what is behind it."""
 
 

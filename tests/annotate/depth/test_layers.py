@@ -92,6 +92,11 @@ def test_size_and_ground_tell_where_a_body_goes_after_the_network_saw_it(cue: st
     assert 0.5 < (found[16] - found[0]) / (true[16] - true[0]) < 1.05
 
 
+def test_a_body_that_only_one_frame_measures_stays_at_that_distance() -> None:
+    seen = {t: sighting(network=1.0 if t == 8 else np.nan, is_whole=False, size_px=6.0) for t in range(5, 12)}
+    np.testing.assert_allclose(list(distance.solve(seen, STILL, 30.0).values()), 1, atol=1e-6)
+
+
 def test_a_camera_that_shakes_does_not_shake_a_body() -> None:
     poses = STILL.world_from_cam.copy()
     poses[:, 2, 3] = 0.2 * np.sin(2.0 * np.arange(FRAMES))
