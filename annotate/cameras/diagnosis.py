@@ -7,7 +7,7 @@ import numpy as np
 import torch
 
 from annotate.annotator import FlowModel
-from annotate.cameras import bundle, degenerate, epipolar, start
+from annotate.cameras import attached, bundle, degenerate, epipolar, start
 from annotate.cameras.bundle import Fit, Solve, State
 from annotate.cameras.search import COMMON_NOISE_PX
 from annotate.cameras.views import LONG_SIDE_PX, Views
@@ -42,12 +42,14 @@ def with_flags(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
 
 def _diagnose(clip: AnnotatedClip, cameras: Cameras, flow: FlowModel) -> tuple[list[str], dict[str, float]]:
     views = Views.of(clip, flow, LONG_SIDE_PX)
+    if (carried := attached.find(views)) is not None:
+        views = carried.scene  # even if it is not certain: cameras that do not explain the rest are then in doubt
     intrinsics = camera.resized(cameras.intrinsics, clip.shape[1:], views.pairs.size)
     views = replace(views, known_intrinsics=intrinsics)
     far, (state, fit) = views.far, _solve_depth(views, cameras, float(np.median(intrinsics[:, 0])))
     scores = {"flow_px": degenerate.median_flow(far), "keyframes": float(len(views.keys))}
-    if degenerate.is_static(far) or (cameras.world_from_cam == np.eye(4)).all():
-        return ["static_camera"], scores
+    if (cameras.world_from_cam == np.eye(4)).all() or (not carried and degenerate.is_static(far)):
+        return ["static_camera", "dynamic_dominated"] if carried else ["static_camera"], scores
     agreement = degenerate.agreement(far, state, fit.sigma_px)
     _, confidence, cycle_px = views.pairs.at_points(np.array(views.keys)[far.edges.numpy()], far.points)
     scores |= {
@@ -61,7 +63,8 @@ def _diagnose(clip: AnnotatedClip, cameras: Cameras, flow: FlowModel) -> tuple[l
         "ground": degenerate.ground_cue(far, state, epipolar.static_by_residual(far, state, fit.sigma_px)),
     }
     if not cameras.world_from_cam[:, :3, 3].any():
-        return ["rotation_only"], scores
+        misses_scene = carried and degenerate.agreement(far, state, COMMON_NOISE_PX).is_doubtful(MIN_EXPLAINED)
+        return ["rotation_only", "dynamic_dominated"] if misses_scene else ["rotation_only"], scores
     rotating, _ = start.rotating(views.coarse, len(views.keys), state.focal)
     only_rotates = degenerate.only_rotates(far, rotating, state, fit.sigma_px)
     tests = {

@@ -66,6 +66,17 @@ def falloff(error: Tensor, width: float | Tensor) -> Tensor:
     return cauchy_weight(error**2, width) ** 2
 
 
+def inlier_shares(here: Float[Tensor, "N 2"], there: Float[Tensor, "N 2"]) -> tuple[float, float]:
+    """The shares of these matches that one fundamental matrix and one homography explain; 0 if they are too few."""
+    if len(here) < FEWEST_POINTS:
+        return 0.0, 0.0
+    _, on_plane = cv2.findHomography(here.numpy(), there.numpy(), cv2.RANSAC, THRESHOLD_PX, maxIters=MAX_SAMPLES)
+    flat = 0.0 if on_plane is None else float(on_plane.mean())
+    fundamental = _fundamental(here, there, torch.ones(len(here)))
+    rigid = 0.0 if fundamental is None else float(_agreement(here, there, fundamental).mean())
+    return max(rigid, flat), flat
+
+
 def _fundamental(
     points: Float[Tensor, "N 2"], target: Float[Tensor, "N 2"], weight: Float[Tensor, " N"]
 ) -> Float[Tensor, "3 3"] | None:

@@ -34,13 +34,13 @@ class Estimate:
     """Whether the scene may be inside out."""
 
 
-def estimate(views: Views, focal: Focal) -> Estimate:
-    """The cameras of a clip. `focal` is what is known before."""
+def estimate(views: Views, focal: Focal, *, is_moving: bool = False) -> Estimate:
+    """The cameras of a clip. `focal` is what is known before. If the camera `is_moving`, nothing that stands still can stop it."""
     num_frames = len(views.pairs.rgb)
     still = Estimate(world_from_cam=np.tile(np.eye(4), (num_frames, 1, 1)), focal=focal, zoom=np.ones(num_frames))
-    if num_frames == 1 or degenerate.is_static(views.far):
+    if num_frames == 1 or (not is_moving and degenerate.is_static(views.far)):
         return still
-    if (steadied := steady.rotations(views, focal.px)) is not None:
+    if not is_moving and (steadied := steady.rotations(views, focal.px)) is not None:
         found = Solution.of(views.coarse, *steadied)
         return still if steady.is_still(found.state) else _solve_rotating(views, found, focal, calibrate=False)
     found = search.search(views, focal) if views.prior is None else _solve_from_prior(views, focal)
@@ -73,7 +73,7 @@ def _prior_sigma(views: Views, found: Solution) -> float:
 
 def _solve_moving(views: Views, found: Solution, focal: Focal) -> Estimate:
     """A coarse solution with its final focal length, refined on the fine grid."""
-    coarse, fine = views.coarse, views.problem(views.keys, views.edges, FINE)
+    coarse, fine = views.coarse, views.fine
     how = Solve(iterations=12, prior_sigma=_prior_sigma(views, found))
     if (zooming := zoom.while_moving(views, found, focal, how)) is not None:
         found, how = zooming, replace(how, zoom_frames=views.keys)

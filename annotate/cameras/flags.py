@@ -20,7 +20,7 @@ FLAGS = Stage(
     load=_load,
     provides=("camera_flags",),
     requires=("flow", "cameras"),
-    uses=("instances",),
+    uses=("raw_depth", "instances"),
     is_fallback=True,
-    version=2,
+    version=3,
 )

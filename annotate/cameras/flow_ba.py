@@ -19,7 +19,7 @@ class FlowBA(Annotator):
     requires: ClassVar = ("flow",)
     uses: ClassVar = ("raw_depth", "instances")
     is_fallback: ClassVar[bool] = True
-    version: ClassVar[int] = 5
+    version: ClassVar[int] = 6
     skip_smoke_test: ClassVar[bool] = True
 
     kind: Literal["flow_ba"] = "flow_ba"
@@ -37,24 +37,23 @@ class _FlowBA:
     config: FlowBA
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+        from annotate.cameras import attached
         from annotate.cameras.estimate import estimate
         from annotate.cameras.focal import Focal
-        from annotate.cameras.views import FINE, Views
-        from annotate.depth import between
-        from annotate.flow.warping import reduced, size_within
+        from annotate.cameras.views import Views
         from shared import camera
 
         views, raw = Views.of(clip, flow, self.config.long_side_px, device_of(self.config.gpus)), clip.raw_depth
         size, known = views.pairs.size, self._known_intrinsics(clip)
-        if raw is not None and raw.valid.any() and clip.flow is not None:
-            prior = between.inverse_depth(raw, reduced(clip.flow), size_within(size, (2 * FINE) ** 2))
-            views = replace(views, prior=prior)
+        is_moving = False
+        if (carried := attached.find(views)) is not None and carried.is_certain:
+            views, is_moving = carried.scene, True
         if known is not None:
             views = replace(views, known_intrinsics=camera.resized(known, clip.shape[1:], size))
         scale = size[1] / clip.shape[2]
         given_px = None if known is None else scale * float(known[0])
         network_px = scale * raw.focal_px if raw is not None and raw.focal_px else None
-        found = estimate(views, Focal.known(given_px, network_px, views.long_side))
+        found = estimate(views, Focal.known(given_px, network_px, views.long_side), is_moving=is_moving)
         centered = np.array([(px, px, size[1] / 2, size[0] / 2) for px in found.focal.px * found.zoom])
         cameras = Cameras(
             world_from_cam=found.world_from_cam,

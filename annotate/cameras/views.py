@@ -6,12 +6,13 @@ from functools import cached_property
 import cv2
 import numpy as np
 import torch
-from jaxtyping import Float, Float32, Int64
+from jaxtyping import Bool, Float, Float32, Int64
 from torch import Tensor
 
 from annotate.annotator import FlowModel
 from annotate.cameras import degenerate, keyframes
 from annotate.cameras.bundle import Problem
+from annotate.depth import between
 from annotate.flow import warping
 from annotate.flow.pairs import PairFlows
 from shared.clip import AnnotatedClip
@@ -51,7 +52,18 @@ class Views:
                     [cv2.dilate(one.view(np.uint8), kernel) for one in warping.resized_mask(masks, pairs.size)]
                 )
                 weight = np.where(grown, np.float32(inside), np.float32(1) if weight is None else weight)
-        return cls(pairs=pairs, weight=weight, device=device)
+        raw, prior = clip.raw_depth, None
+        if raw is not None and raw.valid.any() and clip.flow is not None:
+            prior = between.inverse_depth(
+                raw, warping.reduced(clip.flow), warping.size_within(pairs.size, (2 * FINE) ** 2)
+            )
+        return cls(pairs=pairs, weight=weight, prior=prior, device=device)
+
+    def without(self, region: Bool[np.ndarray, "rows columns"]) -> "Views":
+        """The views with no weight on a region of every frame, which is given at any size."""
+        kept = cv2.resize((~region).astype(np.float32), self.pairs.size[::-1], interpolation=cv2.INTER_NEAREST_EXACT)
+        weight = np.broadcast_to(kept, self.pairs.rgb.shape[:3]) if self.weight is None else self.weight * kept
+        return replace(self, weight=weight)
 
     @property
     def long_side(self) -> int:
@@ -69,6 +81,10 @@ class Views:
     @cached_property
     def coarse(self) -> Problem:
         return self.problem(self.keys, self.edges, COARSE)
+
+    @cached_property
+    def fine(self) -> Problem:
+        return self.problem(self.keys, self.edges, FINE)
 
     @cached_property
     def far(self) -> Problem:

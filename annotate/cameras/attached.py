@@ -1,0 +1,175 @@
+"""What travels with the camera, such as a car's hood, a dashboard or the face in a selfie.
+
+It stays in place in the frame, as the background of a fixed camera does. But an object before a fixed camera takes its boundary
+along, whereas a scene streams past a boundary that stays, and is rigid. Of the two parts, the attached one is then the nearer.
+"""
+
+from dataclasses import dataclass
+from itertools import pairwise
+
+import cv2
+import numpy as np
+import torch
+from jaxtyping import Bool, Float32
+
+from annotate.cameras import epipolar, keyframes
+from annotate.cameras.bundle import CONFIDENT, Problem
+from annotate.cameras.degenerate import BORDER
+from annotate.cameras.views import FINE, Views
+
+FAST, SLOW = 0.85, 0.2
+"""The quantile over grid points that stands for the moving part, and the quantile over time that stands for a point's slow steps."""
+MIN_TRAVEL_PX = 6.0
+"""If the moving part travels less over the clip, nothing streams."""
+STILL = (0.04, 0.08, 0.16, 0.32)
+"""Shares of that travel within which a region may stay. All are tried, because a hood is still and a head sways."""
+MIN_WEIGHT = 0.1
+"""A grid point with less mean weight has no texture, or is on an instance that can move."""
+MIN_SHARE = 0.05
+"""A region with a smaller share of the weight does not mislead the solver."""
+SMEAR, RING = 1.5, 3.0
+"""The ring around a region lies between these distances, in grid points. Nearer than that, flow mixes the two parts."""
+MIN_JUMP, MIN_STREAMING = 2.5, 0.5
+"""A boundary stays if this share of its ring keeps moving, so many times as far as the region may."""
+MOVING, MIN_MOVING = 0.1, 0.6
+"""A grid point with more `Streaming.lasting` keeps moving. This share of the rest does before a moving camera: 0.67 to 1 was measured,
+and at most 0.44 around people before a fixed one."""
+MIN_FLOW_PX = 1.5
+"""Less flow fits any geometry, so it does not show that something is rigid."""
+MAYBE_RIGID, RIGID = 0.5, 0.6
+"""The shares of inliers of its fundamental matrices from which on the rest may be one scene, and is one."""
+FLAT, MIN_CROSSING = 0.85, 0.12
+"""A scene is flat if homographies have this share of those inliers. Flow crosses a boundary if this share of it is normal to it."""
+NEARER, FARTHER = 0.75, 0.5
+"""A region is in front of the scene if more of it is nearer by a network's depth, and behind it if less is."""
+LOWER = 0.25
+"""A region is low in the frame if it covers so much more of the bottom border than of the top border, and high if so much less."""
+
+Grid = Float32[np.ndarray, "rows columns"]
+Region = Bool[np.ndarray, "rows columns"]
+Steps = Float32[np.ndarray, "S rows columns 2"]
+"""The flow from each keyframe to the next."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Streaming:
+    """How much passes each grid point over the clip, relative to the moving part of the frame."""
+
+    travel: Grid
+    """The extent of the summed flow, in which swaying does not add up."""
+    lasting: Grid
+    """The travel, but at most the speed of the slow steps: small where an object comes or goes."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Attached:
+    """A region that stays in place while a rigid scene streams past it."""
+
+    scene: Views
+    """The views without the region."""
+    region: Region
+    """On the fine grid, for all frames."""
+    is_certain: bool
+    """False if it may as well be the surroundings of a fixed camera, before which a train passes or a turntable rotates."""
+
+
+def find(views: Views) -> Attached | None:
+    """The region that travels with the camera, if there may be one."""
+    if len(views.keys) < 3:
+        return None
+    grid, points = keyframes.point_grid(views.pairs.size, FINE)
+    steps = views.pairs.at_points(np.array(list(pairwise(views.keys))), points)[0].numpy().reshape(-1, *grid, 2)
+    weight = views.fine.weight.mean(0).cpu().numpy().reshape(grid)
+    known = weight > MIN_WEIGHT
+    if (streaming := _measure_streaming(steps, known)) is None:
+        return None
+    region = _still_region(streaming, weight)
+    rest = known & (_distance(region) > SMEAR)
+    if not (region & known).any() or not rest.any():
+        return None
+    if np.average(streaming.lasting[rest] > MOVING, weights=weight[rest]) < MIN_MOVING:
+        return None
+    in_front = _is_in_front(views.fine, region & known, rest)
+    rigid, flat = _inlier_shares(views.fine, rest)
+    if in_front is False or rigid < MAYBE_RIGID:
+        return None
+    may_be_a_train = flat > FLAT * rigid and _crossing(steps, region, rest) < MIN_CROSSING
+    is_certain = bool(in_front) and rigid >= RIGID and not may_be_a_train
+    return Attached(region=region, scene=views.without(_distance(region) <= SMEAR), is_certain=is_certain)
+
+
+def _measure_streaming(steps: Steps, known: Region) -> Streaming | None:
+    """What passes each grid point; None if hardly anything moves."""
+    if not known.any():
+        return None
+    path = np.cumsum([np.zeros_like(steps[0]), *steps], axis=0)
+    travel = np.linalg.norm(np.ptp(path, axis=0), axis=-1)
+    if (fast_px := np.quantile(travel[known], FAST)) < MIN_TRAVEL_PX:
+        return None
+    speed = np.linalg.norm(steps, axis=-1)
+    pace = np.quantile(speed[:, known], FAST, axis=1)
+    moves = pace > pace.mean() / 2  # a camera may halt for a while
+    slow = np.quantile(speed[moves] / pace[moves, None, None], SLOW, axis=0)
+    return Streaming(travel=travel / fast_px, lasting=np.minimum(travel / fast_px, slow))
+
+
+def _still_region(streaming: Streaming, weight: Grid) -> Region:
+    """The regions at the frame's border that stay in place, and around which the frame keeps moving."""
+    candidates = []
+    for radius in STILL:
+        count, labels = cv2.connectedComponents((streaming.travel < radius).astype(np.uint8), connectivity=4)
+        for part in (labels == label for label in range(1, count)):
+            is_at_border = part[1:-1, 1:-1].sum() < part.sum()
+            if is_at_border and weight[part].sum() > MIN_SHARE * weight.sum():
+                around = streaming.lasting[_ring(part) & (weight > MIN_WEIGHT)]
+                candidates.append((np.sum(around > MIN_JUMP * radius) / max(len(around), 1), part))
+    region = np.zeros(weight.shape, bool)
+    for share, part in sorted(candidates, key=lambda one: (one[0], one[1].sum()), reverse=True):
+        if share > MIN_STREAMING and not (part & region).any():
+            region |= part
+    return region
+
+
+def _distance(region: Region) -> Grid:
+    """The distance of each grid point from the region."""
+    return np.asarray(cv2.distanceTransform((~region).astype(np.uint8), cv2.DIST_L2, cv2.DIST_MASK_PRECISE), np.float32)
+
+
+def _ring(region: Region) -> Region:
+    distance = _distance(region)
+    return (distance > SMEAR) & (distance <= RING)
+
+
+def _is_in_front(problem: Problem, region: Region, rest: Region) -> bool | None:
+    """Whether the region is in front of the rest; None if that is not clear. What is low in the frame is mostly near."""
+    lower = region[-BORDER:].any(0).mean() - region[:BORDER].any(0).mean()
+    if problem.prior is None:
+        return None if abs(lower) < LOWER else bool(lower > 0)
+    inverse_depth = problem.prior.median(0).values.cpu().numpy().reshape(region.shape)
+    nearer = np.mean(inverse_depth[region] > np.median(inverse_depth[rest]))
+    if nearer >= NEARER:
+        return True
+    return None if nearer > FARTHER or lower > LOWER else False  # a network may take a glossy hood for what it mirrors
+
+
+def _inlier_shares(problem: Problem, rest: Region) -> tuple[float, float]:
+    """The shares of the rest's flow that a fundamental matrix and a homography explain, as medians over edges that see much of it."""
+    problem = problem.to("cpu")
+    moves = (problem.target - problem.points).norm(dim=-1) > MIN_FLOW_PX
+    seen = torch.from_numpy(rest).flatten() & (problem.weight > CONFIDENT) & moves
+    edges = seen.sum(1).argsort(descending=True, stable=True)[: len(seen) // 2 + 1]
+    shares = [
+        epipolar.inlier_shares(problem.points[seen[edge]], problem.target[edge, seen[edge]])
+        for edge in keyframes.pick_evenly(edges.tolist(), 9)
+    ]
+    rigid, flat = np.median(shares, axis=0)
+    return float(rigid), float(flat)
+
+
+def _crossing(steps: Steps, region: Region, rest: Region) -> float:
+    """The share of the flow around the region that is normal to its boundary."""
+    ring = _ring(region) & rest
+    normal = np.stack(np.gradient(cv2.GaussianBlur(_distance(region), (0, 0), 2))[::-1], axis=-1)[ring]
+    normal /= np.linalg.norm(normal, axis=-1, keepdims=True) + 1e-9
+    flow = steps[:, ring]
+    return float(np.abs((flow * normal).sum(-1)).sum() / (np.linalg.norm(flow, axis=-1).sum() + 1e-9))

@@ -1,0 +1,91 @@
+"""What travels with the camera does not stop it, and what moves before a fixed camera does not move it."""
+
+from dataclasses import replace
+from functools import cache
+
+import numpy as np
+import pytest
+
+from annotate.datasets.synthetic.raycast import Body, annotated, cast, centers, poses
+from shared.clip import AnnotatedClip, Cameras, RawDepth
+from tests.annotate.cameras.test_flow_ba import labeled, off_path
+from tests.support import scene
+from tests.support.labeling import bare, label, rotation_deg
+from tests.support.networks.stand_in import StandIn
+
+FRAMES, SIZE, FOCAL_PX = 8, (96, 144), 130.0
+TIME = np.arange(FRAMES) - (FRAMES - 1) / 2
+
+
+def body(half_m: tuple[float, ...], position: tuple, *, is_round: bool = False, **angles: float | np.ndarray) -> Body:
+    """An object in the camera's frame."""
+    pose = poses(*(np.broadcast_to(one, FRAMES) for one in position), **angles)
+    return Body(half_m=np.array(half_m), stage_from_body=pose, instance=1, round=is_round)
+
+
+SWAY_M = 0.012 * np.sin(2 * TIME)
+OBJECTS = {
+    "hood": [body((3, 3, 3), (0, 3.15, 2), is_round=True, roll_deg=90)],
+    "selfie": [
+        body((0.45, 0.45, 0.45), (SWAY_M, 0, 1.6), is_round=True, yaw_deg=90),
+        body((0.8, 0.3, 0.1), (SWAY_M, 0.6, 1.6)),
+    ],
+    "truck": [body((1.1, 0.8, 0.5), (0.12 * TIME, 0.3, 3), yaw_deg=25)],
+    "train": [body((30, 1.2, 0.3), (0.1 * TIME, -0.7, 3))],
+    "turntable": [body((1, 1, 1), (0, 0, 2.8), is_round=True, yaw_deg=90 + 3 * TIME)],
+}
+
+
+@cache
+def rendered(objects: str, kind: str) -> AnnotatedClip:
+    """These objects before a camera of `scene`, which moves at four times its speed."""
+    world = scene.build(kind, frames=4 * FRAMES, height=SIZE[0], width=SIZE[1], focal=FOCAL_PX, seed=0)
+    cameras = world.stage_from_cam[::4]
+    furniture = [replace(one, stage_from_body=one.stage_from_body[::4]) for one in world.bodies if not one.instance]
+    carried = [replace(one, stage_from_body=cameras @ one.stage_from_body) for one in OBJECTS[objects]]
+    world = replace(world, stage_from_cam=cameras, bodies=(*furniture, *carried))
+    hits = [cast(world, t, centers(*SIZE)) for t in range(FRAMES)]
+    return annotated(world, hits, scene.render(world, *SIZE), name=objects, source=objects, caption="")
+
+
+def cameras_of(clip: AnnotatedClip, has_network: bool) -> Cameras:
+    if not has_network:
+        return labeled(clip)
+    z = StandIn(clip.rgb, clip.depth.z, FOCAL_PX).answer()
+    raw = RawDepth.of_frames(z, list(range(FRAMES)), FRAMES, metric=False, source="net", focal_px=FOCAL_PX)
+    return labeled(clip, raw_depth=raw)
+
+
+@pytest.mark.parametrize(
+    ("objects", "kind", "has_network"),
+    [("hood", "orbit", False), ("hood", "dolly", True), ("selfie", "lateral", False), ("selfie", "orbit", True)],
+)
+def test_what_travels_with_the_camera_does_not_stop_it(objects: str, kind: str, has_network: bool) -> None:
+    clip = rendered(objects, kind)
+    assert clip.motion.dynamic.mean() > 0.3
+    cameras = cameras_of(clip, has_network)
+    assert set(cameras.flags) <= {"focal_weak"}
+    assert rotation_deg(cameras.world_from_cam, clip.cameras.world_from_cam).max() < 2
+    assert off_path(cameras, clip.cameras) < 0.06
+
+
+@pytest.mark.parametrize(("objects", "has_network"), [("truck", False), ("turntable", True)])
+def test_a_rigid_object_before_a_fixed_camera_does_not_move_it(objects: str, has_network: bool) -> None:
+    clip = rendered(objects, "static")
+    assert clip.motion.dynamic.mean() > 0.5
+    assert cameras_of(clip, has_network).flags == ("static_camera",)
+
+
+@pytest.mark.parametrize("objects", ["train", "turntable"])
+def test_a_camera_that_may_be_fixed_or_not_is_in_doubt(objects: str) -> None:
+    """The train passes above the ground as a wall would above a dashboard, and the turntable could be seen through a porthole."""
+    assert cameras_of(rendered(objects, "static"), has_network=False).flags == ("static_camera", "dynamic_dominated")
+
+
+@pytest.mark.parametrize("tremor_deg", [0.0, 0.01])
+def test_cameras_of_another_model_that_follow_the_hood_are_in_doubt(tremor_deg: float) -> None:
+    clip = rendered("hood", "orbit")
+    zero = np.zeros(FRAMES)
+    theirs = replace(clip.cameras, world_from_cam=poses(zero, zero, zero, yaw_deg=tremor_deg * np.arange(FRAMES)))
+    found = label(bare(clip), until="camera_flags", cameras=lambda clip, flow: clip.with_(cameras=theirs))
+    assert "dynamic_dominated" in found.cameras.flags
