@@ -18,7 +18,7 @@ from annotate.cameras.degenerate import BORDER
 from annotate.cameras.views import FINE, Views
 
 FAST, SLOW = 0.85, 0.2
-"""The quantile over grid points that stands for the moving part, and the quantile over time that stands for a point's slow steps."""
+"""The quantile over grid points that stands for the moving part, and that over time for a point's slow steps."""
 MIN_TRAVEL_PX = 6.0
 """If the moving part travels less over the clip, nothing streams."""
 STILL = (0.04, 0.08, 0.16, 0.32)
@@ -32,8 +32,8 @@ SMEAR, RING = 1.5, 3.0
 MIN_JUMP, MIN_STREAMING = 2.5, 0.5
 """A boundary stays if this share of its ring keeps moving, so many times as far as the region may."""
 MOVING, MIN_MOVING = 0.1, 0.6
-"""A grid point with more `Streaming.lasting` keeps moving. This share of the rest does before a moving camera: 0.67 to 1 was measured,
-and at most 0.44 around people before a fixed one."""
+"""A grid point with more `Streaming.lasting` keeps moving. This share of the rest does before a moving camera. Measured: 0.67
+to 1, and at most 0.44 around people before a fixed one."""
 MIN_FLOW_PX = 1.5
 """Less flow fits any geometry, so it does not show that something is rigid."""
 MAYBE_RIGID, RIGID = 0.5, 0.6
@@ -153,7 +153,7 @@ def _is_in_front(problem: Problem, region: Region, rest: Region) -> bool | None:
 
 
 def _inlier_shares(problem: Problem, rest: Region) -> tuple[float, float]:
-    """The shares of the rest's flow that a fundamental matrix and a homography explain, as medians over edges that see much of it."""
+    """The shares of the rest's flow that a fundamental matrix and a homography explain: medians over well-seen edges."""
     problem = problem.to("cpu")
     moves = (problem.target - problem.points).norm(dim=-1) > MIN_FLOW_PX
     seen = torch.from_numpy(rest).flatten() & (problem.weight > CONFIDENT) & moves

@@ -34,17 +34,21 @@ class Estimate:
     """Whether the scene may be inside out."""
 
 
-def estimate(views: Views, focal: Focal, *, is_moving: bool = False) -> Estimate:
-    """The cameras of a clip. `focal` is what is known before. If the camera `is_moving`, nothing that stands still can stop it."""
+def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Estimate:
+    """The cameras of a clip. `focal` is what is known before.
+
+    `has_attached`: the views leave out something that travels with the camera. The camera then moves, whatever else stands still,
+    and it does not zoom on a tripod, because that would enlarge the attached region too.
+    """
     num_frames = len(views.pairs.rgb)
     still = Estimate(world_from_cam=np.tile(np.eye(4), (num_frames, 1, 1)), focal=focal, zoom=np.ones(num_frames))
-    if num_frames == 1 or (not is_moving and degenerate.is_static(views.far)):
+    if num_frames == 1 or (not has_attached and degenerate.is_static(views.far)):
         return still
-    if not is_moving and (steadied := steady.rotations(views, focal.px)) is not None:
+    if not has_attached and (steadied := steady.rotations(views, focal.px)) is not None:
         found = Solution.of(views.coarse, *steadied)
         return still if steady.is_still(found.state) else _solve_rotating(views, found, focal, calibrate=False)
     found = search.search(views, focal) if views.prior is None else _solve_from_prior(views, focal)
-    if (zooming := zoom.on_a_tripod(views, found, focal)) is not None:
+    if not has_attached and (zooming := zoom.on_a_tripod(views, found, focal)) is not None:
         return _solve_rotating(views, *zooming)
     if views.prior is not None:
         return _solve_moving(views, found, focal)

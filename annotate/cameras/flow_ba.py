@@ -45,15 +45,15 @@ class _FlowBA:
 
         views, raw = Views.of(clip, flow, self.config.long_side_px, device_of(self.config.gpus)), clip.raw_depth
         size, known = views.pairs.size, self._known_intrinsics(clip)
-        is_moving = False
+        has_attached = False
         if (carried := attached.find(views)) is not None and carried.is_certain:
-            views, is_moving = carried.scene, True
+            views, has_attached = carried.scene, True
         if known is not None:
             views = replace(views, known_intrinsics=camera.resized(known, clip.shape[1:], size))
         scale = size[1] / clip.shape[2]
         given_px = None if known is None else scale * float(known[0])
         network_px = scale * raw.focal_px if raw is not None and raw.focal_px else None
-        found = estimate(views, Focal.known(given_px, network_px, views.long_side), is_moving=is_moving)
+        found = estimate(views, Focal.known(given_px, network_px, views.long_side), has_attached=has_attached)
         centered = np.array([(px, px, size[1] / 2, size[0] / 2) for px in found.focal.px * found.zoom])
         cameras = Cameras(
             world_from_cam=found.world_from_cam,

@@ -20,7 +20,7 @@ TIME = np.arange(FRAMES) - (FRAMES - 1) / 2
 def body(half_m: tuple[float, ...], position: tuple, *, is_round: bool = False, **angles: float | np.ndarray) -> Body:
     """An object in the camera's frame."""
     pose = poses(*(np.broadcast_to(one, FRAMES) for one in position), **angles)
-    return Body(half_m=np.array(half_m), stage_from_body=pose, instance=1, round=is_round)
+    return Body(half_m=np.array(half_m, float), stage_from_body=pose, instance=1, round=is_round)
 
 
 SWAY_M = 0.012 * np.sin(2 * TIME)
@@ -58,7 +58,7 @@ def cameras_of(clip: AnnotatedClip, has_network: bool) -> Cameras:
 
 @pytest.mark.parametrize(
     ("objects", "kind", "has_network"),
-    [("hood", "orbit", False), ("hood", "dolly", True), ("selfie", "lateral", False), ("selfie", "orbit", True)],
+    [("hood", "orbit", False), ("hood", "dolly", True), ("selfie", "orbit", False), ("selfie", "lateral", True)],
 )
 def test_what_travels_with_the_camera_does_not_stop_it(objects: str, kind: str, has_network: bool) -> None:
     clip = rendered(objects, kind)

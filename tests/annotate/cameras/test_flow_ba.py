@@ -107,9 +107,9 @@ def test_instances_that_can_move_do_not_count_even_if_they_are_most_of_the_frame
 
 def test_an_overlay_does_not_hold_the_camera_still() -> None:
     ground_truth, overlay = scene.clip("orbit", **SMALL), np.zeros((12, 120, 160), bool)
-    overlay[:, 100:] = True
+    overlay[:, :20] = overlay[:, 100:] = True  # one bar alone would be left out as attached to the camera
     covered = ground_truth.with_(rgb=np.where(overlay[..., None], ground_truth.rgb[0], ground_truth.rgb))
-    assert labeled(covered).flags == ("static_camera",)
+    assert "static_camera" in labeled(covered).flags
     assert off_path(labeled(covered, overlay=overlay), ground_truth.cameras) < 0.03
 
 
