@@ -6,7 +6,7 @@ That holds for datasets, and for videos that earlier releases labeled. The IDs o
 import itertools
 from collections import Counter
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from annotate.datasets.dataset import Dataset
@@ -68,12 +68,13 @@ def find(
 
 def is_from(clip: dict[str, Any], entry: Entry, uri: str, recipes: list[dict[str, Any]]) -> bool:
     """Whether the video or scene at this URI would give the clip under one of the recipes."""
-    return any(_has_id(clip, entry, uri, recipe) for recipe in recipes)
+    names = {entry.known_as or entry.uri, clip["source"]}
+    return any(_has_id(clip, replace(entry, known_as=name), uri, recipe) for recipe in recipes for name in names)
 
 
 def _has_id(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any]) -> bool:
     """The ID of a clip is a hash of what is cut, and how."""
-    cut, known_as = Cut.model_validate(recipe["cut"]), entry.known_as or entry.uri
+    cut, known_as = Cut.model_validate(recipe["cut"]), entry.known_as
     dataset = datasets.with_options(entry.dataset, recipe.get("source"))
     try:
         if isinstance(dataset, Dataset):

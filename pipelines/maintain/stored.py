@@ -2,6 +2,7 @@
 
 import contextlib
 import functools
+import itertools
 import json
 from collections import defaultdict
 from collections.abc import Iterator
@@ -28,6 +29,8 @@ class Recorded:
 
     shard: int
     entry: Entry
+    places: frozenset[str]
+    """The URIs of all videos of that shard."""
 
 
 class Stored:
@@ -56,9 +59,11 @@ class Stored:
         """Every video of the manifest, in the order of the shards."""
         seen: set[int] = set()
         for uri in manifest.list_files(self.out):
-            videos = [Recorded(shard, entry) for shard, entry in manifest.read(uri) if shard not in seen]
-            seen.update(video.shard for video in videos)
-            yield from videos
+            for shard, group in itertools.groupby(manifest.read(uri), key=lambda row: row[0]):
+                entries = [] if shard in seen else [entry for _, entry in group]
+                places = frozenset(entry.uri for entry in entries)
+                seen.add(shard)
+                yield from (Recorded(shard, entry, places) for entry in entries)
 
     def names(self, shard: int) -> list[str]:
         """The name of the shard with this number in each run."""
@@ -76,9 +81,15 @@ class Stored:
         by_source, entry = self._rows(video.shard), video.entry
         if rows := by_source.get((files.printable(entry.uri), entry.tag)):
             return rows
-        # earlier releases left the first place of a moved video in the index, and stored no hash
-        first_place = files.printable(addresses.public(entry.known_as))
-        return [row for row in by_source.get((first_place, entry.tag), ()) if not row.get("source_sha256")]
+        # earlier releases left a former place of a moved video in the index; they knew only moves that keep the name
+        name = files.printable(entry.uri).rpartition("/")[2]
+        former = [
+            source
+            for source, tag in by_source
+            if (source.rpartition("/")[2], tag) == (name, entry.tag) and source not in video.places
+        ]
+        closest = max(former, key=lambda source: _count_shared_names(source, entry.uri), default="")
+        return by_source.get((closest, entry.tag), [])
 
     def sha256(self, video: Recorded) -> str | None:
         """The hash that a video had when it was cut. It is None if it was not cut yet, or by an earlier release."""
@@ -108,3 +119,8 @@ class Stored:
         for row in rows:
             by_source[addresses.public(row["source"]), tag_of(row["clip_id"])].append(row)
         return by_source
+
+
+def _count_shared_names(first: str, second: str) -> int:
+    """Compares two paths from their ends."""
+    return sum(map(str.__eq__, reversed(first.split("/")), reversed(second.split("/"))))

@@ -14,12 +14,13 @@ import sys
 import tempfile
 import weakref
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 
 from annotate.datasets.dataset import Dataset, Footage, place_below
 from pipelines.engine.progress import number
-from pipelines.sources import datasets, lists, own_output
+from pipelines.sources import captures, datasets, lists, own_output
 from pipelines.sources.lists import Entry
 from shared import files
 from shared.errors import InputError
@@ -32,6 +33,8 @@ ANNOUNCED = 1000
 _NO_CAPTION = (
     "no video has a caption, which training needs for prompts; `worldreel tools caption OUT` writes them afterwards"
 )
+_EXAMINED_AT_ONCE = 16
+"""The number of folders of images that are examined in parallel."""
 _PREFIX = re.compile(r"^([A-Za-z][A-Za-z0-9_-]+):(?!//)(.*)$")
 
 
@@ -186,7 +189,7 @@ def _videos(source: str) -> Iterator[Entry]:
 
 
 def _with_frame_folders(source: str, choose: files.Choose) -> Iterator[tuple[Entry, str | None]]:
-    """The videos below a folder with their texts, then the folders that hold numbered images and no video."""
+    """The videos below a folder with their texts, then the captures and folders that hold numbered images and no video."""
     with_frames: dict[str, None] = {}
     with_videos: set[str] = set()
 
@@ -205,9 +208,25 @@ def _with_frame_folders(source: str, choose: files.Choose) -> Iterator[tuple[Ent
             yield uri, stamp
 
     yield from _pair(without_images())
-    for folder in with_frames:
-        if folder not in with_videos:
-            yield Entry(uri=folder), text if files.exists(text := f"{folder}.txt") else None
+    yield from _of_images([folder for folder in with_frames if folder not in with_videos], place(source))
+
+
+def _of_images(folders: list[str], root: str) -> Iterator[tuple[Entry, str | None]]:
+    """The captures and the videos that folders of numbered images are. It says how many hold labels instead."""
+
+    def examine(folder: str) -> tuple[Entry, str | None] | None:
+        if capture := captures.find_capture(folder, root):
+            return capture, None
+        if not captures.is_footage(folder):
+            return None
+        return Entry(uri=folder), text if files.exists(text := f"{folder}.txt") else None
+
+    with ThreadPoolExecutor(_EXAMINED_AT_ONCE) as readers:
+        examined = list(readers.map(examine, folders))
+    if labels := [folder for folder, found in zip(folders, examined) if found is None]:
+        left_out = f"{number(len(labels), 'folder')} of depth or mask images left out, for example {labels[0]}"
+        print(terminal.plain(f"{root}: {left_out}; to label one, name it in a list"), file=sys.stderr)
+    yield from {found[0].uri: found for found in examined if found is not None}.values()
 
 
 def _pair(found: Iterator[tuple[str, str]]) -> Iterator[tuple[Entry, str | None]]:

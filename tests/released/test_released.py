@@ -86,3 +86,12 @@ def test_a_training_resumes(release: Path, tmp_path: Path) -> None:
     assert "trained 3 steps" in said
     steps = [yaml.safe_load(line)["step"] for line in (run / "metrics.jsonl").read_text().splitlines()]
     assert steps[-1] == 3
+
+
+def test_a_video_is_known_by_its_clips_and_can_be_removed(release: Path, tmp_path: Path) -> None:
+    out, (video,) = shutil.copytree(release / "out", tmp_path / "out"), (release / "videos").iterdir()
+    renamed = shutil.copy(video, tmp_path / "renamed.mp4")
+    assert "1 clip annotated" in worldreel("annotate", renamed, out)
+    assert [clip.source for clip in shards.read_clips(out)] == [str(renamed)]
+    assert "1 video and 1 clip removed" in worldreel("remove", out, renamed)
+    assert not list(shards.read_clips(out))

@@ -13,6 +13,7 @@ import pytest
 from pipelines.export.run import export_all
 from shared import files, shards, video
 from shared.errors import InputError
+from shared.files import buckets, stamps
 from shared.source_map import load_frames
 from tests.support import living
 from tests.support.disturbances import panning
@@ -208,3 +209,15 @@ def test_a_change_that_is_killed_at_any_point_is_finished(source: Path, out: Pat
         if not kills:
             break
     assert 5 < changes < 99
+
+
+def test_a_bucket_without_changes_is_only_listed(bucket: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(buckets, "_COARSE_NS", 0)  # as if the videos were old
+    living.put(f"{bucket}/in", a=0, b=1)
+    run_annotate(f"{bucket}/in", tmp_path / "out")
+    listed, list_remote = [], files._list_remote
+    monkeypatch.setattr(files, "_list_remote", lambda uri, **how: listed.append(uri) or list_remote(uri, **how))
+    monkeypatch.setattr(files, "_open_remote", lambda uri: pytest.fail(f"{uri} is read"))
+    monkeypatch.setattr(stamps, "read", lambda uri: pytest.fail(f"{uri} costs a request"))
+    resume_without_labels(f"{bucket}/in", tmp_path / "out")
+    assert listed == [f"{bucket}/in"]

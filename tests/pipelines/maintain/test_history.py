@@ -121,7 +121,7 @@ def check_history(root: str, tmp_path: Path, seed: int, rounds: int) -> None:
     assert living.selected(history.out) == living.selected(fresh), changes
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(3, 9))])
 def test_a_history_in_a_folder(tmp_path: Path, seed: int) -> None:
     check_history(str(tmp_path), tmp_path, seed, rounds=2)
 

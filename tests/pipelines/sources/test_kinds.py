@@ -166,8 +166,8 @@ def test_a_damaged_image_and_two_sequences_are_refused_by_name(tmp_path: Path) -
     (tmp_path / "frame_8.png").write_bytes(b"")
     with pytest.raises(InputError, match=r"frame_8\.png: cannot be decoded"):
         list(video.frames(video.probe(str(tmp_path))))
-    write_frames(tmp_path, panning(3, 48, 64), "depth_{}.png")
-    with pytest.raises(InputError, match=r"holds images named depth_\* and frame_\*"):
+    write_frames(tmp_path, panning(3, 48, 64), "a_{}.png")
+    with pytest.raises(InputError, match=r"holds images named a_\* and frame_\*"):
         video.probe(str(tmp_path))
 
 

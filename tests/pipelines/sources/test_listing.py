@@ -1,5 +1,6 @@
 """What SOURCE may be, and the manifest that keeps it."""
 
+import shutil
 from pathlib import Path
 
 import pyarrow as pa
@@ -11,6 +12,7 @@ from pipelines.engine import manifest
 from pipelines.engine.manifest import Manifest, Run
 from shared import files
 from shared.errors import InputError
+from tests.support.miniatures import capture
 
 
 @pytest.fixture
@@ -175,3 +177,12 @@ def test_a_video_that_the_list_of_its_folder_names_counts_once(
     (tmp_path / "metadata.csv").write_text("file_name,caption\na.mp4,A dog\nb.mp4,A cat\n")
     sources.check(sources.Listing(str(tmp_path)), writes_captions=False)
     assert "2 captions for 3 videos" in capsys.readouterr().err
+
+
+def test_a_capture_is_one_entry_and_depth_is_none(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    capture.write(tmp_path / "room")
+    for name in ("rgb", "depth"):
+        shutil.copytree(tmp_path / "room" / name, tmp_path / "walk" / name)
+    found = [(entry.uri, entry.dataset) for entry in sources.entries(str(tmp_path))]
+    assert found == [(f"{tmp_path}/room", "capture"), (f"{tmp_path}/walk/rgb", "video")]
+    assert f"1 folder of depth or mask images left out, for example {tmp_path}/walk/depth" in capsys.readouterr().err
