@@ -9,6 +9,7 @@ from annotate.external.process import Driver, DriverError
 from shared import files
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
+from shared.process import limits
 
 MAX_FRAMES = 1000
 HOST_BYTES_PER_PIXEL = 36
@@ -66,4 +67,5 @@ def _check_size(clip: AnnotatedClip) -> None:
 
 def _free_bytes() -> int:
     lines = Path("/proc/meminfo").read_text().splitlines()  # ViPE runs on Linux only
-    return next(int(line.split()[1]) * 1024 for line in lines if line.startswith("MemAvailable:"))
+    available = next(int(line.split()[1]) * 1024 for line in lines if line.startswith("MemAvailable:"))
+    return min(available, int(limits.memory_gib() * 2**30))

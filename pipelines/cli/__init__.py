@@ -12,7 +12,7 @@ import typer
 
 from pipelines.cli.common import app as app
 from shared.errors import StorageError, is_refusal
-from shared.process import signals, terminal
+from shared.process import limits, signals, terminal
 
 _FILES = ("annotate", "curate", "clips", "remove", "train", "config", "evaluate", "experiments", "tools")
 for _name in (*_FILES, "old_commands"):
@@ -46,6 +46,8 @@ def main() -> None:
 def run() -> int:
     """Run the command and return its exit status. Every refusal is one sentence on stderr, and a status other than 0."""
     try:
+        if {"--help", "--version"}.isdisjoint(sys.argv):
+            limits.check_linux()
         with signals.handled(signal.SIGTERM, _interrupt):
             status = app(prog_name="worldreel", standalone_mode=False)
     except SystemExit as ended:

@@ -17,15 +17,16 @@ class Fleet(Config):
     """A shard with more annotated clips than this becomes several tar files."""
 
     workers: Annotated[int, Field(ge=1)] | None = None
-    """The number of processes that annotate clips. None: as many as fit."""
+    """The number of processes that annotate clips. None: as many as fit and help."""
     workers_per_gpu: Annotated[int, Field(ge=1)] | None = None
     """How many workers share a GPU, and one copy of the networks on it. None: as many as the GPU's part of the machine's cores and
-    memory allows; two if each worker must load networks of its own, and on a cluster if `workers` is set."""
+    memory allows, at most 18; two if each worker must load networks of its own, and on a cluster if `workers` is set."""
     share_networks: bool | None = None
     """Whether one process holds the networks for several workers. None: the networks on a GPU. True: also those on the CPU, which
     saves memory, but runs only one of them at a time. False: each worker loads its own."""
     cpu_workers: Annotated[int, Field(ge=1)] | None = None
-    """The number of further processes that cut videos and pack shards when the workers use GPUs. None: one for each free core."""
+    """The number of further processes that cut videos and pack shards when the workers use GPUs. None: one for each free core,
+    at most four for each GPU."""
     cpus: Annotated[float, Field(gt=0)] | None = None
     """The cores that each worker reserves. None: as many as its stages ask for."""
     recycle_after: Annotated[int, Field(ge=1)] = 500

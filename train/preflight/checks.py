@@ -18,6 +18,7 @@ from torch import nn
 
 from shared import config
 from shared.errors import InputError
+from shared.process import limits
 from train import bases
 from train.checkpoint.checkpoints import Checkpoints
 from train.config import TrainRecipe
@@ -142,7 +143,7 @@ def check_memory(recipe: TrainRecipe, models: Models, world: World) -> None:
         )
     share = int(os.environ.get("LOCAL_WORLD_SIZE", 1)) / world.size
     on_host = share * memory.of_host(recipe, models) / 2**30
-    has = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
+    has = limits.memory_gib()
     if on_host > has:
         raise InputError(
             f"with parallel.offload, weights, gradients and optimizer take {on_host:.0f} GiB of this machine's memory, "

@@ -27,6 +27,7 @@ from pipelines.engine.tasks import LOG_BYTES, TIME_LIMITS, Call, Done, Failure, 
 from pipelines.engine.workers import calls
 from shared import files
 from shared.process import heartbeat
+from shared.process.limits import memory_gib
 
 _POLL_S = 0.25
 """The interval between two checks of memory and time."""
@@ -309,14 +310,6 @@ def _users_python_path() -> str:
 def describe_machine() -> dict[str, Any]:
     """Name and memory of the machine where this process runs."""
     return {"node": socket.gethostname(), "memory_gib": memory_gib()}
-
-
-def memory_gib() -> float:
-    """The memory of this machine, or of the container that this process runs in."""
-    total = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    with contextlib.suppress(OSError, ValueError):
-        total = min(total, int(Path("/sys/fs/cgroup/memory.max").read_text()))
-    return total / 2**30
 
 
 def _count_oom_kills() -> int:

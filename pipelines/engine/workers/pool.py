@@ -1,6 +1,9 @@
 """Worker pools: a worker in this process, or processes of this machine, each with its guard. For clusters see `ray_pool`."""
 
+import itertools
 import os
+import re
+import resource
 from collections.abc import Sequence
 from concurrent.futures import Future
 from dataclasses import replace
@@ -8,8 +11,15 @@ from typing import Any, Protocol, runtime_checkable
 
 from pipelines.engine.tasks import Done, Outcome, Task, Worker
 from pipelines.engine.workers import worker_process
-from pipelines.engine.workers.guard import Guard, describe_machine, memory_gib
+from pipelines.engine.workers.guard import Guard, describe_machine
 from pipelines.engine.workers.sizing import Machine
+from shared.errors import InputError
+from shared.process import limits
+
+_FILES_PER_PROCESS = 9
+"""A guard holds five files open, and four more while it starts its process."""
+_OTHER_FILES = 24
+_USUAL_FILES = 1024
 
 
 @runtime_checkable
@@ -54,7 +64,9 @@ class LocalPool:
     """Processes of this machine, each with a guard in its own thread. A network process starts with the first call to it."""
 
     def __init__(self, workers: Sequence[Worker]) -> None:
+        """Raises InputError if this process may not open enough files for so many workers."""
         self.workers = workers
+        _raise_file_limit(len(workers) + sum(workers[group[0]].networks is not None for group in groups(workers)))
         gpus = _visible_gpus() if any((worker.networks or worker).gpus for worker in workers) else []
         self._guards: dict[int, Guard] = {}
         self._network_guards: list[Guard] = []
@@ -95,14 +107,36 @@ def groups(workers: Sequence[Worker]) -> list[list[int]]:
 
 def this_machine(*, with_gpus: bool) -> Machine:
     """The resources that this process may use. GPUs are counted only on request, because that imports torch."""
-    gpus = len(_visible_gpus()) if with_gpus else 0
-    return {"CPU": float(len(os.sched_getaffinity(0))), "GPU": float(gpus), "memory": memory_gib() * 2**30}
+    return {
+        "CPU": float(limits.num_cores()),
+        "GPU": float(len(_visible_gpus()) if with_gpus else 0),
+        "memory": limits.memory_gib() * 2**30,
+        "processes": float(_max_processes()),
+    }
+
+
+def _max_processes() -> int:
+    """How many worker and network processes the hard limit of open files allows."""
+    return max((resource.getrlimit(resource.RLIMIT_NOFILE)[1] - _OTHER_FILES) // _FILES_PER_PROCESS, 1)
+
+
+def _raise_file_limit(num_processes: int) -> None:
+    """Raises the soft limit of open files, so that the guards leave the usual number to the rest of this process."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    needed = num_processes * _FILES_PER_PROCESS + _USUAL_FILES
+    if num_processes > _max_processes():
+        raise InputError(
+            f"only {hard} files may be open at once (`ulimit -Hn`), which is enough for {_max_processes()} of {num_processes} "
+            f"processes; raise that limit to {needed}, or ask for fewer workers"
+        )
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(max(soft, needed), hard), hard))
 
 
 def _visible_gpus() -> list[str]:
-    """The GPUs that this process may use, by their names in CUDA_VISIBLE_DEVICES."""
+    """The GPUs that this process may use, by their names in CUDA_VISIBLE_DEVICES. An entry like -1 ends that list."""
     if (visible := os.environ.get("CUDA_VISIBLE_DEVICES")) is not None:
-        return [name for name in visible.split(",") if name]
+        names = (name.strip() for name in visible.split(","))
+        return list(itertools.takewhile(re.compile(r"\d+|(GPU|MIG)-.+").fullmatch, names))
     import torch  # takes seconds
 
     return [str(number) for number in range(torch.cuda.device_count())]

@@ -8,14 +8,21 @@ from pipelines.engine.tasks import Worker
 from shared.errors import InputError
 
 Machine = dict[str, float]
-"""The resources of a machine under Ray's names: `CPU`, `GPU`, and `memory` in bytes."""
+"""The resources of a machine under Ray's names: `CPU`, `GPU`, and `memory` in bytes. Without Ray there is also `processes`:
+how many the limit of open files allows."""
 
 _COPIES_PER_GPU = 2
 """The workers on a GPU if each loads its own networks: one uses the GPU while the other does its CPU work."""
 _WAITING_WORKERS = 2
 """A group has this many workers more than cores, because a worker that waits for the network process uses no core."""
+_MAX_CORES_PER_GROUP = 16
+"""A network process answers one call at a time. The workers of this many cores keep it busy, and more would only wait."""
+_MAX_ASSISTANTS_PER_GPU = 4
+"""Cutting and packing take a small part of the CPU time of a clip."""
+_MEAN_MEMORY = 0.5
+"""The share of its `memory_bytes` that a worker holds on average."""
 _USABLE_MEMORY = 0.8
-"""The share of a machine's memory that a group may need."""
+"""The share of a machine's memory that its workers may need."""
 
 
 def fit_workers(
@@ -30,14 +37,23 @@ def fit_workers(
     annotator = replace(annotator, cpus=fleet.cpus or annotator.cpus)
     fit = _fit_groups if annotator.networks else _fit_copies
     workers, cpus, all_fit = fit(annotator, fleet, machines, grows)
-    cpus_left = int(sum(machine.get("CPU", 0) for machine in machines) - cpus)
-    num_assistants = (fleet.cpu_workers or max(cpus_left, 0)) if (annotator.networks or annotator).gpus else 0
+    uses_gpus = (annotator.networks or annotator).gpus
+    num_assistants = (fleet.cpu_workers or _count_assistants(workers, cpus, machines)) if uses_gpus else 0
     are_enough = num_assistants >= (len(workers) if annotator.networks else 1)
     if are_enough and all_fit:  # otherwise assistants may find no room, and annotators must do everything
         workers = [replace(worker, kinds=worker.kinds - assistant.kinds) for worker in workers]
     if len(workers) > 1 and not (num_assistants or annotator.gpus or grows):  # on a cluster, the others may come late
         workers[-1] = replace(workers[-1], at_first=assistant)
     return workers + [assistant] * num_assistants
+
+
+def _count_assistants(workers: list[Worker], cpus: float, machines: list[Machine]) -> int:
+    """As many as help, and as fit beside these workers, which reserve `cpus` cores."""
+    networks = {worker.group: worker.networks for worker in workers if worker.networks}
+    gpus = math.ceil(sum(worker.gpus for worker in networks.values() or workers) - 1e-6)
+    cpus_left = sum(machine.get("CPU", 0) for machine in machines) - cpus
+    processes_left = sum(machine.get("processes", math.inf) for machine in machines) - len(workers) - len(networks)
+    return max(int(min(cpus_left, processes_left, _MAX_ASSISTANTS_PER_GPU * gpus)), 0)
 
 
 def _fit_copies(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bool) -> tuple[list[Worker], float, bool]:
@@ -47,8 +63,15 @@ def _fit_copies(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bo
     fit = sum(_count_fitting(machine, worker.cpus, worker.gpus) for machine in machines)
     if not grows:
         _check_fit(fit, worker.cpus, worker.gpus, per_gpu if worker.gpus else None, fleet, machines)
-    count = fleet.workers or max(fit, 1)
+    count = fleet.workers or max(sum(_count_copies(machine, worker) for machine in machines), 1)
     return [worker] * count, count * worker.cpus, count <= fit
+
+
+def _count_copies(machine: Machine, worker: Worker) -> int:
+    """The default number of workers on a machine. `fleet.workers` may exceed what memory seems to allow."""
+    by_memory = _USABLE_MEMORY * machine.get("memory", math.inf) / max(_MEAN_MEMORY * worker.memory_bytes, 1)
+    by_cores = _count_fitting(machine, worker.cpus, worker.gpus)
+    return int(min(by_cores, max(by_memory, 1), machine.get("processes", math.inf)))
 
 
 def _fit_groups(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bool) -> tuple[list[Worker], float, bool]:
@@ -68,7 +91,9 @@ def _fit_groups(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bo
         size = fleet.workers_per_gpu or _COPIES_PER_GPU
     else:
         by_memory = (_USABLE_MEMORY * memory - networks.memory_bytes) / worker.memory_bytes
-        size = fleet.workers_per_gpu or max(1, int(min(cores / worker.cpus + _WAITING_WORKERS, by_memory)))
+        by_cores = min(cores, _MAX_CORES_PER_GROUP * worker.cpus) / worker.cpus + _WAITING_WORKERS
+        by_files = min(machine.get("processes", math.inf) / count for machine, count in places) - 1
+        size = fleet.workers_per_gpu or max(1, int(min(by_cores, by_memory, by_files)))
     num_places = sum(count for _, count in places)
     if not grows:
         _check_fit(size * num_places, worker.cpus, networks.gpus, size, fleet, machines)

@@ -1,6 +1,7 @@
 """How many workers fit on the machines, and how a cluster is addressed."""
 
 import subprocess
+import sys
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,7 @@ from pipelines.engine.workers import pool, sizing
 from pipelines.engine.workers.sizing import Machine
 from pipelines.recipes import AnnotateRecipe, annotate_recipe
 from shared.errors import InputError
+from shared.process import limits
 from tests.support.workers import quick
 
 
@@ -78,16 +80,17 @@ def _machine(cores: int, memory_gib: int, gpus: int) -> Machine:
         ("open", [], [(16, 128, 1)], [18], 0),  # the cores are the limit
         ("paper", [], [(16, 128, 1)], [18], 0),
         ("open", [], [(16, 256, 2)], [10, 10], 0),
-        ("open", [], [(16, 32, 1)], [4], 12),  # the memory is
-        ("open", [], [(16, 8, 1)], [1], 15),
-        ("open", [], [(16, 128, 1), (4, 64, 1), (8, 8, 0)], [6, 6], 20),  # the smallest machine with a GPU is
+        ("open", [], [(16, 32, 1)], [4], 4),  # the memory is
+        ("open", [], [(16, 8, 1)], [1], 4),
+        ("open", [], [(16, 128, 1), (4, 64, 1), (8, 8, 0)], [6, 6], 8),  # the smallest machine with a GPU is
         ("open", ["fleet.workers_per_gpu=3"], [(4, 8, 1)], [3], 1),
-        ("open", ["fleet.share_networks=false"], [(16, 128, 1)], [1, 1], 14),
-        ("open", ["cameras.gpus=1"], [(16, 128, 1)], [2], 14),  # each worker uses the GPU itself, too
+        ("open", ["fleet.share_networks=false"], [(16, 128, 1)], [1, 1], 4),
+        ("open", ["cameras.gpus=1"], [(16, 128, 1)], [2], 4),  # each worker uses the GPU itself, too
         ("open", [f"{part}.gpus=0.5" for part in ("flow", "depth", "motion", "caption")], [(8, 128, 1)], [6, 6], 0),
         ("open", ["fleet.workers=5"], [(4, 64, 1)], [2, 2, 1], 0),  # a cluster is asked for more GPUs
         ("open", [], [(4, 16, 0)], [2], 2),  # and for its first one
         ("light", [], [(2, 64, 0)], [1, 1], 0),
+        ("embedded", [], [(64, 8, 0)], [1] * 4, 0),  # a container with little memory
         ("light", ["fleet.share_networks=true"], [(2, 64, 0)], [4], 0),
     ],
 )
@@ -101,12 +104,70 @@ def test_groups_follow_from_cores_memory_and_gpus(
     assert any("cut" in worker.kinds for worker in workers)
 
 
+@pytest.mark.parametrize(
+    ("gpus", "cores", "memory_gib", "open_files", "per_gpu", "assistants"),
+    [
+        pytest.param(1, 32, 256, 524288, 18, 4, id="1 bare"),
+        pytest.param(4, 96, 768, 524288, 18, 16, id="4 bare"),
+        pytest.param(8, 192, 2048, 524288, 18, 32, id="8 bare"),
+        pytest.param(8, 256, 2048, 1024, 12, 7, id="8 bare, with few open files"),
+        pytest.param(1, 8, 32, 65536, 4, 4, id="1 in a container"),
+        pytest.param(4, 32, 256, 65536, 9, 0, id="4 in a container"),
+        pytest.param(8, 64, 1024, 65536, 10, 0, id="8 in a container"),
+    ],
+)
+def test_plans_for_machines_with_gpus(
+    monkeypatch: pytest.MonkeyPatch,
+    gpus: int,
+    cores: int,
+    memory_gib: int,
+    open_files: int,
+    per_gpu: int,
+    assistants: int,
+) -> None:
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", ",".join(map(str, range(gpus))))
+    monkeypatch.setattr(limits, "num_cores", lambda: cores)
+    monkeypatch.setattr(limits, "memory_gib", lambda: float(memory_gib))
+    monkeypatch.setattr(pool.resource, "getrlimit", lambda _: (1024, open_files))
+    workers = annotation.workers(annotate_recipe("open", []), None)
+    annotators = [worker for worker in workers if "annotate" in worker.kinds]
+    assert [len(group) for group in pool.groups(annotators)] == [per_gpu] * gpus
+    assert len(workers) - len(annotators) == assistants
+
+
 def test_each_group_of_this_machine_gets_its_own_gpu(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(annotation, "this_machine", lambda with_gpus: _machine(5, 128, 2))
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "3,7")
     with closing(pool.LocalPool(annotation.workers(annotate_recipe("open", ["fleet.workers=4"]), None))) as local:
         guards = [*local._network_guards, *(local._guards[number] for number in range(5))]
     assert [guard._environment["CUDA_VISIBLE_DEVICES"] for guard in guards] == ["3", "7", "3", "7", "3", "7", ""]
+
+
+@pytest.mark.parametrize(
+    ("visible", "count"), [("-1", 0), ("", 0), ("NoDevFiles", 0), ("0, 2,-1,3", 2), ("GPU-8932f937,MIG-1a2b", 2)]
+)
+def test_gpus_are_counted_as_cuda_counts_them(monkeypatch: pytest.MonkeyPatch, visible: str, count: int) -> None:
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", visible)
+    assert pool.this_machine(with_gpus=True)["GPU"] == count
+
+
+def test_more_workers_run_than_the_soft_limit_of_open_files_allows() -> None:
+    code = """
+import resource
+from contextlib import closing
+from pipelines.engine.tasks import Worker
+from pipelines.engine.workers.pool import LocalPool
+
+resource.setrlimit(resource.RLIMIT_NOFILE, (12, 60))
+with closing(LocalPool([Worker(factory="builtins:dict")] * 3)) as pool:
+    print(*(type(start.result()).__name__ for start in [pool.start(number) for number in range(3)]))
+LocalPool([Worker(factory="builtins:dict")] * 5)
+"""
+    done = subprocess.run(
+        [sys.executable, "-c", code], cwd=Path(pipelines.__file__).parents[1], capture_output=True, text=True
+    )
+    assert done.stdout == "Done Done Done\n", done.stderr
+    assert "only 60 files may be open at once (`ulimit -Hn`), which is enough for 4 of 5" in done.stderr
 
 
 def test_the_key_of_a_caption_server_is_sent_to_a_cluster(monkeypatch: pytest.MonkeyPatch) -> None:

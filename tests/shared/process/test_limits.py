@@ -1,0 +1,61 @@
+"""The cores and the memory of a process on a machine of 128 cores and 1024 GiB."""
+
+import os
+import sys
+from pathlib import Path
+
+import pytest
+
+from shared.process import limits
+from tests.support.command import refusal
+
+GIB = 2**30
+V1 = "4:memory:/job\n2:cpu,cpuacct:/job\n0::/\n"
+
+
+@pytest.mark.parametrize(
+    ("own", "files", "slurm", "expected"),
+    [
+        ("0::/user/a\n", {"user/a/cpu.max": "max 100000", "user/a/memory.max": "max"}, {}, (128, 1024)),
+        ("0::/\n", {"cpu.max": "750000 100000", "memory.max": 32 * GIB}, {}, (8, 32)),
+        ("0::/job/step\n", {"job/memory.max": 64 * GIB, "job/step/memory.max": "max"}, {}, (128, 64)),
+        (
+            V1,
+            {
+                "memory/job/memory.limit_in_bytes": 16 * GIB,
+                "cpu/job/cpu.cfs_quota_us": -1,
+                "cpu/job/cpu.cfs_period_us": 100,
+            },
+            {},
+            (128, 16),
+        ),
+        (
+            V1,
+            {"memory/memory.limit_in_bytes": 2**63 - 4096, "cpu/cpu.cfs_quota_us": 400, "cpu/cpu.cfs_period_us": 100},
+            {},
+            (4, 1024),
+        ),
+        ("", {}, {"CPUS_ON_NODE": "12", "MEM_PER_NODE": "49152"}, (12, 48)),
+        ("", {}, {"CPUS_ON_NODE": "12", "MEM_PER_CPU": "2048"}, (12, 24)),
+        ("", {}, {"MEM_PER_NODE": "0"}, (128, 1024)),
+    ],
+)
+def test_the_tightest_limit_counts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, own: str, files: dict, slurm: dict, expected: tuple[int, int]
+) -> None:
+    for name, value in {"own": own, **files}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(str(value))
+    monkeypatch.setattr(limits, "OWN_CGROUPS", tmp_path / "own")
+    monkeypatch.setattr(limits, "CGROUP_ROOT", tmp_path)
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(128)))
+    monkeypatch.setattr(os, "sysconf", {"SC_PAGE_SIZE": GIB, "SC_PHYS_PAGES": 1024}.get)
+    for name in ("CPUS_ON_NODE", "MEM_PER_NODE", "MEM_PER_CPU"):
+        monkeypatch.setenv(f"SLURM_{name}", slurm.get(name, ""))
+    assert (limits.num_cores(), limits.memory_gib()) == expected
+
+
+def test_another_system_gets_a_sentence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "platform", "darwin")
+    assert "this system is darwin, but worldreel needs Linux" in refusal("annotate", tmp_path, tmp_path / "out")
+    assert not any(tmp_path.iterdir())
