@@ -30,6 +30,7 @@ from annotate.text.server import ServerCaptioner
 from annotate.text.transformers import TransformersCaptioner
 from curate.config import CurateRecipe
 from pipelines import sources, upgrade
+from pipelines.annotate.proofs import verdicts
 from pipelines.engine.config import Fleet
 from pipelines.engine.workers.pool import this_machine
 from pipelines.sources import datasets
@@ -135,26 +136,34 @@ def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[s
     return [f"{part}.gpus=0" for part in _NETWORKS]
 
 
+def for_cluster_and_here(name_or_file: str, overrides: Sequence[str]) -> list[AnnotateRecipe]:
+    """The recipe as a cluster runs it, and as this machine does: without a GPU, `open` has another captioner."""
+    return [annotate_recipe(name_or_file, [*options, *overrides]) for options in ([], without_gpu(name_or_file))]
+
+
 def choose_and_fetch(out: str, *, fetch: bool = True) -> tuple[AnnotateRecipe | dict[str, Any], str]:
     """Chooses the recipe to use if none is named, and downloads its weights. Returns it with a sentence that says why.
 
     A run that exists in OUT continues with its recipe. A new one gets the networks of `light` as far as their weights can be
-    had, ZoeDepth if MoGe-2 cannot, and the methods of `embedded` for the rest.
+    had and pass their proof, ZoeDepth in place of MoGe-2, and the methods of `embedded` for the rest. Without `fetch`, nothing is
+    downloaded or run.
     """
     saved = files.join(out, "recipe.yaml")
     if files.exists(saved):
         return yaml.safe_load(files.read_bytes(saved)), f"Recipe: the one that {out} began with."
     light, notes = ANNOTATE["light"], []
 
-    def obtain(network: weights.Network) -> bool:
-        error = _fetch_weights(network, dry_run=not fetch)
+    def obtain(subject: verdicts.Subject) -> bool:
+        (network,) = subject.networks
+        error = _fetch_weights(network, dry_run=not fetch) or verdicts.why_unusable(subject, dry_run=not fetch)
         notes.append(f"without {_size(network)}, because {error}" if error else f"with {_size(network)}")
         return error is None
 
-    moge, sam, detector = (network for _, _, network in weights.needed(light))
+    moge, sam, detector = verdicts.subjects(light.plan, light.motion)
+    zoe_depth, *_ = verdicts.subjects(light.changed(depth=_ZOE_DEPTH).plan, light.motion)
     if obtain(moge):
         name, depth = "light", light.depth
-    elif obtain(ZOE_DEPTH):
+    elif obtain(zoe_depth):
         name, depth = "light", _ZOE_DEPTH
     else:
         name, depth = "embedded", Multiview()

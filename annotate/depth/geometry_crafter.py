@@ -23,6 +23,8 @@ NOTICE = (
     "GeometryCrafter: code and weights for academic, research and education use only (TencentARC/GeometryCrafter, LICENSE; "
     "business licences: wbhu@tencent.com). It needs SVD-xt, Stability AI Community License."
 )
+WORKING_BYTES_PER_PIXEL = 680
+"""For each pixel of a window. It follows from an estimated peak of 18 GiB at 49x512x768; no GPU was measured."""
 ACADEMIC = "GeometryCrafter academic, research and education only"
 STABILITY = "Stability AI Community License"
 CRAFTER_FILES: dict[str, Any] = {
@@ -126,6 +128,11 @@ class GeometryCrafter(Annotator):
                 build=functools.partial(_build, "moge"),
             ),
         )
+
+    def working_bytes(self, frames: int, height: int, width: int) -> int:
+        """An estimate of the GPU memory that a clip needs besides the weights."""
+        rows, columns = processing_size(height, width, self.max_side_px)
+        return min(frames, self.window) * rows * columns * WORKING_BYTES_PER_PIXEL
 
     def check(self) -> None:
         if not self.accept_licence:

@@ -16,6 +16,7 @@ from typing import Any
 
 import cv2
 
+from annotate.networks.weights import release_gpu_memory
 from shared import files
 from shared.clip import Clip
 from shared.errors import InputError
@@ -72,6 +73,7 @@ class Driver:
         shutil.rmtree(out, ignore_errors=True)  # of an attempt that failed
         out.mkdir()
         self.num_clips += 1
+        release_gpu_memory()  # earlier stages may have left most of the GPU reserved for this process
         try:
             self._process.send({"id": clip.id, "image_dir": str(images), "out": str(out), "fps": clip.fps, **more})
             self._process.wait_for("done", timeout_s or 120 + 2.0 * len(clip.rgb))

@@ -80,17 +80,11 @@ class Host:
 
     def __init__(self) -> None:
         self._models: dict[str, Any] = {}
-        self._load_errors: dict[str, ValueError] = {}
-        """A captioner continues without its model, and the workers must learn that too."""
         self._functions: dict[int, dict[uuid.UUID, Any]] = {}
         """For each worker, the functions that its calls returned, such as SAM with the embedding of one frame."""
 
     def load(self, name: str, load: Callable[[], Any]) -> Any:
-        try:
-            self._models[name] = load()
-        except ValueError as error:
-            self._load_errors[name] = error
-            raise
+        self._models[name] = load()
         return self._models[name]
 
     def __call__(self, worker: int, request: Request) -> Any:
@@ -104,7 +98,7 @@ class Host:
 
     def _answer(self, worker: int, request: Request) -> Any:
         if request.model not in self._models:
-            return self._load_errors.get(request.model)
+            return None
         known = self._functions.get(worker, {})
         functions = self._functions[worker] = {call: known[call] for call in request.in_use & known.keys()}
         result = self._models[request.model]
@@ -118,7 +112,7 @@ class Host:
 def _call(model: Any, arguments: tuple[Any, ...]) -> Any:
     match arguments:
         case (AnnotatedClip() as clip,):  # only the new labels are sent back
-            done = model(clip, _NoFlow())
+            done = model(clip, NoFlow())
             names = (field.name for field in fields(clip))
             return {name: getattr(done, name) for name in names if getattr(done, name) is not getattr(clip, name)}
         case _:
@@ -126,7 +120,7 @@ def _call(model: Any, arguments: tuple[Any, ...]) -> Any:
                 return model(*arguments)
 
 
-class _NoFlow:
+class NoFlow:
     """Stands for the flow model, whose cache for the clip is in the worker."""
 
     source = ""

@@ -1,8 +1,10 @@
-"""Finds network weights in a file, the weights folder, a cache, the hub or at a URL. `depth.transformers` finds its own."""
+"""Finds network weights in a file, the weights folder, a cache, the hub or at a URL."""
 
 import contextlib
+import json
 import os
 import re
+import sys
 import threading
 import urllib.request
 import zipfile
@@ -14,14 +16,30 @@ from typing import Any, BinaryIO, Protocol, runtime_checkable
 from shared import files
 from shared.config import Config
 from shared.errors import InputError
+from shared.process import heartbeat
 
-_DOWNLOADS = {
-    "Intel/zoedepth-nyu-kitti": ("model.safetensors", 1_380_374_404),
-    "HuggingFaceTB/SmolVLM2-256M-Video-Instruct": ("model.safetensors", 1_025_998_224),
-    "HuggingFaceTB/SmolVLM2-2.2B-Instruct": ("model.safetensors.index.json", 9_000_000_000),
-    "google/siglip2-base-patch16-224": ("model.safetensors", 1_500_800_904),
+_PRETRAINED_BYTES = {
+    "Intel/zoedepth-nyu-kitti": 1_380_374_404,
+    "HuggingFaceTB/SmolVLM2-256M-Video-Instruct": 1_025_998_224,
+    "HuggingFaceTB/SmolVLM2-2.2B-Instruct": 9_000_000_000,
+    "google/siglip2-base-patch16-224": 1_500_800_904,
 }
-"""For each model of transformers that is a default: a file that shows that it was downloaded, and the bytes of its weights."""
+"""The size of the weights of each model of transformers that is a default."""
+_NOT_SETTINGS = [
+    "*/*",
+    "*.safetensors",
+    "*.bin",
+    "*.pt",
+    "*.pth",
+    "*.ckpt",
+    "*.h5",
+    "*.msgpack",
+    "*.ot",
+    "*.onnx*",
+    "*.gguf",
+]
+"""The files of a repository that are neither configuration nor tokenizer."""
+_PROGRESS_EVERY_S = 1.0
 
 
 @runtime_checkable
@@ -60,7 +78,9 @@ class Network:
     notice: str = ""
     """Terms that the user has to accept first; empty if there are none."""
     build: Callable[[], Loadable] | None
-    """Builds the network without weights; None if an external model loads them."""
+    """Builds the network without weights; None if transformers or an external model loads them."""
+    is_pretrained: bool = False
+    """It is a whole repository that transformers loads. Its path is then a folder, as `save_pretrained` writes one."""
 
     @property
     def is_url(self) -> bool:
@@ -76,6 +96,8 @@ class Network:
         """The path where a user can put the file. For a hub ID with a `cache`, it is the repository's folder in that cache."""
         if self.cache is not None:
             return self.cache / (self.file if self.is_url else f"models--{self.source.replace('/', '--')}")
+        if self.is_pretrained:
+            return folder() / self.source
         return Path(self.source) if self.is_file else folder() / self.source / self.file
 
 
@@ -88,28 +110,42 @@ class HasNetworks(Protocol):
     def networks(self) -> tuple[Network, ...]: ...
 
 
-def needed(recipe: Config) -> Iterator[tuple[str, HasNetworks, Network]]:
-    """Yields (option name, annotator, network) for every network that the recipe's annotators need."""
+@runtime_checkable
+class HasStages(Protocol):
+    """An annotator. Each of its stages names the weights that it downloads."""
+
+    def stages(self, key: str) -> tuple[Any, ...]: ...
+
+
+def needed(recipe: Config) -> Iterator[tuple[str, HasStages, Network]]:
+    """Yields (option name, annotator, network) for every network that the recipe's annotators download."""
     for option, value in recipe:
-        if isinstance(value, HasNetworks):
-            yield from ((option, value, network) for network in value.networks())
+        if isinstance(value, HasStages):
+            yield from ((option, value, network) for stage in value.stages(option) for network in stage.networks)
 
 
 def hub_weights(model: str, revision: str | None, licence: str) -> tuple[Network, ...]:
     """The weights that transformers downloads for a model: none for a folder, and with 0 bytes if their size is not known."""
     if Path(model).is_dir() or not re.fullmatch(r"(\w[\w.-]*/)?\w[\w.-]*", model):
         return ()
-    file, num_bytes = _DOWNLOADS.get(model, ("config.json", 0))
-    name = model.rpartition("/")[2]
     return (
         Network(
-            name=name, source=model, file=file, revision=revision, num_bytes=num_bytes, licence=licence, build=None
+            name=model.rpartition("/")[2],
+            source=model,
+            file="config.json",
+            revision=revision,
+            num_bytes=_PRETRAINED_BYTES.get(model, 0),
+            licence=licence,
+            build=None,
+            is_pretrained=True,
         ),
     )
 
 
 def find(network: Network) -> Path | None:
     """Returns the weights file if this machine has it. Needs no internet connection."""
+    if network.is_pretrained:
+        return _find_pretrained(network)
     for name in filter(None, (network.place.name, network.other_file)):
         if (path := network.place.with_name(name)).is_file():
             return path
@@ -124,6 +160,38 @@ def find(network: Network) -> Path | None:
     return Path(str(cached[0])) if all(isinstance(path, str) for path in cached) else None
 
 
+def _find_pretrained(network: Network) -> Path | None:
+    from huggingface_hub import try_to_load_from_cache
+
+    config = try_to_load_from_cache(network.source, network.file, revision=network.revision)
+    folders = [network.place, *([Path(config).parent] if isinstance(config, str) else [])]
+    return next((path for path in folders if (path / network.file).is_file() and files_at(path)), None)
+
+
+def files_at(path: Path) -> list[Path]:
+    """The files of weights at a path that `find` returned, or in a model's folder; none if one of its shards is missing."""
+    if not path.is_dir():
+        return [path]
+    for name in ("model.safetensors", "pytorch_model.bin"):
+        if (path / name).is_file():
+            return [path / name]
+        with contextlib.suppress(OSError, ValueError, KeyError):
+            shards = sorted(set(json.loads((path / f"{name}.index.json").read_text())["weight_map"].values()))
+            if all((path / shard).is_file() for shard in shards):
+                return [path / shard for shard in shards]
+    return []
+
+
+def size_at(path: Path) -> int:
+    """The bytes of `files_at`."""
+    return sum(file.stat().st_size for file in files_at(path))
+
+
+def get_pretrained(model: str, revision: str | None) -> str:
+    """The folder for `from_pretrained`, given a folder or a hub id. Downloads the model as `get` does."""
+    return next((str(get(network)) for network in hub_weights(model, revision, "")), model)
+
+
 def get(network: Network) -> Path:
     """Returns the weights file, and downloads it if this machine does not have it.
 
@@ -134,21 +202,53 @@ def get(network: Network) -> Path:
     if network.is_file:
         raise InputError(f"{network.name}: {network.source} does not exist, expected the weights there")
     try:
-        return _from_url(network) if network.is_url else _from_hub(network)
+        with _reporting_progress():
+            return _from_url(network) if network.is_url else _from_hub(network)
     except Exception as error:  # offline, gated, moved: the clients raise a dozen kinds
         reason = " ".join(str(error).split()).split(". ")[0][:160]
-        server, what = (
-            ("its server", network.source) if network.is_url else ("the hub", f"{network.file} of {network.source}")
-        )
+        of_hub = f"{'the files' if network.is_pretrained else network.file} of {network.source}"
+        server, what = ("its server", network.source) if network.is_url else ("the hub", of_hub)
         raise InputError(
             f"{network.name}: not on this machine, and {server} did not provide it ({reason}): run `worldreel tools weights fetch` "
             f"with an internet connection, or put {what} at {network.place}"
         ) from None
 
 
+@contextlib.contextmanager
+def _reporting_progress() -> Iterator[None]:
+    """Keeps a download from counting against a worker's time for loading. One that stalls ends by its client's own timeout."""
+    is_done = threading.Event()
+
+    def report() -> None:
+        while not is_done.wait(_PROGRESS_EVERY_S):
+            heartbeat.move_on()
+
+    threading.Thread(target=report, daemon=True).start()
+    try:
+        yield
+    finally:
+        is_done.set()
+
+
+def _download_pretrained(network: Network) -> Path:
+    """The weights come last and in one format only, so a folder that has them is complete."""
+    from huggingface_hub import snapshot_download
+
+    snapshot_download(network.source, revision=network.revision, ignore_patterns=_NOT_SETTINGS)
+    for pattern in ("*.safetensors", "pytorch_model*.bin"):
+        path = Path(
+            snapshot_download(network.source, revision=network.revision, allow_patterns=pattern, ignore_patterns="*/*")
+        )
+        if files_at(path):
+            return path
+    raise InputError("it has no weights for torch")
+
+
 def _from_hub(network: Network) -> Path:
     from huggingface_hub import hf_hub_download
 
+    if network.is_pretrained:
+        return _download_pretrained(network)
     cache: dict[str, Any] = {} if network.cache is None else {"cache_dir": network.cache}
     names = (network.file, *network.companions)
     paths = [hf_hub_download(network.source, name, revision=network.revision, **cache) for name in names]
@@ -198,19 +298,20 @@ def check(network: Network, path: Path) -> None:
     """Compares a file's keys and shapes with the network, without reading its values. Raises InputError naming what
     differs.
 
-    For an external model's weights, only the file format is checked.
+    For weights that transformers or an external model loads, only the file format is checked.
     """
     import torch
 
     from annotate.networks.loading import read_shapes
 
     if network.build is None:
-        if path.suffix == ".safetensors":
-            read_shapes(path)
-        elif not _is_torch_file(path):
-            raise InputError(
-                f"{path}: is damaged, expected the weights of {network.name}; delete it and fetch it again"
-            )
+        for file in files_at(path):
+            if file.suffix == ".safetensors":
+                read_shapes(file)
+            elif not _is_torch_file(file):
+                raise InputError(
+                    f"{file}: is damaged, expected the weights of {network.name}; delete it and fetch it again"
+                )
         return
     with torch.device("meta"):
         empty = network.build()
@@ -237,3 +338,9 @@ def device_of(gpus: float) -> str:
             f"the annotator asks for {gpus:g} GPUs, this process sees none: set its gpus=0 to run it on the CPU"
         )
     return "cuda"
+
+
+def release_gpu_memory() -> None:
+    """Gives back the GPU memory that torch keeps for this process after its tensors are freed, for other processes to use."""
+    if (torch := sys.modules.get("torch")) and torch.cuda.is_initialized():
+        torch.cuda.empty_cache()

@@ -1,9 +1,10 @@
-"""What captions and embeddings share: a model looks at a few frames, and the clip is kept if it fails."""
+"""What captions and embeddings share: a model looks at a few frames, and the clip is kept if it fails on them."""
 
 import logging
 from abc import abstractmethod
 from collections.abc import Callable
 from dataclasses import replace
+from pathlib import Path
 from typing import Annotated, Any, ClassVar, Literal
 
 import numpy as np
@@ -11,7 +12,7 @@ from jaxtyping import UInt8
 from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
-from annotate.networks.weights import Network
+from annotate.networks.weights import Network, find, size_at
 from annotate.stage import Stage
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
@@ -22,6 +23,8 @@ Frames = UInt8[np.ndarray, "N H W 3"]
 Describe = Callable[[Frames], dict[str, Any]]
 """A loaded model. It returns fields of `AnnotatedClip`, or raises an error."""
 
+UNKNOWN_BYTES = 8_000_000_000
+"""The size that is assumed for a model until it is downloaded."""
 LICENCES = {
     "HuggingFaceTB/SmolVLM2-256M-Video-Instruct": "Apache-2.0",
     "HuggingFaceTB/SmolVLM2-500M-Video-Instruct": "Apache-2.0",
@@ -80,6 +83,12 @@ class Describer(Annotator):
         """What `load_model` downloads from the hub."""
         return ()
 
+    def weights_bytes(self) -> int:
+        """The size of the weights that `load_model` loads, from the hub or from a folder; 0 for a server."""
+        for network in self.downloads():
+            return size_at(path) if (path := find(network)) else network.num_bytes or UNKNOWN_BYTES
+        return size_at(folder) if (folder := Path(self.model_name())).is_dir() else 0
+
     def stages(self, key: str) -> tuple[Stage, ...]:
         options = self.model_dump(mode="json", exclude=set(self.incidental)) | {"model": self.model_name()}
         return tuple(replace(stage, options=options, networks=self.downloads()) for stage in super().stages(key))
@@ -89,8 +98,7 @@ class Describer(Annotator):
         try:
             describe = self.load_model()
         except InputError as error:
-            log.warning("clips get no %s: %s", label, error)
-            return lambda clip, flow: clip.with_(**self.failed())
+            raise InputError(f"{error}; {label}.kind=none does without it") from None
 
         def annotate(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
             try:

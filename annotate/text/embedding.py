@@ -6,7 +6,7 @@ import numpy as np
 from jaxtyping import Float32
 
 from annotate.networks.sharing import shareable
-from annotate.networks.weights import Network, device_of, hub_weights
+from annotate.networks.weights import Network, device_of, get_pretrained, hub_weights
 from annotate.text.base import Describe, Describer, Frames, cannot_load
 from shared.errors import InputError
 from shared.process.clock import in_network
@@ -48,10 +48,10 @@ class Encoder:
         from transformers import AutoModel, AutoProcessor
 
         self._device = device_of(config.gpus)
-        options = {"revision": config.revision, "trust_remote_code": False}
+        folder = get_pretrained(config.model, config.revision)
         try:
-            self._processor = AutoProcessor.from_pretrained(config.model, **options)
-            self._net = AutoModel.from_pretrained(config.model, **options).float().to(self._device)
+            self._processor = AutoProcessor.from_pretrained(folder, trust_remote_code=False)
+            self._net = AutoModel.from_pretrained(folder, trust_remote_code=False).float().to(self._device)
         except Exception as error:  # the hub's client, safetensors and torch each raise their own
             raise cannot_load("embedding.model", config.model, error) from None
         if not (hasattr(self._net, "get_image_features") and hasattr(self._net, "get_text_features")):

@@ -3,7 +3,7 @@
 from typing import Any, ClassVar, Literal
 
 from annotate.networks.sharing import shareable
-from annotate.networks.weights import Network, device_of, hub_weights
+from annotate.networks.weights import Network, device_of, get_pretrained, hub_weights
 from annotate.text.base import Frames, cannot_load
 from annotate.text.caption import Answer, Captioner
 from shared.process.clock import in_network
@@ -39,9 +39,10 @@ class TransformersCaptioner(Captioner):
 
         name, device = self.model_name(), device_of(self.gpus)
         dtype = torch.bfloat16 if self.gpus else torch.float32
+        folder = get_pretrained(name, self.revision)
         try:
-            processor = _load_processor(name, self.revision)
-            net = AutoModelForImageTextToText.from_pretrained(name, revision=self.revision, dtype=dtype).to(device)
+            processor = _load_processor(folder)
+            net = AutoModelForImageTextToText.from_pretrained(folder, dtype=dtype).to(device)
         except Exception as error:  # the hub's client, safetensors and torch each raise their own
             raise cannot_load("caption.model", name, error) from None
 
@@ -60,12 +61,12 @@ class TransformersCaptioner(Captioner):
         return answer
 
 
-def _load_processor(name: str, revision: str | None) -> Any:
+def _load_processor(folder: str) -> Any:
     from transformers import AutoConfig, AutoProcessor, Idefics3Processor
 
-    config = AutoConfig.from_pretrained(name, revision=revision, trust_remote_code=False)
+    config = AutoConfig.from_pretrained(folder, trust_remote_code=False)
     if config.model_type in ("smolvlm", "idefics3"):
         # SmolVLM2's own processor is this one plus a video part, which needs torchvision and num2words.
         # Splitting would enlarge each frame into a dozen tiles.
-        return Idefics3Processor.from_pretrained(name, revision=revision, do_image_splitting=False)
-    return AutoProcessor.from_pretrained(name, revision=revision, trust_remote_code=False)
+        return Idefics3Processor.from_pretrained(folder, do_image_splitting=False)
+    return AutoProcessor.from_pretrained(folder, trust_remote_code=False)

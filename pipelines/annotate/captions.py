@@ -14,6 +14,7 @@ from typing import Any, Literal
 
 import yaml
 
+from annotate.networks import sharing
 from annotate.plan import Plan
 from annotate.text.base import Describer, Off
 from annotate.text.embedding import Embedding
@@ -22,8 +23,9 @@ from pipelines.engine.config import Fleet
 from pipelines.engine.parallel import map_tasks
 from pipelines.engine.progress import number
 from pipelines.engine.tasks import Done, Task, Worker
+from pipelines.engine.workers import calls
 from pipelines.engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
-from pipelines.engine.workers.sizing import fit_workers
+from pipelines.engine.workers.sizing import Machine, fit_workers
 from pipelines.recipes import CaptionChoice, EmbeddingChoice
 from shared import config, files, shards
 from shared.config import Config
@@ -36,6 +38,9 @@ Label = Literal["caption", "embedding"]
 COMMANDS: dict[Label, str] = {"caption": "caption", "embedding": "embed"}
 SAVE_EVERY_S = 20.0
 SHOWN_FAILURES = 10
+_PROCESS_BYTES = 2 << 30
+_WORKERS_PER_MODEL = 3
+"""Workers only decode frames for a shared model, so a few keep it busy."""
 _EMBEDDING_FILE = "embedding.yaml"
 """Names the model of the embeddings that `worldreel tools embed` added, which search needs for the query."""
 
@@ -138,24 +143,42 @@ def _start(
             f"{out}: was begun with {recorded.model_name()}, whose embeddings cannot be mixed with others; "
             "`worldreel annotate --redo` with another embedding.model replaces them"
         )
-    worker = Worker(
-        factory=f"{__name__}:ClipDescriber",
-        arguments={"options": options.model_dump(mode="json"), "label": label, "folder": shards.folder_of(out)},
-        kinds=frozenset(("describe",)),
-        threads=max(1, int(model.cpus)),
-        cpus=model.cpus,
-        gpus=model.gpus,
-        limits=options.fleet,
-    )
+    worker = _worker(options, label, shards.folder_of(out))
     if inline:
         return InlinePool(worker), options
-    no_assistant = replace(worker, kinds=frozenset())
-    fitted = fit_workers(worker, no_assistant, options.fleet, machines, grows=cluster is not None)
-    workers = [replace(one, at_first=None) for one in fitted if one.kinds]
+    workers = fit_describers(worker, model, machines, grows=cluster is not None)
     if cluster is None:
         return LocalPool(workers), options
     cluster.workers = workers
     return cluster, options
+
+
+def _worker(options: Options, label: Label, folder: str) -> Worker:
+    """A worker that loads its own model."""
+    model: Describer = getattr(options, label)
+    return Worker(
+        factory=f"{__name__}:ClipDescriber",
+        arguments={"options": options.model_dump(mode="json"), "label": label, "folder": folder},
+        kinds=frozenset(("describe",)),
+        threads=max(1, int(model.cpus)),
+        cpus=model.cpus,
+        gpus=model.gpus,
+        memory_bytes=_PROCESS_BYTES + 2 * model.weights_bytes(),  # loading may hold the weights twice
+        limits=options.fleet,
+    )
+
+
+def fit_describers(worker: Worker, model: Describer, machines: list[Machine], *, grows: bool) -> list[Worker]:
+    """As many workers as fit and help. They share the model as those of `annotate` do: by default if it is on a GPU."""
+    fleet = worker.limits
+    if model.is_shareable and (model.gpus if fleet.share_networks is None else fleet.share_networks):
+        networks = replace(worker, factory=f"{__name__}:load_network")
+        worker = replace(worker, networks=networks, gpus=0.0, memory_bytes=_PROCESS_BYTES)
+        if not (fleet.workers or fleet.workers_per_gpu):
+            fleet = fleet.changed(workers_per_gpu=_WORKERS_PER_MODEL)
+    no_assistant = replace(worker, kinds=frozenset())
+    fitted = fit_workers(worker, no_assistant, fleet, machines, grows=grows)
+    return [replace(one, at_first=None) for one in fitted if one.kinds]
 
 
 def _rows_without(out: str, label: Label, counts: Counts, *, redo: bool) -> Iterator[dict[str, Any]]:
@@ -211,12 +234,22 @@ class _Indexes:
                 changes[row["clip_id"]]["annotator_licences"] = sorted(licences)
 
 
+def load_network(*, options: dict[str, Any], label: Label, folder: str) -> sharing.Host:
+    """The network process: it runs the model for the workers of its group, whose arguments it is given."""
+    host = sharing.Host()
+    with sharing.loading_through(host):
+        getattr(Options.model_validate(options), label).load_model()
+    return host
+
+
 class ClipDescriber:
     """The worker. It is called with the index row of a clip, and returns the new values of that row."""
 
     def __init__(self, *, options: dict[str, Any], label: Label, folder: str) -> None:
         self._model: Describer = getattr(Options.model_validate(options), label)
-        self._describe, self._folder = self._model.load_model(), folder
+        self._folder = folder
+        with sharing.loading_through(sharing.Client(calls.caller) if calls.caller else None):
+            self._describe = self._model.load_model()
 
     def __call__(self, task: Task) -> dict[str, Any]:
         clip = shards.read_clip(self._folder, task.arguments, ["rgb"])

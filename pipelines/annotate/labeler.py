@@ -1,14 +1,18 @@
 """What a worker does to a clip: the stages of the recipe's plan, then the scores that `curate` reads."""
 
+import functools
 from collections.abc import Collection
+from dataclasses import replace
 
 import cv2
 import numpy as np
 import torch
 
 from annotate.networks import weights
+from annotate.plan import Plan
 from annotate.runner import Runner
 from curate import measure
+from pipelines.annotate.proofs import verdicts
 from pipelines.recipes import AnnotateRecipe
 from shared.clip import AnnotatedClip, Cameras, Clip
 from shared.errors import InputError
@@ -19,11 +23,16 @@ _TRIAL_SHAPE = (5, 128, 192)
 
 
 class Labeler:
-    """The loaded annotators of a recipe."""
+    """The loaded annotators of a recipe. Raises InputError if a network cannot be loaded, or fails its proof."""
 
     def __init__(self, recipe: AnnotateRecipe, threads: int) -> None:
         torch.set_num_threads(threads)
-        self._recipe, self._runner = recipe, Runner(recipe.plan)
+        # a stage that a proof has loaded is not loaded again
+        plan = Plan(tuple(replace(stage, load=functools.cache(stage.load)) for stage in recipe.plan.stages))
+        if not verdicts.is_switched_off():
+            for subject in verdicts.subjects(plan, recipe.motion):
+                verdicts.require(subject)
+        self._recipe, self._runner = recipe, Runner(plan)
 
     def __call__(self, clip: AnnotatedClip, clock: Clock, kept: Collection[str] = ()) -> AnnotatedClip:
         clip = self._runner(clip, clock, kept)
@@ -39,9 +48,8 @@ class Labeler:
 
         It is skipped if the recipe needs no weights and no GPU. Raises InputError, one sentence, with the stage's name.
         """
-        if not any(weights.needed(self._recipe)) and all(
-            a.skip_smoke_test and not a.gpus for a in self._recipe.annotators
-        ):
+        has_own_networks = any(not network.is_pretrained for _, _, network in weights.needed(self._recipe))
+        if not has_own_networks and all(a.skip_smoke_test and not a.gpus for a in self._recipe.annotators):
             return
         clip = trial_clip()
         if not self._recipe.cameras.supports_smoke_test:

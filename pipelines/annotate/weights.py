@@ -1,33 +1,38 @@
 """`worldreel tools weights list|fetch|check`: the published networks that a recipe needs."""
 
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
 from annotate.networks import weights
-from annotate.networks.weights import Network
+from annotate.networks.weights import HasStages, Network
+from pipelines.annotate.proofs import verdicts
+from pipelines.engine.workers.pool import this_machine
+from pipelines.recipes import AnnotateRecipe
 from shared.config import Config
 from shared.errors import InputError
 
 
-def list_rows(recipe: Config) -> list[dict[str, Any]]:
+def list_rows(*recipes: Config) -> list[dict[str, Any]]:
     """A row for each network: the option that needs it, address, size, licence, and its path (None: not on this machine)."""
-    return [_row(option, network, weights.find(network)) for option, _, network in weights.needed(recipe)]
+    return [_row(option, network, weights.find(network)) for option, _, network in _needed(recipes)]
 
 
-def fetch(recipe: Config) -> list[dict[str, Any]]:
+def fetch(*recipes: Config) -> list[dict[str, Any]]:
     """Download missing networks and return the rows of all.
 
     Raises InputError if the recipe does not accept a licence (then nothing is downloaded), or if a download fails.
     """
-    needed = list(weights.needed(recipe))
+    needed = _needed(recipes)
     for option, annotator, network in needed:
-        if network.notice and not annotator.accept_licence:
+        if network.notice and not getattr(annotator, "accept_licence", False):
             raise InputError(f"{network.notice} Set {option}.accept_licence=true if you accept these terms.")
     rows = []
     for option, _, network in needed:
         if weights.find(network) is None:
-            print(f"Fetching {network.name} ({network.num_bytes / 1e6:.0f} MB).", file=sys.stderr, flush=True)
+            size = f"{network.num_bytes / 1e6:.0f} MB" if network.num_bytes else "size unknown"
+            print(f"Fetching {network.name} ({size}).", file=sys.stderr, flush=True)
         rows.append(_row(option, network, weights.get(network)))
     return rows
 
@@ -58,10 +63,22 @@ def check(recipe: Config, name: str) -> list[dict[str, Any]]:
     return rows
 
 
+def prove(recipe: AnnotateRecipe) -> None:
+    """Runs the proof of each network anew, and prints its result. Raises InputError for the first that fails."""
+    if verdicts.is_switched_off():
+        return
+    for subject in verdicts.subjects(recipe.plan, recipe.motion):
+        if subject.gpus and not this_machine(with_gpus=True)["GPU"]:
+            print(f"{subject.name}: not run, because it asks for a GPU and this machine has none")
+        else:
+            print(f"{subject.name}: right about a rendered scene ({verdicts.require(subject, again=True).finding})")
+
+
 def show(rows: list[dict[str, Any]]) -> None:
     """Print a few lines for each network."""
     for row in rows:
-        print(f"{row['name']}  ({row['option']}; {row['megabytes']:g} MB; {row['licence']})")
+        size = f"{row['megabytes']:g} MB" if row["megabytes"] or row["path"] else "size unknown"
+        print(f"{row['name']}  ({row['option']}; {size}; {row['licence']})")
         in_repository = "" if "://" in row["source"] else f" {row['file']} at {row['revision'] or 'any revision'}"
         print(f"  from  {row['source']}{in_repository}")
         print(f"  here  {row['path'] or 'not downloaded yet; it belongs at ' + row['place']}")
@@ -69,14 +86,22 @@ def show(rows: list[dict[str, Any]]) -> None:
         print("This recipe needs no weights.")
 
 
+def _needed(recipes: Iterable[Config]) -> list[tuple[str, HasStages, Network]]:
+    """What these recipes need, each network once."""
+    found = (need for recipe in recipes for need in weights.needed(recipe))
+    return list(
+        {(option, network.source, network.file): (option, by, network) for option, by, network in found}.values()
+    )
+
+
 def _row(option: str, network: Network, path: Path | None) -> dict[str, Any]:
     return {
         "option": option,
         "name": network.name,
         "source": network.source,
-        "file": network.file,
+        "file": "(all that transformers needs)" if network.is_pretrained else network.file,
         "revision": network.revision,
-        "megabytes": round((path.stat().st_size if path else network.num_bytes) / 1e6, 1),
+        "megabytes": round((weights.size_at(path) if path else network.num_bytes) / 1e6, 1),
         "licence": network.licence,
         "path": str(path) if path else None,
         "place": str(network.place),

@@ -118,7 +118,7 @@ def weights_list(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> Non
     if recipe == "evaluate":
         weights.show(published.rows())
         return
-    rows = weights.list_rows(recipes.annotate_recipe(recipe, set_))
+    rows = weights.list_rows(*recipes.for_cluster_and_here(recipe, set_))
     if recipe in recipes.TRAIN:
         from pipelines.train.run import base_model
 
@@ -142,7 +142,7 @@ def weights_fetch(
     if recipe == "evaluate":
         weights.show(published.rows(fetched=True))
         return
-    weights.show(weights.fetch(recipes.annotate_recipe(recipe, set_)))
+    weights.show(weights.fetch(*recipes.for_cluster_and_here(recipe, set_)))
     if training:
         from pipelines.train.run import base_model
 
@@ -151,7 +151,7 @@ def weights_fetch(
 
 @weights_app.command("check")
 def weights_check(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> None:  # noqa: B006
-    """Check that every file is on this machine and holds the tensors that its network expects."""
+    """Check that every file is on this machine and complete, and that the networks are right about a rendered scene."""
     from pipelines import recipes
     from pipelines.annotate import weights
     from pipelines.evaluate.model import published
@@ -160,4 +160,6 @@ def weights_check(recipe: WeightsRecipe = "paper", set_: SetAnnotate = []) -> No
         published.check()
         weights.show(published.rows())
         return
-    weights.show(weights.check(recipes.annotate_recipe(recipe, set_), recipe))
+    config = recipes.annotate_recipe(recipe, [*recipes.without_gpu(recipe), *set_])
+    weights.show(weights.check(config, recipe))
+    weights.prove(config)

@@ -47,6 +47,7 @@ _SENT = (
     "HF_HUB_OFFLINE",
     "HF_TOKEN",
     "OPENAI_API_KEY",
+    "WORLDREEL_SKIP_PROOFS",
 )
 """Environment variables of the scheduler that every worker gets: Ray starts workers with those of `ray start`."""
 

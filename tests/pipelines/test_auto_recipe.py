@@ -64,8 +64,9 @@ def test_masks_are_taken_though_the_weights_of_depth_cannot_be_had(network, tmp_
 
 
 def test_zoe_depth_is_taken_if_only_its_weights_can_be_had(network, tmp_path):
-    ZOE_DEPTH.place.parent.mkdir(parents=True)
-    ZOE_DEPTH.place.write_bytes(b"weights")
+    ZOE_DEPTH.place.mkdir(parents=True)
+    for name in ("config.json", "model.safetensors"):
+        (ZOE_DEPTH.place / name).write_bytes(b"some")
     recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
     assert (recipe.depth.model, recipe.depth.terms()) == (ZOE_DEPTH.source, "MIT")
     assert why.startswith("Recipe: light, without MoGe-2 S")

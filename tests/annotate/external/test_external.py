@@ -117,6 +117,15 @@ def test_a_network_of_the_recipe_wins_over_what_a_model_only_offers(command):
     assert [stage.kind for stage in plan.stages if "raw_depth" in plan.outputs(stage)] == ["moge2"]
 
 
+def test_gpu_memory_that_torch_keeps_is_released_before_an_external_model_runs(command, clip, monkeypatch):
+    released = []
+    monkeypatch.setattr("torch.cuda.is_initialized", lambda: True)
+    monkeypatch.setattr("torch.cuda.empty_cache", lambda: released.append(True))
+    annotator = annotate_recipe("embedded", [f"depth={{kind: external, command: {json.dumps(command())}}}"]).depth
+    annotator.load()(clip, FLOW)
+    assert released == [True]
+
+
 def test_a_model_must_give_what_its_key_names(command, clip):
     with pytest.raises(InputError, match=r"cameras \(external\) gave no cameras"):
         labeling.label(clip, f"cameras={{kind: external, command: {list(command('z'))}}}")

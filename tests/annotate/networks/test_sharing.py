@@ -15,7 +15,6 @@ from annotate.networks.sharing import Client, Host, Remote, shareable
 from annotate.runner import Runner
 from pipelines import recipes
 from shared import shards
-from shared.errors import InputError
 from shared.process.clock import Clock
 from tests.support import labeling, scene
 from tests.support.networks import tiny_networks
@@ -77,22 +76,6 @@ def test_errors_reach_the_worker_even_if_they_cannot_be_pickled(error: Exception
         _through_host(shareable(lambda: fail))()
     assert str(raised.value) == "too much"
     assert "in fail" in raised.value.__notes__[0]
-
-
-def test_a_model_that_the_host_could_not_load_is_not_loaded_by_each_worker() -> None:
-    attempts = []
-
-    @shareable
-    def load() -> None:
-        attempts.append(1)
-        raise InputError("no weights")
-
-    def load_and_continue() -> None:
-        with pytest.raises(InputError, match="no weights"):
-            load()
-
-    _through_host(load_and_continue)
-    assert len(attempts) == 1
 
 
 def test_a_call_that_breaks_the_gpu_ends_the_host_even_if_the_model_hides_it(monkeypatch: pytest.MonkeyPatch) -> None:

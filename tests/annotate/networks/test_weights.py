@@ -10,6 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
+from huggingface_hub.utils import filter_repo_objects
 from safetensors.torch import save_file
 
 from annotate.depth.geometry_crafter import GeometryCrafter
@@ -183,6 +184,23 @@ def test_a_download_from_a_url_is_whole_or_absent(tmp_path, monkeypatch):
         server.shutdown()
 
 
+def test_a_model_of_transformers_is_fetched_in_one_format_and_keeps_its_worker_alive(tmp_path, monkeypatch):
+    offered = ["config.json", "tokenizer.model", "model.safetensors", "pytorch_model.bin", "onnx/model.safetensors"]
+    has_moved = threading.Event()
+
+    def download(source, revision, **patterns):
+        assert has_moved.wait(60)
+        for name in filter_repo_objects(offered, **patterns):
+            (tmp_path / name).write_bytes(b"some")
+        return str(tmp_path)
+
+    monkeypatch.setattr("huggingface_hub.snapshot_download", download)
+    monkeypatch.setattr(weights, "_PROGRESS_EVERY_S", 0.001)
+    monkeypatch.setattr(weights.heartbeat, "move_on", has_moved.set)
+    assert weights.get_pretrained("me/model", None) == str(tmp_path)
+    assert {path.name for path in tmp_path.iterdir()} == set(offered[:3])
+
+
 def test_a_gpu_that_is_not_there_is_refused(monkeypatch):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
     assert weights.device_of(0.0) == "cpu"
@@ -192,7 +210,7 @@ def test_a_gpu_that_is_not_there_is_refused(monkeypatch):
 
 def test_options_load_without_torch():
     """A recipe is read and printed by commands that need no network."""
-    names = "annotate.flow.sea_raft, annotate.depth.moge2, pipelines.recipes, annotate.depth.geometry_crafter, pipelines.weights"
+    names = "annotate.flow.sea_raft, annotate.depth.moge2, pipelines.recipes, annotate.depth.geometry_crafter, pipelines.annotate.weights"
     program = f"import sys, {names}; assert not {{'torch', 'diffusers', 'transformers', 'huggingface_hub'}} & sys.modules.keys()"
     root = Path(__file__).resolve().parents[3]
     subprocess.run([sys.executable, "-c", program], check=True, cwd=root, env={**os.environ, "PYTHONPATH": str(root)})

@@ -10,7 +10,6 @@ import pytest
 from annotate.text import server as client
 from annotate.text.transformers import TransformersCaptioner
 from pipelines.recipes import annotate_recipe
-from shared import shards
 from shared.errors import InputError
 from tests.support import labeling, scene
 from tests.support.networks.text_models import WORDS, ChatServer, chat_server, completion, save_captioner
@@ -114,12 +113,12 @@ def test_the_users_caption_wins(server: ChatServer) -> None:
     assert "unknown" in runner.licences(clip.with_(caption="")) - runner.licences(clip)
 
 
-def test_models_that_cannot_be_loaded_cost_no_label(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    options = [f"{key}={{kind: transformers, model: {tmp_path}}}" for key in ("caption", "embedding")]
-    row = shards.index_row(labeling.label(scene.tiny().with_(caption=""), *options))
-    assert (row["caption"], row["embedding"]) == ("", None)
-    assert "depth" in row["annotators"]
-    assert caplog.text.count("transformers cannot load it") == 2
+@pytest.mark.parametrize("key", ["caption", "embedding"])
+def test_a_model_that_cannot_be_loaded_stops_the_start(tmp_path: Path, key: str) -> None:
+    with pytest.raises(InputError, match=f"transformers cannot load it .*; {key}.kind=none does without it"):
+        labeling.runner(f"{key}={{kind: transformers, model: {tmp_path}}}")
+    with pytest.raises(InputError, match=r"not on this machine, .* run `worldreel tools weights fetch`"):
+        labeling.runner(f"{key}.kind=transformers")
 
 
 @pytest.mark.parametrize("family", ["smolvlm", "llava"])

@@ -9,8 +9,12 @@ import numpy as np
 import pytest
 import yaml
 
+from annotate.text.base import Describer
 from annotate.text.embedding import Embedding, Encoder
+from annotate.text.transformers import TransformersCaptioner
 from pipelines import recipes
+from pipelines.annotate import captions
+from pipelines.engine.workers import pool
 from shared import config, shards
 from tests.support import scene
 from tests.support.command import SMALL, refusal, worldreel
@@ -52,9 +56,9 @@ def test_caption_counts_failures_and_resumes(out: Path, server: ChatServer, monk
     assert "1 clip got no caption" in refusal(*command, "--inline")
     assert "1 caption added, 0 failed, 3 there before" in worldreel(*command)
     assert len(server.requests) == 4
-    captions = {clip.id: (clip.caption, clip.caption_source) for clip in shards.read_clips(out, ())}
-    assert captions["red"] == ("mine", "")
-    assert captions["blue"] == ("3 images of brightness 40.", "seer (licence: CC-BY-NC-4.0)")
+    found = {clip.id: (clip.caption, clip.caption_source) for clip in shards.read_clips(out, ())}
+    assert found["red"] == ("mine", "")
+    assert found["blue"] == ("3 images of brightness 40.", "seer (licence: CC-BY-NC-4.0)")
     assert [name for name, terms in column(out, "annotator_licences").items() if not terms] == ["red"]
     shards.verify(out / "shards", "a")
     assert not any(b"sesame" in path.read_bytes() for path in out.rglob("*") if path.is_file())
@@ -71,6 +75,48 @@ def test_a_corrected_list_wins_over_a_model_unless_it_has_no_caption(out: Path, 
 def test_a_model_that_cannot_be_loaded_is_refused(out: Path, tmp_path: Path) -> None:
     assert "cannot load it" in refusal("caption", out, "--inline", f"--set=caption.model={tmp_path}")
     assert "expected a model" in refusal("caption", out, "--set=caption.kind=none")
+
+
+@pytest.mark.parametrize(
+    ("model", "gpus", "sizes"),
+    [(TransformersCaptioner(gpus=1), 2, [3, 3]), (TransformersCaptioner(), 0, [1] * 6), (Embedding(), 0, [1] * 5)],
+)
+def test_a_gpu_has_one_model_and_a_cpu_as_many_as_its_memory_holds(
+    model: Describer, gpus: int, sizes: list[int]
+) -> None:
+    (label,) = model.provides
+    worker = captions._worker(captions.Options(**{label: model}), label, "shards")
+    workers = captions.fit_describers(
+        worker, model, [{"CPU": 16.0, "GPU": float(gpus), "memory": 16.0 * 2**30}], grows=False
+    )
+    assert [len(group) for group in pool.groups(workers)] == sizes
+
+
+@pytest.mark.release  # two processes import transformers
+def test_a_shared_model_gives_the_same_embeddings(out: Path, tmp_path: Path) -> None:
+    save_embedder(model := tmp_path / "siglip")
+    other = shutil.copytree(out, tmp_path / "other")
+    worldreel("embed", out, *sets(f"embedding.model={model}", "fleet.share_networks=true", "fleet.workers=2"))
+    worldreel("embed", other, "--inline", f"--set=embedding.model={model}")
+    assert column(out, "embedding") == column(other, "embedding")
+
+
+def test_weights_commands_know_captioners_and_embedders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path))
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "-1")
+    listed = worldreel("tools", "weights", "list", "--recipe=open")
+    assert [listed.count(f"{name}  (") for name in ("2.2B-Instruct", "256M-Video-Instruct", "MoGe-2 L")] == [1, 1, 1]
+    options = ("--recipe=embedded", "--set=embedding={kind: transformers, model: me/siglip}")
+    assert "lacks the weights of siglip" in refusal("tools", "weights", "check", *options)
+    assert f"put the files of me/siglip at {tmp_path}/me/siglip" in refusal("tools", "weights", "fetch", *options)
+    save_embedder(folder := tmp_path / "me" / "siglip")
+    assert f"here  {folder}" in worldreel("tools", "weights", "check", *options)
+    assert Encoder(Embedding(model="me/siglip")).of_text("a dog").size
+    (folder / "model.safetensors").rename(folder / "a.safetensors")
+    (folder / "model.safetensors.index.json").write_text(
+        json.dumps({"weight_map": {"a": "a.safetensors", "b": "b.safetensors"}})
+    )
+    assert "lacks the weights of siglip" in refusal("tools", "weights", "check", *options)
 
 
 def test_embed_then_search(out: Path, tmp_path: Path) -> None:

@@ -56,6 +56,8 @@ def install(recipe, folder, monkeypatch):
     monkeypatch.setattr(transformers, "DetrConfig", partial(transformers.DetrConfig, **TINY_DETR))
     torch.manual_seed(0)
     for _, _, network in weights.needed(recipe):
+        if network.is_pretrained:
+            continue
         if network.build is None:
             fake_vipe.put_weights([network])
             continue

@@ -1,0 +1,234 @@
+"""Which networks of a recipe have a proof, and the verdicts, which are remembered for those weights and that device."""
+
+import contextlib
+import fcntl
+import functools
+import gc
+import json
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from importlib import metadata
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal, TextIO
+
+from annotate.instances import detector, segmenter
+from annotate.motion.options import Motion
+from annotate.networks import weights
+from annotate.networks.weights import Network
+from annotate.plan import Plan
+from annotate.stage import Stage
+from pipelines.engine.workers import heap
+from shared import config
+from shared.errors import InputError
+from shared.version import version
+
+if TYPE_CHECKING:
+    from pipelines.annotate.proofs.scores import Proof
+
+SWITCH = "WORLDREEL_SKIP_PROOFS"
+"""With this environment variable set to 1, networks are used without a proof. Tests with random weights need it."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Subject:
+    """A network that has a proof."""
+
+    name: str
+    label: Literal["flow", "depth", "mask", "box"]
+    load: Callable[[], Any]
+    gpus: float
+    networks: tuple[Network, ...]
+    settings: Any = None
+    """Whatever changes its answer besides the weights and the device."""
+    folder: Path | None = None
+    """Its weights, if they are a user's folder."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Verdict:
+    is_right: bool
+    finding: str
+    """The score and its bound, as a clause."""
+
+
+def is_switched_off() -> bool:
+    return os.environ.get(SWITCH, "") not in ("", "0")
+
+
+def subjects(plan: Plan, motion: Motion) -> list[Subject]:
+    """The networks for flow, depth from single frames, masks and boxes. Plug-ins without published weights have no proof."""
+    found = [subject for stage in plan.stages if (subject := _of_stage(stage))]
+    used = {network.source: network for stage in plan.stages for network in stage.networks}
+    device = functools.partial(weights.device_of, motion.gpus)
+    if sam := used.get(segmenter.weights_of(motion.variant).source):
+        found.append(
+            Subject(
+                name=sam.name,
+                label="mask",
+                load=lambda: segmenter.load(motion.variant, device()),
+                gpus=motion.gpus,
+                networks=(sam,),
+            )
+        )
+    if detr := used.get(detector.DEFAULT):  # another detector may not take a drawing for a person
+        found.append(
+            Subject(
+                name=detr.name,
+                label="box",
+                load=lambda: detector.load(detector.DEFAULT, device()),
+                gpus=motion.gpus,
+                networks=(detr,),
+            )
+        )
+    return found
+
+
+def _of_stage(stage: Stage) -> Subject | None:
+    is_depth = "raw_depth" in stage.provides and not stage.requires
+    folder = Path(stage.options["model"]) if is_depth and stage.kind == "transformers" and not stage.networks else None
+    if not (is_depth or "flow" in stage.provides) or not (stage.networks or folder):
+        return None
+    return Subject(
+        name=stage.networks[0].name if stage.networks else str(folder),
+        label="depth" if is_depth else "flow",
+        load=stage.load,
+        gpus=stage.gpus,
+        networks=stage.networks,
+        settings=[stage.kind, stage.version, stage.options],
+        folder=folder,
+    )
+
+
+def require(subject: Subject, *, again: bool = False) -> Verdict:
+    """Raises InputError, one sentence, unless the network has passed its proof. One that has failed before is tried again."""
+    verdict = prove(subject, trusts=lambda earlier: earlier.is_right and not again)
+    if not verdict.is_right:
+        raise InputError(
+            f"{subject.name}: {_describe_failure(subject, verdict)}; fetch its weights again or choose another network "
+            f"({SWITCH}=1 uses it anyway)"
+        )
+    return verdict
+
+
+def why_unusable(subject: Subject, *, dry_run: bool) -> str | None:
+    """For the automatic choice: why a network cannot be used, or None. `dry_run` goes by a remembered verdict only."""
+    if is_switched_off():
+        return None
+    verdict = _recall(subject)
+    if verdict is None and not dry_run:
+        print(f"Checking {subject.name} on a rendered scene, once.", file=sys.stderr, flush=True)
+        try:
+            with _quiet_transformers():
+                verdict = prove(subject)
+        except InputError as error:
+            return f"it does not run ({error})"
+        finally:
+            gc.collect()
+            heap.release()  # this process goes on as the scheduler, and needs no network
+    return None if verdict is None or verdict.is_right else f"it {_describe_failure(subject, verdict)}"
+
+
+@contextlib.contextmanager
+def _quiet_transformers() -> Iterator[None]:
+    from transformers.utils import logging
+
+    verbosity, has_bars = logging.get_verbosity(), logging.is_progress_bar_enabled()
+    logging.set_verbosity_error()
+    logging.disable_progress_bar()
+    try:
+        yield
+    finally:
+        logging.set_verbosity(verbosity)
+        if has_bars:
+            logging.enable_progress_bar()
+
+
+def _describe_failure(subject: Subject, verdict: Verdict) -> str:
+    return f"gives wrong answers about a rendered scene on the {'GPU' if subject.gpus else 'CPU'} ({verdict.finding})"
+
+
+def prove(subject: Subject, *, trusts: Callable[[Verdict], bool] = lambda earlier: True) -> Verdict:
+    """The remembered verdict if there is one that is trusted, and otherwise a new one.
+
+    Raises InputError if the network cannot be loaded or raises an error. That is not remembered, because the cause may pass.
+    """
+    model = None
+    if not all(map(weights.find, subject.networks)):
+        model = subject.load()  # it downloads the files by which the verdict is remembered
+    with _open_record(subject) as record:
+        if (earlier := _read(record)) and trusts(earlier):
+            return earlier
+        proof, model = _proof_of(subject), model or subject.load()
+        try:
+            score = proof.score(model)
+        except Exception as error:
+            raise InputError(f"{subject.name}: fails on a rendered scene: {type(error).__name__}: {error}") from error
+        verdict = Verdict(is_right=proof.accepts(score), finding=proof.describe(score))
+        if record is not None:
+            with contextlib.suppress(OSError):  # the disk is full: the next run proves it again
+                record.truncate(0)
+                record.write(json.dumps(vars(verdict) | {"name": subject.name, "version": version()}))
+                record.flush()
+        return verdict
+
+
+def _recall(subject: Subject) -> Verdict | None:
+    """The remembered verdict, without running anything."""
+    with contextlib.suppress(OSError), open(_record_path(subject)) as record:
+        return _read(record)
+    return None
+
+
+def _proof_of(subject: Subject) -> "Proof":
+    from pipelines.annotate.proofs import scores  # not at the top: a remembered verdict needs none of its imports
+
+    return {"flow": scores.FLOW, "depth": scores.DEPTH, "mask": scores.MASK, "box": scores.BOX}[subject.label]
+
+
+@contextlib.contextmanager
+def _open_record(subject: Subject) -> Iterator[TextIO | None]:
+    """The file of a verdict, or None if it cannot be written. It is locked, so that only one worker does the work."""
+    with contextlib.ExitStack() as stack:
+        record = None
+        with contextlib.suppress(OSError):
+            path = _record_path(subject)
+            path.parent.mkdir(parents=True, exist_ok=True)
+            record = stack.enter_context(open(path, "a+"))
+            fcntl.flock(record, fcntl.LOCK_EX)
+        yield record
+
+
+def _read(record: TextIO | None) -> Verdict | None:
+    """A failure holds only for the version of worldreel that found it, because the fault may have been ours."""
+    if record is None:
+        return None
+    record.seek(0)
+    with contextlib.suppress(ValueError, KeyError):  # it is empty, or its writer was killed
+        stored = json.load(record)
+        if stored["is_right"] or stored["version"] == version():
+            return Verdict(is_right=stored["is_right"], finding=stored["finding"])
+    return None
+
+
+def _record_path(subject: Subject) -> Path:
+    places = filter(None, [*map(weights.find, subject.networks), subject.folder])
+    paths = [path for place in places for path in (sorted(place.glob("*")) if place.is_dir() else [place])]
+    stamps = [(str(path.resolve()), path.stat().st_size, path.stat().st_mtime_ns) for path in paths]
+    libraries = [metadata.version(name) for name in ("torch", "transformers")]
+    key = config.digest([subject.name, subject.settings, stamps, libraries, _device(on_gpu=subject.gpus > 0)])
+    return Path.home() / ".cache" / "worldreel" / "proofs" / f"{key}.json"
+
+
+@functools.cache
+def _device(*, on_gpu: bool) -> list[str]:
+    """The models of this machine's processors, and the GPUs' driver. Asking torch would start CUDA in every worker."""
+    driver = Path("/proc/driver/nvidia")
+    paths = [driver / "version", *driver.glob("gpus/*/information")] if on_gpu else [Path("/proc/cpuinfo")]
+    text = "\n".join(path.read_text() for path in paths if path.exists())
+    return [
+        "GPU" if on_gpu else "CPU",
+        *sorted(set(re.findall(r"(?m)^(?:model name|flags|Features|Model|NVRM).*", text))),
+    ]

@@ -1,0 +1,166 @@
+"""Networks prove themselves on a rendered scene. Tiny ones with random weights stand for wrong weights."""
+
+import os
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from huggingface_hub import constants
+from safetensors.torch import load_file, save_file
+
+from annotate.annotator import PairFlow
+from annotate.depth.transformers import ZOE_DEPTH
+from annotate.flow.dis import Dis
+from annotate.flow.sea_raft import SeaRaft
+from annotate.networks import weights
+from pipelines import recipes
+from pipelines.annotate.labeler import Labeler
+from pipelines.annotate.proofs import scene, scores, verdicts
+from shared.clip import RawDepth
+from shared.errors import InputError
+from tests.support.command import refusal, worldreel
+from tests.support.networks import tiny_networks
+
+SEA_RAFT = "flow={kind: sea_raft, variant: S}"
+USERS_HUB = Path(os.environ.get("HF_HOME", Path.home() / ".cache" / "huggingface")) / "hub"
+
+
+@pytest.fixture(autouse=True)
+def _with_proofs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv(verdicts.SWITCH)
+    monkeypatch.setenv("HOME", str(tmp_path))
+
+
+@pytest.mark.parametrize(
+    ("change", "is_right"),
+    [
+        (lambda flow: flow, True),
+        (lambda flow: flow + 1, True),
+        (np.zeros_like, False),
+        (np.negative, False),
+        (lambda flow: flow / 2, False),
+        (lambda flow: flow[..., ::-1], False),
+        (lambda flow: flow * np.nan, False),
+    ],
+)
+def test_weak_flow_passes_and_wrong_conventions_do_not(change, is_right: bool) -> None:
+    class Changed:
+        source = "changed"
+
+        def __call__(self, rgb: np.ndarray, pairs: np.ndarray) -> PairFlow:
+            return PairFlow(flow=change(Dis().load()(rgb, pairs).flow))
+
+    assert scores.FLOW.accepts(scores.FLOW.score(Changed())) == is_right
+
+
+@pytest.mark.parametrize(
+    ("change", "inverse", "is_right"),
+    [
+        (lambda z: 3 * z**0.3, False, True),
+        (lambda z: z * np.random.default_rng(0).lognormal(0, 0.3, z.shape), False, True),
+        (lambda z: z * (z < 5), False, True),
+        (lambda z: 1 / z + 2, True, True),
+        (lambda z: 1 / z, False, False),
+        (np.ones_like, False, False),
+        (np.zeros_like, False, False),
+        (np.fliplr, False, False),
+        (lambda z: 300 - np.indices(z.shape)[0], False, False),
+    ],
+)
+def test_weak_depth_passes_and_wrong_conventions_do_not(change, inverse: bool, is_right: bool) -> None:
+    z = change(scene.render().z).astype(np.float32)[None]
+    depth = RawDepth.of_frames(z, [0], 1, metric=False, inverse=inverse, source="changed")
+    assert scores.DEPTH.accepts(scores.DEPTH.score(lambda clip, flow: clip.with_(raw_depth=depth))) == is_right
+
+
+def test_wrong_weights_stop_a_named_recipe_unless_proofs_are_off(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    recipe = recipes.annotate_recipe("embedded", [SEA_RAFT])
+    tiny_networks.install(recipe, tmp_path / "weights", monkeypatch)
+    with pytest.raises(InputError, match=r"SEA-RAFT S: gives wrong answers .*the median error of its flow"):
+        Labeler(recipe, 1)
+    command = ("tools", "weights", "check", "--recipe=embedded", f"--set={SEA_RAFT}")
+    assert "SEA-RAFT S: gives wrong answers" in refusal(*command)
+    monkeypatch.setenv(verdicts.SWITCH, "1")
+    Labeler(recipe, 1)
+    worldreel(*command)
+
+
+def test_the_automatic_choice_takes_the_next_network_and_says_why(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    light = recipes.ANNOTATE["light"]
+    tiny_networks.install(light, tmp_path / "weights", monkeypatch)
+    recipe, why = recipes.choose_and_fetch(str(tmp_path / "out"))
+    assert recipe == recipes.ANNOTATE["embedded"]
+    assert why.count("because it gives wrong answers about a rendered scene on the CPU") == 2
+    assert "without zoedepth-nyu-kitti" in why
+    assert not verdicts.prove(verdicts.subjects(light.plan, light.motion)[-1]).is_right, "the detector"
+    monkeypatch.setattr(scene, "render", None)  # the verdicts are remembered
+    assert recipes.choose_and_fetch(str(tmp_path / "out")) == (recipe, why)
+    assert recipes.choose_and_fetch(str(tmp_path / "out"), fetch=False) == (recipe, why)
+    monkeypatch.setattr(verdicts, "version", lambda: "a later one")
+    assert "with MoGe-2 S" in recipes.choose_and_fetch(str(tmp_path / "out"), fetch=False)[1]
+
+
+def test_a_proof_holds_for_its_weights_and_its_device(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (file := tmp_path / "mine.safetensors").write_bytes(b"weights")
+    loads = []
+    monkeypatch.setattr(SeaRaft, "load", lambda self: loads.append(1) or Dis().load())
+
+    def count_loads() -> int:
+        recipe = recipes.AnnotateRecipe(flow=SeaRaft(weights=str(file)))
+        (subject,) = verdicts.subjects(recipe.plan, recipe.motion)
+        verdicts.require(subject)
+        return len(loads)
+
+    assert [count_loads(), count_loads()] == [1, 1]
+    file.write_bytes(b"other weights")
+    assert count_loads() == 2
+    monkeypatch.setattr(verdicts, "_device", lambda on_gpu: ["another"])
+    assert [count_loads(), count_loads()] == [3, 3]
+    monkeypatch.setenv("HOME", str(file))  # nothing can be written there
+    assert [count_loads(), count_loads()] == [4, 5]
+
+
+def test_each_published_network_for_flow_depth_and_instances_has_a_proof() -> None:
+    found = {name: [one.label for one in verdicts.subjects(r.plan, r.motion)] for name, r in recipes.ANNOTATE.items()}
+    assert found == {
+        "embedded": [],
+        "light": ["depth", "mask", "box"],
+        "open": ["flow", "depth", "mask", "box"],
+        "paper": ["flow", "depth"],
+    }
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("label", ["depth", "mask", "box"])
+def test_published_weights_pass_and_shuffled_ones_do_not(
+    label: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It takes ZoeDepth, SAM and DETR from the user's cache of the hub."""
+    monkeypatch.setattr(constants, "HF_HUB_CACHE", str(USERS_HUB))
+    monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path / "weights"))
+
+    def subject_with(depth_model: object) -> verdicts.Subject:
+        recipe = recipes.annotate_recipe("light", [f"depth={{kind: transformers, model: {depth_model}}}"])
+        return next(one for one in verdicts.subjects(recipe.plan, recipe.motion) if one.label == label)
+
+    (network,) = subject_with(ZOE_DEPTH.source).networks
+    if (path := weights.find(network)) is None:
+        pytest.skip(f"{network.name} is not on this machine")
+    verdicts.require(subject_with(path))
+    (path,) = weights.files_at(path)
+    (folder := weights.folder() / network.source).mkdir(parents=True)
+    for config in path.parent.glob("*.json"):
+        (folder / config.name).write_bytes(config.read_bytes())
+    random, state = np.random.default_rng(0), load_file(path)
+    for name, tensor in state.items():
+        if tensor.ndim > 1 and tensor.is_floating_point():
+            state[name] = tensor[torch.from_numpy(random.permutation(len(tensor)))]
+    save_file(state, folder / path.name, {"format": "pt"})
+    verdict = verdicts.prove(subject_with(folder))
+    (folder / path.name).unlink()
+    assert not verdict.is_right
