@@ -47,7 +47,7 @@ head_node_type: head
 file_mounts:
   ~/worldreel: .
 
-rsync_exclude: [".venv", ".git", "demo", "out"]
+rsync_exclude: [".venv", ".git", "/demo", "out"]
 
 setup_commands:
   - sudo apt-get -o DPkg::Lock::Timeout=600 update && sudo apt-get -o DPkg::Lock::Timeout=600 install --yes python3-venv

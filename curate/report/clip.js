@@ -7,6 +7,7 @@ const INITIAL = { yaw: -0.1, pitch: 0.08, zoom: 1, x: 0, y: 0 };
 const view = { ...INITIAL, touched: location.hash !== "" || matchMedia("(prefers-reduced-motion: reduce)").matches, ride: 0, riding: false };
 const hidden = new Set();
 const instances = { hidden: new Set(), frozen: new Map(), isolated: 0 };  // by ID; `frozen` holds the frame
+const embedded = document.body.classList.toggle("embedded", window !== top);  // in a frame of another page
 const DRAW_MS = 50;  // the time that drawing may take during motion
 
 const LAYERS = {
@@ -296,7 +297,12 @@ function listen(canvas) {
   };
   canvas.oncontextmenu = (event) => event.preventDefault();
   canvas.ondblclick = reset;
-  canvas.addEventListener("wheel", (event) => { event.preventDefault(); touch(); zoom(Math.exp(0.0015 * event.deltaY)); }, { passive: false });
+  canvas.addEventListener("wheel", (event) => {
+    if (embedded && !document.hasFocus()) return;  // the page around it scrolls, until the view is clicked
+    event.preventDefault();
+    touch();
+    zoom(Math.exp(0.0015 * event.deltaY));
+  }, { passive: false });
 }
 
 const touch = () => { view.touched = true; if (view.riding) ride(); };

@@ -120,7 +120,7 @@ def generate(
 
 @app.command(rich_help_panel=RESULTS)
 def demo(folder: Annotated[str, typer.Argument(help="The folder to write.")] = "demo") -> None:
-    """Annotate, curate, train and generate once, on a short video that ships with a package. Needs no GPU."""
-    from pipelines.cli.demo import run_demo
+    """Annotate, curate, train and generate once, on three filmed clips that ship with packages. Needs no GPU."""
+    from pipelines.demo.run import run_demo
 
     run_demo(folder)

@@ -12,7 +12,7 @@ import time
 
 from annotate.ingest.cut import Cut, load_clip, screen_and_cut
 from annotate.ingest.screen import Screen
-from pipelines.cli.demo import sample_video
+from pipelines.demo.footage import STREET
 from shared import video
 
 PARTS = {"layout": "_find_layout", "repeats": "_distinct", "overlays": "find"}
@@ -32,7 +32,7 @@ def describe(uri: str) -> None:
 
 
 if __name__ == "__main__":
-    uris = sys.argv[1:] or [str(sample_video())]
+    uris = sys.argv[1:] or [str(STREET.locate())]
     describe(uris[0])  # so that imports are not counted
     with cProfile.Profile(time.process_time) as profile:
         for uri in uris:

@@ -141,9 +141,9 @@ def test_sam_finds_the_boundary_of_an_object(published: None, prompt: tuple[floa
 
 @pytest.mark.release
 def test_the_default_detector_finds_the_traffic_in_the_demos_video(published: None) -> None:
-    from pipelines.cli.demo import sample_video
+    from pipelines.demo.footage import STREET
     from shared import video
 
-    frames = [rgb for number, rgb in video.frames(video.probe(str(sample_video()))) if number in (45, 200)]
+    frames = [rgb for number, rgb in video.frames(video.probe(str(STREET.locate()))) if number in (45, 200)]
     detect = detector.load(detector.DEFAULT, "cpu")
     assert {"person", "car", "bicycle"} <= {one.name for rgb in frames for one in detect(rgb) if one.score > 0.9}

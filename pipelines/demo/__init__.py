@@ -1,0 +1,1 @@
+"""`worldreel demo`: `run` takes the `footage` through every command, and `page` shows the results."""

@@ -1,0 +1,38 @@
+"""The page that leads through the results of the demo."""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import jinja2
+
+from annotate.depth.multiview import Multiview
+from curate.report.clip_page import pages
+from curate.report.gallery import Card
+from pipelines.recipes import AnnotateRecipe
+from shared import files
+from train.config import TrainRecipe
+
+_pages = pages.overlay(
+    loader=jinja2.ChoiceLoader(
+        [
+            jinja2.PackageLoader("pipelines", "demo"),
+            jinja2.PackageLoader("curate", "report"),
+        ]  # the latter has the theme
+    )
+)
+
+
+def write(
+    root: Path, annotate_recipe: AnnotateRecipe, cards: Sequence[Card], train_recipe: TrainRecipe, prompt: str
+) -> Path:
+    """Writes `root`/index.html, which shows and links the other results below `root`, and returns its path."""
+    html = _pages.get_template("index.html").render(
+        has_depth_network=not isinstance(annotate_recipe.depth, Multiview),
+        cards=cards,
+        num_kept=sum(card.keep for card in cards),
+        num_steps=sum(phase.steps for phase in train_recipe.phases),
+        prompt=prompt,
+    )
+    path = root / "index.html"
+    files.write_whole(str(path), html.encode())
+    return path
