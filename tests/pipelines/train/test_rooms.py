@@ -19,21 +19,26 @@ from train.data.stream import Stream
 
 
 def test_the_shipped_model_moves_what_the_caption_says():
-    """Means over two rooms, with thresholds somewhat below the means of 50 on the results page."""
+    """Means over two rooms, with thresholds a little worse than what the weights reach on them."""
     generate_clip, scores = generate.generator(None), []
     for number in rooms.HELD_OUT[:2]:
         room = partial(made_rooms.clip, number, **generate.size_of(None).model_dump())
         true, true_other = room(), room(reverse="object")
         clip, other = (generate_clip(true.rgb[0], one.caption) for one in (true, true_other))
         assert clip.shape == (17, 128, 192)
-        assert rooms_evaluation.redirected(clip, other, true, true_other)["object_obeys"]
-        scores.append(vars(rooms_evaluation.score(clip, true, None)))
+        reversed_object = rooms_evaluation.score_reversed_object(clip, other, true, true_other)
+        flow_px = np.median(np.linalg.norm(clip.flow.backward - true.flow.backward, axis=-1))
+        scores.append(vars(rooms_evaluation.score(clip, true, None)) | reversed_object | {"flow_px": flow_px})
     mean = {name: np.mean([score[name] for score in scores]) for name in scores[0]}
     assert mean["second_half"] > mean["copied_second_half"] + 4
     assert mean["mask_iou_of_all"] > 0.7
     assert mean["depth_log_rmse"] < 0.1
     assert mean["camera_deg"] < 1
-    assert mean["scene_flow"] < 0.6
+    assert mean["scene_flow"] < 0.45
+    assert mean["flow_px"] < 0.35
+    assert mean["object_obeys"] == 1
+    assert mean["rest_px"] < 1.6
+    assert mean["others_px"] < 3.5
 
 
 def test_the_shipped_model_was_trained_by_its_recipe():
