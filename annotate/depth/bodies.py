@@ -5,7 +5,7 @@ So the distance is solved from all that speaks of it (see `distance`), and the s
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import cv2
 import numpy as np
@@ -18,7 +18,7 @@ from annotate.flow import warping
 from annotate.flow.pairs import read
 from annotate.instances.classes import DEFORMABLE
 from shared import camera
-from shared.clip import AnnotatedClip, Flow, Motion
+from shared.clip import AnnotatedClip, Cameras, Flow, Motion
 from shared.geometry.nearest import box_of, nearest
 from shared.geometry.solver import cauchy_weight
 
@@ -100,7 +100,7 @@ def paint(
             shapes[k][patch.box][patch.mask] = shape[patch.mask]
         sighting = _sight(patch, ids[patch.t], clip.motion.dynamic[patch.t], known.scene[patch.t], network)
         sightings.setdefault(patch.number, {})[patch.t] = sighting
-    distances = {number: distance.solve(seen, clip.cameras, clip.fps) for number, seen in sightings.items()}
+    distances = _solve_distances(sightings, clip.cameras, clip.fps)
     memory = np.exp(-1 / (np.where(deforms, DEFORMABLE_MEMORY_S, MEMORY_S) * clip.fps)).astype(np.float32)
     steady = _steady(shapes, known.frames, ids, clip.flow, memory)
     small_ids = warping.resized_mask(ids, steady.shape[1:])
@@ -108,6 +108,20 @@ def paint(
         shape = _enlarge(steady[patch.t], small_ids[patch.t] == patch.number, patch, ids.shape[1:])
         log_z[patch.t][patch.box][patch.mask] = distances[patch.number][patch.t] + shape
     return list(sightings.values())
+
+
+def _solve_distances(
+    sightings: dict[int, dict[int, distance.Sighting]], cameras: Cameras, fps: float
+) -> dict[int, dict[int, float]]:
+    """ln z of each body by frame. One that the network never saw, such as a ball, is as far as a body that it touches."""
+    unseen = [number for number, seen in sightings.items() if all(np.isnan(one.network) for one in seen.values())]
+    solved = {number: distance.solve(seen, cameras, fps) for number, seen in sightings.items() if number not in unseen}
+    of_unseen = {}
+    for number in unseen:
+        seen = sightings[number]
+        beside = {t: replace(one, network=solved[one.touches][t]) for t, one in seen.items() if one.touches in solved}
+        of_unseen[number] = distance.solve(seen | beside, cameras, fps)
+    return solved | of_unseen
 
 
 def _find_patches(ids: Int32[np.ndarray, "T H W"]) -> Iterator[_Patch]:
@@ -162,6 +176,7 @@ def _sight(
         size_px=float(np.sqrt(len(rows))),
         is_whole=not is_cut and not is_covered,
         moves=bool(dynamic[rows, columns].any()),
+        touches=int(np.bincount(outside[outside > 0]).argmax()) if is_covered else 0,
         network=network,
         ground=float(ground),
         ground_slope=float(slope),

@@ -40,6 +40,8 @@ class Sighting:
     is_whole: bool
     """False if the border of the frame cuts it, or another body may cover it."""
     moves: bool
+    touches: int = 0
+    """The ID of the body that it touches most, if it may be covered."""
     network: float
     ground: float
     """The static scene right below it."""
@@ -94,7 +96,8 @@ def solve(seen: Mapping[int, Sighting], cameras: Cameras, fps: float) -> dict[in
     unknowns = np.append(start, (size_offset, 0))
     for _ in range(ITERATIONS):
         hessian, gradient = 1e-9 * eye, np.zeros(len(eye))
-        for rows in (*measured, offsets, *motion.linearize(unknowns)):
+        hidden = measure(unknowns[at] > of["behind"], 0, of["behind"], NETWORK_SIGMA)  # it is before what it covers
+        for rows in (*measured, hidden, offsets, *motion.linearize(unknowns)):
             residual = (rows.target - rows.matrix @ unknowns) / rows.sigma
             weighted = rows.matrix.T * (rows.weight * cauchy_weight(residual**2, 2.0) / rows.sigma)
             hessian, gradient = hessian + weighted / rows.sigma @ rows.matrix, gradient + weighted @ residual

@@ -35,8 +35,10 @@ def find_sky(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"] | None:
         return None
     flow, sky = warping.reduced(clip.flow), np.zeros(clip.shape, bool)
     frames, grid = list(raw.frames or range(len(sky))), flow.forward.shape[1:3]
+    # A network's scale can jump from indoors to outdoors in single frames, so the clip's is taken.
+    median_z = float(np.quantile(np.median(raw.z[frames, ::8, ::8], (1, 2)), 0.5, method="lower"))
     for t in frames:
-        sky[t] = ~raw.valid[t] if raw.marks_sky else _guess_sky(clip.rgb[t], raw, t, grid)
+        sky[t] = ~raw.valid[t] if raw.marks_sky else _guess_sky(clip.rgb[t], raw, t, grid, median_z)
     if not sky.any():
         return sky
     odds = _color_odds(clip.rgb[frames], sky[frames])
@@ -47,14 +49,18 @@ def find_sky(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"] | None:
     return sky if instances is None else sky & (instances.ids == 0)  # a white shirt has the colors of a cloud
 
 
-def _guess_sky(rgb: UInt8[np.ndarray, "H W 3"], raw: RawDepth, t: int, grid: tuple[int, ...]) -> Mask:
+def _guess_sky(rgb: UInt8[np.ndarray, "H W 3"], raw: RawDepth, t: int, grid: tuple[int, ...], median_z: float) -> Mask:
     small, z = (cv2.resize(image, grid[::-1], interpolation=cv2.INTER_AREA) for image in (rgb, raw.z[t]))
     is_smooth = cv2.morphologyEx(small, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).max(-1) < MAX_GRADIENT
     red, green, blue = np.moveaxis(small.astype(np.float32), -1, 0)
     is_blue = (blue > 120) & (blue > 1.35 * red) & (blue > green + 5) & (red > 0.2 * blue)
     is_white = (red > 125) & (blue > red - 8) & (green > red - 8) & (green < blue + 8)
     is_behind = z < np.median(z) if raw.inverse else z > np.median(z)
-    is_far = z < 0.05 * np.median(z) if raw.inverse else raw.metric & (z > max(OUTDOORS_M, 0.8 * np.median(z)))
+    is_far = (
+        z < 0.05 * np.median(z)
+        if raw.inverse
+        else raw.metric & (z > np.median(z) * max(OUTDOORS_M / max(median_z, 1e-6), 0.8))
+    )
     _, regions = cv2.connectedComponents((is_smooth & (is_blue | is_white)).view(np.uint8), connectivity=4)
     sky = np.zeros(grid, bool)
     for number in set(regions[:2].ravel().tolist()) - set(regions[-1].tolist()) - {0}:

@@ -75,6 +75,14 @@ def test_a_body_that_no_seen_frame_shows_is_not_behind_the_scene() -> None:
     assert (aligned(clip, true, [0, 16]).depth.z[clip.motion.dynamic] < 8.5).all()
 
 
+def test_a_body_that_no_seen_frame_shows_is_as_far_as_the_body_that_it_touches() -> None:
+    clip, true = walker(np.full(FRAMES, 3.0))
+    ids = clip.motion.instances.copy()
+    ids[4:12, 40:] *= 2
+    z = aligned(clip.with_(motion=replace(clip.motion, instances=ids)), true, [0, 16]).depth.z
+    np.testing.assert_allclose(z[ids == 2], 3, rtol=0.05)
+
+
 def sighting(**known: object) -> distance.Sighting:
     nothing = dict.fromkeys(("network", "ground", "ground_slope", "behind"), np.nan)
     usual = {"center": np.array((48.0, 36.0)), "size_px": 20.0, "is_whole": True, "moves": True}
