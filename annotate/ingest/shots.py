@@ -59,11 +59,12 @@ class CutDetector:
         luma = cv2.resize(cv2.cvtColor(bgr, cv2.COLOR_BGR2GRAY), _SMALL, interpolation=cv2.INTER_AREA).astype(
             np.float32
         )
-        before, self._luma = self._luma, luma - luma.mean()  # a change of exposure is no cut
+        luma -= luma.mean()  # a change of exposure is no cut
+        before, self._luma = self._luma, luma
         if before is not None:
-            shuffled = np.sqrt(2 / np.pi * (before.var() + self._luma.var()))  # exact if luma is normally distributed
+            shuffled = np.sqrt(2 / np.pi * (before.var() + luma.var()))  # exact if luma is normally distributed
             least = max(_CONTRAST_PER_CONTENT * self._cut.min_content * float(shuffled), _NOISE)
-            self._changes.append((float(np.abs(self._luma - before).mean()), least))
+            self._changes.append((float(np.abs(luma - before).mean()), least))
 
     def _is_faint_cut(self) -> bool:
         """Whether there is one in the middle of the last frames."""
