@@ -12,7 +12,8 @@ import numpy as np
 from jaxtyping import Bool, Float32
 
 from annotate.annotator import FlowModel
-from annotate.cameras import flags
+from annotate.cameras import attached, flags
+from annotate.cameras.views import Views
 from annotate.depth import between
 from annotate.depth.sky import find_sky
 from annotate.flow import warping
@@ -66,6 +67,8 @@ class FindDynamic:
         else:
             tracker = Tracker(clip, clip.flow, self.segment, self.every)
             dynamic, instances = _decide_with_sam(clip, found, vote, tracker, small)
+        if not is_measured:
+            dynamic |= _find_attached(clip, flow, small, self.long_side_px)
         dynamic &= ~hidden
         source = f"{'rigid' if is_measured else 'motion_unet'}({flow.source})"
         return clip.with_(motion=_motion(dynamic, instances, sky, source), scores=_scores(dynamic, found.of_pixels))
@@ -121,6 +124,21 @@ def _find_near(clip: AnnotatedClip, flow: Flow) -> Bool[np.ndarray, "#T #h #w"]:
     if clip.raw_depth is None or not clip.raw_depth.valid.any():
         return np.zeros((1, 1, 1), bool)
     return between.inverse_depth(clip.raw_depth, flow, flow.forward.shape[1:3]) > 1
+
+
+def _find_attached(clip: AnnotatedClip, flow: FlowModel, small: Flow, long_side_px: int) -> Bool[np.ndarray, "#H #W"]:
+    """What travels with the camera, such as a hood. To flow it looks infinitely far, so it takes a depth network to tell."""
+    assert clip.cameras is not None
+    nothing = np.zeros((1, 1), bool)
+    if clip.raw_depth is None or not clip.raw_depth.valid.any() or flags.WITHOUT_PARALLAX & set(clip.cameras.flags):
+        return nothing
+    found = attached.find(Views.of(clip, flow, long_side_px))
+    if found is None or not found.is_certain:
+        return nothing
+    size = clip.shape[:0:-1]
+    region = cv2.resize(found.region.astype(np.float32), size) > 0.25
+    nearness = cv2.resize(np.median(between.inverse_depth(clip.raw_depth, small, small.forward.shape[1:3]), 0), size)
+    return region & (nearness > np.quantile(nearness[~region], 0.75)) if not region.all() else nothing
 
 
 def _exceed(odds: Odds, threshold: float, size: tuple[int, ...]) -> Masks:

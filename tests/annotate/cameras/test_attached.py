@@ -7,11 +7,13 @@ import numpy as np
 import pytest
 
 from annotate.datasets.synthetic.raycast import Body, annotated, cast, centers, poses
+from annotate.instances.tracking import iou
 from shared.clip import AnnotatedClip, Cameras, RawDepth
 from tests.annotate.cameras.test_flow_ba import labeled, off_path
 from tests.support import scene
 from tests.support.labeling import bare, label, rotation_deg
 from tests.support.networks.stand_in import StandIn
+from tests.support.networks.true_masks import telling
 
 FRAMES, SIZE, FOCAL_PX = 8, (96, 144), 130.0
 TIME = np.arange(FRAMES) - (FRAMES - 1) / 2
@@ -67,6 +69,14 @@ def test_what_travels_with_the_camera_does_not_stop_it(objects: str, kind: str, 
     assert set(cameras.flags) <= {"focal_weak"}
     assert rotation_deg(cameras.world_from_cam, clip.cameras.world_from_cam).max() < 2
     assert off_path(cameras, clip.cameras) < 0.06
+
+
+def test_a_hood_on_a_straight_drive_is_dynamic() -> None:
+    clip = rendered("hood", "dolly")
+    raw = RawDepth.of_frames(clip.depth.z, list(range(FRAMES)), FRAMES, metric=False, source="net")
+    blind = telling(np.zeros(clip.shape, bool), None)
+    dynamic = label(bare(clip, cameras=clip.cameras, raw_depth=raw), until="dynamic", dynamic=blind).motion.dynamic
+    assert iou(dynamic, clip.motion.dynamic) > 0.8
 
 
 @pytest.mark.parametrize(("objects", "has_network"), [("truck", False), ("turntable", True)])
