@@ -125,7 +125,7 @@ class NoFlow:
 
     source = ""
 
-    def __call__(self, *_: Any) -> Any:
+    def __call__(self, rgb: Any, pairs: Any) -> Any:
         raise RuntimeError("a shareable annotator asked for flow; mark only the function that loads its network")
 
 
