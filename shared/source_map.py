@@ -41,6 +41,8 @@ class SourceMap:
     """Intrinsics and distortion were fitted to the clip. They undistort it, but their focal length need not be the camera's."""
     first_pts: int | None = None
     """The presentation time of the clip's first frame, by which it is recognized when it is read again."""
+    seconds: tuple[float, ...] | None = None
+    """When the source shows each of the clip's frames, if their steps are uneven; otherwise None."""
 
     @classmethod
     def centered(cls, source_size: Size, size: Size, crop: Box | None = None, pixel_aspect: float = 1.0) -> "SourceMap":

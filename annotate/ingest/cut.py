@@ -244,6 +244,7 @@ def load_clip(span: Span, cut: Cut, *, undistort: bool = True) -> Clip:
 def _read_clip(span: Span, cut: Cut, mapping: SourceMap) -> Clip:
     video, size, known = span.video, clip_size(*mapping.shown_size, cut), mapping.given_intrinsics
     rgb = videos.read(video, span.frames, mapping.resampler(size))
+    seconds = tuple(video.seconds[span.frames].round(6).tolist()) if sampling.UNEVEN in span.scores else None
     return Clip(
         id=span.id,
         rgb=rgb,
@@ -254,7 +255,7 @@ def _read_clip(span: Span, cut: Cut, mapping: SourceMap) -> Clip:
         licence=video.licence,
         overlay=overlays.find(rgb, span.fps) if cut.layout.mask_overlays else None,
         known_intrinsics=None if known is None else mapping.clip_intrinsics(known, size),
-        source_map=replace(mapping, first_pts=int(video.pts[span.frames[0]])),
+        source_map=replace(mapping, first_pts=int(video.pts[span.frames[0]]), seconds=seconds),
     )
 
 

@@ -12,7 +12,8 @@ from annotate.ingest import cut as cutting
 from annotate.ingest.cut import Cut, Span, load_clip, screen_and_cut
 from annotate.ingest.sampling import TIME_SCORES
 from annotate.ingest.screen import Range, Screen
-from shared import video
+from shared import shards, video
+from shared.clip import AnnotatedClip
 from shared.errors import InputError
 from shared.source_map import SourceMap
 from tests.support import videos
@@ -141,6 +142,14 @@ def test_the_rate_rises_until_flow_can_follow(tmp_path: Path) -> None:
         (span, *_) = spans_of(path, Cut(frames=9))
         assert span.fps == fps
         assert load_clip(span, Cut(frames=9)).fps == fps
+
+
+def test_a_clip_with_uneven_steps_stores_the_time_of_each_frame(tmp_path: Path) -> None:
+    videos.write(tmp_path / "a.mp4", scene(24, 4), fps=30, options=H264)
+    cut = Cut(frames=9, fps=24, max_fps=24, height=96, width=128)
+    clip = load_clip(spans_of(tmp_path / "a.mp4", cut)[1], cut)
+    stored = shards.decode(clip.id, shards.encode(AnnotatedClip.of(clip), shards.Store()))
+    assert stored.source_map.seconds == pytest.approx(clip.frames / 30, abs=1e-3)
 
 
 def test_ids_are_stable_hex_and_change_with_what_is_cut(tmp_path: Path) -> None:
