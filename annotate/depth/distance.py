@@ -15,7 +15,7 @@ from shared import camera
 from shared.clip import Cameras
 from shared.geometry.solver import cauchy_weight
 
-NETWORK_SIGMA, SIZE_SIGMA, GROUND_SIGMA = 0.06, 0.12, 0.08
+NETWORK_SIGMA, SIZE_SIGMA, GROUND_SIGMA = 0.06, 0.2, 0.06
 """Standard deviations of ln z by each measurement, apart from a constant offset of the last two."""
 CORRELATED_S = 0.4
 """The time for which a measurement keeps its error."""
