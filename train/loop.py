@@ -170,6 +170,8 @@ class _Trainer:
             self.log.tell("unused_clips", unused)
         if partial := self.stream.describe_partial():
             self.log.tell("partial_clips", partial)
+        if long := checks.describe_long_prompts(recipe, selection, self.models):
+            self.log.tell("long_prompts", long)
         if not recipe.unlabeled and not selection.has("caption", recipe.partial_clips):
             self.log.tell(
                 "no_captions",

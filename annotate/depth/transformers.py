@@ -11,7 +11,7 @@ from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.networks.cache import cached
 from annotate.networks.idle_cores import map_frames
 from annotate.networks.sharing import shareable
-from annotate.networks.weights import device_of, hub_weights
+from annotate.networks.weights import device_of, get_pretrained, hub_weights
 from annotate.stage import Stage
 from shared.clip import AnnotatedClip, RawDepth
 from shared.errors import InputError
@@ -54,9 +54,10 @@ class Transformers(Annotator):
         """Raises InputError if the model cannot be loaded, or does not estimate depth."""
         from transformers import AutoImageProcessor, AutoModelForDepthEstimation
 
+        folder = get_pretrained(self.model, self.revision)
         try:
-            processor = AutoImageProcessor.from_pretrained(self.model, revision=self.revision)
-            net = AutoModelForDepthEstimation.from_pretrained(self.model, revision=self.revision)
+            processor = AutoImageProcessor.from_pretrained(folder)
+            net = AutoModelForDepthEstimation.from_pretrained(folder)
         except (OSError, ValueError, ImportError) as error:
             reason = " ".join(str(error).split())[:400]
             raise InputError(f"depth.model={self.model}: transformers cannot load it for depth ({reason})") from None

@@ -3,12 +3,12 @@
 More threads within torch would change the order of its sums, and so the labels. Whole frames side by side give the same bytes.
 """
 
-import os
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
+from shared.process import limits
 from shared.process.clock import in_network
 
 MAX_AT_ONCE = 8
@@ -39,4 +39,4 @@ def free_cores() -> int:
         return 1
     if running == 0:  # this thread runs, so the file is a sandbox's placeholder
         return 1
-    return max(len(os.sched_getaffinity(0)) - (running - 1), 1)
+    return max(limits.num_cores() - (running - 1), 1)

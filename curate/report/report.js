@@ -16,19 +16,19 @@ function filter() {
 }
 
 function tell() {
-  const number = Object.keys(reviews).length;
+  const number = Object.values(reviews).filter(Boolean).length;
   for (const article of articles) {
     const mark = reviews[article.dataset.id];
     if (mark) article.dataset.mark = mark; else delete article.dataset.mark;
     for (const button of article.querySelectorAll("[data-mark]")) button.ariaPressed = String(button.dataset.mark === mark);
   }
-  $("reviews").hidden = !number;
+  $("reviews").hidden = !Object.keys(reviews).length;
   $("reviews").firstChild.textContent = `${number} reviewed`;
 }
 
 function judge(article, mark) {
   const id = article.dataset.id;
-  if (reviews[id] === mark) delete reviews[id]; else reviews[id] = mark;
+  if (reviews[id] === mark) reviews[id] = null; else reviews[id] = mark;  // null revokes a mark that curate has stored
   try { localStorage.setItem(place, JSON.stringify(reviews)); } catch { /* the same */ }
   tell();
 }

@@ -3,7 +3,6 @@
 `map_tasks` uses guarded workers, so a task that fails costs only itself. `for_each` calls a plain function and stops at an error.
 """
 
-import os
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
@@ -14,6 +13,7 @@ from pipelines.engine import ray_pool
 from pipelines.engine.tasks import RULES, Done, Failure, Outcome, Task
 from pipelines.engine.workers.pool import WorkerPool
 from shared.errors import InputError, StorageError
+from shared.process import limits
 
 
 def map_tasks(pool: WorkerPool, tasks: Iterator[Task]) -> Iterator[tuple[Task, Outcome]]:
@@ -96,7 +96,7 @@ def for_each(items: Sequence[Any], work: Callable[[Any], None], *, address: str 
                 ray.get(done)
             running.append(task.remote(item))
         ray.get(running)
-    elif (count := workers or os.cpu_count() or 1) == 1:
+    elif (count := workers or limits.num_cores()) == 1:
         for item in items:
             work(item)
     else:

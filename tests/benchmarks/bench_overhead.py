@@ -53,7 +53,9 @@ def main() -> None:
         began, moment = time.monotonic(), time.time()
         config = [part for option in [*options.set, f"fleet.workers={options.workers}"] for part in ("--set", option)]
         config += ["--recipe", options.recipe]
-        settings = {"OMP_NUM_THREADS": "1"} | _made_up_weights(options.recipe, Path(folder, "weights"))
+        settings = {"OMP_NUM_THREADS": "1", "WORLDREEL_SKIP_PROOFS": "1"} | _made_up_weights(
+            options.recipe, Path(folder, "weights")
+        )
         command = [sys.executable, "-m", "pipelines.cli", "annotate", str(Path(folder, "in")), str(out), *config]
         subprocess.run(command, cwd=ROOT, env=os.environ | settings, check=True)
         wall = time.monotonic() - began
@@ -67,7 +69,7 @@ def main() -> None:
 
 def _made_up_weights(recipe: str, folder: Path) -> dict[str, str]:
     """The environment variable that names a folder with weights for all networks, if this machine lacks one."""
-    networks = [network for _, _, network in weights.needed(recipes.ANNOTATE[recipe])]
+    networks = [network for _, _, network in weights.needed(recipes.ANNOTATE[recipe]) if not network.is_pretrained]
     if all(map(weights.find, networks)):
         return {}
     import torch

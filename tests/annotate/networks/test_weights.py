@@ -210,7 +210,8 @@ def test_a_gpu_that_is_not_there_is_refused(monkeypatch):
 
 def test_options_load_without_torch():
     """A recipe is read and printed by commands that need no network."""
-    names = "annotate.flow.sea_raft, annotate.depth.moge2, annotate.depth.geometry_crafter, pipelines.annotate.weights"
+    names = "annotate.flow.sea_raft, annotate.depth.moge2, annotate.depth.geometry_crafter, "
+    names += "pipelines.annotate.weights"
     program = f"import sys, {names}; assert not {{'torch', 'diffusers', 'transformers', 'huggingface_hub'}} & sys.modules.keys()"
     root = Path(__file__).resolve().parents[3]
     subprocess.run([sys.executable, "-c", program], check=True, cwd=root, env={**os.environ, "PYTHONPATH": str(root)})
