@@ -207,7 +207,7 @@ class TaskRunner:
         if listed.dataset == "video":
             sha256 = video.hash_content(listed.uri)
             write_source_hash(to.rpartition("/")[0], listed, sha256)
-        is_wanted = self._read_removed(out).clip_filter(listed.uri, sha256, self._recipe.cut)
+        is_wanted = self._read_removed(out).clip_filter(listed.uri, sha256)
         unused = self._clip_source(listed.dataset).cut(entry, to, is_wanted)
         return {"unused": unused} if unused else {}
 

@@ -2,14 +2,14 @@
 
 import os
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from pipelines import upgrade
 from pipelines.engine import journal, packing
 from pipelines.engine.progress import Progress, number
 from pipelines.maintain import edit
 from pipelines.maintain.hashes import Hashes
-from pipelines.maintain.removed import Removal, Removed, hash_cut
+from pipelines.maintain.removed import Removal, Removed
 from pipelines.maintain.stored import Recorded, Row, Stored
 from pipelines.sources import Entry
 from pipelines.sources.lists import with_stamps
@@ -122,11 +122,15 @@ def _plan(stored: Stored, found: _Found) -> edit.Edit:
         for sha256, size in (contents or {None: None}).items():
             plan.remember(Removal(video=now.uri, sha256=sha256, size=size, clips=clips))
     for video, row in found.clips:
-        cut = hash_cut(stored.recipes[0]["cut"])
         plan.drop_clips(video, [row["clip_id"]])
         frames = {name: row[name] for name in ("first_frame", "last_frame")}
         sha256 = stored.sha256(video) or hashes.read(video.entry)
-        plan.remember(Removal(video=video.entry.uri, sha256=sha256, clip=row["clip_id"], cut=cut, **frames))
+        removal = Removal(video=video.entry.uri, sha256=sha256, clip=row["clip_id"], **frames)
+        others = (other for other in stored.rows(video) if other["first_frame"] is not None)
+        overlapping = {
+            other["clip_id"] for other in others if removal.overlaps(other["first_frame"], other["last_frame"])
+        }
+        plan.remember(replace(removal, spared=tuple(sorted(overlapping - {row["clip_id"]}))))
     return plan
 
 

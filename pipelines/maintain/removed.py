@@ -3,13 +3,11 @@
 import json
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
-from annotate.ingest.cut import Cut, Span
-from annotate.ingest.given import tag_of
+from annotate.ingest.cut import Span
 from shared import files
-from shared.config import digest
 from shared.errors import InputError
 
 
@@ -25,21 +23,23 @@ class Removal:
     clip: str | None = None
     first_frame: int | None = None
     last_frame: int | None = None
-    cut: str | None = None
-    """A hash of the options with which the clip was cut."""
+    spared: tuple[str, ...] = ()
+    """The IDs of the clips that overlapped it, and were not removed."""
 
     @classmethod
     def from_json(cls, values: dict[str, Any]) -> "Removal":
-        return cls(**values | {"clips": tuple(values.get("clips", ()))})
+        removal = cls(**values)
+        return replace(removal, clips=tuple(removal.clips), spared=tuple(removal.spared))
 
-    def covers(self, span: Span, cut: str) -> bool:
-        """Whether a clip of the same video is what was removed. If it was cut in another way, it is enough that they overlap."""
-        if self.clip is None or self.first_frame is None or self.last_frame is None:
-            return self.clip in (None, span.id)
-        first, last = int(span.frames[0]), int(span.frames[-1])
-        if (cut, tag_of(span.id)) == (self.cut, tag_of(self.clip)):
-            return (first, last) == (self.first_frame, self.last_frame)
-        return first < self.last_frame and self.first_frame < last
+    def overlaps(self, first_frame: int, last_frame: int) -> bool:
+        """Whether these frames of the same video show what was removed. Consecutive clips may share one frame."""
+        if self.first_frame is None or self.last_frame is None:
+            return True
+        return first_frame < self.last_frame and self.first_frame < last_frame
+
+    def covers(self, span: Span) -> bool:
+        """Whether a clip of the same video must be left out. Another recipe or release may have cut it differently."""
+        return span.id == self.clip or (span.id not in self.spared and self.overlaps(*span.frames[[0, -1]].tolist()))
 
 
 def removed_uri(out: str) -> str:
@@ -56,6 +56,8 @@ class Removed:
             self._by_video[removal.sha256 or removal.video].append(removal)
         self.sizes = {removal.size for removal in self.all if removal.clip is None and removal.size is not None}
         """The sizes of removed videos. Only files of these sizes can be copies of them."""
+        self._unhashed_clips = {removal.clip for removal in self.all if removal.sha256 is None}
+        """Clips of datasets. They keep their IDs if the dataset is moved."""
         self.places = {removal.video for removal in self.all if removal.clip is None}
 
     def has_video(self, uri: str, sha256: str | None) -> bool:
@@ -64,18 +66,13 @@ class Removed:
             return uri in self.places
         return any(removal.clip is None for removal in self._of_video(uri, sha256))
 
-    def clip_filter(self, uri: str, sha256: str | None, cut: Cut) -> Callable[[Span], bool]:
+    def clip_filter(self, uri: str, sha256: str | None) -> Callable[[Span], bool]:
         """A function that is True for the clips of this video that were not removed."""
-        removals, options = self._of_video(uri, sha256), hash_cut(cut.model_dump(mode="json"))
-        return lambda span: not any(removal.covers(span, options) for removal in removals)
+        removals = self._of_video(uri, sha256)
+        return lambda span: span.id not in self._unhashed_clips and not any(each.covers(span) for each in removals)
 
     def _of_video(self, uri: str, sha256: str | None) -> list[Removal]:
         return [*self._by_video.get(uri, ()), *self._by_video.get(sha256 or "", ())]
-
-
-def hash_cut(options: dict[str, Any]) -> str:
-    """A hash of the options `cut` of a recipe."""
-    return digest(options, size=4)
 
 
 def add(out: str, removals: Iterable[Removal]) -> None:
