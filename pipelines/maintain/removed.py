@@ -3,7 +3,7 @@
 import json
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 from annotate.ingest.cut import Span
@@ -28,8 +28,10 @@ class Removal:
 
     @classmethod
     def from_json(cls, values: dict[str, Any]) -> "Removal":
-        removal = cls(**values)
-        return replace(removal, clips=tuple(removal.clips), spared=tuple(removal.spared))
+        fields: dict[str, Any] = {
+            name: tuple(each) if isinstance(each, list) else each for name, each in values.items()
+        }
+        return cls(**fields)
 
     def overlaps(self, first_frame: int, last_frame: int) -> bool:
         """Whether these frames of the same video show what was removed. Consecutive clips may share one frame."""
