@@ -29,6 +29,10 @@ GEOMETRY = ("cameras", *DEPTH)
 FLOW = ("flow", "dynamic", *GEOMETRY)
 """Values for `Check.doubts`: each is a label, with the labels that are computed from it."""
 
+FAST_PX = 20.0
+"""Per frame at 720 wide. Errors of faster motion are judged relative to it. Chosen on `mujoco:100-111`: with 20, scene flow that is
+5 % off stays below 1.2 px, and one that is 100 % off above 3.7."""
+
 
 class Thresholds(Config):
     """The thresholds of a score. A clip without the score is not judged by it."""

@@ -22,8 +22,7 @@ from curate.corpus import facets
 from curate.corpus.ranking import Corpus
 from curate.corpus.sorted_rows import SortedRows, hash_texts
 from curate.report.summary import Evaluation, Sample, Summary
-from curate.verdicts import reviews, rules, stretches
-from curate.verdicts.quality import quality
+from curate.verdicts import quality, reviews, rules, stretches
 from curate.verdicts.rules import FAIL, JudgedTable
 from shared import files, shards
 from shared.config import save
@@ -66,7 +65,7 @@ def curate(
             source = hash_texts(judged.table["source"], salt=f"{recipe.splits.seed}:")
             summary.count(judged)
             sample.add(clip, judged)
-            graded = quality(judged, recipe)
+            graded = quality.quality(judged, recipe)
             corpus.add(judged, clip, source, graded)
             rows.add(clip, _with_columns(_selection_rows(judged, source, recipe), quality=graded))
         if not summary.status["annotated"]:
@@ -101,6 +100,7 @@ def _judged_tables(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str])
         *facets.COLUMNS,
         *(["embedding"] if recipe.duplicates and recipe.duplicates.min_similarity else []),
         *rules.columns(recipe),
+        *quality.COLUMNS,
         *(SCORE + score for score in _COMPLEXITY),
     }
     for index in _batches(shards.iter_index(out_uri, columns)):

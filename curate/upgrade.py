@@ -1,12 +1,40 @@
-"""What earlier releases stored otherwise: the names of checks and scores, and the marks of reviews."""
+"""What earlier releases stored otherwise: the names of checks and scores, scores that are no longer measured, and reviews."""
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, ClassVar
 
+from curate.check import GEOMETRY, Check, Thresholds
 from shared.old_names import FORMER_SCORES
 from shared.shards.selection import has_selection, iter_selection
 
 FORMER_CHECKS = {"picture": "image", "things": "instances"}
+
+
+class Sampson(Check):
+    """The distance of flow from its epipolar line. Only clips of earlier releases have it: `rigid_flow` finds the same errors."""
+
+    complaint: ClassVar[str] = "the cameras do not fit the flow"
+    doubts: ClassVar = GEOMETRY
+    is_confidence: ClassVar[bool] = True
+    sampson_px: Thresholds | None = Thresholds(flag_above=0.8, fail_above=1.2)
+    """Median over static matches that are four frames apart, in px at 720 wide."""
+    sampson_p90_px: Thresholds | None = Thresholds(flag_above=10.0)
+    """90th percentile."""
+
+    @staticmethod
+    def measure(view: Any) -> dict[str, float]:
+        return {}
+
+
+class FormerRigidFlow(Check):
+    """Scores of `rigid_flow` that did not predict the errors of filmed clips. Clips that have them are still judged by them."""
+
+    rigid_flow_p90_px: Thresholds | None = Thresholds(flag_above=10.0)
+    """Only in clips of earlier releases: the 90th percentile, from frame to frame."""
+    estimated_outliers: Thresholds | None = Thresholds(flag_above=0.3, fail_above=0.5)
+    """Only in clips of earlier releases: `rigid_outliers` of estimated depth."""
+    estimated_patches: Thresholds | None = Thresholds(flag_above=0.05, fail_above=0.1)
+    """Only in clips of earlier releases: `rigid_patches` of estimated depth."""
 
 
 def rename_checks(options: Any) -> Any:

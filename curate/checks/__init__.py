@@ -11,7 +11,7 @@ from typing import Any
 
 from pydantic import model_validator
 
-from curate.upgrade import rename_checks
+from curate.upgrade import Sampson, rename_checks
 from shared.config import Config
 from shared.plugins import with_installed
 
@@ -21,6 +21,7 @@ _FIRST = (
     "network_depth",
     "ground",
     "coverage",
+    "held_out",
     "flow_cycle",
     "rigid_flow",
     "depth_reprojection",
@@ -38,7 +39,7 @@ _FIRST = (
 
 def _found() -> dict[str, type[Config]]:
     """The classes with a `measure` in the files of this folder, by name: `FlowCycle` is the check `flow_cycle`."""
-    classes = {}
+    classes: dict[str, type[Config]] = {"sampson": Sampson}
     for file in iter_modules(__path__, f"{__name__}."):
         for value in vars(import_module(file.name)).values():
             if isinstance(value, type) and value.__module__ == file.name and hasattr(value, "measure"):

@@ -1,8 +1,8 @@
-"""Whether near and far are in the right order. A scene that is inside out explains its flow, so it needs another witness."""
+"""Witnesses of estimated depth. Depth that is wrong, or even inside out, can explain its flow, so flow is none."""
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import GEOMETRY, Check, Thresholds
+from curate.check import DEPTH, GEOMETRY, Check, Thresholds
 
 if TYPE_CHECKING:
     from curate.label_grid import View
@@ -21,6 +21,20 @@ class NetworkDepth(Check):
     network_agreement: Thresholds | None = Thresholds(fail_below=0.5)
     """The rank correlation of the network's depth and triangulated depth. It is negative if either is inside out, and
     low if blur or a rolling shutter outweighs the parallax."""
+
+    @staticmethod
+    def measure(view: "View") -> dict[str, float]:
+        return {}
+
+
+class HeldOut(Check):
+    """The network's depth of one frame predicts its depth of another. The score comes with the clip, as that of `network_depth`."""
+
+    complaint: ClassVar[str] = "the depth of one frame does not predict that of another"
+    doubts: ClassVar = DEPTH
+    is_confidence: ClassVar[bool] = True
+    depth_held_out: Thresholds | None = Thresholds(fail_above=0.11)
+    """The mean relative error of static depth that the cameras carry into a frame that it was not made from: an estimate of AbsRel."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

@@ -20,6 +20,8 @@ class FlowCycle(Check):
     """Share of pixels with |F(x) + B(x + F)| < max(1, 0.01 |F| + 0.5) px at 720 wide."""
     fb_ok_worst: Thresholds | None = Thresholds(fail_below=0.25)
     """The same for the worst pair of frames: a frame out of order spoils two pairs."""
+    flow_px: Thresholds | None = None
+    """The mean length of the flow, in px at 720 wide. The quality counts errors relative to it."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
@@ -29,7 +31,9 @@ class FlowCycle(Check):
         inside = cycle.error_px.isfinite()
         if not inside.any():
             return {}
-        allowed = (0.01 * scale * cycle.forward.norm(dim=-1) + 0.5).clamp(min=1)
+        length = scale * cycle.forward.norm(dim=-1)
+        allowed = (0.01 * length + 0.5).clamp(min=1)
         good = inside & (scale * cycle.error_px < allowed)
         by_pair = (good.sum(1) / inside.sum(1)).numpy()
-        return {"fb_ok": float(good.sum() / inside.sum()), **worst_steps("fb_ok_worst", by_pair, min)}
+        scores = {"fb_ok": float(good.sum() / inside.sum()), "flow_px": float(length.mean())}
+        return {**scores, **worst_steps("fb_ok_worst", by_pair, min)}

@@ -2,7 +2,10 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
+import numpy as np
+
 from curate.check import MASKS, Check, Thresholds
+from curate.verdicts.stretches import worst_steps
 
 if TYPE_CHECKING:
     from curate.label_grid import View
@@ -10,6 +13,8 @@ if TYPE_CHECKING:
 
 MIN_MASK = 0.02
 """Masks that cover a smaller share of the clip are not judged for flicker: stray pixels always flicker, and do little harm."""
+GAP_FRAMES = 4
+"""A mask is lost in a frame if it is larger within this many frames on both sides."""
 
 
 class Motion(Check):
@@ -29,7 +34,7 @@ class Motion(Check):
 
 
 class Mask(Check):
-    """The dynamic masks agree with the flow, and with the evidence from which they were made."""
+    """The dynamic masks are steady, and agree with the evidence from which they were made."""
 
     complaint: ClassVar[str] = "the dynamic masks are doubtful"
     doubts: ClassVar = MASKS
@@ -37,8 +42,10 @@ class Mask(Check):
     motion_mask_stability: Thresholds | None = Thresholds(flag_below=0.6)
     """The IoU of the dynamic masks and the evidence of motion at single pixels. The annotator of the masks measures it."""
     mask_flicker: Thresholds | None = Thresholds(flag_above=0.08, fail_above=0.12)
-    """1 - IoU of each mask and the next one, warped back by the flow. Masks that lose parts of an object, or that mark errors of
-    the flow, do not follow the pixels."""
+    """1 - IoU of each mask and the next one, warped back by the flow. It is not measured for estimated depth: such clips have
+    estimated flow, which loses a fast limb sooner than a mask does."""
+    mask_lost: Thresholds | None = Thresholds(fail_above=0.3)
+    """Takes its place there: the share of the dynamic area that the worst frame lacks, compared with frames before and after it."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
@@ -47,12 +54,22 @@ class Mask(Check):
         motion, cycle = view.clip.motion, view.cycle.get(1)
         if motion is None or cycle is None or not len(cycle.forward) or motion.dynamic.mean() < MIN_MASK:
             return {}
+        if view.is_depth_estimated:
+            lost = _lost_shares(motion.dynamic.mean(axis=(1, 2)))
+            return worst_steps("mask_lost", np.maximum(lost[:-1], lost[1:]))
         now = view.grid(motion.dynamic[:-1])
         pixels, weights = view.around(torch.arange(1, view.num_frames), view.uv + cycle.forward)
         then = (weights * torch.from_numpy(motion.dynamic[pixels])).sum(0) > 0.5
         judged = cycle.agrees | (now & cycle.error_px.isfinite())  # not the background that an object is about to cover
         union = int(((now | then) & judged).sum())
         return {"mask_flicker": int(((now ^ then) & judged).sum()) / union} if union else {}
+
+
+def _lost_shares(areas: np.ndarray) -> np.ndarray:
+    """The share of its mask that each frame lacks, from the masks' shares of the frames. Objects may start and stop to move."""
+    nearby = np.lib.stride_tricks.sliding_window_view(np.pad(areas, GAP_FRAMES), GAP_FRAMES + 1).max(axis=1)
+    expected = np.minimum(nearby[:-GAP_FRAMES], nearby[GAP_FRAMES:])
+    return (expected - areas) / (expected + MIN_MASK / 4)  # a few pixels are no object
 
 
 def _strength(view: "View") -> float | None:

@@ -2,7 +2,8 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import GEOMETRY, Check, Thresholds
+from curate.check import FAST_PX, GEOMETRY, Thresholds
+from curate.upgrade import FormerRigidFlow
 from curate.verdicts.stretches import worst_steps
 
 if TYPE_CHECKING:
@@ -15,8 +16,11 @@ OFF_PX = 4.0
 """A larger error, at 720 wide, is not the flow's own between textured pixels."""
 
 
-class RigidFlow(Check):
-    """|F - F_rigid(D, K, T)| of static pixels with consistent forward and backward flow, in px at 720 wide."""
+class RigidFlow(FormerRigidFlow):
+    """|F - F_rigid(D, K, T)| of static pixels with consistent forward and backward flow, in px at 720 wide.
+
+    With estimated depth, the error of flow that is n > 1 times as fast as 20 px a frame is divided by n.
+    """
 
     complaint: ClassVar[str] = "depth and cameras do not explain the flow of static pixels"
     doubts: ClassVar = GEOMETRY
@@ -31,8 +35,6 @@ class RigidFlow(Check):
     is_confidence: ClassVar[bool] = True
     rigid_flow_px: Thresholds | None = Thresholds(flag_above=1.0, fail_above=2.0)
     """Median, from frame to frame."""
-    rigid_flow_p90_px: Thresholds | None = Thresholds(flag_above=10.0)
-    """90th percentile."""
     rigid_flow_worst_px: Thresholds | None = Thresholds(flag_above=2.0, fail_above=3.2)
     """Median of the worst pair of frames."""
     rigid_key_px: Thresholds | None = Thresholds(flag_above=1.8, fail_above=2.2)
@@ -43,30 +45,26 @@ class RigidFlow(Check):
     """Share of the frame in the middle of 3 x 3 grid points (a twentieth of its side) that are all such outliers: dynamic objects
     that the mask missed. Estimated flow errs in ribbons along silhouettes, which make no patch."""
     estimated_key_px: Thresholds | None = Thresholds(flag_above=2.2, fail_above=4.0)
-    """Takes the place of `rigid_key_px` for estimated depth. In fast or blurred footage, most of it is the flow's own error."""
-    estimated_outliers: Thresholds | None = Thresholds(flag_above=0.3, fail_above=0.5)
-    """Takes the place of `rigid_outliers` for estimated depth. That is inexact in places, where its confidence is low."""
-    estimated_patches: Thresholds | None = Thresholds(flag_above=0.05, fail_above=0.1)
-    """Takes the place of `rigid_patches` for estimated depth."""
+    """Takes the place of the last three for estimated depth, whose outliers are mostly the flow's own."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
-        from curate.label_grid import frame_medians, median, quantile
+        from curate.label_grid import frame_medians, median
 
         error, usable = residual(view, 1)
         scores = {
             "rigid_flow_px": median(error[usable]),
-            "rigid_flow_p90_px": quantile(error[usable], 0.9),
             **worst_steps("rigid_flow_worst_px", frame_medians(error, usable)),
         }
         error, usable = residual(view, 4)
+        if view.is_depth_estimated:
+            return scores | {"estimated_key_px": median(error[usable])}
         if usable.any():
             length = view.to_reference * view.cycle[4].forward.norm(dim=-1)
             outliers = usable & (error > (0.05 * length).clamp(min=OFF_PX))
-            kind = "estimated" if view.is_depth_estimated else "rigid"
-            scores[f"{kind}_key_px"] = median(error[usable])
-            scores[f"{kind}_outliers"] = float(outliers[usable].double().mean())
-            scores[f"{kind}_patches"] = float(_patches(outliers.unflatten(1, view.grid_shape)).double().mean())
+            scores["rigid_key_px"] = median(error[usable])
+            scores["rigid_outliers"] = float(outliers[usable].double().mean())
+            scores["rigid_patches"] = float(_patches(outliers.unflatten(1, view.grid_shape)).double().mean())
         return scores
 
 
@@ -81,6 +79,8 @@ def residual(view: "View", stride: int) -> "tuple[Tensor, Tensor]":
     if landing is None or cycle is None:
         return torch.zeros(0), torch.zeros(0, dtype=torch.bool)
     error = view.to_reference * (landing.uv - view.uv - cycle.forward).norm(dim=-1)
+    if view.is_depth_estimated:
+        error /= (view.to_reference * cycle.forward.norm(dim=-1) / stride / FAST_PX).clamp(min=1)
     return error, landing.usable & cycle.agrees
 
 

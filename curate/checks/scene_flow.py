@@ -2,15 +2,10 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import SCENE_FLOW, Check, Thresholds
+from curate.check import FAST_PX, SCENE_FLOW, Check, Thresholds
 
 if TYPE_CHECKING:
     from curate.label_grid import View
-
-
-FAST_PX = 20.0
-"""Per frame at 720 wide. Errors of faster motion are judged relative to it: in pixels, scene flow that is 5 % off was rejected
-where objects are fast. Chosen on `mujoco:100-111`: with 20, an error of 5 % stays below 1.2 px and one of 100 % above 3.7."""
 
 
 class SceneFlow(Check):

@@ -137,7 +137,7 @@ def holes(clip: AnnotatedClip) -> AnnotatedClip:
         ("depth_edges", grown_edges),
         ("rigid_flow", missed_objects),
         ("scale_drift", lambda clip: scaled_depth(clip, np.linspace(1, 1.8, 17))),
-        ("sampson", inverted_poses),
+        ("rigid_flow", inverted_poses),
         ("rigid_flow", jittered_poses),
         ("rigid_flow", one_rotated_camera),
         ("camera_path", lambda clip: one_rotated_camera(clip, 0.5)),
@@ -148,6 +148,7 @@ def holes(clip: AnnotatedClip) -> AnnotatedClip:
         ("degenerate", lambda clip: with_cameras(clip, degenerate="focal_weak,poor_fit")),
         ("degenerate", lambda clip: with_cameras(clip, degenerate="depth_ambiguous")),
         ("mask", flickering_masks),
+        ("mask", lambda clip: estimated(flickering_masks(clip))),
         ("rigid_flow", lambda clip: estimated(longer_focal(clip))),
     ],
 )
@@ -210,6 +211,30 @@ def test_estimated_depth_may_miss_noisy_flow_by_more() -> None:
     assert [judge(measure.scores(one))["rigid_flow"][0] for one in (clip, estimated(clip))] == ["fail", "flag"]
 
 
+def test_estimated_masks_may_follow_what_flow_loses() -> None:
+    """The flow of the object is that of the background, as it is for a fast limb."""
+    clip = true("static")
+    flow = replace(clip.flow, forward=np.zeros_like(clip.flow.forward), backward=np.zeros_like(clip.flow.backward))
+    fast = np.stack([np.roll(clip.motion.dynamic[0], 6 * t, axis=1) for t in range(len(clip.rgb))])
+    clip = clip.with_(flow=flow, motion=replace(clip.motion, dynamic=fast))
+    assert judge(measure.scores(clip))["mask"][0] == "fail"
+    assert "mask" not in judge(measure.scores(estimated(clip)))
+
+
+def test_a_mask_is_lost_only_if_it_comes_back() -> None:
+    clip = estimated(true("orbit"))
+    stops, gap = (clip.motion.dynamic.copy() for _ in range(2))
+    stops[11:], gap[11:13] = False, False
+    stopped, lost = (measure.scores(clip.with_(motion=replace(clip.motion, dynamic=one))) for one in (stops, gap))
+    assert max(stopped["mask_lost"], lost["mask_lost@0"]) < 0.1 < 0.8 < lost["mask_lost@1"]
+
+
+def test_scores_that_are_no_longer_measured_still_judge_older_clips() -> None:
+    stored = {"sampson_px": 2.0, "estimated_patches": 0.2}
+    assert not stored.keys() & measure.scores(estimated(true("orbit"))).keys()
+    assert {name: found[0] for name, found in judge(stored).items()} == {"sampson": "fail", "rigid_flow": "fail"}
+
+
 def test_overlays_are_not_judged() -> None:
     """A banner over the lower half has no depth, and its flow is noise."""
     clip = true("orbit")
@@ -259,6 +284,7 @@ def test_partly_filled_clips_have_fewer_scores() -> None:
     bare = AnnotatedClip(id="bare", rgb=whole.rgb, fps=8.0, source="x", frames=whole.frames)
     assert measure.scores(bare) == {}
     assert set(measure.scores(bare.with_(flow=whole.flow))) == {
+        "flow_px",
         "fb_ok",
         "fb_ok_worst",
         "fb_ok_worst@0",
@@ -315,7 +341,7 @@ def test_judge_takes_the_worst_and_tells_why() -> None:
     off = dict.fromkeys(("rigid_flow_worst_px", "rigid_key_px", "rigid_outliers", "rigid_patches"))
     off |= dict.fromkeys(("estimated_key_px", "estimated_outliers", "estimated_patches"))
     check = Checks().rigid_flow.changed(rigid_flow_px=Thresholds(flag_above=1, fail_above=2), **off)
-    assert list(thresholds_of(check)) == ["rigid_flow_px", "rigid_flow_p90_px"]
+    assert list(thresholds_of(check)) == ["rigid_flow_p90_px", "rigid_flow_px"]
     checks = Checks().model_copy(update={"rigid_flow": check})
     assert judge({}, checks) == {}
     assert judge({"rigid_flow_px": 2.0}, checks)["rigid_flow"][0] == "flag"

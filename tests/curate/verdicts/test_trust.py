@@ -35,6 +35,7 @@ def curated(out: str, *options: str) -> dict[str, dict[str, Any]]:
         ({"score_is_without_parallax": 1.0}, ("video", "flow", "cameras", "dynamic"), 0.5),
         ({"score_sf_reproj_px": 9.0}, LABELS[:-1], 0.5),
         ({"score_fb_ok": 0.1}, ("video",), 0.5),
+        ({"score_depth_held_out": 0.2}, ("video", "flow", "cameras", "dynamic"), 0.5),
         ({"score_scale_drift": 1.0, "num_frames": 5}, ("video", "flow", "cameras", "dynamic"), 0),
         ({"score_luminance": 1.0}, (), 0),
         ({"status": "failed"}, (), 0),
@@ -80,6 +81,16 @@ def test_the_best_clips_and_hours(tmp_path: Path) -> None:
         clips = curated(out, option)
         assert {name for name, clip in clips.items() if clip["keep"] or clip["partial_weight"]} == best
         assert clips["flagged"]["reasons"][0].startswith("best: not among the best ")
+
+
+@pytest.mark.parametrize("motion", ["score_flow_px", "score_motion"])
+def test_an_error_counts_less_where_more_moves(motion: str, tmp_path: Path) -> None:
+    still, fast = (
+        row("still", score_rigid_flow_px=0.3, **{motion: 1.0}),
+        row("fast", score_rigid_flow_px=0.6, **{motion: 40.0}),
+    )
+    clips = curated(write(tmp_path, [still, fast]), "best.clips=1")
+    assert (clips["still"]["keep"], clips["fast"]["keep"]) == (False, True)
 
 
 def test_the_main_reason_comes_first(tmp_path: Path) -> None:
