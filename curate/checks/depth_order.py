@@ -34,7 +34,7 @@ class HeldOut(Check):
     doubts: ClassVar = DEPTH
     is_confidence: ClassVar[bool] = True
     depth_held_out: Thresholds | None = Thresholds(fail_above=0.11)
-    """The mean relative error of static depth that the cameras carry into a frame that it was not made from: an estimate of AbsRel."""
+    """An estimate of AbsRel: the mean relative error of static depth, carried into a frame that it was not made from."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

@@ -1,8 +1,8 @@
 """One score from 0 to 1 for each clip, by which clips are ranked. It follows from the stored scores and the recipe's thresholds.
 
-Every score of a label error is divided by the threshold at which it rejects, and counts relative to the clip's motion. The quality is
-1 / (1 + e), where e is the root of the sum of squares of each check's largest such ratio. A flag and a failure then lower it by a
-fixed factor.
+Every score of a label error is divided by the threshold at which it rejects, and counts relative to the clip's motion. The quality
+is 1 / (1 + e), where e is the root of the sum of squares of each check's largest such ratio. A flag and a failure then lower it by
+a fixed factor.
 """
 
 import numpy as np
@@ -22,7 +22,7 @@ UNMEASURED = 0.5
 USUAL_FLOW_PX, MIN_FLOW_PX = 8.0, 0.5
 """Per frame at 720 wide: the motion at which errors count as they are, and the motion below which they count no higher."""
 MOTION_POWER = 0.5
-"""The errors of right labels grow about as this power of the flow."""
+"""Errors are divided by this power of the flow. With it, the quality of right filmed clips does not depend on their flow."""
 COLUMNS = (f"{SCORE}flow_px", f"{SCORE}motion")
 """The columns of an index that the quality reads beside those of the checks."""
 
@@ -49,7 +49,7 @@ def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
     from_screening = rules.column(table, "motion") * (720 / 640) / (0.5 * table["fps"].to_numpy())
     flow_px = rules.column(table, "flow_px")
     flow_px = np.nan_to_num(np.where(np.isnan(flow_px), from_screening, flow_px), nan=USUAL_FLOW_PX)
-    return (flow_px.clip(min=MIN_FLOW_PX) / USUAL_FLOW_PX) ** MOTION_POWER
+    return ((flow_px.clip(min=MIN_FLOW_PX) / USUAL_FLOW_PX) ** MOTION_POWER).astype(np.float32)
 
 
 def _ratios(table: pa.Table, check: Check) -> list[Float32[np.ndarray, " N"]]:
