@@ -17,7 +17,7 @@ from tests.support.browser import Browser
 
 FRAME = """(async (t) => {{
   const {{ video, clip }} = stages[0], shown = new Promise((done) => video.requestVideoFrameCallback(done));
-  Object.assign(view, {{ touched: true, zoom: 0.85, yaw: INITIAL.yaw + 0.35 * Math.sin(2 * Math.PI * t / frames) }});
+  Object.assign(view, {{ touched: true, yaw: INITIAL.yaw + 0.2 * Math.sin(2 * Math.PI * t / frames) }});
   seek(t);
   await shown;
   stages[0].fresh = true;
@@ -30,13 +30,12 @@ FRAME = """(async (t) => {{
 def main(page: str, to: str) -> None:
     """Write the animation, 880 pixels wide."""
     images = []
-    with tempfile.TemporaryDirectory() as profile, Browser(Path(profile), width=1200, height=780) as browser:
+    with tempfile.TemporaryDirectory() as profile, Browser(Path(profile), width=880, height=580) as browser:
         browser.open(f"{Path(page).resolve().as_uri()}#1")
         frames, fps = json.loads(browser.run("JSON.stringify([frames, CLIPS[0].fps])"))
         for t in range(frames):
             box = browser.run(FRAME.format(t=t))
-            image = Image.open(io.BytesIO(browser.screenshot())).convert("RGB").crop([round(side) for side in box])
-            images.append(image.resize((880, round(880 * image.height / image.width)), Image.Resampling.LANCZOS))
+            images.append(Image.open(io.BytesIO(browser.screenshot())).convert("RGB").crop([round(x) for x in box]))
     first, *rest = images
     first.save(to, save_all=True, append_images=rest, duration=round(1000 / fps), loop=0, quality=55, method=4)
     print(f"{to}: {Path(to).stat().st_size / 1e6:.2f} MB")
