@@ -115,9 +115,8 @@ def _clip_of_array(rgb: np.ndarray, fps: float) -> AnnotatedClip:
 def _clips_of_video(uri: str, fps: float | None, recipe: "AnnotateRecipe") -> Iterator[AnnotatedClip]:
     from annotate.ingest import cut
 
-    probed = video.probe(
-        files.absolute(uri), decoder=recipe.cut.decoder, folder_fps=float(fps or recipe.cut.folder_fps)
-    )
+    uri = files.absolute(uri)  # also without a signature, which messages must not show
+    probed = video.probe(uri, decoder=recipe.cut.decoder, folder_fps=float(fps or recipe.cut.folder_fps))
     spans = cut.screen_and_cut(probed, recipe.cut, recipe.screen)
     screened = [f"frames {span.frames[0]} to {span.frames[-1]}: {span.reason}" for span in spans if span.reason]
     if len(screened) == len(spans):

@@ -98,7 +98,7 @@ def _ask_server(uri: str) -> str:
     """Asks for one byte, because an address that is signed for GET refuses HEAD. It asks once, so a busy server stalls nothing."""
     from shared.files import web  # imported late: few commands need an HTTP client
 
-    with web._request(addresses.signed(uri), "bytes=0-0") as response:
+    with web.request(addresses.signed(uri), "bytes=0-0") as response:
         headers = response.headers
     total = headers.get("Content-Range", "").rpartition("/")[2] or headers.get("Content-Length", "unknown")
     if etag := headers.get("ETag"):

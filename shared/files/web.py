@@ -37,7 +37,7 @@ class File:
 
     def __init__(self, address: str) -> None:
         self._address, self._copy = address, None
-        with _request(address, "bytes=0-0") as response:
+        with request(address, "bytes=0-0") as response:
             self._target = response.url
             """Where redirects led. Ranges are asked for there, because a hub counts the requests for the first address."""
             if response.status == 206 and (total := re.search(r"/(\d+)$", response.headers.get("Content-Range", ""))):
@@ -46,7 +46,7 @@ class File:
             if response.status == 200:
                 self._download(response)
                 return
-        with _request(address, None) as response:  # it is empty, or the server does not know its size
+        with request(address, None) as response:  # it is empty, or the server does not know its size
             self._download(response)
 
     def size(self) -> int:
@@ -65,7 +65,7 @@ class File:
         return data + self.read_at(length - len(data), offset + len(data)) if 0 < len(data) < length else data
 
     def _read_range(self, address: str, length: int, offset: int) -> bytes:
-        with _request(address, f"bytes={offset}-{offset + length - 1}") as response:
+        with request(address, f"bytes={offset}-{offset + length - 1}") as response:
             stated = response.headers.get("Content-Range", "")
             if response.status != 206 or not re.fullmatch(rf"bytes {offset}-\d+/{self._size}", stated):
                 open_file.cache_clear()
@@ -109,14 +109,14 @@ def _check_pause(host: str) -> None:
 
 
 @contextlib.contextmanager
-def _request(address: str, byte_range: str | None) -> Iterator[http.client.HTTPResponse]:
+def request(address: str, byte_range: str | None) -> Iterator[http.client.HTTPResponse]:
     headers = {"User-Agent": "worldreel"} | ({"Range": byte_range} if byte_range else {})
     host = address.split("/")[2]
     _check_pause(host)
     try:
-        request = urllib.request.Request(quote(address, safe="%/:=&?~#+!$,;'@()*[]"), headers=headers)
+        asked = urllib.request.Request(quote(address, safe="%/:=&?~#+!$,;'@()*[]"), headers=headers)
         try:
-            response = urllib.request.urlopen(request, timeout=_TIMEOUT_SECONDS)
+            response = urllib.request.urlopen(asked, timeout=_TIMEOUT_SECONDS)
         except urllib.error.HTTPError as error:
             if error.code != 416 or not byte_range:  # the range is beyond the end
                 raise
