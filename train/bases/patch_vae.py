@@ -4,14 +4,17 @@ A patch of 8 x 8 pixels of the first frame, or of four later frames together, be
 neighboring vectors lead to 16 channels and back. CogVideoX's decoder works at full resolution, which costs twenty times as much.
 """
 
+from functools import reduce
 from typing import Any
 
+import numpy as np
 import torch
 from diffusers.configuration_utils import ConfigMixin, register_to_config
 from diffusers.models.autoencoders.vae import DecoderOutput, DiagonalGaussianDistribution
 from diffusers.models.modeling_outputs import AutoencoderKLOutput
 from diffusers.models.modeling_utils import ModelMixin
 from jaxtyping import Float
+from scipy.fft import dct
 from torch import Tensor, nn
 from torch.nn import functional as F
 
@@ -19,6 +22,8 @@ SIDE, GROUP = 8, 4
 """Side of a patch in pixels, and its frames."""
 LOG_VARIANCE = -4.6
 """The noise of every latent is a tenth of its deviation, so that the decoder learns to tolerate small errors in latents."""
+LUMA_SPREAD, CHROMA_SPREAD, FALLOFF = 0.35, 0.25, 6.0
+"""The usual standard deviations of a patch's mean brightness and color. At frequency f they are 1 + `FALLOFF` f times smaller."""
 
 
 class PatchVAE(ModelMixin, ConfigMixin):
@@ -43,6 +48,26 @@ class PatchVAE(ModelMixin, ConfigMixin):
         self.decoder = nn.Sequential(*(Residual(width, frames=3) for _ in range(decoder_blocks)))
         self.first_out, self.later_out = nn.Linear(width, pixels), nn.Linear(width, GROUP * pixels)
 
+    @torch.no_grad()
+    def start_as_dct(self) -> None:
+        """Sets the weights of a new VAE so that its latents are the strongest cosine coefficients of each patch, as in JPEG.
+
+        From random weights, a VAE stays worse than a linear code for thousands of steps.
+        """
+        channels, width = self.to_latent.weight.shape[:2]
+        for into, out, frames in (self.first_in, self.first_out, 1), (self.later_in, self.later_out, GROUP):
+            basis, spread = (part[:width] for part in _cosines(frames))
+            spread = spread.clamp_min(spread[channels])[:, None]  # weak coefficients are not amplified
+            into.weight.copy_(basis / spread)
+            out.weight.copy_((basis * spread).T)
+        self.unit = BatchRenorm(channels, affine=False, momentum=0.05)
+        self.to_latent.weight[..., 0, 0, 0] = torch.eye(channels, width)
+        self.from_latent.weight.mul_(0.1)  # small, so that the other features of the decoder start to learn
+        self.from_latent.weight[:channels, :, 1, 1, 1] = torch.eye(channels)
+        for name, bias in self.named_parameters():
+            if name.endswith("bias"):
+                bias.zero_()
+
     def encode(self, video: Float[Tensor, "B 3 T H W"]) -> AutoencoderKLOutput:
         """T is 4 N + 1. Each latent frame depends only on its own frames."""
         first, later = self.first_in(_patches(video[:, :, :1], 1)), self.later_in(_patches(video[:, :, 1:], GROUP))
@@ -59,6 +84,26 @@ class PatchVAE(ModelMixin, ConfigMixin):
         return DecoderOutput(sample=torch.cat((first, later), dim=2))
 
 
+class BatchRenorm(nn.BatchNorm3d):
+    """Batch renormalization (Ioffe, 2017): training normalizes by the running statistics too, with the gradient of the batch's.
+
+    The statistics of a few videos would shift every latent by the colors of the others, which the decoder cannot undo.
+    """
+
+    def forward(self, input: Float[Tensor, "B C F h w"]) -> Float[Tensor, "B C F h w"]:
+        if not self.training:
+            return super().forward(input)
+        running_mean, running_var, count = map(self.get_buffer, ("running_mean", "running_var", "num_batches_tracked"))
+        x = input.movedim(1, -1)
+        var, mean = torch.var_mean(x.flatten(0, -2), dim=0, correction=0)
+        with torch.no_grad():
+            share = (1 / count.add_(1)).clamp_min(self.momentum or 0).to(mean)
+            running_var.lerp_(var + (1 - share) * (mean - running_mean).square(), share)
+            running_mean.lerp_(mean, share)
+        std, running_std = (var + self.eps).sqrt(), (running_var + self.eps).sqrt()
+        return (((x - mean) / std * std.detach() + mean.detach() - running_mean) / running_std).movedim(-1, 1)
+
+
 class Residual(nn.Module):
     """Two convolutions with a residual connection, over `frames` latent frames. It starts as the identity."""
 
@@ -70,6 +115,19 @@ class Residual(nn.Module):
 
     def forward(self, x: Float[Tensor, "B D F h w"]) -> Float[Tensor, "B D F h w"]:
         return x + self.conv2(F.gelu(self.conv1(F.gelu(x))))
+
+
+def _cosines(frames: int) -> tuple[Float[Tensor, "P P"], Float[Tensor, " P"]]:
+    """The orthonormal cosine basis of a patch, and the usual standard deviation of each coefficient; the strongest first."""
+    sides = 3, frames, SIDE, SIDE
+    basis = reduce(
+        torch.kron, (torch.tensor(dct(np.eye(side), axis=0, norm="ortho")).float().contiguous() for side in sides)
+    )
+    frequencies = torch.cartesian_prod(*(torch.arange(float(side)) for side in sides))
+    by_color = torch.where(frequencies[:, 0] > 0, CHROMA_SPREAD, LUMA_SPREAD)
+    spread = by_color * len(basis) ** 0.5 / (1 + FALLOFF * frequencies[:, 1:].norm(dim=1))
+    order = spread.argsort(descending=True, stable=True)
+    return basis[order], spread[order]
 
 
 def _patches(video: Float[Tensor, "B 3 T H W"], frames: int) -> Float[Tensor, "B F h w P"]:

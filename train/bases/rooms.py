@@ -22,6 +22,8 @@ from train.data.sample import sent
 from train.models import diffusion, latents
 
 ROOMS = "rooms"
+DCT = "dct"
+"""The value of `model.vae` for a new VAE that starts as a cosine transform."""
 WORDS = (
     "a an red orange yellow green blue purple pink white ball box rolls bounces slides to the left right closer away camera pans "
     "orbits moves forward back stands still"
@@ -54,7 +56,9 @@ class Rooms(CogVideoX):
     def networks(self, folder: str | Path, config: ModelConfig) -> tuple[Any, Any]:
         if folder != ROOMS:
             return super().networks(folder, config)
-        vae = pretrained(PatchVAE, config.vae, "vae", torch.float32) if config.vae else PatchVAE()
+        vae = PatchVAE() if config.vae in ("", DCT) else pretrained(PatchVAE, config.vae, "vae", torch.float32)
+        if config.vae == DCT:
+            vae.start_as_dct()
         return vae, new_transformer(RoomsTransformer, config, SHAPE)
 
     def text(self, folder: str | Path, config: TextConfig) -> latents.T5:

@@ -151,7 +151,8 @@ class ModelConfig(Config):
     """The base model: a folder or a name on the Hugging Face hub, in the diffusers layout, such as THUDM/CogVideoX-5b-I2V. `tiny`,
     `small`, `medium` and `rooms` need no download, because they start from random weights."""
     vae: str = ""
-    """For the base model `rooms`: the folder of a model with a trained video VAE. If it is empty, the VAE has random weights."""
+    """The video VAE of the base model `rooms`: the folder of a model with a trained one, or `dct` for a new one that starts as a
+    cosine transform. If it is empty, the VAE has random weights, from which it learns far more slowly."""
     geometry_latent: bool = True
     """Denoise a latent of depth and flow together with the RGB latent."""
     geometry_rows: Literal["zero", "copy"] = "zero"

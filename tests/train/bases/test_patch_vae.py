@@ -1,0 +1,40 @@
+"""The small VAE of rooms can start as a cosine transform."""
+
+import torch
+
+from annotate.datasets.synthetic import rooms
+from train.bases.patch_vae import BatchRenorm, PatchVAE
+from train.config import ModelConfig
+from train.config.recipes import ROOMS_TEXT
+from train.data.sample import unit
+from train.models import latents, parts
+
+DCT = ModelConfig(base="rooms", vae="dct", text=ROOMS_TEXT)
+
+
+def test_a_vae_that_starts_as_dct_reconstructs_before_any_training(tmp_path):
+    video, vae = unit(torch.from_numpy(rooms.clip(0).rgb))[None], parts.build(DCT).vae
+    vae.save_pretrained(tmp_path)
+
+    def error(one: PatchVAE) -> torch.Tensor:
+        return (latents.decode(one, latents.encode(one, video).mean) - video).square().mean()
+
+    assert error(vae) < 0.2 * error(PatchVAE().eval())
+    assert error(PatchVAE.from_pretrained(tmp_path)) == error(vae)
+
+
+def test_ranks_without_weights_can_build_it():
+    with torch.device("meta"):
+        vae = PatchVAE()
+        vae.start_as_dct()
+    assert all(value.is_meta for value in vae.state_dict().values())
+
+
+def test_a_latent_in_training_hardly_depends_on_the_other_videos_of_its_batch():
+    norm, generator = BatchRenorm(2, affine=False, momentum=0.05), torch.Generator().manual_seed(0)
+    for _ in range(30):
+        norm(3 + 2 * torch.randn(4, 2, 3, 8, 8, generator=generator))
+    bright = 5 + torch.randn(4, 2, 3, 8, 8, generator=generator)
+    in_training = norm(bright)
+    assert 0.8 < in_training.mean() < 1.1  # the statistics of this batch would give 0
+    torch.testing.assert_close(in_training, norm.eval()(bright))
