@@ -42,10 +42,11 @@ class Mask(Check):
     motion_mask_stability: Thresholds | None = Thresholds(flag_below=0.6)
     """The IoU of the dynamic masks and the evidence of motion at single pixels. The annotator of the masks measures it."""
     mask_flicker: Thresholds | None = Thresholds(flag_above=0.08, fail_above=0.12)
-    """1 - IoU of each mask and the next one, warped back by the flow. It is not measured for estimated depth: such clips have
-    estimated flow, which loses a fast limb sooner than a mask does."""
-    mask_lost: Thresholds | None = Thresholds(fail_above=0.3)
-    """Takes its place there: the share of the dynamic area that the worst frame lacks, compared with frames before and after it."""
+    """1 - IoU of each mask and the next one, warped back by the flow. Masks that lose parts of an object, or that mark errors of
+    the flow, do not follow the pixels."""
+    mask_lost: Thresholds | None = Thresholds(fail_above=0.33)
+    """Takes its place for estimated instances, which follow a fast limb better than flow does: the share of the dynamic area that
+    the worst frame lacks, compared with frames before and after it."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
@@ -54,7 +55,7 @@ class Mask(Check):
         motion, cycle = view.clip.motion, view.cycle.get(1)
         if motion is None or cycle is None or not len(cycle.forward) or motion.dynamic.mean() < MIN_MASK:
             return {}
-        if view.is_depth_estimated:
+        if view.is_depth_estimated and motion.instances is not None:
             lost = _lost_shares(motion.dynamic.mean(axis=(1, 2)))
             return worst_steps("mask_lost", np.maximum(lost[:-1], lost[1:]))
         now = view.grid(motion.dynamic[:-1])

@@ -21,7 +21,7 @@ UNMEASURED = 0.5
 """The ratio of a check that a clip has no score of: what is unknown must not rank first."""
 USUAL_FLOW_PX, MIN_FLOW_PX = 8.0, 0.5
 """Per frame at 720 wide: the motion at which errors count as they are, and the motion below which they count no higher."""
-MOTION_POWER = 0.5
+MOTION_POWER = 0.75
 """Errors are divided by this power of the flow. With it, the quality of right filmed clips does not depend on their flow."""
 COLUMNS = (f"{SCORE}flow_px", f"{SCORE}motion")
 """The columns of an index that the quality reads beside those of the checks."""

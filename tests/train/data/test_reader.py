@@ -229,7 +229,7 @@ def test_what_is_kept_is_the_same_and_read_once(root, monkeypatch):
     keeping = HERE.model_copy(update={"keep": True})
     assert_same(everything(reader.batches(samples(root, stream, config=keeping, last=9))), plain)
     assert len(reads) == len(set(reads)) == stream.num_clips
-    with pytest.raises(InputError, match="set workers=0"):
+    with pytest.raises(ValueError, match="set workers=0"):
         Reading(keep=True, workers=1)
 
 
