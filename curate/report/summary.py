@@ -93,9 +93,8 @@ class Summary:
             table["annotated"].to_numpy() & ~table["keep"].to_numpy()
         )
         self.with_kept_frames += int(np.count_nonzero(kept_lengths(dropped)))
-        _add_counts(
-            self.main_reasons, pc.list_element(pc.split_pattern(pc.list_element(dropped["reasons"], 0), ":"), 0)
-        )  # pyright: ignore
+        first_reasons = pc.list_element(dropped["reasons"], 0)  # pyright: ignore[reportAttributeAccessIssue]
+        self.main_reasons.update(reason.partition(":")[0] for reason in first_reasons.to_pylist())
         for fps, frames in zip(kept["fps"].to_pylist(), kept["num_frames"].to_pylist()):
             self.kept_frames[fps] += frames
         self.kept_captions += len(kept) - kept["caption"].fill_null("").to_pylist().count("")

@@ -150,7 +150,7 @@ def judge_scores(table: pa.Table, checks: Config, rows: Rows, keep: Outcome = "f
     for name, check in checks:
         for score, thresholds in thresholds_of(check).items():
             values = column(table, score)[rows]
-            losing = [(side, bound) for outcome, side, bound in thresholds.bounds() if outcome != keep]
+            losing = [bound[1:] for bound in thresholds.bounds() if bound[0] != keep]
             for outcome, side, bound, beyond in thresholds.decisions(values):
                 reasons = [_reason(name, score, side, bound, value) for value in values[beyond].tolist()]
                 gate, doubts = f"{name}.{score}", doubted_labels(check, score)

@@ -96,7 +96,7 @@ def report(cases: Sequence[Case]) -> str:
     recordings = np.array([case.recording for case in cases])
     for recording in np.unique(recordings):
         recipe = load(CurateRecipe, {}, choose_thresholds([case for case in cases if case.recording != recording]))
-        own = np.flatnonzero(recordings == recording)
+        own = np.flatnonzero(recordings == recording).tolist()
         trusted[own], qualities[own] = judge([cases[row] for row in own], recipe)
     rows.append(("each recording left out", *figures(cases, trusted, qualities)))
     heading = f"{len(cases)} clips of {len(set(recordings))} recordings, {sum(case.is_right for case in cases)} right"
