@@ -40,7 +40,7 @@ def serve(load, annotate):
             kind = _kind(error, type(error).__name__)
             say(event="error", id=request["id"], kind=kind, msg=str(error), trace=traceback.format_exc())
         else:
-            if (torch := sys.modules.get("torch")) and torch.cuda.is_initialized():
+            if torch := sys.modules.get("torch"):
                 torch.cuda.empty_cache()  # the next stage needs the memory, and runs in another process
             say(event="done", id=request["id"], wall_s=time.monotonic() - began)
 

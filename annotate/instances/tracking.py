@@ -32,6 +32,8 @@ MATCH_IOU, EXTEND_IOU = 0.2, 0.5
 """The overlap with a carried mask at which a mask that was found by itself is the same instance, and one that was asked for."""
 SAME_COLORS = 0.7
 """The Bhattacharyya coefficient of color histograms, less the distance in frame widths, at which a lost instance is back."""
+STEADY_FRAMES = 2
+"""The keyframes that are at most so many frames before and after one vote on its masks."""
 COLOR_NOISE = 8.0
 """Gray levels by which a pixel may differ from its origin in a keyframe."""
 
@@ -105,7 +107,7 @@ class Tracker:
         if not tracks:
             return ids
         for t in self.keyframes:
-            ids[t] = _strongest({k: one.logits[t] for k, one in enumerate(tracks, 1) if t in one.logits}, size)
+            ids[t] = _strongest(self._steady(tracks, t), size)
         for t, sides in warping.from_both_sides(self._flow, self.keyframes, self.size):
             weights = [share * self._agreement(t, key, at) for key, share, at, _ in sides]
             early, blended = weights[0] / (weights[0] + weights[1]), dict[int, Logits]()
@@ -115,6 +117,23 @@ class Tracker:
                     blended[k] = logits[1] + early * (logits[0] - logits[1])
             ids[t] = _strongest(blended, size)
         return ids
+
+    def _steady(self, tracks: Sequence[Track], t: int) -> dict[int, Logits]:
+        """The masks of a keyframe by ID. Dense keyframes outvote a part that is lost, and an instance that flickers."""
+        origins = {t: warping.pixel_grid(self.size)}
+        for other in self.keyframes:
+            if 0 < abs(other - t) <= STEADY_FRAMES:
+                *_, (_, at, _) = warping.origins(self._flow, other, t)
+                origins[other] = warping.enlarged(at, self.size)
+        if len(origins) < 3:
+            return {k: one.logits[t] for k, one in enumerate(tracks, 1) if t in one.logits}
+        steady, majority = {}, len(origins) // 2 + 1
+        for k, one in enumerate(tracks, 1):
+            if len(seen := [key for key in origins if key in one.logits]) >= majority:
+                votes = sum((read(one.logits[key], *origins[key]) > 0).view(np.uint8) for key in seen)
+                own = one.logits.get(t, np.float32(-CLEAR))
+                steady[k] = np.where(votes >= majority, np.maximum(own, 1), own)
+        return steady
 
     def _agreement(self, t: int, key: int, at: warping.Coordinates) -> Float32[np.ndarray, "h w"]:
         """0 to 1: how much the pixels of frame t look like their origins in a keyframe."""

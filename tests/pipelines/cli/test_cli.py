@@ -47,7 +47,7 @@ def test_the_whole_pipeline(trained, tmp_path):
     assert np.isfinite(made.pointmap()).all()
     judged = worldreel("evaluate", "model", tmp_path / "made" / "shards")
     assert made.id in judged
-    assert "|dynamic|object dynamic|" in judged
+    assert "| dynamic | object dynamic |" in judged
 
 
 def test_bad_files_are_rows_with_a_reason(annotated):
