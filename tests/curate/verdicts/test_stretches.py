@@ -16,6 +16,7 @@ from curate import select
 from curate.verdicts import stretches
 from curate.verdicts.explain import explain
 from pipelines.curate.kept import ClipFilter, read_kept
+from pipelines.export.run import export_all
 from shared import shards
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
@@ -125,3 +126,12 @@ def test_exports_are_given_the_kept_frames(out: str, truth: AnnotatedClip) -> No
     (chosen,) = ClipFilter(kept=True, stretches=True).rows(out, Counter())
     assert (chosen["first_frame"], chosen["num_frames"]) == (truth.frames[8], 17)
     assert read_kept(shards.folder_of(out), chosen).frames.tolist() == truth.frames[8:].tolist()
+
+
+def test_an_export_has_the_kept_frames_and_says_so(
+    out: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    export_all(out, str(tmp_path / "to"), "realestate10k", kept=True, size="stored", workers=1)
+    (poses,) = (tmp_path / "to").rglob("*.txt")
+    assert len(poses.read_text().splitlines()) == 1 + 17
+    assert "only frames 8 to 24 of the source" in capsys.readouterr().err
