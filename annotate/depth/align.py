@@ -8,6 +8,7 @@ import torch
 from jaxtyping import Bool, Float32
 
 from annotate.annotator import FlowModel
+from annotate.cameras import flags
 from annotate.cameras.views import LONG_SIDE_PX
 from annotate.depth import layers, meters, witness
 from annotate.depth.triangulate import Triangulation, triangulate
@@ -41,7 +42,9 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
             found = replace(found, precision=np.zeros_like(found.precision))
         depth, log_unit, more = (_corrected if raw.from_network else _rescaled)(clip, raw, found)
         depth, cameras = _in_one_unit(depth, cameras, log_unit)
-        scores |= more | (witness.compare_order(raw, found, certain(clip, found)) if raw.from_network else {})
+        scores |= more
+        if raw.from_network and flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
+            scores |= witness.compare_order(raw, found, certain(clip, found))
     depth = depth if clip.overlay is None else _masked(depth, clip.overlay)
     aligned = clip.with_(depth=depth, cameras=cameras, scores=scores)
     return meters.check_meters(aligned) if raw.from_network and not has_metric_cameras else aligned

@@ -4,6 +4,7 @@ One JSON object a line. In: {id, image_dir, out, fps}, for flow also pairs. Out:
 fatal. Standard output carries only these lines; what libraries print goes to standard error.
 """
 
+import contextlib
 import json
 import os
 import queue
@@ -40,8 +41,8 @@ def serve(load, annotate):
             kind = _kind(error, type(error).__name__)
             say(event="error", id=request["id"], kind=kind, msg=str(error), trace=traceback.format_exc())
         else:
-            if torch := sys.modules.get("torch"):
-                torch.cuda.empty_cache()  # the next stage needs the memory, and runs in another process
+            with contextlib.suppress(KeyError, AttributeError):  # not every model uses torch
+                sys.modules["torch"].cuda.empty_cache()  # the next stage needs the memory, and runs in another process
             say(event="done", id=request["id"], wall_s=time.monotonic() - began)
 
 

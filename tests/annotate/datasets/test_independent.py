@@ -200,9 +200,10 @@ def test_one_missing_frame_is_called_a_gap_and_does_not_slow_the_scene_down(tmp_
     scene = imported.only_scene(DATASETS["bedlam"], tmp_path)
     (span,) = importing.spans(scene, imported.cut(30, frames=WORLD.num_frames), {})
     assert span.reason.endswith("without a gap (cut.min_frames)")
-    (span,) = importing.spans(scene, imported.cut(30, frames=3), {})
-    assert span.reason == ""
-    assert span.frames.tolist() == [0, 1, 2]
+    span, rest = importing.spans(scene, imported.cut(30, frames=3), {})
+    assert (span.frames.tolist(), span.reason) == ([0, 1, 2], "")
+    assert rest.frames.tolist() == [4, 5]
+    assert rest.reason.startswith("too short")
 
 
 def _annotate(source: str, out: Path, frames: int, fps: float, height: int, width: int) -> None:

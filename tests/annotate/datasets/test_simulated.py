@@ -167,7 +167,7 @@ def test_a_machine_that_cannot_draw_is_told_what_to_install(environment: dict[st
     done = subprocess.run([sys.executable, "-c", code], env=os.environ | environment, capture_output=True, text=True)
     assert done.returncode == 1
     last = done.stderr.strip().splitlines()[-1]
-    assert last.startswith("ValueError: mujoco: cannot render without a display")
+    assert last.startswith("shared.errors.InputError: mujoco: cannot render without a display")
     assert last.endswith("apt install libosmesa6, or libegl1")
 
 

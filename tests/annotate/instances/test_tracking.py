@@ -1,5 +1,6 @@
 """Instances: where SAM is prompted, which masks are taken, and one ID for each object through the clip."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import cv2
@@ -28,6 +29,15 @@ def disk(u: float, v: float, radius: float, shape: tuple[int, int] = GRID) -> np
 def detected(clip: AnnotatedClip, masks: TrueMasks, detect: detector.Detect | None = None) -> Instances:
     stage = DetectInstances(detect=detect or masks.detect, segment=masks, every=4, source="truth")
     return stage(clip, Dis().load()).instances
+
+
+def test_dense_keyframes_outvote_a_part_that_one_frame_loses() -> None:
+    clip = scene.clip("lateral", frames=7, height=96, width=128, focal=120.0)
+    box, told = clip.motion.dynamic, clip.motion.instances.copy()
+    told[3, : int(np.nonzero(box[3])[0].mean())] = 0
+    masks = TrueMasks(clip.with_(motion=replace(clip.motion, instances=told)), {1: "person"})
+    ids = DetectInstances(detect=masks.detect, segment=masks, every=1, source="truth")(clip, Dis().load()).instances.ids
+    assert iou(ids[3] == 1, box[3]) > 0.9
 
 
 def test_every_region_is_prompted_and_a_large_one_more_than_once() -> None:

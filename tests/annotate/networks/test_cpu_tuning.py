@@ -133,7 +133,7 @@ def test_zoe_depth_gives_the_same_bytes_on_any_number_of_cores(monkeypatch: pyte
 def test_only_cores_that_nothing_else_wants_are_free(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, running: int | None, free: int
 ) -> None:
-    monkeypatch.setattr(idle_cores.os, "sched_getaffinity", lambda _: {0, 1, 2, 3})
+    monkeypatch.setattr(idle_cores.limits, "num_cores", lambda: 4)
     monkeypatch.setattr(idle_cores, "LOAD", tmp_path / "loadavg")
     if running is not None:
         idle_cores.LOAD.write_text(f"0.20 0.18 0.12 {running}/80 11206\n")

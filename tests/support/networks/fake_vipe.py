@@ -83,7 +83,7 @@ def starts(python):
     return [json.loads(line) for line in path.read_text().splitlines()] if path.exists() else []
 
 
-cuda = SimpleNamespace(is_available=lambda: os.environ.get("FAKE_VIPE_GPU") != "none", empty_cache=lambda: None)
+cuda = SimpleNamespace(is_available=lambda: os.environ.get("FAKE_VIPE_GPU") != "none")
 
 
 def network(*_, **__):
