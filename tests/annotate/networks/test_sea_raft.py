@@ -305,7 +305,7 @@ def test_small_one_frame_and_empty_requests(annotator):
     assert nothing.flow.shape == (0, 40, 70, 2)
     itself = flow_model(small, np.array([[0, 0]]))
     assert np.isfinite(itself.flow).all()
-    with pytest.raises(InputError, match=r"asked for frame 1, the clip has frames 0\.\.0"):
+    with pytest.raises(ValueError, match=r"asked for frame 1, the clip has frames 0\.\.0"):
         flow_model(small, np.array([[0, 1]]))
 
 

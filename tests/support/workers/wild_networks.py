@@ -11,6 +11,7 @@ from annotate.networks import sharing
 from pipelines.engine.config import Fleet
 from pipelines.engine.tasks import Task, Worker
 from pipelines.engine.workers import calls
+from shared.errors import InputError
 from shared.process.clock import in_network
 from tests.support.workers.wild import misbehave
 
@@ -49,7 +50,7 @@ def load_model() -> Callable[[str], Callable[[str], tuple[str, int]]]:
 
 def load_networks(unless: str = "") -> sharing.Host:
     if unless and Path(unless).exists():
-        raise ValueError("the GPU is gone")
+        raise InputError("the GPU is gone")
     host = sharing.Host()
     with sharing.loading_through(host):
         load_model()
