@@ -60,7 +60,9 @@ def find_ids(motion: Motion) -> Int32[np.ndarray, "T H W"]:
         moves = np.bincount(motion.instances[motion.dynamic], minlength=count + 1) > 0
         ids = (np.arange(count + 1, dtype=np.int32) * moves)[motion.instances]
     if (loose := motion.dynamic & (ids == 0)).any():
-        parts = ndimage.label(loose)[0][loose]  # pyright: ignore[reportIndexIssue]
+        parts = np.zeros_like(ids)
+        ndimage.label(loose, output=parts)
+        parts = parts[loose]
         is_large = np.bincount(parts) >= MIN_PIXELS
         ids[loose] = ((count + np.cumsum(is_large)) * is_large)[parts]
     return ids

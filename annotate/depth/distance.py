@@ -84,7 +84,7 @@ def solve(seen: Mapping[int, Sighting], cameras: Cameras, fps: float) -> dict[in
     is_ground = (of["ground_slope"] > 0) & of["is_whole"]
     compared = is_ground & known if (is_ground & known).any() else is_ground
     gap = np.median((of["ground"] - start[at])[compared]) if compared.any() else np.inf
-    contact = cauchy_weight(gap**2, CONTACT) ** 2
+    contact = float(cauchy_weight(np.array(gap**2), CONTACT) ** 2)
     measured = [
         measure(known, 0, anchor, sigma),
         measure(of["is_whole"], eye[-2], -log_size, SIZE_SIGMA),

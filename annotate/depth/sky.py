@@ -73,7 +73,7 @@ def _guess_sky(rgb: UInt8[np.ndarray, "H W 3"], raw: RawDepth, t: int, grid: tup
     # Clouds have texture: they are the holes of the sky that have its colors.
     count, holes = cv2.connectedComponents((~sky).view(np.uint8), connectivity=4)
     other_colors = np.bincount(holes.ravel(), ~(is_blue | is_white).ravel(), count) / np.bincount(holes.ravel()).clip(1)
-    sky |= (other_colors < MAX_OTHER_COLORS)[holes]
+    sky |= (other_colors < MAX_OTHER_COLORS)[holes.astype(np.intp)]
     return _refine(sky.astype(np.float32), rgb, _color_odds(small[None], sky[None]))
 
 

@@ -127,7 +127,7 @@ def triangulate(view: View, shown: Bool[np.ndarray, "H W"], stride: int = 1) -> 
 
 def _without_islands(shown: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
     _, label, stats, _ = cv2.connectedComponentsWithStats(shown.astype(np.uint8), connectivity=4)
-    return shown & (stats[:, cv2.CC_STAT_AREA] >= MIN_PIXELS)[label]
+    return shown & (stats[:, cv2.CC_STAT_AREA] >= MIN_PIXELS)[label.astype(np.intp)]
 
 
 def _is_edge(low: np.ndarray, high: np.ndarray, threshold: float) -> np.ndarray:
