@@ -16,7 +16,7 @@ MakeClip = Callable[..., AnnotatedClip]
 
 
 def refused(act: Callable[[], Any]) -> str:
-    with pytest.raises(InputError, match=r".") as error:
+    with pytest.raises(ValueError, match=r".") as error:
         act()
     assert "\n" not in str(error.value)
     return str(error.value)

@@ -144,5 +144,5 @@ def test_tiny_is_fast() -> None:
 
 
 def test_unknown_kind_is_refused() -> None:
-    with pytest.raises(InputError, match="expected one of lateral"):
+    with pytest.raises(ValueError, match="expected one of lateral"):
         scene.tiny("spiral")

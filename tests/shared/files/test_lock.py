@@ -40,7 +40,7 @@ def test_a_second_writer_is_refused(folder: str) -> None:
 
 _HOLD = """
 import os, sys, time
-from shared.lock import Lock
+from shared.files.lock import Lock
 Lock(sys.argv[1], "training").__enter__()
 if os.fork() == 0:
     print(os.getpid(), flush=True)

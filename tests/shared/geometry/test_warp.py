@@ -49,7 +49,7 @@ def test_nearest_takes_the_pixel_that_holds_the_position() -> None:
 
 
 def test_positions_for_another_number_of_images_are_refused() -> None:
-    with pytest.raises(InputError, match="one set for each"):
+    with pytest.raises(ValueError, match="one set for each"):
         warp.sample(torch.zeros(2, 3, 3, 1), torch.zeros(3, 5, 2))
 
 

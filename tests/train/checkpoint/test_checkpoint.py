@@ -110,7 +110,8 @@ def test_a_process_killed_while_saving_leaves_the_checkpoint_before(world, saved
         import os, pathlib, signal
         import torch
         from torch import nn
-        from train import checkpoint, parallel
+        from train.checkpoint import checkpoints as checkpoint
+        from train.step import parallel
 
         checkpoint._seal = lambda path: os.kill(os.getpid(), signal.SIGKILL)
         with parallel.join() as world:
