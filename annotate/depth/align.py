@@ -10,7 +10,8 @@ from jaxtyping import Bool, Float32
 from annotate.annotator import FlowModel
 from annotate.cameras import flags
 from annotate.cameras.views import LONG_SIDE_PX
-from annotate.depth import layers, meters, witness
+from annotate.depth import meters, witness
+from annotate.depth.layers import assemble
 from annotate.depth.triangulate import Triangulation, triangulate
 from annotate.flow import warping
 from annotate.flow.pairs import PairFlows
@@ -115,7 +116,7 @@ def _corrected(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tupl
         # An instance may creep along unnoticed, and triangulation would then take it for a static one at another depth.
         movable = warping.resized_mask(clip.motion.instances[found.frames], found.precision.shape[1:]) > 0
         found = replace(found, precision=found.precision * ~movable)
-    layered = layers.build(clip, seen, found)
+    layered = assemble.build(clip, seen, found)
     valid = layered.z > 0
     facts = {"metric": raw.metric, "source": raw.source, "confidence": confidence(layered.sigma, valid)}
     return Depth(z=layered.z, valid=valid, from_network=True, **facts), layered.log_unit, layered.scores

@@ -11,7 +11,7 @@ from jaxtyping import Bool, Float32, UInt8
 from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
-from annotate.networks.idle_cores import map_frames
+from annotate.networks.cpu.idle_cores import map_frames
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import Network, device_of, get
 from shared.clip import AnnotatedClip, RawDepth

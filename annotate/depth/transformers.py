@@ -9,7 +9,7 @@ from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.networks.cache import cached
-from annotate.networks.idle_cores import map_frames
+from annotate.networks.cpu.idle_cores import map_frames
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import device_of, get_pretrained, hub_weights
 from annotate.stage import Stage
@@ -68,7 +68,7 @@ class Loaded:
     """Fills depth."""
 
     def __init__(self, config: Transformers, processor: Any, net: Any) -> None:
-        from annotate.networks import int8, zoedepth
+        from annotate.networks.cpu import int8, zoedepth
 
         self._config, self._processor, self._device = config, processor, device_of(config.gpus)
         self._net = net.float().to(self._device).eval()  # transformers keeps the precision of the file
@@ -98,7 +98,7 @@ class Loaded:
     def _predict(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> Float32[np.ndarray, "B H W"]:
         import torch
 
-        from annotate.networks import zoedepth
+        from annotate.networks.cpu import zoedepth
 
         size = rgb.shape[1], rgb.shape[2]
         with torch.inference_mode():

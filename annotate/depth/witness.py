@@ -9,7 +9,7 @@ import numpy as np
 from jaxtyping import Bool, Float32, Int64
 
 from annotate.cameras.keyframes import pick_evenly
-from annotate.depth import distance, static
+from annotate.depth.layers import distance, static
 from annotate.depth.triangulate import Triangulation
 from annotate.depth.views import Views
 from annotate.flow import warping

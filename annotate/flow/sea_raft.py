@@ -78,7 +78,7 @@ class Loaded:
     def __init__(self, config: SeaRaft, net: "SeaRAFT") -> None:
         import torch
 
-        from annotate.networks.sea_raft_video import VideoFlow
+        from annotate.flow.sea_raft_video import VideoFlow
 
         self.source = f"sea-raft-{config.variant.lower()}"
         self._scale = config.scale

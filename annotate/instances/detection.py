@@ -8,7 +8,7 @@ from annotate.annotator import FlowModel
 from annotate.instances.detector import Detect
 from annotate.instances.segmenter import Segment
 from annotate.instances.tracking import MIN_QUALITY, Proposal, Tracker, is_mostly_free
-from annotate.networks.idle_cores import map_frames
+from annotate.networks.cpu.idle_cores import map_frames
 from shared.clip import AnnotatedClip, Instances
 
 SURE_SCORE = 0.9

@@ -50,7 +50,7 @@ def load(model: str, device: str) -> Detect:
     """`model` is a hub id or a folder. Raises InputError if it cannot be loaded, or knows no class that can move."""
     from transformers import AutoImageProcessor, AutoModelForObjectDetection
 
-    from annotate.networks import int8
+    from annotate.networks.cpu import int8
 
     try:
         if model == DEFAULT:

@@ -67,7 +67,7 @@ def load(variant: Variant, device: str) -> Segment:
     """SAM 2.1. Raises InputError if its weights cannot be had."""
     import torch
 
-    from annotate.networks import int8
+    from annotate.networks.cpu import int8
 
     try:
         path = get(weights_of(variant))

@@ -11,7 +11,7 @@ import torch
 from torch import nn
 from torch.nn.utils.fusion import fuse_conv_bn_weights
 
-from annotate.networks import int8
+from annotate.networks.cpu import int8
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
 
 _COCO = {

@@ -6,7 +6,7 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from annotate.networks import int8
+from annotate.networks.cpu import int8
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
 
 _BACKBONES = {

@@ -19,7 +19,8 @@ from annotate.depth.moge2 import MoGe2 as MoGe2Options
 from annotate.depth.transformers import ZOE_DEPTH
 from annotate.ingest.options import Cut
 from annotate.instances import detector, segmenter
-from annotate.networks import weights, zoedepth
+from annotate.networks import weights
+from annotate.networks.cpu import zoedepth
 from annotate.networks.detr import Detr
 from annotate.networks.moge2 import MoGe2
 from annotate.networks.sam2 import Sam2

@@ -10,7 +10,6 @@ import numpy as np
 import pytest
 
 from shared.clip import AnnotatedClip, Cameras, Clip, Depth, Flow, Motion, Points
-from shared.errors import InputError
 
 MakeClip = Callable[..., AnnotatedClip]
 

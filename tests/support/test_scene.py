@@ -6,7 +6,6 @@ import cv2
 import numpy as np
 import pytest
 
-from shared.errors import InputError
 from tests.support import scene
 
 SMALL = {"frames": 5, "height": 96, "width": 128, "focal": 120.0}

@@ -6,7 +6,8 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate.depth import distance, sky
+from annotate.depth import sky
+from annotate.depth.layers import distance
 from annotate.depth.views import Views, to_log
 from shared.clip import AnnotatedClip, Cameras, Flow, Instances, Motion, RawDepth
 from tests.support import scene

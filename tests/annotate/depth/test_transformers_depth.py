@@ -6,7 +6,7 @@ import pytest
 
 from annotate.depth.transformers import Transformers
 from annotate.flow.dis import Dis
-from annotate.networks.zoedepth import without_padding
+from annotate.networks.cpu.zoedepth import without_padding
 from shared.errors import InputError
 from tests.support import scene
 from tests.support.labeling import bare, label

@@ -13,7 +13,7 @@ from torch import Tensor, nn
 from annotate.depth.transformers import Loaded, Transformers
 from annotate.flow.dis import Dis
 from annotate.instances.segmenter import Segmenter
-from annotate.networks import idle_cores, int8, zoedepth
+from annotate.networks.cpu import idle_cores, int8, zoedepth
 from annotate.networks.detr import Detr
 from annotate.networks.sam2 import Sam2
 from tests.support import scene

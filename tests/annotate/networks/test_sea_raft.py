@@ -9,9 +9,9 @@ from torch import Tensor, nn
 
 from annotate.annotator import FlowModel
 from annotate.flow.sea_raft import SeaRaft
+from annotate.flow.sea_raft_video import VideoFlow
 from annotate.networks import sea_raft
 from annotate.networks.sea_raft import Correlation, SeaRAFT, last, smallest_scale, uncertainty
-from annotate.networks.sea_raft_video import VideoFlow
 from shared.errors import InputError
 from tests.annotate.networks import official
 from tests.support.networks import filling

@@ -5,7 +5,6 @@ import pytest
 import torch
 from scipy.ndimage import map_coordinates
 
-from shared.errors import InputError
 from shared.geometry import warp
 from tests.support import scene
 

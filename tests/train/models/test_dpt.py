@@ -98,7 +98,7 @@ def test_the_paper_size_is_what_is_written():
 
 
 def test_sizes_that_do_not_fit_together_are_refused():
-    with pytest.raises(InputError, match="width must be divisible"):
+    with pytest.raises(ValueError, match="width must be divisible"):
         DecoderConfig(width=100)
     with pytest.raises(InputError, match="need 12 blocks"):
         DecoderConfig(depth=6)

@@ -6,7 +6,6 @@ import pytest
 import torch
 from torch import nn
 
-from shared.errors import InputError
 from tests.support.training import ranks
 from train.config import Adam, Generator, Phase
 from train.step.muon import Muon, orthogonalize
@@ -46,5 +45,5 @@ def test_hidden_matrices_follow_muon_and_the_rest_adamw():
 
 
 def test_muon_in_8_bits_is_refused():
-    with pytest.raises(InputError, match=r"optimizer=muon works neither with adam\.bits=8"):
+    with pytest.raises(ValueError, match=r"optimizer=muon works neither with adam\.bits=8"):
         ranks.recipe(phases=(Phase(stage=Generator(), steps=1, optimizer="muon"),), adam=Adam(bits=8))

@@ -10,7 +10,7 @@ import cv2
 import numpy as np
 from jaxtyping import Float32
 
-from annotate.depth import static
+from annotate.depth.layers import static
 from annotate.depth.triangulate import Triangulation
 from annotate.depth.views import Map, Views
 from shared.geometry.solver import cauchy_weight, weighted_median

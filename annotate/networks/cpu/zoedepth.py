@@ -10,7 +10,7 @@ from jaxtyping import Float, UInt8
 from torch import Tensor, nn
 from torch.nn.functional import interpolate, pad
 
-from annotate.networks import int8
+from annotate.networks.cpu import int8
 
 NUM_PIXELS_ON_CPU = 256 * 384
 """An input of this size gives depth as good as the processor's, in half the time. Smaller ones give far worse."""

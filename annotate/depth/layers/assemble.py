@@ -7,7 +7,8 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32
 
-from annotate.depth import bodies, correction, static, witness
+from annotate.depth import witness
+from annotate.depth.layers import bodies, correction, static
 from annotate.depth.triangulate import Triangulation
 from annotate.depth.views import Map, Views, to_log
 from annotate.flow import warping

@@ -12,7 +12,7 @@ import numpy as np
 from jaxtyping import Bool, Float32, Int32
 from scipy import ndimage
 
-from annotate.depth import distance
+from annotate.depth.layers import distance
 from annotate.depth.views import Map
 from annotate.flow import warping
 from annotate.flow.pairs import read

@@ -1,0 +1,1 @@
+"""Makes the published networks faster on a CPU."""
