@@ -65,7 +65,11 @@ def test_two_actors_train_what_one_process_trains(root: str, cluster: Any, tmp_p
     loop.train(RECIPE, root, str(tmp_path / "alone"))
     outcome = ranks.train(RECIPE, root, str(tmp_path / "actors"), address=None, ranks=2)
     assert (outcome.finished, outcome.step) == (True, 3)
-    (start, _) = [json.loads(line) for line in (tmp_path / "actors" / "events.jsonl").read_text().splitlines()]
+    (start,) = [
+        event
+        for event in map(json.loads, (tmp_path / "actors" / "events.jsonl").read_text().splitlines())
+        if "ranks" in event
+    ]
     assert start["ranks"] == 2
     mine, theirs = records(tmp_path / "actors"), records(tmp_path / "alone")
     assert len(mine) == 3

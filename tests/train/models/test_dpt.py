@@ -3,7 +3,6 @@
 import pytest
 import torch
 
-from shared.errors import InputError
 from train.config import SIZES, DecoderConfig
 from train.models.dpt import OverTime, TemporalDPT, positions
 
@@ -100,5 +99,5 @@ def test_the_paper_size_is_what_is_written():
 def test_sizes_that_do_not_fit_together_are_refused():
     with pytest.raises(ValueError, match="width must be divisible"):
         DecoderConfig(width=100)
-    with pytest.raises(InputError, match="need 12 blocks"):
+    with pytest.raises(ValueError, match="need 12 blocks"):
         DecoderConfig(depth=6)
