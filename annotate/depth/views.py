@@ -13,6 +13,7 @@ from jaxtyping import Float32, Float64, UInt8
 from annotate.flow import warping
 from annotate.flow.pairs import read
 from shared import camera
+from shared.clip import AnnotatedClip
 
 NEAR = 0.05
 """A point that another camera has nearer than this share of its depth counts as not seen."""
@@ -23,12 +24,17 @@ Map = Float32[np.ndarray, "h w"]
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Views:
+class PosedFrames:
     """The frames and cameras of a clip at one size."""
 
     rgb: UInt8[np.ndarray, "T h w 3"]
     world_from_cam: Float64[np.ndarray, "T 4 4"]
     intrinsics: Float64[np.ndarray, "T 4"]
+
+    @classmethod
+    def of(cls, clip: AnnotatedClip) -> "PosedFrames":
+        assert clip.cameras is not None
+        return cls(rgb=clip.rgb, world_from_cam=clip.cameras.world_from_cam, intrinsics=clip.cameras.intrinsics)
 
     @property
     def size(self) -> tuple[int, int]:
@@ -39,9 +45,11 @@ class Views:
         u, v = warping.pixel_grid(self.size)
         return np.stack((u, v, np.ones_like(u))).reshape(3, -1)
 
-    def resize(self, size: tuple[int, int]) -> "Views":
+    def resize(self, size: tuple[int, int]) -> "PosedFrames":
         intrinsics = camera.resized(self.intrinsics, self.size, size)
-        return Views(rgb=warping.resized(self.rgb, size), world_from_cam=self.world_from_cam, intrinsics=intrinsics)
+        return PosedFrames(
+            rgb=warping.resized(self.rgb, size), world_from_cam=self.world_from_cam, intrinsics=intrinsics
+        )
 
     def project(self, log_z: Map, t: int, other: int) -> tuple[warping.Coordinates, Map]:
         """Where another frame shows the pixels of frame t, and their ln z there: NaN for those outside it."""
@@ -63,9 +71,8 @@ class Views:
         closed = cv2.morphologyEx(inverse, cv2.MORPH_CLOSE, np.ones((3, 3), np.uint8))
         warped = -to_log(np.where(closed > CRACK * inverse, closed, inverse))
         at, back = self.project(warped, other, t)
-        rounding = (
-            read(log_z, *at) - back
-        )  # each point went to the nearest pixel, which leaves steps on slanted surfaces
+        # Each point went to the nearest pixel, which leaves steps on slanted surfaces.
+        rounding = read(log_z, *at) - back
         return warped + np.where(np.abs(rounding) < np.log(CRACK), rounding, 0)
 
     def compare_colors(self, t: int, other: int, at: warping.Coordinates) -> Map:

@@ -11,7 +11,7 @@ from jaxtyping import Bool, Float32, Int64
 from annotate.cameras.keyframes import pick_evenly
 from annotate.depth.layers import distance, static
 from annotate.depth.triangulate import Triangulation
-from annotate.depth.views import Views
+from annotate.depth.views import PosedFrames
 from annotate.flow import warping
 from shared.clip import Cameras, RawDepth
 
@@ -38,7 +38,7 @@ def compare_order(raw: RawDepth, found: Triangulation, certain: Bool[np.ndarray,
     return {"network_agreement": float(np.mean(correlations))} if correlations else {}
 
 
-def compare_views(log_z: static.Maps, frames: Sequence[int], views: Views) -> dict[str, float]:
+def compare_views(log_z: static.Maps, frames: Sequence[int], views: PosedFrames) -> dict[str, float]:
     """The mean difference of ln z between each seen frame and the next, carried there by the cameras, before they are merged."""
     errors = []
     for k, other in pairwise(static.choose_anchors(len(frames), HELD_OUT_FRAMES)):

@@ -11,7 +11,7 @@ import cv2
 import numpy as np
 from jaxtyping import Bool, Float32
 
-from annotate.depth.views import Map, Views
+from annotate.depth.views import Map, PosedFrames
 from annotate.flow import warping
 from annotate.motion.cues import DIFFERENT, WINDOW
 from annotate.motion.neighbors import Tracks, length
@@ -37,8 +37,7 @@ def find_static(
     """For each ID, whether a static instance explains these frames. `conflict` is on the grid of the flow."""
     assert clip.cameras is not None
     size, count = flow.forward.shape[1:3], instances.count + 1
-    views = Views(rgb=clip.rgb, world_from_cam=clip.cameras.world_from_cam, intrinsics=clip.cameras.intrinsics)
-    views, tracks = views.resize(size), Tracks(flow, clip.cameras, clip.shape[1:])
+    views, tracks = PosedFrames.of(clip).resize(size), Tracks(flow, clip.cameras, clip.shape[1:])
     shown, contradicted = np.zeros((2, count))
     for t, ids in zip(frames, warping.resized_mask(instances.ids[list(frames)], size)):
         if ids.any():
@@ -51,7 +50,7 @@ def find_static(
     return contradicted < MIN_SHARE * shown
 
 
-def _excess(views: Views, tracks: Tracks, t: int) -> Float32[np.ndarray, "G h w"]:
+def _excess(views: PosedFrames, tracks: Tracks, t: int) -> Float32[np.ndarray, "G h w"]:
     """For each gap, by how many gray levels more than noise the best static depth fits each pixel worse than its flow."""
     others = tracks.neighbors([t], GAPS)
     by_flow = others.triangulated()[0].numpy().clip(1e-6)

@@ -10,7 +10,7 @@ from jaxtyping import Bool, Float32
 from annotate.depth import witness
 from annotate.depth.layers import bodies, correction, static
 from annotate.depth.triangulate import Triangulation
-from annotate.depth.views import Map, Views, to_log
+from annotate.depth.views import Map, PosedFrames, to_log
 from annotate.flow import warping
 from shared.clip import AnnotatedClip
 from shared.geometry.nearest import nearest
@@ -38,7 +38,7 @@ def build(clip: AnnotatedClip, seen: Float32[np.ndarray, "K H W"], found: Triang
     assert clip.motion is not None
     assert clip.flow is not None
     frames, grid, size = found.frames, (found.precision.shape[1], found.precision.shape[2]), clip.shape[1:]
-    views = Views(rgb=clip.rgb, world_from_cam=clip.cameras.world_from_cam, intrinsics=clip.cameras.intrinsics)
+    views = PosedFrames.of(clip)
     ids, empty = bodies.find_ids(clip.motion), _without_depth(clip, seen, frames)
     log_z = np.stack([_sharpen(to_log(one)) for one in seen])
     scene = np.stack([_cut_out(one, ids[t] > 0, empty[t]) for one, t in zip(log_z, frames)])

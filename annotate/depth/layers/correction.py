@@ -12,7 +12,7 @@ from jaxtyping import Float32
 
 from annotate.depth.layers import static
 from annotate.depth.triangulate import Triangulation
-from annotate.depth.views import Map, Views
+from annotate.depth.views import Map, PosedFrames
 from shared.geometry.solver import cauchy_weight, weighted_median
 
 NETWORK_SIGMA = 0.15
@@ -41,7 +41,7 @@ class Corrected:
     """What each frame's ln z gained as a whole."""
 
 
-def correct(log_z: static.Maps, frames: Sequence[int], found: Triangulation, views: Views) -> Corrected:
+def correct(log_z: static.Maps, frames: Sequence[int], found: Triangulation, views: PosedFrames) -> Corrected:
     """`views` are twice as fine as the grid or more, so that they show what a correction changes."""
     precision = found.precision * (np.isfinite(log_z) & ~found.is_outlier) / np.float32(FLOW_BIAS**2)
     anchors, certainty = _triangulate_scales(log_z, found.inverse_depth, precision)
@@ -71,7 +71,7 @@ def _triangulate_scales(
 
 
 def _solve_scales(
-    log_z: static.Maps, frames: Sequence[int], anchors: np.ndarray, certainty: np.ndarray, views: Views
+    log_z: static.Maps, frames: Sequence[int], anchors: np.ndarray, certainty: np.ndarray, views: PosedFrames
 ) -> Float32[np.ndarray, " K"]:
     """One scale a frame, from triangulation, from the frames that show the same points, and from the network's own steadiness."""
     count, overall = len(frames), weighted_median(anchors, certainty)
@@ -108,7 +108,7 @@ def _fuse(log_z: Map, inverse_depth: Map, precision: Map) -> tuple[Map, Map]:
     return fused - log_z, np.sqrt(1 / (support + NETWORK_SIGMA**-2) + cv2.blur(unexplained, (3, 3)))
 
 
-def _confirm(log_z: Map, change: Map, t: int, views: Views) -> Map:
+def _confirm(log_z: Map, change: Map, t: int, views: PosedFrames) -> Map:
     """0 to 1: how far the frames around frame t are warped better with this change than without it."""
     fine = [cv2.resize(one, views.size[::-1], interpolation=cv2.INTER_NEAREST_EXACT) for one in (log_z, log_z + change)]
     costs = np.zeros((2, *views.size), np.float32)

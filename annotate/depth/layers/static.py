@@ -13,13 +13,13 @@ import numpy as np
 from jaxtyping import Bool, Float32
 
 from annotate.cameras.keyframes import pick_evenly
-from annotate.depth.views import Map, Views
+from annotate.depth.views import Map, PosedFrames
 from annotate.flow import warping
 from shared.geometry.nearest import nearest
 from shared.geometry.solver import cauchy_weight
 
 MAX_ANCHORS = 13
-"""The seen frames that make up the surface, at most. With more, it costs more and is no better."""
+"""The seen frames that make up the surface, at most. Every seen frame is compared with each of them."""
 SAME_SURFACE = 0.2
 """Two estimates of ln z that differ by much more than this are of different surfaces; twice this, if their colors agree."""
 WINDOW_PX = 9
@@ -51,7 +51,7 @@ def choose_anchors(count: int, most: int = MAX_ANCHORS) -> list[int]:
     return pick_evenly(list(range(count)), most)
 
 
-def compare_pairs(log_z: Maps, frames: Sequence[int], views: Views) -> Iterator[tuple[int, int, Pair]]:
+def compare_pairs(log_z: Maps, frames: Sequence[int], views: PosedFrames) -> Iterator[tuple[int, int, Pair]]:
     """Each of these frames with each anchor, by their indices."""
     for k, other in product(range(len(frames)), choose_anchors(len(frames))):
         if k != other:
@@ -62,7 +62,7 @@ def compare_pairs(log_z: Maps, frames: Sequence[int], views: Views) -> Iterator[
             yield k, other, Pair(growth=growth, offset=np.nan_to_num(offset), agreement=agreement)
 
 
-def merge(log_z: Maps, frames: Sequence[int], views: Views) -> Maps:
+def merge(log_z: Maps, frames: Sequence[int], views: PosedFrames) -> Maps:
     """The depth of each of these frames as the mean of what all anchors say of its points, so that all show one surface."""
     total, weights = np.zeros_like(log_z), np.full_like(log_z, 0.01)
     weights[choose_anchors(len(frames))] = 1
@@ -75,7 +75,7 @@ def merge(log_z: Maps, frames: Sequence[int], views: Views) -> Maps:
 
 
 def carry(
-    log_z: Float32[np.ndarray, "K H W"], frames: Sequence[int], views: Views, wanted: Bool[np.ndarray, "T H W"]
+    log_z: Float32[np.ndarray, "K H W"], frames: Sequence[int], views: PosedFrames, wanted: Bool[np.ndarray, "T H W"]
 ) -> Iterator[Map]:
     """The depth of every frame from that of these, at least at the `wanted` pixels.
 
@@ -95,7 +95,7 @@ def carry(
         yield found
 
 
-def _interpolate(log_z: Float32[np.ndarray, "2 H W"], frames: Sequence[int], t: int, views: Views) -> Map:
+def _interpolate(log_z: Float32[np.ndarray, "2 H W"], frames: Sequence[int], t: int, views: PosedFrames) -> Map:
     """The depth of frame t from the seen frames on both sides. Where they show different surfaces, the colors choose one."""
     first, last = (views.warp(one, seen, t) for one, seen in zip(log_z, frames))
     odds = np.full(views.size, np.log((t - frames[0]) / (frames[1] - t)), np.float32)
@@ -117,6 +117,6 @@ def _log_cover(log_z: Map) -> Map:
     return np.log((2 * cv2.blur(np.isfinite(log_z).astype(np.float32), (side, side)) - 1).clip(0.01))
 
 
-def _agreement(views: Views, t: int, other: int, at: warping.Coordinates) -> Map:
+def _agreement(views: PosedFrames, t: int, other: int, at: warping.Coordinates) -> Map:
     """0 to 1: how much the surroundings of each pixel of frame t look like those of these coordinates in another frame."""
     return cauchy_weight(cv2.blur(views.compare_colors(t, other, at), (3, 3)) ** 2, COLOR_NOISE)

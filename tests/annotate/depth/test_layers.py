@@ -8,7 +8,7 @@ import pytest
 
 from annotate.depth import sky
 from annotate.depth.layers import distance
-from annotate.depth.views import Views, to_log
+from annotate.depth.views import PosedFrames, to_log
 from shared.clip import AnnotatedClip, Cameras, Flow, Instances, Motion, RawDepth
 from tests.support import scene
 from tests.support.labeling import bare, label
@@ -125,7 +125,7 @@ def test_the_cameras_carry_the_static_scene_where_flow_fails(kind: str) -> None:
 
 def test_a_warped_depth_map_is_that_of_the_other_camera() -> None:
     true = scene.clip("dolly", frames=FRAMES, height=HEIGHT, width=WIDTH, focal=FOCAL)
-    views = Views(rgb=true.rgb, world_from_cam=true.cameras.world_from_cam, intrinsics=true.cameras.intrinsics)
+    views = PosedFrames(rgb=true.rgb, world_from_cam=true.cameras.world_from_cam, intrinsics=true.cameras.intrinsics)
     warped, expected = views.warp(to_log(true.depth.z[0]), 0, 16), np.log(true.depth.z[16])
     assert np.isfinite(warped).mean() > 0.95  # the scene grows, and would be full of cracks
     assert np.nanmedian(np.abs(warped - expected)) < 0.003
