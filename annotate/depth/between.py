@@ -63,7 +63,7 @@ def _carry(log_z: Float32[np.ndarray, "K h w"], frames: list[int], flow: Flow) -
     Between two of them, ln z of a point goes linearly from one to the other. Where only one side shows the point, it changes as the
     rest of the frame does in the median, so that nothing jumps where the network's scale does.
     """
-    out = np.empty((len(flow.forward) + 1, *log_z.shape[1:]), np.float32)
+    out = np.full((len(flow.forward) + 1, *log_z.shape[1:]), np.nan, np.float32)
     out[frames] = log_z
     for t, sides in warping.from_both_sides(flow, frames, log_z.shape[1:]):
         values = [read(out[key], *at) for key, _, at, _ in sides]

@@ -106,7 +106,7 @@ def _spread_sigma(
 ) -> Float32[np.ndarray, "T h w"]:
     """The standard deviation in all frames: flow carries it from the seen ones."""
     assert clip.flow is not None
-    spread = np.empty((len(clip.rgb), *sigma.shape[1:]), np.float32)
+    spread = np.full((len(clip.rgb), *sigma.shape[1:]), correction.NETWORK_SIGMA, np.float32)
     spread[frames] = sigma
     flow = warping.reduced(warping.reduced(clip.flow), (sigma.shape[1], sigma.shape[2]))
     for t, sides in warping.from_both_sides(flow, frames, sigma.shape[1:]):

@@ -84,8 +84,14 @@ def carry(
     """
     for t in range(len(wanted)):
         after = int(np.searchsorted(frames, t))
-        sides = [after] if frames[after] == t else [after - 1, after]
-        found = log_z[after].copy() if len(sides) == 1 else _interpolate(log_z[sides], frames[after - 1 :], t, views)
+        if after < len(frames) and frames[after] == t:
+            sides, found = [after], log_z[after].copy()
+        elif 0 < after < len(frames):
+            sides = [after - 1, after]
+            found = _interpolate(log_z[sides], frames[after - 1 :], t, views)
+        else:  # a plug-in's network need not see the first and the last frame
+            sides = [min(after, len(frames) - 1)]
+            found = views.warp(log_z[sides[0]], frames[sides[0]], t)
         others = (k for k in choose_anchors(len(frames), MAX_SOURCES) if k not in sides)
         for k in sorted(others, key=lambda k: abs(frames[k] - t)):
             if np.mean(np.isnan(found) & wanted[t]) > 0.002:

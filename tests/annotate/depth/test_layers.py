@@ -123,6 +123,13 @@ def test_the_cameras_carry_the_static_scene_where_flow_fails(kind: str) -> None:
     assert np.abs(z / true.depth.z - 1)[~true.motion.dynamic].mean() < 0.025
 
 
+def test_a_network_need_not_see_the_first_and_the_last_frame() -> None:
+    true = scene.clip("dolly", frames=FRAMES, height=HEIGHT, width=WIDTH, focal=FOCAL)
+    depth = aligned(true, true.depth.z, [3, 12]).depth
+    assert depth.valid.all()
+    assert np.median(np.abs(depth.z / true.depth.z - 1), (1, 2)).max() < 0.02
+
+
 def test_a_warped_depth_map_is_that_of_the_other_camera() -> None:
     true = scene.clip("dolly", frames=FRAMES, height=HEIGHT, width=WIDTH, focal=FOCAL)
     views = PosedFrames(rgb=true.rgb, world_from_cam=true.cameras.world_from_cam, intrinsics=true.cameras.intrinsics)
