@@ -239,7 +239,7 @@ class Heads(nn.Module):
         super().__init__()
         half, last = config.features // 2, config.head_features
         self.shared = nn.Conv2d(config.features, half, 3, padding=1)
-        self.tasks = nn.ModuleDict({name: _task(half, last, channels) for name, channels in self.CHANNELS})
+        self.tasks = nn.ModuleDict({name: Task(half, last, channels) for name, channels in self.CHANNELS})
         self.camera = nn.Sequential(nn.Linear(config.width, config.width), nn.GELU(), nn.Linear(config.width, 9))
         self.camera_linear = nn.Linear(config.width, 9)
         for last in (self.camera[-1], self.camera_linear):
@@ -255,8 +255,9 @@ class Heads(nn.Module):
     ) -> Predicted:
         # a decoder without storage, whose operations are only counted, knows no half precision
         with nullcontext() if fused.is_meta else torch.autocast(fused.device.type, enabled=False):
-            shared = F.interpolate(self.shared(fused.float()), size, mode="bilinear", align_corners=False)
-            maps = {name: task(shared).permute(0, 2, 3, 1).unflatten(0, frames) for name, task in self.tasks.items()}
+            fused = fused.float().contiguous(memory_format=torch.channels_last)
+            shared = F.interpolate(self.shared(fused), size, mode="bilinear", align_corners=False)
+            maps = {name: task(shared).unflatten(0, frames) for name, task in self.tasks.items()}
             points = maps["points"].clamp(-10, 10)
             return Predicted(
                 depth=maps["depth"][..., 0].clamp(-10, 10).exp(),
@@ -272,12 +273,20 @@ class Heads(nn.Module):
         return pose.row(offset, *pose.REST) + offset * pose.row(offset, *pose.SPREAD)
 
 
-def _task(features: int, hidden: int, channels: int) -> nn.Sequential:
+class Task(nn.Sequential):
     """Two convolutions. Before training their output is nearly 0: depth is 1 and nothing moves."""
-    last = nn.Conv2d(hidden, channels, 1)
-    nn.init.normal_(last.weight, std=1e-3)
-    nn.init.zeros_(last.get_parameter("bias"))
-    return nn.Sequential(nn.Conv2d(features, hidden, 3, padding=1), nn.ReLU(), last)
+
+    def __init__(self, features: int, hidden: int, channels: int) -> None:
+        last = nn.Conv2d(hidden, channels, 1)
+        nn.init.normal_(last.weight, std=1e-3)
+        nn.init.zeros_(last.get_parameter("bias"))
+        super().__init__(nn.Conv2d(features, hidden, 3, padding=1), nn.ReLU(), last)
+
+    def forward(self, input: Float[Tensor, "N C H W"]) -> Float[Tensor, "N H W D"]:
+        """The last convolution is computed as a linear layer, so that no map or gradient has to change its memory layout."""
+        first, activation, last = self
+        hidden = activation(first(input).permute(0, 2, 3, 1))
+        return F.linear(hidden, last.get_parameter("weight").flatten(1), last.get_parameter("bias"))
 
 
 def positions(rows: int, columns: int, width: int, like: Tensor) -> Float[Tensor, "L D"]:

@@ -172,10 +172,11 @@ def check_steps(
         loaded = read(stream, root, phase.stage.parts, recipe.reading, positions)
         # a second micro-batch needs more memory: it runs beside the gradient of the first
         for _ in range(min(2, of_phase.num_micro_batches(world.size))):
-            with parallel.precision(recipe.parallel, world.device):
-                noise = Noise(seed=recipe.seed, positions=loaded.positions)
-                losses = stages.loss(phase.stage, models, loaded.batch.to(world.device), noise)
-            losses["total"].backward()
+            with parallel.attention(recipe.parallel, world.device):
+                with parallel.precision(recipe.parallel, world.device):
+                    noise = Noise(seed=recipe.seed, positions=loaded.positions)
+                    losses = stages.loss(phase.stage, models, loaded.batch.to(world.device), noise)
+                losses["total"].backward()
         norm = float(parallel.clip(parameters, recipe.adam.max_norm))
         for module in trained.values():
             module.zero_grad(set_to_none=True)

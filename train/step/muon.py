@@ -23,8 +23,15 @@ MIN_SIDE = 16
 class Muon(torch.optim.AdamW):
     """Muon for the hidden matrices and kernels of `networks`, and AdamW for all other weights. Muon's momentum is `betas[0]`."""
 
-    def __init__(self, parameters: Iterable[nn.Parameter], networks: Iterable[nn.Module], **options: Any) -> None:
+    def __init__(
+        self,
+        parameters: Iterable[nn.Parameter],
+        networks: Iterable[nn.Module],
+        dtype: torch.dtype = torch.float32,
+        **options: Any,
+    ) -> None:
         super().__init__(parameters, **options)
+        self._dtype = dtype
         named = (pair for network in networks for pair in network.named_parameters())
         self._hidden = {id(weight) for name, weight in named if _is_hidden_matrix(name, weight)}
 
@@ -45,18 +52,18 @@ class Muon(torch.optim.AdamW):
         nesterov = gradient.lerp(state["momentum"].lerp_(gradient, 1 - beta), beta)
         whole = nesterov.full_tensor() if isinstance(nesterov, DTensor) else nesterov
         matrix = whole.flatten(1)
-        update = (orthogonalize(matrix) * ADAM_RMS * math.sqrt(max(matrix.shape))).reshape(whole.shape)
+        update = (orthogonalize(matrix, self._dtype) * ADAM_RMS * math.sqrt(max(matrix.shape))).reshape(whole.shape)
         if isinstance(weight, DTensor):
             update = distribute_tensor(update, weight.device_mesh, weight.placements, src_data_rank=None)
         weight.mul_(1 - group["lr"] * group["weight_decay"]).sub_(update, alpha=group["lr"])
 
 
-def orthogonalize(matrix: Tensor) -> Tensor:
+def orthogonalize(matrix: Tensor, dtype: torch.dtype = torch.float32) -> Tensor:
     """The matrix with the same singular vectors, and singular values between 0.68 and 1.2 unless they were nearly 0."""
     if len(matrix) > matrix.shape[1]:
-        return orthogonalize(matrix.T).T
+        return orthogonalize(matrix.T, dtype).T
     a, b, c = NEWTON_SCHULZ
-    x = (matrix / matrix.norm().clamp_min(1e-12)).to(torch.bfloat16 if matrix.is_cuda else torch.float32)
+    x = (matrix / matrix.norm().clamp_min(1e-12)).to(dtype)
     for _ in range(NUM_ITERATIONS):
         gram = x @ x.T
         x = torch.addmm(x, torch.addmm(gram, gram, gram, beta=b, alpha=c), x, beta=a)

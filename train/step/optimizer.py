@@ -19,16 +19,25 @@ def check(config: Adam) -> None:
 
 
 def build(
-    config: Adam, phase: Phase, parameters: Iterable[nn.Parameter], *, networks: Iterable[nn.Module], fused: bool
+    config: Adam,
+    phase: Phase,
+    parameters: Iterable[nn.Parameter],
+    *,
+    networks: Iterable[nn.Module],
+    fused: bool,
+    dtype: torch.dtype,
 ) -> torch.optim.Optimizer:
-    """`networks` own the parameters. `fused` computes all weights in one kernel; that of 8 bits is always compiled."""
+    """`networks` own the parameters. `fused` computes all weights in one kernel; that of 8 bits is always compiled.
+
+    `dtype` is the precision of Muon's matrix products.
+    """
     options = {"lr": phase.learning_rate, "betas": config.betas, "weight_decay": config.weight_decay}
     if config.bits == 8:
         from torchao.optim import AdamW8bit  # pyright: ignore[reportMissingImports]
 
         return AdamW8bit(parameters, **options)
     if phase.optimizer == "muon":
-        return Muon(parameters, networks, **options, fused=fused)
+        return Muon(parameters, networks, dtype, **options, fused=fused)
     return torch.optim.AdamW(parameters, **options, fused=fused)
 
 

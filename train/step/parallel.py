@@ -26,6 +26,7 @@ from torch.distributed.fsdp import (
     register_fsdp_forward_method,
 )
 from torch.distributed.tensor import DTensor, Partial
+from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.utils import checkpoint as recomputation
 
 from shared.errors import InputError
@@ -152,6 +153,24 @@ def precision(config: Parallel, device: torch.device) -> Iterator[None]:
     dtype = computes_in(config, device)
     with torch.autocast(device.type, dtype=dtype, enabled=dtype != torch.float32):
         yield
+
+
+@contextmanager
+def attention(config: Parallel, device: torch.device) -> Iterator[None]:
+    """On a CPU in bfloat16, computes attention by plain matrix products: the fused kernel takes four times as long there.
+
+    It must enclose the backward pass too, in which checkpointed blocks are computed again.
+    """
+    if device.type != "cpu" or computes_in(config, device) == torch.float32:
+        yield
+        return
+    before = torch.backends.cuda.fp16_bf16_reduction_math_sdp_allowed()  # despite its name, for all devices
+    torch.backends.cuda.allow_fp16_bf16_reduction_math_sdp(True)
+    try:
+        with sdpa_kernel(SDPBackend.MATH):
+            yield
+    finally:
+        torch.backends.cuda.allow_fp16_bf16_reduction_math_sdp(before)
 
 
 def place(module: nn.Module, config: Parallel, world: World) -> None:

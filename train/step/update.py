@@ -67,6 +67,7 @@ class Stepper:
             self.parameters,
             networks=self.trained.values(),
             fused=self.world.device.type == "cuda",
+            dtype=parallel.computes_in(self.recipe.parallel, self.world.device),
         )
         self._check: update_check.UpdateCheck | None = None
         self.sums = Sums()
@@ -105,9 +106,10 @@ class Stepper:
         batch = loaded.batch.to(self.world.device)
         noise = Noise(seed=self.recipe.seed, positions=loaded.positions)
         samples_per_rank = torch.full((), self.recipe.batch / self.world.data_size, device=self.world.device)
-        with parallel.precision(self.recipe.parallel, self.world.device):
-            losses = stages.loss(self.phase.stage, self.models, batch, noise, samples_per_rank)
-        losses["total"].backward()
+        with parallel.attention(self.recipe.parallel, self.world.device):
+            with parallel.precision(self.recipe.parallel, self.world.device):
+                losses = stages.loss(self.phase.stage, self.models, batch, noise, samples_per_rank)
+            losses["total"].backward()
         self._micro_batches.append(({name: loss.detach() for name, loss in losses.items()}, batch.ids))
         self.sums.add({f"loss.{name}": loss * samples_per_rank for name, loss in losses.items()})
         self.sums.add({"weight": batch.weight.sum()})
