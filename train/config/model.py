@@ -134,9 +134,9 @@ class TextConfig(Config):
     length: Count = 226
     """The number of tokens. Padding is part of the input and is never masked."""
     width: Count = 32
-    """The number of channels of the `bytes` encoder, and of the encoder of the base model `rooms`."""
+    """The number of channels of the `bytes` encoder, and of the encoder of the models of rooms."""
     skipped: tuple[str, ...] = ()
-    """Words that a new encoder of the base model `rooms` ignores. It reads each word with the four before it, and these must reach
+    """Words that a new encoder of a model of rooms ignores. It reads each word with the four before it, and these must reach
     from a direction back to the color of the object that moves that way."""
     folder: str = ""
     """The folder of the `cached` embeddings, which `worldreel tools cache-text` writes."""
@@ -149,9 +149,10 @@ class ModelConfig(Config):
 
     base: str = "tiny"
     """The base model: a folder or a name on the Hugging Face hub, in the diffusers layout, such as THUDM/CogVideoX-5b-I2V. `tiny`,
-    `small`, `medium` and `rooms` need no download, because they start from random weights."""
+    `small`, `medium`, `rooms` and `rooms2` need no download, because they start from random weights. `rooms2` is `rooms` with
+    absolute positions, and learns faster."""
     vae: str = ""
-    """The video VAE of the base model `rooms`: the folder of a model with a trained one, or `dct` for a new one that starts as a
+    """The video VAE of a model of rooms: the folder of a model with a trained one, or `dct` for a new one that starts as a
     cosine transform. If it is empty, the VAE has random weights, from which it learns far more slowly."""
     geometry_latent: bool = True
     """Denoise a latent of depth and flow together with the RGB latent."""
@@ -166,6 +167,9 @@ class ModelConfig(Config):
     changes no label. It is not part of the paper's model."""
     upscale: Literal[1, 2] = 1
     """With 2, generated clips are interpolated to twice the frame rate, height and width of `sizes`. `warp` adds the details."""
+    object_paths: Literal["straight", "flow"] = "straight"
+    """How objects move between the latent frames of an upscaled clip. With `flow`, their scene flow follows the generated optical
+    flow, as a bounce needs; with `straight`, it is constant."""
     renderer: bool = False
     """Add a renderer, which warps the first frame through the generated geometry, so that videos are as sharp as that frame. It is
     not part of the paper's model. The stage `renderer` trains it last."""

@@ -99,6 +99,7 @@ def decode(
         geometry,
         min_flow_diagonals=models.config.latent.min_flow_diagonals / upscale,
         gate_scene_flow=sampler.gate_scene_flow,
+        follow_flow=models.config.object_paths == "flow",
     )
     return warping.sharpen(clip, _pixels(first)) if models.config.warp and sampler.render else clip
 

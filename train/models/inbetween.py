@@ -3,6 +3,8 @@
 Each object is moved as a whole. Its mask in the next latent frame says where it arrives, and the flow says on which path.
 """
 
+from dataclasses import dataclass
+
 import cv2
 import numpy as np
 import torch
@@ -11,6 +13,7 @@ from torch import Tensor
 from torch.nn import functional as F
 
 from shared import camera
+from shared.clip import KEY_STRIDE
 from shared.geometry import warp
 
 MIN_SHARE = 0.002
@@ -20,8 +23,20 @@ INNER, OUTER = 0.7, 1.4
 MIN_SPREAD = 0.3
 """The standard deviation of unit directions above which a component holds two objects. A right angle between halves gives 0.7."""
 NUM_SHIFTS = 3
+MIN_DEPTH = 1e-4
+"""The least depth, in units of the scene: depth at a valid pixel must be above zero."""
 BLUR_PX = 3.0
 """Masks are blurred before they are blended, so that the boundary moves from one to the other."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Scene:
+    """What lifts an object's path from the image into the world."""
+
+    points: Float32[Tensor, "K H W 3"]
+    """The pointmap of the latent frames."""
+    world_from_cam: Float32[Tensor, "T 4 4"]
+    intrinsics: Float32[Tensor, "T 4"]
 
 
 def components(dynamic: Bool[Tensor, "H W"]) -> list[Bool[Tensor, "H W"]]:
@@ -48,13 +63,18 @@ def motion(
     scene_flow: Float32[Tensor, "K H W 3"],
     key_flow: Float32[Tensor, "Q H W 2"],
     flow: Float32[Tensor, "P H W 2"],
+    scene: Scene | None = None,
 ) -> tuple[Bool[Tensor, "T H W"], Float32[Tensor, "T H W 3"]]:
-    """The mask of every frame, and at each the scene flow of a whole interval: objects keep their velocity within it."""
+    """The mask of every frame, and at each the velocity, as the scene flow of a whole interval.
+
+    Without `scene`, objects keep their velocity within an interval. With it they follow their path in the image.
+    """
     stride, grid = len(flow) // len(key_flow), camera.pixel_centers(*dynamic.shape[1:], like=flow)
     masks, velocity = (
         torch.zeros(len(flow) + 1, *grid.shape[:2], dtype=torch.bool),
         torch.zeros(len(flow) + 1, *grid.shape[:2], 3),
     )
+    masks[::stride], velocity[::stride] = dynamic, scene_flow
     share = (torch.arange(1, stride) / stride)[:, None, None, None]
     for k in range(len(key_flow)):
         inside = slice(k * stride + 1, (k + 1) * stride)
@@ -70,9 +90,30 @@ def motion(
             )
             moved = torch.lerp(earlier, later, share)[..., 0] > 0.5
             masks[inside] |= moved
-            velocity[inside][moved] = scene_flow[k][mask].median(0).values
-    masks[::stride], velocity[::stride] = dynamic, scene_flow
+            steps = scene_flow[k][mask].median(0).values.expand(stride, 3)
+            if scene is not None:
+                steps = _follow(scene, k, mask, steps[0], path)
+                velocity[k * stride][mask] = steps[0]
+            velocity[inside] = torch.where(moved[..., None], steps[1:, None, None], velocity[inside])
     return masks, velocity
+
+
+def _follow(
+    scene: Scene, k: int, mask: Bool[Tensor, "H W"], step: Float32[Tensor, " 3"], path: Float32[Tensor, "S 2"]
+) -> Float32[Tensor, "S 3"]:
+    """The velocity of an object in each frame after latent frame k, as the mean over `KEY_STRIDE` frames.
+
+    `step` is its scene flow to the next latent frame. Its depth is that of the straight line there, and it is seen on its path.
+    """
+    frames = slice(k * len(path), (k + 1) * len(path) + 1)
+    world_from_cam, intrinsics = scene.world_from_cam[frames], scene.intrinsics[frames]
+    share = torch.linspace(0, 1, len(path) + 1)[:, None]
+    straight = camera.transform(camera.invert(world_from_cam), scene.points[k][mask].median(0).values + share * step)
+    uv = camera.project(straight, intrinsics, near=MIN_DEPTH)
+    aside = uv[0] + F.pad(path, (0, 0, 1, 0)) - uv
+    aside -= share * aside[-1]  # the decoder knows better than flow where the object arrives
+    positions = camera.transform(world_from_cam, camera.unproject(uv + aside, straight[:, 2], intrinsics))
+    return (positions[::KEY_STRIDE].diff(dim=0) * len(path) / KEY_STRIDE).repeat_interleave(KEY_STRIDE, dim=0)
 
 
 def _path(

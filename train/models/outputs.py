@@ -17,10 +17,9 @@ from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Clip, Depth, Flow, M
 from shared.geometry import align, warp
 from train.data.sample import Predicted
 from train.models import inbetween, pose
+from train.models.inbetween import MIN_DEPTH
 
 SOURCE = "worldreel"
-MIN_DEPTH = 1e-4
-"""The least depth, in units of the scene: depth at a valid pixel must be above zero."""
 MIN_SPEED = 0.005
 """The labels call points static that move less from one latent frame to the next, in units of the scene."""
 
@@ -32,10 +31,11 @@ def annotate(
     *,
     min_flow_diagonals: float,
     gate_scene_flow: bool = True,
+    follow_flow: bool = False,
 ) -> AnnotatedClip:
     """The clip with depth, cameras, flow, key flow and motion from a prediction (a batch of one). Nothing is metric.
 
-    `gate_scene_flow` sets scene flow to 0 where the mask is static (equation 5).
+    `gate_scene_flow` sets scene flow to 0 where the mask is static (equation 5). `follow_flow` is `model.object_paths=flow`.
     """
     frames, height, width = clip.shape
     stride = (frames - 1) // (predicted.depth.shape[1] - 1)
@@ -60,8 +60,17 @@ def annotate(
         dynamic = torch.stack([_dynamic_at(t, dynamic, flow) for t in range(frames)])
     else:  # an upscaled clip stores motion at more frames than the decoder predicts
         assert flow is not None
+        scene = inbetween.Scene(
+            points=points.float(),
+            world_from_cam=torch.from_numpy(cameras.world_from_cam).float(),
+            intrinsics=torch.from_numpy(cameras.intrinsics).float(),
+        )
         dynamic, scene_flow = inbetween.motion(
-            dynamic, scene_flow.float(), key_flow.float(), torch.from_numpy(flow.forward)
+            dynamic,
+            scene_flow.float(),
+            key_flow.float(),
+            torch.from_numpy(flow.forward),
+            scene if follow_flow else None,
         )
         scene_flow = scene_flow[::KEY_STRIDE].double() * KEY_STRIDE / stride
         z, *keys = (

@@ -12,6 +12,7 @@ import torch
 from pydantic import ValidationError
 
 from annotate.datasets.synthetic import rooms
+from pipelines.evaluate.model.rooms import score
 from shared.clip import AnnotatedClip
 from shared.geometry import metrics
 from tests.support.training import examples
@@ -33,11 +34,16 @@ def true() -> AnnotatedClip:
 @pytest.fixture(scope="module")
 def upscaled(true) -> AnnotatedClip:
     """The labels of the same room at half the size, with a blurred video."""
-    size = {"frames": examples.FRAMES, "height": examples.HEIGHT, "width": examples.WIDTH}
-    batch = sample.collate([sample.from_clip(rooms.clip(ROOM, **size), **size)])
-    geometry = detail.upscale_video(latents.geometry_video(batch, LatentConfig())[0], 2)[0]
     blurred = replace(true, rgb=np.stack([cv2.GaussianBlur(frame, (0, 0), 2.5) for frame in true.rgb]))
-    return outputs.annotate(blurred, detail.enlarge_world(examples.truth(batch), 2), geometry, min_flow_diagonals=0.005)
+    return upscale(ROOM, blurred)
+
+
+def upscale(room: int, video: AnnotatedClip, *, follow_flow: bool = False) -> AnnotatedClip:
+    size = {"frames": examples.FRAMES, "height": examples.HEIGHT, "width": examples.WIDTH}
+    batch = sample.collate([sample.from_clip(rooms.clip(room, **size), **size)])
+    geometry = detail.upscale_video(latents.geometry_video(batch, LatentConfig())[0], 2)[0]
+    predicted = detail.enlarge_world(examples.truth(batch), 2)
+    return outputs.annotate(video, predicted, geometry, min_flow_diagonals=0.005, follow_flow=follow_flow)
 
 
 def psnr(clip: AnnotatedClip, true: AnnotatedClip) -> float:
@@ -52,6 +58,13 @@ def test_an_upscaled_clip_has_the_true_motion_also_between_the_latent_frames(ups
     found, expected = (clip.motion.key_scene_flow[key][moves] for clip in (upscaled, true))
     assert np.median(np.linalg.norm(found * scale - expected, axis=-1)) < 0.1 * np.linalg.norm(expected, axis=-1).mean()
     assert np.median(np.abs(upscaled.key_flow.forward[key] - true.key_flow.forward[key])) < 0.2
+
+
+def test_scene_flow_can_follow_a_bounce():
+    room = next(n for n in range(99) if "bounces to" in rooms.build(n, frames=2, height=16, width=16)[2])
+    true = rooms.clip(room, frames=17, height=2 * examples.HEIGHT, width=2 * examples.WIDTH)
+    straight, bent = (score(upscale(room, true, follow_flow=flag), true, None).scene_flow for flag in (False, True))
+    assert bent < 0.6 * straight
 
 
 def test_objects_that_touch_are_told_apart_by_their_direction():
