@@ -49,7 +49,7 @@ def plan(out: str, run: str, recipe: TrainRecipe, ranks: int) -> str:
 def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any]]:
     """The row of `worldreel tools weights` for the base model, which is downloaded if `fetched`. Random weights have no row."""
     base = recipe.model.base
-    if base in (*bases.FREE, bases.ROOMS):
+    if base in (*bases.FREE, *bases.ROOMS):
         return []
     try:
         path = snapshot.fetch(base, local_files_only=not fetched)

@@ -8,11 +8,12 @@ from torch import nn
 from shared.errors import InputError
 from train.bases.base import Base, network_config
 from train.bases.cogvideox import FREE, CogVideoX, SmallCogVideoX
-from train.bases.rooms import ROOMS, Rooms
+from train.bases.rooms import Rooms, Rooms2
 from train.bases.wan import Wan
 from train.bases.wan22 import Wan22
 
-BASES: tuple[Base, ...] = (Rooms(), CogVideoX(), Wan22(), Wan())
+ROOMS = {base.name: base for base in (Rooms2(), Rooms())}
+BASES: tuple[Base, ...] = (*ROOMS.values(), CogVideoX(), Wan22(), Wan())
 
 
 def of(transformer: nn.Module) -> Base:
@@ -33,8 +34,8 @@ def find(name: str | Path) -> Base:
     """
     if name in FREE:
         return SmallCogVideoX()
-    if name == ROOMS:
-        return Rooms()
+    if name in ROOMS:
+        return ROOMS[str(name)]
     config = network_config(BASES[0].transformer, name, "transformer")
     for base in BASES:
         if base.transformer.__name__ == config["_class_name"] and base.fits(config):

@@ -1,11 +1,12 @@
-"""A small model of our own for simulated rooms. It trains on a CPU; its weights ship in `train/weights/rooms`.
+"""A small model of our own for simulated rooms, in two versions. It trains on a CPU; its weights ship in `train/weights/rooms`.
 
 The transformer is CogVideoX's, but narrow: too narrow to predict the noise in a velocity, so it predicts the clean latent. Its
 image channels show the latent of a video that repeats the first frame, so that it has to learn only the motion.
 """
 
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import torch
 from diffusers.models.transformers.cogvideox_transformer_3d import CogVideoXTransformer3DModel
@@ -21,7 +22,6 @@ from train.data.noise import Noise
 from train.data.sample import sent
 from train.models import diffusion, latents
 
-ROOMS = "rooms"
 DCT = "dct"
 """The value of `model.vae` for a new VAE that starts as a cosine transform."""
 WORDS = (
@@ -47,6 +47,9 @@ class RoomsTransformer(CogVideoXTransformer3DModel):
 class Rooms(CogVideoX):
     """The model with random weights, or a trained one from a folder. `model.vae` can name a trained VAE for random weights."""
 
+    name: ClassVar[str] = "rooms"
+    """The value of `model.base` for random weights."""
+    shape: ClassVar[dict[str, Any]] = SHAPE
     transformer = RoomsTransformer
     vae = PatchVAE
     pipeline = ""
@@ -54,15 +57,15 @@ class Rooms(CogVideoX):
     min_noise = 1.0
 
     def networks(self, folder: str | Path, config: ModelConfig) -> tuple[Any, Any]:
-        if folder != ROOMS:
+        if folder != self.name:
             return super().networks(folder, config)
         vae = PatchVAE() if config.vae in ("", DCT) else pretrained(PatchVAE, config.vae, "vae", torch.float32)
         if config.vae == DCT:
             vae.start_as_dct()
-        return vae, new_transformer(RoomsTransformer, config, SHAPE)
+        return vae, new_transformer(RoomsTransformer, config, self.shape)
 
     def text(self, folder: str | Path, config: TextConfig) -> latents.T5:
-        if str(folder) != ROOMS:
+        if str(folder) != self.name:
             return super().text(folder, config)
         tokenizer = words.tokenizer(WORDS, config.skipped)
         return latents.T5(tokenizer, words.encoder(len(tokenizer), config.width), config.length)
@@ -73,8 +76,14 @@ class Rooms(CogVideoX):
         return scheduler
 
     def predict(self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times) -> Noisy:
-        x0 = super().predict(transformer, noisy, image, text, t)
-        return diffusion.velocity_of(noisy, x0, sent(self.alpha_bar(transformer), noisy.device)[t])
+        signal = sent(self.alpha_bar(transformer), noisy.device)[t]
+        return diffusion.velocity_of(noisy, self._clean(transformer, noisy, image, text, t, signal), signal)
+
+    def _clean(
+        self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times, signal: Float[Tensor, " B"]
+    ) -> Noisy:
+        """The transformer's output. `signal` is alpha_bar at the times `t`."""
+        return super().predict(transformer, noisy, image, text, t)
 
     def image_latent(self, vae: Any, image: Float[Tensor, "B H W 3"], frames: int) -> Float[Tensor, "B F C h w"]:
         video = image[:, None].expand(-1, GROUP * (frames - 1) + 1, -1, -1, -1)
@@ -93,3 +102,28 @@ class Rooms(CogVideoX):
         """The latent of a video that repeats the image; `blur` adds noise to the latent, not to the image."""
         latent = self.image_latent(vae, image, frames) if latent is None else latent
         return latents.add_image_noise(latent, noise) if blur else latent
+
+
+class Rooms2(Rooms):
+    """`Rooms` with inputs from which it learns in fewer steps.
+
+    Sines of each token's position are added to it. With rotary positions alone, all later latent frames of a repeated image look
+    the same. And the noisy latents are scaled to their best linear estimate of the clean ones, so pure noise is not shown at all.
+    """
+
+    name = "rooms2"
+    shape: ClassVar[dict[str, Any]] = SHAPE | {
+        "use_learned_positional_embeddings": True,
+        "spatial_interpolation_scale": 1.0,
+    }
+
+    @classmethod
+    def fits(cls, config: Mapping[str, Any]) -> bool:
+        return config["use_learned_positional_embeddings"]
+
+    def _clean(
+        self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times, signal: Float[Tensor, " B"]
+    ) -> Noisy:
+        transformer.patch_embed.use_positional_embeddings = True  # at other sizes diffusers computes the sines again
+        estimate = diffusion.x0_of(noisy, torch.zeros_like(noisy), signal)
+        return super()._clean(transformer, estimate, image, text, t, signal)

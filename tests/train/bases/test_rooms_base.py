@@ -1,0 +1,37 @@
+"""The two versions of the small transformer of rooms."""
+
+import pytest
+import torch
+
+from train import bases
+from train.config import ModelConfig
+from train.config.recipes import ROOMS_TEXT
+from train.models import diffusion, dit, parts
+
+
+def build(base: str) -> parts.Models:
+    return parts.build(ModelConfig(base=base, text=ROOMS_TEXT, geometry_rows="copy"))
+
+
+@torch.no_grad()
+def clean(models: parts.Models, seed: int, t: int, size: tuple[int, int, int] = (3, 8, 12)) -> torch.Tensor:
+    """The predicted clean latents of a plain image."""
+    noisy = torch.randn(1, size[0], 32, *size[1:], generator=torch.Generator().manual_seed(seed))
+    v = dit.predict(models.dit, noisy, torch.ones_like(noisy[:, :, :16]), models.text(["red ball"]), torch.tensor([t]))
+    return diffusion.x0_of(noisy, v, models.alpha_bar[t : t + 1])
+
+
+@pytest.mark.parametrize(("base", "sees_pure_noise"), [("rooms", True), ("rooms2", False)])
+def test_a_saved_model_keeps_its_version(base, sees_pure_noise, tmp_path):
+    build(base).save(tmp_path)
+    models = parts.load(tmp_path)
+    assert models.base is bases.of(models.dit) is bases.find(base)
+    assert torch.allclose(clean(models, 0, 999), clean(build(base), 0, 999), atol=1e-5)
+    assert torch.allclose(clean(models, 0, 999), clean(models, 1, 999), atol=1e-5) != sees_pure_noise
+    assert not torch.allclose(clean(models, 0, 500), clean(models, 1, 500), atol=1e-2)
+
+
+@pytest.mark.parametrize("size", [(3, 8, 12), (5, 4, 6)])
+def test_the_second_version_tells_the_frames_of_a_repeated_image_apart(size):
+    predicted = clean(build("rooms2"), 0, 999, size)
+    assert (predicted[:, 1] - predicted[:, 2]).std() > 0.1 * predicted.std()
