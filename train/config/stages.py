@@ -31,7 +31,7 @@ class _Stage(Config):
 
 
 class Autoencoder(_Stage):
-    """Stage 0. The video VAE of the base `rooms` learns to reconstruct RGB videos and geometry videos."""
+    """Stage 0. The video VAE of a model of rooms learns to reconstruct RGB videos and geometry videos."""
 
     kind: Literal["autoencoder"] = "autoencoder"
     geometry_share: Share = 0.35
@@ -48,6 +48,13 @@ class _Denoising(_Stage):
     least_time: Share = 0.0
     """The lowest diffusion timestep that is trained, as a fraction of all. With 1, only pure noise is trained, for a model that
     samples in one step."""
+    foreground: Weight = 0.0
+    """The extra weight of the geometry latent's cells that show a dynamic object; all others have the weight 1. The paper has
+    none."""
+
+    @property
+    def parts_beside_latents(self) -> frozenset[str]:
+        return super().parts_beside_latents | ({"motion.dynamic"} if self.foreground else frozenset())
 
 
 class Generator(_Denoising):

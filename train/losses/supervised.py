@@ -14,15 +14,29 @@ from train.models import pose
 
 
 def diffusion(
-    predicted_v: Float[Tensor, "B F C h w"], target_v: Float[Tensor, "B F C h w"], overlay: Bool[Tensor, "B K H W"]
+    predicted_v: Float[Tensor, "B F C h w"],
+    target_v: Float[Tensor, "B F C h w"],
+    overlay: Bool[Tensor, "B K H W"],
+    weight: Float[Tensor, "B F 1 h w"] | float = 1.0,
 ) -> Float[Tensor, " B"]:
-    """mean (v̂ - v)² of one latent, over the cells that contain no pixel of the overlay.
+    """mean w (v̂ - v)² of one latent, over the cells that contain no pixel of the overlay.
 
     It equals the published form, mean (ẑ0 - z0)² / (1 - alpha_bar), without computing that weight, which reaches 1176.
     """
-    frames, _, rows, columns = target_v.shape[1:]
-    covered = F.adaptive_max_pool3d(overlay[:, None].float(), (frames, rows, columns)).transpose(1, 2)
-    return masked_mean((predicted_v - target_v).square(), (covered == 0).expand_as(target_v))
+    shows_scene = (_cells(overlay, target_v) == 0).expand_as(target_v)
+    return masked_mean(weight * (predicted_v - target_v).square(), shows_scene)
+
+
+def dynamic_cells(batch: Batch, latent: Float[Tensor, "B F C h w"]) -> Float[Tensor, "B F 1 h w"]:
+    """1 for the cells that contain a dynamic pixel. A latent frame shows the time since the one before it, so both count."""
+    cells = _cells(batch.dynamic, latent)
+    return torch.maximum(cells, torch.cat((cells[:, :1], cells[:, :-1]), dim=1))
+
+
+def _cells(mask: Bool[Tensor, "B K H W"], latent: Float[Tensor, "B F C h w"]) -> Float[Tensor, "B F 1 h w"]:
+    """1 for the cells that contain a pixel of the mask."""
+    frames, _, rows, columns = latent.shape[1:]
+    return F.adaptive_max_pool3d(mask[:, None].float(), (frames, rows, columns)).transpose(1, 2)
 
 
 def depth(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:

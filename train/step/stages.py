@@ -127,7 +127,8 @@ def denoise(stage: Generator | Joint, models: Models, batch: Batch, noise: Noise
     v = dit.predict(models.dit, xt, image, models.context(captions, first), t)
     losses = {"diffusion_rgb": supervised.diffusion(v[:, :, :channels], target[:, :, :channels], batch.overlay)}
     if dit.has_geometry(models.dit):
-        geometry_loss = supervised.diffusion(v[:, :, channels:], target[:, :, channels:], batch.overlay)
+        weight = 1 + stage.foreground * supervised.dynamic_cells(batch, v) if stage.foreground else 1.0
+        geometry_loss = supervised.diffusion(v[:, :, channels:], target[:, :, channels:], batch.overlay, weight)
         losses["diffusion_geometry"] = geometry_loss * has_geometry
     if models.base.min_noise:
         damping = ((1 - signal) / models.base.min_noise).clamp(max=1).to(x0.dtype)

@@ -1,0 +1,35 @@
+"""The extra weight of dynamic objects in the loss of the geometry latent."""
+
+from dataclasses import replace
+
+import pytest
+import torch
+
+from tests.support.training import examples
+from train.config import Generator
+from train.data.noise import Noise
+from train.losses import supervised
+from train.step import stages
+
+
+def test_a_cell_is_dynamic_in_the_latent_frame_of_the_object_and_in_the_next():
+    batch = examples.batch("orbit")
+    dynamic = torch.zeros_like(batch.dynamic)
+    dynamic[0, 1, 9, 17] = True
+    cells = supervised.dynamic_cells(replace(batch, dynamic=dynamic), torch.zeros(1, 3, 16, 6, 8))
+    assert cells[0, :, 0].nonzero().tolist() == [[1, 1, 2], [2, 1, 2]]
+
+
+@pytest.mark.parametrize(("is_dynamic", "factor"), [(True, 5), (False, 1)])
+def test_only_the_geometry_of_dynamic_cells_weighs_more(is_dynamic, factor):
+    batch, noise = examples.batch("orbit"), Noise(seed=0, positions=(0,))
+    batch = replace(batch, dynamic=torch.full_like(batch.dynamic, is_dynamic))
+    with torch.no_grad():
+        plain, weighted = (stages.loss(Generator(foreground=w), examples.built(), batch, noise) for w in (0.0, 4.0))
+    assert weighted["diffusion_geometry"].item() == pytest.approx(factor * plain["diffusion_geometry"].item(), rel=1e-5)
+    assert weighted["diffusion_rgb"] == plain["diffusion_rgb"]
+
+
+def test_masks_are_read_only_if_they_weigh():
+    assert not Generator().parts_beside_latents
+    assert Generator(foreground=4.0).parts_beside_latents == {"motion.dynamic"}
