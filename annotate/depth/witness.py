@@ -1,24 +1,22 @@
 """Measures a network's depth against evidence that it did not use. The results are scores, by which `curate` decides."""
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Sequence
 from itertools import pairwise
 
 import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Int64
 
-from annotate.cameras.keyframes import pick_evenly
-from annotate.depth.layers import distance, static
+from annotate.depth.layers import static
 from annotate.depth.triangulate import Triangulation
 from annotate.depth.views import PosedFrames
 from annotate.flow import warping
-from shared.clip import Cameras, RawDepth
+from shared.clip import RawDepth
 
 MIN_POINTS = 100
 MIN_RELIEF = 0.1
 """The standard deviation of the network's ln z below which a frame shows a flat scene, whose order in depth is noise."""
-MAX_FRAMES, HELD_OUT_FRAMES, MAX_BODIES = 12, 5, 3
+MAX_FRAMES, HELD_OUT_FRAMES = 12, 5
 MAX_ERROR = 0.5
 """A larger difference of ln z says no more."""
 
@@ -46,22 +44,6 @@ def compare_views(log_z: static.Maps, frames: Sequence[int], views: PosedFrames)
         if np.count_nonzero(np.isfinite(difference)) >= MIN_POINTS:
             errors.append(np.nanmean(np.minimum(difference, MAX_ERROR)))
     return {"depth_held_out": float(np.mean(errors))} if errors else {}
-
-
-def predict_distances(
-    bodies: Iterable[Mapping[int, distance.Sighting]], cameras: Cameras, fps: float
-) -> dict[str, float]:
-    """How far the ln z of the largest bodies, solved without the network around one frame, is from what it says there."""
-    errors, areas = [], []
-    for seen in sorted(bodies, key=lambda seen: -sum(one.size_px**2 for one in seen.values()))[:MAX_BODIES]:
-        known = [t for t, one in seen.items() if np.isfinite(one.network)]
-        for t in pick_evenly(known, HELD_OUT_FRAMES) if known else ():
-            near = [other for other in known if abs(other - t) < distance.CORRELATED_S * fps / 2]
-            if len(near) < len(known):
-                without = {**seen, **{other: replace(seen[other], network=np.nan) for other in near}}
-                errors.append(min(abs(distance.solve(without, cameras, fps)[t] - seen[t].network), MAX_ERROR))
-                areas.append(seen[t].size_px ** 2)
-    return {"depth_held_out_instances": float(np.average(errors, weights=areas))} if errors else {}
 
 
 def _ranks(values: Float32[np.ndarray, " N"]) -> Int64[np.ndarray, " N"]:

@@ -33,6 +33,7 @@ _FIRST = (
     "motion",
     "mask",
     "scene_flow",
+    "body_size",
 )
 """The order of recipes and reasons: causes before their effects. Other checks follow."""
 

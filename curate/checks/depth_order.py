@@ -33,7 +33,7 @@ class HeldOut(Check):
     complaint: ClassVar[str] = "the depth of one frame does not predict that of another"
     doubts: ClassVar = DEPTH
     is_confidence: ClassVar[bool] = True
-    depth_held_out: Thresholds | None = Thresholds(fail_above=0.11)
+    depth_held_out: Thresholds | None = Thresholds(fail_above=0.105)
     """An estimate of AbsRel: the mean relative error of static depth, carried into a frame that it was not made from."""
 
     @staticmethod

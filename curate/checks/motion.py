@@ -13,6 +13,8 @@ if TYPE_CHECKING:
 
 MIN_MASK = 0.02
 """Masks that cover a smaller share of the clip are not judged for flicker: stray pixels always flicker, and do little harm."""
+STRAY = MIN_MASK / 4
+"""So small a share of a frame is no object."""
 GAP_FRAMES = 4
 """A mask is lost in a frame if it is larger within this many frames on both sides."""
 
@@ -44,33 +46,42 @@ class Mask(Check):
     mask_flicker: Thresholds | None = Thresholds(flag_above=0.08, fail_above=0.12)
     """1 - IoU of each mask and the next one, warped back by the flow. Masks that lose parts of an object, or that mark errors of
     the flow, do not follow the pixels."""
+    mask_held_out: Thresholds | None = Thresholds(fail_above=0.08)
+    """Takes its place for estimated instances: the same error, in which stray pixels count for little. SAM made their masks
+    without flow, and their IoU with the true masks falls as this rises."""
     mask_lost: Thresholds | None = Thresholds(fail_above=0.33)
-    """Takes its place for estimated instances, which follow a fast limb better than flow does: the share of the dynamic area that
-    the worst frame lacks, compared with frames before and after it."""
+    """Of estimated instances: the share of the dynamic area that the worst frame lacks, compared with frames before and after."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
-        import torch
-
         motion, cycle = view.clip.motion, view.cycle.get(1)
         if motion is None or cycle is None or not len(cycle.forward) or motion.dynamic.mean() < MIN_MASK:
             return {}
-        if view.is_depth_estimated and motion.instances is not None:
-            lost = _lost_shares(motion.dynamic.mean(axis=(1, 2)))
-            return worst_steps("mask_lost", np.maximum(lost[:-1], lost[1:]))
-        now = view.grid(motion.dynamic[:-1])
-        pixels, weights = view.around(torch.arange(1, view.num_frames), view.uv + cycle.forward)
-        then = (weights * torch.from_numpy(motion.dynamic[pixels])).sum(0) > 0.5
-        judged = cycle.agrees | (now & cycle.error_px.isfinite())  # not the background that an object is about to cover
-        union = int(((now | then) & judged).sum())
-        return {"mask_flicker": int(((now ^ then) & judged).sum()) / union} if union else {}
+        wrong, union = _compare_with_next(view)
+        if not view.is_depth_estimated or motion.instances is None:
+            return {"mask_flicker": wrong / union} if union else {}
+        lost = _lost_shares(motion.dynamic.mean(axis=(1, 2)))
+        return {"mask_held_out": wrong / (union + STRAY), **worst_steps("mask_lost", np.maximum(lost[:-1], lost[1:]))}
+
+
+def _compare_with_next(view: "View") -> tuple[float, float]:
+    """The shares of the clip on which a mask and the next one, warped back by the flow, differ, and which either of them covers."""
+    import torch
+
+    assert view.clip.motion is not None
+    dynamic, cycle = view.clip.motion.dynamic, view.cycle[1]
+    now = view.grid(dynamic[:-1])
+    pixels, weights = view.around(torch.arange(1, view.num_frames), view.uv + cycle.forward)
+    then = (weights * torch.from_numpy(dynamic[pixels])).sum(0) > 0.5
+    judged = cycle.agrees | (now & cycle.error_px.isfinite())  # not the background that an object is about to cover
+    return float(((now ^ then) & judged).double().mean()), float(((now | then) & judged).double().mean())
 
 
 def _lost_shares(areas: np.ndarray) -> np.ndarray:
     """The share of its mask that each frame lacks, from the masks' shares of the frames. Objects may start and stop to move."""
     nearby = np.lib.stride_tricks.sliding_window_view(np.pad(areas, GAP_FRAMES), GAP_FRAMES + 1).max(axis=1)
     expected = np.minimum(nearby[:-GAP_FRAMES], nearby[GAP_FRAMES:])
-    return (expected - areas) / (expected + MIN_MASK / 4)  # a few pixels are no object
+    return (expected - areas) / (expected + STRAY)
 
 
 def _strength(view: "View") -> float | None:

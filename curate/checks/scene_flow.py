@@ -1,11 +1,17 @@
-"""Whether scene flow leads where optical flow leads, and is zero where nothing moves."""
+"""Whether scene flow leads where optical flow leads, is zero where nothing moves, and lets a body keep its size."""
 
 from typing import TYPE_CHECKING, ClassVar
 
 from curate.check import FAST_PX, SCENE_FLOW, Check, Thresholds
+from curate.checks.motion import MIN_MASK
 
 if TYPE_CHECKING:
     from curate.label_grid import View
+
+MIN_POINTS = 12
+"""Grid points of a body in a frame."""
+POSE_S = 0.25
+"""The time over which a body's change of size is averaged, so that the swing of its limbs cancels out."""
 
 
 class SceneFlow(Check):
@@ -44,6 +50,45 @@ class SceneFlow(Check):
             "sf_speed": quantile(length[valid & moving], 0.99),
             "sf_reproj_px": _reprojection_px(view),
         }
+
+
+class BodySize(Check):
+    """A body keeps its size in 3-D. Its distance was estimated without the expansion of its flow, so that is a witness."""
+
+    complaint: ClassVar[str] = "the main object grows or shrinks as it moves"
+    doubts: ClassVar = SCENE_FLOW
+    body_size_error: Thresholds | None = Thresholds(fail_above=0.9)
+    """The motion in depth that would let the largest dynamic body keep its size, as a share of its scene flow. Only estimated
+    depth has it."""
+
+    @staticmethod
+    def measure(view: "View") -> dict[str, float]:
+        from scipy.ndimage import gaussian_filter1d
+
+        from shared import camera
+
+        motion, z = view.clip.motion, view.z
+        if motion is None or z is None or not view.is_depth_estimated or view.intrinsics is None:
+            return {}
+        assert view.world_from_cam is not None
+        body = view.grid(motion.dynamic[:-1]) & view.grid(motion.scene_flow_valid) & (z[:-1] > 0)
+        if motion.instances is not None and body.any():
+            ids = view.grid(motion.instances[:-1])
+            body &= ids == ids[body].bincount().argmax()
+        if body.double().mean() < MIN_MASK:
+            return {}
+        p_cam = camera.unproject(view.uv, z[:-1], view.intrinsics[:-1, None])
+        steps = view.grid(motion.scene_flow).double() @ view.world_from_cam[:-1, :3, :3]
+        in_depth, lengths = [], []
+        for t in (body.sum(1) >= MIN_POINTS).nonzero()[:, 0]:
+            start, step = p_cam[t, body[t]], steps[t, body[t]]
+            # the first third of the points, which is the top of the body, against the last
+            before, after = ((one - one.flip(0))[: len(one) // 3].norm(dim=-1) for one in (start, start + step))
+            in_depth.append(float((after / before).log().median() * start[:, 2].median()))
+            lengths.append(float(step.norm(dim=-1).median()))
+        if not sum(lengths):
+            return {}
+        return {"body_size_error": abs(gaussian_filter1d(in_depth, POSE_S * view.clip.fps)).sum() / sum(lengths)}
 
 
 def _reprojection_px(view: "View") -> float | None:

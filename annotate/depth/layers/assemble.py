@@ -53,7 +53,7 @@ def build(clip: AnnotatedClip, seen: Float32[np.ndarray, "K H W"], found: Triang
     z = np.stack(list(static.carry(scene, frames, views, (ids == 0) & ~empty)))
 
     evidence = bodies.Evidence(frames=frames, network=log_z, scales=corrected.scales, gains=changes, scene=z)
-    scores |= witness.predict_distances(bodies.paint(z, ids, evidence, clip), clip.cameras, clip.fps)
+    bodies.paint(z, ids, evidence, clip)
     for t in range(len(z)):  # in place, and a frame at a time: it fits the processor's cache
         z[t] = np.fmax(np.exp(z[t]), 0) * ~empty[t]
     sigma = _spread_sigma(corrected.sigma, frames, clip)

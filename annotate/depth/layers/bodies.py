@@ -81,13 +81,13 @@ class _Patch:
 
 def paint(
     log_z: Float32[np.ndarray, "T H W"], ids: Int32[np.ndarray, "T H W"], known: Evidence, clip: AnnotatedClip
-) -> list[dict[int, distance.Sighting]]:
-    """Writes the depth of all bodies over that of the static scene, in place. Returns what the frames show of each."""
+) -> None:
+    """Writes the depth of all bodies over that of the static scene, in place."""
     assert clip.cameras is not None
     assert clip.flow is not None
     assert clip.motion is not None
     if not (patches := list(_find_patches(ids))):
-        return []
+        return
     deforms = np.zeros(max(ids.max(), len(clip.motion.classes)) + 1, bool)
     deforms[1 : len(clip.motion.classes) + 1] = [name in DEFORMABLE for name in clip.motion.classes]
     sightings: dict[int, dict[int, distance.Sighting]] = {}
@@ -109,7 +109,6 @@ def paint(
     for patch in patches:
         shape = _enlarge(steady[patch.t], small_ids[patch.t] == patch.number, patch, ids.shape[1:])
         log_z[patch.t][patch.box][patch.mask] = distances[patch.number][patch.t] + shape
-    return list(sightings.values())
 
 
 def _solve_distances(

@@ -211,14 +211,38 @@ def test_estimated_depth_may_miss_noisy_flow_by_more() -> None:
     assert [judge(measure.scores(one))["rigid_flow"][0] for one in (clip, estimated(clip))] == ["fail", "flag"]
 
 
-def test_estimated_masks_may_follow_what_flow_loses() -> None:
-    """The flow of the object is that of the background, as it is for a fast limb."""
-    clip = true("static")
+def test_estimated_masks_may_follow_a_limb_that_flow_loses_but_must_not_jump() -> None:
+    """Flow says that nothing moves. A limb of 2 x 10 px swings beside a body of 30 x 20 px."""
+    clip = estimated(true("static"))
     flow = replace(clip.flow, forward=np.zeros_like(clip.flow.forward), backward=np.zeros_like(clip.flow.backward))
-    fast = np.stack([np.roll(clip.motion.dynamic[0], 6 * t, axis=1) for t in range(len(clip.rgb))])
-    clip = clip.with_(flow=flow, motion=replace(clip.motion, dynamic=fast))
-    assert judge(measure.scores(clip))["mask"][0] == "fail"
-    assert "mask" not in judge(measure.scores(estimated(clip)))
+    swings = np.zeros(clip.shape, bool)
+    swings[:, 30:60, 40:60], swings[::2, 32:34, 60:70], swings[1::2, 42:44, 60:70] = True, True, True
+    jumps = np.stack([np.roll(mask, 6 * (t % 2), axis=1) for t, mask in enumerate(swings)])
+    verdicts = [
+        judge(measure.scores(clip.with_(flow=flow, motion=replace(clip.motion, dynamic=masks))))
+        for masks in (swings, jumps)
+    ]
+    assert "mask" not in verdicts[0]
+    assert verdicts[1]["mask"][0] == "fail"
+
+
+@pytest.mark.parametrize("kind", ["static", "orbit"])
+def test_a_body_that_moves_along_its_rays_of_sight_changes_its_size(kind: str) -> None:
+    """No image shows this error: every point still lands where its flow leads."""
+    clip = estimated(true(kind))
+    motion, centers = clip.motion, clip.cameras.world_from_cam[1:, None, None, :3, 3]
+    rays = clip.pointmap()[:-1] + motion.scene_flow - centers
+    farther = 3 * np.linalg.norm(motion.scene_flow, axis=-1, keepdims=True) / np.linalg.norm(rays, axis=-1).mean()
+    wrong = clip.with_(motion=replace(motion, scene_flow=(motion.scene_flow + farther * rays).astype(np.float32)))
+    assert measure.scores(clip)["body_size_error"] < 0.05
+    assert measure.scores(wrong)["sf_reproj_px"] == pytest.approx(measure.scores(clip)["sf_reproj_px"], abs=0.01)
+    assert 0.7 < measure.scores(wrong)["body_size_error"] < 1.3
+
+
+def test_the_drift_of_scale_does_not_judge_depth_that_has_a_witness() -> None:
+    clip = estimated(true("orbit"))
+    assert "scale_drift" in measure.scores(clip)
+    assert "scale_drift" not in measure.scores(clip.with_(scores={"depth_held_out": 0.05}))
 
 
 def test_a_mask_is_lost_only_if_it_comes_back() -> None:
