@@ -12,7 +12,7 @@ from train.config.recipes import SHIPPED
 from train.models import parts
 from train.step import update
 
-BATCHES = (1, 3, 1, 2)
+BATCHES = (1, 1, 3, 2)
 SHORT = SHIPPED.changed(
     batch=3,
     sizes=(Size(frames=17, height=16, width=32),),
@@ -43,7 +43,7 @@ def test_a_resumed_run_has_the_same_weights_and_statistics(root, whole, tmp_path
     stop.set()
     assert loop.train(SHORT, str(root), str(tmp_path), stop).step == 1
     assert loop.train(SHORT, str(root), str(tmp_path)).finished
-    assert batches == [1, 1, 3, 1, 2]
+    assert batches == [1, 1, 1, 3, 2]
     assert SHORT.num_samples(4) == 6
     for part in ("vae", "transformer", "decoder"):
         resumed, expected = (load_file(run / "model" / part / parts.WEIGHTS) for run in (tmp_path, whole))
@@ -52,6 +52,6 @@ def test_a_resumed_run_has_the_same_weights_and_statistics(root, whole, tmp_path
 
 def test_latents_are_cached_under_the_trained_vae(root, whole, tmp_path):
     """Another run starts from the same VAE and trains it for fewer steps. It must not read the first run's latents."""
-    phases = (SHORT.phases[0].changed(steps=1), SHORT.phases[2].changed(steps=1))
+    phases = (SHORT.phases[0].changed(steps=1), SHORT.phases[1].changed(steps=1))
     loop.train(SHORT.changed(phases=phases, latent_cache=str(whole / "latents")), str(root), str(tmp_path))
     assert len(list((whole / "latents").iterdir())) == 2

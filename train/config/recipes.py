@@ -98,27 +98,30 @@ _LABELS = Decoding(
     points=SceneTerm(weight=0.3), cameras=CamerasTerm(weight=10.0, huber_delta=0.05), mask=MaskTerm(weight=3.0)
 )
 """Warping needs exact cameras and masks, and no pointmaps. The narrow Huber loss keeps small camera errors from being ignored."""
-_ONE_STEP: dict[str, Any] = {"caption_dropout": 0.0, "image_dropout": 0.0, "least_time": 1.0}
-"""Image and caption determine a room's clip, so the model is sampled in one step from pure noise, and learns only that step."""
+_ONE_STEP: dict[str, Any] = {"caption_dropout": 0.0, "image_dropout": 0.0, "least_time": 1.0, "foreground": 4.0}
+"""Image and caption determine a room's clip, so the model is sampled in one step from pure noise, and learns only that step.
+Warping sharpens the video, so the transformer's few weights are better spent on the geometry of objects."""
 _muon = partial(Phase, optimizer="muon", cooldown=0.7)
 
 SHIPPED = TrainRecipe(
     batch=32,
     sizes=(Size(frames=9, height=64, width=96),),
     model=ModelConfig(
-        base="rooms",
+        base="rooms2",
+        vae="dct",
         decoder=SIZES["small"].changed(patch=1, depth=4, taps=(0, 1, 2, 3), features=32),
         warp=True,
         upscale=2,
+        object_paths="flow",
         text=ROOMS_TEXT,
         export_dtype="float16",
         sampling_steps=1,
         guidance=1.0,
     ),
     phases=(
-        _muon(stage=Autoencoder(), steps=875, learning_rate=3e-3, batch=4),
-        _muon(stage=Generator(**_ONE_STEP), steps=1400, learning_rate=3e-3),
-        _muon(stage=Decoder(decoding=_LABELS), steps=1400, learning_rate=3e-3, batch=4),
+        _muon(stage=Autoencoder(geometry_share=0.5), steps=900, learning_rate=3e-3, batch=4),
+        _muon(stage=Decoder(decoding=_LABELS), steps=1800, learning_rate=4e-3, batch=4),
+        _muon(stage=Generator(**_ONE_STEP), steps=3400, learning_rate=5e-3),
         _muon(
             stage=Joint(
                 **_ONE_STEP,
@@ -127,16 +130,17 @@ SHIPPED = TrainRecipe(
                 dpt_weight=0.5,
                 weigh_by_signal=False,
             ),
-            steps=450,
-            learning_rate=1e-3,
+            steps=650,
+            learning_rate=1.5e-3,
             batch=16,
         ),
     ),
-    adam=Adam(warmup_steps=20, weight_decay=0.02),
+    adam=Adam(warmup_steps=20, weight_decay=0.04),
     reading=Reading(workers=0, threads=1),
     parallel=Parallel(micro_batch=16, activation_checkpointing="none"),
     checkpoints=Saving(every=100, keep=2),
     logging=Logging(every=25, validate_every=0, tensorboard=False),
     latent_cache="latents",
 )
-"""The model that ships, from random weights: its VAE, then the paper's three stages. It takes two hours on one CPU core."""
+"""The model that ships, from random weights: its VAE, then the paper's three stages. It takes 2.5 hours on one CPU core, in
+bfloat16."""

@@ -30,20 +30,20 @@ def test_the_shipped_model_moves_what_the_caption_says():
         flow_px = np.median(np.linalg.norm(clip.flow.backward - true.flow.backward, axis=-1))
         scores.append(vars(rooms_evaluation.score(clip, true, None)) | reversed_object | {"flow_px": flow_px})
     mean = {name: np.mean([score[name] for score in scores]) for name in scores[0]}
-    assert mean["second_half"] > mean["copied_second_half"] + 4
-    assert mean["mask_iou_of_all"] > 0.7
+    assert mean["second_half"] > mean["copied_second_half"] + 7
+    assert mean["mask_iou_of_all"] > 0.78
     assert mean["depth_log_rmse"] < 0.1
     assert mean["camera_deg"] < 1
-    assert mean["scene_flow"] < 0.45
-    assert mean["flow_px"] < 0.35
+    assert mean["scene_flow"] < 0.35
+    assert mean["flow_px"] < 0.3
     assert mean["object_obeys"] == 1
-    assert mean["rest_px"] < 1.6
-    assert mean["others_px"] < 3.5
+    assert mean["rest_px"] < 1.3
+    assert mean["others_px"] < 3.2
 
 
 def test_the_shipped_model_was_trained_by_its_recipe():
     stored = load(TrainRecipe, generate.SHIPPED / "recipe.yaml")
-    assert stored == SHIPPED.changed(parallel=SHIPPED.parallel.changed(compile=True))
+    assert stored == SHIPPED.changed(parallel=SHIPPED.parallel.changed(compile=True, precision="bfloat16"))
     assert export.is_finished(generate.SHIPPED, SHIPPED.num_steps)
 
 

@@ -1,4 +1,4 @@
-# worldreel 0.2.836+g8a4123d
+# worldreel 0.2.994+g896b906
 seed: 0
 batch: 32
 sizes:
@@ -12,8 +12,8 @@ splits:
 partial_clips: false
 motion_words: 0.0
 model:
-  base: rooms
-  vae: ''
+  base: rooms2
+  vae: dct
   geometry_latent: true
   geometry_rows: zero
   lora_rank: 0
@@ -38,6 +38,7 @@ model:
     reads: geometry
   warp: true
   upscale: 2
+  object_paths: flow
   renderer: false
   detail: 1
   text:
@@ -66,22 +67,12 @@ model:
 phases:
 - stage:
     kind: autoencoder
-    geometry_share: 0.35
-  steps: 875
+    geometry_share: 0.5
+  steps: 900
   learning_rate: 0.003
   cooldown: 0.7
   optimizer: muon
   batch: 4
-- stage:
-    caption_dropout: 0.0
-    image_dropout: 0.0
-    least_time: 1.0
-    kind: generator
-  steps: 1400
-  learning_rate: 0.003
-  cooldown: 0.7
-  optimizer: muon
-  batch: null
 - stage:
     kind: decoder
     decoding:
@@ -97,8 +88,8 @@ phases:
       scene_flow:
         weight: 5.0
         foreground: 9.0
-  steps: 1400
-  learning_rate: 0.003
+  steps: 1800
+  learning_rate: 0.004
   cooldown: 0.7
   optimizer: muon
   batch: 4
@@ -106,6 +97,18 @@ phases:
     caption_dropout: 0.0
     image_dropout: 0.0
     least_time: 1.0
+    foreground: 4.0
+    kind: generator
+  steps: 3400
+  learning_rate: 0.005
+  cooldown: 0.7
+  optimizer: muon
+  batch: null
+- stage:
+    caption_dropout: 0.0
+    image_dropout: 0.0
+    least_time: 1.0
+    foreground: 4.0
     kind: joint
     decoding:
       depth:
@@ -131,8 +134,8 @@ phases:
     reg_weight: 0.5
     weigh_by_signal: false
     freeze_backbone: false
-  steps: 450
-  learning_rate: 0.001
+  steps: 650
+  learning_rate: 0.0015
   cooldown: 0.7
   optimizer: muon
   batch: 16
@@ -140,7 +143,7 @@ adam:
   betas:
   - 0.9
   - 0.95
-  weight_decay: 0.02
+  weight_decay: 0.04
   max_norm: 1.0
   warmup_steps: 20
   skip_spikes: null
@@ -159,7 +162,7 @@ parallel:
   mode: auto
   micro_batch: 16
   offload: false
-  precision: auto
+  precision: bfloat16
   activation_checkpointing: none
   compile: true
   sequence_parallel: 1

@@ -1,6 +1,6 @@
-# worldreel 0.2.836+g8a4123d
-base: rooms
-vae: ''
+# worldreel 0.2.994+g896b906
+base: rooms2
+vae: dct
 geometry_latent: true
 geometry_rows: zero
 lora_rank: 0
@@ -25,6 +25,7 @@ decoder:
   reads: geometry
 warp: true
 upscale: 2
+object_paths: flow
 renderer: false
 detail: 1
 text:
