@@ -46,9 +46,9 @@ class Mask(Check):
     mask_flicker: Thresholds | None = Thresholds(flag_above=0.08, fail_above=0.12)
     """1 - IoU of each mask and the next one, warped back by the flow. Masks that lose parts of an object, or that mark errors of
     the flow, do not follow the pixels."""
-    mask_held_out: Thresholds | None = Thresholds(fail_above=0.08)
+    mask_held_out: Thresholds | None = Thresholds(flag_above=0.08, fail_above=0.15)
     """Takes its place for estimated instances: the same error, in which stray pixels count for little. SAM made their masks
-    without flow, and their IoU with the true masks falls as this rises."""
+    without flow, and their IoU with the true masks falls as this rises. Right masks of fast limbs reach 0.12."""
     mask_lost: Thresholds | None = Thresholds(fail_above=0.33)
     """Of estimated instances: the share of the dynamic area that the worst frame lacks, compared with frames before and after."""
 
