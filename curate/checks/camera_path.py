@@ -131,7 +131,7 @@ def count_turns(centers: Centers) -> int:
     if not len(lengths) or lengths.max() <= 0:
         return 0
     cosine = np.divide((from_start * to_end).sum(1), lengths, out=np.ones_like(lengths), where=lengths > 0)
-    theta = _smooth(np.arccos(cosine.clip(-1, 1))).round(9)  # on an arc it is constant, but for rounding
+    theta = smooth(np.arccos(cosine.clip(-1, 1)), 5.0).round(9)  # on an arc it is constant, but for rounding
     highest = int(theta.argmax())
     theta = np.pad(theta, (int(highest == 0), int(highest == len(theta) - 1)))  # else an end is no peak
     steps = np.diff(theta)
@@ -140,8 +140,8 @@ def count_turns(centers: Centers) -> int:
     return int((theta[tops] >= 0.45).sum())
 
 
-def _smooth(values: Float64[np.ndarray, " N"], sigma: int = 5) -> Float64[np.ndarray, " N"]:
+def smooth(values: Float64[np.ndarray, " N"], sigma: float) -> Float64[np.ndarray, " N"]:
     """Smooths with a Gaussian, mirrored at both ends. SciPy's takes a second to import in every worker."""
-    reach = np.arange(-4 * sigma, 4 * sigma + 1)
-    weight = np.exp(-0.5 * (reach / sigma) ** 2)
-    return np.convolve(np.pad(values, 4 * sigma, "symmetric"), weight / weight.sum(), "valid")
+    reach = int(4 * sigma + 0.5)
+    weight = np.exp(-0.5 * (np.arange(-reach, reach + 1) / sigma) ** 2)
+    return np.convolve(np.pad(values, reach, "symmetric"), weight / weight.sum(), "valid")

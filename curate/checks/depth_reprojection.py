@@ -53,9 +53,7 @@ class ScaleDrift(Check):
     def measure(view: "View") -> dict[str, float]:
         import torch
 
-        if (
-            "depth_held_out" in view.clip.scores
-        ):  # that witness takes its place: beside it, this score only rejected right depth
+        if "depth_held_out" in view.clip.scores:  # beside that witness, this score only rejects right depth
             return {}
         stride = max(1, min(4, view.num_frames - 1))
         log_ratio, usable = log_ratios(view, stride, every=stride)

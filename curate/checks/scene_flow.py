@@ -2,7 +2,10 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
+import numpy as np
+
 from curate.check import FAST_PX, SCENE_FLOW, Check, Thresholds
+from curate.checks.camera_path import smooth
 from curate.checks.motion import MIN_MASK
 
 if TYPE_CHECKING:
@@ -63,8 +66,6 @@ class BodySize(Check):
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
-        from scipy.ndimage import gaussian_filter1d
-
         from shared import camera
 
         motion, z = view.clip.motion, view.z
@@ -88,7 +89,7 @@ class BodySize(Check):
             lengths.append(float(step.norm(dim=-1).median()))
         if not sum(lengths):
             return {}
-        return {"body_size_error": abs(gaussian_filter1d(in_depth, POSE_S * view.clip.fps)).sum() / sum(lengths)}
+        return {"body_size_error": abs(smooth(np.array(in_depth), POSE_S * view.clip.fps)).sum() / sum(lengths)}
 
 
 def _reprojection_px(view: "View") -> float | None:
