@@ -1,0 +1,152 @@
+"""Rendered scenes in which a jointed body moves, with exact labels of every kind. A seed decides whatever is not given."""
+
+import functools
+from dataclasses import dataclass, replace
+
+import numpy as np
+
+from annotate.datasets.synthetic import raycast
+from annotate.datasets.synthetic.raycast import FPS, HIP_M, Body, Hits, World, poses
+from shared.clip import AnnotatedClip
+
+ACTIONS = ("walks", "bows", "boxes", "passes_post", "enters_and_leaves")
+CAMERAS = ("fixed", "turning", "traveling")
+_FLOOR_M = 1.4
+"""How far the floor is below the camera."""
+_WAVES = 24
+
+
+@dataclass(frozen=True, kw_only=True)
+class Scene:
+    clip: AnnotatedClip
+    """Its instances are of the class `person`. Like a dataset's labels, its depth has no confidence."""
+    action: str
+    camera: str
+    world: World
+    hits: list[Hits]
+    """Of each frame. `body` tells the parts of a person apart."""
+
+    def flow(self, start: int, end: int) -> np.ndarray:
+        """H W 2: the exact flow between any two frames, also of points that are occluded or leave the image."""
+        return raycast.flow_to(self.world, self.hits[start], end)[0]
+
+    def visible(self, start: int, end: int) -> np.ndarray:
+        """H W: True where the point that frame `start` shows can be seen in frame `end`."""
+        uv, z = raycast.project(self.world, self.hits[start], end)
+        inside = (z > 0) & (uv >= 0).all(0) & (uv[0] < z.shape[1]) & (uv[1] < z.shape[0])
+        return inside & (raycast.cast(self.world, end, uv).z > z - 1e-4)
+
+
+@functools.lru_cache(maxsize=16)
+def scene(
+    seed: int,
+    *,
+    action: str | None = None,
+    camera: str | None = None,
+    frames: int = 17,
+    height: int = 96,
+    width: int = 144,
+    far_walkers: int = 0,
+) -> Scene:
+    """Renders a room at 8 frames a second. Any 15 seeds in a row give every action before every camera.
+
+    The person is instance 1; `far_walkers` adds small instances. Scenes are cached, so do not write to their arrays.
+    """
+    rng = np.random.default_rng(seed)
+    action, camera = action or ACTIONS[seed % len(ACTIONS)], camera or CAMERAS[seed % len(CAMERAS)]
+    seconds = (np.arange(frames) - (frames - 1) / 2) / FPS
+    half_view = np.tan(np.radians(rng.uniform(50, 70)) / 2)
+    bodies = _person(rng, action, seconds, half_view) + _furniture(rng, frames, has_post=action == "passes_post")
+    for instance in range(2, 2 + far_walkers):
+        bodies += _walker(rng, seconds, (rng.uniform(-3, 3), rng.uniform(8, 10)), rng.uniform(0, 360), 0.8, instance)
+    focal = width / 2 / half_view
+    world = World(
+        low=np.array((-rng.uniform(5.5, 7), -rng.uniform(1.6, 2.4), -3)),
+        high=np.array((rng.uniform(5.5, 7), _FLOOR_M, rng.uniform(12, 13) if far_walkers else rng.uniform(8, 9))),
+        bodies=tuple(bodies),
+        stage_from_cam=_camera_path(rng, camera, seconds),
+        intrinsics=(focal, focal, width / 2, height / 2),
+    )
+    hits = [raycast.cast(world, t, raycast.centers(height, width)) for t in range(frames)]
+    name = f"jointed-{seed}-{action}-{camera}"
+    clip = raycast.annotated(world, hits, _paint(rng, world, hits), name, f"jointed://{name}", f"a person {action}")
+    assert clip.motion is not None
+    clip = clip.with_(motion=replace(clip.motion, classes=("person",) * (1 + far_walkers)))
+    return Scene(clip=clip, action=action, camera=camera, world=world, hits=hits)
+
+
+def _person(rng: np.random.Generator, action: str, seconds: np.ndarray, half_view: float) -> list[Body]:
+    """`seconds` are 0 in the middle of the clip."""
+    at, across, duration = (rng.uniform(-0.4, 0.4), rng.uniform(3.3, 4.2)), rng.choice((-90, 90)), np.ptp(seconds)
+    if action == "walks":  # in any direction, and no further than stays in view
+        return _walker(rng, seconds, (at[0], at[1] + 0.8), rng.uniform(0, 360), min(1.2, 3 / duration), 1)
+    if action == "passes_post":
+        return _walker(rng, seconds, (0, at[1]), across, min(1.2, 4 / duration), 1)
+    if action == "enters_and_leaves":
+        return _walker(rng, seconds, (0, 2.6), across, 2 * (2.6 * half_view + 0.7) / duration, 1)
+    still, phase = np.zeros_like(seconds), rng.uniform(0, 2 * np.pi)
+    if action == "bows":
+        bow = 35 + 35 * np.sin(2 * np.pi * rng.uniform(0.3, 0.6) * seconds + phase)
+        arms, sway = np.stack((bow, bow)), still
+    else:
+        assert action == "boxes", action
+        punch = np.sin(2 * np.pi * rng.uniform(1, 1.5) * seconds + phase)
+        bow, arms, sway = still + 8, np.stack((50 + 45 * punch, 50 - 45 * punch)), 15 * punch
+    x, yaw = at[0] + 0.2 * np.sin(seconds), 180 + rng.uniform(-50, 50) + sway
+    hip = poses(x, still + _FLOOR_M - HIP_M, still + at[1], yaw_deg=yaw)
+    return raycast.jointed_body(hip, bow_deg=bow, arms_deg=arms, legs_deg=np.stack((still + 8, still - 8)), instance=1)
+
+
+def _walker(
+    rng: np.random.Generator,
+    seconds: np.ndarray,
+    at: tuple[float, float],
+    heading_deg: float,
+    speed: float,
+    instance: int,
+) -> list[Body]:
+    """A person who passes `at` (right, ahead) in the middle of the clip, at `speed` meters a second."""
+    swing = np.outer((1, -1), np.sin(2 * np.pi * rng.uniform(0.7, 1) * seconds + rng.uniform(0, 2 * np.pi)))
+    right, ahead = np.outer((np.sin(np.radians(heading_deg)), np.cos(np.radians(heading_deg))), speed * seconds)
+    hip = poses(at[0] + right, np.full_like(seconds, _FLOOR_M - HIP_M), at[1] + ahead, yaw_deg=heading_deg)
+    bow = np.full_like(seconds, 4)
+    return raycast.jointed_body(hip, bow_deg=bow, arms_deg=-30 * swing, legs_deg=25 * swing, instance=instance)
+
+
+def _furniture(rng: np.random.Generator, frames: int, *, has_post: bool) -> list[Body]:
+    """Static boxes beside and behind the person, and a post of 0.25 m before them."""
+    places = [
+        (right + rng.uniform(-0.3, 0.3), ahead) for right, ahead in ((-2.8, 5.6), (-1.4, 7.2), (1.6, 7), (3, 5.4))
+    ]
+    boxes = [(place, rng.uniform(0.3, (0.6, 0.9, 0.5)), rng.uniform(-40, 40)) for place in places]
+    boxes += [((0.0, 2.4), np.array((0.125, 1.5, 0.125)), 0.0)] * has_post
+    ones = np.ones(frames)
+    return [
+        Body(half_m=half, stage_from_body=poses(right * ones, (_FLOOR_M - half[1]) * ones, ahead * ones, yaw_deg=yaw))
+        for (right, ahead), half, yaw in boxes
+    ]
+
+
+def _camera_path(rng: np.random.Generator, camera: str, seconds: np.ndarray) -> np.ndarray:
+    """stage_from_cam. Long clips move more slowly, so that the person stays in view."""
+    assert camera in CAMERAS, camera
+    progress = seconds / max(np.ptp(seconds), 2) * rng.choice((-1, 1))
+    zero, pitch = np.zeros_like(seconds), -rng.uniform(4, 9)
+    if camera == "traveling":
+        right, ahead = rng.uniform(0.8, 1.3) * progress, rng.uniform(-0.7, 0.7) * progress
+        return poses(right, 0.02 * np.sin(5 * seconds), ahead, yaw_deg=-8 * progress, pitch_deg=pitch)
+    return poses(zero, zero, zero, yaw_deg=rng.uniform(12, 20) * progress * (camera == "turning"), pitch_deg=pitch)
+
+
+def _paint(rng: np.random.Generator, world: World, hits: list[Hits]) -> np.ndarray:
+    """T H W 3: a texture of random waves that moves with each body, and is as fine as the pixels can show."""
+    directions = rng.normal(size=(_WAVES, 3))
+    wavelengths_m = np.geomspace(7, 70, _WAVES) * 6 / world.intrinsics[0]  # 7 to 70 pixels at a distance of 6 m
+    waves = directions / np.linalg.norm(directions, axis=1, keepdims=True) * 2 * np.pi / wavelengths_m[:, None]
+    colors = (rng.normal(size=(_WAVES, 1)) + 0.4 * rng.normal(size=(_WAVES, 3))) * 0.18 / np.sqrt(_WAVES)
+    tints = rng.uniform(0.3, 0.7, (len(world.bodies) + 1, 1, 3)) + rng.uniform(-0.06, 0.06, (1, 6, 1))
+    frames = []
+    for one in hits:
+        points = np.moveaxis(one.local * np.where(world.instances[one.body] == 1, 1.5, 1) + 3.0 * one.body, 0, -1)
+        frames.append(tints[one.body, one.face] + np.sin((points @ waves.T).astype(np.float32)) @ colors)
+    return (np.stack(frames).clip(0, 1) * 255).round().astype(np.uint8)

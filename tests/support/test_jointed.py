@@ -1,0 +1,30 @@
+"""The scenes with a jointed body show what their names say, and their labels agree with their frames."""
+
+import cv2
+import numpy as np
+import pytest
+
+from tests.support import jointed
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_flow_carries_the_texture_of_the_body_to_any_frame(seed: int) -> None:
+    scene = jointed.scene(seed)
+    gray = scene.clip.rgb.mean(-1, dtype=np.float32)
+    ends = np.dstack(np.meshgrid(np.arange(144), np.arange(96))).astype(np.float32) + scene.flow(6, 9)
+    assert scene.clip.motion is not None
+    body = scene.clip.motion.dynamic[6] & scene.visible(6, 9)
+    carried = np.abs(cv2.remap(gray[9], ends, None, cv2.INTER_LINEAR) - gray[6])[body]
+    assert body.sum() > 50
+    assert np.median(carried) < 0.3 * np.median(np.abs(gray[9] - gray[6])[body])
+
+
+def test_the_body_is_occluded_and_enters_and_leaves() -> None:
+    def areas(action: str) -> np.ndarray:
+        motion = jointed.scene(0, action=action, camera="fixed").clip.motion
+        assert motion is not None
+        return motion.dynamic.sum((1, 2))
+
+    passing, crossing = areas("passes_post"), areas("enters_and_leaves")
+    assert passing[8] < 0.4 * min(passing[0], passing[-1])
+    assert crossing[0] == crossing[-1] == 0 < crossing[8]
