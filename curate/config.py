@@ -16,7 +16,7 @@ class PerSource(Config):
     """Other thresholds for some clips. The first entry that matches a clip's dataset and source decides."""
 
     dataset: str = "*"
-    """A glob for the dataset's kind: `video`, `point_odyssey`."""
+    """A glob for the dataset: `video`, `point_odyssey`, or a name in a list's column `dataset`."""
     source: str = "*"
     """A glob for the uri: `s3://bucket/drone/*`."""
     set: dict[str, float | None]

@@ -83,7 +83,7 @@ class Changes:
             same = f"has videos with the same names as those in {self.unproven.before}"
             yield f"{self.unproven.now}: {same}; no clip proves a match, so they count as new"
         if self.corrected:
-            yield f"{source}: updated the captions, licences or scores of {number(len(self.corrected), 'video')}"
+            yield f"{source}: updated the captions, licences, datasets or scores of {number(len(self.corrected), 'video')}"
         if self.other_cameras:
             changed = f"gives other intrinsics or another fps for {number(len(self.other_cameras), 'video')}"
             advice = "this run keeps the old values; annotate into a new folder to use the new ones"
@@ -350,7 +350,7 @@ class _Comparison:
 
 def _fingerprint(entry: Entry) -> int:
     """A hash of everything that the source says of a video."""
-    return hash((entry.stamp, entry.signed, entry.caption, entry.licence, repr(entry.scores), _how_to_read(entry)))
+    return hash((entry.stamp, entry.signed, repr(entry.stated), _how_to_read(entry)))
 
 
 def _how_to_read(entry: Entry) -> tuple[str, str, float | None]:

@@ -31,6 +31,7 @@ _MEANINGS = {
     "uri": ("uri", "path", "file_name", "file", "video", "media_path", "video_path", "file_path", "url"),
     "caption": tables.CAPTIONS,
     "licence": ("licence", "license"),
+    "dataset": ("dataset",),
     **reading.MEANINGS,
 }
 """Names of the columns that are read. If several of one kind hold a value, the first counts."""
@@ -55,7 +56,9 @@ class Entry:
     caption: str = ""
     licence: str = ""
     dataset: str = "video"
-    """`video`, or the kind of the dataset that the scene belongs to."""
+    """Says how it is read: `video`, or the kind of the dataset that the scene belongs to."""
+    dataset_name: str = ""
+    """The dataset that a list puts a video into. The index has it in place of `video`, so a mixture can give it a share."""
     scores: Mapping[str, float] = field(default_factory=dict)
     """Scores from the list, for every clip of the video. `curate` treats them like measured ones."""
     place: str = ""
@@ -90,7 +93,7 @@ class Entry:
         if self.dataset != "video":
             return {}
         scores = {SCORE + name: score for name, score in self.scores.items()}
-        return {"caption": self.caption, "licence": self.licence, **scores}
+        return {"caption": self.caption, "licence": self.licence, "dataset": self.dataset_name or "video", **scores}
 
 
 def read(uri: str) -> Iterator[Entry]:
@@ -232,6 +235,7 @@ def _entry(uri: str, row: tables.Row) -> Entry:
         camera=reading.camera(row, columns),
         caption=_checked_caption(row.where, caption),
         licence=licence,
+        dataset_name=_text(row, columns.get("dataset")).strip(),
         scores={name: score for name, score in scores.items() if math.isfinite(score)},
     )
 

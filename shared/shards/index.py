@@ -59,7 +59,7 @@ INDEX = pa.schema(
         ("source", pa.string()),  # uri of the video or scene, where it was seen last
         ("source_sha256", pa.string()),  # of the video's bytes; null for datasets, and in runs of earlier releases
         ("unused", pa.string()),  # what of the source gave no frames, and why; empty if all of it could be read
-        ("dataset", pa.string()),  # "video", or the dataset's kind
+        ("dataset", pa.string()),  # "video", the name that a list gives, or the dataset's kind
         ("first_frame", pa.int64()),  # in the source
         ("last_frame", pa.int64()),
         ("num_frames", pa.int32()),

@@ -9,11 +9,14 @@ from typing import Any
 
 import pytest
 
+from curate.checks import Checks
 from pipelines import sources
 from pipelines.engine.tasks import Outcome, Task
 from pipelines.export.publish import clips as publishing
 from pipelines.sources.lists import Entry
 from shared import files, shards
+from shared.shards.selection import read_selection
+from tests.support import living
 from tests.support.workers import quick
 from tests.support.workers.threads import ThreadPool, run_annotate
 
@@ -51,13 +54,31 @@ def test_a_corrected_list_corrects_the_index_and_leaves_the_labels(
     assert facts(out) == [("a", "A man walks", "CC0-1.0", None)] * 2 + [("b", "", "CC-BY-4.0", None)] * 2
     assert shards.read_index(str(out))["score.clip_score"].to_pylist().count(0.25) == 2
     said = capsys.readouterr().err
-    assert "updated the captions, licences or scores of 2 videos" in said
+    assert "updated the captions, licences, datasets or scores of 2 videos" in said
     assert f"{listed}: 1 caption for 2 videos" in said
     assert {path.name: path.read_bytes() for path in (out / "shards").glob("*.tar")} == tars
     assert sorted(clip.caption for clip in shards.read_clips(str(out))) == ["", "", "A man walks", "A man walks"]
 
     run_annotate(listed, out)
     assert "updated the captions" not in capsys.readouterr().err
+
+
+def test_a_list_names_the_datasets_of_a_mixture(tmp_path: Path) -> None:
+    out, listed = tmp_path / "out", tmp_path / "list.csv"
+    living.put(tmp_path, a=0, b=1, c=2)
+    for text, shares in (
+        ("video,dataset\na.mp4,web\nb.mp4,web\nc.mp4,own\ngone.mp4,own\n", {"web": 0.25, "own": 0.75}),
+        ("video,dataset\na.mp4,own\nb.mp4,\nc.mp4,own\ngone.mp4,own\n", {"video": 0.5, "own": 0.5}),
+    ):
+        listed.write_text(text)
+        run_annotate(listed, out)
+        assert set(shards.read_index(out)["dataset"].to_pylist()) == set(shares)
+        living.curate(out, mixture=shares, checks=dict.fromkeys(Checks.model_fields))
+        drawn = read_selection(out).group_by("dataset").aggregate([("weight", "sum")]).to_pydict()
+        total = sum(drawn["weight_sum"])
+        assert {name: each / total for name, each in zip(drawn["dataset"], drawn["weight_sum"])} == pytest.approx(
+            shares
+        )
 
 
 def test_a_run_that_resumes_lists_its_source_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
