@@ -45,16 +45,18 @@ def _covered(flow: Flow, first: int, last: int) -> float:
 
 
 def inverse_depth(raw: RawDepth, flow: Flow, size: tuple[int, int]) -> Float32[np.ndarray, "T h w"]:
-    """A network's inverse depth of all frames at this size, with a median of 1; 0 where it is not known.
-
-    The shift of relative inverse depth is a guess: what is farthest gets a quarter of the median.
-    """
+    """A network's inverse depth of all frames at this size, with a median of 1; 0 where it is not known."""
     frames = list(range(len(raw.z))) if raw.frames is None else list(raw.frames)
     z = warping.resized(raw.z[frames], size, cv2.INTER_NEAREST_EXACT)
     if raw.inverse:
-        z = 1 / (z + np.median(z, (1, 2), keepdims=True) / 3 + 1e-9)
+        z = guess_depth(z)
     inverse = np.nan_to_num(np.exp(-_carry(to_log(z), frames, warping.reduced(flow, size))))
     return inverse / np.median(inverse[inverse > 0]) if inverse.any() else inverse
+
+
+def guess_depth(inverse: Float32[np.ndarray, "*frames h w"]) -> Float32[np.ndarray, "*frames h w"]:
+    """Depth from relative inverse depth, whose shift is a guess: what is farthest is four times as far as the median."""
+    return 1 / (inverse + np.median(inverse, (-2, -1), keepdims=True) / 3 + 1e-9)
 
 
 def _carry(log_z: Float32[np.ndarray, "K h w"], frames: list[int], flow: Flow) -> Float32[np.ndarray, "T h w"]:

@@ -1,13 +1,15 @@
 """Finds the sky: in the frames that a depth network saw, and from there in the others.
 
 MoGe-2 marks the sky itself. Other networks give it a finite depth, often that of a ceiling. For them the sky is a smooth region at
-the top of the frame that is blue and behind the scene, or white and too far away for a ceiling.
+the top of the frame that is blue and behind the scene, or white and too far away for a ceiling. Snow, sea and concrete have its
+colors too, but they are nearer, or reach down to the bottom of the frame.
 """
 
 import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, UInt8
 
+from annotate.depth import between
 from annotate.flow import warping
 from annotate.flow.pairs import read
 from shared.clip import AnnotatedClip, RawDepth
@@ -19,6 +21,8 @@ MIN_BLUE_SHARE = 0.3
 MAX_OTHER_COLORS = 0.1
 """The share of a cloud that is neither white nor blue."""
 OUTDOORS_M = 8.0
+AS_FAR = 0.5
+"""All of the sky has this share of the depth that it has at the top of the frame. Networks vary it by less."""
 MIN_AREA = 0.003
 """As a share of the frame."""
 COLOR_BINS = 16
@@ -55,12 +59,12 @@ def _guess_sky(rgb: UInt8[np.ndarray, "H W 3"], raw: RawDepth, t: int, grid: tup
     red, green, blue = np.moveaxis(small.astype(np.float32), -1, 0)
     is_blue = (blue > 120) & (blue > 1.35 * red) & (blue > green + 5) & (red > 0.2 * blue)
     is_white = (red > 125) & (blue > red - 8) & (green > red - 8) & (green < blue + 8)
-    is_behind = z < np.median(z) if raw.inverse else z > np.median(z)
-    is_far = (
-        z < 0.05 * np.median(z)
-        if raw.inverse
-        else raw.metric & (z > np.median(z) * max(OUTDOORS_M / max(median_z, 1e-6), 0.8))
-    )
+    if raw.inverse:
+        is_far = z < 0.05 * np.median(z)
+        z = between.guess_depth(z)
+    else:
+        is_far = raw.metric & (z > np.median(z) * max(OUTDOORS_M / max(median_z, 1e-6), 0.8))
+    is_behind = z > np.median(z)
     _, regions = cv2.connectedComponents((is_smooth & (is_blue | is_white)).view(np.uint8), connectivity=4)
     sky = np.zeros(grid, bool)
     for number in set(regions[:2].ravel().tolist()) - set(regions[-1].tolist()) - {0}:
@@ -70,11 +74,16 @@ def _guess_sky(rgb: UInt8[np.ndarray, "H W 3"], raw: RawDepth, t: int, grid: tup
             sky |= region
     if not sky.any():
         return np.zeros(rgb.shape[:2], bool)
-    # Clouds have texture: they are the holes of the sky that have its colors.
-    count, holes = cv2.connectedComponents((~sky).view(np.uint8), connectivity=4)
-    other_colors = np.bincount(holes.ravel(), ~(is_blue | is_white).ravel(), count) / np.bincount(holes.ravel()).clip(1)
-    sky |= (other_colors < MAX_OTHER_COLORS)[holes.astype(np.intp)]
+    is_as_far = z >= AS_FAR * np.quantile(z[:2][sky[:2]], 0.75)
+    sky = (sky | _find_clouds(sky, is_blue | is_white)) & is_as_far
     return _refine(sky.astype(np.float32), rgb, _color_odds(small[None], sky[None]))
+
+
+def _find_clouds(sky: Mask, has_colors: Mask) -> Mask:
+    """Clouds have texture: they are the holes of the sky that have its colors. What reaches the bottom is the ground."""
+    count, holes = cv2.connectedComponents((~sky).view(np.uint8), connectivity=4)
+    other_colors = np.bincount(holes.ravel(), ~has_colors.ravel(), count) / np.bincount(holes.ravel()).clip(1)
+    return (other_colors < MAX_OTHER_COLORS)[holes.astype(np.intp)] & (holes != holes[-1, 0])
 
 
 def _refine(share: Float32[np.ndarray, "h w"], rgb: UInt8[np.ndarray, "H W 3"], odds: np.ndarray) -> Mask:
