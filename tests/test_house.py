@@ -22,7 +22,7 @@ def test_packages_resolve_to_this_checkout(name):
 def test_the_lowest_versions_are_those_that_are_promised():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     promised = project["dependencies"] + project["optional-dependencies"]["tensorboard"]
-    lowest = {re.sub(">=", "==", name.partition(";")[0]) for name in promised if not name.startswith("torch")}
+    lowest = {re.sub(">=", "==", name.partition(";")[0]) for name in promised}
     assert lowest == {line for line in (ROOT / "constraints/lowest.txt").read_text().splitlines() if line[0] != "#"}
 
 
