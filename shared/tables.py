@@ -18,6 +18,7 @@ from jaxtyping import Float64
 
 from shared import files
 from shared.errors import InputError
+from shared.files import addresses
 
 MAX_CELL = 100_000
 """Maximum number of characters in one cell."""
@@ -64,7 +65,7 @@ class Row:
         try:
             return parse_number(value, self.decimal_comma) if isinstance(value, str) else float(value)
         except (TypeError, ValueError) as error:
-            raise InputError(f"{self.where}: column {column} holds {value!r}, {_reason(error)}") from None
+            raise InputError(f"{self.where}: column {column} holds {_shorten(repr(value))}, {_reason(error)}") from None
 
 
 class Table:
@@ -365,5 +366,5 @@ def _reason(error: Exception) -> str:
 
 
 def _shorten(text: str) -> str:
-    text = " ".join(text.split())
+    text = " ".join(addresses.redact(text).split())
     return text if len(text) <= 100 else f"{text[:97]}..."

@@ -200,7 +200,11 @@ def read(uri: str) -> Iterator[tuple[int, Entry]]:
     for line in files.read_bytes(uri).splitlines()[1:]:
         row = json.loads(line)
         if (address := addresses.public(row["uri"])) != row["uri"]:  # an earlier release knew it by its signed address
-            row |= {"uri": address, "signed": row["uri"], "known_as": row.get("known_as") or row["uri"]}
+            row |= {
+                "uri": address,
+                "signed": row.get("signed") or row["uri"],
+                "known_as": row.get("known_as") or row["uri"],
+            }
         yield row.pop("shard"), Entry(**row)
 
 

@@ -23,7 +23,7 @@ from pipelines.maintain.stored import Recorded, Stored
 from pipelines.sources import Entry, Listing
 from pipelines.sources.lists import with_stamps
 from shared import files
-from shared.files import stamps
+from shared.files import addresses, stamps
 from shared.process import terminal
 from shared.shards.selection import has_selection
 
@@ -344,6 +344,9 @@ class _Comparison:
         elif is_untouched and before.dataset == "video" and stamps.read(before.uri) == stamps.ABSENT:
             self._changes.withdrawn.append(before.uri)
             self._edit.drop_video(video)
+            return
+        elif f"{addresses.DIGEST}=" in before.uri and not self._stored.find_clip(video):
+            self._edit.drop_video(video)  # a signature of an unknown kind was renewed, so it is listed as a new video
             return
         self._changes.missing.append(before.uri)
 

@@ -9,6 +9,7 @@ from typing import Any
 from annotate.ingest.cut import Span
 from shared import files
 from shared.errors import InputError
+from shared.files import addresses
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -31,7 +32,7 @@ class Removal:
         fields: dict[str, Any] = {
             name: tuple(each) if isinstance(each, list) else each for name, each in values.items()
         }
-        return cls(**fields)
+        return cls(**fields | {"video": addresses.public(fields["video"])})  # earlier releases knew fewer secrets
 
     def overlaps(self, first_frame: int, last_frame: int) -> bool:
         """Whether these frames of the same video show what was removed. Consecutive clips may share one frame."""
@@ -90,5 +91,5 @@ def _read(uri: str) -> Iterable[Removal]:
     for number, line in enumerate(files.read_bytes(uri).splitlines(), 1):
         try:
             yield from [Removal.from_json(json.loads(line))] if line.strip() else []
-        except (ValueError, TypeError, AttributeError):
+        except (ValueError, TypeError, AttributeError, KeyError):
             raise InputError(f"{uri}, line {number}: is damaged, expected what `worldreel remove` wrote") from None

@@ -246,7 +246,7 @@ def _text(row: tables.Row, column: str | None) -> str:
     if isinstance(value, list):
         value = value[0] if value else ""
     if isinstance(value, dict | list):
-        raise InputError(f"{row.where}: column {column} holds {str(value)[:80]}, expected a text")
+        raise InputError(f"{row.where}: column {column} holds {addresses.redact(str(value))[:80]}, expected a text")
     return "" if value is None else str(value)
 
 
@@ -286,7 +286,8 @@ def _locate(uri: str, where: str, name: str) -> str:
     if name.startswith("$"):
         name = os.path.expandvars(name)
     if files.is_web(uri):  # the list's login holds for its videos, and its signature does not
-        uri = addresses.signed(uri).partition("?")[0]
+        login, address = addresses.split_login(addresses.signed(uri))
+        uri = address.partition("?")[0].replace("://", f"://{login}@" if login else "://", 1)
     return files.absolute(name if name.startswith("~") else files.join(uri.rpartition("/")[0], name))
 
 

@@ -1,18 +1,29 @@
-"""Keeps the secrets of an address apart from it: its password, and the parameters that sign it.
+"""Keeps the secrets of an address apart from it. Its login and its parameters are secret, unless they are known to be harmless.
 
 Everything that worldreel stores or prints has the public address. The process remembers the signed one, and uses it only for
 requests.
 """
 
+import hashlib
 import re
 from urllib.parse import unquote
 
-_PARTS = re.compile(
-    r"(?P<scheme>[a-z][a-z0-9+]*://)(?:(?P<login>[^/?#]*)@)?(?P<path>[^?]*)(?:\?(?P<query>[^#]*))?(?P<fragment>.*)",
-    re.DOTALL,
+DIGEST = "worldreel"
+"""The parameter that stands for all unknown ones in a public address, so that videos which differ only in them stay apart."""
+
+_PARTS = re.compile(r"(?P<start>[a-z][a-z0-9+]*://[^?#]*)(?:\?(?P<query>[^#]*))?(?P<fragment>.*)", re.I | re.S)
+_HOST = r"(?:[\w.-]+|\[[\w:.%]+\])(?::\d+)?"
+_PLAIN_HOST = r"(?:[\w-]+(?:\.[\w-]+)+\.?|localhost|\[[\w:.%]+\])(?::\d+)?"
+"""Matches the hosts that cannot be mistaken for the beginning of a login."""
+_HARMLESS = re.compile(
+    rf"(id|v|video_?id|versionid|generation|snapshot|{DIGEST})=[\w .,:/+-]*|(dl|download|raw)=(1|true)", re.I
 )
-_SECRET = re.compile(r"x-(amz|goog)-.*|awsaccesskeyid|googleaccessid|signature|sig|access_token|api_?key|password")
-"""Matches the parameters that never name a video, in lower case."""
+"""Matches the parameters that may be shown. Their values are restricted too, because one may hold a whole signed address."""
+_SIGNING = re.compile(
+    r"x-(amz|goog)-.*|x-(oss|cos|obs|tos)-(?!process).*|q-(ak|sign.*|key-time|.*-list)|(aws|oss)?accesskeyid"
+    r"|googleaccessid|signature|sig|(access_|security-)token|api_?key|password"
+)
+"""Matches the parameters that are known never to name a video. They are not in the digest, so renewing them changes nothing."""
 _WITH_SIGNATURE = {
     "x-amz-signature": re.compile(r"x-id|response-.*"),
     "x-goog-signature": re.compile(r"response-.*"),
@@ -26,14 +37,42 @@ _signed: dict[str, str] = {}
 
 
 def public(uri: str) -> str:
-    """The URI without a login and without signing parameters. Other parameters stay, because they may name the video."""
-    if ("@" not in uri and "?" not in uri) or (parts := _PARTS.fullmatch(uri)) is None:
+    """The URI without a login, with its harmless parameters, and with a digest in place of the unknown ones."""
+    if "://" not in uri or not re.search("[@?#]", uri):
         return uri
-    query = "" if parts["query"] is None else f"?{parts['query']}"
-    if query and parts["scheme"] in ("http://", "https://"):  # in a bucket, a question mark is part of the key
-        kept = _naming_parameters(parts["query"].split("&"))
-        query = f"?{'&'.join(kept)}" if kept else ""
-    return f"{parts['scheme']}{parts['path']}{query}{parts['fragment']}"
+    login, address = split_login(uri, if_in_doubt=True)
+    if (parts := _PARTS.fullmatch(address)) is None:
+        return uri
+    if address.startswith(("s3://", "gs://", "file://")):  # there, a question mark is part of the name
+        return address
+    parameters, fragment = _without_signature((parts["query"] or "").split("&")), parts["fragment"]
+    kept = [each for each in parameters if _HARMLESS.fullmatch(unquote(each))]
+    unknown = sorted(set(parameters) - {"", *kept})
+    if not re.fullmatch(r"(#\d+\+\d+)?", fragment):  # the place of a file within a tar
+        unknown, fragment = [*unknown, fragment], ""
+    if login != split_login(uri)[0]:  # it may be a part of the path
+        unknown.append(login)
+    if unknown:
+        kept.append(f"{DIGEST}={hashlib.blake2b(ascii(unknown).encode(), digest_size=8).hexdigest()}")
+    return f"{parts['start']}{'?' if kept else ''}{'&'.join(kept)}{fragment}"
+
+
+def split_login(uri: str, *, if_in_doubt: bool = False) -> tuple[str, str]:
+    """The `user:password` of an address, which is empty if there is none, and the address without it.
+
+    People paste passwords with `/`, `?` or `#` in them. Most such addresses have no valid host, so the login goes on to a later
+    `@`. Some also read as a host and a path, such as `me:12/34@host/a.mp4`: they have a login only `if_in_doubt`.
+    """
+    scheme, _, rest = uri.partition("://")
+    authority = re.split("[/?#]", rest, maxsplit=1)[0]
+    end = authority.rfind("@")
+    host, before_query = authority[end + 1 :], re.split(r"\?[\w.-]+=", rest, maxsplit=1)[0]
+    if ":" in authority and not re.fullmatch(_PLAIN_HOST if if_in_doubt else _HOST, host):
+        any_host = [] if re.fullmatch(_HOST, host) else [f"@{_HOST}(/|$)"]
+        for pattern in (*any_host, f"@{_PLAIN_HOST}/"):  # a plain host wins
+            if later := re.compile(pattern).search(before_query, len(authority)):
+                end = later.start()
+    return (rest[:end], f"{scheme}://{rest[end + 1 :]}") if end >= 0 else ("", uri)
 
 
 def remember(uri: str) -> str:
@@ -48,21 +87,13 @@ def signed(uri: str) -> str:
     return _signed.get(uri, uri)
 
 
-def redact(text: str, uri: str) -> str:
-    """The text without the secrets of this address."""
-    address = signed(uri)
-    if address == public(address):
-        return text
-    text = text.replace(address, public(address))
-    parts = _PARTS.fullmatch(address)
-    assert parts is not None
-    if login := parts["login"]:  # libraries quote a part of the address
-        password = login.rpartition(":")[2]
-        text = text.replace(f"{password}@", "").replace(f"{unquote(password)}@", "")
-    return text
+def redact(text: str) -> str:
+    """The text with every address in it made public."""
+    text = re.sub(r" \(nonnumeric port: .*\)", "", text)  # earlier releases quoted a part of the password so
+    return re.sub(r"\b\w+://\S*[^\s:,;.)'\"]", lambda found: public(found[0]), text)
 
 
-def _naming_parameters(parameters: list[str]) -> list[str]:
+def _without_signature(parameters: list[str]) -> list[str]:
     names = [unquote(parameter.partition("=")[0]).lower() for parameter in parameters]
-    signing = [_SECRET, *(_WITH_SIGNATURE[name] for name in names if name in _WITH_SIGNATURE)]
+    signing = [_SIGNING, *(_WITH_SIGNATURE[name] for name in names if name in _WITH_SIGNATURE)]
     return [each for each, name in zip(parameters, names) if not any(kind.fullmatch(name) for kind in signing)]

@@ -92,7 +92,9 @@ def split(uri: Uri) -> tuple[str, str]:
     if is_web(text):
         return scheme, rest
     if scheme not in ("s3", "gs"):
-        raise InputError(f"{text}: expected a local path, file://, s3:// or gs://, or https:// for a video")
+        raise InputError(
+            f"{addresses.public(text)}: expected a local path, file://, s3:// or gs://, or https:// for a video"
+        )
     if not rest.strip("/"):
         raise InputError(f"{text}: names no bucket")
     return scheme, rest.rstrip("/")
@@ -194,8 +196,6 @@ def explain_errors(uri: Uri, verb: str) -> Iterator[None]:
         yield
     except OSError as error:
         raise explain(uri, verb, error) from None
-    except NotFound as error:  # of a server, with the address that was requested
-        raise NotFound(addresses.redact(str(error), os.fspath(uri))) from None
     finally:
         heartbeat.signs[heartbeat.WAITS] = before
 
@@ -203,7 +203,7 @@ def explain_errors(uri: Uri, verb: str) -> Iterator[None]:
 def explain(uri: Uri, verb: str, error: OSError) -> NotFound | StorageError:
     """The error to raise instead of an OSError."""
     name = addresses.public(os.fspath(uri))
-    text = " ".join(addresses.redact(str(error), os.fspath(uri)).split())
+    text = " ".join(addresses.redact(str(error)).split())
     if split(uri)[0] in ("s3", "gs") and (isinstance(error, FileNotFoundError) or _MISSING_WORDS.search(text)):
         if _has_no_bucket(name):  # unlike a missing file, a missing bucket says nothing about the data
             return StorageError(f"{name}: there is no such bucket")

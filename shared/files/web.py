@@ -4,6 +4,7 @@ A failure that concerns one URL (it is gone or forbidden, or its host does not e
 costs only its own row. Everything else is an OSError that `buckets.retry` retries.
 """
 
+import base64
 import contextlib
 import email.utils
 import errno
@@ -19,9 +20,10 @@ import urllib.error
 import urllib.request
 import weakref
 from collections.abc import Iterator
-from urllib.parse import quote
+from urllib.parse import quote, unquote_to_bytes
 
 from shared.errors import NotFound
+from shared.files import addresses
 from shared.process import heartbeat
 
 _TIMEOUT_SECONDS = 30.0
@@ -64,8 +66,8 @@ class File:
         # some servers send less than the range that was asked for
         return data + self.read_at(length - len(data), offset + len(data)) if 0 < len(data) < length else data
 
-    def _read_range(self, address: str, length: int, offset: int) -> bytes:
-        with request(address, f"bytes={offset}-{offset + length - 1}") as response:
+    def _read_range(self, target: str, length: int, offset: int) -> bytes:
+        with request(self._address, f"bytes={offset}-{offset + length - 1}", target) as response:
             stated = response.headers.get("Content-Range", "")
             if response.status != 206 or not re.fullmatch(rf"bytes {offset}-\d+/{self._size}", stated):
                 open_file.cache_clear()
@@ -108,15 +110,34 @@ def _check_pause(host: str) -> None:
         raise OSError(f"the server is unavailable (HTTP status {status}) and asks to wait {left_s:.0f} s more")
 
 
+class _Login(urllib.request.BaseHandler):
+    """Sends the login of an address to its own server, and to no other that a redirect leads to."""
+
+    def __init__(self, login: str, server: str) -> None:
+        self._login, self._server = login if ":" in login else f"{login}:", server
+
+    def http_request(self, asked: urllib.request.Request) -> urllib.request.Request:
+        if f"{asked.full_url}/".startswith(f"{self._server}/"):
+            encoded = base64.b64encode(unquote_to_bytes(self._login)).decode()
+            asked.add_unredirected_header("Authorization", f"Basic {encoded}")
+        return asked
+
+    https_request = http_request
+
+
 @contextlib.contextmanager
-def request(address: str, byte_range: str | None) -> Iterator[http.client.HTTPResponse]:
+def request(address: str, byte_range: str | None, target: str = "") -> Iterator[http.client.HTTPResponse]:
+    """Requests an address, or the `target` to which it has redirected before. Errors name the public address."""
     headers = {"User-Agent": "worldreel"} | ({"Range": byte_range} if byte_range else {})
-    host = address.split("/")[2]
+    name, (login, address) = addresses.public(address), addresses.split_login(address)
+    target, server = target or address, "/".join(address.split("/")[:3])
+    send = urllib.request.build_opener(_Login(login, server)).open if login else urllib.request.urlopen
+    host = target.split("/")[2]
     _check_pause(host)
     try:
-        asked = urllib.request.Request(quote(address, safe="%/:=&?~#+!$,;'@()*[]"), headers=headers)
+        asked = urllib.request.Request(quote(target, safe="%/:=&?~#+!$,;'@()*[]"), headers=headers)
         try:
-            response = urllib.request.urlopen(asked, timeout=_TIMEOUT_SECONDS)
+            response = send(asked, timeout=_TIMEOUT_SECONDS)
         except urllib.error.HTTPError as error:
             if error.code != 416 or not byte_range:  # the range is beyond the end
                 raise
@@ -129,15 +150,16 @@ def request(address: str, byte_range: str | None) -> Iterator[http.client.HTTPRe
             if header := error.headers.get("Retry-After"):
                 _pauses[host] = time.monotonic() + parse_retry_after(header), error.code
             raise OSError(f"the server is unavailable (HTTP status {error.code})") from None
-        raise NotFound(f"{address}: the server answers {error.code} {error.reason}, expected a file") from None
-    except http.client.InvalidURL as error:
-        raise NotFound(f"{address}: not a valid address ({error})") from None
+        answer = f"{error.code} {http.client.responses.get(error.code, 'Error')}"  # its own words may quote a secret
+        raise NotFound(f"{name}: the server answers {answer}, expected a file") from None
+    except http.client.InvalidURL:
+        raise NotFound(f"{name}: not a valid address, expected a host, and a number as its port") from None
     except (OSError, http.client.HTTPException) as error:
         cause = error.reason if isinstance(error, urllib.error.URLError) else error
         if isinstance(cause, ssl.SSLCertVerificationError):
-            raise NotFound(f"{address}: its server's certificate is not valid ({cause.verify_message})") from None
+            raise NotFound(f"{name}: its server's certificate is not valid ({cause.verify_message})") from None
         if isinstance(cause, str) or (isinstance(cause, socket.gaierror) and cause.errno == socket.EAI_NONAME):
-            raise NotFound(f"{address}: there is no such host") from None
+            raise NotFound(f"{name}: there is no such host") from None
         if getattr(cause, "errno", None) == errno.ENOSPC:  # for the copy
             raise
         raise OSError(f"the server is unavailable ({cause})") from None

@@ -100,7 +100,7 @@ def without_secrets(table: pa.Table) -> pa.Table:
     if "source" not in table.column_names:
         return table
     sources = table["source"]
-    suspects = sources.filter(pc.match_substring_regex(sources, "://.*[?@]"))  # pyright: ignore
+    suspects = sources.filter(pc.match_substring_regex(sources, "://.*[?@#]"))  # pyright: ignore
     if all(addresses.public(source) == source for source in suspects.unique().to_pylist()):
         return table
     for column in {"source", "reason", "unused", "reasons"} & set(table.column_names):
@@ -113,7 +113,7 @@ def without_secrets(table: pa.Table) -> pa.Table:
 def _redact(value: str | list | None, source: str | None) -> str | list | None:
     if isinstance(value, list):
         return [_redact(text, source) for text in value]
-    return addresses.redact(value, source) if value and source else value
+    return addresses.redact(value.replace(source, addresses.public(source))) if value and source else value
 
 
 def check_paths(table: pa.Table, uri: str, tar_bytes: int | None = None) -> pa.Table:

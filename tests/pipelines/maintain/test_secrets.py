@@ -1,6 +1,8 @@
 """The secrets of an address reach nothing but the manifest."""
 
+import base64
 import json
+import re
 import threading
 from collections.abc import Iterator
 from functools import partial
@@ -19,13 +21,15 @@ from tests.support.workers.threads import run_annotate
 
 
 class Signed(SimpleHTTPRequestHandler):
-    """Serves `/get?id=NAME` and `/NAME` to those who have the server's `signature`."""
+    """Serves `/get?id=NAME`, `/get?item=NAME` and `/NAME` to those who have the server's `signature`, or it as their password."""
 
     def do_GET(self) -> None:
-        if f"X-Amz-Signature={self.server.signature}" not in self.path:
+        login = base64.b64decode(self.headers.get("Authorization", "").removeprefix("Basic ")).decode()
+        if f"={self.server.signature}" not in self.path and login != f"me:{self.server.signature}":
             self.send_error(403)
             return
-        self.path = "/" + self.path.partition("id=")[2].partition("&")[0] if "id=" in self.path else self.path
+        if name := re.search(r"[?&](?:id|item)=([^&]*)", self.path):
+            self.path = f"/{name[1]}"
         super().do_GET()
 
     def log_message(self, *_: object) -> None:
@@ -46,29 +50,42 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreadingH
     web.open_file.cache_clear()
 
 
-def sign(site: ThreadingHTTPServer, listed: Path, signature: str, *names: str) -> Path:
+FORMS = {
+    "s3": "http://{host}/get?id={name}&X-Amz-Credential=KEY{secret}&X-Amz-Signature={secret}",
+    "tencent": "http://{host}/{name}?q-ak=KEY{secret}&q-signature={secret}",
+    "unknown": "http://{host}/get?item={name}&ticket={secret}",
+    "login": "http://me:{secret}@{host}/{name}",
+}
+
+
+def sign(site: ThreadingHTTPServer, listed: Path, signature: str, *names: str, form: str = "s3") -> Path:
     """Lets earlier signatures expire, forgets them as a new process would, and writes a list with the new one."""
     site.signature = signature
     addresses._signed.clear()
     web.open_file.cache_clear()
-    query = f"X-Amz-Credential=KEY{signature}&X-Amz-Signature={signature}"
-    listed.write_text("".join(f"{site.address}/get?id={name}.mp4&{query}\n" for name in names))
+    host = site.address.removeprefix("http://")
+    listed.write_text(
+        "".join(FORMS[form].format(host=host, name=f"{name}.mp4", secret=signature) + "\n" for name in names)
+    )
     return listed
 
 
+@pytest.mark.parametrize("form", FORMS)
 def test_a_signature_is_only_in_the_manifest_and_may_be_renewed(
-    site: ThreadingHTTPServer, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    site: ThreadingHTTPServer, tmp_path: Path, capsys: pytest.CaptureFixture[str], form: str
 ) -> None:
     made = tmp_path / "made"
     out, listed = made / "out", tmp_path / "list.txt"
-    assert run_annotate(sign(site, listed, "SECRET1", "a", "b", "gone"), out).failed == 1
-    ids = shards.read_index(out)["clip_id"].to_pylist()
-    assert {clip.source for clip in shards.read_clips(out)} == {f"{site.address}/get?id={name}.mp4" for name in "ab"}
+    assert run_annotate(sign(site, listed, "SECRET/SECRET1", "a", "b", "gone", form=form), out).failed == 1
+    ids = living.ids_in_tars(out)
+    assert len(ids) == 4
+    assert len({clip.source for clip in shards.read_clips(out)}) == 2
 
     site.signature = "expired"
     run_annotate(listed, out)
-    run_annotate(sign(site, listed, "SECRET2", "a", "b", "gone"), out, start_pool=lambda: pytest.fail("labeled again"))
-    assert shards.read_index(out)["clip_id"].to_pylist() == ids
+    no_work = {} if form == "unknown" else {"start_pool": lambda: pytest.fail("labeled again")}
+    assert run_annotate(sign(site, listed, "SECRET2", "a", "b", "gone", form=form), out, **no_work).failed == 1
+    assert living.ids_in_tars(out) == ids
 
     addresses._signed.clear()
     export_all(str(out), str(made / "x"), "realestate10k", workers=1)
@@ -79,6 +96,24 @@ def test_a_signature_is_only_in_the_manifest_and_may_be_renewed(
     assert "cannot be read again" not in said
     assert "SECRET" not in said + worldreel("status", out)
     assert {Path(name).parent.name for name in living.files_with("SECRET", made)} == {"manifest"}
+
+
+def test_an_unknown_signature_may_be_renewed_before_its_video_was_read(
+    site: ThreadingHTTPServer, tmp_path: Path
+) -> None:
+    out, listed = tmp_path / "out", sign(site, tmp_path / "list.txt", "SECRET1", "a", "b", form="unknown")
+    listed.write_text("expired".join(listed.read_text().rsplit("SECRET1", 1)))
+    assert run_annotate(listed, out).failed == 1
+    summary = run_annotate(sign(site, listed, "SECRET2", "a", "b", form="unknown"), out)
+    assert (summary.videos, summary.annotated, summary.failed) == (2, 4, 0)
+
+
+def test_a_list_that_is_refused_is_quoted_without_secrets(tmp_path: Path) -> None:
+    for name, text in {"a.csv": "https://me:SECRET@host/a?t=SECRET,x", "b.json": '["https://host/a?t=SECRET"]'}.items():
+        (tmp_path / name).write_text(text)
+        said = refusal("annotate", tmp_path / name, tmp_path / "out", "--recipe=embedded")
+        assert "https://host/a" in said
+        assert "SECRET" not in said
 
 
 def test_a_video_that_is_replaced_or_deleted_on_its_server_is_noticed(
@@ -96,7 +131,8 @@ def test_a_video_that_is_replaced_or_deleted_on_its_server_is_noticed(
     assert len(before - living.ids_in_tars(out)) == 2
 
 
-def test_what_an_earlier_release_stored_is_cleaned(site: ThreadingHTTPServer, tmp_path: Path) -> None:
+@pytest.mark.parametrize("form", ["s3", "unknown"])
+def test_what_an_earlier_release_stored_is_cleaned(site: ThreadingHTTPServer, tmp_path: Path, form: str) -> None:
     out, listed, made = tmp_path / "out", tmp_path / "list.txt", tmp_path / "made"
 
     def share() -> None:
@@ -105,7 +141,7 @@ def test_what_an_earlier_release_stored_is_cleaned(site: ThreadingHTTPServer, tm
 
     with pytest.MonkeyPatch.context() as earlier:
         earlier.setattr(addresses, "public", lambda uri: uri)
-        run_annotate(sign(site, listed, "SECRET1", "a", "gone"), out)
+        run_annotate(sign(site, listed, "SECRET1", "a", "gone", form=form), out)
         living.as_earlier_release(out)
         share()
     assert len(living.files_with("SECRET", made)) >= 4
@@ -113,7 +149,10 @@ def test_what_an_earlier_release_stored_is_cleaned(site: ThreadingHTTPServer, tm
     share()
     assert living.files_with("SECRET", made) == set()
     assert "SECRET" not in json.dumps(shards.read_index(out).select(["source", "reason"]).to_pylist())
-    run_annotate(sign(site, listed, "SECRET2", "a", "gone"), out, start_pool=lambda: pytest.fail("labeled again"))
+    secret = "SECRET2" if form == "s3" else "SECRET1"
+    run_annotate(
+        sign(site, listed, secret, "a", "gone", form=form), out, start_pool=lambda: pytest.fail("labeled again")
+    )
     assert living.ids_in_tars(out) == ids
 
 

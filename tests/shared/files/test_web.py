@@ -1,5 +1,6 @@
 """Servers that count requests: redirects, and `Retry-After`."""
 
+import base64
 import email.utils
 import threading
 import time
@@ -21,12 +22,13 @@ class Hub(Handler):
 
     def do_GET(self) -> None:
         self.server.asked.append(self.path)
+        self.server.logins.append(self.headers.get("Authorization"))
         if self.server.busy:
             self.server.busy -= 1
             self.send(429, b"", {"Retry-After": "60"})
         elif self.path == "/file":
             self.send(302, b"", {"Location": self.server.signed})
-        elif self.path == self.server.signed:
+        elif self.server.signed.endswith(self.path):
             first, last = map(int, self.headers["Range"].removeprefix("bytes=").split("-"))
             self.send(206, DATA[first : last + 1], {"Content-Range": f"bytes {first}-{last}/{len(DATA)}"})
         else:
@@ -38,6 +40,7 @@ def hub(monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreadingHTTPServer]:
     monkeypatch.setattr(web, "_pauses", {})
     with ThreadingHTTPServer(("127.0.0.1", 0), Hub) as server:
         server.asked, server.busy, server.signed = [], 0, "/blob?signature=a%2Fb"
+        server.logins = []
         server.url = f"http://127.0.0.1:{server.server_port}/file"
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         yield server
@@ -52,6 +55,14 @@ def test_a_redirect_is_followed_once_and_again_when_it_expires(hub) -> None:
     hub.signed = "/blob?signature=renewed"
     assert [file.read_at(2, offset) for offset in (30, 40)] == [DATA[30:32], DATA[40:42]]
     assert hub.asked.count("/file") == 2
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_a_login_follows_a_redirect_only_to_its_own_server(hub, host: str) -> None:
+    hub.signed = f"http://{host}:{hub.server_port}/blob"
+    assert web.File(hub.url.replace("//", "//me:p%40ss@")).read_at(2, 10) == DATA[10:12]
+    login = f"Basic {base64.b64encode(b'me:p@ss').decode()}"
+    assert hub.logins == [login, *[login if host == "127.0.0.1" else None] * 2]
 
 
 def test_a_server_gets_no_request_before_the_time_that_it_names(hub, monkeypatch: pytest.MonkeyPatch) -> None:
