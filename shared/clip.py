@@ -320,6 +320,34 @@ class AnnotatedClip(Clip):
         """A copy with these slots replaced and `scores` added."""
         return replace(self, scores={**self.scores, **(scores or {})}, **parts)
 
+    def cut(self, first: int, last: int) -> "AnnotatedClip":
+        """Frames `first` to `last` with their labels and their source map, as views of this clip's arrays and in its world frame.
+
+        The result has no scores, because they describe the whole clip. It has `key_` labels only if `first` is a latent frame.
+        """
+        if not 0 <= first <= last < len(self.rgb):
+            raise InputError(f"{self.id}: frames {first} to {last} were asked for, expected 0 to {len(self.rgb) - 1}")
+        if last - first + 1 == len(self.rgb):
+            return self
+        frames, steps = slice(first, last + 1), slice(first, last)
+        keys = None if first % KEY_STRIDE else slice(first // KEY_STRIDE, last // KEY_STRIDE)
+        of_motion: dict[str, slice | None] = dict.fromkeys(("scene_flow", "scene_flow_valid"), steps)
+        of_motion |= dict.fromkeys(("key_scene_flow", "key_scene_flow_valid"), keys)
+        of_frames = ("depth", "points", "cameras", "tracks", "instances")
+        return replace(
+            self,
+            rgb=self.rgb[frames],
+            frames=self.frames[frames],
+            overlay=None if self.overlay is None else self.overlay[frames],
+            source_map=self.source_map and self.source_map.cut(frames, int(self.frames[0])),
+            **{slot: _slice_arrays(getattr(self, slot), frames) for slot in of_frames},
+            flow=_slice_arrays(self.flow, steps),
+            key_flow=keys and _slice_arrays(self.key_flow, keys),
+            motion=_slice_arrays(self.motion, frames, **of_motion),
+            raw_depth=None,
+            scores={},
+        )
+
     def pointmap(self) -> Float32[np.ndarray, "T H W 3"]:
         """World-frame points of every pixel, stored or derived from depth and cameras; 0 where depth is not valid.
 
@@ -340,6 +368,14 @@ class AnnotatedClip(Clip):
             z, valid = torch.from_numpy(self.depth.z).double(), self.depth.valid
             p_world = camera.pointmap(z, world_from_cam, torch.from_numpy(self.cameras.intrinsics))
         return np.where(valid[..., None], p_world.float().numpy(), np.float32(0))
+
+
+def _slice_arrays(label: Any, which: slice, **others: slice | None) -> Any:
+    """The label with `which` of each array. `others` has the slices of arrays that differ; None removes the array."""
+    if label is None:
+        return None
+    slices = {name: others.get(name, which) for name, value in vars(label).items() if isinstance(value, np.ndarray)}
+    return replace(label, **{name: part and getattr(label, name)[part] for name, part in slices.items()})
 
 
 def _check_finite(name: str, array: np.ndarray | None) -> None:

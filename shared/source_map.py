@@ -1,7 +1,7 @@
 """The mapping from a clip's pixels to those of its source video, and the clip's frames read again from there at any size."""
 
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Protocol, runtime_checkable
 
@@ -41,6 +41,8 @@ class SourceMap:
     """Intrinsics and distortion were fitted to the clip. They undistort it, but their focal length need not be the camera's."""
     first_pts: int | None = None
     """The presentation time of the clip's first frame, by which it is recognized when it is read again."""
+    first_frame: int | None = None
+    """For frames that were cut out of a clip, the number in the source of the frame that has `first_pts`."""
     seconds: tuple[float, ...] | None = None
     """When the source shows each of the clip's frames, if their steps are uneven; otherwise None."""
 
@@ -59,6 +61,15 @@ class SourceMap:
     def from_json(cls, values: Mapping[str, Any]) -> "SourceMap":
         fields: dict[str, Any] = {name: tuple(v) if isinstance(v, list) else v for name, v in values.items()}
         return cls(**fields)
+
+    def to_json(self) -> dict[str, Any]:
+        """A whole clip is stored without `first_frame`, so that its bytes are those of earlier releases."""
+        return {name: value for name, value in vars(self).items() if name != "first_frame" or value is not None}
+
+    def cut(self, frames: slice, first_frame: int) -> "SourceMap":
+        """The map of some frames of a clip that starts at `first_frame` of the source."""
+        first_frame = first_frame if self.first_frame is None else self.first_frame
+        return replace(self, first_frame=first_frame, seconds=self.seconds and self.seconds[frames])
 
     def undistorted(self, model: distortions.Model, coefficients: tuple[float, ...], size: Size) -> "SourceMap":
         """The map of the widest pinhole view of this shape, centered on the optical axis, that has no pixel outside of the crop.
@@ -171,7 +182,9 @@ class CutFromVideo(Protocol):
     def source_map(self) -> SourceMap | None: ...
 
 
-def load_frames(clip: CutFromVideo, size: Size | None = None) -> UInt8[np.ndarray, "T H W 3"]:
+def load_frames(
+    clip: CutFromVideo, size: Size | None = None, *, probe: Callable[[str], videos.Video] = videos.probe
+) -> UInt8[np.ndarray, "T H W 3"]:
     """The clip's frames, read again from its source video at this height and width; None: at the source's resolution.
 
     They show exactly what `clip.rgb` shows, cropped and undistorted alike, so labels only need resizing and intrinsics scaling.
@@ -180,10 +193,10 @@ def load_frames(clip: CutFromVideo, size: Size | None = None) -> UInt8[np.ndarra
     mapping = clip.source_map
     if mapping is None and videos.is_frame_folder(clip.source):
         raise InputError(f"{clip.source}: a scene of a dataset, expected a video to read frames from again")
-    video = videos.probe(clip.source)
+    video = probe(clip.source)
     if mapping is None:  # earlier releases stored no map, and cropped only at the center
         mapping = SourceMap.centered((video.height, video.width), clip.shape[1:], pixel_aspect=video.pixel_aspect)
-    first = int(clip.frames[0])
+    first = int(clip.frames[0]) if mapping.first_frame is None else mapping.first_frame
     if mapping.first_pts is not None and video.pts[first : first + 1].tolist() != [mapping.first_pts]:
         video = videos.scan(video, lambda _: None)  # frames that were lost to damage have no numbers
         if video.pts[first : first + 1].tolist() != [mapping.first_pts]:

@@ -14,7 +14,7 @@ from curate.verdicts.explain import advice, complaint
 from curate.verdicts.rules import JudgedTable
 from shared.process import terminal
 from shared.shards.index import SCORE
-from shared.shards.selection import kept_lengths
+from shared.shards.kept import kept_lengths
 
 MOST_REASONS = 4
 """The main reasons that the terminal names."""

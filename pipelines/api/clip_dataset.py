@@ -7,6 +7,7 @@ import pyarrow as pa
 from torch.utils.data import Dataset
 
 from pipelines.api.items import Item, Items, Split
+from shared.shards.kept import sampling_weights
 
 
 class ClipDataset(Dataset[Item]):
@@ -29,10 +30,11 @@ class ClipDataset(Dataset[Item]):
         Warns if clips are left out, or shortened by default. Raises InputError if the run was not curated or no clip is left.
         """
         self._items = Items(os.fspath(out), split, frames, size, labels)
-        self._rows = pa.concat_tables(self._items.rows())
+        batches = list(self._items.rows())
+        self._rows = pa.Table.from_batches(batches)
         self.frames: int = self._items.frames
         self.size: tuple[int, int] = self._items.size
-        self.weights: list[float] = self._rows["weight"].to_pylist()
+        self.weights: list[float] = [weight for batch in batches for weight in sampling_weights(batch).tolist()]
         """The sampling weight that `curate` gave each item."""
 
     def __len__(self) -> int:

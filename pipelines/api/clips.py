@@ -16,6 +16,7 @@ from shared import files, shards, video
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
 from shared.process.clock import Clock
+from shared.shards.kept import read_kept
 
 if TYPE_CHECKING:
     from pipelines.annotate.labeler import Labeler
@@ -30,15 +31,16 @@ def read_clips(
 ) -> Iterator[AnnotatedClip]:
     """The annotated clips of a run, of a published dataset or of one shard, one at a time.
 
-    `kept` reads only the clips that `worldreel curate` kept. `labels` names what to read, such as `["rgb", "cameras"]`; the
-    default is everything. Raises InputError if there is no such run, or with `kept` if it was not curated.
+    `kept` reads only what `worldreel curate` kept: of a clip that is usable in part, its longest run of kept frames. `labels` names
+    what to read, such as `["rgb", "cameras"]`; the default is everything.
+    Raises InputError if there is no such run, or with `kept` if it was not curated.
     """
     out = os.fspath(out)
     if unknown := [name for name in labels or () if name.partition(".")[0] not in LABELS]:
         raise InputError(f"labels has {unknown[0]!r}, expected a list with some of {', '.join(LABELS)}")
     folder = shards.folder_of(out)
     rows = ClipFilter(kept=kept).rows(out, Counter())
-    return (shards.read_clip(folder, row, labels) for row in rows)
+    return (read_kept(folder, row, labels) for row in rows)
 
 
 def label(

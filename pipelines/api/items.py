@@ -9,14 +9,14 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import torch
-from pyarrow import parquet
 
-from pipelines.curate.kept import read_kept
 from shared import files
 from shared.clip import AnnotatedClip, Motion
 from shared.errors import InputError
 from shared.geometry.resize import Resize
-from shared.shards.selection import has_selection, kept_lengths, no_selection, selection_uri
+from shared.labels.pixel_filter import PixelFilter
+from shared.shards.kept import NAMED_CLIPS, WEIGHTING, kept_lengths, read_kept, sampling_weights
+from shared.shards.selection import iter_row_groups, read_metadata, selection_uri
 
 Split = Literal["train", "validation", "test"]
 Item = dict[str, Any]
@@ -32,8 +32,7 @@ _MEMBERS = {
 """For each label of an item, the members of a shard that hold it."""
 _REQUIRED = ("cameras", "depth", "flow")
 """A clip that lacks one of these is left out, if the label was asked for. A clip without motion labels counts as static."""
-_COLUMNS = ["clip_id", "keep", "split", "weight", "num_frames", "height", "width", "caption", "shard", "parts"]
-_COLUMNS += ["partial_weight", "kept_frames"]  # older selections lack these
+_COLUMNS = ("clip_id", "split", "height", "width", "caption", "shard", "parts", *WEIGHTING)
 
 
 class Items:
@@ -54,84 +53,75 @@ class Items:
         if (frames is not None and frames < 2) or (size is not None and min(size) < 1):
             raise InputError(f"frames is {frames} and size is {size}, expected at least 2 frames and a size above 0")
         self._labels = _chosen_labels(labels)
-        if not has_selection(out):
-            raise no_selection(out)
-        self._out, self._split, self._min_frames = out, split, frames or 2
+        self._out, self._split, self._pixels = out, split, PixelFilter.of(read_metadata(out)).model_dump()
         self._required = [name for name in _REQUIRED if name in self._labels]
         self._identity = files.identity(selection_uri(out))
-        self._min_run = frames or self._shortest_kept()
+        self.frames: int = frames or self._shortest()
         self.counts: list[int] = []
         """The number of items in each row group of the selection."""
-        lengths, sizes = self._survey()
-        self.frames: int = frames or min(lengths)
+        longest, sizes = self._survey()
         self.size: tuple[int, int] = (size[0], size[1]) if size else sizes.most_common(1)[0][0]
-        if frames is None and max(lengths) > self.frames:
-            cut = f"clips of up to {max(lengths)} frames are shortened to {self.frames}, the length of the shortest"
+        if frames is None and longest > self.frames:
+            cut = f"clips of up to {longest} frames are shortened to {self.frames}, the length of the shortest"
             warnings.warn(f"{out}: {cut}; pass `frames` to choose the length", stacklevel=3)
 
-    def rows(self, groups: Sequence[int] | None = None) -> Iterator[pa.Table]:
+    def rows(self, groups: Sequence[int] | None = None) -> Iterator[pa.RecordBatch]:
         """Yields the rows of the items, for each of these row groups of the selection; by default for all."""
         if files.identity(selection_uri(self._out)) != self._identity:
             raise InputError(f"{self._out}: was curated again since the dataset was made; make the dataset again")
-        for kept in self._kept_rows(self._min_run, groups):
-            yield kept.filter(self._is_long(kept) & self._is_labeled(kept))
+        for kept in self._kept_rows(groups):
+            yield kept.filter((kept_lengths(kept) >= self.frames) & self._is_labeled(kept))
 
     def read(self, row: dict[str, Any]) -> Item:
         """Reads the item of a row. Only the bytes of the chosen labels are read."""
-        clip = read_kept(self._out, row, [member for name in self._labels for member in _MEMBERS[name]])
+        parts = [member for name in self._labels for member in _MEMBERS[name]]
+        clip = read_kept(self._out, row | {"pixels": self._pixels}, parts).cut(0, self.frames - 1)
         item: Item = {"id": clip.id, "caption": clip.caption, "fps": clip.fps}
         if scaled := ("cameras" in self._labels and clip.cameras) or clip.depth:
             item["metric"] = scaled.metric
         return item | {name: torch.tensor(array) for name, array in self._arrays(clip)}
 
-    def _shortest_kept(self) -> int:
-        """The length of the shortest item that is a whole clip. Runs of frames must not shorten the items further."""
-        wholes = (rows.filter(rows["keep"]) for rows in self._kept_rows(min_run=0))
-        items = (rows.filter(self._is_long(rows) & self._is_labeled(rows)) for rows in wholes)
-        return min((int(rows["num_frames"].to_numpy().min()) for rows in items if len(rows)), default=2)
+    def _shortest(self) -> int:
+        """The length of the shortest whole clip, which runs of kept frames must not shorten; without one, of the shortest run."""
+        lengths = {True: set[int](), False: set[int]()}
+        for kept in self._kept_rows():
+            rows = kept.filter((kept_lengths(kept) >= 2) & self._is_labeled(kept))
+            for is_whole, length in zip(rows["keep"].to_pylist(), kept_lengths(rows).tolist()):
+                lengths[is_whole].add(length)
+        return min(lengths[True] or lengths[False], default=2)
 
-    def _survey(self) -> tuple[set[int], Counter[tuple[int, int]]]:
-        """Fills `counts`, says what is left out, and returns the lengths and the sizes of the clips that are left."""
-        lengths, sizes = set[int](), Counter[tuple[int, int]]()
-        num_kept = num_short = num_unlabeled = 0
-        for kept in self._kept_rows(self._min_run):
-            is_long, is_labeled = self._is_long(kept), self._is_labeled(kept)
+    def _survey(self) -> tuple[int, Counter[tuple[int, int]]]:
+        """Fills `counts`, says what is left out, and returns the greatest length and the sizes of the clips that are left."""
+        sizes, names = Counter[tuple[int, int]](), list[str]()
+        longest = num_kept = num_short = num_unlabeled = 0
+        for kept in self._kept_rows():
+            is_long, is_labeled = kept_lengths(kept) >= self.frames, self._is_labeled(kept)
             num_kept += len(kept)
             num_short += np.sum(~is_long)
             num_unlabeled += np.sum(~is_labeled)
+            names += kept["clip_id"].filter(~(is_long & is_labeled))[: NAMED_CLIPS - len(names)].to_pylist()
             rows = kept.filter(is_long & is_labeled)
             self.counts.append(len(rows))
-            lengths.update(rows["num_frames"].to_pylist())
+            longest = int(kept_lengths(rows).max(initial=longest))
             sizes.update(zip(rows["height"].to_pylist(), rows["width"].to_pylist()))
         in_split = f" in the split {self._split}" if self._split else ""
-        why = f"of {num_kept} kept clips{in_split}, {num_short} have fewer than {self._min_frames} frames"
+        why = f"of {num_kept} kept clips{in_split}, {num_short} have fewer than {self.frames} frames"
         if self._required:
             why += f" and {num_unlabeled} lack {' or '.join(self._required)}"
-        if not lengths:
+        if not sizes:
             raise InputError(f"{self._out}: has no clip for the dataset ({why})")
-        if sum(self.counts) < num_kept:
-            warnings.warn(f"{self._out}: some clips are left out ({why})", stacklevel=4)
-        return lengths, sizes
+        if names:
+            warnings.warn(f"{self._out}: some clips are left out, such as {', '.join(names)} ({why})", stacklevel=4)
+        return longest, sizes
 
-    def _kept_rows(self, min_run: int, groups: Sequence[int] | None = None) -> Iterator[pa.Table]:
-        """Yields the kept clips, and those with a run of `min_run` kept frames, which get its length and `partial_weight`."""
-        with files.open_input(selection_uri(self._out)) as file:
-            selection = parquet.ParquetFile(file)
-            for group in range(selection.num_row_groups) if groups is None else groups:
-                table = selection.read_row_group(group, _COLUMNS, use_threads=False)  # threads do not survive a fork
-                keep, lengths = table["keep"].to_numpy(), kept_lengths(table)
-                if "kept_frames" in table.column_names:
-                    weight = np.where(keep, table["weight"].to_numpy(), table["partial_weight"].to_numpy())
-                    table = table.drop_columns(["weight", "num_frames"])
-                    table = table.append_column("weight", [weight]).append_column("num_frames", [lengths])
-                table = table.filter(keep | (lengths >= min_run))
-                yield table if self._split is None else table.filter(table["split"].to_numpy() == self._split)
+    def _kept_rows(self, groups: Sequence[int] | None = None) -> Iterator[pa.RecordBatch]:
+        """Yields the rows of the split's clips that have kept frames."""
+        for rows in iter_row_groups(self._out, _COLUMNS, groups):
+            rows = rows.filter(sampling_weights(rows) > 0)
+            yield rows if self._split is None else rows.filter(pc.field("split") == self._split)
 
-    def _is_long(self, rows: pa.Table) -> np.ndarray:
-        return rows["num_frames"].to_numpy() >= self._min_frames
-
-    def _is_labeled(self, rows: pa.Table) -> np.ndarray:
-        parts = rows["parts"].combine_chunks()
+    def _is_labeled(self, rows: pa.RecordBatch) -> np.ndarray:
+        parts = rows["parts"]
         names, row_of_part = parts.flatten().field("name"), parts.value_parent_indices().to_numpy()
         is_labeled = np.ones(len(rows), bool)
         for label in self._required:
@@ -140,28 +130,28 @@ class Items:
         return is_labeled
 
     def _arrays(self, clip: AnnotatedClip) -> Iterator[tuple[str, np.ndarray]]:
-        view, steps = Resize.covering(clip.shape[1:], self.size), self.frames - 1
+        view = Resize.covering(clip.shape[1:], self.size)
 
         def resize_frames(fit: Callable[[np.ndarray], np.ndarray], label: np.ndarray) -> np.ndarray:
             return label if view.source == view.size else np.stack([fit(frame) for frame in label])
 
         if "rgb" in self._labels:
-            yield "rgb", resize_frames(view.rgb, clip.rgb[: self.frames])
+            yield "rgb", resize_frames(view.rgb, clip.rgb)
         if clip.cameras and "cameras" in self._labels:
-            yield "world_from_cam", clip.cameras.world_from_cam[: self.frames].astype(np.float32)
-            yield "intrinsics", view.intrinsics(clip.cameras.intrinsics[: self.frames]).astype(np.float32)
+            yield "world_from_cam", clip.cameras.world_from_cam.astype(np.float32)
+            yield "intrinsics", view.intrinsics(clip.cameras.intrinsics).astype(np.float32)
         if clip.depth:
-            yield "depth", resize_frames(view.depth, clip.depth.z[: self.frames])
+            yield "depth", resize_frames(view.depth, clip.depth.z)
         if clip.flow:
-            yield "flow", resize_frames(view.flow, clip.flow.forward[:steps])
+            yield "flow", resize_frames(view.flow, clip.flow.forward)
         if self._labels.isdisjoint({"dynamic", "scene_flow"}):
             return
         motion = clip.motion or Motion.of_masks(np.zeros(clip.shape, bool), "")
         if "dynamic" in self._labels:
-            yield "dynamic", resize_frames(view.nearest, motion.dynamic[: self.frames])
+            yield "dynamic", resize_frames(view.nearest, motion.dynamic)
         if "scene_flow" in self._labels:
-            yield "scene_flow", resize_frames(view.nearest, motion.scene_flow[:steps])
-            yield "scene_flow_valid", resize_frames(view.nearest, motion.scene_flow_valid[:steps])
+            yield "scene_flow", resize_frames(view.nearest, motion.scene_flow)
+            yield "scene_flow_valid", resize_frames(view.nearest, motion.scene_flow_valid)
 
 
 def _chosen_labels(labels: Collection[str] | None) -> set[str]:

@@ -8,7 +8,7 @@ from pipelines.cli.common import RESULTS, Clip, Out, app
 from shared.errors import InputError
 from shared.process import terminal
 
-Kept = Annotated[bool, typer.Option("--kept", help="Only clips that curate kept.")]
+Kept = Annotated[bool, typer.Option("--kept", help="Only the clips and frames that curate kept.")]
 Commercial = Annotated[bool, typer.Option("--commercial", help="Only clips licensed for commercial use.")]
 Shot = Annotated[
     bool, typer.Option("--shot", help="Join consecutive clips of a shot into one trajectory and one scale.")

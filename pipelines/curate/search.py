@@ -21,7 +21,8 @@ def show(out: str, *, kept: bool = False, reason: str | None = None, as_json: bo
         if as_json:
             print(json.dumps(clip, ensure_ascii=False))
         else:
-            facts = (clip["clip_id"], f"{clip['verdict']:<9}", clip["source"] or "-", _in_words(clip["reasons"]))
+            verdict = "in part" if clip["verdict"] == "dropped" and clip.get("kept_frames") else clip["verdict"]
+            facts = (clip["clip_id"], f"{verdict:<9}", clip["source"] or "-", _in_words(clip["reasons"]))
             print(terminal.plain("  ".join(facts)))
 
 
@@ -91,7 +92,9 @@ def list_clips(out: str, *, kept: bool = False, reason: str | None = None) -> It
     else:
         raise InputError(f"{out}: nothing was selected yet; run `{terminal.command('worldreel', 'curate', out)}`")
     for clip in clips:
-        if (not kept or clip["verdict"] == "kept") and (reason is None or _has_reason(clip["reasons"], reason)):
+        if (not kept or clip["verdict"] == "kept" or clip.get("kept_frames")) and (
+            reason is None or _has_reason(clip["reasons"], reason)
+        ):
             yield clip
 
 

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from curate.corpus.find import find_row
-from pipelines.curate.kept import ClipFilter, Row, read_kept, why_none
+from pipelines.curate.kept import ClipFilter, Row, why_none
 from pipelines.engine import journal
 from pipelines.engine.config import Fleet
 from pipelines.engine.parallel import map_tasks
@@ -35,6 +35,7 @@ from shared import config, files, shards
 from shared.errors import InputError
 from shared.files.lock import Lock
 from shared.process import heartbeat, terminal
+from shared.shards.kept import read_kept
 
 SETTINGS, RECORDS = "export.json", "exported"
 PROGRESS_EVERY_S = 20.0
@@ -83,7 +84,7 @@ def export_all(
     if format_.has_video and not isinstance(size_choice, str) and (size_choice[0] % 2 or size_choice[1] % 2):
         raise InputError(f"--size {size}: expected an even width and height, which H.264 video needs")
     left_out, settings = Counter[str](), {"format": format_name, "size": size, "shot": shot}
-    runs = _chosen_runs(out, clip_id, ClipFilter(kept=kept, commercial=commercial, stretches=True), left_out, shot=shot)
+    runs = _chosen_runs(out, clip_id, ClipFilter(kept=kept, commercial=commercial), left_out, shot=shot)
     _check_destination(to, settings)
     count = 1 if clip_id is not None else workers or int(this_machine(with_gpus=False)["CPU"])
     arguments = {"out": out, "to": to, "format_name": format_name, "size": size}

@@ -8,14 +8,12 @@ from typing import Any, Literal
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, Int32, UInt8
 
-from pipelines.curate.kept import Row
 from pipelines.export.shots import Shot
 from pipelines.export.source import SourceReader
 from shared.clip import AnnotatedClip, Depth
 from shared.errors import InputError
 from shared.geometry.resize import Resize
 from shared.process import heartbeat
-from shared.shards.selection import longest_run
 from shared.source_map import Size
 
 SizeChoice = Size | Literal["source", "stored"]
@@ -83,7 +81,7 @@ class Sequence:
     def __init__(self, shot: Shot, size: SizeChoice, sources: SourceReader, *, even: bool) -> None:
         """`even` crops a row or a column if that makes the size even, as H.264 video needs it."""
         self.shot, self.name, self.num_frames = shot, shot.name, shot.num_frames
-        first = self._read_whole(shot.rows[0])
+        first = shot.read(shot.rows[0], ("rgb",))
         self.fps, self.caption, self.source = first.fps, first.caption, first.source
         self.notes: list[str] = []
         for row in shot.rows:
@@ -119,24 +117,17 @@ class Sequence:
 
     def frames(self) -> Iterator[Frame]:
         start = 0
-        for clip, row in zip(self.clips(), self.shot.rows):
-            for t, image in enumerate(self._rgb(clip, row)):
+        for clip in self.clips():
+            for t, image in enumerate(self._rgb(clip)):
                 heartbeat.move_on()
                 yield Frame(start + t, self.view.rgb(image), clip, t, self.view)
             start += len(clip.rgb)
 
-    def _read_whole(self, row: Row) -> AnnotatedClip:
-        """All frames of a clip, even if only some are exported: its source is recognized by the first one."""
-        return self.shot.read(row | {"kept_frames": None}, ("rgb",))
-
-    def _rgb(self, clip: AnnotatedClip, row: Row) -> UInt8[np.ndarray, "T H W 3"]:
+    def _rgb(self, clip: AnnotatedClip) -> UInt8[np.ndarray, "T H W 3"]:
         if self._sources is None:
             return clip.rgb
         try:
-            if not row.get("kept_frames"):
-                return self._sources.frames(clip, self.view.resized)
-            run = longest_run(row["kept_frames"])
-            return self._sources.frames(self._read_whole(row), self.view.resized)[run.first : run.last + 1]
+            return self._sources.frames(clip, self.view.resized)
         except InputError as error:
             self._without_source(error)
             return clip.rgb

@@ -1,7 +1,6 @@
 """Reads the frames of clips again from their source videos."""
 
 import functools
-from dataclasses import replace
 
 import cv2
 import numpy as np
@@ -9,7 +8,7 @@ from jaxtyping import UInt8
 
 from pipelines.engine import manifest
 from shared import files, source_map, video
-from shared.clip import Clip
+from shared.clip import AnnotatedClip, Clip
 from shared.errors import InputError
 from shared.files import addresses, stamps
 from shared.source_map import Size
@@ -32,29 +31,14 @@ class SourceReader:
         self._sign(source)
         return stamps.read(source)
 
-    def full_size(self, clip: Clip) -> Size:
+    def full_size(self, clip: AnnotatedClip) -> Size:
         """The size at which the clip has the resolution of its source. Raises InputError if the source cannot be read."""
-        one = Clip(
-            id=clip.id,
-            rgb=clip.rgb[:1],
-            fps=clip.fps,
-            source=clip.source,
-            frames=clip.frames[:1],
-            source_map=clip.source_map,
-        )
-        return self.frames(one, None).shape[1:3]
+        return self.frames(clip.cut(0, 0), None).shape[1:3]
 
     def frames(self, clip: Clip, size: Size | None) -> UInt8[np.ndarray, "T H W 3"]:
         """Reads the clip's frames from its source. Raises InputError if that is gone or differs from the stored frames."""
         self._sign(clip.source)
-        mapping, first = clip.source_map, int(clip.frames[0])
-        if mapping is not None and (probed := self._probe(clip.source)).pts[first : first + 1].tolist() == [
-            mapping.first_pts
-        ]:
-            probed = replace(probed, height=mapping.source_size[0], width=mapping.source_size[1])
-            rgb = video.read(probed, clip.frames, mapping.resampler(size or mapping.full_size))
-        else:
-            rgb = source_map.load_frames(clip, size)
+        rgb = source_map.load_frames(clip, size, probe=self._probe)
         read, stored = (cv2.resize(frames[0], _THUMBNAIL, interpolation=cv2.INTER_AREA) for frames in (rgb, clip.rgb))
         if cv2.absdiff(read, stored).mean() > _MAX_DIFFERENCE:
             raise InputError(f"{clip.source}: is another video now, expected the one that clip {clip.id} was cut from")

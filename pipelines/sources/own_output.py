@@ -4,6 +4,7 @@ import sys
 from collections.abc import Collection
 
 from shared.process import terminal
+from shared.shards import selection
 
 _MARKS = (
     ("an export", {"export.json", "exported/"}),
@@ -13,7 +14,7 @@ _MARKS = (
     ("a training run", {"recipe.yaml", "metrics.jsonl"}),
 )
 """What a folder is if it holds all of these names."""
-_BESIDE_A_REPORT = ("selection.parquet", "shards/")
+_BESIDE_A_REPORT = (selection.FILE_NAME, "shards/")
 
 
 def choose_footage(source: str, folder: str, names: Collection[str]) -> Collection[str]:

@@ -7,7 +7,7 @@ Each array is a member: `rgb.mp4`, `cameras.npz`, `depth.wrz`, `flow.forward.wrz
 import json
 import zlib
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import MISSING, asdict, fields
+from dataclasses import MISSING, fields
 from typing import Any
 
 import numpy as np
@@ -102,7 +102,7 @@ def encode(clip: AnnotatedClip, store: Store, truth: str = "") -> dict[str, byte
         "crc32": checksums(members),
     }
     if clip.source_map is not None:
-        facts["source_map"] = asdict(clip.source_map)
+        facts["source_map"] = clip.source_map.to_json()
     if clip.known_intrinsics is not None:
         facts["known_intrinsics"] = clip.known_intrinsics.tolist()
     members["json"] = seal(facts)

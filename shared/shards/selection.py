@@ -8,14 +8,14 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from pathlib import Path
 from typing import Any, BinaryIO, Literal, NamedTuple
 
-import numpy as np
 import pyarrow as pa
-from jaxtyping import Int32
 
 from shared import files
 from shared.errors import InputError
 from shared.process import terminal
 from shared.shards.index import PARTS, WORDS, without_secrets
+
+FILE_NAME = "selection.parquet"
 
 SELECTION = pa.schema(
     [
@@ -71,33 +71,12 @@ class Frames(NamedTuple):
         return self.last - self.first + 1
 
 
-def longest_run(runs: Iterable[Mapping[str, int]]) -> Frames:
-    """The longest of the runs in a value of type `FRAMES`, which must have one."""
-    return max((Frames(**run) for run in runs), key=lambda run: run.length)
-
-
-def kept_lengths(rows: pa.Table | pa.RecordBatch) -> Int32[np.ndarray, " N"]:
-    """The most consecutive frames of each clip that are kept: all of a kept clip, otherwise its longest run of `kept_frames`."""
-    keep, num_frames = (rows[name].to_numpy(zero_copy_only=False) for name in ("keep", "num_frames"))
-    lengths = np.where(keep, num_frames, 0).astype(np.int32)
-    if "kept_frames" in rows.schema.names:
-        lists: Any = rows["kept_frames"]
-        lists = lists.combine_chunks() if isinstance(lists, pa.ChunkedArray) else lists
-        first, last = (lists.flatten().field(end).to_numpy() for end in Frames._fields)
-        np.maximum.at(lengths, lists.value_parent_indices().to_numpy(), last - first + 1)
-    return lengths
-
-
 def selection_uri(out: str | Path) -> str:
-    return files.join(str(out), "selection.parquet")
+    return files.join(str(out), FILE_NAME)
 
 
 def has_selection(out: str | Path) -> bool:
     return files.exists(selection_uri(out))
-
-
-def no_selection(out: str) -> InputError:
-    return InputError(f"{out}: has no selection, run `{terminal.command('worldreel', 'curate', out)}` first")
 
 
 def stored_schema(found: pa.Schema, uri: str) -> pa.Schema:
@@ -124,6 +103,27 @@ def iter_selection(out: str, columns: Sequence[str]) -> Iterator[list[dict[str, 
     with files.open_input(selection_uri(out)) as file:
         for batch in parquet.ParquetFile(file).iter_batches(1000, columns=columns):
             yield without_secrets(pa.Table.from_batches([batch])).to_pylist()
+
+
+def iter_row_groups(out: str, columns: Sequence[str], groups: Iterable[int] | None = None) -> Iterator[pa.RecordBatch]:
+    """Yields these row groups of a run's selection, by default all, with those of these columns that it has."""
+    from pyarrow import parquet
+
+    with files.open_input(selection_uri(out)) as file:
+        selection = parquet.ParquetFile(file)
+        for group in range(selection.num_row_groups) if groups is None else groups:
+            table = selection.read_row_group(group, list(columns), use_threads=False)  # threads do not survive a fork
+            yield pa.record_batch([column.combine_chunks() for column in table.columns], schema=table.schema)
+
+
+def read_metadata(out: str) -> Mapping[bytes, bytes] | None:
+    """Reads the metadata of a run's selection, which holds the pixel filter. Raises InputError if the run was not curated."""
+    from pyarrow import parquet
+
+    if not has_selection(out):
+        raise InputError(f"{out}: has no selection, run `{terminal.command('worldreel', 'curate', out)}` first")
+    with files.open_input(selection_uri(out)) as file:
+        return parquet.read_schema(file).metadata
 
 
 def find_selected(out: str, clip_id: str) -> dict[str, Any] | None:

@@ -1,7 +1,7 @@
 """The clips of a selection: a few numbers of each stay in memory, the rest is read when a clip is drawn."""
 
 import hashlib
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -13,10 +13,10 @@ import pyarrow.parquet as pq
 from jaxtyping import Float32, Int32
 
 from shared import files
-from shared.clip import KEY_STRIDE
 from shared.errors import InputError
 from shared.shards.index import check_paths
-from shared.shards.selection import LABELS, Frames, kept_lengths, selection_uri, stored_schema
+from shared.shards.kept import NAMED_CLIPS, WEIGHTING, kept_lengths, per_trusted, sampling_weights, untrusted
+from shared.shards.selection import selection_uri, stored_schema
 
 MAX_ROWS_IN_MEMORY = 100_000
 """A selection with more rows stays on disk."""
@@ -24,8 +24,6 @@ HASHED = ("clip_id", "dataset", "weight", "num_frames", "height", "width", "work
 """Columns that decide a sample."""
 SUMMARY = (*HASHED, "split", "fps", "trusted_frames")
 """Columns that are read for every clip."""
-WEIGHTING = ("keep", "weight", "partial_weight", "trusted", "num_frames", "kept_frames")
-"""Columns that decide how often a clip is drawn."""
 MAX_CACHED_ROWS = 1000
 """Reading ahead asks for each row several times."""
 
@@ -125,49 +123,8 @@ class Clips:
     """A hash of the clips, their weights and their labels. It does not depend on how the selection is cut into batches."""
     num_partial: int
     """Clips of these splits that were not kept and that only `partial_clips` draws, whether it is set or not."""
-
-
-def untrusted(trusted: Collection[str] | None) -> frozenset[str]:
-    """The labels that a value of the column `trusted` leaves out. A selection without the column trusts all."""
-    return frozenset() if trusted is None else frozenset(LABELS).difference(trusted)
-
-
-def untrusted_in(row: Mapping[str, Any], window: Frames) -> frozenset[str]:
-    """The labels of a row of the selection that are not trusted in all of these frames."""
-    return untrusted(row.get("trusted")) - {
-        label
-        for label, runs in (row.get("trusted_frames") or {}).items()
-        if any(run["first"] <= window.first and window.last <= run["last"] for run in runs or ())
-    }
-
-
-def window_starts(row: Mapping[str, Any], frames: int) -> list[int]:
-    """The latent frames at which a window of this length may start: within the kept frames of a clip, if it fits there."""
-    runs = row.get("kept_frames") or ()
-    starts = [start for run in runs for start in range(run["first"], run["last"] - frames + 2, KEY_STRIDE)]
-    return starts or list(range(0, row["num_frames"] - frames + 1, KEY_STRIDE))
-
-
-def sampling_weights(batch: pa.RecordBatch, partial_clips: bool, min_frames: int = 1) -> Float32[np.ndarray, " n"]:
-    """How often each row is drawn: `weight` if it is kept, otherwise `partial_weight` or 0. A clip needs a trusted video.
-
-    Without `partial_clips`, a clip that is not kept is drawn only if `min_frames` consecutive frames of it are.
-    """
-    keep, weight = (batch[name].to_numpy(zero_copy_only=False) for name in ("keep", "weight"))
-    otherwise = batch["partial_weight"].fill_null(0.0).to_numpy() if "partial_weight" in batch.schema.names else 0.0
-    if not partial_clips:
-        otherwise = np.where(kept_lengths(batch) >= min_frames, otherwise, 0.0)
-    weights = np.where(keep, weight, otherwise).astype(np.float32)
-    if "trusted" in batch.schema.names:
-        weights *= _per_trusted(batch, lambda trusted: trusted is None or "video" in trusted).astype(bool)
-    return weights
-
-
-def _per_trusted(batch: pa.RecordBatch, function: Callable[[list[str] | None], Any]) -> np.ndarray:
-    """A function of each row's `trusted`. Millions of rows have only a few distinct values, so it is called once for each."""
-    joined = pc.binary_join(batch["trusted"], ",").dictionary_encode(null_encoding="encode")  # pyright: ignore
-    values = [function(None if names is None else names.split(",")) for names in joined.dictionary.to_pylist()]
-    return np.array(values, object)[joined.indices.to_numpy()]
+    partial_ids: tuple[str, ...]
+    """The first few of them."""
 
 
 def load_clips(selection: Selection, splits: Sequence[str], partial_clips: bool = False, min_frames: int = 1) -> Clips:
@@ -177,12 +134,15 @@ def load_clips(selection: Selection, splits: Sequence[str], partial_clips: bool 
     """
     digest, datasets, shapes = hashlib.blake2b(digest_size=16), dict[str, int](), dict[int, int]()
     columns: list[tuple[np.ndarray, ...]] = []
+    partial_ids: list[str] = []
     num_rows = num_kept = num_partial = 0
     for batch in selection.batches():
-        weight, whole_weight = (sampling_weights(batch, partial, min_frames) for partial in (partial_clips, False))
+        weight, whole_weight = (sampling_weights(batch, masked, min_frames) for masked in (partial_clips, False))
         in_splits = pc.is_in(batch["split"], value_set=pa.array(splits, pa.string()))  # pyright: ignore
         in_splits, keep = (column.to_numpy(zero_copy_only=False) for column in (in_splits, batch["keep"]))
-        num_partial += int(((sampling_weights(batch, True) > 0) & (whole_weight == 0) & in_splits).sum())
+        partial = np.flatnonzero((sampling_weights(batch, True) > 0) & (whole_weight == 0) & in_splits)
+        num_partial += len(partial)
+        partial_ids += batch["clip_id"].take(partial[: NAMED_CLIPS - len(partial_ids)]).to_pylist()
         chosen = np.flatnonzero((weight > 0) & in_splits)
         clips = batch.take(pa.array(chosen))
         digest.update(_to_bytes(clips, weight[chosen]))
@@ -213,6 +173,7 @@ def load_clips(selection: Selection, splits: Sequence[str], partial_clips: bool 
         shapes=tuple((packed >> 40, packed >> 20 & 0xFFFFF, packed & 0xFFFFF) for packed in shapes),
         digest=digest.digest(),
         num_partial=num_partial,
+        partial_ids=tuple(partial_ids),
     )
 
 
@@ -221,7 +182,7 @@ def _to_bytes(batch: pa.RecordBatch, weight: Float32[np.ndarray, " n"]) -> bytes
     columns = [(pa.array(weight) if name == "weight" else batch[name]).cast(pa.string()) for name in HASHED]
     masked: Any = ""  # a kept clip adds nothing, so that checkpoints of earlier releases resume after a new `curate`
     if "trusted" in batch.schema.names:
-        names = _per_trusted(batch, lambda trusted: ",".join(sorted(untrusted(trusted))))
+        names = per_trusted(batch, lambda trusted: ",".join(sorted(untrusted(trusted))))
         masked = pa.array(np.where(batch["keep"].to_numpy(zero_copy_only=False), "", names), pa.string())
     if "trusted_frames" in batch.schema.names:
         masked, partial = masked.to_pylist(), np.flatnonzero(~batch["keep"].to_numpy(zero_copy_only=False))

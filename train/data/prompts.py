@@ -5,8 +5,9 @@ import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
+from shared.shards.kept import sampling_weights, untrusted
 from train.config import TrainRecipe
-from train.data.clips import Selection, sampling_weights, untrusted
+from train.data.clips import Selection
 from train.data.sample import prompt
 
 MAX_OBJECTS = 3

@@ -216,11 +216,10 @@ def from_clip(
             f"{clip.id}: a window of {frames} frames from frame {start} was asked for, of {len(clip.rgb)} frames;"
             f" windows start at multiples of {KEY_STRIDE}"
         )
-    clip = masking.without_overlay(clip)
+    clip = masking.without_overlay(clip.cut(start, start + frames - 1))
     crop = Resize.covering(clip.shape[1:], (height, width), exact_ties=False)
-    keys = slice(start, start + frames, KEY_STRIDE)
-    key_pairs = slice(start // KEY_STRIDE, (start + frames - 1) // KEY_STRIDE)
-    window = slice(start, start + (frames if first_frame is None else 1))
+    keys, key_pairs = slice(0, frames, KEY_STRIDE), slice(0, num_keys(frames) - 1)
+    window = slice(0, frames if first_frame is None else 1)
     depth_valid = _depth_valid(clip)
     key_depth = _depth(clip, crop, keys)
     world_from_cam, intrinsics, first_from_world = _cameras(clip, crop, keys)
@@ -229,13 +228,13 @@ def from_clip(
     scale = _mean_length(points if clip.cameras is not None else key_depth[..., None], key_valid)
     world_from_cam[:, :3, 3] /= scale.double()
     has_cameras, has_depth = torch.tensor(clip.cameras is not None), key_valid.any()
-    overlay = _overlay(clip, crop, start, frames)
+    overlay = _overlay(clip, crop)
     key_flow_valid = _flow_valid(clip.key_flow, crop, key_pairs)
     return Sample(
         rgb=_resize_rgb(clip.rgb[window], crop) if first_frame is None else first_frame[None],
         depth=_depth(clip, crop, window),
         depth_valid=torch.from_numpy(crop.nearest_frames(depth_valid[window])),
-        flow=_flow(clip.flow, crop, slice(window.start, window.stop - 1)),
+        flow=_flow(clip.flow, crop, slice(0, window.stop - 1)),
         key_flow=_flow(clip.key_flow, crop, key_pairs),
         key_flow_valid=key_flow_valid if clip.overlay is None else key_flow_valid & ~overlay[:-1],
         key_depth=_divide(key_depth, scale),
@@ -332,11 +331,10 @@ def _depth_valid(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"]:
     return clip.depth.valid if sky is None else clip.depth.valid & ~sky
 
 
-def _overlay(clip: AnnotatedClip, crop: Resize, start: int, frames: int) -> Bool[Tensor, "K H W"]:
+def _overlay(clip: AnnotatedClip, crop: Resize) -> Bool[Tensor, "K H W"]:
     """The union of the overlay over each latent frame's frames. It is resized like the colors, so that no thin line is lost."""
-    if clip.overlay is None:
-        return torch.zeros((), dtype=torch.bool).expand(num_keys(frames), *crop.size)
-    window = clip.overlay[start : start + frames]
+    if (window := clip.overlay) is None:
+        return torch.zeros((), dtype=torch.bool).expand(num_keys(len(clip.rgb)), *crop.size)
     groups = np.concatenate((window[:1], window[1:].reshape(-1, KEY_STRIDE, *window.shape[1:]).any(1)))
     return _resize_rgb(groups[..., None] * np.uint8(255), crop)[..., 0] > 0
 

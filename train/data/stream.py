@@ -23,10 +23,11 @@ from torch import Tensor
 
 from shared.errors import InputError
 from shared.labels.pixel_filter import PixelFilter
+from shared.shards.kept import NAMED_CLIPS, untrusted_in, window_starts
 from shared.shards.selection import Frames
 from train.config import Size
 from train.data import prompts
-from train.data.clips import Clips, Selection, load_clips, untrusted_in, window_starts
+from train.data.clips import Clips, Selection, load_clips
 from train.data.mixture import Schedule, derive_seed, permute
 from train.data.noise import generator
 from train.data.sample import FPS
@@ -84,12 +85,13 @@ class Stream:
         )
         self.pixel_filter = PixelFilter.of(self._selection.metadata)
         self.seed, self.batch, self._motion_words = seed, batch, motion_words
-        self._partial_clips, self.num_partial = partial_clips, clips.num_partial
+        self._partial_clips, self.num_partial, self._partial_ids = partial_clips, clips.num_partial, clips.partial_ids
         sizes = _largest_sizes(clips) if sizes is None else sizes
         self._sizes = {str(size): size for size in sizes}
         sources = _clips_by_source(clips, sizes)
         self.num_clips = sum(len(indices) for indices in sources.values())
         self.num_too_short = len(clips.row) - self.num_clips
+        self._too_short = np.delete(clips.row, np.concatenate(list(sources.values())))[:NAMED_CLIPS].tolist()
         weights = {source: float(clips.weight[i].astype(np.float64).sum()) for source, i in sources.items()}
         self._size_schedule, self._dataset_schedules = _schedules(weights, mixture)
         self.fps = _most_drawn_fps(clips, mixture, sources)
@@ -158,9 +160,10 @@ class Stream:
         if not self.num_too_short:
             return ""
         fewest = min(size.frames for size in self._sizes.values())
+        names = ", ".join(self._selection.row(number)["clip_id"] for number in self._too_short)
         return (
             f"{self.num_too_short} of {self.num_clips + self.num_too_short} kept clips are not used, because the shortest size "
-            f"has {fewest} frames and they have fewer: add a shorter size to `sizes`"
+            f"has {fewest} frames and they have fewer: add a shorter size to `sizes` (for example for {names})"
         )
 
     def describe_partial(self) -> str:
@@ -171,7 +174,7 @@ class Stream:
         found = f"curate trusts some labels of {clips} that it did not keep"
         if self._partial_clips:
             return f"{found}: those labels are trained on too, and the others are masked"
-        return f"{found}: set partial_clips=true to train on those labels too"
+        return f"{found}: set partial_clips=true to train on those labels too (for example of {', '.join(self._partial_ids)})"
 
     def row(self, draw: Draw) -> dict[str, Any]:
         """The selection's row of a draw: its shard, its parts, its caption."""

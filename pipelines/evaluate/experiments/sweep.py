@@ -14,7 +14,6 @@ from typing import Annotated, Any, ClassVar
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-import pyarrow.parquet as pq
 from pydantic import Field, model_validator
 
 from curate import select
@@ -29,7 +28,7 @@ from shared import files, shards
 from shared.config import Config, dump, load
 from shared.errors import InputError
 from shared.old_names import OldOptions, below
-from shared.shards.selection import SELECTION, read_selection
+from shared.shards.selection import SELECTION, read_selection, write_selection
 from train.config import Decoder, Logging, Phase, TrainRecipe
 from train.config.recipes import TINY
 from train.data.stream import Stream
@@ -220,8 +219,7 @@ def _run_point(
     row: dict[str, Any] = {"label": point.label, **point.model_dump(), "clips": len(kept), "run": "", "measures": {}}
     if not len(kept):
         return row | {"note": "no clip is kept"}
-    both = pa.concat_tables([kept, held_out]).cast(SELECTION.with_metadata(curate.pixels.metadata()))
-    files.write_whole(str(place / "selection.parquet"), lambda file: pq.write_table(both, file, compression="zstd"))
+    write_selection(place, [kept, held_out], SELECTION.with_metadata(curate.pixels.metadata()))
     training = recipe.train.model_copy(update={"seed": point.seed, "shards_elsewhere": True})
     selection = Stream(kept, sizes=training.sizes).hash
     for other in done:

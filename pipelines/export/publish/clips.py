@@ -4,6 +4,7 @@ import itertools
 import json
 from collections import Counter
 from collections.abc import Iterator
+from operator import itemgetter
 from pathlib import Path
 
 import cv2
@@ -14,9 +15,11 @@ from pipelines.engine import journal
 from pipelines.export.publish import data_card, hub
 from pipelines.export.publish.data_card import Codec, Published
 from shared import files, read_member, shards
+from shared.clip import AnnotatedClip
 from shared.errors import InputError
 from shared.labels import visualize
-from shared.shards.index import INDEX
+from shared.shards.index import INDEX, SCORE
+from shared.shards.kept import read_kept
 from shared.shards.members import restate, unseal
 
 CLIPS_PER_SHARD = 256
@@ -24,6 +27,7 @@ PREVIEWS = 6
 _NAMES = {"json": "worldreel.txt"}
 """The JSON member of clips differs in its fields, which loaders of tables reject. It is published as text."""
 _SHARD_COLUMNS = ("format", "shard", "parts")
+_IDENTITY = itemgetter("clip_id", "work_key")
 
 
 def describe(out: str, dest: str, which: ClipFilter, codec: Codec) -> Published:
@@ -71,7 +75,7 @@ def publish(
     return published
 
 
-def _write_table(out: str, folder: str, name: str, rows: Iterator[Row], codec: str) -> None:
+def _write_table(out: str, folder: str, name: str, rows: Iterator[Row], codec: Codec) -> None:
     """Write the shards that are not there yet. Raises InputError if one that is there holds other clips."""
     target = files.join(folder, "shards")
     for number in itertools.count():
@@ -80,7 +84,7 @@ def _write_table(out: str, folder: str, name: str, rows: Iterator[Row], codec: s
         there = []
         if shards.is_committed(target, shard):
             there = shards.read_index(files.join(target, f"{shard}.tar")).to_pylist()
-            if [row["clip_id"] for row in there] != [row["clip_id"] for row in group]:
+            if list(map(_IDENTITY, there)) != list(map(_IDENTITY, group)):
                 raise _other_clips(folder)
         if group and (not there or any(_has_secret(target, row) for row in there)):
             shards.write_shard(target, shard, (_item(out, row, codec) for row in group), names=_NAMES)
@@ -99,12 +103,17 @@ def _other_clips(folder: str) -> InputError:
     return InputError(f"{folder}: holds other clips, expected an empty folder or an earlier run of this command")
 
 
-def _item(out: str, row: Row, codec: str) -> tuple[str, dict[str, bytes], Row]:
-    members = shards.read_members(shards.folder_of(out), row)
-    stated = {name: row[name] or "" for name in ("source", "caption", "licence")}
-    members["json"] = restate(members["json"], **stated)  # the index may be corrected, and is read without secrets
-    if codec == "plain":
-        members = shards.encode(shards.decode(row["clip_id"], members), shards.Store(codec="plain"))
+def _item(out: str, row: Row, codec: Codec) -> tuple[str, dict[str, bytes], Row]:
+    folder = shards.folder_of(out)
+    if "kept_frames" in row or "pixels" in row:
+        clip, row = _read_and_measure(folder, row)
+        members = shards.encode(clip, shards.Store(codec=codec), truth=row["dataset"])
+    else:
+        members = shards.read_members(folder, row)
+        stated = {name: row[name] or "" for name in ("source", "caption", "licence")}
+        members["json"] = restate(members["json"], **stated)  # the index may be corrected, and is read without secrets
+        if codec == "plain":
+            members = shards.encode(shards.decode(row["clip_id"], members), shards.Store(codec="plain"))
     names = ("clip_id", "source", "caption", "licence", "dataset", "fps", "num_frames", "height", "width")
     facts = {name: row[name] for name in names}
     facts |= {
@@ -113,8 +122,20 @@ def _item(out: str, row: Row, codec: str) -> tuple[str, dict[str, bytes], Row]:
     }
     members["facts.json"] = json.dumps(facts).encode()
     columns = {name: value for name, value in row.items() if name in INDEX.names and name not in _SHARD_COLUMNS}
-    scores = {name: value for name, value in row.items() if name not in INDEX.names and value is not None}
+    scores = {name: value for name, value in row.items() if name.startswith(SCORE) and value is not None}
     return row["clip_id"], members, columns | scores | {"annotators": dict(row["annotators"] or {})}
+
+
+def _read_and_measure(folder: str, row: Row) -> tuple[AnnotatedClip, Row]:
+    """What is kept of a clip, and its index row. The scores and motion words of labels are measured on these frames."""
+    from curate import measure
+    from curate.verdicts.stretches import SEPARATOR
+
+    clip, stored = read_kept(folder, row), shards.read_clip(folder, row, ()).scores
+    clip = clip.with_(scores={name: value for name, value in stored.items() if SEPARATOR not in name})
+    clip = clip.with_(scores=measure.scores(clip))
+    columns = {name: row[name] for name in INDEX.names if name in row and name != "things"}
+    return clip, columns | shards.motion_columns(clip) | {SCORE + name: value for name, value in clip.scores.items()}
 
 
 def _previews(folder: str) -> bytes:

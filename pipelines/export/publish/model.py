@@ -19,12 +19,13 @@ from pipelines.export.publish.data_card import table
 from pipelines.train.generate import SHIPPED
 from shared import files
 from shared.config import load
+from shared.shards.kept import sampling_weights
 from shared.shards.selection import read_selection
 from train import upgrade
 from train.checkpoint import export
 from train.config import ModelConfig, TrainRecipe
 from train.data import sample
-from train.data.clips import Selection, sampling_weights
+from train.data.clips import Selection
 from train.models import parts
 from train.monitoring.log import read
 

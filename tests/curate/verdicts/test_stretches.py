@@ -1,23 +1,17 @@
-"""A clip with one bad stretch keeps the rest: in the selection, in training, as an item and in an export."""
+"""A clip with one bad stretch keeps the rest: in the selection and in training."""
 
-from collections import Counter
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 import pytest
 from pyarrow import parquet
 from scipy.spatial.transform import Rotation
 
-import worldreel
 from curate import select
 from curate.verdicts import stretches
 from curate.verdicts.explain import explain
-from pipelines.curate.kept import ClipFilter, read_kept
-from pipelines.export.run import export_all
-from shared import shards
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
 from tests.support import scene, shot
@@ -104,34 +98,3 @@ def test_training_draws_windows_of_the_kept_frames(out: str) -> None:
     with pytest.raises(InputError, match="set partial_clips=true to use 1"):
         Stream(out, sizes=[whole])
     assert Stream(out, sizes=[whole], partial_clips=True)[0].untrusted == {"cameras", "depth", "scene_flow"}
-
-
-def test_items_are_the_kept_frames_in_the_world_of_their_first_camera(out: str, truth: AnnotatedClip) -> None:
-    first_from_world = np.linalg.inv(truth.cameras.world_from_cam[8])
-    dataset = worldreel.ClipDataset(out)
-    assert dataset.weights == [0.5]
-    for item in (dataset[0], *worldreel.stream_clips(out)):
-        assert item["world_from_cam"].numpy() == pytest.approx(
-            first_from_world @ truth.cameras.world_from_cam[8:], abs=1e-4
-        )
-        assert (
-            np.abs(item["scene_flow"].numpy() - truth.motion.scene_flow[8:] @ first_from_world[:3, :3].T).max() < 5e-3
-        )
-    with pytest.raises(InputError, match="has no clip"):
-        worldreel.ClipDataset(out, frames=25)
-
-
-def test_exports_are_given_the_kept_frames(out: str, truth: AnnotatedClip) -> None:
-    assert not list(ClipFilter(kept=True).rows(out, Counter()))
-    (chosen,) = ClipFilter(kept=True, stretches=True).rows(out, Counter())
-    assert (chosen["first_frame"], chosen["num_frames"]) == (truth.frames[8], 17)
-    assert read_kept(shards.folder_of(out), chosen).frames.tolist() == truth.frames[8:].tolist()
-
-
-def test_an_export_has_the_kept_frames_and_says_so(
-    out: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    export_all(out, str(tmp_path / "to"), "realestate10k", kept=True, size="stored", workers=1)
-    (poses,) = (tmp_path / "to").rglob("*.txt")
-    assert len(poses.read_text().splitlines()) == 1 + 17
-    assert "only frames 8 to 24 of the source" in capsys.readouterr().err

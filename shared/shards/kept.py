@@ -1,0 +1,116 @@
+"""What "kept" means: which clips, frames and labels of a selection its consumers get.
+
+A consumer gets all frames of a kept clip, and the `kept_frames` of a clip that is usable in part. The trainer draws windows from
+them. All others need one sequence of each clip, and take the longest run. The pixel filter applies to all.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from jaxtyping import Float32, Int32
+
+from shared import shards
+from shared.clip import KEY_STRIDE, AnnotatedClip
+from shared.labels import pixel_filter
+from shared.labels.pixel_filter import PixelFilter
+from shared.shards.selection import LABELS, Frames
+
+WEIGHTING = ("keep", "weight", "partial_weight", "trusted", "num_frames", "kept_frames")
+"""The columns that decide whether a clip is used, and how often it is drawn."""
+NAMED_CLIPS = 3
+"""A message about clips that a consumer cannot use names this many."""
+
+
+def kept_lengths(rows: pa.Table | pa.RecordBatch) -> Int32[np.ndarray, " N"]:
+    """The most consecutive frames of each clip that are kept: all of a kept clip, otherwise its longest run of `kept_frames`."""
+    keep, num_frames = (rows[name].to_numpy(zero_copy_only=False) for name in ("keep", "num_frames"))
+    lengths = np.where(keep, num_frames, 0).astype(np.int32)
+    if "kept_frames" in rows.schema.names:
+        lists: Any = rows["kept_frames"]
+        lists = lists.combine_chunks() if isinstance(lists, pa.ChunkedArray) else lists
+        first, last = (lists.flatten().field(end).to_numpy() for end in Frames._fields)
+        np.maximum.at(lengths, lists.value_parent_indices().to_numpy(), last - first + 1)
+    return lengths
+
+
+def untrusted(trusted: Collection[str] | None) -> frozenset[str]:
+    """The labels that a value of the column `trusted` leaves out. A selection without the column trusts all."""
+    return frozenset() if trusted is None else frozenset(LABELS).difference(trusted)
+
+
+def untrusted_in(row: Mapping[str, Any], window: Frames) -> frozenset[str]:
+    """The labels of a row of the selection that are not trusted in all of these frames."""
+    return untrusted(row.get("trusted")) - {
+        label
+        for label, runs in (row.get("trusted_frames") or {}).items()
+        if any(run["first"] <= window.first and window.last <= run["last"] for run in runs or ())
+    }
+
+
+def window_starts(row: Mapping[str, Any], frames: int) -> list[int]:
+    """The latent frames at which a window of this length may start: within the kept frames of a clip, if it fits there."""
+    runs = row.get("kept_frames") or ()
+    starts = [start for run in runs for start in range(run["first"], run["last"] - frames + 2, KEY_STRIDE)]
+    return starts or list(range(0, row["num_frames"] - frames + 1, KEY_STRIDE))
+
+
+def sampling_weights(
+    batch: pa.RecordBatch, partial_clips: bool = False, min_frames: int = 1
+) -> Float32[np.ndarray, " n"]:
+    """How often each row is drawn: `weight` if it is kept, otherwise `partial_weight` or 0. A clip needs a trusted video.
+
+    Without `partial_clips`, a clip that is not kept is drawn only if `min_frames` consecutive frames of it are.
+    """
+    keep, weight = (batch[name].to_numpy(zero_copy_only=False) for name in ("keep", "weight"))
+    otherwise = batch["partial_weight"].fill_null(0.0).to_numpy() if "partial_weight" in batch.schema.names else 0.0
+    if not partial_clips:
+        otherwise = np.where(kept_lengths(batch) >= min_frames, otherwise, 0.0)
+    weights = np.where(keep, weight, otherwise).astype(np.float32)
+    if "trusted" in batch.schema.names:
+        weights *= per_trusted(batch, lambda trusted: trusted is None or "video" in trusted).astype(bool)
+    return weights
+
+
+def per_trusted(batch: pa.RecordBatch, function: Callable[[list[str] | None], Any]) -> np.ndarray:
+    """A function of each row's `trusted`. Millions of rows have only a few distinct values, so it is called once for each."""
+    joined = pc.binary_join(batch["trusted"], ",").dictionary_encode(null_encoding="encode")  # pyright: ignore
+    values = [function(None if names is None else names.split(",")) for names in joined.dictionary.to_pylist()]
+    return np.array(values, object)[joined.indices.to_numpy()]
+
+
+def longest_run(row: Mapping[str, Any]) -> Frames | None:
+    """The longest run of kept frames of a clip that is usable in part; None for any other row."""
+    runs = () if row.get("keep", True) else row.get("kept_frames") or ()
+    return max((Frames(**run) for run in runs), key=lambda run: run.length, default=None)
+
+
+def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None = None) -> AnnotatedClip:
+    """Reads the longest run of kept frames of a row, as `shards.read_clip` reads a clip. The row's `pixels` is the pixel filter."""
+    run, pixels = longest_run(row), PixelFilter.model_validate(row.get("pixels", {}))
+    needed = pixels.parts | ({"cameras"} if run else set())
+    clip = pixel_filter.apply(shards.read_clip(root, row, None if parts is None else {*parts, *needed}), pixels)
+    clip = _start_at_origin(clip.cut(*run)) if run else clip
+    if parts is None:
+        return clip
+    unwanted = {part.partition(".")[0] for part in needed} - {part.partition(".")[0] for part in parts}
+    return clip.with_(**dict.fromkeys(unwanted))
+
+
+def _start_at_origin(clip: AnnotatedClip) -> AnnotatedClip:
+    """Makes the first camera the world frame, as it is in every stored clip."""
+    if (cameras := clip.cameras) is None:
+        return clip
+    first_from_world = np.linalg.inv(cameras.world_from_cam[0])
+    first_from_world[3] = (0, 0, 0, 1)
+    rotation, translation = first_from_world[:3, :3].T.astype(np.float32), first_from_world[:3, 3].astype(np.float32)
+    if (motion := clip.motion) is not None:
+        key_scene_flow = None if motion.key_scene_flow is None else motion.key_scene_flow @ rotation
+        motion = replace(motion, scene_flow=motion.scene_flow @ rotation, key_scene_flow=key_scene_flow)
+    if (tracks := clip.tracks) is not None:
+        tracks = replace(tracks, p_world=(tracks.p_world @ rotation + translation) * tracks.valid[..., None])
+    cameras = replace(cameras, world_from_cam=first_from_world @ cameras.world_from_cam)
+    return clip.with_(cameras=cameras, motion=motion, tracks=tracks)

@@ -1,0 +1,179 @@
+"""The law of "kept": every consumer of a selection gets the same frames and labels of a clip, or says that it cannot use it."""
+
+import json
+import shutil
+import warnings
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from pyarrow import parquet
+from scipy.spatial.transform import Rotation
+
+import worldreel
+from curate import select
+from shared import shards, video
+from shared.clip import AnnotatedClip, Tracks
+from shared.errors import InputError
+from shared.shards import codecs
+from shared.source_map import SourceMap, load_frames
+from tests.support import scene, shot
+from tests.support.command import worldreel as command
+from tests.support.curation import ALL, curate_recipe
+from train.config import Reading, Size
+from train.data import reader
+from train.data.stream import Stream
+
+FRAMES, SIZE, SKIPPED = 33, (48, 64), 3
+WRONG_CAMERAS = {
+    "whole": (),
+    "late": (3,),
+    "early": (29,),
+    "twice": (11,),
+    "middle": (3, 29),
+    "short": (11, 29),
+    "none": (3, 11, 19),
+}
+"""For each clip, the frames whose camera looks aside."""
+KEPT = {"whole": (0, 32), "late": (8, 32), "early": (0, 24), "twice": (16, 32), "middle": (8, 24), "short": (0, 8)}
+"""The longest run of frames without a stretch that has such a camera."""
+
+
+@pytest.fixture(scope="module")
+def truth(tmp_path_factory: pytest.TempPathFactory) -> AnnotatedClip:
+    """A clip with every label. It starts a few frames into its video."""
+    clip, path = scene.tiny("orbit", frames=FRAMES), tmp_path_factory.mktemp("source") / "room.mp4"
+    path.write_bytes(codecs.encode_rgb(np.concatenate((clip.rgb[-SKIPPED:], clip.rgb)), clip.fps))
+    probed, known = video.probe(str(path)), np.ones((FRAMES, 2), bool)
+    seconds = tuple(probed.seconds[SKIPPED:].tolist())
+    return clip.with_(
+        source=str(path),
+        frames=np.arange(FRAMES) + SKIPPED,
+        source_map=replace(SourceMap.centered(SIZE, SIZE), first_pts=int(probed.pts[SKIPPED]), seconds=seconds),
+        tracks=Tracks(p_world=clip.pointmap()[:, 30, 30:32], visible=known, valid=known, source="exact"),
+    )
+
+
+@pytest.fixture(scope="module")
+def stored(truth: AnnotatedClip, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    def spoil(name: str) -> AnnotatedClip:
+        poses = truth.cameras.world_from_cam.copy()
+        poses[list(WRONG_CAMERAS[name]), :3, :3] @= Rotation.from_rotvec((0, 0.3, 0)).as_matrix()
+        return truth.with_(id=name, cameras=replace(truth.cameras, world_from_cam=poses))
+
+    return shot.store(map(spoil, WRONG_CAMERAS), tmp_path_factory.mktemp("stored"))
+
+
+@pytest.fixture(scope="module", params=["null", "24"], ids=["all pixels", "pixel filter"])
+def out(request: pytest.FixtureRequest, stored: Path, tmp_path_factory: pytest.TempPathFactory) -> str:
+    folder = str(shutil.copytree(stored, tmp_path_factory.mktemp("kept") / "out"))
+    options = ["duplicates=null", "splits.validation=0", "splits.test=0", f"pixels.edge_px={request.param}"]
+    select.curate(folder, curate_recipe(ALL, options))
+    return folder
+
+
+def arrays(value: Any, name: str = "") -> Iterator[tuple[str, np.ndarray]]:
+    if isinstance(value, np.ndarray):
+        yield name, value
+    elif hasattr(value, "__dataclass_fields__"):
+        for field, inner in vars(value).items():
+            yield from arrays(inner, f"{name}.{field}")
+
+
+def test_any_cut_has_all_labels_and_finds_its_frames_in_the_source(truth: AnnotatedClip) -> None:
+    random, source, whole = np.random.default_rng(0), load_frames(truth), dict(arrays(truth))
+    for _ in range(8):
+        first, inner_first, inner_last, last = sorted(random.integers(0, FRAMES, 4).tolist())
+        cut = truth.cut(first, last)
+        inner = cut.cut(inner_first - first, inner_last - first)
+        for part, begin, end in ((cut, first, last), (inner, inner_first, inner_last)):
+            assert np.array_equal(load_frames(part), source[begin : end + 1])
+            assert part.source_map.seconds == truth.source_map.seconds[begin : end + 1]
+        expected = {name: array for name, array in whole.items() if "key_" not in name or first % 4 == 0}
+        assert dict(arrays(cut)).keys() == expected.keys()
+        for name, array in arrays(cut):
+            assert np.array_equal(array, whole[name][first // 4 if "key_" in name else first :][: len(array)]), name
+    with pytest.raises(InputError, match="frames 8 to 33 were asked for"):
+        truth.cut(8, FRAMES)
+
+
+def test_a_reader_gets_the_kept_frames_in_the_world_of_their_first_camera(out: str, truth: AnnotatedClip) -> None:
+    clips = {clip.id: clip for clip in worldreel.read_clips(out, kept=True)}
+    assert clips.keys() == KEPT.keys()
+    is_filtered = b"worldreel.pixels" in (parquet.read_schema(f"{out}/selection.parquet").metadata or {})
+    for name, (first, last) in KEPT.items():
+        clip, expected = clips[name], truth.cut(first, last)
+        first_from_world = np.linalg.inv(expected.cameras.world_from_cam[0])
+        rotation, translation = first_from_world[:3, :3].T, first_from_world[:3, 3]
+        assert np.array_equal(clip.frames, expected.frames)
+        assert np.allclose(clip.cameras.world_from_cam, first_from_world @ expected.cameras.world_from_cam, atol=1e-4)
+        assert np.allclose(clip.motion.scene_flow, expected.motion.scene_flow @ rotation, atol=5e-3)
+        assert np.allclose(clip.tracks.p_world, expected.tracks.p_world @ rotation + translation, atol=5e-3)
+        assert (clip.depth.valid.sum() < expected.depth.valid.sum()) == is_filtered
+    for clip in worldreel.read_clips(out, kept=True, labels=["motion"]):
+        assert np.array_equal(clip.motion.scene_flow, clips[clip.id].motion.scene_flow)
+        assert (clip.cameras, clip.depth) == (None, None)
+
+
+def test_export_publish_and_the_list_of_clips_agree_with_the_reader(out: str, tmp_path: Path) -> None:
+    clips = {clip.id: clip for clip in worldreel.read_clips(out, kept=True)}
+    exported = command("export", out, "--kept", "--format", "npz", "--workers", "1", "--to", tmp_path / "npz")
+    assert "1 left out (not kept" in exported
+    (sequence,) = json.loads((tmp_path / "npz/exported/middle.json").read_text())["sequences"]
+    assert "of clip middle it has only frames 11 to 27 of the source" in sequence["notes"][0]
+    assert "1 left out" in command("publish", out, tmp_path / "set", "--kept", "--codec", "plain")
+    published = {clip.id: clip for clip in worldreel.read_clips(tmp_path / "set")}
+    listed = {json.loads(line)["clip_id"] for line in command("clips", out, "--kept", "--json").splitlines()}
+    assert listed == published.keys() == {path.stem for path in (tmp_path / "npz").glob("*.npz")} == clips.keys()
+    for name, clip in clips.items():
+        with np.load(tmp_path / "npz" / f"{name}.npz") as file:
+            assert np.array_equal(file["video"], load_frames(clip))
+            assert np.array_equal(file["depth"], clip.depth.z)
+            assert np.allclose(file["poses"], clip.cameras.world_from_cam, atol=1e-5)
+        assert np.array_equal(load_frames(published[name]), load_frames(clip))
+        for (label, array), (_, copy) in zip(arrays(clip), arrays(published[name]), strict=True):
+            assert label == ".rgb" or np.allclose(array, copy, atol=1e-5), label
+    lengths = {row["clip_id"]: row["num_frames"] for row in shards.read_index(tmp_path / "set").to_pylist()}
+    assert lengths == {name: len(clip.rgb) for name, clip in clips.items()}
+    select.curate(str(tmp_path / "set"), curate_recipe(ALL, ["duplicates=null"]))
+    assert all(parquet.read_table(tmp_path / "set/selection.parquet")["keep"].to_pylist())
+
+
+@pytest.mark.parametrize("frames", [9, 17, 25, 33])
+def test_trainers_get_the_frames_of_the_reader_and_name_the_clips_that_are_too_short(out: str, frames: int) -> None:
+    clips = {clip.id: clip for clip in worldreel.read_clips(out, kept=True)}
+    usable = {name for name, clip in clips.items() if len(clip.rgb) >= frames}
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        dataset = worldreel.ClipDataset(out, frames=None if frames == FRAMES else frames)
+        streamed = list(worldreel.stream_clips(out, frames=frames))
+    items = [dataset[index] for index in range(len(dataset))]
+    assert {item["id"] for item in items} == {item["id"] for item in streamed} == usable
+    assert dataset.weights == [1.0 if item["id"] == "whole" else 0.5 for item in items]
+    for item in (*items, *streamed):
+        clip = clips[item["id"]].cut(0, frames - 1)
+        assert np.array_equal(item["depth"], clip.depth.z)
+        assert np.array_equal(item["scene_flow"], clip.motion.scene_flow)
+        assert np.allclose(item["world_from_cam"], clip.cameras.world_from_cam, atol=1e-5)
+
+    stream = Stream(out, sizes=[Size(frames=frames, height=SIZE[0], width=SIZE[1])])
+    draws = [stream[position] for position in range(60)]
+    assert {draw.clip_id for draw in draws} == usable
+    for draw in draws:
+        assert not draw.untrusted
+        assert not any(draw.start <= wrong < draw.start + frames for wrong in WRONG_CAMERAS[draw.clip_id])
+    for draw in {draw.clip_id: draw for draw in draws if draw.start >= KEPT[draw.clip_id][0]}.values():
+        expected = clips[draw.clip_id].depth.z[draw.start - KEPT[draw.clip_id][0] :][:frames]
+        if len(expected) == frames:  # otherwise the window lies in a shorter run
+            assert np.array_equal(
+                reader.read(stream, out, ["depth"], Reading(), [draw.position]).batch.depth[0], expected
+            )
+
+    unused, messages = clips.keys() - usable, [str(warning.message) for warning in caught]
+    assert len(messages) == (2 if unused else 0)
+    for message in (*messages, stream.describe_partial()) if unused else ():
+        assert sum(name in message for name in unused) >= min(len(unused), 2)
+    assert all(f"of 6 kept clips, {len(unused)} have fewer than {frames} frames" in message for message in messages)
