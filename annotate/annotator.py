@@ -7,16 +7,16 @@ model: a `FlowModel` for flow, an `Annotate` for everything else. It runs once i
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, ClassVar, Protocol, runtime_checkable
 
 import numpy as np
 from jaxtyping import Float32, Int64, UInt8
 
-from annotate import labels
+from annotate import upgrade
+from annotate.labels import Inputs, Labels
 from annotate.networks.weights import HasNetworks
 from annotate.stage import Stage
-from shared.clip import AnnotatedClip
 from shared.clip import RawDepth as RawDepth  # plug-ins import it from here
 from shared.config import Config
 from shared.errors import InputError
@@ -45,9 +45,9 @@ class FlowModel(Protocol):
 
 @runtime_checkable
 class Annotate(Protocol):
-    """A loaded annotator. It returns the clip with its labels added, and is not called for a clip that has them."""
+    """A loaded annotator. It returns the labels and scores that it declares, and is not called for a clip that has them."""
 
-    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip: ...
+    def __call__(self, clip: Inputs, flow: FlowModel) -> Labels: ...
 
 
 class Annotator(Config):
@@ -61,6 +61,7 @@ class Annotator(Config):
     offers: ClassVar[tuple[str, ...]] = ()
     requires: ClassVar[tuple[str, ...]] = ()
     uses: ClassVar[tuple[str, ...]] = ()
+    scores: ClassVar[tuple[str, ...] | None] = None
     is_fallback: ClassVar[bool] = False
     version: ClassVar[int] = 1
 
@@ -112,6 +113,7 @@ class Annotator(Config):
             offers=self.offers,
             requires=self.requires,
             uses=self.uses,
+            scores=self.scores,
             is_fallback=self.is_fallback,
             version=self.version,
             options=self.model_dump(mode="json"),
@@ -120,29 +122,6 @@ class Annotator(Config):
             is_shareable=self.is_shareable or hasattr(self.load, "is_shareable"),
             networks=self.networks() if isinstance(self, HasNetworks) else (),
         )
-        return (
-            stage
-            if self.provides or key not in ("cameras", "depth")
-            else _with_default_labels(stage, self.needs_cameras),
-        )
-
-
-def _with_default_labels(stage: Stage, needs_cameras: bool) -> Stage:
-    """The stage of a depth or camera annotator that declares no labels.
-
-    It may fill any empty slot, and it reads and writes unaligned depth as `clip.depth`, as plug-ins did before stages had labels.
-    """
-
-    def load() -> Annotate:
-        loaded = stage.load()
-
-        def annotate(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
-            return labels.with_instances(labels.with_raw_depth(loaded(clip.with_(depth=clip.raw_depth), flow)))
-
-        return annotate
-
-    masks = ("instances", "dynamic")
-    if stage.name == "cameras":
-        return replace(stage, load=load, requires=("flow",), uses=("raw_depth",), offers=("raw_depth", *masks))
-    requires, offers = (("flow", "cameras"), masks) if needs_cameras else (("flow",), ("cameras", *masks))
-    return replace(stage, load=load, provides=("raw_depth",), requires=requires, offers=offers)
+        if self.provides or key not in ("cameras", "depth"):
+            return (stage,)
+        return (upgrade.with_default_labels(stage, self.needs_cameras),)

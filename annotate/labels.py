@@ -1,71 +1,208 @@
-"""The labels that stages exchange: their names, where a clip holds them, and whether it has them."""
+"""The labels that stages exchange, and how a clip is composed of them. A label that does not exist is None."""
 
-from collections.abc import Callable
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field, fields, replace
+from typing import Any
 
-from shared.clip import AnnotatedClip, Depth, Instances, Motion, RawDepth
+import numpy as np
+from jaxtyping import Bool, Float32
+
+from shared.clip import AnnotatedClip, Cameras, Clip, Depth, Flow, Instances, Motion, Points, RawDepth, Tracks
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Attached:
+    """What stays in place while a rigid scene streams past it, such as a car's hood."""
+
+    region: Bool[np.ndarray, "rows columns"] | None = None
+    """On a coarse grid, for all frames; None if there is nothing of the kind."""
+    is_certain: bool = False
+    """False if it may as well be the surroundings of a fixed camera, before which a train passes or a turntable rotates."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Dynamic:
+    """Which pixels move, with the instances and the sky as that decision left them."""
+
+    mask: Bool[np.ndarray, "T H W"]
+    instances: Instances | None = None
+    sky: Bool[np.ndarray, "T H W"] | None = None
+    source: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class Unit:
+    """The unit that depth and cameras share."""
+
+    scale: float
+    """The factor that brings the cameras' translations to it."""
+    metric: bool
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class SceneFlow:
+    """World-frame displacements to the next frame, and from each latent frame to the next."""
+
+    vectors: Float32[np.ndarray, "P H W 3"]
+    valid: Bool[np.ndarray, "P H W"]
+    key_vectors: Float32[np.ndarray, "Q H W 3"] | None = None
+    key_valid: Bool[np.ndarray, "Q H W"] | None = None
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class RawSceneFlow(SceneFlow):
+    """Scene flow of a dataset or a network, which may have gaps."""
+
+    z: Float32[np.ndarray, "T H W"] | None = None
+    """A network's own depth. The vectors are then in its unit, and along the axes of the camera of their frame."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Labels:
+    """What a stage returns: some labels, and scores."""
+
+    flow: Flow | None = None
+    key_flow: Flow | None = None
+    raw_depth: RawDepth | None = None
+    instances: Instances | None = None
+    attached: Attached | None = None
+    cameras: Cameras | None = None
+    camera_flags: tuple[str, ...] | None = None
+    dynamic: Dynamic | None = None
+    depth: Depth | None = None
+    points: Points | None = None
+    unit: Unit | None = None
+    raw_scene_flow: RawSceneFlow | None = None
+    scene_flow: SceneFlow | None = None
+    tracks: Tracks | None = None
+    caption: str | None = None
+    caption_source: str | None = None
+    embedding: Float32[np.ndarray, " E"] | None = None
+    scores: Mapping[str, float] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, clip: AnnotatedClip) -> "Labels":
+        """The inverse of `compose`, but for the cameras, which stay in the unit of the depth."""
+        given = {name: getattr(clip, name) for name in _AS_THEY_ARE} | {"caption": clip.caption or None}
+        if clip.cameras is not None:
+            given["camera_flags"] = clip.cameras.flags
+        if (motion := clip.motion) is not None:
+            ids, sky, source = motion.instances, motion.sky, motion.source
+            instances = None if ids is None else Instances(ids=ids, classes=motion.classes, source=source)
+            given["dynamic"] = Dynamic(mask=motion.dynamic, instances=instances, sky=sky, source=source)
+            given["scene_flow"] = SceneFlow(
+                vectors=motion.scene_flow,
+                valid=motion.scene_flow_valid,
+                key_vectors=motion.key_scene_flow,
+                key_valid=motion.key_scene_flow_valid,
+            )
+        return cls(**given, scores=clip.scores)
+
+    def by_name(self) -> dict[str, Any]:
+        """The labels that exist, without the scores."""
+        return {name: label for name, label in vars(self).items() if label is not None and name != "scores"}
+
+    def only(self, names: Collection[str]) -> "Labels":
+        """These fields, and all scores."""
+        return Labels(**{name: label for name, label in self.by_name().items() if name in names}, scores=self.scores)
+
+    def __or__(self, other: "Labels") -> "Labels":
+        return replace(self, **other.by_name(), scores={**self.scores, **other.scores})
+
+
+_AS_THEY_ARE = [f.name for f in fields(Labels) if f.name in AnnotatedClip.__dataclass_fields__ and f.name != "scores"]
 
 
 @dataclass(frozen=True)
 class Label:
     slots: tuple[str, ...]
-    """The fields of `AnnotatedClip` that hold it."""
-    is_in: Callable[[AnnotatedClip], bool]
+    """The fields of `AnnotatedClip` that it goes into."""
+    companions: tuple[str, ...] = ()
+    """The fields of `Labels` that come and go with the one of its name."""
     is_stored: bool = True
     """False: it only serves later stages, and is not computed unless one of them runs."""
 
 
-def _has_scene_flow(clip: AnnotatedClip) -> bool:
-    """At all dynamic pixels. A dataset may know it at some only, such as those of its tracks."""
-    motion = clip.motion
-    if motion is None or motion.key_scene_flow is None:
-        return False
-    return bool(motion.scene_flow_valid.any()) and not (motion.dynamic[:-1] & ~motion.scene_flow_valid).any()
-
-
 LABELS = {
-    "flow": Label(("flow", "key_flow"), lambda clip: clip.flow is not None and clip.key_flow is not None),
-    "raw_depth": Label(("raw_depth",), lambda clip: clip.raw_depth is not None, is_stored=False),
-    "instances": Label(("instances",), lambda clip: clip.instances is not None, is_stored=False),
-    "cameras": Label(("cameras",), lambda clip: clip.cameras is not None),
-    "camera_flags": Label(("cameras",), lambda clip: clip.cameras is not None),
-    "dynamic": Label(("motion",), lambda clip: clip.motion is not None),
-    "depth": Label(("depth", "points"), lambda clip: clip.depth is not None),
-    "scene_flow": Label(("motion",), _has_scene_flow),
-    "caption": Label(("caption", "caption_source"), lambda clip: clip.caption != ""),
-    "embedding": Label(("embedding",), lambda clip: clip.embedding is not None),
+    "flow": Label(("flow", "key_flow"), ("key_flow",)),
+    "raw_depth": Label(("raw_depth",), is_stored=False),
+    "instances": Label(("instances",), is_stored=False),
+    "attached": Label((), is_stored=False),
+    "cameras": Label(("cameras",)),
+    "camera_flags": Label(("cameras",)),
+    "dynamic": Label(("motion",)),
+    "depth": Label(("depth", "points"), ("points", "unit")),
+    "raw_scene_flow": Label((), is_stored=False),
+    "scene_flow": Label(("motion",)),
+    "tracks": Label(("tracks",)),
+    "caption": Label(("caption", "caption_source"), ("caption_source",)),
+    "embedding": Label(("embedding",)),
 }
-"""A plug-in may declare other names, such as that of a score. Its stage then runs on every clip."""
+"""The names that stages declare. A plug-in may declare others, such as that of a score. Its stage then runs on every clip."""
 
 
-def present(clip: AnnotatedClip) -> set[str]:
-    """The labels that a clip has, and those that it no longer needs because it has what they lead to."""
-    found = {name for name, label in LABELS.items() if label.is_in(clip)}
+def fields_of(names: Iterable[str]) -> set[str]:
+    """The fields of `Labels` that these declared names stand for."""
+    return {one for name in names if name in LABELS for one in (name, *LABELS[name].companions)}
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Inputs(AnnotatedClip):
+    """What a stage gets: the clip with the labels that it declares, and with those that came with the frames."""
+
+    attached: Attached | None = None
+    raw_scene_flow: RawSceneFlow | None = None
+
+    @classmethod
+    def of_labels(cls, clip: Clip, labels: Labels) -> "Inputs":
+        return cls(**vars(compose(clip, labels)), attached=labels.attached, raw_scene_flow=labels.raw_scene_flow)
+
+
+def compose(clip: Clip, labels: Labels) -> AnnotatedClip:
+    """The frames of a clip with these labels, as it is stored."""
+    cameras, dynamic, motion = labels.cameras, labels.dynamic, None
+    if cameras is not None and labels.camera_flags is not None:
+        cameras = replace(cameras, degenerate=",".join(labels.camera_flags) or None)
+    if cameras is not None and labels.unit is not None:
+        world_from_cam = cameras.world_from_cam.copy()
+        world_from_cam[:, :3, 3] *= labels.unit.scale
+        cameras = replace(cameras, world_from_cam=world_from_cam, metric=labels.unit.metric)
+    if dynamic is not None:
+        ids, classes = (dynamic.instances.ids, dynamic.instances.classes) if dynamic.instances else (None, ())
+        motion = Motion.of_masks(dynamic.mask, dynamic.source, instances=ids, classes=classes, sky=dynamic.sky)
+    if motion is not None and (found := labels.scene_flow) is not None:
+        steps = {"scene_flow": found.vectors, "scene_flow_valid": found.valid}
+        motion = replace(motion, **steps, key_scene_flow=found.key_vectors, key_scene_flow_valid=found.key_valid)
+    slots = {f.name: getattr(clip, f.name) for f in fields(Clip)} | labels.only(_AS_THEY_ARE).by_name()
+    return AnnotatedClip(**slots | {"cameras": cameras}, motion=motion, scores=labels.scores)
+
+
+def brought(clip: AnnotatedClip) -> Labels:
+    """The labels that came with the frames. Depth without cameras is raw, and so is scene flow with gaps."""
+    labels = Labels.of(clip)
+    if clip.depth is not None and clip.cameras is None:
+        labels = replace(labels, depth=None, raw_depth=RawDepth(**vars(clip.depth)))
+    if (known := labels.scene_flow) is not None and labels.dynamic is not None:
+        if not known.valid.any():
+            return replace(labels, scene_flow=None)
+        if known.key_vectors is None or (labels.dynamic.mask[:-1] & ~known.valid).any():
+            return replace(labels, scene_flow=None, raw_scene_flow=RawSceneFlow(**vars(known)))
+    return labels
+
+
+def present(labels: Labels) -> set[str]:
+    """The names of these labels, and of those that are no longer needed because what they lead to is among them."""
+    found = LABELS.keys() & labels.by_name()
+    if labels.key_flow is None:
+        found.discard("flow")
     if "depth" in found:
         found.add("raw_depth")
-    if "dynamic" in found or has_measured_geometry(clip):
+    if "dynamic" in found or has_measured_geometry(labels):
         found.add("instances")
     return found
 
 
-def has_measured_geometry(clip: AnnotatedClip) -> bool:
+def has_measured_geometry(clip: AnnotatedClip | Labels) -> bool:
     """Whether depth and cameras are the metric ground truth of a dataset, which shows best what moves."""
     depth, cameras = clip.depth, clip.cameras
     return depth is not None and depth.metric and not depth.from_network and cameras is not None and cameras.metric
-
-
-def with_raw_depth(clip: AnnotatedClip) -> AnnotatedClip:
-    """The clip with its `depth` as `raw_depth`, for depth that is not known to be in the unit of the cameras."""
-    depth: Depth | None = clip.depth
-    if depth is None:
-        return clip
-    return clip.with_(depth=None, raw_depth=RawDepth(**vars(depth)))
-
-
-def with_instances(clip: AnnotatedClip) -> AnnotatedClip:
-    """The clip with `instances` in place of a `motion` that lists instances but does not say which of them move."""
-    motion: Motion | None = clip.motion
-    if motion is None or motion.instances is None or motion.dynamic.any() or motion.scene_flow_valid.any():
-        return clip
-    instances = Instances(ids=motion.instances, classes=motion.classes, sky=motion.sky, source=motion.source)
-    return replace(clip, motion=None, instances=instances)

@@ -6,18 +6,19 @@ from typing import Any
 
 from annotate.annotator import Annotator
 from annotate.cameras.flags import FLAGS
+from annotate.cameras.stage import ATTACHED
 from annotate.depth.stage import ALIGNMENT
 from annotate.labels import LABELS
 from annotate.stage import Stage
 from shared.config import Config, digest
 from shared.errors import InputError
 
-FIXED = (FLAGS, ALIGNMENT)
+FIXED = (ATTACHED, FLAGS, ALIGNMENT)
 """Stages of every plan. They have no options, and so no key in the recipe."""
 
 
 def of_recipe(recipe: Config) -> "Plan":
-    """The plan of a recipe's annotators. Raises InputError for a missing input, and for two providers of one label."""
+    """The plan of a recipe's annotators. Raises InputError for a missing input, and for two owners of a label or a score."""
     chosen = [stage for key, value in recipe if isinstance(value, Annotator) for stage in value.stages(key)]
     return Plan.of([*chosen, *FIXED])
 
@@ -38,10 +39,18 @@ class Plan:
         chosen = {label for other in self.stages if not other.is_fallback for label in other.provides}
         return (*stage.provides, *(label for label in stage.offers if label not in chosen))
 
+    def before(self, stage: Stage) -> tuple[Stage, ...]:
+        return self.stages[: self.stages.index(stage)]
+
     def inputs(self, stage: Stage) -> tuple[str, ...]:
         """The labels that a stage reads from stages before it."""
-        before = {label for other in self.stages[: self.stages.index(stage)] for label in self.outputs(other)}
-        return tuple(label for label in (*stage.requires, *stage.uses) if label in before)
+        before = dict.fromkeys(label for other in self.before(stage) for label in self.outputs(other))
+        declared = (label for label in (*stage.requires, *stage.uses) if label in before)
+        return tuple(before if stage.scores is None else declared)
+
+    def sources(self, stage: Stage) -> list[Stage]:
+        """The stages that its inputs come from."""
+        return [other for other in self.before(stage) if set(self.outputs(other)) & set(self.inputs(stage))]
 
     def needed(self, present: Collection[str]) -> list[Stage]:
         """The stages that a clip with these labels needs: those that provide a missing label that is stored, or that one reads."""
@@ -50,21 +59,25 @@ class Plan:
         for stage in reversed(self.stages):
             missing = [label for label in stage.provides if label not in present]
             if any(label in read or label not in LABELS or LABELS[label].is_stored for label in missing):
-                read.update(self.inputs(stage))
+                read.update({*stage.requires, *stage.uses}.intersection(self.inputs(stage)))
                 stages.insert(0, stage)
         return stages
 
-    def keys(self, source: Any = None) -> dict[str, str]:
-        """Each label's cache key: a hash of the options and version of its stage, and of the keys of that stage's inputs.
+    def stage_keys(self, source: Any = None) -> dict[Stage, str]:
+        """Each stage's cache key: a hash of its options and version, and of the keys of the stages that it reads from.
 
-        `source`: the options that the frames, and the labels that come with them, depend on.
+        `source`: what the frames, and the labels that come with them, depend on.
         """
-        keys: dict[str, str] = {}
+        keys: dict[Stage, str] = {}
         for stage in self.stages:
-            inputs = [keys[label] for label in self.inputs(stage)]
-            for label in self.outputs(stage):  # a fallback's label may be the one that an earlier stage offered
-                keys[label] = digest([source, stage.kind, stage.options, stage.version, inputs, keys.get(label)])
+            inputs = [keys[other] for other in self.sources(stage)]
+            offered = self.outputs(stage)[len(stage.provides) :] or None
+            keys[stage] = digest([source, stage.kind, stage.options, stage.version, inputs, offered])
         return keys
+
+    def keys(self, source: Any = None) -> dict[str, str]:
+        """The same by label, of the last stage that may give it."""
+        return {label: key for stage, key in self.stage_keys(source).items() for label in self.outputs(stage)}
 
     def versions(self) -> dict[str, int]:
         return {stage.name: stage.version for stage in self.stages}
@@ -79,7 +92,7 @@ class Plan:
         for stage in self.stages:
             for label in stage.requires:
                 if not any(label in other.provides for other in givers(label, stage)):
-                    raise InputError(f"{_named(stage)} requires {label}, which no stage provides; add one that does")
+                    raise InputError(f"{stage} requires {label}, which no stage provides; add one that does")
                 after[stage] += givers(label, stage)
         for stage in self.stages:
             for label in (*stage.uses, *(stage.provides if stage.is_fallback else ())):
@@ -88,16 +101,16 @@ class Plan:
 
 
 def _without_replaced(stages: list[Stage]) -> Iterator[Stage]:
-    """The stages without the fallbacks whose labels others provide. Raises InputError if a label is still provided twice."""
+    """The stages without the fallbacks whose labels others provide. Raises InputError if a label or score still has two owners."""
     chosen = {label for stage in stages if not stage.is_fallback for label in stage.provides}
-    providers: dict[str, Stage] = {}
+    owners: dict[str, Stage] = {}
     for stage in stages:
         if stage.is_fallback and chosen.issuperset(stage.provides):
             continue
-        for label in stage.provides:
-            if (other := providers.setdefault(label, stage)) is not stage:
+        for name in (*stage.provides, *(f"the score {score}" for score in stage.scores or ())):
+            if (other := owners.setdefault(name, stage)) is not stage:
                 raise InputError(
-                    f"{_named(other)} and {_named(stage)} both provide {label}, expected one; choose another kind for one of them"
+                    f"{other} and {stage} both provide {name}, expected one; choose another kind for one of them"
                 )
         yield stage
 
@@ -117,11 +130,7 @@ def _ordered(after: dict[Stage, list[Stage]]) -> tuple[Stage, ...]:
     while waiting := [stage for stage in after if stage not in order]:
         ready = next((stage for stage in waiting if all(other in order for other in after[stage])), None)
         if ready is None:
-            cycle = " and ".join(_named(stage) for stage in waiting if stage in _ancestors(stage, after))
+            cycle = " and ".join(str(stage) for stage in waiting if stage in _ancestors(stage, after))
             raise InputError(f"{cycle} require each other's labels; choose another kind for one of them")
         order.append(ready)
     return tuple(order)
-
-
-def _named(stage: Stage) -> str:
-    return f"{stage.name} ({stage.kind})"

@@ -1,18 +1,31 @@
-"""Loads the stages of a plan and runs them on a clip. Workers, benchmarks and tests all label clips this way."""
+"""Loads the stages of a plan and runs them on a clip. Workers, benchmarks and tests all label clips this way.
 
-from collections.abc import Collection
+A stage gets the labels that it declares, read-only, and only what it declares is taken from it.
+"""
 
-from annotate import labels
+import copy
+import warnings
+from collections.abc import Callable
+from dataclasses import is_dataclass, replace
+from functools import partial
+from typing import TypeVar, cast
+
+import numpy as np
+
+from annotate import labels, provenance, upgrade
 from annotate.annotator import Annotate, FlowModel
 from annotate.flow import slots
 from annotate.flow.pairs import PairFlows
 from annotate.flow.retrying import RetryingFlow
-from annotate.labels import LABELS
+from annotate.labels import LABELS, Inputs, Labels, fields_of
 from annotate.plan import Plan
+from annotate.provenance import ReadEarlier, Result
 from annotate.stage import Stage
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
 from shared.process.clock import Clock
+
+T = TypeVar("T")
 
 
 class Runner:
@@ -23,49 +36,106 @@ class Runner:
         self.running: Stage | None = None
         """The stage that is at work, or that raised an error."""
         self._flow_stage = next(stage for stage in plan.stages if "flow" in stage.provides)
-        self._flow: FlowModel = RetryingFlow(self._flow_stage.load())
+        self.flow: FlowModel = RetryingFlow(self._flow_stage.load())
         self._loaded: dict[Stage, Annotate] = {
-            stage: slots.fill_flow if stage is self._flow_stage else stage.load() for stage in plan.stages
+            stage: slots.compute_flow if stage is self._flow_stage else stage.load() for stage in plan.stages
         }
 
-    def __call__(self, clip: AnnotatedClip, clock: Clock | None = None, kept: Collection[str] = ()) -> AnnotatedClip:
-        """The clip with the labels that it lacks. `kept` names those that it has from an earlier run, however incomplete.
+    def __call__(
+        self, clip: AnnotatedClip, clock: Clock | None = None, earlier: ReadEarlier | None = None
+    ) -> AnnotatedClip:
+        """The clip with the labels that it lacks. With `earlier` it is the same, but stages that have not changed do not run.
 
-        Raises InputError if a stage does not give what it provides.
+        Raises InputError if a stage does not return what it declares.
         """
-        clip, clock = _as_brought(clip), clock or Clock()
-        present = labels.present(clip) | set(kept)
-        flow = PairFlows.of(clip.rgb, self._flow)  # stages need overlapping pairs: each is computed once
-        for stage in self.plan.needed(present):
-            if present.issuperset(stage.provides):  # an earlier stage offered them
-                continue
-            self.running = stage
-            clip = self._run(stage, clip, flow, present)
-            present |= {*stage.provides, *(name for name in stage.offers if LABELS[name].is_in(clip))}
-            clock.lap(stage.name)
-        self.running = None
-        return clip
+        brought = labels.brought(clip)
+        keys = self.plan.stage_keys(provenance.fingerprint(clip, brought))
+        kept = provenance.restore(earlier, keys) if earlier else {}
+        work = _Work(self, _map_arrays(_read_only, clip), clock or Clock())
+        for stage in self.plan.needed(labels.present(brought)):
+            if work.present(before=stage).issuperset(stage.provides):
+                continue  # an earlier stage offered them
+            if stage in kept:
+                work.keep(stage, kept[stage])
+            else:
+                work.run(stage)
+        whole = brought
+        for stage, result in work.results.items():
+            for name in result.labels.scores.keys() & whole.scores.keys():
+                raise InputError(f"{clip.id}: {stage} gave the score {name}, which exists already; rename it")
+            whole |= result.labels
+        return replace(labels.compose(clip, whole), provenance=provenance.record(work.results, keys))
 
     def licences(self, clip: AnnotatedClip) -> set[str]:
         """Of the stages that make the labels which this clip does not bring."""
-        stages = self.plan.needed(labels.present(_as_brought(clip)))
+        stages = self.plan.needed(labels.present(labels.brought(clip)))
         if any("flow" in stage.requires for stage in stages):  # they ask the flow model for further pairs
             stages.append(self._flow_stage)
         return {stage.licence for stage in stages}
 
-    def _run(self, stage: Stage, clip: AnnotatedClip, flow: FlowModel, present: set[str]) -> AnnotatedClip:
-        """The clip after a stage, without the labels that it had already or gets from another stage."""
-        done, taken = self._loaded[stage](clip, flow), set(self.plan.outputs(stage)) - present
-        discarded = [name for name in (*stage.provides, *stage.offers) if name not in taken]
-        done = done.with_(
-            **{slot: getattr(clip, slot) for name in discarded if name in LABELS for slot in LABELS[name].slots}
-        )
-        for name in taken.intersection(stage.provides, LABELS):
-            if getattr(done, LABELS[name].slots[0]) is None:
-                raise InputError(f"{clip.id}: {stage.name} ({stage.kind}) gave no {name}, which it is chosen for")
-        return done
+    def call(self, stage: Stage, inputs: Inputs, flow: FlowModel) -> Labels:
+        """What the stage returns. Raises InputError for a label or a score that it does not declare."""
+        self.running = stage
+        with warnings.catch_warnings():  # torch has no read-only tensors, and a copy would cost hundreds of megabytes
+            warnings.filterwarnings("ignore", "The given NumPy array is not writable")
+            given = self._loaded[stage](inputs, flow)
+        self.running = None
+        if isinstance(given, AnnotatedClip):
+            return upgrade.declared_labels(stage, inputs, given)
+        undeclared = given.by_name().keys() - fields_of((*stage.provides, *stage.offers))
+        undeclared |= {f"the score {name}" for name in given.scores if name not in (stage.scores or ())}
+        if undeclared:
+            names = ", ".join(sorted(undeclared))
+            raise InputError(f"{inputs.id}: {stage} returned {names}, expected only what its class declares")
+        return given
 
 
-def _as_brought(clip: AnnotatedClip) -> AnnotatedClip:
-    """The labels of a dataset under the names that the stages read. Depth without cameras is in a unit of its own."""
-    return labels.with_instances(clip if clip.cameras is not None else labels.with_raw_depth(clip))
+class _Work:
+    """The results of the stages for one clip."""
+
+    def __init__(self, runner: Runner, clip: AnnotatedClip, clock: Clock) -> None:
+        self._runner, self._plan, self._clip, self._clock = runner, runner.plan, clip, clock
+        self._brought = labels.brought(clip)
+        self._flow = PairFlows(clip.rgb, runner.flow)  # stages need overlapping pairs: each is computed once
+        self._lent: dict[Stage, Labels] = {}
+        self.results: dict[Stage, Result] = {}
+
+    def present(self, before: Stage) -> set[str]:
+        """The names of the labels that exist when it is this stage's turn."""
+        earlier = (self.results[stage].names for stage in self._plan.before(before) if stage in self.results)
+        return labels.present(self._brought).union(*earlier)
+
+    def keep(self, stage: Stage, result: Result) -> None:
+        self.results[stage], self._lent[stage] = result, _map_arrays(_read_only, result.labels)
+        if "flow" in stage.provides:
+            self._flow.remember(result.labels.flow, result.labels.key_flow)
+
+    def run(self, stage: Stage) -> None:
+        known, reads = self._brought, fields_of(self._plan.inputs(stage))
+        for source in filter(self.results.__contains__, self._plan.sources(stage)):
+            if self.results[source].left_out & reads:
+                self.run(source)
+            known |= self._lent[source].only(reads)
+        given = self._runner.call(stage, Inputs.of_labels(self._clip, known), self._flow)
+        taken = set(self._plan.outputs(stage)) - self.present(before=stage)
+        for name in taken.intersection(stage.provides, LABELS) - (known | given).by_name().keys():
+            raise InputError(f"{self._clip.id}: {stage} gave no {name}, which it is chosen for")
+        owned = _map_arrays(partial(np.require, requirements="W"), given.only(fields_of(taken)))
+        self.keep(stage, Result(owned))
+        self._clock.lap(stage.name)
+
+
+def _read_only(array: np.ndarray) -> np.ndarray:
+    view = array.view()
+    view.flags.writeable = False
+    return view
+
+
+def _map_arrays(change: Callable[[np.ndarray], np.ndarray], value: T) -> T:
+    """A copy of nested dataclasses with changed arrays. They are not validated again, which would read every array."""
+    if isinstance(value, np.ndarray):
+        return cast(T, change(value))
+    if is_dataclass(value):
+        value = copy.copy(value)
+        vars(value).update({name: _map_arrays(change, part) for name, part in vars(value).items()})
+    return value

@@ -25,6 +25,8 @@ class Stage:
     """Labels that it cannot run without."""
     uses: tuple[str, ...] = ()
     """Labels that it reads if a stage can give them before it."""
+    scores: tuple[str, ...] | None = ()
+    """The scores that it may give. None, for a plug-in that does not say: it may give any, and reads all labels before it."""
     is_fallback: bool = False
     """It runs only if no other stage gives its labels."""
     version: int = 1
@@ -37,3 +39,6 @@ class Stage:
     """Whether `load` gets all of its networks from functions that are marked `@shareable`, so that workers can share them."""
     networks: tuple[Network, ...] = ()
     """The weights that it downloads."""
+
+    def __str__(self) -> str:
+        return f"{self.name} ({self.kind})"

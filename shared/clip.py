@@ -265,6 +265,8 @@ class AnnotatedClip(Clip):
     instances: Instances | None = None
     scores: Mapping[str, float] = field(default_factory=dict)
     """Measured when the clip is annotated, and stored. `curate` compares them with thresholds."""
+    provenance: Mapping[str, Any] = field(default_factory=dict)
+    """Which stage gave which labels and scores, for `--redo`."""
 
     def __post_init__(self) -> None:
         if "." in self.id or not self.id:

@@ -12,10 +12,12 @@ import numpy as np
 import torch
 from jaxtyping import Bool, Float32
 
+from annotate.annotator import FlowModel
 from annotate.cameras import epipolar, keyframes
 from annotate.cameras.bundle import CONFIDENT, Problem
 from annotate.cameras.degenerate import BORDER
-from annotate.cameras.views import FINE, Views
+from annotate.cameras.views import FINE, LONG_SIDE_PX, Views
+from annotate.labels import Attached, Inputs, Labels
 
 FAST, SLOW = 0.85, 0.2
 """The quantile over grid points that stands for the moving part, and that over time for a point's slow steps."""
@@ -61,19 +63,17 @@ class Streaming:
     """The travel, but at most the speed of the slow steps: small where an object comes or goes."""
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
-class Attached:
-    """A region that stays in place while a rigid scene streams past it."""
-
-    scene: Views
-    """The views without the region."""
-    region: Region
-    """On the fine grid, for all frames."""
-    is_certain: bool
-    """False if it may as well be the surroundings of a fixed camera, before which a train passes or a turntable rotates."""
+def find_attached(clip: Inputs, flow: FlowModel) -> Labels:
+    """The stage."""
+    return Labels(attached=_find(Views.of(clip, flow, LONG_SIDE_PX)) or Attached())
 
 
-def find(views: Views) -> Attached | None:
+def without_attached(views: Views, attached: Attached) -> Views:
+    """The views of the scene alone."""
+    return views if attached.region is None else views.without(_distance(attached.region) <= SMEAR)
+
+
+def _find(views: Views) -> Attached | None:
     """The region that travels with the camera, if there may be one."""
     if len(views.keys) < 3:
         return None
@@ -95,7 +95,7 @@ def find(views: Views) -> Attached | None:
         return None
     may_be_a_train = flat > FLAT * rigid and _crossing(steps, region, rest) < MIN_CROSSING
     is_certain = bool(in_front) and rigid >= RIGID and not may_be_a_train
-    return Attached(region=region, scene=views.without(_distance(region) <= SMEAR), is_certain=is_certain)
+    return Attached(region=region, is_certain=is_certain)
 
 
 def _measure_streaming(steps: Steps, known: Region) -> Streaming | None:

@@ -13,8 +13,9 @@ from annotate.cameras.search import COMMON_NOISE_PX
 from annotate.cameras.views import LONG_SIDE_PX, Views
 from annotate.cameras.zoom import MIN_ZOOM
 from annotate.depth import triangulate
+from annotate.labels import Inputs, Labels
 from shared import camera
-from shared.clip import AnnotatedClip, Cameras
+from shared.clip import Cameras
 
 LOW_PARALLAX_PX = 1.5
 """Below this `degenerate.parallax_spread` the flow says little about depth."""
@@ -26,8 +27,8 @@ MIN_EXPLAINED, MIN_CONFIDENT = 0.65, 0.35
 """The shares of the flow that the cameras must explain, and that must be consistent."""
 
 
-def with_flags(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
-    """The clip with `cameras.degenerate`. Flags that the cameras' own source set stay."""
+def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
+    """What is stored as `cameras.degenerate`. Flags that the cameras' own source set stay."""
     cameras = clip.cameras
     assert cameras is not None
     flags, scores = _diagnose(clip, cameras, flow) if len(clip.rgb) > 1 else (["static_camera"], {})
@@ -35,15 +36,15 @@ def with_flags(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
         flags.append("focal_weak")
     if cameras.intrinsics[:, 0].max() >= MIN_ZOOM * cameras.intrinsics[:, 0].min():
         flags.append("zoom")
-    joined = ",".join(dict.fromkeys([*flags, *cameras.flags]))
     scores = {f"cameras_{name}": value for name, value in scores.items()}
-    return clip.with_(cameras=replace(cameras, degenerate=joined or None), scores=scores)
+    return Labels(camera_flags=tuple(dict.fromkeys([*flags, *cameras.flags])), scores=scores)
 
 
-def _diagnose(clip: AnnotatedClip, cameras: Cameras, flow: FlowModel) -> tuple[list[str], dict[str, float]]:
-    views = Views.of(clip, flow, LONG_SIDE_PX)
-    if (carried := attached.find(views)) is not None:
-        views = carried.scene  # even if it is not certain: cameras that do not explain the rest are then in doubt
+def _diagnose(clip: Inputs, cameras: Cameras, flow: FlowModel) -> tuple[list[str], dict[str, float]]:
+    assert clip.attached is not None
+    carried = clip.attached.region is not None
+    # Even if it is not certain: cameras that do not explain the rest are then in doubt.
+    views = attached.without_attached(Views.of(clip, flow, LONG_SIDE_PX), clip.attached)
     intrinsics = camera.resized(cameras.intrinsics, clip.shape[1:], views.pairs.size)
     views = replace(views, known_intrinsics=intrinsics)
     far, (state, fit) = views.far, _solve_depth(views, cameras, float(np.median(intrinsics[:, 0])))

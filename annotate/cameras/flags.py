@@ -6,12 +6,24 @@ from annotate.stage import Stage
 WITHOUT_PARALLAX = frozenset({"static_camera", "rotation_only"})
 IN_DOUBT = frozenset({"poor_fit", "flow_unreliable", "depth_ambiguous"})
 """With flags of either kind, triangulation gives no depth."""
+_SCORES = [
+    "flow_px",
+    "keyframes",
+    "agreeing",
+    "agreeing_border",
+    "parted",
+    "sigma_px",
+    "spread_px",
+    "confident",
+    "cycle_px",
+    "ground",
+]
 
 
 def _load() -> Annotate:
-    from annotate.cameras.diagnosis import with_flags  # not at the top: it imports torch, which a plan does not need
+    from annotate.cameras.diagnosis import find_flags  # not at the top: it imports torch, which a plan does not need
 
-    return with_flags
+    return find_flags
 
 
 FLAGS = Stage(
@@ -19,8 +31,9 @@ FLAGS = Stage(
     kind="flow",
     load=_load,
     provides=("camera_flags",),
-    requires=("flow", "cameras"),
-    uses=("raw_depth", "instances"),
+    requires=("flow", "cameras", "attached"),
+    uses=("raw_depth", "instances", "dynamic"),
+    scores=tuple(f"cameras_{name}" for name in _SCORES),
     is_fallback=True,
     version=3,
 )

@@ -8,6 +8,7 @@ import numpy as np
 from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
+from annotate.labels import Inputs, Labels
 from annotate.networks.weights import device_of
 from shared.clip import AnnotatedClip, Cameras
 
@@ -16,8 +17,9 @@ class FlowBA(Annotator):
     """Dense bundle adjustment on optical flow. It starts from a network's depth if the recipe has one, and needs no weights."""
 
     provides: ClassVar = ("cameras",)
-    requires: ClassVar = ("flow",)
-    uses: ClassVar = ("raw_depth", "instances")
+    requires: ClassVar = ("flow", "attached")
+    uses: ClassVar = ("raw_depth", "instances", "dynamic")
+    scores: ClassVar = ()
     is_fallback: ClassVar[bool] = True
     version: ClassVar[int] = 6
     skip_smoke_test: ClassVar[bool] = True
@@ -36,7 +38,7 @@ class FlowBA(Annotator):
 class _FlowBA:
     config: FlowBA
 
-    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+    def __call__(self, clip: Inputs, flow: FlowModel) -> Labels:
         from annotate.cameras import attached
         from annotate.cameras.estimate import estimate
         from annotate.cameras.focal import Focal
@@ -45,9 +47,9 @@ class _FlowBA:
 
         views, raw = Views.of(clip, flow, self.config.long_side_px, device_of(self.config.gpus)), clip.raw_depth
         size, known = views.pairs.size, self._known_intrinsics(clip)
-        has_attached = False
-        if (carried := attached.find(views)) is not None and carried.is_certain:
-            views, has_attached = carried.scene, True
+        assert clip.attached is not None
+        if has_attached := clip.attached.is_certain:
+            views = attached.without_attached(views, clip.attached)
         if known is not None:
             views = replace(views, known_intrinsics=camera.resized(known, clip.shape[1:], size))
         scale = size[1] / clip.shape[2]
@@ -66,7 +68,7 @@ class _FlowBA:
             focal_source=found.focal.source,
             focal_rel_ci=found.focal.rel_sigma,
         )
-        return clip.with_(cameras=cameras)
+        return Labels(cameras=cameras)
 
     def _known_intrinsics(self, clip: AnnotatedClip) -> np.ndarray | None:
         fov = self.config.horizontal_fov_deg

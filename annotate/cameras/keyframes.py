@@ -8,9 +8,10 @@ from itertools import pairwise
 import cv2
 import numpy as np
 import torch
-from jaxtyping import Float, Float64, Int64
+from jaxtyping import Float, Float64, Int64, UInt8
 from torch import Tensor
 
+from annotate.annotator import FlowModel
 from annotate.cameras.bundle import Problem
 from annotate.flow.pairs import PairFlows
 from shared import camera
@@ -42,12 +43,17 @@ def point_grid(size: tuple[int, int], long_side_points: int) -> tuple[tuple[int,
     return (rows, columns), torch.stack((u, v), -1).view(-1, 2)
 
 
-def of_clip(pairs: PairFlows) -> list[int]:
-    """The keyframes of a clip, chosen once. From then on neighbors among them are compared directly."""
+def with_keyframes(rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, long_side: int) -> PairFlows:
+    """The flow of a clip at a working size, with its keyframes and their edges.
+
+    They decide which pairs are computed directly. So they are chosen before any other use, and do not depend on who asks first.
+    """
+    pairs = PairFlows.of(rgb, flow).at_most(long_side)
     if not pairs.keyframes:
         pairs.keyframes = keys = choose(pairs)
         pairs.compare(both for a, b in pairwise(keys) for both in ((a, b), (b, a)))
-    return pairs.keyframes
+        pairs.keyframe_edges = np.concatenate((temporal_edges(pairs, keys), loop_edges(pairs, keys)))
+    return pairs
 
 
 def choose(pairs: PairFlows) -> list[int]:
@@ -145,13 +151,6 @@ def texture(frame: np.ndarray, points: Float[Tensor, "N 2"]) -> Float[Tensor, " 
     column, row = points.long().unbind(-1)
     at_points = least[row, column]
     return at_points / (at_points + 0.1 * least[::4, ::4].median() + 1e-12)
-
-
-def edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:
-    """The pairs of keyframes that are compared, as indices into `keys`; found once for a clip."""
-    if pairs.keyframe_edges is None:
-        pairs.keyframe_edges = np.concatenate((temporal_edges(pairs, keys), loop_edges(pairs, keys)))
-    return pairs.keyframe_edges
 
 
 def temporal_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:

@@ -43,7 +43,7 @@ class Views:
     @classmethod
     def of(cls, clip: AnnotatedClip, flow: FlowModel, long_side_px: int, device: str = "cpu") -> "Views":
         """The views of a clip, without its overlays and with little weight on what can move."""
-        pairs = PairFlows.of(clip.rgb, flow).at_most(long_side_px)
+        pairs = keyframes.with_keyframes(clip.rgb, flow, long_side_px)
         movable = clip.motion.dynamic if clip.motion else clip.instances.ids > 0 if clip.instances else None
         weight, kernel = None, np.ones((2 * SMEAR_PX + 1,) * 2, np.uint8)
         for masks, inside in ((movable, MOVABLE_WEIGHT), (clip.overlay, 0.0)):
@@ -69,14 +69,14 @@ class Views:
     def long_side(self) -> int:
         return max(self.pairs.size)
 
-    @cached_property
+    @property
     def keys(self) -> list[int]:
         """The frame numbers of the keyframes."""
-        return keyframes.of_clip(self.pairs)
+        return self.pairs.keyframes
 
-    @cached_property
+    @property
     def edges(self) -> Int64[np.ndarray, "E 2"]:
-        return keyframes.edges(self.pairs, self.keys)
+        return self.pairs.keyframe_edges
 
     @cached_property
     def coarse(self) -> Problem:

@@ -25,6 +25,7 @@ class Vipe(Annotator):
     licence: ClassVar[str] = "AGPL-3.0 AND CC-BY-NC-4.0"
     provides: ClassVar = ("cameras",)
     offers: ClassVar = ("raw_depth", "instances")
+    scores: ClassVar = ("lens_distortion_px",)
     supports_smoke_test: ClassVar[bool] = False
 
     kind: Literal["vipe"] = "vipe"

@@ -9,13 +9,14 @@ from jaxtyping import Bool, Float32
 
 from annotate.annotator import FlowModel
 from annotate.cameras import flags
+from annotate.cameras.keyframes import with_keyframes
 from annotate.cameras.views import LONG_SIDE_PX
 from annotate.depth import meters, witness
 from annotate.depth.layers import assemble
 from annotate.depth.triangulate import Triangulation, triangulate
 from annotate.flow import warping
-from annotate.flow.pairs import PairFlows
-from shared.clip import AnnotatedClip, Cameras, Depth, RawDepth
+from annotate.labels import Labels, Unit
+from shared.clip import AnnotatedClip, Depth, RawDepth
 from shared.geometry.align import lad_scale_shift
 
 SPACING_PX = 4
@@ -26,46 +27,39 @@ MIN_POINTS = 100
 """Fewer such points give no scale."""
 
 
-def align(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
-    """The clip with `depth` in the unit of the camera translations, and without depth under its overlays."""
+def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
+    """`depth`, without any under overlays, and the `unit` that it shares with the cameras."""
     raw, cameras = clip.raw_depth, clip.cameras
     assert raw is not None
     assert cameras is not None
     scores = {} if raw.focal_px is None else {"depth_focal_px": raw.focal_px}
-    has_metric_cameras = cameras.metric
+    unit = Unit(scale=1.0, metric=cameras.metric)
     is_measured = raw.metric and cameras.metric and not raw.from_network
     if raw.in_unit_of_cameras or is_measured or len(clip.rgb) < 2 or not raw.valid.any():
         depth = _masked(raw.plain(), np.full(clip.shape, raw.inverse))
     else:
-        pairs = PairFlows.of(clip.rgb, flow).at_most(LONG_SIDE_PX)
+        pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
         found = triangulate(pairs, cameras, clip.shape[1:], SPACING_PX, raw.frames)
         if raw.metric and cameras.metric and certain(clip, found).mean() < 0.1:  # noise must not overrule meters
             found = replace(found, precision=np.zeros_like(found.precision))
         depth, log_unit, more = (_corrected if raw.from_network else _rescaled)(clip, raw, found)
-        depth, cameras = _in_one_unit(depth, cameras, log_unit)
+        if depth.metric and not cameras.metric:
+            unit = Unit(scale=float(np.exp(log_unit)), metric=True)
+        depth = replace(depth, z=depth.z * np.float32(unit.scale), metric=unit.metric)
         scores |= more
         if raw.from_network and flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
             scores |= witness.compare_order(raw, found, certain(clip, found))
     depth = depth if clip.overlay is None else _masked(depth, clip.overlay)
-    aligned = clip.with_(depth=depth, cameras=cameras, scores=scores)
-    return meters.check_meters(aligned) if raw.from_network and not has_metric_cameras else aligned
+    if raw.from_network and depth.metric and not cameras.metric and (ratio := meters.size_ratio(clip, depth)):
+        metric, scores["depth_size_ratio"] = meters.is_plausible(ratio), ratio
+        depth, unit = replace(depth, metric=metric), replace(unit, metric=metric)
+    return Labels(depth=depth, unit=unit, scores=scores)
 
 
 def _masked(depth: Depth, invalid: Bool[np.ndarray, "T H W"]) -> Depth:
     valid = depth.valid & ~invalid
     confidence = None if depth.confidence is None else depth.confidence * valid
     return replace(depth, z=depth.z * valid, valid=valid, confidence=confidence)
-
-
-def _in_one_unit(depth: Depth, cameras: Cameras, log_unit: float) -> tuple[Depth, Cameras]:
-    """From depth in the unit of the cameras. Metric depth makes both metric: `log_unit` is ln of meters per unit."""
-    if not depth.metric or cameras.metric:
-        return replace(depth, metric=cameras.metric), cameras
-    world_from_cam = cameras.world_from_cam.copy()
-    world_from_cam[:, :3, 3] *= np.exp(log_unit)
-    return replace(depth, z=depth.z * np.float32(np.exp(log_unit))), replace(
-        cameras, world_from_cam=world_from_cam, metric=True
-    )
 
 
 def certain(clip: AnnotatedClip, found: Triangulation, rel_sigma: float = CERTAIN) -> Bool[np.ndarray, "T h w"]:

@@ -8,6 +8,7 @@ import numpy as np
 from pydantic import Field, model_validator
 
 from annotate.annotator import Annotate, Annotator, FlowModel
+from annotate.labels import Labels
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import Loadable, Network, device_of, get
 from shared.clip import AnnotatedClip, RawDepth
@@ -46,6 +47,7 @@ class GeometryCrafter(Annotator):
 
     licence: ClassVar[str] = f"{ACADEMIC}; {STABILITY}; prior: MIT AND Apache-2.0"
     provides: ClassVar = ("raw_depth",)
+    scores: ClassVar = ("depth_valid",)
 
     kind: Literal["geometry_crafter"] = "geometry_crafter"
     gpus: float = 1.0
@@ -173,7 +175,7 @@ class Loaded:
         self._device = device_of(config.gpus)
         self._networks = networks or _official_networks(config, self._device)
 
-    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         """Depth is in a unit of the clip's own."""
         import torch
 
@@ -185,7 +187,7 @@ class Loaded:
         focal_px = (clip.shape[2] - 1) / (2 * focal) if focal > 0 else None
         source = f"geometry-crafter-{self._config.variant}"
         depth = RawDepth(z=z, valid=valid, metric=False, source=source, focal_px=focal_px)
-        return clip.with_(raw_depth=depth, scores={"depth_valid": float(valid.mean())})
+        return Labels(raw_depth=depth, scores={"depth_valid": float(valid.mean())})
 
     @in_network()
     def _run(self, frames: "Tensor") -> "geometry_crafter.Geometry":

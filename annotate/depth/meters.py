@@ -1,12 +1,12 @@
 """Tests a depth network's meters against people and cars, whose heights are known."""
 
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import cv2
 import numpy as np
 
-from shared.clip import KEY_STRIDE, AnnotatedClip
+from shared.clip import KEY_STRIDE, AnnotatedClip, Depth
 
 MAX_FACTOR = 1.5
 """Apparent heights may be off by this factor: an adult may stoop, a person may be a child, and a car may be a van."""
@@ -28,31 +28,23 @@ KNOWN_SIZES = {
 }
 
 
-def check_meters(clip: AnnotatedClip) -> AnnotatedClip:
-    """The clip with the score `depth_size_ratio`, and no longer metric if that contradicts it. Its numbers stay as they are.
-
-    The score is the apparent height of people and cars over their usual height: 0.5 if everything is half as far as it should be.
-    """
-    if clip.depth is None or clip.cameras is None or not clip.depth.metric:
-        return clip
-    witnesses = list(_measure_instances(clip))
-    if not witnesses:
-        return clip
-    ratios, weights = np.array(sorted(witnesses)).T
-    ratio = float(ratios[np.searchsorted(weights.cumsum(), weights.sum() / 2)])
-    metric = 1 / MAX_FACTOR <= ratio <= MAX_FACTOR
-    return clip.with_(
-        depth=replace(clip.depth, metric=metric),
-        cameras=replace(clip.cameras, metric=metric),
-        scores={"depth_size_ratio": ratio},
-    )
+def size_ratio(clip: AnnotatedClip, depth: Depth) -> float | None:
+    """The apparent height of people and cars over their usual height: 0.5 if everything is half as far as it should be."""
+    if not (witnesses := sorted(_measure_instances(clip, depth))):
+        return None
+    ratios, weights = np.array(witnesses).T
+    return float(ratios[np.searchsorted(weights.cumsum(), weights.sum() / 2)])
 
 
-def _measure_instances(clip: AnnotatedClip) -> Iterator[tuple[float, float]]:
+def is_plausible(ratio: float) -> bool:
+    """Whether depth with this `size_ratio` may be in meters."""
+    return 1 / MAX_FACTOR <= ratio <= MAX_FACTOR
+
+
+def _measure_instances(clip: AnnotatedClip, depth: Depth) -> Iterator[tuple[float, float]]:
     """Yields the ratio of each instance of known size, and as its weight the sum of its heights in pixels."""
     if clip.motion is None or clip.motion.instances is None:
         return
-    assert clip.depth is not None
     assert clip.cameras is not None
     num_frames, height, width = clip.shape
     for instance, name in enumerate(clip.motion.classes, 1):
@@ -60,11 +52,11 @@ def _measure_instances(clip: AnnotatedClip) -> Iterator[tuple[float, float]]:
             continue
         heights_m, weight = [], 0.0
         for t in range(0, num_frames, KEY_STRIDE):
-            mask = (clip.motion.instances[t] == instance) & clip.depth.valid[t]
+            mask = (clip.motion.instances[t] == instance) & depth.valid[t]
             left, top, across, down = cv2.boundingRect(mask.view(np.uint8))
             is_inside = min(left, top, width - left - across, height - top - down) >= MARGIN_PX
             if is_inside and down >= MIN_HEIGHT_PX and known.aspects[0] <= down / across <= known.aspects[1]:
-                heights_m.append(down * np.median(clip.depth.z[t][mask]) / clip.cameras.intrinsics[t, 1])
+                heights_m.append(down * np.median(depth.z[t][mask]) / clip.cameras.intrinsics[t, 1])
                 weight += down
         if len(heights_m) >= MIN_FRAMES:
             yield float(np.median(heights_m)) / known.height_m, weight

@@ -11,6 +11,7 @@ from jaxtyping import Bool, Float32, UInt8
 from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
+from annotate.labels import Labels
 from annotate.networks.cpu.idle_cores import map_frames
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import Network, device_of, get
@@ -34,6 +35,8 @@ class MoGe2(Annotator):
     licence: ClassVar[str] = "MIT"
     accept_licence: ClassVar[bool] = True
     provides: ClassVar = ("raw_depth",)
+    uses: ClassVar = ("flow",)
+    scores: ClassVar = ()
     version: ClassVar[int] = 2
 
     kind: Literal["moge2"] = "moge2"
@@ -95,7 +98,7 @@ class Loaded:
         if config.gpus:
             self._net.to(memory_format=torch.channels_last)
 
-    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         """Frames without a valid pixel have no depth."""
         from annotate.depth.between import seen_frames
         from annotate.networks.moge import focal_px
@@ -107,7 +110,7 @@ class Loaded:
         z, focal = _depth_with_one_focal([maps for part in found for maps in part])
         focal = focal_px(focal, *clip.shape[1:]) if focal else None
         source = f"moge2-{config.variant}"
-        return clip.with_(
+        return Labels(
             raw_depth=RawDepth.of_frames(
                 z, frames, num_frames, metric=True, marks_sky=True, source=source, focal_px=focal
             )

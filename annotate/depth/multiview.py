@@ -8,6 +8,7 @@ from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.cameras import flags
+from annotate.labels import Labels
 from shared.clip import AnnotatedClip, RawDepth
 
 
@@ -16,6 +17,7 @@ class Multiview(Annotator):
 
     provides: ClassVar = ("raw_depth",)
     requires: ClassVar = ("flow", "cameras", "camera_flags", "dynamic")
+    scores: ClassVar = ("depth_residual_px", "depth_valid", "depth_dynamic")
     is_fallback: ClassVar[bool] = True
     version: ClassVar[int] = 3
     skip_smoke_test: ClassVar[bool] = True
@@ -30,19 +32,19 @@ class Multiview(Annotator):
         return partial(_with_depth, self)
 
 
-def _with_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+def _with_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) -> Labels:
     import cv2
 
+    from annotate.cameras.keyframes import with_keyframes
     from annotate.depth import align, triangulate
     from annotate.flow import warping
-    from annotate.flow.pairs import PairFlows
 
     cameras, size = clip.cameras, clip.shape[1:]
     assert cameras is not None
     assert clip.motion is not None
     z, confidence, scores = np.zeros(clip.shape, np.float32), np.zeros(clip.shape, np.float32), {}
     if len(clip.rgb) > 1 and (flags.WITHOUT_PARALLAX | flags.IN_DOUBT).isdisjoint(cameras.flags):
-        found = triangulate.triangulate(PairFlows.of(clip.rgb, flow).at_most(config.long_side_px), cameras, size, 2)
+        found = triangulate.triangulate(with_keyframes(clip.rgb, flow, config.long_side_px), cameras, size, 2)
         good = align.certain(clip, found, config.max_rel_sigma)
         least = found.inverse_depth[good].min(initial=np.inf)  # the median beside invalid points may be near 0
         d = np.stack([cv2.medianBlur(one, 3) for one in found.inverse_depth]).clip(min=least)
@@ -52,4 +54,4 @@ def _with_depth(config: Multiview, clip: AnnotatedClip, flow: FlowModel) -> Anno
         scores["depth_residual_px"] = found.residual_px
     known = {"metric": cameras.metric, "source": f"multiview({flow.source})", "confidence": confidence}
     scores |= {"depth_valid": float(np.mean(z > 0)), "depth_dynamic": float(clip.motion.dynamic.mean())}
-    return clip.with_(raw_depth=RawDepth(z=z, valid=z > 0, in_unit_of_cameras=True, **known), scores=scores)
+    return Labels(raw_depth=RawDepth(z=z, valid=z > 0, in_unit_of_cameras=True, **known), scores=scores)

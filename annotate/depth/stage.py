@@ -15,7 +15,15 @@ ALIGNMENT = Stage(
     kind="geometric",
     load=_load,
     provides=("depth",),
-    requires=("flow", "raw_depth", "cameras", "dynamic"),
+    requires=("flow", "raw_depth", "cameras", "camera_flags", "dynamic"),
+    scores=(
+        "depth_focal_px",
+        "depth_scale",
+        "depth_scale_residual",
+        "depth_held_out",
+        "depth_size_ratio",
+        "network_agreement",
+    ),
     is_fallback=True,
     version=4,
 )

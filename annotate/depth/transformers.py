@@ -8,6 +8,7 @@ from jaxtyping import Float32, UInt8
 from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
+from annotate.labels import Labels
 from annotate.networks.cache import cached
 from annotate.networks.cpu.idle_cores import map_frames
 from annotate.networks.sharing import shareable
@@ -24,6 +25,8 @@ class Transformers(Annotator):
     """A model of `AutoModelForDepthEstimation`, one frame at a time."""
 
     provides: ClassVar = ("raw_depth",)
+    uses: ClassVar = ("flow",)
+    scores: ClassVar = ()
     version: ClassVar[int] = 3
 
     kind: Literal["transformers"] = "transformers"
@@ -80,7 +83,7 @@ class Loaded:
         kind = getattr(net.config, "depth_estimation_type", "relative" if _is_midas(net.config) else "metric")
         self._relative = kind == "relative" if config.relative is None else config.relative
 
-    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         from annotate.depth.between import seen_frames
 
         config, num_frames = self._config, len(clip.rgb)
@@ -89,7 +92,7 @@ class Loaded:
         z = np.concatenate(map_frames(self._run, parts, on_cpu=self._device == "cpu"))
         source, relative = f"transformers({config.model})", self._relative
         depth = RawDepth.of_frames(z, frames, num_frames, metric=not relative, inverse=relative, source=source)
-        return clip.with_(raw_depth=depth)
+        return Labels(raw_depth=depth)
 
     def _run(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> Float32[np.ndarray, "B H W"]:
         """The model's output, z or relative inverse depth, at the size of the frames."""

@@ -127,7 +127,7 @@ def _observe(
     """From the adjacent frames, and from the keyframes around, which have more parallax."""
     others = [j for j in (t - 1, t + 1) if 0 <= j < len(pairs.rgb)]
     if with_keyframes:
-        keys = keyframes.of_clip(pairs)
+        keys = pairs.keyframes
         others = list(dict.fromkeys([*others, *(keys[k] for k in keyframes.around(keys, t))]))
     flow, confidence, _ = pairs.at_points(np.array([(t, j) for j in others], np.int64), points, exact=True)
     other_from_t = points.new_tensor(camera.invert(world_from_cam[others]) @ world_from_cam[t])

@@ -12,10 +12,11 @@ from pydantic import Field
 
 from annotate import drivers
 from annotate.annotator import Annotate, Annotator, FlowModel, PairFlow
+from annotate.labels import Dynamic, Labels, RawSceneFlow
 from annotate.networks.sharing import shareable
 from annotate.stage import Stage
 from shared import files
-from shared.clip import AnnotatedClip, Cameras, Clip, Instances, Motion, RawDepth
+from shared.clip import AnnotatedClip, Cameras, Clip, Instances, RawDepth
 from shared.errors import InputError
 
 if TYPE_CHECKING:  # it imports OpenCV, which a recipe does not need
@@ -25,6 +26,7 @@ if TYPE_CHECKING:  # it imports OpenCV, which a recipe does not need
 class _ExternalModel(Annotator):
     """The options of all external models."""
 
+    scores: ClassVar = ()
     supports_smoke_test: ClassVar[bool] = False
 
     kind: Literal["external"] = "external"
@@ -48,12 +50,12 @@ class _ExternalModel(Annotator):
 
 
 class External(_ExternalModel):
-    """Depth, cameras and masks of an external model.
+    """Depth, cameras, masks and scene flow of an external model.
 
     It must give what its key in the recipe names. The rest is taken where the recipe has no other network for it.
     """
 
-    provides: ClassVar = ("raw_depth", "cameras", "instances", "dynamic")
+    provides: ClassVar = ("raw_depth", "cameras", "instances", "dynamic", "raw_scene_flow")
 
     def stages(self, key: str) -> tuple[Stage, ...]:
         chosen = "raw_depth" if key == "depth" else key
@@ -91,18 +93,17 @@ class _Labels:
     driver: "Driver"
     timeout_s: float | None
 
-    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         answer = _Answer(clip, _run(self.driver, clip, self.timeout_s), self.driver.name)
-        labels: dict[str, Any] = {}
-        if "z" in answer.arrays:
-            labels["raw_depth"] = answer.depth()
-        if "world_from_cam" in answer.arrays:
-            labels["cameras"] = answer.cameras()
-        if "instances" in answer.arrays:
-            labels["instances"] = answer.instances()
-        if "dynamic" in answer.arrays:
-            labels["motion"] = answer.motion(labels.get("instances"))
-        return clip.with_(**labels)
+        raw_depth = answer.depth() if "z" in answer.arrays else None
+        instances = answer.instances() if "instances" in answer.arrays else None
+        return Labels(
+            raw_depth=raw_depth,
+            cameras=answer.cameras() if "world_from_cam" in answer.arrays else None,
+            instances=instances,
+            dynamic=answer.dynamic(instances) if "dynamic" in answer.arrays else None,
+            raw_scene_flow=answer.scene_flow(raw_depth) if "scene_flow" in answer.arrays else None,
+        )
 
 
 @dataclass
@@ -140,9 +141,19 @@ class _Answer:
             raise self._wrong(f"{len(classes)} classes", f"one for each of its {ids.max()} instances")
         return Instances(ids=ids, classes=classes, sky=self._sky(), source=self.source)
 
-    def motion(self, instances: Instances | None) -> Motion:
-        ids, classes = (instances.ids, instances.classes) if instances else (None, ())
-        return Motion.of_masks(self._maps("dynamic") > 0, self.source, instances=ids, classes=classes, sky=self._sky())
+    def dynamic(self, instances: Instances | None) -> Dynamic:
+        return Dynamic(mask=self._maps("dynamic") > 0, instances=instances, sky=self._sky(), source=self.source)
+
+    def scene_flow(self, depth: RawDepth | None) -> RawSceneFlow:
+        if depth is None:
+            raise self._wrong("scene_flow without z", "both, because the depth gives the unit")
+        vectors = self._maps("scene_flow", of_steps=True).astype(np.float32)
+        valid = np.isfinite(vectors).all(-1) & depth.valid[:-1]
+        vectors[~valid] = 0
+        if "world_from_cam" in self.arrays:
+            rotations = self._array("world_from_cam", (len(depth.z), 4, 4))[:-1, None, :3, :3]
+            vectors = vectors @ rotations.astype(np.float32)
+        return RawSceneFlow(vectors=vectors, valid=valid, z=depth.z)
 
     def _is_metric(self) -> bool:
         return bool(self.arrays.get("metric", False))
@@ -159,15 +170,16 @@ class _Answer:
             raise self._wrong(f"the crop {self.arrays['crop'].tolist()}", "left, top, right and bottom")
         return corner, end - corner
 
-    def _maps(self, name: str) -> np.ndarray:
-        """At the size of the frames, by the nearest pixel; 0 outside the crop."""
+    def _maps(self, name: str, *, of_steps: bool = False) -> np.ndarray:
+        """At the size of the frames, by the nearest pixel; 0 outside the crop. `of_steps`: vectors to the next frame."""
         maps, (frames, height, width) = self.arrays[name], self.clip.shape
-        if maps.ndim != 3 or len(maps) != frames or not maps.size:
-            raise self._wrong(f"{name} of shape {maps.shape}", f"{frames} maps")
+        count, channels = (frames - 1, (3,)) if of_steps else (frames, ())
+        if maps.ndim < 3 or len(maps) != count or maps.shape[3:] != channels or not maps.size:
+            raise self._wrong(f"{name} of shape {maps.shape}", f"{count} maps{' of 3-D vectors' * of_steps}")
         (left, top), (crop_width, crop_height) = self._crop()
         rows = np.floor((np.arange(height) + 0.5 - top) * maps.shape[1] / crop_height).astype(int)
         columns = np.floor((np.arange(width) + 0.5 - left) * maps.shape[2] / crop_width).astype(int)
-        padded = np.pad(maps, ((0, 0), (1, 1), (1, 1)))
+        padded = np.pad(maps, ((0, 0), (1, 1), (1, 1), (0, 0))[: maps.ndim])
         return padded.take(rows + 1, axis=1, mode="clip").take(columns + 1, axis=2, mode="clip")
 
     def _array(self, name: str, shape: tuple[int, ...]) -> np.ndarray:

@@ -14,7 +14,8 @@ import numpy as np
 from jaxtyping import Float64
 
 from annotate.cameras.estimate import world_from_cam
-from shared.clip import AnnotatedClip, Cameras, Instances, RawDepth
+from annotate.labels import Labels
+from shared.clip import Cameras, Clip, Instances, RawDepth
 from shared.errors import InputError
 from shared.video import exr
 
@@ -22,8 +23,8 @@ FAR_M = 1000.0
 """The largest depth that ViPE writes: such a pixel is sky or unknown."""
 
 
-def labeled(clip: AnnotatedClip, folder: Path, source: str) -> AnnotatedClip:
-    """The clip with the labels in ViPE's output folder: cameras, and depth and instances if its preset has them.
+def read_labels(clip: Clip, folder: Path, source: str) -> Labels:
+    """The labels in ViPE's output folder: cameras, and depth and instances if its preset has them.
 
     Raises InputError naming the file for whatever is missing, damaged, of another shape, or implausible.
     """
@@ -35,14 +36,14 @@ def labeled(clip: AnnotatedClip, folder: Path, source: str) -> AnnotatedClip:
         source=source,
         focal_source="network",
     )
-    clip = clip.with_(cameras=cameras, scores=scores)
+    raw_depth = instances = None
     if (path := folder / "depth" / f"{clip.id}.zip").exists():
         z = _read_frames(path, clip.shape, "exr", _decode_depth)
         z = np.where(np.isfinite(z) & (z > 0) & (z < FAR_M), z, np.float32(0))
-        clip = clip.with_(raw_depth=RawDepth(z=z, valid=z > 0, metric=False, in_unit_of_cameras=True, source=source))
+        raw_depth = RawDepth(z=z, valid=z > 0, metric=False, in_unit_of_cameras=True, source=source)
     if (path := folder / "mask" / f"{clip.id}.zip").exists():
-        clip = clip.with_(instances=_read_instances(path, clip.shape, source))
-    return clip
+        instances = _read_instances(path, clip.shape, source)
+    return Labels(cameras=cameras, raw_depth=raw_depth, instances=instances, scores=scores)
 
 
 def _read_instances(path: Path, shape: tuple[int, int, int], source: str) -> Instances:

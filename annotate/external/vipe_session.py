@@ -6,6 +6,7 @@ from pathlib import Path
 from annotate.annotator import FlowModel
 from annotate.external import vipe_artifacts
 from annotate.external.process import Driver, DriverError
+from annotate.labels import Labels
 from shared import files
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
@@ -30,7 +31,7 @@ class Session:
         self._attempts, self._timeout_s, self._clips_per_process = attempts, timeout_s, clips_per_process
         self._driver = Driver(next(iter(attempts)), "ViPE", environment)
 
-    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         _check_size(clip)
         *first, last = self._attempts
         with files.scratch_folder() as folder:
@@ -44,13 +45,13 @@ class Session:
                         raise
             return self._label(clip, Path(folder), last)
 
-    def _label(self, clip: AnnotatedClip, folder: Path, command: tuple[str, ...]) -> AnnotatedClip:
+    def _label(self, clip: AnnotatedClip, folder: Path, command: tuple[str, ...]) -> Labels:
         driver = self._driver
         if command != driver.command or driver.num_clips >= self._clips_per_process:
             driver.close()  # it starts again with the next clip
             driver.command = command
         out = driver.run(clip, folder, self._timeout_s)
-        return vipe_artifacts.labeled(clip, out, f"vipe-{self._attempts[command]}")
+        return vipe_artifacts.read_labels(clip, out, f"vipe-{self._attempts[command]}")
 
 
 def _check_size(clip: AnnotatedClip) -> None:

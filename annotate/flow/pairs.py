@@ -12,7 +12,7 @@ from torch import Tensor
 
 from annotate.annotator import FlowModel, PairFlow, Start
 from annotate.flow import lucas_kanade
-from shared.clip import KEY_STRIDE
+from shared.clip import KEY_STRIDE, Flow
 
 MAX_CHAINED_GAP = 16
 """Frames farther apart than this either move slowly or do not overlap, and a chained initial flow would hide which is the
@@ -43,6 +43,8 @@ def read(
 
 def reduced_field(field: Float32[np.ndarray, "H W 2"], size: tuple[int, int]) -> Float32[np.ndarray, "h w 2"]:
     """Returns one flow field on a smaller grid, in pixels of that grid."""
+    if field.shape[:2] == size:
+        return field
     is_slight = field.shape[1] < 2 * size[1]  # linear interpolation then leaves out no pixel, and is five times as fast
     small = cv2.resize(field, size[::-1], interpolation=cv2.INTER_LINEAR if is_slight else cv2.INTER_AREA)
     small[..., 0] *= size[1] / field.shape[1]  # broadcasting over a dimension of two takes ten times as long
@@ -75,8 +77,8 @@ class PairFlows:
         """`larger` is the same clip at a higher resolution; its direct pairs are downsampled instead of computed again."""
         self.rgb, self.flow, self.source, self._larger = rgb, flow, flow.source, larger
         self.keyframes: list[int] = []
-        """The keyframes of the bundle adjustment, once they are chosen."""
-        self.keyframe_edges: Int64[np.ndarray, "E 2"] | None = None
+        self.keyframe_edges = np.zeros((0, 2), np.int64)
+        """The pairs of keyframes that are compared, as indices into `keyframes`. `keyframes.with_keyframes` chooses both."""
         self._direct = {t: {t - 1, t + 1} for t in range(len(rgb))}
         """For each frame, the frames to which its flow is computed directly."""
         self.compare((t, t + step) for t in range(0, len(rgb), KEY_STRIDE) for step in (-KEY_STRIDE, KEY_STRIDE))
@@ -91,6 +93,13 @@ class PairFlows:
     def of(cls, rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel) -> "PairFlows":
         """Wraps `flow` in a cache for this clip, unless it already is one."""
         return flow if isinstance(flow, PairFlows) and flow.rgb is rgb else cls(rgb, flow)
+
+    def remember(self, *labels: Flow | None) -> None:
+        """Takes the pairs of these labels as computed."""
+        for flow in filter(None, labels):
+            pairs = [(t, t + flow.stride) for t in range(0, len(flow.forward) * flow.stride, flow.stride)]
+            self._known.update([*zip(pairs, flow.forward), *zip((pair[::-1] for pair in pairs), flow.backward)])
+            self._uncertainty.update(zip(pairs, () if flow.uncertainty is None else flow.uncertainty))
 
     def compare(self, pairs: Iterable[Pair]) -> None:
         """Marks these pairs for direct flow, which is computed when it is first needed."""
@@ -173,15 +182,14 @@ class PairFlows:
         return chains[last]
 
     def at_most(self, long_side: int) -> "PairFlows":
-        """Returns the same clip with its long side reduced to `long_side`, or itself if it is already that small."""
-        height, width = self.size
-        if max(height, width) <= long_side:
-            return self
-        scale = long_side / max(height, width)
-        small = (round(height * scale), round(width * scale))
+        """Returns the same clip with a long side of at most `long_side`. What it is told to `compare` does not change this one."""
+        scale = min(1.0, long_side / max(self.size))
+        small = (round(self.size[0] * scale), round(self.size[1] * scale))
         if small not in self._smaller:
-            resized = [cv2.resize(frame, small[::-1], interpolation=cv2.INTER_AREA) for frame in self.rgb]
-            self._smaller[small] = PairFlows(np.stack(resized), self.flow, larger=self)
+            resized = (cv2.resize(frame, small[::-1], interpolation=cv2.INTER_AREA) for frame in self.rgb)
+            self._smaller[small] = PairFlows(
+                self.rgb if scale == 1 else np.stack(list(resized)), self.flow, larger=self
+            )
         return self._smaller[small]
 
     def at_points(

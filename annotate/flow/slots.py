@@ -4,18 +4,19 @@ import numpy as np
 from jaxtyping import Int64
 
 from annotate.annotator import FlowModel, PairFlow
+from annotate.labels import Labels
 from shared.clip import KEY_STRIDE, AnnotatedClip, Flow
 
 
-def fill_flow(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
-    """The clip with `flow` (stride 1) and `key_flow` (stride `KEY_STRIDE`). A slot that is filled already is kept.
+def compute_flow(clip: AnnotatedClip, flow: FlowModel) -> Labels:
+    """`flow` (stride 1) and `key_flow` (stride `KEY_STRIDE`), unless the clip came with them.
 
     All pairs go to the model in one call, so that it can share work between them.
     """
     strides = {"flow": 1, "key_flow": KEY_STRIDE}
     forward = {slot: _pairs(clip.shape[0], stride) for slot, stride in strides.items() if getattr(clip, slot) is None}
     if not forward:
-        return clip
+        return Labels()
     pairs = np.concatenate([direction for ahead in forward.values() for direction in (ahead, ahead[:, ::-1])])
     result = flow(clip.rgb, pairs) if len(pairs) else PairFlow(flow=np.zeros((0, *clip.shape[1:], 2), np.float32))
     slots, start = {}, 0
@@ -29,7 +30,7 @@ def fill_flow(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
             source=flow.source,
         )
         start = end
-    return clip.with_(**slots)
+    return Labels(**slots)
 
 
 def _pairs(num_frames: int, stride: int) -> Int64[np.ndarray, "P 2"]:

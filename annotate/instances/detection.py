@@ -8,6 +8,7 @@ from annotate.annotator import FlowModel
 from annotate.instances.detector import Detect
 from annotate.instances.segmenter import Segment
 from annotate.instances.tracking import MIN_QUALITY, Proposal, Tracker, is_mostly_free
+from annotate.labels import Labels
 from annotate.networks.cpu.idle_cores import map_frames
 from shared.clip import AnnotatedClip, Instances
 
@@ -25,7 +26,7 @@ class DetectInstances:
     source: str
     on_cpu: bool = False
 
-    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         assert clip.flow is not None
         tracker = Tracker(clip, clip.flow, self.segment, self.every)
         nothing = np.zeros(tracker.size, bool)
@@ -44,6 +45,4 @@ class DetectInstances:
         proposed = dict(zip(tracker.keyframes, map_frames(propose, tracker.keyframes, on_cpu=self.on_cpu)))
         tracks = tracker.track(proposed.__getitem__, lambda t: nothing)
         classes = tuple(one.name for one in tracks)
-        return clip.with_(
-            instances=Instances(ids=tracker.ids(tracks, clip.shape[1:]), classes=classes, source=self.source)
-        )
+        return Labels(instances=Instances(ids=tracker.ids(tracks, clip.shape[1:]), classes=classes, source=self.source))

@@ -12,19 +12,18 @@ import numpy as np
 from jaxtyping import Bool, Float32
 
 from annotate.annotator import FlowModel
-from annotate.cameras import attached, flags
-from annotate.cameras.views import Views
+from annotate.cameras import flags
+from annotate.cameras.keyframes import with_keyframes
 from annotate.depth import between
 from annotate.depth.sky import find_sky
 from annotate.flow import warping
-from annotate.flow.pairs import PairFlows
 from annotate.instances import prompts
 from annotate.instances.segmenter import Segment
 from annotate.instances.tracking import Tracker
-from annotate.labels import has_measured_geometry
+from annotate.labels import Dynamic, Inputs, Labels, has_measured_geometry
 from annotate.motion import depth_conflict, evidence, measured, verify, voting
 from annotate.motion.evidence import SURE, Odds, Weigh
-from shared.clip import AnnotatedClip, Flow, Instances, Motion
+from shared.clip import AnnotatedClip, Flow, Instances
 from shared.geometry.nearest import nearest
 
 DYNAMIC_LOGIT = 1.5
@@ -45,16 +44,17 @@ class FindDynamic:
     long_side_px: int
     still_px: float
 
-    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+    def __call__(self, clip: Inputs, flow: FlowModel) -> Labels:
         sky = find_sky(clip)
         if len(clip.rgb) < 2:
-            motion = _motion(np.zeros(clip.shape, bool), clip.instances, sky, f"motion_unet({flow.source})")
-            return clip.with_(motion=motion)
+            return Labels(
+                dynamic=_label(np.zeros(clip.shape, bool), clip.instances, sky, f"motion_unet({flow.source})")
+            )
         assert clip.flow is not None
         hidden = reduce(
             np.logical_or, (one for one in (clip.overlay, sky) if one is not None), np.zeros(clip.shape, bool)
         )
-        pairs = PairFlows.of(clip.rgb, flow).at_most(self.long_side_px)
+        pairs = with_keyframes(clip.rgb, flow, self.long_side_px)
         small = warping.reduced(clip.flow, warping.size_within(clip.shape[1:], evidence.NUM_PIXELS))
         vote = voting.Vote(clip, pairs, small, self.still_px)
         if is_measured := has_measured_geometry(clip):
@@ -68,10 +68,10 @@ class FindDynamic:
             tracker = Tracker(clip, clip.flow, self.segment, self.every)
             dynamic, instances = _decide_with_sam(clip, found, vote, tracker, small)
         if not is_measured:
-            dynamic |= _find_attached(clip, flow, small, self.long_side_px)
+            dynamic |= _find_attached(clip, small)
         dynamic &= ~hidden
         source = f"{'rigid' if is_measured else 'motion_unet'}({flow.source})"
-        return clip.with_(motion=_motion(dynamic, instances, sky, source), scores=_scores(dynamic, found.of_pixels))
+        return Labels(dynamic=_label(dynamic, instances, sky, source), scores=_scores(dynamic, found.of_pixels))
 
     def _gather_evidence(self, clip: AnnotatedClip, flow: Flow, hidden: Masks) -> "_Evidence":
         cameras, raw = clip.cameras, clip.raw_depth
@@ -126,14 +126,13 @@ def _find_near(clip: AnnotatedClip, flow: Flow) -> Bool[np.ndarray, "#T #h #w"]:
     return between.inverse_depth(clip.raw_depth, flow, flow.forward.shape[1:3]) > 1
 
 
-def _find_attached(clip: AnnotatedClip, flow: FlowModel, small: Flow, long_side_px: int) -> Bool[np.ndarray, "#H #W"]:
+def _find_attached(clip: Inputs, small: Flow) -> Bool[np.ndarray, "#H #W"]:
     """What travels with the camera, such as a hood. To flow it looks infinitely far, so it takes a depth network to tell."""
     assert clip.cameras is not None
     nothing = np.zeros((1, 1), bool)
     if clip.raw_depth is None or not clip.raw_depth.valid.any() or flags.WITHOUT_PARALLAX & set(clip.cameras.flags):
         return nothing
-    found = attached.find(Views.of(clip, flow, long_side_px))
-    if found is None or not found.is_certain:
+    if (found := clip.attached) is None or found.region is None or not found.is_certain:
         return nothing
     size = clip.shape[:0:-1]
     region = cv2.resize(found.region.astype(np.float32), size) > 0.25
@@ -155,11 +154,11 @@ def _with_parts(whole: Masks, instances: Instances, surely: Masks) -> tuple[Mask
     return dynamic, replace(instances, ids=ids)
 
 
-def _motion(dynamic: Masks, instances: Instances | None, sky: Masks | None, source: str) -> Motion:
-    if instances is None:
-        return Motion.of_masks(dynamic, source, sky=sky)
-    ids = instances.ids if sky is None else instances.ids * ~sky
-    return Motion.of_masks(dynamic, f"{source}, {instances.source}", instances=ids, classes=instances.classes, sky=sky)
+def _label(mask: Masks, instances: Instances | None, sky: Masks | None, source: str) -> Dynamic:
+    if instances is not None:
+        source = f"{source}, {instances.source}"
+        instances = instances if sky is None else replace(instances, ids=instances.ids * ~sky)
+    return Dynamic(mask=mask, instances=instances, sky=sky, source=source)
 
 
 def _scores(dynamic: Masks, odds: Odds) -> dict[str, float]:

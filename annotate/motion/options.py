@@ -13,6 +13,20 @@ from annotate.stage import Stage
 
 EVERY_ON_CPU = 4
 """The detector and SAM 2.1 together take a core a second a frame."""
+_TESTS = [
+    "in_bounds",
+    "cycle",
+    "depth_here",
+    "depth_there",
+    "edge_here",
+    "edge_there",
+    "moving_there",
+    "instance",
+    "uncertainty",
+    "speed",
+    "all",
+]
+"""What a dynamic pixel must pass to get scene flow."""
 
 
 class Motion(Annotator):
@@ -82,8 +96,9 @@ class Motion(Annotator):
             kind="motion_unet+sam2" if self.objects == "sam2" else "motion_unet",
             load=lambda: self._load_dynamic(load_segment()),
             provides=("dynamic",),
-            requires=("flow", "cameras", "camera_flags"),
+            requires=("flow", "cameras", "camera_flags", "attached"),
             uses=("instances", "raw_depth"),
+            scores=("motion_mask_stability",),
             is_fallback=True,
             version=7,
             options=options(*of_sam, "long_side_px", "still_instance_px"),
@@ -97,8 +112,10 @@ class Motion(Annotator):
             load=self._load_scene_flow,
             provides=("scene_flow",),
             requires=("flow", "cameras", "dynamic", "depth"),
+            uses=("raw_scene_flow",),
+            scores=("motion_dynamic", *(f"motion_kept_{key}{test}" for key in ("", "key_") for test in _TESTS)),
             is_fallback=True,
-            version=3,
+            version=4,
             options=options("objects", "max_depth_ratio", "max_uncertainty", "max_speed_ratio"),
         )
         return *([instances] * detects), dynamic, scene_flow
@@ -133,6 +150,6 @@ class Motion(Annotator):
         )
 
     def _load_scene_flow(self) -> Annotate:
-        from annotate.motion.scene_flow import fill_scene_flow
+        from annotate.motion.scene_flow import find_scene_flow
 
-        return lambda clip, flow: fill_scene_flow(clip, self, flow.source)
+        return lambda clip, flow: find_scene_flow(clip, self)

@@ -4,7 +4,6 @@ scene_flow_t(u) = P_{t+1}(u + F_t(u)) - P_t(u)   where dynamic, else exactly 0; 
 """
 
 from collections import Counter
-from dataclasses import replace
 from functools import reduce
 from typing import Literal, Protocol, runtime_checkable
 
@@ -14,6 +13,7 @@ import torch
 from jaxtyping import Bool, Float32, Int64
 from torch import Tensor
 
+from annotate.labels import Inputs, Labels, RawSceneFlow, SceneFlow
 from annotate.motion.rigid import labels
 from annotate.motion.rigid.crops import coordinates
 from shared import camera
@@ -35,35 +35,44 @@ class Options(Protocol):
     max_speed_ratio: float
 
 
-def fill_scene_flow(clip: AnnotatedClip, config: Options, estimated: str) -> AnnotatedClip:
-    """The clip with the scene flow of adjacent frames and of latent frames. Scene flow that it has already is kept.
-
-    On rigid instances, a network's depth and the flow from the source `estimated` are repaired; those of a dataset are not.
-    """
+def find_scene_flow(clip: Inputs, config: Options) -> Labels:
+    """The scene flow of adjacent frames and of latent frames. What a dataset or a network gave is kept, and its gaps are filled."""
     assert clip.motion is not None
     assert clip.flow is not None
     assert clip.key_flow is not None
-    motion, flow, key_flow = clip.motion, clip.flow, clip.key_flow
+    dynamic, raw = clip.motion.dynamic, clip.raw_scene_flow and _in_world(clip, clip.raw_scene_flow)
     rigid = _trajectories(clip) if config.objects != "none" else []
-    if rigid:
-        flow, key_flow = (labels.repair_flow(clip, rigid, f) if f.source == estimated else f for f in (flow, key_flow))
-        if clip.depth is not None and clip.depth.from_network:
-            clip = clip.with_(depth=labels.repair_depth(clip, rigid))
-    from_flow, known = _FromFlow(clip, config), motion.scene_flow_valid
-    found, scores = {}, {"motion_dynamic": np.count_nonzero(motion.dynamic) / motion.dynamic.size}
-    if not known.any() or (motion.dynamic[:-1] & ~known).any():
+    from_flow, scores = _FromFlow(clip, config), {"motion_dynamic": np.count_nonzero(dynamic) / dynamic.size}
+
+    def estimate(flow: Flow, prefix: str) -> tuple[np.ndarray, np.ndarray]:
         vectors, valid, shares = from_flow(flow)
         labels.write_scene_flow(clip, rigid, flow.stride, vectors, valid)
-        if known.any():
-            np.copyto(vectors, motion.scene_flow, where=known[..., None])
-        found |= {"scene_flow": vectors, "scene_flow_valid": known | valid}
-        scores |= {f"motion_kept_{test}": share for test, share in shares.items()}
-    if motion.key_scene_flow is None:
-        vectors, valid, shares = from_flow(key_flow)
-        labels.write_scene_flow(clip, rigid, key_flow.stride, vectors, valid)
-        found |= {"key_scene_flow": vectors, "key_scene_flow_valid": valid}
-        scores |= {f"motion_kept_key_{test}": share for test, share in shares.items()}
-    return clip.with_(flow=flow, key_flow=key_flow, motion=replace(motion, **found), scores=scores)
+        scores.update({f"{prefix}{test}": share for test, share in shares.items()})
+        return vectors, valid
+
+    vectors, valid = estimate(clip.flow, "motion_kept_")
+    if raw is not None:
+        np.copyto(vectors, raw.vectors, where=raw.valid[..., None])
+        valid |= raw.valid
+    if raw is not None and raw.key_vectors is not None:
+        key_vectors, key_valid = raw.key_vectors, raw.key_valid
+    else:
+        key_vectors, key_valid = estimate(clip.key_flow, "motion_kept_key_")
+    found = SceneFlow(vectors=vectors, valid=valid, key_vectors=key_vectors, key_valid=key_valid)
+    return Labels(scene_flow=found, scores=scores)
+
+
+def _in_world(clip: AnnotatedClip, raw: RawSceneFlow) -> SceneFlow:
+    """A network's scene flow in the clip's world frame and unit, at the dynamic pixels. A dataset's stays as it is."""
+    if raw.z is None:
+        return raw
+    assert clip.motion is not None
+    assert clip.depth is not None
+    assert clip.cameras is not None
+    valid = raw.valid & clip.motion.dynamic[:-1] & clip.depth.valid[:-1]
+    scale = np.median(clip.depth.z[:-1][valid] / raw.z[:-1][valid]) if valid.any() else 0
+    to_world = (scale * clip.cameras.world_from_cam[:-1, None, :3, :3]).astype(np.float32)
+    return SceneFlow(vectors=raw.vectors @ to_world.mT, valid=valid)
 
 
 def _trajectories(clip: AnnotatedClip) -> list[labels.Trajectory]:
@@ -196,5 +205,4 @@ def _off_edges(z: Float32[np.ndarray, "H W"], mask: Bool[np.ndarray, "H W"], rat
 
 
 def _tensor(array: np.ndarray) -> Tensor:
-    """Without a copy, unless torch needs one."""
-    return torch.from_numpy(np.require(array, requirements=["C", "W"]))
+    return torch.from_numpy(np.ascontiguousarray(array))

@@ -111,8 +111,10 @@ class Host:
 
 def _call(model: Any, arguments: tuple[Any, ...]) -> Any:
     match arguments:
-        case (AnnotatedClip() as clip,):  # only the new labels are sent back
+        case (AnnotatedClip() as clip,):  # of a returned clip, only the new labels are sent back
             done = model(clip, NoFlow())
+            if not isinstance(done, AnnotatedClip):
+                return done
             names = (field.name for field in fields(clip))
             return {name: getattr(done, name) for name in names if getattr(done, name) is not getattr(clip, name)}
         case _:
@@ -182,7 +184,8 @@ class Remote:
     def __call__(self, *arguments: Any) -> Any:
         match arguments:
             case (AnnotatedClip() as clip, _):
-                return replace(clip, **self._ask(clip))
+                answer = self._ask(clip)
+                return replace(clip, **answer) if isinstance(answer, dict) else answer
             case _:
                 return self._ask(*arguments)
 

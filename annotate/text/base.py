@@ -12,6 +12,7 @@ from jaxtyping import UInt8
 from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
+from annotate.labels import Labels
 from annotate.networks.weights import Network, find, size_at
 from annotate.stage import Stage
 from shared.clip import AnnotatedClip
@@ -21,7 +22,7 @@ log = logging.getLogger(__name__)
 
 Frames = UInt8[np.ndarray, "N H W 3"]
 Describe = Callable[[Frames], dict[str, Any]]
-"""A loaded model. It returns fields of `AnnotatedClip`, or raises an error."""
+"""A loaded model. It returns fields of `Labels`, or raises an error."""
 
 UNKNOWN_BYTES = 8_000_000_000
 """The size that is assumed for a model until it is downloaded."""
@@ -49,6 +50,7 @@ class Off(Annotator):
 class Describer(Annotator):
     """The base class of models that describe a clip from a few of its frames."""
 
+    scores: ClassVar = ()
     skip_smoke_test: ClassVar[bool] = True
     """A trial run would show nothing, because failures are not raised."""
     incidental: ClassVar[tuple[str, ...]] = ("cpus", "gpus")
@@ -67,9 +69,9 @@ class Describer(Annotator):
     def load_model(self) -> Describe:
         """Raises InputError, one sentence, if the model cannot be loaded."""
 
+    @abstractmethod
     def failed(self) -> dict[str, Any]:
-        """The fields of a clip on which the model failed."""
-        return {}
+        """The empty labels of a clip on which the model failed."""
 
     def terms(self) -> str:
         return self.weights_licence or LICENCES.get(self.model_name(), "unknown")
@@ -100,12 +102,12 @@ class Describer(Annotator):
         except InputError as error:
             raise InputError(f"{error}; {label}.kind=none does without it") from None
 
-        def annotate(clip: AnnotatedClip, flow: FlowModel) -> AnnotatedClip:
+        def annotate(clip: AnnotatedClip, flow: FlowModel) -> Labels:
             try:
-                return clip.with_(**describe(self.frames_of(clip)))
+                return Labels(**describe(self.frames_of(clip)))
             except Exception as error:  # whatever a model raises, the other labels are worth keeping
                 log.warning("clip %s gets no %s: %s", clip.id, label, error)
-                return clip.with_(**self.failed())
+                return Labels(**self.failed())
 
         return annotate
 

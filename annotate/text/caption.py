@@ -30,6 +30,9 @@ class Captioner(Describer):
     def load_answer(self) -> Answer:
         """Loads the model, or connects to its server."""
 
+    def failed(self) -> dict[str, Any]:
+        return {"caption": "", "caption_source": ""}
+
     def load_model(self) -> Describe:
         answer = self.load_answer()
 

@@ -1,7 +1,6 @@
 """What a worker does to a clip: the stages of the recipe's plan, then the scores that `curate` reads."""
 
 import functools
-from collections.abc import Collection
 from dataclasses import replace
 
 import cv2
@@ -10,6 +9,7 @@ import torch
 
 from annotate.networks import weights
 from annotate.plan import Plan
+from annotate.provenance import ReadEarlier
 from annotate.runner import Runner
 from curate import measure
 from pipelines.annotate.proofs import verdicts
@@ -34,8 +34,8 @@ class Labeler:
                 verdicts.require(subject)
         self._recipe, self._runner = recipe, Runner(plan)
 
-    def __call__(self, clip: AnnotatedClip, clock: Clock, kept: Collection[str] = ()) -> AnnotatedClip:
-        clip = self._runner(clip, clock, kept)
+    def __call__(self, clip: AnnotatedClip, clock: Clock, earlier: ReadEarlier | None = None) -> AnnotatedClip:
+        clip = self._runner(clip, clock, earlier)
         clip = clip.with_(scores=measure.scores(clip))
         clock.lap("scores")
         return clip
@@ -57,8 +57,7 @@ class Labeler:
         try:
             self(clip, Clock())
         except Exception as error:
-            stage = self._runner.running
-            name = f"{stage.name} ({stage.kind})" if stage else "scores"
+            name = self._runner.running or "scores"
             raise InputError(
                 f"{name}: fails on a trial of {len(clip.rgb)} frames: {type(error).__name__}: {error}"
             ) from error

@@ -1,25 +1,22 @@
-"""`annotate --redo`: labels whose cache key has not changed are copied from the shards of the earlier run."""
+"""`annotate --redo`: finds what the earlier run stored of a clip. `annotate.provenance` decides which of it is kept."""
 
 import functools
 import itertools
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from annotate.labels import LABELS
+from annotate.provenance import ReadEarlier
 from pipelines import upgrade
 from shared import files, shards
-from shared.clip import AnnotatedClip, Motion
+from shared.clip import AnnotatedClip
 from shared.config import digest, load
 
 if TYPE_CHECKING:
     from pipelines.recipes import AnnotateRecipe
-
-_IN_INDEX = ("caption", "embedding")
-"""Labels that are read from the index. A clip lacks them if their model failed."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -29,7 +26,7 @@ class Earlier:
     shards_uri: str
     run: str
     keys: dict[str, str]
-    """The cache keys of its labels. Runs of early releases have none, so nothing of them is kept."""
+    """The cache keys of its labels. Runs of early releases have none."""
 
 
 def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
@@ -55,33 +52,23 @@ def work_key(clip_id: str, source_sha256: str | None, recipe: "AnnotateRecipe") 
     return digest([clip_id, source_sha256, label_keys(recipe), recipe.store.model_dump(mode="json")])
 
 
-def kept_labels(earlier: Earlier, keys: Mapping[str, str]) -> list[str]:
-    """The stored labels that do not depend on any change."""
-    unchanged = (name for name, key in keys.items() if earlier.keys.get(name) == key)
-    return [name for name in unchanged if name in LABELS and LABELS[name].is_stored]
-
-
-def fill(clip: AnnotatedClip, earlier: Earlier, shard: str, keys: Mapping[str, str]) -> tuple[AnnotatedClip, list[str]]:
-    """The clip with the labels of the earlier run that are still right, and with their scores; and the names of those labels."""
-    kept = kept_labels(earlier, keys)
+def reuse(
+    clip: AnnotatedClip, earlier: Earlier, shard: str, recipe: "AnnotateRecipe"
+) -> tuple[AnnotatedClip, ReadEarlier | None]:
+    """The clip with the texts that no stage can give back, and a reader of what the earlier run stored of it, if that can serve."""
     row = _find_row(earlier, shard, clip.id)
     if row is None:
-        return clip, []
-    clip, kept = _with_text(clip, row, earlier, keys), [name for name in kept if name not in _IN_INDEX]
-    if not kept:
-        return clip, []
-    slots = list(dict.fromkeys(slot for name in kept for slot in LABELS[name].slots))
-    old = shards.read_clip(earlier.shards_uri, row, slots)
-    parts = {slot: getattr(old, slot) for slot in slots if getattr(clip, slot) is None}
-    if (motion := parts.get("motion")) and "scene_flow" not in kept:
-        masks = {name: getattr(motion, name) for name in ("instances", "classes", "sky")}
-        parts["motion"] = Motion.of_masks(motion.dynamic, motion.source, **masks)
-    scores = {name: score for name, score in old.scores.items() if name.partition("_")[0] in parts}
-    return clip.with_(scores=scores, **parts), [name for name in kept if LABELS[name].slots[0] in parts]
+        return clip, None
+    read = functools.partial(shards.read_clip, earlier.shards_uri, row)
+    is_lossy = any(part["name"].endswith(".wrz") for part in row["parts"])
+    if is_lossy and recipe.store.codec == "plain":
+        return _with_text(clip, row, earlier, label_keys(recipe), ()), None
+    recorded = [name for stage in read(()).provenance.values() for name in stage["labels"]]
+    return _with_text(clip, row, earlier, label_keys(recipe), recorded), read
 
 
 def text_licences(clip: AnnotatedClip, earlier: Earlier) -> set[str]:
-    """The licences of the models whose caption and embedding a filled clip has kept. The recipe need not have those models."""
+    """The licences of the models whose caption and embedding a reused clip has kept. The recipe need not have those models."""
     from pipelines.annotate.captions import model_of_run  # not at the top: it imports the recipes
 
     licences = set(re.findall(r" \(licence: (.*)\)$", clip.caption_source))
@@ -90,12 +77,16 @@ def text_licences(clip: AnnotatedClip, earlier: Earlier) -> set[str]:
     return licences
 
 
-def _with_text(clip: AnnotatedClip, row: dict[str, Any], earlier: Earlier, keys: Mapping[str, str]) -> AnnotatedClip:
+def _with_text(
+    clip: AnnotatedClip, row: dict[str, Any], earlier: Earlier, keys: Mapping[str, str], recorded: Collection[str]
+) -> AnnotatedClip:
     """The clip with the caption and the embedding of the earlier run, unless their stages have changed.
 
-    If neither run has the stage, `worldreel tools caption` or `worldreel tools embed` added them.
+    This is for those that are not `recorded` as a stage's: `worldreel tools` added them, or a release that kept no record.
     """
-    unchanged = [name for name in _IN_INDEX if earlier.keys.get(name) == keys.get(name)]
+    unchanged = [
+        name for name in ("caption", "embedding") if name not in recorded and earlier.keys.get(name) == keys.get(name)
+    ]
     if "caption" in unchanged and row["caption_source"] and not clip.caption:
         clip = clip.with_(caption=row["caption"], caption_source=row["caption_source"])
     if "embedding" in unchanged and row["embedding"]:

@@ -4,7 +4,7 @@ import functools
 import itertools
 import os
 import socket
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
 
@@ -15,6 +15,7 @@ from annotate.ingest import cut as cutting
 from annotate.ingest import cut_list
 from annotate.ingest.given import KnownCamera
 from annotate.networks import sharing
+from annotate.provenance import ReadEarlier
 from pipelines.annotate import redo
 from pipelines.engine import packing
 from pipelines.engine.shard import read_source_hash, write_source_hash
@@ -43,7 +44,7 @@ def _any_clip(span: cutting.Span) -> bool:
 class Annotators(Protocol):
     """The loaded annotators of a recipe."""
 
-    def __call__(self, clip: AnnotatedClip, clock: Clock, kept: Collection[str] = ()) -> AnnotatedClip: ...
+    def __call__(self, clip: AnnotatedClip, clock: Clock, earlier: ReadEarlier | None = None) -> AnnotatedClip: ...
 
     def licences(self, clip: AnnotatedClip) -> set[str]: ...
 
@@ -219,13 +220,13 @@ class TaskRunner:
         clock, source = calls.CallerClock(calls.caller) if calls.caller else Clock(), self._clip_source(listed.dataset)
         clip = source.load(cut_uri, number)
         clock.lap("decode")
-        licences, kept = self._labeler.licences(clip), []
+        licences, read_earlier = self._labeler.licences(clip), None
         if self._earlier is not None:
             earlier = redo.Earlier(**self._earlier)
-            clip, kept = redo.fill(clip, earlier, shard, redo.label_keys(self._recipe))
+            clip, read_earlier = redo.reuse(clip, earlier, shard, self._recipe)
             licences |= redo.text_licences(clip, earlier)
             clock.lap("reuse")
-        clip = self._labeler(clip, clock, kept)
+        clip = self._labeler(clip, clock, read_earlier)
         key = redo.work_key(clip.id, read_source_hash(to.rpartition("/")[0], listed), self._recipe)
         row = shards.index_row(clip, dataset=listed.dataset, work_key=key, annotator_licences=licences)
         members = shards.encode(clip, self._recipe.store, truth=source.truth)

@@ -105,6 +105,8 @@ def encode(clip: AnnotatedClip, store: Store, truth: str = "") -> dict[str, byte
         facts["source_map"] = clip.source_map.to_json()
     if clip.known_intrinsics is not None:
         facts["known_intrinsics"] = clip.known_intrinsics.tolist()
+    if clip.provenance:
+        facts["provenance"] = clip.provenance
     members["json"] = seal(facts)
     return {suffix: members[suffix] for suffix in ordered(members)}
 
@@ -140,6 +142,7 @@ def decode(clip_id: str, members: Mapping[str, bytes]) -> AnnotatedClip:
             known_intrinsics=np.array(facts["known_intrinsics"]) if "known_intrinsics" in facts else None,
             source_map=SourceMap.from_json(facts["source_map"]) if "source_map" in facts else None,
             scores=facts["scores"],
+            provenance=facts.get("provenance", {}),
             **slots,
         )
     except KeyError as error:

@@ -93,6 +93,10 @@ SHADING = stage("shading", "shading", requires=("normals",))
             "odometry (odometry) and slam (slam) both provide cameras",
         ),
         (
+            [stage("a", "x", scores=("error",)), stage("b", "y", scores=("error",))],
+            "a (a) and b (b) both provide the score error",
+        ),
+        (
             [SHADING, stage("normals", "normals", requires=("shading",))],
             "shading (shading) and normals (normals) require each other's labels",
         ),

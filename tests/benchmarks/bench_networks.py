@@ -16,7 +16,7 @@ import torch.nn.functional as F
 from annotate.annotator import PairFlow
 from annotate.depth import geometry_crafter, moge2
 from annotate.flow import sea_raft
-from annotate.flow.slots import fill_flow
+from annotate.flow.slots import compute_flow
 from annotate.instances import segmenter
 from annotate.networks.clip_vision import ClipVision
 from annotate.networks.geometry_crafter import Networks
@@ -71,7 +71,7 @@ def variants(device: str) -> Iterator[tuple[str, Callable[[], Callable[[Annotate
 def flow_of(config: sea_raft.SeaRaft, device: str) -> Callable[[AnnotatedClip], object]:
     net = SeaRAFT(config.variant).load_checkpoint(filling.state(SeaRAFT(config.variant)))
     model = sea_raft.Loaded(config, net.to(device))
-    return lambda clip: fill_flow(clip, model)
+    return lambda clip: compute_flow(clip, model)
 
 
 class Still:

@@ -49,7 +49,7 @@ def test_a_clip_comes_back_in_our_conventions(options, tmp_path, monkeypatch):
     assert np.array_equal(clip.instances.sky, mask == fake.SKY)
     assert np.array_equal(clip.instances.ids, (mask == fake.PERSON) + 2 * (mask == fake.CAR))
     assert clip.instances.classes == ["person", "car"]
-    assert clip.motion is None  # movable is not moving
+    assert clip.dynamic is None  # movable is not moving
     assert sorted(path.name for path in tmp_path.iterdir()) == ["env", "weights"]
 
 

@@ -5,10 +5,9 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from annotate.depth.meters import check_meters
 from shared import shards
-from shared.clip import AnnotatedClip
-from tests.support import scene
+from shared.clip import AnnotatedClip, RawDepth
+from tests.support import labeling, scene
 
 
 def with_instance(name: str, rows: slice, columns: slice, z: float) -> AnnotatedClip:
@@ -16,13 +15,15 @@ def with_instance(name: str, rows: slice, columns: slice, z: float) -> Annotated
     clip = scene.tiny()
     ids = np.zeros(clip.shape, np.int32)
     ids[:, rows, columns] = 1
-    depth = replace(clip.depth, z=np.full(clip.shape, z, np.float32), valid=np.ones(clip.shape, bool))
-    return clip.with_(depth=depth, motion=replace(clip.motion, instances=ids, classes=(name,)))
+    depth = {"z": np.full(clip.shape, z, np.float32), "valid": np.ones(clip.shape, bool)}
+    raw = RawDepth(**depth, metric=True, in_unit_of_cameras=True, source="network")
+    cameras, motion = replace(clip.cameras, metric=False), replace(clip.motion, instances=ids, classes=(name,))
+    return labeling.label(clip.with_(depth=None, raw_depth=raw, cameras=cameras, motion=motion), until="alignment")
 
 
 @pytest.mark.parametrize(("z", "metric"), [(3.0, True), (2.4, True), (1.2, False), (6.0, False)])
 def test_a_person_confirms_or_contradicts_meters(z: float, metric: bool) -> None:
-    clip = check_meters(with_instance("person", slice(6, 40), slice(20, 30), z))
+    clip = with_instance("person", slice(6, 40), slice(20, 30), z)
     assert clip.scores["depth_size_ratio"] == pytest.approx(z / 3)
     assert clip.depth.metric == clip.cameras.metric == shards.index_row(clip)["metric"] == metric
 
@@ -37,4 +38,4 @@ def test_a_person_confirms_or_contradicts_meters(z: float, metric: bool) -> None
     ],
 )
 def test_only_whole_instances_of_known_size_are_witnesses(name: str, rows: slice, columns: slice, metric: bool) -> None:
-    assert check_meters(with_instance(name, rows, columns, 1.0)).depth.metric == metric
+    assert with_instance(name, rows, columns, 1.0).depth.metric == metric

@@ -58,7 +58,10 @@ def annotate(wanted, request):
     z[:, 0] = np.inf
     labels = dict(z=z, metric=True, world_from_cam=poses, intrinsics=np.tile((30.0, 30, 16, 12), (frames, 1)),
                   instances=z > 100, classes=["bird"], dynamic=z > 100)
-    np.savez(out / "labels.npz", **{name: labels[name] for name in wanted or labels})
+    steps = np.zeros((frames - 1, 24, 32, 3)) + (0.25, 0, 0.5)
+    steps[0] = np.nan
+    more = dict(scene_flow=steps, all_dynamic=z > 0)
+    np.savez(out / "labels.npz", **{name.removeprefix("all_"): (labels | more)[name] for name in wanted or labels})
 
 serve(load, annotate)
 """
@@ -92,7 +95,7 @@ def test_depth_cameras_and_masks_come_in_our_conventions(command, clip):
     np.testing.assert_allclose(labeled.cameras.intrinsics[0], (60, 60, 32, 24))
     assert labeled.instances.classes == ["bird"]
     assert labeled.instances.ids[:, :2].all()
-    assert np.array_equal(labeled.motion.dynamic, labeled.instances.ids > 0)
+    assert np.array_equal(labeled.dynamic.mask, labeled.instances.ids > 0)
 
 
 @pytest.mark.parametrize(
@@ -110,6 +113,22 @@ def test_the_recipe_takes_what_the_model_gives_and_estimates_the_rest(command, k
     assert {
         name for name in ("depth", "cameras", "motion") if "my_model" in getattr(labeled, name).source
     } == from_model
+
+
+def test_scene_flow_of_a_model_is_kept_in_the_unit_of_the_stored_depth_and_its_gaps_are_filled(command):
+    bare = labeling.bare(scene.clip("lateral", frames=5, height=96, width=128, focal=120.0))
+    arrays = command("z", "world_from_cam", "intrinsics", "all_dynamic", "scene_flow")
+    labeled = labeling.label(bare, f"cameras={{kind: external, command: {list(arrays)}}}")
+    unit, motion = np.median(labeled.depth.z) / 2, labeled.motion
+    assert motion.scene_flow_valid[1:, 4:].all()
+    np.testing.assert_allclose(motion.scene_flow[1:, 4:] / unit - (0.25, 0, 0.5), 0, atol=1e-5)
+    assert motion.scene_flow_valid[0].any()
+    assert motion.key_scene_flow_valid.any()
+
+
+def test_scene_flow_needs_the_models_depth(command, clip):
+    with pytest.raises(InputError, match="scene_flow without z"):
+        External(command=command("scene_flow")).load()(clip, FLOW)
 
 
 def test_a_network_of_the_recipe_wins_over_what_a_model_only_offers(command):
@@ -132,7 +151,7 @@ def test_a_model_must_give_what_its_key_names(command, clip):
 
 
 def test_flow_is_that_of_the_pairs_asked_for(command, clip):
-    filled = flow_slots.fill_flow(clip, ExternalFlow(command=command()).load())
+    filled = flow_slots.compute_flow(clip, ExternalFlow(command=command()).load())
     assert filled.flow.forward[2, 0, 0].tolist() == [2, 3]
     assert filled.key_flow.backward[0, 0, 0].tolist() == [4, 0]
 

@@ -5,7 +5,7 @@ import numpy as np
 from annotate.annotator import PairFlow
 from annotate.flow.dis import Dis
 from annotate.flow.pairs import PairFlows
-from annotate.flow.slots import fill_flow
+from annotate.flow.slots import compute_flow
 from shared.clip import AnnotatedClip
 from tests.support import scene
 
@@ -31,7 +31,7 @@ def clip_of(frames: int) -> AnnotatedClip:
 
 def test_every_slot_has_its_pairs_from_one_call():
     model = Numbered()
-    clip = fill_flow(clip_of(10), model)
+    clip = compute_flow(clip_of(10), model)
     assert model.calls == 1
     assert clip.flow.forward[:, 0, 0].tolist() == [[t, t + 1] for t in range(9)]
     assert clip.flow.backward[:, 0, 0].tolist() == [[t + 1, t] for t in range(9)]
@@ -43,43 +43,42 @@ def test_every_slot_has_its_pairs_from_one_call():
 
 def test_filled_slots_are_kept():
     model = Numbered()
-    half = fill_flow(clip_of(9), model).with_(key_flow=None)
-    again = fill_flow(half, model)
-    assert again.flow is half.flow
+    half = clip_of(9).with_(flow=compute_flow(clip_of(9), model).flow)
+    again = compute_flow(half, model)
+    assert again.flow is None
     assert again.key_flow.forward[:, 0, 0].tolist() == [[0, 4], [4, 8]]
-    assert fill_flow(again, model) is again
+    assert not compute_flow(half.with_(key_flow=again.key_flow), model).by_name()
     assert model.calls == 2
 
 
 def test_short_clips_have_empty_slots():
-    alone = fill_flow(clip_of(1), Numbered())
+    alone = compute_flow(clip_of(1), Numbered())
     assert alone.flow.forward.shape == alone.key_flow.backward.shape == (0, 2, 3, 2)
-    assert fill_flow(clip_of(3), Numbered()).key_flow.forward.shape == (0, 2, 3, 2)
+    assert compute_flow(clip_of(3), Numbered()).key_flow.forward.shape == (0, 2, 3, 2)
 
 
 def test_flow_slots_hold_both_directions_and_both_strides() -> None:
     clip = scene.tiny(frames=10)
     bare = AnnotatedClip(id=clip.id, rgb=clip.rgb, fps=clip.fps, source=clip.source, frames=clip.frames)
-    filled = fill_flow(bare, Dis().load())
+    filled = compute_flow(bare, Dis().load())
     assert filled.flow is not None
     assert filled.key_flow is not None
     assert filled.flow.forward.shape == (9, 48, 64, 2)
     assert filled.key_flow.forward.shape == (2, 48, 64, 2)
     direct = Dis().load()(clip.rgb, np.array([(8, 4)])).flow[0]
     assert (filled.key_flow.backward[1] == direct).all()
-    assert fill_flow(filled, Dis().load()).flow is filled.flow
 
 
 def test_a_clip_of_one_frame_has_no_flow() -> None:
     clip = scene.tiny(frames=2)
     one = AnnotatedClip(id="one", rgb=clip.rgb[:1], fps=8.0, source="x", frames=clip.frames[:1])
-    assert fill_flow(one, Dis().load()).flow is not None
+    assert compute_flow(one, Dis().load()).flow is not None
 
 
 def test_the_labels_are_the_models_own_array_and_are_not_computed_again() -> None:
     model, clip = Numbered(), clip_of(9)
     pairs = PairFlows(clip.rgb, model)
-    labeled = fill_flow(clip, pairs)
+    labeled = compute_flow(clip, pairs)
     labeled.flow.forward[3] += 100
     assert pairs.get(np.array([(3, 4)]))[0, 0, 0].tolist() == [103, 104]
     assert model.calls == 1

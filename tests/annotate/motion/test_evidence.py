@@ -9,7 +9,7 @@ import torch
 
 from annotate.datasets.synthetic import rooms
 from annotate.flow.dis import Dis
-from annotate.flow.slots import fill_flow
+from annotate.flow.slots import compute_flow
 from annotate.motion import cues, evidence, filters
 from pipelines.train.motion_unet import train_motion_unet
 from shared.clip import AnnotatedClip
@@ -20,7 +20,7 @@ SIZE = {"frames": 7, "height": 120, "width": 160}
 
 def moving(clip: AnnotatedClip, every: int = 1) -> np.ndarray:
     """By its frames and cameras alone."""
-    flow = fill_flow(clip.with_(flow=None), Dis().load()).flow
+    flow = compute_flow(clip.with_(flow=None), Dis().load()).flow
     return evidence.load("cpu", every)(clip.rgb, clip.cameras, flow) > 0
 
 

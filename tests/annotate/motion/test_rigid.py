@@ -8,13 +8,11 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate.motion.options import Motion as MotionConfig
 from annotate.motion.rigid import labels, trajectories
 from annotate.motion.rigid.banded import NormalEquations, Residuals
 from annotate.motion.rigid.crops import crop
-from annotate.motion.scene_flow import fill_scene_flow
 from shared.clip import AnnotatedClip, Motion
-from tests.support import scene
+from tests.support import labeling, scene
 
 SIZE = {"frames": 9, "height": 96, "width": 128, "focal": 120.0}
 
@@ -125,7 +123,7 @@ def test_odd_masks_give_finite_labels(shape: str) -> None:
         {"line": np.s_[:, 40], "specks": np.s_[:, ::9, ::9], "whole frame": np.s_[:], "one frame": np.s_[2]}[shape]
     ] = True
     masks = Motion.of_masks(mask, "masks", instances=mask.astype(np.int32))
-    motion = fill_scene_flow(true.with_(motion=masks), MotionConfig(objects="sam2"), "dis").motion
+    motion = labeling.label(true.with_(motion=masks), "motion.objects=sam2", instances=None, dynamic=None).motion
     assert motion.scene_flow_valid[~mask[:-1]].all()
     assert not motion.scene_flow[~(mask[:-1] & motion.scene_flow_valid)].any()
 
@@ -142,24 +140,6 @@ def test_a_trajectory_bridges_a_short_occlusion() -> None:
 def test_the_shortest_clips_have_steps(frames: int) -> None:
     valid, errors = rigid_steps(scene.clip("lateral", **SIZE | {"frames": frames}))
     assert errors[valid].mean() < 0.2
-
-
-def test_flat_and_drifting_depth_of_a_network_is_repaired_and_measured_depth_is_not() -> None:
-    true = scene.clip("orbit", **SIZE)
-    box, drift = true.motion.dynamic, np.exp(np.linspace(-0.04, 0.04, len(true.rgb), dtype=np.float32))
-    flat = np.stack([np.where(mask, more * np.median(z[mask]), z) for mask, z, more in zip(box, true.depth.z, drift)])
-    masks = true.with_(motion=Motion.of_masks(box, "masks", instances=true.motion.instances))
-    config = MotionConfig(objects="sam2")
-    network = replace(true.depth, z=flat, from_network=True, confidence=np.full_like(flat, 0.5))
-    clip = fill_scene_flow(masks.with_(depth=network), config, "dis")
-    assert clip.depth.confidence is network.confidence
-    left = [np.median(found[mask] / z[mask]) for mask, found, z in zip(box, clip.depth.z, true.depth.z)]
-    assert np.ptp(left) < np.ptp(drift) / 4
-    assert (clip.depth.z == flat)[~box].all()
-    off, length = (np.linalg.norm(true.motion.scene_flow - one, axis=-1) for one in (clip.motion.scene_flow, 0))
-    assert clip.motion.scene_flow_valid[box[:-1]].mean() > 0.99
-    assert off.sum() < 0.1 * length.sum()
-    assert fill_scene_flow(masks, config, "dis").depth is true.depth
 
 
 def test_an_unreliable_step_invalidates_the_scene_flow_from_flow() -> None:

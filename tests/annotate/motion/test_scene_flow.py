@@ -124,4 +124,5 @@ def test_uncertain_flow_is_not_used(ground_truth: AnnotatedClip) -> None:
 
 
 def test_ground_truth_is_kept(ground_truth: AnnotatedClip) -> None:
-    assert label(ground_truth).motion is ground_truth.motion
+    kept = label(ground_truth).motion
+    assert all(part is getattr(kept, name) for name, part in vars(ground_truth.motion).items())

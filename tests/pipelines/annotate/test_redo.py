@@ -1,43 +1,33 @@
-"""Which labels a changed recipe keeps."""
+"""`annotate --redo` through the command. The law that it gives the clips of a fresh run is in tests/annotate/test_owners.py."""
 
+import json
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from annotate.depth.multiview import Multiview
-from pipelines.annotate.redo import Earlier, kept_labels, label_keys, text_licences
-from pipelines.recipes import annotate_recipe
+from pipelines.annotate.redo import Earlier, text_licences
+from shared import shards
+from shared.shards import codecs
 from tests.support import scene
+from tests.support.command import SMALL, worldreel
+
+PLAIN, CHANGE = "--set=store.codec=plain", "--set=motion.max_speed_ratio=3"
 
 
-def kept(name: str, *changes: str, keys: dict[str, str] | None = None) -> set[str]:
-    earlier = Earlier(shards_uri="", run="", keys=label_keys(annotate_recipe(name, [])) if keys is None else keys)
-    return set(kept_labels(earlier, label_keys(annotate_recipe(name, changes)))) - {"camera_flags"}
-
-
-@pytest.mark.parametrize(
-    ("name", "change", "labels"),
-    [
-        ("embedded", "depth.max_rel_sigma=0.1", {"flow", "cameras", "dynamic"}),
-        ("embedded", "flow.descents=8", set()),
-        ("embedded", "store.codec=plain", {"flow", "cameras", "dynamic", "depth", "scene_flow"}),
-        ("light", "depth.variant=B", {"flow"}),
-        ("light", "motion.max_uncertainty=2", {"flow", "cameras", "dynamic", "depth"}),
-    ],
-)
-def test_labels_are_kept_up_to_the_first_stage_that_reads_the_change(name: str, change: str, labels: set[str]) -> None:
-    assert kept(name, change) == labels
-
-
-def test_a_new_version_of_a_stage_redoes_its_labels_and_those_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    before = label_keys(annotate_recipe("embedded", []))
-    monkeypatch.setattr(Multiview, "version", Multiview.version + 1)
-    assert kept("embedded", keys=before) == {"flow", "cameras", "dynamic"}
-
-
-def test_nothing_is_kept_of_a_release_that_stored_no_keys() -> None:
-    assert kept("embedded", keys={}) == set()
+@pytest.mark.parametrize(("first", "is_kept"), [((PLAIN,), True), ((), False)], ids=["lossless", "lossy"])
+def test_a_redo_stores_the_bytes_of_a_fresh_run(tmp_path: Path, first: tuple[str, ...], is_kept: bool) -> None:
+    video, redone, fresh = tmp_path / "video.mp4", tmp_path / "redone", tmp_path / "fresh"
+    video.write_bytes(codecs.encode_rgb(scene.clip("lateral", frames=9, height=96, width=128, focal=120.0).rgb, 24.0))
+    for out, options in ((redone, first), (redone, (PLAIN, CHANGE, "--redo")), (fresh, (PLAIN, CHANGE))):
+        worldreel("annotate", video, out, "--recipe=embedded", "--inline", *SMALL, *options)
+    tars = [[tar.read_bytes() for tar in out.glob("shards/*.tar")] for out in (redone, fresh)]
+    assert tars[0] == tars[1]
+    assert len(list(shards.read_clips(redone))) == 1
+    events = map(json.loads, (redone / "journal.jsonl").read_text().splitlines())
+    *_, last = (event["cpu"].keys() for event in events if "cpu" in event)
+    assert "scene_flow" in last
+    assert last.isdisjoint({"flow", "cameras", "dynamic", "alignment"}) == is_kept
 
 
 def test_a_kept_caption_or_embedding_keeps_the_licence_of_its_model(tmp_path: Path) -> None:

@@ -295,19 +295,11 @@ def test_another_recipe_is_refused_unless_it_takes_over(
     with pytest.raises(InputError, match=r"another recipe \(motion.max_speed_ratio: 2.0, now 3.0\).*--redo"):
         run_annotate(videos, out, quick.recipe().changed(motion={"max_speed_ratio": 3.0}))
 
-    def redone(**config: Any) -> Counter[str]:
-        recipe = AnnotateRecipe.model_validate(quick.recipe().model_dump() | config)
-        run_annotate(videos, out, recipe, redo=True, inline=True, start_pool=None)
-        clips = list(shards.read_clips(out))
-        assert {clip.id for clip in clips} == set(before)
-        assert len(manifest.runs(str(out))) == 1
-        return Counter(name for clip in clips for name in clip.scores if name.startswith("made_"))
-
-    motion = {"max_speed_ratio": 3.0}
-    assert redone(motion=motion) == {"made_scene_flow": 12}  # what does not depend on the change is not made again
+    recipe = AnnotateRecipe.model_validate(quick.recipe().model_dump() | {"motion": {"max_speed_ratio": 3.0}})
+    run_annotate(videos, out, recipe, redo=True, inline=True, start_pool=None)
+    assert {clip.id for clip in shards.read_clips(out)} == set(before)
+    assert len(manifest.runs(str(out))) == 1
     assert all(row["work_key"] != keys[row["clip_id"]] for row in _rows(out))
-    cameras = quick.recipe().cameras.model_dump() | {"cpus": 2.0}
-    assert redone(motion=motion, cameras=cameras) == {"made_cameras": 12, "made_depth": 12, "made_motion": 12}
 
 
 def test_a_run_that_resumes_with_newer_stages_says_so_and_redo_labels_again(

@@ -5,7 +5,7 @@ As a program: `worldreel annotate` with such workers, in a process of its own th
 
 import json
 import sys
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 
 from annotate.networks import sharing
+from annotate.provenance import ReadEarlier
 from pipelines.annotate import run as annotation
 from pipelines.annotate import worker
 from pipelines.engine.ray_pool import RayPool
@@ -61,7 +62,7 @@ class Labels:
     def licences(self, clip: AnnotatedClip) -> set[str]:
         return {"Apache-2.0"}
 
-    def __call__(self, clip: AnnotatedClip, clock: Clock, kept: Collection[str] = ()) -> AnnotatedClip:
+    def __call__(self, clip: AnnotatedClip, clock: Clock, earlier: ReadEarlier | None = None) -> AnnotatedClip:
         brightness = self._network(clip.source, clip.rgb)
         t, h, w = clip.shape
         clock.lap("labels")
@@ -86,8 +87,8 @@ class Labels:
             ),
         }
         empty = {slot: part for slot, part in made.items() if getattr(clip, slot) is None}
-        names = [*empty, *["scene_flow"] * ("motion" not in empty and "scene_flow" not in kept)]
-        return clip.with_(scores={"brightness": brightness} | {f"made_{name}": 1.0 for name in names}, **empty)
+        assert earlier is None or earlier(["depth"]).id == clip.id
+        return clip.with_(scores={"brightness": brightness}, **empty)
 
 
 def _flow(pairs: int, height: int, width: int, stride: int) -> Flow:

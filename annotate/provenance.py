@@ -1,0 +1,86 @@
+"""What a stored clip records of the stages that made it, so that `--redo` can take their results back out of it."""
+
+import zlib
+from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass, is_dataclass, replace
+from typing import Any
+
+import numpy as np
+
+from annotate.labels import LABELS, Labels, Unit, fields_of
+from annotate.stage import Stage
+from shared.clip import AnnotatedClip
+from shared.config import digest
+
+ReadEarlier = Callable[[Collection[str]], AnnotatedClip]
+"""Reads these slots of the clip as an earlier run stored it."""
+
+_STORED = fields_of(name for name, label in LABELS.items() if label.is_stored)
+
+
+@dataclass(frozen=True)
+class Result:
+    """What a stage gave one clip."""
+
+    labels: Labels
+    left_out: frozenset[str] = frozenset()
+    """Labels that it gave an earlier run, and that are not stored. A stage that reads one makes it run again."""
+
+    @property
+    def names(self) -> set[str]:
+        return self.labels.by_name().keys() | self.left_out
+
+
+def fingerprint(clip: AnnotatedClip, brought: Labels) -> str:
+    """A hash of all that stages read of a clip before any has run. Texts are left out, because they can be corrected."""
+    values = _leaves([clip.rgb, clip.fps, clip.overlay, clip.known_intrinsics, replace(brought, embedding=None)])
+    numbers = (np.ascontiguousarray(one) for one in values if isinstance(one, np.ndarray | float | bool))
+    return digest([[one.shape, zlib.crc32(one)] for one in numbers])
+
+
+def _leaves(value: Any) -> Iterator[Any]:
+    """All values within nested lists and dataclasses."""
+    if is_dataclass(value) or isinstance(value, list):
+        for part in value if isinstance(value, list) else vars(value).values():
+            yield from _leaves(part)
+    else:
+        yield value
+
+
+def record(results: Mapping[Stage, Result], keys: Mapping[Stage, str]) -> dict[str, Any]:
+    """The value of `AnnotatedClip.provenance`: each stage's key and outputs, and what composing the clip overwrites."""
+    records = {}
+    for stage, result in results.items():
+        labels = result.labels
+        records[stage.name] = entry = {
+            "key": keys[stage],
+            "labels": sorted(result.names),
+            "scores": sorted(labels.scores),
+        }
+        if (cameras := labels.cameras) is not None:
+            entry["cameras"] = [cameras.world_from_cam[:, :3, 3].tolist(), cameras.metric, cameras.degenerate]
+        if labels.unit is not None:
+            entry["unit"] = vars(labels.unit)
+    return records
+
+
+def restore(read: ReadEarlier, keys: Mapping[Stage, str]) -> dict[Stage, Result]:
+    """The results of the stages whose keys are those of the earlier run. Clips of releases up to 53f2311 have no record."""
+    records = read(()).provenance
+    same = {stage: records[stage.name] for stage, key in keys.items() if records.get(stage.name, {}).get("key") == key}
+    names = {name for entry in same.values() for name in entry["labels"]}
+    stored = Labels.of(read({slot for name in names & LABELS.keys() for slot in LABELS[name].slots}))
+    results = {}
+    for stage, entry in same.items():
+        labels = replace(stored.only(entry["labels"]), scores={name: stored.scores[name] for name in entry["scores"]})
+        if labels.cameras is not None:
+            world_from_cam = labels.cameras.world_from_cam.copy()
+            world_from_cam[:, :3, 3], metric, degenerate = entry["cameras"]
+            cameras = replace(labels.cameras, world_from_cam=world_from_cam, metric=metric, degenerate=degenerate)
+            labels = replace(labels, cameras=cameras)
+        if "unit" in entry:
+            labels = replace(labels, unit=Unit(**entry["unit"]))
+        missing = frozenset(entry["labels"]).difference(labels.by_name())
+        if missing.isdisjoint(_STORED):  # a captioner that failed is asked again
+            results[stage] = Result(labels, missing)
+    return results

@@ -1,0 +1,173 @@
+"""Every label and score has one owner, and so any redo gives the clip of a fresh run."""
+
+from dataclasses import replace
+from functools import cache
+from typing import Any
+
+import numpy as np
+import pytest
+
+from annotate.instances.detection import DetectInstances
+from annotate.labels import Labels
+from annotate.motion import evidence
+from annotate.motion.dynamic import FindDynamic
+from annotate.plan import Plan
+from annotate.runner import Runner
+from annotate.stage import Stage
+from curate import measure
+from pipelines.recipes import annotate_recipe
+from shared.clip import AnnotatedClip, RawDepth
+from shared.config.store import Store
+from shared.errors import InputError
+from shared.process.clock import Clock
+from shared.shards import members
+from tests.support import jointed, labeling, scene
+from tests.support.networks.true_masks import TrueMasks
+
+SIZE = {"frames": 9, "height": 64, "width": 96}
+
+
+@cache
+def ground_truth(name: str) -> AnnotatedClip:
+    if name != "nothing moves":
+        return jointed.scene(2, action="walks", camera=name, **SIZE).clip
+    clip = scene.clip("static", focal=90.0, **SIZE)  # its first frame, sliding
+    rgb = np.stack([np.roll(clip.rgb[0], t, axis=1) for t in range(len(clip.rgb))])
+    return clip.with_(rgb=rgb, motion=replace(clip.motion, instances=np.zeros(clip.shape, np.int32)))
+
+
+def plan(recipe: str, name: str, *, changed: str = "", meters: float = 1.0) -> Plan:
+    """The stages of a built-in recipe, one of them in a new version. Networks that must be downloaded answer with ground truth."""
+    true, masks = ground_truth(name), TrueMasks(ground_truth(name), {1: "person"})
+    raw = RawDepth.of_frames(true.depth.z[::4] * np.float32(meters), (0, 4, 8), 9, metric=True, source="network")
+    networks = {
+        "depth": lambda: lambda clip, flow: Labels(raw_depth=raw),
+        "instances": lambda: DetectInstances(detect=masks.detect, segment=masks, every=4, source="truth"),
+        "dynamic": lambda: FindDynamic(
+            weigh=evidence.load("cpu", 2), segment=masks, every=4, long_side_px=384, still_px=1.5
+        ),
+    }
+    return Plan(
+        tuple(
+            replace(
+                stage,
+                load=networks.get(stage.name, stage.load) if recipe == "light" else stage.load,
+                version=stage.version + (stage.name == changed),
+            )
+            for stage in annotate_recipe(recipe, []).plan.stages
+        )
+    )
+
+
+def run(
+    plan: Plan, name: str, codec: str, earlier: dict[str, bytes] | None = None
+) -> tuple[dict[str, bytes], set[str]]:
+    """The members of the stored clip, and the stages that ran."""
+
+    def read(slots: Any) -> AnnotatedClip:
+        return members.decode(clip.id, {name: data for name, data in earlier.items() if members.is_part(name, slots)})
+
+    clip, clock = labeling.bare(ground_truth(name)), Clock()
+    done = Runner(plan)(clip, clock, earlier and read)
+    return members.encode(done.with_(scores=measure.scores(done)), Store(codec=codec)), set(clock.seconds()["cpu"])
+
+
+def without_keys(stored: dict[str, bytes]) -> dict[str, Any]:
+    facts = members.unseal(stored["json"])
+    for record in facts["provenance"].values():
+        del record["key"]
+    return stored | {"json": facts}
+
+
+SCENES = ("traveling", "fixed", "nothing moves")
+
+
+@pytest.mark.parametrize("recipe", ["embedded", "light"])
+@pytest.mark.parametrize("name", SCENES)
+def test_with_a_lossless_codec_any_redo_gives_the_bytes_of_a_fresh_run(recipe: str, name: str) -> None:
+    fresh, stages = run(plan(recipe, name), name, "plain")
+    assert run(plan(recipe, name), name, "plain", fresh) == (fresh, set())
+    for changed in sorted(stages - {"flow"}):
+        redone, ran = run(plan(recipe, name, changed=changed), name, "plain", fresh)
+        assert without_keys(redone) == without_keys(fresh), changed
+        assert changed in ran
+        assert "flow" not in ran
+        assert ("cameras" in ran) <= (changed in ("depth", "instances", "attached", "cameras"))
+        assert changed != "scene_flow" or ran == {"scene_flow"}
+
+
+@pytest.mark.parametrize("name", SCENES)
+def test_with_the_default_codec_a_redo_gives_the_same_scores_and_nearly_the_same_labels(name: str) -> None:
+    stored, _ = run(plan("light", name), name, "compact")
+    fresh = members.decode(ground_truth(name).id, stored)
+    for changed in ("camera_flags", "alignment", "scene_flow"):
+        redone = members.decode(fresh.id, run(plan("light", name, changed=changed), name, "compact", stored)[0])
+        assert redone.scores.keys() == fresh.scores.keys()
+        assert (redone.cameras.degenerate, redone.depth.metric) == (fresh.cameras.degenerate, fresh.depth.metric)
+        assert np.mean(redone.motion.dynamic != fresh.motion.dynamic) < 0.002
+        assert np.abs(redone.depth.z - fresh.depth.z).mean() < 0.005 * fresh.depth.z.mean()
+
+
+def test_a_network_with_other_meters_does_not_inherit_those_of_the_first() -> None:
+    first, _ = run(plan("light", "fixed"), "fixed", "plain")
+    other = plan("light", "fixed", changed="depth", meters=0.4)
+    (redone, _), (fresh, _) = run(other, "fixed", "plain", first), run(other, "fixed", "plain")
+    assert redone == fresh
+    before, after = (members.decode(ground_truth("fixed").id, stored) for stored in (first, redone))
+    assert after.scores["depth_size_ratio"] == pytest.approx(0.4 * before.scores["depth_size_ratio"], rel=0.01)
+    assert (before.depth.metric, before.cameras.metric, after.depth.metric, after.cameras.metric) == (
+        True,
+        True,
+        False,
+        False,
+    )
+
+
+def test_nothing_is_kept_of_other_frames() -> None:
+    stored, stages = run(plan("embedded", "fixed"), "fixed", "plain")
+    earlier, clock = members.decode(ground_truth("fixed").id, stored), Clock()
+    Runner(plan("embedded", "fixed"))(labeling.bare(ground_truth("traveling")), clock, lambda slots: earlier)
+    assert set(clock.seconds()["cpu"]) == stages
+
+
+def with_stage(annotate: Any, **declared: Any) -> AnnotatedClip:
+    """A clip after flow, cameras and one more stage."""
+    stage = Stage(name="mine", kind="test", load=lambda: annotate, **{"provides": ("mine",)} | declared)
+    stages = labeling.runner(until="cameras").plan.stages
+    return Runner(Plan((*stages, stage)))(labeling.bare(scene.tiny(), scores={"luminance": 1.0}))
+
+
+def test_a_stage_sees_only_what_it_declares() -> None:
+    def annotate(clip: AnnotatedClip, flow: Any) -> Labels:
+        return Labels(scores={"seen": float(clip.cameras is not None) + 2 * (clip.flow is not None)})
+
+    assert with_stage(annotate, scores=("seen",), uses=("cameras",)).scores["seen"] == 1
+
+
+@pytest.mark.parametrize(
+    ("annotate", "declared", "message"),
+    [
+        (lambda clip, flow: Labels(flow=clip.flow), {"requires": ("flow",)}, r"mine \(test\) returned flow"),
+        (lambda clip, flow: Labels(scores={"other": 1.0}), {"scores": ("one",)}, "returned the score other"),
+        (lambda clip, flow: Labels(scores={"luminance": 2.0}), {"scores": ("luminance",)}, "exists already"),
+        (lambda clip, flow: Labels(), {"provides": ("depth",)}, "gave no depth"),
+    ],
+)
+def test_a_stage_must_return_what_it_declares(annotate: Any, declared: dict[str, Any], message: str) -> None:
+    with pytest.raises(InputError, match=message):
+        with_stage(annotate, **declared)
+
+
+@pytest.mark.parametrize("write", [lambda clip: clip.rgb.fill(0), lambda clip: clip.flow.forward.fill(0)])
+def test_a_stage_cannot_write_into_its_inputs(write: Any) -> None:
+    with pytest.raises(ValueError, match="read-only"):
+        with_stage(lambda clip, flow: write(clip), requires=("flow",))
+
+
+def test_a_plug_in_that_returns_the_clip_changes_only_what_it_declares(caplog: pytest.LogCaptureFixture) -> None:
+    def annotate(clip: AnnotatedClip, flow: Any) -> AnnotatedClip:
+        return clip.with_(cameras=replace(clip.cameras, source="mine"), scores={"luminance": 2.0, "new": 3.0})
+
+    clip = with_stage(annotate, scores=None)
+    assert (clip.cameras.source, clip.scores) == ("flow_ba(dis)", {"luminance": 1.0, "new": 3.0})
+    assert "mine (test) does not provide cameras, luminance" in caplog.text
