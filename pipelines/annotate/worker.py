@@ -201,12 +201,11 @@ class TaskRunner:
 
     def _cut(self, *, entry: dict[str, Any], to: str, out: str | None = None) -> dict[str, Any]:
         """List the clips of a video, except those that were removed from the run in `out`."""
-        listed, sha256 = Entry(**entry), None
+        listed = Entry(**entry)
         if (name := files.printable(listed.uri)) != listed.uri:
             raise InputError(f"{name}: its name is not UTF-8, as every reader of the index expects; rename it")
         addresses.remember(listed.signed)
-        if listed.dataset == "video":
-            sha256 = video.hash_content(listed.uri)
+        if sha256 := listed.hash_content():
             write_source_hash(to.rpartition("/")[0], listed, sha256)
         is_wanted = self._read_removed(out).clip_filter(listed.uri, sha256)
         unused = self._clip_source(listed.dataset).cut(entry, to, is_wanted)

@@ -238,6 +238,8 @@ class _Comparison:
             return True
         if labeled := self._stored.sha256(video):
             return None if (sha256 := self._hashes.read(now)) is None else sha256 == labeled
+        if before.dataset == "capture" and before.stamp and _size(now) != _size(before):
+            return False  # an earlier release stored no hash, and its IDs depend on little of a capture
         if clip := self._stored.find_clip(video):
             return moves.is_from(clip, before, now.uri, self._stored.recipes)
         return not before.stamp or not self._stored.indexes(video.shard)  # no clip depends on it
@@ -277,7 +279,7 @@ class _Comparison:
         for video in vacated:
             before = video.entry
             candidates = arrivals if are_few and not before.stamp else by_size[_size(before)]
-            if not candidates or before.dataset != "video" or self._stored.sha256(video):
+            if not candidates or not before.followed or self._stored.sha256(video):
                 continue
             clip = self._stored.find_clip(video)
             for entry in (entry for entry in candidates if entry.tag == before.tag and entry.key not in taken):

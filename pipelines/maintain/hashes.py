@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 
 from pipelines.sources import Entry
-from shared import files, video
+from shared import files
 from shared.errors import InputError
 
 READERS = 8
@@ -18,7 +18,7 @@ class Hashes:
 
     def __init__(self, out: str) -> None:
         self._uri = files.join(out, "manifest", "left_out.json")
-        self._saved: dict[str, list[str]] = json.loads(files.read_bytes(self._uri)) if files.exists(self._uri) else {}
+        self._saved: dict[str, list] = json.loads(files.read_bytes(self._uri)) if files.exists(self._uri) else {}
         """Stamp and hash by URI."""
         self._known = dict(self._saved)
 
@@ -27,9 +27,9 @@ class Hashes:
         stamp, sha256 = self._known.get(entry.uri, (None, None))
         if stamp == entry.stamp:
             return sha256
-        if entry.dataset == "video":
+        if entry.followed:
             with contextlib.suppress(InputError):
-                self._known[entry.uri] = [entry.stamp, sha256 := video.hash_content(entry.uri)]
+                self._known[entry.uri] = [entry.stamp, sha256 := entry.hash_content()]
                 return sha256
         return None
 

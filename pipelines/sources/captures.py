@@ -10,6 +10,15 @@ from shared import files
 from shared.errors import InputError
 from shared.video import frame_folder
 
+CAMERA_FILES = (
+    "transforms.json",
+    "transforms_train.json",
+    "cameras.bin",
+    "images.bin",
+    "points3d.txt",
+    "poses_bounds.npy",
+)
+"""How the names of files end that show a capture, also one in a layout that is not read."""
 _LEVELS = 2
 """The images of a capture are at most so many folders below it: `images/left`."""
 _SAMPLES = 3

@@ -15,6 +15,7 @@ import tempfile
 import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import PurePosixPath
 
 import numpy as np
 
@@ -192,11 +193,16 @@ def _with_frame_folders(source: str, choose: files.Choose) -> Iterator[tuple[Ent
     """The videos below a folder with their texts, then the captures and folders that hold numbered images and no video."""
     with_frames: dict[str, None] = {}
     with_videos: set[str] = set()
+    camera_files: list[str] = []
 
     def without_images() -> Iterator[tuple[str, str]]:
         before = None
-        for uri, stamp in files.list_stamped(source, (*VIDEO_SUFFIXES, ".txt", *frame_folder.SUFFIXES), choose):
+        suffixes = (*VIDEO_SUFFIXES, ".txt", *frame_folder.SUFFIXES, *captures.CAMERA_FILES)
+        for uri, stamp in files.list_stamped(source, suffixes, choose):
             folder, _, name = uri.rpartition("/")
+            if name.lower().endswith(captures.CAMERA_FILES):
+                camera_files.append(uri)
+                continue
             if name.lower().endswith(frame_folder.SUFFIXES):
                 sequence = folder, frame_folder.prefix(name)
                 if sequence == before and sequence[1] is not None:
@@ -208,11 +214,11 @@ def _with_frame_folders(source: str, choose: files.Choose) -> Iterator[tuple[Ent
             yield uri, stamp
 
     yield from _pair(without_images())
-    yield from _of_images([folder for folder in with_frames if folder not in with_videos], place(source))
+    yield from _of_images([folder for folder in with_frames if folder not in with_videos], place(source), camera_files)
 
 
-def _of_images(folders: list[str], root: str) -> Iterator[tuple[Entry, str | None]]:
-    """The captures and the videos that folders of numbered images are. It says how many hold labels instead."""
+def _of_images(folders: list[str], root: str, camera_files: list[str]) -> Iterator[tuple[Entry, str | None]]:
+    """The captures and the videos that folders of numbered images are. It names what is not read: labels and cameras."""
 
     def examine(folder: str) -> tuple[Entry, str | None] | None:
         if capture := captures.find_capture(folder, root):
@@ -226,7 +232,13 @@ def _of_images(folders: list[str], root: str) -> Iterator[tuple[Entry, str | Non
     if labels := [folder for folder, found in zip(folders, examined) if found is None]:
         left_out = f"{number(len(labels), 'folder')} of depth or mask images left out, for example {labels[0]}"
         print(terminal.plain(f"{root}: {left_out}; to label one, name it in a list"), file=sys.stderr)
-    yield from {found[0].uri: found for found in examined if found is not None}.values()
+    by_uri = {found[0].uri: found for found in examined if found is not None}
+    read = {PurePosixPath(uri) for uri, (entry, _) in by_uri.items() if entry.dataset == "capture"}
+    if unread := [uri for uri in camera_files if read.isdisjoint(PurePosixPath(uri).parents)]:
+        found = f"{number(len(unread), 'file')} of cameras not read, for example {unread[0]}, so cameras are estimated"
+        expected = "expected transforms.json or a COLMAP model in sparse/, beside a folder of numbered images"
+        print(terminal.plain(f"{root}: {found}; {expected}"), file=sys.stderr)
+    yield from by_uri.values()
 
 
 def _pair(found: Iterator[tuple[str, str]]) -> Iterator[tuple[Entry, str | None]]:

@@ -15,14 +15,17 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from annotate.datasets.readers import capture
 from annotate.ingest.given import range_tag
 from pipelines.sources import columns as reading
+from pipelines.sources import own_output
 from shared import files, shards, tables
 from shared.errors import InputError
 from shared.files import addresses, stamps
 from shared.process import terminal
 from shared.shards.index import SCORE
 from shared.video import SUFFIXES as VIDEO_SUFFIXES
+from shared.video import hash_content
 
 SUFFIXES = (".txt", ".csv", ".tsv", ".jsonl", ".ndjson", ".json", ".parquet", ".xlsx", ".xls", ".ods", ".numbers")
 """Spreadsheet programs' own files are refused with what to do."""
@@ -73,9 +76,20 @@ class Entry:
     camera: Mapping[str, Any] = field(default_factory=dict)
     """The fields of `annotate.ingest.given.KnownCamera`; empty if the camera is not known."""
     stamp: str = field(default="", compare=False)
-    """Its size and time when it was seen last (`shared.files.stamps`). Scenes of datasets have none."""
+    """Its size and time when it was seen last (`shared.files.stamps`). Only entries that are `followed` have one."""
     signed: str = field(default="", repr=False)
     """The address with its secrets, if it has any. It is stored in the manifest and nowhere else."""
+
+    @property
+    def followed(self) -> bool:
+        """Whether a run notices changes of its content. The scenes of published datasets do not change."""
+        return self.dataset in ("video", "capture")
+
+    def hash_content(self) -> str | None:
+        """None if it is not `followed`. Raises InputError if it cannot be read."""
+        if self.dataset == "capture":
+            return capture.hash_content(self.uri)
+        return hash_content(self.uri) if self.followed else None
 
     @property
     def tag(self) -> str:
@@ -135,7 +149,16 @@ def with_stamps(entries: Iterable[Entry]) -> Iterator[Entry]:
     while group := list(itertools.islice(entries, _STAMPED_AT_ONCE)):
         uris = [entry.uri for entry in group if entry.dataset == "video" and not entry.stamp]
         found = dict(zip(uris, reader.read(uris)))
+        uris = [entry.uri for entry in group if entry.dataset == "capture" and not entry.stamp]
+        with ThreadPoolExecutor(_READ_AT_ONCE) as readers:
+            found |= zip(uris, readers.map(functools.partial(stamps.read, ask=_stamp_capture), uris))
         yield from (replace(entry, stamp=found[entry.uri]) if entry.uri in found else entry for entry in group)
+
+
+def _stamp_capture(folder: str) -> str:
+    """One stamp for all files below the folder, because only reading the capture tells which of them belong to it."""
+    listed = files.list_stamped(folder, choose=functools.partial(own_output.choose_footage, folder))
+    return stamps.combine(stamp or stamps.read(uri) for uri, stamp in listed)
 
 
 def with_signature(entry: Entry) -> Entry:

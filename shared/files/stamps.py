@@ -6,7 +6,7 @@ import functools
 import os
 import stat
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from shared import files
@@ -45,9 +45,9 @@ class Reader:
         return [found.get(uri) or read(uri) for uri in uris]
 
 
-def read(uri: str) -> str:
-    """The stamp of one file or folder, or `ABSENT` or `UNREACHABLE`."""
-    ask: Callable[[str], str] = _ask_server if files.is_web(uri) else _ask_bucket if "://" in uri else _ask_disk
+def read(uri: str, ask: Callable[[str], str] | None = None) -> str:
+    """The stamp of one file or folder, or `ABSENT` or `UNREACHABLE`. `ask` replaces the usual way to find it."""
+    ask = ask or (_ask_server if files.is_web(uri) else _ask_bucket if "://" in uri else _ask_disk)
     try:
         if (within := files.split_member(uri)) is None:
             return ask(uri)
@@ -89,7 +89,12 @@ def _ask_bucket(uri: str) -> str:
         raise FileNotFoundError(uri)
     if info.type.name == "File":
         return buckets.stamp_of_object(info)
-    within = [stamp.split() for stamp in files.list_stamps(uri).values() if stamp]
+    return combine(files.list_stamps(uri).values())
+
+
+def combine(stamps: Iterable[str]) -> str:
+    """One stamp for several files on a disk or in a bucket: their total size, and the last change."""
+    within = [stamp.split() for stamp in stamps if size(stamp) is not None]
     changed_ns = max((int(words[1]) for words in within), default=0)
     return buckets.stamp(sum(int(words[0]) for words in within), changed_ns)
 

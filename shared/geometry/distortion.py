@@ -1,4 +1,4 @@
-"""Lens distortion, in OpenCV's two models. It acts on normalized coordinates: x / z and y / z of a point in the camera frame.
+"""Lens distortion, in OpenCV's two models and nerfstudio's. It acts on normalized coordinates: x / z and y / z in the camera frame.
 
 `distort` takes numpy or torch, and is differentiable by the points and by the coefficients, so a solver can estimate them.
 """
@@ -10,13 +10,14 @@ from typing import Any, Literal
 import numpy as np
 from jaxtyping import Float64
 
-Model = Literal["radial_tangential", "fisheye"]
+Model = Literal["radial_tangential", "fisheye", "nerfstudio"]
 
 COEFFICIENTS: dict[Model, tuple[str, ...]] = {
     "radial_tangential": ("k1", "k2", "p1", "p2", "k3", "k4", "k5", "k6"),
     "fisheye": ("k1", "k2", "k3", "k4"),
+    "nerfstudio": ("k1", "k2", "k3", "k4", "p1", "p2"),
 }
-"""In OpenCV's order. Missing ones at the end are 0. A fisheye whose coefficients are all 0 is equidistant."""
+"""In their authors' order. Missing ones at the end are 0. A fisheye whose coefficients are all 0 is equidistant."""
 
 _NEWTON_STEPS = 20
 _DELTA = 1e-6
@@ -34,8 +35,12 @@ def distort(xy: Any, model: Model, coefficients: Sequence[Any] | Any) -> Any:
         angle = library.arctan(radius)
         a2 = angle * angle
         return xy * (angle * (1 + a2 * (k1 + a2 * (k2 + a2 * (k3 + a2 * k4)))) / radius)[..., None]
-    k1, k2, p1, p2, k3, k4, k5, k6 = padded
-    radial = (1 + r2 * (k1 + r2 * (k2 + r2 * k3))) / (1 + r2 * (k4 + r2 * (k5 + r2 * k6)))
+    if model == "nerfstudio":  # its k4 continues the polynomial, where OpenCV's divides
+        k1, k2, k3, k4, p1, p2 = padded
+        radial = 1 + r2 * (k1 + r2 * (k2 + r2 * (k3 + r2 * k4)))
+    else:
+        k1, k2, p1, p2, k3, k4, k5, k6 = padded
+        radial = (1 + r2 * (k1 + r2 * (k2 + r2 * k3))) / (1 + r2 * (k4 + r2 * (k5 + r2 * k6)))
     moved_x = x * radial + 2 * p1 * x * y + p2 * (r2 + 2 * x * x)
     moved_y = y * radial + p1 * (r2 + 2 * y * y) + 2 * p2 * x * y
     return library.stack((moved_x, moved_y), -1)

@@ -1,6 +1,7 @@
 """A capture: numbered images with their cameras, and perhaps depth, in `transforms.json` or a COLMAP model."""
 
 import functools
+import hashlib
 import itertools
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
@@ -14,7 +15,7 @@ from annotate.datasets import reading
 from annotate.datasets.dataset import About, Choice, Facts, Frame, Scene
 from annotate.datasets.readers import capture_colmap, capture_transforms
 from annotate.datasets.readers.capture_views import Camera, View
-from shared import files, tables
+from shared import files, tables, video
 from shared.errors import InputError
 from shared.source_map import Size, SourceMap
 from shared.video import frame_folder
@@ -49,13 +50,27 @@ class Capture(Choice):
         return _captures_below(root.rstrip("/"), _DEEPEST)
 
     def open(self, uri: str) -> Scene:
-        has_transforms = files.exists(files.join(uri, capture_transforms.NAME))
-        return _Scene(uri, self, capture_transforms.read(uri) if has_transforms else capture_colmap.read(uri))
+        return _Scene(uri, self, _read_views(uri))
 
 
 def is_capture(folder: str) -> bool:
     """Whether the folder has `transforms.json` or a COLMAP model. No file is read."""
-    return files.exists(files.join(folder, capture_transforms.NAME)) or capture_colmap.find_model(folder) is not None
+    return files.exists(files.join(folder, capture_transforms.NAME)) or bool(capture_colmap.find_models(folder))
+
+
+def hash_content(uri: str) -> str:
+    """The SHA-256 of a capture's cameras, images and depth. Other files in its folder do not count, nor does its place."""
+    digest = hashlib.sha256()
+    for view in (view for shot in _number_views(uri, _read_views(uri)) for view in shot.values()):
+        pose = np.rint(view.world_from_cam * 1e6).astype(np.int64).tolist()  # machines differ in the last bits
+        contents = [video.hash_content(file) for file in (view.image, view.depth) if file and files.exists(file)]
+        digest.update(repr((pose, *vars(view.camera).values(), view.depth_unit, contents)).encode())
+    return digest.hexdigest()
+
+
+def _read_views(uri: str) -> list[View]:
+    has_transforms = files.exists(files.join(uri, capture_transforms.NAME))
+    return capture_transforms.read(uri) if has_transforms else capture_colmap.read(uri)
 
 
 def _captures_below(folder: str, depth: int) -> Iterator[str]:
@@ -75,7 +90,8 @@ class _Scene(Scene):
         self._pinhole = functools.lru_cache(maxsize=4)(_Pinhole.of)
         text = f"{uri}.txt"
         self._caption = tables.read_text(text).strip() if files.exists(text) else exported.get("caption", "")
-        height, width = _read_rgb(next(iter(self._views.values())).image).shape[:2]
+        typical = sorted(self._views.values(), key=lambda view: view.camera.aspect)[len(self._views) // 2]
+        height, width = _read_rgb(typical.image).shape[:2]
         steps = np.concatenate([np.diff(list(shot)) for shot in shots])
         self.facts = Facts(
             uri=uri,
@@ -94,7 +110,7 @@ class _Scene(Scene):
         size = rgb.shape[0], rgb.shape[1]
         _check_shape(view.image, size, view.camera)
         try:
-            pinhole = self._pinhole(view.camera, size)
+            pinhole = self._pinhole(view.camera, size, (self.facts.height, self.facts.width))
         except InputError as error:
             raise InputError(f"{view.image}: {error}") from None
         return Frame(
@@ -134,34 +150,34 @@ _DEPTH_READERS: dict[str, Callable[[str], np.ndarray]] = {
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _Pinhole:
-    """Undistorts the images of one camera, at their own size."""
+    """Undistorts the images of one camera, and fits them to the capture's size: COLMAP's undistorter gives each camera its own."""
 
     intrinsics: Float64[np.ndarray, " 4"]
     resample_rgb: Callable[[np.ndarray], np.ndarray]
     mapping: SourceMap
+    size: Size
 
     @classmethod
-    def of(cls, camera: Camera, size: Size) -> "_Pinhole":
-        fx, fy, cx, cy = (np.array(camera.intrinsics) * np.tile(size[::-1], 2)).tolist()
-        mapping = replace(SourceMap.centered(size, size), intrinsics=(fx, fy, cx, cy))
-        if camera.model is None:
-            return cls(intrinsics=np.array((fx, fy, cx, cy)), resample_rgb=lambda rgb: rgb, mapping=mapping)
-        mapping = mapping.undistorted(camera.model, camera.distortion, size)
+    def of(cls, camera: Camera, own_size: Size, size: Size) -> "_Pinhole":
+        fx, fy, cx, cy = (np.array(camera.intrinsics) * np.tile(own_size[::-1], 2)).tolist()
+        mapping = replace(SourceMap.centered(own_size, size), intrinsics=(fx, fy, cx, cy))
+        if camera.model is not None:
+            mapping = mapping.undistorted(camera.model, camera.distortion, size)
+        resample = (lambda rgb: rgb) if camera.model is None and own_size == size else mapping.resampler(size)
         intrinsics = mapping.clip_intrinsics((fx, fy, cx, cy), size)
-        return cls(intrinsics=intrinsics, resample_rgb=mapping.resampler(size), mapping=mapping)
+        return cls(intrinsics=intrinsics, resample_rgb=resample, mapping=mapping, size=size)
 
     def resample_depth(self, z: Float32[np.ndarray, "h w"]) -> Float32[np.ndarray, "H W"]:
         """Takes the nearest value, so that no depth arises between two surfaces. Depth may have another resolution."""
-        if self.mapping.distortion_model is None and z.shape == self.mapping.source_size:
+        if self.mapping.distortion_model is None and z.shape == self.mapping.source_size == self.size:
             return z
         columns, rows = np.moveaxis((self._source_fractions * z.shape[::-1]).astype(int), -1, 0)
         return z[rows.clip(0, z.shape[0] - 1), columns.clip(0, z.shape[1] - 1)]
 
     @functools.cached_property
     def _source_fractions(self) -> Float64[np.ndarray, "H W 2"]:
-        height, width = size = self.mapping.source_size
-        centers = np.stack(np.meshgrid(np.arange(width), np.arange(height)), -1) + 0.5
-        return self.mapping.to_source(centers, size) / (width, height)
+        centers = np.stack(np.meshgrid(np.arange(self.size[1]), np.arange(self.size[0])), -1) + 0.5
+        return self.mapping.to_source(centers, self.size) / self.mapping.source_size[::-1]
 
 
 def _read_rgb(uri: str) -> UInt8[np.ndarray, "H W 3"]:
@@ -179,23 +195,24 @@ def _check_shape(uri: str, size: Size, camera: Camera) -> None:
 
 
 def _number_views(uri: str, views: list[View]) -> list[dict[int, View]]:
-    """The views by frame number, in one shot for each sequence of images: a rig has several.
+    """The views by frame number, in one shot for each model and sequence of images: a rig has several.
 
     A frame's number is its position among the images of its sequence, so an image without a camera leaves a gap. So does a camera
     without an image. Raises InputError if no image exists.
     """
-    by_image, shots, first = {view.image: view for view in views}, [], 0
+    by_image, shots, first = {view.image: view for view in views}, dict[tuple[int, int], dict[int, View]](), 0
     list_folder = functools.cache(reading.folder)
     for (folder, *pattern), named in itertools.groupby(sorted(by_image, key=_sequence), key=_sequence):
         there = (files.join(folder, name) for name in list_folder(folder))
         existing = {image for image in there if _sequence(image) == (folder, *pattern)}
         images = sorted(existing.union(named), key=_natural_order)
-        numbered = enumerate(images, first)
-        shots.append({number: by_image[image] for number, image in numbered if image in by_image and image in existing})
+        for number, image in enumerate(images, first):
+            if image in by_image and image in existing:
+                shots.setdefault((first, by_image[image].model), {})[number] = by_image[image]
         first += len(images)
-    if not any(shots):
+    if not shots:
         raise InputError(f"{uri}: none of its {len(views)} images exists, expected for example {views[0].image}")
-    return list(filter(None, shots))
+    return list(shots.values())
 
 
 def _sequence(image: str) -> tuple[str, str]:

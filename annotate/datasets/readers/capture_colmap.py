@@ -12,7 +12,7 @@ import numpy as np
 from jaxtyping import Float32
 
 from annotate.datasets import poses, reading
-from annotate.datasets.readers.capture_views import Camera, View, file_in
+from annotate.datasets.readers.capture_views import Camera, View, file_in, with_downscaled
 from shared import files, tables
 from shared.errors import InputError
 from shared.geometry.distortion import COEFFICIENTS
@@ -44,27 +44,37 @@ class _Image:
     name: str
 
 
-def find_model(folder: str) -> tuple[str, str] | None:
-    """The URIs of the cameras and the images of the folder's first model; None if it has none."""
-    places = [files.join(folder, name) for name in ("sparse", "colmap/sparse")]
-    places = [below for place in places if files.is_folder(place) for below in (files.join(place, "0"), place)]
-    for place in (*places, folder):
-        for suffix in (".bin", ".txt"):
-            cameras, images = (files.join(place, name + suffix) for name in ("cameras", "images"))
-            if files.exists(cameras) and files.exists(images):
-                return cameras, images
-    return None
+def find_models(folder: str) -> list[tuple[str, str]]:
+    """The URIs of the cameras and the images of each model. A reconstruction may fall into `sparse/0`, `sparse/1` and so on."""
+    for place in filter(files.is_folder, (files.join(folder, name) for name in ("sparse", "colmap/sparse"))):
+        below = [files.join(place, name) for name in sorted(reading.folders_in(place), key=lambda name: name.zfill(9))]
+        for places in (below, [place]):
+            if models := [model for each in places if (model := _find_model(each, may_be_partial=True))]:
+                return models
+    return [model] if (model := _find_model(folder, may_be_partial=False)) else []
+
+
+def _find_model(folder: str, *, may_be_partial: bool) -> tuple[str, str] | None:
+    """A model that lacks one of its files is refused when it is read, so that its images do not become a video instead."""
+    models = [(files.join(folder, f"cameras.{kind}"), files.join(folder, f"images.{kind}")) for kind in ("bin", "txt")]
+    num_files, model = max(((sum(map(files.exists, model)), model) for model in models), key=lambda pair: pair[0])
+    return model if num_files >= (1 if may_be_partial else 2) else None
 
 
 def read(folder: str) -> list[View]:
-    """Raises InputError if there is no model, or if it is damaged."""
-    if (model := find_model(folder)) is None:
+    """The views of all models; an image that is in several belongs to the largest. Raises InputError if one is damaged."""
+    if not (found := find_models(folder)):
         raise InputError(f"{folder}: holds no capture, expected transforms.json or a COLMAP model in sparse/0")
+    models = sorted((_read_model(folder, model, number) for number, model in enumerate(found)), key=len, reverse=True)
+    if not models[0]:
+        raise InputError(f"{found[0][1]}: lists no image, expected a model that COLMAP has reconstructed")
+    return list({view.image: view for views in reversed(models) for view in views}.values())
+
+
+def _read_model(folder: str, model: tuple[str, str], number: int) -> list[View]:
     is_binary = model[0].endswith(".bin")
     cameras = dict((_binary_cameras if is_binary else _text_cameras)(model[0]))
     images = list((_binary_images if is_binary else _text_images)(model[1]))
-    if not images:
-        raise InputError(f"{model[1]}: lists no image, expected a model that COLMAP has reconstructed")
     image_folder, depths = _find_image_folder(folder, images), _find_depths(folder)
     views = []
     for image in images:
@@ -80,6 +90,7 @@ def read(folder: str) -> list[View]:
                 camera=cameras[image.camera_id],
                 world_from_cam=poses.inverse(cam_from_world),
                 depth=depths.get(posixpath.splitext(image.name)[0]),
+                model=number,
             )
         )
     return views
@@ -95,7 +106,11 @@ def read_depth_map(uri: str) -> Float32[np.ndarray, "H W"]:
 def _find_image_folder(folder: str, images: list[_Image]) -> str:
     """A model does not say where its images are: usually in `images`, else in the first folder that has one of them."""
     others = [name for name in reading.folders_in(folder) if not frame_folder.is_label_name(name)]
-    for place in (files.join(folder, "images"), folder, *(files.join(folder, name) for name in others)):
+    for place in (
+        *with_downscaled(files.join(folder, "images")),
+        folder,
+        *(files.join(folder, name) for name in others),
+    ):
         if any(files.exists(file_in(place, image.name, image.where)) for image in images[:: len(images) // 4 + 1]):
             return place
     return files.join(folder, "images")

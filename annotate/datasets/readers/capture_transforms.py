@@ -8,10 +8,10 @@ from typing import Any
 import numpy as np
 
 from annotate.datasets import poses, reading
-from annotate.datasets.readers.capture_views import Camera, View, file_in
+from annotate.datasets.readers.capture_views import Camera, View, file_in, with_downscaled
 from shared import files, tables
 from shared.errors import InputError
-from shared.geometry.distortion import COEFFICIENTS
+from shared.geometry.distortion import COEFFICIENTS, Model
 from shared.video import frame_folder
 
 NAME = "transforms.json"
@@ -33,46 +33,59 @@ class _Reader:
     def __init__(self, folder: str) -> None:
         self._folder = folder
         self._names = functools.cache(lambda folder: set(reading.folder(folder)))
-        self._first_size: tuple[int, int] | None = None
+        self._copies = functools.cache(lambda place: {place: 1} if place == folder else with_downscaled(place))
+        self._first_size: list[int] | None = None
 
     def view(self, where: str, values: Mapping[str, Any]) -> View:
         if not isinstance(path := values.get("file_path"), str) or not path.strip():
             raise InputError(f"{where}: has no `file_path`, expected the path of its image")
-        image = self._add_suffix(file_in(self._folder, path, where))
+        image, factor = self._find(file_in(self._folder, path, where))
         depth = values.get("depth_file_path") or values.get("depth_path")
         return View(
             image=image,
-            camera=self._camera(where, values, image),
+            camera=self._camera(where, values, image, factor),
             world_from_cam=_pose(where, values.get("transform_matrix")),
-            depth=file_in(self._folder, str(depth), where) if depth else None,
+            depth=self._find(file_in(self._folder, str(depth), where))[0] if depth else None,
             depth_unit=_number(where, values, "depth_unit_scale_factor")
             or _number(where, values, "integer_depth_scale"),
         )
 
-    def _add_suffix(self, uri: str) -> str:
-        """Scenes from Blender name their images without one."""
-        if uri.lower().endswith(frame_folder.SUFFIXES):
-            return uri
+    def _find(self, uri: str) -> tuple[str, int]:
+        """The file, or else its largest downscaled copy, with the factor. Scenes from Blender name files without a suffix."""
         folder, _, name = uri.rpartition("/")
-        return next((uri + suffix for suffix in frame_folder.SUFFIXES if name + suffix in self._names(folder)), uri)
+        for place, factor in self._copies(folder).items():
+            for suffix in ("", *frame_folder.SUFFIXES):
+                if name + suffix in self._names(place):
+                    return files.join(place, name + suffix), factor
+        return uri, 1
 
-    def _camera(self, where: str, values: Mapping[str, Any], image: str) -> Camera:
+    def _camera(self, where: str, values: Mapping[str, Any], image: str, factor: int) -> Camera:
         number = functools.partial(_number, where, values)
         height, width = number("h"), number("w")
         if not (height and width):
-            height, width = self._first_size = self._first_size or reading.pixels(image).shape[:2]
+            self._first_size = self._first_size or [factor * side for side in reading.pixels(image).shape[:2]]
+            height, width = self._first_size
         fx = number("fl_x") or _focal(width, number("camera_angle_x"))
         fy = number("fl_y") or _focal(height, number("camera_angle_y"))
         if not (focal := fx or fy):
             raise InputError(f"{where}: has no focal length, expected `fl_x` in pixels or `camera_angle_x` in radians")
-        name = str(values.get("camera_model") or "OPENCV").strip().upper()
-        is_fisheye = name == "OPENCV_FISHEYE" or values.get("is_fisheye") is True
-        if not is_fisheye and name not in _PERSPECTIVE:
-            raise InputError(f"{where}: has the camera model {name!r}, expected OPENCV or OPENCV_FISHEYE")
-        model = "fisheye" if is_fisheye else "radial_tangential"
         intrinsics = focal, fy or focal, number("cx") or width / 2, number("cy") or height / 2
-        distortion = tuple(number(coefficient) or 0.0 for coefficient in COEFFICIENTS[model])
-        return Camera.from_pixels(where, (height, width), intrinsics, model, distortion)
+        return Camera.from_pixels(where, (height, width), intrinsics, *_lens(where, values))
+
+
+def _lens(where: str, values: Mapping[str, Any]) -> tuple[Model, tuple[float, ...]]:
+    """The model of distortion and its coefficients."""
+    name = str(values.get("camera_model") or "OPENCV").strip().upper()
+    is_fisheye = name == "OPENCV_FISHEYE" or values.get("is_fisheye") is True
+    if not is_fisheye and name not in _PERSPECTIVE:
+        raise InputError(f"{where}: has the camera model {name!r}, expected OPENCV or OPENCV_FISHEYE")
+    if (listed := values.get("distortion_params")) is not None:
+        if not isinstance(listed, list) or len(listed) != len(COEFFICIENTS["nerfstudio"]):
+            raise InputError(f"{where}: `distortion_params` is {str(listed)[:60]}, expected [k1, k2, k3, k4, p1, p2]")
+        values = dict(zip(COEFFICIENTS["nerfstudio"], listed))
+    divides = listed is None and (name == "FULL_OPENCV" or any(_number(where, values, k) for k in ("k5", "k6")))
+    model = "fisheye" if is_fisheye else "radial_tangential" if divides else "nerfstudio"
+    return model, tuple(_number(where, values, coefficient) or 0.0 for coefficient in COEFFICIENTS[model])
 
 
 def _focal(side: float, angle: float | None) -> float | None:

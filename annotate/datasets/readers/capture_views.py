@@ -2,11 +2,13 @@
 
 import math
 import posixpath
+import re
 from dataclasses import dataclass
 
 import numpy as np
 from jaxtyping import Float64
 
+from annotate.datasets import reading
 from shared import files
 from shared.errors import InputError
 from shared.geometry.distortion import Model
@@ -58,6 +60,16 @@ class View:
     depth: str | None = None
     depth_unit: float | None = None
     """The length of one step of its depth image in the unit of the poses; None if the capture does not say."""
+    model: int = 0
+    """Views of different models have unrelated poses."""
+
+
+def with_downscaled(folder: str) -> dict[str, int]:
+    """The folder, then its copies such as `images_4` from the largest on, each with the factor by which it is smaller."""
+    parent, _, name = folder.rpartition("/")
+    pattern = re.compile(rf"{re.escape(name)}s?_(\d+)")  # nerfstudio puts `depth` into `depths_4`
+    copies = sorted((int(match[1]), match[0]) for match in map(pattern.fullmatch, reading.folders_in(parent)) if match)
+    return {folder: 1} | {files.join(parent, copy): factor for factor, copy in copies}
 
 
 def file_in(folder: str, path: str, where: str) -> str:

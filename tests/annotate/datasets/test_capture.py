@@ -25,6 +25,25 @@ def edit(root: Path, change: Callable[[dict[str, Any]], object]) -> None:
     (root / "transforms.json").write_text(json.dumps(content))
 
 
+GRID = np.stack(np.meshgrid(np.arange(drawing.WIDTH), np.arange(drawing.HEIGHT)), -1) + 0.5
+
+
+def spot(at: np.ndarray) -> np.ndarray:
+    return (255 * np.exp(-((GRID - at) ** 2).sum(-1) / 4)).astype(np.uint8)
+
+
+def find_spot(rgb: np.ndarray, intrinsics: np.ndarray) -> np.ndarray:
+    """Its normalized coordinates."""
+    return (np.average(GRID.reshape(-1, 2), 0, rgb[..., 0].ravel()) - intrinsics[2:]) / intrinsics[:2]
+
+
+def undistorted(root: Path, at: np.ndarray) -> np.ndarray:
+    """The normalized coordinates at which the capture's first frame shows this pixel of its image."""
+    drawing.image(root / "rgb/8.png", spot(at))
+    frame = imported.only_scene(Capture(), root).frame(0)
+    return find_spot(frame.rgb, frame.intrinsics)
+
+
 def test_transforms_give_cameras_and_depth_in_the_order_of_the_images(tmp_path: Path) -> None:
     true = capture.write(tmp_path / "room")
     (tmp_path / "room.txt").write_text("a room\n")
@@ -53,17 +72,85 @@ def test_the_dialect_of_blender_and_smaller_depth(tmp_path: Path) -> None:
     assert (frame.z[::2, ::2] == true.z[2, ::2, ::2]).all()
 
 
-def test_distorted_images_become_those_of_a_pinhole(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("lens", "radial"),
+    [
+        ({"k1": -0.2}, lambda r2: 1 - 0.2 * r2),
+        ({"k1": 0.1, "k4": 2.0}, lambda r2: 1 + 0.1 * r2 + 2 * r2**4),
+        ({"k1": 0.3, "distortion_params": [0.1, 0, 0.5, 2.0, 0, 0]}, lambda r2: 1 + 0.1 * r2 + 0.5 * r2**3 + 2 * r2**4),
+        ({"k4": 0.3, "camera_model": "FULL_OPENCV"}, lambda r2: 1 / (1 + 0.3 * r2)),
+    ],
+)
+def test_coefficients_mean_what_their_authors_say(tmp_path: Path, lens: dict[str, Any], radial: Callable) -> None:
     true = capture.write(tmp_path)
-    edit(tmp_path, lambda content: content.update(k1=-0.2))
-    point = np.array([[0.35, 0.25, 1.0]])
-    at = cv2.projectPoints(point, np.zeros(3), np.zeros(3), true.k, np.array([-0.2, 0, 0, 0]))[0].ravel()
-    grid = np.stack(np.meshgrid(np.arange(drawing.WIDTH), np.arange(drawing.HEIGHT)), -1) + 0.5
-    spot = 255 * np.exp(-((grid - at) ** 2).sum(-1) / 4)
-    drawing.image(tmp_path / "rgb/8.png", spot.astype(np.uint8))
-    frame = imported.only_scene(Capture(), tmp_path).frame(0)
-    found = np.average(grid.reshape(-1, 2), 0, frame.rgb[..., 0].ravel())
-    assert found == pytest.approx(point[0, :2] * frame.intrinsics[:2] + frame.intrinsics[2:], abs=0.1)
+    edit(tmp_path, lambda content: content.update(lens))
+    point = np.array([0.35, 0.25])
+    at = point * radial(point @ point) * true.k.diagonal()[:2] + true.k[:2, 2]
+    assert undistorted(tmp_path, at) == pytest.approx(point, abs=0.1 / true.k[0, 0])
+
+
+@pytest.mark.parametrize("has_size", [True, False])
+def test_the_largest_downscaled_folder_stands_in_for_a_missing_one(tmp_path: Path, has_size: bool) -> None:
+    true = capture.write(tmp_path)
+    (tmp_path / "rgb").rename(tmp_path / "rgb_4")
+    (tmp_path / "depth").rename(tmp_path / "depths_4")
+    for t, rgb in enumerate(true.clip.rgb):
+        drawing.image(tmp_path / f"rgb_16/{t + 8}.png", rgb[::4, ::4])
+    edit(tmp_path, lambda content: content.update({name: 4 * content[name] for name in ("fl_x", "fl_y", "cx", "cy")}))
+    edit(tmp_path, lambda content: content.update({name: 4 * content[name] if has_size else None for name in "wh"}))
+    clip = imported.clip(Capture(), tmp_path, 8)
+    assert (clip.rgb == true.clip.rgb).all()
+    assert imported.point_error_mm(clip, true) < 1
+
+
+def write_model(folder: Path, true: drawing.Truth, numbers: range, k1: Callable[[int], float] = lambda t: 0.0) -> None:
+    """Lets pycolmap write a model of these frames, with a camera for each."""
+    model = pycolmap.Reconstruction()
+    for t in numbers:
+        parameters = [true.k[0, 0], *true.k[:2, 2], k1(t)]
+        size = {"width": drawing.WIDTH, "height": drawing.HEIGHT}
+        model.add_camera_with_trivial_rig(
+            pycolmap.Camera(model="SIMPLE_RADIAL", params=parameters, camera_id=t + 1, **size)
+        )
+        image = pycolmap.Image(name=f"{t}.png", camera_id=t + 1, image_id=t + 1)
+        model.add_image_with_trivial_frame(image, pycolmap.Rigid3d(true.cam_from_world[t, :3]))
+    folder.mkdir(parents=True)
+    model.write(folder)
+
+
+@pytest.mark.parametrize(
+    ("models", "shots"),
+    [
+        ({"1": range(5)}, [[0, 1, 2, 3, 4]]),
+        ({"0": range(2), "1": range(5)}, [[0, 1, 2, 3, 4]]),
+        ({"0": range(3), "1": range(0), "2": range(1, 5)}, [[0], [1, 2, 3, 4]]),
+    ],
+)
+def test_every_model_gives_its_own_shot(tmp_path: Path, models: dict[str, range], shots: list[list[int]]) -> None:
+    true = drawing.true("dolly")
+    for t, rgb in enumerate(true.clip.rgb):
+        drawing.image(tmp_path / f"images_4/{t}.png", rgb)
+        drawing.image(tmp_path / f"images_16/{t}.png", rgb[::4, ::4])
+    for name, numbers in models.items():
+        write_model(tmp_path / "sparse" / name, true, numbers)
+    facts = imported.only_scene(Capture(), tmp_path).facts
+    assert ([shot.tolist() for shot in facts.shots], facts.width) == (shots, drawing.WIDTH)
+    (tmp_path / "sparse/1/cameras.bin").unlink()
+    with pytest.raises(InputError, match=r"sparse/1/cameras\.bin"):
+        imported.only_scene(Capture(), tmp_path)
+
+
+def test_the_undistorters_images_get_one_size_with_their_intrinsics(tmp_path: Path) -> None:
+    true, point = drawing.true("dolly"), np.array([0.25, -0.15])
+    write_model(tmp_path / "model", true, range(5), lambda t: -0.1 * t)
+    for t in range(5):
+        at = point * (1 - 0.1 * t * (point @ point)) * true.k[0, 0] + true.k[:2, 2]
+        drawing.image(tmp_path / f"images/{t}.png", spot(at))
+    pycolmap.undistort_images(tmp_path / "dense", tmp_path / "model", tmp_path / "images")
+    assert len({cv2.imread(str(path)).shape for path in (tmp_path / "dense/images").iterdir()}) > 1
+    clip = imported.clip(Capture(), tmp_path / "dense", 8)
+    for rgb, intrinsics in zip(clip.rgb, clip.cameras.intrinsics):
+        assert find_spot(rgb, intrinsics) == pytest.approx(point, abs=0.003)
 
 
 def test_an_image_without_a_camera_leaves_a_gap(tmp_path: Path) -> None:

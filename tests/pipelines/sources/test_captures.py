@@ -1,14 +1,20 @@
 """Folders of depth and masks are no footage, and those of a capture belong to it."""
 
+import shutil
 from pathlib import Path
 
 import cv2
 import numpy as np
 import pytest
 
+from pipelines import sources
 from pipelines.sources import captures
+from shared import shards
+from shared.clip import AnnotatedClip
 from shared.video import frame_folder
 from tests.support.miniatures import capture, drawing
+from tests.support.workers import quick
+from tests.support.workers.threads import run_annotate
 
 CLIP = drawing.true("lateral").clip
 RGB, MILLIMETERS = CLIP.rgb, (CLIP.depth.z * 1000).astype(np.uint16)
@@ -55,3 +61,41 @@ def test_the_folders_of_a_capture_give_one_entry(tmp_path: Path) -> None:
     assert captures.find_capture(f"{tmp_path}/room/depth", str(tmp_path)) == entry
     assert captures.find_capture(f"{tmp_path}/room/rgb", f"{tmp_path}/room/rgb") is None
     assert captures.find_capture(write(tmp_path, "other/{}.png", RGB), str(tmp_path)) is None
+
+
+@pytest.mark.parametrize("name", ["transforms_train.json", "model/cameras.bin", "calibration/points3D.txt"])
+def test_cameras_in_another_layout_are_named(tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]) -> None:
+    capture.write(tmp_path / "read")
+    write(tmp_path, "other/images/{}.png", RGB)
+    drawing.text(tmp_path / "other" / name, "")
+    assert [entry.dataset for entry in sources.entries(str(tmp_path))] == ["video", "capture"]
+    assert f"1 file of cameras not read, for example {tmp_path}/other/{name}," in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("prefix", ["", "capture:"])
+def test_a_replaced_capture_is_labeled_again_and_a_moved_one_is_not(
+    tmp_path: Path, prefix: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    out, room = tmp_path / "out", tmp_path / "in" / "room"
+
+    def annotate(folder: str = "in") -> tuple[bool, AnnotatedClip]:
+        run_annotate(f"{prefix}{tmp_path / folder}", out, quick.recipe())
+        (clip,) = shards.read_clips(out)
+        return "changed since labeling" in capsys.readouterr().err, clip
+
+    capture.write(room)
+    _, first = annotate()
+    capture.write(room)
+    drawing.text(room / "notes.txt", "the same bytes, and a file that is not read")
+    assert not annotate()[0]
+    drawing.image(room / "rgb/8.png", 255 - RGB[0])
+    is_changed, second = annotate()
+    assert is_changed
+    assert not np.array_equal(first.rgb[0], second.rgb[0])
+    poses = room / "transforms.json"
+    poses.write_text(poses.read_text().replace('"cx": 32.0', '"cx": 32.1'))
+    assert annotate()[0]
+    shutil.copytree(tmp_path / "in", tmp_path / "moved")
+    shutil.rmtree(tmp_path / "in")
+    is_changed, moved = annotate("moved")
+    assert (is_changed, moved.id, moved.source) == (False, second.id, f"{tmp_path}/moved/room")
