@@ -7,10 +7,11 @@
 
 #SBATCH --job-name=worldreel
 #SBATCH --ntasks-per-node=1
-#SBATCH --exclusive
+#SBATCH --exclusive --mem=0  # all cores, and all memory
 #SBATCH --requeue
 
 set -euo pipefail
+export RAY_AUTH_MODE=token  # otherwise any user of the cluster could run code in this job
 ray get-auth-token --generate >/dev/null  # in the home folder, where every machine finds it
 head=$(scontrol show hostnames "$SLURM_JOB_NODELIST" | head -n 1)
 export RAY_SYMMETRIC_RUN_CLUSTER_WAIT_TIMEOUT=${RAY_SYMMETRIC_RUN_CLUSTER_WAIT_TIMEOUT:-600}  # seconds; Ray's 30 are often too few
@@ -18,7 +19,7 @@ export RAY_SYMMETRIC_RUN_CLUSTER_WAIT_TIMEOUT=${RAY_SYMMETRIC_RUN_CLUSTER_WAIT_T
 unfinished=$(mktemp "$HOME/.worldreel-job.XXXXXX")
 trap 'rm -f "$unfinished"' EXIT
 # starts Ray everywhere, and the command after the dashes on the first machine
-srun bash -c 'ulimit -n "$(ulimit -Hn)"; exec ray symmetric-run "$@"' ray \
+srun --cpu-bind=none bash -c 'ulimit -n "$(ulimit -Hn)"; exec ray symmetric-run "$@"' ray \
   --address "$head:${RAY_PORT:-6379}" --min-nodes "$SLURM_JOB_NUM_NODES" \
   -- bash -c 'worldreel annotate "$@" --address auto && rm "$0"' "$unfinished" "$@"
 if [[ -e $unfinished ]]; then
