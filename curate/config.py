@@ -1,5 +1,6 @@
 """The options of a selection."""
 
+import re
 from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field, model_validator
@@ -66,14 +67,20 @@ class Licences(Config):
 
 
 class Splits(Config):
-    """Which clips are held out. A hash of the source decides, so no source is in two splits."""
+    """Which clips are held out. All clips of a video are in one split, with those of its copies, and stay there."""
 
     validation: Annotated[float, Field(ge=0, lt=1)] = 0.01
     test: Annotated[float, Field(ge=0, lt=1)] = 0.01
     seed: int = 0
+    group: str | None = None
+    """A regular expression. Videos share a split if it finds the same text in their paths: `([^/]*)_part` or `.*/`."""
 
     @model_validator(mode="after")
-    def _leaves_training(self) -> "Splits":
+    def _is_possible(self) -> "Splits":
+        try:
+            re.compile(self.group or "")
+        except re.error as error:
+            raise InputError(f"group is no regular expression ({error})") from None
         if self.validation + self.test >= 1:
             raise InputError("validation and test together leave nothing to train on")
         return self

@@ -1,8 +1,8 @@
 """From scores and thresholds to a selection: which clips are kept, how often they are drawn, and why the others are not.
 
 One pass over the indexes judges every clip by its own row, and gives the rows to a sort by the clip's hash. Then follows what
-depends on all clips (duplicates, balance, mixture), and the sorted rows are written. Shards are opened only to verify copies.
-Memory stays bounded: some 70 bytes a clip and the sort's share. The same clips give the same selection, whatever files and order
+depends on all clips (duplicates, splits, mixture), and the sorted rows are written. Shards are opened only to verify copies.
+Memory stays bounded: some 150 bytes a clip and the sort's share. The same clips give the same selection, whatever files and order
 they come in.
 """
 
@@ -17,10 +17,11 @@ import pyarrow.compute as pc
 from jaxtyping import Bool, Float32, UInt64
 
 from curate.check import OUTCOMES
-from curate.config import Best, CurateRecipe, Splits
+from curate.config import Best, CurateRecipe
 from curate.corpus import facets
 from curate.corpus.ranking import Corpus
 from curate.corpus.sorted_rows import SortedRows, hash_texts
+from curate.corpus.splits import Splitter
 from curate.report.summary import Evaluation, Sample, Summary
 from curate.verdicts import quality, reviews, rules, stretches
 from curate.verdicts.rules import FAIL, JudgedTable
@@ -58,11 +59,12 @@ def curate(
     """
     if marks is None:
         marks = reviews.update(reviews.read_stored(out_uri) or {}, recipe.reviews)
-    summary, sample = Summary(), Sample(recipe.report.sample)
+    summary, sample, splitter = Summary(), Sample(recipe.report.sample), Splitter(out_uri, recipe.splits)
     with SortedRows() as rows, closing(Corpus(out_uri, recipe)) as corpus:
         for judged in _judged_tables(out_uri, recipe, marks):
             clip = hash_texts(judged.table["clip_id"])
-            source = hash_texts(judged.table["source"], salt=f"{recipe.splits.seed}:")
+            source = splitter.hash_sources(judged.table)
+            splitter.add(judged.table, clip, source)
             summary.count(judged)
             sample.add(clip, judged)
             graded = quality.quality(judged, recipe)
@@ -76,9 +78,10 @@ def curate(
                 "change what the reason names and run `worldreel annotate` again"
             )
         corpus.decide()
+        splitter.decide(corpus.copies)
         summary.failed_by.update(corpus.rejected_by)
         target = to or out_uri
-        decided = _decided_tables(rows, corpus, recipe, summary, _kept_before(target))
+        decided = _decided_tables(rows, corpus, splitter, recipe, summary, _kept_before(target))
         if dry_run:
             deque(decided, maxlen=0)  # only counts
         else:
@@ -95,6 +98,7 @@ def _judged_tables(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str])
         *_COPIED,
         "shard",
         "phash",
+        "source_sha256",
         "unused",
         "caption_source",
         *facets.COLUMNS,
@@ -158,7 +162,12 @@ def _complexity(table: pa.Table) -> Float32[np.ndarray, " N"]:
 
 
 def _decided_tables(
-    rows: SortedRows, corpus: Corpus, recipe: CurateRecipe, summary: Summary, kept_before: np.ndarray | None
+    rows: SortedRows,
+    corpus: Corpus,
+    splitter: Splitter,
+    recipe: CurateRecipe,
+    summary: Summary,
+    kept_before: np.ndarray | None,
 ) -> Iterator[pa.Table]:
     """All rows in the order of their clips' hashes, decided and counted."""
     evaluation, composition = Evaluation(recipe.evaluation_clips), facets.Composition()
@@ -166,6 +175,8 @@ def _decided_tables(
         for begin in range(0, len(part), BATCH):
             clip = hashes[begin : begin + BATCH]
             table = _decide(clip, part.slice(begin, BATCH), corpus, recipe)
+            keys = splitter.keys(table["source_hash"].to_numpy())
+            table = _with_columns(table, split_key=keys, split=splitter.splits(keys))
             was_kept = None
             if kept_before is not None:
                 was_kept = np.searchsorted(kept_before, clip, "right") > np.searchsorted(kept_before, clip, "left")
@@ -197,7 +208,6 @@ def _decide(clip: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, rec
         kept_frames=_long_runs(table["kept_frames"].combine_chunks(), keep | (partial_weight > 0), recipe.min_frames),
         outcome=np.array(OUTCOMES)[level],
         reasons=reasons,
-        split=_split(table["source_hash"].to_numpy(), recipe.splits),
         level=level,
     )
 
@@ -208,13 +218,6 @@ def _long_runs(runs: pa.ListArray, is_used: Bool[np.ndarray, " N"], min_frames: 
     stays = is_used[row] & (flat.field("last").to_numpy() - flat.field("first").to_numpy() + 1 >= min_frames)
     offsets = np.r_[0, np.bincount(row[stays], minlength=len(runs)).cumsum()]
     return pa.ListArray.from_arrays(pa.array(offsets, pa.int32()), flat.filter(pa.array(stays)))
-
-
-def _split(source_hash: UInt64[np.ndarray, " N"], splits: Splits) -> np.ndarray:
-    """Assigns splits by the source's hash as a number from 0 to 1: test first, then validation, then train."""
-    share = source_hash / 2.0**64
-    held_out = np.where(share < splits.test, "test", "validation")
-    return np.where(share < splits.test + splits.validation, held_out, "train")
 
 
 def _with_columns(table: pa.Table, **columns: Any) -> pa.Table:

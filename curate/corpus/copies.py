@@ -25,12 +25,18 @@ Indices = Int64[np.ndarray, " N"]
 
 
 def find_originals(
-    out_uri: str, clip: Hashes, source: Hashes, group: Indices, *, may_be_cropped: bool = False
+    out_uri: str,
+    clip: Hashes,
+    source: Hashes,
+    group: Indices,
+    *,
+    may_be_cropped: bool = False,
+    needs_frames: bool = False,
 ) -> Indices:
     """For each clip the index of the earlier one that it is a copy of, or -1. The clips are ordered best first.
 
     Clips are compared if they are in one `group` and differ in `source`. An original is never a copy itself. A clip whose frames
-    cannot be read is no copy; for one that was stored without frames, its group decides.
+    cannot be read is no copy; for one that was stored without frames, its group decides, unless `needs_frames`.
     """
     original = np.full(len(clip), -1)
     groups = _mixed_groups(group, source)
@@ -38,9 +44,10 @@ def find_originals(
         return original
     reader = _Reader(out_uri, clip[np.concatenate(groups)])
     for members in groups:
+        members = members[[reader.has_frames(each) or not needs_frames for each in clip[members].tolist()]]
         found = _find_in_group(reader, clip[members].tolist(), source[members], may_be_cropped)
         original[members] = np.where(found >= 0, members[found], -1)
-    if reader.errors:
+    if reader.errors and not needs_frames:  # that search comes second
         first = next(iter(reader.errors.values()))
         log.warning("%d clips look like others, but stay because they cannot be read: %s", len(reader.errors), first)
     return original
@@ -70,6 +77,9 @@ class _Reader:
                 parts = [part for part in row["parts"] or () if part["name"].partition(".")[0] in ("json", "rgb")]
                 if len(parts) > 1:
                     self._rows[clip] = row | {"parts": parts}
+
+    def has_frames(self, clip: int) -> bool:
+        return clip in self._rows
 
     def _read(self, clip: int) -> Footage | None:
         """None if the clip was stored without frames, or if they cannot be read; `errors` then says why."""

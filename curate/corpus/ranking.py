@@ -18,6 +18,8 @@ from shared.errors import InputError
 
 Hashes = UInt64[np.ndarray, " N"]
 Columns = dict[str, np.ndarray]
+_TRIMMED_BITS = 6
+"""The hashes of a copy that begins a few frames later differ by up to this. Both clips stay, in the same split."""
 
 
 class Corpus:
@@ -35,6 +37,8 @@ class Corpus:
         """Sorted hashes of the kept clips, and their factors."""
         self._mixture_factors: dict[str, float] = {}
         self.rejected_by: Counter[str] = Counter()
+        self.copies = np.zeros((0, 2), np.uint64)
+        """The hashes of the sources of each copy and its original."""
 
     def close(self) -> None:
         self._embeddings.close()
@@ -135,12 +139,15 @@ class Corpus:
         def rank(has_feature: np.ndarray) -> np.ndarray:
             return _rank_rows(kept & has_feature, clip, columns["source"], columns["faults"])
 
+        def find(rows: np.ndarray, group: np.ndarray, **how: bool) -> np.ndarray:
+            original = copies.find_originals(self._out_uri, clip[rows], source[rows], group, **how)
+            pairs = np.c_[rows, rows[original]][original >= 0]
+            self.copies = np.r_[self.copies, columns["source"][pairs]]
+            return pairs
+
         def reject(rows: np.ndarray, group: np.ndarray, *, may_be_cropped: bool) -> None:
-            original = copies.find_originals(
-                self._out_uri, clip[rows], source[rows], group, may_be_cropped=may_be_cropped
-            )
-            is_copy = original >= 0
-            self._reject(columns, kept, rows[is_copy], "duplicates: looks like ", rows[original[is_copy]])
+            copy, original = find(rows, group, may_be_cropped=may_be_cropped).T
+            self._reject(columns, kept, copy, "duplicates: looks like ", original)
 
         rows = rank(columns["has_phash"])
         reject(rows, duplicates.group_alike(columns["phash"][rows], config.max_distance_bits), may_be_cropped=False)
@@ -150,6 +157,8 @@ class Corpus:
             alike = self._embeddings.originals(positions, source[rows], config.min_similarity)
             group = duplicates.follow_to_roots(np.where(alike >= 0, alike, np.arange(len(rows))))
             reject(rows, group, may_be_cropped=True)
+        rows = rank(columns["has_phash"])
+        find(rows, duplicates.group_alike(columns["phash"][rows], _TRIMMED_BITS), needs_frames=True)
 
     def _reject(
         self, columns: Columns, kept: np.ndarray, rows: np.ndarray, reason: str, originals: np.ndarray | None = None

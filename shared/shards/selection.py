@@ -26,7 +26,7 @@ SELECTION = pa.schema(
         ("weight", pa.float32()),  # how often, relative to the other clips of its dataset; 0 where not kept
         ("outcome", pa.string()),  # pass, flag or fail: the worst verdict
         ("reasons", pa.list_(pa.string())),
-        ("split", pa.string()),  # train, validation or test: a hash of the source decides
+        ("split", pa.string()),  # train, validation or test
         ("num_frames", pa.int32()),
         ("height", pa.int32()),
         ("width", pa.int32()),
@@ -56,7 +56,7 @@ TRUST = pa.schema(
 )
 """The verdict for each label, and the quality score."""
 
-CURATED = pa.schema([*SELECTION, *WORDS, *TRUST])
+CURATED = pa.schema([*SELECTION, *WORDS, *TRUST, ("split_key", pa.uint64())])
 """The columns that `curate` writes. Selections of audits, of synthetic rooms and of earlier releases have only `SELECTION`."""
 
 
@@ -94,6 +94,16 @@ def read_selection(out: str | Path, columns: list[str] | None = None) -> pa.Tabl
         return None
     with files.open_input(selection_uri(out)) as file:
         return without_secrets(parquet.read_table(file, columns=columns or SELECTION.names))
+
+
+def read_split_keys(out: str) -> pa.Table:
+    """The ID, the source as it is stored, and the `split_key` of each clip if the selection has it; no rows without a selection."""
+    from pyarrow import parquet
+
+    if not has_selection(out):
+        return SELECTION.empty_table()
+    with files.open_input(selection_uri(out)) as file:
+        return parquet.ParquetFile(file).read(["clip_id", "source", "split_key"])
 
 
 def iter_selection(out: str, columns: Sequence[str]) -> Iterator[list[dict[str, Any]]]:

@@ -11,6 +11,7 @@ from curate.corpus.same_footage import Footage, is_same
 from shared import shards
 from shared.clip import AnnotatedClip
 from shared.shards import codecs
+from shared.shards.selection import read_split_keys
 from tests.support.curation import ALL, row, selected
 
 HEIGHT, WIDTH = 96, 144
@@ -43,7 +44,7 @@ def write(out: Path, clips: dict[str, np.ndarray], **columns: object) -> str:
         items.append(
             (name, shards.encode(clip, shards.Store()), row(name, height=rgb.shape[1], width=rgb.shape[2], **columns))
         )
-    shards.write_shard(str(out / "shards"), "x", items)
+    shards.write_shard(str(out / "shards"), next(iter(clips)), items)
     return str(out)
 
 
@@ -57,6 +58,19 @@ def test_takes_of_one_camera_stay_and_a_copy_of_any_of_them_goes(tmp_path: Path)
     clips |= {f"copy{number}": reencoded(resized(clips[f"take{number}"], 80, 120)) for number in (1, 4, 6)}
     expected = {f"copy{number}": [f"duplicates: looks like take{number}"] for number in (1, 4, 6)}
     assert dropped(write(tmp_path, clips, phash=7)) == expected
+
+
+def test_a_trimmed_copy_with_another_hash_stays_and_shares_its_split(tmp_path: Path) -> None:
+    whole = take(0, 13)
+    for name, rgb, phash in (
+        ("original", whole[:11], 0),
+        ("trimmed", whole[2:], 0b111111),
+        ("other", take(3), 0b1111 << 9),
+    ):
+        write(tmp_path, {name: rgb}, phash=phash)
+    assert dropped(str(tmp_path)) == {}
+    keys = {clip["clip_id"]: clip["split_key"] for clip in read_split_keys(str(tmp_path)).to_pylist()}
+    assert keys["original"] == keys["trimmed"] != keys["other"]
 
 
 def test_embeddings_propose_mirrored_and_cropped_copies_but_do_not_decide(tmp_path: Path) -> None:
@@ -80,7 +94,7 @@ def test_takes_that_share_a_still_beginning_differ(other: np.ndarray) -> None:
 def test_clips_that_cannot_be_read_are_no_copies(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     out = write(tmp_path, {"a": take(0), "b": take(0)}, phash=7)
     assert len(dropped(out)) == 1
-    tar = tmp_path / "shards" / "x.tar"
+    tar = tmp_path / "shards" / "a.tar"
     tar.write_bytes(bytes(tar.stat().st_size))
     assert dropped(out) == {}
     assert "2 clips look like others, but stay because they cannot be read" in caplog.text

@@ -1,0 +1,93 @@
+"""Which videos are held out. Each video has a key, and the key, the seed and the shares give its split.
+
+A video keeps the key that it has in the present selection. A new one takes that of its copies and its group, or else a hash of its
+content, so its place does not matter.
+"""
+
+import logging
+import re
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from jaxtyping import UInt64
+
+from curate.config import Splits
+from curate.corpus.sorted_rows import distinct_texts, hash_texts
+from shared.errors import InputError
+from shared.shards.selection import read_split_keys
+
+log = logging.getLogger(__name__)
+
+Hashes = UInt64[np.ndarray, " N"]
+_NONE = np.uint64(2**64 - 1)
+"""Stands for no key. It is above all others, so a minimum ignores it."""
+
+
+class Splitter:
+    """Call `add` for every table and `decide` once; then `keys` answers for any video, by the hash that `hash_sources` gives."""
+
+    def __init__(self, out_uri: str, config: Splits) -> None:
+        self._config, self._parts = config, list[np.ndarray]()
+        self._factor = hash_texts(pa.array([str(config.seed)]))[0] | np.uint64(1)
+        """Multiplying by an odd number permutes the keys, in another way for each seed."""
+        before = read_split_keys(out_uri)
+        source = self.hash_sources(before)
+        # earlier releases stored no key, and took the hash of the source for the permuted one
+        unpermuted = source * np.uint64(pow(int(self._factor), -1, 2**64))
+        keys = before["split_key"].to_numpy() if "split_key" in before.column_names else unpermuted
+        self._by_clip, self._by_source = _Lookup(hash_texts(before["clip_id"]), keys), _Lookup(source, keys)
+
+    def hash_sources(self, table: pa.Table) -> Hashes:
+        return hash_texts(table["source"], salt=f"{self._config.seed}:")
+
+    def add(self, table: pa.Table, clip: Hashes, source: Hashes) -> None:
+        content = hash_texts(pc.coalesce(table["source_sha256"], table["source"]))  # pyright: ignore[reportAttributeAccessIssue]
+        group = source
+        if self._config.group is not None:
+            uris, index = distinct_texts(table["source"])
+            matches = [re.search(self._config.group, uri) for uri in uris]
+            names = pa.array([match and repr(match.groups() or match[0]) for match in matches], pa.string()).take(index)
+            group = np.where(names.is_valid(), hash_texts(names), source)
+        columns = source, group, content, self._by_clip(clip), self._by_source(source)
+        self._parts.append(np.unique(np.stack(columns, 1), axis=0))
+
+    def decide(self, copies: UInt64[np.ndarray, "M 2"]) -> None:
+        """`copies` are pairs of sources that share footage. Raises InputError if the pattern of groups matches nothing."""
+        from scipy.sparse import coo_array, csgraph
+
+        source, group, content, by_clip, by_source = np.concatenate(self._parts).T
+        if self._config.group is not None and (group == source).all():
+            raise InputError(f"splits.group: {self._config.group} matches no video's path, expected a part of it")
+        edges = np.concatenate([np.c_[source, group], np.c_[source, content], copies])
+        nodes, ends = np.unique(edges.ravel(), return_inverse=True)
+        graph = coo_array((np.ones(len(edges), bool), (ends[::2], ends[1::2])), shape=(len(nodes),) * 2)
+        related = csgraph.connected_components(graph, directed=False)[1][ends[: 2 * len(source) : 2]].astype(np.uint64)
+        keys = np.full(len(source), _NONE)
+        for owner, key in ((group, by_clip), (group, by_source), (related, by_clip), (related, content)):
+            keys = np.where(keys == _NONE, _Lookup(owner, key)(owner), keys)
+        self.keys = _Lookup(source, keys)
+        if moved := len(set(source[(by_clip != _NONE) & (self.splits(by_clip) != self.splits(keys))])):
+            log.warning("%d videos have changed their split, to be with the rest of their group", moved)
+        if apart := len(set(source[self.splits(_Lookup(related, keys)(related)) != self.splits(keys)])):
+            log.warning(
+                "%d videos keep their split, though a copy is in another; delete selection.parquet to split anew", apart
+            )
+
+    def splits(self, keys: Hashes) -> np.ndarray:
+        """Takes each permuted key as a number from 0 to 1: test comes first, then validation, then train."""
+        share, config = keys * self._factor / 2.0**64, self._config
+        held_out = np.where(share < config.test, "test", "validation")
+        return np.where(share < config.test + config.validation, held_out, "train")
+
+
+class _Lookup:
+    """Gives the lowest key of each hash, or `_NONE`."""
+
+    def __init__(self, hashes: Hashes, keys: Hashes) -> None:
+        order = np.lexsort((keys, hashes))
+        self._hashes, self._keys = np.append(hashes[order], _NONE), np.append(keys[order], _NONE)
+
+    def __call__(self, hashes: Hashes) -> Hashes:
+        index = np.searchsorted(self._hashes, hashes)
+        return np.where(self._hashes[index] == hashes, self._keys[index], _NONE)

@@ -1,0 +1,90 @@
+"""Validation is held out: a video keeps its split, and shares it with its copies and its group."""
+
+import hashlib
+import random
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pytest
+
+from curate import select
+from shared.errors import InputError
+from shared.shards.selection import read_selection, write_selection
+from tests.support.curation import ALL, curate_recipe, row, selected, write
+
+SHARES = ["splits.validation=0.3", "splits.test=0.2"]
+
+
+def video(name: str, folder: str = "/videos", **more: Any) -> list[dict[str, Any]]:
+    facts = {"source": f"{folder}/{name}.mp4", "source_sha256": f"bytes of {name}"} | more
+    return [row(f"{name}:{number}", **facts) for number in range(2)]
+
+
+def splits(folder: Path, videos: list[list[dict[str, Any]]], *options: str) -> dict[str, str]:
+    """Curates a run that has these videos now. Returns the split of each by its name."""
+    out = write(folder, [clip for clips in videos for clip in clips])
+    select.curate(out, curate_recipe(ALL, [*SHARES, *options]))
+    found = {(clip_id.partition(":")[0], clip["split"]) for clip_id, clip in selected(out).items()}
+    assert len(found) == len(videos)
+    return dict(found)
+
+
+def test_videos_keep_their_splits_and_copies_join_them_through_any_history(tmp_path: Path) -> None:
+    rng, phash, before = random.Random(0), dict[str, int](), dict[str, str]()
+    for step in range(5):
+        for number in range(15):  # new videos, and copies of old and new ones
+            is_copy = phash and rng.random() < 0.5
+            phash[f"{step}-{number}"] = rng.choice(list(phash.values())) if is_copy else rng.getrandbits(63)
+        videos = [
+            video(name, f"/moved/{rng.random()}", phash=bits ^ 1 << rng.randrange(63), **more)
+            for name, bits in phash.items()
+            for more in [{"source_sha256": None} if name.endswith("1") else {}]  # as of a dataset
+        ]
+        rng.shuffle(videos)
+        now = splits(tmp_path, videos)
+        assert now.items() >= before.items()
+        assert len({(phash[name], split) for name, split in now.items()}) == len(set(phash.values()))
+        before = now
+    assert len(set(before.values())) == 3
+
+
+def test_the_content_and_the_seed_decide_in_a_new_run(tmp_path: Path) -> None:
+    here, there, other = (
+        splits(tmp_path / folder, [video(str(name), f"/{folder}") for name in range(300)], f"splits.seed={seed}")
+        for folder, seed in (("a", 0), ("b", 0), ("c", 1))
+    )
+    assert here == there
+    assert sum(here[name] == other[name] for name in here) / 300 == pytest.approx(0.25 + 0.09 + 0.04, abs=0.1)
+
+
+def test_the_selection_of_an_earlier_release_keeps_its_splits(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    def earlier_split(source: str) -> str:
+        share = int.from_bytes(hashlib.blake2b(f"5:{source}".encode(), digest_size=8).digest()) / 2**64
+        return "test" if share < 0.2 else "validation" if share < 0.5 else "train"
+
+    names = [str(name) for name in range(30)]
+    splits(tmp_path, [video(name) for name in names])
+    sources = {name: f"https://host/{name}.mp4?ticket=1" for name in names}
+    rows = read_selection(tmp_path).to_pylist()
+    write_selection(tmp_path, [pa.Table.from_pylist([r | {"source": sources[r["clip_id"][:-2]]} for r in rows])])
+    for folder in ("/moved", "/moved/again"):
+        found = splits(tmp_path, [video(name, folder, phash=0) for name in names], "splits.seed=5")
+        assert found == {name: earlier_split(source) for name, source in sources.items()}
+    assert "keep their split, though a copy is in another" in caplog.text
+
+
+def test_a_pattern_groups_the_parts_of_a_recording(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    def parts(count: int, folder: str) -> list[list[dict[str, Any]]]:
+        return [video(f"{name}_part{part}", folder) for name in range(20) for part in range(count)] + [video("alone")]
+
+    apart = splits(tmp_path, parts(3, "/a"))
+    grouped = splits(tmp_path, parts(3, "/a"), "splits.group=(.*)_part")
+    assert f"{sum(apart[name] != grouped[name] for name in apart)} videos have changed their split" in caplog.text
+    later = splits(tmp_path, parts(5, "/b"), "splits.group=(.*)_part")
+    assert later.items() >= grouped.items()
+    assert len({(name.partition("_")[0], split) for name, split in later.items()}) == 21
+    assert len(set(later.values())) == 3
+    for pattern, said in (("take", "matches no video's path"), ("(", "no regular expression")):
+        with pytest.raises(InputError, match=said):
+            splits(tmp_path, parts(1, "/a"), f"splits.group={pattern}")
