@@ -171,6 +171,17 @@ def _image(built: parts.Models, count: int) -> torch.Tensor:
     return built.base.image_condition(built.vae, pixels, 3, Noise(seed=0, positions=tuple(range(count))), blur=False)
 
 
+def test_the_text_encoder_of_wan_gets_its_token_table(tmp_path):
+    """Wan stores only `shared.weight`, and its configuration says that no weights are tied."""
+    folder, stored = tmp_path / "text_encoder", transformers.UMT5EncoderModel(transformers.UMT5Config(**TEXT))
+    stored.save_pretrained(folder)
+    assert "encoder.embed_tokens.weight" not in load_file(folder / "model.safetensors")
+    config = json.loads((folder / "config.json").read_text())
+    (folder / "config.json").write_text(json.dumps(config | {"tie_word_embeddings": False}))
+    loaded = base_of.pretrained(transformers.UMT5EncoderModel, tmp_path, "text_encoder", torch.float32)
+    assert torch.equal(loaded.encoder.embed_tokens.weight, stored.shared.weight)
+
+
 def test_a_size_that_the_base_would_crop_is_refused(folder):
     recipe = ranks.recipe(model=_config(folder), sizes=(Size(frames=9, height=32, width=48),))
     cropped = bases.find(folder).side == 32
