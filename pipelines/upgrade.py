@@ -80,10 +80,9 @@ def count_progress(out: str) -> Progress | None:
     blocks = [json.loads(line)["block"] for uri in _plan(out) for line in files.read_bytes(uri).splitlines()[1:]]
     if not blocks:
         return None
-    committed = packing.committed_shards(files.join(out, "shards"))
-    progress = Progress(videos=len(blocks), shards=len(set(blocks)), shards_committed=len(committed))
-    for indexes in committed.values():
-        progress.add_rows(packing.read_rows(indexes))
+    indexes, committed = packing.list_shards(files.join(out, "shards"))
+    progress = packing.count(indexes[name] for name in sorted(committed))
+    progress.videos, progress.shards = len(blocks), len(set(blocks))
     progress.complete = progress.shards_committed == progress.shards
     return progress
 

@@ -1,7 +1,6 @@
 """`annotate --redo`: finds what the earlier run stored of a clip. `annotate.provenance` decides which of it is kept."""
 
 import functools
-import itertools
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -21,10 +20,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, kw_only=True)
 class Earlier:
-    """An earlier run over the same videos."""
+    """Where an earlier run has stored a clip."""
 
     shards_uri: str
-    run: str
+    tar: str
     keys: dict[str, str]
     """The cache keys of its labels. Runs of early releases have none."""
 
@@ -52,13 +51,10 @@ def work_key(clip_id: str, source_sha256: str | None, recipe: "AnnotateRecipe") 
     return digest([clip_id, source_sha256, label_keys(recipe), recipe.store.model_dump(mode="json")])
 
 
-def reuse(
-    clip: AnnotatedClip, earlier: Earlier, shard: str, recipe: "AnnotateRecipe"
-) -> tuple[AnnotatedClip, ReadEarlier | None]:
+def reuse(clip: AnnotatedClip, earlier: Earlier, recipe: "AnnotateRecipe") -> tuple[AnnotatedClip, ReadEarlier | None]:
     """The clip with the texts that no stage can give back, and a reader of what the earlier run stored of it, if that can serve."""
-    row = _find_row(earlier, shard, clip.id)
-    if row is None:
-        return clip, None
+    index = shards.read_index(files.join(earlier.shards_uri, earlier.tar))
+    (row,) = index.slice(index["clip_id"].index(clip.id).as_py(), 1).to_pylist()
     read = functools.partial(shards.read_clip, earlier.shards_uri, row)
     is_lossy = any(part["name"].endswith(".wrz") for part in row["parts"])
     if is_lossy and recipe.store.codec == "plain":
@@ -92,17 +88,3 @@ def _with_text(
     if "embedding" in unchanged and row["embedding"]:
         clip = clip.with_(embedding=np.array(row["embedding"], np.float32))
     return clip
-
-
-def _find_row(earlier: Earlier, shard: str, clip_id: str) -> dict[str, Any] | None:
-    """The clip's index row in the earlier run's shard with the same number; None if it was not annotated."""
-    return _annotated_rows(earlier.shards_uri, f"{earlier.run}-{shard.rpartition('-')[2]}").get(clip_id)
-
-
-@functools.lru_cache(maxsize=4)
-def _annotated_rows(shards_uri: str, shard: str) -> dict[str, dict[str, Any]]:
-    """The index rows of a committed shard by clip. Cached, because its clips are annotated one after the other."""
-    names = (files.join(shards_uri, f"{shard}-{number:02d}") for number in itertools.count())
-    there = itertools.takewhile(lambda name: files.exists(f"{name}.parquet"), names)
-    rows = (row for name in there for row in shards.read_index(f"{name}.tar").to_pylist())
-    return {row["clip_id"]: row for row in rows if row["status"] == "annotated"}

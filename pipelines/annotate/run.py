@@ -4,10 +4,8 @@ It can be killed at any time; the same command resumes where it stopped.
 """
 
 import sys
-from collections import defaultdict
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -15,17 +13,17 @@ import yaml
 
 from pipelines import sources, upgrade
 from pipelines.annotate import preflight, status
-from pipelines.annotate.redo import Earlier, label_keys, label_options, stored_options
-from pipelines.engine import manifest, packing
+from pipelines.annotate.redo import label_keys, label_options, stored_options
+from pipelines.engine import manifest
 from pipelines.engine.journal import Journal
 from pipelines.engine.manifest import Manifest, Run, Shard
 from pipelines.engine.progress import Display, Progress, number
 from pipelines.engine.scheduler import Scheduler
-from pipelines.engine.shard import Folders, artifacts_folder, failure_files, read_failures, remove_leftovers
+from pipelines.engine.shard import Folders, artifacts_folder, remove_leftovers
 from pipelines.engine.tasks import Worker
 from pipelines.engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
 from pipelines.engine.workers.sizing import Machine, fit_workers
-from pipelines.maintain import changes, edit
+from pipelines.maintain import changes, edit, replacement
 from pipelines.maintain.stored import Stored
 from pipelines.sources.lists import Entry
 from shared import config, files
@@ -88,7 +86,7 @@ def annotate(
 
     `retry` (`failed`, `quarantined`) repeats such clips of earlier runs. `redo` allows a recipe that differs from that of earlier
     runs. `start_pool` replaces the recipe's workers. Raises InputError or StorageError, one sentence, if the run cannot start or
-    continue, or has annotated no clip.
+    continue, has annotated no clip, or could not replace a finished one.
     """
     from pipelines.recipes import for_source
 
@@ -117,17 +115,19 @@ def annotate(
             out=out, artifacts=artifacts_folder(out, recipe.fleet.scratch, on_cluster=address is not None)
         )
         if retry is not None:
-            _reopen_shards(folders, run, retry, lock)
+            replacement.reopen_shards(folders, run, retry, lock)
         if start_pool is None:
             start_pool = _pool_starter(recipe, source, folders, earlier, inline=inline, address=address)
         remaining = _Remaining(recipe, listing, changed, folders, run, limit)
-        remaining.annotate(start_pool, lock, Display(out, console))
-        if earlier is not None:
-            packing.remove_run(folders.shards, earlier.name)
-            manifest.remove(out, earlier)
+        progress = remaining.annotate(start_pool, lock, Display(out, console))
+        _refuse_no_clips(progress, source)
+        replacement.drop_runs(folders, earlier)
+        has_replaced, troubles = replacement.drop_outdated(out)
+        if has_replaced or progress.outdated:
+            progress = edit.count_again(out)
         for folder in (out, folders.shards, files.join(out, "manifest")):
             files.sweep(folder)  # partial files of killed workers and schedulers
-    return _summary(remaining.progress, source, out)
+    return _summary(progress, troubles, out)
 
 
 def _refuse_other_recipe(out: str, recipe: "AnnotateRecipe") -> None:
@@ -140,8 +140,8 @@ def _refuse_other_recipe(out: str, recipe: "AnnotateRecipe") -> None:
             )
 
 
-def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) -> tuple[Run, Run | None]:
-    """The run of this recipe in OUT, new or continued, and the run of another recipe that it replaces, if there is one.
+def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) -> tuple[Run, list[Run]]:
+    """The run of this recipe in OUT, new or continued, and the runs of other recipes that it replaces.
 
     Raises InputError if a new run could not replace the clips of a missing video.
     """
@@ -155,26 +155,14 @@ def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) 
             "--redo labels them again.",
             file=sys.stderr,
         )
-    earlier = next((other for other in runs if other is not run), None)
-    is_new = run is None
-    run = run or Run.of(earlier.source if earlier else source, options, versions, label_keys(recipe))
-    if earlier is not None:
-        _refuse_losing_clips(out, run)
+    earlier = [other for other in runs if other is not run]
+    run = run or Run.of(earlier[0].source if earlier else source, options, versions, label_keys(recipe))
+    if earlier:
+        replacement.refuse_losing_clips(out, run)
     files.write_whole(files.join(out, "recipe.yaml"), config.save(recipe))
-    if is_new and earlier is not None:
-        manifest.adopt(out, earlier, run)
+    for old in earlier:
+        manifest.adopt(out, old, run)
     return run, earlier
-
-
-def _refuse_losing_clips(out: str, run: Run) -> None:
-    """A run that replaces another cuts every video again, so it cannot keep the clips of a missing one."""
-    stored = Stored(out)
-    to_cut = (video for video in stored.videos() if manifest.shard_name(run.name, video.shard) not in stored.committed)
-    if gone := changes.find_irreplaceable(stored, to_cut):
-        raise InputError(
-            f"{files.printable(gone.entry.uri)}: cannot be read, so --redo would lose its clips; restore it, "
-            "or take it out with `worldreel remove`"
-        )
 
 
 def _first_difference(before: dict[str, Any], now: dict[str, Any]) -> str:
@@ -185,38 +173,11 @@ def _first_difference(before: dict[str, Any], now: dict[str, Any]) -> str:
     )
 
 
-def _reopen_shards(folders: Folders, run: Run, retry: str, lock: Lock) -> None:
-    """Unpack every shard that holds clips or videos to retry, and forget their failed attempts.
-
-    With `failed`, videos that were used only in part are cut again, too. A shard with clips of a missing video stays as it is.
-    """
-    stored, by_shard = Stored(folders.out), defaultdict(list)
-    for video in stored.videos():
-        by_shard[manifest.shard_name(run.name, video.shard)].append(video)
-    for shard, indexes in packing.committed_shards(folders.shards).items():
-        rows = packing.read_rows(indexes) if shard.startswith(f"{run.name}-") else []
-        failed = {row["clip_id"]: row["reason"] for row in rows if row["status"] == "failed"}
-        to_retry = {key for key, reason in failed.items() if retry == "failed" or not reason.startswith("refused")}
-        if to_retry or (retry == "failed" and any(row["unused"] for row in rows)):
-            if gone := changes.find_irreplaceable(stored, by_shard[shard]):
-                why = f"cannot be read, so shard {shard} is not retried; restore it, or take it out with `worldreel remove`"
-                print(terminal.plain(f"{gone.entry.uri}: {why}"), file=sys.stderr)
-                continue
-            lock.check()
-            packing.unpack(indexes, files.join(folders.artifacts, shard), to_retry)
-    for uri in failure_files(folders.failures):
-        if retry == "failed" or read_failures(uri)[-1].kind != "refused":
-            files.remove(uri)
-
-
 def _pool_starter(
-    recipe: "AnnotateRecipe", source: str, folders: Folders, earlier: Run | None, *, inline: bool, address: str | None
+    recipe: "AnnotateRecipe", source: str, folders: Folders, earlier: list[Run], *, inline: bool, address: str | None
 ) -> Callable[[], WorkerPool]:
     """A function that starts workers in this process, on this machine or on a cluster."""
-    reused = None
-    if earlier is not None:
-        run = Earlier(shards_uri=folders.shards, run=earlier.name, keys=earlier.keys)
-        reused = asdict(run)
+    reused = {run.name: run.keys for run in earlier}
     place = sources.place(source)
     local = (uri for uri in (place, files.join(folders.out, "recipe.yaml")) if uri and files.has_path(uri))
     shared = () if address is None else tuple(filter(files.exists, local))
@@ -294,14 +255,16 @@ class _Remaining:
     ) -> None:
         self._changed = changed
         self._recipe, self._listing, self._folders, self._run = recipe, listing, folders, run
-        self._committed = packing.committed_shards(folders.shards)
-        remove_leftovers(folders.artifacts, set(self._committed))
-        self.progress = self._count_committed()
+        self._stored = stored = Stored(folders.out)
+        remove_leftovers(folders.artifacts, keep=lambda shard: shard not in stored.committed)
+        self.progress = stored.count(run.name)
+        size = recipe.fleet.videos_per_shard
         self._manifest = Manifest(
-            folders.out, run, self._list_videos, videos_per_shard=recipe.fleet.videos_per_shard, limit=limit
+            folders.out, run, self._list_videos, videos_per_shard=size, limit=limit, committed=stored.committed
         )
+        self._count_listed()
 
-    def annotate(self, start_pool: Callable[[], WorkerPool], lock: Lock, display: Display) -> None:
+    def annotate(self, start_pool: Callable[[], WorkerPool], lock: Lock, display: Display) -> Progress:
         """Runs the scheduler on these shards, and records in the journal how the run ended."""
         journal = Journal(self._folders.out)
         scheduler = Scheduler(
@@ -313,6 +276,7 @@ class _Remaining:
             display=display,
             journal=journal,
             check_lock=lock.check,
+            find_rows=self._stored.find_rows,
         )
         journal.write(
             "run", run=self._run.name, source=self._listing.source, recipe=self._recipe.model_dump(mode="json")
@@ -327,17 +291,8 @@ class _Remaining:
         finally:
             display.update(self.progress, (), 0, last=True)
             journal.flush()
-        remove_leftovers(self._folders.artifacts, set())
-
-    def _count_committed(self) -> Progress:
-        own_shards = [indexes for shard, indexes in self._committed.items() if shard.startswith(f"{self._run.name}-")]
-        progress = Progress(shards_committed=len(own_shards))
-        with ThreadPoolExecutor(16) as readers:
-            for rows in readers.map(packing.read_rows, own_shards):
-                progress.add_rows(rows)
-        if own_shards:
-            progress.keep_timing(self._folders.out)
-        return progress
+        remove_leftovers(self._folders.artifacts, keep=lambda shard: True)
+        return self.progress
 
     def _list_videos(self) -> Iterator[Entry]:
         try:
@@ -353,9 +308,12 @@ class _Remaining:
 
     def _list_shards(self, scheduler: Scheduler) -> Iterator[Shard]:
         for shard in self._manifest.shards(scheduler.retry_storage):
-            self.progress.videos, self.progress.shards = self._manifest.num_videos, self._manifest.num_shards
-            if shard.name not in self._committed:
-                yield shard
+            self._count_listed()
+            yield shard
+
+    def _count_listed(self) -> None:
+        self.progress.videos, self.progress.shards = self._manifest.num_videos, self._manifest.num_shards
+        self.progress.open_bytes = self._manifest.open_bytes
 
     def _start(self, start_pool: Callable[[], WorkerPool]) -> WorkerPool:
         pool = start_pool()
@@ -363,12 +321,24 @@ class _Remaining:
         return pool
 
 
-def _summary(progress: Progress, source: str, out: str) -> Summary:
-    if progress.annotated == 0:
+def _refuse_no_clips(progress: Progress, source: str) -> None:
+    if progress.annotated + progress.outdated == 0:
         reasons = (progress.screened + progress.failed).most_common(3)
         why = "; ".join(f"{times} {reason}" for reason, times in reasons) or "no clip was found"
         example = f", for example {progress.examples[reasons[0][0]][0]}" if reasons else ""
         raise InputError(f"{source}: {number(progress.videos, 'video')} gave no annotated clip ({why}{example})")
+
+
+def _summary(progress: Progress, troubles: list[str], out: str) -> Summary:
+    """Raises InputError if finished clips could not be replaced."""
+    if progress.outdated:
+        failed = f"{number(progress.outdated, 'finished clip')} could not be labeled again"
+        advice = f"`{status.command(out)}` says why, and --retry failed tries again"
+        troubles.insert(0, f"{out}: {failed}, so the earlier labels are kept; {advice}")
+    for trouble in troubles[:-1]:
+        print(terminal.plain(trouble), file=sys.stderr)
+    if troubles:
+        raise InputError(troubles[-1])
     return Summary(
         videos=progress.videos,
         annotated=progress.annotated,

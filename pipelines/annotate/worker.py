@@ -157,7 +157,7 @@ class TaskRunner:
         earlier: dict[str, Any] | None = None,
         shared: tuple[str, ...] = (),
     ) -> None:
-        """`source` is the folder or bucket of the videos; `earlier` describes a run whose labels can be reused.
+        """`source` is the folder or bucket of the videos; `earlier` has the cache keys of the runs that are replaced, by name.
 
         Raises InputError if this machine lacks a file of `shared`, which the driver sees.
         """
@@ -169,7 +169,7 @@ class TaskRunner:
             )
         cv2.setNumThreads(threads)
         self._recipe = AnnotateRecipe.model_validate(recipe)
-        self._source, self._earlier = addresses.remember(source), earlier
+        self._source, self._earlier = addresses.remember(source), earlier or {}
         self._read_removed = functools.cache(Removed)
         self._clip_sources: dict[str, ClipSource] = {}
         self._labeler = self._load(threads) if annotates else None
@@ -188,7 +188,7 @@ class TaskRunner:
                 case "cut":
                     return self._cut(**task.arguments)
                 case "annotate":
-                    return self._annotate(**task.arguments, shard=task.shard)
+                    return self._annotate(**task.arguments)
                 case "pack":
                     return packing.pack(**task.arguments)
                 case _:
@@ -211,8 +211,10 @@ class TaskRunner:
         unused = self._clip_source(listed.dataset).cut(entry, to, is_wanted)
         return {"unused": unused} if unused else {}
 
-    def _annotate(self, *, entry: dict[str, Any], cut_uri: str, number: int, to: str, shard: str) -> dict[str, Any]:
-        """Annotate one clip and write it as an artifact."""
+    def _annotate(
+        self, *, entry: dict[str, Any], cut_uri: str, number: int, to: str, earlier_tar: str = ""
+    ) -> dict[str, Any]:
+        """Annotate one clip and write it as an artifact. `earlier_tar` is the URI of a tar that has it under another recipe."""
         assert self._labeler is not None, "a worker without models was given a clip"
         listed = Entry(**entry)
         addresses.remember(listed.signed)
@@ -220,9 +222,10 @@ class TaskRunner:
         clip = source.load(cut_uri, number)
         clock.lap("decode")
         licences, read_earlier = self._labeler.licences(clip), None
-        if self._earlier is not None:
-            earlier = redo.Earlier(**self._earlier)
-            clip, read_earlier = redo.reuse(clip, earlier, shard, self._recipe)
+        folder, _, tar = earlier_tar.rpartition("/")
+        if (keys := self._earlier.get(tar.partition("-")[0])) is not None:
+            earlier = redo.Earlier(shards_uri=folder, tar=tar, keys=keys)
+            clip, read_earlier = redo.reuse(clip, earlier, self._recipe)
             licences |= redo.text_licences(clip, earlier)
             clock.lap("reuse")
         clip = self._labeler(clip, clock, read_earlier)

@@ -11,10 +11,10 @@ from shared.files.buckets import PATIENCE_SECONDS
 class Fleet(Config):
     """Workers, their limits, and when a run stops."""
 
-    videos_per_shard: Annotated[int, Field(ge=1)] = 16
-    """The number of videos whose clips are committed together as one shard."""
+    videos_per_shard: Annotated[int, Field(ge=1)] = 64
+    """The number of videos whose clips may share a tar."""
     clips_per_shard: Annotated[int, Field(ge=1)] = 64
-    """A shard with more annotated clips than this becomes several tar files."""
+    """The most clips in a tar. A video with more gets tars of its own. Each tar is committed as soon as its clips are finished."""
 
     workers: Annotated[int, Field(ge=1)] | None = None
     """The number of processes that annotate clips. None: as many as fit and help."""

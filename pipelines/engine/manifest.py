@@ -4,13 +4,13 @@
 file for every 10,000 videos. A resumed run finishes the recorded videos, then lists the source again for new ones. A file changes
 only if its videos change or are removed (`pipelines/maintain/`). It alone has the secrets of signed addresses.
 
-RUN is a hash of source and recipe. OUT holds one run, or two while a changed recipe replaces the old one (`--redo`).
+RUN is a hash of source and recipe. OUT holds one run, or several while a changed recipe replaces the others (`--redo`).
 """
 
 import hashlib
 import itertools
 import json
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
@@ -21,16 +21,20 @@ from pipelines.sources.lists import with_stamps
 from shared import files
 from shared.config import digest
 from shared.errors import InputError
-from shared.files import addresses
+from shared.files import addresses, stamps
 
 FILE_VIDEOS = 10_000
 """The maximum number of videos in one file of the manifest."""
+OUTDATED = " outdated"
+"""The stamp of a video ends with this if its file has other bytes now. Those are recorded as another video with the same key."""
 _FORMAT = 2
+_BYTES_PER_SECOND = 500_000
+"""The size of a second of a typical video."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Shard:
-    """Videos that are committed together."""
+    """Videos whose clips may share a tar."""
 
     name: str
     """RUN-NUMBER."""
@@ -58,7 +62,7 @@ class Run:
 
 
 class Manifest:
-    """The shards of one run: first those that are recorded, then the rest of the source, which is listed on demand.
+    """The uncommitted shards of one run: first those that are recorded, then the rest of the source, which is listed on demand.
 
     Memory holds one file of the manifest at a time, and 8 bytes for each video.
     """
@@ -71,9 +75,10 @@ class Manifest:
         *,
         videos_per_shard: int,
         limit: int | None = None,
+        committed: Collection[str] = (),
     ) -> None:
         self._out, self.run, self._listing = out, run, listing
-        self._videos_per_shard, self._limit = videos_per_shard, limit
+        self._videos_per_shard, self._limit, self._committed = videos_per_shard, limit, committed
         self._files = list_files(out, run.name)
         self._hashes = np.empty(0, np.uint64)
         """The sorted hashes of the keys of all recorded videos."""
@@ -82,10 +87,10 @@ class Manifest:
         self.num_shards = 0
         self._next_shard = 0
         """The number of the next new shard. It is above `num_shards` if all videos of a shard were removed."""
+        self.open_bytes = 0
+        """The size of the videos in uncommitted shards."""
         for uri in self._files:
-            rows = list(read(uri))
-            self._add_hashes(hash_key(entry.key) for _, entry in rows)
-            self._count_shards({shard for shard, _ in rows})
+            self._count(list(read(uri)))
 
     @property
     def num_videos(self) -> int:
@@ -99,24 +104,24 @@ class Manifest:
                 return
             rows = retry(lambda uri=self._files[number]: list(read(uri)))
             for shard, group in itertools.groupby(rows, key=lambda row: row[0]):
-                yield Shard(name=shard_name(self.run.name, shard), entries=tuple(entry for _, entry in group))
+                if (name := shard_name(self.run.name, shard)) not in self._committed:
+                    yield Shard(name=name, entries=tuple(entry for _, entry in group))
 
     def extend(self) -> bool:
         """Writes the next file of the manifest; False if the source holds no new video."""
         count = FILE_VIDEOS if self._limit is None else min(FILE_VIDEOS, self._limit - self.num_videos)
         uri = files.join(self._out, "manifest", f"{self.run.name}-{len(self._files):06d}.jsonl")
         try:
-            new = self._next_videos(count)
-            if not new:
+            new = enumerate(with_stamps(self._next_videos(count).values()))
+            videos = [(self._next_shard + number // self._videos_per_shard, entry) for number, entry in new]
+            if not videos:
                 return False
-            shards = [self._next_shard + number // self._videos_per_shard for number in range(len(new))]
-            write(uri, self.run, zip(shards, with_stamps(new.values())))
+            write(uri, self.run, videos)
         except files.StorageError:
             self._entries = None  # whoever tries again needs the same videos: list from the start
             raise
-        self._count_shards(set(shards))
+        self._count(videos)
         self._files.append(uri)
-        self._add_hashes(new)
         return True
 
     def _next_videos(self, count: int) -> dict[int, Entry]:
@@ -130,12 +135,25 @@ class Manifest:
                 new.setdefault(key, entry)
         return new
 
-    def _count_shards(self, numbers: set[int]) -> None:
+    def _count(self, videos: list[tuple[int, Entry]]) -> None:
+        numbers = {shard for shard, _ in videos}
         self.num_shards += len(numbers)
         self._next_shard = max(numbers, default=self._next_shard - 1) + 1
-
-    def _add_hashes(self, hashes: Iterable[int]) -> None:
+        hashes = (hash_key(entry.key) for _, entry in videos if not is_outdated(entry))
         self._hashes = np.union1d(self._hashes, np.fromiter(hashes, np.uint64))
+        left = (entry for shard, entry in videos if shard_name(self.run.name, shard) not in self._committed)
+        self.open_bytes += sum(map(estimate_bytes, left))
+
+
+def is_outdated(entry: Entry) -> bool:
+    return entry.stamp.endswith(OUTDATED)
+
+
+def estimate_bytes(entry: Entry) -> int:
+    """The size of a video or time range. It stands for the duration, which is not known before a worker has opened the file."""
+    if entry.end is not None:
+        return round((entry.end - entry.start) * _BYTES_PER_SECOND)
+    return stamps.size(entry.stamp) or 1
 
 
 def shard_name(run: str, number: int) -> str:
@@ -158,15 +176,10 @@ def runs(out: str) -> dict[str, Run]:
 
 
 def adopt(out: str, old: Run, new: Run) -> None:
-    """Copies the manifest of a run for another recipe: the same videos in the same shards."""
+    """Copies the files of a run's manifest that another run lacks: both have the same videos in the same shards."""
     for uri in list_files(out, old.name):
-        write(uri.replace(f"/{old.name}-", f"/{new.name}-"), new, read(uri))
-
-
-def remove(out: str, run: Run) -> None:
-    """Removes the manifest of a run."""
-    for uri in list_files(out, run.name):
-        files.remove(uri)
+        if not files.exists(copy := uri.replace(f"/{old.name}-", f"/{new.name}-")):
+            write(copy, new, read(uri))
 
 
 def list_files(out: str, run: str = "") -> list[str]:

@@ -1,163 +1,165 @@
-"""Packs the artifacts of a shard into its committed files, and unpacks them when some of its clips are tried again.
+"""Packs the artifacts of a shard into its tars, and unpacks them when some of its clips are tried again.
 
-The files of a shard depend only on the manifest and the artifacts. The last file is written first, so that a shard is committed if
-and only if the index of its file `00` exists.
+The tars of a shard depend only on the manifest and the artifacts. The file `SHARD.open` stands beside them while some are missing.
 """
 
+import contextlib
 import itertools
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from annotate.ingest import cut_list
-from annotate.ingest.given import tag_of
-from pipelines.engine.shard import clip_uri, cut_uri, read_source_hash, video_key
+from pipelines.engine.progress import Progress
+from pipelines.engine.shard import Row, clip_uri, read_source_hash
 from pipelines.sources import Entry
 from shared import files, shards
 from shared.errors import InputError
 from shared.process import heartbeat
-from shared.shards.index import SCORE
 from shared.shards.members import restate
 
+Item = tuple[str, Mapping[str, bytes], Row]
+"""ID, members and row of a clip, as `write_shard` takes them."""
 
-def committed_shards(shards_uri: str) -> dict[str, list[str]]:
-    """The uris of the indexes of every committed shard, by its name."""
-    if not files.exists(shards_uri):
-        return {}
-    indexes = sorted(uri for uri in files.list_files(shards_uri, (".parquet",)))
-    groups = itertools.groupby(indexes, key=lambda uri: uri.rpartition("/")[2].rpartition("-")[0])
-    by_shard = {shard: list(uris) for shard, uris in groups}
-    return {shard: uris for shard, uris in by_shard.items() if uris[0].endswith("-00.parquet")}
+_OPEN = ".open"
 
 
-def pack(
-    *,
-    name: str,
-    folder: str,
-    shards_uri: str,
-    videos: list[dict[str, Any]],
-    failed: dict[str, str],
-    clips_per_shard: int,
-) -> dict[str, Any]:
-    """Writes a shard whose clips are all annotated, screened out or in `failed` (key -> reason).
+def list_shards(shards_uri: str) -> tuple[dict[str, list[str]], set[str]]:
+    """The URIs of the indexes of every shard by its name, and the names of the shards that have all their tars."""
+    uris = sorted(files.list_files(shards_uri, (".parquet", _OPEN))) if files.exists(shards_uri) else []
+    indexes = [uri for uri in uris if not uri.endswith(_OPEN)]
+    # earlier releases marked no shard as open, but wrote its first tar last
+    begun = {_shard_of(uri) for uri in indexes if uri.endswith(("-00.parquet", "_0000.parquet"))}
+    unfinished = {uri.rpartition("/")[2].removesuffix(_OPEN) for uri in uris if uri.endswith(_OPEN)}
+    return {name: list(group) for name, group in itertools.groupby(indexes, _shard_of)}, begun - unfinished
 
-    If an artifact has vanished or is damaged, it is removed, its clip is returned as `missing`, and the shard is not committed.
+
+def pack(*, name: str, folder: str, shards_uri: str, videos: list[dict[str, Any]], is_last: bool) -> dict[str, Any]:
+    """Writes one tar of a shard from the `rows` of these videos, unless an earlier attempt has written it.
+
+    If an artifact has vanished or is damaged, it is removed, its clip is returned as `missing`, and the tar is not committed.
     """
-    entries = [Entry(**video) for video in videos]
-    rows = [row for entry in entries for row in _rows(folder, entry, failed)]
-    stated = {(entry.uri, entry.tag): entry.stated for entry in entries}
-    groups = list(_group_rows(rows, clips_per_shard))
-    further = (files.join(shards_uri, f"{name}-{number:02d}.parquet") for number in itertools.count(len(groups)))
-    for uri in itertools.takewhile(files.exists, further):
-        files.remove(uri)  # left by an interrupted call, when the shard had more clips
-    try:
-        for number in reversed(range(len(groups))):
-            clips = _restate_clips(_read_clips(folder, groups[number]), stated)
-            shards.write_shard(shards_uri, f"{name}-{number:02d}", clips)
-    except _Damaged as damaged:
-        return {"missing": list(damaged.args)}
-    return {"missing": []}
+    marker = open_marker(shards_uri, _shard_of(name))
+    if not files.exists(files.join(shards_uri, f"{name}.parquet")):
+        if not is_last:
+            files.write_whole(marker, b"")
+        try:
+            shards.write_shard(
+                shards_uri, name, (clip for each in videos for clip in _read_video(folder, shards_uri, each))
+            )
+        except _Damaged as damaged:
+            return {"missing": list(damaged.args)}
+    rows = [row for video in videos for row in video["rows"]]
+    for uri in [marker] if is_last else (clip_uri(folder, row["clip_id"]) for row in rows):
+        files.remove(uri)
+    return {"missing": [], "outdated": sum(len(row["earlier"]) for row in rows)}
 
 
 class _Damaged(Exception):
     """Raised with the id of a clip that has no readable artifact."""
 
 
-def unpack(indexes: list[str], folder: str, again: set[str]) -> None:
-    """Turns a committed shard, given by its indexes, back into artifacts; the clips in `again` get none, so they are made again.
+def unpack(indexes: list[str], folder: str) -> None:
+    """Turns the tars of a shard, given by their indexes, back into artifacts. It may be killed at any point.
 
-    It may be killed at any point: the shard stays committed until its first index is removed, and by then all artifacts are
-    written.
+    A clip that has kept its earlier labels is not finished, so its artifact gets another name.
     """
     shards_uri = indexes[0].rpartition("/")[0]
     for index in indexes:
         for row in shards.read_index(tar(index)).to_pylist():
-            if row["status"] == "annotated" and row["clip_id"] not in again:
-                members = shards.read_members(shards_uri, row)
-                uri = clip_uri(folder, row["clip_id"])
-                shards.write_artifact(uri, row["clip_id"], members, _artifact_row(row))
-    for uri in (*indexes, *map(tar, indexes)):
-        files.remove(uri)
+            if row["status"] == "annotated":
+                uri = clip_uri(folder, row["clip_id"] + (".old" if row["reason"] else ""))
+                shards.write_artifact(uri, row["clip_id"], shards.read_members(shards_uri, row), _artifact_row(row))
+    _remove_tars(indexes)
 
 
 def remove_run(shards_uri: str, run: str) -> None:
-    """Removes every shard of a run, indexes first."""
-    uris = [uri for uri in files.list_files(shards_uri) if uri.rpartition("/")[2].startswith(f"{run}-")]
-    for uri in sorted(uris, key=lambda uri: not uri.endswith(".parquet")):
-        files.remove(uri)
+    """Removes every shard of a run."""
+    for name, indexes in list_shards(shards_uri)[0].items():
+        if name.startswith(f"{run}-"):
+            _remove_tars(indexes)
+    for name in files.sizes(shards_uri):
+        if name.startswith(f"{run}-"):
+            files.remove(files.join(shards_uri, name))
 
 
-def read_rows(indexes: list[str]) -> list[dict[str, Any]]:
-    """Status and reason of every clip of a committed shard, with what progress counts."""
+def _remove_tars(indexes: list[str]) -> None:
+    """The shard is open from the start, so that what a kill leaves of it is not taken for all of it."""
+    files.write_whole(open_marker(indexes[0].rpartition("/")[0], _shard_of(indexes[0])), b"")
+    for index in indexes:
+        files.remove(index)
+        files.remove(tar(index))
+
+
+def open_marker(shards_uri: str, shard: str) -> str:
+    return files.join(shards_uri, shard + _OPEN)
+
+
+def read_rows(indexes: list[str]) -> list[Row]:
+    """Status and reason of every clip of a shard, with what progress counts."""
     columns = ["clip_id", "status", "reason", "source", "unused", "num_frames", "fps"]
-    return [row for uri in indexes for row in shards.read_index(tar(uri)).select(columns).to_pylist()]
+    return [row for uri in indexes for table in shards.iter_index(tar(uri), columns) for row in table.to_pylist()]
 
 
-def _rows(folder: str, entry: Entry, failed: dict[str, str]) -> Iterator[dict[str, Any]]:
-    """Index rows of the clips of one video, with status and reason. Rows of annotated clips are completed by their artifacts."""
-    key = video_key(entry)
-    uri, sha256 = cut_uri(folder, key), read_source_hash(folder, entry)
-    # a long video may have given clips before it failed
-    clips = cut_list.read(uri) if key not in failed else cut_list.read_begun(uri)
-    for clip in clips:
-        reason = clip.reason or failed.get(clip.clip_id, "")
-        status = "screened" if clip.reason else "failed" if reason else "annotated"
-        yield {"unused": failed.get(key), **clip.row, "source_sha256": sha256, "status": status, "reason": reason}
-    if key in failed:
-        yield {
-            "clip_id": key,
-            "source": files.printable(entry.uri),
-            "source_sha256": sha256,
-            "dataset": entry.dataset,
-            "caption": entry.caption,
-            "licence": entry.licence,
-            **{SCORE + name: score for name, score in entry.scores.items()},
-            "status": "failed",
-            "reason": failed[key],
-        }
+def count(committed: Iterable[list[str]]) -> Progress:
+    """The progress that these shards stand for, each given by its indexes."""
+    progress = Progress()
+    with ThreadPoolExecutor(16) as readers:
+        for rows in readers.map(read_rows, committed):
+            progress.add_rows(rows)
+            progress.shards_committed += 1
+    return progress
 
 
-def _group_rows(rows: list[dict[str, Any]], clips_per_shard: int) -> Iterator[list[dict[str, Any]]]:
-    """Splits rows into groups with at most `clips_per_shard` annotated clips each."""
-    group: list[dict[str, Any]] = []
-    annotated = 0
-    for row in rows:
-        if row["status"] == "annotated" and annotated == clips_per_shard:
-            yield group
-            group, annotated = [], 0
-        group.append(row)
-        annotated += row["status"] == "annotated"
-    yield group
+def _shard_of(tar_name: str) -> str:
+    return tar_name.rpartition("/")[2].rpartition("-")[0]
 
 
-def _read_clips(folder: str, rows: list[dict[str, Any]]) -> Iterator[tuple[str, Mapping[str, bytes], dict[str, Any]]]:
-    """Id, members and complete row of each clip, as `write_shard` takes them."""
-    for row in rows:
+def _read_video(folder: str, shards_uri: str, video: dict[str, Any]) -> Iterator[Item]:
+    """The clips of one video with its current caption, licence and scores, which may have been corrected since annotation."""
+    entry = Entry(**video["entry"])
+    sha256 = read_source_hash(folder, entry)
+    for row in video["rows"]:
         heartbeat.move_on()
-        if row["status"] != "annotated":
-            yield row["clip_id"], {}, row
-            continue
-        uri = clip_uri(folder, row["clip_id"])
-        try:
-            clip_id, members, complete_row = shards.read_artifact(uri)
-        except InputError:
-            files.remove(uri)
-            raise _Damaged(row["clip_id"]) from None
-        members["json"] = restate(members["json"], source=row["source"])  # the video may have been moved since
-        of_video = {name: row[name] for name in ("source", "source_sha256", "phash", "unused")}
-        yield clip_id, members, complete_row | of_video
+        for clip in _read_row(folder, shards_uri, row | {"source_sha256": sha256}):
+            yield _restate(clip, entry.stated)
 
 
-def _restate_clips(
-    clips: Iterator[tuple[str, Mapping[str, bytes], dict[str, Any]]], stated: Mapping[tuple[str, str], dict[str, Any]]
-) -> Iterator[tuple[str, Mapping[str, bytes], dict[str, Any]]]:
-    """The clips with the source's current captions, licences and scores, which may have been corrected since annotation."""
-    for clip_id, members, row in clips:
-        new = stated.get((row["source"], tag_of(clip_id)), {})
-        if new and row.get("caption_source"):  # a caption of the user wins over a model's; an empty one does not
-            new = new | ({"caption_source": ""} if new["caption"] else {"caption": row["caption"]})
-        if members and any(row[name] != new.get(name, row[name]) for name in ("caption", "licence")):
-            members = {**members, "json": restate(members["json"], caption=new["caption"], licence=new["licence"])}
-        yield clip_id, members, {**row, **new}
+def _read_row(folder: str, shards_uri: str, row: Row) -> Iterator[Item]:
+    """The clip of a row. For a failed one, the earlier clips that it was to replace come first, with its reason."""
+    clip_id, is_kept = row["clip_id"], False
+    for old in row.pop("earlier"):
+        with contextlib.suppress(InputError):  # a damaged clip is not worth keeping
+            members, old_row = read_clip(shards_uri, old)
+            is_kept |= old["clip_id"] == clip_id
+            yield old["clip_id"], members, old_row | {"reason": row["reason"], "source": row["source"]}
+    if row["status"] != "annotated":
+        yield from () if is_kept else [(clip_id, {}, row)]
+        return
+    try:
+        _, members, complete_row = shards.read_artifact(clip_uri(folder, clip_id))
+    except InputError:
+        files.remove(clip_uri(folder, clip_id))
+        raise _Damaged(clip_id) from None
+    members["json"] = restate(members["json"], source=row["source"])  # the video may have been moved since
+    yield clip_id, members, complete_row | {name: row[name] for name in ("source", "source_sha256", "phash", "unused")}
+
+
+def read_clip(shards_uri: str, old: Row) -> tuple[Mapping[str, bytes], Row]:
+    """The members and the complete row of a clip in an artifact or a tar, given where it is."""
+    if "artifact" in old:
+        return shards.read_artifact(old["artifact"])[1:]
+    rows = shards.read_index(files.join(shards_uri, old["shard"])).to_pylist()
+    row = next(row for row in rows if row["clip_id"] == old["clip_id"])
+    return shards.read_members(shards_uri, row), _artifact_row(row)
+
+
+def _restate(clip: Item, new: Row) -> Item:
+    clip_id, members, row = clip
+    if new and row.get("caption_source"):  # a caption of the user wins over a model's; an empty one does not
+        new = new | ({"caption_source": ""} if new["caption"] else {"caption": row["caption"]})
+    if members and any(row[name] != new.get(name, row[name]) for name in ("caption", "licence")):
+        members = {**members, "json": restate(members["json"], caption=new["caption"], licence=new["licence"])}
+    return clip_id, members, row | new
 
 
 def tar(index: str) -> str:
@@ -165,7 +167,7 @@ def tar(index: str) -> str:
     return index.removesuffix("parquet") + "tar"
 
 
-def _artifact_row(row: dict[str, Any]) -> dict[str, Any]:
+def _artifact_row(row: Row) -> Row:
     """An index row without the columns that `write_shard` adds."""
     added = ("shard", "parts", "format")
     kept = {name: value for name, value in row.items() if name not in added and value is not None}

@@ -39,6 +39,8 @@ class Progress:
     screened: Counter[str] = field(default_factory=Counter)
     """Clips that are screened out, by reason."""
     annotated: int = 0
+    outdated: int = 0
+    """Finished clips that could not be labeled again, and keep their earlier labels."""
     failed: Counter[str] = field(default_factory=Counter)
     """Clips and videos that were given up, by kind of failure."""
     examples: dict[str, list[str]] = field(default_factory=dict)
@@ -49,6 +51,13 @@ class Progress:
     """For the first hundred such videos, by URI: which part could not be used, and why."""
     video_seconds: float = 0.0
     """The total duration of the annotated clips."""
+    open_bytes: int = 0
+    """The size of the videos in the shards that were not committed when the run was last started."""
+    cut_bytes: int = 0
+    cut_clips: int = 0
+    """The size and the clips of those that are cut."""
+    early_clips: int = 0
+    """The clips found so far in videos that are still being cut."""
     shards: int = 0
     shards_committed: int = 0
     stage_seconds: dict[str, float] = field(default_factory=dict)
@@ -71,22 +80,26 @@ class Progress:
         is_cut: dict[tuple[str, str], bool] = {}
         unused: dict[tuple[str, str], str] = {}
         for row in rows:
-            is_clip = row.get("num_frames") is not None
             entry = row["source"], tag_of(row.get("clip_id", ""))
-            is_cut[entry] = is_cut.get(entry, True) and is_clip
-            self.clips_found += is_clip
+            is_cut[entry] = is_cut.get(entry, True) and row.get("num_frames") is not None
             if row["unused"]:
                 unused[entry] = row["unused"]
-            if row["status"] == "annotated":
-                self.annotated += 1
-                self.video_seconds += row["num_frames"] / row["fps"]
-            else:
-                self.add_reason(row["status"], row["source"], row["reason"])
+            self.add_row(row)
         self.videos_cut += sum(is_cut.values())
         self.videos_failed += len(is_cut) - sum(is_cut.values())
         for entry, what in unused.items():
             if is_cut[entry]:
                 self.add_unused(entry[0], what)
+
+    def add_row(self, row: Mapping[str, Any]) -> None:
+        """Counts one row of the index, but not its video."""
+        self.clips_found += row.get("num_frames") is not None
+        if row["status"] == "annotated":
+            self.annotated += 1
+            self.outdated += bool(row["reason"])
+            self.video_seconds += row["num_frames"] / row["fps"]
+        if row["reason"]:
+            self.add_reason("screened" if row["status"] == "screened" else "failed", row["source"], row["reason"])
 
     def add_reason(self, status: Literal["screened", "failed"], source: str, reason: str) -> None:
         """Counts a clip or video that is not annotated."""
@@ -143,9 +156,9 @@ class Progress:
 
     @property
     def clips_expected(self) -> int:
-        """Clips found so far, and an estimate for the videos that are not cut yet."""
-        videos_left = max(self.videos - self.videos_cut - self.videos_failed, 0)
-        return self.clips_found + round(videos_left * self.clips_found / max(self.videos_cut, 1))
+        """Clips found so far, and an estimate for the videos that are not cut yet, by their size."""
+        uncut = round((self.open_bytes - self.cut_bytes) * self.cut_clips / max(self.cut_bytes, 1))
+        return self.clips_found + max(uncut - self.early_clips, 0)
 
     def lines(self) -> Iterator[str]:
         """The counts as sentences for people."""
@@ -157,6 +170,8 @@ class Progress:
         yield f"{number(self.clips_found, 'clip')}, {screened}"
         failed = ", ".join(f"{times} {kind}" for kind, times in self.failed.most_common(4))
         yield f"{self.annotated} annotated" + (f", {self.failed.total()} failed ({failed})" if failed else "")
+        if self.outdated:
+            yield f"{number(self.outdated, 'clip')} kept with earlier labels"
         yield f"{self.shards_committed} of {number(self.shards, 'shard')} committed"
 
     def time_left(self) -> str:
@@ -164,7 +179,7 @@ class Progress:
         clips_left = self.clips_expected - self.clips_settled
         if clips_left <= 0 and self.videos_cut + self.videos_failed >= self.videos:
             return "no clip left"
-        if self.clips_per_second <= 0 or self.clips_found == 0:
+        if self.clips_per_second <= 0 or self.cut_clips == 0:
             return "time left unknown"
         share_kept = 1 - self.screened.total() / max(self.clips_found, 1)
         return left(clips_left * share_kept / self.clips_per_second)

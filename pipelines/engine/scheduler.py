@@ -4,7 +4,7 @@
         open shards while few tasks wait
         give each idle worker one task
         for each outcome:
-            done     the task's file exists; a shard of which nothing is missing is packed
+            done     the task's file exists; a tar of which nothing is missing is packed
             failure  retry the task, quarantine its clip, or set it aside for the next run
 
 An attempt is recorded only after it has failed, so losing the scheduler or a machine costs no attempt.
@@ -18,17 +18,18 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from dataclasses import replace
+from functools import partial
 from typing import Any, TypeVar
 
+from pipelines.engine.backlog import Backlog
 from pipelines.engine.config import Fleet
 from pipelines.engine.journal import Journal
 from pipelines.engine.manifest import Shard
 from pipelines.engine.progress import Display, Progress
-from pipelines.engine.shard import Folders, OpenShard, remove_all
+from pipelines.engine.shard import FindRows, Folders, OpenShard
 from pipelines.engine.tasks import (
     MAX_WAIT_S,
     RULES,
-    SCHEDULED,
     Done,
     Failure,
     FailureKind,
@@ -71,14 +72,16 @@ class Scheduler:
         display: Display,
         journal: Journal,
         check_lock: Callable[[], None],
+        find_rows: FindRows,
     ) -> None:
         """`clip_bytes` is the estimated memory for annotating one clip; `check_lock` raises if another scheduler has taken over."""
         self._start_pool, self._folders, self._fleet, self._clip_bytes = start_pool, folders, fleet, clip_bytes
         self._progress, self._display, self._journal, self._check_lock = progress, display, journal, check_lock
+        self._find_rows = find_rows
         self._pool: WorkerPool
         self._workers: Sequence[Worker] = ()
         self._open: dict[str, OpenShard] = {}
-        self._todo: dict[TaskKind, list[Pending]] = {kind: [] for kind in SCHEDULED}
+        self._backlog = Backlog(fleet.clips_per_shard)
         self._alone: list[Pending] = []
         """Tasks that need a machine to themselves."""
         self._paused: list[tuple[float, Callable[[], None]]] = []
@@ -142,13 +145,13 @@ class Scheduler:
             if shard is None:
                 return
             opened = OpenShard(shard, self._folders, self._fleet, self._clip_bytes, self._progress)
-            tasks = self.retry_storage(opened.open)
+            tasks = self.retry_storage(partial(opened.open, self._find_rows))
             self._open[shard.name] = opened
             self._journal.write("opened", shard=shard.name, videos=len(shard.entries), tasks=len(tasks))
             self._add_tasks(opened, tasks)
 
     def _num_waiting(self) -> int:
-        return sum(map(len, self._todo.values())) + len(self._alone) + len(self._paused)
+        return self._backlog.count_urgent() + len(self._alone) + len(self._paused)
 
     def _has_room(self) -> bool:
         waiting_bytes = sum(shard.waiting_bytes for shard in self._open.values())
@@ -156,14 +159,12 @@ class Scheduler:
         return has_room or not self._open
 
     def _add_tasks(self, shard: OpenShard, tasks: list[Pending]) -> None:
-        """Adds tasks of a shard, and the task that packs it if nothing of it is missing any more."""
-        for pending in tasks:
+        """Adds tasks of a shard, and the task that packs its next tar if nothing of that is missing any more."""
+        for pending in (*tasks, *shard.pack_tasks()):
             self._add_task(pending)
-        if not shard.missing:
-            self._add_task(shard.pack_task())
 
     def _add_task(self, pending: Pending) -> None:
-        (self._alone if pending.alone else self._todo[pending.task.kind]).append(pending)
+        (self._alone.append if pending.alone else self._backlog.add)(pending)
 
     def _give_tasks(self) -> None:
         """Gives each idle worker one task that it accepts and for which its machine has the memory."""
@@ -193,10 +194,7 @@ class Scheduler:
                 self._add_tasks(self._open[shard], self._open[shard].add_first_clips([task.key for task in tasks]))
 
     def _next_task(self, worker: int) -> Pending | None:
-        """A random task of the most urgent kind. Random, so that a clip that kills every scheduler does not block the others.
-
-        A task that needs a machine to itself gets the largest one, as soon as no clip is annotated there.
-        """
+        """The most urgent task. One that needs a machine to itself gets the largest one, as soon as no clip is annotated there."""
         kinds, neighbors = self._workers[worker].kinds, self._neighbors(worker)
         if self._workers[worker].at_first and any(pending is None for _, pending in self._running.values()):
             kinds -= {"annotate"}  # for those that are loading their models
@@ -206,13 +204,7 @@ class Scheduler:
             if all(neighbor.task.kind != "annotate" for neighbor in neighbors):
                 return self._alone.pop(0)
             kinds -= {"annotate"}
-        for kind, tasks in self._todo.items():
-            if tasks and kind in kinds:
-                number = random.randrange(len(tasks))
-                if self._fits(worker, tasks[number].task, neighbors):
-                    tasks[number], tasks[-1] = tasks[-1], tasks[number]
-                    return tasks.pop()
-        return None
+        return self._backlog.take(kinds, lambda task: self._fits(worker, task, neighbors))
 
     def _neighbors(self, worker: int) -> list[Pending]:
         """The tasks that run on the worker's machine."""
@@ -271,6 +263,8 @@ class Scheduler:
         self._journal.write("done", task=task.kind, key=task.key, seconds=round(outcome.seconds, 3), **value)
         self._count_failure("")
         self._progress.add_time(task.kind, outcome)
+        self._backlog.count_time(task.kind, outcome.seconds)
+        self._progress.outdated += value.get("outdated", 0)
         if task.kind == "cut":
             self._refused_videos = 0
             self._add_tasks(shard, self.retry_storage(lambda: shard.add_clips(task.key)))
@@ -279,13 +273,13 @@ class Scheduler:
         elif task.kind == "annotate":
             shard.finish_clip(task.key, value["bytes"], value["video_seconds"])
             self._add_tasks(shard, [])
-        elif value["missing"]:
-            self._add_tasks(shard, [redo for clip_id in value["missing"] for redo in shard.redo_clip(clip_id)])
+        elif value["missing"] or not task.arguments["is_last"]:
+            self._add_tasks(shard, shard.finish_pack(value["missing"]))
         else:
             del self._open[shard.name]
             self._progress.shards_committed += 1
             self._journal.write("committed", shard=shard.name)
-            self.retry_storage(lambda: remove_all(shard.folder))
+            self.retry_storage(lambda: files.remove_folder(shard.folder))
 
     def _use_up_attempt(self, pending: Pending, failure: Failure) -> None:
         """Records the failure of a video or clip, and tries it again if it has an attempt left."""
@@ -294,16 +288,13 @@ class Scheduler:
         if task.kind == "pack":
             raise InputError(f"shard {task.key} cannot be packed: {failure.message}")
         shard = self._open[task.shard]
+        if task.kind == "cut":  # clips that a long video gave before it failed are kept
+            self._add_tasks(shard, self.retry_storage(lambda: shard.add_first_clips([task.key])))
         is_given_up = self.retry_storage(lambda: shard.record_failure(pending, failure))
         event = "failed" if failure.kind == "refused" else "quarantined" if is_given_up else "attempt failed"
         facts = {"kind": failure.kind, "message": failure.message, "video": files.printable(pending.uri)}
         self._journal.write(event, task=task.kind, key=task.key, **facts)
-        if not is_given_up:
-            self._add_tasks(shard, [pending])
-        elif task.kind == "cut":  # clips that a long video gave before it failed are kept
-            self._add_tasks(shard, self.retry_storage(lambda: shard.add_first_clips([task.key])))
-        else:
-            self._add_tasks(shard, [])
+        self._add_tasks(shard, [] if is_given_up else [pending])
         self._count_failure("" if failure.kind == "refused" else failure.kind)
         self._refused_videos += task.kind == "cut" and failure.kind == "refused"
         if self._refused_videos >= _MAX_REFUSED_VIDEOS:

@@ -1,12 +1,17 @@
 """A shard that is worked on, and its artifacts: a file with the list of clips of each cut video, and a file for each finished clip.
 
-They are written whole or not at all, and are the state of a run: a clip is finished if its artifact exists or its shard is
+They are written whole or not at all, and are the state of a run: a clip is finished if its artifact exists or its tar is
 committed.
+
+The short videos of a shard fill one series of tars in their order, and each long video fills a series of its own. A tar is packed
+as soon as its clips are finished, and which clips these are does not depend on when they were finished.
 """
 
+import itertools
 import json
 import os
-from collections import Counter
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
@@ -15,16 +20,23 @@ import yaml
 
 from annotate.ingest import cut_list
 from pipelines.engine.config import Fleet
-from pipelines.engine.manifest import Shard
+from pipelines.engine.manifest import Shard, estimate_bytes, is_outdated
 from pipelines.engine.progress import Progress
 from pipelines.engine.tasks import TIME_LIMITS, Failure, Pending, Task, TaskKind, is_given_up
 from pipelines.sources import Entry
 from shared import files
 from shared.config import digest
+from shared.shards.index import SCORE
+
+Row = dict[str, Any]
+FindRows = Callable[[Shard, Entry], list[Row]]
+"""Gives the rows that OUT had of a video when the run began, in tars and artifacts of any recipe."""
 
 _CUT_BYTES = 512 << 20
 """Memory for a decoder and the few frames that it holds at once."""
 _PACK_BYTES = 256 << 20
+_FIRST_CLIPS = 8
+"""The first tar of a long video has this many clips, so that it can be used early. The next ones double in size."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -75,31 +87,46 @@ class OpenShard:
     def __init__(self, shard: Shard, folders: Folders, fleet: Fleet, clip_bytes: int, progress: Progress) -> None:
         """`clip_bytes` is the estimated memory for annotating one clip. Everything found or done is counted in `progress`."""
         self.name, self._folders, self._fleet, self._clip_bytes = shard.name, folders, fleet, clip_bytes
-        self._progress = progress
+        self._shard, self._progress = shard, progress
         self.folder = files.join(folders.artifacts, shard.name)
         self.entries: dict[str, Entry] = {video_key(entry): entry for entry in shard.entries}
+        self._arguments = {key: asdict(entry) for key, entry in self.entries.items()}
         self.missing: set[str] = set()
         """Keys of videos and clips that are neither finished nor given up."""
         self.failed: dict[str, str] = {}
         """Why videos and clips are given up, by key."""
         self.waiting_bytes = 0
-        """The size of the finished clips."""
+        """The size of the finished clips that are not packed."""
         self._clips: dict[str, tuple[str, str, int]] = {}
         """For each clip ID: the key of its video, the file that describes it, and its index in the list of that video's clips."""
         self._num_clips: Counter[str] = Counter()
-        """How many clips of each video are known, by its key."""
+        self._num_wanted: Counter[str] = Counter()
+        """How many clips of each video are known, and how many of them are not screened out."""
+        self._unused: dict[str, str | None] = {}
+        """What could not be used of each video. It is known only when its last clips are."""
+        self._rows: dict[str, dict[str, Row]] = defaultdict(dict)
+        """The rows that are not packed, by video and clip."""
+        self._packed: set[str] = set()
+        """The IDs of all other rows."""
+        self._tars: set[str] = set()
+        self._next_number: Counter[str] = Counter()
+        """For each series, a number below which all tars are committed."""
+        self._packing: Task | None = None
+        self._earlier: dict[str, dict[str, Row]] = {}
+        """The clips that were finished before and are in no tar of this shard, by video. Each stays until it is replaced."""
         self._sizes: dict[str, int] = {}
-        """Bytes of the artifacts that earlier runs left, by file name."""
+        """Bytes of the artifacts, by file name."""
         self._failures: dict[str, list[Failure]] = {}
         """The failures from before the run was resumed, by key."""
 
-    def open(self) -> list[Pending]:
+    def open(self, find_rows: FindRows) -> list[Pending]:
         """Reads what earlier runs left, and returns the tasks that remain."""
         files.sweep(self.folder)
         self._sizes, self._failures = files.sizes(self.folder), self._read_failures()
         uris = {key: cut_uri(self.folder, key) for key in self.entries}
         given_up = {key for key in uris if is_given_up(self._failures.get(key, []), self._fleet)}
         # everything is read before anything is counted, because the scheduler calls again if storage is unavailable
+        found = {key: find_rows(self._shard, entry) for key, entry in self.entries.items()}
         lists = {key: cut_list.read(uri) for key, uri in uris.items() if _name(uri) in self._sizes}
         lists |= {key: list(cut_list.read_begun(uris[key])) for key in given_up}
         for name in self._sizes:  # lists that were begun: the videos may have been replaced since
@@ -107,13 +134,25 @@ class OpenShard:
                 files.remove(files.join(self.folder, name))
         tasks: list[Pending] = []
         for key, entry in self.entries.items():
+            self._add_found(key, found[key])
+            if is_outdated(entry):  # its list describes frames that the file no longer has
+                lists.pop(key, None)
+                self._failures[key] = [Failure(kind="refused", message="it was replaced while it was labeled")]
             tasks += self._add_clips(key, lists.get(key, []))
-            if key in lists and key not in given_up:
-                self._finish_cut(key)
+            if key in self._packed or (key in lists and key not in given_up):
+                self._finish_cut(key, has_failed=key in self._packed)
             else:
-                arguments = {"entry": asdict(entry), "to": uris[key], "out": self._folders.out}
-                tasks += self._add_task("cut", key, arguments, entry)
+                tasks += self._add_task("cut", key, key, {"to": uris[key], "out": self._folders.out})
         return tasks
+
+    def _add_found(self, key: str, rows: list[Row]) -> None:
+        for row in rows:
+            if (row["shard"] or "").startswith(f"{self.name}-"):
+                self._packed.add(row["clip_id"])
+                self._tars.add(row["shard"].removesuffix(".tar"))
+                self._progress.add_row(row)
+        annotated = (row for row in rows if row["status"] == "annotated")
+        self._earlier[key] = {row["clip_id"]: row for row in annotated if row["clip_id"] not in self._packed}
 
     def add_first_clips(self, keys: list[str]) -> list[Pending]:
         """Tasks for the clips that are listed so far of videos that are still being cut."""
@@ -130,39 +169,44 @@ class OpenShard:
         self._finish_cut(key)
         return tasks
 
-    def _finish_cut(self, key: str) -> None:
+    def _finish_cut(self, key: str, *, has_failed: bool = False) -> None:
         self.missing.discard(key)
-        self._progress.videos_cut += 1
+        self._progress.videos_cut += not has_failed
+        self._progress.videos_failed += has_failed
+        self._progress.cut_bytes += estimate_bytes(self.entries[key])
+        self._progress.cut_clips += self._num_clips[key]
+        self._progress.early_clips -= self._num_clips[key]
 
     def _add_clips(self, key: str, clips: list[cut_list.Listed]) -> list[Pending]:
         self._num_clips[key] += len(clips)
-        self._progress.clips_found += len(clips)
+        self._progress.early_clips += len(clips)
         tasks: list[Pending] = []
         for clip in clips:
-            self._clips[clip.clip_id] = key, clip.uri, clip.number
+            self._clips[clip.clip_id], self._unused[key] = (key, clip.uri, clip.number), clip.row.get("unused")
+            self._num_wanted[key] += not clip.reason
+            if clip.clip_id in self._packed:
+                continue
+            self._progress.clips_found += 1
+            self._rows[key][clip.clip_id] = clip.row | {"reason": clip.reason}
             if clip.reason:
                 self._progress.add_reason("screened", clip.row["source"], clip.reason)
-            uri = clip_uri(self.folder, clip.clip_id)
-            if size := self._sizes.get(_name(uri), 0):
+            elif size := self._sizes.get(f"{clip.clip_id}.clip", 0):
                 self.finish_clip(clip.clip_id, size, clip.row["num_frames"] / clip.row["fps"])
-            elif not clip.reason:
+            else:
                 tasks += self._add_clip(clip.clip_id)
         return tasks
 
     def _add_clip(self, clip_id: str) -> list[Pending]:
         key, uri, number = self._clips[clip_id]
-        entry = self.entries[key]
-        arguments = {
-            "entry": asdict(entry),
-            "cut_uri": uri,
-            "number": number,
-            "to": clip_uri(self.folder, clip_id),
-        }
-        return self._add_task("annotate", clip_id, arguments, entry)
+        arguments = {"cut_uri": uri, "number": number, "to": clip_uri(self.folder, clip_id)}
+        if tar := self._earlier[key].get(clip_id, {}).get("shard"):
+            arguments["earlier_tar"] = files.join(self._folders.shards, tar)
+        return self._add_task("annotate", clip_id, key, arguments)
 
-    def _add_task(self, kind: TaskKind, key: str, arguments: dict[str, Any], entry: Entry) -> list[Pending]:
+    def _add_task(self, kind: TaskKind, key: str, video: str, arguments: dict[str, Any]) -> list[Pending]:
         """The task, unless earlier runs used up its attempts."""
-        pending = Pending(task=self._task(kind, key, arguments), uri=entry.uri, failures=self._failures.get(key, []))
+        task = self._task(kind, key, arguments | {"entry": self._arguments[video]})
+        pending = Pending(task=task, uri=self.entries[video].uri, failures=self._failures.get(key, []))
         if self._give_up(pending):
             return []
         self.missing.add(key)
@@ -176,26 +220,93 @@ class OpenShard:
     def finish_clip(self, clip_id: str, num_bytes: int, video_seconds: float) -> None:
         """Call it when the clip's artifact is written."""
         self.missing.discard(clip_id)
+        self._sizes[f"{clip_id}.clip"] = num_bytes
         self.waiting_bytes += num_bytes
         self._progress.annotated += 1
         self._progress.video_seconds += video_seconds
 
-    def redo_clip(self, clip_id: str) -> list[Pending]:
-        """Tasks for a finished clip whose artifact has vanished or is damaged."""
-        self._progress.annotated -= 1
-        return self._add_clip(clip_id)
+    # Packing
 
-    def pack_task(self) -> Pending:
-        """The task that writes the shard. None of its clips may be missing."""
-        arguments = {
-            "name": self.name,
-            "folder": self.folder,
-            "shards_uri": self._folders.shards,
-            "videos": [asdict(entry) for entry in self.entries.values()],
-            "failed": self.failed,
-            "clips_per_shard": self._fleet.clips_per_shard,
-        }
-        return Pending(task=self._task("pack", self.name, arguments), uri=self.name)
+    def pack_tasks(self) -> list[Pending]:
+        """The task that writes the next tar, if nothing of it is missing and no other is being written."""
+        if self._packing is not None:
+            return []
+        tars = ((name, self._next_rows(keys, size)) for name, keys, size in self._next_tars())
+        name, rows = next((tar for tar in tars if tar[1]), (min(self._tars, default=f"{self.name}-00"), []))
+        is_last = not self.missing and len(rows) == sum(map(len, self._rows.values()))
+        if not (rows or is_last):
+            return []
+        videos = [
+            {
+                "entry": self._arguments[key],
+                "key": key,
+                "rows": list(self._complete_rows(key, [row for _, row in group])),
+            }
+            for key, group in itertools.groupby(rows, key=lambda pair: pair[0])
+        ]
+        arguments = {"name": name, "folder": self.folder, "shards_uri": self._folders.shards, "videos": videos}
+        self._packing = self._task("pack", name, arguments | {"is_last": is_last})
+        return [Pending(task=self._packing, uri=name)]
+
+    def finish_pack(self, damaged: list[str]) -> list[Pending]:
+        """Call it when a tar is committed, or is not because of these clips. Returns the tasks that make them again."""
+        assert self._packing is not None
+        task, self._packing = self._packing, None
+        if damaged:
+            self._progress.annotated -= len(damaged)
+            return [pending for clip_id in damaged for pending in self._add_clip(clip_id)]
+        self._tars.add(task.key)
+        for video in task.arguments["videos"]:
+            for row in video["rows"]:
+                del self._rows[video["key"]][row["clip_id"]]
+                self._packed.update(each["clip_id"] for each in (row, *row["earlier"]))
+                self.waiting_bytes -= self._sizes.pop(f"{row['clip_id']}.clip", 0)
+        return []
+
+    def _next_tars(self) -> Iterator[tuple[str, list[str], int]]:
+        """For each series: the name of its next tar, its videos, and the most clips in that tar."""
+        size = self._fleet.clips_per_shard
+        yield self._find_name("{:02d}")[0], [key for key in self.entries if self._num_wanted[key] <= size], size
+        for key in (key for key in self.entries if self._num_wanted[key] > size and self._rows[key]):
+            name, number = self._find_name(digest(key, size=4) + "_{:04d}")
+            yield name, [key], min(_FIRST_CLIPS << number, size)
+
+    def _find_name(self, series: str) -> tuple[str, int]:
+        """The first free name of this format, and its number."""
+        while (name := f"{self.name}-{series.format(self._next_number[series])}") in self._tars:
+            self._next_number[series] += 1
+        return name, self._next_number[series]
+
+    def _next_rows(self, keys: list[str], size: int) -> list[tuple[str, Row]]:
+        """The rows of these videos up to `size` clips, each with its video; none if one of them is missing."""
+        rows: list[tuple[str, Row]] = []
+        for key in keys:
+            if key in self.missing:
+                return []
+            for clip_id, row in self._rows[key].items():
+                if (size := size - (not row["reason"])) < 0:
+                    return rows
+                if clip_id in self.missing:
+                    return []
+                rows.append((key, row))
+        return rows
+
+    def _complete_rows(self, key: str, rows: list[Row]) -> Iterator[Row]:
+        """The rows with their status. One that failed has under `earlier` the finished clips that it was to replace."""
+        earlier, taken = self._earlier[key], set()
+        for row in rows:
+            failure, kept = self.failed.get(row["clip_id"]), []
+            if failure:
+                # clips that are cut in another way have other IDs
+                unlisted = (old for old in earlier.values() if old["clip_id"] not in self._clips and _overlap(old, row))
+                kept = [earlier[row["clip_id"]]] if row["clip_id"] in earlier else list(unlisted)
+                kept = [old for old in kept if old["clip_id"] not in taken and old["clip_id"] not in self._packed]
+                taken.update(old["clip_id"] for old in kept)
+            status = "failed" if failure else "screened" if row["reason"] else "annotated"
+            unused = None if row["clip_id"] == key else self.failed.get(key, self._unused[key])
+            yield row | {"status": status, "reason": failure or row["reason"], "unused": unused, "earlier": kept}
+
+    # Failures
 
     def record_failure(self, pending: Pending, failure: Failure) -> bool:
         """Records a failed attempt. True if it was the last one: the video or clip is given up."""
@@ -215,12 +326,27 @@ class OpenShard:
         self.failed[key] = f"{failures[-1].kind}: {failures[-1].message}"
         self.missing.discard(key)
         self._progress.add_reason("failed", files.printable(pending.uri), self.failed[key])
-        self._progress.videos_failed += pending.task.kind == "cut"
+        if pending.task.kind == "cut":
+            self._finish_cut(key, has_failed=True)
+            self._rows[key][key] = _failed_row(self.entries[key], self.failed[key])
         return True
 
     def _read_failures(self) -> dict[str, list[Failure]]:
         folder = files.join(self._folders.failures, self.name)
         return {_name(uri).removesuffix(".json"): read_failures(uri) for uri in failure_files(folder)}
+
+
+def _failed_row(entry: Entry, reason: str) -> Row:
+    """The row of a video that could not be cut."""
+    stated = {"dataset": entry.dataset, "caption": entry.caption, "licence": entry.licence, "reason": reason}
+    scores = {SCORE + name: score for name, score in entry.scores.items()}
+    return {"clip_id": video_key(entry), "source": files.printable(entry.uri), **stated, **scores}
+
+
+def _overlap(clip: Row, other: Row) -> bool:
+    """Whether a clip has frames of another one, or of a whole video. Consecutive clips may share one frame."""
+    is_whole = "first_frame" not in other
+    return is_whole or (clip["first_frame"] < other["last_frame"] and other["first_frame"] < clip["last_frame"])
 
 
 def failure_files(folder: str) -> list[str]:
@@ -263,16 +389,10 @@ def clip_uri(folder: str, clip_id: str) -> str:
     return files.join(folder, f"{clip_id}.clip")
 
 
-def remove_all(folder: str) -> None:
-    """Removes the artifacts of a committed shard. If it is interrupted, `remove_leftovers` removes the rest."""
-    files.remove_folder(folder)
-
-
-def remove_leftovers(folder: str, committed: set[str]) -> None:
-    """Removes artifacts of committed shards that a killed run left, and the folder if it is empty."""
+def remove_leftovers(folder: str, keep: Callable[[str], bool]) -> None:
+    """Removes the subfolders of all shards but those to keep, and the folder if it is then empty."""
     if files.exists(folder):
-        shards = {name.strip("/") for name in files.list_folder(folder)}
-        for shard in sorted(shards & committed):
-            remove_all(files.join(folder, shard))
+        for shard in itertools.filterfalse(keep, (name.strip("/") for name in files.list_folder(folder))):
+            files.remove_folder(files.join(folder, shard))
         if not files.is_remote(folder) and not os.listdir(folder):
             os.rmdir(folder)

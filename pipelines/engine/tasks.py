@@ -10,8 +10,6 @@ LOG_BYTES = 4000
 """A failure keeps at most this much of the worker's last output."""
 
 TaskKind = Literal["pack", "annotate", "cut", "describe", "export"]
-SCHEDULED: tuple[TaskKind, ...] = ("pack", "annotate", "cut")
-"""The kinds that the scheduler runs, the most urgent first: a task near the end of its shard frees the disk."""
 TIME_LIMITS: dict[TaskKind, str] = {
     "pack": "video_timeout_s",
     "annotate": "clip_timeout_s",
@@ -149,7 +147,7 @@ class Worker:
     arguments: dict[str, Any] = field(default_factory=dict)
     path: tuple[str, ...] = ()
     """Folders that are added to the module search path."""
-    kinds: frozenset[TaskKind] = frozenset(SCHEDULED)
+    kinds: frozenset[TaskKind] = frozenset(("pack", "annotate", "cut"))
     """Tasks that it accepts."""
     at_first: "Worker | None" = None
     """A lighter worker that the process runs until it gets a task which that one does not accept. It has no models, so it starts

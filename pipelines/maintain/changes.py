@@ -1,19 +1,19 @@
 """Compares a run with its source, and brings it up to date. A video is read only if its stamp or its place is new.
 
 * A video with the same bytes keeps its clips, wherever it is now. Its index rows get its place, caption, licence and scores.
-* A video with other bytes leaves the run with its clips, and is then labeled as a new one.
+* A video with other bytes is labeled as a new one. Its old clips are outdated, and leave the run once the new ones are sound.
 * A video that is missing keeps its clips.
 """
 
 import functools
-import itertools
 import sys
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 
 from pipelines import upgrade
+from pipelines.engine.manifest import OUTDATED, is_outdated
 from pipelines.engine.progress import number
 from pipelines.maintain import moves
 from pipelines.maintain.edit import Edit
@@ -44,6 +44,8 @@ class Changes:
     moved: Counter[tuple[str, str]] = field(default_factory=Counter)
     """How many videos were moved from one place to another."""
     missing: list[str] = field(default_factory=list)
+    to_remove: list[str] = field(default_factory=list)
+    """What `worldreel remove` takes for them: a video, or the clips of a time range whose row has left its list."""
     withdrawn: list[str] = field(default_factory=list)
     """Videos that were deleted before they gave a clip."""
     unreachable: list[str] = field(default_factory=list)
@@ -62,7 +64,7 @@ class Changes:
         """A sentence for each kind of change."""
         remove = terminal.command("worldreel", "remove", out, "--list", files.join(out, MISSING))
         by_kind = {
-            "changed since labeling{}; the old clips are removed": self.changed,
+            "changed since labeling{}; the old clips stay until the new ones are finished": self.changed,
             "missing{}; the clips are kept": self.missing,
             "deleted before labeling{}": self.withdrawn,
             "out of reach, and not checked for changes{}; the clips are kept": self.unreachable,
@@ -106,24 +108,13 @@ def follow(listing: Listing, out: str, *, retries_failed: bool = False) -> Chang
         return Changes()
     changes = _Comparison(stored).apply(with_stamps(entries), retries_failed=retries_failed)
     if changes.missing:
-        names = "".join(f"{uri}\n" for uri in dict.fromkeys(changes.missing))
+        names = "".join(f"{uri}\n" for uri in dict.fromkeys(changes.to_remove))
         files.write_whole(files.join(out, MISSING), names.encode(errors="surrogateescape"))
     else:
         files.remove(files.join(out, MISSING))
     for line in changes.lines(listing.source, out):
         print(terminal.plain(line), file=sys.stderr)
     return changes
-
-
-def find_irreplaceable(stored: Stored, videos: Iterable[Recorded]) -> Recorded | None:
-    """One of these videos that has annotated clips and cannot be read any more. Cutting it again would lose them."""
-    videos, reader = (video for video in videos if video.entry.dataset == "video"), stamps.Reader()
-    while group := list(itertools.islice(videos, 1000)):
-        for video, stamp in zip(group, reader.read([video.entry.signed or video.entry.uri for video in group])):
-            is_gone = stamp in (stamps.ABSENT, stamps.UNREACHABLE)
-            if is_gone and any(row["status"] == "annotated" for row in stored.rows(video)):
-                return video
-    return None
 
 
 class _Comparison:
@@ -141,6 +132,8 @@ class _Comparison:
         """What the source says of the known videos that differ, by key."""
         self._unknown: list[Entry] = []
         """The entries at new places that may be known videos."""
+        self._replaced_by: dict[Recorded, list[Recorded]] = {}
+        """For each video that differs, the outdated ones with the same key. They go wherever it goes."""
 
     def apply(self, entries: Iterator[Entry], *, retries_failed: bool) -> Changes:
         differing = self._find_differences(entries)
@@ -162,12 +155,14 @@ class _Comparison:
             else:
                 replaced.append(video)
         moved = self._match([*self._unknown, *(self._listed[video.entry.key] for video in replaced)], gone + replaced)
+        has_clips = {video.entry.key for video in replaced if self._stored.clips(video)}
+        moved = {video: now for video, now in moved.items() if now.key not in has_clips or self._stored.clips(video)}
         for video, entry in moved.items():
             self._keep(video, entry)
+        taken = {entry.key for entry in moved.values()}
         for video in replaced:
             if video not in moved:
-                self._changes.changed.append(video.entry.uri)
-                self._edit.drop_video(video)
+                self._replace(video, is_taken=video.entry.key in taken)
         for video in gone:
             if video not in moved:
                 self._keep_missing(video)
@@ -180,10 +175,11 @@ class _Comparison:
         recorded: dict[int, int] = {}
         shards: set[int] = set()
         for video in self._stored.videos():
-            recorded[hash(video.entry.key)] = _fingerprint(video.entry)
+            if not is_outdated(video.entry) or hash(video.entry.key) not in recorded:
+                recorded[hash(video.entry.key)] = _fingerprint(video.entry)
             self._sizes.add(_size(video.entry))
             shards.add(video.shard)
-        self._is_finished = all(map(self._stored.indexes, shards))
+        self._is_finished = all(map(self._stored.is_committed, shards))
         has_no_sizes = any(size is None for size, _ in self._sizes)
         is_same: dict[int, bool] = {}
         for entry in entries:
@@ -198,7 +194,14 @@ class _Comparison:
                 self._listed[entry.key] = entry
         if sum(is_same.values()) == len(recorded):
             return []
-        return [video for video in self._stored.videos() if not is_same.get(hash(video.entry.key))]
+        by_key: dict[str, list[Recorded]] = defaultdict(list)
+        for video in self._stored.videos():
+            if not is_same.get(hash(video.entry.key)):
+                by_key[video.entry.key].append(video)
+        for videos in by_key.values():
+            newest = [video for video in videos if not is_outdated(video.entry)] or videos[:1]
+            self._replaced_by |= {video: [old for old in videos if old not in newest] for video in newest}
+        return list(self._replaced_by)
 
     def _is_gone(self, video: Recorded) -> bool:
         now = self._listed.get(video.entry.key)
@@ -242,7 +245,7 @@ class _Comparison:
             return False  # an earlier release stored no hash, and its IDs depend on little of a capture
         if clip := self._stored.find_clip(video):
             return moves.is_from(clip, before, now.uri, self._stored.recipes)
-        return not before.stamp or not self._stored.indexes(video.shard)  # no clip depends on it
+        return not before.stamp or self._stored.is_untouched(video)  # no clip depends on it
 
     @functools.cached_property
     def _started(self) -> float:
@@ -336,21 +339,38 @@ class _Comparison:
         now = replace(now, known_as="" if now.uri == first_place else first_place, camera=before.camera, fps=before.fps)
         if now != before or now.stamp != before.stamp:
             self._edit.update(video, now)
+        for old in self._replaced_by[video] if now.uri != before.uri else ():
+            self._edit.update(old, replace(old.entry, uri=now.uri, known_as=old.entry.known_as or before.uri))
+
+    def _replace(self, video: Recorded, *, is_taken: bool) -> None:
+        """`is_taken` says that another video of the run was moved to its place, so the new clips are finished."""
+        self._changes.changed.append(video.entry.uri)
+        if is_taken or not self._stored.clips(video):
+            for old in (video, *self._replaced_by[video]) if is_taken else (video,):
+                self._edit.drop_video(old)
+        elif not is_outdated(video.entry):
+            self._edit.update(video, replace(video.entry, stamp=video.entry.stamp + OUTDATED))
 
     def _keep_missing(self, video: Recorded) -> None:
         """Its row in a list may still correct it. If it is deleted before it gave a clip, the run forgets it."""
         before, listed = video.entry, self._listed.get(video.entry.key)
-        is_untouched = not self._stored.indexes(video.shard) and not self._stored.rows(video)
+        is_range = listed is None and bool(before.tag)  # other rows may still use its file
+        is_renewed = (
+            f"{addresses.DIGEST}=" in before.uri
+        )  # with another signature of an unknown kind, it is listed as new
         if listed is not None:
             self._keep(video, replace(listed, stamp=before.stamp))
-        elif is_untouched and before.dataset == "video" and stamps.read(before.uri) == stamps.ABSENT:
+        elif (
+            self._stored.is_untouched(video) and before.dataset == "video" and stamps.read(before.uri) == stamps.ABSENT
+        ):
             self._changes.withdrawn.append(before.uri)
             self._edit.drop_video(video)
             return
-        elif f"{addresses.DIGEST}=" in before.uri and not self._stored.find_clip(video):
-            self._edit.drop_video(video)  # a signature of an unknown kind was renewed, so it is listed as a new video
+        elif (is_renewed or (is_range and self._stored.is_committed(video.shard))) and not self._stored.clips(video):
+            self._edit.drop_video(video)
             return
-        self._changes.missing.append(before.uri)
+        self._changes.missing.append(f"{before.uri} from {before.start:g} s" if is_range else before.uri)
+        self._changes.to_remove += [row["clip_id"] for row in self._stored.clips(video)] if is_range else [before.uri]
 
 
 def _fingerprint(entry: Entry) -> int:

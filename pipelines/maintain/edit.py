@@ -4,14 +4,16 @@ All changes are first written down as a plan, whose steps can be repeated. `anno
 they find, and readers refuse the shards until then.
 """
 
+import contextlib
 import json
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from pipelines.engine import manifest
-from pipelines.engine.shard import clip_uri, failure_files, video_key
+from pipelines.engine import manifest, packing
+from pipelines.engine.progress import Progress
+from pipelines.engine.shard import failure_files, video_key
 from pipelines.maintain import removed
 from pipelines.maintain.removed import Removal
 from pipelines.maintain.stored import Recorded, Stored
@@ -57,7 +59,7 @@ class Edit:
             columns |= {"source": files.printable(now.uri), "source_sha256": stored.sha256(video)}
         if columns:
             plan.columns |= {row["clip_id"]: columns for row in stored.rows(video)}
-        if not stored.indexes(video.shard) and now.stamp != before.stamp and not stored.sha256(video):
+        if not stored.is_committed(video.shard) and now.stamp != before.stamp and not stored.sha256(video):
             self._cut_again(video)  # it may be another video than the one that was tried
         if now.uri != before.uri:
             self._cut_again(video)
@@ -106,8 +108,8 @@ def finish(out: str) -> None:
         removed.add(out, map(Removal.from_json, content["removals"]))
     dropped = {clip_id for plan in plans.values() for clip_id in plan.dropped}
     if dropped:  # first, so that no training draws them while the tars are rewritten
-        selection.drop_clips(out, dropped)
         _remove_previews(out, dropped)
+        selection.drop_clips(out, dropped)
     stored, staging = Stored(out), uri.rpartition("/")[0]
     files_by_shard = _files_by_shard(stored.shards)
     for number, plan in plans.items():
@@ -116,6 +118,8 @@ def finish(out: str) -> None:
         for name in stored.names(number):
             _forget_failures(files.join(out, "failures", name), plan.cut_again.values())
             _remove_unused(files_by_shard[name], plan.indexes if plan.entries else ())
+            if not plan.entries:
+                files.remove(packing.open_marker(stored.shards, name))
         for name in plan.indexes if plan.entries else ():
             _edit_shard(stored.shards, staging, name, plan)
     if rewritten := [name for plan in plans.values() if plan.dropped and plan.entries for name in plan.indexes]:
@@ -123,6 +127,15 @@ def finish(out: str) -> None:
     _edit_manifest(out, plans)
     files.sweep(stored.shards)
     files.remove_folder(staging)
+
+
+def count_again(out: str) -> Progress:
+    """Corrects the counts that `status` shows of a complete run."""
+    stored = Stored(out)
+    progress = stored.count("")
+    progress.videos, progress.shards, progress.complete = sum(1 for _ in stored.videos()), len(stored.committed), True
+    progress.write(out)
+    return progress
 
 
 def _edit_shard(folder: str, staging: str, name: str, plan: _ShardPlan) -> None:
@@ -151,17 +164,14 @@ def _edit_artifacts(folder: str, plan: _ShardPlan) -> None:
     files.sweep(folder)
     unwanted = {*plan.dropped, *plan.cut_again}
     for name in files.sizes(folder):
-        if name.partition(".")[0] in unwanted:
-            files.remove(files.join(folder, name))
-    for clip_id, columns in plan.columns.items():
-        if "source" in columns and files.exists(uri := clip_uri(folder, clip_id)):
-            try:
+        uri, key = files.join(folder, name), name.partition(".")[0]
+        if key in unwanted:
+            files.remove(uri)
+        elif name.endswith(".clip") and "source" in plan.columns.get(key, ()):
+            with contextlib.suppress(InputError):  # packing removes a damaged artifact
                 _, members, row = shards.read_artifact(uri)
-            except InputError:
-                files.remove(uri)
-                continue
-            place = {name: columns[name] for name in ("source", "source_sha256")}
-            shards.write_artifact(uri, clip_id, members, row | place)
+                place = {column: plan.columns[key][column] for column in ("source", "source_sha256")}
+                shards.write_artifact(uri, key, members, row | place)
 
 
 def _edit_manifest(out: str, plans: dict[int, _ShardPlan]) -> None:
@@ -189,12 +199,14 @@ def _remove_unused(uris: list[str], committed: Collection[str]) -> None:
 
 
 def _remove_previews(out: str, clip_ids: Collection[str]) -> None:
-    """Removes the pages and videos of these clips from the report, and its first page, which shows them too."""
+    """Removes the pages and videos of these clips from the report, and its first page if that shows them too."""
     folder = files.join(out, "report", "clips")
     for name in files.sizes(folder):
         if name.rpartition("-")[0] in clip_ids:
             files.remove(files.join(folder, name))
-    files.remove(files.join(out, "report", "index.html"))
+    selected = selection.read_selection(out, ["clip_id"])
+    if selected is None or any(clip_id in clip_ids for clip_id in selected["clip_id"].to_pylist()):
+        files.remove(files.join(out, "report", "index.html"))
 
 
 def _read_parts(folder: str, name: str) -> dict[str, Any]:

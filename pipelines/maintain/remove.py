@@ -5,12 +5,13 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field, replace
 
 from pipelines import upgrade
-from pipelines.engine import journal, packing
+from pipelines.engine import journal
 from pipelines.engine.progress import Progress, number
+from pipelines.engine.shard import Row
 from pipelines.maintain import edit
 from pipelines.maintain.hashes import Hashes
 from pipelines.maintain.removed import Removal, Removed
-from pipelines.maintain.stored import Recorded, Row, Stored
+from pipelines.maintain.stored import Recorded, Stored
 from pipelines.sources import Entry
 from pipelines.sources.lists import with_stamps
 from shared import files, shards
@@ -55,7 +56,8 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
         if not dry_run:
             _remove_staged(out, {row["clip_id"] for row in rows})
             _plan(stored, found).apply()
-            _count_again(out)
+            if files.exists(files.join(out, "progress.json")) and Progress.read(out).complete:
+                edit.count_again(out)  # other runs count again when they resume
             journal.record(out, "removed", videos=len(videos), clips=num_clips)
     counts = f"{number(len(videos), 'video')} and {number(num_clips, 'clip')}"
     lines = [f"{out}: {counts} {'would be removed' if dry_run else 'removed'}", *(f"  {uri}" for uri in videos[:20])]
@@ -121,12 +123,15 @@ def _plan(stored: Stored, found: _Found) -> edit.Edit:
         clips = tuple(row["clip_id"] for row in stored.rows(video))
         for sha256, size in (contents or {None: None}).items():
             plan.remember(Removal(video=now.uri, sha256=sha256, size=size, clips=clips))
+    rows_by_place: dict[str, list[Row]] = {video.entry.uri: [] for video, _ in found.clips}
+    for video in (video for video in stored.videos() if video.entry.uri in rows_by_place):  # in all its time ranges
+        rows_by_place[video.entry.uri] += (row for row in stored.rows(video) if row["first_frame"] is not None)
     for video, row in found.clips:
         plan.drop_clips(video, [row["clip_id"]])
         frames = {name: row[name] for name in ("first_frame", "last_frame")}
         sha256 = stored.sha256(video) or hashes.read(video.entry)
         removal = Removal(video=video.entry.uri, sha256=sha256, clip=row["clip_id"], **frames)
-        others = (other for other in stored.rows(video) if other["first_frame"] is not None)
+        others = rows_by_place[video.entry.uri]
         overlapping = {
             other["clip_id"] for other in others if removal.overlaps(other["first_frame"], other["last_frame"])
         }
@@ -146,19 +151,6 @@ def _remove_staged(out: str, clip_ids: set[str]) -> None:
             ):  # first, so that a repeated command finds the indexes
                 files.remove(tar)
             files.remove_folder(staged)
-
-
-def _count_again(out: str) -> None:
-    """Corrects the counts that `status` shows of a complete run. Other runs count again when they resume."""
-    if not files.exists(files.join(out, "progress.json")) or not Progress.read(out).complete:
-        return
-    stored = Stored(out)
-    count = len(stored.committed)
-    progress = Progress(videos=sum(1 for _ in stored.videos()), shards=count, shards_committed=count, complete=True)
-    for indexes in stored.committed.values():
-        progress.add_rows(packing.read_rows(indexes))
-    progress.keep_timing(out)
-    progress.write(out)
 
 
 def _out_of_reach(out: str) -> Iterator[str]:

@@ -288,6 +288,14 @@ def read_artifact(uri: files.Uri) -> tuple[str, dict[str, bytes], dict[str, Any]
     return clip_id, members, facts["row"]
 
 
+def read_artifact_row(uri: str) -> dict[str, Any]:
+    """The row alone, without reading the labels. Raises InputError if it is damaged."""
+    with files.open_input(uri) as file:
+        first = next(_iter_tar(uri, file), tarfile.TarInfo())
+        file.seek(first.offset_data)
+        return unseal(file.read(first.size))["row"]
+
+
 class _HashingFile:
     """Computes the sha256 of everything that is written to a file."""
 

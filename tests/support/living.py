@@ -45,6 +45,11 @@ def clips(out: Path | str) -> dict[tuple[str, int], tuple[str, int]]:
     return by_place
 
 
+def stored_bytes(out: Path) -> dict[str, bytes]:
+    """The content of every file in the folder of shards, by its name."""
+    return {file.name: file.read_bytes() for file in sorted((out / "shards").iterdir())}
+
+
 def curate(out: Path | str, **options: Any) -> None:
     """Writes a selection, without a report."""
     select.curate(str(out), CurateRecipe().changed(**options))

@@ -34,7 +34,7 @@ def test_a_kept_caption_or_embedding_keeps_the_licence_of_its_model(tmp_path: Pa
     (tmp_path / "embedding.yaml").write_text(
         "embedding: {kind: transformers, model: mine, weights_licence: CC-BY-NC-4.0}"
     )
-    earlier, clip = Earlier(shards_uri=str(tmp_path / "shards"), run="", keys={}), scene.tiny()
+    earlier, clip = Earlier(shards_uri=str(tmp_path / "shards"), tar="", keys={}), scene.tiny()
     assert text_licences(clip, earlier) == set()
     described = clip.with_(caption_source="a (b) (licence: Custom (v2))", embedding=np.ones(1, np.float32))
     assert text_licences(described, earlier) == {"Custom (v2)", "CC-BY-NC-4.0"}

@@ -43,6 +43,7 @@ from shared.shards.selection import read_selection
 from shared.video import Video
 from tests.support import scene
 from tests.support.command import SMALL
+from tests.support.living import stored_bytes
 from tests.support.videos import blank
 from tests.support.workers import quick
 from tests.support.workers.threads import ThreadPool, run_annotate
@@ -58,6 +59,12 @@ def videos(tmp_path: Path) -> Path:
     return tmp_path / "in"
 
 
+@pytest.fixture
+def one_video(tmp_path: Path) -> Path:
+    """A folder with a video of two clips."""
+    return quick.video(tmp_path / "in" / "a.mp4", 0).parent
+
+
 def _rows(out: Path | str) -> list[dict[str, Any]]:
     return shards.read_index(out).to_pylist()
 
@@ -70,16 +77,12 @@ def _journal(out: Path) -> list[dict[str, Any]]:
     return [json.loads(line) for line in (out / "journal.jsonl").read_text().splitlines()]
 
 
-def _bytes(out: Path) -> dict[str, bytes]:
-    return {file.name: file.read_bytes() for file in sorted((out / "shards").iterdir())}
-
-
 def test_a_single_worker_is_given_its_next_task_at_once(
-    videos: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    one_video: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     waits: list[float] = []
     monkeypatch.setattr(time, "sleep", waits.append)
-    assert run_annotate(videos, tmp_path / "out").annotated == 12
+    assert run_annotate(one_video, tmp_path / "out").annotated == 2
     assert not waits
 
 
@@ -88,8 +91,8 @@ def test_shards_do_not_depend_on_the_number_of_workers_or_on_order(videos: Path,
         (videos / f"{name}.mp4").rename(videos / f"nod_{name}.mp4")  # takes a random time
     for workers in (1, 4):
         assert run_annotate(videos, tmp_path / str(workers), workers=workers).annotated == 12
-    found = _bytes(tmp_path / "1")
-    assert _bytes(tmp_path / "4") == found
+    found = stored_bytes(tmp_path / "1")
+    assert stored_bytes(tmp_path / "4") == found
     assert len([name for name in found if name.endswith(".tar")]) == 3  # of the first shard two: it has eight clips
 
 
@@ -134,27 +137,27 @@ def test_scores_that_a_list_gives_are_judged_like_those_measured(videos: Path, t
     assert set(reported) == {"b.mp4", "broken.mp4"}
 
 
-def test_new_videos_become_new_shards(videos: Path, tmp_path: Path) -> None:
+def test_new_videos_become_new_shards(one_video: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
-    run_annotate(videos, out)
-    before = _bytes(out)
-    quick.video(videos / "aa.mp4", 99)
-    summary = run_annotate(videos, out)
-    after = _bytes(out)
-    assert (summary.videos, summary.annotated) == (7, 14)
+    run_annotate(one_video, out)
+    before = stored_bytes(out)
+    quick.video(one_video / "aa.mp4", 99)
+    summary = run_annotate(one_video, out)
+    after = stored_bytes(out)
+    assert (summary.videos, summary.annotated) == (2, 4)
     assert {name: after[name] for name in before} == before
     assert len(after) == len(before) + 2
 
 
-def test_a_failure_costs_its_own_clips_and_is_reported(videos: Path, tmp_path: Path) -> None:
+def test_a_failure_costs_its_own_clips_and_is_reported(one_video: Path, tmp_path: Path) -> None:
     """With processes and their guards; a name that is no text costs one entry, too."""
     for seed, (name, frames) in enumerate({"segv_g": 6, "once_kill_h": 12, "refuse_i": 12}.items()):
-        quick.video(videos / f"{name}.mp4", 20 + seed, frames=frames)
-    (videos / "zz.mp4").write_text("no video at all")
-    Path(os.fsdecode(bytes(videos) + b"/caf\xe9.mp4")).write_bytes((videos / "a.mp4").read_bytes())
+        quick.video(one_video / f"{name}.mp4", 20 + seed, frames=frames)
+    (one_video / "zz.mp4").write_text("no video at all")
+    Path(os.fsdecode(bytes(one_video) + b"/caf\xe9.mp4")).write_bytes((one_video / "a.mp4").read_bytes())
     out = tmp_path / "out"
-    summary = run_annotate(videos, out, start_pool=quick.pool(quick.recipe()))
-    assert (summary.annotated, summary.failed) == (14, 5)
+    summary = run_annotate(one_video, out, start_pool=quick.pool(quick.recipe()))
+    assert (summary.annotated, summary.failed) == (4, 5)
     failed: dict[str, list[str]] = {}
     for row in _rows(out):
         if row["status"] == "failed":
@@ -170,30 +173,28 @@ def test_a_failure_costs_its_own_clips_and_is_reported(videos: Path, tmp_path: P
     assert "last words" in crashes[0]["log"]
 
 
-def test_retry_gives_quarantined_clips_another_chance(videos: Path, tmp_path: Path) -> None:
-    quick.video(videos / "once_raise_g.mp4", 7)
-    (videos / "zz.mp4").write_text("no video at all")
+def test_retry_gives_quarantined_clips_another_chance(one_video: Path, tmp_path: Path) -> None:
+    quick.video(one_video / "once_raise_g.mp4", 7)
+    (one_video / "zz.mp4").write_text("no video at all")
     out = tmp_path / "out"
-    run_annotate(videos, out, quick.recipe(attempts=1))
-    assert _status(out) == {"annotated": 13, "failed": 2}  # the first clip of g failed, the second did not
+    run_annotate(one_video, out, quick.recipe(attempts=1))
+    assert _status(out) == {"annotated": 3, "failed": 2}  # the first clip of g failed, the second did not
     with pytest.raises(InputError, match="--retry all: expected failed or quarantined"):
-        run_annotate(videos, out, retry="all")
-    summary = run_annotate(videos, out, retry="quarantined")
-    assert (summary.annotated, summary.failed) == (14, 1)
-    assert Counter(event["event"] for event in _journal(out) if event.get("task") == "annotate")["done"] == 14
-    quick.video(videos / "zz.mp4", 8)
-    assert run_annotate(videos, out, retry="failed").annotated == 16
+        run_annotate(one_video, out, retry="all")
+    summary = run_annotate(one_video, out, retry="quarantined")
+    assert (summary.annotated, summary.failed) == (4, 1)
+    assert Counter(event["event"] for event in _journal(out) if event.get("task") == "annotate")["done"] == 4
+    quick.video(one_video / "zz.mp4", 8)
+    assert run_annotate(one_video, out, retry="failed").annotated == 6
     assert not list((out / "failures").rglob("*.json"))
-    run_annotate(videos, tmp_path / "fresh")
-    assert _bytes(out) == _bytes(tmp_path / "fresh")
+    run_annotate(one_video, tmp_path / "fresh")
+    assert stored_bytes(out) == stored_bytes(tmp_path / "fresh")
 
 
 @pytest.fixture
-def film(videos: Path) -> Path:
+def film(tmp_path: Path) -> Path:
     """Six clips: five of them are listed before its cut is complete."""
-    for other in videos.iterdir():
-        other.unlink()
-    return quick.video(videos / "film.mp4", 1, frames=32)
+    return quick.video(tmp_path / "in" / "film.mp4", 1, frames=32)
 
 
 def test_the_first_clips_of_a_film_can_be_looked_at_while_the_rest_is_still_cut(
@@ -214,7 +215,7 @@ def test_the_first_clips_of_a_film_can_be_looked_at_while_the_rest_is_still_cut(
     monkeypatch.setattr(cut_list.Writer, "close", close_late)
     monkeypatch.setattr(scheduler, "_LOOK_S", 0.1)
     assert run_annotate(film.parent, out, workers=2).annotated == 6
-    assert _bytes(out) == _bytes(tmp_path / "calm")
+    assert stored_bytes(out) == stored_bytes(tmp_path / "calm")
     assert [clip.depth is not None for clip in seen] == [True, True]
     assert seen[0].id == seen[1].id in {row["clip_id"] for row in _rows(out)}
 
@@ -232,7 +233,7 @@ def test_a_film_whose_cut_is_interrupted_is_cut_again_to_the_same_bytes(
             run_annotate(film.parent, out)
     assert len(list(out.glob("artifacts/*/*.cut.json.*"))) == 2
     assert run_annotate(film.parent, out) == replace(run_annotate(film.parent, tmp_path / "calm"), out=str(out))
-    assert _bytes(out) == _bytes(tmp_path / "calm")
+    assert stored_bytes(out) == stored_bytes(tmp_path / "calm")
 
 
 def test_a_film_that_crashes_late_keeps_its_first_clips(
@@ -251,12 +252,12 @@ def test_a_film_that_crashes_late_keeps_its_first_clips(
 
 
 def test_the_unused_part_of_a_damaged_video_is_reported_everywhere(
-    videos: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    one_video: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    damaged, out = quick.video(videos / "a.mp4", 0, frames=32), tmp_path / "out with space"
+    damaged, out = quick.video(one_video / "a.mp4", 0, frames=32), tmp_path / "out with space"
     whole = damaged.read_bytes()
     blank(damaged, 0.6, 0.7)
-    summary = run_annotate(videos, out)
+    summary = run_annotate(one_video, out)
     assert str(summary).splitlines()[-1] == f"1 video was used only in part: `worldreel status '{out}'`"
     reported = next(row["unused"] for row in _rows(out) if row["source"] == str(damaged))
     assert re.fullmatch(r"[\d.]+ of 4.00 s: damaged at frame \d+", reported)
@@ -267,10 +268,10 @@ def test_the_unused_part_of_a_damaged_video_is_reported_everywhere(
     assert "used only in part" in shown
     assert f"unused part of {damaged}: {reported}" in shown
     assert select.curate(str(out), CurateRecipe(duplicates=None), dry_run=True).partly_used == {str(damaged): reported}
-    assert run_annotate(videos, out) == summary
+    assert run_annotate(one_video, out) == summary
     damaged.write_bytes(whole)
-    repaired = run_annotate(videos, out, retry="failed")
-    assert (repaired.videos_partly_used, repaired.annotated) == (0, 6 + 10)
+    repaired = run_annotate(one_video, out, retry="failed")
+    assert (repaired.videos_partly_used, repaired.annotated) == (0, 6)
 
 
 def test_clips_that_are_screened_out_are_counted_by_threshold_not_by_value(tmp_path: Path) -> None:
@@ -284,19 +285,19 @@ def test_clips_that_are_screened_out_are_counted_by_threshold_not_by_value(tmp_p
 
 
 def test_another_recipe_is_refused_unless_it_takes_over(
-    videos: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    one_video: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(annotation, "_WORKER", "tests.support.workers.quick:QuickWorker")
     out = tmp_path / "out"
-    run_annotate(videos, out)
-    run_annotate(videos, out, quick.recipe(workers=1))  # the fleet is free to change
+    run_annotate(one_video, out)
+    run_annotate(one_video, out, quick.recipe(workers=1))  # the fleet is free to change
     before = {clip.id: clip for clip in shards.read_clips(out)}
     keys = {row["clip_id"]: row["work_key"] for row in _rows(out)}
     with pytest.raises(InputError, match=r"another recipe \(motion.max_speed_ratio: 2.0, now 3.0\).*--redo"):
-        run_annotate(videos, out, quick.recipe().changed(motion={"max_speed_ratio": 3.0}))
+        run_annotate(one_video, out, quick.recipe().changed(motion={"max_speed_ratio": 3.0}))
 
     recipe = AnnotateRecipe.model_validate(quick.recipe().model_dump() | {"motion": {"max_speed_ratio": 3.0}})
-    run_annotate(videos, out, recipe, redo=True, inline=True, start_pool=None)
+    run_annotate(one_video, out, recipe, redo=True, inline=True, start_pool=None)
     assert {clip.id for clip in shards.read_clips(out)} == set(before)
     assert len(manifest.runs(str(out))) == 1
     assert all(row["work_key"] != keys[row["clip_id"]] for row in _rows(out))
@@ -319,11 +320,11 @@ def test_a_run_that_resumes_with_newer_stages_says_so_and_redo_labels_again(
     assert first["network_cpu"].keys() == first["cpu"].keys()
     assert all(first["network_cpu"][stage] <= seconds for stage, seconds in first["cpu"].items())
     assert first["network_cpu"]["flow"] > 0 == first["network_cpu"]["encode"]
-    before, (row,) = _bytes(out), _rows(out)
+    before, (row,) = stored_bytes(out), _rows(out)
     monkeypatch.setattr(FlowBA, "version", FlowBA.version + 1)
     said, clips = command()
     assert "other versions of these stages: cameras. Finished clips keep their labels; --redo" in said
-    assert (clips, _bytes(out)) == ([first], before)
+    assert (clips, stored_bytes(out)) == ([first], before)
     _, (_, second) = command("--redo")
     assert {"cameras", "scene_flow"} <= second["cpu"].keys()
     assert "flow" not in second["cpu"]
@@ -372,7 +373,7 @@ def test_no_clip_at_all_is_a_failed_run(tmp_path: Path) -> None:
 
 
 def test_a_run_whose_tasks_fail_alike_is_aborted(tmp_path: Path) -> None:
-    for number in range(30):
+    for number in range(10):
         quick.video(tmp_path / "in" / f"raise_{number}.mp4", number)
     with pytest.raises(InputError, match=r"run aborted: \d+ of the last 50 tasks failed in the same way \(exception\)"):
         run_annotate(tmp_path / "in", tmp_path / "out")
@@ -406,7 +407,7 @@ def _mount(folder: Path) -> None:
     folder.with_name("away").replace(folder)
 
 
-def test_a_source_that_vanishes_for_a_while_costs_nothing(videos: Path, tmp_path: Path) -> None:
+def test_a_source_that_vanishes_for_a_while_costs_nothing(one_video: Path, tmp_path: Path) -> None:
     out, recipe = tmp_path / "out", quick.recipe()
 
     first_failure = threading.Lock()
@@ -417,32 +418,32 @@ def test_a_source_that_vanishes_for_a_while_costs_nothing(videos: Path, tmp_path
         def _do(self, number: int, task: Task) -> Outcome:
             outcome = super()._do(number, task)
             if isinstance(outcome, Failure) and first_failure.acquire(blocking=False):
-                _mount(videos)
+                _mount(one_video)
             return outcome
 
     def start() -> ThreadPool:
-        _unmount(videos)
-        return Remounting(recipe, 1, str(videos))
+        _unmount(one_video)
+        return Remounting(recipe, 1, str(one_video))
 
-    assert run_annotate(videos, out, start_pool=start).annotated == 12
+    assert run_annotate(one_video, out, start_pool=start).annotated == 2
     assert "storage unavailable" in {event["event"] for event in _journal(out)}
-    assert _status(out) == {"annotated": 12}
+    assert _status(out) == {"annotated": 2}
 
 
-def test_unavailable_storage_stops_the_run_and_the_same_command_resumes(videos: Path, tmp_path: Path) -> None:
+def test_unavailable_storage_stops_the_run_and_the_same_command_resumes(one_video: Path, tmp_path: Path) -> None:
     out, recipe = tmp_path / "out", quick.recipe(storage_patience_s=0.2)
 
     def start() -> ThreadPool:
-        _unmount(videos)
-        return ThreadPool(recipe, 2, str(videos))
+        _unmount(one_video)
+        return ThreadPool(recipe, 2, str(one_video))
 
     with pytest.raises(files.StorageError, match="in: is gone; nothing is lost or marked failed") as error:
-        run_annotate(videos, out, recipe, start_pool=start)
+        run_annotate(one_video, out, recipe, start_pool=start)
     assert "\n" not in str(error.value)
     assert not (out / "failures").exists()
-    _mount(videos)
-    assert run_annotate(videos, out).annotated == 12
-    assert _status(out) == {"annotated": 12}
+    _mount(one_video)
+    assert run_annotate(one_video, out).annotated == 2
+    assert _status(out) == {"annotated": 2}
 
 
 class Unlucky(ThreadPool):
@@ -460,10 +461,10 @@ class Unlucky(ThreadPool):
         return super()._do(number, task)
 
 
-def test_patience_with_storage_begins_anew_after_a_failure(videos: Path, tmp_path: Path) -> None:
+def test_patience_with_storage_begins_anew_after_a_failure(one_video: Path, tmp_path: Path) -> None:
     recipe, kinds = quick.recipe(storage_patience_s=1.0), ["storage", "exception", "storage"]
     assert (
-        run_annotate(videos, tmp_path / "out", recipe, start_pool=lambda: Unlucky(recipe, kinds, 0.6)).annotated == 12
+        run_annotate(one_video, tmp_path / "out", recipe, start_pool=lambda: Unlucky(recipe, kinds, 0.6)).annotated == 2
     )
     assert not kinds
 
@@ -478,23 +479,25 @@ def test_patience_with_storage_begins_anew_after_a_failure(videos: Path, tmp_pat
         (["refused"], "refused: bad luck"),
     ],
 )
-def test_how_many_failures_a_clip_survives(videos: Path, tmp_path: Path, kinds: list[FailureKind], reason: str) -> None:
+def test_how_many_failures_a_clip_survives(
+    one_video: Path, tmp_path: Path, kinds: list[FailureKind], reason: str
+) -> None:
     out, recipe = tmp_path / "out", quick.recipe()
-    summary = run_annotate(videos, out, start_pool=lambda: Unlucky(recipe, kinds))
+    summary = run_annotate(one_video, out, start_pool=lambda: Unlucky(recipe, kinds))
     assert (summary.failed, kinds) == (bool(reason), [])
     assert [row["reason"] for row in _rows(out) if row["status"] == "failed"] == [reason] * bool(reason)
 
 
-def test_a_clip_whose_machine_vanishes_every_time_is_left_to_the_next_run(videos: Path, tmp_path: Path) -> None:
+def test_a_clip_whose_machine_vanishes_every_time_is_left_to_the_next_run(one_video: Path, tmp_path: Path) -> None:
     out, recipe = tmp_path / "out", quick.recipe()
     with pytest.raises(files.StorageError, match="bad luck, 10 times; nothing is lost or marked failed"):
-        run_annotate(videos, out, start_pool=lambda: Unlucky(recipe, ["vanished"] * 10))
+        run_annotate(one_video, out, start_pool=lambda: Unlucky(recipe, ["vanished"] * 10))
     assert not (out / "failures").exists()
-    assert run_annotate(videos, out).annotated == 12
+    assert run_annotate(one_video, out).annotated == 2
 
 
 @pytest.mark.parametrize("times", [9, 10])
-def test_a_worker_may_be_killed_nine_times_while_it_starts(videos: Path, tmp_path: Path, times: int) -> None:
+def test_a_worker_may_be_killed_nine_times_while_it_starts(one_video: Path, tmp_path: Path, times: int) -> None:
     kills = iter(range(times))
 
     class Slow(ThreadPool):
@@ -506,10 +509,10 @@ def test_a_worker_may_be_killed_nine_times_while_it_starts(videos: Path, tmp_pat
             return killed
 
     def run() -> int:
-        return run_annotate(videos, tmp_path / "out", start_pool=lambda: Slow(quick.recipe(), 1)).annotated
+        return run_annotate(one_video, tmp_path / "out", start_pool=lambda: Slow(quick.recipe(), 1)).annotated
 
     if times == 9:
-        assert run() == 12
+        assert run() == 2
     else:
         with pytest.raises(InputError, match="a worker cannot start: killed"):
             run()
@@ -538,13 +541,13 @@ def test_a_clip_for_which_memory_did_not_suffice_is_tried_alone(videos: Path, tm
     assert [key for key, first, last in times if first < ended and last > began] == [unlucky]
 
 
-def test_a_full_disk_is_waited_for(videos: Path, tmp_path: Path) -> None:
-    quick.video(videos / "once_full_g.mp4", 7)
-    assert run_annotate(videos, tmp_path / "out").annotated == 14
+def test_a_full_disk_is_waited_for(one_video: Path, tmp_path: Path) -> None:
+    quick.video(one_video / "once_full_g.mp4", 7)
+    assert run_annotate(one_video, tmp_path / "out").annotated == 4
     assert not (tmp_path / "out" / "failures").exists()
 
 
-def test_an_artifact_that_is_damaged_is_made_again(videos: Path, tmp_path: Path) -> None:
+def test_an_artifact_that_is_damaged_is_made_again(one_video: Path, tmp_path: Path) -> None:
     out, whole = tmp_path / "out", tmp_path / "whole"
 
     class Damaging(ThreadPool):
@@ -556,9 +559,9 @@ def test_an_artifact_that_is_damaged_is_made_again(videos: Path, tmp_path: Path)
                 self.damaged.write_bytes(self.damaged.read_bytes()[:-2000])
             return super().submit(number, task)
 
-    assert run_annotate(videos, out, start_pool=lambda: Damaging(quick.recipe(), 1)).annotated == 12
-    run_annotate(videos, whole)
-    assert _bytes(out) == _bytes(whole)
+    assert run_annotate(one_video, out, start_pool=lambda: Damaging(quick.recipe(), 1)).annotated == 2
+    run_annotate(one_video, whole)
+    assert stored_bytes(out) == stored_bytes(whole)
 
 
 # Drivers
@@ -570,23 +573,23 @@ def _drive(source: Path, out: Path) -> "subprocess.Popen[str]":
     return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
-def test_the_death_of_drivers_costs_nothing(videos: Path, tmp_path: Path) -> None:
+def test_the_death_of_drivers_costs_nothing(one_video: Path, tmp_path: Path) -> None:
     """A clip that was under work when two drivers died is not to blame, and does not hold up the others."""
-    quick.video(videos / "driver_g.mp4", 7)
+    quick.video(one_video / "driver_g.mp4", 7)
     out = tmp_path / "out"
     deaths = 0
-    while (driver := _drive(videos, out)).wait() != 0:
+    while (driver := _drive(one_video, out)).wait() != 0:
         error = driver.communicate()[1]
         assert driver.returncode == -9, error
         deaths += 1
     driver.communicate()
     assert deaths == 2
-    assert _status(out) == {"annotated": 14}
+    assert _status(out) == {"annotated": 4}
     assert not (out / "failures").exists()
     done = Counter(e["key"] for e in _journal(out) if e["event"] == "done" and e["task"] == "annotate")
     assert set(done.values()) == {1}
-    run_annotate(videos, tmp_path / "calm")
-    assert _bytes(out) == _bytes(tmp_path / "calm")
+    run_annotate(one_video, tmp_path / "calm")
+    assert stored_bytes(out) == stored_bytes(tmp_path / "calm")
 
 
 def test_a_second_driver_is_refused(videos: Path, tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 
 from pipelines.export.run import export_all
+from pipelines.maintain.remove import remove
 from shared import files, shards, video
 from shared.errors import InputError
 from shared.files import buckets, stamps
@@ -144,6 +145,25 @@ def test_a_missing_video_is_reported_and_keeps_its_clips(source: Path, out: Path
     assert living.clips(out) == before
     living.put(source, b=1)
     resume_without_labels(source, out)
+    assert not (out / "missing.txt").exists()
+
+
+@pytest.mark.parametrize("name", ["list.csv", "metadata.csv"])
+def test_a_row_that_leaves_its_list_is_missing_and_can_be_removed_alone(
+    tmp_path: Path, capsys: Capture, name: str
+) -> None:
+    """The two time ranges overlap."""
+    video, out = quick.video(tmp_path / "in" / "a.mp4", 0), tmp_path / "out"
+    listed, rows = video.with_name(name), "file_name,start,end\na.mp4,0.25,1\n"
+    source = listed if name == "list.csv" else listed.parent
+    listed.write_text(f"{rows}a.mp4,0,0.75\n")
+    run_annotate(source, out)
+    listed.write_text(rows)
+    resume_without_labels(source, out)
+    assert f"1 video missing ({video} from 0 s); the clips are kept" in capsys.readouterr().err
+    remove(str(out), listed=str(out / "missing.txt"))
+    run_annotate(source, out, quick.recipe().changed(motion={"max_speed_ratio": 3.0}), redo=True)
+    assert set(living.clips(out)) == {("a", 2)}
     assert not (out / "missing.txt").exists()
 
 

@@ -3,6 +3,7 @@
 As a program: `worldreel annotate` with such workers, in a process of its own that can be killed: SOURCE OUT [OPTIONS [ADDRESS]].
 """
 
+import functools
 import json
 import sys
 from collections.abc import Callable
@@ -98,12 +99,16 @@ def _flow(pairs: int, height: int, width: int, stride: int) -> Flow:
 
 def video(path: Path, seed: int, *, frames: int = 12, height: int = 48, width: int = 64) -> Path:
     """A drifting texture: one shot of one and a half seconds, two clips."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_bytes(_encode(seed, frames, height, width))
+    return path
+
+
+@functools.cache
+def _encode(seed: int, frames: int, height: int, width: int) -> bytes:
     texture = np.random.default_rng(seed).integers(0, 256, (height // 8, 2 * width // 8, 3), dtype=np.uint8)
     world = texture.repeat(8, axis=0).repeat(8, axis=1)
-    rgb = np.stack([world[:, 2 * t : 2 * t + width] for t in range(frames)])
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_bytes(codecs.encode_rgb(rgb, 8.0))
-    return path
+    return codecs.encode_rgb(np.stack([world[:, 2 * t : 2 * t + width] for t in range(frames)]), 8.0)
 
 
 def recipe(**fleet: Any) -> AnnotateRecipe:

@@ -1,0 +1,58 @@
+"""The tasks that wait for a worker, and which of them is next."""
+
+import random
+from collections import deque
+from collections.abc import Callable, Collection
+
+from pipelines.engine.tasks import Pending, Task, TaskKind
+
+_AMONG = 4
+"""The next task is one of the first few of its queue, so that a task that kills every scheduler does not block the others."""
+_MAX_CLIPS = 50_000
+"""No video is cut while this many clips wait. It bounds the scheduler's memory."""
+
+
+class Backlog:
+    """Packing comes first, because it frees the disk. Then come short videos' clips, cutting, and long videos' clips."""
+
+    def __init__(self, max_short: int) -> None:
+        """A video is short if at most `max_short` of its clips wait."""
+        self._max_short = max_short
+        self._packs: deque[Pending] = deque()
+        self._cuts: deque[Pending] = deque()
+        self._clips: dict[str, deque[Pending]] = {}
+        """By the URI of their video."""
+        self._cut_lead_s = 0.0
+        """How much longer workers have cut than annotated. Long videos may catch up, or all would be cut before any is labeled."""
+
+    def add(self, pending: Pending) -> None:
+        """A task that is tried again goes to the front, because later clips cannot be packed before it."""
+        kind = pending.task.kind
+        queue = self._packs if kind == "pack" else self._cuts
+        if kind == "annotate":
+            queue = self._clips.setdefault(pending.uri, deque())
+        queue.insert(0 if pending.began else len(queue), pending)
+
+    def count_time(self, kind: TaskKind, seconds: float) -> None:
+        self._cut_lead_s = max(self._cut_lead_s + (seconds if kind == "cut" else -seconds), 0.0)
+
+    def count_urgent(self) -> int:
+        """The clips of long videos do not count, so they keep no later shard from being opened."""
+        return len(self._packs) + len(self._cuts) + sum(map(len, self._short()))
+
+    def take(self, kinds: Collection[TaskKind], fits: Callable[[Task], bool]) -> Pending | None:
+        """The most urgent task of these kinds that fits."""
+        short = self._short()
+        clips = random.choice(short) if short else min(self._clips.values(), key=len, default=deque())
+        cuts = self._cuts if sum(map(len, self._clips.values())) < _MAX_CLIPS else deque()
+        for queue in (self._packs, clips, cuts) if short or self._cut_lead_s else (self._packs, cuts, clips):
+            if queue and queue[0].task.kind in kinds and fits(queue[0].task):
+                pending = queue[random.randrange(min(len(queue), _AMONG))]
+                queue.remove(pending)
+                if queue is clips and not queue:
+                    del self._clips[pending.uri]
+                return pending
+        return None
+
+    def _short(self) -> list[deque[Pending]]:
+        return [queue for queue in self._clips.values() if len(queue) <= self._max_short]

@@ -1,0 +1,158 @@
+"""No finished clip is deleted before its replacement exists and is sound."""
+
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pipelines.engine.tasks import Failure, Outcome, Task
+from pipelines.maintain.remove import remove
+from pipelines.recipes import AnnotateRecipe
+from shared import shards
+from shared.errors import InputError
+from tests.support import living
+from tests.support.videos import blank
+from tests.support.workers import quick
+from tests.support.workers.threads import ThreadPool, run_annotate
+
+RECIPE = quick.recipe(clips_per_shard=2)
+RELABELED = RECIPE.changed(motion={"max_speed_ratio": 3.0})
+RECUT = RECIPE.changed(cut=RECIPE.cut.changed(height=32))
+
+
+@pytest.fixture
+def source(tmp_path: Path) -> Path:
+    living.put(tmp_path / "in", a=0, b=1)
+    return tmp_path / "in"
+
+
+@pytest.fixture
+def out(source: Path, tmp_path: Path) -> Path:
+    run_annotate(source, tmp_path / "out", RECIPE)
+    return tmp_path / "out"
+
+
+def failing(recipe: AnnotateRecipe, kind: str, number: int | None = None) -> Callable[[], ThreadPool]:
+    """Workers that fail the tasks of this kind for a.mp4, or only its clip with this number."""
+
+    class Failing(ThreadPool):
+        def _do(self, worker: int, task: Task) -> Outcome:
+            is_chosen = task.kind == kind and number in (None, task.arguments.get("number"))
+            if is_chosen and task.arguments["entry"]["uri"].endswith("/a.mp4"):
+                return Failure(kind="refused", message="bad luck")
+            return super()._do(worker, task)
+
+    return lambda: Failing(recipe, 1)
+
+
+def labels(out: Path) -> dict[tuple[str, int], tuple[str, dict[str, bytes]]]:
+    """Work key and members of every clip, by the name of its video and its first frame."""
+    rows = [row for row in shards.read_index(out).to_pylist() if row["status"] == "annotated"]
+    found = {
+        (Path(row["source"]).stem, row["first_frame"]): (row["work_key"], shards.read_members(out / "shards", row))
+        for row in rows
+    }
+    assert len(found) == len(rows)
+    return found
+
+
+@pytest.mark.parametrize(
+    ("recipe", "task", "kept"),
+    [(RELABELED, ("annotate", 1), {5}), (RECUT, ("annotate", 1), {5}), (RECUT, ("cut",), {0, 5})],
+    ids=["a clip", "a clip with another ID", "a video"],
+)
+def test_a_redo_keeps_the_clips_that_it_fails(
+    source: Path, out: Path, tmp_path: Path, recipe: AnnotateRecipe, task: tuple[Any, ...], kept: set[int]
+) -> None:
+    before = labels(out)
+    for how in ({"redo": True}, {}, {"retry": "failed"}):
+        with pytest.raises(InputError, match=rf"{len(kept)} finished clips? could not be labeled again"):
+            run_annotate(source, out, recipe, start_pool=failing(recipe, *task), **how)
+        after = labels(out)
+        assert after.keys() == before.keys()
+        assert {key for key in after if after[key] == before[key]} == {("a", first) for first in kept}
+    assert run_annotate(source, out, recipe, retry="failed").failed == 0
+    assert living.ids_in_tars(out) == {clip_id for clip_id, _ in living.clips(out).values()}
+    run_annotate(source, tmp_path / "fresh", recipe)
+    assert living.clips(out) == living.clips(tmp_path / "fresh")
+    assert labels(out)["a", 5] == labels(tmp_path / "fresh")["a", 5]
+
+
+def test_a_redo_that_gives_no_clip_deletes_none(source: Path, out: Path) -> None:
+    before = living.stored_bytes(out)
+    with pytest.raises(InputError, match="gave no annotated clip"):
+        run_annotate(source, out, RECIPE.changed(cut=RECIPE.cut.changed(frames=49, min_frames=49)), redo=True)
+    run_annotate(source, out, RECIPE, redo=True)
+    assert living.stored_bytes(out) == before
+
+
+def test_a_retry_keeps_the_clips_of_a_video_that_cannot_be_cut_again(source: Path, tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    (source / "broken.mp4").write_bytes(b"no video")
+    run_annotate(source, out, RECIPE)
+    before = labels(out)
+    with pytest.raises(InputError, match="2 finished clips could not be labeled again"):
+        run_annotate(source, out, RECIPE, retry="failed", start_pool=failing(RECIPE, "cut"))
+    assert labels(out) == before
+
+
+@pytest.mark.parametrize(("damage", "redo"), [("empty", False), ("half", True), ("zeros", False)])
+def test_a_copy_in_progress_costs_no_clip(tmp_path: Path, damage: str, redo: bool) -> None:
+    video, out = quick.video(tmp_path / "in" / "a.mp4", 0, frames=32), tmp_path / "out"
+    run_annotate(video.parent, out, RECIPE)
+    before, whole, recipe = labels(out), video.read_bytes(), RELABELED if redo else RECIPE
+    if damage == "zeros":
+        blank(video, 0.6, 0.7)
+    else:
+        video.write_bytes(whole[: len(whole) // 2 * (damage == "half")])
+    with pytest.raises(InputError, match=r"a\.mp4: has changed and cannot be labeled .* its old clips are kept"):
+        run_annotate(video.parent, out, recipe, redo=redo)
+    assert labels(out) == before
+    video.write_bytes(whole)
+    how = {"retry": "failed"} if redo else {"start_pool": lambda: pytest.fail("it is labeled again")}
+    summary = run_annotate(video.parent, out, recipe, **how)
+    assert (summary.videos, summary.annotated, summary.failed) == (1, len(before), 0)
+
+
+@pytest.mark.parametrize("repair", ["retry", "remove"])
+def test_old_clips_stay_while_a_clip_of_the_new_video_fails(source: Path, out: Path, repair: str) -> None:
+    old = {clip_id for (name, _), (clip_id, _) in living.clips(out).items() if name == "a"}
+    living.put(source, a=2)
+    with pytest.raises(InputError, match=r"a\.mp4: has changed, and some of its new clips failed"):
+        run_annotate(source, out, RECIPE, start_pool=failing(RECIPE, "annotate", 1))
+    assert old < living.ids_in_tars(out)
+    if repair == "remove":
+        remove(str(out), [row["clip_id"] for row in shards.read_index(out).to_pylist() if row["status"] == "failed"])
+    summary = run_annotate(source, out, RECIPE, retry="failed" if repair == "retry" else None)
+    assert (summary.videos, summary.annotated) == (2, 4 if repair == "retry" else 3)
+    assert old.isdisjoint(living.ids_in_tars(out))
+
+
+@pytest.mark.parametrize("step", [5, pytest.param(1, marks=pytest.mark.release)])
+@pytest.mark.parametrize("change", ["recipe", "video"])
+def test_a_replacement_that_is_killed_at_any_point_ends_like_any_other(
+    source: Path, out: Path, tmp_path: Path, change: str, step: int
+) -> None:
+    """The redo fails one clip, which must keep its labels."""
+    recipe = RELABELED if change == "recipe" else RECIPE
+    living.put(source, **({"a": 2} if change == "video" else {}))
+
+    def finish(folder: Path) -> None:
+        if change == "video":
+            run_annotate(source, folder, recipe)
+            return
+        with pytest.raises(InputError, match="1 finished clip could not"):
+            run_annotate(source, folder, recipe, redo=True, start_pool=failing(recipe, "annotate", 1))
+
+    finish(calm := shutil.copytree(out, tmp_path / "calm"))
+    for changes in range(0, 100, step):
+        copy = shutil.copytree(out, tmp_path / str(changes))
+        with living.killed_after(changes) as kills:
+            finish(copy)
+        if not kills:
+            break
+        finish(copy)
+        assert living.stored_bytes(copy) == living.stored_bytes(calm), changes
+    assert 15 < changes < 95
