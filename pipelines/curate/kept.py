@@ -14,7 +14,7 @@ from curate.verdicts import licences
 from shared import config, shards
 from shared.labels.pixel_filter import PixelFilter
 from shared.shards.kept import WEIGHTING, longest_run, sampling_weights
-from shared.shards.selection import Frames, iter_row_groups, read_metadata
+from shared.shards.selection import Frames, iter_row_groups, read_schema
 
 Row = dict[str, Any]
 
@@ -32,13 +32,13 @@ class ClipFilter:
         """The index rows of the clips that pass; see `clips_of`. Raises InputError if `kept` is set and nothing was curated."""
         if not self.kept:
             return clips_of(out, None, left_out, commercial=self.commercial)
-        pixels, folder = PixelFilter.of(read_metadata(out)), shards.folder_of(out)
+        pixels, folder = PixelFilter.of(read_schema(out).metadata), shards.folder_of(out)
         hashes, runs = [np.zeros(0, np.uint64)], dict[str, Frames | None]()
         for batch in iter_row_groups(out, ["clip_id", *WEIGHTING]):
             used = batch.filter(sampling_weights(batch) > 0)
             hashes.append(hash_texts(used["clip_id"]))
             runs |= {row["clip_id"]: longest_run(row) for row in used.filter(~pc.field("keep")).to_pylist()}
-        rows = clips_of(out, np.sort(np.concatenate(hashes)), left_out, commercial=self.commercial)
+        rows = clips_of(out, np.concatenate(hashes), left_out, commercial=self.commercial)
         return (_kept_row(folder, row, runs.get(row["clip_id"]), pixels) for row in rows)
 
 
@@ -64,21 +64,14 @@ def _kept_row(folder: str, row: Row, run: Frames | None, pixels: PixelFilter) ->
 
 
 def clips_of(out: str, kept: np.ndarray | None, left_out: Counter[str], *, commercial: bool) -> Iterator[Row]:
-    """The index rows of the chosen clips, each clip once. The reasons why others are left out are counted in `left_out`."""
-    rule = Licences(commercial_ok=commercial)
-    seen: set[int] = set()
+    """The index rows of the chosen clips, each once. `kept` has hashes of IDs; `left_out` counts why others are left out."""
+    rule, chosen, seen = Licences(commercial_ok=commercial), kept if kept is None else set(kept.tolist()), set[int]()
     for table in shards.iter_index(out):
-        hashes = hash_texts(table["clip_id"])
-        is_kept = (
-            np.ones(len(table), bool)
-            if kept is None
-            else kept.searchsorted(hashes, "right") > kept.searchsorted(hashes)
-        )
-        for row, key, keep in zip(table.to_pylist(), hashes.tolist(), is_kept):
+        for row, key in zip(table.to_pylist(), hash_texts(table["clip_id"]).tolist()):
             if row["status"] != "annotated" or key in seen:
                 continue
             seen.add(key)
-            if not keep:
+            if chosen is not None and key not in chosen:
                 left_out["not kept by `worldreel curate`"] += 1
             elif why := licences.refusal(rule, row["licence"], row["annotator_licences"] or ()):
                 left_out[why] += 1

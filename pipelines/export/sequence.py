@@ -93,7 +93,7 @@ class Sequence:
         self._sources = None if size == "stored" else sources
         stored = full = first.shape[1:]
         try:
-            full = self._sources.full_size(first) if self._sources else stored
+            full = self._sources.frames(first.cut(0, 0), None).shape[1:3] if self._sources else stored
         except InputError as error:
             self._without_source(error)
         if isinstance(size, str):

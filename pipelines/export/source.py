@@ -8,7 +8,7 @@ from jaxtyping import UInt8
 
 from pipelines.engine import manifest
 from shared import files, source_map, video
-from shared.clip import AnnotatedClip, Clip
+from shared.clip import Clip
 from shared.errors import InputError
 from shared.files import addresses, stamps
 from shared.source_map import Size
@@ -30,10 +30,6 @@ class SourceReader:
         """A text that changes if the source is restored or replaced, or its address is renewed."""
         self._sign(source)
         return stamps.read(source)
-
-    def full_size(self, clip: AnnotatedClip) -> Size:
-        """The size at which the clip has the resolution of its source. Raises InputError if the source cannot be read."""
-        return self.frames(clip.cut(0, 0), None).shape[1:3]
 
     def frames(self, clip: Clip, size: Size | None) -> UInt8[np.ndarray, "T H W 3"]:
         """Reads the clip's frames from its source. Raises InputError if that is gone or differs from the stored frames."""

@@ -93,14 +93,14 @@ def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None =
     run, pixels = longest_run(row), PixelFilter.model_validate(row.get("pixels", {}))
     needed = pixels.parts | ({"cameras"} if run else set())
     clip = pixel_filter.apply(shards.read_clip(root, row, None if parts is None else {*parts, *needed}), pixels)
-    clip = _start_at_origin(clip.cut(*run)) if run else clip
+    clip = start_at_origin(clip.cut(*run)) if run else clip
     if parts is None:
         return clip
     unwanted = {part.partition(".")[0] for part in needed} - {part.partition(".")[0] for part in parts}
     return clip.with_(**dict.fromkeys(unwanted))
 
 
-def _start_at_origin(clip: AnnotatedClip) -> AnnotatedClip:
+def start_at_origin(clip: AnnotatedClip) -> AnnotatedClip:
     """Makes the first camera the world frame, as it is in every stored clip."""
     if (cameras := clip.cameras) is None:
         return clip

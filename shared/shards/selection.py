@@ -5,8 +5,9 @@ commands and workers that need no selection start faster.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, BinaryIO, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, BinaryIO, Literal, NamedTuple
 
 import pyarrow as pa
 
@@ -14,6 +15,9 @@ from shared import files
 from shared.errors import InputError
 from shared.process import terminal
 from shared.shards.index import PARTS, WORDS, without_secrets
+
+if TYPE_CHECKING:
+    from pyarrow.parquet import ParquetFile
 
 FILE_NAME = "selection.parquet"
 
@@ -86,14 +90,20 @@ def stored_schema(found: pa.Schema, uri: str) -> pa.Schema:
     return pa.schema([field for field in CURATED if field.name in found.names])
 
 
-def read_selection(out: str | Path, columns: list[str] | None = None) -> pa.Table | None:
-    """Reads these columns of a run's selection, by default those of `SELECTION`. Returns None if there is no selection yet."""
+@contextmanager
+def _open(out: str | Path) -> Iterator["ParquetFile"]:
     from pyarrow import parquet
 
+    with files.open_input(selection_uri(out)) as file:
+        yield parquet.ParquetFile(file)
+
+
+def read_selection(out: str | Path, columns: list[str] | None = None) -> pa.Table | None:
+    """Reads these columns of a run's selection, by default those of `SELECTION`. Returns None if there is no selection yet."""
     if not has_selection(out):
         return None
-    with files.open_input(selection_uri(out)) as file:
-        return without_secrets(parquet.read_table(file, columns=columns or SELECTION.names))
+    with _open(out) as selection:
+        return without_secrets(selection.read(columns or SELECTION.names))
 
 
 def read_split_keys(out: str) -> pa.Table:
@@ -108,49 +118,37 @@ def read_split_keys(out: str) -> pa.Table:
 
 def iter_selection(out: str, columns: Sequence[str]) -> Iterator[list[dict[str, Any]]]:
     """Yields the rows of a run's selection, 1000 at a time, with those of these columns that it has."""
-    from pyarrow import parquet
-
-    with files.open_input(selection_uri(out)) as file:
-        for batch in parquet.ParquetFile(file).iter_batches(1000, columns=columns):
+    with _open(out) as selection:
+        for batch in selection.iter_batches(1000, columns=columns):
             yield without_secrets(pa.Table.from_batches([batch])).to_pylist()
 
 
-def iter_row_groups(out: str, columns: Sequence[str], groups: Iterable[int] | None = None) -> Iterator[pa.RecordBatch]:
-    """Yields these row groups of a run's selection, by default all, with those of these columns that it has."""
-    from pyarrow import parquet
-
-    with files.open_input(selection_uri(out)) as file:
-        selection = parquet.ParquetFile(file)
+def iter_row_groups(
+    out: str, columns: Sequence[str] | None = None, groups: Iterable[int] | None = None
+) -> Iterator[pa.RecordBatch]:
+    """Yields these row groups of a run's selection, with those of these columns that it has. None stands for all."""
+    with _open(out) as selection:
         for group in range(selection.num_row_groups) if groups is None else groups:
-            table = selection.read_row_group(group, list(columns), use_threads=False)  # threads do not survive a fork
+            # Threads do not survive a fork, and one that still reads when Python ends aborts the process.
+            table = selection.read_row_group(group, columns, use_threads=False)
             yield pa.record_batch([column.combine_chunks() for column in table.columns], schema=table.schema)
 
 
-def read_metadata(out: str) -> Mapping[bytes, bytes] | None:
-    """Reads the metadata of a run's selection, which holds the pixel filter. Raises InputError if the run was not curated."""
-    from pyarrow import parquet
-
+def read_schema(out: str) -> pa.Schema:
+    """Reads the schema of a run's selection, whose metadata holds the pixel filter. Raises InputError if there is none."""
     if not has_selection(out):
         raise InputError(f"{out}: has no selection, run `{terminal.command('worldreel', 'curate', out)}` first")
-    with files.open_input(selection_uri(out)) as file:
-        return parquet.read_schema(file).metadata
+    with _open(out) as selection:
+        return selection.schema_arrow
 
 
 def find_selected(out: str, clip_id: str) -> dict[str, Any] | None:
     """Reads the verdict of one clip. Returns None without a selection, or if the clip is newer than it."""
-    from pyarrow import parquet
-
-    if not has_selection(out):
-        return None
     columns = ["clip_id", "keep", "outcome", "reasons", "weight", "split", "shard", *TRUST.names]
-    with files.open_input(
-        selection_uri(out)
-    ) as file:  # without threads: one that still reads when Python ends would abort it
-        selection = parquet.ParquetFile(file)
-        for group in range(selection.num_row_groups):
-            row = selection.read_row_group(group, ["clip_id"], use_threads=False)["clip_id"].index(clip_id).as_py()
-            if row >= 0:
-                return selection.read_row_group(group, columns, use_threads=False).slice(row, 1).to_pylist()[0]
+    for group, ids in enumerate(iter_row_groups(out, ["clip_id"]) if has_selection(out) else ()):
+        if (row := ids["clip_id"].index(clip_id).as_py()) >= 0:
+            (rows,) = iter_row_groups(out, columns, [group])
+            return rows.slice(row, 1).to_pylist()[0]
     return None
 
 
@@ -197,10 +195,6 @@ def update_parts(out: str, parts: Mapping[str, Mapping[str, Any]]) -> None:
 
 def _rewrite(out: str, change: Callable[[pa.Table], pa.Table]) -> None:
     """Changes each row group of the selection, and keeps its columns and metadata."""
-    from pyarrow import parquet
-
     if has_selection(out):
-        with files.open_input(selection_uri(out)) as file:
-            before = parquet.ParquetFile(file)
-            groups = (before.read_row_group(group, use_threads=False) for group in range(before.num_row_groups))
-            write_selection(out, filter(len, map(change, groups)), before.schema_arrow)
+        tables = (change(pa.Table.from_batches([rows])) for rows in iter_row_groups(out))
+        write_selection(out, filter(len, tables), read_schema(out))

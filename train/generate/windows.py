@@ -202,8 +202,7 @@ def join(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> Annotated
 
 def shorten(clip: AnnotatedClip, frames: int) -> AnnotatedClip:
     """Keeps the first frames of a clip, 4N + 1 of them."""
-    kept = _entries(clip, frames)
-    return _with_arrays(lambda array: array[: kept[len(array)]], clip)
+    return clip.cut(0, frames - 1).with_(scores=clip.scores)
 
 
 def _entries(clip: AnnotatedClip, frames: int) -> dict[int, int]:

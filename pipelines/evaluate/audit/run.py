@@ -29,7 +29,6 @@ from pipelines.engine import parallel
 from pipelines.evaluate.audit import diagnose
 from pipelines.evaluate.audit.diagnose import Audit, MeasuredFlow
 from pipelines.evaluate.ground_truth.sources import annotated_rows
-from pipelines.evaluate.thresholds.edits import slice_labels
 from pipelines.sources import datasets
 from shared import files, shards
 from shared.clip import AnnotatedClip
@@ -187,12 +186,28 @@ def _clip_of_scene(dataset: Dataset | Footage, uri: str) -> AnnotatedClip:
 
 def _reduce(clip: AnnotatedClip) -> AnnotatedClip:
     """The first frames at a small size: every n-th pixel of depth, flow and masks, averaged colors. Other labels are dropped."""
-    frames, step = slice(0, min(FRAMES, clip.shape[0])), max(1, round(clip.shape[2] / WIDTH))
-    at = slice(step // 2, None, step)
-    height, width = clip.rgb[0, at, at].shape[:2]
-    rgb = np.stack([cv2.resize(frame, (width, height), interpolation=cv2.INTER_AREA) for frame in clip.rgb[frames]])
-    overlay = None if clip.overlay is None else clip.overlay[frames, at, at]
-    return replace(clip, rgb=rgb, frames=clip.frames[frames], overlay=overlay, **slice_labels(clip, frames, step))
+    first, step = clip.cut(0, min(FRAMES, clip.shape[0]) - 1), max(1, round(clip.shape[2] / WIDTH))
+    at = np.s_[:, step // 2 :: step, step // 2 :: step]
+
+    def thin(label: Any, *names: str, divisor: int = 0) -> Any:
+        """The label with only these arrays."""
+        arrays = {name: array for name, array in vars(label).items() if isinstance(array, np.ndarray)}
+        thinned = {
+            name: arrays[name][at] / divisor if divisor else arrays[name][at] for name in names if name in arrays
+        }
+        return replace(label, **dict.fromkeys(arrays) | thinned)
+
+    height, width = first.rgb[at].shape[1:3]
+    return first.with_(
+        rgb=np.stack([cv2.resize(frame, (width, height), interpolation=cv2.INTER_AREA) for frame in first.rgb]),
+        overlay=None if first.overlay is None else first.overlay[at],
+        depth=first.depth and thin(first.depth, "z", "valid", "confidence"),
+        cameras=first.cameras and replace(first.cameras, intrinsics=first.cameras.intrinsics / step),
+        flow=first.flow and thin(first.flow, "forward", "backward", divisor=step),
+        motion=first.motion and thin(first.motion, "dynamic", "scene_flow", "scene_flow_valid"),
+        **dict.fromkeys(("points", "key_flow", "tracks")),
+        scores=clip.scores,
+    )
 
 
 def _measure_flow(clip: AnnotatedClip) -> MeasuredFlow:

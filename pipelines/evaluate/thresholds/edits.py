@@ -1,12 +1,12 @@
 """Changes to a clip's labels, with which `corrupt` makes true ones wrong and `audit` makes wrong ones right."""
 
 from dataclasses import replace
-from typing import Any
 
 import numpy as np
 from jaxtyping import Float64
 
 from shared.clip import AnnotatedClip, Flow
+from shared.shards.kept import start_at_origin
 
 OPENCV_FROM_OPENGL = np.diag([1.0, -1.0, -1.0, 1.0])
 
@@ -53,39 +53,10 @@ def _relative_to_first(poses: Float64[np.ndarray, "T 4 4"]) -> Float64[np.ndarra
 
 def shift_labels(clip: AnnotatedClip, by: int) -> AnnotatedClip:
     """Gives each frame the labels of the one before it (`by` 1) or after it (-1). One frame at an end is lost."""
-    earlier, later = slice(0, clip.shape[0] - 1), slice(1, clip.shape[0])
-    frames, labels = (later, earlier) if by > 0 else (earlier, later)
-    parts = slice_labels(clip, labels)
-    overlay = None if clip.overlay is None else clip.overlay[frames]
-    shifted = replace(clip, rgb=clip.rgb[frames], frames=clip.frames[frames], overlay=overlay, **parts)
-    return (
-        shifted if shifted.cameras is None else with_poses(shifted, _relative_to_first(shifted.cameras.world_from_cam))
-    )
-
-
-def slice_labels(clip: AnnotatedClip, frames: slice, step: int = 1) -> dict[str, Any]:
-    """Depth, cameras, flow and motion of some frames at every `step`-th pixel, by their fields. Other labels become None."""
-    pixels = slice(step // 2, None, step)
-    maps, pairs = (frames, pixels, pixels), (slice(frames.start, frames.stop - 1), pixels, pixels)
-    parts: dict[str, Any] = dict.fromkeys(("points", "key_flow", "tracks"))
-    if (depth := clip.depth) is not None:
-        confidence = None if depth.confidence is None else depth.confidence[maps]
-        parts["depth"] = replace(depth, z=depth.z[maps], valid=depth.valid[maps], confidence=confidence)
-    if (cameras := clip.cameras) is not None:
-        poses, intrinsics = cameras.world_from_cam[frames], cameras.intrinsics[frames] / step
-        parts["cameras"] = replace(cameras, world_from_cam=poses, intrinsics=intrinsics)
-    if (flow := clip.flow) is not None:
-        forward, backward = (field[pairs] / np.float32(step) for field in (flow.forward, flow.backward))
-        parts["flow"] = replace(flow, forward=forward, backward=backward, uncertainty=None)
-    if (motion := clip.motion) is not None:
-        parts["motion"] = replace(
-            motion,
-            dynamic=motion.dynamic[maps],
-            scene_flow=motion.scene_flow[pairs],
-            scene_flow_valid=motion.scene_flow_valid[pairs],
-            **dict.fromkeys(("key_scene_flow", "key_scene_flow_valid", "sky", "instances")),
-        )
-    return parts
+    earlier, later = clip.cut(0, clip.shape[0] - 2), clip.cut(1, clip.shape[0] - 1)
+    shown, labels = (later, earlier) if by > 0 else (earlier, later)
+    of_frames = {name: getattr(shown, name) for name in ("rgb", "frames", "overlay", "source_map")}
+    return start_at_origin(labels).with_(**of_frames, scores=clip.scores)
 
 
 def scale_flow(clip: AnnotatedClip, factor: float) -> AnnotatedClip:

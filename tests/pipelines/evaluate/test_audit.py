@@ -21,6 +21,7 @@ def test_overlays_and_confidence_are_cut_with_the_frames() -> None:
     np.testing.assert_array_equal(reduced.depth.confidence > 0.99, reduced.overlay)
     np.testing.assert_array_equal(shifted.depth.confidence, confidence[:-1])
     np.testing.assert_array_equal(shifted.overlay, clip.overlay[1:])
+    np.testing.assert_array_equal(shifted.motion.instances, clip.motion.instances[:-1])
 
 
 def test_true_labels_are_sound() -> None:
