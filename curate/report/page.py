@@ -49,7 +49,9 @@ def page(
         sources=sorted({card.source for card in cards if card.source}),
         camera_words=sorted({word for card in cards for word in card.camera_motion}),
         classes=sorted({name for card in cards for name in card.classes}),
-        composition=[(_FACETS[facet], _shares(groups)) for facet, groups in summary.composition.items()],
+        composition=[
+            (_FACETS[facet], _shares(groups), facet == "source") for facet, groups in summary.composition.items()
+        ],
         marks=list(zip(MARKS, "kxdcm")),
         statistics=[("From found to kept", "", _steps(summary)), dropped, doubtful],
         tables=[("Datasets", summary.kept_of), ("Splits", summary.split)],

@@ -12,14 +12,8 @@ from pipelines.recipes import AnnotateRecipe
 from shared import files
 from train.config import TrainRecipe
 
-_pages = pages.overlay(
-    loader=jinja2.ChoiceLoader(
-        [
-            jinja2.PackageLoader("pipelines", "demo"),
-            jinja2.PackageLoader("curate", "report"),
-        ]  # the latter has the theme
-    )
-)
+_LOADERS = [jinja2.PackageLoader("pipelines", "demo"), jinja2.PackageLoader("curate", "report")]  # for the theme
+_pages = pages.overlay(loader=jinja2.ChoiceLoader(_LOADERS))
 
 
 def write(
