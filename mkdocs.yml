@@ -13,7 +13,12 @@ extra_css: [extra.css]
 hooks: [docs/hooks.py]
 exclude_docs: hooks.py
 markdown_extensions:
-  [tables, admonition, pymdownx.superfences, pymdownx.highlight, {pymdownx.snippets: {check_paths: true}}, {toc: {permalink: true}}]
+  - tables
+  - admonition
+  - pymdownx.superfences
+  - pymdownx.highlight
+  - pymdownx.snippets: {check_paths: true}
+  - toc: {permalink: true}
 validation:
   links: {not_found: warn, anchors: warn, unrecognized_links: warn}
 nav:

@@ -12,28 +12,64 @@ import numpy as np
 import pytest
 
 from shared.shards import read_clips, read_index
+from tests.annotate.depth.test_transformers_depth import dinov2, save
 from tests.support import scene
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "extend.md"
+PLUGINS = PAGE.parents[1] / "examples" / "plugins"
+FLAT = """
+from typing import ClassVar, Literal
+import numpy as np
+from annotate.annotator import Annotator
+from shared.clip import RawDepth
+
+class Flat(Annotator):
+    provides: ClassVar = ("raw_depth",)
+    kind: Literal["flat"] = "flat"
+    distance_m: float = 2.0
+
+    def load(self):
+        def annotate(clip, flow):
+            z = np.full(clip.shape, self.distance_m, np.float32)
+            return clip.with_(raw_depth=RawDepth(z=z, valid=z > 0, metric=True, from_network=False, source=self.kind))
+
+        return annotate
+"""
+"""The annotator that this page showed up to 53f2311. It returns the whole clip."""
 
 
 @pytest.fixture(scope="module")
 def place(tmp_path_factory):
     """A folder with the installed package and a dataset."""
     place = tmp_path_factory.mktemp("extend")
-    blocks = dict(re.findall(r"^`([\w.]+)`:\n\n```\w+\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL))
-    facts = place / "site" / "my_reel-0.1.dist-info"  # what pip makes of the two files
+    facts = place / "site" / "my_reel-0.1.dist-info"  # what pip makes of the folder
     facts.mkdir(parents=True)
-    (place / "site" / "my_reel.py").write_text(blocks["my_reel.py"])
+    (place / "site" / "released.py").write_text(FLAT)
     (facts / "METADATA").write_text("Metadata-Version: 2.1\nName: my-reel\nVersion: 0.1\n")
-    groups = tomllib.loads(blocks["pyproject.toml"])["project"]["entry-points"]
+    groups = tomllib.loads((PLUGINS / "pyproject.toml").read_text())["project"]["entry-points"]
+    groups["worldreel.depth"]["flat"] = "released:Flat"
     lines = [f"[{group}]\n" + "\n".join(f"{k} = {v}" for k, v in entries.items()) for group, entries in groups.items()]
     (facts / "entry_points.txt").write_text("\n".join(lines))
     clip = scene.clip("lateral", frames=9, height=96, width=144, focal=120.0)
     (place / "scans").mkdir()
     cameras = {"world_from_cam": clip.cameras.world_from_cam, "intrinsics": clip.cameras.intrinsics}
-    np.savez(place / "scans" / "a.npz", rgb=clip.rgb, **{k: v.astype(np.float64) for k, v in cameras.items()})
+    rgb = clip.rgb.copy()
+    rgb[:, :12] = 255
+    _save_network(place / "network")
+    np.savez(place / "scans" / "a.npz", rgb=rgb, **{k: v.astype(np.float64) for k, v in cameras.items()})
     return place
+
+
+def _save_network(folder):
+    """A tiny Depth Anything that sees everything at 5 meters."""
+    from transformers import DepthAnythingConfig, DepthAnythingForDepthEstimation
+
+    sizes = {"reassemble_hidden_size": 16, "reassemble_factors": [1, 0.5], "neck_hidden_sizes": [8, 8]}
+    head = {"fusion_hidden_size": 8, "head_hidden_size": 8, "depth_estimation_type": "metric", "max_depth": 10}
+    net = DepthAnythingForDepthEstimation(DepthAnythingConfig(backbone_config=dinov2(), **sizes, **head))
+    for parameter in net.head.conv3.parameters():
+        parameter.data.zero_()
+    save(net, folder)
 
 
 def test_the_page_is_true(place):
@@ -46,14 +82,20 @@ def test_the_page_is_true(place):
         "train": ["--set", phases, "--set", "batch=1", "--set", "preflight=false"],
     }
     lines = [[name, *short.get(name, []), *rest] for name, *rest in map(shlex.split, commands)]
+    lines[1].append("--set=depth.model=network")
+    flat = ["--set=depth.kind=flat", "--set=depth.distance_m=3", "--set=cut.frames=9"]
+    lines.append(["annotate", "my_scans:scans", "flat", *short["annotate"], *flat])
     code = f"from pipelines import cli\nfor line in {lines}:\n    print(*line, flush=True); cli.app(line, standalone_mode=False)"
-    env = os.environ | {"PYTHONPATH": f"{place / 'site'}{os.pathsep}{PAGE.parents[1]}"}
+    env = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (place / "site", PLUGINS, PAGE.parents[1])))}
     done = subprocess.run([sys.executable, "-c", code], cwd=place, env=env, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "CC-BY-4.0" in done.stdout
     (clip,) = read_clips(str(place / "out" / "shards"))
+    assert "my_depth" in clip.depth.source
+    assert clip.depth.valid.mean() > 0.8
+    (clip,) = read_clips(str(place / "flat" / "shards"))
     assert (clip.depth.source, clip.cameras.source) == ("flat", "my_scans")
     np.testing.assert_allclose(clip.depth.z, 3, rtol=1e-3)
     (row,) = read_index(f"{place}/out/shards").to_pylist()
-    assert row["score.redness"] == pytest.approx(clip.rgb[..., 0].mean() / 255, abs=0.02)
+    assert row["score.overexposed"] == pytest.approx(12 / 96, abs=0.02)
     assert '"loss.far_depth"' in (place / "run" / "metrics.jsonl").read_text()

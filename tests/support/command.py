@@ -9,6 +9,8 @@ from pipelines import cli
 
 SMALL = ("--set=cut.frames=9", "--set=cut.fps=24", "--set=cut.height=96", "--set=cut.width=128")
 """Options of `worldreel annotate` for clips that take a second."""
+KNOWN_FOCAL = "--set=cameras.horizontal_fov_deg=56"
+"""That of the tests' small rendered clips. It spares the search for the focal length in tests that are not about cameras."""
 ONE_STEP_EACH = (
     "--set=phases=[{stage: {kind: generator}, steps: 1}, {stage: {kind: decoder}, steps: 1}, {stage: {kind: joint}, steps: 1}]",
     "--set=batch=1",

@@ -21,6 +21,7 @@ from tests.support import command, labeling, scene, shot
 
 ROOT = Path(__file__).resolve().parents[3]
 SMALL = [option.removeprefix("--set=") for option in command.SMALL]
+KNOWN_FOCAL = command.KNOWN_FOCAL.removeprefix("--set=")
 
 
 @pytest.fixture(scope="module")
@@ -100,8 +101,10 @@ def test_the_manual_s_code_runs(annotated: Path, out: Path, tmp_path: Path, monk
     shutil.copy(annotated / "videos" / "good.mp4", "video.mp4")
     Path("out").symlink_to(out)
     code = "".join(re.findall(r"^```python\n(.*?)^```", (ROOT / "docs" / "python.md").read_text(), re.M | re.S))
+    code = re.sub(r"^--8<--.*", "", code, flags=re.M)  # tests/test_examples.py runs the included files
+    code = code.replace('["cut.frames=25"]', repr([*SMALL, "cut.max_clips_per_shot=1", KNOWN_FOCAL]))
     names: dict[str, object] = {}
-    exec(code.replace('["cut.frames=25"]', repr([*SMALL, "cut.max_clips_per_shot=1"])), names)
+    exec(code.replace('recipe="embedded")', f'recipe="embedded", options=[{KNOWN_FOCAL!r}])'), names)
     assert names["again"].shape == (9, 96, 128)
     assert names["batch"]["depth"].shape == (2, 9, 48, 64)
 
