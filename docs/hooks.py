@@ -1,5 +1,6 @@
 """mkdocs calls this: the page of options is made from the options themselves."""
 
+import re
 from typing import Any, get_args
 
 from pipelines import recipes
@@ -11,8 +12,14 @@ EXAMPLES = {"command": ("python", "driver.py"), "url": "http://localhost:8000/v1
 
 
 def on_page_markdown(markdown: str, **_: Any) -> str:
-    """Puts the options in the place of their marker."""
+    """Puts the options in the place of their marker. A link to a file outside docs/, which the site lacks, becomes its path."""
+    markdown = re.sub(r"\[([^]]+)\]\(\.\./([^)]+)\)", _name_file, markdown)
     return markdown.replace("<!-- options -->", options()) if "<!-- options -->" in markdown else markdown
+
+
+def _name_file(link: re.Match[str]) -> str:
+    text, path = link.groups()
+    return f"`{path}`" if text == path else f"{text} (`{path}`)"
 
 
 def options() -> str:

@@ -54,6 +54,13 @@ def test_links_lead_somewhere(page: Path) -> None:
         assert (page.parent / target).exists(), f"{page.name} links to {target}"
 
 
+def test_the_docs_include_or_link_every_example() -> None:
+    text = "".join(page.read_text() for page in PAGES)
+    examples = {str(path.relative_to(ROOT)) for path in (ROOT / "examples").rglob("*") if path.suffix in (".py", ".sh")}
+    assert {example for example in examples if example not in text} == set()
+    assert all((ROOT / name).is_file() for name in re.findall(r'^--8<-- "(.*)"', text, re.MULTILINE))
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_no_page_is_longer_than_three_screens(page: Path) -> None:
     assert len(page.read_text().splitlines()) <= 150
@@ -98,9 +105,9 @@ def test_the_reader_of_the_data_format_reads(run: Path, monkeypatch: pytest.Monk
     assert {m for m in found if f"`{m}`" not in documented and not m.startswith(("key_flow", "motion.key"))} == set()
 
 
-def test_the_map_of_the_code_names_files_that_exist() -> None:
-    named = re.findall(
-        r"`((?:annotate|curate|pipelines|shared|train)/[\w/.]*)`", (ROOT / "docs" / "code.md").read_text()
-    )
-    assert len(named) > 10
+def test_the_map_of_the_code_names_every_folder_and_only_what_exists() -> None:
+    packages = ("annotate", "curate", "pipelines", "shared", "train")
+    named = set(re.findall(rf"`((?:{'|'.join(packages)})/[\w/.]*)`", (ROOT / "docs" / "code.md").read_text()))
+    folders = {f"{name}/{path.parent.name}/" for name in packages for path in (ROOT / name).glob("*/__init__.py")}
+    assert folders - named == set()
     assert [path for path in named if not (ROOT / path).exists()] == []
