@@ -5,6 +5,7 @@ import re
 import pytest
 
 from tests.benchmarks import bench_networks, bench_overlap, bench_step
+from tests.support.command import KNOWN_FOCAL
 
 
 @pytest.mark.parametrize("base", bench_step.BASES)
@@ -21,7 +22,7 @@ def test_a_network_that_labels_video(capsys: pytest.CaptureFixture[str]) -> None
 
 
 def test_the_throughput_of_annotation(capsys: pytest.CaptureFixture[str]) -> None:
-    without_networks = ["--recipe=embedded", "--inline"]
+    without_networks = ["--recipe=embedded", "--inline", KNOWN_FOCAL]
     bench_overlap.main(["--real", "--size", "5", "64", "96", "--clips", "3", *without_networks])
     said = capsys.readouterr().out
     assert "3 clips, 1 workers" in said

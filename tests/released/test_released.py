@@ -11,7 +11,7 @@ import yaml
 
 from pipelines import recipes
 from shared import shards
-from tests.support.command import worldreel
+from tests.support.command import KNOWN_FOCAL, worldreel
 
 HERE = Path(__file__).parent
 LOADERS = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe, "train": recipes.train_recipe}
@@ -73,7 +73,7 @@ def test_a_model_generates_what_it_generated_then(release: Path, tmp_path: Path)
     assert then.depth is not None
     np.testing.assert_allclose(now.depth.z, then.depth.z, rtol=2e-3)
     np.testing.assert_allclose(now.cameras.world_from_cam, then.cameras.world_from_cam, atol=1e-5)
-    assert then.id in worldreel("evaluate", "model", release / "generated")
+    assert then.id in worldreel("evaluate", "model", release / "generated", KNOWN_FOCAL)
 
 
 def test_a_training_resumes(release: Path, tmp_path: Path) -> None:

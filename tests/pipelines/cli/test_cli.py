@@ -13,7 +13,7 @@ import pytest
 from pipelines import cli
 from shared.shards import read_clips
 from tests.support import videos
-from tests.support.command import ONE_STEP_EACH, SMALL, refusal, worldreel
+from tests.support.command import KNOWN_FOCAL, ONE_STEP_EACH, SMALL, refusal, worldreel
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -45,7 +45,7 @@ def test_the_whole_pipeline(trained, tmp_path):
     assert made.depth is not None
     assert made.scores["drift_color"] >= 0
     assert np.isfinite(made.pointmap()).all()
-    judged = worldreel("evaluate", "model", tmp_path / "made" / "shards")
+    judged = worldreel("evaluate", "model", tmp_path / "made" / "shards", KNOWN_FOCAL)
     assert made.id in judged
     assert "| dynamic | object dynamic |" in judged
 

@@ -155,7 +155,7 @@ def test_the_benchmark_annotates_curates_and_scores(tmp_path: Path, monkeypatch:
     labels = {"world_from_cam": true.cameras.world_from_cam, "depth": true.depth.z[::2], "static": True}
     np.savez(folder / "truth.npz", frames=true.frames, depth_frames=true.frames[::2], **labels, **track_of(true))
     monkeypatch.setenv("WORLDREEL_NETWORK_CACHE", str(tmp_path / "cache"))
-    options = " ".join(option.removeprefix("--set=") for option in command.SMALL)
+    options = " ".join(option.removeprefix("--set=") for option in (*command.SMALL, command.KNOWN_FOCAL))
     bench_filmed.main([str(folder.parent), "--recipe=embedded", "--inline", "--set", options, f"--out={tmp_path}"])
     (clip,) = json.loads((tmp_path / "results.json").read_text())["clips"]
     assert clip["sequence"] == "room"
