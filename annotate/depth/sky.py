@@ -13,6 +13,7 @@ from annotate.depth import between
 from annotate.flow import warping
 from annotate.flow.pairs import read
 from shared.clip import AnnotatedClip, RawDepth
+from shared.geometry.nearest import box_of
 
 MAX_GRADIENT = 14
 """Of the sky: gray levels across three pixels, on the grid of the tracks."""
@@ -89,7 +90,8 @@ def _find_clouds(sky: Mask, has_colors: Mask) -> Mask:
 def _refine(share: Float32[np.ndarray, "h w"], rgb: UInt8[np.ndarray, "H W 3"], odds: np.ndarray) -> Mask:
     """The sky at full size from a coarse estimate of it, 0 to 1. Near its boundary the color decides."""
     near = cv2.resize(cv2.GaussianBlur(share, (0, 0), 2.5), rgb.shape[1::-1])
-    likely = near * odds[_color_bins(rgb)] > 1 - near
+    likely, box = np.zeros(near.shape, bool), box_of(near > 0)
+    likely[box] = near[box] * odds[_color_bins(rgb[box])] > 1 - near[box]
     return cv2.medianBlur(likely.view(np.uint8), 3).view(bool)
 
 

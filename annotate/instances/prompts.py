@@ -41,8 +41,13 @@ def _is_stuff(parts: np.ndarray, areas: np.ndarray) -> Bool[np.ndarray, " N"]:
     return contact**2 > BORDER_CONTACT * areas
 
 
-def with_prompted(given: Instances, tracker: Tracker, probability: Float32[np.ndarray, "T h w"]) -> Instances:
-    """The given instances, and after them those of the masks in which most pixels move."""
+def with_prompted(
+    given: Instances, tracker: Tracker, probability: Float32[np.ndarray, "T h w"]
+) -> tuple[Instances, list[int]]:
+    """The given instances, and after them those of the masks in which most pixels move.
+
+    The list has for each ID from 0 on the instance of which it is a part, or itself.
+    """
     moves = warping.resized(probability, tracker.size, cv2.INTER_LINEAR)
     given_ids = warping.resized_mask(given.ids, tracker.size)
 
@@ -53,24 +58,12 @@ def with_prompted(given: Instances, tracker: Tracker, probability: Float32[np.nd
 
     tracks = tracker.track(propose, lambda t: given_ids[t] > 0)
     count = given.count
-    new_ids = np.array(
-        [0, *(_owner(one, tracker, given_ids, moves) or k for k, one in enumerate(tracks, count + 1))], np.int32
-    )
+    owners = [_owner(one, tracker, given_ids, moves) or k for k, one in enumerate(tracks, count + 1)]
     ids = tracker.ids(tracks, given.ids.shape[1:])
     for found, before in zip(ids, given.ids):
-        prompted = (found > 0) & (before == 0)
-        found[...], found[prompted] = before, new_ids[found[prompted]]
-    return replace(given, ids=ids, classes=(*given.classes, *[""] * (count + len(tracks) - len(given.classes))))
-
-
-def without_resting(instances: Instances, dynamic: Bool[np.ndarray, "T H W"], num_given: int) -> Instances:
-    """Without the prompted instances that never move, and with IDs that have no gaps."""
-    stays = np.bincount(instances.ids[dynamic], minlength=len(instances.classes) + 1) > 0
-    stays[: num_given + 1] = True
-    if stays.all():
-        return instances
-    classes = tuple(name for name, kept in zip(instances.classes, stays[1:]) if kept)
-    return replace(instances, ids=((np.cumsum(stays) - 1) * stays).astype(np.int32)[instances.ids], classes=classes)
+        found[...] = np.where((before == 0) & (found > 0), found + count, before) if found.any() else before
+    classes = (*given.classes, *[""] * (count + len(tracks) - len(given.classes)))
+    return replace(given, ids=ids, classes=classes), [*range(count + 1), *owners]
 
 
 def _owner(

@@ -6,10 +6,11 @@ it. With SAM, what moves and has no instance yet prompts one, and little else co
 
 from dataclasses import dataclass, replace
 from functools import reduce
+from itertools import compress
 
 import cv2
 import numpy as np
-from jaxtyping import Bool, Float32
+from jaxtyping import Bool, Float32, Int, Int32
 
 from annotate.annotator import FlowModel
 from annotate.cameras import flags
@@ -100,23 +101,48 @@ def _decide_with_given(clip: AnnotatedClip, found: _Evidence, vote: voting.Vote)
     dynamic = _exceed(found.of_pixels, DYNAMIC_LOGIT, clip.shape[1:])
     if clip.instances is None:
         return dynamic
-    return np.where(clip.instances.ids > 0, vote(clip.instances, _probability(found.of_objects)), dynamic)
+    ids, count = clip.instances.ids, clip.instances.count
+    moves = vote(warping.resized_mask(ids, found.of_objects.shape[1:]), count, _probability(found.of_objects))
+    return np.where(ids > 0, _paint(moves, ids), dynamic)
 
 
 def _decide_with_sam(
     clip: AnnotatedClip, found: _Evidence, vote: voting.Vote, tracker: Tracker, flow: Flow
 ) -> tuple[Masks, Instances]:
-    """Only instances move: those that the clip has, and those that SAM finds where the evidence points."""
+    """Only instances move: those that the clip has, and those that SAM finds where the evidence points.
+
+    A part joins its instance only if it moves by itself.
+    """
     given = clip.instances or Instances(ids=np.zeros(clip.shape, np.int32), source="sam2")
     odds = prompts.without_stuff(found.of_objects, warping.resized_mask(given.ids, found.of_objects.shape[1:]) > 0)
-    instances = prompts.with_prompted(given, tracker, _probability(odds))
-    dynamic = vote(instances, _probability(odds))
-    prompted = replace(instances, ids=instances.ids * (dynamic & (instances.ids > given.count)))
-    if prompted.ids.any():
-        conflict = (odds > DYNAMIC_LOGIT) & (found.of_objects > found.of_pixels) & _find_near(clip, flow)
-        dynamic &= ~verify.find_static(clip, flow, prompted, tracker.keyframes, conflict)[prompted.ids]
-    instances = prompts.without_resting(instances, dynamic, given.count)
-    return _with_parts(dynamic, instances, _exceed(np.minimum(found.of_pixels, odds), CONFIDENT_LOGIT, clip.shape[1:]))
+    probability, num_given = _probability(odds), given.count
+    instances, owners = prompts.with_prompted(given, tracker, probability)
+    ids = warping.resized_mask(instances.ids, odds.shape[1:])
+    moves = vote(ids, len(instances.classes), probability)
+    of_pixels, every_id = np.minimum(found.of_pixels, odds), np.arange(len(owners))
+    is_part = every_id != owners
+    if (prompted := ids * (_paint(moves, ids) & (ids > num_given))).any():
+        by_flow = (of_pixels > DYNAMIC_LOGIT) & ~is_part[ids]  # flow smears an instance's motion over what it touches
+        by_depth = (odds > DYNAMIC_LOGIT) & (found.of_objects > found.of_pixels) & _find_near(clip, flow)
+        moves[:, verify.find_static(clip, flow, tracker.keyframes, prompted, by_flow, by_depth)] = False
+    stays = moves.any(0) | (every_id <= num_given)
+    is_whole = stays & ~is_part
+    instances = _renumber(instances, (np.cumsum(is_whole) - 1)[owners] * stays, is_whole)
+    dynamic = _paint(moves[:, is_whole], instances.ids)
+    _add_parts(dynamic, instances.ids, _exceed(of_pixels, CONFIDENT_LOGIT, clip.shape[1:]))
+    return dynamic, instances
+
+
+def _paint(moves: Bool[np.ndarray, "T N"], ids: Int32[np.ndarray, "T H W"]) -> Masks:
+    """The pixels of the instances in the frames in which they move."""
+    return np.stack([of_frame.take(one) for of_frame, one in zip(moves, ids)])
+
+
+def _renumber(instances: Instances, new_ids: Int[np.ndarray, " N"], is_kept: Bool[np.ndarray, " N"]) -> Instances:
+    if is_kept.all():
+        return instances
+    classes = tuple(compress(instances.classes, is_kept[1:]))
+    return replace(instances, ids=new_ids.astype(np.int32)[instances.ids], classes=classes)
 
 
 def _find_near(clip: AnnotatedClip, flow: Flow) -> Bool[np.ndarray, "#T #h #w"]:
@@ -145,19 +171,17 @@ def _exceed(odds: Odds, threshold: float, size: tuple[int, ...]) -> Masks:
     return np.stack([cv2.resize(one, size[::-1]) > threshold for one in odds])
 
 
-def _with_parts(whole: Masks, instances: Instances, surely: Masks) -> tuple[Masks, Instances]:
-    """The moving instances with what surely moves right beside them: masks lose limbs, and lag behind between keyframes."""
-    dynamic, ids = whole.copy(), instances.ids.copy()
+def _add_parts(dynamic: Masks, ids: Int32[np.ndarray, "T H W"], surely: Masks) -> None:
+    """Adds to the moving instances what surely moves right beside them: masks lose limbs, and lag behind between keyframes."""
     for t in range(len(ids)):
-        part, source = nearest(whole[t], surely[t] & (ids[t] == 0), REACH * max(ids.shape[1:]))
+        part, source = nearest(dynamic[t], surely[t] & (ids[t] == 0), REACH * max(ids.shape[1:]))
         dynamic[t][part], ids[t][part] = True, ids[t][source]
-    return dynamic, replace(instances, ids=ids)
 
 
 def _label(mask: Masks, instances: Instances | None, sky: Masks | None, source: str) -> Dynamic:
     if instances is not None:
         source = f"{source}, {instances.source}"
-        instances = instances if sky is None else replace(instances, ids=instances.ids * ~sky)
+        instances = replace(instances, ids=instances.ids * ~sky) if sky is not None and sky.any() else instances
     return Dynamic(mask=mask, instances=instances, sky=sky, source=source)
 
 

@@ -1,21 +1,22 @@
 """Tests whether the instances that motion alone suggested could be static after all.
 
-Flow fails on plain surfaces and at near edges, and a depth network misjudges what is far. Neither shows that something moves. An
-instance moves only if no static depth explains its colors in the frames around, or if it is near and the network rules out
-that depth.
+Flow fails on plain surfaces and at near edges, and a depth network misjudges what is far. Neither shows that something moves. So
+an instance moves if reliable flow says so, if no static depth explains its colors in the frames around, or if it
+is near and the network rules out that depth. Colors alone cannot refute reliable flow: they miss a motion of less than a pixel.
 """
 
 from collections.abc import Sequence
 
 import cv2
 import numpy as np
-from jaxtyping import Bool, Float32
+from jaxtyping import Bool, Float32, Int32
 
+from annotate.cameras.flags import IN_DOUBT
 from annotate.depth.views import Map, PosedFrames
 from annotate.flow import warping
 from annotate.motion.cues import DIFFERENT, WINDOW
-from annotate.motion.neighbors import Tracks, length
-from shared.clip import AnnotatedClip, Flow, Instances
+from annotate.motion.neighbors import Neighbors, Tracks, length
+from shared.clip import AnnotatedClip, Flow
 
 GAPS = (1, 3)
 """Frames to the views before and after."""
@@ -27,38 +28,53 @@ MISMATCH, EXPOSURE = 0.3, 6.0
 """A difference beyond this share of the local contrast and so many gray levels explains nothing, even if flow does no better."""
 MAX_FLOW = 0.08
 """The share of the long side by which a pixel may move to the farther views. Beyond it, they show it too differently."""
+MIN_CONTRAST, FLOW_ERROR_PX = 8.0, 0.2
+"""Flow is reliable where gray levels vary by so much across three pixels, and the flow back returns so close to its start."""
 MIN_SHARE = 0.25
 """Of the frames in which an instance seems to move, which must contradict a static one."""
 
 
 def find_static(
-    clip: AnnotatedClip, flow: Flow, instances: Instances, frames: Sequence[int], conflict: Bool[np.ndarray, "T h w"]
-) -> Bool[np.ndarray, " N"]:
-    """For each ID, whether a static instance explains these frames. `conflict` is on the grid of the flow."""
+    clip: AnnotatedClip,
+    flow: Flow,
+    frames: Sequence[int],
+    ids: Int32[np.ndarray, "T h w"],
+    by_flow: Bool[np.ndarray, "T h w"],
+    by_depth: Bool[np.ndarray, "T h w"],
+) -> list[int]:
+    """The IDs that a static instance explains in these frames. The masks say which evidence has a pixel moving."""
     assert clip.cameras is not None
-    size, count = flow.forward.shape[1:3], instances.count + 1
-    views, tracks = PosedFrames.of(clip).resize(size), Tracks(flow, clip.cameras, clip.shape[1:])
+    views, tracks = PosedFrames.of(clip).resize(ids.shape[1:]), Tracks(flow, clip.cameras, clip.shape[1:])
+    count, has_cameras = int(ids.max()) + 1, IN_DOUBT.isdisjoint(clip.cameras.flags)
     shown, contradicted = np.zeros((2, count))
-    for t, ids in zip(frames, warping.resized_mask(instances.ids[list(frames)], size)):
-        if ids.any():
-            areas = np.bincount(ids.ravel(), minlength=count)
-            excess, conflicts = _excess(views, tracks, t), conflict[t] - 0.5
-            sums = [np.bincount(ids.ravel(), one.ravel(), count) for one in (*excess, conflicts)]
-            shown += areas
-            contradicted += areas * (np.max(sums, 0) > 0)
-    shown[0] = 0
-    return contradicted < MIN_SHARE * shown
+    for t in (t for t in frames if ids[t].any()):
+        others, gray = tracks.neighbors([t], GAPS), cv2.cvtColor(views.rgb[t], cv2.COLOR_RGB2GRAY)
+        contrast = cv2.morphologyEx(gray, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).astype(np.float32)
+        is_plain = has_cameras & by_flow[t] & _rules_out_static(tracks, others, t, contrast)
+        against = is_plain - 0.5, by_depth[t] - 0.5, *_excess(views, tracks, others, t, contrast)
+        areas, *sums = (np.bincount(ids[t].ravel(), one, count) for one in (None, *map(np.ravel, against)))
+        shown += areas
+        contradicted += areas * (np.max(sums, 0) > 0)
+    return [k for k in range(1, count) if contradicted[k] < MIN_SHARE * shown[k]]
 
 
-def _excess(views: PosedFrames, tracks: Tracks, t: int) -> Float32[np.ndarray, "G h w"]:
+def _rules_out_static(tracks: Tracks, others: Neighbors, t: int, contrast: Map) -> Bool[np.ndarray, "h w"]:
+    """True where flow is reliable, and misses a static point of any depth by more than its error."""
+    cycle_px = tracks.cycle_error([t], others)[0].amax(0).numpy()
+    miss_px = length(others.ends - others.project(others.triangulated().clamp(min=0)))[0].amax((0, 1)).numpy()
+    return (
+        (cv2.blur(contrast, (WINDOW, WINDOW)) > MIN_CONTRAST) & (cycle_px < FLOW_ERROR_PX) & (miss_px > FLOW_ERROR_PX)
+    )
+
+
+def _excess(
+    views: PosedFrames, tracks: Tracks, others: Neighbors, t: int, contrast: Map
+) -> Float32[np.ndarray, "G h w"]:
     """For each gap, by how many gray levels more than noise the best static depth fits each pixel worse than its flow."""
-    others = tracks.neighbors([t], GAPS)
     by_flow = others.triangulated()[0].numpy().clip(1e-6)
     depths = [by_flow]
     if np.ptp(views.world_from_cam[:, :3, 3], axis=0).any():
         depths += [np.full_like(by_flow, share * np.median(by_flow)) for share in PLANES]
-    gray = cv2.cvtColor(views.rgb[t], cv2.COLOR_RGB2GRAY)
-    contrast = cv2.morphologyEx(gray, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).astype(np.float32)
 
     def cost(other: int, at: warping.Coordinates) -> Map:
         return cv2.blur(np.minimum(views.compare_colors(t, other, at), DIFFERENT), (WINDOW, WINDOW))

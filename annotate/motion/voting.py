@@ -3,13 +3,13 @@
 from itertools import pairwise
 
 import numpy as np
-from jaxtyping import Bool, Float32
+from jaxtyping import Bool, Float32, Int32
 
 from annotate.depth.triangulate import median_depth
 from annotate.flow import warping
 from annotate.flow.pairs import PairFlows
 from shared import camera
-from shared.clip import KEY_STRIDE, AnnotatedClip, Flow, Instances
+from shared.clip import KEY_STRIDE, AnnotatedClip, Flow
 
 PART = 0.35
 """An instance moves if this share of it does."""
@@ -27,22 +27,23 @@ class Vote:
     def __init__(self, clip: AnnotatedClip, pairs: PairFlows, flow: Flow, still_px: float) -> None:
         self._clip, self._pairs, self._flow, self._still_px = clip, pairs, flow, still_px
 
-    def __call__(self, instances: Instances, probability: Float32[np.ndarray, "T h w"]) -> Bool[np.ndarray, "T H W"]:
-        """The pixels of the instances in the frames in which they move."""
-        if not (count := instances.count):
-            return np.zeros(self._clip.shape, bool)
+    def __call__(
+        self, ids: Int32[np.ndarray, "T h w"], count: int, probability: Float32[np.ndarray, "T h w"]
+    ) -> Bool[np.ndarray, "T N"]:
+        """For each frame and each ID from 0 to `count`, whether that instance moves."""
+        if not count:
+            return np.zeros((len(ids), 1), bool)
         flow = warping.reduced(self._flow, warping.divided(self._flow.forward.shape[1:3], NUM_PIXELS))
         to_pairs = max(self._pairs.size) / max(flow.forward.shape[1:3])
         is_fast = _speed(self._clip, self._pairs, flow) * KEY_STRIDE * to_pairs > self._still_px
         votes = probability * warping.resized_mask(is_fast, probability.shape[1:])
-        ids = warping.resized_mask(instances.ids, probability.shape[1:])
         margins = np.stack([np.bincount(one.ravel(), vote.ravel() - PART, count + 1) for one, vote in zip(ids, votes)])
         moves = np.stack([margins[max(t - WINDOW, 0) : t + WINDOW + 1].sum(0) > 0 for t in range(len(ids))])
         for of_instance in moves.T:
             for last, following in pairwise(np.flatnonzero(of_instance)):
                 of_instance[last:following] |= following - last <= MAX_PAUSE
         moves[:, 0] = False
-        return np.stack([of_frame.take(one) for of_frame, one in zip(moves, instances.ids)])
+        return moves
 
 
 def _speed(clip: AnnotatedClip, pairs: PairFlows, flow: Flow) -> Float32[np.ndarray, "T h w"]:

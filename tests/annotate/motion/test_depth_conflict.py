@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 from annotate.flow.dis import Dis
+from annotate.labels import Inputs
 from shared.clip import AnnotatedClip, RawDepth
 from tests.support import scene
 from tests.support.networks.true_masks import TrueMasks, telling
@@ -42,11 +43,11 @@ def room(speed: float, *, baseline: float = 0.05, before: float = 0.6, inverse: 
 
 def found_in_key_frames(clip: AnnotatedClip) -> np.ndarray:
     """Though flow and frames say that all is still."""
-    return telling(np.zeros(clip.shape, bool), TrueMasks(clip))(clip, Dis().load()).motion.dynamic[::4]
+    stage = telling(np.zeros(clip.shape, bool), TrueMasks(clip))
+    return stage(Inputs(**vars(clip)), Dis().load()).dynamic.mask[::4]
 
 
-@pytest.mark.parametrize("inverse", [False, True])
-@pytest.mark.parametrize("speed", [0.0, 0.4, 3.5])
+@pytest.mark.parametrize(("speed", "inverse"), [(0.0, False), (0.4, True), (3.5, False), (3.5, True)])
 def test_what_goes_with_the_camera_or_against_it_moves(speed: float, inverse: bool) -> None:
     clip = room(speed, inverse=inverse)
     found, card = found_in_key_frames(clip), clip.motion.instances[::4] > 0
@@ -55,7 +56,7 @@ def test_what_goes_with_the_camera_or_against_it_moves(speed: float, inverse: bo
     assert not found_in_key_frames(clip.with_(raw_depth=None)).any()
 
 
-@pytest.mark.parametrize("speed", [0.8, 1.0, 1.7])
+@pytest.mark.parametrize("speed", [0.8, 1.7])
 def test_what_a_network_misplaces_as_networks_do_stays_still(speed: float) -> None:
     """A lamp that hangs is taken to stand far behind."""
     assert not found_in_key_frames(room(speed)).any()

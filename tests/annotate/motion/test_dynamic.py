@@ -5,8 +5,10 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from annotate.flow import warping
+from annotate.flow.pairs import read
 from annotate.instances.tracking import iou
-from shared.clip import AnnotatedClip, Instances, Motion
+from shared.clip import AnnotatedClip, Instances
 from tests.support import scene
 from tests.support.labeling import bare, label
 from tests.support.networks.true_masks import TrueMasks, telling
@@ -42,9 +44,7 @@ def test_a_parked_car_is_not_dynamic_and_keeps_its_class() -> None:
 def test_instances_of_a_dataset_are_judged_by_its_depth() -> None:
     ground_truth = scene.clip("orbit", **SIZE)
     ids = with_parked_car(ground_truth).ids
-    motion = label(
-        ground_truth.with_(motion=Motion.of_masks(np.zeros(ground_truth.shape, bool), "dataset", instances=ids))
-    ).motion
+    motion = label(ground_truth.with_(motion=None, instances=Instances(ids=ids, source="dataset"))).motion
     assert motion.source == "rigid(dis), dataset"
     assert iou(motion.dynamic, ids == 1) > 0.85
     assert not motion.dynamic[ids == 2].any()
@@ -134,3 +134,25 @@ def test_an_instance_stays_dynamic_while_its_evidence_fails() -> None:
     box, person = ground_truth.motion.dynamic, Instances(ids=ground_truth.motion.instances, source="detector")
     has_evidence = (np.abs(np.arange(25) - 12) > 6)[:, None, None]
     assert (found(ground_truth, box & has_evidence, instances=person).motion.dynamic == box).all()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_sam_takes_nothing_from_a_cloth_that_waves_by_less_than_a_pixel(seed: int) -> None:
+    """Its folds change their shade, so that its colors fit its flow hardly better than they fit a static surface."""
+    still, rng = scene.clip("static", **SIZE), np.random.default_rng(seed)
+    cloth = np.zeros(still.shape, np.int32)
+    cloth[:, 10:40, 10:50] = 1
+    u, v = warping.pixel_grid(still.shape[1:])
+    phases = u / 9 + 0.7 * np.arange(9)[:, None, None] + rng.uniform(0, 6)
+    shifts, shades = (0.3 * np.sin(phases) * cloth).astype(np.float32), 1 + 0.1 * np.cos(phases) * cloth
+    rgb = np.stack([read(still.rgb[0], u - shift, v) for shift in shifts]) * shades[..., None]
+    steps = np.stack((np.diff(shifts, axis=0), np.zeros_like(shifts[1:])), -1)
+    waving = still.with_(
+        rgb=rgb.clip(0, 255).astype(np.uint8),
+        flow=replace(still.flow, forward=steps, backward=-steps),
+        motion=replace(still.motion, instances=cloth),
+    )
+    clip = bare(waving, cameras=waving.cameras, flow=waving.flow, key_flow=waving.key_flow)
+    for segment in (None, TrueMasks(waving)):
+        stage = replace(telling(cloth > 0, segment), still_px=0)
+        assert iou(label(clip, until="dynamic", dynamic=stage).motion.dynamic, cloth > 0) > 0.95
