@@ -241,8 +241,8 @@ class _Comparison:
             return True
         if labeled := self._stored.sha256(video):
             return None if (sha256 := self._hashes.read(now)) is None else sha256 == labeled
-        if before.dataset == "capture" and before.stamp and _size(now) != _size(before):
-            return False  # an earlier release stored no hash, and its IDs depend on little of a capture
+        if before.dataset != "video" and before.stamp and _size(now) != _size(before):
+            return False  # an earlier release stored no hash, and its IDs depend on little of a scene
         if clip := self._stored.find_clip(video):
             return moves.is_from(clip, before, now.uri, self._stored.recipes)
         return not before.stamp or self._stored.is_untouched(video)  # no clip depends on it

@@ -5,6 +5,7 @@ beside it. In a folder, `metadata.csv` or the like describes its videos, or each
 """
 
 import functools
+import hashlib
 import itertools
 import math
 import os
@@ -47,6 +48,8 @@ _PROMPTS = ("prompts.txt", "prompt.txt", "captions.txt")
 _READ_AT_ONCE = 64
 """The number of caption files that are read in parallel. In a bucket each takes a round trip."""
 _STAMPED_AT_ONCE = 10_000
+_HASHED_FILES = 64
+"""A scene of a dataset may have many gigabytes, so its hash is that of its size and of this many of its files."""
 _reported: set[str] = set()
 """The folders whose text files were reported not to be captions. Each is reported once."""
 
@@ -82,14 +85,18 @@ class Entry:
 
     @property
     def followed(self) -> bool:
-        """Whether a run notices changes of its content. The scenes of published datasets do not change."""
-        return self.dataset in ("video", "capture")
+        """Whether a run notices changes of its content. A scene has a stamp only if it has a file or folder of its own."""
+        return self.dataset in ("video", "capture") or bool(self.stamp)
 
     def hash_content(self) -> str | None:
         """None if it is not `followed`. Raises InputError if it cannot be read."""
         if self.dataset == "capture":
             return capture.hash_content(self.uri)
-        return hash_content(self.uri) if self.followed else None
+        if self.dataset == "video":
+            return hash_content(self.uri)
+        uris = list(files.list_files(self.uri)) if self.followed else []
+        sample = " ".join(map(hash_content, uris[:: len(uris) // _HASHED_FILES + 1]))
+        return hashlib.sha256(f"{stamps.size(self.stamp)} {sample}".encode()).hexdigest() if uris else None
 
     @property
     def tag(self) -> str:
@@ -149,14 +156,16 @@ def with_stamps(entries: Iterable[Entry]) -> Iterator[Entry]:
     while group := list(itertools.islice(entries, _STAMPED_AT_ONCE)):
         uris = [entry.uri for entry in group if entry.dataset == "video" and not entry.stamp]
         found = dict(zip(uris, reader.read(uris)))
-        uris = [entry.uri for entry in group if entry.dataset == "capture" and not entry.stamp]
+        uris = [entry.uri for entry in group if entry.dataset != "video" and not entry.stamp]
         with ThreadPoolExecutor(_READ_AT_ONCE) as readers:
-            found |= zip(uris, readers.map(functools.partial(stamps.read, ask=_stamp_capture), uris))
+            found |= zip(uris, readers.map(functools.partial(stamps.read, ask=_stamp_scene), uris))
+        scenes = (entry.uri for entry in group if not entry.followed)
+        found |= {uri: "" for uri in scenes if stamps.size(found[uri]) is None}
         yield from (replace(entry, stamp=found[entry.uri]) if entry.uri in found else entry for entry in group)
 
 
-def _stamp_capture(folder: str) -> str:
-    """One stamp for all files below the folder, because only reading the capture tells which of them belong to it."""
+def _stamp_scene(folder: str) -> str:
+    """One stamp for all files below the folder, because only reading the scene tells which of them belong to it."""
     listed = files.list_stamped(folder, choose=functools.partial(own_output.choose_footage, folder))
     return stamps.combine(stamp or stamps.read(uri) for uri, stamp in listed)
 

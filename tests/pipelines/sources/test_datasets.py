@@ -1,6 +1,7 @@
 """Datasets through the same command as videos: every kind end to end, from disk and from a bucket."""
 
 import json
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 
@@ -31,6 +32,7 @@ from tests.support.miniatures import (
 from tests.support.miniatures.independent import movi
 from tests.support.miniatures.independent.world import World
 from tests.support.workers import quick
+from tests.support.workers.threads import run_annotate
 
 WRITERS: dict[str, Callable[[Path], object]] = {
     "pointodyssey": point_odyssey.write,
@@ -110,6 +112,23 @@ def test_a_dataset_that_was_moved_keeps_its_clips(tmp_path: Path, capsys: pytest
     (tmp_path / "data").rename(tmp_path / "elsewhere")
     assert run(tmp_path / "elsewhere") == before
     assert f"moved here from {tmp_path}/data; their clips are kept" in capsys.readouterr().err
+
+
+def test_a_replaced_scene_is_labeled_again(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    def run(root: str) -> tuple[bool, str]:
+        run_annotate(f"spring:{tmp_path / root}", tmp_path / "out", _recipe("spring"))
+        (row,) = shards.read_index(tmp_path / "out").to_pylist()
+        return "changed since labeling" in capsys.readouterr().err, row["work_key"]
+
+    extras.spring(tmp_path / "data")
+    _, key = run("data")
+    shutil.copytree(tmp_path / "data", tmp_path / "moved")
+    shutil.rmtree(tmp_path / "data")
+    assert run("moved") == (False, key)
+    with open(min((tmp_path / "moved").rglob("frame_left/*.png")), "ab") as image:
+        image.write(b"other bytes")
+    is_changed, new_key = run("moved")
+    assert (is_changed, new_key != key) == (True, True)
 
 
 @pytest.mark.parametrize("kind", ["pointodyssey", "dynamic_replica", "spatialvid", "spring", "realestate10k"])
