@@ -7,7 +7,7 @@ import numpy as np
 import torch
 
 from annotate.annotator import FlowModel
-from annotate.cameras import attached, bundle, degenerate, epipolar, start
+from annotate.cameras import attached, bundle, degenerate, epipolar, flat, start
 from annotate.cameras.bundle import Fit, Solve, State
 from annotate.cameras.search import COMMON_NOISE_PX
 from annotate.cameras.views import LONG_SIDE_PX, Views
@@ -31,8 +31,21 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
     """What is stored as `cameras.degenerate`. Flags that the cameras' own source set stay."""
     cameras = clip.cameras
     assert cameras is not None
-    flags, scores = _diagnose(clip, cameras, flow) if len(clip.rgb) > 1 else (["static_camera"], {})
-    if "static_camera" not in flags and (cameras.focal_rel_ci or 0) > WEAK_FOCAL:
+    assert clip.attached is not None
+    flags, scores = ["static_camera"], {}
+    may_be_invented = clip.raw_depth is None or clip.raw_depth.from_network
+    if len(clip.rgb) > 1:
+        # Even if it is not certain: cameras that do not explain the rest are then in doubt.
+        views = attached.without_attached(Views.of(clip, flow, LONG_SIDE_PX), clip.attached)
+        intrinsics = camera.resized(cameras.intrinsics, clip.shape[1:], views.pairs.size)
+        views, focal_px = replace(views, known_intrinsics=intrinsics), float(np.median(intrinsics[:, 0]))
+        flags, scores = _diagnose(views, cameras, focal_px, carried=clip.attached.region is not None)
+        given_px = focal_px if cameras.focal_source == "given" else None
+        if may_be_invented and "static_camera" not in flags and flat.is_planar(views.far, given_px):
+            flags.append("planar")
+    if may_be_invented and flat.is_drawn(clip.rgb[len(clip.rgb) // 2]):
+        flags.append("drawn")
+    if (cameras.focal_rel_ci or 0) > WEAK_FOCAL:
         flags.append("focal_weak")
     if cameras.intrinsics[:, 0].max() >= MIN_ZOOM * cameras.intrinsics[:, 0].min():
         flags.append("zoom")
@@ -40,14 +53,8 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
     return Labels(camera_flags=tuple(dict.fromkeys([*flags, *cameras.flags])), scores=scores)
 
 
-def _diagnose(clip: Inputs, cameras: Cameras, flow: FlowModel) -> tuple[list[str], dict[str, float]]:
-    assert clip.attached is not None
-    carried = clip.attached.region is not None
-    # Even if it is not certain: cameras that do not explain the rest are then in doubt.
-    views = attached.without_attached(Views.of(clip, flow, LONG_SIDE_PX), clip.attached)
-    intrinsics = camera.resized(cameras.intrinsics, clip.shape[1:], views.pairs.size)
-    views = replace(views, known_intrinsics=intrinsics)
-    far, (state, fit) = views.far, _solve_depth(views, cameras, float(np.median(intrinsics[:, 0])))
+def _diagnose(views: Views, cameras: Cameras, focal_px: float, *, carried: bool) -> tuple[list[str], dict[str, float]]:
+    far, (state, fit) = views.far, _solve_depth(views, cameras, focal_px)
     scores = {"flow_px": degenerate.median_flow(far), "keyframes": float(len(views.keys))}
     if (cameras.world_from_cam == np.eye(4)).all() or (not carried and degenerate.is_static(far)):
         return ["static_camera", "dynamic_dominated"] if carried else ["static_camera"], scores

@@ -6,6 +6,8 @@ from annotate.stage import Stage
 WITHOUT_PARALLAX = frozenset({"static_camera", "rotation_only"})
 IN_DOUBT = frozenset({"poor_fit", "flow_unreliable", "depth_ambiguous"})
 """With flags of either kind, triangulation gives no depth."""
+FLAT = frozenset({"planar", "drawn"})
+"""With these, a network's relief and its meters are invented."""
 _SCORES = [
     "flow_px",
     "keyframes",
@@ -35,5 +37,5 @@ FLAGS = Stage(
     uses=("raw_depth", "instances", "dynamic"),
     scores=tuple(f"cameras_{name}" for name in _SCORES),
     is_fallback=True,
-    version=3,
+    version=4,
 )

@@ -50,6 +50,8 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
         if raw.from_network and flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
             scores |= witness.compare_order(raw, found, certain(clip, found))
     depth = depth if clip.overlay is None else _masked(depth, clip.overlay)
+    if not flags.FLAT.isdisjoint(cameras.flags):
+        depth, unit = replace(depth, metric=False), replace(unit, metric=False)
     if raw.from_network and depth.metric and not cameras.metric and (ratio := meters.size_ratio(clip, depth)):
         metric, scores["depth_size_ratio"] = meters.is_plausible(ratio), ratio
         depth, unit = replace(depth, metric=metric), replace(unit, metric=metric)

@@ -26,7 +26,7 @@ def note_fixed_camera(sequence: Sequence) -> None:
     """Adds a note if the camera stays in one place. nerfstudio and gsplat divide the scene by the spread of its cameras."""
     cameras = [clip.cameras for clip in sequence.clips(("cameras", "depth")) if clip.cameras is not None]
     centers = np.concatenate([one.world_from_cam[:, :3, 3] for one in cameras])
-    if np.allclose(centers, centers[0]) or all(one.degenerate in WITHOUT_PARALLAX for one in cameras):
+    if np.allclose(centers, centers[0]) or all(WITHOUT_PARALLAX.intersection(one.flags) for one in cameras):
         sequence.notes.append(
             "its camera stays in one place, so it does not suit Gaussian splatting or NeRF; "
             "nerfstudio and gsplat fail when they scale the scene by the spread of the cameras"

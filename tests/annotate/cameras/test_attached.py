@@ -83,13 +83,17 @@ def test_a_hood_on_a_straight_drive_is_dynamic() -> None:
 def test_a_rigid_object_before_a_fixed_camera_does_not_move_it(objects: str, has_network: bool) -> None:
     clip = rendered(objects, "static")
     assert clip.motion.dynamic.mean() > 0.5
-    assert cameras_of(clip, has_network).flags == ("static_camera",)
+    assert cameras_of(clip, has_network).flags == ("static_camera", *["focal_weak"] * (not has_network))
 
 
 @pytest.mark.parametrize("objects", ["train", "turntable"])
 def test_a_camera_that_may_be_fixed_or_not_is_in_doubt(objects: str) -> None:
     """The train passes above the ground as a wall would above a dashboard, and the turntable could be seen through a porthole."""
-    assert cameras_of(rendered(objects, "static"), has_network=False).flags == ("static_camera", "dynamic_dominated")
+    assert cameras_of(rendered(objects, "static"), has_network=False).flags == (
+        "static_camera",
+        "dynamic_dominated",
+        "focal_weak",
+    )
 
 
 @pytest.mark.parametrize("tremor_deg", [0.0, 0.01])

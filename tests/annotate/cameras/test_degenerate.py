@@ -113,7 +113,7 @@ def test_a_restless_person_who_fills_the_frame_does_not_make_the_camera_move() -
     rgb = restless_person(25)
     clip = AnnotatedClip(id="person", rgb=rgb, fps=8.0, source="person", frames=np.arange(25))
     cameras = label(clip, until="camera_flags").cameras
-    assert cameras.flags == ("static_camera",)
+    assert cameras.flags == ("static_camera", "focal_weak")
     assert (cameras.world_from_cam == np.eye(4)).all()
 
 

@@ -63,7 +63,7 @@ def test_a_object_before_a_long_lens_does_not_bend_the_end_of_the_path() -> None
 
 def test_a_still_camera_is_called_still() -> None:
     cameras = labeled(scene.clip("static", **SMALL))
-    assert cameras.degenerate == "static_camera"
+    assert cameras.degenerate == "static_camera,focal_weak"
     assert (cameras.world_from_cam == np.eye(4)).all()
     assert cameras.focal_source == "prior"
 
@@ -144,7 +144,7 @@ def test_cameras_of_another_model_get_the_same_flags(kind: str, poses_of: str, f
 def test_one_frame_is_a_still_camera() -> None:
     clip = bare(scene.tiny(frames=2))
     one = replace(clip, rgb=clip.rgb[:1], frames=clip.frames[:1])
-    assert labeled(one).degenerate == "static_camera"
+    assert labeled(one).degenerate == "static_camera,focal_weak"
 
 
 def test_noise_has_no_cameras() -> None:
@@ -158,7 +158,7 @@ def test_a_blank_clip_does_not_crash() -> None:
     clip = AnnotatedClip(
         id="blank", rgb=np.full((9, 60, 80, 3), 90, np.uint8), fps=8.0, source="blank", frames=np.arange(9)
     )
-    assert labeled(clip).degenerate == "static_camera"
+    assert labeled(clip).degenerate == "static_camera,focal_weak"
 
 
 def test_a_large_object_that_keeps_pace_before_a_long_lens() -> None:

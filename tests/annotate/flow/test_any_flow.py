@@ -18,6 +18,7 @@ from tests.support.labeling import label
 from tests.support.networks import filling
 
 FLAGS = {
+    "planar", "drawn",
     "static_camera", "rotation_only", "low_parallax", "focal_weak", "poor_fit", "dynamic_dominated", "flow_unreliable",
     "depth_ambiguous", "zoom",
 }  # fmt: skip

@@ -1,0 +1,63 @@
+"""Recognizes footage whose depth cannot be observed because it has none: planes, screens, slides and drawings."""
+
+import cv2
+import numpy as np
+from jaxtyping import Float64, UInt8
+
+from annotate.cameras.bundle import CONFIDENT, Problem
+from annotate.cameras.epipolar import FEWEST_POINTS
+
+FIELDS_OF_VIEW_DEG = np.geomspace(20, 110, 9)
+"""Of plausible lenses. Below 14°, where `curate` doubts a lens too, a pan is more like a sliding image than like the first."""
+MAX_RELIEF_PX, MIN_BEND_PX = 1.0, 0.07
+"""What a homography may leave of the flow, and how precisely a homography is known."""
+MIN_FILLED = 0.4
+"""The share of flat colors in a drawing. Screens and drawings have 0.5 to 0.8; of 78 filmed videos only a dark one had as much."""
+
+Points = Float64[np.ndarray, "N 2"]
+
+
+def is_planar(problem: Problem, given_focal_px: float | None) -> bool:
+    """Whether one homography explains the flow, and no rotation of a plausible lens does, even if it zooms."""
+    focals = [*(max(problem.size) / 2 / np.tan(np.radians(FIELDS_OF_VIEW_DEG) / 2)), *filter(None, [given_focal_px])]
+    center, found = np.array(problem.size[::-1]) / 2, []
+    for edge in problem.edges.diff().abs()[:, 0].argsort(descending=True, stable=True)[:6]:
+        seen = problem.weight[edge] > CONFIDENT
+        start, end = (uv[seen].double().numpy() - center for uv in (problem.points, problem.target[edge]))
+        if len(start) >= FEWEST_POINTS and (homography := cv2.findHomography(start, end, cv2.LMEDS)[0]) is not None:
+            fitted = cv2.perspectiveTransform(start[None], homography)[0]
+            relief = np.quantile(np.linalg.norm(fitted - end, axis=1), 0.85)  # the rest may be objects without a mask
+            rotated = (_rotate_towards(start, fitted, focal) for focal in focals)
+            found.append([relief, *(_distance_of_shapes(points, fitted) for points in (start, *rotated))])
+    if not found:
+        return False
+    relief, of_sliding, *of_rotations = np.median(found, axis=0).tolist()
+    # the homography averages out the noise of the flow, so it tells a sliding image from a pan by less than that noise
+    return relief < MAX_RELIEF_PX and min(of_rotations) > max(2.5 * min(relief, of_sliding), MIN_BEND_PX)
+
+
+def _rotate_towards(start: Points, end: Points, focal_px: float) -> Points:
+    """Where the rotation of a camera that leads closest to `end` takes the points (Kabsch 1976)."""
+    end = (end - end.mean(0)) * np.linalg.norm(start.std(0)) / np.linalg.norm(end.std(0)) + end.mean(0)
+    before, after = (np.column_stack((uv / focal_px, np.ones(len(uv)))) for uv in (start, end))
+    u, _, vt = np.linalg.svd(before.T @ after)
+    rays = before @ u @ vt
+    return focal_px * rays[:, :2] / rays[:, 2:]
+
+
+def _distance_of_shapes(points: Points, target: Points) -> float:
+    """The median distance that is left after the points are shifted, rotated and scaled onto the target."""
+    a, b = ((uv - uv.mean(0)) @ (1, 1j) for uv in (points, target))
+    return float(np.median(np.abs(a * np.vdot(a, b) / np.vdot(a, a) - b)))
+
+
+def is_drawn(rgb: UInt8[np.ndarray, "H W 3"]) -> bool:
+    """Whether a frame consists of flat colors and sharp edges, where light and texture would leave gradual changes."""
+    gray = cv2.cvtColor(rgb, cv2.COLOR_RGB2GRAY)
+    shares = np.bincount(gray.ravel(), minlength=256) / gray.size
+    usual = np.median(np.lib.stride_tricks.sliding_window_view(np.pad(shares, 10, "reflect"), 21), axis=1)
+    filled = (shares - 2 * usual).clip(min=0).sum()  # a flat color is a spike of the histogram
+    contrast = cv2.morphologyEx(gray, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8))
+    sharp = contrast > 40
+    gradual = (contrast > 2) & (cv2.dilate(sharp.view(np.uint8), np.ones((5, 5), np.uint8)) == 0)
+    return bool(filled > MIN_FILLED and sharp.sum() > gradual.sum())

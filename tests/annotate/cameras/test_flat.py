@@ -1,0 +1,80 @@
+"""Planes, screens and drawings get no trusted depth and no meters, whatever a network says. Scenes from a tripod keep both."""
+
+import cv2
+import numpy as np
+import pytest
+from scipy.spatial.transform import Rotation
+
+from annotate.cameras import flat
+from curate import measure
+from shared.clip import AnnotatedClip, RawDepth
+from tests.support import jointed
+from tests.support.curation import judge
+from tests.support.labeling import bare, label
+
+FRAMES, HEIGHT, WIDTH = 9, 128, 192
+INTRINSICS = np.array([[170.0, 0, WIDTH / 2], [0, 170, HEIGHT / 2], [0, 0, 1]])
+
+
+def texture() -> np.ndarray:
+    rng = np.random.default_rng(0)
+    octaves = (cv2.resize(rng.normal(size=(n, n, 3)), (512, 512), interpolation=cv2.INTER_CUBIC) for n in (16, 48, 128))
+    return (128 + 22 * sum(octaves)).clip(0, 255).astype(np.uint8)
+
+
+def page() -> np.ndarray:
+    image = np.full((512, 512, 3), 245, np.uint8)
+    for row in range(10, 512, 16):
+        cv2.putText(image, f"line {row} of a page with some text " * 3, (row % 7, row), 0, 0.4, (20, 20, 60), 1, 16)
+    return image
+
+
+def film(plane: np.ndarray, degrees: tuple, travel: tuple, slant_deg: float = 0) -> np.ndarray:
+    """A camera at a distance of 1 from a plane rotates and travels by so much."""
+    frames = []
+    for share in np.linspace(-0.5, 0.5, FRAMES):
+        rotation = Rotation.from_rotvec(share * np.array(degrees) + (0, slant_deg, 0), degrees=True).as_matrix()
+        x, y, z = share * np.array(travel) - (np.tan(np.radians(slant_deg)), 0, 1)
+        to_plane = np.array([[170, 0, 256], [0, 170, 256], [0, 0, 1]]) @ [[-z, 0, x], [0, -z, y], [0, 0, 1]] @ rotation
+        flags = cv2.INTER_CUBIC | cv2.WARP_INVERSE_MAP
+        frames.append(cv2.warpPerspective(plane, to_plane @ np.linalg.inv(INTRINSICS), (WIDTH, HEIGHT), flags=flags))
+    return np.stack(frames)
+
+
+def annotate(rgb: np.ndarray, z: np.ndarray) -> AnnotatedClip:
+    clip = AnnotatedClip(id="clip", rgb=rgb, fps=8.0, source="rendered", frames=np.arange(len(rgb)))
+    raw = RawDepth(z=z, valid=z > 0, metric=True, source="network")
+    return label(bare(clip, raw_depth=raw), "depth.kind=moge2", depth=None, until="alignment")
+
+
+@pytest.mark.parametrize(
+    ("flag", "plane", "motion"),
+    [
+        ("planar", texture, ((0, 0, 6), (0, 0.3, 0))),
+        ("planar", texture, ((0, 0, 0), (0.3, 0, 0), 20)),
+        ("planar", page, ((0, 0, 0), (0, 0.25, 0))),
+        ("drawn", page, ((0, 0, 0), (0, 0, 0))),
+    ],
+    ids=["fields below a drone", "a slanted wall", "a page that scrolls", "a slide"],
+)
+def test_invented_depth_is_not_trusted(flag: str, plane, motion: tuple) -> None:
+    relief = np.tile(np.linspace(3, 2, HEIGHT, dtype=np.float32)[:, None], (FRAMES, 1, WIDTH))
+    clip = annotate(film(plane(), *motion), relief)
+    assert flag in clip.cameras.flags
+    assert (clip.depth.metric, clip.cameras.metric) == (False, False)
+    assert judge(measure.scores(clip))["degenerate"][0] == "fail"
+
+
+@pytest.mark.parametrize("camera", jointed.CAMERAS)
+def test_a_room_is_not_flat_and_a_guessed_focal_length_is_named(camera: str) -> None:
+    truth = jointed.scene(0, camera=camera, frames=FRAMES, height=HEIGHT, width=WIDTH).clip
+    clip = annotate(truth.rgb, truth.depth.z)
+    assert not {"planar", "drawn"} & set(clip.cameras.flags)
+    assert clip.depth.metric
+    assert judge(measure.scores(clip)).get("degenerate", ("pass",))[0] != "fail"
+    assert camera != "fixed" or "focal_weak" in clip.cameras.flags
+
+
+def test_a_dark_or_overexposed_frame_is_no_drawing() -> None:
+    for change in (-150, 150):
+        assert not flat.is_drawn((texture().astype(int) + change).clip(0, 255).astype(np.uint8))
