@@ -4,7 +4,6 @@
 them with the thresholds.
 """
 
-from abc import abstractmethod
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, ClassVar, Literal
 
@@ -28,6 +27,11 @@ DEPTH = ("depth", *SCENE_FLOW)
 GEOMETRY = ("cameras", *DEPTH)
 FLOW = ("flow", "dynamic", *GEOMETRY)
 """Values for `Check.doubts`: each is a label, with the labels that are computed from it."""
+
+INSTANCE = "#"
+"""A score that is also measured for each instance is stored as `NAME#ID`. The threshold of `NAME` judges it."""
+MAX_INSTANCES = 256
+"""Instances with higher IDs count only towards the score of their clip, because each is a column of the index."""
 
 FAST_PX = 20.0
 """Per frame at 720 wide. Errors of faster motion are judged relative to it. Chosen on `mujoco:100-111`: with 20, scene flow that is
@@ -63,6 +67,11 @@ class Thresholds(Config):
             yield outcome, side, bound, beyond
 
 
+def error_above(bound: float) -> Thresholds:
+    """The thresholds of a score that measures an error: it rejects above the bound, and flags above two thirds of it."""
+    return Thresholds(flag_above=float(f"{bound * 2 / 3:.2g}"), fail_above=bound)
+
+
 class Check(Config):
     """Derive a check from this class. It has a `Thresholds` (or None) for every score that may decide."""
 
@@ -77,13 +86,18 @@ class Check(Config):
     notices: ClassVar[Mapping[str, tuple[str, ...]]] = {}
     """Score -> the errors that it exists for, by their names in `pipelines.evaluate.thresholds.corrupt`.
     `worldreel evaluate calibrate` tries how many of them the threshold rejects."""
+    per_instance: ClassVar[tuple[str, ...]] = ()
+    """The scores of scene flow that are also measured for each instance; see `INSTANCE`."""
     is_confidence: ClassVar[bool] = False
     """Whether the scores measure errors of labels. They then grade the quality, and `evaluate sweep` scales their thresholds."""
 
     @staticmethod
-    @abstractmethod
     def measure(view: "View") -> Mapping[str, float | None]:
-        """Scores by name. None: the clip lacks what the score needs. The names are stored, so they must never change."""
+        """Scores by name. None: the clip lacks what the score needs. The names are stored, so they must never change.
+
+        A check whose scores come with the clip measures none.
+        """
+        return {}
 
 
 def is_beyond(scores: Float[np.ndarray, " N"], side: Side, bound: float) -> Bool[np.ndarray, " N"]:

@@ -15,11 +15,10 @@ from torch import Tensor
 from shared import camera
 from shared.clip import AnnotatedClip, Flow
 from shared.geometry import warp
+from shared.labels.pixel_filter import REFERENCE_SIDE_PX
 
 POINTS = 4096
 """Grid points a frame, about."""
-REFERENCE_SIDE_PX = 720
-"""Scores in pixels are for an image with this longer side, whatever the size of the labels."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

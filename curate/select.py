@@ -69,7 +69,8 @@ def curate(
             sample.add(clip, judged)
             graded = quality.quality(judged, recipe)
             corpus.add(judged, clip, source, graded)
-            rows.add(clip, _with_columns(_selection_rows(judged, source, recipe), quality=graded))
+            more = {"quality": graded, "doubted_instances": rules.doubted_instances(judged.table, recipe, marks)}
+            rows.add(clip, _with_columns(_selection_rows(judged, source, recipe), **more))
         if not summary.status["annotated"]:
             if not summary.found:
                 raise InputError(f"{out_uri}: holds no clips: run `worldreel annotate` first")

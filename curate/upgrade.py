@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
-from curate.check import GEOMETRY, Check, Thresholds
+from curate.check import GEOMETRY, Check, Thresholds, error_above
 from shared.old_names import FORMER_SCORES
 from shared.shards.selection import has_selection, iter_selection
 
@@ -16,14 +16,10 @@ class Sampson(Check):
     complaint: ClassVar[str] = "the cameras do not fit the flow"
     doubts: ClassVar = GEOMETRY
     is_confidence: ClassVar[bool] = True
-    sampson_px: Thresholds | None = Thresholds(flag_above=0.8, fail_above=1.2)
+    sampson_px: Thresholds | None = error_above(1.2)
     """Median over static matches that are four frames apart, in px at 720 wide."""
     sampson_p90_px: Thresholds | None = Thresholds(flag_above=10.0)
     """90th percentile."""
-
-    @staticmethod
-    def measure(view: Any) -> dict[str, float]:
-        return {}
 
 
 class FormerRigidFlow(Check):
@@ -31,10 +27,26 @@ class FormerRigidFlow(Check):
 
     rigid_flow_p90_px: Thresholds | None = Thresholds(flag_above=10.0)
     """Only in clips of earlier releases: the 90th percentile, from frame to frame."""
-    estimated_outliers: Thresholds | None = Thresholds(flag_above=0.3, fail_above=0.5)
+    estimated_outliers: Thresholds | None = error_above(0.5)
     """Only in clips of earlier releases: `rigid_outliers` of estimated depth."""
-    estimated_patches: Thresholds | None = Thresholds(flag_above=0.05, fail_above=0.1)
+    estimated_patches: Thresholds | None = error_above(0.1)
     """Only in clips of earlier releases: `rigid_patches` of estimated depth."""
+
+
+class FormerMask(Check):
+    """Scores of `mask` that took occlusion and the rounding of boundaries for errors. Clips that have them are judged by them."""
+
+    mask_flicker: Thresholds | None = error_above(0.12)
+    """Only in clips of earlier releases: `mask_error` with boundaries and occlusions."""
+    mask_held_out: Thresholds | None = error_above(0.15)
+    """Only in clips of earlier releases: the same for estimated instances."""
+
+
+class FormerBodySize(Check):
+    """A score that took bowing for shrinking. Only the recipes that were stored with its threshold still judge by it."""
+
+    body_size_error: Thresholds | None = None
+    """Only in clips of earlier releases: `size_error` between the top and the bottom of the largest body."""
 
 
 def rename_checks(options: Any) -> Any:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, ClassVar
 import numpy as np
 from jaxtyping import Float64
 
-from curate.check import GEOMETRY, Check, Thresholds
+from curate.check import GEOMETRY, Check, Thresholds, error_above
 from curate.verdicts.stretches import worst_steps
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ class CameraPath(Check):
     """How often two extrapolations in a row, at 5 Hz, miss the next center by 6 % of the near depth."""
     pose_jerk: Thresholds | None = None
     """95th percentile of acceleration over median speed, per frame; not measured for static cameras. Handheld ones score high."""
-    pose_turn_deg: Thresholds | None = Thresholds(flag_above=10.0, fail_above=15.0)
+    pose_turn_deg: Thresholds | None = error_above(15.0)
     """The largest rotation between two frames. 15° are a quarter of a common field of view, about as far as flow can follow."""
     parallax: Thresholds | None = None
     """Path length over median depth."""

@@ -16,6 +16,13 @@ class Degenerate(Check):
     complaint: ClassVar[str] = "the cameras are not well determined"
     doubts: ClassVar = GEOMETRY
     doubts_by_score: ClassVar = {"is_dynamic_dominated": ("dynamic", *GEOMETRY), "is_flow_unreliable": FLOW}
+    advice: ClassVar = dict.fromkeys(
+        ("is_planar", "is_drawn"), "only their video, flow and masks are of use; train with partial_clips=true"
+    )
+    is_drawn: Thresholds | None = _REJECT
+    """The frames show a screen, a slide or a drawing, which has no cameras and no depth."""
+    is_planar: Thresholds | None = _REJECT
+    """The scene is a plane or a sliding image: many cameras fit it, and its relief is invented."""
     is_poor_fit: Thresholds | None = _REJECT
     """The cameras leave much more error than the flow has noise."""
     is_dynamic_dominated: Thresholds | None = _REJECT
@@ -29,7 +36,7 @@ class Degenerate(Check):
     is_rotation_only: Thresholds | None = None
     is_low_parallax: Thresholds | None = None
     is_focal_weak: Thresholds | None = Thresholds(flag_above=0)
-    """The camera moves, but its focal length is little more than a guess."""
+    """The focal length is little more than a guess, as that of a fixed camera or of a straight drive."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

@@ -4,7 +4,9 @@ from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 
-from curate.check import DEPTH, Check, Thresholds
+from curate.check import DEPTH, Check, Thresholds, error_above
+from curate.checks.depth_reprojection import log_ratios
+from curate.checks.rigid_flow import OFF_PX, is_outlier, residual
 from shared.labels import pixel_filter
 
 if TYPE_CHECKING:
@@ -14,9 +16,9 @@ if TYPE_CHECKING:
 
 REACH_PX = 24
 """Pixels this near to a depth step are judged, at 720 wide."""
-OFF_PX, OFF_RATIO = 4.0, 0.1
-"""A pixel is wrong if its depth misses its flow by this much, or changes by this share within four frames."""
-APART_PX = 8.0
+OFF_RATIO = 0.1
+"""A pixel is wrong if its depth misses its flow, or changes by this share within four frames."""
+APART_PX = 2 * OFF_PX
 """Flow must differ by this much within the reach of a pixel. Elsewhere (a static camera, walls far away) a surface that is drawn
 too wide moves like the one behind it, and its pixels prove nothing."""
 
@@ -28,15 +30,12 @@ class DepthEdges(Check):
     doubts: ClassVar = DEPTH
     notices: ClassVar = {"edge_outliers": ("wide_edges",)}
     is_confidence: ClassVar[bool] = True
-    edge_outliers: Thresholds | None = Thresholds(flag_above=0.25, fail_above=0.33)
+    edge_outliers: Thresholds | None = error_above(0.33)
     """Share of wrong pixels among the static ones near a depth step where the two sides move apart, over four frames.
     It is not measured for estimated depth: on filmed clips, the flow's own errors at boundaries put it above 0.5."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
-        from curate.checks.depth_reprojection import log_ratios
-        from curate.checks.rigid_flow import residual
-
         error, explained = residual(view, 4)
         if view.is_depth_estimated or not explained.any():
             return {}
@@ -44,8 +43,7 @@ class DepthEdges(Check):
         judged = explained & _near_step(view) & _moves_apart(view)
         if int(judged.sum()) < 200:
             return {}
-        allowed = (0.05 * view.to_reference * view.cycle[4].forward.norm(dim=-1)).clamp(min=OFF_PX)
-        wrong = (error > allowed) | (stored & (log_ratio.abs() > OFF_RATIO))
+        wrong = is_outlier(view, error) | (stored & (log_ratio.abs() > OFF_RATIO))
         return {"edge_outliers": float(wrong[judged].double().mean())}
 
 

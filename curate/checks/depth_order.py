@@ -22,10 +22,6 @@ class NetworkDepth(Check):
     """The rank correlation of the network's depth and triangulated depth. It is negative if either is inside out, and
     low if blur or a rolling shutter outweighs the parallax."""
 
-    @staticmethod
-    def measure(view: "View") -> dict[str, float]:
-        return {}
-
 
 class HeldOut(Check):
     """The network's depth of one frame predicts its depth of another. The score comes with the clip, as that of `network_depth`."""
@@ -35,10 +31,6 @@ class HeldOut(Check):
     is_confidence: ClassVar[bool] = True
     depth_held_out: Thresholds | None = Thresholds(fail_above=0.105)
     """An estimate of AbsRel: the mean relative error of static depth, carried into a frame that it was not made from."""
-
-    @staticmethod
-    def measure(view: "View") -> dict[str, float]:
-        return {}
 
 
 class Ground(Check):

@@ -2,13 +2,15 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import DEPTH, Check, Thresholds
+from curate.check import DEPTH, Check, Thresholds, error_above
 from curate.verdicts.stretches import worst_steps
 
 if TYPE_CHECKING:
     from torch import Tensor
 
     from curate.label_grid import View
+
+_RATIO = error_above(0.08)
 
 
 class DepthReprojection(Check):
@@ -20,10 +22,10 @@ class DepthReprojection(Check):
         ("depth_ratio_1", "depth_ratio_4", "depth_ratio_8", "depth_ratio_worst"), ("scale_flicker",)
     )
     is_confidence: ClassVar[bool] = True
-    depth_ratio_1: Thresholds | None = Thresholds(flag_above=0.04, fail_above=0.08)
-    depth_ratio_4: Thresholds | None = Thresholds(flag_above=0.04, fail_above=0.08)
-    depth_ratio_8: Thresholds | None = Thresholds(flag_above=0.04, fail_above=0.08)
-    depth_ratio_worst: Thresholds | None = Thresholds(flag_above=0.1, fail_above=0.2)
+    depth_ratio_1: Thresholds | None = _RATIO
+    depth_ratio_4: Thresholds | None = _RATIO
+    depth_ratio_8: Thresholds | None = _RATIO
+    depth_ratio_worst: Thresholds | None = error_above(0.2)
     """The median of the worst frame, one frame later."""
 
     @staticmethod
@@ -47,7 +49,7 @@ class ScaleDrift(Check):
     doubts: ClassVar = DEPTH
     notices: ClassVar = {"scale_drift": ("scale_drift",)}
     is_confidence: ClassVar[bool] = True
-    scale_drift: Thresholds | None = Thresholds(flag_above=0.02, fail_above=0.03)
+    scale_drift: Thresholds | None = error_above(0.03)
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

@@ -3,12 +3,9 @@
 They come with the clip and are judged here once more, so that their thresholds can change after annotation.
 """
 
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
 from curate.check import Check, Thresholds
-
-if TYPE_CHECKING:
-    from curate.label_grid import View
 
 
 class Image(Check):
@@ -39,7 +36,3 @@ class Image(Check):
     bitrate: Thresholds | None = None
     upscale: Thresholds | None = Thresholds(flag_above=2.0)
     """How much the clip was enlarged."""
-
-    @staticmethod
-    def measure(view: "View") -> dict[str, float]:
-        return {}

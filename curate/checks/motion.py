@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, ClassVar
 import numpy as np
 
 from curate.check import MASKS, Check, Thresholds
+from curate.upgrade import FormerMask
 from curate.verdicts.stretches import worst_steps
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ class Motion(Check):
         return {"dyn_ratio": float(view.clip.motion.dynamic.mean()), "motion_strength": _strength(view)}
 
 
-class Mask(Check):
+class Mask(FormerMask):
     """The dynamic masks are steady, and agree with the evidence from which they were made."""
 
     complaint: ClassVar[str] = "the dynamic masks are doubtful"
@@ -43,45 +44,52 @@ class Mask(Check):
     is_confidence: ClassVar[bool] = True
     motion_mask_stability: Thresholds | None = Thresholds(flag_below=0.6)
     """The IoU of the dynamic masks and the evidence of motion at single pixels. The annotator of the masks measures it."""
-    mask_flicker: Thresholds | None = Thresholds(flag_above=0.08, fail_above=0.12)
-    """1 - IoU of each mask and the next one, warped back by the flow. Masks that lose parts of an object, or that mark errors of
-    the flow, do not follow the pixels."""
-    mask_held_out: Thresholds | None = Thresholds(flag_above=0.08, fail_above=0.15)
-    """Takes its place for estimated instances: the same error, in which stray pixels count for little. SAM made their masks
-    without flow, and their IoU with the true masks falls as this rises. Right masks of fast limbs reach 0.12."""
+    mask_error: Thresholds | None = Thresholds(fail_above=0.06)
+    """1 - IoU of each mask and the next one, warped back by the flow, without boundaries and occlusions. Masks that lose parts of
+    an object, or that mark errors of the flow, do not follow the pixels."""
     mask_lost: Thresholds | None = Thresholds(fail_above=0.33)
-    """Of estimated instances: the share of the dynamic area that the worst frame lacks, compared with frames before and after."""
+    """Of estimated instances: the share of the dynamic area that leaves the mask in plain view, and soon comes back."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
         motion, cycle = view.clip.motion, view.cycle.get(1)
         if motion is None or cycle is None or not len(cycle.forward) or motion.dynamic.mean() < MIN_MASK:
             return {}
-        wrong, union = _compare_with_next(view)
+        gained, lost, union = _compare_with_next(view)
+        scores = {"mask_error": float((gained + lost).mean()) / (union + STRAY)}
         if not view.is_depth_estimated or motion.instances is None:
-            return {"mask_flicker": wrong / union} if union else {}
-        lost = _lost_shares(motion.dynamic.mean(axis=(1, 2)))
-        return {"mask_held_out": wrong / (union + STRAY), **worst_steps("mask_lost", np.maximum(lost[:-1], lost[1:]))}
+            return scores
+        gaps = _find_gaps(np.r_[0, (gained - lost).cumsum()])
+        gaps /= gaps + motion.dynamic.mean(axis=(1, 2)) + STRAY
+        return scores | worst_steps("mask_lost", np.maximum(gaps[:-1], gaps[1:]))
 
 
-def _compare_with_next(view: "View") -> tuple[float, float]:
-    """The shares of the clip on which a mask and the next one, warped back by the flow, differ, and which either of them covers."""
+def _compare_with_next(view: "View") -> tuple[np.ndarray, np.ndarray, float]:
+    """The shares of each frame that enter and leave the mask as the flow carries them on, and the mean share that either covers."""
     import torch
 
     assert view.clip.motion is not None
     dynamic, cycle = view.clip.motion.dynamic, view.cycle[1]
     now = view.grid(dynamic[:-1])
-    pixels, weights = view.around(torch.arange(1, view.num_frames), view.uv + cycle.forward)
-    then = (weights * torch.from_numpy(dynamic[pixels])).sum(0) > 0.5
-    judged = cycle.agrees | (now & cycle.error_px.isfinite())  # not the background that an object is about to cover
-    return float(((now ^ then) & judged).double().mean()), float(((now | then) & judged).double().mean())
+    pixels, _ = view.around(torch.arange(1, view.num_frames), view.uv + cycle.forward)
+    then = torch.from_numpy(dynamic[pixels])  # a point between a dynamic and a static pixel may be either
+    is_hidden = False
+    if view.depth is not None and view.z is not None:
+        z_then = torch.from_numpy(view.depth[0][pixels])
+        is_hidden = ((z_then > 0) & (z_then < view.z[:-1])).any(0) & ~then.any(0)
+    # Inconsistent flow is no excuse for a mask, unless something nearer hides it. The background may be about to be covered.
+    judged = cycle.agrees | (now & cycle.error_px.isfinite() & (is_hidden == 0))
+    gained, lost, union = (
+        (where & judged).double().mean(1).numpy()
+        for where in (~now & then.all(0), now & ~then.any(0), now | then.all(0))
+    )
+    return gained, lost, float(union.mean())
 
 
-def _lost_shares(areas: np.ndarray) -> np.ndarray:
-    """The share of its mask that each frame lacks, from the masks' shares of the frames. Objects may start and stop to move."""
-    nearby = np.lib.stride_tricks.sliding_window_view(np.pad(areas, GAP_FRAMES), GAP_FRAMES + 1).max(axis=1)
-    expected = np.minimum(nearby[:-GAP_FRAMES], nearby[GAP_FRAMES:])
-    return (expected - areas) / (expected + STRAY)
+def _find_gaps(areas: np.ndarray) -> np.ndarray:
+    """What each area lacks of those before and after it. Objects may start and stop to move."""
+    nearby = np.lib.stride_tricks.sliding_window_view(np.pad(areas, GAP_FRAMES, "edge"), GAP_FRAMES + 1).max(axis=1)
+    return np.minimum(nearby[:-GAP_FRAMES], nearby[GAP_FRAMES:]) - areas
 
 
 def _strength(view: "View") -> float | None:

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from curate.check import FAST_PX, GEOMETRY, Thresholds
+from curate.check import FAST_PX, GEOMETRY, Thresholds, error_above
 from curate.upgrade import FormerRigidFlow
 from curate.verdicts.stretches import worst_steps
 
@@ -12,8 +12,8 @@ if TYPE_CHECKING:
 
     from curate.label_grid import View
 
-OFF_PX = 4.0
-"""A larger error, at 720 wide, is not the flow's own between textured pixels."""
+OFF_PX, OFF_SHARE = 4.0, 0.05
+"""An error above so many pixels at 720 wide, and above this share of the flow, is not the flow's own between textured pixels."""
 
 
 class RigidFlow(FormerRigidFlow):
@@ -33,18 +33,18 @@ class RigidFlow(FormerRigidFlow):
     }
     doubts_by_score: ClassVar = dict.fromkeys(("rigid_patches", "estimated_patches"), ("dynamic", *GEOMETRY))
     is_confidence: ClassVar[bool] = True
-    rigid_flow_px: Thresholds | None = Thresholds(flag_above=1.0, fail_above=2.0)
+    rigid_flow_px: Thresholds | None = error_above(2.0)
     """Median, from frame to frame."""
-    rigid_flow_worst_px: Thresholds | None = Thresholds(flag_above=2.0, fail_above=3.2)
+    rigid_flow_worst_px: Thresholds | None = error_above(3.2)
     """Median of the worst pair of frames."""
-    rigid_key_px: Thresholds | None = Thresholds(flag_above=1.8, fail_above=2.2)
+    rigid_key_px: Thresholds | None = error_above(2.2)
     """Median, over four frames: four times the parallax, so a wrong unit or focal length shows."""
-    rigid_outliers: Thresholds | None = Thresholds(flag_above=0.05, fail_above=0.1)
+    rigid_outliers: Thresholds | None = error_above(0.1)
     """Share of pixels off by more than 4 px and 5 % of their flow, over four frames."""
-    rigid_patches: Thresholds | None = Thresholds(flag_above=0.002, fail_above=0.004)
+    rigid_patches: Thresholds | None = error_above(0.004)
     """Share of the frame in the middle of 3 x 3 grid points (a twentieth of its side) that are all such outliers: dynamic objects
     that the mask missed. Estimated flow errs in ribbons along silhouettes, which make no patch."""
-    estimated_key_px: Thresholds | None = Thresholds(flag_above=2.2, fail_above=4.0)
+    estimated_key_px: Thresholds | None = error_above(4.0)
     """Takes the place of the last three for estimated depth, whose outliers are mostly the flow's own."""
 
     @staticmethod
@@ -60,8 +60,7 @@ class RigidFlow(FormerRigidFlow):
         if view.is_depth_estimated:
             return scores | {"estimated_key_px": median(error[usable])}
         if usable.any():
-            length = view.to_reference * view.cycle[4].forward.norm(dim=-1)
-            outliers = usable & (error > (0.05 * length).clamp(min=OFF_PX))
+            outliers = usable & is_outlier(view, error)
             scores["rigid_key_px"] = median(error[usable])
             scores["rigid_outliers"] = float(outliers[usable].double().mean())
             scores["rigid_patches"] = float(_patches(outliers.unflatten(1, view.grid_shape)).double().mean())
@@ -84,8 +83,13 @@ def residual(view: "View", stride: int) -> "tuple[Tensor, Tensor]":
     return error, landing.usable & cycle.agrees
 
 
+def is_outlier(view: "View", error: "Tensor") -> "Tensor":
+    """P N: True where the `residual` of the flow between latent frames is too large."""
+    return error > (OFF_SHARE * view.to_reference * view.cycle[4].forward.norm(dim=-1)).clamp(min=OFF_PX)
+
+
 def _patches(outliers: "Bool[Tensor, 'P h w']") -> "Bool[Tensor, 'P h w']":
     """True where all 3 x 3 points around are outliers; beyond the frame's edge there are none."""
     import torch.nn.functional as F
 
-    return -F.max_pool2d(-F.pad(outliers.double(), (1, 1, 1, 1)), 3, stride=1) > 0.5
+    return F.avg_pool2d(outliers.double(), 3, stride=1, padding=1) == 1

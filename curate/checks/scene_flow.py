@@ -4,17 +4,16 @@ from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 
-from curate.check import FAST_PX, SCENE_FLOW, Check, Thresholds
-from curate.checks.camera_path import smooth
+from curate.check import FAST_PX, INSTANCE, MAX_INSTANCES, SCENE_FLOW, Check, Thresholds, error_above
 from curate.checks.motion import MIN_MASK
+from curate.upgrade import FormerBodySize
+from shared.labels.instances import size_changes
 
 if TYPE_CHECKING:
     from curate.label_grid import View
 
-MIN_POINTS = 12
-"""Grid points of a body in a frame."""
-POSE_S = 0.25
-"""The time over which a body's change of size is averaged, so that the swing of its limbs cancels out."""
+STRETCH_PER_S = 0.04
+"""Skin, clothes and the bias of flow change a right body's size this fast. It counts as motion, so that slow bodies pass."""
 
 
 class SceneFlow(Check):
@@ -23,14 +22,14 @@ class SceneFlow(Check):
     complaint: ClassVar[str] = "scene flow does not agree with optical flow"
     doubts: ClassVar = SCENE_FLOW
     notices: ClassVar = {"sf_reproj_px": ("wrong_scene_flow",), "sf_static": ("leaking_scene_flow",)}
-    sf_reproj_px: Thresholds | None = Thresholds(flag_above=1.2, fail_above=2.5)
+    sf_reproj_px: Thresholds | None = error_above(2.5)
     """Median |π(X + SF) - (u + F)| of valid dynamic pixels, in px at 720 wide. For motion n > 1 times as fast as 20 px a frame it
     is divided by n."""
     sf_static: Thresholds | None = Thresholds(fail_above=0)
     """The largest scene flow of static pixels, over median depth. It must be exactly 0."""
     sf_kept: Thresholds | None = Thresholds(flag_below=0.3)
-    """Share of the dynamic pixels with a depth that have valid scene flow, if those are more than 1 % of all pixels."""
-    sf_speed: Thresholds | None = Thresholds(flag_above=0.3)
+    """Share of the dynamic pixels with a depth that have valid scene flow, if those are more than 2 % of all pixels."""
+    sf_speed: Thresholds | None = None
     """99th percentile of valid scene flow over median depth, per frame."""
 
     @staticmethod
@@ -47,49 +46,36 @@ class SceneFlow(Check):
         with_depth = moving if view.z is None else moving & (view.z[:-1] > 0)
         return {
             "sf_static": float(static.max()) if static.numel() else None,
-            "sf_kept": float((valid & with_depth).sum() / with_depth.sum())
-            if with_depth.double().mean() > 0.01
-            else None,
+            "sf_kept": float(valid[with_depth].double().mean()) if with_depth.double().mean() > MIN_MASK else None,
             "sf_speed": quantile(length[valid & moving], 0.99),
             "sf_reproj_px": _reprojection_px(view),
         }
 
 
-class BodySize(Check):
-    """A body keeps its size in 3-D. Its distance was estimated without the expansion of its flow, so that is a witness."""
+class BodySize(FormerBodySize):
+    """Neighboring points of a body keep their distance in 3-D, however its joints move.
 
-    complaint: ClassVar[str] = "the main object grows or shrinks as it moves"
+    A wrong motion along the line of sight still leads where the flow leads, but makes the body grow or shrink.
+    """
+
+    complaint: ClassVar[str] = "the dynamic objects grow or shrink as they move"
     doubts: ClassVar = SCENE_FLOW
-    body_size_error: Thresholds | None = Thresholds(fail_above=0.9)
-    """The motion in depth that would let the largest dynamic body keep its size, as a share of its scene flow. Only estimated
-    depth has it."""
+    per_instance: ClassVar = ("size_error",)
+    is_confidence: ClassVar[bool] = True
+    size_error: Thresholds | None = Thresholds(fail_above=0.7)
+    """The motion in depth that would let an instance keep its size, as a share of its motion. An instance beyond the threshold
+    loses its scene flow, and so does the clip if less than a quarter of its dynamic pixels is left. Only estimated depth has it."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
-        from shared import camera
-
-        motion, z = view.clip.motion, view.z
-        if motion is None or z is None or not view.is_depth_estimated or view.intrinsics is None:
+        if not view.is_depth_estimated or not (changes := size_changes(view.clip)):
             return {}
-        assert view.world_from_cam is not None
-        body = view.grid(motion.dynamic[:-1]) & view.grid(motion.scene_flow_valid) & (z[:-1] > 0)
-        if motion.instances is not None and body.any():
-            ids = view.grid(motion.instances[:-1])
-            body &= ids == ids[body].bincount().argmax()
-        if body.double().mean() < MIN_MASK:
-            return {}
-        p_cam = camera.unproject(view.uv, z[:-1], view.intrinsics[:-1, None])
-        steps = view.grid(motion.scene_flow).double() @ view.world_from_cam[:-1, :3, :3]
-        in_depth, lengths = [], []
-        for t in (body.sum(1) >= MIN_POINTS).nonzero()[:, 0]:
-            start, step = p_cam[t, body[t]], steps[t, body[t]]
-            # the first third of the points, which is the top of the body, against the last
-            before, after = ((one - one.flip(0))[: len(one) // 3].norm(dim=-1) for one in (start, start + step))
-            in_depth.append(float((after / before).log().median() * start[:, 2].median()))
-            lengths.append(float(step.norm(dim=-1).median()))
-        if not sum(lengths):
-            return {}
-        return {"body_size_error": abs(smooth(np.array(in_depth), POSE_S * view.clip.fps)).sum() / sum(lengths)}
+        pixels, in_depth, length, z = np.transpose(list(changes.values()))
+        errors = in_depth / (length + STRETCH_PER_S * z / view.clip.fps)
+        order = errors.argsort()
+        of_clip = errors[order][np.searchsorted(pixels[order].cumsum(), pixels.sum() / 4)]
+        named = {f"size_error{INSTANCE}{n}": float(error) for n, error in zip(changes, errors) if n < MAX_INSTANCES}
+        return named | {"size_error": float(of_clip)}
 
 
 def _reprojection_px(view: "View") -> float | None:

@@ -139,6 +139,8 @@ def trust_words(selected: Mapping[str, Any]) -> str:
             frames = " and ".join(f"{run['first']} to {run['last']}" for run in runs)
             labels_by_frames.setdefault(frames, []).append(label)
     in_part = [f"{label_words(labels)} in frames {frames}" for frames, labels in labels_by_frames.items()]
+    if selected.get("doubted_instances") and "scene_flow" in selected["trusted"]:
+        in_part.append(f"no scene flow of the instances {', '.join(map(str, selected['doubted_instances']))}")
     return "; ".join([label_words(selected["trusted"]), *in_part])
 
 

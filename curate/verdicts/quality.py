@@ -1,8 +1,7 @@
-"""One score from 0 to 1 for each clip, by which clips are ranked. It follows from the stored scores and the recipe's thresholds.
+"""An estimate of the probability that all labels of a clip are right. It follows from the stored scores and the thresholds.
 
-Every score of a label error is divided by the threshold at which it rejects, and counts relative to the clip's motion. The quality
-is 1 / (1 + e), where e is the root of the sum of squares of each check's largest such ratio. A flag and a failure then lower it by
-a fixed factor.
+The labels that a check judges are right with the probability 1 / (1 + r ** STEEPNESS), where r is its worst error over the
+threshold that rejects: 1 without an error, and a half at the threshold. The quality is the product over the checks.
 """
 
 import numpy as np
@@ -15,30 +14,30 @@ from curate.verdicts import rules
 from curate.verdicts.rules import JudgedTable
 from shared.shards.index import SCORE
 
-FACTORS = {"flag": 0.8, "fail": 0.4}
-"""Of a clip's worst finding about its labels."""
-UNMEASURED = 0.5
-"""The ratio of a check that a clip has no score of: what is unknown must not rank first."""
-USUAL_FLOW_PX, MIN_FLOW_PX = 8.0, 0.5
-"""Per frame at 720 wide: the motion at which errors count as they are, and the motion below which they count no higher."""
-MOTION_POWER = 0.75
-"""Errors are divided by this power of the flow. With it, the quality of right filmed clips does not depend on their flow."""
+STEEPNESS = 3
+FACTORS = {"flag": 0.85, "fail": 0.3}
+"""For a clip that fails, and for one with a flag that is no measured error, such as a guessed focal length."""
+USUAL_FLOW_PX = 4.0
+"""Per frame at 720 wide. Less motion hides errors of geometry, which then count more: stillness must not rank first."""
 COLUMNS = (f"{SCORE}flow_px", f"{SCORE}motion")
 """The columns of an index that the quality reads beside those of the checks."""
 
 
 def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " N"]:
     """0 for clips that were not annotated. Licences, lengths and other reasons that say nothing about labels do not count."""
-    squares, factor = np.zeros(len(judged.table), np.float32), judged.annotated().astype(np.float32)
-    allowance = _motion_allowance(judged.table)
+    probability, allowance = np.ones(len(judged.table), np.float32), _motion_allowance(judged.table)
+    graded = set[str]()
     for checks, rows in rules.checks_of_rows(judged.table, recipe):
-        for _, check in checks:
+        for name, check in checks:
             if isinstance(check, Check) and check.is_confidence and (ratios := _ratios(judged.table, check)):
-                squares[rows] += np.nan_to_num((np.fmax.reduce(ratios) / allowance)[rows], nan=UNMEASURED) ** 2
+                worst = np.fmax.reduce(ratios) / (allowance if "depth" in check.doubts else 1)
+                probability[rows] /= 1 + np.nan_to_num(worst[rows]).clip(min=0) ** STEEPNESS
+                graded.add(name)
+    factor = judged.annotated().astype(np.float32)
     for finding in judged.findings:
-        if finding.doubts:
+        if finding.doubts and (finding.outcome == "fail" or finding.gate.partition(".")[0] not in graded):
             factor[finding.rows] = np.minimum(factor[finding.rows], FACTORS[finding.outcome])
-    return factor / (1 + np.sqrt(squares))
+    return factor * probability
 
 
 def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
@@ -46,10 +45,10 @@ def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
 
     Clips of earlier releases have only `motion`, the flow over half a second at 640 wide.
     """
-    from_screening = rules.column(table, "motion") * (720 / 640) / (0.5 * table["fps"].to_numpy())
+    from_screening = rules.column(table, "motion") * (720 / 640) / (table["fps"].to_numpy() / 2)
     flow_px = rules.column(table, "flow_px")
     flow_px = np.nan_to_num(np.where(np.isnan(flow_px), from_screening, flow_px), nan=USUAL_FLOW_PX)
-    return ((flow_px.clip(min=MIN_FLOW_PX) / USUAL_FLOW_PX) ** MOTION_POWER).astype(np.float32)
+    return np.sqrt(flow_px.clip(min=1) / USUAL_FLOW_PX).astype(np.float32)
 
 
 def _ratios(table: pa.Table, check: Check) -> list[Float32[np.ndarray, " N"]]:

@@ -13,7 +13,18 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from jaxtyping import Bool, Int8, Int32, Int64
 
-from curate.check import OUTCOMES, Outcome, Side, doubted_labels, is_beyond, thresholds_of
+from curate.check import (
+    INSTANCE,
+    MAX_INSTANCES,
+    OUTCOMES,
+    Check,
+    Outcome,
+    Side,
+    Thresholds,
+    doubted_labels,
+    is_beyond,
+    thresholds_of,
+)
 from curate.checks import Checks
 from curate.config import CurateRecipe, checks_for
 from curate.corpus.sorted_rows import distinct_texts
@@ -124,8 +135,31 @@ def columns(recipe: CurateRecipe) -> set[str]:
     every = [recipe.checks, *(checks_for(recipe.checks, entry) for entry in recipe.per_source)]
     names = {score for checks in every for _, check in checks for score in thresholds_of(check)}
     scores = {SCORE + name for score in names for name in (score, *stretches.score_names(score))}
+    scores |= {SCORE + name for checks in every for name, _, _ in _instance_scores(checks)}
     facts = {"clip_id", "status", "reason", "source", "dataset", "num_frames", "fps", "annotators"}
     return scores | facts | ({"licence", "annotator_licences"} if _judges_licences(recipe) else set())
+
+
+def doubted_instances(table: pa.Table, recipe: CurateRecipe, reviews: Mapping[str, str]) -> pa.Array:
+    """For each row, the IDs of the instances that fail a threshold. A person's `keep` overrules it."""
+    doubted, present = dict[int, list[int]](), set(table.column_names)
+    for checks, rows in checks_of_rows(table, recipe):
+        for score, instance, thresholds in _instance_scores(checks):
+            if SCORE + score in present:
+                for outcome, _, _, beyond in thresholds.decisions(column(table, score)[rows]):
+                    for row in rows[beyond & (outcome != recipe.keep)].tolist():
+                        doubted.setdefault(row, []).append(instance)
+    marks = (reviews.get(clip_id) for clip_id in table["clip_id"].to_pylist())
+    lists = [() if mark == "keep" else doubted.get(row, ()) for row, mark in enumerate(marks)]
+    return pa.array(lists, pa.list_(pa.int32()))
+
+
+def _instance_scores(checks: Checks) -> Iterator[tuple[str, int, Thresholds]]:
+    """Name, instance ID and thresholds of every score that an instance may have."""
+    for _, check in checks:
+        for score, thresholds in thresholds_of(check).items():
+            if isinstance(check, Check) and score in check.per_instance:
+                yield from ((f"{score}{INSTANCE}{instance}", instance, thresholds) for instance in range(MAX_INSTANCES))
 
 
 def column(table: pa.Table, score: str) -> np.ndarray:

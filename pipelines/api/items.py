@@ -32,7 +32,7 @@ _MEMBERS = {
 """For each label of an item, the members of a shard that hold it."""
 _REQUIRED = ("cameras", "depth", "flow")
 """A clip that lacks one of these is left out, if the label was asked for. A clip without motion labels counts as static."""
-_COLUMNS = ("clip_id", "split", "height", "width", "caption", "shard", "parts", *WEIGHTING)
+_COLUMNS = ("clip_id", "split", "height", "width", "caption", "shard", "parts", "doubted_instances", *WEIGHTING)
 
 
 class Items:

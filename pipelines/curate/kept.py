@@ -34,22 +34,28 @@ class ClipFilter:
             return clips_of(out, None, left_out, commercial=self.commercial)
         pixels, folder = PixelFilter.of(read_schema(out).metadata), shards.folder_of(out)
         hashes, runs = [np.zeros(0, np.uint64)], dict[str, Frames | None]()
-        for batch in iter_row_groups(out, ["clip_id", *WEIGHTING]):
+        doubted: dict[str, list[int]] = {}
+        for batch in iter_row_groups(out, ["clip_id", "doubted_instances", *WEIGHTING]):
             used = batch.filter(sampling_weights(batch) > 0)
             hashes.append(hash_texts(used["clip_id"]))
             runs |= {row["clip_id"]: longest_run(row) for row in used.filter(~pc.field("keep")).to_pylist()}
+            if "doubted_instances" in used.schema.names:
+                ids = zip(used["clip_id"].to_pylist(), used["doubted_instances"].to_pylist())
+                doubted |= {clip_id: instances for clip_id, instances in ids if instances}
         rows = clips_of(out, np.concatenate(hashes), left_out, commercial=self.commercial)
-        return (_kept_row(folder, row, runs.get(row["clip_id"]), pixels) for row in rows)
+        return (_kept_row(folder, row, runs.get(row["clip_id"]), doubted.get(row["clip_id"]), pixels) for row in rows)
 
 
 ALL_CLIPS = ClipFilter()
 
 
-def _kept_row(folder: str, row: Row, run: Frames | None, pixels: PixelFilter) -> Row:
+def _kept_row(folder: str, row: Row, run: Frames | None, doubted: list[int] | None, pixels: PixelFilter) -> Row:
     """The index row of what is kept of a clip. Its `work_key` differs if these are other labels than the stored ones."""
     if pixels.parts:
         options = pixels.model_dump()
         row = row | {"pixels": options, "work_key": f"{row['work_key']}:{config.digest(options)}"}
+    if doubted:
+        row = row | {"doubted_instances": doubted, "work_key": f"{row['work_key']}:{doubted}"}
     if run is None:
         return row
     numbers = shards.read_clip(folder, row, ()).frames

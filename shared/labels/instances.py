@@ -13,6 +13,8 @@ from shared.clip import KEY_STRIDE, AnnotatedClip
 
 NUM_SAMPLES = 300
 """About this many pixels of an instance are sampled in each frame."""
+NUM_PAIRED = 64
+"""So many of them are compared with each other."""
 MIN_POINTS = 10
 """A position or a motion is estimated only from at least this many points."""
 
@@ -64,6 +66,35 @@ def dynamic_areas(clip: AnnotatedClip) -> dict[int, Int64[np.ndarray, " T"]]:
         moves[np.unique(ids[dynamic])] = True
     moves[0] = False
     return {int(instance_id): areas[:, instance_id] for instance_id in np.flatnonzero(moves)}
+
+
+def size_changes(clip: AnnotatedClip) -> dict[int, Float64[np.ndarray, " 4"]]:
+    """Sums over the pixels that have scene flow, by instance ID: of 1, of the step in depth that would keep the instance's size,
+    of the length of its step, and of its depth. The ID 0 has the dynamic pixels outside all instances.
+    """
+    motion, depth, sums = clip.motion, clip.depth, {}
+    if motion is None or depth is None or clip.cameras is None:
+        return {}
+    for t, scene_flow in enumerate(motion.scene_flow):
+        pixels = np.flatnonzero(motion.dynamic[t] & motion.scene_flow_valid[t] & depth.valid[t])
+        ids = np.zeros_like(pixels) if motion.instances is None else motion.instances[t].ravel()[pixels]
+        for instance_id in np.unique(ids).tolist():
+            if len(own := pixels[ids == instance_id]) >= MIN_POINTS:
+                chosen = own[np.linspace(0, len(own) - 1, min(NUM_PAIRED, len(own))).astype(int)]
+                start, step = _unproject(clip, t, chosen), scene_flow.reshape(-1, 3)[chosen]
+                a, b = _neighbors(chosen, clip.shape[2])
+                before, after = (np.linalg.norm(points[a] - points[b], axis=1) for points in (start, start + step))
+                z, length = np.median(depth.z[t].ravel()[chosen]), np.linalg.norm(step, axis=1).mean()
+                of_pixel = np.array((1, abs(np.median(after / before) - 1) * z, length, z))
+                sums[instance_id] = sums.get(instance_id, 0) + len(own) * of_pixel
+    return sums
+
+
+def _neighbors(pixels: Int64[np.ndarray, " N"], width: int) -> Int64[np.ndarray, "2 M"]:
+    """The indices of the nearest third of all pairs of pixels. Most of these pairs are on one rigid part of a jointed body."""
+    pairs = np.array(np.triu_indices(len(pixels), 1))
+    apart_px = np.hypot(*(axis[pairs[0]] - axis[pairs[1]] for axis in np.divmod(pixels, width)))
+    return pairs[:, apart_px.argsort(kind="stable")[: len(apart_px) // 3]]
 
 
 def _describe(clip: AnnotatedClip, instance_id: int, areas: Int64[np.ndarray, " T"]) -> Instance:

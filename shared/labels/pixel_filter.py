@@ -5,7 +5,7 @@ whose longer side is 720, whatever the size of the labels.
 """
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Annotated, Any
 
@@ -13,7 +13,7 @@ import numpy as np
 from jaxtyping import Bool, Float32
 from pydantic import Field
 
-from shared.clip import AnnotatedClip, Cameras, Depth, Flow
+from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow
 from shared.config import Config
 
 REFERENCE_SIDE_PX = 720
@@ -67,11 +67,18 @@ class PixelFilter(Config):
         return cls() if options is None else cls.model_validate_json(options)
 
 
-def apply(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
-    """The clip with the filtered pixels marked as not valid. Options that need labels which the clip lacks do nothing."""
-    if not options.parts:
-        return clip
-    return _filter_motion(_filter_depth(clip, options), options)
+def apply(clip: AnnotatedClip, options: PixelFilter, doubted_instances: Sequence[int] | None = None) -> AnnotatedClip:
+    """The clip with the filtered pixels marked as not valid. Options that need labels which the clip lacks do nothing.
+
+    The dynamic pixels of `doubted_instances` lose their scene flow; 0 stands for those outside all instances.
+    """
+    if doubted_instances and (motion := clip.motion) is not None:
+        ids = 0 if motion.instances is None else motion.instances
+        trusted, key_valid = ~(motion.dynamic & np.isin(ids, doubted_instances)), motion.key_scene_flow_valid
+        key_valid = None if key_valid is None else key_valid & trusted[::KEY_STRIDE][:-1]
+        valid = motion.scene_flow_valid & trusted[:-1]
+        clip = clip.with_(motion=replace(motion, scene_flow_valid=valid, key_scene_flow_valid=key_valid))
+    return _filter_motion(_filter_depth(clip, options), options) if options.parts else clip
 
 
 def near_step(z: Float32[np.ndarray, "H W"], valid: Bool[np.ndarray, "H W"], reach: int) -> Bool[np.ndarray, "H W"]:

@@ -88,11 +88,18 @@ def longest_run(row: Mapping[str, Any]) -> Frames | None:
     return max((Frames(**run) for run in runs), key=lambda run: run.length, default=None)
 
 
+def instance_parts(row: Mapping[str, Any], parts: Collection[str]) -> set[str]:
+    """What must be read beside these parts to take the row's `doubted_instances` out of their scene flow."""
+    is_needed = row.get("doubted_instances") and any(part.startswith("motion") for part in parts)
+    return {"motion.dynamic", "motion.instances"} if is_needed else set()
+
+
 def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None = None) -> AnnotatedClip:
     """Reads the longest run of kept frames of a row, as `shards.read_clip` reads a clip. The row's `pixels` is the pixel filter."""
     run, pixels = longest_run(row), PixelFilter.model_validate(row.get("pixels", {}))
-    needed = pixels.parts | ({"cameras"} if run else set())
-    clip = pixel_filter.apply(shards.read_clip(root, row, None if parts is None else {*parts, *needed}), pixels)
+    needed = pixels.parts | ({"cameras"} if run else set()) | instance_parts(row, parts or ())
+    clip = shards.read_clip(root, row, None if parts is None else {*parts, *needed})
+    clip = pixel_filter.apply(clip, pixels, row.get("doubted_instances"))
     clip = start_at_origin(clip.cut(*run)) if run else clip
     if parts is None:
         return clip

@@ -1,18 +1,22 @@
-"""How well `curate` tells right labels from wrong ones on filmed footage, also with each recording left out of its own thresholds.
+"""Chooses thresholds of `curate` on rendered errors, and counts how well its verdicts hold on filmed footage.
 
-Thirty clips have too few errors to calibrate on. `--variant` annotates the same sequences again: reversed and from another
-start, at a lower rate, or with weaker settings. DATA is as for `bench_filmed`.
+`--rendered N` adds errors of random kinds and sizes to the masks and the scene flow of N scenes with a jointed body. It prints the
+thresholds that tell right from wrong best, and how well the quality estimates the probability that a clip is right.
+
+DATA is as for `bench_filmed`. `--variant` annotates its sequences again: reversed and from another start, at a lower rate, or with
+weaker settings.
 """
 
 import argparse
-import fnmatch
 import itertools
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
+import cv2
 import numpy as np
 import pyarrow as pa
+import torch
 from scipy import stats
 
 from curate import measure
@@ -24,12 +28,16 @@ from pipelines.evaluate.ground_truth import filmed, layouts
 from pipelines.evaluate.ground_truth.truth import GroundTruth, OnDemand
 from pipelines.evaluate.labels.compare import compare
 from pipelines.evaluate.labels.right import FILMED
-from shared import files, video
+from shared import camera, files, video
+from shared.clip import AnnotatedClip
 from shared.config import load
+from shared.geometry import warp
 from shared.shards import codecs
 from shared.shards.index import INDEX, SCORE
 from shared.shards.selection import LABELS
 from tests.benchmarks import bench_filmed
+from tests.support import jointed
+from tests.support.labeling import bare, label
 
 VARIANTS = {
     "plain": "",
@@ -42,18 +50,18 @@ VARIANTS = {
 MAX_IMAGES = 300
 REVERSED = "-reversed"
 """The end of the name of a sequence that plays backwards."""
-CALIBRATED = {"depth": ("held_out", "depth_held_out"), "dynamic": ("mask", "mask_held_out")}
-"""Label -> the check and the score whose upper threshold was chosen on filmed clips."""
+CALIBRATED = {"dynamic": ("mask", "mask_error"), "scene_flow": ("body_size", "size_error")}
+"""Label -> the check and the score whose upper threshold is chosen on rendered errors."""
+ERRORS_PER_LABEL = 4
+"""Of each rendered scene."""
 REJECTION_COST = 2.0
 """How many times as bad it is to lose a share of the right labels as to trust the same share of the wrong ones."""
-COLUMNS = ("clips", "right labels trusted", "wrong labels trusted", "AUC", "quality and flow")
 
 
 @dataclass(frozen=True, kw_only=True)
 class Case:
     """One clip with ground truth."""
 
-    recording: str
     labels: Mapping[str, bool]
     """Whether each label that has ground truth is right."""
     is_right: bool
@@ -62,17 +70,21 @@ class Case:
 
 def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("data", type=Path, help="a folder of videos with ground truth")
+    parser.add_argument("data", type=Path, nargs="?", help="a folder of videos with ground truth")
     parser.add_argument("--run", type=Path, action="append", default=[], help="an annotated run of these videos")
     parser.add_argument("--variant", choices=VARIANTS, action="append", default=[], help="a run to make first")
     parser.add_argument("--recipe", default="light", help="the recipe of the variants")
     parser.add_argument("--set", action="append", default=[], help="its options, separated by blanks")
     parser.add_argument("--inline", action="store_true", help="as for `worldreel annotate`")
     parser.add_argument("--static", default="", help="patterns of further sequences in which nothing moves")
-    parser.add_argument("--together", default="", help="patterns of sequences; those of one are one recording")
+    parser.add_argument("--rendered", type=int, default=0, help="the number of rendered scenes")
     asked = parser.parse_args(arguments)
-    if not asked.run and not asked.variant:
-        parser.error("name at least one --run or --variant")
+    if asked.rendered:
+        print(calibrate([case for seed in range(asked.rendered) for case in render_cases(seed)]))
+    if asked.rendered and asked.data is None:
+        return
+    if asked.data is None or not (asked.run or asked.variant):
+        parser.error("give --rendered, or DATA and at least one --run or --variant")
     forwards, runs = layouts.find(asked.data), list(asked.run)
     backwards = {name + REVERSED: reverse(sequence) for name, sequence in forwards.items()}
     for name in asked.variant:
@@ -83,8 +95,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     static = [
         name + end for name in layouts.match_names(list(forwards), asked.static.split()) for end in ("", REVERSED)
     ]
-    together = asked.together.split()
-    print(report({str(run): list(read_cases(run, forwards | backwards, static, together)) for run in runs}))
+    print(report({str(run): list(read_cases(run, forwards | backwards, static)) for run in runs}))
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -119,37 +130,103 @@ def reverse(sequence: filmed.Filmed) -> Reversed:
     return Reversed(name=sequence.name + REVERSED, ground_truth=read_truth, forwards=sequence)
 
 
-def read_cases(
-    run: Path, sequences: Mapping[str, filmed.Filmed], static: Sequence[str], together: Sequence[str]
-) -> Iterator[Case]:
+def read_cases(run: Path, sequences: Mapping[str, filmed.Filmed], static: Sequence[str]) -> Iterator[Case]:
     rows, _ = filmed.match_rows(run, sequences)
-    for name, clip, truth in filmed.read_clips(run, rows, sequences, static):
+    for _, clip, truth in filmed.read_clips(run, rows, sequences, static):
         if FILMED.has_ground_truth(errors := compare(clip, truth)):
-            labels, name = FILMED.labels(errors), name.removesuffix(REVERSED)
+            labels = FILMED.labels(errors)
             yield Case(
-                recording=next((pattern for pattern in together if fnmatch.fnmatchcase(name, pattern)), name),
                 labels={label: is_right for label, is_right in labels.items() if label in LABELS},
                 is_right=all(labels.values()),
                 scores={**measure.scores(clip), **clip.scores},
             )
 
 
+def render_cases(seed: int) -> Iterator[Case]:
+    """One scene with errors of its masks or of its scene flow. Every second scene has the flow of DIS, the others exact flow."""
+    scene, rng = jointed.scene(seed, height=128, width=192), np.random.default_rng(seed)
+    truth = scene.clip
+    clip = truth.with_(depth=replace(truth.depth, confidence=np.ones_like(truth.depth.z)))
+    if seed % 2:
+        clip = clip.with_(flow=label(bare(truth), until="flow").flow)
+    for _ in range(ERRORS_PER_LABEL):
+        masks = wrong_masks(scene, rng)
+        both, either = ((one).sum((1, 2)) for one in (masks & truth.motion.dynamic, masks | truth.motion.dynamic))
+        errors = {"dynamic.jaccard": float(np.mean((both + 1) / (either + 1)))}
+        motion = replace(clip.motion, dynamic=masks, scene_flow=clip.motion.scene_flow * masks[:-1, ..., None])
+        yield rendered_case(clip.with_(motion=motion), errors)
+        moved = at_wrong_distance(clip, rng)
+        valid = moved.motion.scene_flow_valid & truth.motion.dynamic[:-1]
+        found, true = moved.motion.scene_flow[valid], truth.motion.scene_flow[valid]
+        error = np.linalg.norm(found - true, axis=1).sum() / np.linalg.norm(true, axis=1).sum()
+        yield rendered_case(moved, {"track.scene_flow_error": float(error)})
+
+
+def rendered_case(clip: AnnotatedClip, errors: Mapping[str, float]) -> Case:
+    labels = FILMED.labels(errors)
+    return Case(labels=labels, is_right=all(labels.values()), scores=measure.scores(clip))
+
+
+def wrong_masks(scene: jointed.Scene, rng: np.random.Generator) -> np.ndarray:
+    """What a segmenter makes of the body: it misses some parts and takes in patches of the room, both for a few frames."""
+    frames, height, width = scene.clip.shape
+    strength, lasts = rng.uniform(0, 1), int(rng.integers(2, 9))
+    is_missed = rng.random((frames, len(scene.world.instances))) < 0.7 * strength * rng.random()
+    grown_px = rng.exponential(0.08 * height * strength * rng.random(), (frames, 4, 6)).astype(np.float32)
+    masks = []
+    for t, (hits, true) in enumerate(zip(scene.hits, scene.clip.motion.dynamic)):
+        apart_px = cv2.distanceTransform((~true).view(np.uint8), cv2.DIST_L2, 3)
+        taken = ~true & (apart_px < cv2.resize(grown_px[t // lasts], (width, height)))
+        masks.append(taken | (true & ~is_missed[t // lasts][hits.body]))
+    return np.stack(masks)
+
+
+def at_wrong_distance(clip: AnnotatedClip, rng: np.random.Generator) -> AnnotatedClip:
+    """The body's distance drifts, sways or flickers. Its scene flow follows the clip's flow to the wrong depth."""
+    frames, dynamic = clip.shape[0], clip.motion.dynamic
+    speeds = cv2.GaussianBlur(rng.normal(size=(frames, 1)), (1, 0), 0, sigmaY=rng.choice((0.3, 2, 8)))[:, 0]
+    drift = (speeds / np.abs(speeds).mean() * np.exp(rng.uniform(np.log(0.001), np.log(0.05)))).cumsum()
+    factors = np.exp(drift - drift.mean())[:, None, None]
+    poses, intrinsics = (torch.tensor(one) for one in (clip.cameras.world_from_cam, clip.cameras.intrinsics))
+    true_end = torch.tensor(clip.pointmap()[:-1] + clip.motion.scene_flow).double()
+    z_end = camera.transform(camera.invert(poses[1:])[:, None, None], true_end)[..., 2] * torch.tensor(factors[1:])
+    forward, backward = torch.tensor(clip.flow.forward), torch.tensor(clip.flow.backward)
+    end = camera.unproject(warp.targets(forward).double(), z_end, intrinsics[1:, None, None])
+    z = np.where(dynamic, clip.depth.z * factors, clip.depth.z).astype(np.float32)
+    clip = clip.with_(depth=replace(clip.depth, z=z))
+    steps = camera.transform(poses[1:, None, None], end).float().numpy() - clip.pointmap()[:-1]
+    valid = ~dynamic[:-1] | warp.cycle_ok(forward, backward).numpy()
+    return clip.with_(motion=replace(clip.motion, scene_flow=steps * dynamic[:-1, ..., None], scene_flow_valid=valid))
+
+
+def calibrate(cases: Sequence[Case]) -> str:
+    """The verdicts of the default thresholds, the share of right clips at each quality, and the best thresholds."""
+    qualities, is_right = judge(cases, CurateRecipe())[1], np.array([case.is_right for case in cases])
+    fifths = np.minimum(qualities * 5, 4).astype(int)
+    rows = [(f"from {k / 5}", f"{is_right[fifths == k].sum()} of {(fifths == k).sum()}") for k in range(5)]
+    table = tables.markdown(("quality", "right clips"), rows)
+    return f"{report({'rendered': cases})}\n\n{table}\n\nBest on these: {' '.join(choose_thresholds(cases))}"
+
+
 def report(runs: Mapping[str, Sequence[Case]]) -> str:
-    """The figures with the default thresholds, and with thresholds that were chosen without the clip's own recording."""
-    cases = [case for of_run in runs.values() for case in of_run]
-    trusted, qualities = judge(cases, CurateRecipe())
-    rows = [("all, default thresholds", *figures(cases, trusted, qualities))]
-    recordings = np.array([case.recording for case in cases])
-    for recording in np.unique(recordings):
-        recipe = load(CurateRecipe, {}, choose_thresholds([case for case in cases if case.recording != recording]))
-        own = np.flatnonzero(recordings == recording).tolist()
-        trusted[own], qualities[own] = judge([cases[row] for row in own], recipe)
-    rows.append(("all, each recording left out", *figures(cases, trusted, qualities)))
-    names = np.array([name for name, of_run in runs.items() for _ in of_run])
-    for name, of_run in runs.items():
-        rows.append((f"{name}, left out", *figures(of_run, trusted[names == name], qualities[names == name])))
-    heading = f"{len(cases)} clips of {len(set(recordings))} recordings, {sum(case.is_right for case in cases)} right"
-    return f"{heading}\n\n{tables.markdown(COLUMNS, rows)}\n\nChosen on all: {' '.join(choose_thresholds(cases))}"
+    """The figures of each run, with the default thresholds."""
+    rows = []
+    for name, cases in runs.items():
+        trusted, qualities = judge(cases, CurateRecipe())
+        for label_name, is_trusted in zip(LABELS, trusted.T):
+            pairs = [(case.labels[label_name], ok) for case, ok in zip(cases, is_trusted) if label_name in case.labels]
+            if pairs:
+                rows.append((name, label_name, *count(*np.array(pairs).T), "", ""))
+        right = np.array([case.is_right for case in cases])
+        auc = np.mean(0.5 + np.sign(qualities[right, None] - qualities[~right]) / 2)
+        flow = np.array([case.scores["flow_px"] for case in cases])
+        rank = stats.spearmanr(qualities[right], flow[right])[0]
+        rows.append((name, "whole clips", *count(right, trusted.all(1)), f"{auc:.2f}", f"{rank:.2f}"))
+    return tables.markdown(("run", "label", "right trusted", "wrong trusted", "AUC", "quality and flow"), rows)
+
+
+def count(is_right: np.ndarray, is_trusted: np.ndarray) -> list[str]:
+    return [f"{is_trusted[side].sum()} of {side.sum()}" for side in (is_right, ~is_right)]
 
 
 def choose_thresholds(cases: Sequence[Case]) -> list[str]:
@@ -157,13 +234,13 @@ def choose_thresholds(cases: Sequence[Case]) -> list[str]:
     is_right = np.array([ok for case in cases for ok in case.labels.values()])
     gains = {True: REJECTION_COST / max(is_right.sum(), 1), False: -1 / max((~is_right).sum(), 1)}
     options = []
-    for label, (check, score) in CALIBRATED.items():
-        trusted = judge(cases, load(CurateRecipe, {}, [f"checks.{check}.{score}=null"]))[0][:, LABELS.index(label)]
-        known = [case for case, ok in zip(cases, trusted) if ok and label in case.labels and score in case.scores]
+    for name, (check, score) in CALIBRATED.items():
+        trusted = judge(cases, load(CurateRecipe, {}, [f"checks.{check}.{score}=null"]))[0][:, LABELS.index(name)]
+        known = [case for case, ok in zip(cases, trusted) if ok and name in case.labels and score in case.scores]
         scores = np.array([case.scores[score] for case in known])
         if len(values := np.unique(scores)) > 1:
             between = np.append((values[1:] + values[:-1]) / 2, values[-1] + 1e-3)
-            gain = (scores <= between[:, None]) @ np.array([gains[case.labels[label]] for case in known])
+            gain = (scores <= between[:, None]) @ np.array([gains[case.labels[name]] for case in known])
             options.append(f"checks.{check}.{score}.fail_above={between[gain.argmax()]:.4f}")
     return options
 
@@ -177,16 +254,6 @@ def judge(cases: Sequence[Case], recipe: CurateRecipe) -> tuple[np.ndarray, np.n
     table = pa.Table.from_pylist(rows, pa.schema([*INDEX, *((name, pa.float32()) for name in names)]))
     judged = rules.judge(table, recipe)
     return judged.trusted(recipe.keep), quality(judged, recipe)
-
-
-def figures(cases: Sequence[Case], trusted: np.ndarray, qualities: np.ndarray) -> list[str]:
-    """The cells of `COLUMNS`. The last is the rank correlation of the quality and the mean flow among right clips."""
-    pairs = [(ok, row[LABELS.index(label)]) for case, row in zip(cases, trusted) for label, ok in case.labels.items()]
-    is_right, is_trusted = np.array(pairs).T
-    counts = [f"{is_trusted[side].sum()} of {side.sum()}" for side in (is_right, ~is_right)]
-    right, flow = np.array([case.is_right for case in cases]), np.array([case.scores["flow_px"] for case in cases])
-    auc = np.mean(0.5 + np.sign(qualities[right, None] - qualities[~right]) / 2)
-    return [*counts, f"{auc:.2f}", f"{stats.spearmanr(qualities[right], flow[right])[0]:.2f}"]
 
 
 if __name__ == "__main__":

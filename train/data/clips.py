@@ -22,7 +22,7 @@ MAX_ROWS_IN_MEMORY = 100_000
 """A selection with more rows stays on disk."""
 HASHED = ("clip_id", "dataset", "weight", "num_frames", "height", "width", "work_key", "shard")
 """Columns that decide a sample."""
-SUMMARY = (*HASHED, "split", "fps", "trusted_frames")
+SUMMARY = (*HASHED, "split", "fps", "trusted_frames", "doubted_instances")
 """Columns that are read for every clip."""
 MAX_CACHED_ROWS = 1000
 """Reading ahead asks for each row several times."""
@@ -190,5 +190,8 @@ def _to_bytes(batch: pa.RecordBatch, weight: Float32[np.ndarray, " n"]) -> bytes
             in_part = {label: frames[label] for label in masked[row].split(",") if frames and frames.get(label)}
             masked[row] += repr(in_part) if in_part else ""
         masked = pa.array(masked, pa.string())
+    if "doubted_instances" in batch.schema.names:
+        ids = pc.binary_join(batch["doubted_instances"].cast(pa.list_(pa.string())), ",")  # pyright: ignore
+        masked = pc.binary_join_element_wise(masked, ids, "", null_handling="replace")  # pyright: ignore
     joined: pa.StringArray = pc.binary_join_element_wise(*columns, masked, "\0", null_handling="replace")  # pyright: ignore
     return b"".join(memoryview(buffer) for buffer in joined.buffers()[2:] if buffer is not None)

@@ -27,6 +27,7 @@ from shared.clip import AnnotatedClip
 from shared.errors import InputError
 from shared.files import StorageError
 from shared.labels import pixel_filter
+from shared.shards.kept import instance_parts
 from train.config import Reading, Size, Stage
 from train.data import masking, unlabeled
 from train.data.latent_cache import CachedWindow, LatentCache
@@ -151,7 +152,8 @@ class Fetcher:
             return Fetched(error=error)
 
     def _read(self, row: Mapping[str, Any], wanted: frozenset[str]) -> Members:
-        parts = None if row["work_key"] == unlabeled.WORK_KEY else tuple(sorted(wanted | {"overlay"}))
+        wanted |= {"overlay", *instance_parts(row, wanted)}
+        parts = None if row["work_key"] == unlabeled.WORK_KEY else tuple(sorted(wanted))
         if self.cache is None:
             return shards.read_members(self.root, row, parts)
         identity = repr((self.root, parts, row["shard"], row["clip_id"], row["work_key"], row["parts"]))
@@ -282,7 +284,7 @@ def _decode(stream: Stream, draw: Draw, fetched: Fetched) -> tuple[Sample, Failu
         if fetched.error is not None:
             raise fetched.error
         clip = masking.without_labels(_decode_clip(stream, draw, fetched), draw.untrusted)
-        clip = pixel_filter.apply(clip, stream.pixel_filter)
+        clip = pixel_filter.apply(clip, stream.pixel_filter, stream.row(draw).get("doubted_instances"))
         sample = from_clip(clip, *size, start=draw.start, first_frame=first_frame)
         if cached is not None:
             sample = replace(sample, has_depth=cached.has_depth, has_flow=cached.has_flow)

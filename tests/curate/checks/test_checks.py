@@ -1,5 +1,6 @@
 """Each check keeps ground truth and notices the error it exists for; SpatialVID's statistics against sums done by hand."""
 
+import re
 from collections.abc import Callable
 from dataclasses import replace
 from typing import ClassVar
@@ -226,19 +227,6 @@ def test_estimated_masks_may_follow_a_limb_that_flow_loses_but_must_not_jump() -
     assert verdicts[1]["mask"][0] == "fail"
 
 
-@pytest.mark.parametrize("kind", ["static", "orbit"])
-def test_a_body_that_moves_along_its_rays_of_sight_changes_its_size(kind: str) -> None:
-    """No image shows this error: every point still lands where its flow leads."""
-    clip = estimated(true(kind))
-    motion, centers = clip.motion, clip.cameras.world_from_cam[1:, None, None, :3, 3]
-    rays = clip.pointmap()[:-1] + motion.scene_flow - centers
-    farther = 3 * np.linalg.norm(motion.scene_flow, axis=-1, keepdims=True) / np.linalg.norm(rays, axis=-1).mean()
-    wrong = clip.with_(motion=replace(motion, scene_flow=(motion.scene_flow + farther * rays).astype(np.float32)))
-    assert measure.scores(clip)["body_size_error"] < 0.05
-    assert measure.scores(wrong)["sf_reproj_px"] == pytest.approx(measure.scores(clip)["sf_reproj_px"], abs=0.01)
-    assert 0.7 < measure.scores(wrong)["body_size_error"] < 1.3
-
-
 def test_the_drift_of_scale_does_not_judge_depth_that_has_a_witness() -> None:
     clip = estimated(true("orbit"))
     assert "scale_drift" in measure.scores(clip)
@@ -300,7 +288,7 @@ def test_checks_are_checks_and_scores_have_one_home() -> None:
     names = [score for _, check in Checks() for score in type(check).model_fields]
     assert len(names) == len(set(names))
     described = {"dist_level"}
-    assert {name.partition("@")[0] for name in scores} <= {*names, *described, *FORMER_SCORES}
+    assert {re.split("[@#]", name)[0] for name in scores} <= {*names, *described, *FORMER_SCORES}
 
 
 def test_partly_filled_clips_have_fewer_scores() -> None:

@@ -74,7 +74,7 @@ def test_the_best_clips_and_hours(tmp_path: Path) -> None:
     clips = curated(out)
     qualities = [clips[name]["quality"] for name in ("c0", "c1", "c2", "c3", "flagged", "failed")]
     assert qualities == sorted(set(qualities), reverse=True)
-    assert 0 < qualities[-1] < qualities[0] < 1
+    assert 0 < qualities[-1] < qualities[0] == 1
     cards = gallery.cards(out, curate_recipe(ALL, ["report.previews=0"]))
     assert (cards[0].clip_id, cards[-1].clip_id, cards[-1].verdict) == ("c0", "failed", "Usable in part")
     for option, best in (("best.clips=2", {"c0", "c1"}), (f"best.hours={20 / 3600}", {"c0", "c1", "c2"})):

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import numpy as np
 
+from curate.config import CurateRecipe
 from pipelines.evaluate.ground_truth import layouts
 from shared import video
 from shared.shards import codecs
@@ -24,13 +25,16 @@ def test_a_reversed_sequence_has_the_ground_truth_of_its_frames(tmp_path: Path) 
     assert all(abs(frames[number].mean() - depth[number].mean()) < 3 for number in depth)
 
 
-def test_a_recording_is_judged_by_the_thresholds_of_the_others() -> None:
-    """Only `c` shows that an error of 0.09 is too large."""
-    errors = {"a": (0.02, 0.2), "b": (0.04, 0.3), "c": (0.03, 0.09)}
+def test_the_best_threshold_lies_between_right_and_wrong_labels() -> None:
     cases = [
-        Case(recording=name, labels={"depth": ok}, is_right=ok, scores={"depth_held_out": error, "flow_px": 1 / error})
-        for name, pair in errors.items()
-        for ok, error in zip((True, False), pair)
+        Case(labels={"dynamic": error < 0.1}, is_right=error < 0.1, scores={"mask_error": error, "flow_px": 1 / error})
+        for error in (0.01, 0.02, 0.08, 0.12, 0.2, 0.3)
     ]
-    assert bench_verdicts.choose_thresholds(cases) == ["checks.held_out.depth_held_out.fail_above=0.0650"]
-    assert "| all, each recording left out | 3 of 3 | 1 of 3 |" in bench_verdicts.report({"run": cases})
+    assert bench_verdicts.choose_thresholds(cases) == ["checks.mask.mask_error.fail_above=0.1000"]
+    assert "| run | dynamic | 2 of 3 | 0 of 3 |" in bench_verdicts.report({"run": cases})
+
+
+def test_the_quality_ranks_rendered_errors() -> None:
+    cases = list(bench_verdicts.render_cases(0))
+    qualities, is_right = bench_verdicts.judge(cases, CurateRecipe())[1], np.array([case.is_right for case in cases])
+    assert qualities[is_right].mean() > 0.5 > qualities[~is_right].mean()

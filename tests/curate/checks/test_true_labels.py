@@ -1,0 +1,87 @@
+"""The law of the checks: true labels pass, whether they arrive as ground truth or as estimates, and whatever the motion."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+from pyarrow import parquet
+
+import worldreel
+from curate import measure, select
+from curate.verdicts.explain import explain
+from shared.clip import AnnotatedClip
+from tests.support import jointed
+from tests.support.curation import ALL, curate_recipe, judge
+from tests.support.wrong_labels import write_run
+from train.config import Reading, Size
+from train.data import reader
+from train.data.stream import Stream
+
+OPTIONS = ["duplicates=null", "splits.validation=0", "splits.test=0"]
+
+
+def estimated(clip: AnnotatedClip) -> AnnotatedClip:
+    return clip.with_(depth=replace(clip.depth, confidence=clip.depth.valid * np.float32(0.9)))
+
+
+def curated(folder: Path, clip: AnnotatedClip, *options: str) -> dict:
+    out = write_run(folder, clip.with_(scores=measure.scores(clip)))
+    select.curate(out, curate_recipe(ALL, [*OPTIONS, *options]))
+    return parquet.read_table(f"{out}/selection.parquet").to_pylist()[0]
+
+
+def receding(clip: AnnotatedClip, *instances: int) -> AnnotatedClip:
+    """These instances also step away along their lines of sight, which no image shows."""
+    motion, centers = clip.motion, clip.cameras.world_from_cam[1:, None, None, :3, 3]
+    rays = clip.pointmap()[:-1] + motion.scene_flow - centers
+    away = 0.06 * rays * np.isin(motion.instances[:-1], instances)[..., None]
+    return clip.with_(motion=replace(motion, scene_flow=(motion.scene_flow + away).astype(np.float32)))
+
+
+@pytest.mark.parametrize("seed", range(15))
+def test_true_labels_pass_every_check(seed: int, tmp_path: Path) -> None:
+    height, width = ((64, 96), (96, 144))[seed % 2]
+    truth = jointed.scene(seed, height=height, width=width, far_walkers=seed % 4 // 2).clip
+    other = truth if seed % 2 else estimated(truth.with_(motion=replace(truth.motion, instances=None)))
+    assert judge(measure.scores(other)) == {}
+    row = curated(tmp_path, estimated(truth))
+    assert (row["keep"], row["reasons"], row["doubted_instances"]) == (True, [], [])
+    assert row["quality"] > 0.9
+
+
+def test_a_small_wrong_instance_costs_only_its_own_scene_flow(tmp_path: Path) -> None:
+    truth = estimated(jointed.scene(0, far_walkers=2).clip)
+    assert 10 < (truth.motion.instances == 2).sum((1, 2)).max() < 0.01 * truth.rgb[0, ..., 0].size
+    row = curated(tmp_path, receding(truth, 2))
+    assert (row["keep"], row["doubted_instances"]) == (True, [2])
+    assert "no scene flow of the instances 2" in explain(str(tmp_path), truth.id, ALL)
+
+    expected = truth.motion.instances != 2
+    (clip,) = worldreel.read_clips(tmp_path, kept=True)
+    assert np.array_equal(clip.motion.scene_flow_valid, expected[:-1])
+    assert np.array_equal(clip.motion.key_scene_flow_valid, expected[:-1:4])
+    item = worldreel.ClipDataset(str(tmp_path), labels=["scene_flow"])[0]
+    assert np.array_equal(item["scene_flow_valid"][:16], expected[:-1])
+    stream = Stream(str(tmp_path), seed=0, batch=1, sizes=[Size(frames=17, height=96, width=144)])
+    parts = {"rgb", "depth", "cameras", "motion.key_scene_flow", "motion.key_scene_flow_valid"}
+    batch = reader.read(stream, str(tmp_path), parts, Reading(), [0]).batch
+    assert np.array_equal(batch.scene_flow_valid[0, :-1], expected[:-1:4])
+
+    select.curate(str(tmp_path), curate_recipe(ALL, [*OPTIONS, "checks.body_size=null"]))
+    assert next(worldreel.read_clips(tmp_path, kept=True)).motion.scene_flow_valid.all()
+    assert Stream(str(tmp_path), seed=0, batch=1).hash != stream.hash
+
+
+@pytest.mark.parametrize("camera", jointed.CAMERAS)
+def test_scene_flow_that_is_mostly_wrong_is_not_trusted(camera: str, tmp_path: Path) -> None:
+    row = curated(tmp_path, receding(estimated(jointed.scene(1, camera=camera, frames=9).clip), 1))
+    assert row["trusted"] == ["video", "flow", "cameras", "depth", "dynamic"]
+    assert row["reasons"][0].startswith("body_size: size_error is ")
+    assert row["quality"] < 0.3
+
+
+def test_only_a_stored_recipe_judges_by_the_score_that_took_bowing_for_shrinking() -> None:
+    stored = curate_recipe({"checks": {"body_size": {"body_size_error": {"fail_above": 0.9}}}})
+    assert judge({"body_size_error": 1.5}, stored.checks)["body_size"][0] == "fail"
+    assert judge({"body_size_error": 1.5}) == {}
