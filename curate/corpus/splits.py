@@ -1,7 +1,7 @@
 """Which videos are held out. Each video has a key, and the key, the seed and the shares give its split.
 
 A video keeps the key that it has in the present selection. A new one takes that of its copies and its group, or else a hash of its
-content, so its place does not matter.
+content, so its place does not matter. The scenes of datasets have no such hash, and go by their first place.
 """
 
 import logging
@@ -9,7 +9,6 @@ import re
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 from jaxtyping import UInt64
 
 from curate.config import Splits
@@ -33,16 +32,17 @@ class Splitter:
         """Multiplying by an odd number permutes the keys, in another way for each seed."""
         before = read_split_keys(out_uri)
         source = self.hash_sources(before)
-        # earlier releases stored no key, and took the hash of the source for the permuted one
-        unpermuted = source * np.uint64(pow(int(self._factor), -1, 2**64))
-        keys = before["split_key"].to_numpy() if "split_key" in before.column_names else unpermuted
+        self._inverse = np.uint64(pow(int(self._factor), -1, 2**64))
+        """Turns the hash of a source into the key that gives the split of earlier releases, which stored no key."""
+        keys = before["split_key"].to_numpy() if "split_key" in before.column_names else source * self._inverse
         self._by_clip, self._by_source = _Lookup(hash_texts(before["clip_id"]), keys), _Lookup(source, keys)
 
     def hash_sources(self, table: pa.Table) -> Hashes:
         return hash_texts(table["source"], salt=f"{self._config.seed}:")
 
     def add(self, table: pa.Table, clip: Hashes, source: Hashes) -> None:
-        content = hash_texts(pc.coalesce(table["source_sha256"], table["source"]))  # pyright: ignore[reportAttributeAccessIssue]
+        sha256 = table["source_sha256"]
+        content = np.where(sha256.is_valid().to_numpy(), hash_texts(sha256), source * self._inverse)
         group = source
         if self._config.group is not None:
             uris, index = distinct_texts(table["source"])

@@ -18,7 +18,6 @@ from pipelines.evaluate.labels.compare import compare
 from pipelines.evaluate.labels.run import evaluate_labels
 from pipelines.evaluate.thresholds import corruption_report, report
 from pipelines.evaluate.thresholds.report import Reference
-from pipelines.sources.datasets import DATASETS
 from shared import files, shards
 from shared.errors import InputError
 
@@ -32,7 +31,8 @@ def corrupt_and_measure(clips: str, recipe: CurateRecipe, to: str | None) -> str
         for row in table.filter(pc.equal(table["status"], "annotated")).to_pylist():  # pyright: ignore[reportAttributeAccessIssue]
             labels = dict(row["annotators"] or ())
             missing = [label for label in ("depth", "cameras", "flow", "motion") if label not in labels]
-            if missing or row["dataset"] not in DATASETS:
+            is_renamed_video = row["source_sha256"] and row["dataset"] != "capture"  # a list may name its dataset
+            if missing or row["dataset"] == "video" or is_renamed_video:
                 why = f"has no {' or '.join(missing)}" if missing else f"has estimated labels ({labels['depth']})"
                 raise InputError(
                     f"{clips}: clip {row['clip_id']} {why}, expected the ground truth of a dataset; to judge estimated labels, "
