@@ -32,7 +32,8 @@ class Removal:
         fields: dict[str, Any] = {
             name: tuple(each) if isinstance(each, list) else each for name, each in values.items()
         }
-        return cls(**fields | {"video": addresses.public(fields["video"])})  # earlier releases knew fewer secrets
+        fields["video"] = addresses.public(fields["video"])  # earlier releases knew fewer secrets
+        return cls(**fields)
 
     def overlaps(self, first_frame: int, last_frame: int) -> bool:
         """Whether these frames of the same video show what was removed. Consecutive clips may share one frame."""
