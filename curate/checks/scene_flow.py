@@ -12,8 +12,8 @@ from shared.labels.instances import size_changes
 if TYPE_CHECKING:
     from curate.label_grid import View
 
-STRETCH_PER_S = 0.04
-"""Skin, clothes and the bias of flow change a right body's size this fast. It counts as motion, so that slow bodies pass."""
+STRETCH = 0.005
+"""Skin, clothes and the bias of flow change a right body's size by this share a frame. It counts as motion, so that slow bodies pass."""
 
 
 class SceneFlow(Check):
@@ -71,7 +71,7 @@ class BodySize(FormerBodySize):
         if not view.is_depth_estimated or not (changes := size_changes(view.clip)):
             return {}
         pixels, in_depth, length, z = np.transpose(list(changes.values()))
-        errors = in_depth / (length + STRETCH_PER_S * z / view.clip.fps)
+        errors = in_depth / (length + STRETCH * z)
         order = errors.argsort()
         of_clip = errors[order][np.searchsorted(pixels[order].cumsum(), pixels.sum() / 4)]
         named = {f"size_error{INSTANCE}{n}": float(error) for n, error in zip(changes, errors) if n < MAX_INSTANCES}

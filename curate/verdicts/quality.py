@@ -14,7 +14,7 @@ from curate.verdicts import rules
 from curate.verdicts.rules import JudgedTable
 from shared.shards.index import SCORE
 
-STEEPNESS = 3
+STEEPNESS = 4
 FACTORS = {"flag": 0.85, "fail": 0.3}
 """For a clip that fails, and for one with a flag that is no measured error, such as a guessed focal length."""
 USUAL_FLOW_PX = 4.0
