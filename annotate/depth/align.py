@@ -18,6 +18,7 @@ from annotate.flow import warping
 from annotate.labels import Labels, Unit
 from shared.clip import AnnotatedClip, Depth, RawDepth
 from shared.geometry.align import lad_scale_shift
+from shared.geometry.solver import weighted_median
 
 SPACING_PX = 4
 """Of the grid on which depth is compared with triangulation, at the cameras' working size."""
@@ -25,6 +26,8 @@ CERTAIN = 0.1
 """The relative standard deviation up to which a triangulated point may serve to fit a scale."""
 MIN_POINTS = 100
 """Fewer such points give no scale."""
+NEARBY = 0.08
+"""A point is near a body if that covers this share of a Gaussian around it, whose width is the same share of the long side."""
 
 
 def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
@@ -87,6 +90,28 @@ def _static(clip: AnnotatedClip, found: Triangulation) -> Bool[np.ndarray, "T h 
     return np.stack([cv2.dilate(one, np.ones((3, 3), np.uint8)) == 0 for one in cells])
 
 
+def _may_move(
+    clip: AnnotatedClip, seen: Float32[np.ndarray, "K H W"], found: Triangulation
+) -> Bool[np.ndarray, "K h w"]:
+    """Grid points that may move unnoticed, which triangulation would take for static ones at another depth.
+
+    These are all instances, and what lies near a dynamic object and has its parallax rather than the one that the network expects:
+    a car's shadow follows the car, and would push the road away.
+    """
+    assert clip.motion is not None
+    grid, parallax = found.precision.shape[1:], found.inverse_depth
+    dynamic = warping.resized_mask(clip.motion.dynamic[found.frames], grid).astype(np.float32)
+    share, total = (
+        np.stack([cv2.GaussianBlur(one, (0, 0), NEARBY * max(grid)) for one in maps])
+        for maps in (dynamic, dynamic * parallax)
+    )
+    z = warping.resized(seen, grid, cv2.INTER_NEAREST_EXACT) + 1e-9
+    expected = weighted_median((parallax * z)[:, ::3, ::3], certain(clip, found)[:, ::3, ::3]) / z
+    follows = (share > NEARBY) & (np.abs(parallax - total / (share + 1e-9)) < np.abs(parallax - expected))
+    ids = clip.motion.instances
+    return follows if ids is None else follows | (warping.resized_mask(ids[found.frames], grid) > 0)
+
+
 def _rescaled(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tuple[Depth, float, dict[str, float]]:
     """Depth that keeps its shape, such as a dataset's: only its median ratio to triangulation is taken."""
     z = warping.resized(raw.z[found.frames], found.precision.shape[1:], cv2.INTER_NEAREST_EXACT)
@@ -108,10 +133,7 @@ def _corrected(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tupl
         seen = _from_relative(seen, found.inverse_depth, certain(clip, found))
     if not seen.any():
         return _masked(raw.plain(), raw.valid), 0.0, {}
-    if clip.motion is not None and clip.motion.instances is not None:
-        # An instance may creep along unnoticed, and triangulation would then take it for a static one at another depth.
-        movable = warping.resized_mask(clip.motion.instances[found.frames], found.precision.shape[1:]) > 0
-        found = replace(found, precision=found.precision * ~movable)
+    found = replace(found, precision=found.precision * ~_may_move(clip, seen, found))
     layered = assemble.build(clip, seen, found)
     valid = layered.z > 0
     facts = {"metric": raw.metric, "source": raw.source, "confidence": confidence(layered.sigma, valid)}

@@ -29,15 +29,18 @@ MAX_REMAP_WIDTH = 30_000
 
 
 def read(
-    image: Num[np.ndarray, "H W *C"], u: Float32[np.ndarray, "n m"], v: Float32[np.ndarray, "n m"]
+    image: Num[np.ndarray, "H W *C"],
+    u: Float32[np.ndarray, "n m"],
+    v: Float32[np.ndarray, "n m"],
+    how: int = cv2.INTER_LINEAR,
 ) -> Num[np.ndarray, "..."]:
-    """Samples an image bilinearly at any number of coordinates (origin at the first pixel's center), replicating the
+    """Samples an image at any number of coordinates (origin at the first pixel's center), replicating the
     border."""
     if u.shape[1] <= MAX_REMAP_WIDTH:
-        return cv2.remap(image, u, v, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
+        return cv2.remap(image, u, v, how, borderMode=cv2.BORDER_REPLICATE)
     starts = range(0, u.shape[1], MAX_REMAP_WIDTH)
     return np.concatenate(
-        [read(image, u[:, s : s + MAX_REMAP_WIDTH], v[:, s : s + MAX_REMAP_WIDTH]) for s in starts], axis=1
+        [read(image, u[:, s : s + MAX_REMAP_WIDTH], v[:, s : s + MAX_REMAP_WIDTH], how) for s in starts], axis=1
     )
 
 

@@ -140,4 +140,4 @@ def from_both_sides(
 
 def nearest_values(image: np.ndarray, at: Coordinates) -> np.ndarray:
     """The values of the nearest pixels, unmixed."""
-    return cv2.remap(image, *at, cv2.INTER_NEAREST, borderMode=cv2.BORDER_REPLICATE)
+    return read(image, *at, cv2.INTER_NEAREST)

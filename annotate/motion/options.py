@@ -108,7 +108,7 @@ class Motion(Annotator):
         )
         scene_flow = Stage(
             name="scene_flow",
-            kind="flow+rigid" if self.objects == "sam2" else "flow",
+            kind="flow",
             load=self._load_scene_flow,
             provides=("scene_flow",),
             requires=("flow", "cameras", "dynamic", "depth"),
@@ -116,7 +116,7 @@ class Motion(Annotator):
             scores=("motion_dynamic", *(f"motion_kept_{key}{test}" for key in ("", "key_") for test in _TESTS)),
             is_fallback=True,
             version=4,
-            options=options("objects", "max_depth_ratio", "max_uncertainty", "max_speed_ratio"),
+            options=options("max_depth_ratio", "max_uncertainty", "max_speed_ratio"),
         )
         return *([instances] * detects), dynamic, scene_flow
 

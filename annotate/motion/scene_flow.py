@@ -1,4 +1,4 @@
-"""Scene flow by equation 5 of the paper, and the tests that it has to pass. Rigid instances get theirs from a trajectory.
+"""Scene flow by equation 5 of the paper, and the tests that it has to pass.
 
 scene_flow_t(u) = P_{t+1}(u + F_t(u)) - P_t(u)   where dynamic, else exactly 0;  P: world-frame points.
 """
@@ -14,8 +14,6 @@ from jaxtyping import Bool, Float32, Int64
 from torch import Tensor
 
 from annotate.labels import Inputs, Labels, RawSceneFlow, SceneFlow
-from annotate.motion.rigid import labels
-from annotate.motion.rigid.crops import coordinates
 from shared import camera
 from shared.clip import AnnotatedClip, Flow, Points
 from shared.geometry import warp
@@ -29,7 +27,6 @@ BOUNDARY_PX = 2
 class Options(Protocol):
     """The options of `annotate.motion.options` that scene flow reads."""
 
-    objects: Literal["none", "sam2"]
     max_depth_ratio: float
     max_uncertainty: float
     max_speed_ratio: float
@@ -41,12 +38,10 @@ def find_scene_flow(clip: Inputs, config: Options) -> Labels:
     assert clip.flow is not None
     assert clip.key_flow is not None
     dynamic, raw = clip.motion.dynamic, clip.raw_scene_flow and _in_world(clip, clip.raw_scene_flow)
-    rigid = _trajectories(clip) if config.objects != "none" else []
     from_flow, scores = _FromFlow(clip, config), {"motion_dynamic": np.count_nonzero(dynamic) / dynamic.size}
 
     def estimate(flow: Flow, prefix: str) -> tuple[np.ndarray, np.ndarray]:
         vectors, valid, shares = from_flow(flow)
-        labels.write_scene_flow(clip, rigid, flow.stride, vectors, valid)
         scores.update({f"{prefix}{test}": share for test, share in shares.items()})
         return vectors, valid
 
@@ -73,12 +68,6 @@ def _in_world(clip: AnnotatedClip, raw: RawSceneFlow) -> SceneFlow:
     scale = np.median(clip.depth.z[:-1][valid] / raw.z[:-1][valid]) if valid.any() else 0
     to_world = (scale * clip.cameras.world_from_cam[:-1, None, :3, :3]).astype(np.float32)
     return SceneFlow(vectors=raw.vectors @ to_world.mT, valid=valid)
-
-
-def _trajectories(clip: AnnotatedClip) -> list[labels.Trajectory]:
-    from annotate.motion.rigid.trajectories import estimate  # imported late: only rigid instances need scipy
-
-    return estimate(clip)
 
 
 class _FromFlow:
@@ -137,7 +126,8 @@ class _FromFlow:
         def there(image: np.ndarray, mode: Literal["bilinear", "nearest"] = "bilinear") -> Tensor:
             return warp.sample(_tensor(image).float().reshape(height, width, -1), ends, mode=mode).squeeze(-1)
 
-        uv, forward = torch.from_numpy(coordinates(self._dynamic[t])), here(flow.forward[pair])
+        # Arithmetic on pairs of numbers is several times faster in column-major order.
+        uv, forward = torch.stack((index % width, index // width)).float().T + camera.CENTER, here(flow.forward[pair])
         ends = uv + forward
         tests = {
             "in_bounds": warp.in_bounds(ends, height, width),

@@ -9,16 +9,12 @@ from jaxtyping import Bool, Float32
 
 from annotate.depth import witness
 from annotate.depth.layers import bodies, correction, static
+from annotate.depth.layers.trust import EDGE, HALO, measure_blur
 from annotate.depth.triangulate import Triangulation
 from annotate.depth.views import Map, PosedFrames, to_log
 from annotate.flow import warping
 from shared.clip import AnnotatedClip
 from shared.geometry.nearest import nearest
-
-EDGE = 0.1
-"""A change of ln z across three pixels that only a depth edge has."""
-HALO = 0.012
-"""The share of the long side by which a network smears the depth of an instance into what is behind it."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -40,19 +36,24 @@ def build(clip: AnnotatedClip, seen: Float32[np.ndarray, "K H W"], found: Triang
     frames, grid, size = found.frames, (found.precision.shape[1], found.precision.shape[2]), clip.shape[1:]
     views = PosedFrames.of(clip)
     ids, empty = bodies.find_ids(clip.motion), _without_depth(clip, seen, frames)
+    some = static.choose_anchors(len(frames))
+    blur = measure_blur(to_log(seen[some]), ids[frames][some])
     log_z = np.stack([_sharpen(to_log(one)) for one in seen])
-    scene = np.stack([_cut_out(one, ids[t] > 0, empty[t]) for one, t in zip(log_z, frames)])
+    scene = np.stack([_cut_out(one, ids[t] > 0, empty[t], blur) for one, t in zip(log_z, frames)])
 
     coarse = warping.resized(scene, grid, cv2.INTER_NEAREST_EXACT)
     corrected = correction.correct(coarse, frames, found, views.resize((2 * grid[0], 2 * grid[1])))
     coarse_views = views.resize(grid)
     scores = witness.compare_views(corrected.log_z, frames, coarse_views)
-    changes = static.merge(corrected.log_z, frames, coarse_views) - coarse
+    merged, flicker = static.merge(corrected.log_z, frames, coarse_views)
+    changes = merged - coarse
     for k, change in enumerate(changes):
         scene[k] += cv2.resize(_fill(change, float(corrected.scales[k])), size[::-1])
     z = np.stack(list(static.carry(scene, frames, views, (ids == 0) & ~empty)))
 
-    evidence = bodies.Evidence(frames=frames, network=log_z, scales=corrected.scales, gains=changes, scene=z)
+    evidence = bodies.Evidence(
+        frames=frames, network=log_z, scales=corrected.scales, gains=changes, blur=blur, flicker=flicker
+    )
     bodies.paint(z, ids, evidence, clip)
     for t in range(len(z)):  # in place, and a frame at a time: it fits the processor's cache
         z[t] = np.fmax(np.exp(z[t]), 0) * ~empty[t]
@@ -75,17 +76,17 @@ def _without_depth(
 
 
 def _sharpen(log_z: Map) -> Map:
-    """A network smears depth edges into points that float between near and far: they take the depth of the nearest surface."""
-    known = np.isfinite(log_z)
-    ramp = cv2.morphologyEx(np.where(known, log_z, 0), cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)) > EDGE
-    smeared, source = nearest(known & ~ramp, known & ramp, within_px=4.0)
-    log_z[smeared] = log_z[source]
+    """A network smears depth edges into points that float between near and far: they take the depth of the closer of the two."""
+    for rows in (log_z, log_z.T):  # along one axis at a time, or the corners where three surfaces meet would count too
+        near, far, between = np.minimum(rows[:-2], rows[2:]), np.maximum(rows[:-2], rows[2:]), rows[1:-1]
+        floats = np.minimum(between - near, far - between) > EDGE / 2
+        between[floats] = np.where(2 * between < near + far, near, far)[floats]
     return log_z
 
 
-def _cut_out(log_z: Map, moving: Bool[np.ndarray, "h w"], empty: Bool[np.ndarray, "h w"]) -> Map:
-    """The static scene alone: without the bodies, and without the halo of pixels that a network pulls towards them."""
-    kernel = np.ones((2 * round(HALO * max(log_z.shape)) + 1,) * 2, np.uint8)
+def _cut_out(log_z: Map, moving: Bool[np.ndarray, "h w"], empty: Bool[np.ndarray, "h w"], blur: float) -> Map:
+    """The static scene alone: without the bodies, and without the halo of pixels that a network's blur pulls towards them."""
+    kernel = np.ones((2 * round(blur * HALO * max(log_z.shape)) + 1,) * 2, np.uint8)
     around = cv2.dilate(moving.view(np.uint8), kernel) > 0
     scene = np.where(moving | empty, np.float32(np.nan), log_z)
     halo, beyond = nearest(np.isfinite(scene) & ~around, np.isfinite(scene) & around)

@@ -13,6 +13,7 @@ import numpy as np
 from jaxtyping import Bool, Float32
 
 from annotate.cameras.keyframes import pick_evenly
+from annotate.depth.layers.trust import MAX_FLICKER, deviation
 from annotate.depth.views import Map, PosedFrames
 from annotate.flow import warping
 from shared.geometry.nearest import nearest
@@ -22,6 +23,8 @@ MAX_ANCHORS = 13
 """The seen frames that make up the surface, at most. Every seen frame is compared with each of them."""
 SAME_SURFACE = 0.2
 """Two estimates of ln z that differ by much more than this are of different surfaces; twice this, if their colors agree."""
+TOLERANCE = 8.0
+"""The same for a steadier network, in standard deviations of its flicker."""
 WINDOW_PX = 9
 """The side of the window whose colors choose between two surfaces."""
 FADE = 0.06
@@ -62,16 +65,23 @@ def compare_pairs(log_z: Maps, frames: Sequence[int], views: PosedFrames) -> Ite
             yield k, other, Pair(growth=growth, offset=np.nan_to_num(offset), agreement=agreement)
 
 
-def merge(log_z: Maps, frames: Sequence[int], views: PosedFrames) -> Maps:
-    """The depth of each of these frames as the mean of what all anchors say of its points, so that all show one surface."""
+def merge(log_z: Maps, frames: Sequence[int], views: PosedFrames) -> tuple[Maps, float]:
+    """The depth of each of these frames as the mean of what all anchors say of its points; and the flicker that this removes.
+
+    What differs by much more than the flicker is another surface, such as a hand that its mask has missed, and is left as it is.
+    """
+    pairs = list(compare_pairs(log_z, frames, views))
+    offsets = np.concatenate([[], *(pair.offset[pair.agreement > 0.5][::7] for *_, pair in pairs)])
+    flicker = deviation(offsets / np.sqrt(2)) if len(offsets) else MAX_FLICKER
+    tolerance = min(TOLERANCE * flicker, 2 * SAME_SURFACE)
     total, weights = np.zeros_like(log_z), np.full_like(log_z, 0.01)
     weights[choose_anchors(len(frames))] = 1
-    for k, _, pair in compare_pairs(log_z, frames, views):
+    for k, _, pair in pairs:
         # A network is less sure of a point the farther it is, so frames that are farther from it count less.
-        weight = pair.agreement**2 * cauchy_weight(pair.offset**2, 2 * SAME_SURFACE) * np.exp(-4 * pair.growth.clip(0))
+        weight = pair.agreement**2 * np.exp(-((pair.offset / tolerance) ** 2) / 2 - 4 * pair.growth.clip(0))
         weights[k] += weight
         total[k] += weight * pair.offset * np.exp(np.minimum(pair.growth, 0))
-    return log_z + total / weights
+    return log_z + total / weights, flicker
 
 
 def carry(

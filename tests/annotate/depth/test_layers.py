@@ -8,6 +8,7 @@ import pytest
 
 from annotate.depth import sky
 from annotate.depth.layers import distance
+from annotate.depth.layers.trust import MAX_FLICKER
 from annotate.depth.views import PosedFrames, to_log
 from shared.clip import AnnotatedClip, Cameras, Flow, Instances, Motion, RawDepth
 from tests.support import scene
@@ -55,11 +56,12 @@ def test_a_body_takes_nothing_from_the_background_and_leaves_no_ghost() -> None:
     assert np.percentile(errors[~clip.motion.dynamic], 99.5) < 0.05
 
 
-def test_a_part_that_the_network_misplaces_stays_with_its_body() -> None:
+def test_a_part_that_a_weak_network_misplaces_stays_with_its_body() -> None:
     clip, true = walker(np.full(FRAMES, 3.0))
     said = true.copy()
     said[8, :30] = np.where(clip.motion.dynamic[8, :30], 6, 8)  # the head at twice its distance
-    z = aligned(clip, said, [0, 8, 16]).depth.z
+    said[8] *= np.linspace(0.95, 1.05, WIDTH, dtype=np.float32)  # it flickers, and blurs its edges
+    z = aligned(clip, np.stack([cv2.blur(one, (5, 5)) for one in said]), [0, 8, 16]).depth.z
     assert np.abs(z / true - 1)[clip.motion.dynamic].max() < 0.1
 
 
@@ -72,7 +74,7 @@ def test_a_network_that_jitters_does_not_shake_a_body() -> None:
 
 
 def test_a_body_that_no_seen_frame_shows_is_not_behind_the_scene() -> None:
-    clip, true = walker(np.array([1e9, *[3] * 15, 1e9]))
+    clip, true = walker(np.array([np.inf, *[3] * 15, np.inf]))
     assert (aligned(clip, true, [0, 16]).depth.z[clip.motion.dynamic] < 8.5).all()
 
 
@@ -86,24 +88,21 @@ def test_a_body_that_no_seen_frame_shows_is_as_far_as_the_body_that_it_touches()
 
 def sighting(**known: object) -> distance.Sighting:
     nothing = dict.fromkeys(("network", "ground", "ground_slope", "behind"), np.nan)
-    usual = {"center": np.array((48.0, 36.0)), "size_px": 20.0, "is_whole": True, "moves": True}
+    usual = {"center": np.array((48.0, 36.0)), "size_px": 20.0, "is_whole": True}
     return distance.Sighting(**nothing | usual | known)
 
 
-@pytest.mark.parametrize("cue", ["size", "ground"])
-def test_size_and_ground_tell_where_a_body_goes_after_the_network_saw_it(cue: str) -> None:
+def test_the_ground_tells_where_a_body_goes_after_the_network_saw_it() -> None:
     true = np.log(np.linspace(4, 2.8, FRAMES))
-    seen = {t: sighting(size_px=80 / np.exp(z)) for t, z in enumerate(true)}
-    if cue == "ground":
-        seen = {t: sighting(ground=z, ground_slope=0.005) for t, z in enumerate(true)}
+    seen = {t: sighting(ground=z, ground_slope=0.005) for t, z in enumerate(true)}
     seen[0] = replace(seen[0], network=true[0])
-    found = distance.solve(seen, STILL, 4.0)
+    found = distance.solve(seen, STILL, 4.0, MAX_FLICKER)
     assert 0.5 < (found[16] - found[0]) / (true[16] - true[0]) < 1.05
 
 
 def test_a_body_that_only_one_frame_measures_stays_at_that_distance() -> None:
     seen = {t: sighting(network=1.0 if t == 8 else np.nan, is_whole=False, size_px=6.0) for t in range(5, 12)}
-    np.testing.assert_allclose(list(distance.solve(seen, STILL, 30.0).values()), 1, atol=1e-6)
+    np.testing.assert_allclose(list(distance.solve(seen, STILL, 30.0, MAX_FLICKER).values()), 1, atol=1e-6)
 
 
 def test_a_camera_that_shakes_does_not_shake_a_body() -> None:
@@ -111,7 +110,7 @@ def test_a_camera_that_shakes_does_not_shake_a_body() -> None:
     poses[:, 2, 3] = 0.2 * np.sin(2.0 * np.arange(FRAMES))
     true = np.log(4 - poses[:, 2, 3])
     seen = {t: sighting(network=z if t in (0, 16) else np.nan, is_whole=False) for t, z in enumerate(true)}
-    found = distance.solve(seen, replace(STILL, world_from_cam=poses), 16.0)
+    found = distance.solve(seen, replace(STILL, world_from_cam=poses), 16.0, MAX_FLICKER)
     np.testing.assert_allclose(list(found.values()), true, atol=0.005)
 
 

@@ -1,0 +1,82 @@
+"""The shapes of all bodies in all frames: a Kalman smoother along the flow, for each pixel.
+
+A shape is ln z around the body's distance. It drifts as parts move, and a network measures it with some noise. So a steady network
+keeps its limbs, one that flickers is averaged over many frames, and frames that it did not see are interpolated.
+"""
+
+from collections.abc import Mapping
+
+import numpy as np
+from jaxtyping import Float32, Int32
+
+from annotate.flow import warping
+from annotate.flow.pairs import read
+from shared.clip import Flow
+from shared.geometry.nearest import nearest
+from shared.geometry.solver import cauchy_weight
+
+SAME_PART = 8.0
+"""An estimate that is many more standard deviations from the network's is of another part, which has covered or uncovered it."""
+
+Estimate = Float32[np.ndarray, "_ 2"]
+"""For the pixels of a frame's bodies, row by row: the shape and its precision, which is 0 where nothing is known."""
+
+
+def smooth(
+    measured: Mapping[int, Float32[np.ndarray, "H W"]],
+    noise: float,
+    drift: Float32[np.ndarray, "T I"],
+    ids: Int32[np.ndarray, "T H W"],
+    flow: Flow,
+) -> tuple[list[Float32[np.ndarray, " _"]], Float32[np.ndarray, "T I"]]:
+    """The shape at the pixels of each frame's bodies, row by row; and by frame and ID, what moved from it into the distance.
+
+    `drift` is its variance over one step. A body's median jumps with its pose and its mask, so each measured shape is first shifted
+    onto the one that flow has carried there. The distance is then that of the same points in all frames.
+    """
+    shifts = np.zeros_like(drift)
+    own = [np.zeros((np.count_nonzero(one), 2), np.float32) for one in ids]
+    for t, shape in measured.items():
+        values = shape[ids[t] > 0]
+        own[t] = np.stack((np.nan_to_num(values), np.isfinite(values) / np.float32(noise**2)), -1)
+    totals = list(own)
+    for sign in (1, -1):
+        filtered = own[::sign][0]
+        for t in range(len(ids))[::sign][1:]:
+            carried, owner = _carry(filtered, ids, flow, t, sign), ids[t][ids[t] > 0]
+            carried[:, 1] /= 1 + carried[:, 1] * drift[t][owner]
+            if sign > 0:
+                in_both = own[t][:, 1] * carried[:, 1] > 0
+                for number in np.unique(owner[in_both]):
+                    shifts[t, number] = np.median((own[t][:, 0] - carried[:, 0])[in_both & (owner == number)])
+                own[t][:, 0] -= shifts[t][owner]
+            variance = noise**2 + 1 / (carried[:, 1] + 1e-6)
+            surprise = (own[t][:, 1] > 0) * (carried[:, 0] - own[t][:, 0]) ** 2 / variance
+            carried[:, 1] *= cauchy_weight(surprise, SAME_PART) ** 2
+            filtered, totals[t] = _fuse(own[t], carried), _fuse(totals[t], carried)
+    return [total[:, 0] for total in totals], shifts
+
+
+def _fuse(first: Estimate, second: Estimate) -> Estimate:
+    precision = first[:, 1] + second[:, 1]
+    return np.stack((first[:, 0] + (second[:, 0] - first[:, 0]) * second[:, 1] / (precision + 1e-9), precision), -1)
+
+
+def _carry(before: Estimate, ids: Int32[np.ndarray, "T H W"], flow: Flow, t: int, sign: int) -> Estimate:
+    """The estimate of frame t from that of frame t - sign. A pixel that leaves its body follows the nearest that stays."""
+    here = ids[t] > 0
+    if not len(before) or not here.any():
+        return np.zeros((np.count_nonzero(here), 2), np.float32)
+    image = np.zeros((*here.shape, 3), np.float32)
+    image[ids[t - sign] > 0] = np.column_stack((before[:, 0] * before[:, 1], before[:, 1], np.ones_like(before[:, 1])))
+    rows, columns = np.nonzero(here)
+    step = (flow.backward[t - 1] if sign > 0 else flow.forward[t])[here]
+    at = (columns.astype(np.float32) + step[:, 0])[None], (rows.astype(np.float32) + step[:, 1])[None]
+    total, precision, cover = read(image, *at)[0].T
+    stays = np.zeros_like(here)
+    stays[here] = warping.nearest_values(ids[t - sign], at)[0] == ids[t][here]
+    carried = np.zeros((*here.shape, 2), np.float32)
+    carried[here] = np.stack((total / (precision + 1e-9), precision / (cover + 1e-9) * stays[here]), -1)
+    lost, source = nearest(stays, here & ~stays)
+    carried[lost] = carried[source] * (ids[t][lost] == ids[t][source])[:, None]
+    return carried[here]

@@ -1,0 +1,78 @@
+"""How a rigid body's distance changes from one frame to the next: by the rigid motion of its shape that explains its flow.
+
+Its image grows as it approaches. Flow shows that far more precisely than a network's depth does.
+"""
+
+import cv2
+import numpy as np
+from jaxtyping import Bool, Float32, Float64, Int32
+
+from annotate.depth.layers.trust import sample_pixels
+from annotate.flow import warping
+from shared import camera
+from shared.clip import AnnotatedClip
+from shared.geometry.solver import cauchy_weight
+
+MARGIN = 0.2
+"""The share of a mask's radius along its boundary in which flow mixes the body with the background."""
+INDEPENDENT_POINTS = 16
+"""The errors of neighboring flow vectors are shared, so all of a body's count as so many."""
+MIN_NOISE_PX = 0.02
+RIGID_SHARE = 0.95
+"""The noise is the residual within which this share of the points stays, so it is large if only a part of the body is rigid."""
+ROTATION_SIGMA = 0.05
+"""Radians in one step. It decides where a rotation and a translation look alike."""
+RELIEF_BIAS = 7.0
+"""Parts of a long body come into view and leave it, so its median does not follow its points: a step is off by this many times
+itself, for each unit by which the body's ln z spreads."""
+
+
+def measure_step(
+    clip: AnnotatedClip, ids: Int32[np.ndarray, "T H W"], t: int, number: int, shape: Float32[np.ndarray, "H W"]
+) -> tuple[float, float]:
+    """The change of a body's ln z from frame t to the next, and its standard deviation. NaN if flow has lost the body."""
+    assert clip.flow is not None
+    assert clip.cameras is not None
+    start = _sample_interior(ids[t] == number)
+    end, trust = warping.followed(clip.flow, t, 1, start)
+    is_followed = (trust > 0.5) & (warping.nearest_values(ids[t + 1], end) == number)
+    if is_followed.sum() < INDEPENDENT_POINTS:
+        return np.nan, np.nan
+    before, after = (
+        camera.rays(np.stack(at, -1)[is_followed].astype(float) + camera.CENTER, intrinsics)
+        for at, intrinsics in zip((start, end), clip.cameras.intrinsics[t:])
+    )
+    log_z = warping.nearest_values(shape, start)[is_followed]
+    moved, sigma = _fit_motion(before * np.exp(log_z)[:, None], after[:, :2], float(clip.cameras.intrinsics[t, 0]))
+    step = float(np.median(np.log(moved[:, 2]) - log_z))
+    return step, float(np.hypot(sigma, RELIEF_BIAS * step * log_z.std()))
+
+
+def _sample_interior(mask: Bool[np.ndarray, "H W"]) -> warping.Coordinates:
+    left, top, width, height = cv2.boundingRect(mask.view(np.uint8))
+    padded = np.pad(mask[top : top + height, left : left + width], 1)
+    inside = cv2.distanceTransform(padded.view(np.uint8), cv2.DIST_L2, 3)
+    u, v = sample_pixels(inside > MARGIN * inside.max())
+    return u + (left - 1), v + (top - 1)
+
+
+def _fit_motion(
+    points: Float64[np.ndarray, "N 3"], target: Float64[np.ndarray, "N 2"], focal_px: float
+) -> tuple[Float64[np.ndarray, "N 3"], float]:
+    """Moves the points onto these rays by robust Gauss-Newton. Also returns the standard deviation of their ln z."""
+    prior, total = np.diag([ROTATION_SIGMA**-2] * 3 + [1e-6] * 3), np.zeros(6)
+    hessian = prior
+    for iteration in range(4):
+        arms, projected = points - points.mean(0), points[:, :2] / points[:, 2:]
+        residual = target - projected
+        squared = np.sum(residual**2, 1)
+        noise = np.sqrt(np.quantile(squared, RIGID_SHARE)) + MIN_NOISE_PX / focal_px
+        weight = cauchy_weight(squared, noise if iteration else np.inf)
+        by_translation = (np.eye(2, 3) - projected[..., None] * (0, 0, 1)) / points[:, 2:, None]
+        jacobian = np.concatenate((np.cross(arms[:, None], by_translation), by_translation), -1)
+        weighted = (jacobian * (INDEPENDENT_POINTS / noise**2 * weight / weight.sum())[:, None, None]).reshape(-1, 6).T
+        hessian = weighted @ jacobian.reshape(-1, 6) + prior
+        update = np.linalg.solve(hessian, weighted @ residual.ravel() - prior @ total)
+        points, total = points + np.cross(update[:3], arms) + update[3:], total + update
+        points[:, 2] = points[:, 2].clip(min=1e-3)
+    return points, float(np.sqrt(np.linalg.inv(hessian)[5, 5]) / points[:, 2].mean())

@@ -1,0 +1,107 @@
+"""Measures on one clip, without ground truth, how far a depth network can be trusted. That decides how much is smoothed.
+
+Depth is ln z, NaN where it is not known.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+import cv2
+import numpy as np
+from jaxtyping import Bool, Float32, Int32
+
+from annotate.flow import warping
+from annotate.flow.pairs import read
+from shared import camera
+from shared.clip import AnnotatedClip
+
+EDGE = 0.1
+"""A change of ln z between nearby pixels that only a depth edge has."""
+HALO = 0.012
+"""The share of the long side over which the weakest networks smear an edge."""
+BLURRED, SHARP = 0.75, 0.85
+"""The share of an edge's step that lies within two pixels. It is at most 0.77 for ZoeDepth."""
+MAX_FLICKER = 0.06
+"""The standard deviation of a body's ln z by the weakest networks."""
+MIN_FLICKER = 1e-4
+BODY_OVER_SCENE = 5.0
+"""A network flickers on bodies up to so many times as much as on the static scene, which it sees again nearly unchanged."""
+NUM_POINTS = 500
+_HIGH_PASS = np.array((-1, 5, -10, 10, -5, 1)) / np.sqrt(252)
+"""The fifth difference passes white noise at its own strength, and little even of a limb that swings in five frames."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Flicker:
+    """Standard deviations of what changes in a network's ln z from frame to frame although the world does not."""
+
+    distance: float
+    """Of a body as a whole."""
+    shape: float
+    """Of its parts around that."""
+
+
+def deviation(errors: np.ndarray) -> float:
+    """The standard deviation of normal noise among these errors. It is read from the smallest third; the rest may be signal."""
+    return max(float(np.quantile(np.abs(errors), 1 / 3)) / 0.43, MIN_FLICKER)
+
+
+def sample_pixels(mask: Bool[np.ndarray, "h w"]) -> warping.Coordinates:
+    """Up to `NUM_POINTS` pixels of a mask, as one row."""
+    index = np.flatnonzero(mask)
+    rows, columns = np.divmod(index[None, :: len(index) // NUM_POINTS + 1], mask.shape[1])
+    return columns.astype(np.float32), rows.astype(np.float32)
+
+
+def measure_blur(log_z: Float32[np.ndarray, "K H W"], ids: Int32[np.ndarray, "K H W"]) -> float:
+    """0 if the depth edges around the bodies are steps, 1 if they are ramps."""
+    near, far = np.ones((3, 3), np.uint8), np.ones((2 * max(round(HALO * max(ids.shape[1:])), 2) + 1,) * 2, np.uint8)
+    shares = []
+    for one, bodies in zip(log_z, ids > 0):
+        steepest, whole = (cv2.morphologyEx(np.nan_to_num(one), cv2.MORPH_GRADIENT, kernel) for kernel in (near, far))
+        is_edge = (cv2.morphologyEx(bodies.view(np.uint8), cv2.MORPH_GRADIENT, near) > 0) & (whole > 2 * EDGE)
+        is_edge &= cv2.erode(np.isfinite(one).view(np.uint8), far) > 0
+        shares.append(cv2.dilate(steepest, far)[is_edge] / whole[is_edge])
+    shares = np.concatenate(shares)
+    return float(np.interp(np.median(shares), (BLURRED, SHARP), (1, 0))) if len(shares) else 0.0
+
+
+def measure_flicker(
+    log_z: Float32[np.ndarray, "K H W"],
+    frames: Sequence[int],
+    ids: Int32[np.ndarray, "T H W"],
+    clip: AnnotatedClip,
+    of_scene: float,
+) -> Flicker:
+    """Along the flow of the bodies, whose depth in these frames is `log_z`.
+
+    Unless the network saw adjacent frames, flicker cannot be told from motion there, and that of the static scene stands in.
+    """
+    windows = (slice(k, k + len(_HIGH_PASS)) for k in range(len(frames) - len(_HIGH_PASS) + 1))
+    noises = [noise for window in windows for noise in _follow(log_z[window], frames[window], ids, clip)]
+    if not noises:
+        return Flicker(**dict.fromkeys(("distance", "shape"), min(BODY_OVER_SCENE * of_scene, MAX_FLICKER)))
+    shape = deviation(np.concatenate([noise - np.median(noise) for noise in noises]))
+    return Flicker(distance=min(deviation(np.concatenate(noises)), MAX_FLICKER), shape=min(shape, MAX_FLICKER))
+
+
+def _follow(
+    log_z: Float32[np.ndarray, "N H W"], frames: Sequence[int], ids: Int32[np.ndarray, "T H W"], clip: AnnotatedClip
+) -> Iterator[np.ndarray]:
+    """For each body, the high-pass filtered position of some of its points along the line of sight, relative to their depth."""
+    assert clip.flow is not None
+    assert clip.cameras is not None
+    if frames[-1] - frames[0] >= len(frames) or np.isnan(log_z[0]).all():
+        return
+    at = sample_pixels(np.isfinite(log_z[0]))
+    owner = warping.nearest_values(ids[frames[0]], at)
+    points, poses = [], clip.cameras.world_from_cam
+    for t, one in zip(frames, log_z):
+        at = at if t == frames[0] else warping.moved(clip.flow, t - 1, 1, at)
+        z = np.where(warping.nearest_values(ids[t], at) == owner, np.exp(read(one, *at)), np.nan)
+        rays = camera.rays(np.stack(at, -1).astype(float) + camera.CENTER, clip.cameras.intrinsics[t])
+        points.append(camera.transform(poses[t], rays * z[..., None]))
+    sight = points[0] - poses[frames[0], :3, 3]
+    noise = np.sum(np.tensordot(_HIGH_PASS, points, 1) * sight, -1) / np.sum(sight**2, -1)
+    for number in np.unique(owner[np.isfinite(noise)]):
+        yield noise[np.isfinite(noise) & (owner == number)]
