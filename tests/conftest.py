@@ -32,7 +32,6 @@ os.environ["WORLDREEL_SKIP_PROOFS"] = "1"  # the networks of tests have random w
 
 LONGEST = (
     "hosts",
-    "rehearsal",
     "parallel",
     "ranks",
     "run",

@@ -1,35 +1,31 @@
 """A training run, in the order of its steps.
 
-The state of a run is its weights, its optimizer and one integer, the step. The step determines the phase, the samples (`Stream`),
-their noise (`Noise`) and the learning rate. So a resumed run does what an uninterrupted one would have done, on any number of
-ranks.
+The state of a run is its weights, its optimizer and its `Record`. The step determines the phase, the samples (`Stream`), their
+noise (`Noise`) and the learning rate. So a resumed run does what an uninterrupted one would have done, on any number of ranks.
 """
 
 import os
 import signal
 import threading
-from collections import deque
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager, nullcontext
+from collections.abc import Sequence
+from contextlib import ExitStack, closing, nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
-import pyarrow.parquet as pq
 import torch
 from torch import nn
 
 from shared import config, files
 from shared.errors import InputError
-from shared.files import StorageError
 from shared.files.lock import Lock
 from shared.process import signals
 from shared.shards.index import WORDS
 from train.checkpoint import export
 from train.checkpoint.checkpoints import Checkpoints
+from train.checkpoint.record import Span
 from train.config import Autoencoder, ModelConfig, Phase, Rendering, TrainRecipe
 from train.config.recipes import PAPER, TINY
-from train.data import latent_cache, reader, unlabeled
+from train.data import latent_cache, reader
 from train.data.clips import Selection
 from train.data.latent_cache import LatentWriter
 from train.data.stream import Stream
@@ -40,16 +36,15 @@ from train.monitoring.flops import Meter
 from train.monitoring.log import Log
 from train.monitoring.validation import Validation
 from train.preflight import checks
-from train.step import parallel, stages
+from train.request import Request
+from train.step import health, parallel, stages
 from train.step.parallel import World
-from train.step.update import SPIKE_WINDOW, Stepper, StepResult, mean_losses
+from train.step.update import NotFinite, Stepper, StepResult, mean_losses
 
 __all__ = ["PAPER", "TINY", "Outcome", "TrainRecipe", "train"]
 
-_ROW_GROUP = 2_000
-"""Rows of a selection that are read at once when a clip of a large one is drawn."""
 FREE_FAILURES = 8
-"""So many unreadable samples never end a run, however large their share is."""
+"""So many damaged clips do not end a run, unless they are most of its clips."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -63,34 +58,41 @@ class Outcome:
 
 
 def train(
-    recipe: TrainRecipe, root: str, run: str, stop: threading.Event | None = None, show: preview.Show | None = None
+    recipe: TrainRecipe,
+    root: str | Sequence[str],
+    run: str,
+    stop: threading.Event | None = None,
+    show: preview.Show | None = None,
+    back_to: int | None = None,
 ) -> Outcome:
-    """Trains on the selection in `root` and writes everything into the folder `run`. Called again, it resumes.
+    """Trains on the selection in `root`, or on several, and writes everything into the folder `run`. Called again, it resumes.
 
     Runs as a single process, or as one of the ranks that torchrun or Ray started. After SIGTERM or Ctrl-C, or once another thread
     sets `stop`, it finishes the step, saves and returns. `show` writes the page of each clip that is generated on the way.
-    Raises InputError with one sentence if the run cannot work.
+    `back_to` gives up all steps after that one first. Raises InputError with one sentence if the run cannot work.
     """
-    folder, stop = Path(run), stop or threading.Event()
+    folder, stop, outs = Path(run), stop or threading.Event(), (root,) if isinstance(root, str) else tuple(root)
     # clusters send SIGTERM some time before they take a machine back
-    with parallel.join() as world, signals.handled(signal.SIGTERM, stop.set):
+    with parallel.join() as world, signals.handled(signal.SIGTERM, stop.set), ExitStack() as stack:
         checks.check_machine(recipe, world.size)
         world = parallel.with_sequence_parallel(world, recipe.parallel)
-        if export.is_finished(folder, recipe.num_steps):
+        selection = checks.open_selection(recipe, outs, folder, world)
+        stream = checks.open_stream(recipe, selection)
+        request = Request(recipe=recipe, outs=outs, selection=stream.hash, run=folder, back_to=back_to)
+        if request.is_done():
             return Outcome(step=recipe.num_steps, finished=True, message=f"{run} is finished; its model is {run}/model")
-        with _lock(folder, world):
-            trainer = _Trainer(recipe, root, folder, world, stop, show)
-            try:
-                # not before: until the first step there is nothing to save
-                with signals.handled(signal.SIGINT, lambda: _save_or_end(stop)):
-                    return trainer.run_phases()
-            except (ValueError, StorageError) as error:
-                trainer.log.event("failed", step=trainer.step, reason=str(error))
-                raise
-            finally:
-                if trainer.latents is not None:
-                    trainer.latents.finish()
-                trainer.log.close()
+        with world.together():
+            if world.is_first:
+                stack.enter_context(Lock(folder, "training"))
+        trainer = _Trainer(request, selection, stream, world, stop, show)
+        stack.callback(trainer.close)
+        try:
+            # not before: until the first step there is nothing to save
+            with signals.handled(signal.SIGINT, lambda: _save_or_end(stop)):
+                return trainer.run_phases()
+        except Exception as error:
+            trainer.rescue(error)
+            raise
 
 
 class _Trainer:
@@ -98,49 +100,51 @@ class _Trainer:
 
     def __init__(
         self,
-        recipe: TrainRecipe,
-        root: str,
-        folder: Path,
+        request: Request,
+        selection: Selection,
+        stream: Stream,
         world: World,
         stop: threading.Event,
         show: preview.Show | None,
     ) -> None:
-        """Prepares the first step: opens the data, builds the models, and resumes from the newest checkpoint."""
-        self.recipe, self.root, self.folder, self.world, self.stop = recipe, root, folder, world, stop
-        self.show = show
-        selection = Selection(
-            str(_list_tars(root, folder, world)) if recipe.unlabeled else root, shards_elsewhere=recipe.shards_elsewhere
-        )
-        self.stream = checks.open_stream(recipe, selection)
-        self.checkpoints = Checkpoints(folder / "checkpoints", world, keep=recipe.checkpoints.keep)
-        self.resumed_from, state = self.checkpoints.latest() or (None, {"step": 0, "norms": [], "num_corrupt": 0})
-        if self.resumed_from is not None:
-            state["recipe"] = checks.check_resumed(recipe, self.stream, self.resumed_from, state)
+        """Prepares the first step: builds the models, and restores the checkpoint. Only then does it change the run's folder."""
+        self.request, self.stream, self.world, self.stop, self.show = request, stream, world, stop, show
+        self.root, self.folder = request.outs[0], request.run
+        self.checkpoints = Checkpoints(self.folder / "checkpoints", world, keep=request.recipe.checkpoints.keep)
+        self.start = request.start(world)
+        self.record = self.start.record
+        self.recipe = recipe = self.record.recipe
         draws = recipe.validation.prompts or recipe.logging.sample_every
-        self.examples = preview.examples(recipe, root, self.stream) if draws else []
+        self.examples = preview.examples(recipe, self.root, stream) if draws else []
         checks.check_sizes(recipe)
-        self.models = _build(recipe.model.changed(fps=recipe.model.fps or self.stream.fps), world)
+        self.record.fps = recipe.model.fps or stream.fps
+        self.models = _build(recipe.model.changed(fps=self.record.fps), world)
         self.trained = self._check_and_place()
         self.ema = export.copy_weights(self.trained) if recipe.adam.ema_decay is not None else {}
-        self.validation = Validation(recipe, root, selection, self.models, world)
+        if self.start.checkpoint is not None:
+            self.checkpoints.restore(self.start.checkpoint, self.trained, None, self.ema)
+        self.validation = Validation(recipe, self.root, selection, self.models, world)
         self.latents: LatentWriter | None = None
-        self.step: int = state["step"]
-        """Number of optimizer steps done."""
+        self.stepper: Stepper | None = None
+        self.start_step = self.saved_step = self.step
         self.stopping = False
         """Some rank was asked to stop; all ranks agree."""
-        self.num_corrupt: int = state["num_corrupt"]
-        self.norms: deque[float] = deque(state["norms"], maxlen=SPIKE_WINDOW)
         self.samples_in_memory: reader.KeptSamples = {}
-        self.log = Log(folder, recipe.logging, first_step=self.step, last_step=recipe.num_steps, writes=world.is_first)
-        if self.resumed_from is not None:
-            self.checkpoints.restore(self.resumed_from, self.trained, None, self.ema)
-            self._tell_changes(state["recipe"])
+        self._abandon_later_steps()
+        self.log = Log(
+            self.folder, recipe.logging, first_step=self.step, last_step=recipe.num_steps, writes=world.is_first
+        )
         self._record_start(selection)
+
+    @property
+    def step(self) -> int:
+        """Number of optimizer steps done."""
+        return self.record.step
 
     def _check_and_place(self) -> dict[str, nn.Module]:
         """Moves the networks to their devices, and returns those that are trained. A new run is checked before and after."""
         recipe, world = self.recipe, self.world
-        needs_preflight = recipe.preflight and self.resumed_from is None
+        needs_preflight = recipe.preflight and self.start.checkpoint is None
         if needs_preflight:
             checks.check_data(recipe, self.root, self.stream, world)
             checks.check_memory(recipe, self.models, world)
@@ -150,12 +154,28 @@ class _Trainer:
             checks.check_steps(recipe, self.root, self.stream, world, self.models, trained, self.folder)
         return trained
 
+    def _abandon_later_steps(self) -> None:
+        """What was derived from steps that are done again goes with them. A model goes only if the user asked to go back."""
+        if self.world.is_first:
+            preview.abandon_after(self.folder / "samples", self.step)
+            if self.start.goes_back:
+                export.abandon_after(self.folder, self.step)
+        self.checkpoints.healthy_step = self.record.healthy_step
+        self.checkpoints.abandon_after(self.step)
+
     def _record_start(self, selection: Selection) -> None:
-        """Writes the recipe and the first event, and says what the data lacks."""
+        """Writes the recipe and the first event, and says what the run starts from and what its data lacks."""
         if self.world.is_first:
             files.write_whole(self.folder / "recipe.yaml", config.save(self.recipe))
-        data = {"data": self.root, "selection": self.stream.hash, "num_too_short": self.stream.num_too_short}
-        self.log.event("start", step=self.step, ranks=self.world.size, **data)
+        data = {"outs": list(map(files.absolute, self.request.outs)), "selection": self.stream.hash}
+        origin = f"resuming at step {self.step}" if self.step else self.models.describe_origin()
+        self.log.tell(
+            "start", f"{origin}\ndata: {self._describe_data()}", step=self.step, ranks=self.world.size, **data
+        )
+        if self.start.goes_back:
+            self.log.tell("went_back", f"the steps after {self.step} are given up", step=self.step)
+        if self.start.changes:
+            self.log.tell("options_changed", f"changed options: {self.start.changes}", step=self.step)
         self._warn_about_data(selection)
         if self.recipe.logging.validate_every and self.validation.stream is None:
             self.log.tell(
@@ -184,18 +204,13 @@ class _Trainer:
                 f"motion_words={recipe.motion_words:g} has no effect, because no clip of the selection has motion words",
             )
 
-    def _tell_changes(self, before: dict[str, Any]) -> None:
-        """Says which options are not those of the checkpoint."""
-        changed = config.differences(before, self.recipe.model_dump(mode="json"))
-        if changed:
-            shown = "; ".join(f"{option} was {old}, is {new}" for option, (old, new) in changed.items())
-            self.log.tell(
-                "options_changed", f"resuming at step {self.step} with changed options: {shown}", step=self.step
-            )
+    def _describe_data(self) -> str:
+        return f"{', '.join(Path(out).name or out for out in self.request.outs)} ({self.stream.describe_shares()})"
 
     def run_phases(self) -> Outcome:
         """Trains until the last step, or until the run is asked to stop; exports the model at the end."""
         last_step = self.recipe.num_steps
+        self._check_health()
         while self.step < last_step and not self.stopping:
             index, first, last = self.recipe.phase_at(self.step)
             self._run_phase(self.recipe.phases[index], first, last)
@@ -204,29 +219,95 @@ class _Trainer:
             self.log.event("stopped", step=self.step)
             message = f"stopped at step {self.step} of {last_step} and saved; run the same command again to resume"
             return Outcome(step=self.step, finished=False, message=message)
-        path = export.save(self.models, self.trained, self.ema, self.folder, self.step, self.world)
+        path = export.save(self.models, self.trained, self.ema, self.folder, self.record, self.world)
+        if not self.record.health.excess and self.step - self.record.healthy_step < health.MIN_STEPS:
+            self.checkpoints.confirm(self.step)  # no further step will
         self.log.event("finished", step=self.step, model=str(path))
-        return Outcome(step=self.step, finished=True, message=f"trained {self.step} steps; the model is {path}")
+        skipped = sum(span.skipped for span in self.record.spans)
+        steps = f"{self.step} steps" + (f", of which {skipped} were skipped" if skipped else "")
+        return Outcome(step=self.step, finished=True, message=f"trained {steps}; the model is {path}")
 
     def _run_phase(self, phase: Phase, first: int, last: int) -> None:
         """Trains from the current step to the phase's last, or until the run is asked to stop; ends with a checkpoint."""
         self._open_latent_cache(phase)
-        stepper = self._stepper(phase, first)
+        self.stepper = None  # it frees the optimizer of the phase before
+        self.stepper = stepper = self._stepper(phase, first)
+        self._begin_span(phase, first)
         meter = Meter(self.models, stages.networks([phase], self.models), self.world.device, self.world.size)
         pin = self.world.device.type == "cuda" and not self.recipe.reading.keep
         # closing ends the decoding workers: they ignore signals, so this process could not end before them
         with closing(reader.batches(self._samples(phase, last), pin=pin)) as batches:
             while self.step < last and not self.stopping:
-                result = stepper(batches, self.step, self.step - first, self.stop)
+                try:
+                    result = stepper(batches, self.step, self.step - first, self.stop)
+                except NotFinite as error:
+                    raise InputError(f"{error}; {self.request.advise_going_back(self.record, self.step)}") from None
                 meter.step(self.stream.size(self.step), stepper.recipe.batch)
-                self.step += 1
-                self.stopping = result.stopping
+                self._count(result)
+                stepper.is_torn = False
                 self._record_failures(result)
                 self._record_metrics(phase, stepper, meter, result)
+                self._check_health()
                 if self.step % self.recipe.checkpoints.every == 0 or self.step == last or self.stopping:
                     self._save(stepper)
                 self._validate_and_sample(phase)
                 self.checkpoints.poll()
+
+    def _begin_span(self, phase: Phase, first: int) -> None:
+        """A phase has statistics and a span of its own. Options that are changed within it begin another span."""
+        record = self.record
+        changes = self.start.amendments if self.step == self.start_step else ""
+        if self.step == first:
+            record.health = health.Health()
+        if self.step == first or changes:
+            about = {"data": self._describe_data(), "selection": self.stream.hash, "changes": changes}
+            record.spans.append(
+                Span(first=self.step, stage=phase.stage.kind, learning_rate=phase.learning_rate, **about)
+            )
+
+    def _count(self, result: StepResult) -> None:
+        """Enters a step into the record."""
+        record, self.stopping = self.record, result.stopping
+        if record.health.add(result.loss, result.norm, self.recipe.divergence):
+            record.healthy_step = record.step
+            self.checkpoints.confirm(record.step)
+        record.step += 1
+        record.spans[-1].steps += 1
+        record.spans[-1].skipped += result.skipped
+
+    def _check_health(self) -> None:
+        """Says at once that the run has diverged. Raises InputError if it has not recovered in time, or by the end of its phase."""
+        if not (num_diverged := self.record.health.num_diverged):
+            return
+        is_over = num_diverged > health.PATIENCE or self.step == self.recipe.phase_at(self.step - 1)[2]
+        if is_over or num_diverged == 1:
+            self.checkpoints.finish()
+            sentence = (
+                f"{self.folder}: has diverged, its loss or its gradient is far larger at step {self.step} than at step "
+                f"{self.record.healthy_step + 1}; {self.request.advise_going_back(self.record, self.step - 1)}"
+            )
+            if is_over:
+                raise InputError(f"{sentence}, or accept it with a larger value of the option `divergence`")
+            self.log.tell("diverged", f"{sentence} unless it recovers", step=self.step)
+
+    def rescue(self, error: Exception) -> None:
+        """Records an error, and saves the steps since the last checkpoint if they are sound on all ranks."""
+        self.log.event("failed", step=self.step, reason=str(error))
+        stepper = self.stepper
+        is_sound = stepper is not None and not stepper.is_torn and not self.record.health.num_diverged
+        try:
+            if self.world.all_failed_at(self.step if is_sound else -1):
+                if stepper is not None and is_sound and self.step > self.saved_step:
+                    parallel.recover(self.trained.values())
+                    self._save(stepper)
+                self.checkpoints.finish()
+        except Exception as second:  # the first error is the one to report
+            self.log.tell("not_saved", f"step {self.step} could not be saved: {second}")
+
+    def close(self) -> None:
+        if self.latents is not None:
+            self.latents.finish()
+        self.log.close()
 
     def _open_latent_cache(self, phase: Phase) -> None:
         """Latents are cached under the weights of the VAE as they are now, and not at all while it is trained."""
@@ -248,11 +329,11 @@ class _Trainer:
             ema=self.ema,
             world=self.world,
             log=self.log,
-            norms=self.norms,
+            record=self.record,
         )
         if self.step > first:
-            assert self.resumed_from is not None
-            self.checkpoints.restore(self.resumed_from, self.trained, stepper.optimizer, self.ema)
+            assert self.start.checkpoint is not None
+            self.checkpoints.restore(self.start.checkpoint, self.trained, stepper.optimizer, self.ema)
         return stepper
 
     def _samples(self, phase: Phase, last: int) -> reader.Samples:
@@ -275,16 +356,21 @@ class _Trainer:
         )
 
     def _record_failures(self, result: StepResult) -> None:
-        """Logs every unreadable sample. Raises InputError when there are too many."""
+        """Names each damaged clip once, and leaves it out from now on. Raises InputError when there are too many."""
+        damaged, num_clips = self.record.damaged, self.stream.num_clips
+        num_drawn, max_corrupt = min(self.recipe.num_samples(self.step), num_clips), self.recipe.reading.max_corrupt
         for failure in result.failures:
-            self.log.event("corrupt", position=failure.position, clip=failure.clip_id, reason=failure.reason)
-        self.num_corrupt += len(result.failures)
-        num_samples, max_corrupt = self.recipe.num_samples(self.step), self.recipe.reading.max_corrupt
-        if self.num_corrupt > max(FREE_FAILURES, max_corrupt * num_samples):
-            raise InputError(
-                f"{self.num_corrupt} of {num_samples} samples could not be read, more than "
-                f"reading.max_corrupt={max_corrupt} allows; the last: {result.failures[-1].reason}"
-            )
+            if failure.clip_id in damaged:
+                continue
+            damaged[failure.clip_id] = self.step
+            sentence = f"clip {failure.clip_id} is damaged, and left out from now on: {failure.reason}"
+            self.log.tell("corrupt", sentence, position=failure.position, clip=failure.clip_id, reason=failure.reason)
+            if len(damaged) > max(min(FREE_FAILURES, num_clips // 2), max_corrupt * num_drawn):
+                self.record.damaged = {}  # so many have a common cause: once that is repaired, they are read again
+                raise InputError(
+                    f"{len(damaged)} of {num_drawn} clips could not be read, more than reading.max_corrupt={max_corrupt} "
+                    f"allows: repair them, or raise that option; the last: {failure.reason}"
+                )
 
     def _record_metrics(self, phase: Phase, stepper: Stepper, meter: Meter, result: StepResult) -> None:
         """Writes the metrics that are due at this step."""
@@ -294,7 +380,7 @@ class _Trainer:
             facts = {
                 "grad_norm": result.norm,
                 "learning_rate": result.learning_rate,
-                "num_corrupt": self.num_corrupt,
+                "num_corrupt": len(self.record.damaged),
             }
             speed = meter.read(waited=stepper.waited)
             stepper.waited = 0.0
@@ -328,33 +414,10 @@ class _Trainer:
             )
 
     def _save(self, stepper: Stepper) -> None:
-        state = {
-            "step": self.step,
-            "selection": self.stream.hash,
-            "recipe": self.recipe.model_dump(mode="json"),
-            "fps": self.models.config.fps,
-            "num_corrupt": self.num_corrupt,
-            "norms": list(self.norms),
-        }
+        state = self.record.model_dump(mode="json")
         self.checkpoints.save(self.trained, stepper.optimizer, self.ema, state, wait=self.stopping)
+        self.saved_step = self.step
         self.log.draw()
-
-
-def _list_tars(root: str, folder: Path, world: World) -> Path:
-    """The selection of plain tars, in the folder of the run. The first rank makes it for all: it has to open every video.
-
-    Raises InputError on every rank if there is no video.
-    """
-    path, refusal = folder / "tars.parquet", None
-    if world.is_first:
-        try:
-            table = unlabeled.selection(root, pq.read_table(path) if path.exists() else None)
-            files.write_whole(path, lambda file: pq.write_table(table, file, row_group_size=_ROW_GROUP))
-        except InputError as error:
-            refusal = str(error)
-    if refusal := world.gather(refusal)[0]:
-        raise InputError(refusal)
-    return path
 
 
 def _build(model: ModelConfig, world: World) -> Models:
@@ -384,21 +447,6 @@ def _latent_writer(recipe: TrainRecipe, stream: Stream, models: Models, folder: 
     identity = latent_cache.identity(models.vae, recipe.model.latent.model_dump_json(), repr(stream.pixel_filter))
     cache = latent_cache.LatentCache(folder=folder / recipe.latent_cache, identity=identity)
     return LatentWriter(cache, recipe.latent_cache_gb)
-
-
-@contextmanager
-def _lock(folder: Path, world: World) -> Iterator[None]:
-    """Locks the run; the first rank holds the lock for all. Raises InputError on every rank if another trainer has it."""
-    with ExitStack() as locked:
-        refusal = None
-        if world.is_first:
-            try:
-                locked.enter_context(Lock(folder, "training"))
-            except InputError as error:
-                refusal = str(error)
-        if refusal := world.gather(refusal)[0]:
-            raise InputError(refusal)
-        yield
 
 
 def _save_or_end(stop: threading.Event) -> None:

@@ -1,4 +1,5 @@
-"""Reads models and checkpoints of earlier releases in today's form: those of b531e8c, and the renderers of 4adf171."""
+"""Reads models and checkpoints of earlier releases in today's form: those of b531e8c, the renderers of 4adf171, and states
+without a record."""
 
 import json
 import pickle
@@ -17,6 +18,7 @@ from shared.errors import InputError
 from train.config import DecoderConfig, TrainRecipe
 from train.models import pose
 from train.models.dpt import TemporalDPT
+from train.monitoring import log
 
 _METADATA = "torch.distributed.checkpoint.metadata"
 _HARMLESS = {
@@ -79,6 +81,20 @@ def rename_checkpoint_tensor(stored: str) -> str:
 def may_be_missing(name: str) -> bool:
     """True for tensors that checkpoints of the releases up to 4adf171 lack: the running statistics of the VAE."""
     return name.startswith("statistics/")
+
+
+def add_record(state: dict[str, Any], run: Path) -> dict[str, Any]:
+    """The state of a checkpoint of the releases up to 53f2311, with the spans that its recipe and the run's events tell of."""
+    events = log.read(run / "events.jsonl")
+    skipped = {int(event["step"]) for event in events if event["event"] == "spike_skipped"}
+    data = next((Path(str(event["data"])).name for event in reversed(events) if "data" in event), "unknown data")
+    spans, first = [], 0
+    for phase in state["recipe"].phases:
+        if steps := range(first, min(first + phase.steps, state["step"])):
+            counts = {"first": first, "steps": len(steps), "skipped": len(skipped.intersection(steps))}
+            spans.append(counts | {"stage": phase.stage.kind, "learning_rate": phase.learning_rate, "data": data})
+        first += phase.steps
+    return state | {"spans": spans, "healthy_step": state["step"]}
 
 
 def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dict[str, Tensor]:

@@ -1,22 +1,18 @@
 """`worldreel train`, and the commands that run a model: `generate` and `demo`."""
 
-import os
 from typing import Annotated, Literal
 
 import typer
 
-from pipelines.cli.common import (
-    RESULTS,
-    Out,
-    Run,
-    SetTrain,
-    app,
-)
+from pipelines.cli.common import RESULTS, Run, SetTrain, app
 
 
 @app.command()
 def train(
-    out: Out,
+    outs: Annotated[
+        list[str],
+        typer.Argument(metavar="OUT...", help="The folders of one or more annotated runs: paths, s3:// or gs://."),
+    ],
     run: Run,
     recipe: Annotated[
         str, typer.Option(help="tiny, small, medium, paper, shipped (that of the model that ships), or a .yaml file.")
@@ -26,26 +22,31 @@ def train(
     ranks: Annotated[
         int | None, typer.Option(min=1, help="The number of processes, one per GPU. Default: all GPUs of the cluster.")
     ] = None,
+    back_to: Annotated[
+        int | None, typer.Option(min=0, help="Resume from the checkpoint of this step, and delete all that came after.")
+    ] = None,
     dry_run: Annotated[bool, typer.Option(help="Only print the data, memory and time it would take.")] = False,
 ) -> None:
     """Train the video generator and the geometry decoder on the kept clips. Run it again to resume.
 
     For several GPUs use torchrun, --ranks or --address. OUT may be rooms:COUNT, to train on synthetic rooms.
+    Several OUTs get their shares by --set 'mixture={NAME: SHARE, ...}'.
     """
     from pipelines import recipes
     from train.data import clips
 
     config = recipes.recipe_of_run(run, recipe, set_)
-    if not (out.startswith("rooms:") or os.path.exists(f"{run}/model")):  # a finished run needs no data
-        clips.find(out)
+    for out in outs:
+        if not (out.startswith("rooms:") or config.unlabeled):
+            clips.find(out)
     from pipelines.train import (
         run as training,  # it takes seconds to load, and a run without a selection is refused at once
     )
 
     if dry_run:
-        print(training.plan(out, run, config, ranks or 1))
+        print(training.plan(outs, run, config, ranks or 1, back_to))
     else:
-        training.train(out, run, config, address=address, ranks=ranks)
+        training.train(outs, run, config, address=address, ranks=ranks, back_to=back_to)
 
 
 @app.command(rich_help_panel=RESULTS)

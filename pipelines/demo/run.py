@@ -20,8 +20,15 @@ from pipelines.train import run as training
 from pipelines.train.rooms import HELD_OUT
 from shared.process import terminal
 
-TRAIN_OPTIONS = ("partial_clips=true", "logging.bar=false", "phases.0.steps=8", "phases.1.steps=8", "phases.2.steps=4")
-"""A few steps of each stage show that it runs as well as many would."""
+TRAIN_OPTIONS = (
+    "partial_clips=true",
+    "model.text.length=96",
+    "logging.bar=false",
+    "phases.0.steps=8",
+    "phases.1.steps=8",
+    "phases.2.steps=4",
+)
+"""A few steps of each stage show that it runs as well as many would. `tiny` alone reads only 16 bytes of a caption."""
 
 
 def run_demo(folder: str) -> None:
@@ -47,7 +54,8 @@ def run_demo(folder: str) -> None:
 
     train_recipe = recipes.train_recipe("tiny", TRAIN_OPTIONS)
     with _step("3/4 train: every stage at a tiny size, far too briefly to learn", log):
-        training.train(data, str(root / "run"), train_recipe)
+        if not (root / "run" / "model").exists():  # a finished run would refuse a selection that has changed since
+            training.train(data, str(root / "run"), train_recipe)
 
     with _step("4/4 generate: a synthetic room, by the model that ships with worldreel", log):
         room = rooms.clip(HELD_OUT[0], **generate.size_of(None).model_dump())

@@ -8,7 +8,8 @@ import pyarrow as pa
 
 from annotate.datasets.synthetic import rooms
 from shared import shards
-from shared.shards.selection import SELECTION, has_selection, write_selection
+from shared.errors import InputError
+from shared.shards.selection import SELECTION, has_selection, iter_selection, write_selection
 from train.config import Size
 
 PER_SHARD = 100
@@ -47,6 +48,16 @@ def render(numbers: str, out: Path, size: Size = SMALL, *, held_out: int = 0) ->
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not has_selection(out):
             _render(for_training, out, size, held_out)
+    rendered = {
+        row["clip_id"]
+        for rows in iter_selection(str(out), ["clip_id", "split"])
+        for row in rows
+        if row["split"] == "train"
+    }
+    if rendered != {f"room-{number}" for number in for_training}:
+        raise InputError(
+            f"{out}: holds {len(rendered)} other rooms than rooms:{numbers}; use a new folder, or annotate these into an OUT"
+        )
     return str(out)
 
 

@@ -1,5 +1,6 @@
 """`worldreel train` and `worldreel tools cache-text`."""
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -22,34 +23,43 @@ STOPPED = 143
 """The exit status that shells give a program that SIGTERM ended."""
 
 
-def train(out: str, run: str, recipe: TrainRecipe, *, address: str | None = None, ranks: int | None = None) -> None:
-    """Train on the selection of the annotated run `out`, into the folder `run`; continue if it was trained before.
+def train(
+    out: str | Sequence[str],
+    run: str,
+    recipe: TrainRecipe,
+    *,
+    address: str | None = None,
+    ranks: int | None = None,
+    back_to: int | None = None,
+) -> None:
+    """Train on the selection of the annotated run `out`, or of several, into the folder `run`; continue if it was trained before.
 
     `out` may be `rooms:3000`: these synthetic rooms are rendered into `run`/data first. `address` is a Ray cluster to train on;
     without it, `ranks` processes of this machine are used. If a signal stops the run, it saves a checkpoint and exits with a status
     other than 0.
     """
-    out = rooms.prepare_data(out, Path(run), recipe.sizes[0])
+    outs = [rooms.prepare_data(one, Path(run), recipe.sizes[0]) for one in ([out] if isinstance(out, str) else out)]
     if address is None and ranks is None:
-        outcome = loop.train(recipe, out, run, show=viewer.show)
+        outcome = loop.train(recipe, outs, run, show=viewer.show, back_to=back_to)
     else:
-        outcome = ray_ranks.train(recipe, out, run, address=address, ranks=ranks)
+        outcome = ray_ranks.train(recipe, outs, run, address=address, ranks=ranks, back_to=back_to)
     print(outcome.message)
     if not outcome.finished:
         raise SystemExit(STOPPED)
 
 
-def plan(out: str, run: str, recipe: TrainRecipe, ranks: int) -> str:
-    """Describes what `train` would read and take, without rendering rooms."""
-    table = rooms.planned(out, Path(run), recipe.sizes[0])
-    root = out if table is not None else rooms.prepare_data(out, Path(run), recipe.sizes[0])
-    return dry_run.report(recipe, root, run, ranks, table)
+def plan(outs: Sequence[str], run: str, recipe: TrainRecipe, ranks: int, back_to: int | None = None) -> str:
+    """Describes what `train` would read and take. Rooms are rendered only if they are mixed with another OUT."""
+    table = rooms.planned(outs[0], Path(run), recipe.sizes[0]) if len(outs) == 1 else None
+    if table is None:
+        outs = [rooms.prepare_data(out, Path(run), recipe.sizes[0]) for out in outs]
+    return dry_run.report(recipe, outs, run, ranks, table, back_to)
 
 
 def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any]]:
     """The row of `worldreel tools weights` for the base model, which is downloaded if `fetched`. Random weights have no row."""
     base = recipe.model.base
-    if base in (*bases.FREE, *bases.ROOMS):
+    if not bases.is_published(base):
         return []
     try:
         path = snapshot.fetch(base, local_files_only=not fetched)
@@ -57,7 +67,7 @@ def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any
         if fetched:
             raise InputError(f"{base}: could not be downloaded ({str(error).splitlines()[0]})") from None
         path = None
-    files = [file for pattern in snapshot.PATTERNS for file in path.glob(pattern)] if path else []
+    files = [file for part in snapshot.PARTS for file in path.glob(f"{part}/*")] if path else []
     return [
         {
             "option": "`train`: model.base",

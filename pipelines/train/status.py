@@ -2,12 +2,15 @@
 
 import json
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from pipelines.engine.progress import left
 from shared.config import load
+from shared.errors import InputError
 from shared.files.lock import is_locked
+from train.checkpoint import record
 from train.checkpoint.checkpoints import committed
 from train.config import TrainRecipe
 from train.monitoring import log
@@ -28,15 +31,21 @@ def facts(run: Path) -> dict[str, Any]:
     """Step, speed, losses, checkpoints and unusual events of a run."""
     # written when the model is loaded and every part was tried
     recipe = load(TrainRecipe, run / "recipe.yaml") if (run / "recipe.yaml").exists() else None
-    measured = [record for record in _records(run / "metrics.jsonl") if "samples_per_second" in record]
+    measured = [line for line in log.read(run / "metrics.jsonl") if "samples_per_second" in line]
     last = measured[-1] if measured else {}
-    checkpoints = [int(path.name) for path in committed(run / "checkpoints")]
-    step = max(int(last.get("step", 0)), *checkpoints, 0)  # a run can be saved before it is measured
+    paths, model = committed(run / "checkpoints"), record.of_model(run / "model")
+    checkpoints, done = [int(path.name) for path in paths], model
+    if paths and (model is None or model.step < checkpoints[-1]):
+        with suppress(InputError, OSError):  # it is damaged, or the trainer has just deleted it
+            done = record.of_checkpoint(paths[-1])
+    step = max(
+        int(last.get("step", 0)), *checkpoints, model.step if model else 0
+    )  # a run can be saved before it is measured
     speed = float(last.get("samples_per_second", 0))
-    losses = [
-        record["loss.total"] for record in measured if "loss.total" in record
-    ]  # none where no sample could be read
-    events = Counter(str(event["event"]) for event in _records(run / "events.jsonl"))
+    losses = [line["loss.total"] for line in measured if "loss.total" in line]  # none where no sample could be read
+    logged = log.read(run / "events.jsonl")
+    events = Counter(str(event["event"]) for event in logged)
+    ends = [event for event in logged if event["event"] in (*_ORDINARY, "failed")]
     return {
         "step": step,
         "steps": recipe and recipe.num_steps,
@@ -47,14 +56,13 @@ def facts(run: Path) -> dict[str, Any]:
         if recipe and speed
         else None,
         "at_work": is_locked(run),
+        "complete": recipe is not None and model is not None and model.step == recipe.num_steps,
+        "failure": ends[-1].get("reason") if ends else None,
         "checkpoints": checkpoints,
+        "record": done.describe() if done else [],
         "events": {kind: times for kind, times in events.items() if kind not in _ORDINARY},
         "samples": [str(path) for path in sorted((run / "samples").glob("*.mp4"))],
     }
-
-
-def _records(path: Path) -> list[log.Record]:
-    return log.read(path) if path.exists() else []
 
 
 def lines(run: Path, found: dict[str, Any]) -> list[str]:
@@ -68,8 +76,10 @@ def lines(run: Path, found: dict[str, Any]) -> list[str]:
     if found["step"] == 0:
         return [f"0 of {found['steps']} steps, " + ("running" if found["at_work"] else "stopped before its first step")]
     state = "stopped before its end: run the same command again to resume"
-    if found["step"] >= found["steps"]:
+    if found["complete"]:
         state = f"complete; the model is {run}/model"
+    elif found["failure"] and not found["at_work"]:
+        state = f"failed: {found['failure']}"
     elif found["at_work"]:
         state = "running"
         if found["seconds_left"] is not None:
@@ -79,7 +89,7 @@ def lines(run: Path, found: dict[str, Any]) -> list[str]:
         progress += f", {found['phase']} loss {found['loss']:.4g}"
     if (run / "loss.png").exists():
         progress += f"; curves: {run}/loss.png"
-    shown = [progress, state]
+    shown = [progress, state, *found["record"]]
     if found["checkpoints"]:
         steps = ", ".join(map(str, found["checkpoints"]))
         shown.append(f"checkpoints of steps {steps}: worldreel generate {run} NEW --step N makes a video with one")

@@ -50,8 +50,9 @@ class Config(BaseModel):
 def load(model: type[R], base: R | Path | dict[str, Any], overrides: Sequence[str] = (), *, advise: bool = False) -> R:
     """Makes a validated recipe from a model, a YAML file or a mapping, with `path.to.option=value` overrides.
 
-    A part of the path may be an index into a list: `phases.1.steps=500`. If an override changes a `kind`, the other options take
-    the defaults of the new kind. Options of earlier releases are replaced by today's; `advise` logs what to write instead.
+    A part of the path may be an index into a list: `phases.1.steps=500`. The index after the last appends an entry. If an
+    override changes a `kind`, the other options take the defaults of the new kind.
+    Options of earlier releases are replaced by today's; `advise` logs what to write instead.
 
     Raises InputError, one sentence that names the option, what was found and what was expected.
     """
@@ -140,11 +141,11 @@ def _help_lines(recipe: Config, schema: dict[str, Any], indent: str, kinds: str 
         if not _is_group(below[0]):
             allowed = kinds if name == "kind" and kinds else _describe_values(option, groups)
             default = field.get_default(call_default_factory=True)
-            shown_default = "" if field.is_required() or name == "kind" else f"; default {_to_inline_yaml(default)}"
+            shown_default = "" if field.is_required() or name == "kind" else f"; default {to_inline_yaml(default)}"
             meaning = f"{meaning} [{allowed}{shown_default}]".strip()
         yield from (f"{indent}# {line}" for line in textwrap.wrap(meaning.replace("None", "null"), 120 - len(indent)))
         if not _is_group(below[0]):
-            yield f"{indent}{name}: {_to_inline_yaml(value)}"
+            yield f"{indent}{name}: {to_inline_yaml(value)}"
             continue
         yield f"{indent}{name}:"
         for entry in below:
@@ -161,7 +162,7 @@ def _is_group(value: Any) -> bool:
     )
 
 
-def _to_inline_yaml(value: Any) -> str:
+def to_inline_yaml(value: Any) -> str:
     """Formats a value as one line of YAML, omitting fields that are unset."""
 
     def plain(value: Any) -> Any:
@@ -273,6 +274,8 @@ def _set_option(tree: dict[str, Any], override: str) -> None:
     value = _parse_yaml(text, f"--set {override[:100]}")
     if last == "kind" and isinstance(node, dict) and node.get("kind") != value:
         node.clear()
+    if isinstance(node, list) and last == str(len(node)):
+        node.append(None)
     node[_key(node, last, override)] = value
 
 

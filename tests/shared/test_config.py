@@ -141,7 +141,7 @@ def test_set_changes_one_option(overrides: list[str], expected: Recipe | None) -
         ("depth.kind=slow", "'slow' found using 'kind'"),
         ("depth.windw=8", "unknown option depth.windw"),
         ("sizes=[1", "--set sizes=[1: not YAML"),
-        ("sizes.2=1", "--set sizes.2=1: 2 is not an index of this list of 2 entries; indices start at 0"),
+        ("sizes.3=1", "--set sizes.3=1: 3 is not an index of this list of 2 entries; indices start at 0"),
         ("sizes.x=1", "--set sizes.x=1: x is not an index of this list of 2 entries; indices start at 0"),
         ("sizes.0.x=1", "--set sizes.0.x=1: sizes.0 is a value, not a group of options"),
         ("fps=", "fps: input should be a valid number, found None"),

@@ -1,14 +1,28 @@
-"""One small run on disk, shared by the trainer's tests."""
+"""Small annotated runs on disk, shared by the trainer's tests."""
 
 from pathlib import Path
 
 import pytest
 
 from tests.support.training import corpus
+from train.monitoring.log import Log
 
 
 @pytest.fixture(scope="session")
-def root(tmp_path_factory) -> Path:
+def root(once) -> Path:
     """Six clips of 17 frames at 48x64 in two datasets, `a` and `b`; the fourth is for validation."""
     split = lambda number: "validation" if number == 3 else "train"  # noqa: E731
-    return corpus.write(tmp_path_factory.mktemp("root"), frames=17, height=48, width=64, split=split)
+    return once("corpus", lambda folder: corpus.write(folder, frames=17, height=48, width=64, split=split))
+
+
+@pytest.fixture(scope="session")
+def small(once) -> Path:
+    """The same scenes in 9 frames of 16x32, for tests that take many steps."""
+    return once("small-corpus", lambda folder: corpus.write(folder, height=16, width=32))
+
+
+@pytest.fixture(autouse=True)
+def no_plots(request, monkeypatch):
+    """To draw the losses at each checkpoint takes longer than to train such small models. `test_log` looks at the plot."""
+    if request.path.stem != "test_log":
+        monkeypatch.setattr(Log, "draw", lambda _: None)

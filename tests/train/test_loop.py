@@ -1,6 +1,5 @@
 """A whole run, alone: what it leaves, how it ends, how it resumes."""
 
-import json
 import os
 import shutil
 import signal
@@ -24,9 +23,8 @@ from tests.support.servers import bucket_server
 from tests.support.training import ranks
 from tests.support.training.runs import assert_equal, events, losses, train, weights
 from train import loop
-from train.checkpoint import export
 from train.checkpoint.checkpoints import committed
-from train.config import Adam, Parallel, Reading, Size
+from train.config import Adam, Parallel, Size
 from train.generate.sampling import generate
 from train.models import parts
 from train.monitoring import preview
@@ -92,21 +90,6 @@ def test_a_finished_run_says_so(root, four):
     assert outcome.finished
     assert "is finished" in outcome.message
     assert sorted((path.name, path.stat().st_mtime_ns) for path in four.iterdir()) == before
-
-
-def test_two_and_two_steps_are_four(root, four, tmp_path):
-    """Bit for bit; and a longer recipe resumes a finished run. The model of its first checkpoint can still be had."""
-    assert train(ranks.generator(2), root, tmp_path).step == 2
-    after_two = weights(tmp_path)
-    assert train(ranks.generator(4), root, tmp_path).step == 4
-    assert losses(tmp_path) == losses(four)
-    assert_equal(weights(tmp_path), weights(four))
-    assert export.folder(tmp_path) == tmp_path / "model"
-    found = export.folder(tmp_path, 2) / "transformer" / "diffusion_pytorch_model.safetensors"
-    assert_equal(load_file(found), after_two)
-    assert found.stat().st_mode & 0o777 == found.parent.stat().st_mode & 0o666  # colleagues can read it
-    with pytest.raises(InputError, match="expected a checkpoint of step 3, found those of 2, 4"):
-        export.folder(tmp_path, 3)
 
 
 def test_a_bucket_that_is_busy_for_a_while_only_costs_time(root, four, tmp_path, monkeypatch):
@@ -179,16 +162,6 @@ def test_ctrl_c_saves_and_a_second_one_ends_at_once(root, tmp_path, monkeypatch,
         train(ranks.generator(4), root, tmp_path / "twice")
 
 
-def test_a_resumed_run_says_which_options_changed(root, tmp_path, capfd):
-    train(ranks.generator(1), root, tmp_path)
-    train(ranks.generator(2, adam=Adam(warmup_steps=3, weight_decay=0.5)), root, tmp_path)
-    (event,) = events(tmp_path, "options_changed")
-    assert event["message"] == (
-        "resuming at step 1 with changed options: phases.0.steps was 1, is 2; adam.weight_decay was 0.0001, is 0.5"
-    )
-    assert event["message"] in capfd.readouterr().err
-
-
 def test_accumulated_micro_batches_are_one_batch(root, four, tmp_path, monkeypatch):
     """The same losses and gradient, one optimizer step, and clipping once, of the whole gradient."""
     clipped = []
@@ -202,23 +175,6 @@ def test_accumulated_micro_batches_are_one_batch(root, four, tmp_path, monkeypat
     assert [r["step"] for r in at_once] == [1, 2]
     assert [r["loss.total"] for r in at_once] == pytest.approx([r["loss.total"] for r in summed], rel=1e-5)
     assert [r["grad_norm"] for r in at_once] == pytest.approx([r["grad_norm"] for r in summed], rel=1e-4)
-
-
-def test_another_selection_is_refused_unless_told(root, four, tmp_path):
-    other, run = tmp_path / "other", tmp_path / "run"
-    shutil.copytree(root, other)
-    shutil.copytree(four, run)
-    table = pq.read_table(other / "selection.parquet")
-    pq.write_table(table.slice(1), other / "selection.parquet")
-    with pytest.raises(InputError, match=r"was trained on another selection .* set allow_other_selection=true"):
-        train(ranks.generator(5), other, run)
-    assert train(ranks.generator(5, allow_other_selection=True), other, run).step == 5
-
-
-@pytest.mark.parametrize("change", [{"batch": 4}, {"seed": 4}, {"mixture": {"a": 1.0}}])
-def test_options_that_give_the_step_its_meaning_stay(root, four, change):
-    with pytest.raises(InputError, match=rf"was trained with {next(iter(change))}="):
-        train(ranks.generator(5, **change), root, four)
 
 
 def test_kept_clips_that_fit_no_size_are_counted_on_the_terminal(root, tmp_path, capfd):
@@ -235,55 +191,6 @@ def test_kept_clips_that_fit_no_size_are_counted_on_the_terminal(root, tmp_path,
 def test_without_a_selection_the_command_to_run_is_named(tmp_path):
     with pytest.raises(InputError, match="run `worldreel curate"):
         train(ranks.BASE, tmp_path, tmp_path / "run")
-
-
-def corrupted(root, folder, share):
-    """The run with a byte of the depth of some clips changed."""
-    shutil.copytree(root, folder)
-    rows = pq.read_table(folder / "selection.parquet").to_pylist()
-    bad = rows[: round(share * len(rows))]
-    for row in bad:
-        depth = next(part for part in row["parts"] if part["name"].startswith("depth"))
-        with (folder / row["shard"]).open("r+b") as file:
-            file.seek(depth["offset"] + depth["size"] // 2)
-            found = file.read(4)
-            file.seek(-4, 1)
-            file.write(bytes(byte ^ 255 for byte in found))
-    return folder, {row["clip_id"] for row in bad}
-
-
-def test_an_unreadable_sample_weighs_nothing_and_is_recorded(root, four, tmp_path):
-    """The loss of its step is that of the samples that are left; steps before it do not change at all."""
-    folder, bad = corrupted(root, tmp_path / "root", 1 / 6)
-    run = tmp_path / "run"
-    assert train(ranks.generator(4), folder, run).finished
-    found = events(run, "corrupt")
-    assert found
-    assert {event["clip"] for event in found} == bad
-    assert all("checksum" in event["reason"] for event in found)
-    at = {event["position"] // 2 for event in found}
-    assert read(run / "metrics.jsonl")[-1]["num_corrupt"] == len(found)
-    for (number, mine), (_, whole) in zip(losses(run), losses(four)):
-        if number - 1 < min(at):
-            assert mine == whole
-        if number - 1 == min(at):
-            assert mine != whole
-
-
-def test_too_many_unreadable_samples_end_the_run(root, tmp_path, monkeypatch):
-    folder, _ = corrupted(root, tmp_path / "root", 1)
-    monkeypatch.setattr(loop, "FREE_FAILURES", 3)
-    with pytest.raises(InputError, match=r"4 of 4 samples could not be read, more than reading.max_corrupt=0.01"):
-        train(ranks.generator(4), folder, tmp_path / "run")
-    assert events(tmp_path / "run", "failed")
-    with pytest.raises(InputError, match=r"no clip of a at 9x16x48 can be read: .*checksum"):
-        train(ranks.generator(4, preflight=True), folder, tmp_path / "run2")
-
-
-def test_a_step_without_any_sample_moves_nothing(root, tmp_path):
-    folder, _ = corrupted(root, tmp_path / "root", 1)
-    train(ranks.generator(2, reading=Reading(workers=0, max_corrupt=1.0)), folder, tmp_path / "run")
-    assert_equal(weights(tmp_path / "run"), dict(parts.build(ranks.BASE.model).dit.state_dict()))
 
 
 def test_a_gradient_that_is_not_finite_names_its_samples(root, tmp_path, monkeypatch):
@@ -313,31 +220,18 @@ def test_a_loss_that_is_not_finite_names_its_terms_and_its_sample(root, tmp_path
     (event,) = events(tmp_path, "gradient_not_finite")
     assert event["losses"] == ["scene_flow", "total"]
     assert len(event["samples"]) == 1
-    assert str(refusal.value).endswith(event["samples"][0])
+    assert f"in {event['samples'][0]}; go back with" in str(refusal.value)
 
 
-def test_a_spike_is_left_out_and_recorded(root, tmp_path, monkeypatch):
-    """The third gradient is ten times longer than those before."""
-    norms = iter([1.0, 1.0, 10.0, 1.0])
-    monkeypatch.setattr(update, "MIN_NORMS", 2)
-    plain = update.parallel.clip
-    monkeypatch.setattr(update.parallel, "clip", lambda *a: plain(*a) * 0 + next(norms))
-    train(ranks.generator(4, adam=Adam(warmup_steps=0, skip_spikes=4.0)), root, tmp_path)
-    (event,) = events(tmp_path, "spike_skipped")
-    assert (event["step"], event["norm"], event["median"], len(event["samples"])) == (2, 10.0, 1.0, 2)
-    states = [json.loads(path.read_text()) for path in sorted((tmp_path / "checkpoints").glob("*/state.json"))]
-    assert states[-1]["norms"] == [1.0, 1.0, 1.0]
-
-
-def test_the_average_of_the_weights_is_what_is_exported(root, four, tmp_path):
+def test_the_average_of_the_weights_is_what_is_exported(root, tmp_path):
     """avg_n = d avg_{n-1} + (1 - d) w_n with d = (n + 1) / (n + 10) at first; and it survives a resume."""
     adam = Adam(warmup_steps=3, ema_decay=0.75)
+    start, raw = dict(parts.build(ranks.BASE.model).dit.state_dict()), []
     for steps in (1, 2):
-        train(ranks.generator(steps, adam=adam), root, tmp_path / "run")
-    start = dict(parts.build(ranks.BASE.model).dit.state_dict())
-    train(ranks.generator(1), root, tmp_path / "one")
-    train(ranks.generator(2), root, tmp_path / "two")
-    one, two, found = weights(tmp_path / "one"), weights(tmp_path / "two"), weights(tmp_path / "run")
+        train(ranks.generator(steps, adam=adam), root, tmp_path)
+        saved = load_file(tmp_path / "checkpoints" / f"{steps:08d}" / "rank-00000.safetensors")
+        raw.append({name: saved[f"model/dit.{name}"] for name in start})
+    (one, two), found = raw, weights(tmp_path)
     for name, value in found.items():
         truth = 2 / 11 * (1 / 10 * start[name] + 9 / 10 * one[name]) + 9 / 11 * two[name]
         assert torch.allclose(value, truth, atol=1e-6), name

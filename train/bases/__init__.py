@@ -1,11 +1,13 @@
 """The published models that a WorldReel model can start from, one file each. Nothing else in `train` names them."""
 
+import json
 from pathlib import Path
 from typing import Any
 
 from torch import nn
 
 from shared.errors import InputError
+from train.bases import snapshot
 from train.bases.base import Base, network_config
 from train.bases.cogvideox import FREE, CogVideoX, SmallCogVideoX
 from train.bases.rooms import Rooms, Rooms2
@@ -27,16 +29,29 @@ def is_transformer(module: nn.Module) -> bool:
     return any(isinstance(module, base.transformer) for base in BASES)
 
 
+def is_published(name: str) -> bool:
+    """Whether a value of `model.base` names files, and not random weights."""
+    return name not in (*FREE, *ROOMS)
+
+
 def find(name: str | Path) -> Base:
     """The base of a model: by the name of one that needs no file, or by the transformer class in a folder or on the hub.
 
-    Raises InputError if the model has another transformer, or does not have the diffusers layout.
+    Raises InputError if the model has another transformer or a part that we would leave out, or does not have the
+    diffusers layout.
     """
     if name in FREE:
         return SmallCogVideoX()
     if name in ROOMS:
         return ROOMS[str(name)]
     config = network_config(BASES[0].transformer, name, "transformer")
+    index = snapshot.find_file(name, snapshot.INDEX)
+    for part, kind in json.loads(index.read_text()).items() if index else ():
+        if isinstance(kind, list) and any(kind) and part not in (*snapshot.PARTS, "scheduler", "_class_name"):
+            raise InputError(
+                f"{name}: has a part `{part}`, which worldreel cannot load, so the model would not be whole; "
+                "use a base with one transformer, such as Wan-AI/Wan2.2-TI2V-5B-Diffusers"
+            )
     for base in BASES:
         if base.transformer.__name__ == config["_class_name"] and base.fits(config):
             return base

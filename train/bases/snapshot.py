@@ -8,7 +8,17 @@ from pathlib import Path
 
 PARTS = ("transformer", "vae", "text_encoder", "tokenizer", "image_encoder", "image_processor")
 """Subfolders that training reads. Only Wan 2.1 has the last two."""
-PATTERNS = tuple(f"{part}/*" for part in PARTS)
+INDEX = "model_index.json"
+PATTERNS = (*(f"{part}/*" for part in PARTS), INDEX)
+
+
+def find_file(base: str | Path, name: str) -> Path | None:
+    """A file that not every base has; None if this one has none, or if it is neither cached nor can be downloaded."""
+    try:
+        path = fetch(base, [name]) / name
+    except OSError:
+        return None
+    return path if path.exists() else None
 
 
 def fetch(base: str | Path, patterns: Sequence[str] = PATTERNS, *, local_files_only: bool = False) -> Path:

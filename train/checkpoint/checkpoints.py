@@ -1,8 +1,8 @@
 """Checkpoints: every rank writes its part while training continues, and any number of ranks can load them.
 
 RUN/checkpoints/{step:08d}/ holds one safetensors file for each rank, with that rank's rows of each tensor, and `state.json`: the
-step, which is all of the stream's state, the hash of the selection, and the recipe. Beside each file lies its checksum, as
-`sha256sum -c` reads it; that of `state.json` is written last and makes the checkpoint whole. Nothing is ever unpickled.
+run's `Record`. Beside each file lies its checksum, as `sha256sum -c` reads it; that of `state.json` is written last and makes the
+checkpoint whole. Nothing is ever unpickled.
 """
 
 import hashlib
@@ -43,36 +43,34 @@ class Checkpoints:
 
     def __init__(self, folder: Path, world: World, *, keep: int = 3) -> None:
         self.folder, self.world, self.keep = folder, world, keep
+        self.healthy_step: int | None = None
+        """The newest checkpoint up to this step is never deleted."""
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="checkpoint")
         self._pending: tuple[Path, dict[str, Any], Future[None]] | None = None
+        self._has_surplus = world.is_first
         if world.is_first:
             folder.mkdir(parents=True, exist_ok=True)
             for partial in folder.glob("*.partial"):
                 shutil.rmtree(partial)
-            _upgrade(folder)
+            upgrade_all(folder)
         world.wait()
 
-    def latest(self) -> tuple[Path, dict[str, Any]] | None:
-        """The newest undamaged checkpoint and its state; None in a new run. Damaged newer ones are renamed, with a warning.
+    def abandon_after(self, step: int) -> None:
+        """Deletes the checkpoints after this step, the newest first. Damaged ones are renamed."""
+        if self.world.is_first:
+            for path in reversed([path for path in _list(self.folder) if int(path.name) > step]):
+                if not _find_damage(path):
+                    _remove(path)
+                else:
+                    shutil.rmtree(path.with_suffix(".damaged"), ignore_errors=True)
+                    path.rename(path.with_suffix(".damaged"))
+        self.world.wait()
 
-        Raises InputError if there are checkpoints but all are damaged.
-        """
-        damaged = dict[Path, str]()
-        for path in reversed(committed(self.folder)):
-            damage = _find_damage(path, self.world.rank, self.world.size)
-            reasons = [reason for reason in self.world.gather(damage) if reason]
-            if not reasons:
-                if self.world.is_first:
-                    for other, reason in damaged.items():
-                        log.warning("event=checkpoint_damaged %s; resuming from %s", reason, path.name)
-                        other.rename(other.with_suffix(".damaged"))
-                self.world.wait()
-                return path, json.loads((path / STATE).read_text())
-            damaged[path] = reasons[0]
-        if damaged:
-            newest = next(iter(damaged.values()))
-            raise InputError(f"{newest}, and no older checkpoint is intact: remove {self.folder} to start again")
-        return None
+    def confirm(self, step: int) -> None:
+        """Notes that the weights after this step were healthy. An older checkpoint that was kept in their place can go."""
+        self.healthy_step = step
+        if self._has_surplus:
+            self._prune()
 
     def save(
         self,
@@ -130,7 +128,8 @@ class Checkpoints:
     ) -> None:
         """Loads weights, averages and the state of the optimizer, if one is given, in place.
 
-        Raises InputError if the checkpoint lacks some of them.
+        A network that no phase trained then stays as it is, and an average that was not kept then begins with the weights. Raises
+        InputError if the checkpoint lacks anything else.
         """
         with ExitStack() as open_files, torch.no_grad():
             pieces: Pieces = defaultdict(list)
@@ -141,12 +140,14 @@ class Checkpoints:
             if optimizer is not None:
                 named = nn.ModuleDict(dict(trained)).named_parameters()
                 create_state(optimizer, [value for name, value in named if f"optimizer/{name}/step" in pieces])
+            networks = {_network(name) for name in pieces}
             for name, tensor in _named_tensors(trained, optimizer, ema):
-                if name in pieces or not upgrade.may_be_missing(name):
-                    _read_rows(tensor, name, pieces, path)
+                stored = name if name in pieces else re.sub("^ema/", "model/", name)
+                if stored in pieces or (_network(name) in networks and not upgrade.may_be_missing(name)):
+                    _read_rows(tensor, stored, pieces, path)
 
     def _commit(self) -> None:
-        """On the first rank, once all ranks' files are there: writes the state, names the checkpoint, removes the oldest."""
+        """On the first rank, once all ranks' files are there: writes the state, names the checkpoint, removes old ones."""
         assert self._pending is not None
         partial, state, _ = self._pending
         if not self.world.is_first or len(list(partial.glob("*.sha256"))) < state["ranks"]:
@@ -157,27 +158,48 @@ class Checkpoints:
         if path.exists():  # the same step, saved again because the run was asked to stop
             _remove(path)
         partial.rename(path)
-        for old in committed(self.folder)[: -self.keep]:
-            _remove(old)
+        self._prune()
         log.info("checkpoint step=%d path=%s", state["step"], path)
 
+    def _prune(self) -> None:
+        paths = committed(self.folder)
+        healthy = [path for path in paths if self.healthy_step is None or int(path.name) <= self.healthy_step][-1:]
+        self._has_surplus = any(path in healthy for path in paths[: -self.keep])
+        for path in paths[: -self.keep]:
+            if path not in healthy:
+                _remove(path)
 
-def find(folder: Path, step: int | None) -> Path:
-    """The undamaged checkpoint of this step, or the newest one.
+
+def find(folder: Path, step: int | None, world: World | None = None) -> Path:
+    """The undamaged checkpoint of this step, or the newest one. With a `world`, all ranks share the work, and must call it.
 
     Raises InputError, with the steps that there are, if there is none.
     """
-    _upgrade(folder)
-    paths = committed(folder)
-    wanted = [path for path in reversed(paths) if step in (None, int(path.name))]
-    damage = ""
-    for path in wanted:
-        damage = _find_damage(path)
-        if not damage:
+    paths, damage = committed(folder), list[str]()
+    for path in (path for path in reversed(paths) if step in (None, int(path.name))):
+        found = world.gather(_find_damage(path, world.rank, world.size)) if world else [_find_damage(path)]
+        if not any(found):
+            if damage and (world is None or world.is_first):
+                log.warning("event=checkpoint_damaged %s; using %s", "; ".join(damage), path.name)
             return path
+        damage.append(next(filter(None, found)))
+    if damage and step is None:
+        raise InputError(f"{damage[0]}, and no older checkpoint is intact: train with --back-to 0 to start again")
     steps = ", ".join(str(int(path.name)) for path in paths) or "none"
     asked = "a complete checkpoint" if step is None else f"a checkpoint of step {step}"
-    raise InputError(f"{folder}: expected {asked}, found {damage or f'those of {steps}'}")
+    raise InputError(f"{folder}: expected {asked}, found {f'that {damage[0]}' if damage else f'those of {steps}'}")
+
+
+def read_state(path: Path) -> dict[str, Any]:
+    """The state of a checkpoint. Raises InputError if it is damaged."""
+    if not _is_whole(path / STATE):
+        raise InputError(f"{path / STATE} is damaged")
+    return json.loads((path / STATE).read_text())
+
+
+def checksum(path: Path) -> str:
+    """A hash of all that a checkpoint holds."""
+    return hashlib.sha256(b"".join(file.read_bytes() for file in sorted(path.glob("*.sha256")))).hexdigest()
 
 
 def committed(folder: Path) -> list[Path]:
@@ -189,7 +211,7 @@ def _list(folder: Path) -> list[Path]:
     return sorted(path for path in folder.glob("*") if re.fullmatch(r"\d{8}", path.name))
 
 
-def _upgrade(folder: Path) -> None:
+def upgrade_all(folder: Path) -> None:
     """Writes the checkpoints of an earlier release anew, each in its own folder, and removes their old files."""
     for path in _list(folder):
         if _checksum_file(path / STATE).exists() or (old := upgrade.read_checkpoint(path)) is None:
@@ -216,6 +238,11 @@ def _named_tensors(
             yield from ((name.replace(".", "/", 1), value) for name, value in layer.named_buffers(prefix))
     for name, average in ema.items():
         yield f"ema/{name}", average
+
+
+def _network(name: str) -> str:
+    """`dpt` for the tensor `model/dpt.embed.weight`."""
+    return name.partition("/")[2].partition(".")[0]
 
 
 def _local_rows(tensor: Tensor) -> tuple[int, Tensor]:

@@ -1,6 +1,7 @@
 """Writes the trained model as RUN/model, and those of checkpoints as RUN/model-STEP, in the folder layout of diffusers."""
 
 import json
+import re
 import shutil
 from collections.abc import Mapping
 from pathlib import Path
@@ -8,21 +9,12 @@ from pathlib import Path
 from torch import Tensor, nn
 from torch.distributed.checkpoint.state_dict import StateDictOptions, get_model_state_dict
 
-from shared import config
-from train.checkpoint import checkpoints
-from train.config import TrainRecipe
+from train.checkpoint import checkpoints, record
+from train.checkpoint.record import TRAINING, Record
 from train.models import parts
 from train.models.parts import Models
 from train.step import parallel, stages
 from train.step.parallel import World
-
-MARKER = "training.json"
-
-
-def is_finished(run: Path, num_steps: int) -> bool:
-    """Whether the run has exported its model after `num_steps` or more."""
-    path = run / "model" / MARKER
-    return path.exists() and json.loads(path.read_text())["step"] >= num_steps
 
 
 def folder(run: Path, step: int | None = None) -> Path:
@@ -33,20 +25,29 @@ def folder(run: Path, step: int | None = None) -> Path:
     finished = run / "model"
     if step is None and finished.exists():
         return finished
+    checkpoints.upgrade_all(run / "checkpoints")
     checkpoint = checkpoints.find(run / "checkpoints", step)
-    path = run / f"model-{int(checkpoint.name)}"
-    if not path.exists():
-        recipe = config.load(TrainRecipe, run / "recipe.yaml")
-        fps = json.loads((checkpoint / checkpoints.STATE).read_text()).get("fps")  # earlier releases stored none
-        models = parts.build(recipe.model.changed(fps=fps))
+    path, checksum = run / f"model-{int(checkpoint.name)}", checkpoints.checksum(checkpoint)
+    if not (path / TRAINING).exists() or json.loads((path / TRAINING).read_text()).get("checkpoint") != checksum:
+        done = record.of_checkpoint(checkpoint)
+        recipe = done.recipe
+        models = parts.build(recipe.model.changed(fps=done.fps))
         trained = {name: getattr(models, name) for name in stages.networks(recipe.phases, models)}
         averages = copy_weights(trained) if recipe.adam.ema_decay is not None else {}
         checkpoints.Checkpoints.restore(checkpoint, trained, None, averages)
         for name, parameter in nn.ModuleDict(trained).named_parameters():
             if name in averages:
                 parameter.data.copy_(averages[name])
-        _write(models, path, int(checkpoint.name), averaged=bool(averages))
+        _write(models, path, done, checkpoint=checksum)
     return path
+
+
+def abandon_after(run: Path, step: int) -> None:
+    """Deletes the models of later steps."""
+    for marker in [*run.glob(f"model/{TRAINING}"), *run.glob(f"model-*/{TRAINING}")]:
+        is_ours = re.fullmatch(r"model(-\d+)?", marker.parent.name)  # people keep copies under other names
+        if is_ours and json.loads(marker.read_text())["step"] > step:
+            shutil.rmtree(_set_aside(marker.parent))
 
 
 def copy_weights(modules: Mapping[str, nn.Module]) -> dict[str, Tensor]:
@@ -56,7 +57,7 @@ def copy_weights(modules: Mapping[str, nn.Module]) -> dict[str, Tensor]:
 
 
 def save(
-    models: Models, learned: Mapping[str, nn.Module], ema: Mapping[str, Tensor], run: Path, step: int, world: World
+    models: Models, learned: Mapping[str, nn.Module], ema: Mapping[str, Tensor], run: Path, done: Record, world: World
 ) -> Path:
     """Writes the whole model or nothing, with averaged weights if there are any. Every rank must call it.
 
@@ -73,16 +74,25 @@ def save(
         if exported is not None:
             getattr(exported, name).load_state_dict(weights)
     if exported is not None:
-        _write(exported, path, step, averaged=bool(ema))
+        _write(exported, path, done)
     world.wait()
     return path
 
 
-def _write(models: Models, path: Path, step: int, *, averaged: bool) -> None:
-    """Writes the whole model or nothing."""
+def _write(models: Models, path: Path, done: Record, checkpoint: str = "") -> None:
+    """Writes the whole model or nothing. `checkpoint` is the checksum of the one that it is made of."""
     partial = path.with_name(f"{path.name}.partial")
     shutil.rmtree(partial, ignore_errors=True)
     models.save(partial)
-    (partial / MARKER).write_text(json.dumps({"step": step, "averaged": averaged}))
-    shutil.rmtree(path, ignore_errors=True)
+    about = {"averaged": done.recipe.adam.ema_decay is not None, "checkpoint": checkpoint}
+    (partial / TRAINING).write_text(json.dumps(done.model_dump(mode="json", exclude={"health"}) | about, indent=1))
+    old = _set_aside(path)
     partial.rename(path)
+    shutil.rmtree(old, ignore_errors=True)
+
+
+def _set_aside(path: Path) -> Path:
+    """Renames a model that is to be deleted, so that a half-deleted one is never taken for whole."""
+    old = path.with_name(f"{path.name}.abandoned")
+    shutil.rmtree(old, ignore_errors=True)
+    return path.rename(old) if path.exists() else old

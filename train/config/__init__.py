@@ -26,7 +26,7 @@ from train.config.model import (
     TextConfig,
     nearest_size,
 )
-from train.config.run import Adam, Logging, Parallel, Phase, Reading, Saving, TrainRecipe, Validating
+from train.config.run import Adam, Change, Logging, Parallel, Phase, Reading, Saving, TrainRecipe, Validating
 from train.config.stages import (
     ARMS,
     LABELS,

@@ -1,5 +1,6 @@
 """The options of a training run: phases, optimizer, data loading, parallelism and logging, and the recipe that holds them all."""
 
+from enum import Enum
 from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field, model_validator
@@ -12,21 +13,37 @@ from train.config.model import Count, ModelConfig, Share, Size
 from train.config.stages import Rendering, Stage
 
 
+class Change(Enum):
+    """What another value of an option means for a run that has begun. `train.request` decides by it."""
+
+    FREE = "It says how the run is carried out, and may change at any time."
+    LATER = "It applies to the steps that remain, and the run's record says so."
+    DATA = "It is like LATER, but only with `allow_other_selection`."
+    FIXED = "It gives every step its meaning, so another value needs a new run."
+
+
+FREE, LATER, DATA, FIXED = Change
+
+
 class Phase(Config):
     """One stage for a number of optimizer steps."""
 
-    stage: Stage
-    steps: Count
+    stage: Annotated[Stage, LATER]
+    steps: Annotated[Count, LATER]
     """The number of optimizer steps."""
-    learning_rate: Annotated[float, Field(gt=0)] = 2e-5
+    learning_rate: Annotated[float, Field(gt=0), LATER] = 2e-5
     """The learning rate after the warm-up."""
-    cooldown: Share = 0.0
+    cooldown: Annotated[Share, LATER] = 0.0
     """The fraction of the steps, at the end, in which the learning rate falls to zero."""
-    optimizer: Literal["adamw", "muon"] = "adamw"
+    optimizer: Annotated[Literal["adamw", "muon"], FIXED] = "adamw"
     """`muon` orthogonalizes the updates of matrices and convolution kernels. Models with random weights learn in fewer steps with
     it. It takes its other options from `adam`."""
-    batch: Count | None = None
+    batch: Annotated[Count | None, FIXED] = None
     """The number of samples in an optimizer step of this phase. With null, it is the recipe's `batch`."""
+
+    def cooling(self, step: int) -> float:
+        """The factor of the cooldown on the learning rate, in this step of the phase (from 0)."""
+        return min(1.0, (self.steps - step) / (self.cooldown * self.steps)) if self.cooldown else 1.0
 
 
 class Adam(Config):
@@ -41,7 +58,8 @@ class Adam(Config):
     warmup_steps: Annotated[int, Field(ge=0)] = 100
     """The number of steps until the full learning rate is reached."""
     skip_spikes: Annotated[float, Field(gt=1)] | None = None
-    """Skip a step if its gradient norm is this many times the median of the last 64 steps. With null, no step is skipped."""
+    """Skip a step if its gradient norm is this many times the median of the last 64 steps of its phase. After 4 such steps in a
+    row, the larger norm is accepted. With null, no step is skipped."""
     bits: Literal[8, 32] = 32
     """The precision of the optimizer's state. 8 takes a quarter of the memory, and needs the package torchao."""
     ema_decay: Share | None = None
@@ -65,7 +83,8 @@ class Reading(Config):
     cache_gb: Annotated[float, Field(gt=0)] = 100.0
     """The size limit of that cache. The least recently used files are deleted first."""
     max_corrupt: Share = 0.01
-    """Training stops if more than this fraction of its samples is unreadable. The first 8 unreadable samples never stop it."""
+    """Training stops if more than this fraction of the clips that it drew is damaged. Up to 8 damaged clips do not stop it,
+    unless they are most of the selection."""
     keep: bool = False
     """Keep every decoded sample in the memory of the training device. This suits small selections that are read many times. Only
     the first frames of a long clip are then used."""
@@ -120,7 +139,7 @@ class Saving(Config):
     every: Count = 500
     """The number of steps between checkpoints."""
     keep: Count = 3
-    """The number of checkpoints that are kept; older ones are deleted."""
+    """The number of checkpoints that are kept; older ones are deleted, except for the last one that is known to be healthy."""
 
 
 class Logging(Config):
@@ -154,11 +173,11 @@ class Validating(Config):
 class TrainRecipe(Config):
     """One training run, from the selection to the exported model."""
 
-    seed: int = 0
+    seed: Annotated[int, FIXED] = 0
     """The seed of the order of samples and of all noise."""
-    batch: Count = 8
+    batch: Annotated[Count, FIXED] = 8
     """The number of samples in an optimizer step, over all ranks."""
-    sizes: tuple[Size, ...] = (
+    sizes: Annotated[tuple[Size, ...], FIXED] = (
         Size(frames=17, height=720, width=480),
         Size(frames=17),
         Size(height=720, width=480),
@@ -166,37 +185,41 @@ class TrainRecipe(Config):
     )
     """The sizes of training samples. A clip gets the size with the nearest aspect ratio, and among those the one with the most
     frames. All samples of a step have one size. `generate` chooses a size for its image in the same way."""
-    mixture: dict[str, Annotated[float, Field(gt=0)]] | None = None
-    """The share of each dataset. With null, it is the sum of the weights that `curate` gave its clips."""
-    unlabeled: bool = False
+    mixture: Annotated[dict[str, Annotated[float, Field(gt=0)]] | None, DATA] = None
+    """The share of each dataset, or of each of several OUTs by the name of its folder. With null, it is the sum of the weights that
+    `curate` gave its clips."""
+    unlabeled: Annotated[bool, DATA] = False
     """Train on plain WebDataset tars of videos and captions, without labels, instead of a selection."""
-    splits: tuple[Literal["train", "validation", "test"], ...] = ("train",)
+    splits: Annotated[tuple[Literal["train", "validation", "test"], ...], DATA] = ("train",)
     """The splits of the selection that are trained on."""
-    partial_clips: bool = False
+    partial_clips: Annotated[bool, LATER] = False
     """Also train on clips that `curate` did not keep only because some of their labels are in doubt. Those labels get no loss."""
-    motion_words: Share = 0.0
+    motion_words: Annotated[Share, LATER] = 0.0
     """The probability that a sample's caption is followed by its camera motion and object motion in words, such as "Camera: truck
     left, slow, steady. Objects: dog moves left." A prompt can then ask for them."""
-    model: ModelConfig = ModelConfig()
-    phases: tuple[Phase, ...]
-    adam: Adam = Adam()
-    reading: Reading = Reading()
-    parallel: Parallel = Parallel()
-    checkpoints: Saving = Saving()
-    logging: Logging = Logging()
-    validation: Validating = Validating()
-    latent_cache: str = ""
+    model: Annotated[ModelConfig, FIXED] = ModelConfig()
+    phases: Annotated[tuple[Phase, ...], LATER]
+    adam: Annotated[Adam, LATER] = Adam()
+    divergence: Annotated[float, Field(gt=1), FREE] = 3.0
+    """A run has diverged if its loss stays this many times above the largest of the best 64 steps of the phase, or its gradient
+    norm 30 times as far above the median."""
+    reading: Annotated[Reading, FREE] = Reading()
+    parallel: Annotated[Parallel, FREE] = Parallel()
+    checkpoints: Annotated[Saving, FREE] = Saving()
+    logging: Annotated[Logging, FREE] = Logging()
+    validation: Annotated[Validating, FREE] = Validating()
+    latent_cache: Annotated[str, FREE] = ""
     """A folder that caches latents, so that each window of a clip is encoded only once. It is best shared by all machines. A
     relative path is below RUN. If it is empty, nothing is cached."""
-    latent_cache_gb: Annotated[float, Field(gt=0)] = 1000.0
+    latent_cache_gb: Annotated[float, Field(gt=0), FREE] = 1000.0
     """The size limit of the latent cache. Once it is full, further windows are encoded every time. A window of 49x480x720 takes
     0.01 GB."""
-    preflight: bool = True
+    preflight: Annotated[bool, FREE] = True
     """Before the first step, try one sample of every source and size, one step of every phase, and one checkpoint."""
-    shards_elsewhere: bool = False
+    shards_elsewhere: Annotated[bool, FREE] = False
     """Allow a selection to name shards outside OUT, as those of `sweep` do. Use this only for selections that you made yourself."""
-    allow_other_selection: bool = False
-    """Resume although the selection is not the one that the checkpoint was trained on."""
+    allow_other_selection: Annotated[bool, FREE] = False
+    """Resume although the selection or the mixture is not the one that the checkpoint was trained on."""
 
     old_options: ClassVar[OldOptions] = {**below("model", ModelConfig.old_options), **OLD_RECIPE_OPTIONS}
 

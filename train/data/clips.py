@@ -49,13 +49,15 @@ class Selection:
         if isinstance(selection, pa.Table):
             table: Any = selection
             self._table, self._schema, self.metadata = table, table.schema, table.schema.metadata
+            self.num_rows: int = len(table)
             return
         self.uri = find(str(selection))
         self._identity = files.identity(self.uri)
         schema = self._parquet().schema_arrow
         self.metadata: Mapping[bytes, bytes] | None = schema.metadata
         self._schema = stored_schema(schema, self.uri)
-        if self._parquet().metadata.num_rows <= MAX_ROWS_IN_MEMORY:
+        self.num_rows = self._parquet().metadata.num_rows
+        if self.num_rows <= MAX_ROWS_IN_MEMORY:
             self._table = self._parquet().read(self._schema.names).cast(self._schema)
 
     def __getstate__(self) -> dict[str, Any]:

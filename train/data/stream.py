@@ -93,6 +93,8 @@ class Stream:
         self.num_too_short = len(clips.row) - self.num_clips
         self._too_short = np.delete(clips.row, np.concatenate(list(sources.values())))[:NAMED_CLIPS].tolist()
         weights = {source: float(clips.weight[i].astype(np.float64).sum()) for source, i in sources.items()}
+        self._counts = {source: len(indices) for source, indices in sources.items()}
+        self._shares = mixture or _by_dataset(weights)
         self._size_schedule, self._dataset_schedules = _schedules(weights, mixture)
         self.fps = _most_drawn_fps(clips, mixture, sources)
         """The frame rate that is drawn most often."""
@@ -154,6 +156,14 @@ class Stream:
     def size(self, step: int) -> Size:
         """The size of every sample of this step."""
         return self._sizes[self._size_schedule[step][0]]
+
+    def describe_shares(self) -> str:
+        """Each dataset, with its share of the samples and its number of clips."""
+        total = sum(self._shares.values())
+        return ", ".join(
+            f"{100 * self._shares.get(name, 0) / total:.3g} % from {count:,.0f} clips of {name}"
+            for name, count in _by_dataset(self._counts).items()
+        )
 
     def describe_unused(self) -> str:
         """A sentence about the kept clips that fit no size; empty if there are none."""
@@ -271,6 +281,14 @@ def _repeats(weights: Float64[np.ndarray, " n"]) -> Int64[np.ndarray, " n"]:
     return np.round(ratio * parts).astype(np.int64)
 
 
+def _by_dataset(values: Mapping[tuple[str, str], float]) -> dict[str, float]:
+    """Sums the values of every (dataset, size) over the sizes."""
+    total: dict[str, float] = defaultdict(float)
+    for (dataset, _), value in values.items():
+        total[dataset] += value
+    return total
+
+
 def _schedules(
     weights: Mapping[tuple[str, str], float], mixture: Mapping[str, float] | None
 ) -> tuple[Schedule, dict[str, Schedule]]:
@@ -279,9 +297,7 @@ def _schedules(
     With w_k the share of dataset k and f_kb the part of it that size b trains, size b gets sum_k w_k f_kb of the steps, and in
     them dataset k gets samples by w_k f_kb. Then overall shares stay w_k, and a dataset's sizes end their epochs together.
     """
-    total: dict[str, float] = defaultdict(float)
-    for (dataset, _), weight in weights.items():
-        total[dataset] += weight
+    total = _by_dataset(weights)
     if missing := set(mixture or {}) - set(total):
         raise InputError(
             f"mixture names {', '.join(sorted(missing))}, but the selection has clips of {', '.join(sorted(total))}"

@@ -4,7 +4,7 @@ import copy
 import json
 import shutil
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -20,10 +20,11 @@ from shared import files
 from shared.errors import InputError
 from train import bases, upgrade
 from train.bases.base import Base, pretrained
+from train.bases.rooms import DCT
 from train.config import DecoderConfig, ModelConfig
 from train.data.latent_cache import LatentWriter
 from train.data.sample import FPS, Batch, Predicted, check_size
-from train.models import detail, dit, latents, lora
+from train.models import detail, dit, latents, lora, origin
 from train.models.dpt import TemporalDPT
 from train.renderer import hook
 
@@ -45,6 +46,8 @@ class Models:
     renderer: hook.Renderer | None = None
     extra_parts: Mapping[str, Any] = field(default_factory=dict)
     """Further parts that the base needs, by their folder."""
+    new_parts: tuple[str, ...] = ()
+    """What `build` did not load from the base."""
     cache: LatentWriter | None = None
     """Stores latents that had to be encoded; None: they are not stored."""
 
@@ -81,6 +84,17 @@ class Models:
         predicted = self.dpt(self.decoder_input(x0))
         video = latents.decode(self.vae, x0[:, :, : self.base.channels])
         return detail.upscale_video(video, self.config.detail), detail.upscale_world(predicted, self.config.detail)
+
+    def describe_origin(self) -> str:
+        """A sentence that says which parts were loaded from the base, and which are new."""
+        absent = {"renderer": self.renderer is None, "text_encoder": not isinstance(self.text, latents.T5)}
+        loaded = [part for part in (*PARTS, *self.extra_parts) if not absent.get(part) and part not in self.new_parts]
+        if loaded and (Path(self.config.base) / "adapters").is_dir():
+            loaded.append("adapters (merged into the transformer)")
+        new = [part for part in self.new_parts if not absent.get(part)]
+        source = self.config.base if bases.is_published(self.config.base) else self.config.vae
+        was_loaded = f"loaded from {source}: {', '.join(loaded)}" if loaded else "nothing is loaded"
+        return f"model: {was_loaded}; new: {', '.join(new) or 'nothing'}"
 
     def check_size(self, frames: int, height: int, width: int) -> None:
         """Raises InputError, with the nearest legal size, for clips that the model cannot generate."""
@@ -158,12 +172,14 @@ class Models:
 
 
 def build(config: ModelConfig) -> Models:
-    """Builds the model with which training starts."""
+    """Builds the model with which training starts. Of a base that worldreel trained, it loads every part."""
+    trained = origin.find(config.base)
+    folder = trained[0] if trained else Path(config.base)
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(config.seed)
         base = bases.find(config.base)
         vae, transformer = base.networks(config.base, config)
-        text = _text(config, base, Path(config.base))
+        text = _text(config, base, folder)
         # text-to-video models lack the input channels for the first frame
         missing = base.channels + base.image_channels - transformer.config.in_channels
         geometry = base.channels if config.geometry_latent else 0
@@ -172,11 +188,22 @@ def build(config: ModelConfig) -> Models:
         if config.lora_rank:
             transformer = lora.add(transformer, config.lora_rank)
         dpt = TemporalDPT(config.decoder_config, in_channels=base.channels, cell=base.cell)
-        known = upgrade.renderer_folder(Path(config.base)) / WEIGHTS
+        known = upgrade.renderer_folder(folder) / WEIGHTS
         renderer = hook.build(config, transformer.config.out_channels, base.cell, known if known.exists() else None)
-    if renderer is not None and (Path(config.base) / "decoder").is_dir():
-        dpt = _load_decoder(Path(config.base), base)  # a renderer learns behind a model that was trained whole
-    return _assemble(config, base, vae, text, transformer, dpt, renderer, base.load_extra_parts(config.base))
+        if has_decoder := trained is not None and origin.loads_decoder(config, trained):
+            dpt = _load_decoder(folder, base)
+    is_random = not bases.is_published(config.base)
+    is_new = {
+        "vae": is_random and not (config.base in bases.ROOMS and config.vae not in ("", DCT)),
+        "text_encoder": is_random or (config.text.kind == "bytes" and not (folder / "text_encoder").is_dir()),
+        "transformer": is_random,
+        "the transformer's added channels": not is_random and missing + geometry,
+        "adapters": config.lora_rank,
+        "decoder": not has_decoder,
+        "renderer": not known.exists(),
+    }
+    models = _assemble(config, base, vae, text, transformer, dpt, renderer, base.load_extra_parts(config.base))
+    return replace(models, new_parts=tuple(part for part, new in is_new.items() if new))
 
 
 def text_encoder(config: ModelConfig) -> latents.TextEncoder:

@@ -14,7 +14,7 @@ from typing import Any, Protocol
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
 from torch import Tensor
 
-from shared import video
+from shared import files, video
 from shared.errors import InputError
 from shared.shards import codecs
 from train.config import Logging
@@ -156,19 +156,15 @@ class Log:
 
 def drop_after(path: Path, step: int) -> None:
     """Removes the lines of steps after the checkpoint that is resumed, because those steps are done again."""
-    if not path.exists():
-        return
-    lines = path.read_text().splitlines()
-    kept = [line for line in lines if (record := _record(line)) is not None and int(record["step"]) <= step]
-    if len(kept) < len(lines):
-        aside = path.with_suffix(".partial")
-        aside.write_text("".join(f"{line}\n" for line in kept))
-        aside.replace(path)
+    if path.exists():
+        kept = (f"{json.dumps(record)}\n" for record in read(path) if int(record["step"]) <= step)
+        files.write_whole(path, "".join(kept).encode())
 
 
 def read(path: Path) -> list[Record]:
     """The records of a log file, without a last line that was cut short when the process was killed."""
-    return [record for line in path.read_text().splitlines() if (record := _record(line)) is not None]
+    lines = path.read_text().splitlines() if path.exists() else []
+    return [record for line in lines if (record := _record(line)) is not None]
 
 
 def plot(metrics: Path, png: Path) -> None:
@@ -200,10 +196,7 @@ def plot(metrics: Path, png: Path) -> None:
         panel.yaxis.set_major_formatter("{x:g}")  # typesetting powers of ten takes longer than all else
         panel.set_title(phase, y=1.0)  # a fixed height, which is slow to find
         panel.legend(fontsize="small")
-    aside = png.with_name(f".{png.name}.partial")
-    with aside.open("wb") as file:
-        FigureCanvasAgg(figure).print_png(file)
-    os.replace(aside, png)
+    files.write_whole(png, FigureCanvasAgg(figure).print_png)
 
 
 def _curves(records: list[Record]) -> dict[str, dict[str, list[tuple[int, float]]]]:

@@ -3,6 +3,7 @@
 import html
 import os
 import re
+import shutil
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -146,6 +147,14 @@ def _page(folder: Path, prompts: Sequence[str]) -> str:
         f"<!doctype html><meta charset='utf-8'><title>Clips of {html.escape(folder.parent.name)}</title><style>{style}</style>"
         f"<table><tr><th>step</th>{head}</tr>{body}</table>"
     )
+
+
+def abandon_after(folder: Path, step: int) -> None:
+    """Deletes the clips of later steps, and the page that shows them."""
+    for path in list(folder.glob("[0-9]" * 8 + "*")):
+        if int(path.name[:8]) > step:
+            (folder / "index.html").unlink(missing_ok=True)
+            (shutil.rmtree if path.is_dir() else os.remove)(path)
 
 
 def _draw(clip: AnnotatedClip, path: Path) -> None:

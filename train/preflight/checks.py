@@ -9,21 +9,22 @@ import logging
 import math
 import os
 import shutil
-from collections.abc import Mapping
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
+import pyarrow.parquet as pq
 import torch
 from torch import nn
 
-from shared import config
+from shared import files
 from shared.errors import InputError
 from shared.process import limits
 from train import bases
-from train.checkpoint.checkpoints import Checkpoints
+from train.checkpoint.checkpoints import Checkpoints, find
 from train.config import TrainRecipe
-from train.data import prompts
+from train.data import prompts, unlabeled
 from train.data.clips import Selection
+from train.data.combined import CombinedSelection
 from train.data.noise import Noise
 from train.data.reader import check_shared_memory, read
 from train.data.sample import check_size
@@ -38,9 +39,9 @@ from train.step.update import unfreeze
 
 log = logging.getLogger(__name__)
 
-PINNED = ("seed", "batch", "sizes", "mixture", "splits", "model")
-"""Options that decide which samples and weights a step means. A resumed run must have the ones it began with."""
 COUNTED_PROMPTS = 10_000
+ROW_GROUP = 2_000
+"""Rows of a selection that are read at once when a clip of a large one is drawn."""
 TRIES = 3
 """A source counts as unreadable if none of its first so many clips can be read."""
 
@@ -51,6 +52,27 @@ def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:
     check_trackers(recipe.logging)
     optimizer.check(recipe.adam)
     check_shared_memory(recipe.reading, recipe.sizes, recipe.parallel.micro_batch)
+
+
+def open_selection(
+    recipe: TrainRecipe, outs: Sequence[str], run: Path | None = None, world: World | None = None
+) -> Selection:
+    """The clips of all OUTs. Plain tars are listed into `run` by the first rank for all, because that opens every video."""
+    if not recipe.unlabeled:
+        selections = [Selection(out, shards_elsewhere=recipe.shards_elsewhere) for out in outs]
+        return selections[0] if len(outs) == 1 else CombinedSelection(dict(zip(outs, selections)), recipe.mixture or {})
+    if len(outs) > 1:
+        raise InputError(f"unlabeled=true: expected one folder of tars, found {len(outs)}; name a folder above them")
+    if run is None or world is None:
+        return Selection(unlabeled.selection(outs[0]))
+    path = run / "tars.parquet"
+    with world.together():
+        if world.is_first:
+            before = pq.read_table(path) if path.exists() else None
+            table = unlabeled.selection(outs[0], before)
+            if before is None or not table.equals(before):  # another trainer may be reading it
+                files.write_whole(path, lambda file: pq.write_table(table, file, row_group_size=ROW_GROUP))
+    return Selection(path, shards_elsewhere=recipe.shards_elsewhere)
 
 
 def open_stream(recipe: TrainRecipe, selection: Selection) -> Stream:
@@ -65,24 +87,6 @@ def open_stream(recipe: TrainRecipe, selection: Selection) -> Stream:
         partial_clips=recipe.partial_clips,
         motion_words=recipe.motion_words,
     )
-
-
-def check_resumed(recipe: TrainRecipe, stream: Stream, path: Path, state: Mapping[str, Any]) -> dict[str, Any]:
-    """The options of the checkpoint, under today's names.
-
-    Raises InputError if they or the selection give a step other samples than before.
-    """
-    before = config.load(TrainRecipe, state["recipe"]).model_dump(mode="json")
-    options = recipe.model_dump(mode="json")
-    for name in PINNED:
-        if options[name] != before[name]:
-            raise InputError(f"{path}: was trained with {name}={before[name]}, now it is {options[name]}")
-    if state["selection"] not in (stream.hash, None) and not recipe.allow_other_selection:
-        raise InputError(
-            f"{path}: was trained on another selection ({state['selection'][:8]}, now {stream.hash[:8]}); "
-            "if you changed partial_clips, change it back; otherwise set allow_other_selection=true, or use another folder"
-        )
-    return before
 
 
 def check_sizes(recipe: TrainRecipe) -> None:
@@ -190,12 +194,10 @@ def _check_checkpoint(world: World, trained: dict[str, nn.Module], folder: Path)
     originals = {name: parameter.detach().clone() for name, parameter in parameters.items()}
     checkpoints = Checkpoints(folder, world)
     checkpoints.save(trained, torch.optim.AdamW(parameters.values(), lr=0.0), {}, {"step": 0}, wait=True)
-    checkpoint = checkpoints.latest()
-    assert checkpoint is not None
     with torch.no_grad():
         for parameter in parameters.values():
             parameter.zero_()
-    checkpoints.restore(checkpoint[0], trained, None, {})
+    checkpoints.restore(find(folder, 0, world), trained, None, {})
     for name, parameter in parameters.items():
         if not torch.equal(parallel.local(parameter), parallel.local(originals[name])):
             raise InputError(f"{folder}: {name} did not come back from a checkpoint as it was saved")

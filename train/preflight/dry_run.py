@@ -1,20 +1,19 @@
 """`worldreel train --dry-run`: the data, memory and time that a run would need. It loads no weights and writes nothing."""
 
-import json
 from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
 
 import pyarrow as pa
 import torch
 from huggingface_hub import try_to_load_from_cache
 
-from train.checkpoint.checkpoints import STATE, committed
 from train.config import TrainRecipe
-from train.data import unlabeled
 from train.data.clips import Selection
 from train.models import parts
 from train.monitoring import flops, preview
 from train.preflight import checks, memory
+from train.request import Request
 from train.step import stages
 from train.step.parallel import World
 
@@ -22,24 +21,31 @@ TFLOPS = 384.0
 """TFLOP/s that one H200 reached on the 5B transformer (docs/results.md)."""
 
 
-def report(recipe: TrainRecipe, root: str, run: str, gpus: int, table: pa.Table | None = None) -> str:
+def report(
+    recipe: TrainRecipe,
+    root: str | Sequence[str],
+    run: str,
+    gpus: int,
+    table: pa.Table | None = None,
+    back_to: int | None = None,
+) -> str:
     """Lines about data, base model, memory, disk and the time of each stage. Raises InputError for what a run would refuse.
 
     `table` is the selection, if there is none in `root` yet.
     """
     checks.check_machine(recipe, gpus)
-    if recipe.unlabeled:
-        table = unlabeled.selection(root)
-    selection = Selection(root if table is None else table, shards_elsewhere=recipe.shards_elsewhere)
+    outs = (root,) if isinstance(root, str) else tuple(root)
+    selection = checks.open_selection(recipe, outs) if table is None else Selection(table)
     stream = checks.open_stream(recipe, selection)
-    if saved := committed(Path(run) / "checkpoints"):
-        checks.check_resumed(recipe, stream, saved[-1], json.loads((saved[-1] / STATE).read_text()))
+    request = Request(recipe=recipe, outs=outs, selection=stream.hash, run=Path(run), back_to=back_to)
+    if not request.is_done():
+        recipe = request.start().record.recipe
     if recipe.validation.prompts:
-        preview.examples(recipe, root, stream)
+        preview.examples(recipe, outs[0], stream)
     checks.check_sizes(recipe)
     steps_by_size = Counter(stream.size(step) for step in range(1000))
     sizes = ", ".join(f"{size} in {count / 10:.0f} % of the steps" for size, count in steps_by_size.most_common())
-    lines = [f"data    {root}: {stream.num_clips} clips; {sizes}"]
+    lines = [f"data    {', '.join(outs)}: {stream.num_clips} clips; {sizes}; {stream.describe_shares()}"]
     with torch.device("meta"):
         models = parts.build(recipe.model)
     notes = stream.describe_unused(), stream.describe_partial(), checks.describe_long_prompts(recipe, selection, models)

@@ -10,6 +10,7 @@ import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from functools import partial
 from typing import Any
 
@@ -29,7 +30,7 @@ from torch.distributed.tensor import DTensor, Partial
 from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.utils import checkpoint as recomputation
 
-from shared.errors import InputError
+from shared.errors import InputError, StorageError
 from train import bases
 from train.config import Parallel, TrainRecipe
 from train.data.sample import usual_device
@@ -42,6 +43,8 @@ MAX_GRAPHS = 64
 """Compiled graphs of one kind of block: it needs one for each size, with and without gradients."""
 FLOAT32_PARTS = ("heads", "dense_out", "inpaint_out", "intrinsics_out", "pose_out", "motion_out")
 """Submodules that compute in float32 whatever the rest does: the last layers of the decoder and of the geometry head."""
+RESCUE = timedelta(seconds=30)
+"""A rank that has failed waits so long for the others to fail too."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,6 +56,8 @@ class World:
     device: torch.device
     group: Any
     """Process group on CPUs: ranks exchange a few numbers there without stopping a GPU."""
+    rescue_group: Any = None
+    """Another such group, for ranks that have failed: the others may be waiting in the first."""
     sequence: int = 1
     """Number of neighboring ranks that divide the tokens of each sample."""
     sequence_group: Any = None
@@ -88,6 +93,27 @@ class World:
         """Waits until every rank is here."""
         dist.barrier(group=self.group)
 
+    @contextmanager
+    def together(self) -> Iterator[None]:
+        """Raises on all ranks a refusal or an error of storage that one raises in this block, which must have no collective."""
+        error = None
+        try:
+            yield
+        except (InputError, StorageError) as raised:
+            error = raised
+        if self.sum([float(error is not None)])[0]:
+            errors = self.gather(error)
+            raise error or next(filter(None, errors))
+
+    def all_failed_at(self, step: int) -> bool:
+        """Called after an error: whether every rank calls it soon, and with this step."""
+        extremes = torch.tensor([step, -step])
+        try:
+            dist.all_reduce(extremes, dist.ReduceOp.MAX, group=self.rescue_group)
+        except RuntimeError:
+            return False
+        return extremes.tolist() == [step, -step]
+
 
 @contextmanager
 def join() -> Iterator[World]:
@@ -103,8 +129,8 @@ def join() -> Iterator[World]:
         single = {} if "WORLD_SIZE" in os.environ else {"store": dist.HashStore(), "rank": 0, "world_size": 1}
         dist.init_process_group(backend, **single)
     try:
-        group = dist.new_group(backend="gloo")
-        yield World(rank=dist.get_rank(), size=dist.get_world_size(), device=device, group=group)
+        group, rescue = dist.new_group(backend="gloo"), dist.new_group(backend="gloo", timeout=RESCUE)
+        yield World(rank=dist.get_rank(), size=dist.get_world_size(), device=device, group=group, rescue_group=rescue)
     finally:
         if creates_group:
             dist.destroy_process_group()

@@ -3,18 +3,17 @@
 import math
 import threading
 import time
-from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
-from statistics import median
+from dataclasses import dataclass, replace
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 
 from shared.errors import InputError
-from train.config import Generator, Joint, Phase, TrainRecipe
+from train.checkpoint.record import Record
+from train.config import Autoencoder, Generator, Joint, Phase, TrainRecipe
 from train.data.noise import Noise
 from train.data.reader import Failure, Loaded
 from train.models.parts import Models
@@ -23,21 +22,23 @@ from train.monitoring.log import Log, Sums
 from train.step import optimizer, parallel, stages
 from train.step.parallel import World
 
-SPIKE_WINDOW = 64
-"""A gradient is compared with the median norm of so many before it."""
-MIN_NORMS = 16
-"""No gradient is called a spike before there were so many."""
 TIME_RANGES = 4
 """The diffusion loss is also logged for each of so many equal parts of the diffusion's time."""
+
+
+class NotFinite(InputError):
+    """A gradient is not finite."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class StepResult:
     """What happened in one step; the same on every rank."""
 
+    loss: float
     norm: float
     """Norm of the gradient before clipping."""
     learning_rate: float
+    skipped: bool
     failures: tuple[Failure, ...]
     stopping: bool
     """Some rank was asked to stop."""
@@ -56,8 +57,7 @@ class Stepper:
     ema: dict[str, Tensor]
     world: World
     log: Log
-    norms: deque[float]
-    """Norms of the last gradients; part of the run's state."""
+    record: Record
 
     def __post_init__(self) -> None:
         self.parameters = unfreeze(self.phase, self.models, self.trained)
@@ -74,6 +74,8 @@ class Stepper:
         """Of losses and weights since they were last read, see `mean_losses`."""
         self.waited = 0.0
         """Seconds spent waiting for data."""
+        self.is_torn = False
+        """A step has begun to change the model, and its caller has not counted it yet."""
         self._micro_batches: list[tuple[dict[str, Tensor], tuple[str, ...]]] = []
         """Losses and clip ids of the step's micro-batches."""
 
@@ -88,22 +90,39 @@ class Stepper:
             self._backward(loaded)
             weight += float(loaded.batch.weight.sum())
             failures.extend(loaded.failures)
-        weight, num_failures, num_stops = self.world.sum([weight, float(len(failures)), float(stop.is_set())])
+        loss = (
+            sum(float(losses["total"]) for losses, _ in self._micro_batches) * self.recipe.batch / self.world.data_size
+        )
+        weight, loss, num_failures, num_stops = self.world.sum([weight, loss, len(failures), stop.is_set()])
         if num_failures:
             failures = self._gather(failures)
         learning_rate = self._learning_rate(phase_step)
-        norm = self._update(step, phase_step, weight / self.world.sequence, learning_rate)
-        return StepResult(norm=norm, learning_rate=learning_rate, failures=tuple(failures), stopping=num_stops > 0)
+        norm, skipped = self._update(step, phase_step, weight / self.world.sequence, learning_rate)
+        return StepResult(
+            loss=loss / weight if weight else 0.0,
+            norm=norm,
+            learning_rate=learning_rate,
+            skipped=skipped,
+            failures=tuple(failures),
+            stopping=num_stops > 0,
+        )
 
     def _next(self, batches: Iterator[Loaded]) -> Loaded:
+        """The next micro-batch. A clip that was damaged has no weight, even if some cache or stage could still read it."""
         started = time.perf_counter()
-        loaded = next(batches)
+        with self.world.together():  # so that all ranks can save if one cannot read
+            loaded = next(batches)
         self.waited += time.perf_counter() - started
-        return loaded
+        is_used = torch.tensor([clip not in self.record.damaged for clip in loaded.batch.ids])
+        if is_used.all():
+            return loaded
+        weight = loaded.batch.weight
+        return replace(loaded, batch=replace(loaded.batch, weight=weight * is_used.to(weight.device)))
 
     def _backward(self, loaded: Loaded) -> None:
         """Adds the gradient of Σ weight · loss / (samples a rank). Averaged over ranks, that is the mean over the whole batch."""
         batch = loaded.batch.to(self.world.device)
+        self.is_torn = isinstance(self.phase.stage, Autoencoder)  # its forward pass updates running statistics
         noise = Noise(seed=self.recipe.seed, positions=loaded.positions)
         samples_per_rank = torch.full((), self.recipe.batch / self.world.data_size, device=self.world.device)
         with parallel.attention(self.recipe.parallel, self.world.device):
@@ -118,10 +137,10 @@ class Stepper:
             drawn = noise.times(num_times, loss, stage.least_time)[0]
             self.sums.add(_loss_by_time(loss, batch.weight[0], drawn, num_times))
 
-    def _update(self, step: int, phase_step: int, weight: float, learning_rate: float) -> float:
-        """Clips and applies the gradient, unless it is a spike or no sample could be read; returns its norm before clipping.
+    def _update(self, step: int, phase_step: int, weight: float, learning_rate: float) -> tuple[float, bool]:
+        """Clips and applies the gradient, unless it is a spike or no sample could be read.
 
-        Raises InputError if the gradient is not finite, or if the update misses a tensor.
+        Returns its norm before clipping, and whether it was skipped. Raises NotFinite, or InputError if the update misses a tensor.
         """
         if weight and weight != self.recipe.batch:  # unreadable samples have no weight: divide by that of the others
             for parameter in self.parameters:
@@ -129,16 +148,17 @@ class Stepper:
                     parameter.grad.mul_(self.recipe.batch / weight)
         norm = float(parallel.clip(self.parameters, self.recipe.adam.max_norm))
         if not math.isfinite(norm):
-            raise InputError(f"step {step}: {self._explain_not_finite(step)}")
-        if weight and not self._is_spike(step, norm):
+            raise NotFinite(f"step {step}: {self._explain_not_finite(step)}")
+        self.is_torn = True
+        skipped = not weight or self._is_spike(step, norm)
+        if not skipped:
             optimizer.set_rate(self.optimizer, learning_rate)
             with self._checked(step, phase_step):
                 self.optimizer.step()
             self._update_ema(phase_step)
-            self.norms.append(norm)
         for module in self.trained.values():
             module.zero_grad(set_to_none=True)
-        return norm
+        return norm, skipped
 
     def _checked(self, step: int, phase_step: int) -> AbstractContextManager[None]:
         """Checks the first steps of a phase, for which it is known how far Adam moves a weight."""
@@ -162,12 +182,9 @@ class Stepper:
         return f"the gradient is not finite; its samples are {', '.join(samples)}"
 
     def _is_spike(self, step: int, norm: float) -> bool:
-        factor = self.recipe.adam.skip_spikes
-        if factor is None or len(self.norms) < MIN_NORMS or norm <= factor * median(self.norms):
-            return False
-        samples = self._all_samples()
-        self.log.event("spike_skipped", step=step, norm=norm, median=median(self.norms), samples=samples)
-        return True
+        if is_spike := self.record.health.is_spike(norm, self.recipe.adam.skip_spikes):
+            self.log.event("spike_skipped", step=step, norm=norm, samples=self._all_samples())
+        return is_spike
 
     def _all_samples(self) -> list[str]:
         """Ids of all clips of the step. Every rank must call it."""
@@ -186,10 +203,8 @@ class Stepper:
                     self.ema[name].lerp_(parameter.detach(), 1 - decay)
 
     def _learning_rate(self, phase_step: int) -> float:
-        warmup_steps, cooldown_steps = self.recipe.adam.warmup_steps, self.phase.cooldown * self.phase.steps
-        warmup = (phase_step + 1) / warmup_steps if warmup_steps else 1.0
-        cooldown = (self.phase.steps - phase_step) / cooldown_steps if cooldown_steps else 1.0
-        return self.phase.learning_rate * min(1.0, warmup, cooldown)
+        warmup = (phase_step + 1) / max(1, self.recipe.adam.warmup_steps)
+        return self.phase.learning_rate * min(warmup, self.phase.cooling(phase_step))
 
 
 def unfreeze(phase: Phase, models: Models, trained: Mapping[str, nn.Module]) -> list[nn.Parameter]:

@@ -11,6 +11,8 @@ import signal
 import socket
 import struct
 import threading
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from pipelines.engine import ray_pool
@@ -37,9 +39,7 @@ class _Rank:
             free.bind((host, 0))
             return host, free.getsockname()[1]
 
-    def train(
-        self, environment: dict[str, str], folder: str, recipe: TrainRecipe, out: str, run: str
-    ) -> Outcome | InputError:
+    def train(self, environment: dict[str, str], folder: str, train: Callable[..., Outcome]) -> Outcome | InputError:
         """Trains until the end, in `folder`. A refusal is returned, because Ray would wrap an exception in a traceback."""
         with contextlib.suppress(OSError):  # another machine may not have it
             os.chdir(folder)
@@ -48,7 +48,7 @@ class _Rank:
         if interface := _interface(_own_address()):
             os.environ.setdefault("GLOO_SOCKET_IFNAME", interface)
         try:
-            return loop.train(recipe, out, run, self._stop, viewer.show)
+            return train(stop=self._stop, show=viewer.show)
         except ValueError as error:
             if not is_refusal(error):
                 raise
@@ -77,7 +77,15 @@ def _interface(address: str) -> str | None:
     return None
 
 
-def train(recipe: TrainRecipe, out: str, run: str, *, address: str | None, ranks: int | None) -> Outcome:
+def train(
+    recipe: TrainRecipe,
+    out: str | Sequence[str],
+    run: str,
+    *,
+    address: str | None,
+    ranks: int | None,
+    back_to: int | None = None,
+) -> Outcome:
     """Calls `train.loop.train` in every rank on the cluster at `address`. `ranks` None: one for each GPU, or one without GPUs.
 
     After SIGTERM or Ctrl-C it writes a checkpoint and ends. Raises InputError if the cluster has no room, if the recipe or data are
@@ -85,13 +93,13 @@ def train(recipe: TrainRecipe, out: str, run: str, *, address: str | None, ranks
     """
     ray, must_shut_down = ray_pool.connect(address)
     try:
-        return _train_on(ray, recipe, out, run, ranks)
+        return _train_on(ray, partial(loop.train, recipe, out, run, back_to=back_to), ranks)
     finally:
         if must_shut_down:
             ray.shutdown()
 
 
-def _train_on(ray: Any, recipe: TrainRecipe, out: str, run: str, ranks: int | None) -> Outcome:
+def _train_on(ray: Any, train: Callable[..., Outcome], ranks: int | None) -> Outcome:
     resources = ray.cluster_resources()
     gpus = int(resources.get("GPU", 0))
     ranks = ranks or max(1, gpus)
@@ -110,8 +118,7 @@ def _train_on(ray: Any, recipe: TrainRecipe, out: str, run: str, ranks: int | No
         common = {"MASTER_ADDR": host, "MASTER_PORT": str(port), "WORLD_SIZE": str(ranks), "LOCAL_RANK": "0"}
         environments = [common | {"RANK": str(rank)} for rank in range(ranks)]
         calls = [
-            actor.train.remote(environment, os.getcwd(), recipe, out, run)
-            for actor, environment in zip(actors, environments)
+            actor.train.remote(environment, os.getcwd(), train) for actor, environment in zip(actors, environments)
         ]
         return _wait_for(ray, calls, actors)
     except ray.exceptions.RayActorError as error:

@@ -15,14 +15,15 @@ import yaml
 from curate.corpus.sorted_rows import hash_texts
 from pipelines.curate.kept import clips_of
 from pipelines.export.publish import hub
-from pipelines.export.publish.data_card import table
+from pipelines.export.publish.data_card import as_markdown, table
 from pipelines.train.generate import SHIPPED
 from shared import files
-from shared.config import load
+from shared.config import load, save
 from shared.shards.kept import sampling_weights
-from shared.shards.selection import read_selection
+from shared.shards.selection import has_selection
 from train import upgrade
-from train.checkpoint import export
+from train.checkpoint import export, record
+from train.checkpoint.record import Record
 from train.config import ModelConfig, TrainRecipe
 from train.data import sample
 from train.data.clips import Selection
@@ -40,14 +41,16 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
     `step` names a checkpoint; by default it is the finished model, or the newest checkpoint. `dry_run`: nothing goes to `dest`.
     """
     repository = hub.repository(dest, "model")
-    recipe = load(TrainRecipe, Path(run) / "recipe.yaml")
+    folder = export.folder(Path(run), step)
+    done = record.of_model(folder)
+    assert done is not None
     if repository and not dry_run:
         hub.create(repository, "model", private=private)
-    with _in_todays_layout(export.folder(Path(run), step)) as model:
-        card = _card(Path(run), model, recipe, Path(dest).name, repository)
+    with _in_todays_layout(folder) as model:
+        card = _card(Path(run), model, done, Path(dest).name, repository)
         extra = {
             _IMAGE: (SHIPPED / "room.png").read_bytes(),
-            "recipe.yaml": (Path(run) / "recipe.yaml").read_bytes(),
+            "recipe.yaml": save(done.recipe),
             "README.md": card.encode(),
         }
         if dry_run:
@@ -55,14 +58,15 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
         if repository:
             hub.upload(model, repository, "model", extra)
             return card
-        with files.new_folder(dest) as folder:
-            shutil.copytree(model, folder, dirs_exist_ok=True)
+        with files.new_folder(dest) as copy:
+            shutil.copytree(model, copy, dirs_exist_ok=True)
             for name, content in extra.items():
-                (folder / name).write_bytes(content)
+                (copy / name).write_bytes(content)
     return card
 
 
-def _card(run: Path, model: Path, recipe: TrainRecipe, folder: str, repository: str | None) -> str:
+def _card(run: Path, model: Path, done: Record, folder: str, repository: str | None) -> str:
+    recipe = done.recipe
     base, index = recipe.model.base, model / "model_index.json"
     about: dict[str, Any] = {
         "tags": ["video-generation", "image-to-video", "4d", "worldreel"],
@@ -72,14 +76,13 @@ def _card(run: Path, model: Path, recipe: TrainRecipe, folder: str, repository: 
         about["library_name"] = "diffusers"
     if hub.was_downloaded(base):
         about["base_model"] = base
-    step = json.loads((model / "training.json").read_text())["step"]
-    stages = {f"{phase.stage.kind}, learning rate {phase.learning_rate:g}": phase.steps for phase in recipe.phases}
+    steps = "\n".join(f"* {as_markdown(line)}" for line in done.describe())
     return f"""---
 {yaml.safe_dump(about, sort_keys=False)}---
 # {(repository or folder).rpartition("/")[2]}
 
 From one image and a prompt, this model generates a video of {recipe.clip_sizes[-1].frames} frames with depth, pointmaps, cameras,
-scene flow and a dynamic mask. It was trained with worldreel from `{base}`, for {step:,} steps;
+scene flow and a dynamic mask. It was trained with worldreel from `{base}`, for {done.step:,} steps;
 `recipe.yaml` holds every option.
 
 ## Use it
@@ -92,9 +95,9 @@ This generates the video with all labels, and a page that shows it in 3-D.
 {_in_diffusers(index, recipe, repository) if index.exists() else ""}
 ## What it was trained on
 
-{table("stage", "steps", stages)}
+{steps}
 
-{_data(run, recipe)}
+{_data(run, done)}
 """
 
 
@@ -138,19 +141,25 @@ made = pipeline(
 """
 
 
-def _data(run: Path, recipe: TrainRecipe) -> str:
-    """The licences of the clips that the model was trained on, if the run's data can still be read."""
-    out = next((str(event["data"]) for event in reversed(read(run / "events.jsonl")) if "data" in event), None)
-    if out is None or read_selection(out, ["keep"]) is None:
+def _data(run: Path, done: Record) -> str:
+    """The licences of the clips that the model was trained on, if all of its data can still be read."""
+    selections = {span.selection for span in done.spans}
+    starts = [event for event in read(run / "events.jsonl") if event["event"] == "start"]
+    # the last place of each selection; earlier releases named one OUT as `data`, and their spans have no selection
+    places: dict[Any, Any] = {event["selection"]: event.get("outs") or [event.get("data")] for event in starts}
+    outs = {out for selection, outs in places.items() if selections & {selection, None} for out in outs}
+    if not outs or any(out is None or not has_selection(out) for out in outs):
         return "What it was trained on could not be read when this card was written."
-    batches = Selection(out, shards_elsewhere=True).batches()  # no shard is read
-    drawn = [
-        hash_texts(batch["clip_id"].filter(sampling_weights(batch, recipe.partial_clips) > 0)) for batch in batches
-    ]
-    rows = clips_of(out, np.sort(np.concatenate(drawn)), Counter(), commercial=False)
-    return table(
-        "licence of the videos it was trained on", "clips", Counter(row["licence"] or "not stated" for row in rows)
-    )
+    licences = Counter[str]()
+    for out in sorted(outs):
+        batches = Selection(out, shards_elsewhere=True).batches()  # no shard is read
+        drawn = [
+            hash_texts(batch["clip_id"].filter(sampling_weights(batch, done.recipe.partial_clips) > 0))
+            for batch in batches
+        ]
+        rows = clips_of(out, np.sort(np.concatenate(drawn)), Counter(), commercial=False)
+        licences.update(row["licence"] or "not stated" for row in rows)
+    return table("licence of the videos it was trained on", "clips", licences)
 
 
 @contextmanager
@@ -161,5 +170,5 @@ def _in_todays_layout(folder: Path) -> Iterator[Path]:
         return
     with TemporaryDirectory() as temporary:
         parts.load(folder).save(temporary)
-        shutil.copy(folder / "training.json", temporary)
+        shutil.copy(folder / record.TRAINING, temporary)
         yield Path(temporary)

@@ -29,6 +29,9 @@ OURS = {
     "--address head:6379": "",  # `test_ranks` has a cluster
     "curate out": "curate out --set keep=flag",
     "cache-text out": "cache-text --recipe tiny out",
+    "sizes.0.height=720": "sizes.0.height=32",
+    "train rendered own": "train out own",
+    "{rendered: 3": "{out: 3",
     "--step 4000": "--step 1 --steps 1",
 }
 """What a page can name and a test cannot have."""
@@ -63,6 +66,7 @@ def test_every_command_runs(trained: Path, tmp_path: Path, monkeypatch: pytest.M
     """Each training goes on where the one before ended, for one more step."""
     monkeypatch.chdir(tmp_path)
     shutil.copytree(trained / "data", "out")
+    shutil.copytree(trained / "data", "own")
     cv2.imwrite("first.png", np.full((64, 96, 3), 99, np.uint8))
     steps, done = 0, set()
     for words in commands():

@@ -5,13 +5,15 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import numpy as np
+import pytest
 
 from annotate.datasets.synthetic import rooms as made_rooms
 from pipelines.evaluate.model import rooms as rooms_evaluation
 from pipelines.train import generate, rooms
 from shared import shards
 from shared.config import load
-from train.checkpoint import export
+from shared.errors import InputError
+from train.checkpoint import record
 from train.config import TrainRecipe
 from train.config.recipes import SHIPPED
 from train.config.studies import ROOMS
@@ -44,7 +46,7 @@ def test_the_shipped_model_moves_what_the_caption_says():
 def test_the_shipped_model_was_trained_by_its_recipe():
     stored = load(TrainRecipe, generate.SHIPPED / "recipe.yaml")
     assert stored == SHIPPED.changed(parallel=SHIPPED.parallel.changed(compile=True, precision="bfloat16"))
-    assert export.is_finished(generate.SHIPPED, SHIPPED.num_steps)
+    assert record.of_model(generate.SHIPPED / "model").step == SHIPPED.num_steps
 
 
 def test_sampling_options_that_a_model_was_not_trained_for_are_named(capsys):
@@ -61,6 +63,8 @@ def test_rooms_become_a_selection_to_train_on(tmp_path):
     assert {stream[position].clip_id for position in range(6)} == {"room-7", "room-8", "room-9"}
     assert Stream(folder, seed=0, batch=1, sizes=ROOMS.sizes, splits=("test",))[0].clip_id == "room-90000000"
     assert rooms.render("7-9", tmp_path) == folder
+    with pytest.raises(InputError, match="holds 3 other rooms than rooms:7-10"):
+        rooms.render("7-10", tmp_path)
 
 
 def test_one_of_several_ranks_renders(tmp_path, monkeypatch):

@@ -44,3 +44,15 @@ def write(
         rows.append(chosen | {name: give(number) if callable(give) else give for name, give in columns.items()})
     pq.write_table(pa.Table.from_pylist(rows, schema=SELECTION), root / "selection.parquet")
     return root
+
+
+def damage(root: Path, number: int) -> str:
+    """Inverts four bytes of the depth of a clip, and returns its ID."""
+    row = pq.read_table(root / "selection.parquet").to_pylist()[number]
+    depth = next(part for part in row["parts"] if part["name"].startswith("depth"))
+    with (root / row["shard"]).open("r+b") as file:
+        file.seek(depth["offset"] + depth["size"] // 2)
+        found = file.read(4)
+        file.seek(-4, 1)
+        file.write(bytes(byte ^ 255 for byte in found))
+    return row["clip_id"]

@@ -1,14 +1,5 @@
-"""Runs on several ranks: one process a rank, told apart by the environment variables of torchrun.
+"""Recipes of a few steps, for tests on one rank and on two."""
 
-python ranks.py ROOT FOLDER NAME... trains the named recipes one after the other, each into FOLDER/NAME.
-"""
-
-import os
-import subprocess
-import sys
-from pathlib import Path
-
-from pipelines.engine.workers import heap
 from train.config import Adam, Decoder, Generator, Joint, Logging, Parallel, Phase, Reading, Saving, Size, TrainRecipe
 
 BASE = TrainRecipe(
@@ -43,12 +34,9 @@ def generator(steps: int, **changes) -> TrainRecipe:
 RECIPES = {
     "stages": BASE,
     "replicas": generator(1, parallel=Parallel(activation_checkpointing="none", mode="ddp")),
-    "muon": recipe(phases=(Phase(stage=Joint(), steps=3, learning_rate=1e-2, optimizer="muon"),)),
-    "one": generator(1),
-    "two": generator(2),
-    "validated": generator(
-        1, preflight=True, logging=BASE.logging.model_copy(update={"validate_every": 1, "num_validation": 3})
-    ),
+    "muon": recipe(phases=(Phase(stage=Joint(), steps=2, learning_rate=1e-2, optimizer="muon"),)),
+    "two": generator(2, checkpoints=Saving(every=1)),
+    "validated": generator(1, logging=BASE.logging.model_copy(update={"validate_every": 1, "num_validation": 3})),
     "odd": recipe(phases=BASE.phases[::2], sizes=ODD),
     "shared": recipe(
         phases=BASE.phases[::2],
@@ -60,29 +48,12 @@ RECIPES = {
 }
 
 
-def launch(ranks: int, root: Path, folder: Path, *jobs: str) -> None:
-    """`jobs` are NAME or NAME:FOLDER, done in order by every rank. Started by `accelerate launch`, as many scripts do it."""
-    options = f"--multi_gpu --num_processes={ranks} --num_machines=1 --mixed_precision=no --dynamo_backend=no"
-    launcher = [str(Path(sys.executable).with_name("accelerate")), "launch", *options.split(), "--main_process_port=0"]
-    paths = os.environ | {"OMP_NUM_THREADS": "1", "PYTHONPATH": str(Path(__file__).parents[3])}
-    done = subprocess.run([*launcher, __file__, root, folder, *jobs], env=paths, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr[-5000:]
+def quick(*phases: tuple[str, int] | tuple[str, int, float], **changes) -> TrainRecipe:
+    """The cheapest steps, for the fixture `small`. A phase is its stage, its steps and perhaps its learning rate."""
+    listed = [
+        {"stage": {"kind": kind}, "steps": steps, "learning_rate": [*rate, 1e-3][0]} for kind, steps, *rate in phases
+    ]
+    return recipe(**{"batch": 1, "sizes": (Size(frames=9, height=16, width=16),), "phases": listed} | changes)
 
 
-def main(root: str, folder: str, *jobs: str) -> None:
-    import torch
-
-    with heap.lasting():
-        from train import loop
-        from train.step import parallel
-
-    torch.set_num_threads(1)
-    with parallel.join():  # once: ranks cannot leave and meet again at the same port
-        for job in jobs:
-            name, _, into = job.partition(":")
-            outcome = loop.train(RECIPES[name], root, f"{folder}/{into or name}")
-            assert outcome.finished, outcome
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])
+DIVERGING = quick(("generator", 2), ("generator", 5, 3.0), batch=2, checkpoints=Saving(every=2, keep=1))

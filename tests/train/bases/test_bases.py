@@ -322,6 +322,17 @@ def test_nothing_else_in_the_trainer_names_a_base():
     assert named == set()
 
 
+def test_a_base_with_a_second_transformer_is_refused(tmp_path):
+    """The layout of Wan 2.2 A14B. The 5B model names the same part, and has none."""
+    _wan()["transformer"].save_config(tmp_path / "transformer")
+    index = {"_class_name": "WanImageToVideoPipeline", "transformer": ["diffusers", "WanTransformer3DModel"]}
+    (tmp_path / "model_index.json").write_text(json.dumps(index | {"transformer_2": [None, None]}))
+    assert isinstance(bases.find(tmp_path), bases.Wan)
+    (tmp_path / "model_index.json").write_text(json.dumps(index | {"transformer_2": index["transformer"]}))
+    with pytest.raises(InputError, match="has a part `transformer_2`, which worldreel cannot load"):
+        parts.build(_config(tmp_path))
+
+
 def test_what_is_missing_is_named(tmp_path):
     with pytest.raises(InputError, match="no transformer in the diffusers layout"):
         parts.build(_config(tmp_path))

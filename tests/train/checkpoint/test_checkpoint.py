@@ -14,7 +14,7 @@ from torch import nn
 
 from shared.errors import InputError
 from shared.files import StorageError
-from train.checkpoint.checkpoints import Checkpoints, committed
+from train.checkpoint.checkpoints import Checkpoints, committed, find, read_state
 from train.config.recipes import TINY
 from train.step import parallel
 
@@ -69,8 +69,8 @@ def test_what_is_restored_resumes_bit_for_bit(world, tmp_path):
     step(learned, optimizer)
     other, fresh = model(seed=7)
     averages = {"net.0.weight": torch.zeros(8, 4)}
-    path, state = Checkpoints(tmp_path, world).latest()
-    assert (path.name, state) == ("00000001", {"step": 1, "norms": [0.5], "ranks": 1})
+    path = find(tmp_path, None, world)
+    assert (path.name, read_state(path)) == ("00000001", {"step": 1, "norms": [0.5], "ranks": 1})
     checkpoints.restore(path, other, fresh, averages)
     step(other, fresh)
     assert_equal(weights(other), weights(learned))
@@ -104,6 +104,17 @@ def test_only_the_newest_are_kept(world, tmp_path):
     assert sorted(path.name for path in tmp_path.iterdir()) == ["00000003", "00000010"]
 
 
+def test_the_last_healthy_one_stays_until_a_newer_one_is_healthy(world, tmp_path):
+    learned, optimizer = model()
+    checkpoints = Checkpoints(tmp_path, world, keep=1)
+    checkpoints.confirm(2)
+    for number in (1, 2, 3, 4):
+        checkpoints.save(learned, optimizer, {}, {"step": number}, wait=True)
+    assert [int(path.name) for path in committed(tmp_path)] == [2, 4]
+    checkpoints.confirm(4)
+    assert [int(path.name) for path in committed(tmp_path)] == [4]
+
+
 def test_a_process_killed_while_saving_leaves_the_checkpoint_before(world, saved, tmp_path):
     """The writing process dies by SIGKILL when its file is written, and not yet sealed."""
     code = f"""
@@ -123,8 +134,8 @@ def test_a_process_killed_while_saving_leaves_the_checkpoint_before(world, saved
     done = subprocess.run([sys.executable, "-c", textwrap.dedent(code)], cwd=ROOT, env=os.environ, check=False)
     assert done.returncode == -9
     assert any((tmp_path / "00000003.partial").iterdir())
-    again = Checkpoints(tmp_path, world)
-    assert again.latest()[0].name == "00000002"
+    Checkpoints(tmp_path, world)
+    assert find(tmp_path, None).name == "00000002"
     assert sorted(path.name for path in tmp_path.iterdir()) == ["00000001", "00000002"]
 
 
@@ -146,8 +157,9 @@ def flipped(path):
 def test_a_damaged_checkpoint_is_set_aside_for_the_one_before(saved, tmp_path, caplog, harm):
     checkpoints, kept = saved
     harm(tmp_path / "00000002")
-    path, state = checkpoints.latest()
-    assert state["step"] == 1
+    path = find(tmp_path, None, checkpoints.world)
+    assert read_state(path)["step"] == 1
+    checkpoints.abandon_after(1)
     assert "00000002" in caplog.text
     other, fresh = model(seed=7)
     checkpoints.restore(path, other, fresh, {})
@@ -159,7 +171,7 @@ def test_a_run_does_not_begin_anew_by_itself(saved, tmp_path):
     for name in ("00000001", "00000002"):
         flipped(tmp_path / name / "state.json")
     with pytest.raises(InputError, match=r"00000002/state.json is damaged, and no older checkpoint is intact"):
-        saved[0].latest()
+        find(tmp_path, None)
     assert len(committed(tmp_path)) == 2
 
 

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from pathlib import Path
 
 import pytest
 import torch
@@ -11,37 +12,27 @@ from torch import nn
 from torch.distributed.tensor import DTensor
 
 from shared.errors import InputError
-from tests.support.training import ranks
+from tests.support.training import corpus, ranks, runs
+from tests.support.training import two_ranks as launched
 from train import loop
+from train.checkpoint import record
+from train.checkpoint.checkpoints import committed
 from train.config import Autoencoder, Generator, Joint, ModelConfig, Parallel, Phase, Rendering, Size
 from train.data.noise import Noise
 from train.models import parts, sequence
 from train.monitoring.log import read
-from train.step import parallel, stages
-from train.step import update as step
+from train.step import parallel, stages, update
 
 SHARDED = Parallel(mode="fsdp", activation_checkpointing="none")
+STAGE_ENDS = [launched.STEPS * number for number in (1, 2, 3)]
 
 
 @pytest.fixture(scope="module")
-def two_ranks(root, tmp_path_factory):
+def two_ranks(root, small, tmp_path_factory):
     """Folders of runs that two ranks trained."""
     folder = tmp_path_factory.mktemp("two")
-    ranks.launch(
-        2,
-        root,
-        folder,
-        "stages",
-        "muon",
-        "replicas",
-        "offloaded",
-        "one:resumed",
-        "two:resumed",
-        "two",
-        "validated",
-        "half",
-        "shared",
-    )
+    corpus.damage(shutil.copytree(small, folder / "out"), 0)
+    launched.launch(root, folder / "out", folder)
     return folder
 
 
@@ -96,15 +87,66 @@ def test_replicas_train_what_shards_train(two_ranks):
     assert losses(two_ranks / "offloaded") == pytest.approx(losses(two_ranks / "two")[:1], rel=2e-5)
 
 
-def test_a_step_and_a_step_are_two_on_two_ranks(two_ranks):
-    """Bit for bit, interrupted in the middle of a stage."""
-    assert losses(two_ranks / "resumed") == losses(two_ranks / "two")
-    assert_close(two_ranks / "resumed", two_ranks / "two", 0)
+def checkpoint(run: Path, step: int) -> dict[str, torch.Tensor]:
+    """Every tensor, joined from the rows of all ranks."""
+    shards = [load_file(path) for path in sorted(run.glob(f"checkpoints/{step:08d}/*.safetensors"))]
+    assert len(shards) == launched.NUM_RANKS
+    return {name: torch.cat([shard[name] for shard in shards if name in shard]) for name in shards[0]}
+
+
+def test_a_rehearsal_of_paper_does_all_that_the_recipe_asks_for(two_ranks):
+    run = two_ranks / "full"
+    assert [record["step"] for record in read(run / "metrics.jsonl") if "validation.total" in record] == STAGE_ENDS
+    assert sorted(int(path.stem) for path in run.glob("samples/*.mp4")) == STAGE_ENDS
+    starts = [event["step"] for event in read(run / "events.jsonl") if event["event"] == "start"]
+    assert starts == [0, launched.STEPS + 1]
+    assert any(path.is_file() for path in (run / "latents").rglob("*"))
+
+
+def test_each_stage_changes_every_tensor_that_it_trains_and_no_other(two_ranks):
+    built = parts.build(launched.FULL.model)
+    before = {
+        f"model/{name}": parameter.detach()
+        for network in ("dit", "dpt")
+        for name, parameter in getattr(built, network).named_parameters(network)
+    }
+    for step, trained in zip(STAGE_ENDS, ("model/dit.", "model/dpt.", "model/")):
+        after = checkpoint(two_ranks / "full", step)
+        assert {tensor.dtype for tensor in after.values()} == {torch.float32}
+        changed = {name for name in before if not torch.equal(before[name], after[name])}
+        assert changed == {name for name in before if name.startswith(trained)}, step
+        before = {name: after[name] for name in before}
+
+
+@pytest.mark.parametrize("step", STAGE_ENDS)
+def test_validating_previewing_saving_and_resuming_change_no_weight(two_ranks, step):
+    """Nor an average or a moment of the optimizer."""
+    full, plain = (checkpoint(two_ranks / name, step) for name in ("full", "plain"))
+    assert full.keys() == plain.keys()
+    assert [name for name in full if not torch.equal(full[name], plain[name])] == []
+
+
+def test_all_ranks_stop_a_run_that_has_diverged(two_ranks):
+    first, second = ((two_ranks / f"diverged-{rank}.txt").read_text() for rank in range(2))
+    assert first == second
+    assert "--back-to 2 " in first
+    assert [int(path.name) for path in committed(two_ranks / "diverged" / "checkpoints")] == [2, 6]
+
+
+def test_a_damaged_clip_and_an_error_of_one_rank_cost_nothing_else(two_ranks, tmp_path):
+    """Both ranks saved the step before the error, and resumed from it. One rank that nothing interrupts trains the same."""
+    run = two_ranks / "damaged"
+    assert {(two_ranks / f"damaged-{rank}.txt").read_text() for rank in range(2)} == {"the bucket is gone"}
+    assert [event["step"] for event in runs.events(run, "start")] == [0, 3]
+    assert len(runs.events(run, "corrupt")) == 1
+    runs.train(launched.DAMAGED, two_ranks / "out", tmp_path)
+    assert record.of_model(run / "model").damaged == record.of_model(tmp_path / "model").damaged
+    assert losses(run) == pytest.approx(losses(tmp_path), rel=1e-4)
 
 
 def test_a_run_resumes_with_another_number_of_ranks(root, two_ranks, tmp_path):
     """A step by two ranks, one more by one: the samples and noise of the run that never changed."""
-    shutil.copytree(two_ranks / "resumed", tmp_path / "run", ignore=shutil.ignore_patterns("00000002", "model"))
+    shutil.copytree(two_ranks / "two", tmp_path / "run", ignore=shutil.ignore_patterns("00000002", "model"))
     loop.train(ranks.RECIPES["two"], str(root), str(tmp_path / "run"))
     assert losses(tmp_path / "run") == pytest.approx(losses(two_ranks / "two"), rel=1e-4)
     assert losses(tmp_path / "run")[:1] == losses(two_ranks / "two")[:1]
@@ -155,13 +197,13 @@ def test_the_stages_beside_the_papers_have_the_same_gradients_when_sharded(root,
 
 def test_gradients_are_sharded_after_every_micro_batch(root, tmp_path, monkeypatch):
     """FSDP2 sets `grad` when it reduces. Until then it keeps the whole gradient elsewhere."""
-    backward, gradients = step.Stepper._backward, []
+    backward, gradients = update.Stepper._backward, []
 
     def spy(self, loaded):
         backward(self, loaded)
         gradients.append({type(parameter.grad) for parameter in self.parameters})
 
-    monkeypatch.setattr(step.Stepper, "_backward", spy)
+    monkeypatch.setattr(update.Stepper, "_backward", spy)
     loop.train(ranks.generator(1, parallel=SHARDED), str(root), str(tmp_path))
     assert gradients == [{DTensor}, {DTensor}]
 
@@ -218,10 +260,10 @@ def test_heads_that_ranks_cannot_share_are_refused():
 def test_the_first_rank_alone_writes_logs(two_ranks):
     steps = [record["step"] for record in read(two_ranks / "two" / "metrics.jsonl")]
     assert steps == [1, 2]
-    events = [json.loads(line) for line in (two_ranks / "resumed" / "events.jsonl").read_text().splitlines()]
+    events = [json.loads(line) for line in (two_ranks / "full" / "events.jsonl").read_text().splitlines()]
     ends = [event for event in events if event["event"] in ("start", "finished")]
     assert [(event["event"], event.get("step"), event.get("ranks")) for event in ends] == [
-        ("start", 0, 2), ("finished", 1, None), ("start", 1, 2), ("finished", 2, None),
+        ("start", 0, 2), ("start", 3, 2), ("finished", 6, None),
     ]  # fmt: skip
 
 

@@ -1,0 +1,90 @@
+"""All that is trained on two ranks, in one launch: to start ranks, and their first sharded step, take longer than the rest.
+
+FOLDER/NAME is the recipe of that name in `ranks.RECIPES`. FOLDER/full is `paper` at a tiny size, with an interruption in the second
+stage, and FOLDER/plain the same without validation, previews, latent cache, preflight and interruption. Runs that must fail leave
+what each rank was told in FOLDER/NAME-RANK.txt.
+"""
+
+import os
+import subprocess
+import sys
+import threading
+from pathlib import Path
+from unittest.mock import patch
+
+from pipelines.engine.workers import heap
+from shared.errors import InputError, StorageError
+from tests.support.training import ranks
+from train.config import ModelConfig, Size
+from train.config.recipes import PAPER
+
+NUM_RANKS = 2
+STEPS = 2
+"""Of each stage. As in `paper`, every stage ends on a step with validation and a checkpoint."""
+
+FULL = PAPER.changed(
+    model=ModelConfig(),
+    sizes=(Size(frames=9, height=16, width=48),),  # any smaller, and the DPT's coarsest map is one pixel
+    batch=2 * NUM_RANKS,
+    phases=tuple(phase.changed(steps=STEPS) for phase in PAPER.phases),
+    adam=PAPER.adam.changed(warmup_steps=1, ema_decay=0.999),
+    reading=PAPER.reading.changed(workers=0),
+    # bfloat16 is what a GPU chooses by itself; compiling would take minutes
+    parallel=PAPER.parallel.changed(precision="bfloat16", compile=False),
+    checkpoints=PAPER.checkpoints.changed(every=STEPS, keep=4),
+    logging=PAPER.logging.changed(
+        every=1, validate_every=STEPS, num_validation=1, sample_every=STEPS, tensorboard=False, bar=False
+    ),
+)
+PLAIN = FULL.changed(logging=FULL.logging.changed(validate_every=0, sample_every=0), latent_cache="", preflight=False)
+DAMAGED = ranks.quick(("generator", 6), batch=2)
+"""Two epochs. The storage of the second rank fails in the fourth step."""
+
+
+def launch(root: Path, damaged: Path, folder: Path) -> None:
+    """By `accelerate launch`, as many scripts do it. `damaged` is an OUT with a damaged clip."""
+    options = f"--multi_gpu --num_processes={NUM_RANKS} --num_machines=1 --mixed_precision=no --dynamo_backend=no"
+    launcher = [str(Path(sys.executable).with_name("accelerate")), "launch", *options.split(), "--main_process_port=0"]
+    paths = os.environ | {"OMP_NUM_THREADS": "1", "PYTHONPATH": str(Path(__file__).parents[3])}
+    done = subprocess.run([*launcher, __file__, root, damaged, folder], env=paths, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr[-5000:]
+
+
+def main(root: str, damaged: str, folder: str) -> None:
+    import torch
+
+    with heap.lasting():
+        from train import loop
+        from train.data import reader
+        from train.monitoring import log, preview
+        from train.step import parallel
+
+    def fail(recipe, name):
+        try:
+            loop.train(recipe, damaged, f"{folder}/{name}")
+        except (InputError, StorageError) as error:
+            Path(f"{folder}/{name}-{world.rank}.txt").write_text(str(error))
+
+    def read(self, item, plain=reader.Samples.__getitem__):
+        if world.rank == 1 and item == 3:
+            raise StorageError("the bucket is gone")
+        return plain(self, item)
+
+    torch.set_num_threads(1)
+    preview.NUM_STEPS, log.Log.draw = 1, lambda _: None
+    with parallel.join() as world:  # once: ranks cannot leave and meet again at the same port
+        for name in [name for name in ranks.RECIPES if name != "odd"]:
+            assert loop.train(ranks.RECIPES[name], root, f"{folder}/{name}").finished
+        stop = threading.Event()
+        # the first preview asks for the stop, so the first step of the second stage is the last before the interruption
+        assert loop.train(FULL, root, f"{folder}/full", stop, show=lambda *_: stop.set()).step == STEPS + 1
+        assert loop.train(FULL, root, f"{folder}/full").finished
+        assert loop.train(PLAIN, root, f"{folder}/plain").finished
+        fail(ranks.DIVERGING, "diverged")
+        with patch.object(reader.Samples, "__getitem__", read):
+            fail(DAMAGED, "damaged")
+        assert loop.train(DAMAGED, damaged, f"{folder}/damaged").finished
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

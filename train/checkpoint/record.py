@@ -1,0 +1,88 @@
+"""What a run really did, up to some step. A checkpoint holds it as `state.json`, and an exported model as `training.json`."""
+
+import json
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from pydantic import BaseModel
+
+from shared import config
+from shared.errors import InputError
+from train import upgrade
+from train.checkpoint.checkpoints import read_state
+from train.config import TrainRecipe
+from train.step.health import Health
+
+TRAINING = "training.json"
+
+
+class Span(BaseModel):
+    """Consecutive steps of one phase, with the same options and data."""
+
+    first: int
+    """The number of steps before it."""
+    steps: int = 0
+    skipped: int = 0
+    """Those of its steps that changed no weight: spikes, and steps without a readable sample."""
+    stage: str
+    learning_rate: float
+    data: str
+    """Its datasets and their shares, in words."""
+    selection: str | None = None
+    changes: str = ""
+    """The options that were changed before it, in words."""
+
+    def __str__(self) -> str:
+        skipped = f" ({self.skipped} skipped)" if self.skipped else ""
+        return (
+            f"steps {self.first + 1} to {self.first + self.steps}{skipped}: {self.stage} at learning rate "
+            f"{self.learning_rate:g} on {self.data}" + (f"; {self.changes}" if self.changes else "")
+        )
+
+
+class Record(BaseModel):
+    """The state of a run beside its tensors."""
+
+    step: int = 0
+    """The number of optimizer steps done."""
+    recipe: TrainRecipe
+    """The options of the last step."""
+    selection: str | None = None
+    """The hash of the data of the last step; None if it is not known."""
+    fps: float | None = None
+    spans: list[Span] = []
+    damaged: dict[str, int] = {}
+    """The clips that are left out, each from the step at which it could not be read."""
+    health: Health = Health()
+    healthy_step: int = 0
+    """The last step whose weights the step after it has shown to be healthy."""
+    back_to: int | None = None
+    """The step that the run last went back to."""
+
+    def describe(self) -> list[str]:
+        """A line for each span, and one for the damaged clips."""
+        damaged = ", ".join(f"{clip} from step {step}" for clip, step in self.damaged.items())
+        return [*map(str, self.spans), *([f"left out as damaged: {damaged}"] if damaged else [])]
+
+
+def of_checkpoint(path: Path) -> Record:
+    """The record of one of RUN/checkpoints. Raises InputError if it is damaged."""
+    return _parse(read_state(path), path.parents[1])
+
+
+def of_model(folder: Path) -> Record | None:
+    """The record of RUN/model or RUN/model-STEP; None if there is no such model."""
+    if not (folder / TRAINING).exists():
+        return None
+    state, run = json.loads((folder / TRAINING).read_text()), folder.parent
+    if "recipe" not in state:  # up to 53f2311, a model had only its step
+        with suppress(InputError):
+            return of_checkpoint(run / "checkpoints" / f"{state['step']:08d}")
+        state["recipe"] = run / "recipe.yaml"
+    return _parse(state, run)
+
+
+def _parse(state: dict[str, Any], run: Path) -> Record:
+    state["recipe"] = config.load(TrainRecipe, state["recipe"])
+    return Record.model_validate(state if "spans" in state else upgrade.add_record(state, run))

@@ -1,0 +1,57 @@
+"""The selections of several OUTs as one."""
+
+import bisect
+import itertools
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+
+from shared import files
+from shared.errors import InputError
+from shared.labels.pixel_filter import PixelFilter
+from train.data.clips import SUMMARY, Selection
+
+
+class CombinedSelection(Selection):
+    """The rows of each OUT after those of the one before. An OUT that `mixture` names counts as one dataset of that name.
+
+    Raises InputError if the OUTs filter pixels differently, or if a mixture gives one of them no share.
+    """
+
+    def __init__(self, selections: Mapping[str, Selection], mixture: Collection[str]) -> None:
+        # sorted by name, so that neither their order in the command nor their place changes a sample
+        outs = sorted(selections, key=lambda out: (Path(out).name, out))
+        self._parts = [selections[out] for out in outs]
+        self._roots = [files.absolute(out) for out in outs]
+        self._names = [next((n for n in (out.rstrip("/"), Path(out).name) if n in mixture), None) for out in outs]
+        self._firsts = [0, *itertools.accumulate(part.num_rows for part in self._parts)]
+        self.uri, self.metadata = ", ".join(part.uri for part in self._parts), self._parts[0].metadata
+        for out, part, name in zip(outs, self._parts, self._names):
+            if PixelFilter.of(part.metadata) != PixelFilter.of(self.metadata):
+                raise InputError(f"{out}: was curated with other `pixels` than {outs[0]}; curate both with the same")
+            datasets = (
+                dataset for batch in part.batches(["dataset"]) for dataset in batch["dataset"].unique().to_pylist()
+            )
+            if mixture and name is None and not any(dataset in mixture for dataset in datasets):
+                raise InputError(f"{out}: mixture names neither it nor a dataset of it; add {Path(out).name}: SHARE")
+
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self)
+
+    def batches(self, columns: Sequence[str] = SUMMARY) -> Iterator[pa.RecordBatch]:
+        for part, name in zip(self._parts, self._names):
+            for batch in part.batches(columns):
+                if name and "dataset" in columns:
+                    batch = batch.drop_columns("dataset").append_column("dataset", pa.repeat(name, len(batch)))
+                yield batch
+
+    def has(self, column: str, partial_clips: bool = False) -> bool:
+        return any(part.has(column, partial_clips) for part in self._parts)
+
+    def row(self, number: int) -> dict[str, Any]:
+        """The row, with the whole address of its shard."""
+        index = bisect.bisect(self._firsts, number) - 1
+        row = self._parts[index].row(number - self._firsts[index])
+        return row | {"shard": files.join(self._roots[index], row["shard"])}

@@ -1,0 +1,55 @@
+"""A model that worldreel trained as the base of a new run: its parts come along, and so do the options that their weights need."""
+
+from pathlib import Path
+
+from shared import config
+from shared.errors import InputError
+from train import bases
+from train.bases import snapshot
+from train.config import ModelConfig, TrainRecipe
+
+INHERITED = ("text", "latent", "decoder", "renderer", "detail")
+"""The options of a model without which its weights would be lost, or would read other inputs than they were trained on."""
+
+
+def find(base: str) -> tuple[Path, ModelConfig] | None:
+    """The folder and the options of a base that worldreel trained; None for any other base."""
+    if not bases.is_published(base) or snapshot.find_file(base, "model.yaml") is None:
+        return None
+    folder = snapshot.fetch(base, ["model.yaml", "text_encoder/*", "decoder/*", "renderer/*", "painter/*"])
+    return folder, config.load(ModelConfig, folder / "model.yaml")
+
+
+def inherit(recipe: TrainRecipe) -> TrainRecipe:
+    """The recipe with its base's values in place of the defaults of `INHERITED`.
+
+    Raises InputError if it asks for another decoder than the base has.
+    """
+    if (found := find(recipe.model.base)) is None:
+        return recipe
+    folder, base = found
+    default, options = (
+        model.model_dump(mode="json", include=set(INHERITED)) for model in (ModelConfig(), recipe.model)
+    )
+    chosen = [
+        f"model.{name}={config.to_inline_yaml(new)}" for name, (_, new) in config.differences(default, options).items()
+    ]
+    tree = recipe.model_dump(mode="json")
+    tree["model"] |= base.model_dump(mode="json", include=set(INHERITED))
+    recipe = config.load(TrainRecipe, tree, chosen)
+    model = recipe.model
+    if (
+        (folder / "decoder").is_dir()
+        and base.geometry_latent == model.geometry_latent
+        and not loads_decoder(model, found)
+    ):
+        raise InputError(
+            f"{model.base}: its decoder is not that of model.decoder; add --set 'model.decoder="
+            f"{config.to_inline_yaml(base.decoder)}', or remove the folder `decoder` from a copy of it to train a new one"
+        )
+    return recipe
+
+
+def loads_decoder(model: ModelConfig, base: tuple[Path, ModelConfig]) -> bool:
+    """Whether a model starts with the decoder of its base. A renderer learns behind that one, whatever its size."""
+    return (base[0] / "decoder").is_dir() and (model.renderer or model.decoder_config == base[1].decoder_config)
