@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from curate.label_grid import View
 
 STRETCH = 0.005
-"""Skin, clothes and the bias of flow change a right body's size by this share a frame. It counts as motion, so that slow bodies pass."""
+"""Skin, clothes and the bias of flow change a right body's size by this share a frame. It counts as motion."""
 
 
 class SceneFlow(Check):
