@@ -100,7 +100,7 @@ class Motion(Annotator):
             uses=("instances", "raw_depth"),
             scores=("motion_mask_stability",),
             is_fallback=True,
-            version=8,
+            version=9,
             options=options(*of_sam, "long_side_px", "still_instance_px"),
             gpus=self.gpus,
             is_shareable=True,
@@ -140,8 +140,9 @@ class Motion(Annotator):
         from annotate.motion import evidence
         from annotate.motion.dynamic import FindDynamic
 
+        # Masks of single pixels are as good from every second frame. One wrong prompt of SAM costs a whole object.
         return FindDynamic(
-            weigh=evidence.load(device_of(self.gpus), every=2),  # masks are as good as from all frames
+            weigh=evidence.load(device_of(self.gpus), 2 if segment is None else 1),
             segment=segment,
             every=self._every,
             long_side_px=self.long_side_px,
