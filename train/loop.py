@@ -260,10 +260,15 @@ class _Trainer:
         if self.step == first:
             record.health = health.Health()
         if self.step == first or changes:
-            about = {"data": self._describe_data(), "selection": self.stream.hash, "changes": changes}
-            record.spans.append(
-                Span(first=self.step, stage=phase.stage.kind, learning_rate=phase.learning_rate, **about)
+            span = Span(
+                first=self.step,
+                stage=phase.stage.kind,
+                learning_rate=phase.learning_rate,
+                data=self._describe_data(),
+                selection=self.stream.hash,
+                changes=changes,
             )
+            record.spans.append(span)
 
     def _count(self, result: StepResult) -> None:
         """Enters a step into the record."""
