@@ -1,14 +1,16 @@
 """The scripts in examples/ run as they stand. tests/pipelines/test_extend.py runs the plug-ins."""
 
+import json
 import runpy
+import shlex
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
 from shared.shards import read_clips
-from tests.support import scene, shot
-from tests.support.command import worldreel
+from tests.support.command import KNOWN_FOCAL, SMALL, worldreel
 
 ROOT = Path(__file__).resolve().parents[1]
 
@@ -18,11 +20,32 @@ def run(name: str, monkeypatch: pytest.MonkeyPatch, *arguments: object) -> dict:
     return runpy.run_path(str(ROOT / "examples" / name), run_name="__main__")
 
 
-def test_kept_clips_are_read_in_batches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    worldreel("curate", shot.store([scene.tiny("orbit")], tmp_path), "--set=report.previews=0")
-    names = run("dataloader.py", monkeypatch, tmp_path)
+def commands(name: str, *arguments: object) -> list[list[str]]:
+    """The commands that bash makes of a script. Running them in this process saves the start of one process for each."""
+    script = f'worldreel() {{ printf "%q " "$@"; echo; }}; source {shlex.quote(str(ROOT / "examples" / name))}'
+    done = subprocess.run(
+        ["bash", "-c", script, name, *map(str, arguments)], capture_output=True, text=True, check=True
+    )
+    return [shlex.split(line) for line in done.stdout.splitlines()]
+
+
+def test_own_videos_are_mixed_with_rooms_and_read_in_batches(
+    annotated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    quicker = {
+        "annotate": ["--inline", "--set=cut.max_clips_per_shot=1", *SMALL, KNOWN_FOCAL],
+        "curate": ["--set=splits.validation=0", "--set=splits.test=0"],
+        "train": ["--set=phases=[{stage: {kind: decoder}, steps: 1}]", "--set=batch=4", "--set=preflight=false"],
+    }
+    for command in commands("mix_and_train.sh", annotated / "videos" / "good.mp4"):
+        worldreel(*(word.replace("rooms:64", "rooms:2") for word in command), *quicker[command[0]])
+    assert json.loads(Path("run/metrics.jsonl").read_text().splitlines()[-1])["step"] == 1
+    assert "rooms: 3" in Path("run/recipe.yaml").read_text()
+
+    names = run("dataloader.py", monkeypatch, "own")
     assert names["rgb"].shape == (1, 9, 3, 96, 128)
-    assert names["has_depth"].all()
+    assert names["has_depth"].float().mean() > 0.5
 
 
 def test_each_prompt_gets_a_clip_and_a_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
