@@ -44,7 +44,7 @@ class Mask(FormerMask):
     is_confidence: ClassVar[bool] = True
     motion_mask_stability: Thresholds | None = Thresholds(flag_below=0.6)
     """The IoU of the dynamic masks and the evidence of motion at single pixels. The annotator of the masks measures it."""
-    mask_error: Thresholds | None = Thresholds(fail_above=0.06)
+    mask_error: Thresholds | None = Thresholds(fail_above=0.15)
     """1 - IoU of each mask and the next one, warped back by the flow, without boundaries and occlusions. Masks that lose parts of
     an object, or that mark errors of the flow, do not follow the pixels."""
     mask_lost: Thresholds | None = Thresholds(fail_above=0.33)

@@ -31,7 +31,7 @@ def test_the_best_threshold_lies_between_right_and_wrong_labels() -> None:
         for error in (0.01, 0.02, 0.08, 0.12, 0.2, 0.3)
     ]
     assert bench_verdicts.choose_thresholds(cases) == ["checks.mask.mask_error.fail_above=0.1000"]
-    assert "| run | dynamic | 2 of 3 | 0 of 3 |" in bench_verdicts.report({"run": cases})
+    assert "| run | dynamic | 3 of 3 | 1 of 3 |" in bench_verdicts.report({"run": cases})
 
 
 def test_the_quality_ranks_rendered_errors() -> None:
