@@ -184,6 +184,8 @@ def brought(clip: AnnotatedClip) -> Labels:
         labels = replace(labels, depth=None, raw_depth=RawDepth(**vars(clip.depth)))
     if (known := labels.scene_flow) is not None and labels.dynamic is not None:
         if not known.valid.any():
+            if (instances := labels.dynamic.instances) and not labels.dynamic.mask.any():  # nobody has judged them yet
+                labels = replace(labels, dynamic=None, instances=replace(instances, sky=labels.dynamic.sky))
             return replace(labels, scene_flow=None)
         if known.key_vectors is None or (labels.dynamic.mask[:-1] & ~known.valid).any():
             return replace(labels, scene_flow=None, raw_scene_flow=RawSceneFlow(**vars(known)))
