@@ -83,7 +83,8 @@ class Labels:
     @classmethod
     def of(cls, clip: AnnotatedClip) -> "Labels":
         """The inverse of `compose`, but for the cameras, which stay in the unit of the depth."""
-        given = {name: getattr(clip, name) for name in _AS_THEY_ARE} | {"caption": clip.caption or None}
+        given: dict[str, Any] = {name: getattr(clip, name) for name in _AS_THEY_ARE}
+        given["caption"] = clip.caption or None
         if clip.cameras is not None:
             given["camera_flags"] = clip.cameras.flags
         if (motion := clip.motion) is not None:
@@ -174,7 +175,8 @@ def compose(clip: Clip, labels: Labels) -> AnnotatedClip:
         steps = {"scene_flow": found.vectors, "scene_flow_valid": found.valid}
         motion = replace(motion, **steps, key_scene_flow=found.key_vectors, key_scene_flow_valid=found.key_valid)
     slots = {f.name: getattr(clip, f.name) for f in fields(Clip)} | labels.only(_AS_THEY_ARE).by_name()
-    return AnnotatedClip(**slots | {"cameras": cameras}, motion=motion, scores=labels.scores)
+    slots["cameras"] = cameras
+    return AnnotatedClip(**slots, motion=motion, scores=labels.scores)
 
 
 def brought(clip: AnnotatedClip) -> Labels:

@@ -35,7 +35,7 @@ def fingerprint(clip: AnnotatedClip, brought: Labels) -> str:
     """A hash of all that stages read of a clip before any has run. Texts are left out, because they can be corrected."""
     values = _leaves([clip.rgb, clip.fps, clip.overlay, clip.known_intrinsics, replace(brought, embedding=None)])
     numbers = (np.ascontiguousarray(one) for one in values if isinstance(one, np.ndarray | float | bool))
-    return digest([[one.shape, zlib.crc32(one)] for one in numbers])
+    return digest([[one.shape, zlib.crc32(one.data)] for one in numbers])
 
 
 def _leaves(value: Any) -> Iterator[Any]:

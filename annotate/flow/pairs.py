@@ -101,7 +101,7 @@ class PairFlows:
         """Takes the pairs of these labels as computed."""
         for flow in filter(None, labels):
             pairs = [(t, t + flow.stride) for t in range(0, len(flow.forward) * flow.stride, flow.stride)]
-            self._known.update([*zip(pairs, flow.forward), *zip((pair[::-1] for pair in pairs), flow.backward)])
+            self._known.update([*zip(pairs, flow.forward), *zip(((j, i) for i, j in pairs), flow.backward)])
             self._uncertainty.update(zip(pairs, () if flow.uncertainty is None else flow.uncertainty))
 
     def compare(self, pairs: Iterable[Pair]) -> None:

@@ -38,7 +38,7 @@ def find_scene_flow(clip: Inputs, config: Options) -> Labels:
     assert clip.flow is not None
     assert clip.key_flow is not None
     dynamic, raw = clip.motion.dynamic, clip.raw_scene_flow and _in_world(clip, clip.raw_scene_flow)
-    from_flow, scores = _FromFlow(clip, config), {"motion_dynamic": np.count_nonzero(dynamic) / dynamic.size}
+    from_flow, scores = _FromFlow(clip, config), {"motion_dynamic": float(np.count_nonzero(dynamic) / dynamic.size)}
 
     def estimate(flow: Flow, prefix: str) -> tuple[np.ndarray, np.ndarray]:
         vectors, valid, shares = from_flow(flow)

@@ -38,7 +38,7 @@ def smooth(
     own = [np.zeros((np.count_nonzero(one), 2), np.float32) for one in ids]
     for t, shape in measured.items():
         values = shape[ids[t] > 0]
-        own[t] = np.stack((np.nan_to_num(values), np.isfinite(values) / np.float32(noise**2)), -1)
+        own[t][:, 0], own[t][:, 1] = np.nan_to_num(values), np.isfinite(values) / noise**2
     totals = list(own)
     for sign in (1, -1):
         filtered = own[::sign][0]

@@ -14,9 +14,9 @@ import numpy as np
 from annotate.annotator import Annotate, FlowModel
 from annotate.instances.detector import Detect
 from annotate.instances.segmenter import Segment
+from annotate.labels import Inputs
 from annotate.networks.sharing import NoFlow
 from pipelines.annotate.proofs import scene
-from shared.clip import AnnotatedClip
 
 MIN_VALID_SHARE = 0.2
 """Depth on less of the frame than this counts as no depth."""
@@ -48,7 +48,7 @@ def _flow_error(model: FlowModel) -> float:
 def _depth_order(annotate: Annotate) -> float:
     """Kendall's rank correlation on random pairs of pixels, of which one is at least 1.5 times as far as the other."""
     truth = scene.render()
-    clip = AnnotatedClip(id="proof", rgb=truth.rgb[:1], fps=8.0, source="proof", frames=np.arange(1))
+    clip = Inputs(id="proof", rgb=truth.rgb[:1], fps=8.0, source="proof", frames=np.arange(1))
     depth = annotate(clip, NoFlow()).raw_depth
     if depth is None or depth.valid[0].mean() < MIN_VALID_SHARE:
         return 0.0
