@@ -1,4 +1,4 @@
-"""Every command of docs/train.md runs, at tiny size.
+"""Every command of docs/train.md and docs/runs.md runs, at tiny size.
 
 What launchers are told is read by their own parsers, and this process does what they would start. `test_parallel` starts real ones.
 """
@@ -17,7 +17,9 @@ from torch.distributed.run import get_args_parser
 from pipelines import recipes
 from tests.support.command import worldreel
 
-PAGE = (Path(__file__).parents[3] / "docs" / "train.md").read_text()
+DOCS = Path(__file__).parents[3] / "docs"
+PAGE = (DOCS / "train.md").read_text().replace("## Stop and resume\n", (DOCS / "runs.md").read_text())
+"""Both pages, in the order in which their commands build on each other."""
 LAUNCHERS = {"torchrun": get_args_parser, "accelerate": launch_command_parser}
 OURS = {
     "$(which worldreel)": "worldreel",
