@@ -70,8 +70,11 @@ class Splits(Config):
     """Which clips are held out. All clips of a video are in one split, with those of its copies, and stay there."""
 
     validation: Annotated[float, Field(ge=0, lt=1)] = 0.01
+    """The share of the videos that is held out for validation."""
     test: Annotated[float, Field(ge=0, lt=1)] = 0.01
+    """The share of the videos that is held out for tests."""
     seed: int = 0
+    """Another seed holds out other videos."""
     group: str | None = None
     """A regular expression. Videos share a split if it finds the same text in their paths: `([^/]*)_part` or `.*/`."""
 
