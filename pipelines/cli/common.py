@@ -66,7 +66,6 @@ Source = Annotated[
     ),
 ]
 Out = Annotated[str, typer.Argument(help="The folder of the annotated run: a path, s3:// or gs://.")]
-Run = Annotated[str, typer.Argument(help="The folder of the training run.")]
 Clip = Annotated[
     str | None, typer.Argument(help="The ID of the clip. Default: the most reliable clip that curate kept.")
 ]

@@ -4,16 +4,19 @@ from typing import Annotated, Literal
 
 import typer
 
-from pipelines.cli.common import RESULTS, Run, SetTrain, app
+from pipelines.cli.common import RESULTS, SetTrain, app
 
 
 @app.command()
 def train(
-    outs: Annotated[
+    context: typer.Context,
+    outs_and_run: Annotated[
         list[str],
-        typer.Argument(metavar="OUT...", help="The folders of one or more annotated runs: paths, s3:// or gs://."),
+        typer.Argument(
+            metavar="OUT... RUN",
+            help="The folders of one or more annotated runs (paths, s3:// or gs://), and the folder of the training run.",
+        ),
     ],
-    run: Run,
     recipe: Annotated[
         str, typer.Option(help="tiny, small, medium, paper, shipped (that of the model that ships), or a .yaml file.")
     ] = "tiny",
@@ -35,6 +38,9 @@ def train(
     from pipelines import recipes
     from train.data import clips
 
+    *outs, run = outs_and_run
+    if not outs:
+        context.fail("Missing argument 'run'.")
     config = recipes.recipe_of_run(run, recipe, set_)
     for out in outs:
         if not (out.startswith("rooms:") or config.unlabeled):
