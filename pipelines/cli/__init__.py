@@ -6,10 +6,8 @@ import signal
 import sys
 from contextlib import suppress
 from importlib import import_module
-from typing import Any
 
-import typer
-
+from pipelines.cli.common import UsageError
 from pipelines.cli.common import app as app
 from shared.errors import StorageError, is_refusal
 from shared.process import limits, signals, terminal
@@ -20,8 +18,6 @@ for _name in (*_FILES, "old_commands"):
 
 _INTERRUPTED = 130
 """The exit status that Typer gives for KeyboardInterrupt."""
-_UsageError: Any = typer.BadParameter.__base__
-"""The base class of all errors in a command line. Typer has no public name for it."""
 
 
 def main() -> None:
@@ -52,7 +48,7 @@ def run() -> int:
             status = app(prog_name="worldreel", standalone_mode=False)
     except SystemExit as ended:
         return ended.code if isinstance(ended.code, int) else 1
-    except _UsageError as error:
+    except UsageError as error:
         message = error.format_message().rstrip(".")
         if message:  # empty if a command without arguments has printed its help
             command = error.ctx.command_path if error.ctx else "worldreel"

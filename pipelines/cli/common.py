@@ -37,6 +37,9 @@ def _refuse_empty(function: Callable[..., Any]) -> Callable[..., Any]:
     return checked
 
 
+UsageError: Any = typer.BadParameter.__base__
+"""The base class of all errors in a command line. Typer has no public name for it."""
+
 app = Commands(
     no_args_is_help=True,
     add_completion=False,

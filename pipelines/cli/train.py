@@ -4,12 +4,11 @@ from typing import Annotated, Literal
 
 import typer
 
-from pipelines.cli.common import RESULTS, SetTrain, app
+from pipelines.cli.common import RESULTS, SetTrain, UsageError, app
 
 
 @app.command()
 def train(
-    context: typer.Context,
     outs_and_run: Annotated[
         list[str],
         typer.Argument(
@@ -40,7 +39,7 @@ def train(
 
     *outs, run = outs_and_run
     if not outs:
-        context.fail("Missing argument 'run'.")
+        raise UsageError("Missing argument 'run'.")
     config = recipes.recipe_of_run(run, recipe, set_)
     for out in outs:
         if not (out.startswith("rooms:") or config.unlabeled):

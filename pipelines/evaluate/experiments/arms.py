@@ -48,7 +48,12 @@ def recipe_of(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
 def begins_with(recipe: TrainRecipe, other: TrainRecipe) -> bool:
     """Whether `recipe` continues `other`: it has the same model, and its first phases are all phases of `other`."""
     count = len(other.phases)
-    return count < len(recipe.phases) and recipe.phases[:count] == other.phases and recipe.model == other.model
+    return (
+        count < len(recipe.phases)
+        and recipe.phases[:count] == other.phases
+        and recipe.model == other.model
+        and has_decoder(recipe) == has_decoder(other)  # a checkpoint holds the modules that some phase trains
+    )
 
 
 def has_decoder(recipe: TrainRecipe) -> bool:
