@@ -51,17 +51,6 @@ def projected_motion(
     return (motion[..., :2] - p_cam[..., :2] * (motion[..., 2:] / z)) * intrinsics[..., :2] / z
 
 
-def projection_jacobian(
-    p_cam: Float[Array, "*#batch 3"], intrinsics: Float[Array, "*#batch 4"], near: float
-) -> Float[Array, "*batch 2 3"]:
-    """The derivative of `project` by the point."""
-    z = p_cam[..., 2].clip(min=near)
-    by_x, by_y = intrinsics[..., 0] / z, intrinsics[..., 1] / z
-    zero = 0 * by_x
-    entries = (by_x, zero, -by_x * p_cam[..., 0] / z, zero, by_y, -by_y * p_cam[..., 1] / z)
-    return _library(z).stack(entries, -1).reshape(*by_x.shape, 2, 3)
-
-
 def rays(uv: Float[Array, "*#batch 2"], intrinsics: Float[Array, "*#batch 4"]) -> Float[Array, "*batch 3"]:
     """Camera-frame directions through these pixel coordinates, with z = 1."""
     xy = (uv - intrinsics[..., 2:]) / intrinsics[..., :2]

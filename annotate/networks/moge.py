@@ -88,7 +88,7 @@ class MoGe(nn.Module):
     ) -> Inferred:
         """Points of a pinhole camera with its center in the middle, at the image's size; each image has its own unit.
 
-        `level` is the detail, 0 to 9. With a known `focal` (see `focal_of_fov`) only the shift of z is solved for.
+        `level` is the detail, 0 to 9. With a known `focal` only the shift of z is solved for.
         """
         points, raw_valid = self.maps(image, level)
         focals, shifts = solve(points, raw_valid > VALID, focal)
@@ -127,11 +127,6 @@ def apply_camera(
     stacked = torch.cat((projected.permute(0, 3, 1, 2), raw_valid[:, None]), dim=1)
     stacked = F.interpolate(stacked, size=size, mode="bilinear")
     return Inferred(stacked[:, :3].permute(0, 2, 3, 1), stacked[:, 2], stacked[:, 3] > VALID, focals, shifts)
-
-
-def focal_of_fov(fov_x: float, aspect: float) -> float:
-    """f = a/√(1+a²) / tan(φ/2), for a horizontal field of view φ in radians."""
-    return aspect / math.sqrt(1 + aspect**2) / math.tan(fov_x / 2)
 
 
 def focal_px(focal: float, height: int, width: int) -> float:

@@ -28,8 +28,6 @@ BACKBONES = {
 }
 LEVELS = (256, 128, 64, 32)
 """Channels of the pyramid above its first level, which is as wide as the backbone."""
-TOKENS = (1200, 3600)
-"""The minimum and maximum number of patches that it was trained with."""
 VALID = 0.5
 """Probability above which a pixel is valid."""
 

@@ -69,21 +69,10 @@ class SeaRAFT(nn.Module):
         """Flow from image1 to image2 in pixels, and `info` (2 mixture logits, 2 raw log-scales); RGB in 0..255."""
         size, scale = (image1.shape[-2], image1.shape[-1]), self.scale if scale is None else scale
         image1, image2 = self.prepare(image1, scale), self.prepare(image2, scale)
-        cells = last(self._predict_cells(image1, image2))  # only the last prediction is worth up-sampling
-        return self.finish(*self.upsample(*cells), size, scale)
-
-    def predictions(
-        self, image1: Num[Tensor, "B 3 H W"], image2: Num[Tensor, "B 3 H W"]
-    ) -> list[tuple[Float[Tensor, "B 2 H W"], Float[Tensor, "B 4 H W"]]]:
-        """Returns the output of `forward` for the initial prediction and every refinement, as a sequence loss needs."""
-        size = (image1.shape[-2], image1.shape[-1])
-        image1, image2 = self.prepare(image1, self.scale), self.prepare(image2, self.scale)
-        return [self.finish(*self.upsample(*cells), size, self.scale) for cells in self._predict_cells(image1, image2)]
-
-    def _predict_cells(self, image1: Tensor, image2: Tensor) -> Iterator[Cells]:
         features1, features2 = self.fnet(torch.cat((image1, image2))).chunk(2)
         correlation = Correlation(features1, features2, self.max_volume_mib)
-        return self.refinements(self.cnet(torch.cat((image1, image2), dim=1)), correlation)
+        predictions = self.refinements(self.cnet(torch.cat((image1, image2), dim=1)), correlation)
+        return self.finish(*self.upsample(*last(predictions)), size, scale)  # only the last one is worth up-sampling
 
     def prepare(self, image: Num[Tensor, "B 3 H W"], scale: int) -> Float[Tensor, "B 3 H8 W8"]:
         """Scaled, in -1..1, and padded to multiples of 8 by repeating the border on both sides."""

@@ -6,11 +6,12 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from annotate.datasets.synthetic import raycast
-from annotate.datasets.synthetic.raycast import FPS, HIP_M, Body, Hits, World, poses
+from annotate.datasets.synthetic.raycast import FPS, Body, Hits, World, poses
 from shared.clip import AnnotatedClip
 
 ACTIONS = ("walks", "bows", "boxes", "passes_post", "enters_and_leaves")
 CAMERAS = ("fixed", "turning", "traveling")
+HIP_M = 0.9
 _FLOOR_M = 1.4
 """How far the floor is below the camera."""
 _WAVES = 24
@@ -94,7 +95,7 @@ def _person(rng: np.random.Generator, action: str, seconds: np.ndarray, half_vie
         bow, arms, sway = still + 8, np.stack((50 + 45 * punch, 50 - 45 * punch)), 15 * punch
     x, yaw = at[0] + 0.2 * np.sin(seconds), 180 + rng.uniform(-50, 50) + sway
     hip = poses(x, still + _FLOOR_M - HIP_M, still + at[1], yaw_deg=yaw)
-    return raycast.jointed_body(hip, bow_deg=bow, arms_deg=arms, legs_deg=np.stack((still + 8, still - 8)), instance=1)
+    return _jointed_body(hip, bow_deg=bow, arms_deg=arms, legs_deg=np.stack((still + 8, still - 8)), instance=1)
 
 
 def _walker(
@@ -110,7 +111,7 @@ def _walker(
     right, ahead = np.outer((np.sin(np.radians(heading_deg)), np.cos(np.radians(heading_deg))), speed * seconds)
     hip = poses(at[0] + right, np.full_like(seconds, _FLOOR_M - HIP_M), at[1] + ahead, yaw_deg=heading_deg)
     bow = np.full_like(seconds, 4)
-    return raycast.jointed_body(hip, bow_deg=bow, arms_deg=-30 * swing, legs_deg=25 * swing, instance=instance)
+    return _jointed_body(hip, bow_deg=bow, arms_deg=-30 * swing, legs_deg=25 * swing, instance=instance)
 
 
 def _furniture(rng: np.random.Generator, frames: int, *, has_post: bool) -> list[Body]:
@@ -150,3 +151,28 @@ def _paint(rng: np.random.Generator, world: World, hits: list[Hits]) -> np.ndarr
         points = np.moveaxis(one.local * np.where(world.instances[one.body] == 1, 1.5, 1) + 3.0 * one.body, 0, -1)
         frames.append(tints[one.body, one.face] + np.sin((points @ waves.T).astype(np.float32)) @ colors)
     return (np.stack(frames).clip(0, 1) * 255).round().astype(np.uint8)
+
+
+def _jointed_body(
+    stage_from_hip: np.ndarray, *, bow_deg: np.ndarray, arms_deg: np.ndarray, legs_deg: np.ndarray, instance: int
+) -> list[Body]:
+    """The ten parts of a person of 1.75 m who faces along the z axis of the hip, which is `HIP_M` above the soles.
+
+    The angles turn forward: the trunk in each frame, and the left and right limbs (2, frames). Elbows and knees follow.
+    """
+    zero = np.zeros(len(stage_from_hip))
+
+    def joint(parent: np.ndarray, right: float, down: float, forward_deg: np.ndarray | float = 0.0) -> np.ndarray:
+        return parent @ poses(zero + right, zero + down, zero, pitch_deg=forward_deg)
+
+    def part(parent: np.ndarray, down: float, *half_m: float, round: bool = False) -> Body:
+        return Body(half_m=np.array(half_m), stage_from_body=joint(parent, 0, down), instance=instance, round=round)
+
+    waist = joint(stage_from_hip, 0, 0, -bow_deg)
+    parts = [part(waist, -0.28, 0.19, 0.32, 0.11), part(waist, -0.72, 0.13, 0.13, 0.13, round=True)]
+    for side, arm, leg in zip((-1, 1), arms_deg, legs_deg):
+        shoulder, hip = joint(waist, side * 0.24, -0.53, arm), joint(stage_from_hip, side * 0.1, 0, leg)
+        elbow, knee = joint(shoulder, 0, 0.3, 10 + np.abs(arm) / 3), joint(hip, 0, HIP_M / 2, np.minimum(leg, 0))
+        parts += [part(one, 0.15, 0.055, 0.17, 0.055) for one in (shoulder, elbow)]
+        parts += [part(one, HIP_M / 4, 0.08, HIP_M / 4, 0.08) for one in (hip, knee)]
+    return parts

@@ -1,4 +1,4 @@
-"""Ray casting of boxes, balls and jointed bodies in a room, and the exact labels that follow from it.
+"""Ray casting of boxes and balls in a room, and the exact labels that follow from it.
 
 Nothing here uses `shared.camera`: rays, projection and flow are implemented again in numpy, so that they test the shared
 conventions independently.
@@ -17,7 +17,6 @@ import numpy as np
 from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Flow, Motion
 
 FPS = 8.0
-HIP_M = 0.9
 BLOCK = 1 << 15
 """The number of rays cast together. A block fits into the CPU cache, which makes casting three times as fast."""
 
@@ -122,31 +121,6 @@ def poses(
     stage_from_body[:, :3, :3] = _rotation(yaw, 2, 0) @ _rotation(pitch, 1, 2) @ _rotation(roll, 0, 1)
     stage_from_body[:, :3, 3] = np.stack((x, y, z), axis=1)
     return stage_from_body
-
-
-def jointed_body(
-    stage_from_hip: np.ndarray, *, bow_deg: np.ndarray, arms_deg: np.ndarray, legs_deg: np.ndarray, instance: int
-) -> list[Body]:
-    """The ten parts of a person of 1.75 m who faces along the z axis of the hip, which is `HIP_M` above the soles.
-
-    The angles turn forward: the trunk in each frame, and the left and right limbs (2, frames). Elbows and knees follow.
-    """
-    zero = np.zeros(len(stage_from_hip))
-
-    def joint(parent: np.ndarray, right: float, down: float, forward_deg: np.ndarray | float = 0.0) -> np.ndarray:
-        return parent @ poses(zero + right, zero + down, zero, pitch_deg=forward_deg)
-
-    def part(parent: np.ndarray, down: float, *half_m: float, round: bool = False) -> Body:
-        return Body(half_m=np.array(half_m), stage_from_body=joint(parent, 0, down), instance=instance, round=round)
-
-    waist = joint(stage_from_hip, 0, 0, -bow_deg)
-    parts = [part(waist, -0.28, 0.19, 0.32, 0.11), part(waist, -0.72, 0.13, 0.13, 0.13, round=True)]
-    for side, arm, leg in zip((-1, 1), arms_deg, legs_deg):
-        shoulder, hip = joint(waist, side * 0.24, -0.53, arm), joint(stage_from_hip, side * 0.1, 0, leg)
-        elbow, knee = joint(shoulder, 0, 0.3, 10 + np.abs(arm) / 3), joint(hip, 0, HIP_M / 2, np.minimum(leg, 0))
-        parts += [part(one, 0.15, 0.055, 0.17, 0.055) for one in (shoulder, elbow)]
-        parts += [part(one, HIP_M / 4, 0.08, HIP_M / 4, 0.08) for one in (hip, knee)]
-    return parts
 
 
 def _rotation(angle: np.ndarray, a: int, b: int) -> np.ndarray:

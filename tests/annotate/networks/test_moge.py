@@ -81,7 +81,7 @@ def test_nothing_valid_is_said_not_solved():
 
 def test_focal_units_agree():
     """At a field of view of 90 degrees, the focal length is half the width."""
-    focal = moge.focal_of_fov(math.pi / 2, aspect=1.5)
+    focal = 1.5 / math.hypot(1.5, 1)  # in half diagonals
     assert moge.focal_px(focal, 100, 150) == pytest.approx(75)
 
 

@@ -42,11 +42,14 @@ def test_keys_and_shapes_are_the_official_ones(variant, checksum):
     assert filling.checksum(filling.state(net, 1.0 if variant == "S" else 0.8)).startswith(checksum)
 
 
-def test_every_prediction_is_the_official_one(net):
+def test_every_prediction_is_the_official_one(net, monkeypatch):
     image1, image2 = official.images("searaft.images").split(1)
     with torch.inference_mode():
-        predictions = net.predictions(image1, image2)
         flow, info = net(image1, image2)
+        predictions = []
+        for iterations in range(net.iterations + 1):
+            monkeypatch.setattr(net, "iterations", iterations)
+            predictions.append(net(image1, image2))
     assert official.error(torch.cat([found for found, _ in predictions]), "searaft.flows") < 5e-5
     assert torch.equal(flow, predictions[-1][0])
     assert official.error(predictions[0][1], "searaft.info_first") < 5e-6
