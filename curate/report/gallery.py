@@ -132,27 +132,31 @@ def _write_pages(
     out_uri: str, folder: str, selected: list[dict[str, Any]], recipe: CurateRecipe
 ) -> tuple[dict[str, str], dict[str, str]]:
     """Clip id to the name of its files, and clip id to what is wrong with a clip that cannot be read."""
-    index = index_rows(out_uri, selected)
+    damage: dict[str, str] = {}
 
-    def write(row: dict[str, Any]) -> tuple[str, str]:
-        name = _file_name(row)
-        if not files.exists(files.join(folder, f"{name}.js")):
-            try:
-                clip = shards.read_clip(out_uri, row)
-            except InputError as error:
-                return "", str(error)
-            video, _ = clip_page.mosaic(clip, THUMBNAIL)
-            files.write_whole(files.join(folder, f"{name}.mp4"), codecs.encode_rgb(video, clip.fps, crf=28))
-            files.write_whole(files.join(folder, f"{name}.js"), clip_page.labels(clip).encode())
-        script = f'<script src="{name}.js"></script>'
-        html = clip_page.page(index[row["clip_id"]], row, recipe, [script], back="../index.html")
-        files.write_whole(files.join(folder, f"{name}.html"), html.encode())
-        return name, ""
+    def write_labels(row: dict[str, Any]) -> None:
+        path = files.join(folder, _file_name(row))
+        if files.exists(f"{path}.js"):
+            return
+        try:
+            clip = shards.read_clip(out_uri, row)
+        except InputError as error:
+            damage[row["clip_id"]] = str(error)
+            return
+        video, _ = clip_page.mosaic(clip, THUMBNAIL)
+        files.write_whole(f"{path}.mp4", codecs.encode_rgb(video, clip.fps, crf=28))
+        files.write_whole(f"{path}.js", clip_page.labels(clip).encode())
 
+    index, names = index_rows(out_uri, selected), {}
     with ThreadPoolExecutor(THREADS) as pool:
-        written = dict(zip((row["clip_id"] for row in selected), pool.map(write, selected)))
-    names = {clip_id: name for clip_id, (name, _) in written.items() if name}
-    return names, {clip_id: damage for clip_id, (_, damage) in written.items() if damage}
+        list(pool.map(write_labels, selected))
+    for row in selected:  # not in threads: a page parses the source of the checks, which Python 3.11 cannot do there
+        if row["clip_id"] not in damage:
+            name = names[row["clip_id"]] = _file_name(row)
+            script = f'<script src="{name}.js"></script>'
+            html = clip_page.page(index[row["clip_id"]], row, recipe, [script], back="../index.html")
+            files.write_whole(files.join(folder, f"{name}.html"), html.encode())
+    return names, damage
 
 
 def _file_name(row: Mapping[str, Any]) -> str:

@@ -31,8 +31,6 @@ MAX_DEPTH = 20
 """Maximum nesting depth of options."""
 MAX_VALUES = 20_000
 """Maximum number of values in a recipe, with its aliases expanded."""
-_PARSING = threading.Lock()
-"""Python 3.11 fails if two threads parse source at the same time, and clip pages are written by several."""
 
 
 class Config(BaseModel):
@@ -120,8 +118,7 @@ def meanings(model: type[Config]) -> dict[str, str]:
     """Returns the docstring below each option. Pydantic could collect them too, but would slow down every import."""
     found: dict[str, str] = {}
     for part in reversed([part for part in model.__mro__ if issubclass(part, Config)]):
-        with _PARSING:
-            (definition,) = ast.parse(textwrap.dedent(inspect.getsource(part))).body
+        (definition,) = ast.parse(textwrap.dedent(inspect.getsource(part))).body
         assert isinstance(definition, ast.ClassDef)
         for option, below in pairwise(definition.body):
             match option, below:

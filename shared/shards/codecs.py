@@ -191,8 +191,8 @@ def encode_cameras(world_from_cam: Float64[np.ndarray, "T 4 4"], intrinsics: Flo
 
 def decode_cameras(data: bytes) -> tuple[Float64[np.ndarray, "T 4 4"], Float64[np.ndarray, "T 4"]]:
     try:
-        with np.load(io.BytesIO(data), allow_pickle=False) as file:
-            return file["world_from_cam"], file["intrinsics"]
+        arrays = _load_numpy(data)
+        return arrays["world_from_cam"], arrays["intrinsics"]
     except Exception as error:  # zipfile, zlib and numpy each raise their own
         raise InputError(f"no npz of world_from_cam and intrinsics ({error})") from None
 
@@ -206,9 +206,20 @@ def encode_plain(array: np.ndarray) -> bytes:
 
 def decode_plain(data: bytes) -> np.ndarray:
     try:
-        return np.load(io.BytesIO(data), allow_pickle=False)
+        return _load_numpy(data)
     except Exception as error:
         raise InputError(f"no npy array ({error})") from None
+
+
+def _load_numpy(data: bytes, attempts: int = 10) -> Any:
+    """The array of an npy file, or those of an npz file by name."""
+    try:
+        loaded = np.load(io.BytesIO(data), allow_pickle=False)
+        return loaded if isinstance(loaded, np.ndarray) else dict(loaded)
+    except SystemError:  # numpy parses headers with `ast`, which fails in Python 3.11 if another thread uses it too
+        if attempts == 1:
+            raise
+        return _load_numpy(data, attempts - 1)
 
 
 def encode_rgb(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, crf: int = 14) -> bytes:

@@ -1,5 +1,6 @@
 """Every codec keeps its stated error on data made to break it, and refuses what does not fit."""
 
+import ast
 import contextlib
 import io
 import json
@@ -329,3 +330,18 @@ def test_the_same_frames_make_the_same_bytes_in_every_process() -> None:
     )
     runs = {subprocess.run([sys.executable, "-c", code], check=True, capture_output=True).stdout for _ in range(2)}
     assert len(runs) == 1
+
+
+def test_a_clash_of_threads_in_the_parser_is_no_damage(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Python 3.11 raises this error if two threads read the headers of arrays at once."""
+    parse, clashes = ast.literal_eval, [SystemError("AST constructor recursion depth mismatch")] * 2
+
+    def literal_eval(text: str) -> object:
+        if clashes:
+            raise clashes.pop()
+        return parse(text)
+
+    monkeypatch.setattr(ast, "literal_eval", literal_eval)
+    world_from_cam, _ = codecs.decode_cameras(codecs.encode_cameras(np.eye(4)[None], np.ones((1, 4))))
+    assert np.array_equal(world_from_cam[0], np.eye(4))
+    assert not clashes
