@@ -32,7 +32,6 @@ _LATE_CUT_FRAMES = 3
 """The detectors find a cut at most so many frames late, or those of the shortest shot."""
 _LATE_END_S = 1.0
 """A range that ends later than this after its video is reported: the list may count frames, or the file may be cut off."""
-_ROUNDING_S = 0.1
 _LEAST_KEPT = 0.745
 """Share of a frame that must remain after cropping: 16:9 may become 4:3."""
 _LONGEST_SHAPE = 3.0
@@ -124,7 +123,7 @@ def _count_seconds(spans: list[Span]) -> float:
 
 def _with_missing_time(span: Span, seconds: float, video: Video) -> Span:
     """The last span of a video also counts the time that lies in none of its shots."""
-    if seconds < max(2 / video.fps, _ROUNDING_S):
+    if seconds < video.rounding_seconds:
         return span
     name = sampling.UNREAD if video.unused else sampling.GAP
     return replace(span, scores={**span.scores, name: round(span.scores.get(name, 0.0) + seconds, 3)})

@@ -6,6 +6,7 @@ from typing import Any
 
 import numpy as np
 
+from annotate.ingest.sampling import ROUNDING_SECONDS
 from shared.config import digest
 from shared.errors import InputError
 from shared.geometry.distortion import Model, distort
@@ -14,8 +15,6 @@ from shared.video import Video
 
 ID_DIGITS = 32
 """Of the id of a clip or video. Those of a row with a time range are followed by the digits of `range_tag`."""
-_ROUNDING_SECONDS = 0.002
-"""Files and lists round times to milliseconds."""
 
 
 def range_tag(start: float, end: float | None) -> str:
@@ -30,11 +29,11 @@ def tag_of(clip_id: str) -> str:
 
 def frames_between(video: Video, start: float, end: float | None) -> range:
     """The frames that are shown from `start` until before `end`. Raises InputError if there is none."""
-    times = np.array((start, np.inf if end is None else end)) - _ROUNDING_SECONDS
+    times = np.array((start, np.inf if end is None else end)) - ROUNDING_SECONDS
     frames = range(*np.searchsorted(video.seconds, times).tolist())
     if not frames:
         asked = f"from {start:g} s" + ("" if end is None else f" to {end:g} s")
-        length = f"{video.seconds[-1] + 1 / video.fps:.2f} s"
+        length = f"{video.duration:.2f} s"
         raise InputError(f"{video.uri}: has no frame {asked}, expected start and end in seconds within its {length}")
     return frames
 

@@ -28,8 +28,8 @@ _SAME_RATE = 0.02
 """Rates that differ by less than this share are the same: a source of 23.976 frames/s gives every frame to a clip of 24."""
 _SAME_STEP = 0.1
 _TOO_SHORT = "too short"
-_LEAST_SECONDS = 0.002
-"""Files round times to milliseconds."""
+ROUNDING_SECONDS = 0.002
+"""Files and lists round times to milliseconds."""
 
 Frames = Int64[np.ndarray, " T"]
 
@@ -175,7 +175,7 @@ def _with_times(seconds: Seconds, parts: list[Window], skipped: set[Window], cut
     sums = {name: np.add.reduceat(values, starts).round(3).tolist() for name, values in by_frame.items()}
     timed = []
     for index, window in enumerate(parts):
-        scores = {name: values[index] for name, values in sums.items() if values[index] >= _LEAST_SECONDS}
+        scores = {name: values[index] for name, values in sums.items() if values[index] >= ROUNDING_SECONDS}
         timed.append(replace(window, scores=scores | _uneven_score(seconds, window)))
     return Windows(timed)
 
@@ -185,8 +185,5 @@ def _uneven_score(seconds: Seconds, window: Window) -> dict[str, float]:
     if window.reason or not len(steps):
         return {}
     difference = float(np.abs(steps - steps.mean()).max())
-    return (
-        {UNEVEN: difference / float(steps.mean())}
-        if difference > max(_SAME_STEP * steps.mean(), _LEAST_SECONDS)
-        else {}
-    )
+    is_uneven = difference > max(_SAME_STEP * steps.mean(), ROUNDING_SECONDS)
+    return {UNEVEN: difference / float(steps.mean())} if is_uneven else {}

@@ -2,7 +2,7 @@
 
 A video is a file or a folder of numbered images. `probe` returns its metadata, `frames` decodes all of it once, and `read`
 returns any frames by number. `scan` decodes all of it to thumbnails for screening, and also checks whether single windows
-of the file can be read exactly.
+of the file can be read exactly. Functions import `decoding` late: recipes need `Decoder`, but not PyAV.
 """
 
 import hashlib
@@ -23,7 +23,6 @@ from shared.video import frame_folder
 if TYPE_CHECKING:
     import av
 
-    from shared.video import decoding  # functions import it late: recipes need `Decoder`, but not PyAV
 
 Decoder = Literal["pyav", "decord"]
 """pyav: frames are verified by their presentation time. decord: refused for files where it is not exact."""
@@ -39,8 +38,6 @@ FOLDER_FPS = 24.0
 """The default frame rate of a folder of frames."""
 SCAN_PIXELS = 640 * 360
 """The maximum size of the thumbnails from `scan`."""
-_FALLBACK_FPS = 25.0
-_ROUNDING_SECONDS = 0.1
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -69,6 +66,7 @@ class Video:
     bits_per_second: float = 0.0
     """The bit rate of the video stream."""
     rotation: int = 0
+    """The counter-clockwise rotation in degrees that makes the coded frames upright: 0, 90, 180 or 270."""
     is_mirrored: bool = False
     """Whether the coded frames are mirrored horizontally before they are rotated."""
     plain_seeks: bool = True
@@ -83,6 +81,16 @@ class Video:
     def seconds(self) -> Float64[np.ndarray, " N"]:
         """When each frame is shown; the first at 0."""
         return (self.pts - self.pts[:1]) * float(self.time_base)
+
+    @property
+    def duration(self) -> float:
+        """Seconds from the first frame to the end of the last."""
+        return float(self.seconds[-1]) + 1 / self.fps
+
+    @property
+    def rounding_seconds(self) -> float:
+        """By how much a stated duration may differ from that of the frames without any of them being lost."""
+        return max(2 / self.fps, 0.1)
 
 
 @dataclass(frozen=True, eq=False)
@@ -128,33 +136,10 @@ def probe(
 
     uri = addresses.remember(uri)
     if is_frame_folder(uri):
-        return replace(_probe_folder(uri, known_as or uri, folder_fps), licence=licence, caption=caption)
-    facts = decoding.inspect(uri)
-    fps, is_transposed = _choose_fps(facts), facts.rotation % 180 == 90
-    video = Video(
-        uri=uri,
-        fps=fps,
-        height=facts.coded_width if is_transposed else facts.coded_height,
-        width=facts.coded_height if is_transposed else facts.coded_width,
-        num_frames=facts.num_packets,
-        identity=hashlib.blake2b(f"{known_as or uri} {facts.digest}".encode(), digest_size=16).hexdigest(),
-        licence=licence,
-        caption=caption,
-        sequential=not facts.indexed,
-        decoder=decoder if facts.is_plain else "pyav",
-        pixel_aspect=1 / facts.pixel_aspect if is_transposed else facts.pixel_aspect,
-        bits_per_second=8 * facts.num_bytes / facts.actual_seconds if facts.actual_seconds > 0 else 0.0,
-        rotation=facts.rotation,
-        is_mirrored=facts.is_mirrored,
-        plain_seeks=facts.plain_seeks,
-        time_base=facts.time_base,
-        pts=facts.pts,
-    )
-    if not facts.indexed:
-        pts, time_base = _even_times(video.fps, facts.num_packets)
-        video = replace(video, pts=pts, time_base=time_base)
-    missing = max((facts.promised_seconds or 0.0) - facts.actual_seconds, 0.0)
-    return replace(video, stated_seconds=_duration(video) + missing)
+        video = _probe_folder(uri, known_as or uri, folder_fps)
+    else:
+        video = decoding.inspect(uri, known_as or uri, decoder)
+    return replace(video, licence=licence, caption=caption)
 
 
 def hash_content(uri: str) -> str:
@@ -173,7 +158,7 @@ def _probe_folder(uri: str, known_as: str, fps: float) -> Video:
     sizes = frame_folder.list_frames(uri)
     identity = hashlib.blake2b(f"{known_as} {sizes}".encode(), digest_size=16).hexdigest()
     height, width, _ = frame_folder.read(uri, identity, 0).shape
-    pts, time_base = _even_times(fps, len(sizes))
+    pts, time_base = even_times(fps, len(sizes))
     return Video(
         uri=uri,
         fps=fps,
@@ -349,12 +334,13 @@ def _with_times(video: Video, shown: list[int | None]) -> Video:
     """The video with the frames that were shown at these times: `sequential` if windows cannot be verified by them."""
     pts = np.array([-1 if p is None else p for p in shown], np.int64)
     if video.sequential or None in shown or (np.diff(pts) <= 0).any():
-        pts, time_base = _even_times(video.fps, len(shown))
+        pts, time_base = even_times(video.fps, len(shown))
         return replace(video, num_frames=len(shown), pts=pts, time_base=time_base, sequential=True)
     return replace(video, num_frames=len(shown), pts=pts, sequential=not np.isin(pts, video.pts).all())
 
 
-def _even_times(fps: float, count: int) -> tuple[Int64[np.ndarray, " N"], Fraction]:
+def even_times(fps: float, count: int) -> tuple[Int64[np.ndarray, " N"], Fraction]:
+    """`pts` and `time_base` of frames at a constant rate."""
     time_base = 1 / Fraction(fps).limit_denominator(1_000_000)
     return np.arange(count, dtype=np.int64), time_base
 
@@ -365,26 +351,13 @@ def _seconds(video: Video, number: int, pts: int | None) -> float:
     return (pts - int(video.pts[0])) * float(video.time_base)
 
 
-def _choose_fps(facts: "decoding.Facts") -> float:
-    """The rate that the packets have, or the stated one if they agree within 1 %: times may be rounded to milliseconds."""
-    span = float((facts.pts[-1] - facts.pts[0]) * facts.time_base) if facts.indexed else 0.0
-    if span <= 0:
-        return facts.fps or _FALLBACK_FPS
-    fps = (facts.num_packets - 1) / span
-    return facts.fps if facts.fps and abs(fps / facts.fps - 1) < 0.01 else fps
-
-
-def _duration(video: Video) -> float:
-    return float(video.seconds[-1]) + 1 / video.fps
-
-
 def _describe_loss(video: Video, begins_late: bool, damaged: set[int]) -> str:
     """Describes how much of the video is lost. `damaged` holds the frame numbers that follow damage, possibly one past the
     end."""
     seconds, step = video.seconds, 1 / video.fps
     gaps = [float(seconds[number] - seconds[number - 1]) - step for number in damaged if 0 < number < video.num_frames]
-    lost = video.stated_seconds - _duration(video) + sum(max(gap, 0) for gap in gaps)
-    if lost <= max(2 * step, _ROUNDING_SECONDS):
+    lost = video.stated_seconds - video.duration + sum(max(gap, 0) for gap in gaps)
+    if lost <= video.rounding_seconds:
         return ""
     if first := min(damaged - {0}, default=0):
         reason = f"damaged at frame {first}"

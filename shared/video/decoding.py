@@ -8,7 +8,7 @@ import contextlib
 import hashlib
 import math
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import replace
 from fractions import Fraction
 from typing import Any
 
@@ -22,7 +22,7 @@ from shared import files
 from shared.errors import InputError
 from shared.files import buckets
 from shared.process import heartbeat
-from shared.video import colors
+from shared.video import Decoder, Video, colors, even_times
 
 MAX_SIDE_PX = 8192
 MAX_PIXELS = 8192 * 4320
@@ -36,39 +36,8 @@ _BACK_OFF_SECONDS = (0.0, 1.0, 2.0, 4.0, 8.0, 16.0, None)
 _LATE_STREAM = IndexError
 """PyAV raises it at the end of the file, after all packets, if a stream was found that is not in the header."""
 _PACKETS_UNTIL_A_FRAME = 300
+_FALLBACK_FPS = 25.0
 _LOCAL_BUFFER_BYTES = 1 << 15
-
-
-@dataclass(frozen=True, kw_only=True, eq=False)
-class Facts:
-    """The metadata of a video, from its packets and its first frame."""
-
-    time_base: Fraction
-    fps: float | None
-    """The frame rate that the container states."""
-    coded_height: int
-    coded_width: int
-    rotation: int
-    """The counter-clockwise rotation in degrees that makes the coded frame upright: 0, 90, 180 or 270."""
-    is_mirrored: bool
-    """Whether the coded frame is mirrored horizontally before it is rotated."""
-    pixel_aspect: float
-    """Width of a coded pixel over its height."""
-    is_plain: bool
-    """Whether every decoder gives the same, correct image for the first frame."""
-    num_packets: int
-    pts: Int64[np.ndarray, " N"]
-    """The timestamps of all frames in presentation order. They have gaps or repetitions if not `indexed`."""
-    indexed: bool
-    """Whether every packet has a different pts."""
-    plain_seeks: bool
-    """Whether the container has an index and closed GOPs: no frame is shown before the key frame that it depends on."""
-    promised_seconds: float | None
-    actual_seconds: float
-    num_bytes: int
-    """The total size of the video stream's packets."""
-    digest: str
-    """Hash of the packets' times and sizes. It changes if the file is replaced by another video."""
 
 
 @contextlib.contextmanager
@@ -109,7 +78,7 @@ def _priority(stream: av.VideoStream) -> int:
     return pixels + 5_000_000 if stream.disposition & Disposition.default else pixels
 
 
-def inspect(uri: str) -> Facts:
+def inspect(uri: str, known_as: str, decoder: Decoder) -> Video:
     """Reads every packet of the file and decodes its first frame. Raises InputError, one sentence, if it is not a video."""
     with open_video(uri) as (container, stream):
         packets, first, stated = _Packets(container, stream), None, colors.tags(stream.codec_context)
@@ -122,26 +91,42 @@ def inspect(uri: str) -> Facts:
         if unreadable := colors.refusal(first, stream.codec_context.codec_tag):
             raise InputError(f"{uri}: its colors are stored as {unreadable}, expected SDR, HLG or PQ as Y'CbCr or RGB")
         rotation, is_mirrored = _orientation(uri, first)
-        pts = np.array([p for p in packets.pts if p is not None], np.int64)
-        num_packets = len(pts) or len(packets.pts)  # those without a time among others are never shown
-        return Facts(
-            time_base=Fraction(stream.time_base or Fraction(1, 1_000_000)),
-            fps=float(rate) if (rate := stream.average_rate or stream.guessed_rate) else None,
-            coded_height=first.height,
-            coded_width=first.width,
+        is_plain, is_transposed = has_all_tags and not is_mirrored and colors.is_plain(first), rotation % 180 == 90
+        pts = np.sort(np.array([p for p in packets.pts if p is not None], np.int64))
+        num_frames = len(pts) or len(packets.pts)  # packets without a time among others are never shown
+        is_indexed = len(pts) > 0 and len(np.unique(pts)) == len(pts)
+        time_base = Fraction(stream.time_base or Fraction(1, 1_000_000))
+        fps = _choose_fps(stream, num_frames - 1, float((pts[-1] - pts[0]) * time_base) if is_indexed else 0.0)
+        if not is_indexed:
+            pts, time_base = even_times(fps, num_frames)
+        seconds, pixel_aspect = packets.actual_seconds(), float(stream.sample_aspect_ratio or 1)
+        video = Video(
+            uri=uri,
+            fps=fps,
+            height=first.width if is_transposed else first.height,
+            width=first.height if is_transposed else first.width,
+            num_frames=num_frames,
+            identity=hashlib.blake2b(f"{known_as} {packets.digest.hexdigest()}".encode(), digest_size=16).hexdigest(),
+            sequential=not is_indexed,
+            decoder=decoder if is_plain else "pyav",
+            pixel_aspect=1 / pixel_aspect if is_transposed else pixel_aspect,
+            bits_per_second=8 * packets.num_bytes / seconds if seconds > 0 else 0.0,
             rotation=rotation,
             is_mirrored=is_mirrored,
-            pixel_aspect=float(stream.sample_aspect_ratio or 1),
-            is_plain=has_all_tags and not is_mirrored and colors.is_plain(first),
-            num_packets=num_packets,
-            pts=np.sort(pts),
-            indexed=len(pts) > 0 and len(np.unique(pts)) == len(pts),
             plain_seeks=packets.closed_gops and container.format.name not in _WITHOUT_INDEX,
-            promised_seconds=packets.promised_seconds(),
-            actual_seconds=packets.actual_seconds(),
-            num_bytes=packets.num_bytes,
-            digest=packets.digest.hexdigest(),
+            time_base=time_base,
+            pts=pts,
         )
+        return replace(video, stated_seconds=video.duration + max((packets.promised_seconds() or 0.0) - seconds, 0.0))
+
+
+def _choose_fps(stream: av.VideoStream, num_steps: int, seconds: float) -> float:
+    """The rate that the packets have, or the stated one if they agree within 1 %: times may be rounded to milliseconds."""
+    stated = float(stream.average_rate or stream.guessed_rate or 0)
+    if seconds <= 0:
+        return stated or _FALLBACK_FPS
+    fps = num_steps / seconds
+    return stated if stated and abs(fps / stated - 1) < 0.01 else fps
 
 
 def decode_all(
@@ -344,7 +329,7 @@ def _first_frame(packet: av.Packet) -> av.VideoFrame | None:
 
 
 def _orientation(uri: str, frame: av.VideoFrame) -> tuple[int, bool]:
-    """Returns `rotation` and `is_mirrored` of `Facts`."""
+    """Returns `rotation` and `is_mirrored` of `Video`."""
     matrix = frame.side_data.get("DISPLAYMATRIX")
     if matrix is None:
         return 0, False
