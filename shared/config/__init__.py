@@ -7,7 +7,6 @@ import inspect
 import json
 import logging
 import textwrap
-import threading
 from collections.abc import Iterator, Sequence
 from functools import cache
 from itertools import pairwise
