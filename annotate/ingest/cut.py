@@ -280,21 +280,18 @@ def spans_of(
     video: Video, clips: Windows, shot: Int64[np.ndarray, " N"], cut: Cut, mapping: SourceMap | None = None
 ) -> list[Span]:
     """The spans of a shot, whose frames have these numbers in the source. Their ids follow from what is cut and how."""
-    spans = []
-    for window in clips.parts:
-        frames = shot[window.frames]
-        spans.append(
-            Span(
-                id=clip_id(video, frames.tolist(), window.fps, cut, mapping),
-                video=video,
-                frames=frames,
-                fps=window.fps,
-                scores=window.scores,
-                source_map=mapping,
-                reason=window.reason,
-            )
+    return [
+        Span(
+            id=clip_id(video, shot[window.frames].tolist(), window.fps, cut, mapping),
+            video=video,
+            frames=shot[window.frames],
+            fps=window.fps,
+            scores=window.scores,
+            source_map=mapping,
+            reason=window.reason,
         )
-    return spans
+        for window in clips.parts
+    ]
 
 
 def clip_id(video: Video, frames: list[int], fps: float, cut: Cut, mapping: SourceMap | None = None) -> str:

@@ -84,7 +84,7 @@ def write(uri: str, dataset: str, video: Video, spans: list[Span]) -> None:
 def read(uri: str, since: int = 0) -> list[Listed]:
     """Every clip of a cut video from this number on, in order."""
     last = _load(uri)
-    first = last.get("first_clip", 0)
+    first = last["first_clip"]
     parts = [_part(uri, number) for number in (0, *range(1, first, _CLIPS)) if since < _next(number) <= first]
     unused = last["video"].get("unused", "")
     clips = [clip for part in parts for clip in _listed(part, _load(part))] + _listed(uri, last)
@@ -106,7 +106,7 @@ def has_begun(uri: str, since: int, names: set[str]) -> bool:
 def read_span(uri: str, number: int) -> Span:
     """One clip of a cut video, ready for `cut.load_clip`. `uri` is that of the list, or of the file that describes the clip."""
     content = _load(uri)
-    first = content.get("first_clip", 0)
+    first = content["first_clip"]
     if number < first:
         return read_span(_part(uri, number and (number - 1) // _CLIPS * _CLIPS + 1), number)
     span = content["spans"][number - first]
@@ -132,13 +132,17 @@ def _next(first_clip: int) -> int:
 
 
 def _load(uri: str) -> dict[str, Any]:
-    return json.loads(files.read_bytes(uri))
+    content = json.loads(files.read_bytes(uri))
+    content.setdefault("first_clip", 0)  # earlier releases wrote one file, with one frame size for all its clips
+    for span in content["spans"]:
+        span.setdefault("size", (content["video"]["height"], content["video"]["width"]))
+    return content
 
 
 def _video(content: dict[str, Any], span: dict[str, Any]) -> Video:
     """The video with the times of the frames that are described here; all others have that of the first frame."""
     video_fields = content["video"]
-    video_fields["height"], video_fields["width"] = _size(content, span)
+    video_fields["height"], video_fields["width"] = span["size"]
     video_fields.pop("note", None)  # an earlier release wrote it
     pts = np.array(video_fields["pts"], np.int64)
     if "first_pts" in content:  # an earlier release wrote the times of all frames
@@ -148,16 +152,10 @@ def _video(content: dict[str, Any], span: dict[str, Any]) -> Video:
     return Video(**video_fields | {"time_base": Fraction(video_fields["time_base"]), "pts": pts})
 
 
-def _size(content: dict[str, Any], span: dict[str, Any]) -> tuple[int, int]:
-    """Of the clip's frames: the frame size may change within a file. Earlier releases kept only that of the file."""
-    height, width = span.get("size") or (content["video"]["height"], content["video"]["width"])
-    return height, width
-
-
 def _listed(uri: str, content: dict[str, Any]) -> list[Listed]:
     return [
         Listed(clip_id=span["id"], reason=span["reason"], row=_row(content, span), uri=uri, number=number)
-        for number, span in enumerate(content["spans"], content.get("first_clip", 0))
+        for number, span in enumerate(content["spans"], content["first_clip"])
     ]
 
 
@@ -178,7 +176,7 @@ def _span_to_json(span: Span) -> dict[str, Any]:
 
 
 def _row(content: dict[str, Any], span: dict[str, Any]) -> dict[str, Any]:
-    video, (height, width) = content["video"], _size(content, span)
+    video, (height, width) = content["video"], span["size"]
     return {
         "clip_id": span["id"],
         "source": video["uri"],

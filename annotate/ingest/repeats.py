@@ -25,7 +25,8 @@ def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
         return is_repeat
     for step, change in enumerate(changes):
         before, after = changes[max(step - _LONGEST_HOLD, 0) : step], changes[step + 1 : step + 1 + _LONGEST_HOLD]
-        motion = min(_motion(side) for side in (before, after) if len(side) >= min(_LONGEST_HOLD, len(changes) // 2))
+        sides = [side for side in (before, after) if len(side) >= min(_LONGEST_HOLD, len(changes) // 2)]
+        motion = min(float(np.sort(side)[-2]) for side in sides)  # the largest change may be a cut
         is_repeat[step + 1] = motion > _MOTION and change < min(_REPEAT * motion, _NOISE)
     return is_repeat if _is_cadence(is_repeat) else np.zeros_like(is_repeat)
 
@@ -39,11 +40,6 @@ def step_seconds(seconds: Float64[np.ndarray, " N"], before: float | None) -> fl
     if before is not None and abs(rate * before - 1) < 0.03:
         return before
     return 1 / (round(rate) if abs(round(rate) / rate - 1) < 0.01 else rate)
-
-
-def _motion(changes: np.ndarray) -> float:
-    """The change between distinct frames: the second largest, because the largest may be a cut."""
-    return float(np.sort(changes)[-2 if len(changes) > 1 else -1])
 
 
 def _is_cadence(is_repeat: Bool[np.ndarray, " N"]) -> bool:
