@@ -32,6 +32,15 @@ def pose(
     return out
 
 
+def from_quaternions(
+    uri: str, quaternion_wxyz: Float64[np.ndarray, "*batch 4"], translation: Float64[np.ndarray, "*batch 3"]
+) -> Float64[np.ndarray, "*batch 4 4"]:
+    """Raises InputError if a quaternion is far from unit length."""
+    if (np.abs(np.linalg.norm(quaternion_wxyz, axis=-1) - 1) > 0.01).any():
+        raise InputError(f"{uri}: a quaternion is not of unit length")
+    return pose(rotation(quaternion_wxyz), translation)
+
+
 def inverse(target_from_source: Float64[np.ndarray, "*batch 4 4"]) -> Float64[np.ndarray, "*batch 4 4"]:
     transposed = np.swapaxes(target_from_source[..., :3, :3], -1, -2)
     return pose(transposed, -(transposed @ target_from_source[..., :3, 3:])[..., 0])
@@ -45,7 +54,7 @@ def relative_to_first(world_from_cam: Float64[np.ndarray, "T 4 4"]) -> Float64[n
 
 
 def checked(uri: str, poses: np.ndarray) -> Float64[np.ndarray, "*batch 4 4"]:
-    """Returns the poses with exactly orthogonal rotations.
+    """Returns the poses, which may lack their last row, with exactly orthogonal rotations.
 
     Raises InputError if R Rᵀ differs from the identity by more than 1e-3, if R is a reflection, or if a last row is not (0,
     0, 0, 1).
@@ -59,7 +68,7 @@ def checked(uri: str, poses: np.ndarray) -> Float64[np.ndarray, "*batch 4 4"]:
         raise InputError(
             f"{uri}: a pose is not a rotation: R Rᵀ is {error:.2g} from the identity, or R is a reflection"
         )
-    if np.abs(poses[..., 3, :] - (0, 0, 0, 1)).max(initial=0) > 1e-6:
+    if np.abs(poses[..., 3:, :] - (0, 0, 0, 1)).max(initial=0) > 1e-6:
         raise InputError(f"{uri}: the last row of a pose is not (0, 0, 0, 1)")
     u, _, vt = np.linalg.svd(rotations)
     return pose(u @ vt, poses[..., :3, 3])

@@ -180,14 +180,14 @@ def npz_rows(uri: str, name: str, rows: Int64[np.ndarray, " T"]) -> np.ndarray:
             raise InputError(f"{uri}: array {name} has {shape[0]} rows, expected one for frame {int(rows.max())}")
         row_bytes = math.prod(shape[1:]) * dtype.itemsize
         if by_columns:
-            data = _read_exactly(stream, shape[0] * row_bytes)
+            data = read_exactly(stream, shape[0] * row_bytes)
             return np.frombuffer(data, dtype).reshape(shape, order="F")[rows]
         wanted, indices = np.unique(rows, return_inverse=True)
         values = np.empty((len(wanted), *shape[1:]), dtype)
         next_row = 0
         for i, row in enumerate(wanted.tolist()):
             stream.seek((row - next_row) * row_bytes, io.SEEK_CUR)
-            values[i] = np.frombuffer(_read_exactly(stream, row_bytes), dtype).reshape(shape[1:])
+            values[i] = np.frombuffer(read_exactly(stream, row_bytes), dtype).reshape(shape[1:])
             next_row = row + 1
         return values[indices]
 
@@ -207,7 +207,7 @@ def _read_npy_header(stream: Any) -> tuple[tuple[int, ...], bool, np.dtype]:
     return read(stream)
 
 
-def _read_exactly(stream: Any, num_bytes: int) -> bytes:
+def read_exactly(stream: Any, num_bytes: int) -> bytes:
     data = stream.read(num_bytes)
     if len(data) != num_bytes:
         raise EOFError
@@ -272,7 +272,8 @@ def common_frames(uri: str, parts: str, *frames: Collection[int]) -> Int64[np.nd
     return np.array(common, np.int64)
 
 
-def facts(uri: str, config: Any, images: Mapping[int, str], numbers: Int64[np.ndarray, " N"], **more: Any) -> Facts:
-    """Describes a single-shot scene with one file per image. The size comes from the first image, the rest from `config`."""
-    height, width = read_rgb(images[int(numbers[0])]).shape[:2]
-    return Facts(uri=uri, licence=config.licence, fps=config.fps, height=height, width=width, shots=(numbers,), **more)
+def facts(uri: str, config: Any, images: Mapping[int, str], *shots: Int64[np.ndarray, " _"], **more: Any) -> Facts:
+    """Describes a scene with one file per image. The size comes from the first image, the rest from `more` or `config`."""
+    height, width = read_rgb(images[int(shots[0][0])]).shape[:2]
+    fps = more.pop("fps") if "fps" in more else config.fps
+    return Facts(uri=uri, licence=config.licence, fps=fps, height=height, width=width, shots=shots, **more)

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+import cv2
 import numpy as np
 import torch
 from jaxtyping import Bool, Float64, Int32, Int64
@@ -184,8 +185,6 @@ def _by_flow(clip: AnnotatedClip, forward: Fields) -> Bool[np.ndarray, "T H W"] 
 
 def _carry_to_last(clip: AnnotatedClip, flow: Field, dynamic: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
     """Propagates the dynamic mask of the second-to-last frame to the last frame by optical flow, and fills small gaps."""
-    import cv2
-
     assert clip.depth is not None
     starts, ends = follow(flow, clip.depth.z[-2])
     carried, reached = np.zeros(clip.shape[1:], bool), np.zeros(clip.shape[1:], bool)
@@ -251,8 +250,6 @@ def sparse_scene_flow(
 
 def _inside_instance(ids: Int32[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
     """True where the eight neighbors show the same instance."""
-    import cv2
-
     box, image = np.ones((3, 3), np.uint8), ids.astype(np.float32)
     return cv2.erode(image, box) == cv2.dilate(image, box)
 
@@ -261,8 +258,6 @@ def _fails_reprojection(
     clip: AnnotatedClip, mask: Bool[np.ndarray, "T H W"], others: Bool[np.ndarray, "T H W"]
 ) -> bool:
     """Whether an instance moves: its points, assumed static, do not reproject onto it in some other frame."""
-    import cv2
-
     box = np.ones((3, 3), np.uint8)
     inner = np.stack([cv2.erode(frame.astype(np.uint8), box) > 0 for frame in mask])
     shown = [t for t in range(len(mask)) if inner[t].sum() >= _MIN_PIXELS]
@@ -285,8 +280,6 @@ def _reprojected_fraction(
     Occluded pixels do not count, nor do pixels near unknown depth of this or another instance, which may occlude them.
     Unknown depth elsewhere is sky: if a pixel lands there, the instance has moved.
     """
-    import cv2
-
     assert clip.depth is not None
     assert clip.cameras is not None
     z, cameras = clip.depth.z, clip.cameras

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
+import cv2
 import numpy as np
 import torch
 from jaxtyping import Bool, Float32, Int64
@@ -204,8 +205,6 @@ def _chain_steps(
 
 def _with_smoothness(flow: Field) -> Float32[Tensor, "H W 3"]:
     """u, v, and 1 where the pixel is visible and its eight neighbors are on the same surface."""
-    import cv2
-
     box = np.ones((3, 3), np.uint8)
     spread = [cv2.dilate(part, box) - cv2.erode(part, box) for part in cv2.split(flow.values)]
     smooth = (cv2.erode(flow.visible.astype(np.uint8), box) > 0) & (np.maximum(*spread) < SMOOTH_PX)

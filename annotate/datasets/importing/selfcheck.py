@@ -203,13 +203,9 @@ def _depth_as_ray_length(pair: Pair) -> Pair:
     def ray_length(uv: Tensor, intrinsics: Tensor) -> Tensor:
         return camera.unproject(uv, torch.ones_like(uv[..., 0]), intrinsics).norm(dim=-1)
 
-    height, width = pair.z_there.shape
-    grid = camera.pixel_centers(height, width)
-    z, z_there = (
-        pair.z / ray_length(pair.uv, pair.intrinsics_here),
-        pair.z_there / ray_length(grid, pair.intrinsics_there),
-    )
-    return replace(pair, z=z, z_there=z_there)
+    here = ray_length(pair.uv, pair.intrinsics_here)
+    there = ray_length(camera.pixel_centers(*pair.z_there.shape), pair.intrinsics_there)
+    return replace(pair, z=pair.z / here, z_there=pair.z_there / there)
 
 
 def _shift_center(pair: Pair, shift_px: float) -> Pair:

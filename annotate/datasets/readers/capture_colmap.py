@@ -81,9 +81,7 @@ def _read_model(folder: str, model: tuple[str, str], number: int) -> list[View]:
         if image.camera_id not in cameras:
             raise InputError(f"{image.where}: has camera {image.camera_id}, which {model[0]} does not list")
         pose = np.array(image.pose)
-        if not abs(np.linalg.norm(pose[:4]) - 1) < 0.01:
-            raise InputError(f"{image.where}: its quaternion is not of unit length")
-        cam_from_world = poses.checked(image.where, poses.pose(poses.rotation(pose[:4]), pose[4:]))
+        cam_from_world = poses.checked(image.where, poses.from_quaternions(image.where, pose[:4], pose[4:]))
         views.append(
             View(
                 image=file_in(image_folder, image.name, image.where),
@@ -182,7 +180,4 @@ def _binary_images(uri: str) -> Iterator[_Image]:
 
 
 def _unpack(file: Any, layout: str) -> tuple[Any, ...]:
-    size = struct.calcsize(f"<{layout}")
-    if len(data := file.read(size)) < size:
-        raise EOFError
-    return struct.unpack(f"<{layout}", data)
+    return struct.unpack(f"<{layout}", reading.read_exactly(file, struct.calcsize(f"<{layout}")))

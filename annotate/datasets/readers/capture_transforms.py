@@ -108,4 +108,4 @@ def _pose(where: str, matrix: Any) -> np.ndarray:
         rows = np.zeros((0, 4))
     if len(rows) not in (3, 4):
         raise InputError(f"{where}: expected a `transform_matrix` of 4 x 4 numbers")
-    return poses.checked(where, np.vstack((rows, (0, 0, 0, 1)))[:4]) @ poses.BLENDER_FROM_OPENCV
+    return poses.checked(where, rows) @ poses.BLENDER_FROM_OPENCV

@@ -119,8 +119,8 @@ class _Scene(Scene):
         with reading.expect(stored.name, "camera and instances with positions and quaternions"):
             focal = stored.camera["focal_length"] / stored.camera["sensor_width"] * width
             self._k = np.array([focal, focal, width / 2, height / 2])
-            self._world_from_cam = _poses(stored.camera) @ poses.BLENDER_FROM_OPENCV
-            self._world_from_body = [_poses(body) for body in stored.bodies]
+            self._world_from_cam = _poses(stored.name, stored.camera) @ poses.BLENDER_FROM_OPENCV
+            self._world_from_body = [_poses(stored.name, body) for body in stored.bodies]
         num_cameras = len(self._world_from_cam)
         if numbers[-1] >= num_cameras:
             raise InputError(f"{stored.name}: holds {num_cameras} cameras, expected one for frame {numbers[-1]}")
@@ -179,8 +179,5 @@ class _Scene(Scene):
         return Field(values=vectors, valid=valid)
 
 
-def _poses(body: dict[str, Any]) -> Float64[np.ndarray, "T 4 4"]:
-    quaternions, positions = (np.array(body[name], np.float64) for name in ("quaternions", "positions"))
-    if np.abs(np.linalg.norm(quaternions, axis=-1) - 1).max(initial=0) > 0.01:
-        raise InputError("a quaternion is not of unit length")
-    return poses.pose(poses.rotation(quaternions), positions)
+def _poses(uri: str, body: dict[str, Any]) -> Float64[np.ndarray, "T 4 4"]:
+    return poses.from_quaternions(uri, *(np.array(body[name], np.float64) for name in ("quaternions", "positions")))

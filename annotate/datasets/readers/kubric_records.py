@@ -52,9 +52,8 @@ class Record:
             name: float(example.floats(f"camera/{name}")[0]) for name in ("focal_length", "sensor_width")
         }
         self.camera |= {name: values[0] for name, values in self._read_poses(example, "camera", 1).items()}
-        num_bodies = (
-            len(example.floats("instances/positions")) // (3 * count) if "instances/positions" in example else 0
-        )
+        has_bodies = "instances/positions" in example
+        num_bodies = len(example.floats("instances/positions")) // (3 * count) if has_bodies else 0
         bodies = self._read_poses(example, "instances", num_bodies) if num_bodies else {}
         self.bodies = [{name: values[body] for name, values in bodies.items()} for body in range(num_bodies)]
         self.fps: float | None = None

@@ -14,7 +14,7 @@ from jaxtyping import Bool, Float64, Int32, Int64
 from pydantic import Field
 
 from annotate.datasets import poses, reading
-from annotate.datasets.dataset import About, Choice, Exclusion, Facts, Frame, Scene
+from annotate.datasets.dataset import About, Choice, Exclusion, Frame, Scene
 from shared import files, tables
 from shared.errors import InputError
 
@@ -75,11 +75,8 @@ def _recordings(root: str, depth: int = 3) -> Iterator[str]:
 
 def _find_parts(uri: str, depth: int = 3) -> dict[str, str]:
     """Returns the URIs of a scene's folders and files by name. Their nesting depends on how the archives were unpacked."""
-    parts: dict[str, str] = {}
-    names = reading.folder(uri)
-    for name in names:
-        if name.rstrip("/") in (*_FOLDERS, "fps.txt", "split_info.json"):
-            parts[name.rstrip("/")] = files.join(uri, name.rstrip("/"))
+    names, known = reading.folder(uri), (*_FOLDERS, "fps.txt", "split_info.json")
+    parts = {part: files.join(uri, part) for name in names if (part := name.rstrip("/")) in known}
     if depth:
         for name in names:
             if name.endswith("/") and name[:-1] not in (*_FOLDERS, "flow", "droidclib"):
@@ -108,16 +105,8 @@ class _Scene(Scene):
         shots = self._shots()
         if not shots:
             raise InputError(f"{uri}: no frame has an image, depth and a camera with a unit quaternion")
-        height, width = reading.read_rgb(self._images[int(shots[0][0])]).shape[:2]
-        self.facts = Facts(
-            uri=uri,
-            licence=config.licence,
-            fps=_read_fps(self._parts.get("fps.txt"), config.fps),
-            height=height,
-            width=width,
-            shots=tuple(shots),
-            metric=self._scale is not None,
-        )
+        fps = _read_fps(self._parts.get("fps.txt"), config.fps)
+        self.facts = reading.facts(uri, config, self._images, *shots, fps=fps, metric=self._scale is not None)
 
     def _shots(self) -> list[Int64[np.ndarray, " N"]]:
         """Returns, for each split, the frames that have an image, depth and a camera."""

@@ -82,9 +82,8 @@ class _Scene(Scene):
         numbers = reading.common_frames(uri, "an image, depth and a mask", self._images, self._depths, *masks)
         self.facts = reading.facts(uri, config, self._images, numbers, max_tracks=config.max_tracks)
         rows = np.arange(numbers[-1] + 1)
-        self._world_from_cam = poses.inverse(
-            poses.checked(self._anno, reading.npz_rows(self._anno, "extrinsics", rows))
-        )
+        cam_from_world = poses.checked(self._anno, reading.npz_rows(self._anno, "extrinsics", rows))
+        self._world_from_cam = poses.inverse(cam_from_world)
         one_for_all = reading.npz_shape(self._anno, "intrinsics") == (3, 3)
         k = reading.npz_rows(self._anno, "intrinsics", np.arange(3) if one_for_all else rows).astype(np.float64)
         if k.shape[-2:] != (3, 3):

@@ -12,7 +12,7 @@ from typing import ClassVar, Literal
 import numpy as np
 
 from annotate.datasets import poses, reading
-from annotate.datasets.dataset import About, Choice, Facts, Frame, Scene
+from annotate.datasets.dataset import About, Choice, Frame, Scene
 from shared import files, tables
 from shared.errors import InputError
 
@@ -54,23 +54,12 @@ class _Scene(Scene):
             found = f"{len(self._images)} frames, of which {len(rows)} have cameras"
             raise InputError(f"{uri}: holds {found}; expected images named by their timestamp in microseconds")
         self._times = rows[:, 0].astype(np.int64)
-        last = np.broadcast_to(np.array([0.0, 0, 0, 1]), (len(rows), 1, 4))
-        cam_from_world = np.concatenate((rows[:, 7:].reshape(-1, 3, 4), last), axis=1)
-        self._world_from_cam = poses.inverse(poses.checked(table, cam_from_world))
+        self._world_from_cam = poses.inverse(poses.checked(table, rows[:, 7:].reshape(-1, 3, 4)))
         step = int(np.median(np.diff(self._times)))
-        height, width = reading.read_rgb(self._images[int(self._times[0])]).shape[:2]
-        self._intrinsics = rows[:, 1:5] * np.array([width, height, width, height])
-        self.facts = Facts(
-            uri=uri,
-            licence=config.licence,
-            fps=1e6 / step,
-            step=step,
-            height=height,
-            width=width,
-            shots=(self._times,),
-            metric=False,
-            static=True,
+        self.facts = reading.facts(
+            uri, config, self._images, self._times, fps=1e6 / step, step=step, metric=False, static=True
         )
+        self._intrinsics = rows[:, 1:5] * np.tile((self.facts.width, self.facts.height), 2)
 
     def frame(self, number: int) -> Frame:
         row = int(np.searchsorted(self._times, number))

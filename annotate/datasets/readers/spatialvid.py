@@ -72,7 +72,10 @@ class SpatialVID(Choice):
         if indices is None or clip.cameras is None:
             return clip
         clip = _with_depth(clip, paths, indices, fit, len(cameras.frames), self.kind)
-        return _with_masks(clip, paths, indices, fit, self.kind)
+        if not files.exists(uri := files.join(paths.annotations, "dyn_masks.npz")):
+            return clip
+        dynamic = np.stack([replace(fit, layer=mask.shape).nearest(mask) for mask in _read_masks(uri, indices)])
+        return clip.with_(motion=Motion.of_masks(dynamic, self.kind))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -116,12 +119,10 @@ class _AnnotatedFrames:
         if not len(rows) == len(intrinsics) == len(indexes) or rows.shape[1:] != (7,) or intrinsics.shape[1:] != (4,):
             shapes = f"{rows.shape} poses, {intrinsics.shape} intrinsics and {len(indexes)} indexes"
             raise InputError(f"{folder}: holds {shapes}, expected as many of each")
-        if np.abs(np.linalg.norm(rows[:, 3:], axis=1) - 1).max() > 0.01:
-            raise InputError(f"{folder}/poses.npy: a quaternion is not of unit length")
+        cam_from_world = poses.from_quaternions(f"{folder}/poses.npy", rows[:, [6, 3, 4, 5]], rows[:, :3])
         frames = indexes[:, 1].astype(np.int64)
         if (np.diff(frames) <= 0).any():
             raise InputError(f"{folder}/indexes.txt: frame numbers are not increasing")
-        cam_from_world = poses.pose(poses.rotation(rows[:, [6, 3, 4, 5]]), rows[:, :3])
         return cls(frames=frames, world_from_cam=poses.inverse(cam_from_world), intrinsics=intrinsics)
 
     def find(self, frames: Int64[np.ndarray, " T"]) -> Int64[np.ndarray, " T"] | None:
@@ -196,24 +197,6 @@ def _read_depth(archive: zipfile.ZipFile, name: str) -> Float32[np.ndarray, "H W
     known = np.isfinite(inverse) & (inverse > 0)
     z = 1 / np.where(known, inverse, 1)
     return np.where(known & (z > NEAREST) & (z < FARTHEST), z, 0).astype(np.float32)
-
-
-def _with_masks(
-    clip: AnnotatedClip, paths: _Paths, indices: Int64[np.ndarray, " T"], fit: Fit, source: str
-) -> AnnotatedClip:
-    uri = files.join(paths.annotations, "dyn_masks.npz")
-    if not files.exists(uri):
-        return clip
-    masks = _read_masks(uri, indices)
-    fit = replace(fit, layer=masks[0].shape)
-    pairs = (clip.shape[0] - 1, *clip.shape[1:])
-    motion = Motion(
-        dynamic=np.stack([fit.nearest(mask) for mask in masks]),
-        scene_flow=np.zeros((*pairs, 3), np.float32),
-        scene_flow_valid=np.zeros(pairs, bool),
-        source=source,
-    )
-    return clip.with_(motion=motion)
 
 
 def _read_masks(uri: str, indices: Int64[np.ndarray, " T"]) -> list[Bool[np.ndarray, "H W"]]:

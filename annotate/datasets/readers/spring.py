@@ -135,9 +135,9 @@ class _Scene(Scene):
         k = self._k[end - 1]
         disparity, rounding = self._read(uri, "disparity", start)
         z_end = self._z(disparity, k[0])
-        p_end = (poses.unproject(np.ones_like(z_end), k) + flow.values @ np.diag([1, 1, 0])[:2] / (*k[:2], 1)) * z_end[
-            ..., None
-        ]
+        rays = poses.unproject(np.ones_like(z_end), k)
+        rays[..., :2] += flow.values / k[:2]
+        p_end = rays * z_end[..., None]
         vectors = poses.transform(self._world_from_cam[end - 1], p_end) - frame.pointmap()
         valid = flow.valid & (z_end > 0) & (frame.z > 0)
         z = np.maximum(frame.z, z_end).astype(np.float64)

@@ -114,7 +114,4 @@ def _read_trajectory(uri: str) -> Float64[np.ndarray, "N 4 4"]:
     rows = tables.numbers(uri)
     if rows.shape[1] != 7:
         raise InputError(f"{uri}: rows of shape {rows.shape}, expected 7 numbers per line")
-    if np.abs(np.linalg.norm(rows[:, 3:], axis=1) - 1).max(initial=0) > 0.01:
-        raise InputError(f"{uri}: a quaternion is not of unit length")
-    world_from_body = poses.pose(poses.rotation(rows[:, [6, 3, 4, 5]]), rows[:, :3])
-    return world_from_body @ CAM_FROM_BODY.T
+    return poses.from_quaternions(uri, rows[:, [6, 3, 4, 5]], rows[:, :3]) @ CAM_FROM_BODY.T

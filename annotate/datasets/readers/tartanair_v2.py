@@ -64,9 +64,7 @@ class _Scene(tartanair.Flight):
         if start > end or "flow.png" not in uris:
             return None
         u_v_mask = reading.uint16(uris["flow.png"])[..., ::-1].astype(np.float32)
-        valid = u_v_mask[..., 2] == 0
-        values = (u_v_mask[..., :2] - FLOW_ZERO) / FLOW_STEPS_PER_PX * valid[..., None]
-        return Field(values=values.astype(np.float32), valid=valid)
+        return Field.masked((u_v_mask[..., :2] - FLOW_ZERO) / FLOW_STEPS_PER_PX, u_v_mask[..., 2] == 0)
 
 
 def _read_npz_flow(uri: str, name: str) -> Field | None:

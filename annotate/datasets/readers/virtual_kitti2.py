@@ -88,9 +88,7 @@ class _Scene(Scene):
             return None
         raw = reading.uint16(uri).astype(np.float64)
         size = np.array([self.facts.width - 1, self.facts.height - 1])
-        valid = raw[..., 2] > 0
-        values = (2 * raw[..., :2] / 65535 - 1) * size * valid[..., None]
-        return Field(values=values.astype(np.float32), valid=valid)
+        return Field.masked((2 * raw[..., :2] / 65535 - 1) * size, raw[..., 2] > 0)
 
     def scene_flow(self, start: int, end: int, frame: Frame) -> Field | None:
         """Stored as p_cam(end) - p_cam(start), which includes the camera's own motion; converted to the world's frame here."""

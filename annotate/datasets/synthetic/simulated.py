@@ -156,8 +156,11 @@ class _Scene(Scene):
         return True
 
     def frame(self, number: int) -> Frame:
+        import cv2
+
         self._pose(number)
-        rgb = self._shrink(self._render(self._config.supersampling).copy())
+        size = (self._config.width, self._config.height)
+        rgb = cv2.resize(self._render(self._config.supersampling), size, interpolation=cv2.INTER_AREA)
         if not self._config.truth:
             return Frame(rgb=rgb)
         surfaces = self._find_surfaces(number)
@@ -269,12 +272,6 @@ class _Scene(Scene):
                 raise InputError(_NO_SCREEN.format(error)) from None
         return self._renderers[samples]
 
-    def _shrink(self, rgb: np.ndarray) -> np.ndarray:
-        import cv2
-
-        size = (self._config.width, self._config.height)
-        return rgb if rgb.shape[1] == size[0] else cv2.resize(rgb, size, interpolation=cv2.INTER_AREA)
-
 
 def import_mujoco() -> Any:
     """Imports mujoco, set up for headless rendering."""
@@ -288,11 +285,8 @@ def import_mujoco() -> Any:
         raise InputError(_NO_SCREEN.format(" ".join(str(error).split()))) from None
     untyped: Any = mujoco  # its stubs are incomplete
     # MuJoCo would write warnings to a file in the current folder; `_simulate` checks for them instead
-    untyped.set_mju_user_warning(_ignore_warning)
+    untyped.set_mju_user_warning(lambda warning: None)
     return untyped
-
-
-def _ignore_warning(warning: str) -> None: ...
 
 
 def _soft_triangles(drawn: Any) -> Float32[np.ndarray, "F 3 3"]:
