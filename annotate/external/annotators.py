@@ -3,6 +3,7 @@
 import zipfile
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 
@@ -65,7 +66,7 @@ class External(_ExternalModel):
     @shareable
     def load(self) -> Annotate:
         """Raises InputError if the driver cannot load its model."""
-        return _Labels(self.start_driver(), self.timeout_s)
+        return partial(_label, self.start_driver(), self.timeout_s)
 
 
 class ExternalFlow(_ExternalModel):
@@ -88,22 +89,17 @@ def _run(driver: "Driver", clip: Clip, timeout_s: float | None, **more: Any) -> 
             raise InputError(f"{clip.id}: {driver.name} wrote no labels.npz that can be read ({error})") from None
 
 
-@dataclass
-class _Labels:
-    driver: "Driver"
-    timeout_s: float | None
-
-    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
-        answer = _Answer(clip, _run(self.driver, clip, self.timeout_s), self.driver.name)
-        raw_depth = answer.depth() if "z" in answer.arrays else None
-        instances = answer.instances() if "instances" in answer.arrays else None
-        return Labels(
-            raw_depth=raw_depth,
-            cameras=answer.cameras() if "world_from_cam" in answer.arrays else None,
-            instances=instances,
-            dynamic=answer.dynamic(instances) if "dynamic" in answer.arrays else None,
-            raw_scene_flow=answer.scene_flow(raw_depth) if "scene_flow" in answer.arrays else None,
-        )
+def _label(driver: "Driver", timeout_s: float | None, clip: AnnotatedClip, flow: FlowModel) -> Labels:
+    answer = _Answer(clip, _run(driver, clip, timeout_s), driver.name)
+    raw_depth = answer.depth() if "z" in answer.arrays else None
+    instances = answer.instances() if "instances" in answer.arrays else None
+    return Labels(
+        raw_depth=raw_depth,
+        cameras=answer.cameras() if "world_from_cam" in answer.arrays else None,
+        instances=instances,
+        dynamic=answer.dynamic(instances) if "dynamic" in answer.arrays else None,
+        raw_scene_flow=answer.scene_flow(raw_depth) if "scene_flow" in answer.arrays else None,
+    )
 
 
 @dataclass

@@ -14,17 +14,7 @@ from torch.nn.utils.fusion import fuse_conv_bn_weights
 from annotate.networks.cpu import int8
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
 
-_COCO = {
-    1: "person",
-    2: "bicycle",
-    3: "car",
-    4: "motorcycle",
-    5: "airplane",
-    6: "bus",
-    7: "train",
-    8: "truck",
-    9: "boat",
-}
+_COCO = dict(enumerate(("person", "bicycle", "car", "motorcycle", "airplane", "bus", "train", "truck", "boat"), 1))
 _COCO |= dict(enumerate(("bird", "cat", "dog", "horse", "sheep", "cow", "elephant", "bear", "zebra", "giraffe"), 16))
 _COCO |= dict(enumerate(("frisbee", "skis", "snowboard", "sports ball", "kite", "baseball bat"), 34))
 _COCO |= dict(enumerate(("skateboard", "surfboard", "tennis racket"), 41))

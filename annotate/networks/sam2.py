@@ -7,6 +7,7 @@ from jaxtyping import Float
 from torch import Tensor, nn
 
 from annotate.networks.cpu import int8
+from annotate.networks.dinov2 import IMAGENET_MEAN, IMAGENET_STD
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
 
 _BACKBONES = {
@@ -27,7 +28,6 @@ _VIDEO_ONLY = (
     "occlusion_spatial_embedding_parameter",
 )
 """Key prefixes of the video memory in the published weights, which is not used here."""
-_MEAN, _DEVIATION = (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)
 
 
 class Sam2(nn.Module):
@@ -76,7 +76,7 @@ class Sam2(nn.Module):
 
     def embed(self, image: Float[Tensor, "B 3 H W"]) -> list[Tensor]:
         """Computes the embeddings that `forward` needs, for images in 0..1 of any size and aspect."""
-        mean, deviation = (image.new_tensor(values)[:, None, None] for values in (_MEAN, _DEVIATION))
+        mean, deviation = (image.new_tensor(values)[:, None, None] for values in (IMAGENET_MEAN, IMAGENET_STD))
         size = (self.size_px, self.size_px)
         image = F.interpolate(image, size=size, mode="bilinear", antialias=True, align_corners=False)
         return self.model.get_image_embeddings((image - mean) / deviation)

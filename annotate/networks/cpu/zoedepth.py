@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 import torch
 from jaxtyping import Float, UInt8
-from torch import Tensor, nn
+from torch import Tensor
 from torch.nn.functional import interpolate, pad
 
 from annotate.networks.cpu import int8
@@ -28,13 +28,8 @@ def tune_for_cpu(net: Any) -> None:
         parameter.data = parameter.data.clone()
     net.to(memory_format=torch.channels_last)
     for module in net.modules():
-        if type(module).__name__ == "BeitRelativePositionBias":
-            _remember_last(module)
-
-
-def _remember_last(module: nn.Module) -> None:
-    """For a module whose output depends only on the size of the frame."""
-    module.forward = functools.lru_cache(maxsize=1)(module.forward)
+        if type(module).__name__ == "BeitRelativePositionBias":  # its output depends only on the size of the frame
+            module.forward = functools.lru_cache(maxsize=1)(module.forward)
 
 
 def predict(net: Any, processor: Any, rgb: UInt8[np.ndarray, "B H W 3"]) -> Float[Tensor, "B H W"]:
