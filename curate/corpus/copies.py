@@ -6,10 +6,10 @@ from functools import lru_cache, partial
 from typing import Any
 
 import numpy as np
-from jaxtyping import Int64, UInt64
+from jaxtyping import Int64
 
 from curate.corpus.same_footage import SIGNATURE_SIZE, Footage, is_same
-from curate.corpus.sorted_rows import hash_texts
+from curate.corpus.sorted_rows import Hashes, hash_texts
 from shared import shards
 from shared.errors import InputError
 
@@ -20,7 +20,7 @@ COMPARED = 3
 CACHED = 64
 """Clips whose small frames stay in memory, about 1 MB each."""
 
-Hashes = UInt64[np.ndarray, " N"]
+
 Indices = Int64[np.ndarray, " N"]
 
 

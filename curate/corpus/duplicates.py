@@ -7,9 +7,9 @@ blocks, hashes are sorted by those blocks, and only hashes with equal ones are c
 from itertools import combinations, pairwise
 
 import numpy as np
-from jaxtyping import Int32, Int64, UInt64
+from jaxtyping import Int32, Int64
 
-Hashes = UInt64[np.ndarray, " N"]
+from curate.corpus.sorted_rows import Hashes
 
 _INDEX = np.int32
 """Half the memory of numpy's default, for up to two thousand million clips."""
@@ -34,8 +34,6 @@ def follow_to_roots(parent: np.ndarray) -> np.ndarray:
 def _lowest_near(values: Hashes, rank: Int32[np.ndarray, " N"], distance: int) -> Int32[np.ndarray, " N"]:
     """The lowest rank among the hashes within the distance of each distinct hash, itself included."""
     lowest = rank.copy()
-    if distance == 0:
-        return lowest
     for key_bits in _key_masks(distance):
         keys = values & key_bits
         order = np.argsort(keys, kind="stable").astype(_INDEX)

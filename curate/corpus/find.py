@@ -1,6 +1,7 @@
 """Finds single clips of a run by their ids, without reading everything that is known of the others."""
 
 from collections.abc import Iterable, Mapping
+from os.path import commonprefix
 from typing import Any
 
 import pyarrow as pa
@@ -49,7 +50,4 @@ def _with_id(table: pa.Table, clip_id: str) -> pa.Table:
 
 def _likeness(clip_id: str, other: str) -> int:
     """The number of letters that are alike from the beginning and from the end: all but one after a typing error."""
-    return sum(
-        next((index for index, (a, b) in enumerate(zip(one, two)) if a != b), min(len(one), len(two)))
-        for one, two in ((clip_id, other), (clip_id[::-1], other[::-1]))
-    )
+    return len(commonprefix((clip_id, other))) + len(commonprefix((clip_id[::-1], other[::-1])))

@@ -12,11 +12,10 @@ from curate.check import OUTCOMES
 from curate.config import Best, CurateRecipe, Duplicates
 from curate.corpus import balance, copies, duplicates, facets, search
 from curate.corpus.similar import Embeddings
-from curate.corpus.sorted_rows import distinct_texts, hash_texts
+from curate.corpus.sorted_rows import Hashes, distinct_texts, hash_texts
 from curate.verdicts.rules import JudgedTable
 from shared.errors import InputError
 
-Hashes = UInt64[np.ndarray, " N"]
 Columns = dict[str, np.ndarray]
 _TRIMMED_BITS = 6
 """The hashes of a copy that begins a few frames later differ by up to this. Both clips stay, in the same split."""

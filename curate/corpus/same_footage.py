@@ -6,6 +6,7 @@ space and color, and no region of any frame may then differ by more than encodin
 
 from dataclasses import dataclass
 
+import cv2
 import numpy as np
 from jaxtyping import Bool, Float32, Float64, UInt8
 
@@ -34,8 +35,6 @@ class Footage:
 
     @classmethod
     def of(cls, rgb: UInt8[np.ndarray, "T H W 3"], fps: float) -> "Footage":
-        import cv2
-
         small = (cv2.resize(frame, SIZE, interpolation=cv2.INTER_AREA) for frame in rgb)
         frames = np.stack([cv2.cvtColor(frame, cv2.COLOR_RGB2YCrCb) for frame in small])
         gray = cv2.cvtColor(rgb[len(rgb) // 2], cv2.COLOR_RGB2GRAY)
@@ -45,8 +44,6 @@ class Footage:
     @property
     def signature(self) -> Float32[np.ndarray, " S"]:
         """A unit vector of four tiny frames. Among many takes, a clip's copy has one of the nearest signatures."""
-        import cv2
-
         chosen = self.frames[np.linspace(0, len(self.frames) - 1, 4).round().astype(int)].astype(np.float32)
         cells = np.stack([cv2.resize(frame[..., 0], (12, 8), interpolation=cv2.INTER_AREA) for frame in chosen])
         centered = cells.ravel() - cells.mean()
@@ -58,8 +55,6 @@ def is_same(one: Footage, other: Footage, *, may_be_cropped: bool = False) -> bo
 
     Either may be re-encoded, resized, brightened, trimmed or of another rate; with `may_be_cropped` also cropped or mirrored.
     """
-    import cv2
-
     if one.fps > other.fps:
         one, other = other, one
     frames, other_frames = one.frames.astype(np.float32), other.frames.astype(np.float32)
@@ -76,8 +71,6 @@ def is_same(one: Footage, other: Footage, *, may_be_cropped: bool = False) -> bo
 
 def _agree(frames: Frames, other: Frames, step: float, inside: Mask) -> bool:
     """Whether no region differs where the clips overlap in time. `step` frames of `other` last as long as one of `frames`."""
-    import cv2
-
     frames, other = (np.stack([cv2.GaussianBlur(frame, (0, 0), 0.8) for frame in clip]) for clip in (frames, other))
     own, matched = _align_in_time(frames, other, step, inside)
     if not (_holds_motion(frames, own) and _holds_motion(other, matched)):
@@ -127,16 +120,12 @@ def _match_colors(frames: Frames, other: Frames, inside: Mask) -> Frames:
 
 def _regional(difference: Frames) -> Float32[np.ndarray, "T h w"]:
     """The mean around each pixel of the absolute difference in luma, or of half that in chroma if it is more."""
-    import cv2
-
     luma, red, blue = np.moveaxis(np.abs(difference), -1, 0)
     return np.stack([cv2.blur(frame, _REGION) for frame in np.maximum(luma, np.maximum(red, blue) / 2)])
 
 
 def _change_nearby(frames: Frames) -> Float32[np.ndarray, "T h w"]:
     """The largest change to the previous or the next frame around each pixel."""
-    import cv2
-
     steps = _regional(np.diff(frames, axis=0, prepend=frames[:1], append=frames[-1:]))
     return np.stack([cv2.dilate(frame, np.ones(_NEARBY, np.uint8)) for frame in np.maximum(steps[:-1], steps[1:])])
 
@@ -145,8 +134,6 @@ def _find_transform(
     image: UInt8[np.ndarray, "H W"], other: UInt8[np.ndarray, "H W"]
 ) -> Float64[np.ndarray, "2 3"] | None:
     """The affine map, perhaps a mirroring one, from small frames of `image` to those of `other`; None if features show none."""
-    import cv2
-
     sift = cv2.SIFT.create(500, contrastThreshold=0.01, enable_precise_upscale=True)
     everywhere = np.full_like(image, 255)
     targets, target_descriptors = sift.detectAndCompute(other, everywhere)

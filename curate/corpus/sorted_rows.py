@@ -42,7 +42,7 @@ class SortedRows:
     def __init__(self) -> None:
         self._held: list[tuple[Hashes, pa.Table]] = []
         self._num_held = 0
-        self._folder: tempfile.TemporaryDirectory[str] | None = None
+        self._folder = tempfile.TemporaryDirectory(prefix="worldreel-curate-")
         self._writers: dict[int, pa.ipc.RecordBatchStreamWriter] = {}
 
     def __enter__(self) -> "SortedRows":
@@ -51,8 +51,7 @@ class SortedRows:
     def __exit__(self, *_: object) -> None:
         for writer in self._writers.values():
             writer.close()
-        if self._folder is not None:
-            self._folder.cleanup()
+        self._folder.cleanup()
 
     def add(self, hashes: Hashes, table: pa.Table) -> None:
         self._held.append((hashes, table))
@@ -87,23 +86,15 @@ class SortedRows:
         table = table.append_column("hash", pa.array(hashes))
         part_of = (hashes >> np.uint64(64 - PARTS_BITS)).astype(np.int64)
         order = np.argsort(part_of, kind="stable")
-        ends = np.searchsorted(part_of[order], np.arange(1 << PARTS_BITS), side="right")
-        by_part, begin = table.take(pa.array(order)), 0
-        for part, end in enumerate(ends.tolist()):
-            if end > begin:
-                self._writer(part, by_part.schema).write_table(by_part.slice(begin, end - begin))
-            begin = end
-
-    def _writer(self, part: int, schema: pa.Schema) -> pa.ipc.RecordBatchStreamWriter:
-        if self._folder is None:
-            self._folder = tempfile.TemporaryDirectory(prefix="worldreel-curate-")
-        if part not in self._writers:
-            options = pa.ipc.IpcWriteOptions(compression="lz4")
-            self._writers[part] = pa.ipc.new_stream(str(self._path(part)), schema, options=options)
-        return self._writers[part]
+        by_part, options = table.take(pa.array(order)), pa.ipc.IpcWriteOptions(compression="lz4")
+        for part, begin, count in np.transpose(
+            np.unique(part_of[order], return_index=True, return_counts=True)
+        ).tolist():
+            if part not in self._writers:
+                self._writers[part] = pa.ipc.new_stream(str(self._path(part)), table.schema, options=options)
+            self._writers[part].write_table(by_part.slice(begin, count))
 
     def _path(self, part: int) -> Path:
-        assert self._folder is not None
         return Path(self._folder.name) / f"{part:03d}.arrow"
 
 

@@ -12,13 +12,13 @@ import pyarrow as pa
 from jaxtyping import UInt64
 
 from curate.config import Splits
-from curate.corpus.sorted_rows import distinct_texts, hash_texts
+from curate.corpus.sorted_rows import Hashes, distinct_texts, hash_texts
 from shared.errors import InputError
 from shared.shards.selection import read_split_keys
 
 log = logging.getLogger(__name__)
 
-Hashes = UInt64[np.ndarray, " N"]
+
 _NONE = np.uint64(2**64 - 1)
 """Stands for no key. It is above all others, so a minimum ignores it."""
 
