@@ -233,7 +233,7 @@ def numbers(uri: str) -> Float64[np.ndarray, "N C"]:
         if not text:
             continue
         words = _split_numbers(text)
-        if not rows and words[0][:1].isalpha() and not _is_number(words[0]):
+        if not rows and words[0][:1].isalpha() and words[0].lower() not in ("nan", "inf", "infinity"):
             continue  # a header, in which some datasets have numbers too
         try:
             row = [parse_number(word, decimal_comma=True) for word in words]
@@ -295,19 +295,8 @@ def parse_number(text: str, decimal_comma: bool = False) -> float:
 def parse_numbers(text: str, decimal_comma: bool = False) -> list[float]:
     """Numbers that blanks, commas or semicolons separate. With `decimal_comma`, a lone `0,1` is one number."""
     is_one = decimal_comma and re.fullmatch(r"[-+]?\d+,\d+", text)
-    return (
-        [parse_number(word, decimal_comma=True) for word in ([text] if is_one else _split_numbers(text))]
-        if text
-        else []
-    )
-
-
-def _is_number(word: str) -> bool:
-    try:
-        float(word)
-    except ValueError:
-        return False
-    return True
+    words = [text] if is_one else _split_numbers(text) if text else []
+    return [parse_number(word, decimal_comma=True) for word in words]
 
 
 def _split_numbers(line: str) -> list[str]:

@@ -16,6 +16,7 @@ import socket
 import tempfile
 import threading
 import time
+import weakref
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
@@ -372,9 +373,6 @@ class _Ranges(io.RawIOBase):
         self._position = max(0, base + offset)
         return self._position
 
-    def tell(self) -> int:
-        return self._position
-
     def readall(self) -> bytes:
         length = max(0, self._size - self._position)
         data = retry(self._uri, "read", lambda: _read_part(self._handle, self._position, length))
@@ -537,8 +535,8 @@ class _LocalFile:
     """An open file. It is closed when nobody uses it any more, so dropping it from the cache does not interrupt a read."""
 
     def __init__(self, path: str) -> None:
-        self._descriptor = -1
         self._descriptor = os.open(path, os.O_RDONLY)
+        weakref.finalize(self, os.close, self._descriptor).atexit = False  # threads may read until Python ends
 
     def read_at(self, length: int, offset: int) -> bytes:
         # os.pread allocates `length` bytes, however short the file is
@@ -547,10 +545,6 @@ class _LocalFile:
         while len(data) < length and (more := os.pread(self._descriptor, length - len(data), offset + len(data))):
             data += more
         return data
-
-    def __del__(self) -> None:
-        if self._descriptor >= 0:
-            os.close(self._descriptor)
 
 
 def _write_local(path: str, content: bytes | Callable[[BinaryIO], None]) -> None:

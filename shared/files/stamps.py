@@ -33,7 +33,7 @@ class Reader:
 
     def read(self, uris: Sequence[str]) -> list[str]:
         """The stamp of each file, or of each folder with the files directly in it."""
-        in_buckets = Counter(_folder(uri) for uri in uris if uri.startswith(("s3://", "gs://")))
+        in_buckets = Counter(uri.rpartition("/")[0] for uri in uris if uri.startswith(("s3://", "gs://")))
         found: dict[str, str] = {}
         for uri in sorted(uris) if in_buckets else ():
             folder, _, name = uri.rpartition("/")
@@ -120,7 +120,3 @@ def _list_or_nothing(folder: str) -> dict[str, str]:
         return files.list_stamps(folder)
     except (InputError, StorageError):
         return {}
-
-
-def _folder(uri: str) -> str:
-    return uri.rpartition("/")[0]

@@ -31,9 +31,8 @@ def sample(
         raise ValueError(f"positions are {tuple(uv.shape)}, expected one set for each of the {tuple(batch)} images")
     points = math.prod(uv.shape[len(batch) : -1])  # not -1, which fails for an empty batch
     grid = uv.to(image.dtype).reshape(batch.numel(), 1, points, 2)
-    size = torch.stack(
-        (grid.new_full((), width), grid.new_full((), height))
-    )  # a copy from the CPU would wait for the GPU
+    # a copy from the CPU would wait for the GPU
+    size = torch.stack((grid.new_full((), width), grid.new_full((), height)))
     grid = 2 * grid / size - 1
     flat = image.reshape(batch.numel(), height, width, channels).permute(0, 3, 1, 2)
     padding = "border" if border == "edge" else "zeros"

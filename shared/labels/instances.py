@@ -151,13 +151,11 @@ def _points(
     """World-frame points of some pixels, and which of them are known."""
     if clip.cameras is None or (clip.points is None and clip.depth is None):
         return np.zeros((len(pixels), 3)), np.zeros(len(pixels), bool)
-    if clip.points is not None:
-        p_cam, valid = clip.points.p_cam[t].reshape(-1, 3)[pixels].astype(np.float64), clip.points.valid[t]
-    else:
+    if clip.points is None:
         assert clip.depth is not None
         return _unproject(clip, t, pixels), clip.depth.valid[t].ravel()[pixels]
-    pose = clip.cameras.world_from_cam[t]
-    return p_cam @ pose[:3, :3].T + pose[:3, 3], valid.ravel()[pixels]
+    p_cam, pose = clip.points.p_cam[t].reshape(-1, 3)[pixels].astype(np.float64), clip.cameras.world_from_cam[t]
+    return p_cam @ pose[:3, :3].T + pose[:3, 3], clip.points.valid[t].ravel()[pixels]
 
 
 def _unproject(clip: AnnotatedClip, t: int, pixels: Int64[np.ndarray, " N"]) -> Float64[np.ndarray, "N 3"]:

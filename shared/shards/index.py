@@ -67,10 +67,7 @@ INDEX = pa.schema(
         ("width", pa.int32()),
         ("fps", pa.float32()),
         ("caption", pa.string()),
-        (
-            "caption_source",
-            pa.string(),
-        ),  # the model that wrote it, and its licence; empty or null if it came with the video
+        ("caption_source", pa.string()),  # the model and its licence; empty or null if the caption came with the video
         ("licence", pa.string()),  # of the pixels
         ("annotators", pa.map_(pa.string(), pa.string())),  # slot -> name of the annotator or dataset
         ("annotator_licences", pa.list_(pa.string())),

@@ -11,7 +11,6 @@ from dataclasses import MISSING, fields
 from typing import Any
 
 import numpy as np
-from jaxtyping import Float32
 
 from shared.clip import AnnotatedClip, Cameras, Depth, Flow, Motion, Points, Tracks
 from shared.config.store import Store
@@ -292,8 +291,6 @@ def _unproject_depth(depth: Depth, cameras: Cameras) -> Points:
 
     z = torch.from_numpy(depth.z).double()
     uv = camera.pixel_centers(z.shape[1], z.shape[2])
-    p_cam: Float32[np.ndarray, "T H W 3"] = (
-        camera.unproject(uv, z, torch.from_numpy(cameras.intrinsics)[:, None, None]).float().numpy()
-    )
+    p_cam = camera.unproject(uv, z, torch.from_numpy(cameras.intrinsics)[:, None, None]).float().numpy()
     p_cam = np.where(depth.valid[..., None], p_cam, np.float32(0))
     return Points(p_cam=p_cam, valid=depth.valid, metric=depth.metric, source=f"{depth.source}, unprojected")

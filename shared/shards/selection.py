@@ -109,12 +109,10 @@ def read_selection(out: str | Path, columns: list[str] | None = None) -> pa.Tabl
 
 def read_split_keys(out: str) -> pa.Table:
     """The ID, the source as it is stored, and the `split_key` of each clip if the selection has it; no rows without a selection."""
-    from pyarrow import parquet
-
     if not has_selection(out):
         return SELECTION.empty_table()
-    with files.open_input(selection_uri(out)) as file:
-        return parquet.ParquetFile(file).read(["clip_id", "source", "split_key"])
+    with _open(out) as selection:
+        return selection.read(["clip_id", "source", "split_key"])
 
 
 def iter_selection(out: str, columns: Sequence[str]) -> Iterator[list[dict[str, Any]]]:
