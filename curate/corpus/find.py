@@ -50,4 +50,4 @@ def _with_id(table: pa.Table, clip_id: str) -> pa.Table:
 
 def _likeness(clip_id: str, other: str) -> int:
     """The number of letters that are alike from the beginning and from the end: all but one after a typing error."""
-    return len(commonprefix((clip_id, other))) + len(commonprefix((clip_id[::-1], other[::-1])))
+    return len(commonprefix((clip_id, other))) + len(commonprefix((clip_id[::-1], other[::-1])))  # noqa: RUF071
