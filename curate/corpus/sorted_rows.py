@@ -42,7 +42,7 @@ class SortedRows:
     def __init__(self) -> None:
         self._held: list[tuple[Hashes, pa.Table]] = []
         self._num_held = 0
-        self._folder = tempfile.TemporaryDirectory(prefix="worldreel-curate-")
+        self._folder: tempfile.TemporaryDirectory[str] | None = None
         self._writers: dict[int, pa.ipc.RecordBatchStreamWriter] = {}
 
     def __enter__(self) -> "SortedRows":
@@ -51,7 +51,8 @@ class SortedRows:
     def __exit__(self, *_: object) -> None:
         for writer in self._writers.values():
             writer.close()
-        self._folder.cleanup()
+        if self._folder is not None:
+            self._folder.cleanup()
 
     def add(self, hashes: Hashes, table: pa.Table) -> None:
         self._held.append((hashes, table))
@@ -87,14 +88,14 @@ class SortedRows:
         part_of = (hashes >> np.uint64(64 - PARTS_BITS)).astype(np.int64)
         order = np.argsort(part_of, kind="stable")
         by_part, options = table.take(pa.array(order)), pa.ipc.IpcWriteOptions(compression="lz4")
-        for part, begin, count in np.transpose(
-            np.unique(part_of[order], return_index=True, return_counts=True)
-        ).tolist():
+        parts, begins, counts = np.unique(part_of[order], return_index=True, return_counts=True)
+        for part, begin, count in zip(parts.tolist(), begins.tolist(), counts.tolist()):
             if part not in self._writers:
                 self._writers[part] = pa.ipc.new_stream(str(self._path(part)), table.schema, options=options)
             self._writers[part].write_table(by_part.slice(begin, count))
 
     def _path(self, part: int) -> Path:
+        self._folder = self._folder or tempfile.TemporaryDirectory(prefix="worldreel-curate-")
         return Path(self._folder.name) / f"{part:03d}.arrow"
 
 
