@@ -53,8 +53,6 @@ class Base(ABC):
     """Path of the layer that turns patches into tokens."""
     rows_by_channel: ClassVar[bool]
     """The output layer's rows are sorted by channel, then by pixel of the patch; False: the other way round."""
-    needs_files: ClassVar[bool] = True
-    """False: its weights are random, and determined by the seed."""
     min_noise: ClassVar[float] = 0.0
     """The loss of a time whose share of noise is smaller is multiplied by (1 - alpha_bar) / min_noise."""
     extra_parts: ClassVar[tuple[str, ...]] = ()
@@ -100,10 +98,9 @@ class Base(ABC):
         """Predicts the velocity of the noisy latents, in float32."""
 
     def image_latent(self, vae: Any, image: Float[Tensor, "B H W 3"], frames: int) -> Float[Tensor, "B F C h w"] | None:
-        """The latent that `image_condition` encodes, if it has no noise and so can be computed once and kept. Else None."""
+        """The latent that shows the first frame; None for a base that encodes it under fresh noise, so that it cannot be kept."""
         return None
 
-    @abstractmethod
     def image_condition(
         self,
         vae: Any,
@@ -119,6 +116,14 @@ class Base(ABC):
         `blur` adds noise to the frame, if the base was trained so. It is never set when sampling. `latent` is the `image_latent`,
         if that is known already.
         """
+        latent = self.image_latent(vae, image, frames) if latent is None else latent
+        if latent is None:
+            return latents.image_condition(vae, image, frames, noise, blur=blur)
+        return self._show(latent, frames, noise if blur else None)
+
+    def _show(self, latent: Float[Tensor, "B G D h w"], frames: int, noise: Noise | None) -> ImageChannels:
+        """The channels that show an `image_latent`: by default the latent itself, blurred if there is `noise`."""
+        return latent if noise is None else latents.add_image_noise(latent, noise)
 
     def with_image(self, x0: Noisy, image: ImageChannels) -> Noisy:
         """The clean latents. In those of a base that takes the first frame as given, the image replaces it."""

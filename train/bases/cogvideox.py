@@ -20,7 +20,6 @@ from shared.errors import InputError
 from train.bases import pooling
 from train.bases.base import Base, ImageChannels, Noisy, Text, Times, pretrained
 from train.config import ModelConfig, TextConfig
-from train.data.noise import Noise
 from train.models import diffusion, latents, sequence
 
 FREE: dict[str, dict[str, Any]] = {
@@ -117,27 +116,12 @@ class CogVideoX(Base):
             return_dict=False,
         )[0].float()
 
-    def image_condition(
-        self,
-        vae: Any,
-        image: Float[Tensor, "B H W 3"],
-        frames: int,
-        noise: Noise,
-        *,
-        blur: bool,
-        latent: Float[Tensor, "B G D h w"] | None = None,
-    ) -> ImageChannels:
-        """The image's latent in latent frame 0, zeros in the others."""
-        return latents.image_condition(vae, image, frames, noise, blur=blur)
-
     def divide_tokens(self, transformer: nn.Module, group: Any, ranks: int) -> None:
         sequence.divide_tokens(transformer, group, ranks)
 
 
 class SmallCogVideoX(CogVideoX):
     """A small model with random weights, which needs no file."""
-
-    needs_files = False
 
     def networks(self, folder: str | Path, config: ModelConfig) -> tuple[Any, Any]:
         vae = pooling.start(AutoencoderKLCogVideoX(scaling_factor=SCALING, **FREE_VAE))

@@ -18,7 +18,6 @@ from train.bases.base import ImageChannels, Noisy, Text, Times, pretrained
 from train.bases.cogvideox import CogVideoX, new_transformer
 from train.bases.patch_vae import GROUP, PatchVAE
 from train.config import ModelConfig, TextConfig
-from train.data.noise import Noise
 from train.data.sample import sent
 from train.models import diffusion, latents
 
@@ -53,7 +52,6 @@ class Rooms(CogVideoX):
     transformer = RoomsTransformer
     vae = PatchVAE
     pipeline = ""
-    needs_files = False
     min_noise = 1.0
 
     def networks(self, folder: str | Path, config: ModelConfig) -> tuple[Any, Any]:
@@ -77,31 +75,17 @@ class Rooms(CogVideoX):
 
     def predict(self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times) -> Noisy:
         signal = sent(self.alpha_bar(transformer), noisy.device)[t]
-        return diffusion.velocity_of(noisy, self._clean(transformer, noisy, image, text, t, signal), signal)
+        clean = super().predict(transformer, self._prepare(transformer, noisy, signal), image, text, t)
+        return diffusion.velocity_of(noisy, clean, signal)
 
-    def _clean(
-        self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times, signal: Float[Tensor, " B"]
-    ) -> Noisy:
-        """The transformer's output. `signal` is alpha_bar at the times `t`."""
-        return super().predict(transformer, noisy, image, text, t)
+    def _prepare(self, transformer: Any, noisy: Noisy, signal: Float[Tensor, " B"]) -> Noisy:
+        """What the transformer is shown of the noisy latents. `signal` is their alpha_bar."""
+        return noisy
 
     def image_latent(self, vae: Any, image: Float[Tensor, "B H W 3"], frames: int) -> Float[Tensor, "B F C h w"]:
+        """The latent of a video that repeats the image."""
         video = image[:, None].expand(-1, GROUP * (frames - 1) + 1, -1, -1, -1)
         return latents.encode(vae, video).mean
-
-    def image_condition(
-        self,
-        vae: Any,
-        image: Float[Tensor, "B H W 3"],
-        frames: int,
-        noise: Noise,
-        *,
-        blur: bool,
-        latent: Float[Tensor, "B G D h w"] | None = None,
-    ) -> ImageChannels:
-        """The latent of a video that repeats the image; `blur` adds noise to the latent, not to the image."""
-        latent = self.image_latent(vae, image, frames) if latent is None else latent
-        return latents.add_image_noise(latent, noise) if blur else latent
 
 
 class Rooms2(Rooms):
@@ -121,9 +105,6 @@ class Rooms2(Rooms):
     def fits(cls, config: Mapping[str, Any]) -> bool:
         return config["use_learned_positional_embeddings"]
 
-    def _clean(
-        self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times, signal: Float[Tensor, " B"]
-    ) -> Noisy:
+    def _prepare(self, transformer: Any, noisy: Noisy, signal: Float[Tensor, " B"]) -> Noisy:
         transformer.patch_embed.use_positional_embeddings = True  # at other sizes diffusers computes the sines again
-        estimate = diffusion.x0_of(noisy, torch.zeros_like(noisy), signal)
-        return super()._clean(transformer, estimate, image, text, t, signal)
+        return diffusion.x0_of(noisy, torch.zeros_like(noisy), signal)

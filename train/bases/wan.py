@@ -133,20 +133,8 @@ class Wan(Base):
         gray = image.new_zeros(len(image), 4 * (frames - 1), *image.shape[1:])
         return latents.encode(vae, torch.cat((image[:, None], gray), dim=1)).mean
 
-    def image_condition(
-        self,
-        vae: Any,
-        image: Float[Tensor, "B H W 3"],
-        frames: int,
-        noise: Noise,
-        *,
-        blur: bool,
-        latent: Float[Tensor, "B G D h w"] | None = None,
-    ) -> ImageChannels:
-        return self._shown(self.image_latent(vae, image, frames) if latent is None else latent, frames)
-
-    def _shown(self, latent: Float[Tensor, "B G D h w"], frames: int) -> ImageChannels:
-        """A mask that marks the first frame, and the `image_latent`."""
+    def _show(self, latent: Float[Tensor, "B G D h w"], frames: int, noise: Noise | None) -> ImageChannels:
+        """A mask that marks the first frame, and the `image_latent`, which is never blurred."""
         mask = torch.zeros_like(latent[:, :, :MASK_CHANNELS])
         mask[:, 0] = 1
         return torch.cat((mask, latent), dim=2)

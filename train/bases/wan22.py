@@ -13,6 +13,7 @@ from torch import Tensor
 
 from train.bases.base import ImageChannels, Noisy, Text, Times
 from train.bases.wan import Wan
+from train.data.noise import Noise
 from train.data.sample import sent
 from train.models import diffusion, latents
 
@@ -51,7 +52,7 @@ class Wan22(Wan):
         """The latent of the image alone: one latent frame."""
         return latents.encode(vae, image[:, None]).mean
 
-    def _shown(self, latent: Float[Tensor, "B G D h w"], frames: int) -> ImageChannels:
+    def _show(self, latent: Float[Tensor, "B G D h w"], frames: int, noise: Noise | None) -> ImageChannels:
         first = torch.cat((torch.ones_like(latent[:, :, :1]), latent), dim=2)
         return torch.cat((first, first.new_zeros(len(first), frames - 1, *first.shape[2:])), dim=1)
 

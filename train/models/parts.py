@@ -213,8 +213,9 @@ def text_encoder(config: ModelConfig) -> latents.TextEncoder:
     """
     if config.text.kind == "cached":
         raise InputError("model.text.kind is cached: set it to t5 or bytes to write the cache")
-    base = bases.find(config.base)
-    return _text(config, base, Path(config.base)) if base.needs_files else build(config).text
+    if config.text.kind == "t5" and bases.is_published(config.base):
+        return _text(config, bases.find(config.base), Path(config.base))
+    return build(config).text  # random weights depend on all that is drawn before them
 
 
 def load(folder: Path) -> Models:
