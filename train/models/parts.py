@@ -4,7 +4,7 @@ import copy
 import json
 import shutil
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -120,8 +120,8 @@ class Models:
         """The tokens that attention reads beside the video: the captions, and for some bases the first frame too."""
         return self.base.context(latents.sent(self.text(captions), image.device), self.extra_parts, image)
 
-    def save(self, folder: str | Path, only: Collection[str] = PARTS) -> None:
-        """Writes the parts in `only`, each in a folder of its own.
+    def save(self, folder: str | Path) -> None:
+        """Writes each part in a folder of its own.
 
         Adapters are merged into the transformer's weights, so that diffusers alone can load it, and are also saved separately in
         `adapters`.
@@ -132,21 +132,18 @@ class Models:
         self.base.scheduler(self.dit).save_pretrained(folder / "scheduler")
         if self.base.pipeline:
             self._save_index(folder)
-        if "vae" in only:
-            _save(self.vae, dtype, folder / "vae")
-        if "text_encoder" in only and isinstance(self.text, latents.T5):
+        _save(self.vae, dtype, folder / "vae")
+        if isinstance(self.text, latents.T5):
             _in_dtype(self.text.encoder, dtype).save_pretrained(folder / "text_encoder")
             self.text.tokenizer.save_pretrained(folder / "tokenizer")
         for name, part in self.extra_parts.items():
             part.save_pretrained(folder / name)
-        if "transformer" in only:
-            _save(lora.merge(self.dit), dtype, folder / "transformer")
-            if self.config.lora_rank and self.base.pipeline:
-                lora.save(self.dit, self.base.pipeline, folder / "adapters")
-        if "decoder" in only:
-            _save_weights(self.dpt, dtype, folder / "decoder")
-            (folder / "decoder" / "config.json").write_text(json.dumps(self.dpt.config.model_dump(), indent=2))
-        if "renderer" in only and self.renderer is not None:
+        _save(lora.merge(self.dit), dtype, folder / "transformer")
+        if self.config.lora_rank and self.base.pipeline:
+            lora.save(self.dit, self.base.pipeline, folder / "adapters")
+        _save_weights(self.dpt, dtype, folder / "decoder")
+        (folder / "decoder" / "config.json").write_text(json.dumps(self.dpt.config.model_dump(), indent=2))
+        if self.renderer is not None:
             _save_weights(self.renderer, dtype, folder / "renderer")
         files.open_to_readers(folder)
 
@@ -173,12 +170,15 @@ class Models:
 
 def build(config: ModelConfig) -> Models:
     """Builds the model with which training starts. Of a base that worldreel trained, it loads every part."""
-    trained = origin.find(config.base)
-    folder = trained[0] if trained else Path(config.base)
+    return _build(config, config.base, origin.find(config.base))
+
+
+def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelConfig] | None) -> Models:
+    """Loads the parts that `source` has, and initializes the others. `trained` is what `origin.find` says of it."""
+    folder, base = trained[0] if trained else Path(source), bases.find(source)
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(config.seed)
-        base = bases.find(config.base)
-        vae, transformer = base.networks(config.base, config)
+        vae, transformer = base.networks(source, config)
         text = _text(config, base, folder)
         # text-to-video models lack the input channels for the first frame
         missing = base.channels + base.image_channels - transformer.config.in_channels
@@ -192,9 +192,14 @@ def build(config: ModelConfig) -> Models:
         renderer = hook.build(config, transformer.config.out_channels, base.cell, known if known.exists() else None)
         if has_decoder := trained is not None and origin.loads_decoder(config, trained):
             dpt = _load_decoder(folder, base)
-    is_random = not bases.is_published(config.base)
+    base.check(transformer, vae)
+    if text.width != (expected := base.text_width(transformer)):
+        raise InputError(f"text embeddings are {text.width} wide, the transformer expects {expected}")
+    with torch.device("cpu"):  # the networks can be on `meta`
+        alpha_bar = base.alpha_bar(transformer)
+    is_random, dtype = not bases.is_published(str(source)), getattr(torch, config.dtype)
     is_new = {
-        "vae": is_random and not (config.base in bases.ROOMS and config.vae not in ("", DCT)),
+        "vae": is_random and not (source in bases.ROOMS and config.vae not in ("", DCT)),
         "text_encoder": is_random or (config.text.kind == "bytes" and not (folder / "text_encoder").is_dir()),
         "transformer": is_random,
         "the transformer's added channels": not is_random and missing + geometry,
@@ -202,8 +207,18 @@ def build(config: ModelConfig) -> Models:
         "decoder": not has_decoder,
         "renderer": not known.exists(),
     }
-    models = _assemble(config, base, vae, text, transformer, dpt, renderer, base.load_extra_parts(config.base))
-    return replace(models, new_parts=tuple(part for part, new in is_new.items() if new))
+    return Models(
+        config=config,
+        base=base,
+        vae=vae.eval().requires_grad_(False),
+        text=text,
+        dit=transformer if transformer.dtype == dtype else transformer.to(dtype),
+        dpt=dpt.to(dtype),
+        alpha_bar=alpha_bar,
+        renderer=renderer,
+        extra_parts=base.load_extra_parts(source),
+        new_parts=tuple(part for part, new in is_new.items() if new),
+    )
 
 
 def text_encoder(config: ModelConfig) -> latents.TextEncoder:
@@ -224,48 +239,10 @@ def load(folder: Path) -> Models:
         raise InputError(f"{folder} holds no model: model.yaml is missing")
     config = shared.config.load(ModelConfig, folder / "model.yaml")
     needed = ("vae", "transformer", "decoder", *([upgrade.renderer_folder(folder).name] if config.renderer else []))
-    missing = [name for name in needed if not (folder / name).is_dir()]
+    missing = [name for name in needed if not any((folder / name).glob("*.safetensors"))]
     if missing:
         raise InputError(f"{folder} lacks {', '.join(missing)}: the model was not saved or copied completely")
-    base = bases.find(folder)
-    vae, transformer = base.networks(folder, config)
-    if config.lora_rank:
-        transformer = lora.add(transformer, config.lora_rank)
-    dpt = _load_decoder(folder, base)
-    renderer = hook.build(config, transformer.config.out_channels, base.cell, upgrade.renderer_folder(folder) / WEIGHTS)
-    text = _text(config, base, folder)
-    return _assemble(config, base, vae, text, transformer, dpt, renderer, base.load_extra_parts(folder))
-
-
-def _assemble(
-    config: ModelConfig,
-    base: Base,
-    vae: Any,
-    text: Any,
-    transformer: Any,
-    dpt: TemporalDPT,
-    renderer: hook.Renderer | None,
-    extra: Mapping[str, Any],
-) -> Models:
-    base.check(transformer, vae)
-    if text.width != (expected := base.text_width(transformer)):
-        raise InputError(f"text embeddings are {text.width} wide, the transformer expects {expected}")
-    with torch.device("cpu"):  # the networks can be on `meta`
-        alpha_bar = base.alpha_bar(transformer)
-    dtype = getattr(torch, config.dtype)
-    if transformer.dtype != dtype:
-        transformer = transformer.to(dtype)
-    return Models(
-        config=config,
-        base=base,
-        vae=vae.eval().requires_grad_(False),
-        text=text,
-        dit=transformer,
-        dpt=dpt.to(dtype),
-        alpha_bar=alpha_bar,
-        renderer=renderer,
-        extra_parts=extra,
-    )
+    return _build(config, folder, (folder, config))
 
 
 def _load_decoder(folder: Path, base: Base) -> TemporalDPT:

@@ -216,7 +216,7 @@ def test_adapters_alone_are_read_by_diffusers(folder, tmp_path):
     for name, weight in adapted.dit.named_parameters():
         if "lora_B" in name or name.startswith("proj_out"):
             torch.nn.init.normal_(weight, std=0.1)
-    adapted.save(tmp_path, only=("transformer",))
+    adapted.save(tmp_path)
     plain = parts.build(_config(folder)).dit
     plain.load_lora_adapter(
         str(tmp_path / "adapters"), prefix="transformer", weight_name="pytorch_lora_weights.safetensors"

@@ -1,5 +1,6 @@
 """Every stage: what it moves, what it leaves, and that a sample's part in it is its own."""
 
+import shutil
 from dataclasses import replace
 from functools import cache
 
@@ -183,7 +184,9 @@ def test_the_saved_folder_is_a_diffusers_pipeline_of_parts(tmp_path):
 def test_a_folder_without_a_model_is_refused(tmp_path):
     with pytest.raises(InputError, match=r"model\.yaml is missing"):
         parts.load(tmp_path)
-    examples.built().save(tmp_path, only=("vae",))
+    examples.built().save(tmp_path)
+    shutil.rmtree(tmp_path / "transformer")
+    (tmp_path / "decoder" / parts.WEIGHTS).unlink()
     with pytest.raises(InputError, match="lacks transformer, decoder"):
         parts.load(tmp_path)
 
