@@ -42,8 +42,6 @@ _HARMLESS = {
 
 _CAMERA = "heads.camera.2."
 """The last layer of the camera head."""
-_AT_REST = torch.tensor([0.0, 0, 0, 0, 0, 0, 1, 1, 1])
-"""The nine numbers of a camera that does not move and sees one radian."""
 
 
 _RENDERER_NAMES = {
@@ -113,7 +111,7 @@ def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dic
         **{name: torch.zeros(value.shape, dtype=weight.dtype) for name, value in names.items()},
         **weights,
         f"{_CAMERA}weight": (weight / unit[:, None]).to(weight.dtype),
-        f"{_CAMERA}bias": ((bias - _AT_REST) / unit).to(bias.dtype),
+        f"{_CAMERA}bias": ((bias - torch.tensor(pose.REST)) / unit).to(bias.dtype),
     }
 
 

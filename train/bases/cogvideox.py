@@ -86,8 +86,8 @@ class CogVideoX(Base):
 
     def scheduler(self, transformer: Any) -> Any:
         return CogVideoXDDIMScheduler(
-            beta_start=0.00085,
-            beta_end=0.012,
+            beta_start=diffusion.BETA_START,
+            beta_end=diffusion.BETA_END,
             beta_schedule="scaled_linear",
             prediction_type="v_prediction",
             rescale_betas_zero_snr=True,

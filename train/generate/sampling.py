@@ -2,7 +2,6 @@
 
 import hashlib
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Literal
 
 import numpy as np
@@ -87,9 +86,15 @@ def decode(
     With `model.warp` the image `first` sharpens the video. With a renderer, video and labels are rendered from it instead.
     """
     decoded, predicted = models.decode(z0)
-    clip_of = partial(_clip, clip_id=clip_id, prompt=prompt, fps=sampler.fps or models.fps)
+
+    def clip_of(rgb: Float[Tensor, "T H W 3"]) -> Clip:
+        fps, frames = sampler.fps or models.fps, np.arange(len(rgb))
+        return Clip(id=clip_id, rgb=_pixels(rgb), fps=fps, source="generated", frames=frames, caption=prompt)
+
     if models.renderer is not None:
-        return hook.render_clip(models.renderer, first, z0, decoded, predicted, clip_of, keep_video=not sampler.render)
+        world, rendered = models.renderer(first[None], z0, decoded, predicted)
+        rgb = torch.cat((first[None], rendered.video[0, 1:])) if sampler.render else decoded[0]
+        return hook.annotate(clip_of(rgb), world, rendered)
     upscale, geometry = models.config.upscale, None
     if dit.has_geometry(models.dit):
         geometry = detail.upscale_video(latents.decode(models.vae, z0[:, :, models.base.channels :]), upscale)[0]
@@ -106,17 +111,6 @@ def decode(
 
 def _pixels(rgb: Float[Tensor, "*shape"]) -> UInt8[np.ndarray, "*shape"]:
     return ((rgb.clamp(-1, 1) + 1) * 127.5).round().byte().cpu().numpy()
-
-
-def _clip(rgb: Float[Tensor, "T H W 3"], clip_id: str, prompt: str, fps: float) -> Clip:
-    return Clip(
-        id=clip_id,
-        rgb=_pixels(rgb),
-        fps=fps,
-        source="generated",
-        frames=np.arange(len(rgb)),
-        caption=prompt,
-    )
 
 
 def denoise(

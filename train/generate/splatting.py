@@ -52,7 +52,8 @@ def splat(
     log_z = z.clamp_min(NEAR_PLANE).log().flatten(0, 1)
     candidates = torch.where(in_view.flatten(0, 1), log_z, torch.inf)
     z_buffer = torch.full_like(candidates, torch.inf).scatter_reduce_(1, index, candidates, "amin")
-    z_buffer = _min_filter(z_buffer.view(-1, height, width)).flatten(1)
+    # the minimum of 3 x 3 pixels, so that nothing shows through the gaps between near points
+    z_buffer = -F.max_pool2d(-z_buffer.view(-1, height, width), 3, stride=1, padding=1).flatten(1)
     visible = (candidates < z_buffer.gather(1, index) + OCCLUSION_LOG_Z).float()[:, None]
     flow = (camera.pixel_centers(height, width, like=uv).flatten(0, 1) - uv).flatten(0, 1).transpose(1, 2)
     values = torch.cat((flow * visible, log_z[:, None] * visible, visible), dim=1)
@@ -61,10 +62,3 @@ def splat(
     coverage = F.avg_pool2d(summed[:, -1:].clamp_max(1), 5, stride=1, padding=2, count_include_pad=False)
     means = holes.push_pull(summed).movedim(1, -1).unflatten(0, (batch, frames))
     return Layer(flow=means[..., :2], log_z=means[..., 2], coverage=coverage.view(batch, frames, height, width))
-
-
-def _min_filter(values: Float[Tensor, "N H W"]) -> Float[Tensor, "N H W"]:
-    """The minimum of 3 x 3 pixels, so that nothing shows through the gaps between near points."""
-    padded = F.pad(values, (1, 1, 1, 1), value=torch.inf)
-    rows = padded[:, :-2].minimum(padded[:, 1:-1]).minimum(padded[:, 2:])
-    return rows[..., :-2].minimum(rows[..., 1:-1]).minimum(rows[..., 2:])

@@ -5,13 +5,13 @@ looks the same when it comes back; other models forget it. `Drift` measures how 
 """
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import NamedTuple
+from typing import Any
 
 import numpy as np
 import torch
-from jaxtyping import Bool, Float, UInt8
+from jaxtyping import Float, UInt8
 from torch import Tensor
 
 from shared import camera
@@ -124,21 +124,13 @@ def _encode_overlap(
     return torch.cat([latents.encode(models.vae, video[:, :whole]).mean for video in videos], dim=2)
 
 
-class _Recalled(NamedTuple):
-    """An earlier frame, warped into each frame of a window."""
-
-    colors: UInt8[Tensor, "T H W 3"]
-    in_view: Bool[Tensor, "T H W"]
-    is_static: Bool[Tensor, "T H W"]
-
-
 def _recall(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> AnnotatedClip:
     """The later window, in the earlier one's world. Static regions outside its first frame get their earlier colors."""
     assert after.cameras is not None and after.motion is not None  # noqa: PT018
     cameras = [torch.tensor(one[None]).float() for one in (after.cameras.world_from_cam, after.cameras.intrinsics)]
 
-    def seen_from(clip: AnnotatedClip, t: int) -> _Recalled:
-        """Warps frame t of a clip into each frame of the window."""
+    def seen_from(clip: AnnotatedClip, t: int) -> tuple[Tensor, Tensor, Tensor]:
+        """Warps frame t of a clip into each frame of the window: its colors, where it is in view, and where it is static."""
         assert clip.depth is not None and clip.cameras is not None and clip.motion is not None  # noqa: PT018
         parts = clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics
         points = camera.pointmap(*(torch.tensor(part[t : t + 1]).float() for part in parts))
@@ -149,12 +141,13 @@ def _recall(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> Annota
         )
         inside = warp.in_bounds(layer.source_uv()[0], *clip.shape[1:])
         is_static = inside & layer.is_covered()[0] & (shown[..., 3] == 0)
-        return _Recalled(colors=shown[..., :3].round().byte(), in_view=inside, is_static=is_static)
+        return shown[..., :3].round().byte(), inside, is_static
 
-    rgb, known = torch.tensor(after.rgb), seen_from(after, 0).in_view | torch.tensor(after.motion.dynamic)
+    _, in_view, _ = seen_from(after, 0)
+    rgb, known = torch.tensor(after.rgb), in_view | torch.tensor(after.motion.dynamic)
     for key in range(0, len(before.rgb) - overlap, KEY_STRIDE):
-        seen = seen_from(before, key)
-        rgb, known = torch.where((seen.is_static & ~known)[..., None], seen.colors, rgb), known | seen.is_static
+        colors, _, is_static = seen_from(before, key)
+        rgb, known = torch.where((is_static & ~known)[..., None], colors, rgb), known | is_static
     return replace(after, rgb=rgb.numpy())
 
 
@@ -195,34 +188,26 @@ def transform(clip: AnnotatedClip, world_from_window: np.ndarray, scale: float) 
 
 
 def join(before: AnnotatedClip, after: AnnotatedClip, overlap: int) -> AnnotatedClip:
-    """Joins all of the earlier clip and the frames of the later that do not overlap."""
-    shared = _entries(after, overlap)
-    return _with_arrays(lambda old, new: np.concatenate((old, new[shared[len(new)] :])), before, after)
+    """Joins all of the earlier clip and the frames of the later that do not overlap. Arrays that the later lacks are dropped."""
+    pairs = len(after.rgb) - 1
+    # the length of an array says whether it has an entry for each frame, each pair of frames, or each pair of latent frames
+    shared = {pairs + 1: overlap, pairs: overlap - 1, pairs // KEY_STRIDE: (overlap - 1) // KEY_STRIDE}
+
+    def extend(old: np.ndarray, new: np.ndarray | None) -> np.ndarray | None:
+        return None if new is None else np.concatenate((old, new[shared[len(new)] :]))
+
+    joined: dict[str, Any] = {"rgb": extend(before.rgb, after.rgb)}
+    for slot in ("depth", "cameras", "flow", "key_flow", "motion"):
+        if (label := getattr(before, slot)) is not None:
+            arrays = {name: array for name, array in vars(label).items() if isinstance(array, np.ndarray)}
+            later = vars(getattr(after, slot))
+            joined[slot] = replace(label, **{name: extend(array, later[name]) for name, array in arrays.items()})
+    if before.overlay is not None or after.overlay is not None:
+        old, new = (np.zeros(clip.shape, bool) if clip.overlay is None else clip.overlay for clip in (before, after))
+        joined["overlay"] = extend(old, new)
+    return replace(before, frames=np.arange(len(joined["rgb"])), **joined)
 
 
 def shorten(clip: AnnotatedClip, frames: int) -> AnnotatedClip:
     """Keeps the first frames of a clip, 4N + 1 of them."""
     return clip.cut(0, frames - 1).with_(scores=clip.scores)
-
-
-def _entries(clip: AnnotatedClip, frames: int) -> dict[int, int]:
-    """How many entries of an array belong to the first frames, by its length: one a frame, a pair of them, or of latent frames."""
-    every = len(clip.rgb)
-    return {every: frames, every - 1: frames - 1, (every - 1) // KEY_STRIDE: (frames - 1) // KEY_STRIDE}
-
-
-def _with_arrays(make: Callable[..., np.ndarray], *clips: AnnotatedClip) -> AnnotatedClip:
-    """The first clip, with each array replaced by `make` of that array of all clips; None if one of them lacks the array."""
-    labels = {}
-    for slot in ("depth", "cameras", "flow", "key_flow", "motion"):
-        parts = [getattr(clip, slot) for clip in clips]
-        if parts[0] is not None:
-            names = [name for name, array in vars(parts[0]).items() if isinstance(array, np.ndarray)]
-            arrays = {name: [getattr(one, name) for one in parts] for name in names}
-            made = {name: None if any(a is None for a in each) else make(*each) for name, each in arrays.items()}
-            labels[slot] = replace(parts[0], **made)
-    rgb = make(*(clip.rgb for clip in clips))
-    overlay = None
-    if any(clip.overlay is not None for clip in clips):
-        overlay = make(*(np.zeros(clip.shape, bool) if clip.overlay is None else clip.overlay for clip in clips))
-    return replace(clips[0], rgb=rgb, overlay=overlay, frames=np.arange(len(rgb)), **labels)

@@ -33,12 +33,10 @@ def reprojection(predicted: Predicted, batch: Batch, huber_delta_diagonals: floa
     target = pairs[..., 1]
     next_from_world = camera.invert(regularizers.select(world_from_cam, target))
     p_next = camera.transform(next_from_world[:, :, None, None], regularizers.select(moved, pairs[..., 0]))
-    z = p_next[..., 2:]
-    in_front = torch.cat((p_next[..., :2], z.clamp_min(NEAR)), dim=-1)
-    uv = camera.project(in_front, regularizers.select(intrinsics, target)[:, :, None, None])
+    uv = camera.project(p_next, regularizers.select(intrinsics, target)[:, :, None, None], near=NEAR)
     error = (uv - _flow_target(batch)) / math.hypot(*batch.key_flow.shape[2:4])
     loss = F.huber_loss(error, torch.zeros_like(error), reduction="none", delta=huber_delta_diagonals).sum(-1)
-    too_near = (1 - z[..., 0] / NEAR).clamp_min(0)
+    too_near = (1 - p_next[..., 2] / NEAR).clamp_min(0)
     return masked_mean(loss / huber_delta_diagonals + too_near, reliable_flow(batch))
 
 

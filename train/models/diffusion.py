@@ -14,19 +14,15 @@ from torch import Tensor
 from shared.errors import InputError
 
 NUM_TIMESTEPS = 1000
+BETA_START, BETA_END = 0.00085, 0.012
 
 
-def alpha_bar(
-    num_timesteps: int = NUM_TIMESTEPS,
-    beta_start: float = 0.00085,
-    beta_end: float = 0.012,
-    snr_shift_scale: float = 1.0,
-) -> Float64[Tensor, " steps"]:
+def alpha_bar(snr_shift_scale: float = 1.0) -> Float64[Tensor, " steps"]:
     """Share of signal at each time: scaled-linear betas, a shift of the signal-to-noise ratio, and no signal at the last time.
 
     `snr_shift_scale` is 1 for the 5B models and 3 for the 2B one.
     """
-    betas = torch.linspace(beta_start**0.5, beta_end**0.5, num_timesteps, dtype=torch.float64) ** 2
+    betas = torch.linspace(BETA_START**0.5, BETA_END**0.5, NUM_TIMESTEPS, dtype=torch.float64) ** 2
     signal = torch.cumprod(1 - betas, dim=0)
     signal = signal / (snr_shift_scale + (1 - snr_shift_scale) * signal)
     root = signal.sqrt()

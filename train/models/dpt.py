@@ -34,7 +34,6 @@ class TemporalDPT(nn.Module):
         super().__init__()
         self.cell = cell
         self.config = SIZES[config] if isinstance(config, str) else config
-        self.in_channels = in_channels
         self.backbone = Backbone(self.config, in_channels)
         self.heads = Heads(self.config)
 

@@ -198,8 +198,7 @@ def project(
     """Pixel coordinates and depth of points in each camera. The coordinates of points nearer than `min_z` mean nothing."""
     with torch.autocast(p_world.device.type, enabled=False):  # in half precision they would be a pixel off
         p_cam = (p_world - world_from_cam[:, :, None, :3, 3]) @ world_from_cam[..., :3, :3]
-    in_front = torch.cat((p_cam[..., :2], p_cam[..., 2:].clamp_min(min_z)), dim=-1)
-    return camera.project(in_front, intrinsics[:, :, None]), p_cam[..., 2]
+    return camera.project(p_cam, intrinsics[:, :, None], near=min_z), p_cam[..., 2]
 
 
 def flow_to_next(

@@ -98,11 +98,14 @@ class _AllToAll(torch.autograd.Function):
     @staticmethod
     def forward(context: Any, parts: Tensor, group: Any) -> Tensor:
         context.group = group
-        return _exchange(parts, group)
+        parts = parts.contiguous()
+        received = torch.empty_like(parts)
+        dist.all_to_all_single(received, parts, group=group)
+        return received
 
     @staticmethod
     def backward(context: Any, gradient: Tensor) -> tuple[Tensor, None]:  # pyright: ignore[reportIncompatibleMethodOverride]
-        return _exchange(gradient, context.group), None
+        return _AllToAll.forward(context, gradient, context.group), None
 
 
 class _AllGather(torch.autograd.Function):
@@ -122,13 +125,6 @@ class _AllGather(torch.autograd.Function):
     def backward(context: Any, gradient: Tensor) -> tuple[Tensor, None, None]:  # pyright: ignore[reportIncompatibleMethodOverride]
         own = gradient.chunk(context.ranks, dim=1)[dist.get_rank(context.group)]
         return own * context.ranks, None, None
-
-
-def _exchange(parts: Tensor, group: Any) -> Tensor:
-    parts = parts.contiguous()
-    received = torch.empty_like(parts)
-    dist.all_to_all_single(received, parts, group=group)
-    return received
 
 
 def _pad(tokens: Tensor, ranks: int, axis: int) -> Tensor:
