@@ -23,7 +23,7 @@ from shared.shards.index import WORDS
 from train.checkpoint import export
 from train.checkpoint.checkpoints import Checkpoints
 from train.checkpoint.record import Span
-from train.config import Autoencoder, ModelConfig, Phase, Rendering, TrainRecipe
+from train.config import Autoencoder, Phase, Rendering, TrainRecipe
 from train.config.recipes import PAPER, TINY
 from train.data import latent_cache, reader
 from train.data.clips import Selection
@@ -118,9 +118,11 @@ class _Trainer:
         self.examples = preview.examples(recipe, self.root, stream) if draws else []
         checks.check_sizes(recipe)
         self.record.fps = recipe.model.fps or stream.fps
-        self.models = _build(recipe.model.changed(fps=self.record.fps), world)
+        with nullcontext() if world.is_first else torch.device("meta"):  # the others get the weights by `_place`
+            self.models = parts.build(recipe.model.changed(fps=self.record.fps))
         self.trained = self._check_and_place()
-        self.ema = export.copy_weights(self.trained) if recipe.adam.ema_decay is not None else {}
+        averaged = nn.ModuleDict(self.trained if recipe.adam.ema_decay is not None else {})
+        self.ema = {name: parameter.detach().clone() for name, parameter in averaged.named_parameters()}
         if self.start.checkpoint is not None:
             self.checkpoints.restore(self.start.checkpoint, self.trained, None, self.ema)
         self.validation = Validation(recipe, self.root, selection, self.models, world)
@@ -176,22 +178,13 @@ class _Trainer:
             self.log.tell("went_back", f"the steps after {self.step} are given up", step=self.step)
         if self.start.changes:
             self.log.tell("options_changed", f"changed options: {self.start.changes}", step=self.step)
-        self._warn_about_data(selection)
-        if self.recipe.logging.validate_every and self.validation.stream is None:
-            self.log.tell(
-                "no_validation",
-                "no validation losses are logged, because the validation split has no clip that is long enough",
-            )
+        for kind, sentence in checks.describe_left_out(self.recipe, selection, self.stream, self.models).items():
+            self.log.tell(kind, sentence)
+        self._warn_about_missing_data(selection)
 
-    def _warn_about_data(self, selection: Selection) -> None:
-        """Says which clips are left out or masked, and which text the selection lacks."""
+    def _warn_about_missing_data(self, selection: Selection) -> None:
+        """Says which text and which clips the selection lacks."""
         recipe = self.recipe
-        if unused := self.stream.describe_unused():
-            self.log.tell("unused_clips", unused)
-        if partial := self.stream.describe_partial():
-            self.log.tell("partial_clips", partial)
-        if long := checks.describe_long_prompts(recipe, selection, self.models):
-            self.log.tell("long_prompts", long)
         if not recipe.unlabeled and not selection.has("caption", recipe.partial_clips):
             self.log.tell(
                 "no_captions",
@@ -202,6 +195,11 @@ class _Trainer:
             self.log.tell(
                 "no_motion_words",
                 f"motion_words={recipe.motion_words:g} has no effect, because no clip of the selection has motion words",
+            )
+        if recipe.logging.validate_every and self.validation.stream is None:
+            self.log.tell(
+                "no_validation",
+                "no validation losses are logged, because the validation split has no clip that is long enough",
             )
 
     def _describe_data(self) -> str:
@@ -315,14 +313,18 @@ class _Trainer:
         self.log.close()
 
     def _open_latent_cache(self, phase: Phase) -> None:
-        """Latents are cached under the weights of the VAE as they are now, and not at all while it is trained."""
+        """Latents are cached under the VAE's weights and precision as they are now, and not at all while it is trained."""
         if "vae" in self.trained:
             parallel.receive(self.models.vae, self.world)  # each rank has gathered running statistics of its own
             if self.latents is not None:
                 self.latents.finish()
             self.latents = None
-        if self.latents is None and not isinstance(phase.stage, Autoencoder):
-            self.latents = _latent_writer(self.recipe, self.stream, self.models, self.folder)
+        recipe = self.recipe
+        if recipe.latent_cache and self.latents is None and not isinstance(phase.stage, Autoencoder):
+            options = recipe.model.latent.model_dump_json()
+            identity = latent_cache.identity(self.models.vae, options, repr(self.stream.pixel_filter))
+            cache = latent_cache.LatentCache(folder=self.folder / recipe.latent_cache, identity=identity)
+            self.latents = LatentWriter(cache, recipe.latent_cache_gb)
 
     def _stepper(self, phase: Phase, first: int) -> Stepper:
         """The optimizer steps of a phase. Resumed within the phase, the optimizer's state comes from the checkpoint."""
@@ -425,12 +427,6 @@ class _Trainer:
         self.log.draw()
 
 
-def _build(model: ModelConfig, world: World) -> Models:
-    """Only the first rank reads and holds weights. The others get them by `_place`."""
-    with nullcontext() if world.is_first else torch.device("meta"):
-        return parts.build(model)
-
-
 def _place(recipe: TrainRecipe, models: Models, world: World) -> dict[str, nn.Module]:
     """Moves every network to its device and shards those that some phase trains, which it returns by their name in `Models`."""
     names = stages.networks(recipe.phases, models)
@@ -443,15 +439,6 @@ def _place(recipe: TrainRecipe, models: Models, world: World) -> dict[str, nn.Mo
     if isinstance(models.text, latents.T5):
         parallel.receive(models.text.encoder, world)  # in the precision of model.text.dtype
     return trained
-
-
-def _latent_writer(recipe: TrainRecipe, stream: Stream, models: Models, folder: Path) -> LatentWriter | None:
-    """The latent cache, if the recipe has one. Its identity includes the precision in which the VAE runs here."""
-    if not recipe.latent_cache:
-        return None
-    identity = latent_cache.identity(models.vae, recipe.model.latent.model_dump_json(), repr(stream.pixel_filter))
-    cache = latent_cache.LatentCache(folder=folder / recipe.latent_cache, identity=identity)
-    return LatentWriter(cache, recipe.latent_cache_gb)
 
 
 def _save_or_end(stop: threading.Event) -> None:

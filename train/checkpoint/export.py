@@ -33,11 +33,9 @@ def folder(run: Path, step: int | None = None) -> Path:
         recipe = done.recipe
         models = parts.build(recipe.model.changed(fps=done.fps))
         trained = {name: getattr(models, name) for name in stages.networks(recipe.phases, models)}
-        averages = copy_weights(trained) if recipe.adam.ema_decay is not None else {}
+        # restored in the place of their averages, the weights become those
+        averages = dict(nn.ModuleDict(trained).named_parameters()) if recipe.adam.ema_decay is not None else {}
         checkpoints.Checkpoints.restore(checkpoint, trained, None, averages)
-        for name, parameter in nn.ModuleDict(trained).named_parameters():
-            if name in averages:
-                parameter.data.copy_(averages[name])
         _write(models, path, done, checkpoint=checksum)
     return path
 
@@ -48,12 +46,6 @@ def abandon_after(run: Path, step: int) -> None:
         is_ours = re.fullmatch(r"model(-\d+)?", marker.parent.name)  # people keep copies under other names
         if is_ours and json.loads(marker.read_text())["step"] > step:
             shutil.rmtree(_set_aside(marker.parent))
-
-
-def copy_weights(modules: Mapping[str, nn.Module]) -> dict[str, Tensor]:
-    """A copy of every weight by its name, with which a running mean begins."""
-    named = nn.ModuleDict(dict(modules)).named_parameters()
-    return {name: parameter.detach().clone() for name, parameter in named}
 
 
 def save(

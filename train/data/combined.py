@@ -37,9 +37,6 @@ class CombinedSelection(Selection):
             if mixture and name is None and not any(dataset in mixture for dataset in datasets):
                 raise InputError(f"{out}: mixture names neither it nor a dataset of it; add {Path(out).name}: SHARE")
 
-    def __getstate__(self) -> dict[str, Any]:
-        return vars(self)
-
     def batches(self, columns: Sequence[str] = SUMMARY) -> Iterator[pa.RecordBatch]:
         for part, name in zip(self._parts, self._names):
             for batch in part.batches(columns):

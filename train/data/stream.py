@@ -124,7 +124,9 @@ class Stream:
         row_number = int(rows[permute(turn, len(rows), derive_seed("epoch", self.seed, dataset, size, epoch))])
         row = self._selection.row(row_number)
         frames = self._sizes[size].frames
-        start = self._choose_start(position, window_starts(row, frames))
+        starts = window_starts(row, frames)
+        start = starts[int(torch.randint(len(starts), (), generator=generator(self.seed, position, "window")))]
+        chance = float(torch.rand((), generator=generator(self.seed, position, "motion_words")))
         return Draw(
             position=position,
             step=step,
@@ -136,16 +138,8 @@ class Stream:
             row=row_number,
             unlabeled=row["work_key"] == WORK_KEY,
             untrusted=untrusted_in(row, Frames(start, start + frames - 1)),
-            motion_prompt=prompts.with_motion(row) if self._gets_motion_words(position) else None,
+            motion_prompt=prompts.with_motion(row) if chance < self._motion_words else None,
         )
-
-    def _gets_motion_words(self, position: int) -> bool:
-        return float(torch.rand((), generator=generator(self.seed, position, "motion_words"))) < self._motion_words
-
-    def _choose_start(self, position: int, starts: Sequence[int]) -> int:
-        if len(starts) == 1:
-            return starts[0]
-        return starts[int(torch.randint(len(starts), (), generator=generator(self.seed, position, "window")))]
 
     def at_first_window(self, draw: Draw) -> Draw:
         """The draw with the first window that its clip can have."""

@@ -57,12 +57,6 @@ class Transformer:
         """FLOPs of one sample's forward and backward pass, without what is recomputed."""
         return 3 * self.forward(tokens)
 
-    def executed(self, tokens: int, recompute: str) -> float:
-        """FLOPs that the device runs: those of the step, and those that activation checkpointing repeats."""
-        saved = self.linear(tokens) / 3  # the second product of the MLP
-        repeated = {"none": 0.0, "selective": self.linear(tokens) - saved, "full": self.forward(tokens)}
-        return self.step(tokens) + repeated[recompute]
-
 
 def peak(device: torch.device) -> float | None:
     """TFLOP/s by the data sheet; None for a device that is not in the table."""
@@ -86,7 +80,7 @@ def transformer(models: Models) -> Transformer:
     )
 
 
-@cache  # every phase asks
+@cache  # every step asks
 def decoder_forward(config: DecoderConfig, size: Size, channels: int = 16, cell: int = 8) -> float:
     """FLOPs of the temporal DPT on one sample, counted operator by operator on tensors without storage."""
     # the counter does not know the fused attention of CPUs, hence MATH
@@ -114,7 +108,7 @@ class Meter:
 
     def __init__(self, models: Models, trained: set[str], device: torch.device, ranks: int) -> None:
         self._models, self._trained, self._device, self._ranks = models, trained, device, ranks
-        self._peak, self._costs = peak(device), dict[str, float]()
+        self._peak = peak(device)
         self._restart()
 
     def _restart(self) -> None:
@@ -125,9 +119,7 @@ class Meter:
         """Counts one optimizer step; `samples` is the number over all ranks."""
         self._samples += samples
         self._tokens += samples * transformer(self._models).tokens(size)
-        if str(size) not in self._costs:
-            self._costs[str(size)] = per_sample(self._models, self._trained, size)
-        self._flops += samples * self._costs[str(size)]
+        self._flops += samples * per_sample(self._models, self._trained, size)
 
     def read(self, waited: float = 0.0) -> dict[str, float]:
         """Rates since the last reading. `tflops` and `mfu` are of one device.

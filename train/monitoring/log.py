@@ -9,7 +9,7 @@ import uuid
 from collections.abc import Mapping, Sequence
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any
 
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
 from torch import Tensor
@@ -23,16 +23,6 @@ Record = dict[str, float | int | str]
 SMOOTHING = 0.9
 GIF_PX = 640
 """Videos in TensorBoard are GIFs, which grow large, so none is wider than this."""
-
-
-class Tracker(Protocol):
-    """A program that shows runs beside each other."""
-
-    def metrics(self, step: int, record: Record) -> None: ...
-
-    def videos(self, step: int, clips: Sequence[tuple[str, Path]]) -> None: ...
-
-    def close(self) -> None: ...
 
 
 class Sums:
@@ -72,7 +62,7 @@ class Log:
 
     def __init__(self, run: Path, config: Logging, *, first_step: int, last_step: int, writes: bool) -> None:
         self.run, self.writes, self._drawn_bytes = run, writes, -1
-        self._trackers: list[Tracker] = []
+        self._trackers: list[_TensorBoard | _WandB] = []
         self._bar: Progress | None = None
         if not writes:
             return

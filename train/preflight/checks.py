@@ -10,6 +10,7 @@ import math
 import os
 import shutil
 from collections.abc import Sequence
+from importlib.util import find_spec
 from pathlib import Path
 
 import pyarrow.parquet as pq
@@ -33,7 +34,7 @@ from train.models import latents
 from train.models.parts import Models
 from train.monitoring.log import check as check_trackers
 from train.preflight import memory
-from train.step import optimizer, parallel, stages
+from train.step import parallel, stages
 from train.step.parallel import World
 from train.step.update import unfreeze
 
@@ -50,7 +51,8 @@ def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:
     """Checks what can be known without data and model. Raises InputError for the first problem."""
     parallel.check(recipe, num_ranks)
     check_trackers(recipe.logging)
-    optimizer.check(recipe.adam)
+    if recipe.adam.bits == 8 and find_spec("torchao") is None:
+        raise InputError("adam.bits=8 needs the package torchao: pip install 'worldreel[float8]'")
     check_shared_memory(recipe.reading, recipe.sizes, recipe.parallel.micro_batch)
 
 
@@ -96,28 +98,30 @@ def check_sizes(recipe: TrainRecipe) -> None:
         check_size(size.frames, size.height, size.width, side, recipe.model.detail)
 
 
-def describe_long_prompts(recipe: TrainRecipe, selection: Selection, models: Models) -> str:
-    """A sentence that counts the prompts that are too long; empty if there is none, or if `cache-text` has counted them."""
-    if not isinstance(models.text, latents.T5):
-        return ""
-    first = list(itertools.islice(prompts.of_selection(selection, recipe), COUNTED_PROMPTS))
-    said = prompts.describe_long(set(first), models.text.fits)
-    return f"{said} (only the first clips were counted)" if said and len(first) == COUNTED_PROMPTS else said
+def describe_left_out(recipe: TrainRecipe, selection: Selection, stream: Stream, models: Models) -> dict[str, str]:
+    """Sentences about the clips that are unused or masked and the prompts that are cut, by the name of their event."""
+    sentences = {"unused_clips": stream.describe_unused(), "partial_clips": stream.describe_partial()}
+    if isinstance(models.text, latents.T5):  # otherwise `cache-text` has counted the long prompts
+        first = list(itertools.islice(prompts.of_selection(selection, recipe), COUNTED_PROMPTS))
+        said = sentences["long_prompts"] = prompts.describe_long(set(first), models.text.fits)
+        if said and len(first) == COUNTED_PROMPTS:
+            sentences["long_prompts"] += " (only the first clips were counted)"
+    return {kind: sentence for kind, sentence in sentences.items() if sentence}
 
 
 def check_disk(recipe: TrainRecipe, models: Models, folder: Path) -> None:
     """Raises InputError if the checkpoints and the model have no room in the folder."""
-    needed, free = memory.on_disk(recipe, models) / 2**30, free_bytes(folder) / 2**30
+    needed, free = disk_gib(recipe, models, folder)
     if needed > free:
         raise InputError(
             f"{folder}: {free:.1f} GiB are free, checkpoints and model take {needed:.1f}: use a larger disk, or checkpoints.keep=1"
         )
 
 
-def free_bytes(folder: Path) -> int:
-    """The free bytes on the disk where the folder is, or will be."""
+def disk_gib(recipe: TrainRecipe, models: Models, folder: Path) -> tuple[float, float]:
+    """The room that a run needs, and that which is free on the disk where its folder is, or will be."""
     there = next(path for path in (folder, *folder.absolute().parents) if path.exists())
-    return shutil.disk_usage(there).free
+    return memory.on_disk(recipe, models) / 2**30, shutil.disk_usage(there).free / 2**30
 
 
 def check_data(recipe: TrainRecipe, root: str, stream: Stream, world: World) -> None:

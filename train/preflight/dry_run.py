@@ -48,8 +48,7 @@ def report(
     lines = [f"data    {', '.join(outs)}: {stream.num_clips} clips; {sizes}; {stream.describe_shares()}"]
     with torch.device("meta"):
         models = parts.build(recipe.model)
-    notes = stream.describe_unused(), stream.describe_partial(), checks.describe_long_prompts(recipe, selection, models)
-    lines += [f"        {note}" for note in notes if note]
+    lines += [f"        {note}" for note in checks.describe_left_out(recipe, selection, stream, models).values()]
     lines.append(_describe_base(recipe.model.base))
     world = World(rank=0, size=gpus, device=torch.device("cuda"), group=None)
     needed = f"memory  about {memory.of_step(recipe, models, world) / 2**30:.0f} GiB on each of {gpus} GPUs"
@@ -58,7 +57,7 @@ def report(
     if recipe.validation.prompts or recipe.logging.sample_every:
         needed += f"; {memory.of_video(recipe, models, world) / 2**30:.0f} while it makes a video"
     lines.append(needed)
-    disk, free = memory.on_disk(recipe, models) / 2**30, checks.free_bytes(Path(run)) / 2**30
+    disk, free = checks.disk_gib(recipe, models, Path(run))
     lines.append(
         f"disk    about {disk:.0f} GiB in {run}, for {recipe.checkpoints.keep} checkpoints and the model; {free:.0f} are free"
     )

@@ -162,17 +162,12 @@ class _Peak(TorchDispatchMode):
     def __torch_dispatch__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         made = function(*args, **(kwargs or {}))
         for tensor in tree_leaves(made):
-            if isinstance(tensor, Tensor):
-                self._add(tensor.untyped_storage())
+            if isinstance(tensor, Tensor) and (storage := tensor.untyped_storage())._cdata not in self._alive:
+                self._alive.add(storage._cdata)
+                self._now += storage.nbytes()
+                self.most = max(self.most, self._now)
+                weakref.finalize(storage, self._remove, storage._cdata, storage.nbytes())
         return made
-
-    def _add(self, storage: torch.UntypedStorage) -> None:
-        key, num_bytes = storage._cdata, storage.nbytes()
-        if key not in self._alive:
-            self._alive.add(key)
-            self._now += num_bytes
-            self.most = max(self.most, self._now)
-            weakref.finalize(storage, self._remove, key, num_bytes)
 
     def _remove(self, key: int, num_bytes: int) -> None:
         self._alive.discard(key)

@@ -1,21 +1,13 @@
 """The optimizer: AdamW, whose two running means of each weight can be kept in 8 bits, or Muon."""
 
 from collections.abc import Iterable
-from importlib.util import find_spec
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 
-from shared.errors import InputError
 from train.config import Adam, Phase
 from train.step.muon import Muon
-
-
-def check(config: Adam) -> None:
-    """Raises InputError if the options need a package that is missing."""
-    if config.bits == 8 and find_spec("torchao") is None:
-        raise InputError("adam.bits=8 needs the package torchao: pip install 'worldreel[float8]'")
 
 
 def build(

@@ -151,19 +151,17 @@ def check(recipe: TrainRecipe, world_size: int) -> None:
     if world_size % sequence:
         raise InputError(f"parallel.sequence_parallel is {sequence}, which does not divide {world_size} ranks")
     for phase in recipe.phases:
-        _check_batch(recipe.of_phase(phase), world_size // sequence)
-
-
-def _check_batch(recipe: TrainRecipe, shares: int) -> None:
-    share, remainder = divmod(recipe.batch, shares)
-    if remainder:
-        raise InputError(
-            f"batch is {recipe.batch}, which does not divide among {shares} ranks: set batch={-(-recipe.batch // shares) * shares}"
-        )
-    if share % recipe.parallel.micro_batch:
-        raise InputError(
-            f"a rank's share of the batch is {share}, not a multiple of parallel.micro_batch={recipe.parallel.micro_batch}"
-        )
+        of_phase, shares = recipe.of_phase(phase), world_size // sequence
+        batch, micro_batch = of_phase.batch, of_phase.parallel.micro_batch
+        share, remainder = divmod(batch, shares)
+        if remainder:
+            raise InputError(
+                f"batch is {batch}, which does not divide among {shares} ranks: set batch={(share + 1) * shares}"
+            )
+        if share % micro_batch:
+            raise InputError(
+                f"a rank's share of the batch is {share}, not a multiple of parallel.micro_batch={micro_batch}"
+            )
 
 
 def computes_in(config: Parallel, device: torch.device) -> torch.dtype:
@@ -173,12 +171,10 @@ def computes_in(config: Parallel, device: torch.device) -> torch.dtype:
     return torch.bfloat16
 
 
-@contextmanager
-def precision(config: Parallel, device: torch.device) -> Iterator[None]:
+def precision(config: Parallel, device: torch.device) -> torch.autocast:
     """Runs matrix products in the configured precision; norms, losses and rotary tables stay float32."""
     dtype = computes_in(config, device)
-    with torch.autocast(device.type, dtype=dtype, enabled=dtype != torch.float32):
-        yield
+    return torch.autocast(device.type, dtype=dtype, enabled=dtype != torch.float32)
 
 
 @contextmanager

@@ -120,9 +120,7 @@ def denoise(stage: Generator | Joint, models: Models, batch: Batch, noise: Noise
         shown = has_geometry[:, None, None, None, None]
         geometry = torch.where(shown, xt[:, :, channels:], eps[:, :, channels:])
         xt = torch.cat((xt[:, :, :channels], geometry), dim=2)
-    draws = noise.uniform(
-        "caption_dropout", torch.empty(0)
-    ).tolist()  # drawn on the host: a device would have to be waited for
+    draws = noise.uniform("caption_dropout", torch.empty(0)).tolist()  # on the host, so as not to wait for a device
     captions = ["" if draw < stage.caption_dropout else caption for draw, caption in zip(draws, batch.captions)]
     v = dit.predict(models.dit, xt, image, models.context(captions, first), t)
     losses = {"diffusion_rgb": supervised.diffusion(v[:, :, :channels], target[:, :, :channels], batch.overlay)}

@@ -7,6 +7,7 @@ from torch._subclasses.fake_tensor import FakeTensorMode
 from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.utils.flop_counter import FlopCounterMode
 
+from tests.benchmarks.bench_step import executed
 from train.config import SIZES, ModelConfig, Size
 from train.models.parts import build
 from train.monitoring.flops import Meter, Transformer, decoder_forward, peak, per_sample
@@ -30,8 +31,8 @@ def test_the_table_of_the_base_model(size, tokens, forward, train, recomputed):
     assert found == tokens
     assert BASE.forward(found) / 1e12 == pytest.approx(forward, rel=0.01)
     assert BASE.step(found) / 1e12 == pytest.approx(train, rel=0.01)
-    assert BASE.executed(found, "full") / 1e12 == pytest.approx(recomputed, rel=0.01)
-    assert BASE.step(found) < BASE.executed(found, "selective") < BASE.executed(found, "full")
+    assert executed(BASE, found, "full") / 1e12 == pytest.approx(recomputed, rel=0.01)
+    assert BASE.step(found) < executed(BASE, found, "selective") < executed(BASE, found, "full")
 
 
 def test_attention_counts():
