@@ -44,9 +44,8 @@ def train(
     for out in outs:
         if not (out.startswith("rooms:") or config.unlabeled):
             clips.find(out)
-    from pipelines.train import (
-        run as training,  # it takes seconds to load, and a run without a selection is refused at once
-    )
+    # imported late: it takes seconds to load, and a run without a selection is refused at once
+    from pipelines.train import run as training
 
     if dry_run:
         print(training.plan(outs, run, config, ranks or 1, back_to))

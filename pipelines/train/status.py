@@ -38,9 +38,8 @@ def facts(run: Path) -> dict[str, Any]:
     if paths and (model is None or model.step < checkpoints[-1]):
         with suppress(InputError, OSError):  # it is damaged, or the trainer has just deleted it
             done = record.of_checkpoint(paths[-1])
-    step = max(
-        int(last.get("step", 0)), *checkpoints, model.step if model else 0
-    )  # a run can be saved before it is measured
+    # a run can be saved before it is measured
+    step = max(int(last.get("step", 0)), *checkpoints, model.step if model else 0)
     speed = float(last.get("samples_per_second", 0))
     losses = [line["loss.total"] for line in measured if "loss.total" in line]  # none where no sample could be read
     logged = log.read(run / "events.jsonl")
@@ -67,12 +66,10 @@ def facts(run: Path) -> dict[str, Any]:
 
 def lines(run: Path, found: dict[str, Any]) -> list[str]:
     """The result of `facts` as lines of text."""
+    if found["steps"] is None and found["at_work"]:
+        return ["running: it is loading the model and checking the setup"]
     if found["steps"] is None:
-        return [
-            "running: it is loading the model and checking the setup"
-            if found["at_work"]
-            else "stopped before its first step"
-        ]
+        return ["stopped before its first step"]
     if found["step"] == 0:
         return [f"0 of {found['steps']} steps, " + ("running" if found["at_work"] else "stopped before its first step")]
     state = "stopped before its end: run the same command again to resume"

@@ -7,11 +7,8 @@ from train.config.losses import (
     CamerasTerm,
     Decoding,
     DepthConsistencyTerm,
-    FlowTerm,
     MaskTerm,
     Regularizing,
-    ReprojectionTerm,
-    SceneFlowTerm,
     SceneTerm,
     SelfSupervision,
     SmoothFlowTerm,
@@ -26,7 +23,7 @@ from train.config.model import (
     TextConfig,
     nearest_size,
 )
-from train.config.run import Adam, Change, Logging, Parallel, Phase, Reading, Saving, TrainRecipe, Validating
+from train.config.run import Adam, Change, Logging, Parallel, Phase, Reading, Saving, TrainRecipe
 from train.config.stages import (
     ARMS,
     LABELS,

@@ -202,8 +202,7 @@ def _phases(base: TrainRecipe, stage: Stage, name: str) -> list[Phase]:
     if phases:
         options = {option: getattr(stage, option) for option in stage.model_fields_set}
         return [phase.changed(stage=phase.stage.changed(**options)) for phase in phases]
-    if stage.kind == "self_supervised":  # takes the decoder's place
-        decoders = [phase for phase in base.phases if phase.stage.kind == "decoder"]
-        if decoders:
-            return [phase.changed(stage=stage) for phase in decoders]
+    decoders = [phase.changed(stage=stage) for phase in base.phases if phase.stage.kind == "decoder"]
+    if stage.kind == "self_supervised" and decoders:  # it takes the decoder's place
+        return decoders
     raise InputError(f"arm {name}: the recipe has no phase of kind {stage.kind} to take its steps from")

@@ -33,12 +33,10 @@ from train.config import Decoder, Logging, Phase, TrainRecipe
 from train.config.recipes import TINY
 from train.data.stream import Stream
 
-SHORT = TINY.model_copy(
-    update={
-        "splits": ("train",),
-        "phases": (Phase(stage=Decoder(), steps=300, learning_rate=1e-3),),
-        "logging": Logging(every=10, validate_every=0, tensorboard=False, bar=False),
-    }
+SHORT = TINY.changed(
+    splits=("train",),
+    phases=(Phase(stage=Decoder(), steps=300, learning_rate=1e-3),),
+    logging=Logging(every=10, validate_every=0, tensorboard=False, bar=False),
 )
 """Trains only the decoder, on clean latents: of all parts it learns fastest, and depends most on the labels."""
 
@@ -215,7 +213,8 @@ def _run_point(
     is_held_out = pc.is_in(kept["source"], value_set=pc.unique(held_out["source"]))  # pyright: ignore[reportAttributeAccessIssue]
     kept = _with_split(kept.filter(pc.invert(is_held_out)), "train")  # pyright: ignore[reportAttributeAccessIssue]
     if point.control:
-        kept = _draw(kept, _count_of_original(point, done), point.seed)
+        original = point.changed(control=False).label, point.seed
+        kept = _draw(kept, next(row["clips"] for row in done if (row["label"], row["seed"]) == original), point.seed)
     row: dict[str, Any] = {"label": point.label, **point.model_dump(), "clips": len(kept), "run": "", "measures": {}}
     if not len(kept):
         return row | {"note": "no clip is kept"}
@@ -237,12 +236,6 @@ def _run_point(
         "held_out": min(recipe.held_out_clips, len(held_out)),
         "measures": {name: errors[name] for name in MEASURES if name in errors},
     }
-
-
-def _count_of_original(control: Point, done: list[dict[str, Any]]) -> int:
-    """The number of clips that were kept at the point to which this control belongs."""
-    original = control.model_copy(update={"control": False})
-    return next(row["clips"] for row in done if row["label"] == original.label and row["seed"] == original.seed)
 
 
 def _draw(table: pa.Table, number: int, seed: int) -> pa.Table:

@@ -20,6 +20,7 @@ from pipelines.train.generate import generator, size_of
 from pipelines.train.rooms import HELD_OUT
 from shared.clip import KEY_STRIDE, AnnotatedClip
 from shared.geometry import metrics
+from shared.labels import visualize
 
 SHOWN, COLUMNS = 10, 5
 """The number of rooms that are shown, and how many of them are side by side in the animation."""
@@ -170,13 +171,10 @@ def _draw_row(generated: AnnotatedClip, true: AnnotatedClip) -> UInt8[np.ndarray
     nearest, farthest = true.depth.z[0].min(), true.depth.z[0].max()
     scale = np.median(true.depth.z / generated.depth.z)
     depths = [(z - nearest) / (farthest - nearest) for z in (generated.depth.z[0] * scale, true.depth.z[0])]
-    masks = [clip.motion.dynamic[-1].astype(float) for clip in (generated, true)]
-    panels = [true.rgb[0], *generated.rgb[keys], *true.rgb[keys], *map(_colorize, depths), *map(_colorize, masks)]
+    masks = [clip.motion.dynamic[-1] for clip in (generated, true)]
+    maps = visualize.heat(np.array([*depths, *masks], np.float32), 1.0)
+    panels = [true.rgb[0], *generated.rgb[keys], *true.rgb[keys], *maps]
     return np.concatenate([np.pad(panel, ((0, 2), (0, 2), (0, 0)), constant_values=255) for panel in panels], 1)
-
-
-def _colorize(values: np.ndarray) -> UInt8[np.ndarray, "H W 3"]:
-    return cv2.applyColorMap((values.clip(0, 1) * 255).astype(np.uint8), cv2.COLORMAP_TURBO)[..., ::-1]
 
 
 def _draw_titles(width: int) -> UInt8[np.ndarray, "20 w 3"]:
