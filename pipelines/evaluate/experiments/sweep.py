@@ -14,6 +14,7 @@ from typing import Annotated, Any, ClassVar
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+import yaml
 from pydantic import Field, model_validator
 
 from curate import select
@@ -158,6 +159,8 @@ def _check_definition(root: Path, out: str, recipe: SweepRecipe) -> None:
         files.write_whole(str(root / "sweep.yaml"), now["recipe"].encode())
         return
     before = json.loads(path.read_text())
+    # an earlier release wrote fewer options
+    before["recipe"] = dump(load(SweepRecipe, yaml.safe_load(before["recipe"])))
     descriptions = {"recipe": "another recipe", "indexes": "another OUT", "held_out_indexes": "other clips held out"}
     for name, other in descriptions.items():
         if before.get(name) != now.get(name):

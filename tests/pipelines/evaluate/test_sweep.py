@@ -77,6 +77,16 @@ def test_points_are_done_once_and_measured_alike(
         sweep.sweep(out, str(tmp_path), load(sweep.SweepRecipe, recipe, ["seeds=[1]"]))
 
 
+def test_a_sweep_continues_in_a_release_with_more_options(out: str, tmp_path: Path) -> None:
+    recipe = sweep.sweep_recipe("default", [*FAST, "strictness=[1000000]", f"held_out={Path(out).parent / 'true'}"])
+    rows = sweep.sweep(out, str(tmp_path), recipe)
+    definition = (tmp_path / "sweep.json").read_text()
+    older = definition.replace(r"  divergence: 3.0\n", "")
+    assert older != definition
+    (tmp_path / "sweep.json").write_text(older)
+    assert sweep.sweep(out, str(tmp_path), recipe) == rows
+
+
 def test_one_selection_is_trained_once(out: str, tmp_path: Path) -> None:
     recipe = sweep.sweep_recipe(
         "default", [*FAST, "strictness=[1,0.9,1000000]", f"held_out={Path(out).parent / 'true'}"]
