@@ -14,7 +14,7 @@ from train.bases import snapshot
 from train.config import TrainRecipe
 from train.data import prompts
 from train.data.clips import Selection
-from train.models import latents, parts
+from train.models import latents, origin, parts
 from train.preflight import dry_run
 
 PAPER_BASE_BYTES = 21_400_000_000
@@ -86,7 +86,8 @@ def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any
 def cache_text(out: str, folder: str, recipe: TrainRecipe) -> None:
     """Write the text embedding of every prompt that training with this recipe can draw, and of the empty prompt."""
     selection = Selection(out, shards_elsewhere=True)  # no shard is read
-    captions, encoder = sorted(set(prompts.of_selection(selection, recipe))), parts.text_encoder(recipe.model)
+    captions = sorted(set(prompts.of_selection(selection, recipe)))
+    encoder = parts.text_encoder(origin.inherit(recipe).model)
     assert isinstance(encoder, latents.T5)
     if too_long := prompts.describe_long(captions, encoder.fits):
         print(too_long)

@@ -11,6 +11,7 @@ import pytest
 from safetensors.torch import load_file
 
 from pipelines.export.publish import model as publishing
+from pipelines.train.run import cache_text
 from shared import config
 from shared.errors import InputError
 from tests.support.command import refusal, worldreel
@@ -21,7 +22,7 @@ from train import loop
 from train.checkpoint import checkpoints, export, record
 from train.config import Change, ModelConfig, Phase, TrainRecipe
 from train.data import reader
-from train.models import origin, parts
+from train.models import latents, origin, parts
 from train.preflight import checks
 from train.step import health, update
 
@@ -287,6 +288,13 @@ def test_every_part_of_a_base_comes_along_with_its_options(tmp_path):
     (tmp_path / "model.yaml").write_bytes(config.save(base.config.changed(renderer=False)))
     with pytest.raises(InputError, match=r"its decoder is not that of model\.decoder"):
         origin.inherit(quick(("joint", 1), model={"base": str(tmp_path), "decoder": "small"}))
+
+
+def test_captions_are_cached_with_the_text_options_of_a_trained_base(small, tmp_path):
+    base = parts.build(ModelConfig(text={"kind": "bytes", "length": 24, "dtype": "float32"}))
+    base.save(tmp_path / "base")
+    cache_text(str(small), str(tmp_path / "text"), quick(("joint", 1), model={"base": str(tmp_path / "base")}))
+    assert latents.CachedText(tmp_path / "text")([""]).equal(base.text([""]))
 
 
 def test_several_outs_get_their_shares(small, root, tmp_path):
