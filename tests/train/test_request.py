@@ -198,6 +198,11 @@ def test_the_model_of_a_step_is_never_that_of_abandoned_weights(small, run):
     assert_equal(of_step(2), weights(run))
 
 
+def test_the_model_of_a_step_has_the_averaged_weights(small, tmp_path):
+    train(quick(("generator", 2), adam={"ema_decay": 0.5}), small, tmp_path)
+    assert_equal(load_file(export.folder(tmp_path, 2) / "transformer" / parts.WEIGHTS), weights(tmp_path))
+
+
 def test_a_run_that_diverges_keeps_its_last_healthy_checkpoint_and_goes_back_to_it(small, tmp_path, before_step):
     with pytest.raises(InputError, match="has diverged") as refused:
         train(ranks.DIVERGING.changed(batch=1), small, tmp_path)
