@@ -92,6 +92,7 @@ def write(
                     example.prompt,
                     **size.model_dump(),
                     steps=min(NUM_STEPS, recipe.model.sampling_steps),
+                    guidance=recipe.model.guidance,
                     seed=recipe.seed,
                     fps=example.fps,
                 )
