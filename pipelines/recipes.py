@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, TypeVar
 
-import yaml
 from pydantic import model_validator
 
 from annotate.annotator import Annotator
@@ -32,9 +31,10 @@ from curate.config import CurateRecipe
 from pipelines import sources, upgrade
 from pipelines.annotate.proofs import verdicts
 from pipelines.engine.config import Fleet
+from pipelines.engine.manifest import saved_recipe
 from pipelines.engine.workers.pool import this_machine
 from pipelines.sources import datasets
-from shared import config, files
+from shared import config
 from shared.config import Config, load
 from shared.config.store import Store
 from shared.errors import InputError
@@ -125,9 +125,7 @@ def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[s
     """
     if name not in ("open", "paper"):
         return []
-    saved = files.join(out, "recipe.yaml") if out else ""
-    if saved and files.exists(saved):
-        began = yaml.safe_load(files.read_bytes(saved))
+    if out and (began := saved_recipe(out)):
         on_cpu = [f"{part}.gpus=0" for part in _NETWORKS if not began.get(part, {}).get("gpus")]
         return [*on_cpu, *upgrade.caption_options(began)]
     if name == "paper" or on_cluster or this_machine(with_gpus=True)["GPU"]:
@@ -148,9 +146,8 @@ def choose_and_fetch(out: str, *, fetch: bool = True) -> tuple[AnnotateRecipe | 
     had and pass their proof, ZoeDepth in place of MoGe-2, and the methods of `embedded` for the rest. Without `fetch`, nothing is
     downloaded or run.
     """
-    saved = files.join(out, "recipe.yaml")
-    if files.exists(saved):
-        return yaml.safe_load(files.read_bytes(saved)), f"Recipe: the one that {out} began with."
+    if began := saved_recipe(out):
+        return began, f"Recipe: the one that {out} began with."
     light, notes = ANNOTATE["light"], []
 
     def obtain(subject: verdicts.Subject) -> bool:

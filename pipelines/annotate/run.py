@@ -9,8 +9,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-import yaml
-
 from pipelines import sources, upgrade
 from pipelines.annotate import preflight, status
 from pipelines.annotate.redo import label_keys, label_options, stored_options
@@ -131,13 +129,15 @@ def annotate(
 
 
 def _refuse_other_recipe(out: str, recipe: "AnnotateRecipe") -> None:
-    uri = files.join(out, "recipe.yaml")
-    if manifest.list_files(out) and files.exists(uri):
-        earlier_recipe = config.load(type(recipe), yaml.safe_load(files.read_bytes(uri))).model_dump(mode="json")
-        if difference := _first_difference(earlier_recipe, recipe.model_dump(mode="json")):
-            raise InputError(
-                f"{out}: was annotated with another recipe ({difference}); choose another folder, or add --redo to relabel it"
-            )
+    """Raises InputError with the first option that affects labels and differs from that of the run in OUT."""
+    if not (manifest.list_files(out) and (saved := manifest.saved_recipe(out))):
+        return
+    before, now = (
+        each.model_dump(mode="json", exclude={"fleet"}) for each in (config.load(type(recipe), saved), recipe)
+    )
+    for path, (old, new) in config.differences(before, now).items():
+        advice = "choose another folder, or add --redo to relabel it"
+        raise InputError(f"{out}: was annotated with another recipe ({path}: {old}, now {new}); {advice}")
 
 
 def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) -> tuple[Run, list[Run]]:
@@ -163,14 +163,6 @@ def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) 
     for old in earlier:
         manifest.adopt(out, old, run)
     return run, earlier
-
-
-def _first_difference(before: dict[str, Any], now: dict[str, Any]) -> str:
-    """The first option that affects labels and differs, as `depth.window: 8, now 16`; empty if there is none."""
-    changed = config.differences(before, now)
-    return next(
-        (f"{path}: {old}, now {new}" for path, (old, new) in changed.items() if path.partition(".")[0] != "fleet"), ""
-    )
 
 
 def _pool_starter(

@@ -15,6 +15,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 import numpy as np
+import yaml
 
 from pipelines.sources import Entry
 from pipelines.sources.lists import with_stamps
@@ -163,6 +164,12 @@ def shard_name(run: str, number: int) -> str:
 def signed_addresses(out: str) -> dict[str, str]:
     """The signed address of each video of OUT that has one, by its public address."""
     return {entry.uri: entry.signed for uri in list_files(out) for _, entry in read(uri) if entry.signed}
+
+
+def saved_recipe(out: str) -> dict[str, Any]:
+    """The options that the run in OUT was last started with; empty if OUT holds no run."""
+    uri = files.join(out, "recipe.yaml")
+    return yaml.safe_load(files.read_bytes(uri)) if files.exists(uri) else {}
 
 
 def runs(out: str) -> dict[str, Run]:

@@ -16,11 +16,9 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-import yaml
-
 from annotate.ingest import cut_list
 from pipelines.engine.config import Fleet
-from pipelines.engine.manifest import Shard, estimate_bytes, is_outdated
+from pipelines.engine.manifest import Shard, estimate_bytes, is_outdated, saved_recipe
 from pipelines.engine.progress import Progress
 from pipelines.engine.tasks import TIME_LIMITS, Failure, Pending, Task, TaskKind, is_given_up
 from pipelines.sources import Entry
@@ -70,14 +68,14 @@ def artifacts_folder(out: str, scratch: str | None, *, on_cluster: bool) -> str:
 
 def artifacts_folders(out: str) -> list[str]:
     """The folders in which the run in OUT may have left artifacts, on one machine or on a cluster."""
-    uri = files.join(out, "recipe.yaml")
-    scratch = yaml.safe_load(files.read_bytes(uri)).get("fleet", {}).get("scratch") if files.exists(uri) else None
+    scratch = saved_recipe(out).get("fleet", {}).get("scratch")
     return sorted({artifacts_folder(out, scratch, on_cluster=on_cluster) for on_cluster in (False, True)})
 
 
-def find_waiting(folder: str, clip_id: str | None) -> str | None:
-    """The uri of a finished clip that waits in this folder: the one with this id, or any."""
-    waiting = files.list_files(folder, (".clip",)) if files.exists(folder) else ()
+def find_waiting(out: str, clip_id: str | None) -> str | None:
+    """The URI of a finished clip that waits for its shard: the one with this ID, or any."""
+    folders = filter(files.exists, artifacts_folders(out))
+    waiting = (uri for folder in folders for uri in files.list_files(folder, (".clip",)))
     return next((uri for uri in waiting if clip_id is None or _name(uri) == f"{clip_id}.clip"), None)
 
 

@@ -19,7 +19,7 @@ from curate.report import clip_page
 from curate.report.scene import build_scene
 from pipelines.annotate import status
 from pipelines.curate.kept import ALL_CLIPS
-from pipelines.engine.shard import artifacts_folder, find_waiting
+from pipelines.engine.shard import find_waiting
 from pipelines.export import shots
 from pipelines.export.formats import ply as ply_files
 from shared import files, shards
@@ -87,7 +87,7 @@ def find_clip(out: str, clip_id: str | None) -> tuple[dict[str, Any], AnnotatedC
     try:
         row = find_row(out, clip_id or _default_id(out))
     except InputError:
-        if (waiting := _find_waiting(out, clip_id)) is None:
+        if (waiting := find_waiting(files.absolute(out), clip_id)) is None:
             raise
         found_id, members, row = shards.read_artifact(waiting)
         return row, decode(found_id, members)
@@ -111,16 +111,6 @@ def find_shot(out: str, clip_id: str | None, *, join: bool) -> shots.Shot:
 
 def _as_clip(shot: shots.Shot) -> AnnotatedClip:
     return shots.overview(shot, MAX_SHOT_FRAMES) if shot.joins else next(shot.clips())
-
-
-def _find_waiting(out: str, clip_id: str | None) -> str | None:
-    """The file of a finished clip that waits for its shard."""
-    out, uri = files.absolute(out), files.join(out, "recipe.yaml")
-    if not files.exists(uri):
-        return None
-    scratch = yaml.safe_load(files.read_bytes(uri)).get("fleet", {}).get("scratch")
-    folders = [artifacts_folder(out, scratch, on_cluster=on_cluster) for on_cluster in (False, True)]
-    return next(filter(None, (find_waiting(folder, clip_id) for folder in folders)), None)
 
 
 def _default_id(out: str) -> str:
