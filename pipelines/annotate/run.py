@@ -6,7 +6,6 @@ It can be killed at any time; the same command resumes where it stopped.
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from pipelines import sources, upgrade
@@ -17,7 +16,7 @@ from pipelines.engine.journal import Journal
 from pipelines.engine.manifest import Manifest, Run, Shard
 from pipelines.engine.progress import Display, Progress, number
 from pipelines.engine.scheduler import Scheduler
-from pipelines.engine.shard import Folders, artifacts_folder, remove_leftovers
+from pipelines.engine.shard import Folders, artifacts_folder, artifacts_folders, remove_leftovers
 from pipelines.engine.tasks import Worker
 from pipelines.engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
 from pipelines.engine.workers.sizing import Machine, fit_workers
@@ -116,8 +115,10 @@ def annotate(
             replacement.reopen_shards(folders, run, retry, lock)
         if start_pool is None:
             start_pool = _pool_starter(recipe, source, folders, earlier, inline=inline, address=address)
-        remaining = _Remaining(recipe, listing, changed, folders, run, limit)
-        progress = remaining.annotate(start_pool, lock, Display(out, console))
+        display = Display(out, console)
+        progress = _finish_shards(
+            run, recipe, listing, changed, folders, limit=limit, start_pool=start_pool, lock=lock, display=display
+        )
         _refuse_no_clips(progress, source)
         replacement.drop_runs(folders, earlier)
         has_replaced, troubles = replacement.drop_outdated(out)
@@ -233,84 +234,71 @@ def _clip_bytes(recipe: "AnnotateRecipe") -> int:
     return recipe.cut.frames * recipe.cut.height * recipe.cut.width * _BYTES_PER_PIXEL
 
 
-class _Remaining:
-    """The shards of a run that are not committed yet. `progress` counts the committed ones too."""
+def _finish_shards(
+    run: Run,
+    recipe: "AnnotateRecipe",
+    listing: sources.Listing,
+    changed: changes.Changes,
+    folders: Folders,
+    *,
+    limit: int | None,
+    start_pool: Callable[[], WorkerPool],
+    lock: Lock,
+    display: Display,
+) -> Progress:
+    """Runs the scheduler on the shards that are not committed yet. The progress counts the committed ones too."""
+    stored, journal = Stored(folders.out), Journal(folders.out)
+    for folder in artifacts_folders(folders.out):
+        remove_leftovers(folder, keep=lambda shard: shard not in stored.committed)
+    progress = stored.count(run.name)
 
-    def __init__(
-        self,
-        recipe: "AnnotateRecipe",
-        listing: sources.Listing,
-        changed: changes.Changes,
-        folders: Folders,
-        run: Run,
-        limit: int | None,
-    ) -> None:
-        self._changed = changed
-        self._recipe, self._listing, self._folders, self._run = recipe, listing, folders, run
-        self._stored = stored = Stored(folders.out)
-        remove_leftovers(folders.artifacts, keep=lambda shard: shard not in stored.committed)
-        self.progress = stored.count(run.name)
-        size = recipe.fleet.videos_per_shard
-        self._manifest = Manifest(
-            folders.out, run, self._list_videos, videos_per_shard=size, limit=limit, committed=stored.committed
-        )
-        self._count_listed()
-
-    def annotate(self, start_pool: Callable[[], WorkerPool], lock: Lock, display: Display) -> Progress:
-        """Runs the scheduler on these shards, and records in the journal how the run ended."""
-        journal = Journal(self._folders.out)
-        scheduler = Scheduler(
-            partial(self._start, start_pool),
-            self._folders,
-            self._recipe.fleet,
-            clip_bytes=_clip_bytes(self._recipe),
-            progress=self.progress,
-            display=display,
-            journal=journal,
-            check_lock=lock.check,
-            find_rows=self._stored.find_rows,
-        )
-        journal.write(
-            "run", run=self._run.name, source=self._listing.source, recipe=self._recipe.model_dump(mode="json")
-        )
+    def list_videos() -> Iterator[Entry]:
         try:
-            scheduler.run(self._list_shards(scheduler))
-            self.progress.complete = True
-            journal.write("ended", annotated=self.progress.annotated)
-        except BaseException as error:
-            journal.write("stopped", why=str(error) or type(error).__name__)
-            raise
-        finally:
-            display.update(self.progress, (), 0, last=True)
-            journal.flush()
-        remove_leftovers(self._folders.artifacts, keep=lambda shard: True)
-        return self.progress
-
-    def _list_videos(self) -> Iterator[Entry]:
-        try:
-            return self._changed.without_left_out(iter(self._listing))
+            return changed.without_left_out(iter(listing))
         except files.NotFound:
-            if not 0 < self._manifest.num_shards == self.progress.shards_committed:
+            if not 0 < recorded.num_shards == progress.shards_committed:
                 raise
-            print(
-                f"{self._listing.source} no longer exists; all videos that were found in it are annotated",
-                file=sys.stderr,
-            )
+            print(f"{listing.source} no longer exists; all videos that were found in it are annotated", file=sys.stderr)
             return iter(())
 
-    def _list_shards(self, scheduler: Scheduler) -> Iterator[Shard]:
-        for shard in self._manifest.shards(scheduler.retry_storage):
-            self._count_listed()
+    def list_shards() -> Iterator[Shard]:
+        for shard in recorded.shards(scheduler.retry_storage):
+            recorded.report(progress)
             yield shard
 
-    def _count_listed(self) -> None:
-        self.progress.videos, self.progress.shards = self._manifest.num_videos, self._manifest.num_shards
-        self.progress.open_bytes = self._manifest.open_bytes
-
-    def _start(self, start_pool: Callable[[], WorkerPool]) -> WorkerPool:
+    def start() -> WorkerPool:
         pool = start_pool()
-        preflight.check_room(self._folders.artifacts, _clip_bytes(self._recipe), len(pool.workers))
+        preflight.check_room(folders.artifacts, _clip_bytes(recipe), len(pool.workers))
         return pool
+
+    size = recipe.fleet.videos_per_shard
+    recorded = Manifest(folders.out, run, list_videos, videos_per_shard=size, limit=limit, committed=stored.committed)
+    recorded.report(progress)
+    scheduler = Scheduler(
+        start,
+        folders,
+        recipe.fleet,
+        clip_bytes=_clip_bytes(recipe),
+        progress=progress,
+        display=display,
+        journal=journal,
+        check_lock=lock.check,
+        find_rows=stored.find_rows,
+    )
+    journal.write("run", run=run.name, source=listing.source, recipe=recipe.model_dump(mode="json"))
+    try:
+        scheduler.run(list_shards())
+        progress.complete = True
+        journal.write("ended", annotated=progress.annotated)
+    except BaseException as error:
+        journal.write("stopped", why=str(error) or type(error).__name__)
+        raise
+    finally:
+        display.update(progress, (), 0, last=True)
+        journal.flush()
+    for folder in artifacts_folders(folders.out):
+        remove_leftovers(folder, keep=lambda shard: not shard.startswith(run.name))
+    return progress
 
 
 def _refuse_no_clips(progress: Progress, source: str) -> None:

@@ -17,6 +17,7 @@ from typing import Any
 import numpy as np
 import yaml
 
+from pipelines.engine.progress import Progress
 from pipelines.sources import Entry
 from pipelines.sources.lists import with_stamps
 from shared import files
@@ -97,6 +98,10 @@ class Manifest:
     def num_videos(self) -> int:
         """The number of videos that are recorded so far."""
         return len(self._hashes)
+
+    def report(self, progress: Progress) -> None:
+        """Tells the progress how much is recorded so far."""
+        progress.videos, progress.shards, progress.open_bytes = self.num_videos, self.num_shards, self.open_bytes
 
     def shards(self, retry: Callable[[Callable[[], Any]], Any] = lambda action: action()) -> Iterator[Shard]:
         """Every shard in order. `retry` calls what needs storage, and calls it again while storage is unavailable."""

@@ -52,6 +52,10 @@ class Folders:
     def failures(self) -> str:
         return files.join(self.out, "failures")
 
+    def reopened(self, shard: str) -> str:
+        """Where the tars of a shard are unpacked. That is never a scratch folder, because the clips have no other copy."""
+        return files.join(self.out, "artifacts", shard)
+
 
 def artifacts_folder(out: str, scratch: str | None, *, on_cluster: bool) -> str:
     """The folder where finished clips of a run wait for their shard. `scratch` is the recipe's `fleet.scratch`."""
@@ -69,7 +73,7 @@ def artifacts_folder(out: str, scratch: str | None, *, on_cluster: bool) -> str:
 def artifacts_folders(out: str) -> list[str]:
     """The folders in which the run in OUT may have left artifacts, on one machine or on a cluster."""
     scratch = saved_recipe(out).get("fleet", {}).get("scratch")
-    return sorted({artifacts_folder(out, scratch, on_cluster=on_cluster) for on_cluster in (False, True)})
+    return sorted({artifacts_folder(out, scratch, on_cluster=False), files.join(out, "artifacts")})
 
 
 def find_waiting(out: str, clip_id: str | None) -> str | None:
@@ -119,6 +123,8 @@ class OpenShard:
 
     def open(self, find_rows: FindRows) -> list[Pending]:
         """Reads what earlier runs left, and returns the tasks that remain."""
+        if (reopened := self._folders.reopened(self.name)) != self.folder and files.exists(reopened):
+            self.folder = reopened
         files.sweep(self.folder)
         self._sizes, self._failures = files.sizes(self.folder), self._read_failures()
         uris = {key: cut_uri(self.folder, key) for key in self.entries}

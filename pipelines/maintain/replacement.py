@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from pipelines.engine import manifest, packing
 from pipelines.engine.manifest import Run, is_outdated
-from pipelines.engine.shard import Folders, failure_files, read_failures, remove_leftovers
+from pipelines.engine.shard import Folders, artifacts_folders, failure_files, read_failures, remove_leftovers
 from pipelines.maintain.edit import Edit
 from pipelines.maintain.stored import Recorded, Stored
 from shared import files
@@ -38,7 +38,7 @@ def reopen_shards(folders: Folders, run: Run, retry: str, lock: Lock) -> None:
                 print(terminal.plain(f"{gone.entry.uri}: {why}"), file=sys.stderr)
                 continue
             lock.check()
-            packing.unpack(indexes, files.join(folders.artifacts, shard))
+            packing.unpack(indexes, folders.reopened(shard))
     for uri in failure_files(folders.failures):
         if retry == "failed" or read_failures(uri)[-1].kind != "refused":
             files.remove(uri)
@@ -59,7 +59,7 @@ def drop_runs(folders: Folders, runs: list[Run]) -> None:
     """Removes the runs that another one has replaced. The manifest goes last, so that a killed command finds the rest."""
     for name in (run.name for run in runs):
         packing.remove_run(folders.shards, name)
-        for folder in (folders.artifacts, folders.failures):
+        for folder in (*artifacts_folders(folders.out), folders.failures):
             remove_leftovers(folder, keep=lambda shard, name=name: not shard.startswith(name))
         for uri in manifest.list_files(folders.out, name):
             files.remove(uri)

@@ -25,12 +25,6 @@ Capture = pytest.CaptureFixture[str]
 
 
 @pytest.fixture
-def source(tmp_path: Path) -> Path:
-    living.put(tmp_path / "in", a=0, b=1)
-    return tmp_path / "in"
-
-
-@pytest.fixture
 def out(source: Path, tmp_path: Path) -> Path:
     run_annotate(source, tmp_path / "out")
     return tmp_path / "out"

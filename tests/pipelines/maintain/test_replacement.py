@@ -23,12 +23,6 @@ RECUT = RECIPE.changed(cut=RECIPE.cut.changed(height=32))
 
 
 @pytest.fixture
-def source(tmp_path: Path) -> Path:
-    living.put(tmp_path / "in", a=0, b=1)
-    return tmp_path / "in"
-
-
-@pytest.fixture
 def out(source: Path, tmp_path: Path) -> Path:
     run_annotate(source, tmp_path / "out", RECIPE)
     return tmp_path / "out"
@@ -96,6 +90,24 @@ def test_a_retry_keeps_the_clips_of_a_video_that_cannot_be_cut_again(source: Pat
     with pytest.raises(InputError, match="2 finished clips could not be labeled again"):
         run_annotate(source, out, RECIPE, retry="failed", start_pool=failing(RECIPE, "cut"))
     assert labels(out) == before
+
+
+def test_losing_the_scratch_folder_during_a_retry_costs_no_clip(source: Path, tmp_path: Path) -> None:
+    out, scratch = tmp_path / "out", tmp_path / "scratch"
+    recipe = quick.recipe(scratch=str(scratch))
+    (source / "broken.mp4").write_bytes(b"no video")
+    run_annotate(source, out, recipe)
+    before = labels(out)
+
+    def interrupt() -> ThreadPool:
+        raise living.Killed
+
+    with pytest.raises(living.Killed):
+        run_annotate(source, out, recipe, retry="failed", start_pool=interrupt)
+    shutil.rmtree(scratch, ignore_errors=True)
+    assert run_annotate(source, out, recipe, start_pool=failing(recipe, "annotate")).annotated == len(before)
+    assert labels(out) == before
+    assert not (out / "artifacts").exists()
 
 
 @pytest.mark.parametrize(("damage", "redo"), [("empty", False), ("half", True), ("zeros", False)])
