@@ -55,9 +55,9 @@ class Progress:
     """The size of the videos in the shards that were not committed when the run was last started."""
     cut_bytes: int = 0
     cut_clips: int = 0
-    """The size and the clips of those that are cut."""
-    early_clips: int = 0
-    """The clips found so far in videos that are still being cut."""
+    """The size of those that are cut or being cut, and the clips that their duration will give."""
+    listed_clips: int = 0
+    """The part of `cut_clips` that is found already."""
     shards: int = 0
     shards_committed: int = 0
     stage_seconds: dict[str, float] = field(default_factory=dict)
@@ -156,9 +156,9 @@ class Progress:
 
     @property
     def clips_expected(self) -> int:
-        """Clips found so far, and an estimate for the videos that are not cut yet, by their size."""
+        """Clips found so far, and an estimate for the rest: by its duration once a video is opened, and before by its size."""
         uncut = round((self.open_bytes - self.cut_bytes) * self.cut_clips / max(self.cut_bytes, 1))
-        return self.clips_found + max(uncut - self.early_clips, 0)
+        return self.clips_found + max(self.cut_clips - self.listed_clips, 0) + uncut
 
     def lines(self) -> Iterator[str]:
         """The counts as sentences for people."""

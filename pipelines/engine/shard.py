@@ -9,6 +9,7 @@ as soon as its clips are finished, and which clips these are does not depend on 
 
 import itertools
 import json
+import math
 import os
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
@@ -104,6 +105,8 @@ class OpenShard:
         self._num_clips: Counter[str] = Counter()
         self._num_wanted: Counter[str] = Counter()
         """How many clips of each video are known, and how many of them are not screened out."""
+        self._num_expected: Counter[str] = Counter()
+        """How many clips each video gives in all. It is an estimate until the video is cut."""
         self._unused: dict[str, str | None] = {}
         """What could not be used of each video. It is known only when its last clips are."""
         self._rows: dict[str, dict[str, Row]] = defaultdict(dict)
@@ -160,11 +163,15 @@ class OpenShard:
 
     def add_first_clips(self, keys: list[str]) -> list[Pending]:
         """Tasks for the clips that are listed so far of videos that are still being cut."""
-        names, tasks = set(files.sizes(self.folder)), []
-        for key in keys:
+        names, begun = set(files.sizes(self.folder)), []
+        for key in keys:  # everything is read before anything is counted, as in `open`
             uri, since = cut_uri(self.folder, key), self._num_clips[key]
-            if cut_list.has_begun(uri, since, names):
-                tasks += self._add_clips(key, list(cut_list.read_begun(uri, since)))
+            if cut_list.has_begun(uri, since, names) and (clips := list(cut_list.read_begun(uri, since))):
+                begun.append((key, clips, _share_cut(self.entries[key], clips[-1])))
+        tasks: list[Pending] = []
+        for key, clips, share in begun:
+            tasks += self._add_clips(key, clips)
+            self._expect(key, round(self._num_clips[key] / share))
         return tasks
 
     def add_clips(self, key: str) -> list[Pending]:
@@ -177,13 +184,18 @@ class OpenShard:
         self.missing.discard(key)
         self._progress.videos_cut += not has_failed
         self._progress.videos_failed += has_failed
-        self._progress.cut_bytes += estimate_bytes(self.entries[key])
-        self._progress.cut_clips += self._num_clips[key]
-        self._progress.early_clips -= self._num_clips[key]
+        self._expect(key, self._num_clips[key])
+
+    def _expect(self, key: str, num_clips: int) -> None:
+        """Counts how many clips a video gives in all. From then on its size no longer stands for its duration."""
+        if key not in self._num_expected:
+            self._progress.cut_bytes += estimate_bytes(self.entries[key])
+        self._progress.cut_clips += num_clips - self._num_expected[key]
+        self._num_expected[key] = num_clips
 
     def _add_clips(self, key: str, clips: list[cut_list.Listed]) -> list[Pending]:
         self._num_clips[key] += len(clips)
-        self._progress.early_clips += len(clips)
+        self._progress.listed_clips += len(clips)
         tasks: list[Pending] = []
         for clip in clips:
             self._clips[clip.clip_id], self._unused[key] = (key, clip.uri, clip.number), clip.row.get("unused")
@@ -338,6 +350,13 @@ class OpenShard:
     def _read_failures(self) -> dict[str, list[Failure]]:
         folder = files.join(self._folders.failures, self.name)
         return {_name(uri).removesuffix(".json"): read_failures(uri) for uri in failure_files(folder)}
+
+
+def _share_cut(entry: Entry, last: cut_list.Listed) -> float:
+    """The share of a video's duration that is cut when this clip is listed; 1 if the frame rate is too uneven to tell."""
+    video = cut_list.read_span(last.uri, last.number).video
+    reached, end = (last.row["last_frame"] + 1) / video.fps, min(entry.end or math.inf, video.num_frames / video.fps)
+    return (reached - entry.start) / (end - entry.start) if entry.start < reached < end else 1.0
 
 
 def _failed_row(entry: Entry, reason: str) -> Row:

@@ -147,6 +147,7 @@ def test_a_run_that_was_cut_off_says_so(tmp_path: Path, capsys: pytest.CaptureFi
 
 def test_time_left_follows_from_the_throughput() -> None:
     half = Progress(videos=10, videos_cut=5, clips_found=20, annotated=10, open_bytes=8, cut_bytes=4, cut_clips=20)
+    half.listed_clips = 20
     assert half.clips_expected == 40
     assert half.time_left() == "time left unknown"
     half.clips_per_second = 0.1

@@ -1,12 +1,18 @@
 """A long video among short ones."""
 
 import json
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from annotate.ingest import cut_list
+from pipelines.engine.manifest import Shard
 from pipelines.engine.progress import Display, Progress
-from shared import shards
+from pipelines.engine.shard import Folders, OpenShard
+from pipelines.engine.workers.pool import InlinePool
+from pipelines.sources import Entry
+from shared import files, shards
 from tests.support import living
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
@@ -67,3 +73,43 @@ def test_the_estimate_follows_the_length_of_the_uncut_videos(tmp_path: Path, mon
     monkeypatch.setattr(Display, "update", watch)
     assert run_annotate(tmp_path / "list.csv", tmp_path / "out").annotated == 6
     assert estimates - {(0, 0)} == {(1, 6), (2, 6), (3, 6)}
+
+
+@pytest.fixture
+def begun(tmp_path: Path) -> tuple[OpenShard, Progress]:
+    """A shard of two videos that are being cut. Each has listed the first of its six clips."""
+    entries = tuple(Entry(uri=str(quick.video(tmp_path / f"{seed}.mp4", seed, frames=32))) for seed in (0, 1))
+    folders, progress = Folders(out=str(tmp_path), artifacts=str(tmp_path / "artifacts")), Progress(open_bytes=2)
+    shard = OpenShard(Shard(name="run-000000", entries=entries), folders, RECIPE.fleet, 0, progress)
+    pool = InlinePool(quick.quick_worker(RECIPE))
+    pool.start(0)
+    for pending in shard.open(lambda *_: []):
+        pool.submit(0, pending.task)
+    for path in Path(shard.folder).glob("*.cut.json*"):
+        if path.suffix != ".000000":
+            path.unlink()
+    return shard, progress
+
+
+def test_the_estimate_follows_the_duration_of_a_video_that_is_being_cut(begun: tuple[OpenShard, Progress]) -> None:
+    shard, progress = begun
+    shard.add_first_clips(list(shard.entries))
+    assert (progress.clips_found, progress.clips_expected) == (2, 12)
+
+
+def test_trouble_with_storage_loses_no_first_clip(
+    begun: tuple[OpenShard, Progress], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shard, read = begun[0], cut_list.read_begun
+    first, second = shard.entries
+
+    def read_only_first(uri: str, since: int) -> Iterator[cut_list.Listed]:
+        if second in uri:
+            raise files.StorageError("busy")
+        return read(uri, since)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(cut_list, "read_begun", read_only_first)
+        with pytest.raises(files.StorageError):
+            shard.add_first_clips([first, second])
+    assert len(shard.add_first_clips([first, second])) == 2
