@@ -68,7 +68,7 @@ def unpack(indexes: list[str], folder: str) -> None:
         for row in shards.read_index(tar(index)).to_pylist():
             if row["status"] == "annotated":
                 uri = clip_uri(folder, row["clip_id"] + (".old" if row["reason"] else ""))
-                shards.write_artifact(uri, row["clip_id"], shards.read_members(shards_uri, row), _artifact_row(row))
+                shards.write_artifact(uri, row["clip_id"], shards.read_members(shards_uri, row), unpacked_row(row))
     _remove_tars(indexes)
 
 
@@ -150,7 +150,7 @@ def read_clip(shards_uri: str, old: Row) -> tuple[Mapping[str, bytes], Row]:
         return shards.read_artifact(old["artifact"])[1:]
     rows = shards.read_index(files.join(shards_uri, old["shard"])).to_pylist()
     row = next(row for row in rows if row["clip_id"] == old["clip_id"])
-    return shards.read_members(shards_uri, row), _artifact_row(row)
+    return shards.read_members(shards_uri, row), unpacked_row(row)
 
 
 def _restate(clip: Item, new: Row) -> Item:
@@ -167,7 +167,7 @@ def tar(index: str) -> str:
     return index.removesuffix("parquet") + "tar"
 
 
-def _artifact_row(row: Row) -> Row:
+def unpacked_row(row: Row) -> Row:
     """An index row without the columns that `write_shard` adds."""
     added = ("shard", "parts", "format")
     kept = {name: value for name, value in row.items() if name not in added and value is not None}

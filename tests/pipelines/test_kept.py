@@ -177,3 +177,17 @@ def test_trainers_get_the_frames_of_the_reader_and_name_the_clips_that_are_too_s
     for message in (*messages, stream.describe_partial()) if unused else ():
         assert sum(name in message for name in unused) >= min(len(unused), 2)
     assert all(f"of 6 kept clips, {len(unused)} have fewer than {frames} frames" in message for message in messages)
+
+
+def test_publish_takes_out_the_scene_flow_of_doubted_instances(truth: AnnotatedClip, tmp_path: Path) -> None:
+    assert truth.motion.dynamic.any()
+    motion = replace(truth.motion, instances=truth.motion.dynamic.astype(np.int32), classes=("box",))
+    out = shot.store([truth.with_(id="whole", motion=motion)], tmp_path / "out")
+    select.curate(str(out), curate_recipe(ALL, ["duplicates=null"]))
+    table = parquet.read_table(out / "selection.parquet")
+    rows = [row | {"keep": True, "weight": 1.0, "doubted_instances": [1]} for row in table.to_pylist()]
+    parquet.write_table(table.from_pylist(rows, table.schema), out / "selection.parquet")
+    command("publish", out, tmp_path / "set", "--kept")
+    (kept,), (published,) = worldreel.read_clips(out, kept=True), worldreel.read_clips(tmp_path / "set")
+    assert kept.motion.scene_flow_valid.sum() < motion.scene_flow_valid.sum()
+    assert np.array_equal(published.motion.scene_flow_valid, kept.motion.scene_flow_valid)

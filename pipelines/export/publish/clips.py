@@ -11,7 +11,7 @@ import cv2
 import numpy as np
 
 from pipelines.curate.kept import ALL_CLIPS, ClipFilter, Row, why_none
-from pipelines.engine import journal
+from pipelines.engine import journal, packing
 from pipelines.export.publish import data_card, hub
 from pipelines.export.publish.data_card import Codec, Published
 from shared import files, read_member, shards
@@ -26,7 +26,6 @@ CLIPS_PER_SHARD = 256
 PREVIEWS = 6
 _NAMES = {"json": "worldreel.txt"}
 """The JSON member of clips differs in its fields, which loaders of tables reject. It is published as text."""
-_SHARD_COLUMNS = ("format", "shard", "parts")
 _IDENTITY = itemgetter("clip_id", "work_key")
 
 
@@ -105,7 +104,7 @@ def _other_clips(folder: str) -> InputError:
 
 def _item(out: str, row: Row, codec: Codec) -> tuple[str, dict[str, bytes], Row]:
     folder = shards.folder_of(out)
-    if "kept_frames" in row or "pixels" in row:
+    if row.keys() & {"kept_frames", "pixels", "doubted_instances"}:
         clip, row = _read_and_measure(folder, row)
         members = shards.encode(clip, shards.Store(codec=codec), truth=row["dataset"])
     else:
@@ -121,9 +120,8 @@ def _item(out: str, row: Row, codec: Codec) -> tuple[str, dict[str, bytes], Row]
         "annotator_licences": list(row["annotator_licences"] or ()),
     }
     members["facts.json"] = json.dumps(facts).encode()
-    columns = {name: value for name, value in row.items() if name in INDEX.names and name not in _SHARD_COLUMNS}
-    scores = {name: value for name, value in row.items() if name.startswith(SCORE) and value is not None}
-    return row["clip_id"], members, columns | scores | {"annotators": dict(row["annotators"] or {})}
+    columns = {name: value for name, value in row.items() if name in INDEX.names or name.startswith(SCORE)}
+    return row["clip_id"], members, packing.unpacked_row(columns)
 
 
 def _read_and_measure(folder: str, row: Row) -> tuple[AnnotatedClip, Row]:
