@@ -2,30 +2,19 @@
 
 import functools
 import re
-from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from annotate.provenance import ReadEarlier
 from pipelines import upgrade
-from shared import files, shards
+from shared import shards
 from shared.clip import AnnotatedClip
 from shared.config import digest, load
 
 if TYPE_CHECKING:
     from pipelines.recipes import AnnotateRecipe
-
-
-@dataclass(frozen=True, kw_only=True)
-class Earlier:
-    """Where an earlier run has stored a clip."""
-
-    shards_uri: str
-    tar: str
-    keys: dict[str, str]
-    """The cache keys of its labels. Runs of early releases have none."""
 
 
 def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
@@ -51,40 +40,33 @@ def work_key(clip_id: str, source_sha256: str | None, recipe: "AnnotateRecipe") 
     return digest([clip_id, source_sha256, label_keys(recipe), recipe.store.model_dump(mode="json")])
 
 
-def reuse(clip: AnnotatedClip, earlier: Earlier, recipe: "AnnotateRecipe") -> tuple[AnnotatedClip, ReadEarlier | None]:
-    """The clip with the texts that no stage can give back, and a reader of what the earlier run stored of it, if that can serve."""
-    index = shards.read_index(files.join(earlier.shards_uri, earlier.tar))
-    (row,) = index.slice(index["clip_id"].index(clip.id).as_py(), 1).to_pylist()
-    read = functools.partial(shards.read_clip, earlier.shards_uri, row)
-    is_lossy = any(part["name"].endswith(".wrz") for part in row["parts"])
-    if is_lossy and recipe.store.codec == "plain":
-        return _with_text(clip, row, earlier, label_keys(recipe), ()), None
-    recorded = [name for stage in read(()).provenance.values() for name in stage["labels"]]
-    return _with_text(clip, row, earlier, label_keys(recipe), recorded), read
+def reuse(
+    clip: AnnotatedClip, tar: str, keys: Mapping[str, str], recipe: "AnnotateRecipe"
+) -> tuple[AnnotatedClip, ReadEarlier | None]:
+    """The clip with the texts that no stage can give back, and a reader of what `tar` has of it, if that can serve.
 
-
-def text_licences(clip: AnnotatedClip, earlier: Earlier) -> set[str]:
-    """The licences of the models whose caption and embedding a reused clip has kept. The recipe need not have those models."""
-    from pipelines.annotate.captions import model_of_run  # not at the top: it imports the recipes
-
-    licences = set(re.findall(r" \(licence: (.*)\)$", clip.caption_source))
-    if clip.embedding is not None and (model := model_of_run(earlier.shards_uri.rpartition("/")[0], "embedding")):
-        licences.add(model.terms())
-    return licences
-
-
-def _with_text(
-    clip: AnnotatedClip, row: dict[str, Any], earlier: Earlier, keys: Mapping[str, str], recorded: Collection[str]
-) -> AnnotatedClip:
-    """The clip with the caption and the embedding of the earlier run, unless their stages have changed.
-
-    This is for those that are not `recorded` as a stage's: `worldreel tools` added them, or a release that kept no record.
+    `keys` are the cache keys of the earlier labels; runs of early releases have none.
     """
-    unchanged = [
-        name for name in ("caption", "embedding") if name not in recorded and earlier.keys.get(name) == keys.get(name)
-    ]
+    index = shards.read_index(tar)
+    (row,) = index.slice(index["clip_id"].index(clip.id).as_py(), 1).to_pylist()
+    is_too_lossy = recipe.store.codec == "plain" and any(part["name"].endswith(".wrz") for part in row["parts"])
+    read = None if is_too_lossy else functools.partial(shards.read_clip, shards.folder_of(tar), row)
+    # a text is not recorded as a stage's if `worldreel tools` added it, or a release that kept no record
+    recorded = [name for stage in read(()).provenance.values() for name in stage["labels"]] if read else []
+    now = label_keys(recipe)
+    unchanged = [name for name in ("caption", "embedding") if name not in recorded and keys.get(name) == now.get(name)]
     if "caption" in unchanged and row["caption_source"] and not clip.caption:
         clip = clip.with_(caption=row["caption"], caption_source=row["caption_source"])
     if "embedding" in unchanged and row["embedding"]:
         clip = clip.with_(embedding=np.array(row["embedding"], np.float32))
-    return clip
+    return clip, read
+
+
+def text_licences(clip: AnnotatedClip, out: str) -> set[str]:
+    """The licences of the models whose caption and embedding a reused clip has kept. The recipe need not have those models."""
+    from pipelines.annotate.captions import model_of_run  # not at the top: it imports the recipes
+
+    licences = set(re.findall(r" \(licence: (.*)\)$", clip.caption_source))
+    if clip.embedding is not None and (model := model_of_run(out, "embedding")):
+        licences.add(model.terms())
+    return licences

@@ -6,7 +6,7 @@ import os
 import socket
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any
 
 import cv2
 
@@ -15,7 +15,6 @@ from annotate.ingest import cut as cutting
 from annotate.ingest import cut_list
 from annotate.ingest.given import KnownCamera
 from annotate.networks import sharing
-from annotate.provenance import ReadEarlier
 from pipelines.annotate import redo
 from pipelines.engine import packing
 from pipelines.engine.shard import read_source_hash, write_source_hash
@@ -30,45 +29,18 @@ from shared.files import addresses
 from shared.process.clock import Clock
 
 if TYPE_CHECKING:
+    from pipelines.annotate.labeler import Labeler
     from pipelines.recipes import AnnotateRecipe
 
 
 IsWanted = Callable[[cutting.Span], bool]
 
 
-def _any_clip(span: cutting.Span) -> bool:
-    return True
-
-
-@runtime_checkable
-class Annotators(Protocol):
-    """The loaded annotators of a recipe."""
-
-    def __call__(self, clip: AnnotatedClip, clock: Clock, earlier: ReadEarlier | None = None) -> AnnotatedClip: ...
-
-    def licences(self, clip: AnnotatedClip) -> set[str]: ...
-
-
-@runtime_checkable
-class ClipSource(Protocol):
-    """Where clips come from: videos, or a dataset."""
-
-    truth: str
-    """The `source` of labels that are ground truth; "" if there are none."""
-
-    def cut(self, entry: dict[str, Any], to: str, is_wanted: IsWanted = _any_clip) -> str:
-        """Write the list of the entry's wanted clips to this URI; return what of the source could not be used, and why."""
-        ...
-
-    def load(self, cut_uri: str, number: int) -> AnnotatedClip:
-        """Load one clip of that list, with its scores and the labels that the source has."""
-        ...
-
-
 class VideoClips:
     """Clips cut from videos. `footage` is the dataset that they belong to, if any, with captions, scores and estimated labels."""
 
     truth = ""
+    """The `source` of labels that are ground truth."""
 
     def __init__(self, recipe: "AnnotateRecipe", footage: Footage | None = None) -> None:
         self._recipe, self._footage, self._cut = recipe, footage, recipe.cut
@@ -76,24 +48,27 @@ class VideoClips:
         if self._keeps_frames:
             self._cut = recipe.cut.changed(layout=recipe.cut.layout.changed(crop=False))
 
-    def cut(self, entry: dict[str, Any], to: str, is_wanted: IsWanted = _any_clip) -> str:
-        """Raises InputError with the reason if the dataset excludes the video, or could not download it."""
-        uri, caption, scores = entry["uri"], entry["caption"], entry.get("scores", {})
+    def cut(self, entry: Entry, to: str, is_wanted: IsWanted) -> str:
+        """Writes the list of the wanted clips to this URI. Returns what of the video could not be used, and why.
+
+        Raises InputError with the reason if the dataset excludes the video, or could not download it.
+        """
+        caption, scores = entry.caption, entry.scores
         if self._footage is not None:
-            self._footage.refuse_excluded(uri, entry.get("place") or uri)
-            note = self._footage.describe(uri)
+            self._footage.refuse_excluded(entry.uri, entry.place or entry.uri)
+            note = self._footage.describe(entry.uri)
             caption, scores = note.caption, note.scores
-        stated = {"licence": entry["licence"], "caption": caption, "known_as": entry.get("known_as")}
+        stated = {"licence": entry.licence, "caption": caption, "known_as": entry.known_as}
         whole = video.probe(
-            uri, decoder=self._cut.decoder, folder_fps=entry.get("fps") or self._cut.folder_fps, **stated
+            entry.uri, decoder=self._cut.decoder, folder_fps=entry.fps or self._cut.folder_fps, **stated
         )
-        clips = cut_list.Writer(to, entry["dataset"])
+        clips = cut_list.Writer(to, entry.dataset)
 
         def found(spans: list[cutting.Span]) -> None:
             clips.add([replace(span, scores={**span.scores, **scores}) for span in spans if is_wanted(span)])
 
-        camera = KnownCamera.of(entry["camera"]) if entry.get("camera") else None
-        start, end = entry.get("start", 0.0), entry.get("end")
+        camera = KnownCamera.of(entry.camera) if entry.camera else None
+        start, end = entry.start, entry.end
         whole = cutting.find_clips(whole, self._cut, self._recipe.screen, found, start=start, end=end, camera=camera)
         clips.close(whole)
         return whole.unused
@@ -113,17 +88,17 @@ class SceneClips:
         self._dataset, self._cut, self.truth = dataset, recipe.cut, dataset.kind
         self._open = functools.lru_cache(maxsize=2)(self._dataset.open)
 
-    def cut(self, entry: dict[str, Any], to: str, is_wanted: IsWanted = _any_clip) -> str:
+    def cut(self, entry: Entry, to: str, is_wanted: IsWanted) -> str:
         """Raises InputError with the reason if the scene is excluded, or its labels fail a check."""
         # not at the top: they import torch, which a worker that only cuts videos does not need
         from annotate.datasets.importing import clips as importing
         from annotate.datasets.importing import selfcheck
 
-        self._dataset.refuse_excluded(entry["uri"], entry.get("place") or entry["uri"])
-        scene = self._open(entry["uri"])
-        spans = importing.spans(scene, self._cut, selfcheck.check(scene), entry.get("known_as", ""))
+        self._dataset.refuse_excluded(entry.uri, entry.place or entry.uri)
+        scene = self._open(entry.uri)
+        spans = importing.spans(scene, self._cut, selfcheck.check(scene), entry.known_as)
         cut_list.write(
-            to, entry["dataset"], importing.as_video(scene.facts, self._cut.fps), list(filter(is_wanted, spans))
+            to, entry.dataset, importing.as_video(scene.facts, self._cut.fps), list(filter(is_wanted, spans))
         )
         return ""
 
@@ -134,7 +109,7 @@ class SceneClips:
         return importing.load(self._open(span.video.uri), span, self._cut, self._dataset.kind)
 
 
-def clip_source(dataset: str, recipe: "AnnotateRecipe") -> ClipSource:
+def clip_source(dataset: str, recipe: "AnnotateRecipe") -> VideoClips | SceneClips:
     """The source of clips for entries of this dataset, or for those of `video`."""
     if dataset == "video":
         return VideoClips(recipe)
@@ -171,10 +146,10 @@ class TaskRunner:
         self._recipe = AnnotateRecipe.model_validate(recipe)
         self._source, self._earlier = addresses.remember(source), earlier or {}
         self._read_removed = functools.cache(Removed)
-        self._clip_sources: dict[str, ClipSource] = {}
+        self._clip_source = functools.cache(functools.partial(clip_source, recipe=self._recipe))
         self._labeler = self._load(threads) if annotates else None
 
-    def _load(self, threads: int) -> Annotators:
+    def _load(self, threads: int) -> "Labeler":
         from pipelines.annotate.labeler import Labeler  # not at the top: it imports torch
 
         with sharing.loading_through(sharing.Client(calls.caller) if calls.caller else None):
@@ -208,7 +183,7 @@ class TaskRunner:
         if sha256 := listed.hash_content():
             write_source_hash(to.rpartition("/")[0], listed, sha256)
         is_wanted = self._read_removed(out).clip_filter(listed.uri, sha256)
-        unused = self._clip_source(listed.dataset).cut(entry, to, is_wanted)
+        unused = self._clip_source(listed.dataset).cut(listed, to, is_wanted)
         return {"unused": unused} if unused else {}
 
     def _annotate(
@@ -222,11 +197,9 @@ class TaskRunner:
         clip = source.load(cut_uri, number)
         clock.lap("decode")
         licences, read_earlier = self._labeler.licences(clip), None
-        folder, _, tar = earlier_tar.rpartition("/")
-        if (keys := self._earlier.get(tar.partition("-")[0])) is not None:
-            earlier = redo.Earlier(shards_uri=folder, tar=tar, keys=keys)
-            clip, read_earlier = redo.reuse(clip, earlier, self._recipe)
-            licences |= redo.text_licences(clip, earlier)
+        if (keys := self._earlier.get(earlier_tar.rpartition("/")[2].partition("-")[0])) is not None:
+            clip, read_earlier = redo.reuse(clip, earlier_tar, keys, self._recipe)
+            licences |= redo.text_licences(clip, earlier_tar.rsplit("/", 2)[0])
             clock.lap("reuse")
         clip = self._labeler(clip, clock, read_earlier)
         key = redo.work_key(clip.id, read_source_hash(to.rpartition("/")[0], listed), self._recipe)
@@ -237,11 +210,6 @@ class TaskRunner:
         clock.lap("write")
         num_bytes = sum(map(len, members.values()))
         return clock.seconds() | {"bytes": num_bytes, "video_seconds": clip.shape[0] / clip.fps}
-
-    def _clip_source(self, dataset: str) -> ClipSource:
-        if dataset not in self._clip_sources:
-            self._clip_sources[dataset] = clip_source(dataset, self._recipe)
-        return self._clip_sources[dataset]
 
 
 def load_networks(*, recipe: dict[str, Any], stages: list[str], threads: int) -> sharing.Host:

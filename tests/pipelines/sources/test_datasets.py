@@ -71,7 +71,7 @@ def test_clips_of_every_kind_survive_a_shard(tmp_path: Path, kind: str) -> None:
     source = worker.clip_source(kind, recipe)
     entry = next(iter(sources.entries(f"{kind}:{tmp_path}/data")))
     cut_list = str(tmp_path / "a.cut.json")
-    source.cut({"uri": entry.uri, "dataset": kind, "licence": entry.licence, "caption": ""}, cut_list)
+    source.cut(entry, cut_list, lambda span: True)
     clip = source.load(cut_list, 0)
     again = shards.decode(clip.id, shards.encode(clip, recipe.store))
     assert again.shape == (drawing.FRAMES, 48, 64)
@@ -142,7 +142,7 @@ def test_a_bucket_is_read_as_a_folder_is(tmp_path: Path, bucket: str, kind: str)
     for root in (str(tmp_path / "data"), f"{bucket}/data"):
         entry = next(iter(sources.entries(f"{kind}:{root}")))
         source = worker.clip_source(kind, _recipe(kind))
-        source.cut({"uri": entry.uri, "dataset": entry.dataset, "licence": "", "caption": ""}, f"{tmp_path}/a.json")
+        source.cut(entry, f"{tmp_path}/a.json", lambda span: True)
         loaded.append(source.load(f"{tmp_path}/a.json", 0))
     here, there = loaded
     np.testing.assert_array_equal(here.rgb, there.rgb)
@@ -162,8 +162,7 @@ def test_records_in_a_bucket_are_read_as_those_in_a_folder_are(tmp_path: Path, b
         entries = list(sources.entries(f"movi:{root}"))
         assert [entry.uri[-8:] for entry in entries] == ["-00001/0", "-00001/1"]
         source = worker.clip_source("kubric", _recipe("kubric"))
-        entry = {"uri": entries[1].uri, "dataset": "kubric", "licence": "", "caption": ""}
-        source.cut(entry, f"{tmp_path}/a.json")
+        source.cut(entries[1], f"{tmp_path}/a.json", lambda span: True)
         loaded.append(source.load(f"{tmp_path}/a.json", 0))
     here, there = loaded
     for slot, name in (("depth", "z"), ("motion", "scene_flow"), ("flow", "forward"), ("cameras", "world_from_cam")):
@@ -225,7 +224,7 @@ def test_options_of_a_dataset_choose_scenes_and_are_saved(tmp_path: Path) -> Non
     assert [entry.uri[-7:] for entry in sources.entries(source, recipe.source)] == ["train/a", "train/b"]
     scenes = worker.clip_source("pointodyssey", saved)
     with pytest.raises(InputError, match=r"train/b: excluded \(b: blurred\)"):
-        scenes.cut({"uri": f"{tmp_path}/po/train/b", "dataset": "pointodyssey", "licence": ""}, str(tmp_path / "cut"))
+        scenes.cut(sources.Entry(uri=f"{tmp_path}/po/train/b"), str(tmp_path / "cut"), lambda span: True)
     assert datasets.DATASETS["pointodyssey"].open(f"{tmp_path}/po/train/b")
     nothing = recipes.annotate_recipe("embedded", ["source.only=[test]"], source)
     with pytest.raises(InputError, match=r"holds no scene of PointOdyssey v1.2 that `only` names \(test\)"):
