@@ -4,7 +4,7 @@
 
 The clips are closed-form rooms with other trajectories, focal lengths, sizes, lengths and seeds than those of `bench_labels.py`,
 and simulated scenes. Some are degraded by noise, blur, compression, flicker, distortion or zoom. The rule for right cameras is
-`CAMERAS` in `pipelines/evaluate/labels/right.py`.
+`CAMERAS`.
 """
 
 import argparse
@@ -21,12 +21,19 @@ import torch
 
 from annotate.datasets.synthetic.simulated import Mujoco
 from pipelines.evaluate.ground_truth.truth import GroundTruth
-from pipelines.evaluate.labels import right
 from pipelines.evaluate.labels.compare import compare
+from pipelines.evaluate.labels.right import Criterion, Rule
 from pipelines.train.motion_unet import train_motion_unet
 from shared.clip import AnnotatedClip
 from tests.support import labeling, scene
 
+CAMERAS = Rule(
+    (
+        Criterion("position", "cameras", "cameras.ate_percent", "above", 2.0),
+        Criterion("focal length", "cameras", "cameras.focal_error_percent", "above", 10.0),
+    )
+)
+"""For cameras that carry no flag, against exact ground truth."""
 REPORTED = ("ate_percent", "rpe_rotation_deg", "focal_error_percent")
 Path6 = Callable[[np.ndarray], np.ndarray]
 """stage_from_cam of frames counted from the middle one."""
@@ -272,7 +279,7 @@ def measure(clip: AnnotatedClip, truth: GroundTruth) -> dict[str, Any]:
         **{f"ours.{name}": errors[f"cameras.{name}"] for name in REPORTED if f"cameras.{name}" in errors},
         **dict(out.scores),
     }
-    return numbers | {"wrong": bool(right.CAMERAS.failures(errors))}
+    return numbers | {"wrong": bool(CAMERAS.failures(errors))}
 
 
 def line(name: str, numbers: dict[str, Any]) -> str:

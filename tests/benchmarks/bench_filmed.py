@@ -9,14 +9,19 @@ import re
 import subprocess
 import sys
 from collections.abc import Collection, Mapping, Sequence
+from functools import singledispatch
 from pathlib import Path
 
+import numpy as np
+
+from annotate.datasets import reading
 from annotate.networks import cache
 from pipelines.evaluate.ground_truth import layouts
 from pipelines.evaluate.ground_truth.filmed import Filmed
 from pipelines.recipes import annotate_recipe
 from shared import files
 from shared.errors import InputError
+from shared.shards import codecs
 from shared.shards.selection import has_selection
 from tests.benchmarks import filmed_report, filmed_schedules
 
@@ -55,6 +60,22 @@ def main(arguments: Sequence[str] | None = None) -> None:
     print(f"The figures and the contact sheets are in {out}")
 
 
+@singledispatch
+def write_video(sequence: Filmed, folder: Path, max_images: int) -> Path:
+    """Makes a video in `folder` that is named after the sequence: a link to its video, or its first images as H.264."""
+    if sequence.video is not None:
+        link = folder / f"{sequence.name}{sequence.video.suffix}"
+        link.symlink_to(sequence.video.resolve())
+        return link
+    frames = [reading.read_rgb(str(path)) for path in sequence.images[:max_images]]
+    for path, frame in zip(sequence.images, frames):
+        if frame.shape != frames[0].shape:
+            raise InputError(f"{path}: has the shape {frame.shape}, expected {frames[0].shape} as the first image")
+    path = folder / f"{sequence.name}.mp4"
+    files.write_whole(path, codecs.encode_rgb(np.stack(frames), sequence.fps))
+    return path
+
+
 def annotate(sequences: Mapping[str, Filmed], folder: Path, asked: argparse.Namespace) -> Path:
     """Annotates from scratch, because resuming would keep the labels of older code. Only network outputs are reused."""
     os.environ.setdefault(cache.VARIABLE, str(BUILD / "network-cache"))
@@ -63,7 +84,7 @@ def annotate(sequences: Mapping[str, Filmed], folder: Path, asked: argparse.Name
     for sequence in sequences.values():
         if len(sequence.images) > asked.images:
             print(f"{sequence.name}: taking the first {asked.images} of {len(sequence.images)} images", flush=True)
-        sequence.write_video(folder / "videos", asked.images)
+        write_video(sequence, folder / "videos", asked.images)
     options = [f"--set={option}" for text in asked.set for option in re.split(r"\s+(?=[\w.]+=)", text.strip())]
     options += ["--recipe", asked.recipe]
     if asked.inline:

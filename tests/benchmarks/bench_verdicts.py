@@ -104,13 +104,15 @@ class Reversed(filmed.Filmed):
 
     forwards: filmed.Filmed
 
-    def write_video(self, folder: Path, max_images: int) -> Path:
-        original = self.forwards.write_video(folder, max_images)
-        probed, path = video.probe(str(original)), folder / f"{self.name}.mp4"
-        rgb = np.stack([frame for _, frame in itertools.islice(video.frames(probed), max_images)])
-        files.write_whole(path, codecs.encode_rgb(rgb[::-1], probed.fps))
-        original.unlink()
-        return path
+
+@bench_filmed.write_video.register
+def _write_reversed(sequence: Reversed, folder: Path, max_images: int) -> Path:
+    original = bench_filmed.write_video(sequence.forwards, folder, max_images)
+    probed, path = video.probe(str(original)), folder / f"{sequence.name}.mp4"
+    rgb = np.stack([frame for _, frame in itertools.islice(video.frames(probed), max_images)])
+    files.write_whole(path, codecs.encode_rgb(rgb[::-1], probed.fps))
+    original.unlink()
+    return path
 
 
 def reverse(sequence: filmed.Filmed) -> Reversed:

@@ -6,14 +6,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-import numpy as np
-
-from annotate.datasets import reading
 from pipelines.evaluate.ground_truth.truth import GroundTruth
-from shared import files, shards
+from shared import shards
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
-from shared.shards import codecs
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -26,20 +22,6 @@ class Filmed:
     fps: float = 0.0
     ground_truth: Callable[[], GroundTruth] | None = None
     """Reads the ground truth; None if there is none."""
-
-    def write_video(self, folder: Path, max_images: int) -> Path:
-        """Makes a video in `folder` that is named after the sequence: a link to its video, or its first images as H.264."""
-        if self.video is not None:
-            link = folder / f"{self.name}{self.video.suffix}"
-            link.symlink_to(self.video.resolve())
-            return link
-        frames = [reading.read_rgb(str(path)) for path in self.images[:max_images]]
-        for path, frame in zip(self.images, frames):
-            if frame.shape != frames[0].shape:
-                raise InputError(f"{path}: has the shape {frame.shape}, expected {frames[0].shape} as the first image")
-        path = folder / f"{self.name}.mp4"
-        files.write_whole(path, codecs.encode_rgb(np.stack(frames), self.fps))
-        return path
 
 
 def match_rows(run: Path, sequences: Mapping[str, Filmed]) -> tuple[list[tuple[str, dict[str, Any]]], list[str]]:

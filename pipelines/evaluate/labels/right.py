@@ -94,11 +94,3 @@ FILMED = Rule(
     )
 )
 """For filmed ground truth, which has errors of its own: COLMAP is up to 3.2 degrees away from it."""
-
-CAMERAS = Rule(
-    (
-        Criterion("position", "cameras", "cameras.ate_percent", "above", 2.0),
-        Criterion("focal length", "cameras", "cameras.focal_error_percent", "above", 10.0),
-    )
-)
-"""For cameras that carry no flag, against exact ground truth."""

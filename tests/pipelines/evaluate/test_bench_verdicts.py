@@ -8,7 +8,7 @@ from curate.config import CurateRecipe
 from pipelines.evaluate.ground_truth import layouts
 from shared import video
 from shared.shards import codecs
-from tests.benchmarks import bench_verdicts
+from tests.benchmarks import bench_filmed, bench_verdicts
 from tests.benchmarks.bench_verdicts import Case
 
 
@@ -18,7 +18,7 @@ def test_a_reversed_sequence_has_the_ground_truth_of_its_frames(tmp_path: Path) 
     (folder / "video.mp4").write_bytes(codecs.encode_rgb(np.tile(grays[:, None, None, None], (1, 32, 32, 3)), 8.0))
     np.savez(folder / "truth.npz", depth_frames=[0, 1, 5], depth=np.tile(grays[[0, 1, 5], None, None], (1, 4, 4)))
     backwards = bench_verdicts.reverse(layouts.find(folder.parent)["ramp"])
-    path = backwards.write_video(tmp_path, bench_verdicts.MAX_IMAGES)
+    path = bench_filmed.write_video(backwards, tmp_path, bench_verdicts.MAX_IMAGES)
     frames, depth = dict(video.frames(video.probe(str(path)))), backwards.ground_truth().depth
     assert list(tmp_path.glob("*.mp4")) == [tmp_path / "ramp-reversed.mp4"]
     assert list(depth) == [3, 7, 8]
