@@ -32,30 +32,14 @@ def check_codecs() -> None:
 
     from shared.shards import codecs
 
-    missing = [name for name in _DECODERS if not _has_decoder(name)]
-    if missing:
-        raise InputError(
-            f"this build of PyAV cannot decode {', '.join(missing)}; install PyAV's own wheel: pip install av"
-        )
+    advice = "install PyAV's own wheel: pip install av"
+    if missing := [name for name in _DECODERS if name not in av.codecs_available]:
+        raise InputError(f"this build of PyAV cannot decode {', '.join(missing)}; {advice}")
     rgb = np.zeros((4, 32, 48, 3), np.uint8)
     rgb[:, :, 24:] = 200
     try:
         decoded = codecs.decode_rgb(codecs.encode_rgb(rgb, 8.0))
     except (av.FFmpegError, OSError) as error:
-        raise InputError(
-            f"this build of PyAV cannot write H.264 ({error}); install PyAV's own wheel: pip install av"
-        ) from None
+        raise InputError(f"this build of PyAV cannot write H.264 ({error}); {advice}") from None
     if decoded.shape != rgb.shape or np.abs(decoded.astype(int) - rgb).mean() > 8:
-        raise InputError(
-            "this build of PyAV writes H.264 that it cannot read back; install PyAV's own wheel: pip install av"
-        )
-
-
-def _has_decoder(name: str) -> bool:
-    import av.codec.codec
-
-    try:
-        av.codec.Codec(name, "r")
-    except av.codec.codec.UnknownCodecError:
-        return False
-    return True
+        raise InputError(f"this build of PyAV writes H.264 that it cannot read back; {advice}")

@@ -62,27 +62,17 @@ def subjects(plan: Plan, motion: Motion) -> list[Subject]:
     """The networks for flow, depth from single frames, masks and boxes. Plug-ins without published weights have no proof."""
     found = [subject for stage in plan.stages if (subject := _of_stage(stage))]
     used = {network.source: network for stage in plan.stages for network in stage.networks}
-    device = functools.partial(weights.device_of, motion.gpus)
-    if sam := used.get(segmenter.weights_of(motion.variant).source):
-        found.append(
-            Subject(
-                name=sam.name,
-                label="mask",
-                load=lambda: segmenter.load(motion.variant, device()),
-                gpus=motion.gpus,
-                networks=(sam,),
-            )
-        )
-    if detr := used.get(detector.DEFAULT):  # another detector may not take a drawing for a person
-        found.append(
-            Subject(
-                name=detr.name,
-                label="box",
-                load=lambda: detector.load(detector.DEFAULT, device()),
-                gpus=motion.gpus,
-                networks=(detr,),
-            )
-        )
+
+    def add(label: Literal["mask", "box"], source: str, load: Callable[[Any], Any]) -> None:
+        def on_device() -> Any:
+            return load(weights.device_of(motion.gpus))
+
+        if network := used.get(source):
+            found.append(Subject(name=network.name, label=label, load=on_device, gpus=motion.gpus, networks=(network,)))
+
+    add("mask", segmenter.weights_of(motion.variant).source, lambda device: segmenter.load(motion.variant, device))
+    # another detector may not take a drawing for a person
+    add("box", detector.DEFAULT, lambda device: detector.load(detector.DEFAULT, device))
     return found
 
 

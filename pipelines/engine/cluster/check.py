@@ -4,15 +4,13 @@ import importlib.metadata
 import os
 import resource
 import shutil
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pipelines.annotate import preflight, weights
 from pipelines.engine.cluster import machines
+from pipelines.recipes import AnnotateRecipe
 from shared import files
 from shared.errors import InputError
-
-if TYPE_CHECKING:
-    from pipelines.recipes import AnnotateRecipe
 
 _PACKAGES = ("av", "numpy", "opencv-python-headless", "pyarrow", "scenedetect-headless", "torch", "transformers")
 """The packages on which labels depend."""
@@ -20,7 +18,7 @@ _MIN_OPEN_FILES = 4096
 _MIN_SHM_GIB = 1.0
 
 
-def check(address: str, name: str, recipe: "AnnotateRecipe", *, source: str | None, out: str | None) -> None:
+def check(address: str, name: str, recipe: AnnotateRecipe, *, source: str | None, out: str | None) -> None:
     """Print what is wrong on each machine. `name` is that of the recipe. Raises InputError if there is anything."""
     mark = None
     if out is not None:
@@ -53,8 +51,6 @@ def find_problems(
     mark: str | None,
 ) -> list[str]:
     """The problems of this machine. If it offers Ray no CPUs, it only hosts the scheduler and needs no weights."""
-    from pipelines.recipes import AnnotateRecipe
-
     problems = []
     for package, version in _versions().items():
         if version != versions[package]:

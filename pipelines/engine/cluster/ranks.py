@@ -18,6 +18,7 @@ from typing import Any
 from pipelines.engine import ray_pool
 from pipelines.export import viewer
 from shared.errors import InputError, is_refusal
+from shared.process import signals
 from train import loop
 from train.config import TrainRecipe
 from train.loop import Outcome
@@ -146,9 +147,8 @@ def _start_actors(ray: Any, group: Any, per_rank: dict[str, float], ranks: int) 
 def _wait_for(ray: Any, calls: list[Any], actors: list[Any]) -> Outcome:
     """Waits for all ranks, and passes a signal on to them. If one fails, all end: the others would wait for it forever."""
     signaled, stopping = threading.Event(), False
-    handlers = {number: signal.signal(number, lambda *_: signaled.set()) for number in (signal.SIGTERM, signal.SIGINT)}
     running, outcomes = calls, []
-    try:
+    with signals.handled(signal.SIGTERM, signaled.set), signals.handled(signal.SIGINT, signaled.set):
         while running:
             done, running = ray.wait(running, timeout=0.5)
             for outcome in ray.get(done):
@@ -158,7 +158,4 @@ def _wait_for(ray: Any, calls: list[Any], actors: list[Any]) -> Outcome:
             if signaled.is_set() and not stopping:
                 ray.get([actor.stop.remote() for actor in actors])
                 stopping = True
-    finally:
-        for number, handler in handlers.items():
-            signal.signal(number, handler)
     return outcomes[0]
