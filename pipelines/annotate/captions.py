@@ -104,7 +104,7 @@ def report_missing(out: str, plan: Plan) -> None:
     """Prints on how many clips the plan's models for captions and embeddings failed during `annotate`."""
     provided = {label for stage in plan.stages for label in stage.provides}
     for label, name in COMMANDS.items():
-        if label in provided and (missing := sum(1 for _ in _rows_without(out, label, Counts(), redo=False))):
+        if label in provided and (missing := sum(1 for _ in _tasks(out, label, Fleet(), Counts(), redo=False))):
             command = terminal.command("worldreel", "tools", name, out)
             print(
                 f"{number(missing, 'clip')} got no {label}, because the model failed: `{command}` tries again and says why"
@@ -181,8 +181,8 @@ def fit_describers(worker: Worker, model: Describer, machines: list[Machine], *,
     return [replace(one, at_first=None) for one in fitted if one.kinds]
 
 
-def _rows_without(out: str, label: Label, counts: Counts, *, redo: bool) -> Iterator[dict[str, Any]]:
-    """Index rows of the annotated clips that need the label. The others are counted."""
+def _tasks(out: str, label: Label, fleet: Fleet, counts: Counts, *, redo: bool) -> Iterator[Task]:
+    """A task for each annotated clip that needs the label. The others are counted."""
     for table in shards.iter_index(out, ["clip_id", "status", "shard", "parts", "caption_source", label]):
         has_label = table[label].to_pylist() if label == "caption" else table[label].is_valid().to_pylist()
         for row, has_it in zip(table.drop_columns([label]).to_pylist(), has_label):
@@ -190,14 +190,9 @@ def _rows_without(out: str, label: Label, counts: Counts, *, redo: bool) -> Iter
                 continue
             if has_it and not (redo and row["caption_source"]):
                 counts.skipped += 1
-            else:
-                yield row
-
-
-def _tasks(out: str, label: Label, fleet: Fleet, counts: Counts, *, redo: bool) -> Iterator[Task]:
-    for row in _rows_without(out, label, counts, redo=redo):
-        shard = row["shard"].removesuffix(".tar")
-        yield Task(kind="describe", key=row["clip_id"], shard=shard, arguments=row, timeout_s=fleet.clip_timeout_s)
+                continue
+            shard = row["shard"].removesuffix(".tar")
+            yield Task(kind="describe", key=row["clip_id"], shard=shard, arguments=row, timeout_s=fleet.clip_timeout_s)
 
 
 class _Indexes:

@@ -203,9 +203,7 @@ def list_files(out: str, run: str = "") -> list[str]:
 
 def write(uri: str, run: Run, videos: Iterable[tuple[int, Entry]]) -> None:
     """Writes one file of the manifest from pairs of shard number and video."""
-    lines: list[dict[str, Any]] = [{"format": _FORMAT, **asdict(run)}]
-    for shard, entry in videos:
-        lines.append({"shard": shard, **{name: value for name, value in vars(entry).items() if value}})
+    lines = [{"format": _FORMAT, **asdict(run)}, *({"shard": shard, **entry.to_json()} for shard, entry in videos)]
     # JSON escapes the bytes of a file name that are not UTF-8, so that they are read back unchanged
     files.write_whole(uri, b"".join(json.dumps(line).encode() + b"\n" for line in lines))
 

@@ -88,9 +88,8 @@ class RayPool:
 
     def submit(self, number: int, task: Task) -> Future[Outcome]:
         actor = self._actors.get(number)
-        if (
-            actor is None or actor.is_lost
-        ):  # the task is not tried, so that idle workers of a lost machine cost it nothing
+        if actor is None or actor.is_lost:
+            # the task is not tried, so that idle workers of a lost machine cost it nothing
             return completed_future(replace(_vanished("it was idle"), starting=True))
         return self._call(actor, "run", number, task)
 

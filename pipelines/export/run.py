@@ -47,7 +47,7 @@ _WITHOUT_SOURCE = "its source cannot be read again"
 
 
 def export(out: str, clip_id: str | None, to: str, *, size: str = "stored", shot: bool = False) -> Path:
-    """Writes all labels of one clip, or of its shot, into the new local folder `to`. See `look.find_clip` for the default clip.
+    """Writes all labels of one clip, or of its shot, into the new local folder `to`. See `viewer.find_clip` for the default clip.
 
     Raises InputError if the run does not have the clip, or if `to` exists.
     """

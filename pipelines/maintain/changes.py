@@ -63,13 +63,14 @@ class Changes:
     def lines(self, source: str, out: str) -> Iterator[str]:
         """A sentence for each kind of change."""
         remove = terminal.command("worldreel", "remove", out, "--list", files.join(out, MISSING))
+        copies, removed = ([entry.uri for entry in entries] for entries in (self.copies, self.removed))
         by_kind = {
             "changed since labeling{}; the old clips stay until the new ones are finished": self.changed,
             "missing{}; the clips are kept": self.missing,
             "deleted before labeling{}": self.withdrawn,
             "out of reach, and not checked for changes{}; the clips are kept": self.unreachable,
-            "not labeled again, because the run has the same bytes from another file{}": _uris(self.copies),
-            "removed earlier, and left out{}": _uris(self.removed),
+            "not labeled again, because the run has the same bytes from another file{}": copies,
+            "removed earlier, and left out{}": removed,
         }
         if self.num_new:
             yield f"{source}: {number(self.num_new, 'new video')}"
@@ -215,9 +216,7 @@ class _Comparison:
         without_stamp = [video for video in gone if not video.entry.stamp]
         if not without_stamp or not self._unknown:
             return
-        move = moves.find(
-            [entry.uri for entry in self._unknown], without_stamp, self._stored.find_clip, self._stored.recipes
-        )
+        move = moves.find([entry.uri for entry in self._unknown], without_stamp, self._stored)
         if move is None or not move.is_proven:
             self._changes.unproven = move
             return
@@ -355,9 +354,8 @@ class _Comparison:
         """Its row in a list may still correct it. If it is deleted before it gave a clip, the run forgets it."""
         before, listed = video.entry, self._listed.get(video.entry.key)
         is_range = listed is None and bool(before.tag)  # other rows may still use its file
-        is_renewed = (
-            f"{addresses.DIGEST}=" in before.uri
-        )  # with another signature of an unknown kind, it is listed as new
+        # with another signature of an unknown kind, it is listed as new
+        is_renewed = f"{addresses.DIGEST}=" in before.uri
         if listed is not None:
             self._keep(video, replace(listed, stamp=before.stamp))
         elif (
@@ -396,10 +394,6 @@ def _pair_by_stamp(arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recor
     by_stamp = {identify(video.entry): video for video in vacated}
     exact = (entry for entry in arrivals if "://" not in entry.uri and not entry.stamp.endswith("0" * 9))
     return {by_stamp.pop(identify(entry)): entry for entry in exact if identify(entry) in by_stamp}
-
-
-def _uris(entries: list[Entry]) -> list[str]:
-    return [entry.uri for entry in entries]
 
 
 def _examples(uris: list[str]) -> str:

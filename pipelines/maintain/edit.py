@@ -83,7 +83,7 @@ class Edit:
         for video in self._stored.videos():
             entry = self._entries.get((video.shard, video.entry.key), video.entry)
             if video.shard in self._shards and entry is not None:
-                self._shards[video.shard].entries.append({name: each for name, each in vars(entry).items() if each})
+                self._shards[video.shard].entries.append(entry.to_json())
         for number, plan in self._shards.items():
             plan.indexes = [_stem(index) for index in self._stored.indexes(number)]
         content = {

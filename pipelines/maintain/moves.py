@@ -5,14 +5,14 @@ That holds for datasets, and for videos that earlier releases labeled. The IDs o
 
 import itertools
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 
 from annotate.datasets.dataset import Dataset
 from annotate.ingest import cut as cutting
 from annotate.ingest.cut import Cut
-from pipelines.maintain.stored import Recorded
+from pipelines.maintain.stored import Recorded, Stored
 from pipelines.sources import datasets
 from pipelines.sources.lists import Entry
 from shared import files, video
@@ -36,20 +36,11 @@ class Move:
 
     def uri_before(self, uri: str) -> str:
         """The uri of a video before it was moved; the same uri if it was not."""
-        is_moved = self.is_proven and uri.startswith(f"{self.now}/")
-        return f"{self.before}{uri.removeprefix(self.now)}" if is_moved else uri
+        return f"{self.before}{uri.removeprefix(self.now)}" if uri.startswith(f"{self.now}/") else uri
 
 
-def find(
-    unknown: list[str],
-    known: Iterable[Recorded],
-    find_clip: Callable[[Recorded], dict[str, Any] | None],
-    recipes: list[dict[str, Any]],
-) -> Move | None:
-    """Looks for earlier videos with the names of unknown ones.
-
-    `find_clip` gives the `json` member of one of a known video's clips, and `recipes` are those of the runs in OUT.
-    """
+def find(unknown: list[str], known: Iterable[Recorded], stored: Stored) -> Move | None:
+    """Looks for earlier videos with the names of unknown ones."""
     by_name = _by_name(unknown)
     depth = next(iter(by_name)).count("/")
     pairs = ((each, by_name[name]) for each in known if (name := _end(each.entry.uri, depth)) in by_name)
@@ -60,9 +51,9 @@ def find(
     moved = [(each, uri) for each, uri in same_name if folders(each.entry.uri, uri) == (before, now)]
     if files.exists(moved[0][0].entry.uri):
         return None
-    clips = ((find_clip(each), each.entry, uri) for each, uri in moved)
+    clips = ((stored.find_clip(each), each.entry, uri) for each, uri in moved)
     compared = itertools.islice(((clip, entry, uri) for clip, entry, uri in clips if clip is not None), _COMPARED)
-    proofs = [is_from(clip, entry, uri, recipes) for clip, entry, uri in compared]
+    proofs = [is_from(clip, entry, uri, stored.recipes) for clip, entry, uri in compared]
     return Move(before=before, now=now, is_proven=bool(proofs) and all(proofs))
 
 

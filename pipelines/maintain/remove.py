@@ -146,9 +146,8 @@ def _remove_staged(out: str, clip_ids: set[str]) -> None:
         staged = files.join(folder, name.rstrip("/"))
         tables = shards.iter_index(staged, ["clip_id"]) if name.endswith("/") else ()
         if any(clip_ids.intersection(table["clip_id"].to_pylist()) for table in tables):
-            for tar in list(
-                files.list_files(staged, (".tar", ".jpg"))
-            ):  # first, so that a repeated command finds the indexes
+            # these go first, so that a repeated command finds the indexes
+            for tar in list(files.list_files(staged, (".tar", ".jpg"))):
                 files.remove(tar)
             files.remove_folder(staged)
 

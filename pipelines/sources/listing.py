@@ -111,9 +111,7 @@ class Listing:
             raise
         if entry is not None:
             self._known.seek(0, os.SEEK_END)
-            self._known.write(
-                json.dumps({name: value for name, value in vars(entry).items() if value}).encode() + b"\n"
-            )
+            self._known.write(json.dumps(entry.to_json()).encode() + b"\n")
             self._num_known += 1
         return entry
 

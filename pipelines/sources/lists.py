@@ -88,6 +88,10 @@ class Entry:
         """Whether a run notices changes of its content. A scene has a stamp only if it has a file or folder of its own."""
         return self.dataset in ("video", "capture") or bool(self.stamp)
 
+    def to_json(self) -> dict[str, Any]:
+        """The fields that are set, as the manifest stores them."""
+        return {name: value for name, value in vars(self).items() if value}
+
     def hash_content(self) -> str | None:
         """None if it is not `followed`. Raises InputError if it cannot be read."""
         if self.dataset == "capture":

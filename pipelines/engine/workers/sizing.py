@@ -85,9 +85,8 @@ def _fit_groups(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bo
     places = [(machine, count if networks.gpus else 1) for machine, count in zip(machines, counts) if count]
     cores = min((machine["CPU"] // count for machine, count in places), default=math.inf)
     memory = min((machine.get("memory", math.inf) / count for machine, count in places), default=math.inf)
-    if (
-        worker.gpus or not places or (grows and fleet.workers)
-    ):  # on a cluster, `fleet.workers` has always asked for GPUs
+    # on a cluster, `fleet.workers` has always asked for GPUs
+    if worker.gpus or not places or (grows and fleet.workers):
         size = fleet.workers_per_gpu or _COPIES_PER_GPU
     else:
         by_memory = (_USABLE_MEMORY * memory - networks.memory_bytes) / worker.memory_bytes

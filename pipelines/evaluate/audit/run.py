@@ -5,8 +5,9 @@ correct labels, and its pages show the others. Work is done shard by shard; fini
 """
 
 import itertools
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 import cv2
@@ -135,9 +136,11 @@ def _audit_part(part: _Part) -> None:
     cv2.setNumThreads(1)
     audited: list[tuple[str, dict[str, bytes], dict[str, Any]]] = []
     repaired: list[tuple[str, dict[str, bytes], dict[str, Any]]] = []
-    for item, dataset, clip in _read_clips(part):
-        if isinstance(clip, ValueError):
-            row = {"clip_id": digest(item), "status": "failed", "reason": str(clip), "source": item}
+    for item, dataset, read in _list_readers(part):
+        try:
+            clip = read()
+        except ValueError as error:
+            row = {"clip_id": digest(item), "status": "failed", "reason": str(error), "source": item}
             audited.append((row["clip_id"], {}, row))
             continue
         result = examine(clip)
@@ -154,24 +157,17 @@ def _audit_part(part: _Part) -> None:
     shards.write_shard(files.join(part.report, "shards"), part.name, audited)
 
 
-def _read_clips(part: _Part) -> Iterator[tuple[str, str, AnnotatedClip | ValueError]]:
-    """Each item with the name of its dataset and the clip, or the error if the clip cannot be read."""
+def _list_readers(part: _Part) -> Iterator[tuple[str, str, Callable[[], AnnotatedClip]]]:
+    """Each item with the name of its dataset, and the function that reads its clip."""
     if (named := sources.parse_dataset(part.source)) is not None:
-        for uri in part.items:
-            try:
-                yield uri, named[0], _clip_of_scene(datasets.DATASETS[named[0]], uri)
-            except ValueError as error:
-                yield uri, named[0], error
+        yield from ((uri, named[0], partial(_clip_of_scene, datasets.DATASETS[named[0]], uri)) for uri in part.items)
         return
     folder = shards.folder_of(part.source)
     for shard, items in itertools.groupby(part.items, lambda item: item.rpartition("/")[0]):
         rows = {row["clip_id"]: row for row in shards.read_index(files.join(folder, shard)).to_pylist()}
         for item in items:
             row = rows[item.rpartition("/")[2]]
-            try:
-                yield item, row["dataset"], shards.read_clip(folder, row)
-            except ValueError as error:
-                yield item, row["dataset"], error
+            yield item, row["dataset"], partial(shards.read_clip, folder, row)
 
 
 def _clip_of_scene(dataset: Dataset | Footage, uri: str) -> AnnotatedClip:

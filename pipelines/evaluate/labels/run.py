@@ -58,7 +58,8 @@ def evaluate_labels(run: str, truth_uri: str) -> tuple[str, dict[str, Any]]:
     names = (video_name(source) for table in shards.iter_index(run) for source in table["source"].to_pylist())
     by_name = any(name in readers for name in names)
     clips, errors, unmatched = {}, [], []
-    for clip, truth in _match_by_name(run, readers) if by_name else _match_in_order(run, readers):
+    named = ((clip, sources.read_covering(readers, clip)) for clip in shards.read_clips(run))
+    for clip, truth in named if by_name else _match_in_order(run, readers):
         if truth is None:
             unmatched.append(clip.id)
         else:
@@ -76,11 +77,6 @@ def _weigh(errors: Mapping[str, float], name: str) -> float:
     """The weight of a clip in the mean of an error: for errors of depth its number of pixels, otherwise 1."""
     by_pixels = "depth" in name.split(".")[0] and not name.endswith(("coverage", "pixels"))
     return errors["depth.pixels"] if by_pixels else 1.0
-
-
-def _match_by_name(run: str, readers: sources.Readers) -> Iterator[tuple[AnnotatedClip, GroundTruth | None]]:
-    for clip in shards.read_clips(run):
-        yield clip, sources.read_covering(readers, clip)
 
 
 def _match_in_order(run: str, readers: sources.Readers) -> Iterator[tuple[AnnotatedClip, GroundTruth | None]]:
