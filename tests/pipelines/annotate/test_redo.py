@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pipelines.annotate.redo import Earlier, text_licences
+from pipelines.annotate.redo import text_licences
 from shared import shards
 from shared.shards import codecs
 from tests.support import scene
@@ -34,7 +34,7 @@ def test_a_kept_caption_or_embedding_keeps_the_licence_of_its_model(tmp_path: Pa
     (tmp_path / "embedding.yaml").write_text(
         "embedding: {kind: transformers, model: mine, weights_licence: CC-BY-NC-4.0}"
     )
-    earlier, clip = Earlier(shards_uri=str(tmp_path / "shards"), tar="", keys={}), scene.tiny()
-    assert text_licences(clip, earlier) == set()
+    out, clip = str(tmp_path), scene.tiny()
+    assert text_licences(clip, out) == set()
     described = clip.with_(caption_source="a (b) (licence: Custom (v2))", embedding=np.ones(1, np.float32))
-    assert text_licences(described, earlier) == {"Custom (v2)", "CC-BY-NC-4.0"}
+    assert text_licences(described, out) == {"Custom (v2)", "CC-BY-NC-4.0"}
