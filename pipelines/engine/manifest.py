@@ -15,7 +15,9 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 import numpy as np
+import yaml
 
+from pipelines.engine.progress import Progress
 from pipelines.sources import Entry
 from pipelines.sources.lists import with_stamps
 from shared import files
@@ -97,6 +99,10 @@ class Manifest:
         """The number of videos that are recorded so far."""
         return len(self._hashes)
 
+    def report(self, progress: Progress) -> None:
+        """Tells the progress how much is recorded so far."""
+        progress.videos, progress.shards, progress.open_bytes = self.num_videos, self.num_shards, self.open_bytes
+
     def shards(self, retry: Callable[[Callable[[], Any]], Any] = lambda action: action()) -> Iterator[Shard]:
         """Every shard in order. `retry` calls what needs storage, and calls it again while storage is unavailable."""
         for number in itertools.count():
@@ -165,6 +171,12 @@ def signed_addresses(out: str) -> dict[str, str]:
     return {entry.uri: entry.signed for uri in list_files(out) for _, entry in read(uri) if entry.signed}
 
 
+def saved_recipe(out: str) -> dict[str, Any]:
+    """The options that the run in OUT was last started with; empty if OUT holds no run."""
+    uri = files.join(out, "recipe.yaml")
+    return yaml.safe_load(files.read_bytes(uri)) if files.exists(uri) else {}
+
+
 def runs(out: str) -> dict[str, Run]:
     """The runs that OUT holds, by name."""
     by_name: dict[str, Run] = {}
@@ -191,9 +203,7 @@ def list_files(out: str, run: str = "") -> list[str]:
 
 def write(uri: str, run: Run, videos: Iterable[tuple[int, Entry]]) -> None:
     """Writes one file of the manifest from pairs of shard number and video."""
-    lines: list[dict[str, Any]] = [{"format": _FORMAT, **asdict(run)}]
-    for shard, entry in videos:
-        lines.append({"shard": shard, **{name: value for name, value in vars(entry).items() if value}})
+    lines = [{"format": _FORMAT, **asdict(run)}, *({"shard": shard, **entry.to_json()} for shard, entry in videos)]
     # JSON escapes the bytes of a file name that are not UTF-8, so that they are read back unchanged
     files.write_whole(uri, b"".join(json.dumps(line).encode() + b"\n" for line in lines))
 

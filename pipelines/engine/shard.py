@@ -9,6 +9,7 @@ as soon as its clips are finished, and which clips these are does not depend on 
 
 import itertools
 import json
+import math
 import os
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
@@ -16,11 +17,9 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-import yaml
-
 from annotate.ingest import cut_list
 from pipelines.engine.config import Fleet
-from pipelines.engine.manifest import Shard, estimate_bytes, is_outdated
+from pipelines.engine.manifest import Shard, estimate_bytes, is_outdated, saved_recipe
 from pipelines.engine.progress import Progress
 from pipelines.engine.tasks import TIME_LIMITS, Failure, Pending, Task, TaskKind, is_given_up
 from pipelines.sources import Entry
@@ -54,6 +53,10 @@ class Folders:
     def failures(self) -> str:
         return files.join(self.out, "failures")
 
+    def reopened(self, shard: str) -> str:
+        """Where the tars of a shard are unpacked. That is never a scratch folder, because the clips have no other copy."""
+        return files.join(self.out, "artifacts", shard)
+
 
 def artifacts_folder(out: str, scratch: str | None, *, on_cluster: bool) -> str:
     """The folder where finished clips of a run wait for their shard. `scratch` is the recipe's `fleet.scratch`."""
@@ -70,14 +73,14 @@ def artifacts_folder(out: str, scratch: str | None, *, on_cluster: bool) -> str:
 
 def artifacts_folders(out: str) -> list[str]:
     """The folders in which the run in OUT may have left artifacts, on one machine or on a cluster."""
-    uri = files.join(out, "recipe.yaml")
-    scratch = yaml.safe_load(files.read_bytes(uri)).get("fleet", {}).get("scratch") if files.exists(uri) else None
-    return sorted({artifacts_folder(out, scratch, on_cluster=on_cluster) for on_cluster in (False, True)})
+    scratch = saved_recipe(out).get("fleet", {}).get("scratch")
+    return sorted({artifacts_folder(out, scratch, on_cluster=False), files.join(out, "artifacts")})
 
 
-def find_waiting(folder: str, clip_id: str | None) -> str | None:
-    """The uri of a finished clip that waits in this folder: the one with this id, or any."""
-    waiting = files.list_files(folder, (".clip",)) if files.exists(folder) else ()
+def find_waiting(out: str, clip_id: str | None) -> str | None:
+    """The URI of a finished clip that waits for its shard: the one with this ID, or any."""
+    folders = filter(files.exists, artifacts_folders(out))
+    waiting = (uri for folder in folders for uri in files.list_files(folder, (".clip",)))
     return next((uri for uri in waiting if clip_id is None or _name(uri) == f"{clip_id}.clip"), None)
 
 
@@ -102,6 +105,8 @@ class OpenShard:
         self._num_clips: Counter[str] = Counter()
         self._num_wanted: Counter[str] = Counter()
         """How many clips of each video are known, and how many of them are not screened out."""
+        self._num_expected: Counter[str] = Counter()
+        """How many clips each video gives in all. It is an estimate until the video is cut."""
         self._unused: dict[str, str | None] = {}
         """What could not be used of each video. It is known only when its last clips are."""
         self._rows: dict[str, dict[str, Row]] = defaultdict(dict)
@@ -121,6 +126,8 @@ class OpenShard:
 
     def open(self, find_rows: FindRows) -> list[Pending]:
         """Reads what earlier runs left, and returns the tasks that remain."""
+        if (reopened := self._folders.reopened(self.name)) != self.folder and files.exists(reopened):
+            self.folder = reopened
         files.sweep(self.folder)
         self._sizes, self._failures = files.sizes(self.folder), self._read_failures()
         uris = {key: cut_uri(self.folder, key) for key in self.entries}
@@ -156,11 +163,15 @@ class OpenShard:
 
     def add_first_clips(self, keys: list[str]) -> list[Pending]:
         """Tasks for the clips that are listed so far of videos that are still being cut."""
-        names, tasks = set(files.sizes(self.folder)), []
-        for key in keys:
+        names, begun = set(files.sizes(self.folder)), []
+        for key in keys:  # everything is read before anything is counted, as in `open`
             uri, since = cut_uri(self.folder, key), self._num_clips[key]
-            if cut_list.has_begun(uri, since, names):
-                tasks += self._add_clips(key, list(cut_list.read_begun(uri, since)))
+            if cut_list.has_begun(uri, since, names) and (clips := list(cut_list.read_begun(uri, since))):
+                begun.append((key, clips, _share_cut(self.entries[key], clips[-1])))
+        tasks: list[Pending] = []
+        for key, clips, share in begun:
+            tasks += self._add_clips(key, clips)
+            self._expect(key, round(self._num_clips[key] / share))
         return tasks
 
     def add_clips(self, key: str) -> list[Pending]:
@@ -173,13 +184,18 @@ class OpenShard:
         self.missing.discard(key)
         self._progress.videos_cut += not has_failed
         self._progress.videos_failed += has_failed
-        self._progress.cut_bytes += estimate_bytes(self.entries[key])
-        self._progress.cut_clips += self._num_clips[key]
-        self._progress.early_clips -= self._num_clips[key]
+        self._expect(key, self._num_clips[key])
+
+    def _expect(self, key: str, num_clips: int) -> None:
+        """Counts how many clips a video gives in all. From then on its size no longer stands for its duration."""
+        if key not in self._num_expected:
+            self._progress.cut_bytes += estimate_bytes(self.entries[key])
+        self._progress.cut_clips += num_clips - self._num_expected[key]
+        self._num_expected[key] = num_clips
 
     def _add_clips(self, key: str, clips: list[cut_list.Listed]) -> list[Pending]:
         self._num_clips[key] += len(clips)
-        self._progress.early_clips += len(clips)
+        self._progress.listed_clips += len(clips)
         tasks: list[Pending] = []
         for clip in clips:
             self._clips[clip.clip_id], self._unused[key] = (key, clip.uri, clip.number), clip.row.get("unused")
@@ -334,6 +350,13 @@ class OpenShard:
     def _read_failures(self) -> dict[str, list[Failure]]:
         folder = files.join(self._folders.failures, self.name)
         return {_name(uri).removesuffix(".json"): read_failures(uri) for uri in failure_files(folder)}
+
+
+def _share_cut(entry: Entry, last: cut_list.Listed) -> float:
+    """The share of a video's duration that is cut when this clip is listed; 1 if the frame rate is too uneven to tell."""
+    video = cut_list.read_span(last.uri, last.number).video
+    reached, end = (last.row["last_frame"] + 1) / video.fps, min(entry.end or math.inf, video.num_frames / video.fps)
+    return (reached - entry.start) / (end - entry.start) if entry.start < reached < end else 1.0
 
 
 def _failed_row(entry: Entry, reason: str) -> Row:
