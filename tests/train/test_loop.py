@@ -93,7 +93,7 @@ def test_a_finished_run_says_so(root, four):
 
 
 def test_a_bucket_that_is_busy_for_a_while_only_costs_time(root, four, tmp_path, monkeypatch):
-    """In the middle of the run it asks to slow down, as S3 does for minutes; a second is enough to see it."""
+    """At the start and in the middle of the run it asks to slow down, as S3 does for minutes; a second is enough to see it."""
     monkeypatch.setattr(buckets, "FIRST_WAIT_SECONDS", 0.01)
     monkeypatch.setattr(buckets, "MAX_WAIT_SECONDS", 0.1)
     with bucket_server.serve() as server:
@@ -103,7 +103,8 @@ def test_a_bucket_that_is_busy_for_a_while_only_costs_time(root, four, tmp_path,
         for path in (*root.glob("*.parquet"), *root.glob("shards/*")):
             files.write_whole(f"{bucket}/{path.relative_to(root)}", path.read_bytes())
         server.requests.clear()
-        server.trouble = lambda: "busy" if 8 < len(server.requests) < 30 else ""
+        selection = "GET store/selection.parquet"
+        server.trouble = lambda: "busy" * (0 < server.requests.count(selection) < 6 or 14 < len(server.requests) < 30)
         assert train(ranks.generator(4), bucket, tmp_path).finished
         assert len(server.requests) > 30
     assert losses(tmp_path) == losses(four)
