@@ -241,7 +241,7 @@ def encode_rgb(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, crf: int = 14) -> 
         stream.time_base = stream.codec_context.time_base = 1 / _rate(fps)
         stream.codec_context.flags |= av.codec.context.Flags.bitexact
         stream.codec_context.thread_count = 1
-        stream.options = {"crf": str(crf), "preset": "superfast", "g": str(_GOP), "x264-params": _X264}
+        stream.options = {"crf": str(crf), "preset": "superfast", "g": str(_GOP), "x264-params": X264}
         if crf != 0:
             stream.codec_context.colorspace = av.video.reformatter.Colorspace.SMPTE170M
             stream.codec_context.color_range = av.video.reformatter.ColorRange.MPEG
@@ -258,7 +258,8 @@ def encode_rgb(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, crf: int = 14) -> 
     return file.getvalue()
 
 
-_X264 = "threads=1:lookahead-threads=1:sliced-threads=0:open-gop=0:cpu-independent=1"
+X264 = "threads=1:lookahead-threads=1:sliced-threads=0:open-gop=0:cpu-independent=1"
+"""With these, the same frames give the same bytes. With AVX-512 they would differ from one process to the next."""
 _SCALER = 0x20 | 0x2000 | 0x40000 | 0x80000
 """libswscale's SWS_AREA | SWS_FULL_CHR_H_INT | SWS_ACCURATE_RND | SWS_BITEXACT: the same result on every processor. Without full
 chroma interpolation every frame gets one or two levels too dark."""

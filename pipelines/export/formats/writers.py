@@ -13,8 +13,9 @@ import numpy as np
 from av.video.reformatter import ColorRange, Colorspace, VideoReformatter
 
 from pipelines.export.sequence import Sequence
+from shared.shards import codecs
 
-_X264 = {"crf": "14", "preset": "veryfast", "threads": "1"}
+_X264 = {"crf": "14", "preset": "veryfast", "threads": "1", "x264-params": codecs.X264}
 
 
 def new_file(path: Path) -> Path:

@@ -132,7 +132,9 @@ def test_an_export_resumes_and_follows_the_run(run: Path, tmp_path: Path) -> Non
 def test_workers_write_the_same_files_to_a_bucket(run: Path, tmp_path: Path, bucket: str) -> None:
     export(run, tmp_path, "--kept")
     export(run, f"{bucket}/poses", "--kept", "--workers=2")
-    assert all(files.read_bytes(f"{bucket}/poses/{path}") == data for path, data in contents(tmp_path).items())
+    assert [
+        path for path, data in contents(tmp_path).items() if files.read_bytes(f"{bucket}/poses/{path}") != data
+    ] == []
     assert "2 there before" in export(run, f"{bucket}/poses", "--kept")
 
 
