@@ -235,7 +235,7 @@ def runtime_env() -> dict[str, Any]:
 
 def explain(error: Exception) -> str:
     """Says why Ray does not connect."""
-    if "auth_token" in str(error):
+    if "token authentication" in str(error).lower():
         return (
             "the cluster does not know this machine's token: run `ray get-auth-token` on the cluster's head, and put "
             "what it prints into ~/.ray/auth_token here"

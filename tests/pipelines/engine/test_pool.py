@@ -202,7 +202,9 @@ def test_an_address_where_no_cluster_is_gets_a_sentence() -> None:
 def test_a_missing_token_gets_advice() -> None:
     from ray._private.authentication import authentication_constants as texts
 
-    for text in (texts.TOKEN_AUTH_ERROR_MESSAGE, texts.TOKEN_AUTH_FIX_MESSAGE):
+    messages = [text for name, text in vars(texts).items() if name.startswith("TOKEN_") and name.endswith("_MESSAGE")]
+    assert messages
+    for text in messages:
         assert "run `ray get-auth-token`" in ray_pool.explain(ConnectionError(text))
     assert "no Ray cluster answers (refused)" in ray_pool.explain(ConnectionError("refused"))
 
