@@ -144,8 +144,6 @@ class Solve:
     smoothing: float = 1e-4
     """The pull of inverse depth towards its neighbors. More biases the focal length: by 5 % at 0.002."""
     tolerance: float = 1e-4
-    noise_per_edge: bool = False
-    """Each edge has a kernel of its own width, so that a pose that starts far off is not taken for an outlier."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -286,11 +284,6 @@ def _noise(problem: Problem, predicted: Predicted) -> float:
     return noise_px(predicted.squared_error(), problem.weight, MIN_SIGMA_PX)
 
 
-def _noise_per_edge(problem: Problem, predicted: Predicted) -> Float[Tensor, "E 1"]:
-    squared = torch.where(problem.weight > CONFIDENT, predicted.squared_error(), torch.nan)
-    return (SIGMA_PER_MEDIAN * squared.nanmedian(1, keepdim=True).values.sqrt()).nan_to_num(1).clamp(min=MIN_SIGMA_PX)
-
-
 def noise_px(squared: Tensor, weight: Tensor, least: float) -> float:
     """The scale of the robust kernel, from the median residual of confident flow; at least `least`."""
     confident = squared[weight > CONFIDENT]
@@ -353,11 +346,7 @@ class Normal:
 
 
 def normal_equations(
-    problem: Problem,
-    state: State,
-    sigma_px: float | Tensor,
-    sparsity: SchurSparsity | None,
-    predicted: Predicted | None = None,
+    problem: Problem, state: State, sigma_px: float, sparsity: SchurSparsity | None, predicted: Predicted | None = None
 ) -> Normal:
     """Builds the reweighted normal equations: M = 7 K + 1 columns, ln f last. Without `sparsity` the depths stay."""
     predicted = predicted or predict(problem, state)
@@ -450,8 +439,7 @@ def solve(problem: Problem, state: State, how: Solve) -> tuple[State, Fit]:
         if iteration and iteration % 3 == 0:
             renewed = _noise(problem, predicted)
             last, sigma = (last if renewed == sigma else cost(problem, predicted, renewed)), renewed
-        width = _noise_per_edge(problem, predicted) if how.noise_per_edge else sigma
-        normal = _regularize(normal_equations(problem, state, width, sparsity, predicted), problem, state, how)
+        normal = _regularize(normal_equations(problem, state, sigma, sparsity, predicted), problem, state, how)
         step, depth_step, system = solve_step(normal, columns, how.damping)
         state = _apply_step(state, step, depth_step)
         predicted = predict(problem, state)

@@ -111,10 +111,10 @@ def _solve_all_frames(
     keys = views.keys
     between = sorted(set(range(len(views.pairs.rgb))) - set(keys))
     if between:
-        edges = np.array([(k, len(keys) + b) for b, t in enumerate(between) for k in keyframes.not_beside(keys, t)])
+        edges = np.array([(k, len(keys) + b) for b, t in enumerate(between) for k in keyframes.around(keys, t)])
         problem = epipolar.reweight(views.problem([*keys, *between], edges, long_side_points), static)
         free = torch.arange(len(keys) + len(between)) >= len(keys)
-        resect = Solve(iterations=8, free=free, translations=how.translations, depths=False, noise_per_edge=True)
+        resect = Solve(iterations=8, free=free, translations=how.translations, depths=False)
         resect = replace(resect, zoom_frames=how.zoom_frames and [*keys, *between])
         state, _ = bundle.solve(problem, _interpolate_poses(state, keys, between), resect)
     order = np.argsort([*keys, *between])

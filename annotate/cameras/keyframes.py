@@ -8,7 +8,7 @@ from itertools import pairwise
 import cv2
 import numpy as np
 import torch
-from jaxtyping import Float, Float64, Int64, UInt8
+from jaxtyping import Float, Int64, UInt8
 from torch import Tensor
 
 from annotate.annotator import FlowModel
@@ -20,14 +20,10 @@ from shared.geometry import warp
 FEWEST, MOST = 8, 36
 """Keyframes of a clip, frames permitting."""
 APART = 4
-"""Keyframes from one to the farthest that it has an edge to, loops aside."""
-LEAST_PX = 24
-"""The shortest side of frames whose flow is computed at reduced size."""
+"""Keyframes from one to the farthest that it has an edge to."""
 NEAR_CONFIDENT, NEAR_MEDIAN, NEAR_FAST = 0.55, 0.04, 0.1
 """A frame is near a keyframe if this share of its flow is confident, and its median and 80th percentile stay within these long
 sides."""
-MAX_LOOP_FLOW = 0.15
-"""Keyframes close a loop only if the median flow between them is below this share of the long side."""
 
 
 def point_grid(size: tuple[int, int], long_side_points: int) -> tuple[tuple[int, int], Float[Tensor, "N 2"]]:
@@ -52,7 +48,7 @@ def with_keyframes(rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, long_side
     if not pairs.keyframes:
         pairs.keyframes = keys = choose(pairs)
         pairs.compare(both for a, b in pairwise(keys) for both in ((a, b), (b, a)))
-        pairs.keyframe_edges = np.concatenate((temporal_edges(pairs, keys), loop_edges(pairs, keys)))
+        pairs.keyframe_edges = _choose_edges(pairs, keys)
     return pairs
 
 
@@ -87,12 +83,6 @@ def around(keys: list[int], t: int) -> list[int]:
         return [after - 1, after, *sorted(outer, key=lambda k: abs(keys[k] - t))]
     near = [k for k in range(max(after - APART, 0), min(after + APART + 1, len(keys))) if k != after]
     return near if len(near) <= 4 else sorted({near[0], after - 1, after + 1, near[-1]})
-
-
-def not_beside(keys: list[int], t: int) -> list[int]:
-    """Indices of the nearest four keyframes that are not beside t: with those, cameras err by up to half as much again."""
-    far = [k for k, key in enumerate(keys) if abs(key - t) > 1]
-    return sorted(far, key=lambda k: abs(keys[k] - t))[:4] if len(far) > 1 else around(keys, t)
 
 
 def pick_evenly(values: list[int], count: int) -> list[int]:
@@ -153,7 +143,7 @@ def texture(frame: np.ndarray, points: Float[Tensor, "N 2"]) -> Float[Tensor, " 
     return at_points / (at_points + 0.1 * least[::4, ::4].median() + 1e-12)
 
 
-def temporal_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:
+def _choose_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:
     """Keyframes 1, 2 and `APART` apart, both directions; the longer ones where over a quarter of the points is confident.
 
     Those two apart add little to most clips, but without them a moving object before a long lens bends the end of the path.
@@ -166,55 +156,3 @@ def temporal_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"
     share = (confidence > 0.5).double().mean(1).numpy()
     apart = np.abs(edges[:, 0] - edges[:, 1])
     return edges[(apart == 1) | (share > 0.25)]
-
-
-def loop_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:
-    """Keyframes farther apart that see the same again: nearest first, found at quarter size and confirmed at full size.
-
-    A refuted pair rules out those beside it, and their number is limited: there are as many pairs as keyframes squared.
-    """
-    small = pairs.at_most(max(max(pairs.size) // 4, -(-LEAST_PX * max(pairs.size) // min(pairs.size))))
-    _, points = point_grid(small.size, 20)
-    moved = _chained_flow(small, keys, points)
-    taken: list[tuple[int, int]] = []
-    refuted: list[tuple[int, int]] = []
-    for index in np.argsort(moved, axis=None, kind="stable"):
-        a, b = divmod(int(index), len(keys))
-        if moved[a, b] >= MAX_LOOP_FLOW or len(refuted) == len(keys):
-            break
-        if _is_new(a, b, taken) and not _is_beside(a, b, refuted):
-            (taken if _see_the_same(pairs, small, keys[a], keys[b]) else refuted).append((a, b))
-    both = taken + [(b, a) for a, b in taken]
-    return np.array(both, np.int64).reshape(-1, 2)
-
-
-def _see_the_same(pairs: PairFlows, small: PairFlows, first: int, last: int) -> bool:
-    pair, both_ways = np.array([[first, last]]), [(first, last), (last, first)]
-    small.compare(both_ways)
-    flow, _, error = small.at_points(pair, point_grid(small.size, 20)[1])
-    if (error < 0.5).double().mean() <= 0.6 or flow.norm(dim=-1).median() >= 0.1 * max(small.size):
-        return False
-    pairs.compare(both_ways)
-    return bool(pairs.at_points(pair, point_grid(pairs.size, 20)[1])[1].mean() >= 0.5)
-
-
-def _chained_flow(small: PairFlows, keys: list[int], points: Float[Tensor, "N 2"]) -> Float64[np.ndarray, "K K"]:
-    """Median flow from each keyframe to those farther apart than `APART`, in long sides, frame by frame; others infinite."""
-    moved, start = np.full((len(keys), len(keys)), np.inf), points.float().numpy()
-    for a in range(len(keys)):
-        at = start
-        for b in range(a + 1, len(keys)):
-            at = small.followed(at, [(t, t + 1) for t in range(keys[b - 1], keys[b])])
-            if b > a + APART:
-                moved[a, b] = np.median(np.linalg.norm(at - start, axis=1)) / max(small.size)
-    return moved
-
-
-def _is_new(a: int, b: int, taken: list[tuple[int, int]]) -> bool:
-    """Whether a loop may be added: a keyframe has at most three, and no two lie beside each other."""
-    crowded = any(sum(k in pair for pair in taken) >= 3 for k in (a, b))
-    return not crowded and not _is_beside(a, b, taken)
-
-
-def _is_beside(a: int, b: int, others: list[tuple[int, int]]) -> bool:
-    return any(abs(a - c) + abs(b - d) < 3 for c, d in others)

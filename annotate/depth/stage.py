@@ -25,5 +25,5 @@ ALIGNMENT = Stage(
         "network_agreement",
     ),
     is_fallback=True,
-    version=5,
+    version=6,
 )

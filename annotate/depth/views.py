@@ -81,6 +81,16 @@ class PosedFrames:
         return cv2.cvtColor(difference, cv2.COLOR_RGB2GRAY).astype(np.float32)
 
 
+def resize_depth(log_z: Map, size: tuple[int, int]) -> Float32[np.ndarray, "H W"]:
+    """Interpolates within surfaces, and takes the nearest pixel at their edges."""
+    if log_z.shape == size:
+        return log_z
+    linear, nearest = (
+        cv2.resize(log_z, size[::-1], interpolation=how) for how in (cv2.INTER_LINEAR, cv2.INTER_NEAREST_EXACT)
+    )
+    return np.where(np.abs(linear - nearest) < np.log(CRACK) / 2, linear, nearest)
+
+
 def to_log(z: Float32[np.ndarray, "*frames h w"]) -> Float32[np.ndarray, "*frames h w"]:
     """ln z, and NaN where z is 0."""
     return np.log(np.where(z > 0, z, np.float32(np.nan)))

@@ -12,7 +12,7 @@ from jaxtyping import Float32, Int32
 from annotate.flow import warping
 from annotate.flow.pairs import read
 from shared.clip import Flow
-from shared.geometry.nearest import nearest
+from shared.geometry.nearest import box_of, nearest
 from shared.geometry.solver import cauchy_weight
 
 SAME_PART = 8.0
@@ -67,16 +67,18 @@ def _carry(before: Estimate, ids: Int32[np.ndarray, "T H W"], flow: Flow, t: int
     here = ids[t] > 0
     if not len(before) or not here.any():
         return np.zeros((np.count_nonzero(here), 2), np.float32)
-    image = np.zeros((*here.shape, 3), np.float32)
-    image[ids[t - sign] > 0] = np.column_stack((before[:, 0] * before[:, 1], before[:, 1], np.ones_like(before[:, 1])))
+    box = box_of(here | (ids[t - sign] > 0))
+    here, now, then = here[box], ids[t][box], np.pad(ids[t - sign][box], 1)  # beyond the box is no body
+    image = np.zeros((*then.shape, 3), np.float32)
+    image[then > 0] = np.column_stack((before[:, 0] * before[:, 1], before[:, 1], np.ones_like(before[:, 1])))
     rows, columns = np.nonzero(here)
-    step = (flow.backward[t - 1] if sign > 0 else flow.forward[t])[here]
+    step = (flow.backward[t - 1] if sign > 0 else flow.forward[t])[box][here] + 1
     at = (columns.astype(np.float32) + step[:, 0])[None], (rows.astype(np.float32) + step[:, 1])[None]
     total, precision, cover = read(image, *at)[0].T
     stays = np.zeros_like(here)
-    stays[here] = warping.nearest_values(ids[t - sign], at)[0] == ids[t][here]
+    stays[here] = warping.nearest_values(then, at)[0] == now[here]
     carried = np.zeros((*here.shape, 2), np.float32)
     carried[here] = np.stack((total / (precision + 1e-9), precision / (cover + 1e-9) * stays[here]), -1)
     lost, source = nearest(stays, here & ~stays)
-    carried[lost] = carried[source] * (ids[t][lost] == ids[t][source])[:, None]
+    carried[lost] = carried[source] * (now[lost] == now[source])[:, None]
     return carried[here]

@@ -14,7 +14,7 @@ from jaxtyping import Bool, Float32
 
 from annotate.cameras.keyframes import pick_evenly
 from annotate.depth.layers.trust import MAX_FLICKER, deviation
-from annotate.depth.views import Map, PosedFrames
+from annotate.depth.views import Map, PosedFrames, resize_depth
 from annotate.flow import warping
 from shared.geometry.nearest import nearest
 from shared.geometry.solver import cauchy_weight
@@ -33,6 +33,8 @@ COLOR_NOISE = 10.0
 """Gray levels by which two frames may differ at the same point."""
 MAX_SOURCES = 6
 """The seen frames in which a pixel's surface is looked for."""
+NUM_PIXELS = 240 * 384
+"""Of the grid on which depth is carried, roughly. Warping blurs finer detail."""
 
 Maps = Float32[np.ndarray, "K h w"]
 
@@ -92,20 +94,24 @@ def carry(
     A frame takes it from the seen frames before and after it. What they do not show, because an instance covers it or it is out of
     view, comes from other seen frames, and last from the nearest pixel that is known.
     """
-    for t in range(len(wanted)):
+    size, small = views.size, warping.divided(views.size, NUM_PIXELS)
+    views, reduced = views.resize(small), np.stack([resize_depth(one, small) for one in log_z])
+    for t, needed in enumerate(warping.resized_mask(wanted, small)):
         after = int(np.searchsorted(frames, t))
-        if after < len(frames) and frames[after] == t:
-            sides, found = [after], log_z[after].copy()
+        if is_seen := t in frames:
+            sides, found = [after], reduced[after]
         elif 0 < after < len(frames):
             sides = [after - 1, after]
-            found = _interpolate(log_z[sides], frames[after - 1 :], t, views)
+            found = _interpolate(reduced[sides], frames[after - 1 :], t, views)
         else:  # a plug-in's network need not see the first and the last frame
             sides = [min(after, len(frames) - 1)]
-            found = views.warp(log_z[sides[0]], frames[sides[0]], t)
+            found = views.warp(reduced[sides[0]], frames[sides[0]], t)
         others = (k for k in choose_anchors(len(frames), MAX_SOURCES) if k not in sides)
         for k in sorted(others, key=lambda k: abs(frames[k] - t)):
-            if np.mean(np.isnan(found) & wanted[t]) > 0.002:
-                found = np.where(np.isnan(found), views.warp(log_z[k], frames[k], t), found)
+            if np.mean(np.isnan(found) & needed) > 0.002:
+                found = np.where(np.isnan(found), views.warp(reduced[k], frames[k], t), found)
+        found = resize_depth(found, size)
+        found = np.where(np.isnan(log_z[after]), found, log_z[after]) if is_seen else found
         missing, source = nearest(np.isfinite(found), np.isnan(found) & wanted[t])
         found[missing] = found[source]
         yield found

@@ -9,8 +9,6 @@ import pytest
 import torch
 
 from annotate.cameras import keyframes
-from annotate.flow.dis import Dis
-from annotate.flow.pairs import PairFlows
 from shared.clip import AnnotatedClip, Cameras, Instances, RawDepth
 from tests.support import scene
 from tests.support.labeling import bare, label, rotation_deg
@@ -37,14 +35,6 @@ def off_path(found: Cameras, ground_truth: Cameras) -> float:
     return float(np.linalg.norm(scale * center - true_center, axis=1).max() / path)
 
 
-def test_the_search_for_loops_grows_with_the_keyframes_not_with_their_pairs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Noise before a still camera: every two frames look like a loop by their flow, and none is confirmed."""
-    rgb, tried = np.random.default_rng(0).integers(0, 255, (30, 48, 64, 3), np.uint8), []
-    monkeypatch.setattr(keyframes, "_see_the_same", lambda *arguments: tried.append(arguments))
-    assert not len(keyframes.loop_edges(PairFlows(rgb, Dis().load()), list(range(30))))
-    assert 10 < len(tried) <= 30
-
-
 def test_texture_is_a_share_where_rounding_makes_eigenvalues_negative() -> None:
     """Stripes have no second direction: a weight of -1e-7 has no root, and all poses would be lost."""
     v, u = np.mgrid[:240, :320]
@@ -54,7 +44,7 @@ def test_texture_is_a_share_where_rounding_makes_eigenvalues_negative() -> None:
 
 
 @pytest.mark.release  # small frames do not show it
-def test_a_object_before_a_long_lens_does_not_bend_the_end_of_the_path() -> None:
+def test_an_object_before_a_long_lens_does_not_bend_the_end_of_the_path() -> None:
     clip = scene.clip("orbit", focal=430.0)
     cameras = labeled(clip)
     assert cameras.degenerate is None
@@ -191,5 +181,3 @@ def test_frames_are_compared_with_keyframes_around_them() -> None:
     assert keyframes.around(keys, 7) == [1, 2, 0, 3]
     assert keyframes.around(keys, 10) == [0, 1, 3, 4]
     assert keyframes.around([0, 2], 1) == [0, 1]
-    assert keyframes.not_beside([0, 5, 6, 15, 20], 7) == [1, 0, 3, 4]
-    assert keyframes.not_beside([0, 2], 1) == [0, 1]
