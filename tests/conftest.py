@@ -20,6 +20,8 @@ from tests.support import type_checks
 torch.set_num_threads(1)
 cv2.setNumThreads(1)
 type_checks.install()
+# only a loss of power shows whether a file has reached the disk, and syncing takes a third of the time of a small run
+os.fsync = lambda fd: None
 # Ray reads its token once a process, and writes one where there is none: all tests of a process have to share one
 os.environ |= {"RAY_AUTH_TOKEN": "0" * 64, "RAY_USAGE_STATS_ENABLED": "0"}
 # Ray's workers would run at a low priority, and starve beside other tests while its daemons keep polling
@@ -31,7 +33,6 @@ os.environ["WORLDREEL_SKIP_PROOFS"] = "1"  # the networks of tests have random w
 
 
 LONGEST = (
-    "hosts",
     "parallel",
     "ranks",
     "run",
@@ -60,6 +61,22 @@ def pytest_collection() -> Generator[None, object, object]:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     rank = {f"test_{name}": place for place, name in enumerate(LONGEST)}
     items.sort(key=lambda item: rank.get(item.path.stem, len(rank)))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def kept_memory() -> Iterator[None]:
+    """As in a worker, freed memory is used again: the kernel need not clear fresh pages for every array."""
+    from pipelines.engine.workers import heap
+
+    heap.keep()
+    yield
+    heap.release()
+
+
+@pytest.fixture
+def without_plots(monkeypatch: pytest.MonkeyPatch) -> None:
+    """To draw the losses at each checkpoint takes longer than to train such small models. `test_log` looks at the plot."""
+    monkeypatch.setattr("train.monitoring.log.Log.draw", lambda _: None)
 
 
 Once = Callable[[str, Callable[[Path], object]], Path]

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 
+@pytest.mark.release  # `test_cluster` loses an actor of a real cluster, and `test_run` what was under work in it
 def test_a_cluster_loses_nothing_when_a_host_dies() -> None:
     pytest.importorskip("grpc")
     script = Path(__file__).with_name("cluster.py")

@@ -76,6 +76,7 @@ def test_a_model_generates_what_it_generated_then(release: Path, tmp_path: Path)
     assert then.id in worldreel("evaluate", "model", release / "generated", KNOWN_FOCAL)
 
 
+@pytest.mark.usefixtures("without_plots")
 def test_a_training_resumes(release: Path, tmp_path: Path) -> None:
     run = shutil.copytree(release / "run", tmp_path / "run")
     recipe = run / "recipe.yaml"

@@ -5,7 +5,6 @@ from pathlib import Path
 import pytest
 
 from tests.support.training import corpus
-from train.monitoring.log import Log
 
 
 @pytest.fixture(scope="session")
@@ -22,7 +21,6 @@ def small(once) -> Path:
 
 
 @pytest.fixture(autouse=True)
-def no_plots(request, monkeypatch):
-    """To draw the losses at each checkpoint takes longer than to train such small models. `test_log` looks at the plot."""
+def no_plots(request):
     if request.path.stem != "test_log":
-        monkeypatch.setattr(Log, "draw", lambda _: None)
+        request.getfixturevalue("without_plots")
