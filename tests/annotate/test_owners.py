@@ -72,6 +72,12 @@ def run(
     return members.encode(done.with_(scores=measure.scores(done)), Store(codec=codec)), set(clock.seconds()["cpu"])
 
 
+@cache
+def fresh_run(recipe: str, name: str) -> tuple[dict[str, bytes], set[str]]:
+    """With a lossless codec."""
+    return run(plan(recipe, name), name, "plain")
+
+
 def without_keys(stored: dict[str, bytes]) -> dict[str, Any]:
     facts = members.unseal(stored["json"])
     for record in facts["provenance"].values():
@@ -85,7 +91,7 @@ SCENES = ("traveling", "fixed", "nothing moves")
 @pytest.mark.parametrize("recipe", ["embedded", "light"])
 @pytest.mark.parametrize("name", SCENES)
 def test_with_a_lossless_codec_any_redo_gives_the_bytes_of_a_fresh_run(recipe: str, name: str) -> None:
-    fresh, stages = run(plan(recipe, name), name, "plain")
+    fresh, stages = fresh_run(recipe, name)
     assert run(plan(recipe, name), name, "plain", fresh) == (fresh, set())
     for changed in sorted(stages - {"flow"}):
         redone, ran = run(plan(recipe, name, changed=changed), name, "plain", fresh)
@@ -98,7 +104,7 @@ def test_with_a_lossless_codec_any_redo_gives_the_bytes_of_a_fresh_run(recipe: s
 
 @pytest.mark.parametrize("name", SCENES)
 def test_with_the_default_codec_a_redo_gives_the_same_scores_and_nearly_the_same_labels(name: str) -> None:
-    stored, _ = run(plan("light", name), name, "compact")
+    stored, _ = run(plan("light", name), name, "compact", fresh_run("light", name)[0])  # no stage runs again
     fresh = members.decode(ground_truth(name).id, stored)
     for changed in ("camera_flags", "alignment", "scene_flow"):
         redone = members.decode(fresh.id, run(plan("light", name, changed=changed), name, "compact", stored)[0])
@@ -109,7 +115,7 @@ def test_with_the_default_codec_a_redo_gives_the_same_scores_and_nearly_the_same
 
 
 def test_a_network_with_other_meters_does_not_inherit_those_of_the_first() -> None:
-    first, _ = run(plan("light", "fixed"), "fixed", "plain")
+    first, _ = fresh_run("light", "fixed")
     other = plan("light", "fixed", changed="depth", meters=0.4)
     (redone, _), (fresh, _) = run(other, "fixed", "plain", first), run(other, "fixed", "plain")
     assert redone == fresh
@@ -124,16 +130,17 @@ def test_a_network_with_other_meters_does_not_inherit_those_of_the_first() -> No
 
 
 def test_nothing_is_kept_of_other_frames() -> None:
-    stored, stages = run(plan("embedded", "fixed"), "fixed", "plain")
+    stored, stages = fresh_run("embedded", "fixed")
     earlier, clock = members.decode(ground_truth("fixed").id, stored), Clock()
-    Runner(plan("embedded", "fixed"))(labeling.bare(ground_truth("traveling")), clock, lambda slots: earlier)
+    Runner(plan("embedded", "fixed"))(labeling.bare(ground_truth("nothing moves")), clock, lambda slots: earlier)
     assert set(clock.seconds()["cpu"]) == stages
 
 
 def with_stage(annotate: Any, **declared: Any) -> AnnotatedClip:
-    """A clip after flow, cameras and one more stage."""
+    """A clip after flow, true cameras and one more stage."""
     stage = Stage(name="mine", kind="test", load=lambda: annotate, **{"provides": ("mine",)} | declared)
-    stages = labeling.runner(until="cameras").plan.stages
+    cameras = replace(scene.tiny().cameras, source="truth")
+    stages = labeling.runner(until="cameras", cameras=lambda clip, flow: Labels(cameras=cameras)).plan.stages
     return Runner(Plan((*stages, stage)))(labeling.bare(scene.tiny(), scores={"luminance": 1.0}))
 
 
@@ -169,5 +176,5 @@ def test_a_plug_in_that_returns_the_clip_changes_only_what_it_declares(caplog: p
         return clip.with_(cameras=replace(clip.cameras, source="mine"), scores={"luminance": 2.0, "new": 3.0})
 
     clip = with_stage(annotate, scores=None)
-    assert (clip.cameras.source, clip.scores) == ("flow_ba(dis)", {"luminance": 1.0, "new": 3.0})
+    assert (clip.cameras.source, clip.scores) == ("truth", {"luminance": 1.0, "new": 3.0})
     assert "mine (test) does not provide cameras, luminance" in caplog.text

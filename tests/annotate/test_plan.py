@@ -22,7 +22,7 @@ from shared import shards
 from shared.errors import InputError
 from shared.shards import codecs
 from tests.support import scene
-from tests.support.command import SMALL
+from tests.support.command import KNOWN_FOCAL, SMALL
 
 PACKAGE = """
 from typing import ClassVar
@@ -115,7 +115,7 @@ def test_a_recipe_is_refused_when_it_loads_if_it_has_no_plan(monkeypatch: pytest
 
 def test_an_installed_stage_runs_after_its_inputs_and_before_its_readers(folder: Path) -> None:
     path = os.pathsep.join(map(str, (folder / "site", Path(__file__).resolve().parents[2])))
-    options = ["--recipe=embedded", "--inline", *SMALL, *(f"--set={name}={{}}" for name in STAGES)]
+    options = ["--recipe=embedded", "--inline", *SMALL, KNOWN_FOCAL, *(f"--set={name}={{}}" for name in STAGES)]
     command = [sys.executable, "-m", "pipelines.cli", "annotate", "video.mp4", "valid", *options]
     done = subprocess.run(command, cwd=folder, env=os.environ | {"PYTHONPATH": path}, capture_output=True, text=True)
     assert done.stdout.startswith("1 clip annotated"), done.stderr

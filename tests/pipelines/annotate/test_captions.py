@@ -17,7 +17,7 @@ from pipelines.annotate import captions
 from pipelines.engine.workers import pool
 from shared import config, shards
 from tests.support import scene
-from tests.support.command import SMALL, refusal, worldreel
+from tests.support.command import KNOWN_FOCAL, SMALL, refusal, worldreel
 from tests.support.networks.text_models import ChatServer, chat_server, completion, save_embedder
 
 
@@ -147,7 +147,9 @@ def test_annotate_keeps_labels_if_the_server_fails_and_captions_if_it_is_redone(
     assert "1 clip got no caption" in said
     assert all(column(out, "camera_motion").values())
     server.script = [completion("second")]
-    worldreel(*command, *sets("store.codec=plain", "caption.timeout_s=9"))
+    keys = column(out, "work_key")
+    worldreel(*command, *sets("motion.max_speed_ratio=3", "caption.timeout_s=9"))
+    assert set(column(out, "work_key").values()).isdisjoint(keys.values())
     assert (sorted(column(out, "caption").values()), len(server.requests)) == (["first", "second"], 3)
 
 
@@ -155,7 +157,7 @@ def test_captions_that_were_added_later_survive_redo(annotated: Path, tmp_path: 
     out = shutil.copytree(annotated / "data", tmp_path / "out")
     worldreel("caption", out, "--inline", *sets(*server.options))
     before = column(out, "caption")
-    worldreel("annotate", annotated / "videos", out, "--inline", "--redo", "--set=store.codec=plain")
+    worldreel("annotate", annotated / "videos", out, "--inline", "--redo", "--set=store.codec=plain", KNOWN_FOCAL)
     assert column(out, "caption") == before
     assert all(before.values())
 

@@ -13,9 +13,9 @@ from pipelines.annotate import forecast
 from shared import shards
 from shared.shards import codecs
 from tests.support import scene
-from tests.support.command import SMALL, worldreel
+from tests.support.command import KNOWN_FOCAL, SMALL, worldreel
 
-EMBEDDED = ("--recipe=embedded", "--inline", *SMALL, "--set=fleet.workers=1")
+EMBEDDED = ("--recipe=embedded", "--inline", *SMALL, KNOWN_FOCAL, "--set=fleet.workers=1")
 
 
 @pytest.fixture(scope="module")
@@ -85,7 +85,7 @@ def test_networks_are_not_loaded_and_the_forecast_says_so(videos: Path, tmp_path
     shutil.copy(videos / "00.mp4", tmp_path / "in")
     (tmp_path / "in" / "broken.mp4").write_text("no video")
     (tmp_path / "in" / "metadata.csv").write_text("file_name,caption\n00.mp4,a room\n")
-    options = ("--recipe=light", *SMALL, "--set=caption.kind=transformers", "--set=caption.model=someone/model")
+    options = ("--recipe=light", *SMALL, KNOWN_FOCAL, "--set=caption={kind: transformers, model: someone/model}")
     said = worldreel("annotate", tmp_path / "in", tmp_path / "out", *options, "--dry-run")
     assert "model (size unknown)" in said
     assert "Downloads: more than " in said

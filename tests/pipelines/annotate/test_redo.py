@@ -10,17 +10,31 @@ from pipelines.annotate.redo import text_licences
 from shared import shards
 from shared.shards import codecs
 from tests.support import scene
-from tests.support.command import SMALL, worldreel
+from tests.support.command import KNOWN_FOCAL, SMALL, worldreel
 
 PLAIN, CHANGE = "--set=store.codec=plain", "--set=motion.max_speed_ratio=3"
 
 
-@pytest.mark.parametrize(("first", "is_kept"), [((PLAIN,), True), ((), False)], ids=["lossless", "lossy"])
-def test_a_redo_stores_the_bytes_of_a_fresh_run(tmp_path: Path, first: tuple[str, ...], is_kept: bool) -> None:
-    video, redone, fresh = tmp_path / "video.mp4", tmp_path / "redone", tmp_path / "fresh"
+def annotate(video: Path, out: Path, *options: str) -> None:
+    worldreel("annotate", video, out, "--recipe=embedded", "--inline", *SMALL, KNOWN_FOCAL, *options)
+
+
+@pytest.fixture(scope="module")
+def fresh(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A run that had the changed options from the start. Its video lies beside it."""
+    video = tmp_path_factory.mktemp("redo") / "video.mp4"
     video.write_bytes(codecs.encode_rgb(scene.clip("lateral", frames=9, height=96, width=128, focal=120.0).rgb, 24.0))
-    for out, options in ((redone, first), (redone, (PLAIN, CHANGE, "--redo")), (fresh, (PLAIN, CHANGE))):
-        worldreel("annotate", video, out, "--recipe=embedded", "--inline", *SMALL, *options)
+    annotate(video, video.with_name("fresh"), PLAIN, CHANGE)
+    return video.with_name("fresh")
+
+
+@pytest.mark.parametrize(("first", "is_kept"), [((PLAIN,), True), ((), False)], ids=["lossless", "lossy"])
+def test_a_redo_stores_the_bytes_of_a_fresh_run(
+    fresh: Path, tmp_path: Path, first: tuple[str, ...], is_kept: bool
+) -> None:
+    video, redone = fresh.with_name("video.mp4"), tmp_path / "redone"
+    annotate(video, redone, *first)
+    annotate(video, redone, PLAIN, CHANGE, "--redo")
     tars = [[tar.read_bytes() for tar in out.glob("shards/*.tar")] for out in (redone, fresh)]
     assert tars[0] == tars[1]
     assert len(list(shards.read_clips(redone))) == 1

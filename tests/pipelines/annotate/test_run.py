@@ -29,7 +29,7 @@ from curate.config import CurateRecipe
 from pipelines import cli
 from pipelines.annotate import run as annotation
 from pipelines.annotate import status
-from pipelines.engine import manifest, scheduler
+from pipelines.engine import manifest, scheduler, tasks
 from pipelines.engine.tasks import Failure, FailureKind, Outcome, Task
 from pipelines.engine.workers.pool import InlinePool
 from pipelines.export import viewer
@@ -42,13 +42,19 @@ from shared.shards import codecs
 from shared.shards.selection import read_selection
 from shared.video import Video
 from tests.support import scene
-from tests.support.command import SMALL
+from tests.support.command import KNOWN_FOCAL, SMALL
 from tests.support.living import stored_bytes
 from tests.support.videos import blank
 from tests.support.workers import quick
 from tests.support.workers.threads import ThreadPool, run_annotate
 
 _NAMES = ("a", "b", "c", "d", "e", "f")
+
+
+@pytest.fixture(autouse=True)
+def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A task that has failed is tried again after a moment, not after seconds."""
+    monkeypatch.setattr(tasks, "MAX_WAIT_S", 0.05)
 
 
 @pytest.fixture
@@ -311,7 +317,17 @@ def test_a_run_that_resumes_with_newer_stages_says_so_and_redo_labels_again(
 
     def command(*more: str) -> tuple[str, list[dict[str, Any]]]:
         """What the command warns of, and the events of all clips so far."""
-        arguments = ["worldreel", "annotate", str(video), str(out), "--recipe=embedded", "--inline", *SMALL, *more]
+        arguments = [
+            "worldreel",
+            "annotate",
+            str(video),
+            str(out),
+            "--recipe=embedded",
+            "--inline",
+            *SMALL,
+            KNOWN_FOCAL,
+            *more,
+        ]
         monkeypatch.setattr(sys, "argv", arguments)
         assert cli.run() == 0
         return capsys.readouterr().err, [event for event in _journal(out) if "cpu" in event]
