@@ -24,14 +24,15 @@ ARMS = ("without_joint", "base_finetuned", "frozen_backbone")
 
 def _recipe(**changes) -> TrainRecipe:
     phases = [phase.model_dump() | {"steps": 1} for phase in TINY.phases]
-    tree = TINY.model_dump(mode="json") | {"phases": phases, "preflight": False, **changes}
+    small = {"batch": 1, "sizes": [{"frames": 9, "height": 32, "width": 48}], "preflight": False}
+    tree = TINY.model_dump(mode="json") | small | {"phases": phases, **changes}
     return load(TrainRecipe, tree, ["logging.bar=false", "logging.tensorboard=false"])
 
 
 @pytest.fixture(scope="module")
 def root(tmp_path_factory) -> str:
     split = lambda number: "test" if number == 1 else "train"  # noqa: E731
-    return str(corpus.write(tmp_path_factory.mktemp("root"), split=split))
+    return str(corpus.write(tmp_path_factory.mktemp("root"), height=32, width=48, split=split))
 
 
 def _ablate(root: str, to: Path, **changes) -> dict:
@@ -39,7 +40,7 @@ def _ablate(root: str, to: Path, **changes) -> dict:
     return ablation.ablate(root, str(to), _recipe(**changes), ARMS, [0], judges, clips=1, steps=1)
 
 
-def test_all_arms_one_table_nothing_twice(root, tmp_path):
+def test_all_arms_one_table_nothing_twice(root, tmp_path, draw_plot):
     found = _ablate(root, tmp_path)
     rows = {row["arm"]: row["measures"] for row in found["rows"]}
     assert set(rows) == {ablation.BASELINE, *ARMS}
@@ -55,12 +56,13 @@ def test_all_arms_one_table_nothing_twice(root, tmp_path):
     assert [event["step"] for event in events if event["event"] == "start"] == [2]  # after the stages it shares
     table = (tmp_path / "ablation.md").read_text()
     assert [line.split("|")[1].strip() for line in table.splitlines()[2:]] == [ablation.BASELINE, *ARMS]
-    assert (tmp_path / "ablation.png").stat().st_size > 1000
     results = {path: path.stat().st_mtime_ns for path in tmp_path.glob(f"*/{ablation.RESULT}")}
     assert _ablate(root, tmp_path) == found
     assert {path: path.stat().st_mtime_ns for path in tmp_path.glob(f"*/{ablation.RESULT}")} == results
     with pytest.raises(InputError, match="measured with another recipe"):
-        _ablate(root, tmp_path, batch=1)
+        _ablate(root, tmp_path, batch=2)
+    draw_plot()
+    assert (tmp_path / "ablation.png").stat().st_size > 1000
 
 
 def test_a_generated_clip_is_held_against_the_true_one():
@@ -136,6 +138,6 @@ def test_an_arm_keeps_the_config_of_the_recipe_and_sets_its_own():
 
 
 def test_without_held_out_clips_there_is_nothing_to_measure(tmp_path):
-    root = corpus.write(tmp_path, copies=1)
+    root = corpus.write(tmp_path, height=32, width=48)
     with pytest.raises(InputError, match="the test split has no clip to evaluate"):
         _ablate(str(root), tmp_path / "to")

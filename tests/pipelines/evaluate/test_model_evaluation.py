@@ -24,15 +24,11 @@ class _Colors(nn.Module):
         return x.float().flatten(2).mean(-1).flatten(1)[:, :3]
 
 
-@pytest.fixture
-def made(tmp_path) -> str:
+def store(folder, **size) -> str:
     for kind in ("orbit", "many_moving"):
-        clip = scene.clip(kind, frames=9, height=96, width=128, focal=120.0)
-        clip = replace(clip, id=kind)
-        shards.write_shard(
-            str(tmp_path / "made"), kind, [(kind, shards.encode(clip, shards.Store()), shards.index_row(clip))]
-        )
-    return str(tmp_path / "made")
+        clip = replace(scene.clip(kind, **size), id=kind)
+        shards.write_shard(str(folder), kind, [(kind, shards.encode(clip, shards.Store()), shards.index_row(clip))])
+    return str(folder)
 
 
 @pytest.fixture
@@ -43,7 +39,8 @@ def network(tmp_path) -> str:
     return path
 
 
-def test_every_column_of_the_papers_tables(made, network, tmp_path, capsys):
+def test_every_column_of_the_papers_tables(network, tmp_path, capsys):
+    made = store(tmp_path / "made", frames=9, height=96, width=128, focal=120.0)
     options = Networks(
         subject=network, background=network, image_background=network, fid=network, fvd=network, real=made
     )
@@ -64,9 +61,9 @@ def test_every_column_of_the_papers_tables(made, network, tmp_path, capsys):
     assert json.loads((tmp_path / "x.json").read_text())[made]["total"] == total
 
 
-def test_videos_of_any_model_beside_ours(made, network, tmp_path, capsys, monkeypatch):
+def test_videos_of_any_model_beside_ours(network, tmp_path, capsys, monkeypatch):
     """Without labels of their own they have no geometry; killed after the first clip, the run goes on with the second."""
-    videos = tmp_path / "theirs"
+    made, videos = store(tmp_path / "made", frames=5, height=48, width=64, focal=60.0), tmp_path / "theirs"
     videos.mkdir()
     for clip in shards.read_clips(made):
         (videos / f"{clip.id}.mp4").write_bytes(codecs.encode_rgb(clip.rgb, clip.fps, crf=10))

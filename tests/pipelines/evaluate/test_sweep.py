@@ -1,6 +1,7 @@
 """The sweep: points that differ in what is trained on and not in what is measured on, each done once."""
 
 import json
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,7 +20,10 @@ from shared.shards.selection import read_selection
 from tests.support import scene
 from train.config import TrainRecipe
 
+pytestmark = pytest.mark.usefixtures("draw_plot")
+
 FAST = [
+    "train.batch=1",
     "strictness=[0,1]",
     "curate.duplicates=null",
     "train.sizes=[{frames: 9, height: 32, width: 48}]",
@@ -43,7 +47,11 @@ def out(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 def test_points_are_done_once_and_measured_alike(
-    out: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    out: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    draw_plot: Callable[[], None],
 ) -> None:
     recipe = sweep.sweep_recipe("default", [*FAST, f"held_out={Path(out).parent / 'true'}"])
     trained: list[str] = []
@@ -71,6 +79,7 @@ def test_points_are_done_once_and_measured_alike(
     of = {split: {r["source"] for r in chosen.to_pylist() if r["split"] == split} for split in ("train", "validation")}
     assert of == {"train": {"v0", "v1"}, "validation": {"v2", "v3"}}
     assert (tmp_path / first["run"] / "metrics.jsonl").exists()
+    draw_plot()
     assert (tmp_path / "sweep.png").stat().st_size > 1000
     assert "| strictness 0 | 2 | 1 |" in capsys.readouterr().out
     with pytest.raises(InputError, match="holds a sweep with another recipe, expected the same again"):
