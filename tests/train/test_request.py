@@ -70,7 +70,7 @@ def run(finished, tmp_path):
     return shutil.copytree(finished, tmp_path / "run")
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))  # one with averaged weights, one without
 def test_any_history_ends_as_its_record_says_or_with_a_refusal_that_changes_nothing(
     seed, small, tmp_path, before_step, monkeypatch
 ):

@@ -44,7 +44,9 @@ RECIPES = {
         parallel=Parallel(activation_checkpointing="selective", sequence_parallel=2),
     ),
     "offloaded": generator(1, parallel=Parallel(activation_checkpointing="none", offload=True)),
-    "half": generator(1, parallel=Parallel(activation_checkpointing="selective", precision="bfloat16")),
+    "half": recipe(
+        phases=BASE.phases[::2], parallel=Parallel(activation_checkpointing="selective", precision="bfloat16")
+    ),
 }
 
 

@@ -12,6 +12,8 @@ import threading
 from pathlib import Path
 from unittest.mock import patch
 
+import torch
+
 from pipelines.engine.workers import heap
 from shared.errors import InputError, StorageError
 from tests.support.training import ranks
@@ -21,16 +23,20 @@ from train.config.recipes import PAPER
 NUM_RANKS = 2
 STEPS = 2
 """Of each stage. As in `paper`, every stage ends on a step with validation and a checkpoint."""
+PRECISION = "bfloat16" if torch.cpu._is_avx512_bf16_supported() else "float32"
+"""A GPU chooses bfloat16 by itself, but a CPU without instructions for it takes minutes. The recipe `half` always has it."""
 
 FULL = PAPER.changed(
     model=ModelConfig(),
     sizes=(Size(frames=9, height=16, width=48),),  # any smaller, and the DPT's coarsest map is one pixel
-    batch=2 * NUM_RANKS,
-    phases=tuple(phase.changed(steps=STEPS) for phase in PAPER.phases),
+    batch=NUM_RANKS,
+    # the last stage, which trains both networks, accumulates gradients
+    phases=tuple(
+        phase.changed(steps=STEPS, batch=samples * NUM_RANKS) for phase, samples in zip(PAPER.phases, (1, 1, 2))
+    ),
     adam=PAPER.adam.changed(warmup_steps=1, ema_decay=0.999),
     reading=PAPER.reading.changed(workers=0),
-    # bfloat16 is what a GPU chooses by itself; compiling would take minutes
-    parallel=PAPER.parallel.changed(precision="bfloat16", compile=False),
+    parallel=PAPER.parallel.changed(precision=PRECISION, compile=False),  # compiling would take minutes
     checkpoints=PAPER.checkpoints.changed(every=STEPS, keep=4),
     logging=PAPER.logging.changed(
         every=1, validate_every=STEPS, num_validation=1, sample_every=STEPS, tensorboard=False, bar=False
@@ -51,8 +57,7 @@ def launch(root: Path, damaged: Path, folder: Path) -> None:
 
 
 def main(root: str, damaged: str, folder: str) -> None:
-    import torch
-
+    heap.keep()
     with heap.lasting():
         from train import loop
         from train.data import reader
@@ -71,7 +76,7 @@ def main(root: str, damaged: str, folder: str) -> None:
         return plain(self, item)
 
     torch.set_num_threads(1)
-    preview.NUM_STEPS, log.Log.draw = 1, lambda _: None
+    preview.NUM_STEPS, log.Log.draw, os.fsync = 1, lambda _: None, lambda _: None
     with parallel.join() as world:  # once: ranks cannot leave and meet again at the same port
         for name in [name for name in ranks.RECIPES if name != "odd"]:
             assert loop.train(ranks.RECIPES[name], root, f"{folder}/{name}").finished

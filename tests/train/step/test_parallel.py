@@ -1,6 +1,7 @@
 """Any number of ranks trains the same model."""
 
 import json
+import math
 import shutil
 from pathlib import Path
 
@@ -235,6 +236,7 @@ def test_float8_computes_gradients_for_any_number_of_tokens(monkeypatch):
 def test_half_precision_is_close_and_its_weights_stay_whole(two_ranks):
     """bfloat16 arithmetic, recomputed blocks, two ranks: the same loss within half precision, and float32 weights."""
     assert losses(two_ranks / "half")[0] == pytest.approx(losses(two_ranks / "two")[0], rel=0.01)
+    assert math.isfinite(losses(two_ranks / "half")[1])  # of both networks
     assert losses(two_ranks / "half")[0] != losses(two_ranks / "two")[0]
     assert {value.dtype for value in weights(two_ranks / "half").values()} == {torch.float32}
 
