@@ -1,7 +1,7 @@
 """Chooses thresholds of `curate` on rendered errors, and counts how well its verdicts hold on filmed footage.
 
-`--rendered N` adds errors of random kinds and sizes to the masks and the scene flow of N scenes with a jointed body. It prints the
-thresholds that tell right from wrong best, and how well the quality estimates the probability that a clip is right.
+`--rendered N` adds errors of random kinds and sizes to the depth, masks and scene flow of N scenes with a jointed body. It prints
+the thresholds that tell right from wrong best, and how well the quality estimates the probability that a clip is right.
 
 DATA is as for `bench_filmed`. `--variant` annotates its sequences again: reversed and from another start, at a lower rate, or with
 weaker settings.
@@ -29,7 +29,7 @@ from pipelines.evaluate.ground_truth.truth import GroundTruth, OnDemand
 from pipelines.evaluate.labels.compare import compare
 from pipelines.evaluate.labels.right import FILMED
 from shared import camera, files, video
-from shared.clip import AnnotatedClip
+from shared.clip import AnnotatedClip, RawDepth
 from shared.config import load
 from shared.geometry import warp
 from shared.shards import codecs
@@ -50,7 +50,11 @@ VARIANTS = {
 MAX_IMAGES = 300
 REVERSED = "-reversed"
 """The end of the name of a sequence that plays backwards."""
-CALIBRATED = {"dynamic": ("mask", "mask_error"), "scene_flow": ("body_size", "size_error")}
+CALIBRATED = {
+    "depth": ("held_out", "depth_held_out"),
+    "dynamic": ("mask", "mask_error"),
+    "scene_flow": ("body_size", "size_error"),
+}
 """Label -> the check and the score whose upper threshold is chosen on rendered errors."""
 ERRORS_PER_LABEL = 4
 """Of each rendered scene."""
@@ -145,7 +149,7 @@ def read_cases(run: Path, sequences: Mapping[str, filmed.Filmed], static: Sequen
 
 
 def render_cases(seed: int) -> Iterator[Case]:
-    """One scene with errors of its masks or of its scene flow. Every second scene has the flow of DIS, the others exact flow."""
+    """One scene with errors of its depth, masks or scene flow. Every second scene has the flow of DIS, the others exact flow."""
     scene, rng = jointed.scene(seed, height=128, width=192), np.random.default_rng(seed)
     truth = scene.clip
     clip = truth.with_(depth=replace(truth.depth, confidence=np.ones_like(truth.depth.z)))
@@ -162,11 +166,22 @@ def render_cases(seed: int) -> Iterator[Case]:
         found, true = moved.motion.scene_flow[valid], truth.motion.scene_flow[valid]
         error = np.linalg.norm(found - true, axis=1).sum() / np.linalg.norm(true, axis=1).sum()
         yield rendered_case(moved, {"track.scene_flow_error": float(error)})
+        aligned = label(clip.with_(depth=None, raw_depth=wrong_network(truth, rng)), until="alignment")
+        ratio = aligned.depth.z / truth.depth.z
+        yield rendered_case(aligned, {"depth.median.abs_rel": float(np.abs(ratio / np.median(ratio) - 1).mean())})
 
 
 def rendered_case(clip: AnnotatedClip, errors: Mapping[str, float]) -> Case:
     labels = FILMED.labels(errors)
-    return Case(labels=labels, is_right=all(labels.values()), scores=measure.scores(clip))
+    return Case(labels=labels, is_right=all(labels.values()), scores={**measure.scores(clip), **clip.scores})
+
+
+def wrong_network(truth: AnnotatedClip, rng: np.random.Generator) -> RawDepth:
+    """The depth of every eighth frame with a smooth error, of which a random share is the same in all frames."""
+    frames, size, stays = list(range(0, len(truth.rgb), 8)), rng.uniform(0, 0.35), rng.uniform(0, 1)
+    fields = np.stack([cv2.resize(rng.normal(size=(4, 6)), truth.shape[:0:-1]) for _ in range(len(frames) + 1)])
+    z = truth.depth.z[frames] * np.exp(size * (np.sqrt(stays) * fields[0] + np.sqrt(1 - stays) * fields[1:]))
+    return RawDepth.of_frames(z.astype(np.float32), frames, len(truth.rgb), metric=True, source="network")
 
 
 def wrong_masks(scene: jointed.Scene, rng: np.random.Generator) -> np.ndarray:
