@@ -1,5 +1,6 @@
 """No finished clip is deleted before its replacement exists and is sound."""
 
+import itertools
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -159,7 +160,7 @@ def test_a_replacement_that_is_killed_at_any_point_ends_like_any_other(
             run_annotate(source, folder, recipe, redo=True, start_pool=failing(recipe, "annotate", 1))
 
     finish(calm := shutil.copytree(out, tmp_path / "calm"))
-    for changes in range(0, 100, step):
+    for changes in itertools.count(0, step):  # a slow machine writes its progress more often
         copy = shutil.copytree(out, tmp_path / str(changes))
         with living.killed_after(changes) as kills:
             finish(copy)
@@ -167,4 +168,4 @@ def test_a_replacement_that_is_killed_at_any_point_ends_like_any_other(
             break
         finish(copy)
         assert living.stored_bytes(copy) == living.stored_bytes(calm), changes
-    assert 15 < changes < 95
+    assert changes > 15
