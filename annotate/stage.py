@@ -2,6 +2,8 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
+from pkgutil import resolve_name
 from typing import Any
 
 from annotate.networks.weights import Network
@@ -42,3 +44,8 @@ class Stage:
 
     def __str__(self) -> str:
         return f"{self.name} ({self.kind})"
+
+
+def late(name: str) -> Callable[[], Any]:
+    """A `load` that imports `module:function`. Stages import torch, which a plan does not need."""
+    return partial(resolve_name, name)

@@ -1,7 +1,6 @@
 """The stage that says whether cameras of any source are degenerate, or do not fit the flow."""
 
-from annotate.annotator import Annotate
-from annotate.stage import Stage
+from annotate.stage import Stage, late
 
 WITHOUT_PARALLAX = frozenset({"static_camera", "rotation_only"})
 IN_DOUBT = frozenset({"poor_fit", "flow_unreliable", "depth_ambiguous"})
@@ -22,16 +21,10 @@ _SCORES = [
 ]
 
 
-def _load() -> Annotate:
-    from annotate.cameras.diagnosis import find_flags  # not at the top: it imports torch, which a plan does not need
-
-    return find_flags
-
-
 FLAGS = Stage(
     name="camera_flags",
     kind="flow",
-    load=_load,
+    load=late("annotate.cameras.diagnosis:find_flags"),
     provides=("camera_flags",),
     requires=("flow", "cameras", "attached"),
     uses=("raw_depth", "instances", "dynamic"),

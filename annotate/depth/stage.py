@@ -1,19 +1,11 @@
 """The stage that brings depth and cameras into one unit. Later stages read that unit and never change it."""
 
-from annotate.annotator import Annotate
-from annotate.stage import Stage
-
-
-def _load() -> Annotate:
-    from annotate.depth.align import align  # not at the top: it imports torch, which a plan does not need
-
-    return align
-
+from annotate.stage import Stage, late
 
 ALIGNMENT = Stage(
     name="alignment",
     kind="geometric",
-    load=_load,
+    load=late("annotate.depth.align:align"),
     provides=("depth",),
     requires=("flow", "raw_depth", "cameras", "camera_flags", "dynamic"),
     scores=(

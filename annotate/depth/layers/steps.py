@@ -23,8 +23,8 @@ RIGID_SHARE = 0.95
 ROTATION_SIGMA = 0.05
 """Radians in one step. It decides where a rotation and a translation look alike."""
 RELIEF_BIAS = 7.0
-"""Parts of a long body come into view and leave it, so its median does not follow its points: a step is off by this many times
-itself, for each unit by which the body's ln z spreads."""
+"""Where the frame cuts a long body, parts of it come into view and leave it, so its median does not follow its points. A step is
+then off by this many times itself, for each unit by which the body's ln z spreads."""
 
 
 def measure_step(
@@ -33,7 +33,8 @@ def measure_step(
     """The change of a body's ln z from frame t to the next, and its standard deviation. NaN if flow has lost the body."""
     assert clip.flow is not None
     assert clip.cameras is not None
-    start = _sample_interior(ids[t] == number)
+    mask = ids[t] == number
+    start, is_cut = _sample_interior(mask), np.count_nonzero(mask[2:-2, 2:-2]) < np.count_nonzero(mask)
     end, trust = warping.followed(clip.flow, t, 1, start)
     is_followed = (trust > 0.5) & (warping.nearest_values(ids[t + 1], end) == number)
     if is_followed.sum() < INDEPENDENT_POINTS:
@@ -45,7 +46,7 @@ def measure_step(
     log_z = warping.nearest_values(shape, start)[is_followed]
     moved, sigma = _fit_motion(before * np.exp(log_z)[:, None], after[:, :2], float(clip.cameras.intrinsics[t, 0]))
     step = float(np.median(np.log(moved[:, 2]) - log_z))
-    return step, float(np.hypot(sigma, RELIEF_BIAS * step * log_z.std()))
+    return step, float(np.hypot(sigma, is_cut * RELIEF_BIAS * step * log_z.std()))
 
 
 def _sample_interior(mask: Bool[np.ndarray, "H W"]) -> warping.Coordinates:
