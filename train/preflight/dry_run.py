@@ -18,7 +18,7 @@ from train.step import stages
 from train.step.parallel import World
 
 TFLOPS = 384.0
-"""TFLOP/s that one H200 reached on the 5B transformer (docs/results.md)."""
+"""TFLOP/s that one H200 reached on the 5B transformer (tests/benchmarks/bench_step.py)."""
 
 
 def report(
