@@ -204,7 +204,8 @@ def _depth_as_ray_length(pair: Pair) -> Pair:
         return camera.unproject(uv, torch.ones_like(uv[..., 0]), intrinsics).norm(dim=-1)
 
     here = ray_length(pair.uv, pair.intrinsics_here)
-    there = ray_length(camera.pixel_centers(*pair.z_there.shape), pair.intrinsics_there)
+    height, width = pair.z_there.shape
+    there = ray_length(camera.pixel_centers(height, width), pair.intrinsics_there)
     return replace(pair, z=pair.z / here, z_there=pair.z_there / there)
 
 
