@@ -45,7 +45,8 @@ class Backlog:
         short = self._short()
         clips = random.choice(short) if short else min(self._clips.values(), key=len, default=deque())
         cuts = self._cuts if sum(map(len, self._clips.values())) < _MAX_CLIPS else deque()
-        for queue in (self._packs, clips, cuts) if short or self._cut_lead_s else (self._packs, cuts, clips):
+        catches_up = self._cut_lead_s > 0 and len(self._clips) > 1  # one long video must not keep short ones waiting
+        for queue in (self._packs, clips, cuts) if short or catches_up else (self._packs, cuts, clips):
             if queue and queue[0].task.kind in kinds and fits(queue[0].task):
                 pending = queue[random.randrange(min(len(queue), _AMONG))]
                 queue.remove(pending)

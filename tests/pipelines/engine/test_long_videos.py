@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from annotate.ingest import cut_list
+from pipelines.engine.backlog import Backlog
 from pipelines.engine.manifest import Shard
 from pipelines.engine.progress import Display, Progress
 from pipelines.engine.shard import Folders, OpenShard
@@ -33,7 +34,10 @@ def test_short_videos_do_not_wait_and_clips_are_committed_as_they_come(
     videos: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pipelines.engine.backlog._AMONG", 1)
-    monkeypatch.setattr("pipelines.engine.backlog.Backlog.count_time", lambda *_: None)  # cutting takes no time
+    count_time = Backlog.count_time
+    monkeypatch.setattr(
+        Backlog, "count_time", lambda self, kind, _: count_time(self, kind, 100.0 if kind == "cut" else 1.0)
+    )
     run_annotate(videos, out := tmp_path / "out", RECIPE)
     rows = shards.read_index(out).to_pylist()
     names = {
