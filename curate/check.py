@@ -77,6 +77,8 @@ class Check(Config):
 
     complaint: ClassVar[str]
     """What is wrong with a clip beyond the thresholds: a clause in plain words."""
+    complaints_by_score: ClassVar[Mapping[str, str]] = {}
+    """Exceptions from `complaint`."""
     doubts: ClassVar[tuple[str, ...]] = LABELS
     """The labels that are not trusted in a clip that fails. By default these are all, with the video itself."""
     doubts_by_score: ClassVar[Mapping[str, tuple[str, ...]]] = {}

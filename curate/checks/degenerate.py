@@ -14,6 +14,11 @@ class Degenerate(Check):
     """1 where the annotator raised a flag, else 0. Flags that mean wrong poses reject the clip."""
 
     complaint: ClassVar[str] = "the cameras are not well determined"
+    complaints_by_score: ClassVar = {
+        "is_drawn": "it shows a screen or a drawing",
+        "is_planar": "the scene is flat",
+        "is_focal_weak": "the focal length is a guess",
+    }
     doubts: ClassVar = GEOMETRY
     doubts_by_score: ClassVar = {"is_dynamic_dominated": ("dynamic", *GEOMETRY), "is_flow_unreliable": FLOW}
     advice: ClassVar = dict.fromkeys(

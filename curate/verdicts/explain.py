@@ -158,7 +158,7 @@ def plain_reasons(reasons: Iterable[str]) -> dict[str, str]:
         if gate in Checks.model_fields:
             score = text.partition(" ")[0]
             detail = score.removeprefix("is_").replace("_", " ") if score.startswith("is_") else text
-            details.setdefault(complaint(gate), []).append(detail)
+            details.setdefault(complaint(f"{gate}.{score}"), []).append(detail)
         else:
             details.setdefault(reason[:1].upper() + reason[1:], [])
     return {words: "; ".join(scores) for words, scores in details.items()}
@@ -172,8 +172,11 @@ def object_words(instances: Iterable[Mapping[str, Any]]) -> list[str]:
 
 def complaint(gate: str) -> str:
     """Says what is wrong with the clips that a gate rejects, in plain words."""
-    check = Checks.model_fields.get(gate.partition(".")[0])
-    words = type(check.default).complaint if check else _COMPLAINTS.get(gate, gate)
+    name, _, score = gate.partition(".")
+    check = Checks.model_fields[name].default if name in Checks.model_fields else None
+    words = getattr(check, "complaints_by_score", {}).get(score) or (
+        check.complaint if check else _COMPLAINTS.get(gate, gate)
+    )
     return words[0].upper() + words[1:]
 
 

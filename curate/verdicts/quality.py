@@ -18,7 +18,7 @@ STEEPNESS = 4
 FACTORS = {"flag": 0.85, "fail": 0.3}
 """For a clip that fails, and for one with a flag that is no measured error, such as a guessed focal length."""
 USUAL_FLOW_PX = 4.0
-"""Per frame at 720 wide. Less motion hides errors of geometry, which then count more: stillness must not rank first."""
+"""Per frame at 720 wide. Faster clips may have larger errors of geometry, so that stillness does not rank first."""
 COLUMNS = (f"{SCORE}flow_px", f"{SCORE}motion")
 """The columns of an index that the quality reads beside those of the checks."""
 
@@ -48,7 +48,7 @@ def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
     from_screening = rules.column(table, "motion") * (720 / 640) / (table["fps"].to_numpy() / 2)
     flow_px = rules.column(table, "flow_px")
     flow_px = np.nan_to_num(np.where(np.isnan(flow_px), from_screening, flow_px), nan=USUAL_FLOW_PX)
-    return np.sqrt(flow_px.clip(min=1) / USUAL_FLOW_PX).astype(np.float32)
+    return np.sqrt((flow_px / USUAL_FLOW_PX).clip(min=1)).astype(np.float32)
 
 
 def _ratios(table: pa.Table, check: Check) -> list[Float32[np.ndarray, " N"]]:

@@ -83,14 +83,23 @@ def test_the_best_clips_and_hours(tmp_path: Path) -> None:
         assert clips["flagged"]["reasons"][0].startswith("best: not among the best ")
 
 
-@pytest.mark.parametrize("motion", ["score_flow_px", "score_motion"])
-def test_an_error_counts_less_where_more_moves(motion: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("motion", "frames"), [("score_flow_px", 1), ("score_motion", 4)])
+def test_an_error_counts_less_where_more_moves(motion: str, frames: int, tmp_path: Path) -> None:
     still, fast = (
         row("still", score_rigid_flow_px=0.3, **{motion: 1.0}),
-        row("fast", score_rigid_flow_px=0.6, **{motion: 40.0}),
+        row("fast", score_rigid_flow_px=0.6, **{motion: 40.0 * frames}),
     )
     clips = curated(write(tmp_path, [still, fast]), "best.clips=1")
     assert (clips["still"]["keep"], clips["fast"]["keep"]) == (False, True)
+
+
+def test_a_still_clip_that_passes_is_more_likely_right_than_wrong(tmp_path: Path) -> None:
+    clip = curated(write(tmp_path, [row("a", score_depth_held_out=0.09, score_flow_px=0.3)]))["a"]
+    assert clip["quality"] > 0.5
+
+
+def test_a_guessed_focal_length_is_called_so() -> None:
+    assert list(plain_reasons(["degenerate: is_focal_weak is 1, above 0"])) == ["The focal length is a guess"]
 
 
 def test_the_main_reason_comes_first(tmp_path: Path) -> None:
