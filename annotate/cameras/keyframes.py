@@ -105,7 +105,7 @@ def make_problem(
     grid, points = point_grid(pairs.size, long_side_points)
     frames = np.array(keys)[edges]
     if intrinsics is None:
-        flow, confidence, _ = pairs.at_points(frames, points)
+        flow, confidence, _ = pairs.at_points(frames, points, exact=True)
         target = points + flow
     else:
         target, confidence = _seen_by_centered_camera(pairs, frames, points, intrinsics)
@@ -128,7 +128,7 @@ def _seen_by_centered_camera(
     for first in np.unique(frames[:, 0]):
         own = frames[:, 0] == first
         uv = camera.project(camera.rays(points, centered), real[first])
-        flow, sure, _ = pairs.at_points(frames[own], uv)
+        flow, sure, _ = pairs.at_points(frames[own], uv, exact=True)
         target[own] = camera.project(camera.rays(uv + flow, real[frames[own, 1], None]), centered)
         confidence[own] = sure * warp.in_bounds(uv, height, width)
     return target, confidence

@@ -9,6 +9,7 @@ import pytest
 from pipelines.evaluate.ground_truth import layouts
 from shared import video
 from shared.errors import InputError
+from tests.benchmarks import bench_filmed
 
 
 def put(path: Path, content: str | np.ndarray) -> None:
@@ -39,7 +40,7 @@ def test_davis_gives_its_validation_set(tmp_path: Path, listing: str, text: str)
     truth = dog.ground_truth()
     assert [mask.mean() for mask in truth.dynamic.values()] == [0, 1, 0]
     assert (dog.name, *truth.size, truth.static) == ("dog", 48, 64, False)
-    written = video.probe(str(dog.write_video(tmp_path, 2)))
+    written = video.probe(str(bench_filmed.write_video(dog, tmp_path, 2)))
     assert written.fps == 24
     assert [rgb.mean() for _, rgb in video.frames(written)] == pytest.approx([0, 80], abs=3)
 
