@@ -81,6 +81,20 @@ DOCUMENTED = {
         train.models.dit: widen
         worldreel: AnnotatedClip ClipDataset label read_clips
     """,
+    "53f2311": """
+        annotate.annotator: Annotator
+        annotate.datasets.dataset: About Choice Facts Frame Scene
+        annotate.networks: sharing
+        curate.check: Check Thresholds
+        shared: files
+        shared.clip: RawDepth
+        shared.errors: InputError
+        shared.source_map: load_frames
+        train.loop: train
+        train.loss: Term
+        train.models.dit: widen
+        worldreel: AnnotatedClip read_clips
+    """,
 }
 PATHS = """
     annotate/drivers/protocol.py pipelines/cluster.yaml pipelines/kuberay.yaml pipelines/slurm.sh shared/read_member.py
