@@ -12,7 +12,7 @@ from pipelines.cli.common import app as app
 from shared.errors import StorageError, is_refusal
 from shared.process import limits, signals, terminal
 
-_FILES = ("annotate", "curate", "clips", "remove", "train", "config", "evaluate", "experiments", "tools")
+_FILES = ("annotate", "curate", "clips", "remove", "train", "generate", "config", "evaluate", "experiments", "tools")
 for _name in (*_FILES, "old_commands"):
     import_module(f"{__name__}.{_name}")  # registers its commands, in the order of `--help`
 

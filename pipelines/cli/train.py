@@ -1,10 +1,10 @@
-"""`worldreel train`, and the commands that run a model: `generate` and `demo`."""
+"""`worldreel train`."""
 
-from typing import Annotated, Literal
+from typing import Annotated
 
 import typer
 
-from pipelines.cli.common import RESULTS, SetTrain, UsageError, app
+from pipelines.cli.common import SetTrain, UsageError, app
 
 
 @app.command()
@@ -51,81 +51,3 @@ def train(
         print(training.plan(outs, run, config, ranks or 1, back_to))
     else:
         training.train(outs, run, config, address=address, ranks=ranks, back_to=back_to)
-
-
-@app.command(rich_help_panel=RESULTS)
-def generate(
-    run_and_out: Annotated[
-        list[str],
-        typer.Argument(
-            metavar="[RUN] OUT",
-            help="The folder of a training run, or USER/NAME on the hub (default: the small model that ships), and the folder to "
-            "write.",
-        ),
-    ],
-    image: Annotated[str, typer.Option(help="The image that the video starts with.")],
-    prompt: Annotated[str, typer.Option(help="What happens in the video.")] = "",
-    then: Annotated[
-        list[str] | None, typer.Option(help="What happens next, in further frames (experimental). Can be repeated.")
-    ] = None,
-    step: Annotated[
-        int | None,
-        typer.Option(min=1, help="Use the checkpoint of this step. Default: the finished model, or the newest."),
-    ] = None,
-    seed: Annotated[int, typer.Option(help="The same seed gives the same video.")] = 0,
-    steps: Annotated[
-        int | None, typer.Option(min=1, help="The number of denoising steps. Default: the model's own.")
-    ] = None,
-    sampler: Annotated[
-        Literal["ddim", "dpm"], typer.Option(help="ddim is deterministic; dpm adds noise at every step.")
-    ] = "ddim",
-    guidance: Annotated[
-        float | None,
-        typer.Option(min=1.0, help="The scale of classifier-free guidance; 1 turns it off. Default: the model's own."),
-    ] = None,
-    frames: Annotated[
-        int | None,
-        typer.Option(help="The number of frames, 4N + 1. More than the model was trained on is experimental."),
-    ] = None,
-    fps: Annotated[
-        float | None,
-        typer.Option(
-            min=1.0, help="The frame rate to ask the model for and to write. Default: that of most training clips."
-        ),
-    ] = None,
-    overlap: Annotated[
-        int | None, typer.Option(help="The number of frames that consecutive windows of a long video share, 4N + 1.")
-    ] = None,
-    gate: Annotated[
-        bool, typer.Option(help="Set scene flow to 0 outside the motion mask; a renderer always does.")
-    ] = True,
-    render: Annotated[
-        bool,
-        typer.Option(help="Warp the image through the generated geometry for a sharper video, if the model is set to."),
-    ] = True,
-) -> None:
-    """Generate a video with depth, pointmaps, cameras, scene flow and motion masks from one image and a prompt."""
-    from pipelines.export.publish import hub
-    from shared.video import photo
-
-    *run, out = run_and_out
-    if len(run) > 1:
-        raise typer.BadParameter(f"expected [RUN] OUT, found {len(run_and_out)} folders")
-    first_frame = photo.read(image)
-    model = str(hub.model_folder(run[0])) if run else None
-    # imported late: they take seconds to load, and a bad image or folder is refused at once
-    from pipelines.train.generate import generate
-    from train.generate.sampling import Sampler
-
-    options = Sampler(
-        method=sampler, steps=steps, guidance=guidance, seed=seed, gate_scene_flow=gate, render=render, fps=fps
-    )
-    generate(model, out, first_frame, [prompt, *(then or ())], options, step=step, frames=frames, overlap=overlap)
-
-
-@app.command(rich_help_panel=RESULTS)
-def demo(folder: Annotated[str, typer.Argument(help="The folder to write.")] = "demo") -> None:
-    """Annotate, curate, train and generate once, on three filmed clips that ship with packages. Needs no GPU."""
-    from pipelines.demo.run import run_demo
-
-    run_demo(folder)
