@@ -1,6 +1,6 @@
 """The options of the losses."""
 
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field
 
@@ -16,8 +16,11 @@ class SceneTerm(Term):
 
 
 class CamerasTerm(SceneTerm):
+    normalize: bool = True
+    """Divide the error of each camera parameter by its usual spread (`train.models.pose.SPREAD`). Otherwise the errors are so small
+    that a short training ignores them."""
     huber_delta: Annotated[float, Field(gt=0)] = 1.0
-    """The threshold of the Huber loss, in units of the usual spread of each camera parameter (`train.models.pose.SPREAD`)."""
+    """The threshold of the Huber loss on that error."""
 
 
 class MaskTerm(Term):
@@ -47,10 +50,11 @@ class DepthConsistencyTerm(Term):
     weight: Weight = 12 * NORM
     """The weight of this loss in the total. The default matches the paper's sum over 12 pairs for each latent frame. A weight of 1
     flattens the scene."""
-    num_random_pairs: Annotated[int, Field(ge=0)] = 8
-    """The number of random pairs of latent frames for each clip, in addition to all neighboring pairs."""
-    max_depth_gap: Annotated[float, Field(gt=0)] = 0.05
-    """A point counts as occluded if its labeled depths in the two frames differ by more than this fraction."""
+    num_random_pairs: Annotated[int, Field(ge=0)] | None = 8
+    """The number of random pairs of latent frames for each clip, in addition to all neighboring pairs. With null, all pairs."""
+    max_depth_gap: Annotated[float, Field(gt=0)] | None = 0.05
+    """A point counts as occluded if its labeled depths in the two frames differ by more than this fraction. With null, occluded
+    points count too."""
 
     parts: ClassVar[frozenset[str]] = SCENE | {"motion.dynamic"}
 
@@ -88,6 +92,8 @@ class Regularizing(Config):
 
     depth_consistency: DepthConsistencyTerm | None = DepthConsistencyTerm()
     smooth_flow: SmoothFlowTerm | None = SmoothFlowTerm(weight=NORM)
+    reduction: Literal["mean", "sum"] = "mean"
+    """How pixels, frames and pairs of frames are combined. Equation 3 has sums; means do not depend on the size of a clip."""
 
 
 class SelfSupervision(Config):

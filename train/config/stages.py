@@ -84,7 +84,7 @@ class Joint(_Denoising):
     """Multiply the decoder's losses and the regularizers by alpha_bar. At high noise the predicted latent is a blurred mean, and
     its geometry is meaningless."""
     freeze_backbone: bool = False
-    """Freeze the decoder except for its heads, as the paper does. Gradients still reach the transformer."""
+    """Freeze the decoder except for its heads, as one arm of the paper's ablation does. Gradients still reach the transformer."""
 
 
 class SelfSupervised(_Stage):

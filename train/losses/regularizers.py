@@ -3,6 +3,8 @@
 Convention: frames are latent frames; a pair (i, j) holds their indices; X is a point in camera j.
 """
 
+from collections.abc import Callable
+
 import torch
 from jaxtyping import Bool, Float, Int64
 from torch import Tensor
@@ -13,9 +15,16 @@ from train.data.sample import Batch, Predicted
 from train.losses.reduce import root_mean
 from train.models import pose
 
+Reduce = Callable[[Tensor, Tensor], Tensor]
+"""Combines maps of squared errors and their masks into one number for each sample; see `train.losses.reduce`."""
+
 
 def depth_consistency(
-    predicted: Predicted, batch: Batch, pairs: Int64[Tensor, "B N 2"], max_depth_gap: float = 0.05
+    predicted: Predicted,
+    batch: Batch,
+    pairs: Int64[Tensor, "B N 2"],
+    max_depth_gap: float | None = 0.05,
+    reduce: Reduce = root_mean,
 ) -> Float[Tensor, " B"]:
     """mean over pairs of √mean r² with r = D_j(π(X)) - z(X) and X = T_j←i · D_i · K_i⁻¹ u, in units of the scene.
 
@@ -26,10 +35,12 @@ def depth_consistency(
     world_from_cam, _ = pose.decode(predicted.camera, height, width)
     uv, z, inside = reproject(predicted.depth, world_from_cam, batch.intrinsics.to(predicted.depth.dtype), pairs)
     residual = sample_frames(predicted.depth, pairs[..., 1], uv) - z
-    return root_mean(residual.square(), inside & _static_and_visible(batch, pairs, max_depth_gap))
+    return reduce(residual.square(), inside & _static_and_visible(batch, pairs, max_depth_gap))
 
 
-def smooth_flow(predicted: Predicted, moving: Bool[Tensor, "B K H W"]) -> Float[Tensor, " B"]:
+def smooth_flow(
+    predicted: Predicted, moving: Bool[Tensor, "B K H W"], reduce: Reduce = root_mean
+) -> Float[Tensor, " B"]:
     """mean over frames of √mean |∇x F3d|² + √mean |∇y F3d|², in units of the scene a pixel, over neighbors that both move.
 
     `moving` are pixels of the foreground with valid motion. At its edge the true scene flow jumps, so such neighbors do not count.
@@ -38,7 +49,7 @@ def smooth_flow(predicted: Predicted, moving: Bool[Tensor, "B K H W"]) -> Float[
     along_x = (flow[:, :, :, 1:] - flow[:, :, :, :-1]).square().sum(-1)
     along_y = (flow[:, :, 1:] - flow[:, :, :-1]).square().sum(-1)
     both_x, both_y = moving[..., 1:] & moving[..., :-1], moving[:, :, 1:] & moving[:, :, :-1]
-    return root_mean(along_x, both_x) + root_mean(along_y, both_y)
+    return reduce(along_x, both_x) + reduce(along_y, both_y)
 
 
 def neighbors(num_frames: int, batch_size: int, device: torch.device) -> Int64[Tensor, "B N 2"]:
@@ -83,12 +94,16 @@ def select(values: Tensor, frames: Int64[Tensor, "B N"]) -> Tensor:
     return values[rows, frames]
 
 
-def _static_and_visible(batch: Batch, pairs: Int64[Tensor, "B N 2"], max_depth_gap: float) -> Bool[Tensor, "B N H W"]:
-    """True where, by the labels alone, depth is valid and static in both frames, and the depth of frame j is that of the point."""
-    uv, z, inside = reproject(batch.key_depth, batch.world_from_cam, batch.intrinsics, pairs)
+def _static_and_visible(
+    batch: Batch, pairs: Int64[Tensor, "B N 2"], max_depth_gap: float | None
+) -> Bool[Tensor, "B N H W"]:
+    """True where, by the labels alone, a pixel of frame i is static and, with `max_depth_gap`, frame j shows the same point."""
     source, target = pairs.unbind(-1)
-    static = (batch.key_valid & ~batch.dynamic).to(z.dtype)
-    static_in_both = (select(static, source) > 0) & (sample_frames(static, target, uv) > 0.999)
-    gap = (sample_frames(batch.key_depth, target, uv) - z).abs()
     has_labels = (batch.has_cameras & batch.has_depth & batch.has_motion)[:, None, None, None]
-    return inside & static_in_both & (gap < max_depth_gap * z) & has_labels
+    static = batch.key_valid & ~batch.dynamic & has_labels
+    if max_depth_gap is None:
+        return select(static, source)
+    uv, z, inside = reproject(batch.key_depth, batch.world_from_cam, batch.intrinsics, pairs)
+    static_in_both = select(static, source) & (sample_frames(static.to(z.dtype), target, uv) > 0.999)
+    gap = (sample_frames(batch.key_depth, target, uv) - z).abs()
+    return inside & static_in_both & (gap < max_depth_gap * z)

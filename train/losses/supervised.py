@@ -50,14 +50,16 @@ def points(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
     return masked_mean((predicted.points - batch.points).abs().sum(-1), valid)
 
 
-def cameras(predicted: Predicted, batch: Batch, huber_delta: float = 1.0) -> Float[Tensor, " B"]:
+def cameras(
+    predicted: Predicted, batch: Batch, huber_delta: float = 1.0, *, normalize: bool = True
+) -> Float[Tensor, " B"]:
     """mean huber((C - Ĉ) / spread) over the nine numbers of each latent frame's camera (see `train.models.pose`).
 
-    huber(d) = d²/2 for |d| < δ, else δ (|d| - δ/2).
+    huber(d) = d²/2 for |d| < δ, else δ (|d| - δ/2). Without `normalize` the spread is 1.
     """
     height, width = batch.key_depth.shape[-2:]
     target = pose.encode(batch.world_from_cam, batch.intrinsics, height, width).to(predicted.camera.dtype)
-    error = (predicted.camera - target) / pose.row(target, *pose.SPREAD)
+    error = (predicted.camera - target) / (pose.row(target, *pose.SPREAD) if normalize else 1)
     loss = F.huber_loss(error, torch.zeros_like(error), reduction="none", delta=huber_delta)
     return (loss * known_camera_values(batch)).flatten(1).mean(1)
 

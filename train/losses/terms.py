@@ -11,9 +11,10 @@ from torch.nn import functional as F
 
 from train.config import Decoding, Regularizing, SelfSupervision
 from train.data.noise import Noise
-from train.data.sample import Batch, Predicted
+from train.data.sample import Batch, Predicted, sent
 from train.loss import Term
 from train.losses import regularizers, self_supervision, supervised
+from train.losses.reduce import root_mean, sum_of_norms
 
 Terms = dict[str, Tensor]
 
@@ -26,8 +27,8 @@ def decoding(config: Decoding, predicted: Predicted, batch: Batch) -> Terms:
             terms["depth"] = supervised.depth(predicted, batch)
         if config.points:
             terms["points"] = supervised.points(predicted, batch)
-        if config.cameras:
-            terms["cameras"] = supervised.cameras(predicted, batch, config.cameras.huber_delta)
+        if cameras := config.cameras:
+            terms["cameras"] = supervised.cameras(predicted, batch, cameras.huber_delta, normalize=cameras.normalize)
         if config.mask:
             terms["mask"] = supervised.mask(predicted, batch)
         if config.scene_flow:
@@ -41,13 +42,14 @@ def decoding(config: Decoding, predicted: Predicted, batch: Batch) -> Terms:
 def regularizing(config: Regularizing, predicted: Predicted, batch: Batch, noise: Noise) -> Terms:
     """The terms of L_reg (equation 3)."""
     terms: Terms = {}
+    reduce = root_mean if config.reduction == "mean" else sum_of_norms
     with _full_precision(predicted):
         if config.depth_consistency:
             pairs = some_pairs(predicted, noise, config.depth_consistency.num_random_pairs)
             max_gap = config.depth_consistency.max_depth_gap
-            terms["depth_consistency"] = regularizers.depth_consistency(predicted, batch, pairs, max_gap)
+            terms["depth_consistency"] = regularizers.depth_consistency(predicted, batch, pairs, max_gap, reduce)
         if config.smooth_flow:
-            terms["smooth_flow"] = regularizers.smooth_flow(predicted, batch.dynamic & batch.scene_flow_valid)
+            terms["smooth_flow"] = regularizers.smooth_flow(predicted, batch.dynamic & batch.scene_flow_valid, reduce)
     return terms
 
 
@@ -76,9 +78,12 @@ def weighted_sum(config: Decoding | Regularizing | SelfSupervision, terms: Mappi
     return torch.stack([weights[name] * value for name, value in terms.items()]).sum(0)
 
 
-def some_pairs(predicted: Predicted, noise: Noise, num_random: int) -> Int64[Tensor, "B N 2"]:
-    """All pairs of neighboring latent frames, and `num_random` random pairs of two different ones, for each sample."""
+def some_pairs(predicted: Predicted, noise: Noise, num_random: int | None) -> Int64[Tensor, "B N 2"]:
+    """All pairs of neighboring latent frames, and `num_random` random pairs of two different ones. None: every ordered pair."""
     batch_size, num_frames = predicted.depth.shape[:2]
+    if num_random is None:
+        pairs = torch.combinations(torch.arange(num_frames))
+        return sent(torch.cat((pairs, pairs.flip(-1))), predicted.depth.device).expand(batch_size, -1, -1)
     pairs = regularizers.neighbors(num_frames, batch_size, predicted.depth.device)
     first = noise.integers("pair_first", num_frames, (num_random,), predicted.depth)
     step = noise.integers("pair_step", num_frames - 1, (num_random,), predicted.depth) + 1
