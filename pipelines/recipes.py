@@ -11,6 +11,7 @@ from pydantic import model_validator
 from annotate.annotator import Annotator
 from annotate.cameras.flow_ba import FlowBA
 from annotate.cameras.vipe import Vipe
+from annotate.datasets.readers.spatialvid import SpatialVID
 from annotate.depth.geometry_crafter import GeometryCrafter
 from annotate.depth.moge2 import MoGe2
 from annotate.depth.multiview import Multiview
@@ -210,7 +211,17 @@ def for_source(recipe: AnnotateRecipe, source: str) -> AnnotateRecipe:
     named = sources.parse_dataset(source)
     if named is None or recipe.source is None or recipe.source.kind != named[0]:
         default = datasets.DATASETS[named[0]] if named else None
-        return AnnotateRecipe.model_validate(recipe.model_dump() | {"source": default})
+        recipe = AnnotateRecipe.model_validate(recipe.model_dump() | {"source": default})
+    if isinstance(recipe.source, SpatialVID) and recipe.source.labels is None and isinstance(recipe.cameras, Vipe):
+        return recipe.changed(source=recipe.source.changed(labels=False))
+    return recipe
+
+
+def reference_recipe(name_or_file: str, overrides: Sequence[str] = ()) -> AnnotateRecipe:
+    """The annotators that label generated videos for `evaluate`. With ViPE, depth is ViPE's own, as in the paper's Table 2."""
+    recipe = annotate_recipe(name_or_file, [*without_gpu(name_or_file), "caption.kind=none", *overrides])
+    if isinstance(recipe.cameras, Vipe) and not any(option.startswith("depth.kind=") for option in overrides):
+        return recipe.changed(cameras=recipe.cameras.changed(dense_depth=True), depth=Multiview())
     return recipe
 
 

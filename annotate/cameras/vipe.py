@@ -10,12 +10,15 @@ from typing import Annotated, Any, ClassVar, Literal
 from pydantic import Field, field_validator
 
 from annotate import drivers
-from annotate.annotator import Annotate, Annotator
+from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.external import vipe_weights
 from annotate.external.vipe_weights import NOTICE
+from annotate.labels import Dynamic, Labels
 from annotate.networks import weights
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import Network
+from annotate.stage import Stage
+from shared.clip import AnnotatedClip
 from shared.errors import InputError
 
 
@@ -39,6 +42,8 @@ class Vipe(Annotator):
     """ViPE's own pipeline of this name."""
     dense_depth: bool = True
     """False: only cameras and masks, which saves time and downloads when the recipe's `depth` is another network."""
+    semantic_masks: bool = False
+    """Mark all of ViPE's people, animals and vehicles as dynamic, as the paper does. False: only those that are seen to move."""
     overrides: tuple[str, ...] = ()
     """Overrides of ViPE's configuration, such as pipeline.slam.ba.dense_disp_alpha=0.01."""
     weights_dir: str | None = None
@@ -58,6 +63,12 @@ class Vipe(Annotator):
                 "ViPE's panorama pipeline gives 360° cameras, expected pinhole cameras; render perspective views of the video first"
             )
         return preset
+
+    def stages(self, key: str) -> tuple[Stage, ...]:
+        masks = Stage(
+            name="dynamic", kind="vipe", load=lambda: _mark_instances, provides=("dynamic",), uses=("instances",)
+        )
+        return *super().stages(key), *([masks] if self.semantic_masks else [])
 
     def networks(self) -> tuple[Network, ...]:
         """The weights that ViPE loads with this preset and these overrides."""
@@ -125,3 +136,12 @@ class Vipe(Annotator):
             "HF_HUB_CACHE": str(folder / "hf" / "hub"),  # the user's own would win over HF_HOME
             "HF_HUB_OFFLINE": "1",
         }
+
+
+def _mark_instances(clip: AnnotatedClip, flow: FlowModel) -> Labels:
+    """Labels every instance as dynamic. Raises InputError if ViPE gave no instances."""
+    if (found := clip.instances) is None:
+        raise InputError(
+            f"{clip.id}: ViPE gave no instances, which cameras.semantic_masks needs; use the preset default"
+        )
+    return Labels(dynamic=Dynamic(mask=found.ids > 0, instances=found, sky=found.sky, source=found.source))

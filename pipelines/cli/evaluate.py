@@ -133,8 +133,7 @@ def evaluate_model(
         fvd_frames=fvd_frames,
         images=images,
     )
-    judges = recipes.annotate_recipe(recipe, [*recipes.without_gpu(recipe), "caption.kind=none", *set_])
-    run.evaluate_model(generated, judges, json_, options=options)
+    run.evaluate_model(generated, recipes.reference_recipe(recipe, set_), json_, options=options)
 
 
 @evaluate_app.command("latents")

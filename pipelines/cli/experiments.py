@@ -38,7 +38,7 @@ def ablate(
         recipes.train_recipe(recipe, set_),
         arms.split(","),
         [int(seed) for seed in seeds.split(",")],
-        recipes.annotate_recipe(annotators, [*recipes.without_gpu(annotators), "caption.kind=none"]),
+        recipes.reference_recipe(annotators),
         clips=clips,
         steps=steps,
         at_once=at_once,

@@ -9,11 +9,15 @@ import pytest
 
 from annotate.cameras.vipe import Vipe
 from annotate.depth.geometry_crafter import GeometryCrafter
-from pipelines import recipes
+from annotate.flow.dis import Dis
+from pipelines import recipes, sources
+from pipelines.annotate import worker
 from shared import shards
+from shared.clip import Instances
 from shared.shards import codecs
 from tests.support import scene
 from tests.support.command import worldreel
+from tests.support.miniatures import spatialvid
 from tests.support.networks import fake_vipe, tiny_networks
 
 SHORT = ("cut.frames=5", "cut.min_frames=5", "cut.fps=24", "cut.height=128", "cut.width=128")
@@ -72,3 +76,40 @@ def test_each_label_comes_from_the_recipes_own_annotator(name, tmp_path, monkeyp
     assert sources["key_flow"] == sources["flow"]
     assert (row["caption"] or "") == ("word word" if has_caption else "")
     assert set(row["annotator_licences"]) == LICENCES[name]
+
+
+def test_spatialvid_is_labeled_anew_if_the_cameras_are_vipes(tmp_path):
+    spatialvid.write(tmp_path)
+    source = f"spatialvid:{tmp_path}"
+    (entry,) = sources.entries(source)
+
+    def clip_of(name: str, *options: str):
+        size = ("cut.frames=5", "cut.min_frames=5", "cut.fps=30", "cut.height=48", "cut.width=64")
+        recipe = recipes.for_source(recipes.annotate_recipe(name, [*size, *options], source), source)
+        clips = worker.clip_source("spatialvid", recipe)
+        clips.cut(entry, str(tmp_path / "cut.json"), lambda span: True)
+        return clips.load(str(tmp_path / "cut.json"), 0)
+
+    anew = clip_of("paper")
+    assert (anew.cameras, anew.depth, anew.motion) == (None, None, None)
+    assert anew.caption == "a box sways in a room"
+    assert clip_of("paper", "source.labels=true").cameras.source == clip_of("open").cameras.source == "spatialvid"
+
+
+def test_vipes_instances_can_be_the_dynamic_mask():
+    plan = recipes.annotate_recipe("paper", ["cameras.semantic_masks=true"]).plan
+    (stage,) = (stage for stage in plan.stages if "dynamic" in stage.provides)
+    assert [source.kind for source in plan.sources(stage)] == ["vipe"]
+    clip = scene.tiny("many_moving")
+    ids = clip.motion.instances
+    found = stage.load()(clip.with_(instances=Instances(ids=ids, source="vipe")), Dis().load()).dynamic
+    assert (found.mask == (ids > 0)).all()
+
+
+def test_generated_videos_are_compared_with_vipes_own_depth():
+    def depth_of(*options: str) -> str:
+        plan = recipes.reference_recipe("paper", options).plan
+        return next(stage.kind for stage in plan.stages if "raw_depth" in plan.outputs(stage))
+
+    assert recipes.reference_recipe("paper").cameras.dense_depth
+    assert (depth_of(), depth_of("depth.kind=moge2")) == ("vipe", "moge2")

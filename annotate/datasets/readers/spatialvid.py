@@ -21,7 +21,7 @@ from shared.clip import AnnotatedClip, Cameras, Depth, Motion
 from shared.errors import InputError
 from shared.video import Video, exr
 
-NEAREST, FARTHEST = 1e-3, 1e2
+MIN_DEPTH, MAX_DEPTH = 1e-3, 1e2
 """The dataset clamps depth to this range, so depth at either end is unknown."""
 _CAPTIONS = ("scenesummary", "scenedescription", "caption", "videocaption", "summary")
 _SCORES = {
@@ -41,6 +41,9 @@ class SpatialVID(Choice):
     """Reads SpatialVID; each video is cut and screened like any other."""
 
     kind: Literal["spatialvid"] = "spatialvid"
+    labels: bool | None = None
+    """Use the dataset's cameras, depth and masks. None: only if the recipe's cameras are not ViPE's, with which the paper labels
+    these videos anew. Captions and scores are always used."""
     licence: ClassVar[str] = "CC-BY-NC-SA-4.0"
     about: ClassVar[About] = About(
         title="SpatialVID and SpatialVID-HQ",
@@ -63,7 +66,7 @@ class SpatialVID(Choice):
 
     def complete(self, clip: AnnotatedClip, video: Video) -> AnnotatedClip:
         paths = _Paths.of(clip.source)
-        if not files.exists(files.join(paths.annotations, "poses.npy")):
+        if self.labels is False or not files.exists(files.join(paths.annotations, "poses.npy")):
             return clip
         fit = Fit.between((video.height, video.width), clip.shape[1:])
         cameras = _AnnotatedFrames.read(paths)
@@ -196,7 +199,7 @@ def _read_depth(archive: zipfile.ZipFile, name: str) -> Float32[np.ndarray, "H W
         return None
     known = np.isfinite(inverse) & (inverse > 0)
     z = 1 / np.where(known, inverse, 1)
-    return np.where(known & (z > NEAREST) & (z < FARTHEST), z, 0).astype(np.float32)
+    return np.where(known & (z > MIN_DEPTH) & (z < MAX_DEPTH), z, 0).astype(np.float32)
 
 
 def _read_masks(uri: str, indices: Int64[np.ndarray, " T"]) -> list[Bool[np.ndarray, "H W"]]:
