@@ -74,6 +74,8 @@ class GeometryCrafter(Annotator):
     """Seed of the noise (`diff` only), which is drawn on the CPU to be the same on every device."""
     fixed_focal: bool = True
     """One focal length for the whole clip; set it to false for zooms."""
+    refine: bool = True
+    """Correct the depth by the cameras' geometry, in layers. False: it keeps its shape, and only gets the cameras' scale."""
     low_memory: bool = False
     """Keep one network in memory at a time, and load it again for each clip."""
     precision: Literal["float32", "float16"] = "float16"
@@ -186,7 +188,9 @@ class Loaded:
         focal = geometry.focal_x.median().item()  # 0 where nothing is valid
         focal_px = (clip.shape[2] - 1) / (2 * focal) if focal > 0 else None
         source = f"geometry-crafter-{self._config.variant}"
-        depth = RawDepth(z=z, valid=valid, metric=False, source=source, focal_px=focal_px)
+        depth = RawDepth(
+            z=z, valid=valid, metric=False, source=source, focal_px=focal_px, from_network=self._config.refine
+        )
         return Labels(raw_depth=depth, scores={"depth_valid": float(valid.mean())})
 
     @in_network()

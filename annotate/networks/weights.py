@@ -16,7 +16,7 @@ from typing import Any, BinaryIO, Protocol, runtime_checkable
 from shared import files
 from shared.config import Config
 from shared.errors import InputError
-from shared.process import heartbeat
+from shared.process import device, heartbeat
 
 _PRETRAINED_BYTES = {
     "Intel/zoedepth-nyu-kitti": 1_380_374_404,
@@ -329,14 +329,11 @@ def _is_torch_file(path: Path) -> bool:
 
 def device_of(gpus: float) -> str:
     """Returns the device for an annotator that needs this fraction of a GPU. Raises InputError if there is none."""
-    import torch
-
     if gpus <= 0:
         return "cpu"
-    if not torch.cuda.is_available():
-        raise InputError(
-            f"the annotator asks for {gpus:g} GPUs, this process sees none: set its gpus=0 to run it on the CPU"
-        )
+    if device.default().type != "cuda":
+        none = f"the annotator asks for {gpus:g} GPUs, this process sees none: set its gpus=0 to run it on the CPU"
+        raise InputError(device.why_unusable() or none)
     return "cuda"
 
 

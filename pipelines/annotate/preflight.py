@@ -1,15 +1,30 @@
-"""Checks of disk and codecs before the first clip is annotated."""
+"""Checks of device, disk and codecs before the first clip is annotated."""
 
 import os
 import shutil
+import sys
 
 import numpy as np
 
+from annotate.plan import Plan
 from shared import files
 from shared.errors import InputError
+from shared.process import device
 
 _DECODERS = ("h264", "hevc", "vp9", "mpeg4", "mpeg2video")
 _MIN_FREE_GIB = 1.0
+
+
+def check_device(plan: Plan, *, on_cluster: bool = False) -> None:
+    """Names the device of the plan's networks, and a GPU that stays idle. Raises InputError if they need one that is unusable."""
+    uses_gpus = any(stage.gpus for stage in plan.stages)
+    if on_cluster:
+        print(f"Device: the cluster's {'GPUs' if uses_gpus else 'CPUs'}.", file=sys.stderr)
+    elif uses_gpus and (device.cards() or device.default().type == "cuda"):
+        device.announce(is_large=True)
+    elif not uses_gpus:
+        idle = "".join(f" This machine's {card.name} stays idle; --recipe open uses it." for card in device.cards()[:1])
+        print(f"Device: CPU.{idle}", file=sys.stderr)
 
 
 def check_room(folder: str, clip_bytes: int, workers: int) -> None:

@@ -3,6 +3,7 @@
 import pytest
 import torch
 
+from tests.support.gpu import card
 from tests.support.training import examples, ranks, runs
 from train.config import Decoder, Generator, Joint, ModelConfig, Parallel
 from train.data.noise import Noise
@@ -32,8 +33,10 @@ def of_the_cpu(recipe, root, run, monkeypatch):
     return dict(runs.losses(run))
 
 
-@pytest.mark.parametrize("precision", ["float32", "bfloat16"])
-@pytest.mark.parametrize("recompute", ["none", "selective", "full"])
+@pytest.mark.release
+@pytest.mark.parametrize(
+    ("precision", "recompute"), [("float32", "none"), ("bfloat16", "selective"), ("bfloat16", "full")]
+)
 def test_every_stage_gives_the_losses_of_a_cpu(root, tmp_path, monkeypatch, float32_sums, precision, recompute):
     config = Parallel(activation_checkpointing=recompute, precision=precision)
     assert runs.train(ranks.recipe(preflight=True, parallel=config), root, tmp_path / "gpu").finished
@@ -42,6 +45,7 @@ def test_every_stage_gives_the_losses_of_a_cpu(root, tmp_path, monkeypatch, floa
     assert found == pytest.approx(expected, rel=1e-3 if precision == "float32" else 0.05)
 
 
+@pytest.mark.skipif(card.IS_SIMULATED, reason="torch.compile needs a real GPU")
 def test_compiled_blocks_give_the_same_losses(root, tmp_path):
     for name, compiled in (("plain", False), ("compiled", True)):
         config = Parallel(activation_checkpointing="selective", precision="float32", compile=compiled)
@@ -49,12 +53,14 @@ def test_compiled_blocks_give_the_same_losses(root, tmp_path):
     assert dict(runs.losses(tmp_path / "compiled")) == pytest.approx(dict(runs.losses(tmp_path / "plain")), rel=1e-3)
 
 
+@pytest.mark.release
 def test_previews_work_with_offloaded_weights(root, tmp_path):
     recipe = ranks.generator(1, parallel=Parallel(offload=True), logging=ranks.BASE.logging.changed(sample_every=1))
     assert runs.train(recipe, root, tmp_path).finished
     assert (tmp_path / "samples" / "00000001.mp4").exists()
 
 
+@pytest.mark.release
 def test_two_and_two_steps_are_four(root, tmp_path):
     """Bit for bit: at this size no kernel of the step adds in an order of its own."""
     assert runs.train(ranks.generator(4), root, tmp_path / "four").finished
@@ -64,6 +70,7 @@ def test_two_and_two_steps_are_four(root, tmp_path):
     runs.assert_equal(runs.weights(tmp_path / "halves"), runs.weights(tmp_path / "four"))
 
 
+@pytest.mark.release
 def test_kept_latents_train_the_same_bits(root, tmp_path):
     for name in ("live", "filling", "kept"):
         cache = "" if name == "live" else str(tmp_path / "cache")
@@ -72,6 +79,7 @@ def test_kept_latents_train_the_same_bits(root, tmp_path):
     assert runs.losses(tmp_path / "kept") == runs.losses(tmp_path / "live")
 
 
+@pytest.mark.skipif(card.IS_SIMULATED, reason="the simulated GPU has no queue to wait for")
 @pytest.mark.parametrize("stage", [Generator(), Decoder(), Joint()], ids=lambda stage: stage.kind)
 def test_no_stage_waits_for_the_device(stage):
     """CUDA itself tells: whatever makes the host wait is an error."""

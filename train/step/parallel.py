@@ -31,9 +31,9 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.utils import checkpoint as recomputation
 
 from shared.errors import InputError, StorageError
+from shared.process.device import default as default_device
 from train import bases
 from train.config import Parallel, TrainRecipe
-from train.data.sample import usual_device
 
 ATTENTION = "scaled_dot_product"
 """Part of the name of every attention operator, whatever the backend."""
@@ -118,9 +118,8 @@ class World:
 @contextmanager
 def join() -> Iterator[World]:
     """Joins the ranks that torchrun or Ray Train started, or makes a group of one. A group that was there is not destroyed."""
-    local = int(os.environ.get("LOCAL_RANK", 0))
-    cuda = torch.cuda.is_available()
-    device = torch.device("cuda", local) if cuda else torch.device("cpu")
+    device = default_device()
+    cuda = device.type == "cuda"
     if cuda:
         torch.cuda.set_device(device)
     creates_group = not dist.is_initialized()
@@ -350,7 +349,7 @@ def freeze(module: nn.Module, config: Parallel, device: torch.device) -> None:
 @contextmanager
 def inference(modules: Iterable[nn.Module], config: Parallel) -> Iterator[None]:
     """Freezes modules and moves them to the GPU, if there is one, to compute in the precision of training; on a CPU in float32."""
-    device = usual_device()
+    device = default_device()
     if device.type == "cpu":
         config = config.model_copy(update={"precision": "float32"})
     for module in modules:

@@ -11,6 +11,7 @@ from pipelines.engine.cluster import machines
 from pipelines.recipes import AnnotateRecipe
 from shared import files
 from shared.errors import InputError
+from shared.process import device
 
 _PACKAGES = ("av", "numpy", "opencv-python-headless", "pyarrow", "scenedetect-headless", "torch", "transformers")
 """The packages on which labels depend."""
@@ -70,13 +71,8 @@ def find_problems(
             check_()
         except (InputError, files.StorageError) as error:
             problems.append(str(error))
-    if gpus:
-        import torch
-
-        if not torch.cuda.is_available():
-            problems.append(
-                f"Ray counts {gpus:g} GPUs, but torch {torch.__version__} sees none: install its CUDA build"
-            )
+    if gpus and device.default().type != "cuda":
+        problems.append(device.why_unusable() or f"Ray counts {gpus:g} GPUs, but this machine has none")
     open_files, shm = resource.getrlimit(resource.RLIMIT_NOFILE)[0], _shm_gib()
     if open_files < _MIN_OPEN_FILES:
         problems.append(f"only {open_files} files may be open at once: run `ulimit -n 65536` before `ray start`")

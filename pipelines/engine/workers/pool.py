@@ -14,7 +14,7 @@ from pipelines.engine.workers import worker_process
 from pipelines.engine.workers.guard import Guard, describe_machine
 from pipelines.engine.workers.sizing import Machine
 from shared.errors import InputError
-from shared.process import limits
+from shared.process import device, limits
 
 _FILES_PER_PROCESS = 9
 """A guard holds five files open, and four more while it starts its process."""
@@ -133,13 +133,16 @@ def _raise_file_limit(num_processes: int) -> None:
 
 
 def _visible_gpus() -> list[str]:
-    """The GPUs that this process may use, by their names in CUDA_VISIBLE_DEVICES. An entry like -1 ends that list."""
+    """The GPUs that this process may use, by their names in CUDA_VISIBLE_DEVICES. An entry like -1 ends that list.
+
+    A GPU that torch cannot use counts too, so that a run is refused with the reason instead of taking the CPU.
+    """
     if (visible := os.environ.get("CUDA_VISIBLE_DEVICES")) is not None:
         names = (name.strip() for name in visible.split(","))
         return list(itertools.takewhile(re.compile(r"\d+|(GPU|MIG)-.+").fullmatch, names))
     import torch  # takes seconds
 
-    return [str(number) for number in range(torch.cuda.device_count())]
+    return [str(number) for number in range(torch.cuda.device_count() or len(device.cards()))]
 
 
 def completed_future(outcome: Outcome) -> Future[Outcome]:

@@ -1,0 +1,108 @@
+"""Which device the networks run on, and why not on the GPU if this machine has one."""
+
+import os
+import re
+import subprocess
+import sys
+import warnings
+from functools import cache
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from shared.errors import InputError
+
+if TYPE_CHECKING:  # it takes seconds to import
+    import torch
+
+PCI_DEVICES = Path("/sys/bus/pci/devices")
+_MIN_DRIVER = {12: 525, 13: 580}
+"""The oldest NVIDIA driver for each major version of CUDA."""
+_INSTALL = "pip install --force-reinstall torch"
+_INSTALL_CUDA_12 = f"{_INSTALL} --index-url https://download.pytorch.org/whl/cu126"
+
+
+class Card(NamedTuple):
+    """An NVIDIA GPU as the system reports it, whether or not torch can use it."""
+
+    name: str
+    driver: int | None = None
+    """The major version of its driver; None if no driver answers."""
+
+
+def default() -> "torch.device":
+    """This rank's GPU if torch can use one, and otherwise the CPU."""
+    import torch
+
+    return torch.device("cuda", int(os.environ.get("LOCAL_RANK", 0))) if _is_usable() else torch.device("cpu")
+
+
+def announce(*, is_large: bool) -> "torch.device":
+    """Returns `default()`, and names it on standard error. Every command that runs a network calls this first.
+
+    Raises InputError if a large job would run on the CPU only because torch cannot use this machine's GPU.
+    """
+    import torch
+
+    device, reason = default(), why_unusable()
+    if reason and is_large:
+        raise InputError(f"{reason}; to run on the CPU instead, very slowly, set CUDA_VISIBLE_DEVICES=-1")
+    if device.type == "cuda":
+        card = torch.cuda.get_device_properties(device)
+        name = f"GPU, {card.name} with {card.total_memory / 2**30:.0f} GiB"
+    else:
+        name = f"CPU, because {reason}" if reason else "CPU"
+    if os.environ.get("RANK", "0") == "0":
+        print(f"Device: {name}.", file=sys.stderr, flush=True)
+    return device
+
+
+def why_unusable() -> str | None:
+    """Why torch cannot use this machine's NVIDIA GPU, and what to install. None if it can, or if there is none."""
+    import torch
+
+    if _is_usable() or not cards():
+        return None
+    (name, driver), cuda = cards()[0], torch.version.cuda
+    if driver is None:
+        reason = "no driver answers (install NVIDIA's driver; start a container with --gpus all)"
+    elif cuda is None:
+        reason = f"it is a build without CUDA (run `{_INSTALL if driver >= _MIN_DRIVER[13] else _INSTALL_CUDA_12}`)"
+    elif driver < (needed := _MIN_DRIVER.get(int(cuda.partition(".")[0]), 0)):
+        reason = f"CUDA {cuda} needs driver {needed}, found {driver} (update the driver, or run `{_INSTALL_CUDA_12}`)"
+    elif torch.cuda.is_available():
+        reason = f"this build has no kernels for so old a GPU (run `{_INSTALL_CUDA_12}`)"
+    else:
+        reason = "CUDA does not start (`python -c 'import torch; torch.cuda.init()'` prints the cause)"
+    return f"torch {torch.__version__} cannot use this machine's {name}: {reason}"
+
+
+def cards() -> tuple[Card, ...]:
+    """This machine's NVIDIA GPUs, found without torch; none if CUDA_VISIBLE_DEVICES hides them all."""
+    return _installed_cards() if re.match(r"\s*(\d|GPU-|MIG-)", os.environ.get("CUDA_VISIBLE_DEVICES", "0")) else ()
+
+
+@cache
+def _installed_cards() -> tuple[Card, ...]:
+    query = ["nvidia-smi", "--query-gpu=name,driver_version", "--format=csv,noheader"]
+    try:
+        listed = subprocess.run(query, capture_output=True, text=True, timeout=30).stdout
+    except (OSError, subprocess.TimeoutExpired):
+        listed = ""
+    found = tuple(Card(name, int(driver)) for name, driver in re.findall(r"^(.+), (\d+)\.[\d.]+$", listed, re.M))
+    if found or "No devices were found" in listed:  # as in a Slurm job that was given no GPU
+        return found
+    ids = (
+        (vendor.read_text() + vendor.with_name("class").read_text()).split() for vendor in PCI_DEVICES.glob("*/vendor")
+    )
+    return tuple(Card("NVIDIA GPU") for vendor, kind in ids if vendor == "0x10de" and kind.startswith("0x03"))
+
+
+def _is_usable() -> bool:
+    """`torch.cuda.is_available` is also true for a GPU that is older than all kernels of this build."""
+    import torch
+
+    with warnings.catch_warnings(action="ignore"):  # `why_unusable` says the same, with the remedy
+        if not torch.cuda.is_available():
+            return False
+        built = [int(number) for number in re.findall(r"sm_(\d+)", " ".join(torch.cuda.get_arch_list()))]
+        return not built or torch.cuda.get_device_capability(0) >= divmod(min(built), 10)

@@ -1,0 +1,24 @@
+"""With this folder in PYTHONPATH, every process that imports torch has the simulated GPU of `second_device`."""
+
+import importlib.machinery
+import sys
+
+
+class _AfterTorch:
+    """Installs the device as soon as torch is imported, so that processes without torch start as fast as ever."""
+
+    def find_spec(self, name, path=None, target=None):
+        if name != "torch" or not (spec := importlib.machinery.PathFinder.find_spec(name)):
+            return None
+        run = spec.loader.exec_module
+
+        def run_and_install(module):
+            run(module)
+            if hasattr(module, "Tensor"):  # the torch of a fake external model has none
+                importlib.import_module("second_device").install()
+
+        spec.loader.exec_module = run_and_install
+        return spec
+
+
+sys.meta_path.insert(0, _AfterTorch())
