@@ -19,7 +19,7 @@ from torch import nn
 
 from shared import files
 from shared.errors import InputError
-from shared.process import limits
+from shared.process import device, limits
 from train import bases
 from train.checkpoint.checkpoints import Checkpoints, find
 from train.config import TrainRecipe
@@ -45,6 +45,15 @@ ROW_GROUP = 2_000
 """Rows of a selection that are read at once when a clip of a large one is drawn."""
 TRIES = 3
 """A source counts as unreadable if none of its first so many clips can be read."""
+LARGE_RUN_PIXELS = 1e9
+"""A run whose samples have more pixels in total takes a CPU hours. The recipe `small` has a fifth of this."""
+
+
+def check_device(recipe: TrainRecipe) -> None:
+    """Names the device. Raises InputError if a large run would take the CPU because torch cannot use the GPU."""
+    samples = sum(phase.steps * recipe.of_phase(phase).batch for phase in recipe.phases)
+    pixels = samples * max(size.frames * size.height * size.width for size in recipe.sizes)
+    device.announce(is_large=pixels > LARGE_RUN_PIXELS or bases.is_published(recipe.model.base))
 
 
 def check_machine(recipe: TrainRecipe, num_ranks: int) -> None:
