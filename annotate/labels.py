@@ -25,6 +25,7 @@ class Dynamic:
     """Which pixels move, with the instances and the sky as that decision left them."""
 
     mask: Bool[np.ndarray, "T H W"]
+    unknown: Bool[np.ndarray, "T H W"] | None = None
     instances: Instances | None = None
     sky: Bool[np.ndarray, "T H W"] | None = None
     source: str
@@ -88,9 +89,10 @@ class Labels:
         if clip.cameras is not None:
             given["camera_flags"] = clip.cameras.flags
         if (motion := clip.motion) is not None:
-            ids, sky, source = motion.instances, motion.sky, motion.source
+            ids, source = motion.instances, motion.source
             instances = None if ids is None else Instances(ids=ids, classes=motion.classes, source=source)
-            given["dynamic"] = Dynamic(mask=motion.dynamic, instances=instances, sky=sky, source=source)
+            masks = {"mask": motion.dynamic, "unknown": motion.unknown, "sky": motion.sky}
+            given["dynamic"] = Dynamic(**masks, instances=instances, source=source)
             given["scene_flow"] = SceneFlow(
                 vectors=motion.scene_flow,
                 valid=motion.scene_flow_valid,
@@ -170,7 +172,8 @@ def compose(clip: Clip, labels: Labels) -> AnnotatedClip:
         cameras = replace(cameras, world_from_cam=world_from_cam, metric=labels.unit.metric)
     if dynamic is not None:
         ids, classes = (dynamic.instances.ids, dynamic.instances.classes) if dynamic.instances else (None, ())
-        motion = Motion.of_masks(dynamic.mask, dynamic.source, instances=ids, classes=classes, sky=dynamic.sky)
+        masks = {"instances": ids, "sky": dynamic.sky, "unknown": dynamic.unknown}
+        motion = Motion.of_masks(dynamic.mask, dynamic.source, classes=classes, **masks)
     if motion is not None and (found := labels.scene_flow) is not None:
         steps = {"scene_flow": found.vectors, "scene_flow_valid": found.valid}
         motion = replace(motion, **steps, key_scene_flow=found.key_vectors, key_scene_flow_valid=found.key_valid)

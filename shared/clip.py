@@ -165,6 +165,8 @@ class Motion:
     """Scene flow from each latent frame to the next; None if it was not computed."""
     key_scene_flow_valid: Bool[np.ndarray, "Q H W"] | None = None
     sky: Bool[np.ndarray, "T H W"] | None = None
+    unknown: Bool[np.ndarray, "T H W"] | None = None
+    """Pixels that are neither dynamic nor confirmed to be static. They have no valid scene flow. None: there are none."""
     instances: Int32[np.ndarray, "T H W"] | None = None
     """0 is background."""
     classes: Sequence[str] = ()
@@ -176,26 +178,11 @@ class Motion:
         _check_finite("key scene flow", self.key_scene_flow)
 
     @classmethod
-    def of_masks(
-        cls,
-        dynamic: Bool[np.ndarray, "T H W"],
-        source: str,
-        *,
-        instances: Int32[np.ndarray, "T H W"] | None = None,
-        classes: Sequence[str] = (),
-        sky: Bool[np.ndarray, "T H W"] | None = None,
-    ) -> "Motion":
-        """Creates motion labels from masks whose scene flow is not known yet."""
+    def of_masks(cls, dynamic: Bool[np.ndarray, "T H W"], source: str, **others: Any) -> "Motion":
+        """Creates motion labels whose scene flow is not known yet. `others` are further fields, such as `instances`."""
         steps = (len(dynamic) - 1, *dynamic.shape[1:])
-        return cls(
-            dynamic=dynamic,
-            scene_flow=np.zeros((*steps, 3), np.float32),
-            scene_flow_valid=np.zeros(steps, bool),
-            instances=instances,
-            classes=classes,
-            sky=sky,
-            source=source,
-        )
+        vectors, valid = np.zeros((*steps, 3), np.float32), np.zeros(steps, bool)
+        return cls(dynamic=dynamic, scene_flow=vectors, scene_flow_valid=valid, source=source, **others)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -309,6 +296,7 @@ class AnnotatedClip(Clip):
             yield "key scene flow", motion.key_scene_flow, (keys, h, w, 3)
             yield "key_scene_flow_valid", motion.key_scene_flow_valid, (keys, h, w)
             yield "sky", motion.sky, (t, h, w)
+            yield "unknown", motion.unknown, (t, h, w)
             yield "instances", motion.instances, (t, h, w)
         if (tracks := self.tracks) is not None:
             yield "tracks", tracks.p_world, (t, *tracks.p_world.shape[1:])

@@ -81,7 +81,7 @@ class _FromFlow:
         self._config, self._cameras, self._points = config, clip.cameras, clip.points
         self._dynamic, self._instances = clip.motion.dynamic, clip.motion.instances
         self._z = geometry.p_cam[..., 2] if isinstance(geometry, Points) else geometry.z
-        self._has_depth = geometry.valid
+        self._has_depth, self._unknown = geometry.valid, clip.motion.unknown
         self._smooth = np.stack(
             [_off_edges(*frame, config.max_depth_ratio) for frame in zip(self._z, self._has_depth & self._dynamic)]
         )
@@ -91,10 +91,12 @@ class _FromFlow:
     ) -> tuple[Float32[np.ndarray, "P H W 3"], Bool[np.ndarray, "P H W"], dict[str, float]]:
         """World-frame displacements, their validity, and the share of the dynamic pixels that passes each test.
 
-        Static pixels are exactly 0, and valid where their depth is.
+        Static pixels are exactly 0, and valid where their depth is. Unknown pixels are 0, and never valid.
         """
         starts = slice(0, len(flow.forward) * flow.stride, flow.stride)
         valid = np.ascontiguousarray(self._has_depth[starts] & ~self._dynamic[starts])
+        if self._unknown is not None:
+            valid &= ~self._unknown[starts]
         vectors, passed = np.zeros((*valid.shape, 3), np.float32), Counter[str]()
         pairs = [pair for pair, dynamic in enumerate(self._dynamic[starts]) if dynamic.any()]
         found = [self._displacements(flow, pair, passed) for pair in pairs]

@@ -40,6 +40,7 @@ _COMPACT: dict[str, tuple[Callable[..., bytes], Callable[[bytes], np.ndarray]]] 
     "flow.forward": _FLOW,
     "depth.z": (codecs.encode_depth, codecs.decode_depth),
     "motion.dynamic": _MASK,
+    "motion.unknown": _MASK,
     "motion.key_scene_flow": _SCENE_FLOW,
     "motion.key_scene_flow_valid": _MASK,
     "flow.backward": _FLOW,
@@ -66,6 +67,10 @@ flow) comes first."""
 
 _FINE = {"flow.forward", "flow.backward", "depth.z"}
 """Members whose encoder has an option for ground truth."""
+
+_ADDED = {"motion.unknown": "motion.dynamic"}
+"""Members that were added to the format later, each with the member that it is read with. `json` has their checksums under
+`crc32_added` and names them in no slot, so that earlier releases, which would fail on them, skip them."""
 
 
 def encode(clip: AnnotatedClip, store: Store, truth: str = "") -> dict[str, bytes]:
@@ -98,8 +103,10 @@ def encode(clip: AnnotatedClip, store: Store, truth: str = "") -> dict[str, byte
         "scores": {name: float(score) for name, score in clip.scores.items()},
         "slots": {slot: _scalar_fields(slot, part) for slot, part in slots.items()},
         "shapes": {name: list(array.shape) for name, array in {"rgb": clip.rgb, **arrays}.items()},
-        "crc32": checksums(members),
+        "crc32": checksums({suffix: data for suffix, data in members.items() if _stem(suffix) not in _ADDED}),
     }
+    if added := {suffix: data for suffix, data in members.items() if _stem(suffix) in _ADDED}:
+        facts["crc32_added"] = checksums(added)
     if clip.source_map is not None:
         facts["source_map"] = clip.source_map.to_json()
     if clip.known_intrinsics is not None:
@@ -118,9 +125,10 @@ def decode(clip_id: str, members: Mapping[str, bytes]) -> AnnotatedClip:
     """
     facts = _read_facts(clip_id, members)
     arrays: dict[str, dict[str, np.ndarray]] = {}
+    expected = facts["crc32"] | facts.get("crc32_added", {})
     for suffix, data in members.items():
-        if suffix in facts["crc32"]:
-            if checksum(data) != facts["crc32"][suffix]:
+        if suffix in expected:
+            if checksum(data) != expected[suffix]:
                 raise InputError(f"clip {clip_id}: {suffix} is corrupt, or of another clip: its checksum differs")
             slot, decoded = _decode_member(clip_id, suffix, data)
             arrays.setdefault(slot, {}).update(decoded)
@@ -157,7 +165,9 @@ def ordered(suffixes: Iterable[str]) -> list[str]:
 def is_part(suffix: str, parts: Collection[str] | None) -> bool:
     """Whether `parts` names a member: `motion` names all members of that slot, `motion.dynamic` one. True for `json`."""
     stem = _stem(suffix)
-    return parts is None or suffix == "json" or any(p == suffix or f"{stem}.".startswith(f"{p}.") for p in parts)
+    if parts is None or suffix == "json" or _ADDED.get(stem) in parts:
+        return True
+    return any(p == suffix or f"{stem}.".startswith(f"{p}.") for p in parts)
 
 
 def checksum(data: bytes) -> str:
@@ -266,7 +276,7 @@ def _decode_member(clip_id: str, suffix: str, data: bytes) -> tuple[str, dict[st
 
 
 def _scalar_fields(slot: str, part: Any) -> dict[str, Any]:
-    values = {f.name: getattr(part, f.name) for f in fields(_SLOTS[slot])}
+    values = {f.name: getattr(part, f.name) for f in fields(_SLOTS[slot]) if f"{slot}.{f.name}" not in _ADDED}
     return {name: value for name, value in values.items() if not isinstance(value, np.ndarray)}
 
 

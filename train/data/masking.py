@@ -31,8 +31,8 @@ def without_labels(clip: AnnotatedClip, untrusted: Collection[str]) -> Annotated
             clip = clip.with_(depth=replace(clip.depth, valid=clip.depth.valid & ~motion.sky))
         return clip.with_(motion=None)
     if "scene_flow" in untrusted:
-        masks = Motion.of_masks(motion.dynamic, motion.source, instances=motion.instances, sky=motion.sky)
-        return clip.with_(motion=masks)
+        masks = {"instances": motion.instances, "sky": motion.sky, "unknown": motion.unknown}
+        return clip.with_(motion=Motion.of_masks(motion.dynamic, motion.source, **masks))
     return clip
 
 

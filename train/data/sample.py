@@ -89,6 +89,8 @@ class _Tensors:
     world_from_cam: Float[Tensor, "*B K 4 4"]
     intrinsics: Float[Tensor, "*B K 4"]
     dynamic: Bool[Tensor, "*B K H W"]
+    unknown: Bool[Tensor, "*B K H W"]
+    """Pixels that are neither dynamic nor confirmed to be static. No loss may take them for static."""
     scene_flow: Float[Tensor, "*B K H W 3"]
     """To the next latent frame, in the frame of the first camera."""
     scene_flow_valid: Bool[Tensor, "*B K H W"]
@@ -245,7 +247,8 @@ def from_clip(
         dynamic=dynamic,
         scene_flow=_divide(scene_flow, scale),
         scene_flow_valid=scene_flow_valid & has_cameras & has_depth,  # without depth, lengths have no unit
-        instances=_instances(clip.motion, crop, keys, dynamic.shape),
+        unknown=_latent_maps(clip.motion and clip.motion.unknown, crop, dynamic.shape, torch.bool),
+        instances=_latent_maps(clip.motion and clip.motion.instances, crop, dynamic.shape, torch.int32),
         overlay=overlay,
         scale=scale,
         weight=torch.ones(()),
@@ -423,7 +426,8 @@ def _motion(
     return dynamic, scene_flow, valid
 
 
-def _instances(motion: Motion | None, crop: Resize, keys: slice, shape: torch.Size) -> Int32[Tensor, "K H W"]:
-    if motion is None or motion.instances is None:
-        return torch.zeros((), dtype=torch.int32).expand(shape)
-    return torch.from_numpy(crop.nearest_frames(motion.instances[keys]))
+def _latent_maps(maps: np.ndarray | None, crop: Resize, shape: torch.Size, dtype: torch.dtype) -> Tensor:
+    """The masks or IDs of the latent frames at training size; zeros if the clip has none."""
+    if maps is None:
+        return torch.zeros((), dtype=dtype).expand(shape)
+    return torch.from_numpy(crop.nearest_frames(maps[::KEY_STRIDE]))

@@ -255,3 +255,16 @@ def test_a_run_says_which_text_is_missing(tmp_path):
     events = (tmp_path / "run" / "events.jsonl").read_text()
     assert f"worldreel tools caption {root}" in events
     assert "no clip of the selection has motion words" in events
+
+
+@pytest.mark.parametrize("doubtful", [(), ("scene_flow",)])
+def test_unknown_pixels_are_stored_and_reach_the_batch(doubtful, tmp_path):
+    unknown = np.zeros(_clip().shape, bool)
+    unknown[4] = ~_clip().motion.dynamic[4]
+    clip = _clip().with_(motion=replace(_clip().motion, unknown=unknown))
+    root = _write(tmp_path, clip, _partial(*doubtful))
+    batch = _batch(root)
+    assert torch.equal(batch.unknown[0, 1], ~batch.dynamic[0, 1])
+    assert not batch.unknown[0, ::2].any()
+    (read_for_mask,) = shards.read_clips(f"{root}/shards", ["motion.dynamic"])
+    assert (read_for_mask.motion.unknown == unknown).all()
