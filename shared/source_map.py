@@ -197,7 +197,8 @@ def load_frames(
     if mapping is None:  # earlier releases stored no map, and cropped only at the center
         mapping = SourceMap.centered((video.height, video.width), clip.shape[1:], pixel_aspect=video.pixel_aspect)
     first = int(clip.frames[0]) if mapping.first_frame is None else mapping.first_frame
-    if mapping.first_pts is not None and video.pts[first : first + 1].tolist() != [mapping.first_pts]:
+    has_times = mapping.first_pts is not None and not video.is_folder  # earlier releases gave all folders even times
+    if has_times and video.pts[first : first + 1].tolist() != [mapping.first_pts]:
         video = videos.scan(video, lambda _: None)  # frames that were lost to damage have no numbers
         if video.pts[first : first + 1].tolist() != [mapping.first_pts]:
             raise InputError(f"{clip.source}: is another video now, expected the one that clip {clip.id} was cut from")

@@ -7,12 +7,12 @@ import numpy as np
 from jaxtyping import Float64
 from numpy.lib.stride_tricks import sliding_window_view
 
+from shared.video.frame_folder import JITTER
+
 Seconds = Float64[np.ndarray, " N"]
 
 _NEIGHBORS = 3
 """A step is compared with the median of so many on both sides."""
-_JITTER = 1.6
-"""Steps within this factor of the usual one are jitter of the clock. A dropped frame makes a step twice as long."""
 _MAX_OFFSET, _MAX_DRIFT = 0.75, 0.005
 """A rate has changed if a frame is off it by this share of a step, and by this share of the time to the nearer end."""
 _GAP = 2.5
@@ -32,7 +32,7 @@ class Stretch:
 def split(seconds: Seconds, min_frames: int, longest_step: float) -> list[Stretch]:
     """All frames in order: stretches of one rate with at least `min_frames`, and what lies between them, divided at its gaps."""
     steps, usual = np.diff(seconds), _usual_steps(seconds)
-    is_odd = (steps > _JITTER * usual) | (steps < usual / _JITTER)
+    is_odd = (steps > JITTER * usual) | (steps < usual / JITTER)
     edges = [0, *(np.flatnonzero(is_odd) + 1).tolist(), len(seconds)]
     runs = [run for first, end in pairwise(edges) for run in _constant_runs(seconds, first, end)]
     is_gap = steps > np.maximum(_GAP * usual, longest_step)
@@ -53,7 +53,7 @@ def durations(seconds: Seconds, default: float) -> tuple[Seconds, Seconds]:
     if len(seconds) < 2:
         return np.full(len(seconds), default), np.zeros(len(seconds))
     steps, usual = np.diff(seconds), _usual_steps(seconds)
-    gaps = np.where(steps > _JITTER * usual, steps - usual, 0)
+    gaps = np.where(steps > JITTER * usual, steps - usual, 0)
     return np.append(steps - gaps, usual[-1]), np.append(gaps, 0)
 
 

@@ -8,7 +8,7 @@ from annotate.datasets.readers.capture import is_capture
 from pipelines.sources.lists import Entry
 from shared import files
 from shared.errors import InputError
-from shared.video import frame_folder
+from shared.video import bit_depth, frame_folder
 
 CAMERA_FILES = (
     "transforms.json",
@@ -23,8 +23,8 @@ _LEVELS = 2
 """The images of a capture are at most so many folders below it: `images/left`."""
 _SAMPLES = 3
 _MAX_LABELS, _MAX_PALETTE = 64, 256
-_MOST = 0.9
-"""Of the pixels of a label image, which continue their neighbor."""
+_MIN_SMOOTH_SHARE = 0.9
+"""In a label image, more than this share of the pixels have the color of their left neighbor."""
 
 
 def find_capture(folder: str, root: str) -> Entry | None:
@@ -43,33 +43,41 @@ def find_capture(folder: str, root: str) -> Entry | None:
     return None
 
 
-def is_footage(folder: str) -> bool:
-    """False if a folder of numbered images holds depth, masks or other labels, by a few of its images and by its name.
+def is_footage(folder: str, names: list[str]) -> bool:
+    """False if these numbered images of a folder are depth, masks or other labels, by a few of them and by their names.
 
     True if it cannot be read: cutting it then says why.
     """
     try:
-        names = list(frame_folder.list_frames(folder))
         picked = dict.fromkeys(names[index * len(names) // _SAMPLES] for index in range(_SAMPLES))
         images = [np.atleast_3d(reading.pixels(files.join(folder, name)))[..., :3] for name in picked]
     except InputError:
         return True
-    if all(image.shape[2] == 1 and image.dtype != np.uint8 for image in images):
+    if all(map(_is_depth, images)):
         return False
+    images = [bit_depth.to_8_bits(image) if image.dtype.kind == "f" else image for image in images]
     if any(map(frame_folder.is_label_name, (folder.rpartition("/")[2], names[0]))):
         return not all(map(_may_be_labels, images))
     return not _are_masks(images)
 
 
+def _is_depth(image: np.ndarray) -> bool:
+    """Whether an image has one channel of more than 8 bits, and is not a textured gray image with values from 0 to 1."""
+    if image.shape[2] > 1 or image.dtype == np.uint8:
+        return False
+    is_normalized = image.dtype.kind == "f" and image.max() <= 1
+    return not is_normalized or _smooth_share(bit_depth.to_8_bits(image), 2) > _MIN_SMOOTH_SHARE
+
+
 def _may_be_labels(image: np.ndarray) -> bool:
     """Whether an image is gray, colored by a palette, or without texture, as compressed renderings of labels are."""
-    return _is_gray(image) or len(_colors(image)) <= _MAX_PALETTE or _smooth_share(image, 2) > _MOST
+    return _is_gray(image) or len(_colors(image)) <= _MAX_PALETTE or _smooth_share(image, 2) > _MIN_SMOOTH_SHARE
 
 
 def _are_masks(images: list[np.ndarray]) -> bool:
     """Whether the images consist of flat regions in a few colors, which are gray or include a black background."""
     colors = [_colors(image) for image in images]
-    is_flat = all(_smooth_share(image, 0) > _MOST for image in images)
+    is_flat = all(_smooth_share(image, 0) > _MIN_SMOOTH_SHARE for image in images)
     is_gray_or_on_black = all(_is_gray(image) or 0 in found for image, found in zip(images, colors))
     return is_flat and is_gray_or_on_black and 1 < max(map(len, colors)) <= _MAX_LABELS
 

@@ -1,7 +1,6 @@
 """`worldreel tools datasets`, and the list of all datasets that can be a SOURCE."""
 
 import re
-from collections.abc import Iterator
 from typing import Annotated, Any
 
 import yaml
@@ -79,11 +78,6 @@ def with_options(kind: str, options: dict[str, Any] | None) -> Dataset | Footage
 def is_generated(kind: str) -> bool:
     """Whether scenes are generated instead of read. The name is then followed by a count: `rooms:100`."""
     return kind in ("mujoco", "mujoco_rgb", "rooms")
-
-
-def scenes(dataset: Dataset | Footage, root: str) -> Iterator[str]:
-    """Uris of the scenes below a folder or bucket that the dataset's options select."""
-    return (uri for uri in dataset.scenes(root) if dataset.takes(root, uri))
 
 
 def show(name: str | None = None) -> None:

@@ -14,62 +14,75 @@ import sys
 import tempfile
 import weakref
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from pathlib import PurePosixPath
 
 import numpy as np
 
 from annotate.datasets.dataset import Dataset, Footage, place_below
 from pipelines.engine.progress import number
-from pipelines.sources import captures, datasets, lists, own_output
+from pipelines.sources import datasets, folders, lists, own_output
+from pipelines.sources.left_out import LeftOut, describe
 from pipelines.sources.lists import Entry
 from shared import files
 from shared.errors import InputError
 from shared.process import terminal
 from shared.video import SUFFIXES as VIDEO_SUFFIXES
-from shared.video import frame_folder
 
 ANNOUNCED = 1000
 """This many videos of a folder are checked for captions before a run starts."""
 _NO_CAPTION = (
     "no video has a caption, which training needs for prompts; `worldreel tools caption OUT` writes them afterwards"
 )
-_EXAMINED_AT_ONCE = 16
-"""The number of folders of images that are examined in parallel."""
 _PREFIX = re.compile(r"^([A-Za-z][A-Za-z0-9_-]+):(?!//)(.*)$")
 
 
-def entries(source: str, config: Dataset | Footage | None = None) -> Iterator[Entry]:
+def entries(source: str, config: Dataset | Footage | None = None, left_out: LeftOut | None = None) -> Iterator[Entry]:
     """The entries of SOURCE in a fixed order; `config` has the options of its dataset, None: the defaults.
 
-    A list may name a video twice: the first row counts.
-    Raises InputError, one sentence, if there are no entries.
+    A list may name a video twice: the first row counts. Everything else under SOURCE is added to `left_out`, and is reported
+    after the last entry. Raises InputError, one sentence, if there are no entries.
     """
+    left_out = left_out or LeftOut()
     if (named := parse_dataset(source)) is not None:
-        return _scenes(source, config or datasets.DATASETS[named[0]], named[1])
-    source = files.absolute(source)
+        dataset = config or datasets.DATASETS[named[0]]
+        listing = _scenes(dataset, _absolute_root(*named), left_out)
+        asked = f" that `only` names ({', '.join(only)})" if (only := getattr(dataset, "only", ())) else ""
+        nothing = f"scene of {dataset.about.title}{asked}, expected {dataset.about.layout}"
+    else:
+        source = files.absolute(source)
+        listing = map(lists.with_signature, _videos_or_tars(source, left_out))
+        nothing = f"video, expected video files ({', '.join(VIDEO_SUFFIXES[:5])}, ...) or numbered images"
+    listing = _then_report(listing, source, left_out)
+    if (first := next(listing, None)) is None:
+        raise InputError(f"{source}: holds no {nothing}")
+    return itertools.chain((first,), listing)
+
+
+def _then_report(listing: Iterator[Entry], source: str, left_out: LeftOut) -> Iterator[Entry]:
+    yield from listing
+    for line in describe(left_out):
+        print(terminal.plain(f"{source}: {line}"), file=sys.stderr)
+
+
+def _videos_or_tars(source: str, left_out: LeftOut) -> Iterator[Entry]:
+    """The rows of a folder's list, then the videos that it does not name. If there are neither, the videos in its tars."""
     described = list_behind(source)
     if described == source:
-        listing = lists.read(source)
-    else:
-        listing = _described_first(lists.read(described) if described else iter(()), _videos(source))
-    first = next(listing, None)
-    if first is None:  # then it may be a dataset of tars
-        listing = lists.read_tars(files.list_files(source, (".tar",)))
-        first = next(listing, None)
-    if first is None:
-        kinds = ", ".join(VIDEO_SUFFIXES[:5])
-        raise InputError(f"{source}: holds no video, expected video files ({kinds}, ...) or numbered images")
-    return map(lists.with_signature, itertools.chain((first,), listing))
-
-
-def _described_first(described: Iterator[Entry], videos: Iterator[Entry]) -> Iterator[Entry]:
-    """The rows of a folder's list, then the videos that it does not name."""
+        yield from lists.read(source)
+        return
     named: set[str] = set()
-    for entry in described:
+    for entry in lists.read(described) if described else ():
         named.add(entry.uri)
         yield entry
-    yield from (entry for entry in videos if entry.uri not in named)
+    has_videos = bool(named)
+    for entry in _videos(source, left_out):
+        has_videos |= entry.stamp != files.NO_TARGET
+        if entry.uri not in named:
+            yield entry
+    left_out.used |= named | set(lists.files_of(described) if described else ())
+    if not has_videos:
+        tars = [uri for uri, stamp in files.list_stamped(source, (".tar",)) if stamp != files.NO_TARGET]
+        left_out.used.update(tars)
+        yield from lists.read_tars(tars, left_out)
 
 
 class Listing:
@@ -82,10 +95,17 @@ class Listing:
         weakref.finalize(self, self._known.close)
         self._num_known = 0
         self._rest: Iterator[Entry] | None = None
+        self._left_out, self._is_complete = LeftOut(), False
+
+    def left_out_table(self) -> bytes | None:
+        """A CSV of the paths under SOURCE that are not read: empty if there are none, and None until all of SOURCE is listed."""
+        return self._left_out.table() if self._is_complete else None
 
     def __iter__(self) -> Iterator[Entry]:
         """Raises at once what `entries` raises."""
-        self._rest = self._rest or itertools.islice(entries(self.source, self._config), self._num_known, None)
+        if self._rest is None:
+            self._left_out = LeftOut()
+            self._rest = itertools.islice(entries(self.source, self._config, self._left_out), self._num_known, None)
         return self._read()
 
     def _read(self) -> Iterator[Entry]:
@@ -109,6 +129,7 @@ class Listing:
         except BaseException:
             self._rest = None  # whoever tries again lists from the start
             raise
+        self._is_complete = entry is None
         if entry is not None:
             self._known.seek(0, os.SEEK_END)
             self._known.write(json.dumps(entry.to_json()).encode() + b"\n")
@@ -168,84 +189,22 @@ def list_behind(source: str) -> str | None:
     return source if source.lower().endswith(lists.SUFFIXES) else None
 
 
-def _videos(source: str) -> Iterator[Entry]:
+def _videos(source: str, left_out: LeftOut) -> Iterator[Entry]:
     """Videos of a folder, a pattern or a file, each with the text beside it as its caption: `clip.mp4`, `clip.txt`."""
     stem, suffix = os.path.splitext(source)
     if files.is_web(source):
         files.size(source)  # a wrong address is refused before a run begins
         return iter([] if suffix == ".tar" else [Entry(uri=source)])
-    choose = functools.partial(own_output.choose_footage, place(source))
-    if not files.exists(source) and suffix:  # texts match the same pattern with another suffix
-        texts = files.list_stamped(f"{stem}.txt", (".txt",))
-        found = heapq.merge(files.list_stamped(source, VIDEO_SUFFIXES, choose), texts)
-    elif not files.exists(source) or files.is_folder(source):
-        return lists.with_texts(_with_frame_folders(source, choose))
-    else:
-        text = f"{stem}.txt"
-        videos = [] if suffix == ".tar" else [source]
-        found = ((uri, "") for uri in ([*videos, text] if text != source and files.exists(text) else videos))
-    return lists.with_texts(_pair(found))
-
-
-def _with_frame_folders(source: str, choose: files.Choose) -> Iterator[tuple[Entry, str | None]]:
-    """The videos below a folder with their texts, then the captures and folders that hold numbered images and no video."""
-    with_frames: dict[str, None] = {}
-    with_videos: set[str] = set()
-    camera_files: list[str] = []
-
-    def without_images() -> Iterator[tuple[str, str]]:
-        before = None
-        suffixes = (*VIDEO_SUFFIXES, ".txt", *frame_folder.SUFFIXES, *captures.CAMERA_FILES)
-        for uri, stamp in files.list_stamped(source, suffixes, choose):
-            folder, _, name = uri.rpartition("/")
-            if name.lower().endswith(captures.CAMERA_FILES):
-                camera_files.append(uri)
-                continue
-            if name.lower().endswith(frame_folder.SUFFIXES):
-                sequence = folder, frame_folder.prefix(name)
-                if sequence == before and sequence[1] is not None:
-                    with_frames[folder] = None
-                before = sequence
-                continue
-            if not name.lower().endswith(".txt"):
-                with_videos.add(folder)
-            yield uri, stamp
-
-    yield from _pair(without_images())
-    yield from _of_images([folder for folder in with_frames if folder not in with_videos], place(source), camera_files)
-
-
-def _of_images(folders: list[str], root: str, camera_files: list[str]) -> Iterator[tuple[Entry, str | None]]:
-    """The captures and the videos that folders of numbered images are. It names what is not read: labels and cameras."""
-
-    def examine(folder: str) -> tuple[Entry, str | None] | None:
-        if capture := captures.find_capture(folder, root):
-            return capture, None
-        if not captures.is_footage(folder):
-            return None
-        return Entry(uri=folder), text if files.exists(text := f"{folder}.txt") else None
-
-    with ThreadPoolExecutor(_EXAMINED_AT_ONCE) as readers:
-        examined = list(readers.map(examine, folders))
-    if labels := [folder for folder, found in zip(folders, examined) if found is None]:
-        left_out = f"{number(len(labels), 'folder')} of depth or mask images left out, for example {labels[0]}"
-        print(terminal.plain(f"{root}: {left_out}; to label one, name it in a list"), file=sys.stderr)
-    by_uri = {found[0].uri: found for found in examined if found is not None}
-    read = {PurePosixPath(uri) for uri, (entry, _) in by_uri.items() if entry.dataset == "capture"}
-    if unread := [uri for uri in camera_files if read.isdisjoint(PurePosixPath(uri).parents)]:
-        found = f"{number(len(unread), 'file')} of cameras not read, for example {unread[0]}, so cameras are estimated"
-        expected = "expected transforms.json or a COLMAP model in sparse/, beside a folder of numbered images"
-        print(terminal.plain(f"{root}: {found}; {expected}"), file=sys.stderr)
-    yield from by_uri.values()
-
-
-def _pair(found: Iterator[tuple[str, str]]) -> Iterator[tuple[Entry, str | None]]:
-    """Videos and the texts of the same name, from a sorted listing of both with their stamps."""
-    for _, group in itertools.groupby(found, key=lambda file: os.path.splitext(file[0])[0]):
-        stamps = dict(group)
-        texts = [uri for uri in stamps if uri.lower().endswith(".txt")]
-        videos = (Entry(uri=uri, stamp=stamp) for uri, stamp in stamps.items() if uri not in texts)
-        yield from ((video, texts[0] if texts else None) for video in videos)
+    if files.exists(source) and not files.is_folder(source):
+        text = f"{stem}.txt" if files.exists(f"{stem}.txt") else None
+        return lists.with_texts([] if suffix == ".tar" else [(Entry(uri=source), text)])
+    choose = functools.partial(own_output.choose_footage, place(source), on_skip=left_out.add)
+    found = files.list_stamped(source, (), choose, left_out.add)
+    if suffix and not files.exists(source):  # texts match the same pattern with another suffix
+        found = (
+            file for file, _ in itertools.groupby(heapq.merge(found, files.list_stamped(f"{stem}.txt", (".txt",))))
+        )
+    return lists.with_texts(folders.find_footage(found, place(source), left_out))
 
 
 def parse_dataset(source: str) -> tuple[str, str] | None:
@@ -282,14 +241,13 @@ def _absolute_root(kind: str, root: str) -> str:
     return root if datasets.is_generated(kind) else files.absolute(root)
 
 
-def _scenes(source: str, dataset: Dataset | Footage, root: str) -> Iterator[Entry]:
-    root = _absolute_root(dataset.kind, root)
-    listing = (
-        Entry(uri=uri, licence=dataset.licence, dataset=dataset.kind, place=place_below(root, uri))
-        for uri in datasets.scenes(dataset, root)
-    )
-    first = next(listing, None)
-    if first is None:
-        asked = f" that `only` names ({', '.join(only)})" if (only := getattr(dataset, "only", ())) else ""
-        raise InputError(f"{source}: holds no scene of {dataset.about.title}{asked}, expected {dataset.about.layout}")
-    return itertools.chain((first,), listing)
+def _scenes(dataset: Dataset | Footage, root: str, left_out: LeftOut) -> Iterator[Entry]:
+    found: dict[str, str] = {}
+    is_footage, is_generated = isinstance(dataset, Footage), datasets.is_generated(dataset.kind)
+    for uri in dataset.scenes(root):
+        if not is_generated:  # of millions of videos, one in each folder is enough
+            found[uri.rpartition("/")[0] if is_footage else uri] = uri
+        if dataset.takes(root, uri):
+            yield Entry(uri=uri, licence=dataset.licence, dataset=dataset.kind, place=place_below(root, uri))
+    if found:
+        folders.add_lost_scenes(root, found.values(), left_out)

@@ -20,6 +20,7 @@ from annotate.datasets.readers import capture
 from annotate.ingest.given import range_tag
 from pipelines.sources import columns as reading
 from pipelines.sources import own_output
+from pipelines.sources.left_out import LeftOut
 from shared import files, shards, tables
 from shared.errors import InputError
 from shared.files import addresses, stamps
@@ -145,6 +146,12 @@ def find(folder: str) -> str | None:
     return next((uri for uri in uris if files.exists(uri) and _names_videos(uri)), None)
 
 
+def files_of(uri: str) -> list[str]:
+    """The list that `find` returned, and the file of its captions if it has one."""
+    folder, _, name = uri.rpartition("/")
+    return [uri, prompts] if name == "videos.txt" and (prompts := _find_prompts(folder)) else [uri]
+
+
 def with_texts(videos: Iterable[tuple[Entry, str | None]]) -> Iterator[Entry]:
     """Videos with the captions in the texts beside them."""
     videos = iter(videos)
@@ -180,15 +187,20 @@ def with_signature(entry: Entry) -> Entry:
     return entry if signed == entry.uri else replace(entry, signed=signed)
 
 
-def read_tars(uris: Iterable[str]) -> Iterator[Entry]:
+def read_tars(uris: Iterable[str], left_out: LeftOut) -> Iterator[Entry]:
     """Videos in WebDataset tars. Captions are in a member .txt, the rest in .json, whose names are those of a table's columns."""
     for uri in uris:
         for sample in shards.index_plain_tar(uri):
             members = {f".{part['name'].lower()}": part for part in sample["parts"]}
-            video = next((part for suffix, part in members.items() if suffix in VIDEO_SUFFIXES), None)
-            if video is not None:
-                place = files.member(uri, f"{sample['clip_id']}.{video['name']}", video["offset"], video["size"])
-                yield _entry(uri, tables.Row(where=place, cells=_facts_in_tar(uri, place, members) | {"uri": place}))
+            videos = [part for suffix, part in members.items() if suffix.endswith(VIDEO_SUFFIXES)]
+            if not videos:
+                left_out.add(f"{uri}#{sample['clip_id']}", "a sample of a tar without a video")
+                continue
+            video = min(videos, key=lambda part: part["name"].count("."))
+            for other in (part for part in videos if part is not video):
+                left_out.add(f"{uri}#{sample['clip_id']}.{other['name']}", "only one video of a tar's sample is read")
+            place = files.member(uri, f"{sample['clip_id']}.{video['name']}", video["offset"], video["size"])
+            yield _entry(uri, tables.Row(where=place, cells=_facts_in_tar(uri, place, members) | {"uri": place}))
 
 
 def _facts_in_tar(uri: str, place: str, members: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:

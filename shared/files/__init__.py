@@ -7,6 +7,7 @@ storage is unavailable. Transient errors are retried first.
 """
 
 import contextlib
+import errno
 import functools
 import io
 import os
@@ -50,7 +51,14 @@ STALE_SECONDS = 3600.0
 """After this time without a change, a temporary file of another machine counts as abandoned."""
 
 Choose = Callable[[str, Collection[str]], Collection[str]]
-"""Given a folder and the names in it, as `list_folder` has them, it returns those that a listing takes."""
+"""Given a folder and the names in it, with a slash after those of folders, it returns those that a listing takes."""
+OnSkip = Callable[[str, str], None]
+"""Is given the URI of each file or folder that a listing passes over, and the reason."""
+
+NO_TARGET = "absent"
+"""The stamp of a symbolic link whose target does not exist. It is listed like a file, and refused when it is opened."""
+_SPECIAL = "special"
+"""The stamp of a pipe, socket or device. None is listed, because opening one may block for ever."""
 
 _MEMBER = re.compile(r"(?P<tar>.+\.tar)/[^#]*#(?P<offset>\d+)\+(?P<size>\d+)")
 _HIDDEN = re.compile(r"(^|/)\.")
@@ -137,7 +145,9 @@ def list_files(uri: Uri, suffixes: Collection[str] = ()) -> Iterator[str]:
     return (found for found, _ in list_stamped(uri, suffixes))
 
 
-def list_stamped(uri: Uri, suffixes: Collection[str] = (), choose: Choose | None = None) -> Iterator[tuple[str, str]]:
+def list_stamped(
+    uri: Uri, suffixes: Collection[str] = (), choose: Choose | None = None, on_skip: OnSkip = lambda uri, reason: None
+) -> Iterator[tuple[str, str]]:
     """Like `list_files`, with the stamp of each file if the listing gives it for free, and otherwise ""; see `stamps`."""
     if is_web(uri):  # a server cannot be listed, and a question mark is no wildcard
         if _has_suffix(urlsplit(os.fspath(uri)).path, suffixes):
@@ -146,16 +156,17 @@ def list_stamped(uri: Uri, suffixes: Collection[str] = (), choose: Choose | None
     path = split(uri)[1]
     text = path if os.fspath(uri).startswith("file://") else os.fspath(uri).rstrip("/") or "/"
     if _WILDCARDS.search(text) and not exists(text):
-        yield from _match(text, suffixes, choose)
+        yield from _match(text, suffixes, choose, on_skip)
         return
     info = _stat(text)
     if info.type.name == "NotFound":
+        _refuse_broken_link(text)
         raise NotFound(f"{text}: no such file or folder")
     if info.type.name == "File":
         if _has_suffix(info.base_name, suffixes):
             yield text, ""
         return
-    yield from _walk(text, suffixes, choose)
+    yield from _walk(text, suffixes, choose, on_skip)
 
 
 def list_folder(uri: Uri) -> list[str]:
@@ -165,7 +176,8 @@ def list_folder(uri: Uri) -> list[str]:
 
 def list_stamps(uri: Uri) -> dict[str, str]:
     """The names of `list_folder`. Each file in a bucket has its stamp, and everything else ""."""
-    return _list_names(os.fspath(uri).rstrip("/") or "/")
+    stamps = _list_names(os.fspath(uri).rstrip("/") or "/")
+    return {name: stamp for name, stamp in stamps.items() if stamp != _SPECIAL and not _HIDDEN.search(name)}
 
 
 def sizes(folder: Uri) -> dict[str, int]:
@@ -186,6 +198,7 @@ def printable(uri: Uri) -> str:
 def open_input(uri: Uri) -> io.BufferedReader:
     """Opens a file for reading and seeking. From buckets and tars it is read in ranges of READ_AHEAD_BYTES."""
     if has_path(uri):
+        _refuse_broken_link(split(uri)[1])
         with explain_errors(uri, "read"):
             return open(split(uri)[1], "rb")
     return io.BufferedReader(_Ranges(uri), READ_AHEAD_BYTES)
@@ -399,21 +412,40 @@ def _stat(uri: Uri) -> "FileInfo":
     return retry(uri, "read", lambda: filesystem.get_file_info(path))
 
 
-def _walk(folder: str, suffixes: Collection[str], choose: Choose | None) -> Iterator[tuple[str, str]]:
+def _refuse_broken_link(path: str) -> None:
+    if os.path.islink(path) and _has_no_target(path):
+        advice = "mount its disk, finish its download or remove the link"
+        raise NotFound(f"{path}: is a link to {os.readlink(path)}, which does not exist; {advice}")
+
+
+def _has_no_target(link: str) -> bool:
+    """True also for links that form a loop. A target that may not be read is trouble with storage instead."""
+    try:
+        os.stat(link)
+    except OSError as error:
+        return error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+    return False
+
+
+def _walk(folder: str, suffixes: Collection[str], choose: Choose | None, on_skip: OnSkip) -> Iterator[tuple[str, str]]:
     """The files below a folder with their stamps, in the order of their paths."""
     list_names = _list_google_tree(folder).__getitem__ if split(folder)[0] == "gs" else _list_names
-    endings = tuple(suffix.lower() for suffix in suffixes) or ""
 
     def walk(folder: str, ancestors: tuple[str, ...]) -> Iterator[tuple[str, str]]:
         real = folder if is_remote(folder) else os.path.realpath(split(folder)[1])
         if real in ancestors:
-            return  # a link back to a folder above
+            on_skip(folder, "a link back to a folder above it")
+            return
         stamps = list_names(folder)
         for name in sorted(choose(folder, stamps) if choose else stamps):
             uri = f"{folder.rstrip('/')}/{name}"
-            if name.endswith("/"):
+            if _HIDDEN.search(name):
+                on_skip(uri.rstrip("/"), "hidden, because the name begins with a dot")
+            elif stamps[name] == _SPECIAL:
+                on_skip(uri, "a pipe, socket or device, expected a file")
+            elif name.endswith("/"):
                 yield from walk(uri[:-1], (*ancestors, real))
-            elif name.lower().endswith(endings):
+            elif _has_suffix(name, suffixes):
                 yield uri, stamps[name]
 
     return walk(folder, ())
@@ -427,9 +459,14 @@ def _list_names(folder: str) -> dict[str, str]:
         stamps = _list_s3(folder)
     else:
         with explain_errors(folder, "list"), os.scandir(split(folder)[1]) as entries:
-            names = (each.name + ("/" if each.is_dir() else "") for each in entries if each.is_dir() or each.is_file())
-            stamps = dict.fromkeys(names, "")
-    return {name: stamps[name] for name in sorted(stamps) if name and not _HIDDEN.search(name)}
+            stamps = dict(map(_name_and_stamp, entries))
+    return {name: stamps[name] for name in sorted(stamps) if name}
+
+
+def _name_and_stamp(entry: "os.DirEntry[str]") -> tuple[str, str]:
+    if entry.is_symlink() and _has_no_target(entry.path):
+        return entry.name, NO_TARGET
+    return (f"{entry.name}/", "") if entry.is_dir() else (entry.name, "" if entry.is_file() else _SPECIAL)
 
 
 def _list_s3(folder: str) -> dict[str, str]:
@@ -451,13 +488,12 @@ def _list_google_tree(root: str) -> dict[str, dict[str, str]]:
     """What `_list_names` gives for a folder and for each one below it, from one listing."""
     tree: dict[str, dict[str, str]] = defaultdict(dict)
     for path, stamp in _list_google(root).items():
-        if not _HIDDEN.search(path):
-            *parents, name = re.split(r"(?<=[^/])/", path)
-            folder = root
-            for parent in parents:
-                tree[folder][f"{parent}/"] = ""
-                folder = f"{folder}/{parent}"
-            tree[folder][name] = stamp
+        *parents, name = re.split(r"(?<=[^/])/", path)
+        folder = root
+        for parent in parents:
+            tree[folder][f"{parent}/"] = ""
+            folder = f"{folder}/{parent}"
+        tree[folder][name] = stamp
     return tree
 
 
@@ -471,7 +507,9 @@ def _list_remote(folder: str, *, recursive: bool) -> Iterator[tuple[str, str]]:
         yield info.path[len(path) + 1 :], "" if info.type == fs.FileType.Directory else stamp_of_object(info)
 
 
-def _match(pattern: str, suffixes: Collection[str], choose: Choose | None) -> Iterator[tuple[str, str]]:
+def _match(
+    pattern: str, suffixes: Collection[str], choose: Choose | None, on_skip: OnSkip
+) -> Iterator[tuple[str, str]]:
     parts = pattern.split("/")
     fixed = next(i for i, part in enumerate(parts) if _WILDCARDS.search(part))
     base = "/".join(parts[:fixed]) or ("/" if fixed else ".")
@@ -479,9 +517,17 @@ def _match(pattern: str, suffixes: Collection[str], choose: Choose | None) -> It
         raise NotFound(f"{pattern}: no such folder as {base}")
     prefix = len(base.rstrip("/")) + 1
     regex = re.compile(_WILDCARD_OR_LETTER.sub(_to_regex, "/".join(parts[fixed:])), re.DOTALL)
-    for uri, stamp in _walk(base, suffixes, choose):
+    enters_folders = fixed < len(parts) - 1
+
+    def skip_if_matching(uri: str, reason: str) -> None:
         if regex.fullmatch(uri[prefix:]):
+            on_skip(uri, reason)
+
+    for uri, stamp in _walk(base, (), choose, skip_if_matching):
+        if regex.fullmatch(uri[prefix:]) and _has_suffix(uri, suffixes):
             yield uri if fixed else uri.removeprefix("./"), stamp
+        elif stamp == NO_TARGET and enters_folders:
+            on_skip(uri, "a link without a target, which may be a folder on a disk that is not mounted")
 
 
 def _to_regex(match: re.Match[str]) -> str:

@@ -38,6 +38,8 @@ FOLDER_FPS = 24.0
 """The default frame rate of a folder of frames."""
 SCAN_PIXELS = 640 * 360
 """The maximum size of the thumbnails from `scan`."""
+_TICKS_PER_FRAME, _MAX_GAP_FRAMES = 1000, 1_000_000
+"""The resolution of `pts` in a folder with uneven frame numbers; and the longest gap, which keeps `pts` within 64 bits."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -159,6 +161,9 @@ def _probe_folder(uri: str, known_as: str, fps: float) -> Video:
     identity = hashlib.blake2b(f"{known_as} {sizes}".encode(), digest_size=16).hexdigest()
     height, width, _ = frame_folder.read(uri, identity, 0).shape
     pts, time_base = even_times(fps, len(sizes))
+    if ((steps := frame_folder.steps_between(sizes)) != 1).any():
+        ticks = np.rint(steps * _TICKS_PER_FRAME).clip(1, _MAX_GAP_FRAMES * _TICKS_PER_FRAME).astype(np.int64)
+        pts, time_base = np.append(0, np.cumsum(ticks)), time_base / _TICKS_PER_FRAME
     return Video(
         uri=uri,
         fps=fps,
@@ -166,7 +171,7 @@ def _probe_folder(uri: str, known_as: str, fps: float) -> Video:
         width=width,
         num_frames=len(sizes),
         identity=identity,
-        stated_seconds=len(sizes) / fps,
+        stated_seconds=float(int(pts[-1]) * time_base) + 1 / fps,
         bits_per_second=8 * sum(sizes.values()) * fps / len(sizes),
         is_folder=True,
         time_base=time_base,
@@ -310,7 +315,7 @@ def _image(video: Video, number: int) -> "av.VideoFrame":
     import av
 
     frame = av.VideoFrame.from_ndarray(frame_folder.read(video.uri, video.identity, number), format="rgb24")
-    frame.pts = number
+    frame.pts = int(video.pts[number])
     return frame
 
 

@@ -1,17 +1,25 @@
 """A folder of numbered images, read as a video."""
 
+import contextlib
 import functools
 import re
 from collections import defaultdict
+from collections.abc import Iterable
+from datetime import datetime
 
 import numpy as np
-from jaxtyping import UInt8
+from jaxtyping import Float64, UInt8
 
 from shared import files
 from shared.errors import InputError
 from shared.process import heartbeat
+from shared.video import bit_depth
 
 SUFFIXES = (".jpg", ".jpeg", ".png", ".webp", ".bmp", ".tif", ".tiff")
+JITTER = 1.6
+"""Steps in time within this factor of the usual one are jitter of the clock. A dropped frame makes a step twice as long."""
+_CLOCK_TIME = re.compile(r"(?<!\d)(?P<date>(19|20)\d{6})[-_T]?(?P<time>\d{6})\D*$")
+"""As in 20240131_235959.jpg, whose next second is not the next number."""
 _NUMBERED = re.compile(r"(?P<before>.*?)(?P<number>\d+(\.\d+)?)(?P<after>\D*)")
 """The last number of a name counts. It may be a time stamp, such as 1305031102.175304.png."""
 _LABEL_WORD = re.compile(
@@ -32,9 +40,25 @@ def pattern(name: str) -> str:
 
 
 def number_in(name: str) -> float:
-    """The number by which an image is ordered; 0 if its name has none."""
+    """The number by which an image is ordered, in seconds if it is a date with a time; 0 if its name has none."""
+    if clock := _CLOCK_TIME.search(name):
+        with contextlib.suppress(ValueError):
+            return datetime.fromisoformat(f"{clock['date']}T{clock['time']}Z").timestamp()
     parts = _NUMBERED.fullmatch(name)
     return 0.0 if parts is None else float(parts["number"])
+
+
+def steps_between(names: Iterable[str]) -> Float64[np.ndarray, " S"]:
+    """The time from each of these ordered images to the next, in frames: above 1 where numbers are missing.
+
+    One frame is the usual difference of their numbers, so all steps of evenly thinned frames are exactly 1.
+    """
+    steps = np.diff([number_in(name) for name in names])
+    if not steps.any():
+        return np.ones_like(steps)
+    ratios = steps / np.quantile(steps[steps > 0], 0.5, method="lower")
+    is_usual = (ratios <= JITTER) & (ratios >= 1 / JITTER)
+    return np.where(is_usual | (steps == 0), 1.0, steps / steps[is_usual].mean())
 
 
 def prefix(name: str) -> str | None:
@@ -44,13 +68,19 @@ def prefix(name: str) -> str | None:
 
 
 def list_frames(folder: str) -> dict[str, int]:
-    """Returns each frame's file size by name, in numeric order.
+    """Returns each frame's file size by name, in numeric order. A link without a target has the size 0."""
+    sizes = files.sizes(folder)
+    names = sizes if files.is_remote(folder) else files.list_folder(folder)
+    return {name: sizes.get(name, 0) for name in choose_frames(folder, names)}
+
+
+def choose_frames(folder: str, names: Iterable[str]) -> list[str]:
+    """The frames among the names in a folder, in numeric order.
 
     Depth or mask images beside the frames are no frames. Raises InputError unless there is exactly one other sequence.
     """
-    sizes = files.sizes(folder)
     by_pattern: dict[str, list[tuple[float, str]]] = defaultdict(list)
-    for name in sizes:
+    for name in names:
         if sequence := pattern(name):
             by_pattern[sequence].append((number_in(name), name))
     if not by_pattern:
@@ -59,25 +89,19 @@ def list_frames(folder: str) -> dict[str, int]:
     first, *others = sorted(footage or by_pattern, key=lambda sequence: (-len(by_pattern[sequence]), sequence))
     if others and (len(by_pattern[others[0]]) > 1 or len(by_pattern[first]) == 1):
         raise InputError(f"{folder}: holds images named {first} and {others[0]}, expected one sequence in each folder")
-    return {name: sizes[name] for _, name in sorted(by_pattern[first])}
+    return [name for _, name in sorted(by_pattern[first])]
 
 
 def read(folder: str, identity: str, number: int) -> UInt8[np.ndarray, "H W 3"]:
     """RGB of one frame, upright. The folder is listed once for each `identity`. Raises InputError if the file is not an image."""
-    import cv2
-
     names = _names(folder, identity)
     if number >= len(names):
         raise InputError(f"{folder}: ends before frame {number}")
     heartbeat.move_on()
     uri = files.join(folder, names[number])
-    try:
-        rgb = cv2.imdecode(np.frombuffer(files.read_bytes(uri), np.uint8), cv2.IMREAD_COLOR_RGB)
-    except cv2.error:
-        rgb = None
-    if rgb is None:
+    if (rgb := bit_depth.decode_rgb(files.read_bytes(uri))) is None:
         raise InputError(f"{uri}: cannot be decoded, expected an image; replace or remove it")
-    return np.asarray(rgb, np.uint8)
+    return rgb
 
 
 @functools.lru_cache(maxsize=2)

@@ -6,9 +6,10 @@ from pathlib import Path
 
 import numpy as np
 from jaxtyping import UInt8
-from PIL import Image, ImageCms, ImageOps
+from PIL import Image, ImageCms, ImageOps, UnidentifiedImageError
 
 from shared.errors import InputError
+from shared.video import bit_depth
 
 
 def read(path: str) -> UInt8[np.ndarray, "H W 3"]:
@@ -31,16 +32,20 @@ def read(path: str) -> UInt8[np.ndarray, "H W 3"]:
         megapixels = (Image.MAX_IMAGE_PIXELS or 0) // 1_000_000
         raise InputError(f"{path}: too large, expected an image of at most {megapixels} million pixels") from None
     except (OSError, SyntaxError, ValueError) as error:  # Pillow raises SyntaxError for some damaged files
+        if isinstance(error, UnidentifiedImageError) and (rgb := _read_float_tiff(path)) is not None:
+            return rgb
         reason = " ".join(str(error).split())
         raise InputError(f"{path}: not an image that can be read ({reason}), expected PNG, JPEG, HEIC, ...") from None
 
 
+def _read_float_tiff(path: str) -> UInt8[np.ndarray, "H W 3"] | None:
+    """Pillow does not know TIFFs with colors in floating point, or with 64 bits."""
+    return bit_depth.decode_rgb(Path(path).read_bytes()) if path.lower().endswith((".tif", ".tiff")) else None
+
+
 def _in_8_bits(image: Image.Image) -> Image.Image:
-    """Scales 16-bit gray to 8 bits, which Pillow would clip at 255."""
-    if not image.mode.startswith(("I", "F")):
-        return image
-    gray = np.array(image).astype(np.float32)
-    return Image.fromarray((gray / 257 + 0.5).clip(0, 255).astype(np.uint8))
+    """Scales gray of 16 or 32 bits to 8 bits, which Pillow would clip at 255."""
+    return Image.fromarray(bit_depth.to_8_bits(np.array(image))) if image.mode.startswith(("I", "F")) else image
 
 
 def _in_srgb(image: Image.Image) -> Image.Image:

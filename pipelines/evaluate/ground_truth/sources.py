@@ -49,7 +49,7 @@ def find_published(uri: str, values_per_unit: float) -> Readers:
         dataset = datasets.DATASETS[named[0]]
         if not isinstance(dataset, Dataset):
             raise InputError(f"{uri}: {named[0]} has no ground truth")
-        return {video_name(one): [partial(_read_scene, dataset, one)] for one in datasets.scenes(dataset, named[1])}
+        return {video_name(one): [partial(_read_scene, dataset, one)] for one in (e.uri for e in sources.entries(uri))}
     folders = [name for name in reading.folders_in(uri) if name not in ("depth", "masks")]
     if not folders:
         raise InputError(f"{uri}: holds neither an annotated run nor a folder of labels for each video")

@@ -36,6 +36,8 @@ def write(root: Path, name: str, images: np.ndarray) -> str:
         ("night/{}.png", RGB[..., 1] // 8, True),
         ("raw/{}.png", RGB.astype(np.uint16) << 8, True),
         ("a/{}.png", MILLIMETERS, False),
+        ("a/{}.tif", RGB[..., 1].astype(np.float32) / 255, True),
+        ("a/{}.tif", CLIP.depth.z, False),
         ("depth/{}.png", BYTES, False),
         ("a/depth_{}.png", np.stack([cv2.applyColorMap(z, cv2.COLORMAP_TURBO) for z in BYTES]), False),
         ("a/{}.png", MASKS, False),
@@ -44,13 +46,13 @@ def write(root: Path, name: str, images: np.ndarray) -> str:
     ],
 )
 def test_labels_are_told_from_footage(tmp_path: Path, name: str, images: np.ndarray, expected: bool) -> None:
-    assert captures.is_footage(write(tmp_path, name, images)) == expected
+    folder = write(tmp_path, name, images)
+    assert captures.is_footage(folder, list(frame_folder.list_frames(folder))) == expected
 
 
 def test_depth_beside_the_frames_is_no_frame(tmp_path: Path) -> None:
     write(tmp_path, "frame-{}.depth.png", MILLIMETERS)
     folder = write(tmp_path, "frame-{}.color.png", RGB)
-    assert captures.is_footage(folder)
     assert list(frame_folder.list_frames(folder)) == [f"frame-{number}.color.png" for number in range(len(RGB))]
 
 
@@ -69,7 +71,7 @@ def test_cameras_in_another_layout_are_named(tmp_path: Path, name: str, capsys: 
     write(tmp_path, "other/images/{}.png", RGB)
     drawing.text(tmp_path / "other" / name, "")
     assert [entry.dataset for entry in sources.entries(str(tmp_path))] == ["video", "capture"]
-    assert f"1 file of cameras not read, for example {tmp_path}/other/{name}," in capsys.readouterr().err
+    assert f"1 path left out ({tmp_path}/other/{name}): cameras are read only from" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("prefix", ["", "capture:"])

@@ -165,7 +165,7 @@ def test_own_output_inside_the_source_is_not_footage(tmp_path: Path, capsys: pyt
     for source in (tmp_path, tmp_path / "**/*.mp4"):
         found = [entry.uri.removeprefix(f"{tmp_path}/") for entry in sources.entries(str(source))]
         assert found == ["a.mp4", "other/report/b.mp4", "out/c.mp4"]
-    assert f"{tmp_path}/x: is an export of worldreel, and is left out" in capsys.readouterr().err
+    assert f"({tmp_path}/one, {tmp_path}/x): an export of worldreel" in capsys.readouterr().err
     assert f"{tmp_path}/x/rgb/a.mp4" in [entry.uri for entry in sources.entries(str(tmp_path / "x"))]
 
 
@@ -185,4 +185,4 @@ def test_a_capture_is_one_entry_and_depth_is_none(tmp_path: Path, capsys: pytest
         shutil.copytree(tmp_path / "room" / name, tmp_path / "walk" / name)
     found = [(entry.uri, entry.dataset) for entry in sources.entries(str(tmp_path))]
     assert found == [(f"{tmp_path}/room", "capture"), (f"{tmp_path}/walk/rgb", "video")]
-    assert f"1 folder of depth or mask images left out, for example {tmp_path}/walk/depth" in capsys.readouterr().err
+    assert f"1 path left out ({tmp_path}/walk/depth): depth or mask images" in capsys.readouterr().err

@@ -3,6 +3,7 @@ import zlib
 from pathlib import Path
 from typing import Any
 
+import cv2
 import numpy as np
 import pytest
 from PIL import Image, ImageCms
@@ -81,3 +82,11 @@ def test_what_is_not_an_image_or_too_large_is_refused_in_one_sentence(tmp_path: 
     for name, reason in {"big": "too large", "text": "not an image", "torn": "not an image", "none": "no such"}.items():
         with pytest.raises(InputError, match=rf"{name}.png: {reason}.*expected"):
             photo.read(str(tmp_path / f"{name}.png"))
+
+
+@pytest.mark.parametrize(("black", "white"), [(0, 1), (-1, 1), (0, 255), (0, 65535)])
+@pytest.mark.parametrize("channels", [[0], [2, 1, 0]])
+def test_floats_are_read_with_their_range(tmp_path: Path, black: int, white: int, channels: list[int]) -> None:
+    values = (black + IMAGE[..., channels] / 255 * (white - black)).astype(np.float32)
+    cv2.imwrite(str(tmp_path / "x.tif"), values, (cv2.IMWRITE_TIFF_COMPRESSION, 1))
+    assert (photo.read(str(tmp_path / "x.tif")) == IMAGE[..., channels[::-1]]).all()

@@ -1,0 +1,118 @@
+"""Sorts the files below a folder into videos, captions, folders of frames and captures. All others are left out with a reason."""
+
+import itertools
+import os
+from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+from pipelines.sources import captures
+from pipelines.sources.left_out import LeftOut
+from pipelines.sources.lists import Entry
+from shared import files
+from shared.errors import InputError
+from shared.video import SUFFIXES as VIDEO_SUFFIXES
+from shared.video import frame_folder
+
+Captioned = tuple[Entry, str | None]
+"""An entry, and the URI of the text file with its caption."""
+
+_EXAMINED_AT_ONCE = 16
+"""The number of folders of images that are examined in parallel."""
+_OTHER_FILE = "not a video by its suffix; if it is one, name it in a list"
+_TAR = "tars are read only if SOURCE holds no other video"
+_CAMERAS = "cameras are read only from transforms.json or a COLMAP model in sparse/, beside a folder of numbered images"
+_TEXT = "a text without a video of the same name"
+_IMAGE = "an image that is not one of the numbered frames of a folder without videos"
+_LABELS = "depth or mask images; to label them, name their folder in a list"
+_NO_SCENE = "holds no scene of this dataset, unlike the folders beside it; its download may be incomplete"
+_NO_TARGET = "a link without a target; mount its disk or finish its download"
+
+
+def find_footage(found: Iterable[tuple[str, str]], root: str, left_out: LeftOut) -> Iterator[Captioned]:
+    """The videos in a sorted listing of URIs and stamps, then the captures and the folders of numbered images without a video.
+
+    A link without a target counts as a video unless it is named like a text or an image, so that it fails with its reason.
+    """
+    has_frames: dict[str, bool] = {}
+    """For each folder with images, whether two of them belong to one sequence."""
+    with_videos: set[str] = set()
+
+    def videos_and_texts() -> Iterator[tuple[str, str]]:
+        before = None
+        for uri, stamp in found:
+            folder, _, name = uri.rpartition("/")
+            if name.lower().endswith(frame_folder.SUFFIXES):
+                sequence = folder, frame_folder.prefix(name)
+                has_frames[folder] = has_frames.get(folder) or (sequence == before and sequence[1] is not None)
+                before = sequence
+            elif name.lower().endswith(captures.CAMERA_FILES):
+                left_out.add(uri, _CAMERAS)
+            elif name.lower().endswith(VIDEO_SUFFIXES):
+                with_videos.add(folder)
+                yield uri, stamp
+            elif name.lower().endswith(".txt") or stamp == files.NO_TARGET:
+                yield uri, stamp
+            else:
+                left_out.add(uri, _TAR if name.lower().endswith(".tar") else _OTHER_FILE)
+
+    yield from _pair_with_texts(videos_and_texts(), left_out)
+    may_be_video = [has_frames[folder] and folder not in with_videos for folder in has_frames]
+    by_uri: dict[str, Captioned] = {}
+    with ThreadPoolExecutor(_EXAMINED_AT_ONCE) as readers:
+        for entry, unused in readers.map(_examine_images, has_frames, may_be_video, itertools.repeat(root)):
+            for uri, reason in unused:
+                left_out.add(uri, reason)
+            if entry is not None:
+                by_uri[entry[0].uri] = entry
+    for uri, (entry, _) in by_uri.items():
+        left_out.used.update((f"{uri}.txt", uri) if entry.dataset == "capture" else (f"{uri}.txt",))
+    yield from by_uri.values()
+
+
+def add_lost_scenes(root: str, scenes: Iterable[str], left_out: LeftOut) -> None:
+    """Adds the folders that lie beside scenes of a dataset but are none, and the broken links on the way to its scenes."""
+    below = {uri for uri in scenes if uri.startswith(f"{root}/")}
+    parents = {uri.rpartition("/")[0] for uri in below}
+    above = {root} | {parent[:end] for parent in parents for end in range(len(root), len(parent)) if parent[end] == "/"}
+    reached = below | parents | above
+    for folder in sorted(filter(files.is_folder, parents | above)):
+        stamps = files.list_stamps(folder)
+        has_scene_folders = any(f"{folder}/{name[:-1]}" in below for name in stamps if name.endswith("/"))
+        for name, stamp in stamps.items():
+            if (uri := files.join(folder, name.rstrip("/"))) in reached:
+                continue
+            if stamp == files.NO_TARGET or (has_scene_folders and name.endswith("/")):
+                left_out.add(uri, _NO_TARGET if stamp == files.NO_TARGET else _NO_SCENE)
+
+
+def _examine_images(folder: str, may_be_video: bool, root: str) -> tuple[Captioned | None, list[tuple[str, str]]]:
+    """The capture or video that the images of a folder belong to, and the paths that are left out with their reasons."""
+    if may_be_video and (capture := captures.find_capture(folder, root)):
+        return (capture, None), []
+    images = [name for name in files.list_folder(folder) if name.lower().endswith(frame_folder.SUFFIXES)]
+    if not may_be_video:
+        return None, [(files.join(folder, name), _IMAGE) for name in images]
+    video = Entry(uri=folder), text if files.exists(text := f"{folder}.txt") else None
+    try:
+        frames = frame_folder.choose_frames(folder, images)
+    except InputError:  # cutting it says why
+        return video, []
+    if not captures.is_footage(folder, frames):
+        return None, [(folder, _LABELS)]
+    return video, [(files.join(folder, name), _IMAGE) for name in sorted(set(images) - set(frames))]
+
+
+def _pair_with_texts(found: Iterator[tuple[str, str]], left_out: LeftOut) -> Iterator[Captioned]:
+    """Each video with the text of the same name, from a sorted listing of both with their stamps."""
+
+    def up_to_first_dot(file: tuple[str, str]) -> tuple[str, str]:  # `a.part2.mp4` lies between `a.mp4` and `a.txt`
+        folder, _, name = file[0].rpartition("/")
+        return folder, name.partition(".")[0]
+
+    for _, group in itertools.groupby(found, key=up_to_first_dot):
+        stamps = dict(group)
+        texts = {uri[:-4]: uri for uri in stamps if uri.lower().endswith(".txt")}
+        videos = {uri: texts.get(os.path.splitext(uri)[0]) for uri in stamps if not uri.lower().endswith(".txt")}
+        for uri in sorted(stamps.keys() - videos.keys() - set(videos.values())):
+            left_out.add(uri, _TEXT)
+        yield from ((Entry(uri=uri, stamp=stamps[uri]), text) for uri, text in videos.items())

@@ -1,0 +1,195 @@
+"""The law of sources: every path under SOURCE is used, or named with a reason. The tree's builder knows which."""
+
+import csv
+import io
+import os
+import tarfile
+from pathlib import Path
+
+import cv2
+import numpy as np
+import pytest
+
+from pipelines import sources
+from shared import shards, video
+from shared.errors import InputError
+from tests.support.miniatures import drawing
+from tests.support.miniatures.independent import extra_sets, world
+from tests.support.workers import quick
+from tests.support.workers.threads import run_annotate
+
+TEXTURE = np.random.default_rng(0).integers(0, 256, (6, 40, 3), dtype=np.uint8).repeat(8, 0).repeat(8, 1)
+
+
+def write_frames(folder: Path, numbers: list[int], name: str = "{:04d}.png") -> list[Path]:
+    paths = [folder / name.format(number) for number in numbers]
+    for position, path in enumerate(paths):
+        drawing.image(path, TEXTURE[:, 2 * position : 2 * position + 64])
+    return paths
+
+
+class Tree:
+    """A random tree, with what must become of each path in it."""
+
+    def __init__(self, root: Path, seed: int) -> None:
+        self.used: dict[Path, str] = {}
+        """The videos that can be read, with their captions."""
+        self.failed: set[Path] = set()
+        self.left_out: set[Path] = set()
+        self._draws, self._outside = np.random.default_rng(seed), root.parent / "outside"
+        self._fill(root, depth=2)
+
+    def _fill(self, folder: Path, depth: int) -> None:
+        self.used[quick.video(folder / "first.mp4", 0)] = ""
+        kinds = [getattr(self, name) for name in dir(self) if name.startswith("_add_")]
+        for number, kind in enumerate(self._draws.choice(kinds, 6)):
+            kind(folder / f"{'aZ é'[number % 4]}{number}x")
+        for number in range(self._draws.integers(3) if depth else 0):
+            self._fill(folder / f"sub.{number}", depth - 1)
+
+    def _with_one_of(self, path: Path, *suffixes: str) -> Path:
+        return path.with_name(path.name + self._draws.choice(suffixes))
+
+    def _add_captioned_video(self, path: Path) -> None:
+        self.used[quick.video(self._with_one_of(path, ".mp4", ".MOV"), 0)] = path.name.strip()
+        self.used[quick.video(self._with_one_of(path, ".part2.mp4"), 0)] = ""
+        path.with_suffix(".txt").write_text(path.name)
+
+    def _add_bad_video(self, path: Path) -> None:
+        self.failed.add(path := path.with_suffix(".mp4"))
+        path.write_bytes(self._draws.bytes(100 * self._draws.integers(2)))
+
+    def _add_link_without_target(self, path: Path) -> None:
+        self.failed.add(path := self._with_one_of(path, "", ".mp4", ".2"))
+        path.symlink_to(self._draws.choice([path, self._outside / "unmounted"]))
+
+    def _add_link_to_a_folder(self, path: Path) -> None:
+        path.symlink_to(quick.video(self._outside / "a.mp4", 0).parent)
+        self.used[path / "a.mp4"] = ""
+
+    def _add_link_back(self, path: Path) -> None:
+        path.symlink_to(path.parent)
+        self.left_out.add(path)
+
+    def _add_other_file(self, path: Path) -> None:
+        self.left_out.add(path := self._with_one_of(path, "", ".gif", ".mp4.part", ".tar", ".txt", ".jpg"))
+        path.touch()
+
+    def _add_pipe(self, path: Path) -> None:
+        self.left_out.add(path := path.with_suffix(".mp4"))
+        os.mkfifo(path)
+
+    def _add_hidden_folder(self, path: Path) -> None:
+        self.left_out.add(quick.video(path.with_name(f".{path.name}") / "a.mp4", 0).parent)
+
+    def _add_frames(self, path: Path) -> None:
+        write_frames(path, [1, 2, 3])
+        self.used[path] = ""
+        self.left_out.update(write_frames(path, [1], self._draws.choice(["cover.png", "depth_{}.png", "x{}.jpg"])))
+
+    def _add_frames_beside_a_video(self, path: Path) -> None:
+        self.left_out.update(write_frames(path.parent, [1, 2], path.name + "_{}.png"))
+
+    def _add_frames_with_a_broken_link(self, path: Path) -> None:
+        write_frames(path, [1, 2, 4])
+        (path / "0003.png").symlink_to(self._outside / "unmounted")
+        self.failed.add(path)
+
+    def _add_depth(self, path: Path) -> None:
+        for number in (1, 2):
+            drawing.image(path / f"{number}.png", np.full((48, 64), 1000, np.uint16))
+        self.left_out.add(path)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_every_path_is_used_or_named(tmp_path: Path, seed: int, capsys: pytest.CaptureFixture[str]) -> None:
+    tree, listing = Tree(tmp_path / "in", seed), sources.Listing(str(tmp_path / "in"))
+    used, failed = {}, set()
+    for entry in listing:
+        try:
+            entry.hash_content()
+            video.probe(entry.uri)
+            used[Path(entry.uri)] = entry.caption
+        except InputError as error:
+            failed.add(Path(entry.uri) if str(error).startswith(entry.uri) else None)
+    rows = list(csv.DictReader(io.StringIO(listing.left_out_table().decode())))
+    assert (used, failed) == (tree.used, tree.failed)
+    assert sorted(Path(row["path"]) for row in rows if row["reason"]) == sorted(tree.left_out)
+    counts = [int(line.split(": ")[1].split()[0]) for line in capsys.readouterr().err.splitlines()]
+    assert sum(counts) == len(tree.left_out)
+
+
+def test_links_without_a_target_fail_until_their_disk_is_mounted(tmp_path: Path) -> None:
+    quick.video(tmp_path / "in" / "plain.mp4", 0)
+    (tmp_path / "in" / "dangling.mp4").symlink_to(tmp_path / "disk" / "x.mp4")
+    (tmp_path / "in" / "disk2").symlink_to(tmp_path / "disk" / "more")
+    assert run_annotate(tmp_path / "in", tmp_path / "out").failed == 2
+    reasons = [reason for table in shards.iter_index(tmp_path / "out") for reason in table["reason"].to_pylist()]
+    assert sum("which does not exist; mount its disk" in reason for reason in reasons) == 2
+    quick.video(tmp_path / "disk" / "x.mp4", 1)
+    quick.video(tmp_path / "disk" / "more" / "y.mp4", 2)
+    assert run_annotate(tmp_path / "in", tmp_path / "out").annotated == 6
+
+
+def test_a_pattern_names_the_broken_links_that_it_would_enter(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    quick.video(tmp_path / "disk1" / "a.mp4", 0)
+    (tmp_path / "disk1" / "notes.pdf").touch()
+    (tmp_path / "disk2").symlink_to(tmp_path / "unmounted")
+    assert len(list(sources.entries(f"{tmp_path}/*/*.mp4"))) == 1
+    (line,) = capsys.readouterr().err.splitlines()
+    assert f"1 path left out ({tmp_path}/disk2): a link without a target" in line
+
+
+def test_what_a_tar_holds_besides_videos_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with tarfile.open(tmp_path / "a.tar", "w") as tar:
+        for name in ("1.mp4", "1.side.mp4", "2.gif"):
+            tar.addfile(tarfile.TarInfo(name))
+    assert len(list(sources.entries(str(tmp_path)))) == 1
+    assert [line.partition("#")[2].partition(")")[0] for line in capsys.readouterr().err.splitlines()] == [
+        "1.side.mp4",
+        "2",
+    ]
+
+
+def test_lost_scenes_of_a_dataset_are_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    extra_sets.spring(tmp_path, world.World(num_frames=2, width=32, height=24))
+    (scene,) = (Path(entry.uri) for entry in sources.entries(f"spring:{tmp_path}"))
+    assert not capsys.readouterr().err
+    (scene.parent / "half_downloaded").mkdir()
+    (tmp_path / "disk2").symlink_to(tmp_path / "unmounted")
+    assert len(list(sources.entries(f"spring:{tmp_path}"))) == 1
+    said = capsys.readouterr().err
+    assert f"({scene.parent}/half_downloaded): holds no scene" in said
+    assert f"({tmp_path}/disk2): a link without a target" in said
+
+
+@pytest.mark.parametrize(
+    ("name", "numbers", "stretches"),
+    [
+        ("{:04d}.png", [*range(5), *range(10, 15)], [range(5), range(5, 10)]),
+        ("{:04d}.png", [*range(0, 25, 5), *range(30, 55, 5)], [range(5), range(5, 10)]),
+        ("{:.3f}.png", [1e9 + t / 30 + t % 2 / 300 for t in (0, 1, 2, 3, 4, 5, 6, 7, 8, 30, 31)], [range(5)]),
+        ("{:04d}.png", [0, 1, 2, 20, 21, 22, 23, 24], [range(3, 8)]),
+        ("{:04d}.png", [0, 2, 5, 7, 10], [range(5)]),
+        ("20240131_{}.png", [115958, 115959, 120000, 120001, 120002], [range(5)]),
+    ],
+)
+def test_no_clip_crosses_a_gap_in_the_numbers(tmp_path: Path, name: str, numbers: list, stretches: list[range]) -> None:
+    write_frames(tmp_path / "in", numbers, name)
+    recipe = quick.recipe()
+    run_annotate(tmp_path / "in", tmp_path / "out", recipe.changed(cut=recipe.cut.changed(folder_fps=8)))
+    clips = sorted(shards.read_clips(tmp_path / "out"), key=lambda clip: clip.frames[0])
+    assert [(clip.frames.tolist(), clip.fps) for clip in clips] == [(list(frames), 8) for frames in stretches]
+
+
+@pytest.mark.parametrize("white", [1, 255, 65535])
+def test_frames_of_floats_have_their_real_range(tmp_path: Path, white: int) -> None:
+    for number in range(2):
+        cv2.imwrite(
+            str(tmp_path / f"{number}.tif"),
+            TEXTURE[..., ::-1] * np.float32(white / 255),
+            (cv2.IMWRITE_TIFF_COMPRESSION, 1),
+        )
+    np.testing.assert_array_equal(video.read(video.probe(str(tmp_path)), np.arange(1))[0], TEXTURE)
