@@ -100,7 +100,7 @@ def _static_and_visible(
     """True where, by the labels alone, a pixel of frame i is static and, with `max_depth_gap`, frame j shows the same point."""
     source, target = pairs.unbind(-1)
     has_labels = (batch.has_cameras & batch.has_depth & batch.has_motion)[:, None, None, None]
-    static = batch.key_valid & ~batch.dynamic & has_labels
+    static = batch.key_valid & ~batch.dynamic & ~batch.unknown & has_labels
     if max_depth_gap is None:
         return select(static, source)
     uv, z, inside = reproject(batch.key_depth, batch.world_from_cam, batch.intrinsics, pairs)

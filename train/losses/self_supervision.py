@@ -46,7 +46,7 @@ def static_depth(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
     _, z, _ = regularizers.reproject(predicted.depth, world_from_cam, intrinsics, pairs)
     z_next = regularizers.sample_frames(predicted.depth, pairs[..., 1], _flow_target(batch))
     gap = (z_next.clamp_min(1e-6).log() - z.clamp_min(1e-6).log()).abs()
-    return masked_mean(gap, reliable_flow(batch) & ~batch.dynamic[:, :-1])
+    return masked_mean(gap, reliable_flow(batch) & ~(batch.dynamic | batch.unknown)[:, :-1])
 
 
 def agreement(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
@@ -61,7 +61,7 @@ def agreement(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
     lifted = camera.transform(world_from_cam[:, :, None, None], p_cam)
     scene = ~batch.overlay
     points = masked_mean((predicted.points - lifted).abs().sum(-1), scene)
-    is_static = scene & ~batch.dynamic & batch.has_motion[:, None, None, None]
+    is_static = scene & ~batch.dynamic & ~batch.unknown & batch.has_motion[:, None, None, None]
     static = masked_mean(predicted.scene_flow.abs().sum(-1), is_static)
     scale = masked_mean(lifted.norm(dim=-1), scene).clamp_min(1e-6).log().square()
     identity = F.pad(predicted.camera.new_ones(1), (6, 0))

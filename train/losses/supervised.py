@@ -71,10 +71,10 @@ def known_camera_values(batch: Batch) -> Bool[Tensor, "B 1 9"]:
 
 
 def mask(predicted: Predicted, batch: Batch) -> Float[Tensor, " B"]:
-    """mean binary cross entropy of the motion mask over the pixels of the latent frames that show the scene."""
+    """mean binary cross entropy of the motion mask over the pixels of the latent frames that are known to be dynamic or static."""
     target = batch.dynamic.to(predicted.dynamic_logit.dtype)
     loss = F.binary_cross_entropy_with_logits(predicted.dynamic_logit, target, reduction="none")
-    return masked_mean(loss, batch.has_motion[:, None, None, None] & ~batch.overlay)
+    return masked_mean(loss, batch.has_motion[:, None, None, None] & ~batch.overlay & ~batch.unknown)
 
 
 def scene_flow(predicted: Predicted, batch: Batch, foreground: float = 9.0) -> Float[Tensor, " B"]:
