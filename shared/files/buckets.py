@@ -5,7 +5,8 @@ percent-decoded.
 Buckets are read and written by pyarrow, and configured by environment variables alone:
 
 * s3: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, `AWS_PROFILE` and the rest of the AWS chain;
-  `AWS_REGION` or `AWS_DEFAULT_REGION`; `AWS_ENDPOINT_URL_S3` or `AWS_ENDPOINT_URL` for other S3-compatible servers.
+  `AWS_REGION` or `AWS_DEFAULT_REGION`; `AWS_ENDPOINT_URL_S3` or `AWS_ENDPOINT_URL` for other S3-compatible servers;
+  `AWS_S3_ADDRESSING_STYLE=virtual` for those that need the bucket in the host name.
 * gs: `GOOGLE_APPLICATION_CREDENTIALS` and the rest of Google's chain; `STORAGE_EMULATOR_HOST` for an emulator (anonymous).
 """
 
@@ -17,9 +18,10 @@ import random
 import re
 import sys
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 from urllib.parse import unquote, urlsplit
 
 from shared.errors import InputError, NotFound, StorageError
@@ -61,6 +63,7 @@ _DENIED_WORDS = re.compile(
     r"ACCESS_DENIED|HTTP status 40[13]|INVALID_ACCESS_KEY|SIGNATURE_DOES_NOT_MATCH|PERMISSION_DENIED|UNAUTHENTICATED",
     re.I,
 )
+_REDIRECT_WORDS = re.compile(r"HTTP status 30[17]|PermanentRedirect|AuthorizationHeaderMalformed|bucket is located in")
 _MISSING_WORDS = re.compile(r"NO_SUCH_BUCKET|NO_SUCH_KEY|RESOURCE_NOT_FOUND|HTTP status 404|does not exist", re.I)
 
 
@@ -121,8 +124,9 @@ def settings(scheme: str) -> Settings:
     if scheme == "s3":
         endpoint = environment("AWS_ENDPOINT_URL_S3") or environment("AWS_ENDPOINT_URL")
         region = environment("AWS_REGION") or environment("AWS_DEFAULT_REGION")
+        style = environment("AWS_S3_ADDRESSING_STYLE")
         # pyarrow reads the credentials itself; they are returned so that a change makes a new connection
-        return endpoint, region, environment("AWS_ACCESS_KEY_ID"), environment("AWS_PROFILE")
+        return endpoint, region, style, environment("AWS_ACCESS_KEY_ID"), environment("AWS_PROFILE")
     if scheme == "gs":
         return environment("STORAGE_EMULATOR_HOST"), environment("GOOGLE_APPLICATION_CREDENTIALS")
     return ()
@@ -146,13 +150,37 @@ def connect(scheme: str, pid: int, settings: Settings) -> "FileSystem":
     options: dict[str, Any] = {
         "allow_delayed_open": True,  # small objects in one request
         "retry_strategy": fs.AwsDefaultS3RetryStrategy(max_attempts=2),  # `retry` repeats whole operations
+        "force_virtual_addressing": settings[2] == "virtual",
+        "region": settings[1] or ("us-east-1" if server else None),  # without a region, pyarrow asks Amazon
     }
-    if settings[1]:
-        options["region"] = settings[1]
     if server:
-        options.setdefault("region", "us-east-1")  # otherwise pyarrow asks Amazon
         options |= {"endpoint_override": str(endpoint.netloc) + endpoint.path.rstrip("/"), "scheme": endpoint.scheme}
-    return fs.S3FileSystem(**options)
+    return cast("FileSystem", _S3(options))
+
+
+class _S3:
+    """Sends each call to the region of its bucket. pyarrow's file system has one region, and follows no redirect."""
+
+    def __init__(self, options: dict[str, Any]) -> None:
+        from pyarrow import fs
+
+        self._in_region = functools.cache(lambda region: fs.S3FileSystem(**options | {"region": region}))
+        self._regions = defaultdict[str, str | None](lambda: options["region"])
+
+    def __getattr__(self, method: str) -> Callable[..., Any]:
+        def call(target: Any, *arguments: Any, **named: Any) -> Any:
+            bucket = getattr(target, "base_dir", target).partition("/")[0]  # a selector, or a path
+            return getattr(self._in_region(self._regions[bucket]), method)(target, *arguments, **named)
+
+        return call
+
+    def find_region(self, bucket: str) -> None:
+        """Only the error about the bucket itself is sure to name its region."""
+        try:
+            self.get_file_info(bucket)
+        except OSError as error:
+            if found := re.search(r"bucket is located in '([\w-]+)'", str(error)):
+                self._regions[bucket] = found[1]
 
 
 def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
@@ -167,6 +195,8 @@ def retry(uri: Uri, verb: str, action: Callable[[], T]) -> T:
                 _answered.add(server)
                 return result
             except OSError as error:
+                if scheme == "s3" and _REDIRECT_WORDS.search(str(error)):
+                    cast(_S3, resolve(uri)[0]).find_region(path.partition("/")[0])
                 waited, patience = time.monotonic() - began, _patience(server, error)
                 if waited >= patience:
                     raise
@@ -183,7 +213,7 @@ def _patience(server: Settings, error: OSError) -> float:
         return 0.0
     if server and _BUSY_WORDS.search(str(error)):
         return patience_seconds
-    if error.errno in _TRANSIENT_ERRNOS or _TRANSIENT_WORDS.search(str(error)):
+    if error.errno in _TRANSIENT_ERRNOS or _TRANSIENT_WORDS.search(str(error)) or _REDIRECT_WORDS.search(str(error)):
         return patience_seconds if server in _answered and server else min(BRIEF_SECONDS, patience_seconds)
     return 0.0
 

@@ -1,0 +1,76 @@
+"""Stores with several regions, and stores that need the bucket in the host name."""
+
+import threading
+from contextlib import contextmanager
+
+import pytest
+from moto.server import create_backend_app
+from werkzeug.serving import make_server
+
+from shared import files
+from shared.errors import StorageError
+
+
+@contextmanager
+def store(monkeypatch, refuse):
+    """moto's S3 on this machine. `refuse(environ)` may return the status, error code and headers of a refusal."""
+    storage = create_backend_app("s3")
+
+    def answer(environ, start_response):
+        if not (refusal := refuse(environ)):
+            return storage(environ, start_response)
+        environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0))
+        status, code, headers = refusal
+        body = f"<Error><Code>{code}</Code><Message>refused</Message></Error>".encode()
+        start_response(status, [*headers, ("Content-Length", str(len(body)))])
+        return [b"" if environ["REQUEST_METHOD"] == "HEAD" else body]
+
+    server = make_server("127.0.0.1", 0, answer, threaded=True)
+    threading.Thread(target=server.serve_forever, args=(0.05,)).start()
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://localhost:{server.port}")
+    for name, value in {"ACCESS_KEY_ID": "a", "SECRET_ACCESS_KEY": "b", "EC2_METADATA_DISABLED": "true"}.items():
+        monkeypatch.setenv(f"AWS_{name}", value)
+    try:
+        yield lambda bucket: storage.test_client().put(f"/{bucket}")
+    finally:
+        server.shutdown()
+        server.server_close()
+
+
+@pytest.mark.parametrize("first", ["write", "read", "list"])
+def test_buckets_of_two_regions_work_together(monkeypatch, first):
+    regions = {}
+
+    def redirect(environ):
+        region = regions.get(environ["PATH_INFO"].split("/")[1])
+        if region and f"/{region}/s3/" not in environ["HTTP_AUTHORIZATION"]:
+            return "301 Moved Permanently", "PermanentRedirect", [("x-amz-bucket-region", region)]
+        return None
+
+    with store(monkeypatch, redirect) as create:
+        for bucket, region in ((f"videos-{first}", "eu-west-1"), (f"clips-{first}", "us-west-2")):
+            create(bucket)
+            files.write_whole(f"s3://{bucket}/a", b"1")
+            regions[bucket] = region
+        for uri in [f"s3://{bucket}" for bucket in regions] * 2:
+            if first == "write":
+                files.write_whole(f"{uri}/a", b"1")
+            if first == "list":
+                assert list(files.list_files(uri)) == [f"{uri}/a"]
+            assert files.read_bytes(f"{uri}/a") == b"1"
+
+
+def test_a_store_that_needs_the_bucket_in_the_host_name(monkeypatch):
+    def refuse_paths(environ):
+        bucket, dot, environ["HTTP_HOST"] = environ["HTTP_HOST"].rpartition(".")
+        for name in ("PATH_INFO", "RAW_URI", "REQUEST_URI"):
+            environ[name] = f"/{bucket}{environ[name]}"
+        return None if dot else ("403 Forbidden", "AccessDenied", [])
+
+    with store(monkeypatch, refuse_paths) as create:
+        create("hosted")
+        with pytest.raises(StorageError, match="no permission"):
+            files.write_whole("s3://hosted/a", b"1")
+        monkeypatch.setenv("AWS_S3_ADDRESSING_STYLE", "virtual")
+        files.write_whole("s3://hosted/a", b"1")
+        assert files.read_bytes("s3://hosted/a") == b"1"
