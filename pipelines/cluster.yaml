@@ -1,12 +1,17 @@
 # A Ray cluster on AWS for `worldreel annotate`: a small head, and GPU spot instances that start on demand and may be preempted.
 #
-#     pip install 'worldreel[cluster]'        # here, from this checkout: pip install '.[cluster]'
+# From the root of this checkout, which is copied to the machines:
+#
+#     pip install '.[cluster]' boto3
 #     ray up pipelines/cluster.yaml
+#     # once for an account: the head may look up the ID of the workers' image
+#     aws iam put-role-policy --role-name ray-autoscaler-v1 --policy-name find-images --policy-document '{"Version": "2012-10-17",
+#       "Statement": [{"Effect": "Allow", "Action": "ssm:GetParameters", "Resource": "arn:aws:ssm:*::parameter/aws/service/*"}]}'
 #     ray attach pipelines/cluster.yaml
 #     cd worldreel && source .venv/bin/activate
 #     export AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=...       # for the buckets; every worker gets them from this shell
 #     worldreel tools check-cluster --recipe open --out s3://clips
-#     worldreel annotate s3://videos s3://clips --recipe open --address auto --set fleet.workers=32
+#     worldreel annotate s3://videos s3://clips --recipe open --address auto --set fleet.workers=64 --set fleet.workers_per_gpu=8
 #
 # The scheduler runs on the head and loses nothing if it is killed. A preempted machine costs its clips no attempt. The code of
 # worldreel is sent with each run; the commands below install its dependencies.
@@ -51,9 +56,14 @@ rsync_exclude: [".venv", ".git", "/demo", "out"]
 
 setup_commands:
   - sudo apt-get -o DPkg::Lock::Timeout=600 update && sudo apt-get -o DPkg::Lock::Timeout=600 install --yes python3-venv
-  - cd ~/worldreel && python3 -m venv .venv && .venv/bin/pip install --quiet --editable '.[cluster]'
+  - cd ~/worldreel && python3 -m venv .venv && .venv/bin/pip install --quiet --editable '.[cluster]' boto3
+  # `ray down` and `ray exec` look for it in PATH
+  - sudo ln --symbolic --force ~/worldreel/.venv/bin/ray /usr/local/bin/ray
   # `paper` asks to accept a licence first: add --set depth.accept_licence=true
   - cd ~/worldreel && .venv/bin/worldreel tools weights fetch --recipe open
+
+# Ray's default installs boto3 with the system's pip, which Ubuntu refuses. The autoscaler needs it in .venv.
+head_setup_commands: []
 
 head_start_ray_commands:
   - ~/worldreel/.venv/bin/ray stop

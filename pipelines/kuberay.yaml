@@ -6,13 +6,15 @@
 #     COPY --chown=ray . worldreel
 #     RUN pip install --editable './worldreel[cluster]' && worldreel tools weights fetch --recipe open
 #
+# Its torch needs NVIDIA driver 580 or newer on the nodes.
+#
 # The credentials for the buckets are in a secret that every machine reads:
 #
 #     kubectl create secret generic buckets --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=...
 #     kubectl apply -f pipelines/kuberay.yaml
 #     kubectl exec -it $(kubectl get pod -l ray.io/node-type=head -o name) -- bash
 #     worldreel tools check-cluster --recipe open --out s3://clips
-#     worldreel annotate s3://videos s3://clips --recipe open --address auto --set fleet.workers=32
+#     worldreel annotate s3://videos s3://clips --recipe open --address auto --set fleet.workers=64 --set fleet.workers_per_gpu=8
 
 apiVersion: ray.io/v1
 kind: RayCluster
@@ -23,6 +25,8 @@ spec:
   authOptions:
     mode: token
   enableInTreeAutoscaling: true
+  autoscalerOptions:
+    idleTimeoutSeconds: 600
   headGroupSpec:
     rayStartParams:
       num-cpus: "0"  # no worker runs on the head
@@ -51,6 +55,7 @@ spec:
                 requests: {cpu: 16, memory: 64Gi, nvidia.com/gpu: 1}
                 limits: {cpu: 16, memory: 64Gi, nvidia.com/gpu: 1}
               volumeMounts: [{name: shm, mountPath: /dev/shm}]
+          tolerations: [{key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}]
           volumes:
             - name: shm  # Kubernetes gives 64 MB, too little for Ray and for training
               emptyDir: {medium: Memory, sizeLimit: 16Gi}

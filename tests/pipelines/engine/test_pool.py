@@ -181,16 +181,7 @@ def test_what_is_shipped_to_a_cluster_is_our_packages_alone() -> None:
     assert all((folder / "__init__.py").is_file() for folder in shipped)
 
 
-def test_the_documented_cluster_is_one_that_ray_accepts() -> None:
-    import yaml
-    from ray.autoscaler._private.util import fillout_defaults, validate_config
-
-    cluster = yaml.safe_load((Path(pipelines.__file__).parent / "cluster.yaml").read_text())
-    validate_config(fillout_defaults(cluster))
-    assert cluster["available_node_types"]["gpu"]["node_config"]["InstanceMarketOptions"] == {"MarketType": "spot"}
-    pods = yaml.safe_load((Path(pipelines.__file__).parent / "kuberay.yaml").read_text())["spec"]
-    for group in (pods["headGroupSpec"], *pods["workerGroupSpecs"]):
-        assert group["template"]["spec"]["containers"][0]["envFrom"] == [{"secretRef": {"name": "buckets"}}]
+def test_the_slurm_script_is_valid() -> None:
     subprocess.run(["bash", "-n", Path(pipelines.__file__).parent / "slurm.sh"], check=True)
 
 

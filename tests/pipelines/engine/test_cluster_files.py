@@ -1,0 +1,74 @@
+"""`cluster.yaml` and `kuberay.yaml`, as Ray's own code reads them. moto plays AWS."""
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+import yaml
+from ray.autoscaler._private.util import prepare_config, validate_config
+
+from pipelines.annotate import run as annotation
+from pipelines.recipes import annotate_recipe
+
+PIPELINES = Path(__file__).parents[3] / "pipelines"
+
+
+def assert_the_documented_run_fits(name, node_types):
+    """Ray adds a machine only for an actor that fits one of its types."""
+    workers = annotation.workers(
+        annotate_recipe("open", re.findall(r"--set (fleet\S+)", (PIPELINES / name).read_text())), []
+    )
+    groups, gpu = {worker.group: worker.networks for worker in workers}, node_types["gpu"]
+    assert len(groups) <= gpu["max_workers"]
+    assert all(one.cpus <= gpu["resources"]["CPU"] and one.gpus <= gpu["resources"]["GPU"] for one in groups.values())
+
+
+def aws_cluster():
+    cluster = prepare_config(yaml.safe_load((PIPELINES / "cluster.yaml").read_text()))
+    validate_config(cluster)
+    return cluster
+
+
+def test_the_autoscaler_on_aws_gets_its_packages_in_its_own_environment():
+    cluster = aws_cluster()
+    commands = cluster["head_setup_commands"] + cluster["worker_setup_commands"]
+    assert set(re.findall(r"\S*pip install", " ".join(commands))) == {".venv/bin/pip install"}
+    assert any(re.search("pip install .* boto3", command) for command in cluster["head_setup_commands"])
+    assert_the_documented_run_fits("cluster.yaml", cluster["available_node_types"])
+
+
+def test_the_autoscaler_on_kubernetes_understands_the_cluster():
+    from ray.autoscaler._private.kuberay.autoscaling_config import _derive_autoscaling_config_from_ray_cr
+
+    cluster = yaml.safe_load((PIPELINES / "kuberay.yaml").read_text())
+    cluster["metadata"]["namespace"] = "default"
+    node_types = _derive_autoscaling_config_from_ray_cr(cluster)["available_node_types"]
+    assert node_types["headgroup"]["resources"]["CPU"] == 0
+    assert_the_documented_run_fits("kuberay.yaml", node_types)
+    for group in (cluster["spec"]["headGroupSpec"], *cluster["spec"]["workerGroupSpecs"]):
+        assert group["template"]["spec"]["containers"][0]["envFrom"] == [{"secretRef": {"name": "buckets"}}]
+
+
+@pytest.mark.release
+@pytest.mark.filterwarnings("default")
+def test_ray_prepares_the_account_and_starts_both_types_of_machine(tmp_path, monkeypatch):
+    """moto does not resolve the image's alias, and enforces no permissions."""
+    import boto3
+    from moto import mock_aws
+    from ray.autoscaler._private.aws.config import bootstrap_aws
+    from ray.autoscaler._private.aws.node_provider import AWSNodeProvider
+
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    with mock_aws(config={"iam": {"load_aws_managed_policies": True}}):
+        cluster = bootstrap_aws(aws_cluster())
+        instructions = (PIPELINES / "cluster.yaml").read_text().replace("#", "")
+        role, policy = re.findall(r"--role-name (\S+) .*?--policy-document '(.*?)'", instructions, re.S)[0]
+        boto3.client("iam").put_role_policy(
+            RoleName=role, PolicyName="test", PolicyDocument=json.dumps(json.loads(policy))
+        )
+        provider = AWSNodeProvider(cluster["provider"], cluster["cluster_name"])
+        for name, node_type in cluster["available_node_types"].items():
+            assert len(provider.create_node(node_type["node_config"], {"ray-user-node-type": name}, 1)) == 1
