@@ -8,7 +8,7 @@ model: a `FlowModel` for flow, an `Annotate` for everything else. It runs once i
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, ClassVar, Protocol, runtime_checkable
+from typing import Annotated, Any, ClassVar, Protocol, runtime_checkable
 
 import numpy as np
 from jaxtyping import Float32, Int64, UInt8
@@ -18,7 +18,7 @@ from annotate.labels import Inputs, Labels
 from annotate.networks.weights import HasNetworks
 from annotate.stage import Stage
 from shared.clip import RawDepth as RawDepth  # plug-ins import it from here
-from shared.config import Config
+from shared.config import FREE, RECORDED, Config
 from shared.errors import InputError
 
 
@@ -81,7 +81,10 @@ class Annotator(Config):
     is_shareable: ClassVar[bool] = False
     """Whether workers can share its networks (see `Stage`). It need not be set if `load` itself is marked."""
 
-    cpus: float = 1.0
+    saves_memory: ClassVar[str] = ""
+    """The options that lower its GPU memory, as advice; batches shrink by themselves."""
+
+    cpus: Annotated[float, RECORDED] = 1.0
     """Cores that a worker reserves for it."""
     gpus: float = 0.0
     """Share of a GPU that is reserved for it; 0 runs on the CPU."""
@@ -103,6 +106,14 @@ class Annotator(Config):
         """The loaded model. Raises InputError, one sentence, if it cannot be loaded."""
         raise InputError(f"{type(self).__name__} has no load(), which every annotator needs")
 
+    def label_options(self) -> dict[str, Any]:
+        """The options that its labels depend on. Those marked FREE stand at their defaults, as in the keys of earlier releases."""
+        return self.model_dump(mode="json") | self.defaults_of(FREE)
+
+    def working_bytes(self, frames: int, height: int, width: int) -> int:
+        """The GPU memory that a clip needs besides the weights, with the smallest batches; 0 if it is small or unknown."""
+        return 0
+
     def stages(self, key: str) -> tuple[Stage, ...]:
         """The stages that the annotator adds to the plan, when a recipe has it under this key."""
         stage = Stage(
@@ -116,7 +127,9 @@ class Annotator(Config):
             scores=self.scores,
             is_fallback=self.is_fallback,
             version=self.version,
-            options=self.model_dump(mode="json"),
+            options=self.label_options(),
+            recorded=self.defaults_of(RECORDED),
+            saves_memory=self.saves_memory,
             licence=self.terms(),
             gpus=self.gpus,
             is_shareable=self.is_shareable or hasattr(self.load, "is_shareable"),

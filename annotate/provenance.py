@@ -57,6 +57,8 @@ def record(results: Mapping[Stage, Result], keys: Mapping[Stage, str]) -> dict[s
             "labels": sorted(result.names),
             "scores": sorted(labels.scores),
         }
+        if tuned := {name: value for name, value in stage.options.items() if stage.recorded.get(name, value) != value}:
+            entry["options"] = tuned
         if (cameras := labels.cameras) is not None:
             entry["cameras"] = [cameras.world_from_cam[:, :3, 3].tolist(), cameras.metric, cameras.degenerate]
         if labels.unit is not None:

@@ -11,6 +11,7 @@ from functools import partial
 from typing import TypeVar, cast
 
 import numpy as np
+import torch
 
 from annotate import labels, provenance, upgrade
 from annotate.annotator import Annotate, FlowModel
@@ -78,7 +79,11 @@ class Runner:
         self.running = stage
         with warnings.catch_warnings():  # torch has no read-only tensors, and a copy would cost hundreds of megabytes
             warnings.filterwarnings("ignore", "The given NumPy array is not writable")
-            given = self._loaded[stage](inputs, flow)
+            try:
+                given = self._loaded[stage](inputs, flow)
+            except torch.OutOfMemoryError as error:
+                advice = " or ".join(filter(None, (stage.saves_memory, "lower cut.height and cut.width")))
+                raise torch.OutOfMemoryError(f"{stage} does not fit into the GPU's free memory; {advice}") from error
         self.running = None
         if isinstance(given, AnnotatedClip):
             return upgrade.declared_labels(stage, inputs, given)

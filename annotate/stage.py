@@ -35,6 +35,10 @@ class Stage:
     """Raise it when a change of the code changes its labels: `--redo` then computes them again."""
     options: Mapping[str, Any] = field(default_factory=dict)
     """The options that its labels depend on."""
+    recorded: Mapping[str, Any] = field(default_factory=dict)
+    """The defaults of the options that may change on resume. A clip records those that have another value."""
+    saves_memory: str = ""
+    """The options that lower its GPU memory, as advice."""
     licence: str = "Apache-2.0"
     gpus: float = 0.0
     is_shareable: bool = False

@@ -12,6 +12,7 @@ from annotate.labels import Labels
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import Loadable, Network, device_of, get
 from shared.clip import AnnotatedClip, RawDepth
+from shared.config import FREE, RECORDED
 from shared.errors import InputError
 from shared.process.clock import in_network
 
@@ -48,6 +49,7 @@ class GeometryCrafter(Annotator):
     licence: ClassVar[str] = f"{ACADEMIC}; {STABILITY}; prior: MIT AND Apache-2.0"
     provides: ClassVar = ("raw_depth",)
     scores: ClassVar = ("depth_valid",)
+    saves_memory: ClassVar[str] = "set depth.low_memory=true, or lower depth.window and depth.overlap,"
 
     kind: Literal["geometry_crafter"] = "geometry_crafter"
     gpus: float = 1.0
@@ -58,13 +60,14 @@ class GeometryCrafter(Annotator):
     """One pass, or five steps from noise; about as accurate."""
     max_side_px: Annotated[int, Field(ge=64)] = 1024
     """Clips are processed with sides rounded up to multiples of 64, and reduced if one is longer than this."""
-    window: Annotated[int, Field(ge=1)] = 110
+    window: Annotated[int, Field(ge=1), RECORDED] = 110
     """Frames in one call of the UNet."""
-    overlap: Annotated[int, Field(ge=0)] = 25
+    overlap: Annotated[int, Field(ge=0), RECORDED] = 25
     """Frames that neighboring windows share."""
-    decode_chunk: Annotated[int, Field(ge=1)] = 8
-    """Frames that are decoded together. They see each other, so the result depends on this number."""
-    frames_at_once: Annotated[int, Field(ge=1)] = 4
+    decode_chunk: Annotated[int, Field(ge=1), RECORDED] = 8
+    """Frames that are decoded together. They see each other, so the result depends on this number. If memory runs
+    out it is halved, and the clip's `depth.source` says so."""
+    frames_at_once: Annotated[int, Field(ge=1), FREE] = 4
     """Frames in one call of the encoders, which take each frame on its own: more use a large GPU better."""
     steps: Annotated[int, Field(ge=2)] = 5
     """Steps from noise to latents (`diff` only)."""
@@ -76,9 +79,9 @@ class GeometryCrafter(Annotator):
     """One focal length for the whole clip; set it to false for zooms."""
     refine: bool = True
     """Correct the depth by the cameras' geometry, in layers. False: it keeps its shape, and only gets the cameras' scale."""
-    low_memory: bool = False
+    low_memory: Annotated[bool, FREE] = False
     """Keep one network in memory at a time, and load it again for each clip."""
-    precision: Literal["float32", "float16"] = "float16"
+    precision: Annotated[Literal["float32", "float16"], RECORDED] = "float16"
     """Precision of the UNet and of CLIP; the VAEs and the prior are float32."""
     moge_weights: str | None = None
     """Weights of the prior, MoGe version 1: a hub id or a file; None: the published ViT-L."""
@@ -90,6 +93,10 @@ class GeometryCrafter(Annotator):
                 f"windows of {self.window} frames overlap by {self.overlap}, expected less than their length"
             )
         return self
+
+    def label_options(self) -> dict[str, Any]:
+        """`refine` is left out while it is on, so that the cache keys of earlier releases stay valid."""
+        return {name: value for name, value in super().label_options().items() if (name, value) != ("refine", True)}
 
     def networks(self) -> tuple[Network, ...]:
         """The five files it needs."""
@@ -134,7 +141,6 @@ class GeometryCrafter(Annotator):
         )
 
     def working_bytes(self, frames: int, height: int, width: int) -> int:
-        """An estimate of the GPU memory that a clip needs besides the weights."""
         rows, columns = processing_size(height, width, self.max_side_px)
         return min(frames, self.window) * rows * columns * WORKING_BYTES_PER_PIXEL
 
@@ -183,11 +189,12 @@ class Loaded:
 
         frames = torch.tensor(clip.rgb, device=self._device).permute(0, 3, 1, 2).float() / 255
         geometry = self._run(frames)
+        was_halved = geometry.chunk < min(self._config.decode_chunk, len(frames))
         valid = geometry.valid.cpu().numpy()
         z = np.where(valid, geometry.z.float().cpu().numpy(), 0).astype(np.float32)
         focal = geometry.focal_x.median().item()  # 0 where nothing is valid
         focal_px = (clip.shape[2] - 1) / (2 * focal) if focal > 0 else None
-        source = f"geometry-crafter-{self._config.variant}"
+        source = f"geometry-crafter-{self._config.variant}" + (f"(decode_chunk={geometry.chunk})" if was_halved else "")
         depth = RawDepth(
             z=z, valid=valid, metric=False, source=source, focal_px=focal_px, from_network=self._config.refine
         )

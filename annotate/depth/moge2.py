@@ -3,6 +3,7 @@
 The scale of the frames agrees only as well as the network does; `annotate.depth.stage` makes one world of them.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 
@@ -12,13 +13,17 @@ from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.labels import Labels
+from annotate.networks.batches import in_batches
 from annotate.networks.cpu.idle_cores import map_frames
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import Network, device_of, get
 from shared.clip import AnnotatedClip, RawDepth
+from shared.config import FREE, RECORDED
 from shared.process.clock import in_network
 
 if TYPE_CHECKING:
+    from torch import Tensor
+
     from annotate.networks import moge, moge2
 
 PUBLISHED = {
@@ -38,6 +43,8 @@ class MoGe2(Annotator):
     uses: ClassVar = ("flow",)
     scores: ClassVar = ()
     version: ClassVar[int] = 2
+    is_shareable: ClassVar[bool] = True
+    saves_memory: ClassVar[str] = "lower depth.num_tokens"
 
     kind: Literal["moge2"] = "moge2"
     variant: Literal["S", "B", "L"] = "S"
@@ -50,10 +57,18 @@ class MoGe2(Annotator):
     """Patches of 14 x 14 pixels that a frame is resized to: more is finer and slower. Trained for 1200 to 3600."""
     every: Annotated[int, Field(ge=1)] | None = None
     """The network sees every n-th frame, and flow carries depth to those between. None: all on a GPU, every sixteenth on a CPU."""
-    frames_at_once: Annotated[int, Field(ge=1)] = 1
+    frames_at_once: Annotated[int, Field(ge=1), FREE] = 1
     """Frames in one call of the network: more use a large GPU better."""
-    precision: Literal["float32", "bfloat16", "float16"] = "float32"
-    """Precision of all but the last layers, which stay float32: a rounded log z turns surfaces into stairs."""
+    precision: Annotated[Literal["float32", "bfloat16", "float16"] | None, RECORDED] = None
+    """Precision of all but the last layers, which stay float32: a rounded log z turns surfaces into stairs. None: float16 on a
+    GPU, as its authors run it, and float32 on a CPU."""
+
+    @property
+    def dtype(self) -> str:
+        return self.precision or ("float16" if self.gpus else "float32")
+
+    def label_options(self) -> dict[str, Any]:
+        return super().label_options() | {"precision": self.dtype}
 
     def terms(self) -> str:
         return self.weights_licence if self.weights else self.licence
@@ -78,25 +93,28 @@ class MoGe2(Annotator):
 
         return moge2.MoGe2(self.variant)
 
-    @shareable
     def load(self) -> Annotate:
         """Raises InputError if the weights cannot be had or are not of this variant."""
+        return Loaded(self, self._load_network())
+
+    @shareable
+    def _load_network(self) -> "Predict":
         net = self._build().load_checkpoint(get(self.networks()[0]))
         if not self.gpus:
-            net.tune_for_cpu(is_float32=self.precision == "float32")
-        return Loaded(self, net)
+            net.tune_for_cpu(is_float32=self.dtype == "float32")
+        return Predictor(self, net)
+
+
+Predict = Callable[[UInt8[np.ndarray, "K H W 3"]], "list[FrameMaps]"]
 
 
 class Loaded:
-    """Fills depth."""
+    """Gives `raw_depth`. It solves for the focal length in the worker, so that a shared network need not wait for that."""
 
-    def __init__(self, config: MoGe2, net: "moge2.MoGe2") -> None:
-        import torch
+    def __init__(self, config: MoGe2, net: "moge2.MoGe2 | Predict") -> None:
+        from torch import nn
 
-        self._config, self._device = config, device_of(config.gpus)
-        self._net: Any = net.to(self._device)
-        if config.gpus:
-            self._net.to(memory_format=torch.channels_last)
+        self._config, self._predict = config, Predictor(config, net) if isinstance(net, nn.Module) else net
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
         """Frames without a valid pixel have no depth."""
@@ -104,10 +122,8 @@ class Loaded:
         from annotate.networks.moge import focal_px
 
         config, num_frames = self._config, len(clip.rgb)
-        frames, size = seen_frames(clip, config.every, config.gpus), config.frames_at_once
-        parts = [frames[start : start + size] for start in range(0, len(frames), size)]
-        found = map_frames(lambda part: self._run(clip.rgb[part]), parts, on_cpu=self._device == "cpu")
-        z, focal = _depth_with_one_focal([maps for part in found for maps in part])
+        frames = seen_frames(clip, config.every, config.gpus)
+        z, focal = _depth_with_one_focal(self._predict(clip.rgb[frames]))
         focal = focal_px(focal, *clip.shape[1:]) if focal else None
         source = f"moge2-{config.variant}"
         return Labels(
@@ -116,39 +132,39 @@ class Loaded:
             )
         )
 
-    def _run(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> "list[FrameMaps]":
-        """The maps of these frames. If the device runs out of memory, half as many frames go at once: the numbers stay the same."""
+
+class Predictor:
+    """The network on its device."""
+
+    def __init__(self, config: MoGe2, net: Any) -> None:
         import torch
 
-        try:
-            return self._run_at_once(rgb)
-        except torch.OutOfMemoryError:
-            if len(rgb) == 1:
-                raise
-        torch.cuda.empty_cache()  # outside the handler, whose traceback holds the tensors that did not fit
-        half = len(rgb) // 2
-        return self._run(rgb[:half]) + self._run(rgb[half:])
+        self._config, self._device = config, device_of(config.gpus)
+        self._net = net.to(self._device, memory_format=torch.channels_last) if config.gpus else net
 
     @in_network()
-    def _run_at_once(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> "list[FrameMaps]":
+    def __call__(self, rgb: UInt8[np.ndarray, "K H W 3"]) -> "list[FrameMaps]":
+        """All frames go to the GPU at once, and their maps come back after the last, so that it has work in between."""
         import torch
 
-        from annotate.networks import moge, moge2
+        frames, size = torch.tensor(rgb, device=self._device), self._config.frames_at_once
 
-        image = torch.tensor(rgb, device=self._device).permute(0, 3, 1, 2).float() / 255
-        dtype = getattr(torch, self._config.precision)
+        def run(part: "Tensor") -> "list[tuple[Tensor, Tensor, Tensor]]":
+            return in_batches(lambda some: self._run(part[some]), len(part), size)
+
+        parts = map_frames(run, frames.split(len(rgb) if self._config.gpus else size), on_cpu=not self._config.gpus)
+        return [FrameMaps.of(*maps) for part in parts for batch in part for maps in zip(*batch)]
+
+    def _run(self, rgb: "Tensor") -> "tuple[Tensor, Tensor, Tensor]":
+        """Points, their validity and the metric scale of each frame."""
+        import torch
+
+        from annotate.networks import moge2
+
+        image, dtype = rgb.permute(0, 3, 1, 2).float() / 255, getattr(torch, self._config.dtype)
         with torch.inference_mode(), torch.autocast(self._device, dtype=dtype, enabled=dtype != torch.float32):
             points, _, mask, scale = self._net(image, self._config.num_tokens, normals=False)
-        points, valid, scale = points.float().cpu(), (mask > moge2.VALID).cpu(), scale.float().cpu()
-        return [
-            FrameMaps(
-                samples=moge.samples(points[k : k + 1], valid[k : k + 1]),
-                z=points[k, ..., 2].clone().numpy(),  # a view would keep all three coordinates in memory
-                valid=valid[k].numpy(),
-                scale=float(scale[k]),
-            )
-            for k in range(len(rgb))
-        ]
+        return points.float(), mask > moge2.VALID, scale
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -159,7 +175,14 @@ class FrameMaps:
     z: Float32[np.ndarray, "H W"]
     valid: Bool[np.ndarray, "H W"]
     scale: float
-    """Meters a unit."""
+    """Meters per unit of z."""
+
+    @classmethod
+    def of(cls, points: "Tensor", valid: "Tensor", scale: "Tensor") -> "FrameMaps":
+        from annotate.networks import moge
+
+        z = points[..., 2].contiguous().cpu().numpy()  # a view would keep all three coordinates in memory
+        return cls(samples=moge.samples(points[None], valid[None]), z=z, valid=valid.cpu().numpy(), scale=float(scale))
 
 
 def _depth_with_one_focal(frames: list[FrameMaps]) -> tuple[Float32[np.ndarray, "K H W"], float | None]:

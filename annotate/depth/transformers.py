@@ -4,17 +4,19 @@ from dataclasses import replace
 from typing import Annotated, Any, ClassVar, Literal
 
 import numpy as np
-from jaxtyping import Float32, UInt8
+from jaxtyping import UInt8
 from pydantic import Field
 
 from annotate.annotator import Annotate, Annotator, FlowModel
 from annotate.labels import Labels
-from annotate.networks.cache import cached
+from annotate.networks.batches import in_batches
+from annotate.networks.cache import Arrays, cached
 from annotate.networks.cpu.idle_cores import map_frames
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import device_of, get_pretrained, hub_weights
 from annotate.stage import Stage
 from shared.clip import AnnotatedClip, RawDepth
+from shared.config import FREE
 from shared.errors import InputError
 
 (ZOE_DEPTH,) = hub_weights("Intel/zoedepth-nyu-kitti", None, "MIT")
@@ -27,7 +29,7 @@ class Transformers(Annotator):
     provides: ClassVar = ("raw_depth",)
     uses: ClassVar = ("flow",)
     scores: ClassVar = ()
-    version: ClassVar[int] = 3
+    version: ClassVar[int] = 4
 
     kind: Literal["transformers"] = "transformers"
     model: str = "depth-anything/Depth-Anything-V2-Small-hf"
@@ -42,7 +44,7 @@ class Transformers(Annotator):
     """
     every: Annotated[int, Field(ge=1)] | None = None
     """The network sees every n-th frame, and flow carries depth to those between. None: all on a GPU, every sixteenth on a CPU."""
-    frames_at_once: Annotated[int, Field(ge=1)] = 1
+    frames_at_once: Annotated[int, Field(ge=1), FREE] = 1
     """Frames in one call of the network: more use a large GPU better."""
 
     def terms(self) -> str:
@@ -75,7 +77,7 @@ class Loaded:
 
         self._config, self._processor, self._device = config, processor, device_of(config.gpus)
         self._net = net.float().to(self._device).eval()  # transformers keeps the precision of the file
-        self._name = f"{config.model}@{config.revision}"
+        self._name = f"{config.model}@{config.revision} {config.version}"
         self._is_tuned = net.config.model_type == "zoedepth" and self._device == "cpu"
         if self._is_tuned:
             zoedepth.tune_for_cpu(self._net)
@@ -89,21 +91,31 @@ class Loaded:
         config, num_frames = self._config, len(clip.rgb)
         frames, size = seen_frames(clip, config.every, config.gpus), config.frames_at_once
         parts = [clip.rgb[frames[start : start + size]] for start in range(0, len(frames), size)]
-        z = np.concatenate(map_frames(self._run, parts, on_cpu=self._device == "cpu"))
-        source, relative = f"transformers({config.model})", self._relative
-        depth = RawDepth.of_frames(z, frames, num_frames, metric=not relative, inverse=relative, source=source)
-        return Labels(raw_depth=depth)
+        found = map_frames(self._run, parts, on_cpu=self._device == "cpu")
+        z, focals = (np.concatenate(arrays) for arrays in zip(*(batch for part in found for batch in part)))
+        known: dict[str, Any] = {
+            "source": f"transformers({config.model})",
+            "focal_px": float(np.median(focals)) if len(focals) else None,
+        }
+        return Labels(
+            raw_depth=RawDepth.of_frames(
+                z, frames, num_frames, metric=not self._relative, inverse=self._relative, **known
+            )
+        )
 
-    def _run(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> Float32[np.ndarray, "B H W"]:
-        """The model's output, z or relative inverse depth, at the size of the frames."""
-        return cached(self._name, [rgb], lambda: [self._predict(rgb)])[0]
+    def _run(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> list[Arrays]:
+        def run(some: slice) -> Arrays:
+            return cached(self._name, [rgb[some]], lambda: self._predict(rgb[some]))
 
-    def _predict(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> Float32[np.ndarray, "B H W"]:
+        return in_batches(run, len(rgb), len(rgb))
+
+    def _predict(self, rgb: UInt8[np.ndarray, "B H W 3"]) -> Arrays:
+        """z or relative inverse depth at the size of the frames, and their focal lengths in pixels if the model gives them."""
         import torch
 
         from annotate.networks.cpu import zoedepth
 
-        size = rgb.shape[1], rgb.shape[2]
+        size, focals = (rgb.shape[1], rgb.shape[2]), []
         with torch.inference_mode():
             if self._is_tuned:
                 depth = zoedepth.predict_small(self._net, self._processor, rgb)
@@ -113,7 +125,8 @@ class Loaded:
                 outputs = self._net(**self._processor(images=list(rgb), return_tensors="pt").to(self._device))
                 resized = self._processor.post_process_depth_estimation(outputs, target_sizes=[size] * len(rgb))
                 depth = torch.stack([output["predicted_depth"].squeeze() for output in resized])
-        return np.nan_to_num(depth.float().cpu().numpy(), posinf=0, neginf=0).clip(min=0)
+                focals = [float(output["focal_length"]) for output in resized if output.get("focal_length") is not None]
+        return [np.nan_to_num(depth.float().cpu().numpy(), posinf=0, neginf=0).clip(min=0), np.array(focals)]
 
 
 def _is_midas(config: Any) -> bool:

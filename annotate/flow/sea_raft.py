@@ -9,6 +9,7 @@ from pydantic import Field
 from annotate.annotator import Annotator, FlowModel, PairFlow
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import Network, device_of, get
+from shared.config import FREE, RECORDED
 
 if TYPE_CHECKING:
     from annotate.networks.sea_raft import SeaRAFT
@@ -21,6 +22,7 @@ class SeaRaft(Annotator):
 
     licence: ClassVar[str] = "BSD-3-Clause"
     accept_licence: ClassVar[bool] = True
+    saves_memory: ClassVar[str] = "lower flow.max_volume_mib"
 
     kind: Literal["sea_raft"] = "sea_raft"
     variant: Literal["S", "M", "L"] = "M"
@@ -32,15 +34,15 @@ class SeaRaft(Annotator):
     scale: Annotated[int, Field(ge=-3, le=3)] = 0
     """Frames are resized by 2^scale first; use -1 with the Spring weights at 1080p. It is raised for frames that are too
     small."""
-    pairs_at_once: Annotated[int, Field(ge=1)] = 4
+    pairs_at_once: Annotated[int, Field(ge=1), FREE] = 4
     """Number of frame pairs per batch. Larger batches use a large GPU better."""
-    max_volume_mib: Annotated[int, Field(ge=1)] = 4096
+    max_volume_mib: Annotated[int, Field(ge=1), FREE] = 4096
     """Memory limit of the correlation volume. A pair that needs more is computed in chunks of rows, with the same result."""
-    precision: Literal["float32", "bfloat16"] = "float32"
+    precision: Annotated[Literal["float32", "bfloat16"], RECORDED] = "float32"
     """Precision of the convolutions. Correlation, coordinates and upsampling always use float32."""
-    channels_last: bool = True
+    channels_last: Annotated[bool, FREE] = True
     """Use the channels-last memory layout, which is faster on most devices and gives the same result."""
-    compiled: bool = False
+    compiled: Annotated[bool, FREE] = False
     """Use torch.compile. It takes minutes once per frame size, and pays off in long runs on a GPU."""
 
     def terms(self) -> str:
@@ -81,9 +83,9 @@ class Loaded:
         from annotate.flow.sea_raft_video import VideoFlow
 
         self.source = f"sea-raft-{config.variant.lower()}"
-        self._scale = config.scale
+        self._scale, self._device = config.scale, device_of(config.gpus)
         self._video = VideoFlow(
-            net.to(device_of(config.gpus)),
+            net.to(self._device),
             pairs_at_once=config.pairs_at_once,
             dtype=getattr(torch, config.precision),
             channels_last=config.channels_last,
@@ -100,10 +102,15 @@ class Loaded:
         if len(pairs) and not 0 <= pairs.min() <= pairs.max() < len(rgb):
             raise ValueError(f"flow was asked for frame {pairs.max()}, the clip has frames 0..{len(rgb) - 1}")
         self._video.net.scale = max(self._scale, smallest_scale(height, width))
-        flow = np.empty((len(pairs), height, width, 2), np.float32)
-        uncertain = np.empty((len(pairs), height, width), np.float32)
-        frames = torch.tensor(rgb).permute(0, 3, 1, 2)
+        # Copies into pinned memory do not wait, so the GPU gets its next batch while it still works on the last.
+        on_gpu = self._device == "cuda"
+        flow = torch.empty((len(pairs), height, width, 2), pin_memory=on_gpu)
+        uncertain = torch.empty((len(pairs), height, width), pin_memory=on_gpu)
+        frames = torch.tensor(rgb, device=self._device).permute(0, 3, 1, 2)
         for positions, pixels, info in self._video(frames, pairs):
-            flow[positions] = pixels.permute(0, 2, 3, 1).cpu().numpy()
-            uncertain[positions] = uncertainty(info).cpu().numpy()
-        return PairFlow(flow=flow, uncertainty=uncertain)
+            for position, field, spread in zip(positions, pixels.permute(0, 2, 3, 1).contiguous(), uncertainty(info)):
+                flow[position].copy_(field, non_blocking=True)
+                uncertain[position].copy_(spread, non_blocking=True)
+        if on_gpu:
+            torch.cuda.synchronize()
+        return PairFlow(flow=flow.numpy(), uncertainty=uncertain.numpy())

@@ -70,7 +70,7 @@ class VideoFlow:
                 # a pair may be in `pairs` more than once
                 answers = [(position, k) for k, pair in enumerate(predicted) for position in positions[pair]]
                 source = [k for _, k in answers]
-                yield [position for position, _ in answers], flow[source], info[source]
+                yield [position for position, _ in answers], _select(flow, source), _select(info, source)
 
     def _at_once(self, height: int, width: int) -> int:
         """The number of pairs of this size for which the correlation of both directions can be kept."""
@@ -87,7 +87,7 @@ class VideoFlow:
         for number, group in enumerate(groups):
             new = sorted({frame for pair in group.forward for frame in pair} - stems.keys())
             if new:
-                prepared = self.net.prepare(frames[new].to(self.net.init_conv.weight.device), self.net.scale)
+                prepared = self.net.prepare(_select(frames, new).to(self.net.init_conv.weight.device), self.net.scale)
                 with self._precision(prepared):
                     features.update(zip(new, self.net.fnet(prepared).float().split(1)))
                     stems.update(zip(new, self.stem(prepared).split(1)))
@@ -116,6 +116,11 @@ class VideoFlow:
         if self.dtype == torch.float32:
             return nullcontext()
         return torch.autocast(like.device.type, dtype=self.dtype)
+
+
+def _select(batch: Tensor, indices: list[int]) -> Tensor:
+    """`batch[indices]`, which would send the list to the GPU and wait for its queue."""
+    return torch.cat([batch[index : index + 1] for index in indices])
 
 
 @dataclass(frozen=True)

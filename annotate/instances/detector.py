@@ -1,5 +1,6 @@
 """Boxes and classes of the objects that can move, from any detection model of the transformers library."""
 
+import functools
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -92,6 +93,7 @@ class _Detector:
     def __init__(self, name: str, processor: Any, net: Any, device: str) -> None:
         self._name, self._processor, self._net, self._device = name, processor, net.float().to(device).eval(), device
         self._classes = {int(number): text.lower() for number, text in net.config.id2label.items()}
+        self._input_size = functools.cache(self._ask_input_size)
         if MOVABLE.isdisjoint(self._classes.values()):
             raise InputError(f"motion.detector={net.name_or_path}: knows no class that can move, such as person or car")
 
@@ -107,6 +109,21 @@ class _Detector:
         import torch
 
         with torch.inference_mode():
-            outputs = self._net(**self._processor(images=[rgb], return_tensors="pt").to(self._device))
+            outputs = self._net(**self._prepare(rgb))
             (found,) = self._processor.post_process_object_detection(outputs, MIN_SCORE, target_sizes=[(1, 1)])
         return [found[name].cpu().numpy() for name in ("boxes", "labels", "scores")]
+
+    def _prepare(self, rgb: UInt8[np.ndarray, "H W 3"]) -> Any:
+        """The network's input. For DETR, a GPU resizes and normalizes it: the processor would keep it waiting for 80 ms."""
+        import torch
+
+        processor = self._processor
+        if self._device == "cpu" or self._net.config.model_type != "detr":
+            return processor(images=[rgb], return_tensors="pt").to(self._device)
+        image = torch.tensor(rgb, device=self._device).permute(2, 0, 1)[None].float() / 255
+        image = torch.nn.functional.interpolate(image, self._input_size(rgb.shape), mode="bilinear", antialias=True)
+        mean, std = (image.new_tensor(values)[:, None, None] for values in (processor.image_mean, processor.image_std))
+        return {"pixel_values": (image - mean) / std}
+
+    def _ask_input_size(self, shape: tuple[int, ...]) -> tuple[int, ...]:
+        return tuple(self._processor(images=[np.zeros(shape, np.uint8)], return_tensors="pt").pixel_values.shape[2:])

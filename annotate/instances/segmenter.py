@@ -8,12 +8,15 @@ from typing import TYPE_CHECKING, Literal
 import numpy as np
 from jaxtyping import Float32, UInt8
 
-from annotate.networks.cache import Arrays, cached
+from annotate.networks.batches import in_batches
+from annotate.networks.cache import cached
 from annotate.networks.sharing import shareable
 from annotate.networks.weights import Network, get
 from shared.errors import InputError
 
 if TYPE_CHECKING:  # torch loads with the first clip, not with the recipe
+    import torch
+
     from annotate.networks.sam2 import Sam2
 
 Variant = Literal["tiny", "small", "base-plus", "large"]
@@ -29,8 +32,9 @@ SIZE_PX, SIZE_ON_CPU_PX = 1024, 448
 windows fill it exactly, while those of 512 px need padding."""
 AT_ONCE = 64
 """Prompts in one call of the network."""
-REMEMBERED_ON_CPU = 32
-"""The number of recent frames whose embeddings are kept, at 3 MB each: two stages ask about the same frames of a clip."""
+REMEMBERED, REMEMBERED_ON_CPU = 128, 32
+"""The number of recent frames whose embeddings stay on the device, at up to 16 MiB each, or 3 on a CPU. A frame is asked about
+several times, by two stages, and a shared network serves several clips in turn."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -91,28 +95,41 @@ class Segmenter:
     """`Segment` by a loaded network. `name` identifies its weights and size."""
 
     def __init__(self, name: str, net: "Sam2", device: str) -> None:
-        self._name, self._net, self._device = name, net.to(device).eval(), device
-        self._embed_once = functools.lru_cache(REMEMBERED_ON_CPU if device == "cpu" else 0)(self._embed)
+        import torch
 
-    def _embed(self, pixels: bytes, shape: tuple[int, ...]) -> Arrays:
+        self._name, self._net, self._device = name, net.to(device).eval(), device
+        self._embed_once = functools.lru_cache(REMEMBERED_ON_CPU if device == "cpu" else REMEMBERED)(self._embed)
+        is_half = device != "cpu" and torch.cuda.is_bf16_supported(including_emulation=False)  # as its authors run it
+        self._precision = functools.partial(torch.autocast, device, torch.bfloat16, enabled=is_half)
+
+    def _embed(self, pixels: bytes, shape: tuple[int, ...]) -> "list[torch.Tensor]":
         import torch
 
         rgb = np.frombuffer(pixels, np.uint8).reshape(shape)
         image = torch.tensor(rgb, device=self._device).permute(2, 0, 1)[None].float() / 255
-        return cached(self._name, [rgb], lambda: [level.cpu().numpy() for level in self._net.embed(image)])
+        if self._device != "cpu":
+            return self._net.embed(image)
+        levels = cached(self._name, [rgb], lambda: [level.numpy() for level in self._net.embed(image)])
+        return [torch.from_numpy(level) for level in levels]
 
     def __call__(self, rgb: UInt8[np.ndarray, "H W 3"]) -> Ask:
         import torch
 
-        @functools.cache
-        def embedded() -> list[torch.Tensor]:
-            return [torch.from_numpy(level) for level in self._embed_once(rgb.tobytes(), rgb.shape)]
+        # a CPU keeps all embeddings of the clip; on a GPU, those of all workers' clips would fill the memory
+        embedded = functools.lru_cache(int(self._device == "cpu"))(lambda: self._embed_once(rgb.tobytes(), rgb.shape))
 
-        @torch.inference_mode()
+        def run(prompts: Float32[np.ndarray, "N C"]) -> list[np.ndarray]:
+            try:
+                with torch.inference_mode(), self._precision():
+                    found = self._net(embedded(), torch.tensor(prompts, device=self._device))
+            except torch.OutOfMemoryError:
+                self._embed_once.cache_clear()
+                raise
+            return [one.float().cpu().numpy() for one in found]
+
         def predict(prompts: Float32[np.ndarray, "N C"]) -> list[np.ndarray]:
-            levels = [level.to(self._device) for level in embedded()]
-            found = [self._net(levels, part) for part in torch.tensor(prompts, device=self._device).split(AT_ONCE)]
-            return [torch.cat(parts).float().cpu().numpy() for parts in zip(*found)]
+            found = in_batches(lambda some: run(prompts[some]), len(prompts), AT_ONCE)
+            return [np.concatenate(parts) if len(parts) > 1 else parts[0] for parts in zip(*found)]
 
         def ask(prompts: Float32[np.ndarray, "N C"]) -> Masks:
             logits, quality = cached(self._name, [rgb, prompts], lambda: predict(prompts))

@@ -14,6 +14,8 @@ import torch.nn.functional as F
 from jaxtyping import Bool, Float
 from torch import Tensor, nn
 
+from annotate.networks.batches import in_batches
+from annotate.networks.weights import release_gpu_memory
 from shared.errors import InputError
 
 LATENT_SCALE = 0.18215
@@ -160,8 +162,7 @@ class Networks:
         if name not in self._loaded:
             if self._one_at_a_time:
                 self._loaded.clear()
-                if torch.cuda.is_available():
-                    torch.cuda.empty_cache()
+                release_gpu_memory()
             self._loaded[name] = self._loaders[name]()
         return self._loaded[name]
 
@@ -252,6 +253,8 @@ class Geometry(NamedTuple):
     valid: Bool[Tensor, "T H W"]
     focal_x: Float[Tensor, "T #H #W"]
     focal_y: Float[Tensor, "T #H #W"]
+    chunk: int
+    """The number of frames that were decoded together; the fewest, if memory ran out."""
 
     def points(self) -> Float[Tensor, "T H W 3"]:
         """(fx·g_x·z, fy·g_y·z, z)."""
@@ -276,8 +279,9 @@ def decode(
     has its own focal length. `nearest` resizes depth and validity without blending across edges.
     """
     vae = networks["pointmap_vae"]
-    decoded = [vae.decode(part) for part in latents.split(chunk)]
+    decoded = in_batches(lambda some: vae.decode(latents[some]), len(latents), chunk)
     theta, log_z, logit = (torch.cat(parts) for parts in zip(*decoded))
+    fewest = min(len(part.theta) for part in decoded[:-1] or decoded)
     if theta.shape[2:] != size:
         theta = F.interpolate(theta, size=size, mode="bilinear")
         log_z, logit = _resize_depth(log_z, logit, size, nearest)
@@ -286,7 +290,7 @@ def decode(
     focal_x, focal_y = (theta[:, 0] * side / diagonal for side in size[::-1])
     if projection:
         focal_x, focal_y = (_mean_focal(focal, valid, fixed_focal) for focal in (focal_x, focal_y))
-    return Geometry(log_z[:, 0].clamp(max=MAX_LOG_Z).exp(), valid, focal_x, focal_y)
+    return Geometry(log_z[:, 0].clamp(max=MAX_LOG_Z).exp(), valid, focal_x, focal_y, fewest)
 
 
 def _resize_depth(log_z: Tensor, logit: Tensor, size: tuple[int, int], nearest: bool) -> tuple[Tensor, Tensor]:
@@ -306,4 +310,4 @@ def _mean_focal(focal: Float[Tensor, "T H W"], valid: Bool[Tensor, "T H W"], fix
 
 
 def _run_in_parts(function: Callable[..., Tensor], frames_at_once: int, *inputs: Tensor) -> Tensor:
-    return torch.cat([function(*parts) for parts in zip(*(frames.split(frames_at_once) for frames in inputs))])
+    return torch.cat(in_batches(lambda some: function(*(one[some] for one in inputs)), len(inputs[0]), frames_at_once))

@@ -95,17 +95,29 @@ class Decoder(TemporalDecoder):
 
     def forward(self, latents: Float[Tensor, "T 4 h w"]) -> list[Float[Tensor, "T 1 H W"]]:
         is_image = latents.new_zeros(1, len(latents))  # the blocks read the number of frames from its length
-        x = self.mid_block(self.conv_in(latents), is_image)
-        for block in self.up_blocks:
-            x = block(x, is_image)
-        maps = []
-        for head, over_time in zip(self.out_blocks, self.time_conv_outs):
-            assert isinstance(head, nn.ModuleList)
-            y = x
-            for part in head:
-                y = part(y, None, is_image) if isinstance(part, SpatioTemporalResBlock) else part(y)
-            maps.append(over_time(y.transpose(0, 1)[None])[0].transpose(0, 1))
-        return maps
+        frames = list(self.mid_block(self.conv_in(latents), is_image).split(1))
+        blocks: Any = self.up_blocks
+        for block in blocks:
+            _apply_in_place([*block.resnets, *(block.upsamplers or ())], frames)
+        return [
+            over_time(torch.stack(_apply_in_place(head, frames.copy()), dim=2))[0].transpose(0, 1)
+            for head, over_time in zip(self.out_blocks, self.time_conv_outs)
+        ]
+
+
+def _apply_in_place(layers: Any, frames: list[Tensor]) -> list[Tensor]:
+    """Replaces each frame by its output. Only temporal layers get all frames at once, which more than halves the memory."""
+    for layer in layers:
+        is_temporal = isinstance(layer, SpatioTemporalResBlock)
+        for t in range(len(frames)):
+            frames[t] = layer.spatial_res_block(frames[t], None) if is_temporal else layer(frames[t])
+        if is_temporal:
+            video = torch.stack(frames, dim=2)
+            frames.clear()
+            temporal_share = layer.time_mixer(video.new_zeros(1), video.new_ones(1))
+            frames += video.lerp(layer.temporal_res_block(video, None), temporal_share).unbind(2)
+            del video
+    return frames
 
 
 def _head(channels: int) -> nn.ModuleList:

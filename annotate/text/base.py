@@ -92,7 +92,8 @@ class Describer(Annotator):
         return size_at(folder) if (folder := Path(self.model_name())).is_dir() else 0
 
     def stages(self, key: str) -> tuple[Stage, ...]:
-        options = self.model_dump(mode="json", exclude=set(self.incidental)) | {"model": self.model_name()}
+        options = {name: value for name, value in self.label_options().items() if name not in self.incidental}
+        options |= {"model": self.model_name()}
         return tuple(replace(stage, options=options, networks=self.downloads()) for stage in super().stages(key))
 
     def load(self) -> Annotate:

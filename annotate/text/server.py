@@ -18,6 +18,7 @@ from pydantic import Field, field_validator
 
 from annotate.text.base import Frames
 from annotate.text.caption import Answer, Captioner
+from shared.config import FREE, RECORDED
 from shared.errors import InputError
 from shared.files.web import parse_retry_after
 
@@ -34,13 +35,13 @@ class ServerCaptioner(Captioner):
     incidental: ClassVar = (*Captioner.incidental, "url", "timeout_s", "patience_s")
 
     kind: Literal["server"] = "server"
-    url: str
+    url: Annotated[str, RECORDED]
     """The address before `/chat/completions`, for example http://localhost:8000/v1."""
     model: str
     """The name under which the server offers the model."""
-    timeout_s: Annotated[float, Field(gt=0)] = 120.0
+    timeout_s: Annotated[float, Field(gt=0), FREE] = 120.0
     """The time limit of one request."""
-    patience_s: Annotated[float, Field(ge=0)] = 120.0
+    patience_s: Annotated[float, Field(ge=0), FREE] = 120.0
     """How long a worker keeps retrying one caption while the server is busy (429), failing (5xx) or unreachable."""
 
     @field_validator("url")

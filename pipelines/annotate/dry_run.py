@@ -1,12 +1,11 @@
 """`worldreel annotate --dry-run`: the stages that would run, what they download, and a forecast for the whole source."""
 
-from annotate.depth.geometry_crafter import GeometryCrafter
 from annotate.networks import weights
 from annotate.networks.weights import Network
 from annotate.plan import Plan
 from annotate.stage import Stage
 from pipelines import recipes, sources
-from pipelines.annotate import forecast
+from pipelines.annotate import forecast, gpu_memory
 from shared import files
 from shared.process import terminal
 
@@ -28,17 +27,7 @@ def show(source: str, out: str, recipe: recipes.AnnotateRecipe, *, limit: int | 
 
 
 def _gpu_memory(recipe: recipes.AnnotateRecipe) -> str:
-    """The sum of the weights, which all stay on the GPU, and of the working memory of the largest stage where it is known."""
-    parts: dict[str, int] = {}
-    for stage in recipe.plan.stages:
-        sizes = [network.num_bytes for network in stage.networks if stage.gpus]
-        if stage.name == "caption":
-            sizes = [size // 2 for size in sizes]  # the known captioners are published in float32, and run in bfloat16
-        if any(sizes):
-            parts[f"the weights of {stage.name}"] = max(sizes) if stage.options.get("low_memory") else sum(sizes)
-    if isinstance(recipe.depth, GeometryCrafter) and recipe.depth.gpus:
-        parts["the work of depth"] = recipe.depth.working_bytes(recipe.cut.frames, recipe.cut.height, recipe.cut.width)
-    if not parts:
+    if not (parts := gpu_memory.needed(recipe)):
         return "GPU memory: unknown."
     terms = " + ".join(f"{forecast.size(num_bytes)} for {name}" for name, num_bytes in parts.items())
     return f"GPU memory: at least {forecast.size(sum(parts.values()))}, by estimate: {terms}."

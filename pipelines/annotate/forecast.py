@@ -96,7 +96,7 @@ def _count_and_sample(entries: Iterator[Entry]) -> tuple[int, list[Entry]]:
 
 def _progress_of_recipe(out: str, recipe: AnnotateRecipe) -> Progress:
     """The progress of the run in OUT if it has this recipe, and otherwise an empty one."""
-    if [redo.stored_options(run.recipe) for run in manifest.runs(out).values()] == [redo.label_options(recipe)]:
+    if [redo.conflicts(run.recipe, recipe) for run in manifest.runs(out).values()] == [{}]:
         with contextlib.suppress(ValueError):
             return Progress.read(out)
     return Progress()

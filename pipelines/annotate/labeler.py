@@ -12,6 +12,7 @@ from annotate.plan import Plan
 from annotate.provenance import ReadEarlier
 from annotate.runner import Runner
 from curate import measure
+from pipelines.annotate import gpu_memory
 from pipelines.annotate.proofs import verdicts
 from pipelines.recipes import AnnotateRecipe
 from shared.clip import AnnotatedClip, Cameras, Clip
@@ -23,10 +24,11 @@ _TRIAL_SHAPE = (5, 128, 192)
 
 
 class Labeler:
-    """The loaded annotators of a recipe. Raises InputError if a network cannot be loaded, or fails its proof."""
+    """The loaded annotators of a recipe. Raises InputError if they cannot fit or be loaded, or one fails its proof."""
 
     def __init__(self, recipe: AnnotateRecipe, threads: int) -> None:
         torch.set_num_threads(threads)
+        gpu_memory.check(recipe)
         # a stage that a proof has loaded is not loaded again
         plan = Plan(tuple(replace(stage, load=functools.cache(stage.load)) for stage in recipe.plan.stages))
         if not verdicts.is_switched_off():

@@ -7,11 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from annotate.annotator import Annotator
 from annotate.provenance import ReadEarlier
 from pipelines import upgrade
 from shared import shards
 from shared.clip import AnnotatedClip
-from shared.config import digest, load
+from shared.config import RECORDED, differences, digest, load
 
 if TYPE_CHECKING:
     from pipelines.recipes import AnnotateRecipe
@@ -19,7 +20,9 @@ if TYPE_CHECKING:
 
 def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
     """The options of a recipe that affect labels."""
-    options = recipe.model_dump(mode="json")
+    options = recipe.model_dump(mode="json") | {
+        name: one.label_options() for name, one in recipe if isinstance(one, Annotator)
+    }
     return {name: config for name, config in options.items() if name != "fleet" and config is not None}
 
 
@@ -28,6 +31,17 @@ def stored_options(options: dict[str, Any]) -> dict[str, Any]:
     from pipelines.recipes import AnnotateRecipe
 
     return label_options(load(AnnotateRecipe, upgrade.upgrade_options(options)))
+
+
+def conflicts(saved: dict[str, Any], recipe: "AnnotateRecipe") -> dict[str, tuple[Any, Any]]:
+    """The options that keep a run with these saved options from resuming with this recipe, each with its old and new value."""
+    annotators = {key: one for key, one in recipe if isinstance(one, Annotator)}
+    tuning = {f"{key}.{name}" for key, one in annotators.items() for name in one.defaults_of(RECORDED)}
+    return {
+        path: values
+        for path, values in differences(stored_options(saved), label_options(recipe)).items()
+        if path not in tuning and not (path.endswith(".gpus") and all(values))  # another share of a GPU
+    }
 
 
 def label_keys(recipe: "AnnotateRecipe") -> dict[str, str]:

@@ -8,6 +8,7 @@ import json
 import logging
 import textwrap
 from collections.abc import Iterator, Sequence
+from enum import Enum
 from functools import cache
 from itertools import pairwise
 from pathlib import Path
@@ -32,6 +33,16 @@ MAX_VALUES = 20_000
 """Maximum number of values in a recipe, with its aliases expanded."""
 
 
+class Tuning(Enum):
+    """Marks an option of an annotator that trades speed against memory, as in `Annotated[int, FREE]`. It may change on resume."""
+
+    FREE = "It changes labels by rounding at most, so no cache key depends on it."
+    RECORDED = "It changes labels slightly, so each clip records its value, and `--redo` applies it to finished clips."
+
+
+FREE, RECORDED = Tuning
+
+
 class Config(BaseModel):
     """Base class of all options. It is frozen, and refuses unknown options."""
 
@@ -42,6 +53,10 @@ class Config(BaseModel):
     def changed(self: R, **updates: Any) -> R:
         """A validated copy (pydantic's own `model_copy` does not validate)."""
         return type(self).model_validate(self.model_dump() | updates)
+
+    def defaults_of(self, mark: Tuning) -> dict[str, Any]:
+        """The options that have this mark, with their default values."""
+        return {name: field.default for name, field in type(self).model_fields.items() if mark in field.metadata}
 
 
 def load(model: type[R], base: R | Path | dict[str, Any], overrides: Sequence[str] = (), *, advise: bool = False) -> R:

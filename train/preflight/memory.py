@@ -161,6 +161,8 @@ class _Peak(TorchDispatchMode):
 
     def __torch_dispatch__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         made = function(*args, **(kwargs or {}))
+        if function.is_view:  # of a weight, for example, which is counted elsewhere
+            return made
         for tensor in tree_leaves(made):
             if isinstance(tensor, Tensor) and (storage := tensor.untyped_storage())._cdata not in self._alive:
                 self._alive.add(storage._cdata)

@@ -6,7 +6,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pipelines.annotate.redo import text_licences
+from annotate.labels import Labels
+from annotate.provenance import Result, record
+from pipelines.annotate.redo import conflicts, label_keys, label_options, text_licences
+from pipelines.recipes import annotate_recipe
 from shared import shards
 from shared.shards import codecs
 from tests.support import scene
@@ -52,3 +55,34 @@ def test_a_kept_caption_or_embedding_keeps_the_licence_of_its_model(tmp_path: Pa
     assert text_licences(clip, out) == set()
     described = clip.with_(caption_source="a (b) (licence: Custom (v2))", embedding=np.ones(1, np.float32))
     assert text_licences(described, out) == {"Custom (v2)", "CC-BY-NC-4.0"}
+
+
+@pytest.mark.parametrize(
+    ("name", "option", "resumes", "keeps_keys"),
+    [
+        ("open", "flow.pairs_at_once=1", True, True),
+        ("open", "flow.compiled=true", True, True),
+        ("open", "depth.frames_at_once=8", True, True),
+        ("paper", "depth.low_memory=true", True, True),
+        ("paper", "depth.decode_chunk=4", True, False),
+        ("open", "depth.precision=float32", True, False),
+        ("open", "flow.gpus=0.5", True, False),
+        ("open", "depth.gpus=0", False, False),
+        ("open", "depth.num_tokens=1200", False, False),
+        ("paper", "depth.refine=false", False, False),
+    ],
+)
+def test_only_options_of_speed_and_memory_may_change_on_resume(name, option, resumes, keeps_keys) -> None:
+    before, now = annotate_recipe(name, []), annotate_recipe(name, [option])
+    for saved, recipe in ((before, now), (now, before)):
+        assert (not conflicts(saved.model_dump(mode="json"), recipe)) == resumes
+    assert (label_keys(now) == label_keys(before)) == keeps_keys
+    assert (label_options(now) == label_options(before)) == keeps_keys
+
+
+def test_a_clip_records_a_chunk_that_changes_its_numbers() -> None:
+    plan = annotate_recipe("paper", ["depth.decode_chunk=4", "depth.low_memory=true"]).plan
+    recorded = record({stage: Result(Labels()) for stage in plan.stages}, plan.stage_keys())
+    assert {name: one["options"] for name, one in recorded.items() if "options" in one} == {
+        "depth": {"decode_chunk": 4}
+    }

@@ -1,0 +1,43 @@
+"""The GPU memory that a recipe needs at least: the weights, which all stay on the GPU, and the work of its largest stage."""
+
+from annotate.annotator import Annotator
+from pipelines.recipes import AnnotateRecipe
+from shared.errors import InputError
+from shared.process import device
+
+
+def needed(recipe: AnnotateRecipe) -> dict[str, int]:
+    """Bytes by what they hold, as far as they are known."""
+    parts: dict[str, int] = {}
+    for stage in recipe.plan.stages:
+        sizes = [network.num_bytes for network in stage.networks if stage.gpus]
+        if stage.name == "caption":
+            sizes = [size // 2 for size in sizes]  # the known captioners are published in float32, and run in bfloat16
+        if any(sizes):
+            one_at_a_time = getattr(getattr(recipe, stage.name, None), "low_memory", False)
+            parts[f"the weights of {stage.name}"] = max(sizes) if one_at_a_time else sum(sizes)
+    work, key = _largest_work(recipe)
+    return parts | ({f"the work of {key}": work} if work else {})
+
+
+def check(recipe: AnnotateRecipe) -> None:
+    """Raises InputError if the recipe cannot fit into this process's GPU, even with the smallest batches."""
+    import torch
+
+    if not (parts := needed(recipe)) or (gpu := device.default()).type != "cuda":
+        return
+    if sum(parts.values()) > (total := torch.cuda.get_device_properties(gpu).total_memory):
+        terms = ", ".join(f"{num_bytes / 2**30:.1f} for {name}" for name, num_bytes in parts.items())
+        work, key = _largest_work(recipe)
+        advice = getattr(recipe, key).saves_memory if work else "choose smaller networks"
+        raise InputError(
+            f"the GPU has {total / 2**30:.1f} GiB, but the recipe needs at least {sum(parts.values()) / 2**30:.1f} ({terms}); "
+            f"{advice} or set gpus=0 for one of these stages"
+        )
+
+
+def _largest_work(recipe: AnnotateRecipe) -> tuple[int, str]:
+    """The most bytes that an annotator needs besides its weights, and its key in the recipe."""
+    size = recipe.cut.frames, recipe.cut.height, recipe.cut.width
+    on_gpu = [(one.working_bytes(*size), key) for key, one in recipe if isinstance(one, Annotator) and one.gpus]
+    return max(on_gpu, default=(0, ""))
