@@ -26,7 +26,7 @@ MIN_TRAVEL_PX = 6.0
 STILL = (0.04, 0.08, 0.16, 0.32)
 """Shares of that travel within which a region may stay. All are tried, because a hood is still and a head sways."""
 MIN_WEIGHT = 0.1
-"""A grid point with less mean weight has no texture, or is on an instance that can move."""
+"""A grid point with less mean weight has no consistent flow, or is on an instance that can move."""
 MIN_SHARE = 0.05
 """A region with a smaller share of the weight does not mislead the solver."""
 SMEAR, RING = 1.5, 3.0

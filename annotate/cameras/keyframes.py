@@ -5,7 +5,6 @@ Pixel constants hold for a long side of about 320; the caller works at that size
 
 from itertools import pairwise
 
-import cv2
 import numpy as np
 import torch
 from jaxtyping import Float, Int64, UInt8
@@ -98,22 +97,19 @@ def make_problem(
     long_side_points: int,
     intrinsics: Float[np.ndarray, "*frames 4"] | None = None,
 ) -> Problem:
-    """Samples the flows of these edges at the grid points; the weight is their confidence times the texture there.
+    """Samples the flows of these edges at the grid points; the weight is their confidence.
 
     With `intrinsics`, of the clip or of each frame, as a camera would see it that has their median focal length and is centered.
     """
     grid, points = point_grid(pairs.size, long_side_points)
     frames = np.array(keys)[edges]
     if intrinsics is None:
-        flow, confidence, _ = pairs.at_points(frames, points, exact=True)
+        flow, confidence, _ = pairs.at_points(frames, points)
         target = points + flow
     else:
         target, confidence = _seen_by_centered_camera(pairs, frames, points, intrinsics)
-    sources = edges[:, 0].tolist()
-    strength = {source: texture(pairs.rgb[keys[source]], points) for source in set(sources)}
-    weight = confidence * torch.stack([strength[source] for source in sources])
     return Problem(
-        points=points, grid=grid, edges=torch.from_numpy(edges), target=target, weight=weight, size=pairs.size
+        points=points, grid=grid, edges=torch.from_numpy(edges), target=target, weight=confidence, size=pairs.size
     )
 
 
@@ -128,19 +124,10 @@ def _seen_by_centered_camera(
     for first in np.unique(frames[:, 0]):
         own = frames[:, 0] == first
         uv = camera.project(camera.rays(points, centered), real[first])
-        flow, sure, _ = pairs.at_points(frames[own], uv, exact=True)
+        flow, sure, _ = pairs.at_points(frames[own], uv)
         target[own] = camera.project(camera.rays(uv + flow, real[frames[own, 1], None]), centered)
         confidence[own] = sure * warp.in_bounds(uv, height, width)
     return target, confidence
-
-
-def texture(frame: np.ndarray, points: Float[Tensor, "N 2"]) -> Float[Tensor, " N"]:
-    """τ / (τ + 0.1 median τ) at the points, τ the least eigenvalue of the structure tensor: 0 on a blank wall."""
-    gray = cv2.GaussianBlur(cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY), (0, 0), 1)
-    least = torch.from_numpy(cv2.cornerMinEigenVal(gray, 9)).clamp(min=0)  # rounding goes below on flat ones
-    column, row = points.long().unbind(-1)
-    at_points = least[row, column]
-    return at_points / (at_points + 0.1 * least[::4, ::4].median() + 1e-12)
 
 
 def _choose_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:

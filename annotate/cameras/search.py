@@ -26,8 +26,8 @@ DOUBTFUL = 0.75
 """If the best solution explains less of the flow, it may be that of a large object, and further starts are tried."""
 GROUND = 0.4
 """A correlation of nearness with the image row that shows which way round a scene is."""
-MAX_REFITS, MIN_GROWTH = 10, 1.001
-"""A solution is refitted so many times at most, and only while its inliers grow by this factor."""
+MAX_REFITS = 30
+"""The most refits of a solution on its inliers. Before a long lens they may hardly grow for twenty, and then shed an object."""
 AS_GOOD = 0.9
 """A solution that explains this share of what another does cannot be ruled out by the flow."""
 
@@ -76,7 +76,7 @@ def refit_on_inliers(problem: Problem, found: Solution, focal: Focal) -> Solutio
     for _ in range(MAX_REFITS):
         last = found
         found = Solution.of(problem, *bundle.solve(epipolar.reweight(problem, last.static), last.state, how))
-        if area(problem, found.static) < MIN_GROWTH * area(problem, last.static):
+        if area(problem, found.static) <= area(problem, last.static):
             break
     return found
 

@@ -56,8 +56,7 @@ def background(
     """
     column, row = points.long().T.cpu().numpy()
     windows = [_window_moments(frame) for frame in frames]
-    told = [torch.from_numpy(moments.variance[row, column] > MIN_VARIANCE) for moments in windows]
-    textures = [keyframes.texture(frame, points.cpu()) * tells for frame, tells in zip(frames, told)]
+    textures = [torch.from_numpy(_cornerness(moments)[row, column]) for moments in windows]
     pairs = [(i, j) for i, j in itertools.combinations(range(len(frames)), 2) if j - i > 1]
     same = torch.stack(
         [torch.from_numpy(_correlation(windows[i], windows[j])[row, column] > MIN_CORRELATION) for i, j in pairs]
@@ -84,6 +83,12 @@ def _window_moments(frame: UInt8[np.ndarray, "H W 3"]) -> Moments:
     gray = cv2.GaussianBlur(cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY).astype(np.float32), (0, 0), 1)
     mean = cv2.blur(gray, (WINDOW_PX, WINDOW_PX))
     return Moments(gray, mean, np.maximum(cv2.blur(gray * gray, (WINDOW_PX, WINDOW_PX)) - mean * mean, 0))
+
+
+def _cornerness(moments: Moments) -> Float32[np.ndarray, "H W"]:
+    """0 to 1: how well a window would show a shift in any direction. A blank wall, or a line that moves along itself, does not."""
+    least = cv2.cornerMinEigenVal(moments.gray, 9).clip(min=0)
+    return least / (least + 0.1 * np.median(least[::4, ::4]) + 1e-12) * (moments.variance > MIN_VARIANCE)
 
 
 def _correlation(a: Moments, b: Moments) -> Float32[np.ndarray, "H W"]:

@@ -10,8 +10,8 @@ from annotate.cameras.views import Views
 
 MIN_ZOOM = 1.08
 """The longest focal length over the shortest. Errors of the flow and focus breathing stay below."""
-MAX_COST = 0.95
-"""A zoom must lower the cost to this share of that with one focal length. A straight drive reaches 0.97 without any."""
+MAX_COST = 0.93
+"""A zoom must lower the cost to this share of that with one focal length. In compressed video a step forward reaches 0.95."""
 
 
 def on_a_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solution, Focal] | None:

@@ -129,7 +129,7 @@ def _observe(
     if with_keyframes:
         keys = pairs.keyframes
         others = list(dict.fromkeys([*others, *(keys[k] for k in keyframes.around(keys, t))]))
-    flow, confidence, _ = pairs.at_points(np.array([(t, j) for j in others], np.int64), points, exact=True)
+    flow, confidence, _ = pairs.at_points(np.array([(t, j) for j in others], np.int64), points)
     other_from_t = points.new_tensor(camera.invert(world_from_cam[others]) @ world_from_cam[t])
     return _Observations(
         rotated=other_from_t[:, :3, :3] @ camera.rays(points, points.new_tensor(intrinsics[t])).T,

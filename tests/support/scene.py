@@ -2,18 +2,21 @@
 
 clip = scene.clip("orbit")                      # 49 frames, 240 x 320, f = 300 px
 clip = scene.tiny()                             # 9 frames, 48 x 64: for tests that only need consistent labels
+clip = scene.recorded("orbit")                  # the same with sensor noise and H.264 artifacts
 seen = scene.visible("orbit")                   # does the forward flow's target show the same surface?
 """
 
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import lru_cache
+from typing import Any
 
 import cv2
 import numpy as np
 
 from annotate.datasets.synthetic.raycast import Body, World, annotated, cast, centers, poses, project
 from shared.clip import AnnotatedClip
+from shared.shards import codecs
 
 KINDS = (
     "lateral",  # sideways
@@ -28,6 +31,8 @@ KINDS = (
     "many_moving",  # lateral, with about 47 % of the pixels on dynamic objects
 )
 SUPERSAMPLING = 2
+NOISE_GRAY_LEVELS, CRF = 2.0, 23
+"""The standard deviation of the sensor noise, and the default quality of x264."""
 TEXTURE_M = 12.0
 """Every texture repeats after about this many meters."""
 
@@ -59,6 +64,19 @@ def clip(
         source=f"scene://{kind}-{seed}",
         caption="a box moves through a room",
     )
+
+
+@lru_cache(maxsize=16)
+def recorded(kind: str, **options: Any) -> AnnotatedClip:
+    """`clip` with the frames that a camera would store. Tests of what is estimated from frames use it."""
+    exact = clip(kind, **options)
+    return exact.with_(rgb=record(exact.rgb))
+
+
+def record(rgb: np.ndarray) -> np.ndarray:
+    """Adds sensor noise to rendered frames and compresses them with H.264. On clean frames, methods win that fail on footage."""
+    noise = NOISE_GRAY_LEVELS * np.random.default_rng(0).standard_normal(rgb.shape, np.float32)
+    return codecs.decode_rgb(codecs.encode_rgb((rgb + noise).round().clip(0, 255).astype(np.uint8), 8.0, CRF))
 
 
 def visible(

@@ -47,7 +47,7 @@ def rendered(objects: str, kind: str) -> AnnotatedClip:
     carried = [replace(one, stage_from_body=cameras @ one.stage_from_body) for one in OBJECTS[objects]]
     world = replace(world, stage_from_cam=cameras, bodies=(*furniture, *carried))
     hits = [cast(world, t, centers(*SIZE)) for t in range(FRAMES)]
-    return annotated(world, hits, scene.render(world, *SIZE), name=objects, source=objects, caption="")
+    return annotated(world, hits, scene.record(scene.render(world, *SIZE)), name=objects, source=objects, caption="")
 
 
 def cameras_of(clip: AnnotatedClip, has_network: bool) -> Cameras:
@@ -66,8 +66,8 @@ def test_what_travels_with_the_camera_does_not_stop_it(objects: str, kind: str, 
     clip = rendered(objects, kind)
     assert clip.motion.dynamic.mean() > 0.3
     cameras = cameras_of(clip, has_network)
-    assert set(cameras.flags) <= {"focal_weak"}
-    assert rotation_deg(cameras.world_from_cam, clip.cameras.world_from_cam).max() < 2
+    assert set(cameras.flags) <= {"focal_weak", "low_parallax"}
+    assert rotation_deg(cameras.world_from_cam, clip.cameras.world_from_cam).max() < 1
     assert off_path(cameras, clip.cameras) < 0.06
 
 

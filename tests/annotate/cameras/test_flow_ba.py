@@ -6,7 +6,6 @@ from dataclasses import replace
 import cv2
 import numpy as np
 import pytest
-import torch
 
 from annotate.cameras import keyframes
 from shared.clip import AnnotatedClip, Cameras, Instances, RawDepth
@@ -35,31 +34,24 @@ def off_path(found: Cameras, ground_truth: Cameras) -> float:
     return float(np.linalg.norm(scale * center - true_center, axis=1).max() / path)
 
 
-def test_texture_is_a_share_where_rounding_makes_eigenvalues_negative() -> None:
-    """Stripes have no second direction: a weight of -1e-7 has no root, and all poses would be lost."""
-    v, u = np.mgrid[:240, :320]
-    stripes = np.repeat((128 + 60 * np.sin((u + v) / 4))[..., None], 3, axis=2).astype(np.uint8)
-    strength = keyframes.texture(stripes, torch.from_numpy(np.stack((u, v), -1).reshape(-1, 2) + 0.5))
-    assert 0 <= strength.min() <= strength.max() <= 1
-
-
 @pytest.mark.release  # small frames do not show it
-def test_an_object_before_a_long_lens_does_not_bend_the_end_of_the_path() -> None:
-    clip = scene.clip("orbit", focal=430.0)
+@pytest.mark.parametrize(("is_clean", "tolerance"), [(True, 0.003), (False, 0.005)])
+def test_an_object_before_a_long_lens_does_not_bend_the_end_of_the_path(is_clean: bool, tolerance: float) -> None:
+    clip = (scene.clip if is_clean else scene.recorded)("orbit", focal=430.0)
     cameras = labeled(clip)
     assert cameras.degenerate is None
-    assert off_path(cameras, clip.cameras) < 0.003
+    assert off_path(cameras, clip.cameras) < tolerance
 
 
 def test_a_still_camera_is_called_still() -> None:
-    cameras = labeled(scene.clip("static", **SMALL))
+    cameras = labeled(scene.recorded("static", **SMALL))
     assert cameras.degenerate == "static_camera,focal_weak"
     assert (cameras.world_from_cam == np.eye(4)).all()
     assert cameras.focal_source == "prior"
 
 
 def test_a_rotating_camera_has_rotations_and_no_translation() -> None:
-    ground_truth = scene.clip("pure_rotation", **SMALL)
+    ground_truth = scene.recorded("pure_rotation", **SMALL)
     cameras = labeled(ground_truth)
     assert ground_truth.cameras is not None
     assert cameras.degenerate is not None
@@ -68,7 +60,7 @@ def test_a_rotating_camera_has_rotations_and_no_translation() -> None:
     known = labeled(ground_truth, f"cameras.horizontal_fov_deg={math.degrees(2 * math.atan(80 / 150))}")
     assert known.focal_source == "given"
     assert known.intrinsics[0, 0] == pytest.approx(150)
-    assert rotation_deg(known.world_from_cam, ground_truth.cameras.world_from_cam).max() < 0.15
+    assert rotation_deg(known.world_from_cam, ground_truth.cameras.world_from_cam).max() < 0.08
 
 
 def test_from_a_networks_depth_a_small_translation_is_estimated(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -76,8 +68,8 @@ def test_from_a_networks_depth_a_small_translation_is_estimated(monkeypatch: pyt
     world = scene.build("pure_rotation", seed=0, **SMALL)
     poses = world.stage_from_cam.copy()
     poses[:, 0, 3] = np.linspace(0, 0.06, len(poses))
-    ground_truth = scene.clip("pure_rotation", **SMALL)
-    ground_truth = ground_truth.with_(rgb=scene.render(replace(world, stage_from_cam=poses), 120, 160))
+    ground_truth = scene.recorded("pure_rotation", **SMALL)
+    ground_truth = ground_truth.with_(rgb=scene.record(scene.render(replace(world, stage_from_cam=poses), 120, 160)))
     assert not labeled(ground_truth).world_from_cam[:, :3, 3].any()
     monkeypatch.delattr("annotate.cameras.search.search")
     found = labeled(ground_truth, raw_depth=network(ground_truth, focal_px=150.0)).world_from_cam[-1, :3, 3]
@@ -86,17 +78,17 @@ def test_from_a_networks_depth_a_small_translation_is_estimated(monkeypatch: pyt
 
 
 def test_instances_that_can_move_do_not_count_even_if_they_are_most_of_the_frame() -> None:
-    ground_truth = scene.clip("follow", frames=12, height=120, width=160, focal=400.0)
+    ground_truth = scene.recorded("follow", frames=12, height=120, width=160, focal=400.0)
     assert ground_truth.motion.dynamic.mean() > 0.55
     masks = Instances(ids=ground_truth.motion.instances, source="truth")
     known = {"raw_depth": network(ground_truth), "known_intrinsics": ground_truth.cameras.intrinsics[0]}
     masked, unmasked = (labeled(ground_truth, **known, **more) for more in ({"instances": masks}, {}))
-    assert off_path(masked, ground_truth.cameras) < 0.2
-    assert not unmasked.world_from_cam[:, :3, 3].any() or off_path(unmasked, ground_truth.cameras) > 0.3
+    assert off_path(masked, ground_truth.cameras) < 0.33
+    assert not unmasked.world_from_cam[:, :3, 3].any() or off_path(unmasked, ground_truth.cameras) > 0.5
 
 
 def test_an_overlay_does_not_hold_the_camera_still() -> None:
-    ground_truth, overlay = scene.clip("orbit", **SMALL), np.zeros((12, 120, 160), bool)
+    ground_truth, overlay = scene.recorded("orbit", **SMALL), np.zeros((12, 120, 160), bool)
     overlay[:, :20] = overlay[:, 100:] = True  # one bar alone would be left out as attached to the camera
     covered = ground_truth.with_(rgb=np.where(overlay[..., None], ground_truth.rgb[0], ground_truth.rgb))
     assert "static_camera" in labeled(covered).flags
@@ -104,7 +96,7 @@ def test_an_overlay_does_not_hold_the_camera_still() -> None:
 
 
 def test_known_intrinsics_may_be_off_center() -> None:
-    ground_truth = scene.clip("orbit", **SMALL)
+    ground_truth = scene.recorded("orbit", **SMALL)
     cropped = AnnotatedClip(
         id="crop", rgb=ground_truth.rgb[:, 20:, 40:].copy(), fps=8.0, source="crop", frames=ground_truth.frames
     )
@@ -121,9 +113,9 @@ def test_known_intrinsics_may_be_off_center() -> None:
      ("orbit", "handheld", "poor_fit")],
 )  # fmt: skip
 def test_cameras_of_another_model_get_the_same_flags(kind: str, poses_of: str, flag: str | None) -> None:
-    poses = scene.clip(poses_of, **SMALL).cameras.world_from_cam.copy()
+    poses = scene.recorded(poses_of, **SMALL).cameras.world_from_cam.copy()
     poses[:, :3, 3] += np.random.default_rng(0).normal(0, 1e-4, (len(poses), 3))
-    ground_truth = scene.clip(kind, **SMALL)
+    ground_truth = scene.recorded(kind, **SMALL)
     theirs = replace(ground_truth.cameras, world_from_cam=poses, source="external")
     found = label(
         bare(ground_truth), until="camera_flags", cameras=lambda clip, flow: clip.with_(cameras=theirs)
@@ -153,23 +145,23 @@ def test_a_blank_clip_does_not_crash() -> None:
 
 def test_a_large_object_that_keeps_pace_before_a_long_lens() -> None:
     """It fills a third of the frame and stands still in it, so it outvotes the room wherever only rotations are looked for."""
-    ground_truth = scene.clip("follow", frames=33, height=120, width=160, focal=215.0)
+    ground_truth = scene.recorded("follow", frames=33, height=120, width=160, focal=215.0)
     assert ground_truth.cameras is not None
     cameras = labeled(ground_truth)
     assert cameras.degenerate is None
-    assert cameras.intrinsics[0, 0] == pytest.approx(215, rel=0.03)
-    assert off_path(cameras, ground_truth.cameras) < 0.005
+    assert cameras.intrinsics[0, 0] == pytest.approx(215, rel=0.045)
+    assert off_path(cameras, ground_truth.cameras) < 0.01
 
 
 def test_orbit_at_any_size() -> None:
     """The accuracy gate of everyday; the same clip enlarged is worked on at its old size and gives the same cameras."""
-    ground_truth = scene.clip("orbit", frames=16, height=180, width=240, focal=225.0)
+    ground_truth = scene.recorded("orbit", frames=16, height=180, width=240, focal=225.0)
     assert ground_truth.cameras is not None
     cameras = labeled(ground_truth)
     assert cameras.degenerate is None
     assert cameras.intrinsics[0, 0] == pytest.approx(225, rel=0.06)
-    assert rotation_deg(cameras.world_from_cam, ground_truth.cameras.world_from_cam).max() < 0.8
-    assert off_path(cameras, ground_truth.cameras) < 0.02
+    assert rotation_deg(cameras.world_from_cam, ground_truth.cameras.world_from_cam).max() < 0.7
+    assert off_path(cameras, ground_truth.cameras) < 0.01
     twice = np.stack([cv2.resize(frame, (480, 360), interpolation=cv2.INTER_CUBIC) for frame in ground_truth.rgb])
     large = labeled(replace(bare(ground_truth), rgb=twice), "cameras.long_side_px=240")
     assert large.intrinsics[0, 0] == pytest.approx(2 * cameras.intrinsics[0, 0], rel=0.03)

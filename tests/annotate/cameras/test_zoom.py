@@ -34,7 +34,7 @@ def zoom_of(cameras: Cameras) -> np.ndarray:
 @pytest.mark.parametrize("has_depth", [False, True])
 @pytest.mark.parametrize("kind", ["static", "pure_rotation", "orbit"])
 def test_each_frame_of_a_zoom_has_its_focal_length(kind: str, has_depth: bool) -> None:
-    ground_truth = scene.clip(kind, **SIZE)
+    ground_truth = scene.recorded(kind, **SIZE)
     cameras = cameras_of(ground_truth, zoomed(ground_truth.rgb), zoomed(ground_truth.depth.z) if has_depth else None)
     assert "zoom" in cameras.flags
     assert zoom_of(cameras) == pytest.approx(ZOOM, rel=0.03)
@@ -42,14 +42,14 @@ def test_each_frame_of_a_zoom_has_its_focal_length(kind: str, has_depth: bool) -
 
 
 def test_a_pan_and_zoom_over_a_photo_has_no_translation() -> None:
-    cameras = cameras_of(scene.clip("static", **SIZE), zoomed(panning(13, 180, 240)))
+    cameras = cameras_of(scene.recorded("static", **SIZE), zoomed(panning(13, 180, 240)))
     assert {"zoom", "rotation_only"} <= set(cameras.flags)
     assert zoom_of(cameras) == pytest.approx(ZOOM, rel=0.01)
     assert not cameras.world_from_cam[:, :3, 3].any()
 
 
 def test_a_step_forward_is_no_zoom() -> None:
-    ground_truth = scene.clip("dolly", **SIZE)
+    ground_truth = scene.recorded("dolly", **SIZE)
     cameras = cameras_of(ground_truth, ground_truth.rgb)
     assert (zoom_of(cameras) == 1).all()
     assert cameras.world_from_cam[-1, 2, 3] > 0

@@ -19,7 +19,7 @@ FLAGS = {"static": "static_camera", "pure_rotation": "rotation_only"}
 @cache
 def labeled(kind: str, every: int) -> tuple[AnnotatedClip, AnnotatedClip, np.ndarray]:
     """The ground truth, what comes of the network's depth with cameras in another unit, and what the network said."""
-    ground_truth = scene.clip(kind, frames=25, height=120, width=160, focal=150.0)
+    ground_truth = scene.recorded(kind, frames=25, height=120, width=160, focal=150.0)
     world_from_cam = ground_truth.cameras.world_from_cam.copy()
     world_from_cam[:, :3, 3] /= 2
     cameras = replace(ground_truth.cameras, world_from_cam=world_from_cam, metric=False, degenerate=FLAGS.get(kind))
@@ -69,32 +69,32 @@ def test_depth_does_not_flicker():
 
 
 def test_true_cameras_keep_their_meters():
-    ground_truth = scene.clip("lateral", frames=9, height=120, width=160, focal=150.0)
+    ground_truth = scene.recorded("lateral", frames=9, height=120, width=160, focal=150.0)
     clip = joined(ground_truth, ground_truth.depth.z / 2)
     assert np.median(clip.depth.z / ground_truth.depth.z) == pytest.approx(1, abs=0.02)
     assert np.array_equal(clip.cameras.world_from_cam, ground_truth.cameras.world_from_cam)
 
 
 def test_a_dynamic_object_may_fill_the_frame():
-    ground_truth = scene.clip("lateral", frames=3, height=240, width=368, focal=300.0)
+    ground_truth = scene.recorded("lateral", frames=3, height=240, width=368, focal=300.0)
     everywhere = replace(ground_truth.motion, dynamic=np.ones_like(ground_truth.motion.dynamic))
     clip = joined(ground_truth, ground_truth.depth.z, motion=everywhere)
     assert np.median(np.abs(clip.depth.z / ground_truth.depth.z - 1)) < 0.01
 
 
 def test_with_much_parallax_what_the_network_gets_wrong_is_corrected():
-    ground_truth = scene.clip("lateral", frames=25, height=240, width=320, focal=300.0)
+    ground_truth = scene.recorded("lateral", frames=25, height=240, width=320, focal=300.0)
     patch = np.s_[:, 140:220, 80:180]
     said = ground_truth.depth.z.copy()
     said[patch] *= 1.5
     clip = joined(ground_truth, said)
     assert clip.depth.valid.all()
-    assert np.median(np.abs(clip.depth.z / ground_truth.depth.z - 1)[patch][~ground_truth.motion.dynamic[patch]]) < 0.05
+    assert np.median(np.abs(clip.depth.z / ground_truth.depth.z - 1)[patch][~ground_truth.motion.dynamic[patch]]) < 0.08
 
 
 def test_wrong_cameras_with_little_parallax_leave_the_networks_depth_alone():
     """The camera only rotates, but is said to translate a little."""
-    ground_truth = scene.clip("pure_rotation", frames=13, height=120, width=160, focal=150.0)
+    ground_truth = scene.recorded("pure_rotation", frames=13, height=120, width=160, focal=150.0)
     poses = ground_truth.cameras.world_from_cam.copy()
     poses[:, 0, 3] = np.linspace(0, 0.02, len(poses))
     clip = joined(ground_truth, ground_truth.depth.z, cameras=replace(ground_truth.cameras, world_from_cam=poses))
@@ -117,14 +117,14 @@ def test_an_overlay_has_no_depth():
 
 @pytest.mark.parametrize(("kind", "has_depth"), [("lateral", True), ("static", False)])
 def test_relative_depth_gets_scale_and_shift_from_parallax(kind: str, has_depth: bool):
-    ground_truth = scene.clip(kind, frames=25, height=120, width=160, focal=150.0)
+    ground_truth = scene.recorded(kind, frames=25, height=120, width=160, focal=150.0)
     depth = joined(ground_truth, 5 / ground_truth.depth.z + 3, inverse=True).depth
     assert (depth.valid == has_depth).all()
-    assert not has_depth or np.median(np.abs(depth.z / ground_truth.depth.z - 1)) < 0.02
+    assert not has_depth or np.median(np.abs(depth.z / ground_truth.depth.z - 1)) < 0.03
 
 
 def test_depth_of_a_dataset_keeps_its_shape_and_takes_the_unit_of_metric_cameras():
-    ground_truth = scene.clip("orbit", frames=9, height=120, width=160, focal=150.0)
+    ground_truth = scene.recorded("orbit", frames=9, height=120, width=160, focal=150.0)
     other = RawDepth(
         z=3 * ground_truth.depth.z, valid=ground_truth.depth.valid, metric=False, from_network=False, source="other"
     )
@@ -135,7 +135,7 @@ def test_depth_of_a_dataset_keeps_its_shape_and_takes_the_unit_of_metric_cameras
 
 
 def test_metric_depth_of_a_dataset_makes_estimated_cameras_metric():
-    ground_truth = scene.clip("orbit", frames=9, height=120, width=160, focal=150.0)
+    ground_truth = scene.recorded("orbit", frames=9, height=120, width=160, focal=150.0)
     clip = label(
         bare(ground_truth, depth=ground_truth.depth, known_intrinsics=ground_truth.cameras.intrinsics[0]),
         until="alignment",

@@ -44,7 +44,7 @@ def test_true_flow_gives_near_exact_cameras_and_depth(kind: str, fov_deg: float 
 
     So short a dolly tells no focal length, and no depth around the point it goes to.
     """
-    ground_truth = scene.clip(kind, seed=0, **SIZE)
+    ground_truth = scene.recorded(kind, seed=0, **SIZE)
     clip = label(bare(ground_truth), f"cameras.horizontal_fov_deg={fov_deg or 'null'}", flow=TrueFlow(kind))
     assert clip.cameras is not None
     assert ground_truth.cameras is not None
@@ -61,7 +61,7 @@ def test_true_flow_gives_near_exact_cameras_and_depth(kind: str, fov_deg: float 
 
 
 def test_true_cameras_give_metric_depth_from_estimated_flow() -> None:
-    ground_truth = scene.clip("orbit", seed=0, **SIZE)
+    ground_truth = scene.recorded("orbit", seed=0, **SIZE)
     clip = label(bare(ground_truth, cameras=ground_truth.cameras))
     assert clip.depth is not None
     assert ground_truth.depth is not None
@@ -70,7 +70,7 @@ def test_true_cameras_give_metric_depth_from_estimated_flow() -> None:
     assert clip.depth.metric
     still = clip.depth.valid & ~ground_truth.motion.dynamic
     error = np.abs(clip.depth.z - ground_truth.depth.z)[still] / ground_truth.depth.z[still]
-    assert np.median(error) < 0.06  # no scale is fitted
+    assert np.median(error) < 0.03  # no scale is fitted
     assert not (clip.depth.valid & clip.motion.dynamic).any()
     both = clip.motion.dynamic & ground_truth.motion.dynamic
     assert both.sum() > 0.6 * (clip.motion.dynamic | ground_truth.motion.dynamic).sum()
@@ -88,7 +88,7 @@ def test_no_depth_is_invented(flag: str) -> None:
 
 
 def test_a_large_square_clip_gets_depth() -> None:
-    ground_truth = scene.clip("lateral", frames=3, height=384, width=384, focal=400.0)
+    ground_truth = scene.recorded("lateral", frames=3, height=384, width=384, focal=400.0)
     depth = label(bare(ground_truth, cameras=ground_truth.cameras, motion=ground_truth.motion), until="alignment").depth
-    assert depth.valid.mean() > 0.4
-    assert relative_error(depth.z, ground_truth.depth.z, depth.valid) < 0.05
+    assert depth.valid.mean() > 0.7
+    assert relative_error(depth.z, ground_truth.depth.z, depth.valid) < 0.035

@@ -4,8 +4,7 @@ import cv2
 import numpy as np
 import pytest
 
-from annotate.annotator import FlowModel, PairFlow, Start
-from annotate.cameras import keyframes
+from annotate.annotator import FlowModel
 from annotate.flow.dis import Dis, Search
 from annotate.flow.pairs import PairFlows
 from shared.errors import InputError
@@ -48,26 +47,6 @@ def test_far_flow_does_not_jump_from_one_tile_to_the_next() -> None:
     assert np.median(Dis().load()(rgb, pair).flow[..., 0]) < 1
     through = PairFlows(rgb, Dis().load()).get(pair)
     assert abs(np.median(through[..., 0]) - 12) < 0.5
-
-
-def test_cameras_and_depth_read_flow_to_hundredths_of_a_pixel(shifted: np.ndarray) -> None:
-    """What a search errs in everywhere would bend the camera's path. The light may change."""
-
-    class Inexact:
-        source, takes_start = "dis", True
-
-        def __call__(self, rgb: np.ndarray, pairs: np.ndarray, *_: Start) -> PairFlow:
-            steps = np.diff(pairs)[..., None, None]
-            return PairFlow(flow=(steps * [3.1, -2.1] + np.zeros((*rgb.shape[1:3], 2))).astype(np.float32))
-
-    light = np.array([1, 0.8, 0.9, 0.7])[:, None, None, None]
-    pairs = PairFlows((shifted * light).astype(np.uint8), Inexact())
-    for long_side_points, frames in ((20, [0, 1]), (20, [3, 1]), (100, [0, 2])):  # cameras and depth
-        flow, _, _ = pairs.at_points(
-            np.array([frames]), keyframes.point_grid(pairs.size, long_side_points)[1], exact=True
-        )
-        expected = (frames[1] - frames[0]) * np.array([3, -2])
-        assert np.abs(np.median(flow[0].numpy(), axis=0) - expected).max() < 0.02
 
 
 def test_a_small_frame_leaves_no_trace(shifted: np.ndarray) -> None:
