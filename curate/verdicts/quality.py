@@ -1,7 +1,7 @@
-"""An estimate of the probability that all labels of a clip are right. It follows from the stored scores and the thresholds.
+"""The quality of a clip: a grade from 0 to 1 that ranks clips by their stored scores. Its formula is set by hand, not fitted.
 
-The labels that a check judges are right with the probability 1 / (1 + r ** STEEPNESS), where r is its worst error over the
-threshold that rejects: 1 without an error, and a half at the threshold. The quality is the product over the checks.
+Each check gives the grade 1 / (1 + r ** STEEPNESS), where r is its worst error over the threshold that rejects: 1 without an
+error, and a half at the threshold. The quality is the product of these grades.
 """
 
 import numpy as np
@@ -16,28 +16,28 @@ from shared.shards.index import SCORE
 
 STEEPNESS = 4
 FACTORS = {"flag": 0.85, "fail": 0.3}
-"""For a clip that fails, and for one with a flag that is no measured error, such as a guessed focal length."""
+"""The factor on the quality of a clip that fails, or has a flag that is no measured error, such as a guessed focal length."""
 USUAL_FLOW_PX = 4.0
-"""Per frame at 720 wide. Faster clips may have larger errors of geometry, so that stillness does not rank first."""
+"""The mean flow of a usual clip, in pixels a frame at 720 wide. Faster clips may have larger errors, or still ones would win."""
 COLUMNS = (f"{SCORE}flow_px", f"{SCORE}motion")
 """The columns of an index that the quality reads beside those of the checks."""
 
 
 def quality(judged: JudgedTable, recipe: CurateRecipe) -> Float32[np.ndarray, " N"]:
-    """0 for clips that were not annotated. Licences, lengths and other reasons that say nothing about labels do not count."""
-    probability, allowance = np.ones(len(judged.table), np.float32), _motion_allowance(judged.table)
+    """The quality of each clip; 0 if it was not annotated. Reasons that say nothing about labels, as a licence, do not count."""
+    grade, allowance = np.ones(len(judged.table), np.float32), _motion_allowance(judged.table)
     graded = set[str]()
     for checks, rows in rules.checks_of_rows(judged.table, recipe):
         for name, check in checks:
             if isinstance(check, Check) and check.is_confidence and (ratios := _ratios(judged.table, check)):
                 worst = np.fmax.reduce(ratios) / (allowance if "depth" in check.doubts else 1)
-                probability[rows] /= 1 + np.nan_to_num(worst[rows]).clip(min=0) ** STEEPNESS
+                grade[rows] /= 1 + np.nan_to_num(worst[rows]).clip(min=0) ** STEEPNESS
                 graded.add(name)
     factor = judged.annotated().astype(np.float32)
     for finding in judged.findings:
         if finding.doubts and (finding.outcome == "fail" or finding.gate.partition(".")[0] not in graded):
             factor[finding.rows] = np.minimum(factor[finding.rows], FACTORS[finding.outcome])
-    return factor * probability
+    return factor * grade
 
 
 def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
@@ -52,7 +52,7 @@ def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
 
 
 def _ratios(table: pa.Table, check: Check) -> list[Float32[np.ndarray, " N"]]:
-    """1 at the threshold, and 0 without any error. Scores with a lower threshold are shares of good pixels."""
+    """Each error of a check over its rejecting threshold. Scores with a lower threshold are shares of good pixels."""
     ratios = []
     for score, thresholds in thresholds_of(check).items():
         values = rules.column(table, score)

@@ -68,7 +68,7 @@ def frame_columns(doubted: Int32[np.ndarray, "N L"], num_frames: Int32[np.ndarra
 
 
 def _frames_without(doubted: int, num_frames: int) -> list[dict[str, int]]:
-    """The runs of frames outside these stretches. There are none if most stretches are in doubt: the rest may pass by luck."""
+    """The frames outside these stretches. There are none if most stretches are in doubt: the rest may pass by luck."""
     stretches = split(num_frames)
     good = [stretch for number, stretch in enumerate(stretches) if not doubted >> number & 1]
     if 2 * len(good) < len(stretches):
