@@ -253,7 +253,9 @@ class AnnotatedClip(Clip):
     scores: Mapping[str, float] = field(default_factory=dict)
     """Measured when the clip is annotated, and stored. `curate` compares them with thresholds."""
     provenance: Mapping[str, Any] = field(default_factory=dict)
-    """Which stage gave which labels and scores, for `--redo`."""
+    """Which stage gave which labels and scores, for `--redo`. A generated clip has its model and options under `generate`."""
+    input_image: UInt8[np.ndarray, "y x 3"] | None = None
+    """The image that a generated clip was made from, cropped and resized as the model got it; None for all other clips."""
 
     def __post_init__(self) -> None:
         if "." in self.id or not self.id:

@@ -182,6 +182,23 @@ def decode_instances(data: bytes) -> Int32[np.ndarray, "T H W"]:
     return _join_bytes(planes, np.dtype(np.int32)).reshape(header.shape)
 
 
+def encode_image(rgb: UInt8[np.ndarray, "H W 3"]) -> bytes:
+    """Encodes one image as PNG, without loss."""
+    from PIL import Image
+
+    Image.fromarray(rgb).save(data := io.BytesIO(), "PNG")
+    return data.getvalue()
+
+
+def decode_image(data: bytes) -> UInt8[np.ndarray, "H W 3"]:
+    from PIL import Image
+
+    try:
+        return np.array(Image.open(io.BytesIO(data), formats=["PNG"]).convert("RGB"))
+    except (OSError, SyntaxError, Image.DecompressionBombError) as error:
+        raise InputError(f"is no PNG image ({error})") from None
+
+
 def encode_cameras(world_from_cam: Float64[np.ndarray, "T 4 4"], intrinsics: Float64[np.ndarray, "T 4"]) -> bytes:
     """Encodes cameras losslessly as an npz file."""
     file = io.BytesIO()

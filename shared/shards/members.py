@@ -91,6 +91,8 @@ def encode(clip: AnnotatedClip, store: Store, truth: str = "") -> dict[str, byte
         members[f"{name}.{'npy' if exact else 'wrz'}"] = _encode_array(clip.id, name, array, exact, fine)
     if clip.overlay is not None:
         members[f"overlay.{'npy' if exact else 'wrz'}"] = _encode_array(clip.id, "overlay", clip.overlay, exact, False)
+    if clip.input_image is not None:
+        members["input_image.png"] = codecs.encode_image(clip.input_image)
     facts = {
         "format": FORMAT,
         "id": clip.id,
@@ -135,6 +137,7 @@ def decode(clip_id: str, members: Mapping[str, bytes]) -> AnnotatedClip:
     try:
         rgb = arrays.pop("rgb", {}).get("rgb", _zeros(facts["shapes"]["rgb"], np.uint8))
         overlay = arrays.pop("overlay", {}).get("overlay")
+        input_image = arrays.pop("input_image", {}).get("rgb")
         slots = {slot: _make_part(slot, given, facts) for slot, given in arrays.items()}
         return AnnotatedClip(
             id=facts["id"],
@@ -146,6 +149,7 @@ def decode(clip_id: str, members: Mapping[str, bytes]) -> AnnotatedClip:
             caption_source=facts.get("caption_source", ""),
             licence=facts["licence"],
             overlay=overlay,
+            input_image=input_image,
             known_intrinsics=np.array(facts["known_intrinsics"]) if "known_intrinsics" in facts else None,
             source_map=SourceMap.from_json(facts["source_map"]) if "source_map" in facts else None,
             scores=facts["scores"],
@@ -264,6 +268,8 @@ def _decode_member(clip_id: str, suffix: str, data: bytes) -> tuple[str, dict[st
     try:
         if slot == "rgb":
             return slot, {"rgb": codecs.decode_rgb(data)}
+        if slot == "input_image":
+            return slot, {"rgb": codecs.decode_image(data)}
         if slot == "cameras":
             world_from_cam, intrinsics = codecs.decode_cameras(data)
             return slot, {"world_from_cam": world_from_cam, "intrinsics": intrinsics}
