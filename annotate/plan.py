@@ -76,7 +76,7 @@ class Plan:
         return keys
 
     def keys(self, source: Any = None) -> dict[str, str]:
-        """The same by label, of the last stage that may give it."""
+        """Each label's cache key, which is that of the last stage that may give it."""
         return {label: key for stage, key in self.stage_keys(source).items() for label in self.outputs(stage)}
 
     def versions(self) -> dict[str, int]:

@@ -68,7 +68,7 @@ class Runner:
         return replace(labels.compose(clip, whole), provenance=provenance.record(work.results, keys))
 
     def licences(self, clip: AnnotatedClip) -> set[str]:
-        """Of the stages that make the labels which this clip does not bring."""
+        """The licences of the stages that make the labels which this clip does not bring."""
         stages = self.plan.needed(labels.present(labels.brought(clip)))
         if any("flow" in stage.requires for stage in stages):  # they ask the flow model for further pairs
             stages.append(self._flow_stage)

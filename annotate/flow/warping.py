@@ -21,12 +21,12 @@ Trust = Float32[np.ndarray, "_ _"]
 """0 to 1: how well forward and backward flow agree all along a track. 0 where it leaves the frame."""
 
 NUM_PIXELS = 120 * 180
-"""Of the grid on which tracks are followed from frame to frame. Flow has little finer detail, and chaining blurs that."""
+"""Pixels of the grid on which tracks are followed from frame to frame. Flow has little finer detail, and chaining blurs that."""
 DISTRUSTED = 1e-3
 """The weight of a track whose flow is not consistent: it is still better than nothing."""
 
 _reduced = WeakKeyDictionary[Flow, dict[tuple[int, int], Flow]]()
-"""By size. Four stages follow tracks on the same grid."""
+"""The reduced copies of each flow, by size. Four stages follow tracks on the same grid."""
 
 
 def evenly_spaced(num_frames: int, every: int) -> list[int]:
@@ -58,7 +58,7 @@ def resized(images: np.ndarray, size: Sequence[int], how: int = cv2.INTER_AREA) 
 
 
 def resized_mask(masks: np.ndarray, size: Sequence[int]) -> np.ndarray:
-    """The same for masks and IDs, by the nearest pixel."""
+    """Resizes a stack of masks or IDs by the nearest pixel."""
     numbers = masks.view(np.uint8) if masks.dtype == bool else masks
     return resized(numbers, size, cv2.INTER_NEAREST_EXACT).view(masks.dtype)
 
@@ -88,7 +88,7 @@ def moved(flow: Flow, t: int, sign: int, at: Coordinates) -> Coordinates:
 
 
 def followed(flow: Flow, t: int, sign: int, at: Coordinates) -> tuple[Coordinates, Trust]:
-    """The same, and how well the flow back leads to where they began."""
+    """Where these points of frame t are in frame t + sign, and their forward-backward consistency."""
     u, v = moved(flow, t, sign, at)
     back, (height, width) = moved(flow, t + sign, -sign, (u, v)), flow.forward.shape[1:3]
     error, length = ((x - at[0]) ** 2 + (y - at[1]) ** 2 for x, y in (back, (u, v)))

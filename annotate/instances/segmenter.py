@@ -30,8 +30,7 @@ PUBLISHED = {
 SIZE_PX, SIZE_ON_CPU_PX = 1024, 448
 """Frames are resized to a square of this side. The smaller one takes an eighth of the time and gives masks as good: the network's
 windows fill it exactly, while those of 512 px need padding."""
-AT_ONCE = 64
-"""Prompts in one call of the network."""
+PROMPTS_AT_ONCE = 64
 REMEMBERED, REMEMBERED_ON_CPU = 128, 32
 """The number of recent frames whose embeddings stay on the device, at up to 16 MiB each, or 3 on a CPU. A frame is asked about
 several times, by two stages, and a shared network serves several clips in turn."""
@@ -39,7 +38,7 @@ several times, by two stages, and a shared network serves several clips in turn.
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Masks:
-    """One for each box. Three for each point: a part, a larger part, the whole object."""
+    """SAM's answer: one mask for each box, or three for each point (a part, a larger part, the whole object)."""
 
     logits: Float32[np.ndarray, "N M h w"]
     """Above 0 inside, at the network's own size."""
@@ -128,7 +127,7 @@ class Segmenter:
             return [one.float().cpu().numpy() for one in found]
 
         def predict(prompts: Float32[np.ndarray, "N C"]) -> list[np.ndarray]:
-            found = in_batches(lambda some: run(prompts[some]), len(prompts), AT_ONCE)
+            found = in_batches(lambda some: run(prompts[some]), len(prompts), PROMPTS_AT_ONCE)
             return [np.concatenate(parts) if len(parts) > 1 else parts[0] for parts in zip(*found)]
 
         def ask(prompts: Float32[np.ndarray, "N C"]) -> Masks:

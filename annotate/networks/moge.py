@@ -176,7 +176,7 @@ def solve(
 def solve_samples(
     samples: Samples, focal: Float[np.ndarray, " B"] | float | None = None
 ) -> tuple[Float[Tensor, " B"], Float[Tensor, " B"]]:
-    """Like `solve`. MINPACK's lm runs with the official options, because its stopping point affects the result."""
+    """Focal length and shift of z from sampled points. MINPACK runs with the official options: its stopping point matters."""
     uv, points, valid = (part.numpy() for part in samples)
     known = [None] * len(points) if focal is None else np.broadcast_to(np.asarray(focal, np.float64), len(points))
     solved = [_solve_image(uv[keep], p[keep], f) for p, keep, f in zip(points, valid, known)]

@@ -72,7 +72,7 @@ class _Function:
     """The answer in place of a callable, which stays in the host."""
 
     source: str
-    """Of a `FlowModel`; empty for other callables."""
+    """The method's name if the callable is a `FlowModel`, and otherwise empty."""
 
 
 class Host:

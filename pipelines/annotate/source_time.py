@@ -22,7 +22,7 @@ class SourceTime:
 
     in_clips: float = 0.0
     lost: Counter[str] = field(default_factory=Counter)
-    """By cause."""
+    """Seconds that became no clip, by cause."""
     rows_without_times: int = 0
     """Videos that could not be cut, and clips that an earlier release cut."""
     uneven_clips: int = 0

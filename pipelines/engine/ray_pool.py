@@ -57,7 +57,7 @@ _SENT = (
 class _Actor:
     handle: Any
     numbers: list[int]
-    """Its workers."""
+    """The numbers of the workers in this actor."""
     is_lost: bool = False
 
 

@@ -48,7 +48,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 
 def variants(device: str) -> Iterator[tuple[str, Callable[[], Callable[[AnnotatedClip], object]]]]:
-    gpus = 0.0 if device == "cpu" else 1.0
+    gpus, half = (0.0, "bfloat16") if device == "cpu" else (1.0, "float16")
     for variant in ("S", "M"):
         for precision, at_once in (("float32", 4), ("bfloat16", 4), ("bfloat16", 16)):
             config = sea_raft.SeaRaft(variant=variant, precision=precision, pairs_at_once=at_once, gpus=gpus)
@@ -56,12 +56,12 @@ def variants(device: str) -> Iterator[tuple[str, Callable[[], Callable[[Annotate
                 f"sea_raft {variant} {precision}, {at_once} pairs at once",
                 lambda config=config: flow_of(config, device),
             )
-    for precision, at_once in (("float32", 1), ("bfloat16", 1), ("bfloat16", 8)):
+    for precision, at_once in (("float32", 1), (half, 1), (half, 8)):
         for variant in ("S", "L"):
             config = moge2.MoGe2(variant=variant, precision=precision, frames_at_once=at_once, gpus=gpus)
             yield f"moge2 {variant} {precision}, {at_once} at once", lambda config=config: moge_of(config)
     for variant in segmenter.PUBLISHED:
-        yield f"sam2 {variant}, {segmenter.AT_ONCE} points", lambda variant=variant: masks_of(variant, device)
+        yield f"sam2 {variant}, {segmenter.PROMPTS_AT_ONCE} points", lambda variant=variant: masks_of(variant, device)
     config = geometry_crafter.GeometryCrafter(
         accept_licence=True, gpus=gpus, precision="float32" if device == "cpu" else "float16"
     )
@@ -92,7 +92,7 @@ def masks_of(variant: segmenter.Variant, device: str) -> Callable[[AnnotatedClip
     """Looks at every frame, and asks for what lies under a grid of points."""
     net = Sam2(variant, segmenter.SIZE_ON_CPU_PX if device == "cpu" else segmenter.SIZE_PX)
     draw = segmenter.Segmenter("random", net.load_checkpoint(filling.state(net.model)), device)
-    side = int(segmenter.AT_ONCE**0.5)
+    side = int(segmenter.PROMPTS_AT_ONCE**0.5)
     points = ((np.indices((side, side)).reshape(2, -1).T + 0.5) / side).astype(np.float32)
     return lambda clip: [draw(frame)(points) for frame in clip.rgb]
 

@@ -143,15 +143,15 @@ def _vae_peak(recipe: TrainRecipe, models: Models, device: torch.device, *, deco
         vae: Any = type(models.vae).from_config(models.vae.config)
         nn.Module.to(vae, parallel.computes_in(recipe.parallel, device))  # that of diffusers warns
         video = torch.empty(1, size.frames, size.height, size.width, 3)
-        with _Peak() as peak:
+        with Peak() as peak:
             latent = latents.encode(vae, video).mean
         if decodes:
-            with _Peak() as peak:
+            with Peak() as peak:
                 latents.decode(vae, latent)
     return peak.most
 
 
-class _Peak(TorchDispatchMode):
+class Peak(TorchDispatchMode):
     """Measures the most memory that the tensors which are made under it take at a time."""
 
     def __init__(self) -> None:

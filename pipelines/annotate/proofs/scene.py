@@ -19,7 +19,7 @@ _TILE_M, _GRAIN_M = 0.5, 0.08
 _COLORS = np.array(
     [(0.8, 0.72, 0.6), (0.66, 0.72, 0.76), (0.9, 0.9, 0.88), (0.5, 0.42, 0.33), (0.6, 0.6, 0.55), (0.6, 0.6, 0.55)]
 )
-"""Of the left and right wall, the ceiling, the floor, and the two ends."""
+"""RGB in 0..1 of the left and right wall, the ceiling, the floor, and the two ends."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -40,7 +40,7 @@ class Caller:
 
 
 caller: Caller | None = None
-"""Of this process, if it is a worker that has a network process."""
+"""This worker's connection to its network process; None if it has none."""
 
 
 class Callee:

@@ -50,7 +50,7 @@ class _Attempt:
     option: str
     """The option of `fleet` that sets the timeout."""
     worked_s: float = 0.0
-    """Since its last progress. Waiting for storage or for a turn in the network process does not count."""
+    """Seconds of work since the last progress. Waiting for storage or for a turn in the network process does not count."""
     num_calls: int = 0
     began: float = dataclasses.field(default_factory=time.monotonic)
 

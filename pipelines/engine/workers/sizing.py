@@ -48,7 +48,7 @@ def fit_workers(
 
 
 def _count_assistants(workers: list[Worker], cpus: float, machines: list[Machine]) -> int:
-    """As many as help, and as fit beside these workers, which reserve `cpus` cores."""
+    """The number of processes that cut and pack beside these workers, which reserve `cpus` cores."""
     networks = {worker.group: worker.networks for worker in workers if worker.networks}
     gpus = math.ceil(sum(worker.gpus for worker in networks.values() or workers) - 1e-6)
     cpus_left = sum(machine.get("CPU", 0) for machine in machines) - cpus
@@ -75,7 +75,7 @@ def _count_copies(machine: Machine, worker: Worker) -> int:
 
 
 def _fit_groups(worker: Worker, fleet: Fleet, machines: list[Machine], grows: bool) -> tuple[list[Worker], float, bool]:
-    """Like `_fit_copies`, for workers that share networks: one group for each GPU, or without GPUs for each machine.
+    """Workers that share networks, their reserved cores, and whether all fit now. A group has a GPU, or else a machine.
 
     All groups have the size that the smallest machine allows, so that Ray can place any of them on any machine.
     """
