@@ -11,18 +11,11 @@ from jaxtyping import Float, Float32, Int64, Num, UInt8
 from torch import Tensor
 
 from annotate.annotator import FlowModel, PairFlow, Start
-from annotate.flow import lucas_kanade
 from shared.clip import KEY_STRIDE, Flow
 
 MAX_CHAINED_GAP = 16
 """Frames farther apart than this either move slowly or do not overlap, and a chained initial flow would hide which is the
 case."""
-
-REFINEMENT_GRID = 40
-"""The number of grid points along the long side that Lucas-Kanade refines."""
-DENSE_POINTS = 2000
-"""More points than this are used individually, as for depth, so their corrections are median-filtered. Fewer are used for
-cameras, where the noise of each averages out."""
 
 MAX_REMAP_WIDTH = 30_000
 """The number of coordinates per row passed to `cv2.remap`, which needs fewer than 32,767."""
@@ -72,8 +65,7 @@ class PairFlows:
     """A caching `FlowModel` for one clip, which can also give flow at a smaller working size.
 
     A model that takes an initial flow, as DIS does, computes only a few pairs directly: adjacent frames, adjacent latent
-    frames, and the pairs given to `compare`. Flow between other frames is chained from those. Where sub-pixel accuracy
-    matters, chained flow is refined by Lucas-Kanade on a grid.
+    frames, and the pairs given to `compare`. Flow between other frames is chained from those.
     """
 
     def __init__(self, rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, larger: "PairFlows | None" = None) -> None:
@@ -88,8 +80,6 @@ class PairFlows:
         self._takes_start = getattr(flow, "takes_start", False)
         self._known: dict[Pair, Float32[np.ndarray, "H W 2"]] = {}
         self._uncertainty: dict[Pair, Float32[np.ndarray, "H W"]] = {}
-        self._corrections: dict[tuple[Pair, ...], Float32[np.ndarray, "h w 2"]] = {}
-        self._gray: dict[int, UInt8[np.ndarray, "H W"]] = {}
         self._smaller: dict[tuple[int, int], PairFlows] = {}
 
     @classmethod
@@ -196,12 +186,11 @@ class PairFlows:
         return self._smaller[small]
 
     def at_points(
-        self, pairs: Int64[np.ndarray, "E 2"], points: Float[Tensor, "N 2"], *, exact: bool = False
+        self, pairs: Int64[np.ndarray, "E 2"], points: Float[Tensor, "N 2"]
     ) -> tuple[Float[Tensor, "E N 2"], Float[Tensor, "E N"], Float[Tensor, "E N"]]:
         """Returns the flow at these (u, v), its confidence in 0..1, and the forward-backward error in pixels.
 
-        Confidence is exp(-(e / (0.5 + 0.02 |F|))²), and 0 where the target lies within a pixel of the border. With `exact`,
-        the flow is refined by Lucas-Kanade.
+        Confidence is exp(-(e / (0.5 + 0.02 |F|))²), and 0 where the target lies within a pixel of the border.
         """
         if not len(pairs):
             none = points.new_zeros(0, len(points))
@@ -213,8 +202,6 @@ class PairFlows:
         reached: dict[tuple[Pair, ...], ChainEnd] = {(): (here, np.zeros_like(here))}
         found = zip(*(self._chain_end(chain, reached) for chain in chains))
         ends, missed = (torch.from_numpy(np.stack(of_all)).to(points) for of_all in found)
-        if exact and self._takes_start:
-            ends = ends + torch.from_numpy(np.stack([self._correction(chain, here) for chain in chains])).to(ends)
         flow, error = ends - points, length(missed)
         confidence = torch.exp(-((error / (0.5 + 0.02 * length(flow))) ** 2))
         height, width = self.size
@@ -230,39 +217,6 @@ class PairFlows:
             end = self.followed(uv, [(i, j)])
             known[chain] = end, missed + self.followed(end, [(j, i)]) - uv
         return known[chain]
-
-    def _correction(self, chain: tuple[Pair, ...], here: Float32[np.ndarray, "N 2"]) -> Float32[np.ndarray, "N 2"]:
-        """Returns the Lucas-Kanade correction to the end of a chain, interpolated at these pixel coordinates."""
-        dense = len(here) > DENSE_POINTS
-        if dense and len(chain) == 1:  # direct flow has little systematic error
-            return np.zeros_like(here)
-        correction = self._correction_grid(chain)
-        if dense:
-            correction = np.stack(
-                [cv2.medianBlur(part, 5) for part in np.ascontiguousarray(np.moveaxis(correction, -1, 0))], -1
-            )
-        scale = np.array(correction.shape[1::-1], np.float32) / np.array(self.size[::-1], np.float32)
-        return read(correction, *(here * scale - 0.5).T[:, None])[0]
-
-    def _correction_grid(self, chain: tuple[Pair, ...]) -> Float32[np.ndarray, "h w 2"]:
-        """Returns the Lucas-Kanade correction to the end of a chain on a regular grid."""
-        if chain not in self._corrections:
-            (first, _), (_, last) = chain[0], chain[-1]
-            block = max(self.size) / REFINEMENT_GRID
-            rows, columns = (round(side / block) for side in self.size)
-            v, u = np.mgrid[:rows, :columns].astype(np.float32) + 0.5
-            here = np.stack((u * self.size[1] / columns, v * self.size[0] / rows), -1).reshape(-1, 2)
-            there = self.followed(here, list(chain))
-            frame = self._grayscale(first)
-            other = lucas_kanade.match_exposure(frame, self._grayscale(last), here, there)
-            found = lucas_kanade.refine(frame, other, here, there, abs(last - first))
-            self._corrections[chain] = (found - there).reshape(rows, columns, 2)
-        return self._corrections[chain]
-
-    def _grayscale(self, t: int) -> UInt8[np.ndarray, "H W"]:
-        if t not in self._gray:
-            self._gray[t] = cv2.cvtColor(self.rgb[t], cv2.COLOR_RGB2GRAY)
-        return self._gray[t]
 
     def followed(self, uv: Float32[np.ndarray, "N 2"], chain: list[Pair]) -> Float32[np.ndarray, "N 2"]:
         """Follows these pixel coordinates through a chain of pairs, and returns where they end."""
