@@ -28,7 +28,7 @@ from curate.verdicts.rules import FAIL, JudgedTable
 from shared import files, shards
 from shared.config import save
 from shared.errors import InputError
-from shared.shards.index import INDEX, SCORE
+from shared.shards.index import INDEX, SCORE, VERSION
 from shared.shards.selection import CURATED, LABELS, read_selection, write_selection
 
 BATCH = 50_000
@@ -37,7 +37,7 @@ BATCH_BYTES = 32 << 20
 """Embeddings make rows ten times as large."""
 ROW_GROUP = 5_000
 """The trainer reads this many rows to get one of them, if a selection is too large for its memory."""
-_COPIED = [name for name in CURATED.names if name in INDEX.names and name != "shard"]
+_COPIED = [name for name in CURATED.names if name in (*INDEX.names, VERSION) and name != "shard"]
 _COMPLEXITY = {"parallax": 1.0, "rot_angle_rad": 1.0, "motion_strength": 30.0}
 """How much moves in 3-D: the camera's path in median depths, its rotation in radians, and 30 frames of object motion."""
 OPTIONS = "selection.yaml"

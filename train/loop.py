@@ -83,7 +83,7 @@ def train(
             return Outcome(step=recipe.num_steps, finished=True, message=f"{run} is finished; its model is {run}/model")
         with world.together():
             if world.is_first:
-                stack.enter_context(Lock(folder, "training"))
+                stack.enter_context(Lock(folder))
         trainer = _Trainer(request, selection, stream, world, stop, show)
         stack.callback(trainer.close)
         try:

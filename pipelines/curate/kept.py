@@ -14,7 +14,7 @@ from curate.verdicts import licences
 from shared import config, shards
 from shared.labels.pixel_filter import PixelFilter
 from shared.shards.kept import WEIGHTING, longest_run, sampling_weights
-from shared.shards.selection import Frames, iter_row_groups, read_schema
+from shared.shards.selection import Frames, check_current, iter_row_groups, read_schema
 
 Row = dict[str, Any]
 
@@ -32,6 +32,7 @@ class ClipFilter:
         """The index rows of the clips that pass; see `clips_of`. Raises InputError if `kept` is set and nothing was curated."""
         if not self.kept:
             return clips_of(out, None, left_out, commercial=self.commercial)
+        check_current(out)
         pixels, folder = PixelFilter.of(read_schema(out).metadata), shards.folder_of(out)
         hashes, runs = [np.zeros(0, np.uint64)], dict[str, Frames | None]()
         doubted: dict[str, list[int]] = {}

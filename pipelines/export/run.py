@@ -89,7 +89,7 @@ def export_all(
     count = 1 if clip_id is not None else workers or int(this_machine(with_gpus=False)["CPU"])
     arguments = {"out": out, "to": to, "format_name": format_name, "size": size}
     worker = Worker(factory=f"{__name__}:Exporter", arguments=arguments, kinds=frozenset(("export",)))
-    with Lock(to, "export"), closing(InlinePool(worker) if count == 1 else LocalPool([worker] * count)) as pool:
+    with Lock(to), closing(InlinePool(worker) if count == 1 else LocalPool([worker] * count)) as pool:
         files.write_whole(files.join(to, SETTINGS), json.dumps(settings).encode())
         journal.record(out, "exported", to=to)
         report = _Report(others=set(files.sizes(files.join(to, RECORDS))))

@@ -20,7 +20,7 @@ from pipelines.maintain.stored import Recorded, Stored
 from pipelines.sources import Entry
 from shared import files, shards
 from shared.errors import InputError
-from shared.shards import selection
+from shared.shards import current, selection
 
 
 @dataclass(kw_only=True)
@@ -90,7 +90,7 @@ class Edit:
             "shards": {number: vars(plan) for number, plan in self._shards.items()},
             "removals": [asdict(removal) for removal in self._removals],
         }
-        files.write_whole(files.join(self._stored.shards, shards.EDIT_PLAN), json.dumps(content).encode())
+        files.write_whole(files.join(self._stored.shards, current.EDIT_PLAN), json.dumps(content).encode())
         finish(self._stored.out)
 
     def _cut_again(self, video: Recorded) -> None:
@@ -99,7 +99,7 @@ class Edit:
 
 def finish(out: str) -> None:
     """Carries out the plan in OUT, if there is one. Call it with OUT locked."""
-    uri = files.join(out, "shards", shards.EDIT_PLAN)
+    uri = files.join(out, "shards", current.EDIT_PLAN)
     if not files.exists(uri):
         return
     content = json.loads(files.read_bytes(uri))

@@ -10,6 +10,7 @@ import contextlib
 import errno
 import functools
 import io
+import itertools
 import os
 import re
 import shutil
@@ -49,6 +50,8 @@ OPEN_HANDLES = 128
 """The number of handles that each process keeps open for range reads."""
 STALE_SECONDS = 3600.0
 """After this time without a change, a temporary file of another machine counts as abandoned."""
+_MAX_COPY_BYTES = 5 * 10**9
+"""The largest object that a server copies in one request."""
 
 Choose = Callable[[str, Collection[str]], Collection[str]]
 """Given a folder and the names in it, with a slash after those of folders, it returns those that a listing takes."""
@@ -263,14 +266,36 @@ def open_to_readers(folder: Path) -> None:
 
 def move(uri: Uri, to: Uri) -> None:
     """Moves a file within a disk or a bucket, and replaces `to` atomically. After a kill it may be in both places."""
-    if is_remote(uri):
-        with open_input(uri) as file:  # a server copies at most 5 GB in one request
-            write_whole(to, functools.partial(shutil.copyfileobj, file))
-        remove(uri)
+    if not is_remote(uri):
+        with explain_errors(to, "write"):
+            os.makedirs(folder := os.path.dirname(split(to)[1]), exist_ok=True)
+            os.replace(split(uri)[1], split(to)[1])
+            _sync(folder)
         return
-    with explain_errors(to, "write"):
-        os.replace(split(uri)[1], split(to)[1])
-        _sync_folder(os.path.dirname(split(to)[1]))
+    if size(uri) < _MAX_COPY_BYTES:
+        filesystem, path = resolve(uri)
+        retry(to, "write", lambda: filesystem.copy_file(path, resolve(to)[1]))
+    else:
+        with open_input(uri) as file:
+            write_whole(to, functools.partial(shutil.copyfileobj, file))
+    remove(uri)
+
+
+def sync(uri: Uri) -> None:
+    """Waits until a local file that a library has written is on the disk, and its name too."""
+    if not is_remote(uri):
+        with explain_errors(uri, "write"):
+            _sync(split(uri)[1])
+            _sync(os.path.dirname(split(uri)[1]))
+
+
+def remove_empty(folder: Uri, *, up_to: Uri) -> None:
+    """Removes a local folder if it is empty, and then those above it that are below `up_to`."""
+    if not is_remote(folder):
+        path = Path(split(folder)[1])
+        with contextlib.suppress(OSError):
+            for each in itertools.takewhile(Path(up_to).__ne__, (path, *path.parents)):
+                each.rmdir()
 
 
 def remove(uri: Uri) -> None:
@@ -607,11 +632,11 @@ def _write_local(path: str, content: bytes | Callable[[BinaryIO], None]) -> None
         with contextlib.suppress(OSError):
             os.unlink(temporary)
         raise
-    _sync_folder(folder)
+    _sync(folder)
 
 
-def _sync_folder(folder: str) -> None:
-    descriptor = os.open(folder, os.O_RDONLY)
+def _sync(path: str) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)
     finally:

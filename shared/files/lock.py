@@ -1,12 +1,12 @@
-"""A lock on a folder, so that it has one writer at a time: one `annotate` in an OUT, one `train` in a RUN.
+"""A lock on a folder, so that it has one writer at a time: commands take it through `shared.output`.
 
 On a disk it is a `flock` on the file `lock`: the kernel frees it when the process ends, however it ends. On a network disk that
-does not support `flock` across machines, it works among the processes of one machine.
+does not pass `flock` on to other machines, it works among the processes of one machine.
 
-Buckets have no locks. There each writer has an object `lock.HOST-PID-...`, which it rewrites every few seconds (a heartbeat). It
-first writes its own object, then looks for others, so that of two writers that start at once at least one sees the other. Clocks
-are not compared: the writer of an object that changes is alive. If an object does not change for `STALE_SECONDS`, its writer is
-dead, and the object is removed.
+Buckets, and file systems such as Lustre by default, have no `flock`. There each writer has a file `lock.HOST-PID-...`, which it
+rewrites every few seconds (a heartbeat). It first writes its own file, then looks for others, so that of two writers that start at
+once at least one sees the other. Clocks are not compared: the writer of a file that changes is alive. If a file does not change for
+`STALE_SECONDS`, its writer is dead, and the file is removed.
 """
 
 import contextlib
@@ -35,17 +35,19 @@ very small object is removed in between, pyarrow reports a failure of storage.""
 
 
 class Lock:
-    """A context manager that holds the lock. Entering raises InputError, one sentence, if another process holds it.
+    """A context manager that holds the lock of `folder`, whose files are in `place`.
 
-    `user` says in that sentence who writes: "run", "training".
+    Entering raises InputError, one sentence, if another process holds it.
     """
 
-    def __init__(self, folder: files.Uri, user: str = "run") -> None:
-        kind = _BucketLock if files.is_remote(folder) else _DiskLock
-        self._lock = kind(os.fspath(folder), user)
+    def __init__(self, folder: files.Uri, place: str = "") -> None:
+        self._folder, self._place = os.fspath(folder), place or os.fspath(folder)
 
     def __enter__(self) -> "Lock":
-        self._lock.acquire()
+        self._lock = _DiskLock(self._folder, self._place)
+        if files.is_remote(self._place) or not self._lock.acquire():
+            self._lock = _HeartbeatLock(self._folder, self._place)
+            self._lock.acquire()
         return self
 
     def __exit__(self, *error: object) -> None:
@@ -56,54 +58,60 @@ class Lock:
         self._lock.check()
 
 
-def is_locked(folder: files.Uri) -> bool:
-    """Whether a process holds the lock. In a bucket a process of another machine counts until its object is removed."""
-    if files.is_remote(folder):
-        holders = filter(None, map(_read, _list_locks(folder)))
-        return any(_is_running(holder) is not False for holder in holders)
-    try:
-        with open(files.join(folder, "lock")) as file:
-            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except FileNotFoundError:
-        return False
-    except BlockingIOError:
-        return True
-    return False
+def is_locked(place: files.Uri) -> bool:
+    """Whether a process holds the lock. A heartbeat of another machine counts until its file is removed."""
+    if not files.is_remote(place):
+        try:
+            with open(files.join(place, "lock")) as file:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except OSError as error:
+            if isinstance(error, BlockingIOError):
+                return True
+    return any(_is_running(holder) is not False for holder in filter(None, map(_read, _list_locks(place))))
 
 
-def _refusal(folder: str, user: str, holder: dict[str, Any]) -> InputError:
+def _refusal(folder: str, holder: dict[str, Any]) -> InputError:
     where = "" if holder.get("host") == socket.gethostname() else f" on {holder.get('host')}"
     return InputError(
-        f"{folder}: another {user} is at work here (process {holder.get('pid')}{where}); wait for it, or end it"
+        f"{folder}: another command is at work here (process {holder.get('pid')}{where}); wait for it, or end it"
     )
 
 
 class _DiskLock:
-    def __init__(self, folder: str, user: str) -> None:
-        self._folder, self._user = folder, user
-        self._file: int | None = None
+    def __init__(self, folder: str, place: str) -> None:
+        self._folder, self._path = folder, files.join(files.split(place)[1], "lock")
 
-    def acquire(self) -> None:
-        path = files.split(self._folder)[1]
+    def acquire(self) -> bool:
+        """False if the file system has no `flock`."""
         with files.explain_errors(self._folder, "write"):
-            os.makedirs(path, exist_ok=True)
-            file = os.open(os.path.join(path, "lock"), os.O_RDWR | os.O_CREAT, 0o644)
+            os.makedirs(os.path.dirname(self._path), exist_ok=True)
+            self._file = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o644)
+            _lock_files.add(self._file)
             try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                holder = os.read(file, 1000)
-                os.close(file)
-                raise _refusal(self._folder, self._user, json.loads(holder or b"{}")) from None
-            os.ftruncate(file, 0)
-            os.pwrite(file, json.dumps(_this_process()).encode(), 0)
-        self._file = file
-        _lock_files.add(file)
+                holder = os.read(self._file, 1000)
+                self._close()
+                raise _refusal(self._folder, json.loads(holder or b"{}")) from None
+            except OSError:
+                self.release()
+                return False
+            if not os.fstat(self._file).st_nlink:  # its last holder has deleted the file since it was opened
+                self._close()
+                return self.acquire()
+            os.ftruncate(self._file, 0)
+            os.pwrite(self._file, json.dumps(_this_process()).encode(), 0)
+        return True
 
     def check(self) -> None:
         pass
 
     def release(self) -> None:
-        assert self._file is not None
+        with contextlib.suppress(OSError):
+            os.unlink(self._path)
+        self._close()
+
+    def _close(self) -> None:
         _lock_files.discard(self._file)
         os.close(self._file)
 
@@ -122,13 +130,13 @@ def _close_in_child() -> None:
 os.register_at_fork(after_in_child=_close_in_child)
 
 
-class _BucketLock:
-    def __init__(self, folder: str, user: str) -> None:
-        self._folder, self._user = folder, user
+class _HeartbeatLock:
+    def __init__(self, folder: str, place: str) -> None:
+        self._folder, self._place = folder, place
         self._content = _this_process() | {"holds": False, "heartbeats": 0}
         """The content of this writer's object."""
         name = f"lock.{socket.gethostname()}-{os.getpid()}-{time.time_ns():x}"
-        self._uri = files.join(folder, name)
+        self._uri = files.join(place, name)
         self._last_heartbeat = 0.0
         """The time of the last successful heartbeat."""
         self._released = threading.Event()
@@ -140,14 +148,14 @@ class _BucketLock:
         threading.Thread(target=self._send_heartbeats, name="heartbeat", daemon=True).start()
         try:
             for last_try in (False, True):
-                others = (uri for uri in _list_locks(self._folder) if uri != self._uri)
+                others = (uri for uri in _list_locks(self._place) if uri != self._uri)
                 rival = next(filter(None, map(self._wait_for_heartbeat, others)), None)
                 if rival is None:
                     self._content["holds"] = True
                     self._send_heartbeat()
                     return
                 if last_try or rival["holds"]:
-                    raise _refusal(self._folder, self._user, rival)
+                    raise _refusal(self._folder, rival)
                 with self._writing:
                     files.remove(self._uri)
                     time.sleep(random.uniform(0.5, 3.0))
@@ -159,7 +167,7 @@ class _BucketLock:
     def check(self) -> None:
         if time.monotonic() - self._last_heartbeat > LATE_SECONDS:
             if not files.exists(self._uri):
-                raise InputError(f"{self._folder}: this {self._user} stops, another has taken over")
+                raise InputError(f"{self._folder}: this command stops, another has taken over")
             self._send_heartbeat()
 
     def release(self) -> None:

@@ -1,8 +1,8 @@
 """Shards: plain WebDataset tars, each with a Parquet index beside it. Only this module knows the tar format.
 
 `x.tar` holds the members of one clip after the other, `{clip_id}.json` first. `x.parquet` has the sha256 of the tar and one row for
-each clip (`shared.shards.index`), also for clips that were screened out or failed. It is written last: a tar without an index
-is not committed, and readers ignore it. The same clips give the same bytes.
+each clip (`shared.shards.index`), also for clips that were screened out or failed. `shared.shards.current` says which
+shards of a folder are read. The same clips give the same bytes.
 """
 
 import hashlib
@@ -16,14 +16,16 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 import numpy as np
 import pyarrow as pa
 
-from shared import files
+from shared import files, output
 from shared.clip import AnnotatedClip
 from shared.config.store import Store as Store
 from shared.errors import InputError
 from shared.labels.instances import dynamic_instances
 from shared.labels.motion_words import camera_motion, object_motion
 from shared.old_names import former_names, with_both_names
-from shared.shards.index import FORMAT, INDEX, SCORE, check_paths, without_secrets
+from shared.output import Output, Result
+from shared.shards import current
+from shared.shards.index import FORMAT, INDEX, SCORE, VERSION, check_paths, without_secrets
 from shared.shards.members import checksums, decode, is_part, ordered, seal, unseal
 from shared.shards.members import encode as encode  # for callers of this module
 
@@ -40,9 +42,6 @@ because the bytes would have to be copied."""
 
 MANY_ROWS = 5_000
 """Smaller indexes are read by one thread: several would take longer to start than to read."""
-
-EDIT_PLAN = ".edit/plan.json"
-"""This file is in a folder of shards while clips are taken out of it, or their rows change. Its folder is hidden from listings."""
 
 _FORMAT, _SHA256, _BYTES = b"worldreel.format", b"worldreel.tar_sha256", b"worldreel.tar_bytes"
 _ROW = "row.json"
@@ -120,6 +119,16 @@ def write_shard(
     files.write_whole(index_uri, _to_parquet(_make_table(name, rows), facts))
 
 
+def add_shard(target: Output, name: str, items: Iterable[tuple[str, Members, Row]], fingerprint: str) -> Result:
+    """Writes a shard into an output folder, and returns the result that commits it.
+
+    A current tar is never rewritten, so the name must change with the content: put the start of the fingerprint into it.
+    """
+    target.reserve(current.files_of(name))
+    write_shard(target.uri("shards"), name, items)
+    return current.result_of(name, fingerprint)
+
+
 def update_index(folder: files.Uri, name: str, changes: Mapping[str, Mapping[str, Any]]) -> None:
     """Replaces values (clip id -> column -> value) in a shard's index, and adds columns of scores. The tar is not changed.
 
@@ -180,13 +189,13 @@ def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) ->
     """
     folder, name = _split_uri(shards_uri)
     if name is None:
-        if files.exists(files.join(folder, EDIT_PLAN)):
-            raise InputError(
-                f"{folder}: is being changed by `worldreel annotate` or `worldreel remove`; "
-                "wait for that command, or repeat it if it was interrupted"
+        for shard in current.list_current(folder).values():
+            table = _read_table(shard.index, columns)
+            yield (
+                table.append_column(VERSION, pa.repeat(shard.version, len(table)))
+                if VERSION in (columns or ())
+                else table
             )
-        index_uris = files.list_files(folder, (".parquet",))
-        yield from (_read_table(uri, columns) for uri in index_uris if uri.rpartition("/")[0] == folder)
     elif files.exists(index_uri := _uris(folder, name)[1]):
         yield _read_table(index_uri, columns)
     else:
@@ -386,9 +395,9 @@ def _split_uri(shards_uri: files.Uri) -> tuple[str, str | None]:
         folder, _, base = uri.rpartition("/")
         return folder or ".", base.removesuffix(".tar")
     inner = files.join(uri, "shards")
-    if files.exists(inner):
+    if files.exists(inner) or output.kind_of(uri) is not None:
         return inner, None
-    if not files.exists(uri):
+    if not files.exists(uri) and output.kind_of(current.locate(uri)[0]) is None:
         raise files.NotFound(f"{uri}: no such folder of shards")
     return uri, None
 

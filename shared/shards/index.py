@@ -14,6 +14,8 @@ FORMAT = 1
 """Version of shards and tables. Readers refuse a newer one."""
 
 SCORE = "score."
+VERSION = "shard_version"
+"""The column with the version of a row's shard (`shared.shards.current`). It is in selections, and `iter_index` can add it."""
 
 PARTS = pa.list_(
     pa.struct(

@@ -14,7 +14,8 @@ import pyarrow as pa
 from shared import files
 from shared.errors import InputError
 from shared.process import terminal
-from shared.shards.index import PARTS, WORDS, without_secrets
+from shared.shards import current
+from shared.shards.index import PARTS, VERSION, WORDS, without_secrets
 
 if TYPE_CHECKING:
     from pyarrow.parquet import ParquetFile
@@ -61,7 +62,7 @@ TRUST = pa.schema(
 )
 """The verdict for each label, and the quality score."""
 
-CURATED = pa.schema([*SELECTION, *WORDS, *TRUST, ("split_key", pa.uint64())])
+CURATED = pa.schema([*SELECTION, *WORDS, *TRUST, ("split_key", pa.uint64()), (VERSION, pa.string())])
 """The columns that `curate` writes. Selections of audits, of synthetic rooms and of earlier releases have only `SELECTION`."""
 
 
@@ -82,6 +83,34 @@ def selection_uri(out: str | Path) -> str:
 
 def has_selection(out: str | Path) -> bool:
     return files.exists(selection_uri(out))
+
+
+def check_current(out: str | Path) -> None:
+    """Raises InputError if the selection has judged labels that the folder no longer has. Clips that were added do not count.
+
+    Every consumer of a selection calls it first.
+    """
+    read_schema(str(out))
+    shards = current.list_current(files.join(str(out), "shards"))
+    stale = [
+        row["clip_id_count"]
+        for rows in iter_row_groups(str(out), ["clip_id", "work_key", "shard", VERSION])
+        for row in _count_by_shard(rows)
+        if row["shard"].startswith("shards/") and not current.is_unchanged(row["shard"], row.get(VERSION), shards)
+    ]
+    if stale:
+        clips = "1 clip" if sum(stale) == 1 else f"{sum(stale):,} clips"
+        raise InputError(
+            f"{selection_uri(out)}: is out of date, because the shards of {clips} have changed since they were judged; "
+            f"run `{terminal.command('worldreel', 'curate', str(out))}`"
+        )
+
+
+def _count_by_shard(rows: pa.RecordBatch) -> list[dict[str, Any]]:
+    """The number of clips with labels in each version of a shard."""
+    labeled = pa.Table.from_batches([rows.filter(rows["work_key"].is_valid())])
+    keys = [name for name in ("shard", VERSION) if name in rows.schema.names]
+    return labeled.group_by(keys, use_threads=False).aggregate([("clip_id", "count")]).to_pylist()
 
 
 def stored_schema(found: pa.Schema, uri: str) -> pa.Schema:

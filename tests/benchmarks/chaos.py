@@ -99,7 +99,7 @@ class Chaos:
         _worker_started(out, first)
         second = subprocess.run(command(self.videos, out), env=environment(), capture_output=True, text=True)
         print(f"two drivers: {second.stderr.strip().splitlines()[-1]}")
-        if second.returncode == 0 or "another run is at work here" not in second.stderr:
+        if second.returncode == 0 or "another command is at work here" not in second.stderr:
             yield "the second driver was not refused"
         if first.wait() != 0:
             yield "the first driver failed"

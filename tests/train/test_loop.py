@@ -112,7 +112,7 @@ def test_a_bucket_that_is_busy_for_a_while_only_costs_time(root, four, tmp_path,
 
 def test_a_second_trainer_of_a_run_is_refused_and_harms_nothing(root, tmp_path):
     (tmp_path / "checkpoints" / "00000001.partial").mkdir(parents=True)
-    with Lock(tmp_path), pytest.raises(InputError, match="another training is at work here"):
+    with Lock(tmp_path), pytest.raises(InputError, match="another command is at work here"):
         train(ranks.generator(2), root, tmp_path)
     assert [path.name for path in (tmp_path / "checkpoints").iterdir()] == ["00000001.partial"]
 

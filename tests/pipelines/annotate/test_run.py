@@ -105,7 +105,7 @@ def test_shards_do_not_depend_on_the_number_of_workers_or_on_order(videos: Path,
 def test_the_files_of_a_finished_run(videos: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     first = run_annotate(videos, out)
-    names = {"journal.jsonl", "lock", "manifest", "metrics.prom", "progress.json", "recipe.yaml", "shards"}
+    names = {"journal.jsonl", "manifest", "metrics.prom", "progress.json", "recipe.yaml", "shards"}
     assert {path.name for path in out.iterdir()} == names
     clips = list(shards.read_clips(out))
     assert len(clips) == len({clip.id for clip in clips}) == 12
@@ -611,7 +611,7 @@ def test_the_death_of_drivers_costs_nothing(one_video: Path, tmp_path: Path) -> 
 def test_a_second_driver_is_refused(videos: Path, tmp_path: Path) -> None:
     with (
         Lock(str(tmp_path / "out")),
-        pytest.raises(InputError, match=r"another run is at work here \(process \d+\)"),
+        pytest.raises(InputError, match=r"another command is at work here \(process \d+\)"),
     ):
         run_annotate(videos, tmp_path / "out")
 
@@ -634,5 +634,5 @@ def test_from_bucket_to_bucket(videos: Path, tmp_path: Path, bucket: str, monkey
     assert run_annotate(f"{bucket}/in", f"{bucket}/out") == summary
     clips = list(shards.read_clips(f"{bucket}/out"))
     assert {clip.source for clip in clips} == {f"{bucket}/in/a.mp4", f"{bucket}/in/b.mp4"}
-    with Lock(f"{bucket}/out"), pytest.raises(InputError, match="another run is at work here"):
+    with Lock(f"{bucket}/out"), pytest.raises(InputError, match="another command is at work here"):
         run_annotate(f"{bucket}/in", f"{bucket}/out")

@@ -52,6 +52,6 @@ def test_what_was_unusual_is_counted(tmp_path: Path) -> None:
 
 def test_a_run_that_still_loads_its_model_is_a_training(tmp_path: Path) -> None:
     (tmp_path / "checkpoints").mkdir()
-    with Lock(tmp_path, "training"):
+    with Lock(tmp_path):
         assert worldreel("status", tmp_path) == "running: it is loading the model and checking the setup\n"
     assert worldreel("status", tmp_path) == "stopped before its first step\n"

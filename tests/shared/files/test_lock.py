@@ -1,5 +1,7 @@
 """One writer at a time in one folder, on a disk and in a bucket."""
 
+import errno
+import fcntl
 import json
 import subprocess
 import sys
@@ -26,10 +28,21 @@ def folder(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     return str(tmp_path / "out") if request.param == "disk" else f"{request.getfixturevalue('bucket')}/out"
 
 
+def test_heartbeats_take_the_place_of_flock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.ENOSYS, "Function not implemented")
+
+    (tmp_path / "lock").touch()  # as a holder on another kind of disk left it
+    monkeypatch.setattr(fcntl, "flock", refuse)
+    test_a_second_writer_is_refused(str(tmp_path / "out"))
+    assert not is_locked(tmp_path)
+    assert not list((tmp_path / "out").iterdir())
+
+
 def test_a_second_writer_is_refused(folder: str) -> None:
     assert not is_locked(folder)
     with Lock(folder) as held:
-        with pytest.raises(InputError, match=r"out: another run is at work here \(process \d+\); wait for it"):
+        with pytest.raises(InputError, match=r"out: another command is at work here \(process \d+\); wait for it"):
             Lock(folder).__enter__()
         assert is_locked(folder)
         held.check()
@@ -41,7 +54,7 @@ def test_a_second_writer_is_refused(folder: str) -> None:
 _HOLD = """
 import os, sys, time
 from shared.files.lock import Lock
-Lock(sys.argv[1], "training").__enter__()
+Lock(sys.argv[1]).__enter__()
 if os.fork() == 0:
     print(os.getpid(), flush=True)
     time.sleep(30)
@@ -55,8 +68,8 @@ def test_the_lock_of_a_killed_process_is_free_at_once(folder: str, monkeypatch: 
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as other:
         assert other.stdout is not None
         child = int(other.stdout.readline())
-        with pytest.raises(InputError, match=f"another training is at work here .process {other.pid}"):
-            Lock(folder, "training").__enter__()
+        with pytest.raises(InputError, match=f"another command is at work here .process {other.pid}"):
+            Lock(folder).__enter__()
         other.kill()
         other.wait()
         with Lock(folder):  # although its child lives

@@ -1,0 +1,302 @@
+"""Output folders: whose a folder is, which of its files are current, whether a result is up to date, and what may be deleted.
+
+Every command writes through `write`. It changes a folder in one way: it writes new files, commits them in one atomic step, and
+then deletes what they supersede. A file that worldreel did not write is never replaced or deleted.
+
+    with output.write(folder, kinds.EXPORT, inputs=[out]) as target:
+        if not target.is_up_to_date(key, fingerprint):
+            target.put(key, fingerprint, {"a.mp4": video})
+"""
+
+import contextlib
+import hashlib
+import os
+import re
+import uuid
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from types import MappingProxyType
+from typing import Any, BinaryIO
+
+from shared import files
+from shared.errors import InputError, NotFound
+from shared.files.lock import Lock, is_locked
+from shared.output import kinds, record
+from shared.output.kinds import Kind
+from shared.output.record import Commit, Record
+from shared.output.record import Result as Result
+
+Content = bytes | Callable[[BinaryIO], None] | str
+"""Bytes, a function that writes them, or the URI of a file below `Output.staging`."""
+
+_NOTHING: Mapping[str, Any] = MappingProxyType({})
+_STAGED = "staged"
+_PARTS = ("shards", "manifest", "artifacts", "failures", "report", "checkpoints", "model", "exported", "videos")
+"""Below an output folder, a folder of such a name belongs to it."""
+
+
+@contextlib.contextmanager
+def write(
+    folder: files.Uri, kind: Kind, *, working: Collection[str] = (), inputs: Iterable[files.Uri] = ()
+) -> Iterator["Output"]:
+    """Locks a folder and lets a command change it. A command that is refused before its first commit leaves no trace.
+
+    `working` names the files and folders that the command changes in place, such as a log. `inputs` are the folders that it reads.
+    Raises InputError if the folder is of another kind, is an input, is locked, or has a file of the user's under a working name.
+    """
+    folder = files.absolute(os.fspath(folder))
+    check(folder, kind, inputs=inputs)
+    is_new = not files.exists(folder)
+    try:
+        with Lock(folder, record.place(folder, kind)) as lock:
+            check(folder, kind)  # another command may have begun in the meantime
+            output = Output(Record(folder, kind), lock, working)
+            try:
+                yield output
+            except InputError:
+                output.close(is_refused=True)
+                raise
+            output.close()
+    finally:
+        files.remove_empty(record.place(folder, kind), up_to=os.path.dirname(folder) if is_new else folder)
+
+
+def check(folder: files.Uri, kind: Kind, *, inputs: Iterable[files.Uri] = ()) -> None:
+    """Raises InputError if `write` would refuse the folder for its kind. It writes nothing, so a command can ask early."""
+    folder = files.absolute(os.fspath(folder))
+    parent, _, name = _real(folder).rpartition("/")
+    if any(_real(each) == _real(folder) for each in inputs):
+        raise InputError(f"{folder}: is also the input of this command, expected another folder to write to")
+    if files.exists(folder) and not files.is_folder(folder):
+        raise InputError(f"{folder}: is a file, expected a folder")
+    found = kind_of(folder)
+    if found is not None and found not in (kinds.WITH_CLIPS if kind is kinds.CURATION else (kind,)):
+        expected = "clips" if kind is kinds.CURATION else f"{kind.title} or a new folder"
+        raise InputError(f"{folder}: holds {found.title}, expected {expected}; choose another folder")
+    if name in _PARTS and parent.strip("/") and (outer := kind_of(parent)) and found is not kind:
+        raise InputError(f"{folder}: is a part of {parent}, which holds {outer.title}; choose another folder")
+
+
+def kind_of(folder: files.Uri) -> Kind | None:
+    """What a folder holds, by its record or else by the files of earlier releases; None if it is not worldreel's."""
+    folder = os.fspath(folder)
+    if not files.is_folder(folder):
+        return None
+    return _recorded_kind(folder) or next((kind for kind in kinds.ALL if kinds.has_mark(folder, kind)), None)
+
+
+def read(folder: files.Uri) -> Record | None:
+    """The record of a folder, if it has one."""
+    kind = _recorded_kind(os.fspath(folder))
+    return found if kind is not None and (found := Record(os.fspath(folder), kind)).load() else None
+
+
+def is_busy(folder: files.Uri, kind: Kind) -> bool:
+    """Whether a command is writing the folder."""
+    return is_locked(record.place(os.fspath(folder), kind))
+
+
+def check_file(uri: str, beginning: bytes) -> None:
+    """For an option that names one file: raises InputError if a file is there that this command did not write.
+
+    A single file has no record, so the command's own are known by their first bytes, which match the pattern `beginning`.
+    """
+    if files.is_folder(uri):
+        raise InputError(f"{uri}: is a folder, expected the name of a file")
+    is_pipe = not files.is_remote(uri) and not os.path.isfile(files.split(uri)[1])
+    if (
+        not is_pipe
+        and files.exists(uri)
+        and (first := files.read_up_to(uri, 0, 4096))
+        and not re.match(beginning, first)
+    ):
+        raise InputError(f"{uri}: exists and was not written by this command; move it away, or choose another name")
+
+
+class Output:
+    """A locked folder. One process writes through it; workers write only reserved files, or below `staging`."""
+
+    def __init__(self, state: Record, lock: Lock, working: Collection[str]) -> None:
+        self.folder, self.lock, self._record = state.folder, lock, state
+        self._listings: dict[str, Collection[str]] = {}
+        self._is_claimed_now = not state.load()
+        self._is_inherited = self._is_claimed_now and kinds.has_mark(self.folder, state.kind)
+        if self._is_inherited:
+            state.apply(Commit(results=self._inherit(), working=[*working]))
+        new = sorted(set(working) - state.working)
+        self.check_names(new)
+        if self._is_claimed_now:
+            state.apply(Commit(working=new))
+            state.save()
+        self._tidy()
+        if new and not self._is_claimed_now:
+            state.append(Commit(working=new))
+
+    @property
+    def results(self) -> Mapping[str, Result]:
+        """All results by their keys, also those that are not current."""
+        return self._record.results
+
+    def uri(self, *names: str) -> str:
+        return files.join(self.folder, *names)
+
+    def is_up_to_date(self, key: str, fingerprint: str) -> bool:
+        """Whether the result has this fingerprint, and nobody has deleted one of its files."""
+        result = self.results.get(key)
+        return result is not None and result.fingerprint == fingerprint and self.is_whole(result)
+
+    def is_whole(self, result: Result) -> bool:
+        """Whether all files of a result exist. Each folder is listed once, so this is cheap for many results."""
+        for parent in {os.path.dirname(name) for name in result.files} - self._listings.keys():
+            self._listings[parent] = files.sizes(self.uri(parent))
+        unlisted = (
+            name for name in result.files if os.path.basename(name) not in self._listings[os.path.dirname(name)]
+        )
+        return all(files.exists(self.uri(name)) for name in unlisted)
+
+    def check_names(self, names: Iterable[str]) -> None:
+        """Raises InputError if one of these files exists, and worldreel did not write it or somebody has changed it since."""
+        for name in names:
+            if not self._is_ours(name) and files.exists(self.uri(name)):
+                how = "was changed after worldreel wrote it" if name in self._record.uses else "is not worldreel's"
+                raise InputError(
+                    f"{self.uri(name)}: {how}, and would be replaced; move it away, or choose another folder"
+                )
+
+    def reserve(self, names: Collection[str]) -> None:
+        """Announces large files that are written directly under their names. Those that no commit takes are deleted in the end."""
+        self.check_names(names)
+        self._append(Commit(reserved=[*names]))
+
+    def staging(self) -> str:
+        """The URI of a new folder for files that a commit moves into place. What is left there is deleted in the end."""
+        return files.join(self._record.place, _STAGED, uuid.uuid4().hex)
+
+    def stage(self, content: Content) -> str:
+        """Writes the content for a later commit, so that it need not be kept in memory."""
+        if isinstance(content, str):
+            files.sync(content)
+            return content
+        files.write_whole(uri := self.staging(), content)
+        return uri
+
+    def put(
+        self, key: str, fingerprint: str, contents: Mapping[str, Content], facts: Mapping[str, Any] = _NOTHING
+    ) -> None:
+        """Commits one result with the contents of its files. They replace all files that it had."""
+        self.commit({key: Result(fingerprint=fingerprint, files=sorted(contents), facts=dict(facts))}, contents)
+
+    def keep_only(self, keys: Collection[str]) -> None:
+        """Drops all other results."""
+        self.commit(dict.fromkeys(self.results.keys() - set(keys)))
+
+    def commit(self, results: Mapping[str, Result | None], contents: Mapping[str, Content] = _NOTHING) -> None:
+        """Sets or drops (None) results, and gives files new contents, all in one atomic step. Then deletes superseded files.
+
+        Each file of a result is in `contents`, is reserved and written, or belongs to the folder already. A working file may be in
+        `contents` too. Raises InputError, and changes nothing, if a file of the user's would be replaced.
+        """
+        results = {key: result for key, result in results.items() if self.results.get(key) != result}
+        if not results and not contents:
+            return
+        self.check_names(contents)
+        staged = {name: self.stage(each).removeprefix(f"{self._record.place}/") for name, each in contents.items()}
+        checksums = {
+            name: _checksum(each)
+            for name, each in contents.items()
+            if isinstance(each, bytes) and not self._is_working(name) and not name.endswith(".parquet")
+        }
+        superseded = [name for key in results for name in self.results.get(key, Result()).files]
+        self._append(Commit(results=results, moves=staged, checksums=checksums))
+        self._move()
+        self._delete(superseded)
+
+    def close(self, *, is_refused: bool = False) -> None:
+        """Deletes what no result has, and writes the snapshot. A refused command that has written nothing gives the folder back."""
+        self.lock.check()
+        is_untouched = self._is_inherited or not any(files.exists(self.uri(name)) for name in self._record.working)
+        self._tidy()
+        if is_refused and self._is_claimed_now and self._record.version == 0 and is_untouched:
+            files.remove(files.join(self._record.place, record.SNAPSHOT))
+
+    def _inherit(self) -> dict[str, Result]:
+        """The results that an earlier release left in the folder: each file under its name, and a shard without suffix."""
+        kind = self._record.kind
+        names = (name for pattern in kind.inherits.split() for name in kinds.find(self.folder, pattern))
+        results = {name: Result(files=[name]) for name in names}
+        for index in [name for name in results if name.startswith("shards/")]:
+            stem = index.removesuffix(".parquet")
+            results[stem] = Result(files=[*results.pop(index).files, f"{stem}.tar"])
+        return results
+
+    def _append(self, commit: Commit) -> None:
+        self.lock.check()
+        self._move()  # left over if storage failed during the last commit
+        self._record.append(commit)
+
+    def _move(self) -> None:
+        def move(name: str) -> None:
+            if (staged := self._record.uri(name)) != self.uri(name):
+                files.move(staged, self.uri(name))
+
+        _for_each(move, self._record.moves)
+        self._record.moves = {}
+
+    def _delete(self, names: Iterable[str]) -> None:
+        """Deletes those of these files that no result has. Indexes go first, so that none is left without its tar."""
+        unused = {name for name in names if not self._record.uses[name]}
+        ours = set(filter(self._is_ours, unused))
+        indexes = {name for name in ours if name.endswith(".parquet")}
+        for group in (indexes, ours - indexes):
+            _for_each(files.remove, [self.uri(name) for name in sorted(group)])
+        for parent in {os.path.dirname(name) for name in unused}:
+            self._listings.pop(parent, None)
+            files.sweep(self.uri(parent))
+            files.remove_empty(self.uri(parent), up_to=self.folder)
+        for name in unused:
+            del self._record.uses[name]
+            self._record.checksums.pop(name, None)
+
+    def _tidy(self) -> None:
+        """Finishes the last commit, which may have been killed, and deletes what was written for commits that never came."""
+        self._move()
+        self._delete([name for name, count in self._record.uses.items() if not count])
+        if self._record.version != self._record.snapshot_version:
+            self._record.save()
+        files.remove_folder(files.join(self._record.place, _STAGED))
+        files.sweep(self._record.place)
+
+    def _is_working(self, name: str) -> bool:
+        return any(f"{name}/".startswith(f"{working}/") for working in self._record.working)
+
+    def _is_ours(self, name: str) -> bool:
+        if name not in self._record.checksums:
+            return name in self._record.uses or self._is_working(name)
+        try:
+            return _checksum(files.read_bytes(self.uri(name))) == self._record.checksums[name]
+        except NotFound:
+            return True
+
+
+def staged_files(staging: str) -> dict[str, str]:
+    """The contents for a commit of everything that was written below a folder of `Output.staging`."""
+    return {uri.removeprefix(f"{staging}/"): uri for uri in files.list_files(staging)}
+
+
+def _recorded_kind(folder: str) -> Kind | None:
+    names = files.list_folder(place) if files.is_folder(place := files.join(folder, record.FOLDER)) else ()
+    recorded = (kind for kind in kinds.ALL if f"{kind.name}/" in names)
+    return next((kind for kind in recorded if files.exists(files.join(place, kind.name, record.SNAPSHOT))), None)
+
+
+def _for_each(action: Callable[[str], None], names: Collection[str]) -> None:
+    with ThreadPoolExecutor(record.REQUESTS) as requests:
+        list(map(action, names) if len(names) < record.REQUESTS else requests.map(action, names))
+
+
+def _real(uri: files.Uri) -> str:
+    return os.fspath(uri).rstrip("/") if files.is_remote(uri) else os.path.realpath(files.absolute(os.fspath(uri)))
+
+
+def _checksum(content: bytes) -> str:
+    return hashlib.blake2b(content, digest_size=8).hexdigest()

@@ -1,0 +1,84 @@
+"""The kinds of output folders, and how those of earlier releases are recognized, which have no record."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+
+from shared import files
+
+
+@dataclass(frozen=True)
+class Kind:
+    """What a folder holds."""
+
+    name: str
+    """The name of its record."""
+    title: str
+    marks: tuple[str, ...] = ()
+    """A folder without a record is of this kind if it has all files of one mark. A mark is patterns, separated by spaces."""
+    inherits: str = ""
+    """Patterns of the results that an earlier release wrote into such a folder. An index stands for its tar too."""
+
+
+ANNOTATION = Kind(
+    "annotation", "annotated videos", ("recipe.yaml manifest", "recipe.yaml plan", "recipe.yaml journal.jsonl")
+)
+TRAINING = Kind(
+    "training",
+    "a training run",
+    ("recipe.yaml checkpoints", "recipe.yaml events.jsonl", "recipe.yaml model/model.yaml", "data/rendering lock"),
+)
+MODEL = Kind("model", "a published model", ("recipe.yaml model.yaml",))
+EXPORT = Kind("export", "an export", ("export.json exported", "export.json lock"), "export.json exported/*.json")
+CLIP_EXPORT = Kind("clip-export", "the export of one clip")
+PUBLICATION = Kind(
+    "publication",
+    "a published dataset",
+    ("shards/clips-*.parquet",),
+    "shards/clips-*.parquet README.md read_member.py previews.jpg",
+)
+GENERATION = Kind("generation", "generated clips", ("shards/generated-*.parquet",), "shards/generated-*.parquet")
+AUDIT = Kind(
+    "audit",
+    "an audit",
+    ("shards/audit-*.parquet selection.parquet",),
+    "shards/audit-*.parquet selection.parquet report/index.html report/clips/*-????????.*",
+)
+REPAIR = Kind("repair", "repaired clips", ("shards/audit-*.parquet",), "shards/audit-*.parquet")
+ROOMS = Kind("rooms", "rendered rooms", ("rendering shards/rooms-*.parquet",), "shards/rooms-*.parquet")
+CLIPS = Kind("clips", "shards", ("shards/*.parquet",))
+ROOM_SCORES = Kind(
+    "room-scores", "an evaluation on rooms", ("scores.json clips.png clips.webp",), "scores.json clips.png clips.webp"
+)
+ABLATION = Kind("ablation", "an ablation", ("ablation.md ablation.json",), "ablation.md ablation.json ablation.png")
+SWEEP = Kind("sweep", "a sweep", ("sweep.json sweep.yaml",), "sweep.json sweep.yaml table.md sweep.png")
+DEMO = Kind("demo", "the demo", ("videos.csv log.txt data/recipe.yaml",), "videos.csv index.html")
+PAGE = Kind("page", "the page of a clip")
+TEXT_CACHE = Kind("text-cache", "embeddings of captions")
+
+ALL = tuple(kind for kind in dict(vars()).values() if isinstance(kind, Kind))
+"""A folder is of exactly one of these kinds. Without a record, it is the first whose mark it has."""
+
+CURATION = Kind(
+    "curation", "a selection", ("selection.parquet",), "report/index.html report/summary.json report/clips/*-????????.*"
+)
+"""The selection and the report. They lie in the folder of the clips that they judge, and have a record and a lock of their own, so
+that `curate` can run beside `annotate`."""
+WITH_CLIPS = (ANNOTATION, PUBLICATION, GENERATION, REPAIR, ROOMS, CLIPS)
+"""The kinds that can be curated."""
+
+
+def has_mark(folder: str, kind: Kind) -> bool:
+    """Whether a folder has the files that an earlier release wrote into folders of this kind."""
+    return any(all(any(find(folder, pattern)) for pattern in mark.split()) for mark in kind.marks)
+
+
+def find(folder: str, pattern: str) -> Iterator[str]:
+    """The names below a folder that match a pattern. Only its last part may have wildcards."""
+    parent, slash, last = pattern.rpartition("/")
+    if "*" not in last:
+        yield from [pattern] if files.exists(files.join(folder, pattern)) else []
+    elif files.is_folder(files.join(folder, parent)):
+        yield from (
+            parent + slash + name for name in files.sizes(files.join(folder, parent)) if fnmatchcase(name, last)
+        )

@@ -1,0 +1,157 @@
+"""The record of an output folder, in `FOLDER/.worldreel/KIND/`: a snapshot, and one small file for each commit since.
+
+A commit is the atomic creation of its file, so its cost does not depend on the size of the record. A command that ends folds the
+commits into the snapshot. Readers need no lock.
+"""
+
+import json
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from typing import Any
+
+from shared import files
+from shared.errors import InputError, NotFound
+from shared.output.kinds import Kind
+
+FOLDER = ".worldreel"
+SNAPSHOT = "record.json"
+REQUESTS = 16
+"""The number of files that are read, moved or deleted at once, because each costs a round trip in a bucket."""
+_FORMAT = 1
+
+
+@dataclass(frozen=True, kw_only=True)
+class Result:
+    """Files that are made and replaced together, such as a tar and its index."""
+
+    fingerprint: str = ""
+    """A hash of everything that decides its bytes; empty for a result of an earlier release."""
+    files: Sequence[str] = ()
+    """Paths relative to the folder."""
+    facts: Mapping[str, Any] = field(default_factory=dict)
+    """What else its command has to remember. JSON must be able to express it."""
+    is_current: bool = True
+    """False while it waits for the commit that replaces other results by it. Readers ignore it until then."""
+
+
+@dataclass(kw_only=True)
+class Commit:
+    """One atomic change. A snapshot is the commit that makes the whole record from nothing."""
+
+    results: Mapping[str, Result | None] = field(default_factory=dict)
+    """By key; None drops a result."""
+    working: Sequence[str] = ()
+    """Files and folders that the command changes in place, such as a log or checkpoints."""
+    reserved: Sequence[str] = ()
+    """Files that are about to be written."""
+    moves: Mapping[str, str] = field(default_factory=dict)
+    """For each file whose new content is staged, where that is. The moves follow the commit, and can be repeated."""
+    checksums: Mapping[str, str] = field(default_factory=dict)
+
+
+class Record:
+    """The state of one folder after all its commits."""
+
+    def __init__(self, folder: str, kind: Kind) -> None:
+        self.folder, self.kind, self.place = folder, kind, place(folder, kind)
+        self.results: dict[str, Result] = {}
+        self.working: set[str] = set()
+        self.uses: Counter[str] = Counter()
+        """For each file that worldreel has written or reserved, how many results have it. At 0 it is to be deleted."""
+        self.checksums: dict[str, str] = {}
+        self.moves: Mapping[str, str] = {}
+        """Those of the last commit. The moves of all earlier ones are done."""
+        self.version = self.snapshot_version = 0
+
+    def load(self) -> bool:
+        """Reads the record. False if the folder has none of this kind."""
+        last = max(self._list_commits(), default=0)  # first, because a writer deletes commits after their snapshot
+        if not files.exists(uri := files.join(self.place, SNAPSHOT)):
+            return False
+        version, snapshot = _read(uri)
+        try:
+            with ThreadPoolExecutor(REQUESTS) as readers:
+                commits = list(readers.map(_read, map(self._commit_uri, range(version + 1, last + 1))))
+        except NotFound:
+            if _read(uri)[0] == version:
+                raise
+            return self.load()
+        self.snapshot_version = version
+        for self.version, commit in ((version, snapshot), *commits):
+            self.apply(commit)
+        return True
+
+    def append(self, commit: Commit) -> None:
+        """Makes a commit. The writer must hold the lock."""
+        _write(self._commit_uri(self.version + 1), self.version + 1, commit)
+        self.version += 1
+        self.apply(commit)
+
+    def save(self) -> None:
+        """Writes the snapshot, and deletes the commits that it holds. All moves must be done."""
+        unused = sorted(name for name, count in self.uses.items() if not count)
+        results, checksums = dict(sorted(self.results.items())), dict(sorted(self.checksums.items()))
+        whole = Commit(results=results, working=sorted(self.working), reserved=unused, checksums=checksums)
+        _write(files.join(self.place, SNAPSHOT), self.version, whole)
+        self.snapshot_version = self.version
+        with ThreadPoolExecutor(REQUESTS) as requests:
+            list(requests.map(files.remove, map(self._commit_uri, self._list_commits())))
+
+    def apply(self, commit: Commit) -> None:
+        """Changes the state in memory."""
+        for key, result in commit.results.items():
+            self.uses.subtract(self.results.pop(key, Result()).files)
+            if result is not None:
+                self.results[key] = result
+                self.uses.update(result.files)
+        self.uses.update(dict.fromkeys(commit.reserved, 0))
+        self.working.update(commit.working)
+        for name in commit.moves:
+            self.checksums.pop(name, None)
+        self.checksums |= commit.checksums
+        self.moves = commit.moves
+
+    def uri(self, name: str) -> str:
+        """Where the committed content of a file is. It is still staged if its writer was killed before the move."""
+        if name in self.moves and files.exists(staged := files.join(self.place, self.moves[name])):
+            return staged
+        return files.join(self.folder, name)
+
+    def _commit_uri(self, version: int) -> str:
+        return files.join(self.place, f"{version:09d}.json")
+
+    def _list_commits(self) -> list[int]:
+        stems = (name.removesuffix(".json") for name in files.sizes(self.place))
+        return [int(stem) for stem in stems if stem.isdecimal()]
+
+
+def place(folder: str, kind: Kind) -> str:
+    """The folder of the record, the lock and the staged files."""
+    return files.join(folder, FOLDER, kind.name)
+
+
+def _write(uri: str, version: int, commit: Commit) -> None:
+    content = {"format": _FORMAT, "version": version, **{name: each for name, each in vars(commit).items() if each}}
+    files.write_whole(uri, json.dumps(content, default=vars).encode())
+
+
+def _read(uri: str) -> tuple[int, Commit]:
+    data = files.read_bytes(uri)
+    try:
+        content = json.loads(data)
+        if (found := content.pop("format")) > _FORMAT:
+            raise InputError(f"{uri}: has format {found}, expected at most {_FORMAT}; update worldreel")
+        results = {key: each and Result(**each) for key, each in content.pop("results", {}).items()}
+        version, commit = content.pop("version"), Commit(results=results, **content)
+        names = [name for result in results.values() if result for name in result.files]
+        for name in (*names, *commit.working, *commit.reserved, *commit.moves, *commit.moves.values()):
+            if name.startswith("/") or "://" in name or ".." in name.split("/"):  # a folder may come from anybody
+                raise InputError(f"{uri}: names {name!r}, which leads out of its folder: damaged or forged")
+    except InputError:
+        raise
+    except (ValueError, TypeError, KeyError, AttributeError):
+        advice = f"restore it, or delete {FOLDER} to use the files of its folder as they are"
+        raise InputError(f"{uri}: is damaged, expected the record of a folder; {advice}") from None
+    return version, commit

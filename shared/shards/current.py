@@ -1,0 +1,82 @@
+"""Which shards of a folder are current. Every reader asks this module, so all agree.
+
+The folder's record decides (`shared.output`). A shard that no record knows is current if it has an index: it is of an earlier
+release, or somebody has copied it there.
+"""
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from shared import files, output
+from shared.errors import InputError
+from shared.output import Result
+
+CORRECTED = "+"
+"""In the version of a shard, it precedes a hash of the corrections of its index."""
+EDIT_PLAN = ".edit/plan.json"
+"""Earlier releases had this file in a folder of shards while they rewrote its tars."""
+
+
+class Current(NamedTuple):
+    """A current shard."""
+
+    index: str
+    """The URI of its index."""
+    version: str
+    """It changes whenever something does that `curate` judges."""
+
+
+def list_current(folder: str) -> dict[str, Current]:
+    """The current shards in a folder of shards, sorted by name. Raises InputError if one of them has been deleted."""
+    if files.exists(files.join(folder, EDIT_PLAN)):
+        advice = "repeat the `worldreel annotate` or `worldreel remove` that was interrupted"
+        raise InputError(f"{folder}: was left half changed by an earlier release; {advice}")
+    root, prefix = locate(folder)
+    listed = {prefix + name for name in files.sizes(folder) if name.endswith(".parquet")}  # before the record is read
+    if (record := output.read(root)) is None:
+        return {_stem(name): Current(files.join(root, name), "") for name in sorted(listed)}
+    unknown = (name for name in listed if name not in record.uses)
+    found = {name: "" for name in unknown if files.exists(files.join(root, name))}
+    for result in record.results.values():
+        if result.is_current and (name := name_of(result)):
+            found[index := f"{prefix}{name}.parquet"] = version(result)
+            if index not in listed and not files.exists(record.uri(index)):
+                advice = "restore it, or repeat the command that wrote the folder"
+                raise InputError(f"{files.join(root, index)}: is a current shard, but has been deleted; {advice}")
+    return {_stem(index): Current(record.uri(index), found[index]) for index in sorted(found)}
+
+
+def is_unchanged(tar: str, judged: str | None, shards: Mapping[str, Current]) -> bool:
+    """Whether a tar is current in the version that was judged. Without that version, it is enough that it was never corrected."""
+    shard = shards.get(_stem(tar))
+    return shard is not None and (CORRECTED not in shard.version if judged is None else judged == shard.version)
+
+
+def locate(folder: str) -> tuple[str, str]:
+    """The output folder that a folder of shards belongs to, and what precedes the names of its files there."""
+    parent, _, name = files.absolute(folder).rstrip("/").rpartition("/")
+    return (parent, "shards/") if name == "shards" and parent.strip("/") else (files.absolute(folder), "")
+
+
+def files_of(name: str, prefix: str = "shards/") -> list[str]:
+    """The index and the tar of a shard, as a record names them."""
+    return [f"{prefix}{name}.parquet", f"{prefix}{name}.tar"]
+
+
+def result_of(name: str, fingerprint: str, **more: Any) -> Result:
+    """The result that commits a shard."""
+    return Result(fingerprint=fingerprint, files=files_of(name), **more)
+
+
+def name_of(result: Result) -> str | None:
+    """The name of the shard among the files of a result, if there is one."""
+    return next((_stem(name) for name in result.files if name.endswith(".tar")), None)
+
+
+def version(result: Result) -> str:
+    corrections = result.facts.get("corrections")
+    return f"{result.fingerprint}{CORRECTED}{corrections}" if corrections else result.fingerprint
+
+
+def _stem(name: str) -> str:
+    return name.rpartition("/")[2].rpartition(".")[0]
