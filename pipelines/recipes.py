@@ -42,8 +42,18 @@ from shared.errors import InputError
 from shared.old_names import OldOptions
 from shared.plugins import Kinds, defined_in, with_installed
 from train.config import TrainRecipe
-from train.config.recipes import MEDIUM, PAPER, SHIPPED, SMALL, TINY
-from train.config.studies import ROOMS, ROOMS_ARMS, ROOMS_DECODER, ROOMS_RENDERER, ROOMS_VAE
+from train.config.recipes import PAPER
+from train.experiments.recipes import (
+    MEDIUM,
+    ROOMS,
+    ROOMS_ARMS,
+    ROOMS_DECODER,
+    ROOMS_RENDERER,
+    ROOMS_VAE,
+    SHIPPED,
+    SMALL,
+    TINY,
+)
 
 R = TypeVar("R", bound=Config)
 

@@ -9,7 +9,12 @@ sys.meta_path.insert(
     OldNames(
         {
             # b531e8c
-            "train.recipe": {"Keeping": "train.config.Saving", "*": "train.config.recipes"},
+            "train.recipe": {
+                "Keeping": "train.config.Saving",
+                "PAPER": "train.config.recipes.PAPER",
+                "*": "train.experiments.recipes",
+            },
+            "train.loop": {"TINY": "train.experiments.recipes.TINY"},
             "train.losses": {"Losses": "train.config.Decoding", "Term": "train.loss.Term"},
         }
     ),

@@ -24,7 +24,7 @@ from train.checkpoint import export
 from train.checkpoint.checkpoints import Checkpoints
 from train.checkpoint.record import Span
 from train.config import Autoencoder, Phase, Rendering, TrainRecipe
-from train.config.recipes import PAPER, TINY
+from train.config.recipes import PAPER
 from train.data import latent_cache, reader
 from train.data.clips import Selection
 from train.data.latent_cache import LatentWriter
@@ -41,7 +41,7 @@ from train.step import health, parallel, stages
 from train.step.parallel import World
 from train.step.update import NotFinite, Stepper, StepResult, mean_losses
 
-__all__ = ["PAPER", "TINY", "Outcome", "TrainRecipe", "train"]
+__all__ = ["PAPER", "Outcome", "TrainRecipe", "train"]
 
 FREE_FAILURES = 8
 """So many damaged clips do not end a run, unless they are most of its clips."""

@@ -53,6 +53,9 @@ def generate(
     gate: Annotated[
         bool, typer.Option(help="Set scene flow to 0 outside the motion mask; a renderer always does.")
     ] = True,
+    match_objects: Annotated[
+        bool, typer.Option(help="Move dynamic objects without predicted motion to the nearest object (a heuristic).")
+    ] = False,
     render: Annotated[
         bool,
         typer.Option(help="Warp the image through the generated geometry for a sharper video, if the model is set to."),
@@ -72,7 +75,14 @@ def generate(
     from train.generate.sampling import Sampler
 
     options = Sampler(
-        method=sampler, steps=steps, guidance=guidance, seed=seed, gate_scene_flow=gate, render=render, fps=fps
+        method=sampler,
+        steps=steps,
+        guidance=guidance,
+        seed=seed,
+        gate_scene_flow=gate,
+        match_objects=match_objects,
+        render=render,
+        fps=fps,
     )
     generate(model, out, first_frame, [prompt, *(then or ())], options, step=step, frames=frames, overlap=overlap)
 

@@ -19,7 +19,8 @@ from shared.process import terminal
 from train.checkpoint import export
 from train.config import Generator, Joint, Size, TrainRecipe
 from train.data import stream
-from train.generate import sampling, windows
+from train.experiments import windows
+from train.generate import sampling
 from train.generate.sampling import Sampler
 from train.models import parts
 from train.step import parallel
@@ -93,10 +94,17 @@ def _warn_about_sampling(recipe: TrainRecipe, steps: int, guidance: float) -> No
         )
 
 
-def generator(run: str | None, *, render: bool = True) -> Callable[[UInt8[np.ndarray, "H W 3"], str], AnnotatedClip]:
+def generator(
+    run: str | None, *, render: bool = True, match_objects: bool = False
+) -> Callable[[UInt8[np.ndarray, "H W 3"], str], AnnotatedClip]:
     """A function that generates a clip from an image and a prompt, as `generate` does by default. The model is loaded once."""
     recipe, models = _load_model(run)
-    options = {"steps": models.config.sampling_steps, "guidance": models.config.guidance, "render": render}
+    options = {
+        "steps": models.config.sampling_steps,
+        "guidance": models.config.guidance,
+        "render": render,
+        "match_objects": match_objects,
+    }
 
     def generate_clip(image: UInt8[np.ndarray, "H W 3"], prompt: str) -> AnnotatedClip:
         with parallel.inference(models.modules, recipe.parallel):

@@ -20,7 +20,7 @@ from pipelines.train import generate, rooms
 from shared.shards.selection import SELECTION
 from train import loop
 from train.config import Decoder, Generator, Phase, Reading, Size, TrainRecipe
-from train.config.recipes import SHIPPED
+from train.experiments.recipes import SHIPPED
 from train.monitoring import log
 
 SIZE = Size(frames=25, height=64, width=96)

@@ -22,11 +22,11 @@ from pipelines.train import rooms
 from pipelines.train.generate import SHIPPED
 from shared.geometry import metrics
 from train.config import LABELS, NORM, DepthConsistencyTerm, Joint, Regularizing, SmoothFlowTerm
-from train.config.studies import ROOMS
 from train.data import reader
 from train.data.noise import Noise
 from train.data.sample import Batch
 from train.data.stream import Stream
+from train.experiments.recipes import ROOMS
 from train.models import latents, parts
 from train.models.parts import Models
 from train.step import stages

@@ -17,7 +17,7 @@ import numpy as np
 from annotate.datasets.synthetic import rooms
 from pipelines.train import generate
 from pipelines.train.rooms import HELD_OUT
-from train.generate import windows
+from train.experiments import windows
 from train.generate.sampling import Sampler
 from train.models import parts
 

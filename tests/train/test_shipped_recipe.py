@@ -8,7 +8,7 @@ from safetensors.torch import load_file
 
 from train import loop
 from train.config import Size
-from train.config.recipes import SHIPPED
+from train.experiments.recipes import SHIPPED
 from train.models import parts
 from train.step import update
 

@@ -7,15 +7,16 @@ from typing import Any
 from torch import nn
 
 from shared.errors import InputError
+from train import extensions
 from train.bases import snapshot
 from train.bases.base import Base, network_config
-from train.bases.cogvideox import FREE, CogVideoX, SmallCogVideoX
-from train.bases.rooms import Rooms, Rooms2
+from train.bases.cogvideox import CogVideoX
 from train.bases.wan import Wan
 from train.bases.wan22 import Wan22
+from train.config.model import NEW_BASES
 
-ROOMS = {base.name: base for base in (Rooms2(), Rooms())}
-BASES: tuple[Base, ...] = (*ROOMS.values(), CogVideoX(), Wan22(), Wan())
+BASES: list[Base] = [CogVideoX(), Wan22(), Wan()]
+"""A transformer comes from the first base that fits it. Experiments put their own bases in front."""
 
 
 def of(transformer: nn.Module) -> Base:
@@ -31,7 +32,7 @@ def is_transformer(module: nn.Module) -> bool:
 
 def is_published(name: str) -> bool:
     """Whether a value of `model.base` names files, and not random weights."""
-    return name not in (*FREE, *ROOMS)
+    return name not in NEW_BASES
 
 
 def find(name: str | Path) -> Base:
@@ -40,10 +41,8 @@ def find(name: str | Path) -> Base:
     Raises InputError if the model has another transformer or a part that we would leave out, or does not have the
     diffusers layout.
     """
-    if name in FREE:
-        return SmallCogVideoX()
-    if name in ROOMS:
-        return ROOMS[str(name)]
+    if name in NEW_BASES:
+        return extensions.load().NEW_BASES[str(name)]
     config = network_config(BASES[0].transformer, name, "transformer")
     index = snapshot.find_file(name, snapshot.INDEX)
     for part, kind in json.loads(index.read_text()).items() if index else ():
@@ -52,6 +51,8 @@ def find(name: str | Path) -> Base:
                 f"{name}: has a part `{part}`, which worldreel cannot load, so the model would not be whole; "
                 "use a base with one transformer, such as Wan-AI/Wan2.2-TI2V-5B-Diffusers"
             )
+    if all(base.transformer.__name__ != config["_class_name"] for base in BASES):
+        extensions.load()
     for base in BASES:
         if base.transformer.__name__ == config["_class_name"] and base.fits(config):
             return base

@@ -85,6 +85,10 @@ class Base(ABC):
         vae = pretrained(self.vae, folder, "vae", torch.float32)
         return vae, pretrained(self.transformer, folder, "transformer", getattr(torch, config.dtype))
 
+    def loads_vae(self, config: ModelConfig) -> bool:
+        """Whether a model that starts from random weights loads the trained VAE that `model.vae` names."""
+        return False
+
     @abstractmethod
     def text(self, folder: str | Path, config: TextConfig) -> latents.T5:
         """Loads the model's own text encoder."""

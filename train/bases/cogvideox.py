@@ -1,8 +1,4 @@
-"""CogVideoX 1.0: it predicts v, has one scale for all latents, sees the first frame's latent in extra channels, and reads padding.
-
-There are also small models of the same classes that need no file: random weights, and a VAE that averages blocks of pixels
-(`train.bases.pooling`).
-"""
+"""CogVideoX 1.0: it predicts v, has one scale for all latents, sees the first frame in extra channels, and reads padding."""
 
 from pathlib import Path
 from typing import Any
@@ -17,51 +13,9 @@ from jaxtyping import Float, Float64
 from torch import Tensor, nn
 
 from shared.errors import InputError
-from train.bases import pooling
 from train.bases.base import Base, ImageChannels, Noisy, Text, Times, pretrained
-from train.config import ModelConfig, TextConfig
+from train.config import TextConfig
 from train.models import diffusion, latents, sequence
-
-FREE: dict[str, dict[str, Any]] = {
-    "tiny": {
-        "num_attention_heads": 2,
-        "attention_head_dim": 16,
-        "num_layers": 2,
-        "time_embed_dim": 32,
-        "sample_height": 8,
-        "sample_width": 12,
-        "sample_frames": 9,
-    },
-    "small": {
-        "num_attention_heads": 4,
-        "attention_head_dim": 32,
-        "num_layers": 4,
-        "time_embed_dim": 128,
-        "sample_height": 12,
-        "sample_width": 16,
-        "sample_frames": 17,
-    },
-    "medium": {
-        "num_attention_heads": 8,
-        "attention_head_dim": 64,
-        "num_layers": 10,
-        "time_embed_dim": 256,
-        "sample_height": 12,
-        "sample_width": 18,
-        "sample_frames": 17,
-    },
-}
-"""Shapes of the transformers that need no file."""
-
-FREE_VAE: dict[str, Any] = {
-    "block_out_channels": (8, 8, 16, 32),
-    "layers_per_block": 1,
-    "norm_num_groups": 1,
-    "down_block_types": ("CogVideoXDownBlock3D",) * 4,
-    "up_block_types": ("CogVideoXUpBlock3D",) * 4,
-}
-SCALING = 0.7
-"""The factor of latents in all 5B models."""
 
 
 class CogVideoX(Base):
@@ -118,26 +72,6 @@ class CogVideoX(Base):
 
     def divide_tokens(self, transformer: nn.Module, group: Any, ranks: int) -> None:
         sequence.divide_tokens(transformer, group, ranks)
-
-
-class SmallCogVideoX(CogVideoX):
-    """A small model with random weights, which needs no file."""
-
-    def networks(self, folder: str | Path, config: ModelConfig) -> tuple[Any, Any]:
-        vae = pooling.start(AutoencoderKLCogVideoX(scaling_factor=SCALING, **FREE_VAE))
-        return vae, new_transformer(CogVideoXTransformer3DModel, config, FREE[config.base])
-
-
-def new_transformer(kind: Any, config: ModelConfig, shape: dict[str, Any]) -> Any:
-    """A transformer with random weights, for image-to-video and the config's text encoder."""
-    return kind(
-        in_channels=CogVideoX.channels + CogVideoX.image_channels,
-        out_channels=CogVideoX.channels,
-        text_embed_dim=config.text.width,
-        max_text_seq_length=config.text.length,
-        use_rotary_positional_embeddings=True,
-        **shape,
-    )
 
 
 def rotary(

@@ -1,4 +1,4 @@
-"""Every option of training. This package imports nothing heavy. The built-in recipes are in `train.config.recipes`."""
+"""Every option of training. This package imports nothing heavy. The paper's recipe is in `train.config.recipes`."""
 
 # ruff: noqa: F401
 

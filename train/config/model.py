@@ -12,6 +12,9 @@ from train import OLD_MODEL_OPTIONS
 Count = Annotated[int, Field(ge=1)]
 Share = Annotated[float, Field(ge=0, le=1)]
 
+NEW_BASES = ("tiny", "small", "medium", "rooms", "rooms2")
+"""The values of `model.base` that stand for random weights."""
+
 
 def nearest_size(frames: int, height: int, width: int, side: int = 16, detail: int = 1) -> tuple[int, int, int]:
     """The legal size closest to this one; of two equally close, the larger. Height and width are multiples of `side`.
@@ -207,6 +210,12 @@ class ModelConfig(Config):
     def output_factor(self) -> int:
         """How many times as fine a generated clip is as the transformer's video, in time and in space."""
         return self.detail * self.upscale
+
+    @property
+    def postprocessing(self) -> list[str]:
+        """The options that change a generated clip after the VAE and the DPT, each with its value. The paper has none."""
+        unchanged = {"warp": False, "upscale": 1, "object_paths": "straight", "renderer": False, "detail": 1}
+        return [f"{name}={value}".lower() for name, value in self if value != unchanged.get(name, value)]
 
     @property
     def decoder_config(self) -> DecoderConfig:

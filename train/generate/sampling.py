@@ -1,22 +1,22 @@
 """From an image and a prompt to a clip with all labels of the paper: depth, points, cameras, flow, scene flow and a motion mask."""
 
 import hashlib
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Literal
 
 import numpy as np
 import torch
 from jaxtyping import Float, UInt8
 from torch import Tensor
+from torch.nn import functional as F
 
 from shared.clip import AnnotatedClip, Clip, num_keys
+from train import extensions
 from train.config import ModelConfig
 from train.data import sample
 from train.data.noise import Noise
-from train.generate import warping
-from train.models import detail, diffusion, dit, latents, outputs
+from train.models import diffusion, dit, outputs
 from train.models.parts import Models
-from train.renderer import hook
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -32,6 +32,8 @@ class Sampler:
     seed: int = 0
     gate_scene_flow: bool = True
     """Set scene flow to 0 where the motion mask is static (equation 5)."""
+    match_objects: bool = False
+    """Move dynamic objects without predicted motion to the nearest object of the next latent frame."""
     render: bool = True
     """Sharpen the video, if the model has `warp` or a renderer. False: the VAE's video, with the same labels."""
     fps: float | None = field(default=None, repr=False)
@@ -57,6 +59,7 @@ def generate(
     guidance: float = 6.0,
     seed: int = 0,
     render: bool = True,
+    match_objects: bool = False,
     fps: float | None = None,
 ) -> AnnotatedClip:
     """A clip that begins with `image` (resized and center-cropped). The same arguments give the same clip.
@@ -66,50 +69,33 @@ def generate(
     Raises InputError if the size is not one of the model's.
     """
     models.check_size(frames, height, width)
-    sampler = Sampler(steps=steps, guidance=guidance, seed=seed, render=render, fps=fps)
+    sampler = Sampler(steps=steps, guidance=guidance, seed=seed, render=render, match_objects=match_objects, fps=fps)
     first = sample.image(image, height, width).to(models.device)
     z0 = denoise(models, first, prompt, frames, sampler)
     clip_id = clip_id_of(image, prompt, (frames, height, width), sampler)
-    return decode(models, z0, first, clip_id, prompt, sampler)
+    return replace(decode(models, z0, first, prompt, sampler), id=clip_id)
 
 
 def decode(
-    models: Models,
-    z0: Float[Tensor, "1 F Z h w"],
-    first: Float[Tensor, "H W 3"],
-    clip_id: str,
-    prompt: str,
-    sampler: Sampler,
+    models: Models, z0: Float[Tensor, "1 F Z h w"], first: Float[Tensor, "H W 3"], prompt: str, sampler: Sampler
 ) -> AnnotatedClip:
-    """The clip of clean latents: pixels and flow from the VAE, the other labels from the temporal DPT.
-
-    With `model.warp` the image `first` sharpens the video. With a renderer, video and labels are rendered from it instead.
-    """
-    decoded, predicted = models.decode(z0)
-
-    def clip_of(rgb: Float[Tensor, "T H W 3"]) -> Clip:
-        fps, frames = sampler.fps or models.fps, np.arange(len(rgb))
-        return Clip(id=clip_id, rgb=_pixels(rgb), fps=fps, source="generated", frames=frames, caption=prompt)
-
-    if models.renderer is not None:
-        world, rendered = models.renderer(first[None], z0, decoded, predicted)
-        rgb = torch.cat((first[None], rendered.video[0, 1:])) if sampler.render else decoded[0]
-        return hook.annotate(clip_of(rgb), world, rendered)
-    upscale, geometry = models.config.upscale, None
-    if dit.has_geometry(models.dit):
-        geometry = detail.upscale_video(latents.decode(models.vae, z0[:, :, models.base.channels :]), upscale)[0]
-    clip = outputs.annotate(
-        clip_of(detail.upscale_video(decoded, upscale)[0]),
-        detail.enlarge_world(predicted, upscale),
-        geometry,
-        min_flow_diagonals=models.config.latent.min_flow_diagonals / upscale,
-        gate_scene_flow=sampler.gate_scene_flow,
-        follow_flow=models.config.object_paths == "flow",
-    )
-    return warping.sharpen(clip, _pixels(first)) if models.config.warp and sampler.render else clip
+    """The clip of clean latents: pixels and flow from the VAE, the other labels from the temporal DPT."""
+    if models.config.postprocessing or sampler.match_objects:
+        return extensions.load().decode(models, z0, first, prompt, sampler)
+    video, predicted = models.decode(z0)
+    keys = outputs.at_latent_frames(predicted, gate=sampler.gate_scene_flow)
+    clip = unlabeled(models, video[0], prompt, sampler)
+    return outputs.annotate(clip, keys, models.geometry_video(z0), models.config.latent.min_flow_diagonals)
 
 
-def _pixels(rgb: Float[Tensor, "*shape"]) -> UInt8[np.ndarray, "*shape"]:
+def unlabeled(models: Models, rgb: Float[Tensor, "T H W 3"], prompt: str, sampler: Sampler) -> Clip:
+    """A generated video in -1..1 as a clip."""
+    fps, frames = sampler.fps or models.fps, np.arange(len(rgb))
+    return Clip(id="generated", rgb=pixels(rgb), fps=fps, source="generated", frames=frames, caption=prompt)
+
+
+def pixels(rgb: Float[Tensor, "*shape"]) -> UInt8[np.ndarray, "*shape"]:
+    """Colors in -1..1 as bytes."""
     return ((rgb.clamp(-1, 1) + 1) * 127.5).round().byte().cpu().numpy()
 
 
@@ -123,7 +109,7 @@ def denoise(
 ) -> Float[Tensor, "1 F Z h w"]:
     """Clean latents of a clip that begins with the image `first`. `fixed` are clean latents that its first frames must keep."""
     noise = Noise(seed=sampler.seed, positions=(0,))
-    first = detail.downscale_video(first[None, None], models.config.output_factor)[0, 0]
+    first = F.avg_pool2d(first.movedim(-1, 0), models.config.output_factor).movedim(0, -1)
     num_latent = num_keys(1 + (frames - 1) // models.config.output_factor)
     cells = (side // models.base.cell for side in first.shape[:2])
     xt = start = noise.normal("start", (num_latent, models.dit.config.out_channels, *cells), first)

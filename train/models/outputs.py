@@ -6,6 +6,7 @@ geometry video, depth is valid at latent frames only. `stride` is the number of 
 """
 
 import math
+from dataclasses import dataclass
 
 import numpy as np
 import torch
@@ -16,77 +17,98 @@ from shared import camera
 from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Clip, Depth, Flow, Motion
 from shared.geometry import align, warp
 from train.data.sample import Predicted
-from train.models import inbetween, pose
-from train.models.inbetween import MIN_DEPTH
+from train.models import pose
 
 SOURCE = "worldreel"
+MIN_DEPTH = 1e-4
+"""The least depth, in units of the scene: depth at a valid pixel must be above zero."""
 MIN_SPEED = 0.005
 """The labels call points static that move less from one latent frame to the next, in units of the scene."""
 
 
-def annotate(
-    clip: Clip,
-    predicted: Predicted,
-    geometry: Float[Tensor, "T H W 3"] | None,
-    *,
-    min_flow_diagonals: float,
-    gate_scene_flow: bool = True,
-    follow_flow: bool = False,
-) -> AnnotatedClip:
-    """The clip with depth, cameras, flow, key flow and motion from a prediction (a batch of one). Nothing is metric.
+@dataclass(frozen=True, kw_only=True, eq=False)
+class LatentLabels:
+    """The decoder's output at the latent frames, in the world frame of the first camera."""
 
-    `gate_scene_flow` sets scene flow to 0 where the mask is static (equation 5). `follow_flow` is `model.object_paths=flow`.
-    """
-    frames, height, width = clip.shape
-    stride = (frames - 1) // (predicted.depth.shape[1] - 1)
-    predicted = Predicted(**{name: value.double().cpu() for name, value in vars(predicted).items()})
-    world_from_cam, intrinsics = pose.decode(predicted.camera[0], height, width)
+    world_from_cam: Float[Tensor, "K 4 4"]
+    intrinsics: Float[Tensor, "K 4"]
+    depth: Float[Tensor, "K H W"]
+    points: Float[Tensor, "K H W 3"]
+    """The depth, lifted by the cameras."""
+    dynamic: Bool[Tensor, "K H W"]
+    scene_flow: Float[Tensor, "K H W 3"]
+    scores: dict[str, float]
+
+    def key_flow(self) -> Float[Tensor, "Q H W 2"]:
+        """Optical flow from each latent frame to the next."""
+        return flow_to_next(self.points + self.scene_flow, self.world_from_cam, self.intrinsics)
+
+
+def at_latent_frames(predicted: Predicted, *, gate: bool = False) -> LatentLabels:
+    """The labels of a prediction (a batch of one). `gate` sets scene flow to 0 where the mask is static, as in training labels."""
+    predicted = Predicted(**{name: value.cpu().double() for name, value in vars(predicted).items()})
+    world_from_cam, intrinsics = pose.decode(predicted.camera[0], *predicted.depth.shape[2:])
     first_from_world = camera.invert(world_from_cam[0])  # the first camera is the world, wherever it was predicted
     world_from_cam = first_from_world @ world_from_cam
     dynamic = predicted.dynamic_logit[0] > 0
     scene_flow = predicted.scene_flow[0] @ first_from_world[:3, :3].transpose(0, 1)
-    leak = scene_flow_leak(scene_flow[:-1], dynamic[:-1])
-    if gate_scene_flow:
-        scene_flow = torch.where(dynamic[..., None], scene_flow, 0)
     points = camera.pointmap(predicted.depth[0], world_from_cam, intrinsics)
-    scene_flow = _with_missing(scene_flow, points, dynamic)
-    key_flow = flow_to_next(points + scene_flow, world_from_cam, intrinsics)
-    flow = None if geometry is None else _both_ways(_flow(geometry.double().cpu(), key_flow, min_flow_diagonals), 1)
     points_gap = (camera.transform(first_from_world, predicted.points[0]) - points).norm(dim=-1)
     points_gap = (points_gap / points.norm(dim=-1).clamp_min(1e-6)).median()
-    depth = _depth(predicted.depth[0], geometry, frames, stride)
-    cameras = _cameras(world_from_cam, intrinsics, frames, stride)
-    if stride == KEY_STRIDE:
-        dynamic = torch.stack([_dynamic_at(t, dynamic, flow) for t in range(frames)])
-    else:  # an upscaled clip stores motion at more frames than the decoder predicts
-        assert flow is not None
-        scene = inbetween.Scene(
-            points=points.float(),
-            world_from_cam=torch.from_numpy(cameras.world_from_cam).float(),
-            intrinsics=torch.from_numpy(cameras.intrinsics).float(),
-        )
-        dynamic, scene_flow = inbetween.motion(
-            dynamic,
-            scene_flow.float(),
-            key_flow.float(),
-            torch.from_numpy(flow.forward),
-            scene if follow_flow else None,
-        )
-        scene_flow = scene_flow[::KEY_STRIDE].double() * KEY_STRIDE / stride
-        z, *keys = (
-            torch.from_numpy(one[::KEY_STRIDE]).double()
-            for one in (depth.z, cameras.world_from_cam, cameras.intrinsics)
-        )
-        key_flow = flow_to_next(camera.pointmap(z, *keys) + scene_flow, *keys)
+    return LatentLabels(
+        world_from_cam=world_from_cam,
+        intrinsics=intrinsics,
+        depth=predicted.depth[0],
+        points=points,
+        dynamic=dynamic,
+        scene_flow=torch.where(dynamic[..., None], scene_flow, 0) if gate else scene_flow,
+        scores={"points_gap": float(points_gap), "scene_flow_leak": scene_flow_leak(scene_flow[:-1], dynamic[:-1])},
+    )
+
+
+def annotate(
+    clip: Clip, keys: LatentLabels, geometry: Float[Tensor, "T H W 3"] | None, min_flow_diagonals: float
+) -> AnnotatedClip:
+    """The clip with depth, cameras, flow, key flow and motion at every frame. Nothing is metric."""
+    clip = with_scene(clip, keys, geometry, min_flow_diagonals)
+    dynamic = torch.stack([_dynamic_at(t, keys.dynamic, clip.flow) for t in range(len(clip.rgb))])
+    return with_motion(clip, dynamic, keys.scene_flow, keys.key_flow())
+
+
+def with_scene(
+    clip: Clip, keys: LatentLabels, geometry: Float[Tensor, "T H W 3"] | None, min_flow_diagonals: float
+) -> AnnotatedClip:
+    """The clip with depth and cameras, and with optical flow if there is a geometry video."""
+    frames = len(clip.rgb)
+    stride = (frames - 1) // (len(keys.depth) - 1)
+    flow = None if geometry is None else _flow(geometry.cpu().double(), keys.key_flow(), min_flow_diagonals)
     return AnnotatedClip.of(
         clip,
-        depth=depth,
-        cameras=cameras,
-        flow=flow,
-        key_flow=_both_ways(key_flow, KEY_STRIDE),
-        motion=_motion(dynamic, scene_flow),
-        scores={"points_gap": float(points_gap), "scene_flow_leak": leak},
+        depth=_depth(keys.depth, geometry, frames, stride),
+        cameras=_cameras(keys.world_from_cam, keys.intrinsics, frames, stride),
+        flow=None if flow is None else _both_ways(flow, 1),
+        scores=keys.scores,
     )
+
+
+def with_motion(
+    clip: AnnotatedClip,
+    dynamic: Bool[Tensor, "T H W"],
+    scene_flow: Float[Tensor, "K H W 3"],
+    key_flow: Float[Tensor, "Q H W 2"],
+) -> AnnotatedClip:
+    """The clip with these masks, and flows over `KEY_STRIDE` frames. A quarter of the scene flow is that of a single step."""
+    steps, valid = torch.zeros(*dynamic[1:].shape, 3), np.zeros(dynamic[1:].shape, bool)
+    steps[::KEY_STRIDE], valid[::KEY_STRIDE] = scene_flow[:-1].float() / KEY_STRIDE, True
+    motion = Motion(
+        dynamic=dynamic.numpy(),
+        scene_flow=steps.numpy(),
+        scene_flow_valid=valid,
+        key_scene_flow=scene_flow[:-1].float().numpy(),
+        key_scene_flow_valid=valid[::KEY_STRIDE].copy(),
+        source=SOURCE,
+    )
+    return clip.with_(key_flow=_both_ways(key_flow, KEY_STRIDE), motion=motion)
 
 
 def between(keys: Float[Tensor, "B K *map"], stride: int = KEY_STRIDE) -> Float[Tensor, "B T *map"]:
@@ -123,23 +145,6 @@ def invert_flow(flow: Float[Tensor, "P H W 2"], num_rounds: int = 5) -> Float[Te
     return back
 
 
-def _with_missing(
-    scene_flow: Float[Tensor, "K H W 3"], points: Float[Tensor, "K H W 3"], dynamic: Bool[Tensor, "K H W"]
-) -> Float[Tensor, "K H W 3"]:
-    """Fills in the scene flow of objects that the mask calls dynamic, but for which the decoder predicts no motion.
-
-    Such an object is translated as a whole, from its center to the center of the nearest object in the next latent frame.
-    """
-    scene_flow = scene_flow.clone()
-    for k in range(len(points) - 1):
-        ends = [points[k + 1][mask].median(0).values for mask in inbetween.components(dynamic[k + 1])]
-        for mask in inbetween.components(dynamic[k]) if ends else ():
-            if scene_flow[k][mask].norm(dim=-1).median() < MIN_SPEED:
-                steps = torch.stack(ends) - points[k][mask].median(0).values
-                scene_flow[k][mask] = steps[steps.norm(dim=-1).argmin()]
-    return scene_flow
-
-
 def _cameras(
     world_from_key: Float[Tensor, "K 4 4"], intrinsics: Float[Tensor, "K 4"], frames: int, stride: int
 ) -> Cameras:
@@ -167,7 +172,8 @@ def _depth(keys: Float[Tensor, "K H W"], geometry: Float[Tensor, "T H W 3"] | No
         z = interpolate(keys, frames, stride)
         valid[:] = (torch.arange(frames) % stride == 0)[:, None, None]
     else:
-        z = _depth_of_video(keys, geometry[..., 0].double().cpu(), stride)
+        z = _depth_of_video(keys, geometry[..., 0].cpu().double(), stride)
+        z[::stride] = keys
     z = torch.where(valid, z.clamp_min(MIN_DEPTH), 0)
     return Depth(z=z.float().numpy(), valid=valid.numpy(), metric=False, source=SOURCE)
 
@@ -234,24 +240,6 @@ def _flow(
 def _both_ways(flow: Float[Tensor, "P H W 2"], stride: int) -> Flow:
     forward, backward = flow.float().numpy(), invert_flow(flow).float().numpy()
     return Flow(forward=forward, backward=backward, stride=stride, source=SOURCE)
-
-
-def _motion(dynamic: Bool[Tensor, "T H W"], scene_flow: Float[Tensor, "K H W 3"]) -> Motion:
-    """Scene flow over `KEY_STRIDE` frames as it is given. From frame to frame it is a quarter of that, valid at the same frames.
-
-    It is invalid at dynamic pixels for which the decoder predicts no motion.
-    """
-    known = ~dynamic[:-1:KEY_STRIDE] | (scene_flow[:-1].norm(dim=-1) > MIN_SPEED)
-    steps, steps_known = torch.zeros(*dynamic[1:].shape, 3), torch.zeros_like(dynamic[1:])
-    steps[::KEY_STRIDE], steps_known[::KEY_STRIDE] = scene_flow[:-1].float() / KEY_STRIDE, known
-    return Motion(
-        dynamic=dynamic.numpy(),
-        scene_flow=steps.numpy(),
-        scene_flow_valid=steps_known.numpy(),
-        key_scene_flow=scene_flow[:-1].float().numpy(),
-        key_scene_flow_valid=known.numpy(),
-        source=SOURCE,
-    )
 
 
 def _dynamic_at(t: int, dynamic: Bool[Tensor, "K H W"], flow: Flow | None) -> Bool[Tensor, "H W"]:

@@ -18,15 +18,13 @@ from torch.distributed.tensor import DTensor
 import shared.config
 from shared import files
 from shared.errors import InputError
-from train import bases, upgrade
+from train import bases, extensions, upgrade
 from train.bases.base import Base, pretrained
-from train.bases.rooms import DCT
 from train.config import DecoderConfig, ModelConfig
 from train.data.latent_cache import LatentWriter
 from train.data.sample import FPS, Batch, Predicted, check_size
-from train.models import detail, dit, latents, lora, origin
+from train.models import dit, latents, lora, origin
 from train.models.dpt import TemporalDPT
-from train.renderer import hook
 
 PARTS = ("vae", "text_encoder", "transformer", "decoder", "renderer")
 WEIGHTS = "diffusion_pytorch_model.safetensors"
@@ -43,7 +41,7 @@ class Models:
     dit: dit.Transformer
     dpt: TemporalDPT
     alpha_bar: Float64[Tensor, " steps"]
-    renderer: hook.Renderer | None = None
+    renderer: nn.Module | None = None
     extra_parts: Mapping[str, Any] = field(default_factory=dict)
     """Further parts that the base needs, by their folder."""
     new_parts: tuple[str, ...] = ()
@@ -79,11 +77,14 @@ class Models:
         return x0[:, :, :channels] if self.dpt.config.reads == "rgb" else x0[:, :, channels:]
 
     def decode(self, x0: Float[Tensor, "B F Z h w"]) -> tuple[Float[Tensor, "B T H W 3"], Predicted]:
-        """The video and the DPT's output for clean latents, at the size of training samples."""
+        """The video and the DPT's output for clean latents."""
         # first, because ranks may share the weights of the DPT: one whose memory the VAE exceeds must not leave the others waiting
         predicted = self.dpt(self.decoder_input(x0))
-        video = latents.decode(self.vae, x0[:, :, : self.base.channels])
-        return detail.upscale_video(video, self.config.detail), detail.upscale_world(predicted, self.config.detail)
+        return latents.decode(self.vae, x0[:, :, : self.base.channels]), predicted
+
+    def geometry_video(self, x0: Float[Tensor, "1 F Z h w"]) -> Float[Tensor, "T H W 3"] | None:
+        """The video of depth and flow that the VAE decodes from clean latents; None for a model without a geometry latent."""
+        return latents.decode(self.vae, x0[:, :, self.base.channels :])[0] if dit.has_geometry(self.dit) else None
 
     def describe_origin(self) -> str:
         """A sentence that says which parts were loaded from the base, and which are new."""
@@ -189,7 +190,9 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
             transformer = lora.add(transformer, config.lora_rank)
         dpt = TemporalDPT(config.decoder_config, in_channels=base.channels, cell=base.cell)
         known = upgrade.renderer_folder(folder) / WEIGHTS
-        renderer = hook.build(config, transformer.config.out_channels, base.cell, known if known.exists() else None)
+        renderer = None
+        if config.renderer:
+            renderer = extensions.load().build_renderer(config, transformer.config.out_channels, base.cell, known)
         if has_decoder := trained is not None and origin.loads_decoder(config, trained):
             dpt = _load_decoder(folder, base)
     base.check(transformer, vae)
@@ -199,7 +202,7 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         alpha_bar = base.alpha_bar(transformer)
     is_random, dtype = not bases.is_published(str(source)), getattr(torch, config.dtype)
     is_new = {
-        "vae": is_random and not (source in bases.ROOMS and config.vae not in ("", DCT)),
+        "vae": is_random and not base.loads_vae(config),
         "text_encoder": is_random or (config.text.kind == "bytes" and not (folder / "text_encoder").is_dir()),
         "transformer": is_random,
         "the transformer's added channels": not is_random and missing + geometry,

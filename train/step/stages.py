@@ -11,16 +11,14 @@ import torch
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from shared.clip import num_keys
 from shared.errors import InputError
+from train import extensions
 from train.config import Autoencoder, Decoder, Generator, Joint, Phase, Rendering, SelfSupervised, Stage
 from train.data.noise import Noise
 from train.data.sample import Batch, sent, unit
 from train.losses import autoencoder, supervised, terms
 from train.models import diffusion, dit, latents, lora
-from train.models.detail import downscale_video
 from train.models.parts import Models
-from train.renderer import hook
 
 Losses = dict[str, Tensor]
 
@@ -68,7 +66,7 @@ def loss(stage: Stage, models: Models, batch: Batch, noise: Noise, total_weight:
             losses = terms.self_supervising(stage.supervision, models.dpt(clean(models, batch)), batch)
             total = terms.weighted_sum(stage.supervision, losses)
         case Rendering():
-            losses = _render(stage, models, batch, noise)
+            losses = extensions.load().renderer_losses(stage, models, batch, noise)
             total = _sum(losses)
     return _means(losses, total, batch, total_weight)
 
@@ -150,47 +148,6 @@ def clean(models: Models, batch: Batch) -> Float[Tensor, "B F C h w"]:
         return latents.encode(models.vae, video).mean
     encoded = models.latents(batch)
     return encoded.rgb.mean if reads_rgb else encoded.geometry.mean
-
-
-def _render(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Losses:
-    """The renderer's losses on latents that the transformer generates, and the error of those if it learns too."""
-    assert models.renderer is not None
-    coarse = downscale_video(unit(batch.rgb), models.config.detail)
-    with torch.set_grad_enabled(stage.latent_weight > 0):
-        z = _generate(models, coarse[:, 0], batch.captions, coarse.shape[1], noise)
-        decoded, predicted = models.decode(z)
-    losses = hook.weighted_losses(stage, models.renderer, z, decoded, predicted, batch)
-    if stage.latent_weight:
-        losses["latent"] = stage.latent_weight * _latent_error(models, z, batch)
-    return losses
-
-
-def _generate(
-    models: Models, first: Float[Tensor, "B H W 3"], captions: tuple[str, ...], frames: int, noise: Noise
-) -> Float[Tensor, "B F Z h w"]:
-    """Clean latents in one step from pure noise. More steps give nearly the same if image and caption determine the clip."""
-    num_latent = num_keys(frames)
-    cells = first.shape[1] // models.base.cell, first.shape[2] // models.base.cell
-    start = noise.normal("start", (num_latent, models.dit.config.out_channels, *cells), first)
-    image = models.base.image_condition(models.vae, first, num_latent, noise, blur=False)
-    t = torch.full((len(first),), len(models.alpha_bar) - 1, device=first.device)
-    v = dit.predict(models.dit, start, image, models.context(captions, first), t)
-    return diffusion.x0_of(start, v, sent(models.alpha_bar, first.device)[t])
-
-
-def _latent_error(models: Models, z: Float[Tensor, "B F Z h w"], batch: Batch) -> Float[Tensor, " B"]:
-    """The squared error of the generated latents; of the geometry latent only if the clip has its labels."""
-
-    def error(generated: Tensor, video: Tensor) -> Tensor:
-        target = latents.encode(models.vae, downscale_video(video, models.config.detail)).mean
-        return supervised.diffusion(generated, target, batch.overlay)
-
-    channels = models.base.channels
-    total = error(z[:, :, :channels], unit(batch.rgb))
-    if dit.has_geometry(models.dit):
-        geometry = latents.geometry_video(batch, models.config.latent)[0]
-        total = total + error(z[:, :, channels:], geometry) * (batch.has_depth & batch.has_flow)
-    return total
 
 
 def _sum(losses: Losses) -> Float[Tensor, " B"]:

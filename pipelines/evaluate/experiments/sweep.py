@@ -31,8 +31,8 @@ from shared.errors import InputError
 from shared.old_names import OldOptions, below
 from shared.shards.selection import SELECTION, read_selection, write_selection
 from train.config import Decoder, Logging, Phase, TrainRecipe
-from train.config.recipes import TINY
 from train.data.stream import Stream
+from train.experiments.recipes import TINY
 
 SHORT = TINY.changed(
     splits=("train",),

@@ -130,9 +130,11 @@ def _angle(rotation: Float64[np.ndarray, "3 3"]) -> float:
     return float(metrics.angle_deg(torch.tensor(rotation)))
 
 
-def evaluate(run: str | None, to: str, *, count: int = 50, render: bool = True) -> dict[str, float]:
+def evaluate(
+    run: str | None, to: str, *, count: int = 50, render: bool = True, match_objects: bool = False
+) -> dict[str, float]:
     """Writes the mean scores of held-out rooms to `to`/scores.json, the first rooms to clips.png and, moving, to clips.webp."""
-    generate, scores, shown = generator(run, render=render), [], []
+    generate, scores, shown = generator(run, render=render, match_objects=match_objects), [], []
     room = partial(rooms.clip, **size_of(run).model_dump())
     for number in HELD_OUT[:count]:
         true, true_opposite, opposite = room(number), room(number, reverse="camera"), None

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from annotate.datasets.synthetic import rooms
-from train.bases.rooms import WORDS
+from train.experiments.bases.rooms import WORDS
 
 
 def _seen(clip, p_world: np.ndarray, t: int) -> np.ndarray:

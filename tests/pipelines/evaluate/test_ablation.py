@@ -15,8 +15,7 @@ from shared.errors import InputError
 from tests.support import scene
 from tests.support.training import corpus, examples
 from train.config import TrainRecipe
-from train.config.recipes import SMALL, TINY
-from train.config.studies import ROOMS_ARMS
+from train.experiments.recipes import ROOMS_ARMS, SMALL, TINY
 from train.models import parts
 
 ARMS = ("without_joint", "base_finetuned", "frozen_backbone")

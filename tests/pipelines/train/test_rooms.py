@@ -15,9 +15,8 @@ from shared.config import load
 from shared.errors import InputError
 from train.checkpoint import record
 from train.config import TrainRecipe
-from train.config.recipes import SHIPPED
-from train.config.studies import ROOMS
 from train.data.stream import Stream
+from train.experiments.recipes import ROOMS, SHIPPED
 
 
 def test_the_shipped_model_moves_what_the_caption_says():

@@ -9,7 +9,7 @@ from pipelines.train import status
 from shared import config
 from shared.files.lock import Lock
 from tests.support.command import worldreel
-from train.config.recipes import TINY
+from train.experiments.recipes import TINY
 
 SPEED = {"phase": "generator", "samples_per_second": 2.0}
 

@@ -15,7 +15,7 @@ from torch import nn
 from shared.errors import InputError
 from shared.files import StorageError
 from train.checkpoint.checkpoints import Checkpoints, committed, find, read_state
-from train.config.recipes import TINY
+from train.experiments.recipes import TINY
 from train.step import parallel
 
 ROOT = Path(__file__).parents[3]

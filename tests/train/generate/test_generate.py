@@ -15,8 +15,9 @@ from tests.support.command import worldreel
 from tests.support.training import corpus, examples, ranks
 from train import loop
 from train.config import LatentConfig
-from train.config.recipes import TINY
 from train.data import sample, stream
+from train.experiments import matching
+from train.experiments.recipes import TINY
 from train.generate.sampling import Sampler, denoise, generate
 from train.models import latents, outputs, parts
 
@@ -83,7 +84,7 @@ def test_a_true_prediction_gives_the_true_clip(kind):
     clip, batch = scene.tiny(kind), examples.batch(kind)
     video, _ = latents.geometry_video(batch, LatentConfig())
     bare = Clip(id="x", rgb=clip.rgb, fps=8.0, source="scene", frames=np.arange(9))
-    made = outputs.annotate(bare, examples.truth(batch), video[0], min_flow_diagonals=0.01)
+    made = outputs.annotate(bare, outputs.at_latent_frames(examples.truth(batch)), video[0], 0.01)
     scale = batch.scale.item()
     off = np.abs(np.log(made.depth.z * scale / clip.depth.z))
     assert off[::4].max() < 1e-3
@@ -101,20 +102,17 @@ def test_a_true_prediction_gives_the_true_clip(kind):
     assert made.scores["points_gap"] < 1e-4
 
 
-def test_what_a_decoder_calls_still_goes_with_its_mask():
-    """Until it leaves the image: then nothing says where it goes."""
+def test_scene_flow_is_the_decoders_unless_objects_are_matched():
     clip, batch = scene.tiny("lateral"), examples.batch("lateral")
     bare = Clip(id="x", rgb=clip.rgb, fps=8.0, source="scene", frames=np.arange(9))
     truth = examples.truth(batch)
-    logit = truth.dynamic_logit.clone()
-    logit[:, 2] = -30
-    silent = replace(truth, scene_flow=torch.zeros_like(truth.scene_flow), dynamic_logit=logit)
-    made = outputs.annotate(bare, silent, None, min_flow_diagonals=0.01)
-    moves, true = clip.motion.dynamic[:-1:4], clip.motion.key_scene_flow
-    off = np.linalg.norm(made.motion.key_scene_flow * batch.scale.item() - true, axis=-1)
-    assert made.motion.key_scene_flow_valid[0].all()
-    assert off[0][moves[0]].mean() < 0.3 * np.linalg.norm(true, axis=-1)[0][moves[0]].mean()
-    assert np.array_equal(made.motion.key_scene_flow_valid[1], ~moves[1])
+    resting = outputs.at_latent_frames(replace(truth, scene_flow=torch.zeros_like(truth.scene_flow)))
+    own = outputs.annotate(bare, resting, None, 0.01).motion
+    assert own.key_scene_flow_valid.all()
+    assert not own.key_scene_flow.any()
+    matched = matching.move_resting_objects(resting).scene_flow[0].numpy() * batch.scale.item()
+    moves, true = clip.motion.dynamic[0], clip.motion.key_scene_flow[0]
+    assert np.linalg.norm(matched - true, axis=-1)[moves].mean() < 0.3 * np.linalg.norm(true, axis=-1)[moves].mean()
 
 
 def test_rotations_between_key_frames_take_the_shorter_arc():

@@ -9,7 +9,8 @@ from torch.nn import functional as F
 
 from shared import camera
 from shared.geometry import warp
-from train.models import holes, outputs
+from train.experiments import holes
+from train.models import outputs
 
 NEAR_PLANE = 0.05
 """Points nearer than this, in units of the scene, are not visible."""

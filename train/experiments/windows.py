@@ -19,10 +19,11 @@ from shared.clip import KEY_STRIDE, AnnotatedClip
 from shared.errors import InputError
 from shared.geometry import metrics, warp
 from train.data import sample
-from train.generate import sampling, splatting
+from train.experiments import splatting
+from train.experiments.detail import downscale_video
+from train.generate import sampling
 from train.generate.sampling import Sampler, denoise
 from train.models import dit, latents
-from train.models.detail import downscale_video
 from train.models.parts import Models
 
 
@@ -72,7 +73,7 @@ def generate_long(
         prompt = prompts[min(number, len(prompts) - 1)]
         window_sampler = replace(sampler, seed=sampler.seed + number)
         z0 = denoise(models, first, prompt, frames, window_sampler, fixed)
-        window = sampling.decode(models, z0, first, f"window{number}", prompt, window_sampler)
+        window = sampling.decode(models, z0, first, prompt, window_sampler)
         if clip is None:
             clip = window
         else:

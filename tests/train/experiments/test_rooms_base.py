@@ -5,7 +5,7 @@ import torch
 
 from train import bases
 from train.config import ModelConfig
-from train.config.recipes import ROOMS_TEXT
+from train.experiments.recipes import ROOMS_TEXT
 from train.models import diffusion, dit, parts
 
 

@@ -14,11 +14,11 @@ from torch.nn import functional as F
 from shared import camera
 from shared.geometry import warp
 from train.data.sample import Predicted
-from train.generate import splatting
+from train.experiments import splatting
+from train.experiments.holes import dilate
+from train.experiments.renderer.geometry_head import Geometry, GeometryHead
+from train.experiments.renderer.unet import UNet, zero_init
 from train.models import outputs, pose
-from train.models.holes import dilate
-from train.renderer.geometry_head import Geometry, GeometryHead
-from train.renderer.unet import UNet, zero_init
 
 WIDTHS = (64, 96, 128)
 """Channels at four times, twice and once the resolution of the latents."""

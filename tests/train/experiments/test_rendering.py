@@ -19,15 +19,14 @@ from shared.video import photo
 from tests.support import scene
 from tests.support.training import examples
 from train.config import ModelConfig, Parallel, Rendering
-from train.config.recipes import TINY
-from train.config.studies import ROOMS_RENDERER
 from train.data import sample
 from train.data.noise import Noise
-from train.generate import splatting
+from train.experiments import splatting
+from train.experiments.recipes import ROOMS_RENDERER, TINY
+from train.experiments.renderer import losses
+from train.experiments.renderer.network import Renderer
 from train.generate.sampling import Sampler, decode, denoise, generate
 from train.models import parts
-from train.renderer import losses
-from train.renderer.network import Renderer
 from train.step import parallel, stages
 
 SAMPLER = Sampler(steps=1, guidance=1.0)
@@ -101,7 +100,7 @@ def test_a_generated_clip_begins_with_the_given_image(tmp_path):
 
     def made(of, sampler):
         first = sample.image(image, 48, 64)
-        return decode(of, denoise(of, first, "a room", 9, sampler), first, "made", "a room", sampler)
+        return decode(of, denoise(of, first, "a room", 9, sampler), first, "a room", sampler)
 
     with torch.no_grad():
         rendered, again = (made(of, SAMPLER) for of in (models, parts.load(tmp_path)))

@@ -9,9 +9,9 @@ from torch import Tensor
 from shared import camera
 from shared.clip import AnnotatedClip
 from shared.geometry import warp
-from train.models import holes, inbetween
-from train.models.holes import dilate
-from train.models.inbetween import INNER
+from train.experiments import holes, inbetween
+from train.experiments.holes import dilate
+from train.experiments.inbetween import INNER
 
 CORE_PX, MARGIN_PX = 2, 3
 """The true boundary of an object is expected at most this far inside its generated mask, and at most this far outside."""

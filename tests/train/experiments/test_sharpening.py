@@ -18,9 +18,9 @@ from shared.geometry import metrics
 from tests.support.training import examples
 from train.config import LatentConfig, ModelConfig
 from train.data import sample
-from train.generate import warping
+from train.experiments import detail, inbetween, warping
 from train.generate.sampling import generate
-from train.models import detail, inbetween, latents, outputs
+from train.models import latents, outputs
 
 ROOM = 6
 """A ball rolls away while the camera orbits. Objects that leave the view or hide each other are followed less well."""
@@ -42,8 +42,8 @@ def upscale(room: int, video: AnnotatedClip, *, follow_flow: bool = False) -> An
     size = {"frames": examples.FRAMES, "height": examples.HEIGHT, "width": examples.WIDTH}
     batch = sample.collate([sample.from_clip(rooms.clip(room, **size), **size)])
     geometry = detail.upscale_video(latents.geometry_video(batch, LatentConfig())[0], 2)[0]
-    predicted = detail.enlarge_world(examples.truth(batch), 2)
-    return outputs.annotate(video, predicted, geometry, min_flow_diagonals=0.005, follow_flow=follow_flow)
+    keys = outputs.at_latent_frames(detail.enlarge_world(examples.truth(batch), 2), gate=True)
+    return inbetween.annotate(video, keys, geometry, 0.005, follow_flow=follow_flow)
 
 
 def psnr(clip: AnnotatedClip, true: AnnotatedClip) -> float:

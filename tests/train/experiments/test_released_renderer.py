@@ -19,9 +19,9 @@ from tests.support.networks import filling
 from train import upgrade
 from train.checkpoint.checkpoints import Checkpoints
 from train.config import Rendering
+from train.experiments.renderer.network import Renderer
 from train.generate.sampling import generate
 from train.models import parts
-from train.renderer.network import Renderer
 
 RELEASE = Path(__file__).parents[2] / "released" / "4adf171.tar.xz"
 

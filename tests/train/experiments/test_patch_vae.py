@@ -3,10 +3,10 @@
 import torch
 
 from annotate.datasets.synthetic import rooms
-from train.bases.patch_vae import BatchRenorm, PatchVAE
 from train.config import ModelConfig
-from train.config.recipes import ROOMS_TEXT
 from train.data.sample import unit
+from train.experiments.bases.patch_vae import BatchRenorm, PatchVAE
+from train.experiments.recipes import ROOMS_TEXT
 from train.models import latents, parts
 
 DCT = ModelConfig(base="rooms", vae="dct", text=ROOMS_TEXT)

@@ -2,7 +2,7 @@
 
 import torch
 
-from train.bases import words
+from train.experiments.bases import words
 
 WORDS = "a ball rolls to the left right camera pans"
 

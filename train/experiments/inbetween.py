@@ -8,13 +8,15 @@ from dataclasses import dataclass
 import cv2
 import numpy as np
 import torch
-from jaxtyping import Bool, Float32
+from jaxtyping import Bool, Float, Float32
 from torch import Tensor
 from torch.nn import functional as F
 
 from shared import camera
-from shared.clip import KEY_STRIDE
+from shared.clip import KEY_STRIDE, AnnotatedClip, Clip
 from shared.geometry import warp
+from train.models import outputs
+from train.models.outputs import MIN_DEPTH, LatentLabels
 
 MIN_SHARE = 0.002
 """A connected component of a mask is an object only if it covers this fraction of the image."""
@@ -23,8 +25,6 @@ INNER, OUTER = 0.7, 1.4
 MIN_SPREAD = 0.3
 """The standard deviation of unit directions above which a component holds two objects. A right angle between halves gives 0.7."""
 NUM_SHIFTS = 3
-MIN_DEPTH = 1e-4
-"""The least depth, in units of the scene: depth at a valid pixel must be above zero."""
 BLUR_PX = 3.0
 """Masks are blurred before they are blended, so that the boundary moves from one to the other."""
 
@@ -37,6 +37,22 @@ class Scene:
     """The pointmap of the latent frames."""
     world_from_cam: Float32[Tensor, "T 4 4"]
     intrinsics: Float32[Tensor, "T 4"]
+
+
+def annotate(
+    clip: Clip, keys: LatentLabels, geometry: Float[Tensor, "T H W 3"], min_flow_diagonals: float, *, follow_flow: bool
+) -> AnnotatedClip:
+    """`outputs.annotate` for a clip that stores motion at more frames than the decoder predicts."""
+    clip = outputs.with_scene(clip, keys, geometry, min_flow_diagonals)
+    assert clip.depth is not None and clip.cameras is not None and clip.flow is not None  # noqa: PT018
+    z, poses, intrinsics = map(torch.from_numpy, (clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics))
+    scene = Scene(points=keys.points.float(), world_from_cam=poses.float(), intrinsics=intrinsics.float())
+    flows = keys.scene_flow.float(), keys.key_flow().float(), torch.from_numpy(clip.flow.forward)
+    dynamic, velocity = motion(keys.dynamic, *flows, scene if follow_flow else None)
+    scene_flow = velocity[::KEY_STRIDE].double() * KEY_STRIDE * (len(keys.depth) - 1) / (len(z) - 1)
+    cameras = poses[::KEY_STRIDE], intrinsics[::KEY_STRIDE]
+    key_flow = outputs.flow_to_next(camera.pointmap(z[::KEY_STRIDE].double(), *cameras) + scene_flow, *cameras)
+    return outputs.with_motion(clip, dynamic, scene_flow, key_flow)
 
 
 def components(dynamic: Bool[Tensor, "H W"]) -> list[Bool[Tensor, "H W"]]:

@@ -12,6 +12,13 @@ from torch.nn import functional as F
 
 from train.data.sample import Predicted
 from train.models import outputs
+from train.models.parts import Models
+
+
+def decode(models: Models, x0: Float[Tensor, "B F Z h w"]) -> tuple[Float[Tensor, "B T H W 3"], Predicted]:
+    """The VAE's video and the DPT's output for clean latents, at the size of the renderer if the model has one."""
+    video, predicted = models.decode(x0)
+    return upscale_video(video, models.config.detail), upscale_world(predicted, models.config.detail)
 
 
 def downscale_video(video: Float[Tensor, "B T H W C"], detail: int) -> Float[Tensor, "B U y x C"]:

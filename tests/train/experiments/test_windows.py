@@ -8,7 +8,7 @@ import pytest
 from shared.errors import InputError
 from tests.support import scene
 from tests.support.training import examples
-from train.generate import windows
+from train.experiments import windows
 from train.generate.sampling import Sampler
 
 

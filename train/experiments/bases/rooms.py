@@ -13,12 +13,13 @@ from diffusers.models.transformers.cogvideox_transformer_3d import CogVideoXTran
 from jaxtyping import Float
 from torch import Tensor
 
-from train.bases import words
 from train.bases.base import ImageChannels, Noisy, Text, Times, pretrained
-from train.bases.cogvideox import CogVideoX, new_transformer
-from train.bases.patch_vae import GROUP, PatchVAE
+from train.bases.cogvideox import CogVideoX
 from train.config import ModelConfig, TextConfig
 from train.data.sample import sent
+from train.experiments.bases import words
+from train.experiments.bases.patch_vae import GROUP, PatchVAE
+from train.experiments.bases.small import new_transformer
 from train.models import diffusion, latents
 
 DCT = "dct"
@@ -61,6 +62,9 @@ class Rooms(CogVideoX):
         if config.vae == DCT:
             vae.start_as_dct()
         return vae, new_transformer(RoomsTransformer, config, self.shape)
+
+    def loads_vae(self, config: ModelConfig) -> bool:
+        return config.vae not in ("", DCT)
 
     def text(self, folder: str | Path, config: TextConfig) -> latents.T5:
         if str(folder) != self.name:

@@ -6,9 +6,9 @@ from torch.nn import functional as F
 
 from tests.support import scene
 from tests.support.training import examples
-from train.bases import pooling
 from train.config import LatentConfig
 from train.data import sample
+from train.experiments.bases import pooling
 from train.models import latents
 
 

@@ -15,9 +15,8 @@ from torch.nn import functional as F
 from shared import camera
 from shared.clip import AnnotatedClip
 from shared.geometry import warp
-from train.generate import sprites
-from train.models import holes
-from train.models.holes import dilate
+from train.experiments import holes, sprites
+from train.experiments.holes import dilate
 
 COLOR_TOLERANCE = 20.0
 """Where the generated colors of both frames differ by so many of 255 levels, the warped image has the weight 1/e."""

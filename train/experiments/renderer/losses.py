@@ -10,12 +10,12 @@ from shared.clip import KEY_STRIDE
 from shared.geometry import warp
 from train.config import Rendering
 from train.data.sample import Batch, Predicted, unit
-from train.generate.splatting import NEAR_PLANE
+from train.experiments.renderer.geometry_head import Geometry
+from train.experiments.renderer.network import Renderer
+from train.experiments.splatting import NEAR_PLANE
 from train.losses import supervised
 from train.losses.reduce import masked_mean
 from train.models import outputs, pose
-from train.renderer.geometry_head import Geometry
-from train.renderer.network import Renderer
 
 GRID_STEP_PX = 4
 """The spacing of the points whose tracks are compared."""

@@ -1,0 +1,1 @@
+"""Bases that start from random weights."""

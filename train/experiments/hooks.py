@@ -1,0 +1,67 @@
+"""All that the rest of the trainer uses of the experiments, through `train.extensions`."""
+
+from pathlib import Path
+
+import torch
+from jaxtyping import Float
+from safetensors.torch import load_file
+from torch import Tensor
+
+from shared.clip import KEY_STRIDE, AnnotatedClip
+from shared.errors import InputError
+from train import bases, upgrade
+from train.config import ModelConfig
+from train.experiments import detail, inbetween, matching, warping
+from train.experiments.bases.rooms import Rooms, Rooms2
+from train.experiments.bases.small import SHAPES, SmallCogVideoX
+from train.experiments.renderer import labels, stage
+from train.experiments.renderer.network import Renderer
+from train.generate import sampling
+from train.generate.sampling import Sampler
+from train.models import outputs
+from train.models.parts import Models
+
+_ROOMS = Rooms2(), Rooms()
+bases.BASES[:0] = _ROOMS
+NEW_BASES = {base.name: base for base in _ROOMS} | dict.fromkeys(SHAPES, SmallCogVideoX())
+"""The bases that start from random weights, by the value of `model.base`."""
+renderer_losses = stage.losses
+
+
+def build_renderer(config: ModelConfig, channels: int, cell: int, weights: Path) -> Renderer:
+    """Builds the model's renderer, with the weights of this file if it exists."""
+    with torch.device("cpu"):  # it is small: every rank can read it
+        renderer = Renderer(channels, config.detail * cell, config.detail * KEY_STRIDE)
+    if weights.exists():
+        state = {upgrade.rename_renderer_weight(name): value for name, value in load_file(weights).items()}
+        expected = {name: value.shape for name, value in renderer.state_dict().items()}
+        if {name: value.shape for name, value in state.items()} != expected:
+            raise InputError(
+                f"{weights}: is not a renderer for model.detail={config.detail}; take the value that its model.yaml names, "
+                "or remove its folder to train a new one"
+            )
+        renderer.load_state_dict(state)
+    return renderer
+
+
+def decode(
+    models: Models, z0: Float[Tensor, "1 F Z h w"], first: Float[Tensor, "H W 3"], prompt: str, sampler: Sampler
+) -> AnnotatedClip:
+    """The clip of clean latents with all post-processing that model and sampler ask for. `first` is the given image."""
+    config, (decoded, predicted) = models.config, detail.decode(models, z0)
+    if models.renderer is not None:
+        world, rendered = models.renderer(first[None], z0, decoded, predicted)
+        rgb = torch.cat((first[None], rendered.video[0, 1:])) if sampler.render else decoded[0]
+        return labels.annotate(sampling.unlabeled(models, rgb, prompt, sampler), world, rendered)
+    clip = sampling.unlabeled(models, detail.upscale_video(decoded, config.upscale)[0], prompt, sampler)
+    keys = outputs.at_latent_frames(detail.enlarge_world(predicted, config.upscale), gate=sampler.gate_scene_flow)
+    if sampler.match_objects:
+        keys = matching.move_resting_objects(keys)
+    geometry, min_flow = models.geometry_video(z0), config.latent.min_flow_diagonals / config.upscale
+    if config.upscale == 1:
+        clip = outputs.annotate(clip, keys, geometry, min_flow)
+    else:
+        assert geometry is not None
+        geometry = detail.upscale_video(geometry[None], config.upscale)[0]
+        clip = inbetween.annotate(clip, keys, geometry, min_flow, follow_flow=config.object_paths == "flow")
+    return warping.sharpen(clip, sampling.pixels(first)) if config.warp and sampler.render else clip

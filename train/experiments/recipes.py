@@ -1,0 +1,195 @@
+"""Recipes that start from random weights: three sizes for any data, the model in `train/weights`, and studies on rooms."""
+
+from functools import partial
+from typing import Any
+
+from train.config import (
+    SIZES,
+    Adam,
+    Autoencoder,
+    CamerasTerm,
+    Decoder,
+    Decoding,
+    DepthConsistencyTerm,
+    Generator,
+    Joint,
+    Logging,
+    MaskTerm,
+    ModelConfig,
+    Parallel,
+    Phase,
+    Reading,
+    Regularizing,
+    Rendering,
+    Saving,
+    SceneTerm,
+    Size,
+    TextConfig,
+    TrainRecipe,
+)
+
+TINY = TrainRecipe(
+    batch=2,
+    sizes=(Size(frames=9, height=64, width=96),),
+    splits=("train", "validation", "test"),
+    phases=(
+        Phase(stage=Generator(), steps=20, learning_rate=1e-3),
+        Phase(stage=Decoder(), steps=20, learning_rate=1e-3),
+        Phase(stage=Joint(), steps=10, learning_rate=3e-4),
+    ),
+    adam=Adam(warmup_steps=5),
+    reading=Reading(workers=0),
+    parallel=Parallel(activation_checkpointing="none"),
+    checkpoints=Saving(every=25, keep=2),
+    logging=Logging(every=1, validate_every=0, tensorboard=False),
+)
+"""Every stage in a minute or two on a laptop's CPU, from random weights. It shows that all parts work, and learns nothing."""
+
+SMALL = TrainRecipe(
+    batch=2,
+    sizes=(Size(frames=9, height=64, width=96),),
+    model=ModelConfig(base="small", decoder="small"),
+    phases=(
+        Phase(stage=Generator(), steps=700, learning_rate=1e-3),
+        Phase(stage=Decoder(), steps=1000, learning_rate=1e-3),
+        Phase(stage=Joint(), steps=250, learning_rate=3e-4),
+    ),
+    adam=Adam(warmup_steps=20),
+    reading=Reading(workers=0),
+    parallel=Parallel(micro_batch=2, activation_checkpointing="none"),
+    checkpoints=Saving(every=250, keep=1),
+    logging=Logging(every=50, validate_every=0, tensorboard=False),
+)
+"""Small models that do learn from random weights, in minutes on a CPU: to compare ways of training, not to generate clips."""
+
+MEDIUM = TrainRecipe(
+    batch=16,
+    sizes=(Size(frames=17, height=96, width=144),),
+    model=ModelConfig(base="medium", decoder="medium"),
+    phases=(
+        Phase(stage=Generator(), steps=1500, learning_rate=4e-4),
+        Phase(stage=Decoder(), steps=1500, learning_rate=4e-4),
+        Phase(stage=Joint(), steps=400, learning_rate=1e-4),
+    ),
+    adam=Adam(warmup_steps=50),
+    reading=Reading(workers=0, keep=True),
+    parallel=Parallel(mode="ddp", micro_batch=16, activation_checkpointing="none"),
+    checkpoints=Saving(every=1000, keep=1),
+    logging=Logging(every=20, validate_every=0, tensorboard=False, bar=False),
+)
+"""Like `SMALL`, for one GPU and a few hundred clips that fit in its memory: a minute or two for each stage."""
+
+ROOMS_TEXT = TextConfig(length=16, width=160, skipped=("a", "an", "the", "to", "and"), dtype="float32")
+
+_LABELS = Decoding(
+    points=SceneTerm(weight=0.3), cameras=CamerasTerm(weight=10.0, huber_delta=0.05), mask=MaskTerm(weight=3.0)
+)
+"""Warping needs exact cameras and masks, and no pointmaps. The narrow Huber loss keeps small camera errors from being ignored."""
+_ONE_STEP: dict[str, Any] = {"caption_dropout": 0.0, "image_dropout": 0.0, "least_time": 1.0, "foreground": 4.0}
+"""Image and caption determine a room's clip, so the model is sampled in one step from pure noise, and learns only that step.
+Warping sharpens the video, so the transformer's few weights are better spent on the geometry of objects."""
+_muon = partial(Phase, optimizer="muon", cooldown=0.7)
+
+SHIPPED = TrainRecipe(
+    batch=32,
+    sizes=(Size(frames=9, height=64, width=96),),
+    model=ModelConfig(
+        base="rooms2",
+        vae="dct",
+        decoder=SIZES["small"].changed(patch=1, depth=4, taps=(0, 1, 2, 3), features=32),
+        warp=True,
+        upscale=2,
+        object_paths="flow",
+        text=ROOMS_TEXT,
+        export_dtype="float16",
+        sampling_steps=1,
+        guidance=1.0,
+    ),
+    phases=(
+        _muon(stage=Autoencoder(geometry_share=0.5), steps=900, learning_rate=3e-3, batch=4),
+        _muon(stage=Decoder(decoding=_LABELS), steps=1800, learning_rate=4e-3, batch=4),
+        _muon(stage=Generator(**_ONE_STEP), steps=3400, learning_rate=5e-3),
+        _muon(
+            stage=Joint(
+                **_ONE_STEP,
+                decoding=_LABELS,
+                regularizing=Regularizing(depth_consistency=DepthConsistencyTerm(num_random_pairs=1)),
+                dpt_weight=0.5,
+                weigh_by_signal=False,
+            ),
+            steps=650,
+            learning_rate=1.5e-3,
+            batch=16,
+        ),
+    ),
+    adam=Adam(warmup_steps=20, weight_decay=0.04),
+    reading=Reading(workers=0, threads=1),
+    parallel=Parallel(micro_batch=16, activation_checkpointing="none"),
+    checkpoints=Saving(every=100, keep=2),
+    logging=Logging(every=25, validate_every=0, tensorboard=False),
+    latent_cache="latents",
+)
+"""The model that ships, from random weights: its VAE, then the paper's three stages. It takes 2.5 hours on one CPU core, in
+bfloat16."""
+
+ROOMS_VAE = TrainRecipe(
+    batch=8,
+    sizes=(Size(frames=9, height=64, width=96),),
+    model=ModelConfig(base="rooms", text=ROOMS_TEXT),
+    phases=(Phase(stage=Autoencoder(), steps=1700, learning_rate=2e-3, cooldown=0.6),),
+    adam=Adam(warmup_steps=50),
+    reading=Reading(workers=0, keep=True),
+    parallel=Parallel(micro_batch=8, activation_checkpointing="none"),
+    checkpoints=Saving(every=500, keep=2),
+    logging=Logging(every=20, validate_every=0, tensorboard=False, bar=False),
+)
+"""A video VAE for rooms, in ten minutes on one CPU core."""
+
+ROOMS = TrainRecipe(
+    batch=32,
+    sizes=ROOMS_VAE.sizes,
+    model=ModelConfig(
+        base="rooms",
+        decoder=SIZES["small"].changed(patch=1),
+        text=ROOMS_TEXT,
+        export_dtype="float16",
+        sampling_steps=4,
+        guidance=1.5,
+    ),
+    phases=(Phase(stage=Generator(image_dropout=0.0), steps=4150, learning_rate=1.6e-3, cooldown=0.5),),
+    reading=Reading(workers=0),
+    parallel=Parallel(micro_batch=32, activation_checkpointing="none"),
+    checkpoints=Saving(every=500, keep=2),
+    logging=Logging(every=50, validate_every=0, tensorboard=False, bar=False),
+)
+"""A generator of rooms, with the VAE of a `ROOMS_VAE` run."""
+
+ROOMS_DECODER = ROOMS.changed(
+    batch=4,
+    phases=(Phase(stage=Decoder(), steps=1300, learning_rate=1e-3, cooldown=0.6),),
+    parallel=Parallel(micro_batch=4, activation_checkpointing="none"),
+)
+"""The decoder of `ROOMS`. It learns from clean latents, so it can be trained beside the generator, in more and smaller steps."""
+
+ROOMS_RENDERER = ROOMS.changed(
+    batch=16,
+    sizes=(Size(frames=17, height=128, width=192),),
+    model=ROOMS.model.changed(renderer=True, detail=2, sampling_steps=1, guidance=1.0),
+    phases=(Phase(stage=Rendering(latent_weight=2.0), steps=5000, learning_rate=1e-3, cooldown=0.6),),
+    parallel=Parallel(micro_batch=4, activation_checkpointing="none"),
+)
+"""The renderer of `ROOMS`, behind the trained model that `model.base` names, whose transformer learns with it."""
+
+ROOMS_ARMS = ROOMS.changed(
+    batch=8,
+    model=ROOMS.model.changed(decoder="small", renderer=True, sampling_steps=1, guidance=1.0),
+    phases=(
+        Phase(stage=Generator(image_dropout=0.0, least_time=0.5), steps=350, learning_rate=5e-4, cooldown=0.6),
+        Phase(stage=Decoder(), steps=350, learning_rate=1e-3, cooldown=0.6),
+        Phase(stage=Joint(image_dropout=0.0), steps=20, learning_rate=1e-4, cooldown=0.6),
+        Phase(stage=Rendering(), steps=200, learning_rate=1e-3, cooldown=0.6),
+    ),
+    adam=Adam(warmup_steps=30),
+    parallel=Parallel(micro_batch=8, precision="bfloat16", activation_checkpointing="none"),
+)
+"""All stages, for the arms of `evaluate ablate`: a quarter of an hour each on one core, from a model that knows video alone."""

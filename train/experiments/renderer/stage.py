@@ -1,0 +1,57 @@
+"""The stage `renderer`, which trains on latents that the transformer generates."""
+
+import torch
+from jaxtyping import Float
+from torch import Tensor
+
+from shared.clip import num_keys
+from train.config import Rendering
+from train.data.noise import Noise
+from train.data.sample import Batch, sent, unit
+from train.experiments import detail
+from train.experiments.renderer.losses import Losses, weighted_losses
+from train.experiments.renderer.network import Renderer
+from train.losses import supervised
+from train.models import diffusion, dit, latents
+from train.models.parts import Models
+
+
+def losses(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Losses:
+    """The renderer's losses on latents that the transformer generates, and the error of those if it learns too."""
+    assert isinstance(models.renderer, Renderer)
+    coarse = detail.downscale_video(unit(batch.rgb), models.config.detail)
+    with torch.set_grad_enabled(stage.latent_weight > 0):
+        z = _generate(models, coarse[:, 0], batch.captions, coarse.shape[1], noise)
+        decoded, predicted = detail.decode(models, z)
+    terms = weighted_losses(stage, models.renderer, z, decoded, predicted, batch)
+    if stage.latent_weight:
+        terms["latent"] = stage.latent_weight * _latent_error(models, z, batch)
+    return terms
+
+
+def _generate(
+    models: Models, first: Float[Tensor, "B H W 3"], captions: tuple[str, ...], frames: int, noise: Noise
+) -> Float[Tensor, "B F Z h w"]:
+    """Clean latents in one step from pure noise. More steps give nearly the same if image and caption determine the clip."""
+    num_latent = num_keys(frames)
+    cells = first.shape[1] // models.base.cell, first.shape[2] // models.base.cell
+    start = noise.normal("start", (num_latent, models.dit.config.out_channels, *cells), first)
+    image = models.base.image_condition(models.vae, first, num_latent, noise, blur=False)
+    t = torch.full((len(first),), len(models.alpha_bar) - 1, device=first.device)
+    v = dit.predict(models.dit, start, image, models.context(captions, first), t)
+    return diffusion.x0_of(start, v, sent(models.alpha_bar, first.device)[t])
+
+
+def _latent_error(models: Models, z: Float[Tensor, "B F Z h w"], batch: Batch) -> Float[Tensor, " B"]:
+    """The squared error of the generated latents; of the geometry latent only if the clip has its labels."""
+
+    def error(generated: Tensor, video: Tensor) -> Tensor:
+        target = latents.encode(models.vae, detail.downscale_video(video, models.config.detail)).mean
+        return supervised.diffusion(generated, target, batch.overlay)
+
+    channels = models.base.channels
+    total = error(z[:, :, :channels], unit(batch.rgb))
+    if dit.has_geometry(models.dit):
+        geometry = latents.geometry_video(batch, models.config.latent)[0]
+        total = total + error(z[:, :, channels:], geometry) * (batch.has_depth & batch.has_flow)
+    return total
