@@ -61,7 +61,7 @@ def load_networks(**arguments: Any) -> sharing.Host:
     """
     networks = _Networks(Path(os.environ[FOLDER]))
     _replace(SeaRaft, lambda config: networks)
-    _replace(moge2.MoGe2, lambda config: moge2.Loaded(config, _Depth(networks)))
+    _replace(moge2.MoGe2, lambda config: moge2.Predictor(config, _Depth(networks)), "_load_network")
     _replace(detector, lambda *_: networks.detect)
     _replace(segmenter, lambda *_: networks.segment)
     load = evidence._load_network.__wrapped__
@@ -80,9 +80,9 @@ def _once_for_each_size(predict: Callable[..., np.ndarray]) -> Callable[..., np.
     return remembered
 
 
-def _replace(owner: Any, load: Callable[..., Any]) -> None:
+def _replace(owner: Any, load: Callable[..., Any], name: str = "load") -> None:
     """Under the name of the real loader, by which workers ask for the model."""
-    owner.load = sharing.shareable(functools.wraps(owner.load)(load))
+    setattr(owner, name, sharing.shareable(functools.wraps(getattr(owner, name))(load)))
 
 
 class _Networks:
