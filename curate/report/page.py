@@ -27,9 +27,14 @@ _FLAGGED = {"flag": "Flagged clips are kept with a lower weight.", "pass": "This
 
 
 def page(
-    out: str, summary: Summary, recipe: CurateRecipe, histograms: Sequence[Histogram], cards: Sequence[Card]
+    out: str,
+    summary: Summary,
+    recipe: CurateRecipe,
+    histograms: Sequence[Histogram],
+    cards: Sequence[Card],
+    facts: Sequence[tuple[str, str]] = (),
 ) -> str:
-    """The whole page as HTML."""
+    """The whole page as HTML. `facts` are further numbers for its top, each with its meaning."""
     annotated, (duration, unit) = summary.status["annotated"], summary.kept_duration
     dropped = ("Why clips are not kept", "A clip may be beyond several thresholds.", _gates(summary, "fail"))
     doubtful = ("Why clips are flagged", _FLAGGED[recipe.keep], _gates(summary, "flag"))
@@ -42,6 +47,7 @@ def page(
             (duration, f"{unit} kept"),
             *([(f"{summary.partial:,}", "more usable in part")] if summary.partial else []),
             *([(f"{len(summary.partly_used):,}", "videos used only in part")] if summary.partly_used else []),
+            *facts,
         ],
         every=sum(summary.outcome.values()),
         cards=cards,
