@@ -61,13 +61,21 @@ def test_previews_work_with_offloaded_weights(root, tmp_path):
 
 
 @pytest.mark.release
-def test_two_and_two_steps_are_four(root, tmp_path):
-    """Bit for bit: at this size no kernel of the step adds in an order of its own."""
+def test_a_resumed_run_has_the_bits_of_a_whole_one(root, tmp_path):
+    """At this size no kernel of the step adds in an order of its own."""
     assert runs.train(ranks.generator(4), root, tmp_path / "four").finished
     runs.train(ranks.generator(2), root, tmp_path / "halves")
     assert runs.train(ranks.generator(4), root, tmp_path / "halves").finished
     assert runs.losses(tmp_path / "halves") == runs.losses(tmp_path / "four")
     runs.assert_equal(runs.weights(tmp_path / "halves"), runs.weights(tmp_path / "four"))
+
+
+def test_the_three_stages_resume_and_give_the_losses_of_a_cpu(small, tmp_path, monkeypatch):
+    stages = [("generator", 1), ("decoder", 1), ("joint", 1)]
+    runs.train(ranks.quick(*stages[:2]), small, tmp_path / "gpu")
+    assert runs.train(ranks.quick(*stages), small, tmp_path / "gpu").finished
+    expected = of_the_cpu(ranks.quick(*stages), small, tmp_path / "cpu", monkeypatch)
+    assert dict(runs.losses(tmp_path / "gpu")) == pytest.approx(expected, rel=0.05)
 
 
 @pytest.mark.release

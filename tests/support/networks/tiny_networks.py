@@ -7,7 +7,7 @@ import transformers
 from safetensors.torch import save_file
 
 from annotate.depth import geometry_crafter
-from annotate.instances import detector
+from annotate.instances import detector, segmenter
 from annotate.networks import moge, moge2, sam2, sea_raft, weights
 from annotate.networks.clip_vision import ClipVision
 from annotate.networks.pointmap_vae import PointmapVAE, SVDEncoder
@@ -40,9 +40,8 @@ _VALID = ("mask_head.output_blocks.4.bias", "head.output_block.1.2.bias", "decod
 """The last biases of the masks of MoGe and GeometryCrafter. Raised, they call every pixel valid."""
 
 
-def install(recipe, folder, monkeypatch):
-    """Shrinks the networks in this process, and writes the weights of a recipe where its annotators look for them."""
-    monkeypatch.setenv("WORLDREEL_WEIGHTS", str(folder))
+def shrink(monkeypatch):
+    """Makes the networks that this process builds tiny."""
     monkeypatch.setattr(geometry_crafter, "_build", lambda name: GEOMETRY_CRAFTER[name]())
     monkeypatch.setattr(moge, "TRAINED_AREAS", (5000, 10_000))
     monkeypatch.setattr(moge2, "LEVELS", (32,) * 4)
@@ -54,6 +53,14 @@ def install(recipe, folder, monkeypatch):
     monkeypatch.setattr(detector, "SHORT_SIDE_ON_CPU_PX", 64)
     monkeypatch.setattr(transformers, "ResNetConfig", partial(transformers.ResNetConfig, **TINY_RESNET))
     monkeypatch.setattr(transformers, "DetrConfig", partial(transformers.DetrConfig, **TINY_DETR))
+    monkeypatch.setattr(detector, "SHORT_SIDE_PX", 64)
+    monkeypatch.setattr(segmenter, "SIZE_PX", 224)
+
+
+def install(recipe, folder, monkeypatch):
+    """Shrinks the networks in this process, and writes the weights of a recipe where its annotators look for them."""
+    monkeypatch.setenv("WORLDREEL_WEIGHTS", str(folder))
+    shrink(monkeypatch)
     torch.manual_seed(0)
     for _, _, network in weights.needed(recipe):
         if network.is_pretrained:

@@ -1,0 +1,140 @@
+"""Each built-in network gives on a GPU what it gives on a CPU, also when the memory is too small for its batches."""
+
+import json
+
+import numpy as np
+import pytest
+import torch
+
+from annotate.depth.geometry_crafter import GeometryCrafter
+from annotate.depth.moge2 import MoGe2
+from annotate.flow.retrying import RetryingFlow
+from annotate.flow.sea_raft import SeaRaft
+from annotate.instances import detector, segmenter
+from annotate.networks.sharing import NoFlow
+from pipelines.recipes import ANNOTATE
+from shared import shards
+from shared.shards import codecs
+from tests.support import scene
+from tests.support.command import KNOWN_FOCAL, refusal, worldreel
+from tests.support.gpu import card
+from tests.support.gpu.card import needs_gpu
+from tests.support.networks import tiny_networks, tiny_workers
+
+pytestmark = pytest.mark.filterwarnings("default")  # of another build of torch
+POINTS = np.random.default_rng(0).random((16, 2), np.float32)
+
+
+@pytest.fixture(scope="module")
+def clip(tmp_path_factory):
+    """Four frames, and tiny networks to label them."""
+    recipe = ANNOTATE["light"].changed(flow=SeaRaft(variant="S"))
+    with pytest.MonkeyPatch.context() as patch:
+        folder = tmp_path_factory.mktemp("weights")
+        for depth in (MoGe2(), GeometryCrafter()):
+            tiny_networks.install(recipe.changed(depth=depth), folder, patch)
+        patch.setattr(segmenter, "SIZE_ON_CPU_PX", segmenter.SIZE_PX)
+        patch.setattr("annotate.networks.cpu.int8.is_fast", lambda: False)
+        yield scene.clip("lateral", frames=4, height=64, width=96, focal=90.0)
+
+
+def flow(gpus):
+    model, pairs = RetryingFlow(SeaRaft(variant="S", gpus=gpus).load()), np.array([(0, 1), (1, 0), (1, 2), (2, 3)])
+    return lambda clip: model(clip.rgb, pairs).flow
+
+
+def moge2(gpus):
+    predict = MoGe2(gpus=gpus, num_tokens=400, frames_at_once=2)._load_network()
+    return lambda clip: np.stack([frame.z for frame in predict(clip.rgb[:2])])
+
+
+def masks(gpus):
+    segment = segmenter.load("tiny", "cuda" if gpus else "cpu")
+    return lambda clip: segment(clip.rgb[0])(POINTS).logits
+
+
+def geometry_crafter(gpus):
+    model = GeometryCrafter(gpus=gpus, accept_licence=True, precision="float16" if gpus else "float32").load()
+    return lambda clip: model(clip, NoFlow()).raw_depth.z
+
+
+def error(found, expected):
+    return np.abs(found - expected).mean() / np.abs(expected).mean()
+
+
+@needs_gpu
+@pytest.mark.parametrize("load", [flow, moge2, masks, pytest.param(geometry_crafter, marks=pytest.mark.release)])
+def test_a_network_agrees_with_the_cpu_also_when_memory_is_short(clip, load):
+    expected, run = load(0)(clip), load(1)
+    assert error(run(clip), expected) < 0.03
+    if card.IS_SIMULATED and load is not geometry_crafter:
+        with card.memory() as memory:
+            run(clip)
+            needed = memory.peak - memory.now
+        with card.memory(free=0.9 * needed):
+            assert error(run(clip), expected) < 0.03
+
+
+@needs_gpu
+def test_the_detector_prepares_frames_on_the_gpu_as_its_processor_does(clip):
+    detect = detector.load(detector.DEFAULT, "cuda")
+    expected = detect._processor(images=[clip.rgb[0][:48]], return_tensors="pt").pixel_values.numpy()
+    assert error(detect._prepare(clip.rgb[0][:48])["pixel_values"].cpu().numpy(), expected) < 0.02
+
+
+@needs_gpu
+def test_a_frame_is_embedded_once_and_only_so_many_stay_on_the_gpu(clip, monkeypatch):
+    monkeypatch.setattr(segmenter, "REMEMBERED", 1)
+    segment = segmenter.load("tiny", "cuda")
+    asks = [segment(frame) for frame in clip.rgb[:2]]
+    held = []
+    for ask in (asks[0], segment(clip.rgb[0].copy()), asks[1]):
+        ask(POINTS[:1])
+        held.append(torch.cuda.memory_allocated())
+    assert segment._embed_once.cache_info().misses == 2
+    assert held[0] == held[2]
+
+
+@needs_gpu
+def test_a_decoder_that_runs_out_of_memory_takes_fewer_frames_and_says_so(clip):
+    model = GeometryCrafter(gpus=1, accept_licence=True).load()
+    with card.memory():
+        assert model(clip, NoFlow()).raw_depth.source == "geometry-crafter-determ"
+    vae = model._networks["pointmap_vae"]
+    decode = vae.decode
+
+    def decode_in_little_memory(latents):
+        with card.memory(free=1e9 if len(latents) <= 2 else 0):
+            return decode(latents)
+
+    vae.decode = decode_in_little_memory
+    assert model(clip, NoFlow()).raw_depth.source == "geometry-crafter-determ(decode_chunk=2)"
+
+
+@pytest.fixture
+def annotate(tmp_path):
+    """The arguments that label one small video with `open`."""
+    rgb = scene.clip("lateral", frames=5, height=64, width=96, focal=90.0).rgb
+    (tmp_path / "a.mp4").write_bytes(codecs.encode_rgb(rgb, 8.0))
+    sizes = [f"--set=cut.{option}" for option in ("frames=5", "min_frames=5", "height=64", "width=96")]
+    with tiny_workers.installed(tmp_path) as options:
+        yield ["annotate", tmp_path / "a.mp4", tmp_path / "out", "--recipe=open", KNOWN_FOCAL, *sizes, *options]
+
+
+@needs_gpu
+def test_open_labels_a_clip_through_a_network_process(annotate, tmp_path):
+    worldreel(*annotate, "--set=fleet.workers=1", "--set=depth.every=4", "--set=motion.every=4")
+    (clip,) = shards.read_clips(tmp_path / "out/shards")
+    assert (clip.flow.source, clip.caption) == ("sea-raft-s", "word word")
+    events = map(json.loads, (tmp_path / "out/journal.jsonl").read_text().splitlines())
+    (shared,) = (event["network_wall"] for event in events if "network_wall" in event)
+    assert {"flow", "depth", "instances", "caption"} <= shared.keys()
+
+
+@needs_gpu
+def test_a_recipe_that_cannot_fit_is_refused_before_a_network_is_loaded(annotate):
+    with card.memory(free=2**30) as memory:
+        said = refusal(*annotate, "--inline", "--set=depth={kind: geometry_crafter, accept_licence: true}")
+        assert memory.peak <= memory.now + 2**20
+    assert "for the weights of depth" in said
+    assert "set depth.low_memory=true" in said

@@ -1,0 +1,33 @@
+"""`worldreel annotate --recipe open` with tiny networks in all of its processes."""
+
+from contextlib import contextmanager
+
+import pytest
+
+from pipelines.annotate import run, worker
+from pipelines.recipes import ANNOTATE
+from tests.support.networks import tiny_networks
+
+
+@contextmanager
+def installed(folder):
+    """Writes random weights into the folder, and gives the options with which the recipe uses them."""
+    with pytest.MonkeyPatch.context() as patch:
+        tiny_networks.install(ANNOTATE["open"].changed(flow={"kind": "sea_raft", "variant": "S"}), folder, patch)
+        patch.setenv("WORLDREEL_SKIP_PROOFS", "1")
+        patch.setattr(run, "_WORKER", f"{__name__}:load_worker")
+        patch.setattr(run, "_NETWORKS", f"{__name__}:load_networks")
+        captioner = tiny_networks.captioner(folder / "captioner")
+        options = ("flow.variant=S", "depth.num_tokens=400", f"caption.model={captioner}", "caption.max_tokens=2")
+        yield [f"--set={option}" for option in options]
+
+
+def load_worker(**arguments):
+    if arguments["annotates"]:
+        tiny_networks.shrink(pytest.MonkeyPatch())
+    return worker.TaskRunner(**arguments)
+
+
+def load_networks(**arguments):
+    tiny_networks.shrink(pytest.MonkeyPatch())
+    return worker.load_networks(**arguments)
