@@ -1,10 +1,12 @@
-"""The sky is far: what only has its colors keeps its depth."""
+"""The sky is far and has no parallax: what only has its colors keeps its depth."""
 
 import numpy as np
 import pytest
 
+from annotate.datasets.synthetic.raycast import poses
 from annotate.depth.sky import find_sky
-from shared.clip import AnnotatedClip, Flow, RawDepth
+from shared.clip import AnnotatedClip, Cameras, Flow, RawDepth
+from tests.support import scene
 
 HEIGHT, WIDTH, HORIZON, SKY_M = 120, 180, 40, 1000.0
 BLUE, WHITE, GRASS = (110, 160, 220), (235, 235, 240), (70, 130, 50)
@@ -17,15 +19,71 @@ def painted(color: tuple[int, int, int], noise: float = 0.0) -> np.ndarray:
     return np.add(color, np.random.default_rng(0).uniform(-noise, noise, (HEIGHT, WIDTH, 1)))
 
 
-def sky_of(rgb: np.ndarray, z: np.ndarray, *, inverse: bool = False) -> np.ndarray:
-    """Of a still frame, whose depth a network knows."""
-    said, none = np.float32([1 / z if inverse else z] * 2), np.zeros((1, HEIGHT, WIDTH, 2), np.float32)
+def skies_of(rgb: np.ndarray, z: np.ndarray, *, step_px: int = 0, pans: bool = False, **facts: bool) -> np.ndarray:
+    """The sky of all frames. A network gives `z` in the first, the middle and the last one.
+
+    All flow is `step_px` to the left, because the camera pans behind a long lens, or else because it travels.
+    """
+    count, focal_px, inverse = len(rgb), 2000.0, facts.get("inverse", False)
+    steps, zero = step_px * np.arange(count), np.zeros(count)
+    path = poses(steps / 100 * (not pans), zero, zero, yaw_deg=np.degrees(steps / focal_px) * pans)
+    intrinsics = np.tile([focal_px, focal_px, WIDTH / 2, HEIGHT / 2], (count, 1))
+    forward = np.tile(np.float32([-step_px, 0]), (count - 1, HEIGHT, WIDTH, 1))
+    said = np.broadcast_to(1 / z if inverse else z, (3, HEIGHT, WIDTH)).astype(np.float32)
     labels = {
-        "raw_depth": RawDepth.of_frames(said, [0, 1], 2, metric=not inverse, inverse=inverse, source="network"),
-        "flow": Flow(forward=none, backward=none, source="still"),
+        "raw_depth": RawDepth.of_frames(
+            said, [0, count // 2, count - 1], count, metric=not inverse, source="net", **facts
+        ),
+        "flow": Flow(forward=forward, backward=-forward, source="shift"),
+        "cameras": Cameras(world_from_cam=path, intrinsics=intrinsics, metric=False, source="truth"),
     }
-    frames = np.uint8([rgb.clip(0, 255)] * 2)
-    return find_sky(AnnotatedClip(id="land", rgb=frames, fps=8.0, source="land", frames=np.arange(2), **labels))[0]
+    frames = scene.record(rgb.clip(0, 255))
+    return find_sky(AnnotatedClip(id="land", rgb=frames, fps=8.0, source="land", frames=np.arange(count), **labels))
+
+
+def sky_of(rgb: np.ndarray, z: np.ndarray, *, inverse: bool = False) -> np.ndarray:
+    """The sky before a still camera."""
+    return skies_of(np.stack([rgb] * 3), z, inverse=inverse)[0]
+
+
+def shaded_blue_over_grass(step_px: int) -> np.ndarray:
+    """Nine frames, in which the shading of the blue moves to the left."""
+    shading = (12 * np.sin((COLUMNS + step_px * t) / 12)[..., None] for t in range(9))
+    return np.stack([np.where(ABOVE[..., None], painted(BLUE) + one, painted(GRASS, 15)) for one in shading])
+
+
+@pytest.mark.parametrize(
+    ("shading_px", "pans", "is_sky"),
+    [(3, False, False), (3, True, True), (0, False, True)],
+    ids=["wall", "pan", "drive"],
+)
+def test_what_shows_parallax_is_not_sky(shading_px: int, pans: bool, is_sky: bool) -> None:
+    """The network puts the blue far away in all three. On the drive, the flow of the plain sky is wrongly that of the ground."""
+    sky = skies_of(shaded_blue_over_grass(shading_px), np.where(ABOVE, SKY_M, GROUND_M), step_px=3, pans=pans)
+    assert sky[:, ABOVE].mean(1) == pytest.approx(float(is_sky), abs=0.04)
+
+
+@pytest.mark.parametrize(("scales", "is_sky"), [((1, 0.1, 1), True), ((0.1, 1, 0.1), False)], ids=["street", "room"])
+def test_one_frame_does_not_decide_whether_the_clip_is_outdoors(scales: tuple[float, ...], is_sky: bool) -> None:
+    rgb = np.where(ABOVE[..., None], painted(WHITE), painted(GRASS, 15))
+    sky = skies_of(np.stack([rgb] * 5), np.multiply.outer(scales, np.where(ABOVE, 15.0, 20.0)))
+    assert sky[:, ABOVE].mean(1) == pytest.approx(float(is_sky), abs=0.04)
+
+
+def test_the_sky_continues_behind_rails() -> None:
+    rails = (ROWS % 30 > 24) | (COLUMNS % 40 > 34)
+    sky = sky_of(np.where(rails[..., None], painted((90, 40, 30)), painted(BLUE)), np.full(rails.shape, 15.0))
+    assert sky[~rails].mean() > 0.75  # compression mixes the colors within a pixel or two of a rail
+    assert sky[rails].mean() < 0.05
+
+
+def test_a_sky_that_the_network_marks_is_believed_and_follows_the_rotation() -> None:
+    """It is as green as grass, and a pan moves its boundary from column 100 to column 60."""
+    true = np.stack([ABOVE & (100 - 5 * t > COLUMNS) for t in range(9)])
+    rgb = np.where(true[..., None], painted(GRASS), painted(WHITE))
+    sky = skies_of(rgb, ~true[::4] * 5.0, step_px=5, pans=True, marks_sky=True)
+    assert (sky[::4] == true[::4]).all()
+    assert (sky != true).mean((1, 2)).max() < 0.005
 
 
 @pytest.mark.parametrize(("sky_m", "inverse"), [(SKY_M, False), (SKY_M, True), (20.0, False)])
@@ -57,5 +115,5 @@ def test_a_slope_of_snow_beside_the_sky_is_not_sky() -> None:
     slope = ABOVE & (COLUMNS < 100)
     rgb = np.select([slope[..., None], ABOVE[..., None]], [painted(WHITE), painted(BLUE)], painted(GRASS, 15))
     sky = sky_of(rgb, np.select([slope, ABOVE], [300.0, SKY_M], GROUND_M))
-    assert sky[ABOVE & ~slope].mean() > 0.97
+    assert sky[ABOVE & ~slope].mean() > 0.95
     assert not sky[slope].any()
