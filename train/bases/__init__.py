@@ -1,6 +1,5 @@
 """The published models that a WorldReel model can start from, one file each. Nothing else in `train` names them."""
 
-import json
 from pathlib import Path
 from typing import Any
 
@@ -44,8 +43,8 @@ def find(name: str | Path) -> Base:
     if name in NEW_BASES:
         return extensions.load().NEW_BASES[str(name)]
     config = network_config(BASES[0].transformer, name, "transformer")
-    index = snapshot.find_file(name, snapshot.INDEX)
-    for part, kind in json.loads(index.read_text()).items() if index else ():
+    index = snapshot.read_json(name, snapshot.INDEX)
+    for part, kind in index.items():
         if isinstance(kind, list) and any(kind) and part not in (*snapshot.PARTS, "scheduler", "_class_name"):
             raise InputError(
                 f"{name}: has a part `{part}`, which worldreel cannot load, so the model would not be whole; "
@@ -55,6 +54,11 @@ def find(name: str | Path) -> Base:
         extensions.load()
     for base in BASES:
         if base.transformer.__name__ == config["_class_name"] and base.fits(config):
+            pipeline = index.get("_class_name")  # a list in the models that worldreel exports
+            if isinstance(pipeline, str) and pipeline not in (base.pipeline, *base.other_pipelines):
+                raise InputError(
+                    f"{name}: is a model for {pipeline}, which has other inputs; use one for {base.pipeline}"
+                )
             return base
     known = dict.fromkeys(base.transformer.__name__ for base in BASES)
     raise InputError(f"{name}: holds a {config['_class_name']}, expected {' or '.join(known)}")

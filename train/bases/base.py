@@ -2,7 +2,7 @@
 
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, ClassVar
@@ -19,11 +19,15 @@ from train.models import latents
 
 Noisy = Float[Tensor, "B F Z h w"]
 """Noisy latents, or their velocity: RGB, then geometry if the transformer has it."""
+Sample = Float[Tensor, "1 F Z h w"]
+"""The latents of one clip that is being generated."""
 ImageChannels = Float[Tensor, "B F C h w"]
 """Input channels that show the first frame."""
 Text = Float[Tensor, "B L D"]
 """Text embeddings, perhaps with image embeddings before them."""
 Times = Int64[Tensor, " B"]
+Guide = Callable[[Tensor], Tensor]
+"""Combines the predictions for the prompt and for the negative prompt."""
 
 
 class Base(ABC):
@@ -41,8 +45,16 @@ class Base(ABC):
     """The name of the model's pipeline in diffusers; empty if there is none."""
     wide_pipeline: ClassVar[str]
     """The name of the pipeline for two latents, in `train.bases.pipeline`."""
+    video_pipeline: ClassVar[str] = ""
+    """The pipeline of that file for a model without geometry, if that of diffusers would give another result."""
     pipeline_options: ClassVar[Mapping[str, Any]] = {}
     """Options with which diffusers opens the pipeline."""
+    other_pipelines: ClassVar[tuple[str, ...]] = ()
+    """Further pipelines of diffusers whose models have the same conventions."""
+    restriction: ClassVar[str] = ""
+    """What the base's own licence restricts, for the card of a published model."""
+    guidance: ClassVar[float] = 6.0
+    """The published scale of classifier-free guidance."""
     channels: ClassVar[int] = 16
     """Channels of one latent."""
     cell: ClassVar[int] = 8
@@ -72,6 +84,30 @@ class Base(ABC):
     def check(self, transformer: Any, vae: Any = None) -> None:
         """Raises InputError for another version of the model, which would otherwise run with wrong conventions."""
 
+    def _check_channels(self, transformer: Any, *also: int) -> None:
+        """Raises InputError unless the input channels are the published ones, those `also` named, or widened by geometry."""
+        found, published = transformer.config.in_channels, self.channels + self.image_channels
+        known = {self.channels: (published, *also), 2 * self.channels: (published + self.channels,)}
+        if found not in known.get(transformer.config.out_channels, ()):
+            raise InputError(
+                f"the transformer has {found} input and {transformer.config.out_channels} output channels, expected "
+                f"{published} and {self.channels}: worldreel does not know their order; use the base's image-to-video model"
+            )
+
+    def negative_prompt(self) -> str:
+        """The published prompt that guidance leads away from."""
+        return ""
+
+    def sampling_method(self, transformer: Any) -> str:
+        """How the base's own scheduler denoises: by "ddim" or "dpm" of `train.models.diffusion`, or else by `sample`."""
+        return "ddim"
+
+    def sample(
+        self, transformer: Any, start: Sample, image: ImageChannels, text: Text, steps: int, guide: Guide
+    ) -> Sample:
+        """Denoises one sample with the base's own scheduler. `image` and `text` have a row for each prompt."""
+        raise NotImplementedError
+
     @abstractmethod
     def alpha_bar(self, transformer: Any) -> Float64[Tensor, " steps"]:
         """The share of signal at each time."""
@@ -83,7 +119,9 @@ class Base(ABC):
     def networks(self, folder: str | Path, config: ModelConfig) -> tuple[Any, Any]:
         """Loads the VAE and the transformer."""
         vae = pretrained(self.vae, folder, "vae", torch.float32)
-        return vae, pretrained(self.transformer, folder, "transformer", getattr(torch, config.dtype))
+        transformer = pretrained(self.transformer, folder, "transformer", getattr(torch, config.dtype))
+        transformer.schedule = snapshot.read_json(folder, snapshot.SCHEDULER)  # see `schedule_of`
+        return vae, transformer
 
     def loads_vae(self, config: ModelConfig) -> bool:
         """Whether a model that starts from random weights loads the trained VAE that `model.vae` names."""
@@ -156,6 +194,21 @@ class Base(ABC):
         raise InputError("parallel.sequence_parallel: this base model does not support it, set it to 1")
 
 
+def schedule_of(transformer: Any) -> dict[str, Any]:
+    """The config of the scheduler that a transformer was published with; empty if it came without one."""
+    return vars(transformer).get("schedule", {})
+
+
+def check_schedule(transformer: Any, known: Mapping[str, tuple[Any, ...]]) -> None:
+    """Raises InputError if an option of the transformer's scheduler has none of the `known` values."""
+    for name, found in schedule_of(transformer).items():
+        if found not in known.get(name, (found,)):
+            raise InputError(
+                f"the base's {snapshot.SCHEDULER} has {name}={found}, expected {' or '.join(map(str, known[name]))}: "
+                "worldreel would train it with other noise than it has learned; use a base with the published scheduler"
+            )
+
+
 def pretrained(kind: Any, folder: str | Path, subfolder: str, dtype: torch.dtype | None = None) -> Any:
     """Loads a part of a model from a folder, or from the hub if there is no such folder. A network needs a `dtype`.
 
@@ -167,10 +220,23 @@ def pretrained(kind: Any, folder: str | Path, subfolder: str, dtype: torch.dtype
         if dtype is None:
             return kind.from_pretrained(path, subfolder=subfolder)
         if not config_only:
-            return kind.from_pretrained(path, subfolder=subfolder, torch_dtype=dtype)
+            network, report = kind.from_pretrained(
+                path, subfolder=subfolder, torch_dtype=dtype, output_loading_info=True
+            )
+            _check_weights(f"{folder}/{subfolder}", report, may_have_more=hasattr(kind, "config_class"))
+            return network
         if hasattr(kind, "config_class"):  # a network of transformers
             return kind(kind.config_class.from_pretrained(path, subfolder=subfolder)).to(dtype)
         return nn.Module.to(kind.from_config(network_config(kind, path, subfolder)), dtype)  # that of diffusers warns
+
+
+def _check_weights(part: str, report: Mapping[str, Any], *, may_have_more: bool) -> None:
+    """Raises InputError for weights that the libraries leave random or skip. An encoder's file may also hold a decoder."""
+    for kind, problem in (("missing_keys", "lacks"), *([] if may_have_more else [("unexpected_keys", "has unknown")])):
+        if names := sorted(report[kind]):
+            raise InputError(
+                f"{part}: {problem} weights ({len(names)}, such as {names[0]}); download it again, or use the published base"
+            )
 
 
 def network_config(kind: Any, folder: str | Path, subfolder: str) -> dict[str, Any]:

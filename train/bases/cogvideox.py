@@ -9,13 +9,23 @@ from diffusers.models.embeddings import get_3d_rotary_pos_embed
 from diffusers.models.transformers.cogvideox_transformer_3d import CogVideoXTransformer3DModel
 from diffusers.pipelines.cogvideo.pipeline_cogvideox_image2video import get_resize_crop_region_for_grid
 from diffusers.schedulers.scheduling_ddim_cogvideox import CogVideoXDDIMScheduler
+from diffusers.schedulers.scheduling_dpm_cogvideox import CogVideoXDPMScheduler
 from jaxtyping import Float, Float64
 from torch import Tensor, nn
 
 from shared.errors import InputError
-from train.bases.base import Base, ImageChannels, Noisy, Text, Times, pretrained
+from train.bases.base import Base, ImageChannels, Noisy, Text, Times, check_schedule, pretrained, schedule_of
 from train.config import TextConfig
 from train.models import diffusion, latents, sequence
+
+_SCHEDULE: dict[str, Any] = {
+    "beta_start": diffusion.BETA_START,
+    "beta_end": diffusion.BETA_END,
+    "beta_schedule": "scaled_linear",
+    "num_train_timesteps": diffusion.NUM_TIMESTEPS,
+    "rescale_betas_zero_snr": True,
+}
+"""The noise that all published models were trained with."""
 
 
 class CogVideoX(Base):
@@ -25,6 +35,12 @@ class CogVideoX(Base):
     vae = AutoencoderKLCogVideoX
     pipeline = "CogVideoXImageToVideoPipeline"
     wide_pipeline = "WorldReelCogVideoXPipeline"
+    video_pipeline = "WorldReelCogVideoXVideoPipeline"
+    restriction = (
+        "**They are non-commercial** unless you register with the makers of CogVideoX, as its licence requires."
+    )
+    other_pipelines = ("CogVideoXPipeline",)
+    prediction_type = "v_prediction"
     input_layer = "patch_embed.proj"
     rows_by_channel = True
 
@@ -34,17 +50,22 @@ class CogVideoX(Base):
                 "this is CogVideoX 1.5 (patches of two latent frames, another image scaling), expected 1.0: "
                 "use CogVideoX-5b-I2V"
             )
+        self._check_channels(transformer, self.channels)
+        classes = {"_class_name": (CogVideoXDDIMScheduler.__name__, CogVideoXDPMScheduler.__name__)}
+        expected = _SCHEDULE | {"prediction_type": self.prediction_type, "trained_betas": None}
+        check_schedule(transformer, classes | {name: (value,) for name, value in expected.items()})
+
+    def sampling_method(self, transformer: Any) -> str:
+        return "dpm" if schedule_of(transformer).get("_class_name") == CogVideoXDPMScheduler.__name__ else "ddim"
 
     def alpha_bar(self, transformer: Any) -> Float64[Tensor, " steps"]:
         return diffusion.alpha_bar(snr_shift_scale=_snr_shift(transformer))
 
     def scheduler(self, transformer: Any) -> Any:
-        return CogVideoXDDIMScheduler(
-            beta_start=diffusion.BETA_START,
-            beta_end=diffusion.BETA_END,
-            beta_schedule="scaled_linear",
-            prediction_type="v_prediction",
-            rescale_betas_zero_snr=True,
+        kind = CogVideoXDPMScheduler if self.sampling_method(transformer) == "dpm" else CogVideoXDDIMScheduler
+        return kind(
+            **_SCHEDULE,
+            prediction_type=self.prediction_type,
             timestep_spacing="trailing",
             snr_shift_scale=_snr_shift(transformer),
             clip_sample=False,
@@ -98,7 +119,7 @@ def _fit_positions(transformer: Any, frames: int, height: int, width: int) -> No
     """Uses the learned position table only at the size that it was made for. At all others, rotary positions must do.
 
     The table is nearly zero, so results hardly differ without it. diffusers would refuse other sizes, or silently replace the table
-    by sines.
+    by sines. The exported pipeline does the same as this function.
     """
     config = transformer.config
     if config.use_learned_positional_embeddings:
@@ -108,5 +129,6 @@ def _fit_positions(transformer: Any, frames: int, height: int, width: int) -> No
 
 
 def _snr_shift(transformer: Any) -> float:
-    """1 for the 5B models and 3 for the 2B one, which is recognized by its missing rotary positions."""
-    return 1.0 if transformer.config.use_rotary_positional_embeddings else 3.0
+    """The scheduler's shift of the signal-to-noise ratio. Without one: 1, or 3 for the 2B model, which has no rotary positions."""
+    published = 1.0 if transformer.config.use_rotary_positional_embeddings else 3.0
+    return float(schedule_of(transformer).get("snr_shift_scale", published))

@@ -5,11 +5,17 @@ A base is always loaded from a folder. Given a name instead, diffusers and trans
 
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
+
+from shared import tables
 
 PARTS = ("transformer", "vae", "text_encoder", "tokenizer", "image_encoder", "image_processor")
 """Subfolders that training reads. Only Wan 2.1 has the last two."""
 INDEX = "model_index.json"
-PATTERNS = (*(f"{part}/*" for part in PARTS), INDEX)
+SCHEDULER = "scheduler/scheduler_config.json"
+LICENCES = ("LICENSE*", "LICENCE*", "MODEL_LICENSE*", "NOTICE*")
+"""Files that must accompany every copy of the weights."""
+PATTERNS = (*(f"{part}/*" for part in PARTS), INDEX, SCHEDULER, *LICENCES, "README.md")
 
 
 def find_file(base: str | Path, name: str) -> Path | None:
@@ -19,6 +25,21 @@ def find_file(base: str | Path, name: str) -> Path | None:
     except OSError:
         return None
     return path if path.exists() else None
+
+
+def read_json(base: str | Path, name: str) -> dict[str, Any]:
+    """The content of a JSON file that not every base has; empty if this one has none."""
+    path = find_file(base, name)
+    return tables.read_json(str(path)) if path else {}
+
+
+def read_licences(base: str | Path) -> dict[str, bytes]:
+    """The licence files of a base by their names; none if it has none, or cannot be reached."""
+    try:
+        folder = fetch(base, LICENCES)
+    except OSError:
+        return {}
+    return {path.name: path.read_bytes() for pattern in LICENCES for path in folder.glob(pattern) if path.is_file()}
 
 
 def fetch(base: str | Path, patterns: Sequence[str] = PATTERNS, *, local_files_only: bool = False) -> Path:
@@ -31,7 +52,9 @@ def fetch(base: str | Path, patterns: Sequence[str] = PATTERNS, *, local_files_o
     from huggingface_hub import snapshot_download
     from huggingface_hub.errors import HFValidationError
 
+    name, _, revision = str(base).partition("@")
+    options: dict[str, Any] = {"allow_patterns": list(patterns), "local_files_only": local_files_only}
     try:
-        return Path(snapshot_download(str(base), allow_patterns=list(patterns), local_files_only=local_files_only))
+        return Path(snapshot_download(name, revision=revision or None, **options))
     except HFValidationError:
         raise FileNotFoundError("it is neither a folder nor a name on the hub") from None

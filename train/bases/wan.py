@@ -1,8 +1,8 @@
 """Wan 2.1 image-to-video: flow matching, whitened latents, a mask that marks the first frame, and CLIP features of that frame.
 
 Wan has x = (1 - s) x_0 + s eps and v = eps - x_0. Divided by c = sqrt((1 - s)^2 + s^2), x is the noisy latent of
-`train.models.diffusion` with alpha_bar = ((1 - s) / c)^2, and its velocity is (1 - 2 s) x / c + c v. So the rest of the trainer and
-the samplers are the same for both kinds of diffusion. The loss is that of flow matching times c^2, which lies between 1/2 and 1.
+`train.models.diffusion` with alpha_bar = ((1 - s) / c)^2, and its velocity is (1 - 2 s) x / c + c v. So the rest of the trainer is
+the same for both kinds of diffusion. The loss is that of flow matching times c^2, which lies between 1/2 and 1.
 """
 
 import html
@@ -21,7 +21,19 @@ from torch import Tensor
 from torch.nn import functional as F
 
 from shared.errors import InputError
-from train.bases.base import Base, ImageChannels, Noisy, Text, Times, network_config, pretrained
+from train.bases.base import (
+    Base,
+    Guide,
+    ImageChannels,
+    Noisy,
+    Sample,
+    Text,
+    Times,
+    check_schedule,
+    network_config,
+    pretrained,
+    schedule_of,
+)
 from train.config import TextConfig
 from train.data.noise import Noise
 from train.data.sample import sent
@@ -78,20 +90,48 @@ class Wan(Base):
     rows_by_channel = False
     extra_parts = ("image_encoder", "image_processor")
     shift: ClassVar[float] = 3.0
-    """Shifts the times towards noise; the published value for 480p."""
+    """Shifts the times towards noise, for a model that comes without a scheduler; the published value for 480p."""
+    guidance = 5.0
 
     def check(self, transformer: Any, vae: Any = None) -> None:
-        needed = self.channels + self.image_channels
-        if (vae and vae.config.z_dim != self.channels) or transformer.config.in_channels < needed:
+        takes_last_frame = transformer.config.pos_embed_seq_len is not None
+        is_text_to_video = transformer.config.in_channels < self.channels + self.image_channels
+        if (vae and vae.config.z_dim != self.channels) or is_text_to_video or takes_last_frame:
             raise InputError(
                 "this is not the 14B image-to-video model of Wan 2.1: use Wan-AI/Wan2.1-I2V-14B-480P-Diffusers"
             )
+        self._check_channels(transformer)
+        known = {"prediction_type": ("flow_prediction",), "use_flow_sigmas": (True,), "use_dynamic_shifting": (False,)}
+        classes = (UniPCMultistepScheduler.__name__, "FlowMatchEulerDiscreteScheduler")
+        check_schedule(transformer, known | {"_class_name": classes, "num_train_timesteps": (NUM_TIMESTEPS,)})
+
+    def negative_prompt(self) -> str:
+        from train.bases.pipeline import wan_negative_prompt  # imported late: it loads the pipelines of diffusers
+
+        return wan_negative_prompt()
+
+    def sampling_method(self, transformer: Any) -> str:
+        return "scheduler"
+
+    def sample(
+        self, transformer: Any, start: Sample, image: ImageChannels, text: Text, steps: int, guide: Guide
+    ) -> Sample:
+        scheduler, x = self.scheduler(transformer), start
+        scheduler.set_timesteps(steps)
+        for t in scheduler.timesteps:
+            times = sent(t.float().expand(len(text)).contiguous(), x.device)
+            flow = self._flow(transformer, x.expand(len(text), -1, -1, -1, -1), image, text, times)
+            with torch.autocast(x.device.type, enabled=False):
+                x = scheduler.step(guide(flow), t, x).prev_sample
+        return self.with_image(x, image[:1])
 
     def alpha_bar(self, transformer: Any) -> Float64[Tensor, " steps"]:
-        sigma = self._sigma(torch.arange(NUM_TIMESTEPS))
+        sigma = self._sigma(transformer, torch.arange(NUM_TIMESTEPS))
         return ((1 - sigma) / _norm(sigma)) ** 2
 
     def scheduler(self, transformer: Any) -> Any:
+        if schedule := schedule_of(transformer):
+            return getattr(diffusers, schedule["_class_name"]).from_config(schedule)
         return UniPCMultistepScheduler(
             prediction_type="flow_prediction",
             use_flow_sigmas=True,
@@ -109,7 +149,7 @@ class Wan(Base):
         return transformer.config.text_dim
 
     def predict(self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times) -> Noisy:
-        sigma = self._sigma(t)
+        sigma = self._sigma(transformer, t)
         norm, share = (value.to(noisy.dtype)[:, None, None, None, None] for value in (_norm(sigma), 1 - 2 * sigma))
         flow = self._flow(transformer, norm * noisy, image, text, NUM_TIMESTEPS * sigma.float())
         return share * noisy + norm * flow
@@ -174,10 +214,12 @@ class Wan(Base):
             states = encoder(((pixels - mean) / std).to(encoder.dtype), output_hidden_states=True).hidden_states[-2]
         return torch.cat((F.pad(states, (0, text.shape[-1] - states.shape[-1])).to(text.dtype), text), dim=1)
 
-    def _sigma(self, t: Int64[Tensor, " N"]) -> Float64[Tensor, " N"]:
+    def _sigma(self, transformer: Any, t: Int64[Tensor, " N"]) -> Float64[Tensor, " N"]:
         """Wan's s, the share of noise at each time; 1 at the last."""
         unshifted = (t.double() + 1) / NUM_TIMESTEPS
-        return self.shift * unshifted / (1 + (self.shift - 1) * unshifted)
+        schedule = schedule_of(transformer)
+        shift = schedule.get("flow_shift", schedule.get("shift", self.shift))
+        return shift * unshifted / (1 + (shift - 1) * unshifted)
 
 
 def _norm(sigma: Float64[Tensor, " N"]) -> Float64[Tensor, " N"]:

@@ -23,6 +23,7 @@ class Wan22(Wan):
 
     wide_pipeline = "WorldReelWan22Pipeline"
     pipeline_options: ClassVar[Mapping[str, Any]] = {"expand_timesteps": True}
+    other_pipelines = ("WanPipeline",)
     channels = 48
     cell = 16
     image_channels = 0

@@ -151,9 +151,9 @@ class ModelConfig(Config):
     """A WorldReel model: a published video model as its base, a second latent for geometry and motion, and a decoder."""
 
     base: str = "tiny"
-    """The base model: a folder or a name on the Hugging Face hub, in the diffusers layout, such as THUDM/CogVideoX-5b-I2V. `tiny`,
-    `small`, `medium`, `rooms` and `rooms2` need no download, because they start from random weights. `rooms2` is `rooms` with
-    absolute positions, and learns faster."""
+    """The base model: a folder or a name on the Hugging Face hub, in the diffusers layout, such as THUDM/CogVideoX-5b-I2V.
+    `NAME@REVISION` chooses a revision on the hub. `tiny`, `small`, `medium`, `rooms` and `rooms2` need no download, because they
+    start from random weights. `rooms2` is `rooms` with absolute positions, and learns faster."""
     vae: str = ""
     """The video VAE of a model of rooms: the folder of a model with a trained one, or `dct` for a new one that starts as a
     cosine transform. If it is empty, the VAE has random weights, from which it learns far more slowly."""
@@ -189,8 +189,10 @@ class ModelConfig(Config):
     """The precision of the weights in the exported model."""
     sampling_steps: Count = 50
     """The default number of denoising steps for a generated clip."""
-    guidance: Annotated[float, Field(ge=1)] = 6.0
-    """The default scale of classifier-free guidance; 1 turns it off."""
+    guidance: Annotated[float, Field(ge=1)] | None = None
+    """The default scale of classifier-free guidance; 1 turns it off. With null it is the base's own: 6, or 5 for Wan."""
+    gate_scene_flow: bool = True
+    """Post-process generated scene flow: set it to 0 where the generated mask is static. The paper does not."""
     fps: Annotated[float, Field(gt=0)] | None = None
     """The default frame rate of a generated clip. With null, the exported model stores the rate of most training samples."""
 
@@ -213,7 +215,7 @@ class ModelConfig(Config):
 
     @property
     def postprocessing(self) -> list[str]:
-        """The options that change a generated clip after the VAE and the DPT, each with its value. The paper has none."""
+        """The experimental options that change a generated clip after the VAE and the DPT, each with its value."""
         unchanged = {"warp": False, "upscale": 1, "object_paths": "straight", "renderer": False, "detail": 1}
         return [f"{name}={value}".lower() for name, value in self if value != unchanged.get(name, value)]
 
@@ -224,5 +226,5 @@ class ModelConfig(Config):
         return config if self.geometry_latent else config.model_copy(update={"reads": "rgb"})
 
 
-PAPER_MODEL = ModelConfig(base="THUDM/CogVideoX-5b-I2V", decoder="paper", text=TextConfig())
+PAPER_MODEL = ModelConfig(base="THUDM/CogVideoX-5b-I2V", decoder="paper", text=TextConfig(), gate_scene_flow=False)
 """The paper's model."""

@@ -6,7 +6,7 @@ PAPER = TrainRecipe(
     model=PAPER_MODEL,
     phases=(
         Phase(stage=Generator(), steps=20_000),
-        Phase(stage=Decoder(), steps=100_000, learning_rate=1e-4),
+        Phase(stage=Decoder(), steps=100_000),
         Phase(stage=Joint(), steps=10_000),
     ),
     parallel=Parallel(compile=True),

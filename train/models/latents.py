@@ -5,9 +5,13 @@ Only this module knows the scaling of the video VAE.
 Latents are `B F C h w` (diffusers' order for the transformer), F = (T - 1) / 4 + 1 latent frames of H/8 x W/8 cells.
 """
 
+import bisect
 import hashlib
 import math
+import os
+import re
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol, runtime_checkable
@@ -100,7 +104,8 @@ def encode(vae: VideoVAE, video: Float[Tensor, "B T H W 3"]) -> Moments:
 def decode(vae: VideoVAE, latent: Float[Tensor, "B F C h w"]) -> Float32[Tensor, "B T H W 3"]:
     """The video of a latent, -1..1 or slightly beyond."""
     latent = latent.transpose(1, 2).to(vae.dtype) / _scaling_factor(vae)
-    return vae.decode(latent).sample.float().permute(0, 2, 3, 4, 1)
+    with _without_autocast(latent):
+        return vae.decode(latent).sample.float().permute(0, 2, 3, 4, 1)
 
 
 def encode_batch(
@@ -141,9 +146,15 @@ def scale_latents(vae: VideoVAE, encoded: Encoded) -> Latents:
 def _posterior(vae: VideoVAE, video: Float[Tensor, "B T H W 3"], one_by_one: bool = False) -> tuple[Tensor, Tensor]:
     """Mean and standard deviation, unscaled and in the VAE's own precision."""
     parts = video.permute(0, 4, 1, 2, 3).split(1 if one_by_one else len(video))
-    posteriors = [vae.encode(part.to(vae.dtype)).latent_dist for part in parts]
+    with _without_autocast(video):
+        posteriors = [vae.encode(part.to(vae.dtype)).latent_dist for part in parts]
     mean, std = torch.cat([one.mean for one in posteriors]), torch.cat([one.std for one in posteriors])
     return mean.transpose(1, 2).contiguous(), std.transpose(1, 2).contiguous()
+
+
+def _without_autocast(values: Tensor) -> AbstractContextManager[Any]:
+    """The frozen VAE computes in the precision of its weights. On a GPU, autocast would keep its largest maps in float32."""
+    return torch.autocast("cuda", enabled=False) if values.device.type == "cuda" else nullcontext()
 
 
 def _scaled_moments(vae: VideoVAE, mean: Tensor, std: Tensor) -> Moments:
@@ -199,6 +210,21 @@ class T5:
     def fits(self, text: str) -> bool:
         """Whether the encoder has room for all tokens of a text."""
         return len(self.tokenizer(text, max_length=self.length + 1, truncation=True).input_ids) <= self.length
+
+    def unknown_words(self, text: str) -> list[str]:
+        """The words of a text that have an unknown token, without punctuation around them."""
+        words = dict.fromkeys(re.findall(r"\w+|[^\w\s]", text))
+        return [word for word in words if self.tokenizer.unk_token_id in self.tokenizer(word).input_ids]
+
+    def cut_part(self, text: str) -> str:
+        """The part of a text that the encoder has no room for; empty if all of it fits."""
+        if self.fits(text):
+            return ""
+        if (short := prompts.shorten(text, self.fits)) != text:  # the end of the caption is cut, not what was appended
+            rest = os.path.commonprefix([text, short])  # noqa: RUF071 (they are no paths)
+            return text[len(rest) :].removesuffix(short[len(rest) :]).strip()
+        starts = [match.start() for match in re.finditer(r"[A-Za-z]+|\S", text)]
+        return text[starts[bisect.bisect(starts, False, key=lambda end: not self.fits(text[:end])) - 1] :]
 
     def tokenize(self, captions: Sequence[str]) -> Any:
         """The padded tokens of prompts. Those that are too long lose the end of their caption."""

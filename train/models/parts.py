@@ -19,6 +19,7 @@ import shared.config
 from shared import files
 from shared.errors import InputError
 from train import bases, extensions, upgrade
+from train.bases import snapshot
 from train.bases.base import Base, pretrained
 from train.config import DecoderConfig, ModelConfig
 from train.data.latent_cache import LatentWriter
@@ -44,14 +45,33 @@ class Models:
     renderer: nn.Module | None = None
     extra_parts: Mapping[str, Any] = field(default_factory=dict)
     """Further parts that the base needs, by their folder."""
+    licences: Mapping[str, bytes] = field(default_factory=dict)
+    """The licence files of the base, by their names."""
     new_parts: tuple[str, ...] = ()
     """What `build` did not load from the base."""
     cache: LatentWriter | None = None
     """Stores latents that had to be encoded; None: they are not stored."""
+    swaps_on: torch.device | None = None
+    """A GPU that has room for the transformer or the text encoder, but not for both, or not while the VAE decodes."""
+
+    def activate(self, network: nn.Module | None) -> None:
+        """With `swaps_on`, moves one of the `swapped` networks, or none, to the GPU, and the others to the host."""
+        if self.swaps_on is not None:
+            for idle in (module for module in self.swapped if module is not network):
+                nn.Module.to(idle, "cpu")
+            if network is not None:
+                nn.Module.to(network, self.swaps_on)
+
+    @property
+    def swapped(self) -> list[nn.Module]:
+        """The large networks that `activate` moves."""
+        return [self.dit, *([self.text.encoder] if isinstance(self.text, latents.T5) else [])]
 
     @property
     def device(self) -> torch.device:
         """Where the model computes. With `parallel.offload` its sharded weights are elsewhere, on the host."""
+        if self.swaps_on is not None:
+            return self.swaps_on
         weight = next(self.dit.parameters())
         return torch.device(weight.device_mesh.device_type) if isinstance(weight, DTensor) else weight.device
 
@@ -78,6 +98,7 @@ class Models:
 
     def decode(self, x0: Float[Tensor, "B F Z h w"]) -> tuple[Float[Tensor, "B T H W 3"], Predicted]:
         """The video and the DPT's output for clean latents."""
+        self.activate(None)
         # first, because ranks may share the weights of the DPT: one whose memory the VAE exceeds must not leave the others waiting
         predicted = self.dpt(self.decoder_input(x0))
         return latents.decode(self.vae, x0[:, :, : self.base.channels]), predicted
@@ -104,9 +125,8 @@ class Models:
     @property
     def modules(self) -> list[nn.Module]:
         """Every network. With cached captions there is no text encoder."""
-        text = [self.text.encoder] if isinstance(self.text, latents.T5) else []
         renderer = [] if self.renderer is None else [self.renderer]
-        return [self.vae, self.dit, self.dpt, *renderer, *text, *self.extra_networks]
+        return [self.vae, *self.swapped, self.dpt, *renderer, *self.extra_networks]
 
     def frozen(self, trained: Collection[str]) -> list[nn.Module]:
         """The networks that are not trained, given the names of those that are."""
@@ -119,6 +139,7 @@ class Models:
 
     def context(self, captions: Sequence[str], image: Float[Tensor, "B H W 3"]) -> Float[Tensor, "B N D"]:
         """The tokens that attention reads beside the video: the captions, and for some bases the first frame too."""
+        self.activate(getattr(self.text, "encoder", None))
         return self.base.context(latents.sent(self.text(captions), image.device), self.extra_parts, image)
 
     def save(self, folder: str | Path) -> None:
@@ -130,6 +151,8 @@ class Models:
         folder, dtype = Path(folder), getattr(torch, self.config.export_dtype)
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "model.yaml").write_bytes(shared.config.save(self.config))
+        for name, text in self.licences.items():
+            (folder / name).write_bytes(text)
         self.base.scheduler(self.dit).save_pretrained(folder / "scheduler")
         if self.base.pipeline:
             self._save_index(folder)
@@ -163,8 +186,8 @@ class Models:
             index[name] = [None, None] if part is None else ["transformers", type(part).__name__]
         index |= {"_diffusers_version": diffusers.__version__, "_class_name": self.base.pipeline}
         index |= self.base.pipeline_options
-        if dit.has_geometry(self.dit):
-            index["_class_name"] = ["pipeline", self.base.wide_pipeline]
+        if own := self.base.wide_pipeline if dit.has_geometry(self.dit) else self.base.video_pipeline:
+            index["_class_name"] = ["pipeline", own]
             shutil.copy(Path(bases.__file__).with_name("pipeline.py"), folder)
         (folder / "model_index.json").write_text(json.dumps(index, indent=2, sort_keys=True))
 
@@ -220,6 +243,7 @@ def _build(config: ModelConfig, source: str | Path, trained: tuple[Path, ModelCo
         alpha_bar=alpha_bar,
         renderer=renderer,
         extra_parts=base.load_extra_parts(source),
+        licences={} if is_random else snapshot.read_licences(source),
         new_parts=tuple(part for part, new in is_new.items() if new),
     )
 

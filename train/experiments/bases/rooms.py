@@ -53,6 +53,7 @@ class Rooms(CogVideoX):
     transformer = RoomsTransformer
     vae = PatchVAE
     pipeline = ""
+    prediction_type = "sample"
     min_noise = 1.0
 
     def networks(self, folder: str | Path, config: ModelConfig) -> tuple[Any, Any]:
@@ -71,11 +72,6 @@ class Rooms(CogVideoX):
             return super().text(folder, config)
         tokenizer = words.tokenizer(WORDS, config.skipped)
         return latents.T5(tokenizer, words.encoder(len(tokenizer), config.width), config.length)
-
-    def scheduler(self, transformer: Any) -> Any:
-        scheduler = super().scheduler(transformer)
-        scheduler.register_to_config(prediction_type="sample")
-        return scheduler
 
     def predict(self, transformer: Any, noisy: Noisy, image: ImageChannels, text: Text, t: Times) -> Noisy:
         signal = sent(self.alpha_bar(transformer), noisy.device)[t]
