@@ -14,14 +14,15 @@ HEADS = 4
 
 
 def tokenizer(words: str, skipped: Sequence[str] = ()) -> Any:
-    """A tokenizer with one token for each of these words, whatever their case; all others are unknown, or `skipped`."""
+    """A tokenizer with a token for each word, whatever their case and punctuation; others are unknown or `skipped`."""
     from tokenizers import Regex, Tokenizer, models, normalizers, pre_tokenizers
     from transformers import PreTrainedTokenizerFast
 
     numbers = {word: number for number, word in enumerate(("<pad>", "<unk>", *words.split()))}
     tokenizer = Tokenizer(models.WordLevel(numbers, unk_token="<unk>"))
-    nothing = Regex("|".join(("[,.]", *(rf"\b{re.escape(word)}\b" for word in skipped))))
-    tokenizer.normalizer = normalizers.Sequence([normalizers.Lowercase(), normalizers.Replace(nothing, " ")])
+    ignored = [r"[^\p{L}\p{N}]", *(rf"\b{re.escape(word)}\b" for word in skipped)]
+    blanks = [normalizers.Replace(Regex(pattern), " ") for pattern in ignored]
+    tokenizer.normalizer = normalizers.Sequence([normalizers.NFKC(), normalizers.Lowercase(), *blanks])
     tokenizer.pre_tokenizer = pre_tokenizers.WhitespaceSplit()
     return PreTrainedTokenizerFast(tokenizer_object=tokenizer, pad_token="<pad>", unk_token="<unk>")
 
