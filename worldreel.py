@@ -1,4 +1,4 @@
-"""The Python API of worldreel: `read_clips`, `label`, `ClipDataset` and `stream_clips`. Each is imported when it is first used.
+"""The Python API of worldreel: `read_clips`, `label`, `generate`, `ClipDataset` and `stream_clips`. Each is imported at first use.
 
 `annotate`, `curate`, `pipelines`, `shared` and `train` are common names. An installation keeps these packages in a folder of their
 own, where Python looks last, so that they hide no other package. Importing this module makes Python look there first.
@@ -14,13 +14,15 @@ sys.path.insert(0, str(Path(__file__).resolve().parent))
 if TYPE_CHECKING:
     from pipelines.api.clip_dataset import ClipDataset
     from pipelines.api.clips import label, read_clips
+    from pipelines.api.generation import generate
     from pipelines.api.stream import stream_clips
     from shared.clip import AnnotatedClip
 
-__all__ = ["AnnotatedClip", "ClipDataset", "label", "read_clips", "stream_clips"]
+__all__ = ["AnnotatedClip", "ClipDataset", "generate", "label", "read_clips", "stream_clips"]
 _MODULES = {
     "AnnotatedClip": "shared.clip",
     "ClipDataset": "pipelines.api.clip_dataset",
+    "generate": "pipelines.api.generation",
     "label": "pipelines.api.clips",
     "read_clips": "pipelines.api.clips",
     "stream_clips": "pipelines.api.stream",

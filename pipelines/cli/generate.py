@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 import typer
 
 from pipelines.cli.common import RESULTS, app
+from shared.process import terminal
 
 
 @app.command(rich_help_panel=RESULTS)
@@ -17,8 +18,21 @@ def generate(
             "write.",
         ),
     ],
-    image: Annotated[str, typer.Option(help="The image that the video starts with.")],
+    image: Annotated[str | None, typer.Option(help="The image that the video starts with.")] = None,
     prompt: Annotated[str, typer.Option(help="What happens in the video.")] = "",
+    table: Annotated[
+        str | None,
+        typer.Option(
+            "--list", help="Instead of one image: a table with the columns image and prompt, or a curated OUT."
+        ),
+    ] = None,
+    test_set: Annotated[
+        Literal["general", "complex"] | None,
+        typer.Option(help="The test set of the OUT that --list names. Default: general."),
+    ] = None,
+    negative_prompt: Annotated[
+        str | None, typer.Option(help="What guidance leads away from. Default: that of the base model.")
+    ] = None,
     then: Annotated[
         list[str] | None, typer.Option(help="What happens next, in further frames (experimental). Can be repeated.")
     ] = None,
@@ -31,8 +45,9 @@ def generate(
         int | None, typer.Option(min=1, help="The number of denoising steps. Default: the model's own.")
     ] = None,
     sampler: Annotated[
-        Literal["ddim", "dpm"], typer.Option(help="ddim is deterministic; dpm adds noise at every step.")
-    ] = "ddim",
+        Literal["ddim", "dpm"] | None,
+        typer.Option(help="ddim is deterministic; dpm adds noise at every step. Default: the base model's scheduler."),
+    ] = None,
     guidance: Annotated[
         float | None,
         typer.Option(min=1.0, help="The scale of classifier-free guidance; 1 turns it off. Default: the model's own."),
@@ -51,8 +66,9 @@ def generate(
         int | None, typer.Option(help="The number of frames that consecutive windows of a long video share, 4N + 1.")
     ] = None,
     gate: Annotated[
-        bool, typer.Option(help="Set scene flow to 0 outside the motion mask; a renderer always does.")
-    ] = True,
+        bool | None,
+        typer.Option(help="Set scene flow to 0 outside the motion mask. Default: the model's `gate_scene_flow`."),
+    ] = None,
     match_objects: Annotated[
         bool, typer.Option(help="Move dynamic objects without predicted motion to the nearest object (a heuristic).")
     ] = False,
@@ -61,30 +77,42 @@ def generate(
         typer.Option(help="Warp the image through the generated geometry for a sharper video, if the model is set to."),
     ] = True,
 ) -> None:
-    """Generate a video with depth, pointmaps, cameras, scene flow and motion masks from one image and a prompt."""
+    """Generate a video with depth, pointmaps, cameras, scene flow and motion masks from an image and a prompt."""
     from pipelines.export.publish import hub
+    from pipelines.train import test_sets
     from shared.video import photo
 
     *run, out = run_and_out
     if len(run) > 1:
         raise typer.BadParameter(f"expected [RUN] OUT, found {len(run_and_out)} folders")
-    first_frame = photo.read(image)
+    if table is not None and image is None and not prompt:
+        items = test_sets.read(table, test_set)
+    elif image is not None and table is None and test_set is None:
+        first_frame = photo.read(image)
+        items = [test_sets.Item(read_image=lambda: first_frame, prompt=prompt)]
+    else:
+        raise typer.BadParameter("expected either --image with its --prompt, or --list")
     model = str(hub.model_folder(run[0])) if run else None
     # imported late: they take seconds to load, and a bad image or folder is refused at once
-    from pipelines.train.generate import generate
+    from pipelines.export import viewer
+    from pipelines.train import generate as command
     from train.generate.sampling import Sampler
 
     options = Sampler(
         method=sampler,
         steps=steps,
         guidance=guidance,
+        negative_prompt=negative_prompt,
         seed=seed,
         gate_scene_flow=gate,
         match_objects=match_objects,
         render=render,
         fps=fps,
     )
-    generate(model, out, first_frame, [prompt, *(then or ())], options, step=step, frames=frames, overlap=overlap)
+    ids = command.generate(model, out, items, options, step=step, then=then or (), frames=frames, overlap=overlap)
+    if command.is_first_rank():
+        place = f"{out}/videos" if table else viewer.show(next(command.read(out, ids)), f"{out}/look")
+        print(terminal.plain(str(place)))
 
 
 @app.command(rich_help_panel=RESULTS)

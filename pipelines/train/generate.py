@@ -1,138 +1,138 @@
-"""`worldreel generate`: a clip with all labels from an image and a prompt, by a trained model or the shipped one."""
+"""`worldreel generate`: clips with all labels from images and prompts, by a trained model or the shipped one.
 
+Each clip is one result of OUT: a shard, `videos/NAME.mp4`, and the image that it starts with as `images/NAME.png`.
+"""
+
+import os
 import sys
-from collections.abc import Callable, Sequence
-from dataclasses import replace
-from pathlib import Path
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from typing import Any
 
-import numpy as np
-from jaxtyping import UInt8
-
-import train
-from pipelines.export import viewer
-from pipelines.export.publish import hub
-from shared import shards
+from pipelines.engine.progress import left, number
+from pipelines.train.generator import SHIPPED as SHIPPED
+from pipelines.train.generator import ClipGenerator, locate
+from pipelines.train.test_sets import Item
+from shared import files, output, shards
 from shared.clip import AnnotatedClip
-from shared.config import load
+from shared.config import digest, load
 from shared.errors import InputError
-from shared.process import terminal
-from train.checkpoint import export
-from train.config import Generator, Joint, Size, TrainRecipe
-from train.data import stream
-from train.experiments import windows
-from train.generate import sampling
+from shared.output import Output, kinds
+from train.config import Size, TrainRecipe
 from train.generate.sampling import Sampler
-from train.models import parts
 from train.step import parallel
 
-SHIPPED = Path(train.__file__).parent / "weights" / "rooms"
-"""The small model that ships with worldreel. It was trained on synthetic rooms only: see its README.md."""
+_Encoded = tuple[str, dict[str, bytes], dict[str, Any]]
+"""The ID, the members and the index row of a clip. A rank sends them to the first one, which alone writes OUT."""
 
 
 def generate(
-    run: str | None,
-    out: str,
-    image: UInt8[np.ndarray, "H W 3"],
-    prompts: Sequence[str],
-    sampler: Sampler,
-    *,
-    step: int | None = None,
-    frames: int | None = None,
-    overlap: int | None = None,
-) -> None:
-    """Generate a clip and write it as a shard in `out`/shards and as a page in `out`/look. Without `run` the shipped model is used.
+    run: str | None, out: str, items: Sequence[Item], sampler: Sampler, *, step: int | None = None, **windows: Any
+) -> list[str]:
+    """Generates the clips that OUT lacks, and returns the IDs of all. Under torchrun, the ranks share the work.
 
-    `step` names a checkpoint of the run; by default it is the finished model, or the newest checkpoint.
-    If there are more `frames` than the model makes at once, they are generated window after window (experimental); the drift
-    between windows is printed, and saved in the clip's scores. Without `frames` there is one window for each prompt.
+    `step` names a checkpoint of the run, and `windows` are the options of `ClipGenerator` for long clips. Raises InputError before
+    any clip is generated if an image cannot be read, or if one of the names belongs to a clip of another model or other options.
     """
-    recipe, models = _load_model(run, step)
-    size = stream.size_for(image.shape, recipe.clip_sizes)
-    steps, guidance = sampler.steps_of(models.config), sampler.guidance_of(models.config)
-    _warn_about_sampling(recipe, steps, guidance)
-    if overlap is None:
-        # a single step starts from noise alone: it sees one frame, not how objects moved before
-        overlap = 1 if steps == 1 else min(9, size.frames - 4)
-    num_windows = len(prompts) if frames is None else windows.count(frames, size.frames, overlap)
-    if num_windows < len(prompts):
-        raise InputError(
-            f"{frames} frames are {num_windows} windows, too few for {len(prompts)} prompts: leave out --frames"
-        )
-    with parallel.inference(models.modules, recipe.parallel):
-        clip, drifts = windows.generate_long(
-            models,
-            image,
-            prompts,
-            num_windows=num_windows,
-            overlap=overlap,
-            frames=size.frames,
-            height=size.height,
-            width=size.width,
-            sampler=replace(sampler, steps=steps, guidance=guidance),
-        )
-    for seam, drift in enumerate(drifts, 1):
-        measures = ", ".join(f"{name} {value:.3g}" for name, value in vars(drift).items())
-        print(f"seam {seam} (experimental): {measures}")
-    if frames is not None and frames < len(clip.rgb):
-        clip = replace(windows.shorten(clip, frames), id=f"{clip.id}-{frames}")
-    save_clip(clip, out)
-    print(terminal.plain(str(viewer.show(clip, f"{out}/look"))))
+    with parallel.join() as world, ExitStack() as stack:
+        target, ids, missing, facts = None, [], [], {}
+        with world.together():
+            if world.is_first:
+                output.check(out, kinds.GENERATION)
+                locate(run, step)  # one rank exports the checkpoint
+        with world.together():
+            make = ClipGenerator(run, sampler, step=step, **windows)
+            if world.is_first:
+                ids = [make.clip_id(item.read_image(), item.prompt, **_record(item)) for item in items]
+                make.warn([(item.name, item.prompt) for item in items])
+                facts = {**make.settings, "test_set": items[0].test_set if items else None}
+                target = stack.enter_context(output.write(out, kinds.GENERATION))
+                missing = _find_missing(target, items, ids, facts)
+        ids, missing = world.gather((ids, missing))[0]
+        started = time.monotonic()
+        for first in range(0, len(missing), world.size):
+            batch, made = [items[index] for index in missing[first : first + world.size]], None
+            with world.together():
+                for item in batch[world.rank : world.rank + 1]:
+                    made = _encode(make(item.read_image(), item.prompt, **_record(item)))
+            clips = world.gather(made)
+            with world.together():
+                for item, clip in zip(batch, clips):
+                    if target is not None:
+                        _commit(target, item.name or clip[0], clip[0], clip, facts)
+            if world.is_first and len(items) > 1:
+                done, rest = first + len(batch), len(missing) - first - len(batch)
+                wait = f", {left((time.monotonic() - started) * rest / done)}" if rest else ""
+                print(f"{len(items) - rest} of {len(items)} clips{wait}", file=sys.stderr, flush=True)
+    return ids
 
 
-def _warn_about_sampling(recipe: TrainRecipe, steps: int, guidance: float) -> None:
-    """Says which sampling options the model was not trained for. They give artifacts, which would look like the model's fault."""
-    stages = [phase.stage for phase in recipe.phases if isinstance(phase.stage, Generator | Joint)]
-    if stages and steps > 1 and all(stage.least_time == 1 for stage in stages):
-        print(
-            f"this model was trained for one denoising step, so {steps} may give artifacts: use --steps 1",
-            file=sys.stderr,
-        )
-    if stages and guidance > 1 and not any(stage.caption_dropout for stage in stages):
-        print(
-            "this model was never trained without a caption, so guidance may give artifacts: use --guidance 1",
-            file=sys.stderr,
-        )
+def read(out: str, ids: Sequence[str]) -> Iterator[AnnotatedClip]:
+    """Reads generated clips by their IDs."""
+    return (clip for clip_id in ids for clip in shards.read_clips(files.join(out, f"shards/generated-{clip_id}.tar")))
 
 
-def generator(
-    run: str | None, *, render: bool = True, match_objects: bool = False
-) -> Callable[[UInt8[np.ndarray, "H W 3"], str], AnnotatedClip]:
+def is_first_rank() -> bool:
+    """Whether this is the process that writes pages and reports: the only one, or the first under torchrun."""
+    return os.environ.get("RANK", "0") == "0"
+
+
+def _record(item: Item) -> dict[str, Any]:
+    return {} if item.name is None else {"name": item.name, "test_set": item.test_set}
+
+
+def _find_missing(target: Output, items: Sequence[Item], ids: Sequence[str], settings: dict[str, Any]) -> list[int]:
+    """The indexes of the items to generate. A row whose image or prompt has changed replaces its earlier clip."""
+    names = [item.name or clip_id for item, clip_id in zip(items, ids)]
+    missing = [index for index, name in enumerate(names) if not target.is_up_to_date(f"videos/{name}", ids[index])]
+    changed = []
+    for index in missing:
+        target.check_names([f"videos/{names[index]}.mp4", f"images/{names[index]}.png"])
+        earlier = target.results.get(f"videos/{names[index]}")
+        if earlier is not None and earlier.fingerprint != ids[index]:
+            changed.append(names[index])
+            if option := next((name for name, value in settings.items() if earlier.facts.get(name) != value), None):
+                raise InputError(
+                    f"{target.uri('videos', names[index])}.mp4: was generated with {option} {earlier.facts.get(option)!r}, "
+                    f"now it is {settings[option]!r}; choose another folder, so that both videos are kept"
+                )
+    for count, note in (
+        (len(items) - len(missing), "already generated"),
+        (len(changed), f"to be replaced, for a new image or prompt: {', '.join(changed)}"),
+        (len(target.results.keys() - {f"videos/{name}" for name in names}), "of earlier commands, kept"),
+    ):
+        if count:
+            print(f"{target.folder}: {number(count, 'clip')} {note}", file=sys.stderr)
+    return missing
+
+
+def _encode(clip: AnnotatedClip) -> _Encoded:
+    return clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)
+
+
+def _commit(target: Output, name: str, fingerprint: str, clip: _Encoded, settings: dict[str, Any]) -> None:
+    staging = target.staging()
+    shards.write_shard(f"{staging}/shards", f"generated-{fingerprint}", [clip])
+    copies = {f"videos/{name}.mp4": "rgb.mp4", f"images/{name}.png": "input_image.png"}
+    contents = {path: clip[1][member] for path, member in copies.items() if member in clip[1]}
+    target.put(f"videos/{name}", fingerprint, {**output.staged_files(staging), **contents}, settings)
+
+
+def generator(run: str | None, *, render: bool = True, match_objects: bool = False) -> ClipGenerator:
     """A function that generates a clip from an image and a prompt, as `generate` does by default. The model is loaded once."""
-    recipe, models = _load_model(run)
-    options = {
-        "steps": models.config.sampling_steps,
-        "guidance": models.config.guidance,
-        "render": render,
-        "match_objects": match_objects,
-    }
-
-    def generate_clip(image: UInt8[np.ndarray, "H W 3"], prompt: str) -> AnnotatedClip:
-        with parallel.inference(models.modules, recipe.parallel):
-            return sampling.generate(
-                models, image, prompt, **stream.size_for(image.shape, recipe.clip_sizes).model_dump(), **options
-            )
-
-    return generate_clip
+    return ClipGenerator(run, Sampler(render=render, match_objects=match_objects))
 
 
 def size_of(run: str | None) -> Size:
     """The first size of the clips that the model generates."""
-    return load(TrainRecipe, _folder(run) / "recipe.yaml").clip_sizes[0]
+    return load(TrainRecipe, locate(run)[0] / "recipe.yaml").clip_sizes[0]
 
 
 def save_clip(clip: AnnotatedClip, out: str) -> None:
-    """Write a generated clip as a shard of its own, which every command can read."""
-    members = shards.encode(clip, shards.Store())
-    shards.write_shard(f"{out}/shards", f"generated-{clip.id}", [(clip.id, members, shards.index_row(clip))])
-
-
-def _folder(run: str | None) -> Path:
-    return SHIPPED if run is None else hub.model_folder(run)
-
-
-def _load_model(run: str | None, step: int | None = None) -> tuple[TrainRecipe, parts.Models]:
-    """The recipe and the model of a training run, of a published model, or without `run` of the shipped one."""
-    folder = _folder(run)
-    is_published = (folder / "model.yaml").exists()
-    model = folder if is_published else export.folder(folder, step)
-    return load(TrainRecipe, folder / "recipe.yaml"), parts.load(model)
+    """Adds a clip to a folder of generated clips. It replaces an earlier one with its ID."""
+    encoded = _encode(clip)
+    fingerprint = digest(encoded[1]["json"].decode(), 12)  # that member has all checksums
+    with output.write(out, kinds.GENERATION) as target:
+        if not target.is_up_to_date(f"videos/{clip.id}", fingerprint):
+            _commit(target, clip.id, fingerprint, encoded, {})

@@ -54,7 +54,7 @@ def decode(
         rgb = torch.cat((first[None], rendered.video[0, 1:])) if sampler.render else decoded[0]
         return labels.annotate(sampling.unlabeled(models, rgb, prompt, sampler), world, rendered)
     clip = sampling.unlabeled(models, detail.upscale_video(decoded, config.upscale)[0], prompt, sampler)
-    keys = outputs.at_latent_frames(detail.enlarge_world(predicted, config.upscale), gate=sampler.gate_scene_flow)
+    keys = outputs.at_latent_frames(detail.enlarge_world(predicted, config.upscale), gate=bool(sampler.gate_scene_flow))
     if sampler.match_objects:
         keys = matching.move_resting_objects(keys)
     geometry, min_flow = models.geometry_video(z0), config.latent.min_flow_diagonals / config.upscale

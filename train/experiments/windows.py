@@ -87,9 +87,7 @@ def generate_long(
         if overlap > KEY_STRIDE * models.config.output_factor:
             fixed = _encode_overlap(models, z0, shown)
     assert clip is not None
-    caption = ", then ".join(prompts)
-    clip_id = sampling.clip_id_of(image, caption, (num_windows, frames, overlap, height, width), sampler)
-    return replace(clip, id=clip_id, caption=caption, scores={**clip.scores, **_worst(drifts)}), drifts
+    return replace(clip, caption=", then ".join(prompts), scores={**clip.scores, **_worst(drifts)}), drifts
 
 
 def _worst(drifts: list[Drift]) -> dict[str, float]:

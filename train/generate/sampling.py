@@ -1,8 +1,8 @@
 """From an image and a prompt to a clip with all labels of the paper: depth, points, cameras, flow, scene flow and a motion mask."""
 
 import hashlib
-from dataclasses import dataclass, field, replace
-from typing import Literal
+from dataclasses import dataclass, replace
+from typing import Any
 
 import numpy as np
 import torch
@@ -11,8 +11,9 @@ from torch import Tensor
 from torch.nn import functional as F
 
 from shared.clip import AnnotatedClip, Clip, num_keys
+from shared.config import digest
+from shared.errors import InputError
 from train import extensions
-from train.config import ModelConfig
 from train.data import sample
 from train.data.noise import Noise
 from train.models import diffusion, dit, outputs
@@ -21,29 +22,42 @@ from train.models.parts import Models
 
 @dataclass(frozen=True, kw_only=True)
 class Sampler:
-    """How latents are denoised, from pure noise over `steps` trailing times."""
+    """How a clip is generated. None stands for the model's own value, which `resolve` fills in."""
 
-    method: Literal["ddim", "dpm"] = "ddim"
-    """ddim is deterministic. dpm is SDE-DPM-Solver++ (2M), as the base was published with; it draws noise at every step."""
+    method: str | None = None
+    """ddim is deterministic. dpm is SDE-DPM-Solver++ (2M), which draws noise at every step. scheduler is `Base.sample`."""
     steps: int | None = None
-    """The number of denoising steps; None: the model's own."""
+    """The number of denoising steps."""
     guidance: float | None = None
-    """The scale of classifier-free guidance for both latents. 1 is off, and takes half the time; None: the model's own."""
+    """The scale of classifier-free guidance for both latents. 1 is off, and takes half the time."""
+    negative_prompt: str | None = None
+    """The prompt that guidance leads away from."""
     seed: int = 0
-    gate_scene_flow: bool = True
-    """Set scene flow to 0 where the motion mask is static (equation 5)."""
+    gate_scene_flow: bool | None = None
+    """Set scene flow to 0 where the motion mask is static."""
     match_objects: bool = False
     """Move dynamic objects without predicted motion to the nearest object of the next latent frame."""
     render: bool = True
     """Sharpen the video, if the model has `warp` or a renderer. False: the VAE's video, with the same labels."""
-    fps: float | None = field(default=None, repr=False)
-    """The frame rate that the prompt asks for and the clip is written at; None: the model's own."""
+    fps: float | None = None
+    """The frame rate that the prompt asks for and the clip is written at."""
 
-    def steps_of(self, model: ModelConfig) -> int:
-        return model.sampling_steps if self.steps is None else self.steps
-
-    def guidance_of(self, model: ModelConfig) -> float:
-        return model.guidance if self.guidance is None else self.guidance
+    def resolve(self, models: Models) -> "Sampler":
+        """The same options with the model's own values in place of None. Raises InputError for values out of range."""
+        config, base = models.config, models.base
+        own = {
+            "method": base.sampling_method(models.dit),
+            "steps": config.sampling_steps,
+            "guidance": config.guidance or base.guidance,
+            "negative_prompt": "" if config.text.kind == "cached" else base.negative_prompt(),
+            "gate_scene_flow": config.gate_scene_flow,
+            "fps": models.fps,
+        }
+        if self.method not in (None, "ddim", "dpm", own["method"]):
+            raise InputError(f"the sampler is {self.method!r}, expected ddim or dpm")
+        if low := [name for name in ("steps", "guidance", "fps") if (getattr(self, name) or 1) < 1]:
+            raise InputError(f"{low[0]} is {getattr(self, low[0])}, expected 1 or more")
+        return replace(self, **{name: value for name, value in own.items() if getattr(self, name) is None})
 
 
 @torch.no_grad()
@@ -55,37 +69,42 @@ def generate(
     frames: int,
     height: int,
     width: int,
-    steps: int = 50,
-    guidance: float = 6.0,
-    seed: int = 0,
-    render: bool = True,
-    match_objects: bool = False,
-    fps: float | None = None,
+    **options: Any,
 ) -> AnnotatedClip:
     """A clip that begins with `image` (resized and center-cropped). The same arguments give the same clip.
 
-    Lengths are in units of the scene, not metric. `Sampler` explains the options from `steps` on.
+    Lengths are in units of the scene, not metric. `options` are those of `Sampler`.
 
     Raises InputError if the size is not one of the model's.
     """
     models.check_size(frames, height, width)
-    sampler = Sampler(steps=steps, guidance=guidance, seed=seed, render=render, match_objects=match_objects, fps=fps)
+    sampler = Sampler(**options)
     first = sample.image(image, height, width).to(models.device)
     z0 = denoise(models, first, prompt, frames, sampler)
-    clip_id = clip_id_of(image, prompt, (frames, height, width), sampler)
+    clip_id = clip_id_of(image, prompt, (frames, height, width), vars(sampler))
     return replace(decode(models, z0, first, prompt, sampler), id=clip_id)
 
 
 def decode(
     models: Models, z0: Float[Tensor, "1 F Z h w"], first: Float[Tensor, "H W 3"], prompt: str, sampler: Sampler
 ) -> AnnotatedClip:
-    """The clip of clean latents: pixels and flow from the VAE, the other labels from the temporal DPT."""
-    if models.config.postprocessing or sampler.match_objects:
-        return extensions.load().decode(models, z0, first, prompt, sampler)
-    video, predicted = models.decode(z0)
-    keys = outputs.at_latent_frames(predicted, gate=sampler.gate_scene_flow)
-    clip = unlabeled(models, video[0], prompt, sampler)
-    return outputs.annotate(clip, keys, models.geometry_video(z0), models.config.latent.min_flow_diagonals)
+    """The clip of clean latents: pixels and flow from the VAE, the other labels from the temporal DPT.
+
+    It keeps the image `first`, and records the options and the post-processing.
+    """
+    sampler, config = sampler.resolve(models), models.config
+    if config.postprocessing or sampler.match_objects:
+        clip = extensions.load().decode(models, z0, first, prompt, sampler)
+    else:
+        video, predicted = models.decode(z0)
+        keys = outputs.at_latent_frames(predicted, gate=bool(sampler.gate_scene_flow))
+        clip = unlabeled(models, video[0], prompt, sampler)
+        clip = outputs.annotate(clip, keys, models.geometry_video(z0), config.latent.min_flow_diagonals)
+    postprocessing = [option for option in config.postprocessing if sampler.render or option != "warp=true"]
+    if models.renderer is None:  # a renderer makes the labels itself
+        postprocessing += [f"{name}=true" for name in ("gate_scene_flow", "match_objects") if getattr(sampler, name)]
+    made = {"prompt": prompt, **vars(sampler), "postprocessing": postprocessing}
+    return clip.with_(input_image=pixels(first), provenance={"generate": made})
 
 
 def unlabeled(models: Models, rgb: Float[Tensor, "T H W 3"], prompt: str, sampler: Sampler) -> Clip:
@@ -108,18 +127,25 @@ def denoise(
     fixed: Float[Tensor, "1 M Z h w"] | None = None,
 ) -> Float[Tensor, "1 F Z h w"]:
     """Clean latents of a clip that begins with the image `first`. `fixed` are clean latents that its first frames must keep."""
+    sampler = sampler.resolve(models)
+    assert sampler.steps is not None and sampler.guidance is not None  # noqa: PT018
     noise = Noise(seed=sampler.seed, positions=(0,))
     first = F.avg_pool2d(first.movedim(-1, 0), models.config.output_factor).movedim(0, -1)
     num_latent = num_keys(1 + (frames - 1) // models.config.output_factor)
     cells = (side // models.base.cell for side in first.shape[:2])
     xt = start = noise.normal("start", (num_latent, models.dit.config.out_channels, *cells), first)
     condition = models.base.image_condition(models.vae, first[None], num_latent, noise, blur=False)
-    prompt = sample.prompt(prompt, (sampler.fps or models.fps) / models.config.upscale)
-    guidance = sampler.guidance_of(models.config)
-    prompts = [prompt] if guidance == 1 else [prompt, ""]
+    prompts, guidance = texts(models, prompt, sampler), sampler.guidance
     text = models.context(prompts, first.expand(len(prompts), -1, -1, -1))
     condition = condition.expand(len(prompts), -1, -1, -1, -1)
-    times = diffusion.trailing(sampler.steps_of(models.config), len(models.alpha_bar)).tolist()
+    models.activate(models.dit)
+
+    def guide(predictions: Tensor) -> Tensor:
+        return diffusion.apply_guidance(predictions[:1], predictions[-1:], guidance)
+
+    if sampler.method == "scheduler" and fixed is None:  # with fixed frames, ddim takes its place
+        return models.base.sample(models.dit, start, condition, text, sampler.steps, guide)
+    times = diffusion.trailing(sampler.steps, len(models.alpha_bar)).tolist()
     before = None
     for t, t_next in zip(times, [*times[1:], None]):
         a = models.alpha_bar[t : t + 1].to(first.device)
@@ -127,13 +153,19 @@ def denoise(
         xt = _keep_fixed(xt, fixed, start, a)
         both = xt.expand(len(prompts), -1, -1, -1, -1)
         v = dit.predict(models.dit, both, condition, text, torch.full((len(prompts),), t, device=first.device))
-        v = diffusion.apply_guidance(v[:1], v[-1:], guidance)
-        if sampler.method == "ddim":
+        v = guide(v)
+        if sampler.method != "dpm":
             xt = diffusion.ddim(xt, v, a, a_next)
         else:
             x0, fresh = diffusion.x0_of(xt, v, a), noise.normal(f"step {t}", tuple(xt.shape[1:]), xt)
             xt, before = diffusion.dpm(xt, x0, a, a_next, fresh, before), (x0, a)
     return _keep_fixed(xt, fixed, start, torch.ones_like(models.alpha_bar[:1]).to(first.device))
+
+
+def texts(models: Models, prompt: str, sampler: Sampler) -> list[str]:
+    """What the text encoder is given: the prompt with its frame rate, and with guidance also the negative prompt."""
+    prompt = sample.prompt(prompt, (sampler.fps or models.fps) / models.config.upscale)
+    return [prompt] if sampler.guidance == 1 else [prompt, sampler.negative_prompt or ""]
 
 
 def _keep_fixed(
@@ -149,8 +181,6 @@ def _keep_fixed(
     return torch.cat((diffusion.add_noise(fixed, start[:, :num], a), xt[:, num:]), dim=1)
 
 
-def clip_id_of(image: np.ndarray, prompt: str, size: tuple[int, ...], sampler: Sampler) -> str:
-    """A hash of all that decides the clip."""
-    digest = hashlib.blake2b(np.ascontiguousarray(image).data, digest_size=12)
-    digest.update(f"{image.shape}/{prompt}/{size}/{sampler}{sampler.fps or ''}".encode())
-    return digest.hexdigest()
+def clip_id_of(image: np.ndarray, *others: Any) -> str:
+    """A hash of the input image and of the other values that decide a clip."""
+    return digest([hashlib.sha256(image.tobytes()).hexdigest(), image.shape, others], 12)

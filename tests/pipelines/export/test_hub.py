@@ -122,7 +122,7 @@ def test_a_model_is_used_by_its_name(hub: hub_server.Hub, trained: Path, tmp_pat
     arrived = hub.folder / "models" / "someone" / "world"
     assert "worldreel generate someone/world new --image first.png" in (arrived / "README.md").read_text()
     for name in "someone/world", "hf://someone/world":
-        assert generate._load_model(name)[1].modules
+        assert generate.generator(name).settings["model"]
     names = dict[str, Any]()
     exec(code(arrived / "README.md").replace("num_frames=9", "num_frames=9, num_inference_steps=1"), names)
     assert names["video"].shape == names["geometry"].shape == (9, 64, 96, 3)

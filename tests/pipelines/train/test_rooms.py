@@ -10,6 +10,7 @@ import pytest
 from annotate.datasets.synthetic import rooms as made_rooms
 from pipelines.evaluate.model import rooms as rooms_evaluation
 from pipelines.train import generate, rooms
+from pipelines.train.generator import ClipGenerator
 from shared import shards
 from shared.config import load
 from shared.errors import InputError
@@ -17,6 +18,7 @@ from train.checkpoint import record
 from train.config import TrainRecipe
 from train.data.stream import Stream
 from train.experiments.recipes import ROOMS, SHIPPED
+from train.generate.sampling import Sampler
 
 
 def test_the_shipped_model_moves_what_the_caption_says():
@@ -49,10 +51,7 @@ def test_the_shipped_model_was_trained_by_its_recipe():
 
 
 def test_sampling_options_that_a_model_was_not_trained_for_are_named(capsys):
-    generate._warn_about_sampling(SHIPPED, steps=1, guidance=1.0)
-    generate._warn_about_sampling(ROOMS, steps=20, guidance=6.0)
-    assert not capsys.readouterr().err
-    generate._warn_about_sampling(SHIPPED, steps=20, guidance=6.0)
+    ClipGenerator(None, Sampler(steps=20, guidance=6.0)).warn([])
     assert re.search(r"use --steps 1\n.*use --guidance 1", capsys.readouterr().err)
 
 

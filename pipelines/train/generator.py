@@ -1,0 +1,162 @@
+"""A loaded model with the options of one command. It generates clips whose ID and record say what made them."""
+
+import hashlib
+import json
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from jaxtyping import UInt8
+
+import train
+from pipelines.export.publish import hub
+from shared.clip import AnnotatedClip
+from shared.config import digest, load
+from shared.errors import InputError
+from shared.process import device
+from train.bases import snapshot
+from train.checkpoint import export, record
+from train.config import Generator, Joint, TrainRecipe
+from train.data import stream
+from train.experiments import windows
+from train.generate import placement, sampling
+from train.generate.sampling import Sampler
+from train.models import latents, parts
+from train.step import parallel
+
+SHIPPED = Path(train.__file__).parent / "weights" / "rooms"
+"""The small model that ships with worldreel. It was trained on synthetic rooms only: see its README.md."""
+VERSION = 1
+"""Raise it if the same model and options give another clip than before."""
+LARGE_MODEL_BYTES = 1 << 30
+"""A model with larger files would take hours on a CPU."""
+_MODEL_FILES = (
+    "model.yaml",
+    *(f"{part}/*" for part in (*snapshot.PARTS, "scheduler", "decoder", "renderer", "painter")),
+)
+
+Image = UInt8[np.ndarray, "H W 3"]
+
+
+class ClipGenerator:
+    """Call it with an image and a prompt. Raises InputError at once if the model cannot run on this machine."""
+
+    def __init__(
+        self,
+        run: str | None,
+        sampler: Sampler,
+        *,
+        step: int | None = None,
+        then: Sequence[str] = (),
+        frames: int | None = None,
+        overlap: int | None = None,
+    ) -> None:
+        """`then` are the prompts of further windows. More `frames` than the model makes at once are made in windows too."""
+        root, folder = locate(run, step)
+        paths = sorted({path for pattern in _MODEL_FILES for path in folder.glob(pattern) if path.is_file()})
+        self._device = device.announce(is_large=sum(path.stat().st_size for path in paths) > LARGE_MODEL_BYTES)
+        self._recipe, models = load(TrainRecipe, root / "recipe.yaml"), parts.load(folder)
+        self._parallel = self._recipe.parallel.changed(
+            **({"precision": "float32"} if self._device.type == "cpu" else {})
+        )
+        self._models = placement.place(models, self._parallel, self._recipe.sizes, self._device)
+        self._sampler, self._then, self._frames, self._overlap = sampler.resolve(models), list(then), frames, overlap
+        trained = folder / record.TRAINING
+        self.settings: dict[str, Any] = {
+            "model": digest({path.relative_to(folder).as_posix(): _hash_file(path) for path in paths}, 12),
+            "step": json.loads(trained.read_text())["step"] if trained.exists() else None,
+            **vars(self._sampler),
+            "then": self._then,
+            "frames": frames,
+            "overlap": overlap,
+            "version": VERSION,
+        }
+        """All that decides a clip, but for its image and prompt. `model` is a hash of the model's files."""
+
+    def clip_id(self, image: Image, prompt: str, **more: Any) -> str:
+        """A hash of all that decides the bytes of a clip. `more` is what else its record says."""
+        size = stream.size_for(image.shape, self._recipe.clip_sizes)
+        return sampling.clip_id_of(image, prompt, str(size), self.settings, more)
+
+    def __call__(self, image: Image, prompt: str, **more: Any) -> AnnotatedClip:
+        size, prompts = stream.size_for(image.shape, self._recipe.clip_sizes), [prompt, *self._then]
+        overlap = self._overlap
+        if overlap is None:  # a single step starts from noise alone: it sees one frame, not how objects moved before
+            overlap = 1 if self._sampler.steps == 1 else min(9, size.frames - 4)
+        count = len(prompts) if self._frames is None else windows.count(self._frames, size.frames, overlap)
+        if count < len(prompts):
+            raise InputError(
+                f"{self._frames} frames are {count} windows, too few for {len(prompts)} prompts: leave out --frames"
+            )
+        with parallel.precision(self._parallel, self._device):
+            clip, drifts = windows.generate_long(
+                self._models,
+                image,
+                prompts,
+                num_windows=count,
+                overlap=overlap,
+                **size.model_dump(),
+                sampler=self._sampler,
+            )
+        for seam, drift in enumerate(drifts, 1):
+            print(
+                f"seam {seam} (experimental): {', '.join(f'{name} {value:.3g}' for name, value in vars(drift).items())}"
+            )
+        if self._frames is not None and self._frames < len(clip.rgb):
+            clip = windows.shorten(clip, self._frames)
+        made = clip.provenance["generate"] | self.settings | more
+        made["vae_tiles"] = getattr(self._models.vae, "use_tiling", False)
+        return replace(clip, id=self.clip_id(image, prompt, **more), provenance={"generate": made})
+
+    def warn(self, prompts: Sequence[tuple[str | None, str]]) -> None:
+        """Says which options the model was not trained for, and what its text encoder does not get of these named prompts."""
+        stages = [phase.stage for phase in self._recipe.phases if isinstance(phase.stage, Generator | Joint)]
+        steps, notes = self._sampler.steps, []
+        if stages and steps != 1 and all(stage.least_time == 1 for stage in stages):
+            notes.append(f"this model was trained for one denoising step, so {steps} may give artifacts: use --steps 1")
+        if stages and self._sampler.guidance != 1 and not any(stage.caption_dropout for stage in stages):
+            notes.append(
+                "this model was never trained without a caption, so guidance may give artifacts: use --guidance 1"
+            )
+        if self._sampler.guidance == 1 and self._sampler.negative_prompt:
+            notes.append("the negative prompt has no effect, because guidance is 1")
+        for name, prompt in (*prompts, *((None, later) for later in self._then)):
+            text, *negative = sampling.texts(self._models, prompt, self._sampler)
+            notes += self._describe_unread(f"{name}: the prompt" if name else f"the prompt {_quote(prompt)}", text)
+            notes += self._describe_unread("the negative prompt", "".join(negative))
+        for note in dict.fromkeys(notes):
+            print(note, file=sys.stderr)
+
+    def _describe_unread(self, subject: str, text: str) -> list[str]:
+        encoder, notes = self._models.text, []
+        if not isinstance(encoder, latents.T5):
+            encoder([text])  # a prompt that the cache lacks is refused before any work
+            return notes
+        if unknown := encoder.unknown_words(text):
+            notes.append(f"{subject} has unknown words, which the text encoder cannot read: {', '.join(unknown)}")
+        if cut := encoder.cut_part(text):
+            notes.append(
+                f"{subject} is too long for the text encoder's {encoder.length} tokens; cut off: {_quote(cut)}"
+            )
+        return notes
+
+
+def locate(run: str | None, step: int | None = None) -> tuple[Path, Path]:
+    """The folders of the recipe and of the model: of a training run, of a published model, or without `run` of the shipped one."""
+    root = SHIPPED if run is None else hub.model_folder(run)
+    is_published = (root / "model.yaml").exists()
+    if step is not None and (is_published or run is None):
+        raise InputError(f"{run or 'the shipped model'}: has no checkpoints; leave out --step, or name a training run")
+    return root, root if is_published else export.folder(root, step)
+
+
+def _hash_file(path: Path) -> str:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def _quote(text: str) -> str:
+    return repr(text if len(text) <= 100 else f"{text[:48]} ... {text[-48:]}")

@@ -1,0 +1,86 @@
+"""Fits generation into the memory of a GPU. It counts before the work what each network needs.
+
+If not everything fits, the transformer and the text encoder wait on the host while they are idle, which changes no result. If that
+is not enough, the VAE works in tiles, which changes the video slightly.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+import torch
+from torch import nn
+from torch._subclasses.fake_tensor import FakeTensorMode
+
+from shared.errors import InputError
+from train.config import Parallel, Size
+from train.models import dpt, latents
+from train.models.parts import Models
+from train.monitoring import flops
+from train.preflight import memory
+from train.step import parallel
+
+USABLE_SHARE = 0.85
+"""The share of free memory that tensors may take. The rest is for cuDNN's workspaces and for fragmentation."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Plan:
+    """One way to generate, and the bytes that it needs at its peak."""
+
+    swaps: bool
+    tiles: bool
+    peak: float
+
+
+def place(models: Models, config: Parallel, sizes: Sequence[Size], device: torch.device) -> Models:
+    """Freezes a model in the precision of training, and moves it to a GPU. Raises InputError if one of the `sizes` cannot fit."""
+    for module in models.modules:
+        parallel.freeze(module, config, device)
+    if device.type == "cpu":
+        return models
+    largest = max(sizes, key=lambda size: size.frames * size.height * size.width)
+    plan = choose(models, largest, torch.cuda.mem_get_info(device)[0])
+    if plan.tiles:
+        models.vae.enable_tiling()
+    for module in models.modules:
+        if not (plan.swaps and module in models.swapped):
+            nn.Module.to(module, device)
+    return replace(models, swaps_on=device if plan.swaps else None)
+
+
+def choose(models: Models, size: Size, free: float) -> Plan:
+    """The fastest plan that fits into `free` bytes. `size` is that of the transformer's video."""
+    weights = {module: sum(tensor.nbytes for tensor in module.state_dict().values()) for module in models.modules}
+    resident = sum(count for module, count in weights.items() if module not in models.swapped)
+    shape = flops.transformer(models)
+    # one block's activations, for the prompt and the negative prompt
+    denoising = 2 * memory.KEPT["none"] * shape.width * shape.tokens(size) * models.dit.dtype.itemsize
+    large = max(weights[models.dit] + denoising, *(weights[module] for module in models.swapped))
+    decoding = _decoding_peak(models, size, tiles=False)
+    plan = Plan(swaps=False, tiles=False, peak=sum(weights.values()) + max(denoising, decoding))
+    if plan.peak > USABLE_SHARE * free:
+        plan = Plan(swaps=True, tiles=False, peak=resident + max(large, decoding))
+    if plan.peak > USABLE_SHARE * free and hasattr(models.vae, "tiled_decode"):
+        plan = Plan(swaps=True, tiles=True, peak=resident + max(large, _decoding_peak(models, size, tiles=True)))
+    if plan.peak > USABLE_SHARE * free:
+        raise InputError(
+            f"generating {size} with this model needs {plan.peak / USABLE_SHARE / 2**30:.3g} GiB, but the GPU has "
+            f"{free / 2**30:.3g} GiB free; use a larger GPU, or set CUDA_VISIBLE_DEVICES=-1 for the CPU"
+        )
+    return plan
+
+
+def _decoding_peak(models: Models, size: Size, *, tiles: bool) -> float:
+    """The bytes that the DPT, and then the VAE for both videos, take beside their weights. Counted on tensors without numbers."""
+    with FakeTensorMode(), torch.no_grad():
+        decoder, latent = dpt.example(models.dpt.config, size, models.base.channels, models.base.cell)
+        with memory.Peak() as of_decoder:  # in float32, which bounds what autocast takes
+            predicted = decoder(latent)
+    with torch.device("meta"), torch.no_grad():
+        vae: Any = nn.Module.to(type(models.vae).from_config(models.vae.config), models.vae.dtype)
+        if tiles:
+            vae.enable_tiling()
+        with memory.Peak() as of_vae:
+            video = latents.decode(vae, torch.empty(latent.shape))
+    return max(of_decoder.most, of_vae.most + video.nbytes + sum(value.nbytes for value in vars(predicted).values()))
