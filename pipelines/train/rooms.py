@@ -1,15 +1,16 @@
 """Synthetic rooms as training data: `worldreel train rooms:4000 RUN` first renders 4000 rooms into RUN/data, at its size."""
 
-import fcntl
+import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pyarrow as pa
 
 from annotate.datasets.synthetic import rooms
-from shared import shards
+from shared import output, shards
 from shared.errors import InputError
-from shared.shards.selection import SELECTION, has_selection, iter_selection, write_selection
+from shared.output import Output, kinds
+from shared.shards.selection import FILE_NAME, SELECTION, has_selection, iter_selection, write_selection
 from train.config import Size
 
 PER_SHARD = 100
@@ -18,6 +19,7 @@ HELD_OUT = range(90_000_000, 100_000_000)
 """Numbers of rooms that are never trained on."""
 _STORE = shards.Store(rgb_crf=0)
 """Exact colors: at this size, subsampled chroma alone costs as much as the VAE does (35 dB)."""
+_POLL_SECONDS = 0.2
 _KEPT = {"keep": True, "weight": 1.0, "outcome": "pass", "reasons": []}
 
 
@@ -43,11 +45,15 @@ def render(numbers: str, out: Path, size: Size = SMALL, *, held_out: int = 0) ->
     The first `held_out` rooms of `HELD_OUT` are added as the test split. Of several ranks, one renders and the others wait.
     """
     for_training = _numbers(numbers)
-    out.mkdir(parents=True, exist_ok=True)
-    with (out / "rendering").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not has_selection(out):
-            _render(for_training, out, size, held_out)
+    while not has_selection(out):
+        try:
+            with output.write(str(out), kinds.ROOMS, working=[FILE_NAME]) as target:
+                if not has_selection(out):
+                    _render(for_training, target, size, held_out)
+        except InputError:
+            if not output.is_busy(str(out), kinds.ROOMS) and not has_selection(out):
+                raise
+            time.sleep(_POLL_SECONDS)
     rendered = {
         row["clip_id"]
         for rows in iter_selection(str(out), ["clip_id", "split"])
@@ -65,12 +71,16 @@ def _numbers(count_or_range: str) -> list[int]:
     return [int(uri.rpartition("/")[2]) for uri in rooms.Rooms().scenes(count_or_range)]
 
 
-def _render(for_training: Sequence[int], out: Path, size: Size, held_out: int) -> None:
-    for_test = HELD_OUT[:held_out]
+def _render(for_training: Sequence[int], target: Output, size: Size, held_out: int) -> None:
+    out, for_test, keys = Path(target.folder), HELD_OUT[:held_out], []
     for part in (*_parts(for_training), *_parts(for_test)):
-        name = f"rooms-{part[0]:08d}"
-        if not shards.is_committed(str(out / "shards"), name):
-            shards.write_shard(str(out / "shards"), name, (_item(size, number) for number in part))
+        name, fingerprint = f"rooms-{part[0]:08d}", f"{size}, {len(part)} rooms to {part[-1]}"
+        keys.append(key := f"shards/{name}")
+        if not target.is_up_to_date(key, fingerprint):
+            staging = target.staging()
+            shards.write_shard(f"{staging}/shards", name, (_item(size, number) for number in part))
+            target.put(key, fingerprint, output.staged_files(staging))
+    target.keep_only(keys)
     test_ids = {f"room-{number}" for number in for_test}
     selection = []
     for row in shards.read_index(str(out / "shards")).to_pylist():

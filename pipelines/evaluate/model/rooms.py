@@ -3,11 +3,11 @@
 # pyright: reportOptionalMemberAccess=false, reportOptionalSubscript=false
 # true and generated rooms have all labels
 
+import io
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
 from functools import partial
-from pathlib import Path
 
 import cv2
 import numpy as np
@@ -17,13 +17,20 @@ from PIL import Image
 
 from annotate.datasets.synthetic import rooms
 from pipelines.train.generate import generator, size_of
+from pipelines.train.generator import ClipGenerator
 from pipelines.train.rooms import HELD_OUT
+from shared import output
 from shared.clip import KEY_STRIDE, AnnotatedClip
+from shared.config import digest
 from shared.geometry import metrics
 from shared.labels import visualize
+from shared.output import Result, kinds
+from shared.shards import codecs
+from train.config import Size
 
 SHOWN, COLUMNS = 10, 5
 """The number of rooms that are shown, and how many of them are side by side in the animation."""
+_FILES = ("scores.json", "clips.png", "clips.webp")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -134,8 +141,27 @@ def evaluate(
     run: str | None, to: str, *, count: int = 50, render: bool = True, match_objects: bool = False
 ) -> dict[str, float]:
     """Writes the mean scores of held-out rooms to `to`/scores.json, the first rooms to clips.png and, moving, to clips.webp."""
-    generate, scores, shown = generator(run, render=render, match_objects=match_objects), [], []
-    room = partial(rooms.clip, **size_of(run).model_dump())
+    output.check(to, kinds.ROOM_SCORES)
+    generate = generator(run, render=render, match_objects=match_objects)
+    fingerprint = digest([count, generate.settings])
+    with output.write(to, kinds.ROOM_SCORES) as target:
+        target.check_names(_FILES)
+        means, shown = _score_rooms(generate, size_of(run), count)
+        released = {"thing_obeys": means["object_obeys"]}  # its name up to 4adf171
+        scores = json.dumps({"rooms": count} | means | released, indent=1).encode()
+        rows = [_draw_row(*pair) for pair in shown]
+        sheet = codecs.encode_image(np.concatenate([_draw_titles(rows[0].shape[1]), *rows]))
+        contents = dict(zip(_FILES, (scores, sheet, _animate(shown))))
+        target.commit({name: Result(fingerprint=fingerprint, files=[name]) for name in _FILES}, contents)
+    return means
+
+
+def _score_rooms(
+    generate: ClipGenerator, size: Size, count: int
+) -> tuple[dict[str, float], list[tuple[AnnotatedClip, AnnotatedClip]]]:
+    """The mean scores, and the first generated rooms with their true ones."""
+    scores, shown = [], []
+    room = partial(rooms.clip, **size.model_dump())
     for number in HELD_OUT[:count]:
         true, true_opposite, opposite = room(number), room(number, reverse="camera"), None
         generated = generate(true.rgb[0], true.caption)
@@ -146,25 +172,19 @@ def evaluate(
         scores.append(replace(score(generated, true, opposite), **of_object))
         if len(shown) < SHOWN:
             shown.append((generated, true))
-    means = {f.name: float(np.nanmean([getattr(one, f.name) for one in scores])) for f in fields(Score)}
-    released = {"thing_obeys": means["object_obeys"]}  # its name up to 4adf171
-    folder = Path(to)
-    folder.mkdir(parents=True, exist_ok=True)
-    (folder / "scores.json").write_text(json.dumps({"rooms": count} | means | released, indent=1))
-    rows = [_draw_row(*pair) for pair in shown]
-    cv2.imwrite(str(folder / "clips.png"), np.concatenate([_draw_titles(rows[0].shape[1]), *rows])[..., ::-1])
-    _animate(shown, folder / "clips.webp")
-    return means
+    return {f.name: float(np.nanmean([getattr(one, f.name) for one in scores])) for f in fields(Score)}, shown
 
 
-def _animate(shown: Sequence[tuple[AnnotatedClip, AnnotatedClip]], to: Path) -> None:
+def _animate(shown: Sequence[tuple[AnnotatedClip, AnnotatedClip]]) -> bytes:
     """An animation of generated rooms, each above the true one."""
     columns = [np.concatenate((generated.rgb, true.rgb), axis=1) for generated, true in shown]
     rows = [np.concatenate(columns[start : start + COLUMNS], axis=2) for start in range(0, len(columns), COLUMNS)]
     width = max(row.shape[2] for row in rows)
     rows = [np.pad(row, ((0, 0), (0, 0), (0, width - row.shape[2]), (0, 0)), constant_values=255) for row in rows]
     first, *rest = map(Image.fromarray, np.concatenate(rows, axis=1))
-    first.save(to, save_all=True, append_images=rest, duration=round(1000 / shown[0][1].fps), loop=0, quality=85)
+    file, duration = io.BytesIO(), round(1000 / shown[0][1].fps)
+    first.save(file, "WEBP", save_all=True, append_images=rest, duration=duration, loop=0, quality=85)
+    return file.getvalue()
 
 
 def _draw_row(generated: AnnotatedClip, true: AnnotatedClip) -> UInt8[np.ndarray, "h w 3"]:
