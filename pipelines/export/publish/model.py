@@ -1,27 +1,32 @@
 """`worldreel publish` for a trained model: a folder or a repository of the Hugging Face hub that diffusers loads, with a card."""
 
-import json
 import shutil
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, BinaryIO
 
 import numpy as np
 import yaml
 
+from curate.config import Licences
 from curate.corpus.sorted_rows import hash_texts
+from curate.verdicts.licences import refusal
 from pipelines.curate.kept import clips_of
-from pipelines.export.publish import hub
+from pipelines.export.publish import hub, model_licence
 from pipelines.export.publish.data_card import as_markdown, table
-from pipelines.train.generate import SHIPPED
-from shared import files
-from shared.config import load, save
+from pipelines.export.publish.model_licence import Licence
+from pipelines.train.generator import SHIPPED
+from shared import output
+from shared.config import digest, load, save
+from shared.output import kinds
 from shared.shards.kept import sampling_weights
 from shared.shards.selection import has_selection
-from train import upgrade
+from train import bases, upgrade
 from train.checkpoint import export, record
 from train.checkpoint.record import Record
 from train.config import ModelConfig, TrainRecipe
@@ -36,19 +41,27 @@ _PROMPT = "a red ball rolls to the left, the camera pans right"
 
 
 def publish(run: str, dest: str, step: int | None = None, *, private: bool = False, dry_run: bool = False) -> str:
-    """Copy a run's model with its recipe and a card to `dest`, a new folder or `hf://USER/NAME`. Returns the card.
+    """Copy a run's model with its recipe and a card to `dest`, a folder or `hf://USER/NAME`. Returns the card.
 
     `step` names a checkpoint; by default it is the finished model, or the newest checkpoint. `dry_run`: nothing goes to `dest`.
     """
     repository = hub.repository(dest, "model")
+    if not repository:
+        output.check(dest, kinds.MODEL, inputs=[run])
     folder = export.folder(Path(run), step)
     done = record.of_model(folder)
     assert done is not None
     if repository and not dry_run:
         hub.create(repository, "model", private=private)
     with _in_todays_layout(folder) as model:
-        card = _card(Path(run), model, done, Path(dest).name, repository)
+        licence = model_licence.of_base(model, done.recipe.model.base)
+        card = _card(Path(run), model, done, licence, Path(dest).name, repository)
+        if licence.is_missing:
+            print(f"{done.recipe.model.base}: has no licence file; add its licence to {dest} yourself", file=sys.stderr)
+        pipeline = Path(bases.__file__).with_name("pipeline.py")  # an earlier release exported an older one
         extra = {
+            **licence.texts,
+            **({pipeline.name: pipeline.read_bytes()} if (model / pipeline.name).exists() else {}),
             _IMAGE: (SHIPPED / "room.png").read_bytes(),
             "recipe.yaml": save(done.recipe),
             "README.md": card.encode(),
@@ -58,17 +71,24 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
         if repository:
             hub.upload(model, repository, "model", extra)
             return card
-        with files.new_folder(dest) as copy:
-            shutil.copytree(model, copy, dirs_exist_ok=True)
-            for name, content in extra.items():
-                (copy / name).write_bytes(content)
+        copies = {path.relative_to(model).as_posix(): path for path in model.rglob("*") if path.is_file()}
+        contents = {name: partial(_copy, path) for name, path in copies.items() if "__pycache__" not in name} | extra
+        with output.write(dest, kinds.MODEL) as target:
+            target.put("model", digest([(model / record.TRAINING).read_text(), card]), contents)
     return card
 
 
-def _card(run: Path, model: Path, done: Record, folder: str, repository: str | None) -> str:
+def _copy(path: Path, to: BinaryIO) -> None:
+    with path.open("rb") as file:
+        shutil.copyfileobj(file, to)
+
+
+def _card(run: Path, model: Path, done: Record, licence: Licence, folder: str, repository: str | None) -> str:
     recipe = done.recipe
     base, index = recipe.model.base, model / "model_index.json"
+    data, restricted = _data(run, done)
     about: dict[str, Any] = {
+        **licence.fields(has_restricted_data=bool(restricted)),
         "tags": ["video-generation", "image-to-video", "4d", "worldreel"],
         "pipeline_tag": "image-to-video",
     }
@@ -97,7 +117,13 @@ This generates the video with all labels, and a page that shows it in 3-D.
 
 {steps}
 
-{_data(run, done)}
+{data}
+
+## Licence
+
+{licence.describe()}
+
+{restricted}
 """
 
 
@@ -112,8 +138,8 @@ def _commands(repository: str | None) -> str:
 
 def _in_diffusers(index: Path, recipe: TrainRecipe, repository: str | None) -> str:
     """Code that runs the model without worldreel."""
-    size, fps = recipe.sizes[-1], load(ModelConfig, index.with_name("model.yaml")).fps or sample.FPS
-    has_geometry = isinstance(json.loads(index.read_text())["_class_name"], list)
+    size, model = recipe.sizes[-1], load(ModelConfig, index.with_name("model.yaml"))
+    fps, has_geometry = model.fps or sample.FPS, model.geometry_latent
     download, image = "", f'"{_IMAGE}"'
     if repository:
         download = "\nfrom huggingface_hub import hf_hub_download"
@@ -135,31 +161,39 @@ made = pipeline(
     height={size.height},
     width={size.width},
     num_frames={size.frames},
+    num_inference_steps={model.sampling_steps},
+    guidance_scale={model.guidance or bases.find(index.parent).guidance},
 )
 {made if has_geometry else "video = made.frames[0]"}
 ```
 """
 
 
-def _data(run: Path, done: Record) -> str:
-    """The licences of the clips that the model was trained on, if all of its data can still be read."""
+def _data(run: Path, done: Record) -> tuple[str, str]:
+    """The licences of the clips that the model was trained on, and why some are not for commercial use; empty if all are."""
     selections = {span.selection for span in done.spans}
     starts = [event for event in read(run / "events.jsonl") if event["event"] == "start"]
     # the last place of each selection; earlier releases named one OUT as `data`, and their spans have no selection
     places: dict[Any, Any] = {event["selection"]: event.get("outs") or [event.get("data")] for event in starts}
     outs = {out for selection, outs in places.items() if selections & {selection, None} for out in outs}
     if not outs or any(out is None or not has_selection(out) for out in outs):
-        return "What it was trained on could not be read when this card was written."
-    licences = Counter[str]()
+        return "What it was trained on could not be read when this card was written.", "Its data may be non-commercial."
+    licences, reasons = Counter[str](), Counter[str]()
     for out in sorted(outs):
         batches = Selection(out, shards_elsewhere=True).batches()  # no shard is read
         drawn = [
             hash_texts(batch["clip_id"].filter(sampling_weights(batch, done.recipe.partial_clips) > 0))
             for batch in batches
         ]
-        rows = clips_of(out, np.sort(np.concatenate(drawn)), Counter(), commercial=False)
-        licences.update(row["licence"] or "not stated" for row in rows)
-    return table("licence of the videos it was trained on", "clips", licences)
+        for row in clips_of(out, np.sort(np.concatenate(drawn)), Counter(), commercial=False):
+            licences[row["licence"] or "not stated"] += 1
+            if reason := refusal(Licences(commercial_ok=True), row["licence"], row["annotator_licences"] or ()):
+                reasons[reason] += 1
+    restricted = (
+        "**Some of its training videos or labels are non-commercial, or not known to allow commercial use.**\n\n"
+    )
+    restricted = restricted + table("reason", "clips", reasons) if reasons else ""
+    return table("licence of the videos it was trained on", "clips", licences), restricted
 
 
 @contextmanager

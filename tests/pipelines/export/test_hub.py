@@ -124,7 +124,7 @@ def test_a_model_is_used_by_its_name(hub: hub_server.Hub, trained: Path, tmp_pat
     for name in "someone/world", "hf://someone/world":
         assert generate.generator(name).settings["model"]
     names = dict[str, Any]()
-    exec(code(arrived / "README.md").replace("num_frames=9", "num_frames=9, num_inference_steps=1"), names)
+    exec(code(arrived / "README.md").replace("num_inference_steps=50", "num_inference_steps=1"), names)
     assert names["video"].shape == names["geometry"].shape == (9, 64, 96, 3)
     image = "--image", arrived / "first.png"
     assert "someone/word: the hub has no repository of this name" in refusal(

@@ -23,7 +23,7 @@ from safetensors.torch import load_file
 from pipelines.export.publish import model as publishing_model
 from shared.errors import InputError
 from tests.support import scene
-from tests.support.training import ranks
+from tests.support.training import examples, ranks
 from train import bases, loop
 from train.bases import base as base_of
 from train.bases import snapshot
@@ -153,6 +153,10 @@ def folder(request, tmp_path_factory) -> Path:
         else:
             part.save_pretrained(folder / name)
     _tokenizer(folder / "tokenizer")
+    (folder / "LICENSE").write_text("the terms of the base")
+    if request.param is _wan:  # as for 720p
+        flow = {"prediction_type": "flow_prediction", "use_flow_sigmas": True, "flow_shift": 5.0}
+        diffusers.UniPCMultistepScheduler(**flow).save_pretrained(folder / "scheduler")
     assert (folder / "transformer" / "diffusion_pytorch_model.safetensors.index.json").exists()
     return folder
 
@@ -234,7 +238,7 @@ def test_adapters_alone_are_read_by_diffusers(folder, tmp_path):
         assert torch.allclose(one, expected, atol=1e-4)
 
 
-def _by_plain_diffusers(folder: Path, image: np.ndarray, noise: torch.Tensor, steps: int) -> Any:
+def _by_plain_diffusers(folder: Path, image: np.ndarray, noise: torch.Tensor, frames: int) -> Any:
     """What diffusers makes of a saved model where worldreel cannot be imported."""
     packages = ("annotate", "curate", "pipelines", "shared", "train")
     with pytest.MonkeyPatch.context() as patch:
@@ -242,14 +246,14 @@ def _by_plain_diffusers(folder: Path, image: np.ndarray, noise: torch.Tensor, st
             patch.setitem(sys.modules, name, None)  # importing it fails
         pipeline = diffusers.DiffusionPipeline.from_pretrained(folder, trust_remote_code=True)
         return pipeline(
-            image=Image.fromarray(image), prompt="a red ball", height=SIZE[0], width=SIZE[1], num_frames=9,
-            latents=noise if pipeline.axis == 2 else noise.transpose(1, 2), num_inference_steps=steps, guidance_scale=2.0,
+            image=Image.fromarray(image), prompt="a red ball", height=len(image), width=len(image[0]), num_frames=frames,
+            latents=noise if pipeline.axis == 2 else noise.transpose(1, 2), num_inference_steps=4, output_type="pt",
         )  # fmt: skip
 
 
 @pytest.mark.filterwarnings("default")  # theirs are not ours to fix
 def test_it_trains_all_stages_and_plain_diffusers_generates_the_same(folder, root, tmp_path, monkeypatch):
-    """Stopped and resumed on the way. Without worldreel, from the same noise. Wan's scheduler agrees with ours in one step only."""
+    """Stopped and resumed on the way. Without worldreel, from the same noise, with the default guidance."""
     monkeypatch.delattr("train.extensions.load")  # a published base needs no experiment
     recipe = ranks.recipe(model=_config(folder), sizes=(Size(frames=9, height=SIZE[0], width=SIZE[1]),))
     stop = threading.Event()
@@ -257,19 +261,53 @@ def test_it_trains_all_stages_and_plain_diffusers_generates_the_same(folder, roo
     assert loop.train(recipe, str(root), str(tmp_path / "run"), stop).step == 1
     assert loop.train(recipe, str(root), str(tmp_path / "run")).finished
     publishing_model.publish(str(tmp_path / "run"), str(tmp_path / "model"))
-    assert "licence of the videos it was trained on" in (tmp_path / "model" / "README.md").read_text()
+    card = (tmp_path / "model" / "README.md").read_text()
+    assert "licence of the videos it was trained on" in card
+    assert "\nlicense: other\n" in card
+    assert (tmp_path / "model" / "LICENSE").read_text() == "the terms of the base"
     assert str(folder) not in (tmp_path / "model" / "transformer" / "config.json").read_text()
     trained = parts.load(tmp_path / "model")
-    steps = 1 if isinstance(trained.base, bases.Wan) else 3
-    rgb = sample.image(scene.tiny("orbit").rgb[0], *SIZE)
-    z0 = denoise(trained, rgb, "a red ball", 9, Sampler(steps=steps, guidance=2.0, seed=5)).detach()
-    noise = Noise(seed=5, positions=(0,)).normal("start", tuple(z0.shape[1:]), rgb)
-    image = ((rgb + 1) * 127.5).round().byte().numpy()
-    made = _by_plain_diffusers(tmp_path / "model", image, noise, steps)
-    for name, half in zip(("frames", "geometry"), z0.split(trained.base.channels, dim=2)):
-        ours = (latents.decode(trained.vae, half)[0] / 2 + 0.5).clamp(0, 1).detach().numpy()
-        assert getattr(made, name)[0].shape == (9, *SIZE, 3)
-        assert np.abs(getattr(made, name)[0] - ours).mean() < 0.01
+    has_table = isinstance(trained.base, bases.CogVideoX)
+    assert ("makers of CogVideoX" in card) == has_table
+    assert has_table or trained.base.scheduler(trained.dit).config.flow_shift == 5
+    for frames, *size in [(9, *SIZE), *([(17, *SIZE), (9, *SIZE[::-1])] if has_table else [])]:
+        rgb = sample.image(scene.tiny("orbit").rgb[0], *size)
+        with torch.no_grad():
+            z0 = denoise(trained, rgb, "a red ball", frames, Sampler(steps=4, seed=5))
+        noise = Noise(seed=5, positions=(0,)).normal("start", tuple(z0.shape[1:]), rgb)
+        made = _by_plain_diffusers(tmp_path / "model", ((rgb + 1) * 127.5).round().byte().numpy(), noise, frames)
+        for name, half in zip(("frames", "geometry"), z0.split(trained.base.channels, dim=2)):
+            ours = (latents.decode(trained.vae, half) / 2 + 0.5).clamp(0, 1).movedim(-1, 2)
+            assert (getattr(made, name) - ours).abs().mean() < 1e-4
+
+
+@pytest.mark.parametrize(
+    ("file", "change", "sentence"),
+    [
+        ("model_index.json", {"_class_name": "CogVideoXFunControlPipeline"}, "is a model for CogVideoXFunControl"),
+        ("scheduler/scheduler_config.json", {"prediction_type": "epsilon"}, "has prediction_type=epsilon"),
+        ("transformer/config.json", {"num_layers": 3}, "lacks weights"),
+        ("transformer/config.json", {"num_layers": 1}, "has unknown weights"),
+    ],
+)
+def test_a_base_with_other_conventions_is_refused(tmp_path, file, change, sentence):
+    examples.built(geometry_latent=False).save(tmp_path)
+    (tmp_path / file).write_text(json.dumps(json.loads((tmp_path / file).read_text()) | change))
+    with pytest.raises(InputError, match=sentence):
+        parts.load(tmp_path)
+
+
+def test_a_rank_without_weights_has_the_noise_schedule_of_the_first(folder):
+    with torch.device("meta"):
+        empty = parts.build(_config(folder))
+    assert torch.equal(empty.alpha_bar, parts.build(_config(folder)).alpha_bar)
+
+
+def test_a_mask_before_the_image_is_refused():
+    """The layout of CogVideoX-Fun."""
+    config = dict(_cogvideox()["transformer"].config, in_channels=33, _use_default_values=[])
+    with pytest.raises(InputError, match="has 33 input and 16 output channels"):
+        dit.widen(diffusers.CogVideoXTransformer3DModel.from_config(config))
 
 
 def test_a_cached_base_loads_by_its_name_without_a_network(folder, tmp_path, monkeypatch):
@@ -318,7 +356,7 @@ def test_freezing_keeps_in_float32_what_diffusers_keeps():
 def test_nothing_else_in_the_trainer_names_a_base():
     """But for the recipe that chooses one."""
     root = Path(loop.__file__).parent
-    files = [path for path in root.rglob("*.py") if path.parent.name not in ("bases", "config")]
+    files = [path for path in root.rglob("*.py") if {"bases", "config", "experiments"}.isdisjoint(path.parts[-3:])]
     named = {path.name for path in files if re.search(r"cogvideo|\bwan\b", path.read_text(), re.IGNORECASE)}
     assert named == set()
 
