@@ -5,15 +5,35 @@ from typing import Annotated, Literal
 import typer
 
 from pipelines.cli.common import MORE, app, set_option
+from shared.errors import InputError
+
+SHORT_FORM = {
+    "annotate": "cut.frames cut.fps cut.height cut.width cut.max_clips_per_shot depth.kind caption.kind fleet.workers",
+    "curate": "keep best.hours licences.commercial_ok balance.by splits.validation",
+    "train": "model.base model.lora_rank batch sizes phases.0.steps phases.0.learning_rate parallel.offload logging.wandb",
+}
+"""The options that people change most, by command."""
 
 
 @app.command(rich_help_panel=MORE)
 def config(
-    command: Annotated[Literal["annotate", "curate", "train"], typer.Argument(help="The command to list options of.")],
+    command: Annotated[
+        Literal["annotate", "curate", "train"] | None, typer.Argument(help="List all of its options.")
+    ] = None,
     recipe: Annotated[str | None, typer.Option(help="One of the command's recipes, or a .yaml file.")] = None,
     set_: Annotated[list[str], set_option("cut.fps=12")] = [],  # noqa: B006
 ) -> None:
-    """Print all options of a recipe with their meaning, range and default, as YAML that you can edit and pass to --recipe."""
+    """Print the options that people change most; or all options of a command, as YAML that you can edit and pass to --recipe."""
     from pipelines import recipes
+    from shared.config import summarize
 
-    print(recipes.dump_recipe(command, recipe, set_), end="")
+    if command:
+        print(recipes.dump_recipe(command, recipe, set_), end="")
+        return
+    if recipe or set_:
+        raise InputError("--recipe and --set need a command, as in `worldreel config annotate --recipe open`")
+    print("Change an option with --set, as in --set cut.fps=12. `worldreel config COMMAND` lists all its options.")
+    shown = (recipes.ANNOTATE, "light"), (recipes.CURATE, "default"), (recipes.TRAIN, "small")
+    for (name, options), (built_in, example) in zip(SHORT_FORM.items(), shown):
+        print(f"\n{name}, with the values of the recipe {example}:")
+        print("\n".join(summarize(built_in[example], path) for path in options.split()))

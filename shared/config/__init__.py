@@ -9,7 +9,7 @@ import logging
 import textwrap
 from collections.abc import Iterator, Sequence
 from enum import Enum
-from functools import cache
+from functools import cache, reduce
 from itertools import pairwise
 from pathlib import Path
 from typing import Any, ClassVar, TypeVar
@@ -125,6 +125,19 @@ def save(recipe: Config) -> bytes:
 def dump_with_help(recipe: Config) -> str:
     """The recipe as YAML, with a comment above each option: its meaning, allowed values and default."""
     return "\n".join(_help_lines(recipe, type(recipe).model_json_schema(), "")) + "\n"
+
+
+def summarize(recipe: Any, path: str) -> str:
+    """An option as `--set` takes it, and beside it its meaning; for a `kind`, the methods to choose from."""
+    *groups, name = path.split(".")
+    owner = reduce(lambda part, key: part[int(key)] if key.isdecimal() else getattr(part, key), groups, recipe)
+    if name == "kind":
+        choice = recipe.model_json_schema()["properties"][groups[0]]
+        meaning = f"The method: {' or '.join(choice['discriminator']['mapping'])}."
+    else:
+        meaning = " ".join(meanings(type(owner))[name].split()).replace("None", "null")
+    setting = f"  {path}={to_inline_yaml(getattr(owner, name))}"
+    return textwrap.fill(f"{setting:<34}  {meaning}", 120, subsequent_indent=" " * 36)
 
 
 @cache

@@ -1,0 +1,26 @@
+"""`worldreel config` without a command: the short form."""
+
+import re
+
+from pipelines import recipes
+from tests.support.command import refusal, worldreel
+
+LOAD = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe, "train": recipes.train_recipe}
+
+
+def test_each_line_of_the_short_form_is_a_setting_of_its_recipe_with_a_meaning():
+    _, *sections = worldreel("config").split("\n\n")
+    count = 0
+    for section in sections:
+        command, recipe = re.match(r"(\w+), with the values of the recipe (\w+):", section).groups()
+        settings = re.findall(r"^  (\S+=.+?)  +[A-Z]", section, re.M)
+        assert len(settings) == len(re.findall(r"^  \S", section, re.M))
+        assert LOAD[command](recipe, settings) == LOAD[command](recipe, [])
+        count += len(settings)
+    assert len(sections) == len(LOAD)
+    assert 15 <= count <= 25
+
+
+def test_the_full_listing_needs_a_command():
+    assert "recycle_after" in worldreel("config", "annotate")
+    assert "need a command" in refusal("config", "--recipe=open")
