@@ -25,8 +25,8 @@ NOTICE = (
     "GeometryCrafter: code and weights for academic, research and education use only (TencentARC/GeometryCrafter, LICENSE; "
     "business licences: wbhu@tencent.com). It needs SVD-xt, Stability AI Community License."
 )
-WORKING_BYTES_PER_PIXEL = 680
-"""For each pixel of a window. It follows from an estimated peak of 18 GiB at 49x512x768; no GPU was measured."""
+WORKING_BYTES_PER_PIXEL = 150
+"""The UNet's peak GPU memory for each pixel of a window, counted in float16 by tests/benchmarks/bench_gpu_needs.py."""
 ACADEMIC = "GeometryCrafter academic, research and education only"
 STABILITY = "Stability AI Community License"
 CRAFTER_FILES: dict[str, Any] = {
@@ -99,7 +99,6 @@ class GeometryCrafter(Annotator):
         return {name: value for name, value in super().label_options().items() if (name, value) != ("refine", True)}
 
     def networks(self) -> tuple[Network, ...]:
-        """The five files it needs."""
         return (
             Network(
                 name=f"GeometryCrafter UNet {self.variant}",

@@ -16,7 +16,7 @@ from annotate.flow.pairs import read, reduced_field
 from shared.clip import Flow
 
 Coordinates = tuple[Float32[np.ndarray, "_ _"], Float32[np.ndarray, "_ _"]]
-"""Columns and rows, in two dimensions."""
+"""Pixel coordinates: an array of columns u, and one of rows v."""
 Trust = Float32[np.ndarray, "_ _"]
 """0 to 1: how well forward and backward flow agree all along a track. 0 where it leaves the frame."""
 
@@ -27,6 +27,8 @@ DISTRUSTED = 1e-3
 
 _reduced = WeakKeyDictionary[Flow, dict[tuple[int, int], Flow]]()
 """The reduced copies of each flow, by size. Four stages follow tracks on the same grid."""
+_steps = WeakKeyDictionary[Flow, dict[tuple[int, int], tuple[Coordinates, Trust]]]()
+"""`followed` for the pixel grid of each flow, by frame and direction. The stages ask for each step about ten times."""
 
 
 def evenly_spaced(num_frames: int, every: int) -> list[int]:
@@ -100,14 +102,15 @@ def origins(flow: Flow, start: int, end: int) -> Iterator[tuple[int, Coordinates
     """Each frame after `start` up to and including `end`, in either direction, and where `start` shows its pixels."""
     sign, grid = 1 if end > start else -1, pixel_grid(flow.forward.shape[1:3])
     (u, v), trust = grid, np.ones_like(grid[0])
+    steps = _steps.setdefault(flow, {})
     for t in range(start + sign, end + sign, sign):
-        before, agrees = followed(flow, t, -sign, grid)
+        before, agrees = steps.get((t, -sign)) or steps.setdefault((t, -sign), followed(flow, t, -sign, grid))
         u, v, trust = read(u, *before), read(v, *before), read(trust, *before) * agrees
         yield t, (u, v), trust
 
 
 def enlarged(at: Coordinates, size: Sequence[int]) -> Coordinates:
-    """Where the pixels of a larger grid go, from where those of a grid go."""
+    """Upsamples the target coordinates of a grid's pixels to a grid of this size, in pixels of that size."""
     if at[0].shape == tuple(size):
         return at
     large = []

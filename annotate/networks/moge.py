@@ -110,7 +110,7 @@ def check_image(image: Float[Tensor, "B 3 H W"], name: str) -> None:
     height, width = image.shape[2:]
     if min(height, width) < PATCH:
         raise InputError(f"{name} was given {height}×{width} pixels, expected at least {PATCH} a side")
-    if not torch.isfinite(image).all():
+    if not image.is_cuda and not torch.isfinite(image).all():  # asking would make the host wait for a GPU
         raise InputError(f"{name} was given an image with values that are not finite, expected 0..1")
 
 

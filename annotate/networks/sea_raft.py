@@ -25,8 +25,7 @@ LEVELS = 4
 RADIUS = 4
 """The lookup radius of the correlation around the flow target, in cells."""
 SMALLEST_SIDE = 121
-"""The minimum image side in pixels. Below it the fourth correlation level is a single cell, on which the official code
-fails."""
+"""The minimum image side in pixels. Below it the coarsest correlation is one cell, on which the official code fails."""
 LN_EPS = 1e-6
 
 
@@ -76,9 +75,9 @@ class SeaRAFT(nn.Module):
 
     def prepare(self, image: Num[Tensor, "B 3 H W"], scale: int) -> Float[Tensor, "B 3 H8 W8"]:
         """Scaled, in -1..1, and padded to multiples of 8 by repeating the border on both sides."""
-        image = image.to(self.init_conv.weight.dtype)
-        if not torch.isfinite(image).all():
+        if image.is_floating_point() and not torch.isfinite(image).all():  # asking makes the host wait for a GPU
             raise InputError("SEA-RAFT was given an image with values that are not finite, expected 0..255")
+        image = image.to(self.init_conv.weight.dtype)
         if scale:
             image = F.interpolate(image, scale_factor=2.0**scale, mode="bilinear", align_corners=False)
         height, width = image.shape[-2:]

@@ -36,6 +36,7 @@ class SVDUNet(UNetSpatioTemporalConditionModel):
         for module in self.modules():
             if isinstance(module, TransformerSpatioTemporalModel):
                 module.register_forward_pre_hook(self._pass_all_embeddings, with_kwargs=True)
+        self.enable_forward_chunking()  # frame by frame: the feed-forward layers have the largest activations
         self.eval()
 
     def load_checkpoint(self, weights: Weights) -> "SVDUNet":

@@ -1,0 +1,171 @@
+"""What `open` and `paper` need at 49x480x720, found without a GPU: `python tests/benchmarks/bench_gpu_needs.py`.
+
+memory  The peak of each network's work, counted on tensors without values. The workspaces of CUDA's libraries are missing.
+host    The CPU seconds of the network process for one clip of `open`, on the simulated GPU: copying, pickling, preparing and
+        solving. The networks return fixed answers, and operators on the device are not counted. There is no captioner.
+        Transfers are copies between host and device, most of which a real GPU makes by itself.
+"""
+
+import argparse
+import os
+import sys
+import tempfile
+import time
+from collections import Counter
+from pathlib import Path
+from types import SimpleNamespace
+from unittest import mock
+
+import numpy as np
+import pytest
+import torch
+from torch._subclasses.fake_tensor import FakeTensorMode
+from torch.utils._python_dispatch import TorchDispatchMode
+from torch.utils._pytree import tree_leaves
+
+from annotate.depth import geometry_crafter
+from annotate.flow import sea_raft_video, slots
+from annotate.instances import detector, segmenter
+from annotate.networks import geometry_crafter as gc
+from annotate.networks import moge, moge2, sam2, sea_raft, sharing
+from pipelines.engine.tasks import Call
+from pipelines.engine.workers import calls, heap
+from pipelines.recipes import ANNOTATE
+from shared.clip import AnnotatedClip
+from tests.support.networks import tiny_networks
+from train.preflight.memory import Peak
+
+FRAMES, HEIGHT, WIDTH = 49, 480, 720
+
+
+def memory() -> None:
+    def count(name, run, *shapes):
+        inputs = [torch.empty(shape) for shape in shapes]
+        with Peak() as peak:
+            run(*inputs)
+        print(f"  {name:<44} {peak.most / 2**30:5.1f} GiB", flush=True)
+
+    for name in ("open", "paper"):
+        sizes = {stage.name: sum(one.num_bytes for one in stage.networks) for stage in ANNOTATE[name].plan.stages}
+        total = sum(sizes.values()) - sizes["cameras"] - sizes["caption"] / 2
+        print(f"  {f'weights of {name}, without ViPE':<44} {total / 2**30:5.1f} GiB")
+    size = geometry_crafter.processing_size(HEIGHT, WIDTH, 1024)
+    cells = size[0] // 8, size[1] // 8
+    with FakeTensorMode(allow_non_fake_inputs=True), torch.no_grad():
+        vae = geometry_crafter._build("pointmap_vae")
+        count("GeometryCrafter: encoder, 4 frames", vae.encode, (4, 4, *size), (4, 8, *cells))
+        count("GeometryCrafter: decoder, 8 frames", vae.decode, (8, 4, *cells))
+        torch.set_default_dtype(torch.float16)
+        unet = geometry_crafter._build("determ")
+        torch.set_default_dtype(torch.float32)
+        count("GeometryCrafter: UNet", lambda x, y: gc._run_unet(unet, x, 1.6, y), (FRAMES, 8, *cells), (FRAMES, 1024))
+        large = moge2.MoGe2("L")
+        with mock.patch.object(torch, "isfinite", lambda _: np.True_):  # there are no values to check
+            count("MoGe-2 L in float32, 1 frame", lambda x: large(x, 2500, normals=False), (1, 3, HEIGHT, WIDTH))
+            prior = geometry_crafter._build("moge")
+            count("GeometryCrafter: prior, 1 frame", lambda x: prior.maps(x, 9), (1, 3, HEIGHT, WIDTH))
+        raft = sea_raft.SeaRAFT("M").eval()
+        count("SEA-RAFT M, 4 pairs", lambda x: raft(x.byte(), x.byte()), (4, 3, HEIGHT, WIDTH))
+
+
+class _DeviceSeconds(TorchDispatchMode):
+    """Sums the CPU time of the operators that a real GPU would run, and apart from it that of copies to and from the host."""
+
+    operators = transfers = 0.0
+
+    def __torch_dispatch__(self, function, types, args=(), kwargs=None):
+        began, result = time.process_time(), function(*args, **(kwargs or {}))
+        places = {one.is_cuda for one in tree_leaves((args, result)) if torch.is_tensor(one) and one.dim()}
+        if places == {True}:
+            self.operators += time.process_time() - began
+        elif len(places) == 2:
+            self.transfers += time.process_time() - began
+        return result
+
+
+def _fix_answers(patch: pytest.MonkeyPatch) -> None:
+    import transformers
+
+    def zeros(*shape):
+        return torch.zeros(shape, device="cuda")
+
+    def flow(self, frames, pairs):
+        frames.to("cuda")
+        for start in range(0, len(pairs), 4):
+            yield list(range(start, start + 4)), zeros(4, 2, HEIGHT, WIDTH), zeros(4, 4, HEIGHT, WIDTH)
+
+    z = 2 + torch.rand(1, HEIGHT, WIDTH)
+    points = (moge.pinhole(z, torch.ones(1), WIDTH / HEIGHT) - torch.tensor([0, 0, 0.5])).to("cuda")
+    boxes = SimpleNamespace(logits=zeros(1, 100, 92), pred_boxes=zeros(1, 100, 4))
+    patch.setattr(sea_raft_video.VideoFlow, "__call__", flow)
+    patch.setattr(moge2.MoGe2, "forward", lambda *_, **__: (points, None, zeros(1, HEIGHT, WIDTH) + 1, zeros(1) + 1))
+    patch.setattr(transformers.DetrForObjectDetection, "forward", lambda *_, **__: boxes)
+    patch.setattr(
+        sam2.Sam2, "embed", lambda *_: [zeros(1, 32, 256, 256), zeros(1, 64, 128, 128), zeros(1, 256, 64, 64)]
+    )
+    patch.setattr(
+        sam2.Sam2,
+        "forward",
+        lambda _, __, at: (zeros(len(at), 5 - at.shape[1], 256, 256), zeros(len(at), 5 - at.shape[1])),
+    )
+    patch.setattr(detector, "SHORT_SIDE_PX", 800)
+
+
+def host() -> None:
+    sys.path.append(str(Path(__file__).parents[1] / "support/gpu"))
+    __import__("second_device").install()
+    heap.keep()
+    recipe = ANNOTATE["open"].changed(flow={"kind": "sea_raft", "variant": "S", "gpus": 1})
+    patch, seconds = pytest.MonkeyPatch(), Counter()
+    served, callee, mailbox = sharing.Host(), calls.Callee(), calls.new_mailbox()
+
+    def load():
+        return (
+            recipe.flow.load(),
+            recipe.depth.load(),
+            detector.load(detector.DEFAULT, "cuda"),
+            segmenter.load("tiny", "cuda"),
+        )
+
+    def send(request):
+        calls._put(mailbox, request)
+        with _DeviceSeconds() as device:
+            spent = callee(served, Call(mailbox=mailbox)).value["cpu"]
+        seconds[request.model.split(".")[2]] += spent - device.operators - device.transfers
+        seconds["transfers"] += device.transfers
+        answer = calls._get(mailbox)
+        os.ftruncate(mailbox, calls.KEPT_BYTES)
+        return answer
+
+    with tempfile.TemporaryDirectory() as folder:
+        tiny_networks.install(recipe, Path(folder), patch)
+        _fix_answers(patch)
+        with sharing.loading_through(served):
+            load()
+    with sharing.loading_through(sharing.Client(send)):
+        flow, depth, detect, segment = load()
+    for seed in range(2):  # the first clip fills the heap
+        seconds.clear()
+        rgb = np.random.default_rng(seed).integers(0, 255, (FRAMES, HEIGHT, WIDTH, 3), np.uint8)
+        clip = AnnotatedClip(id="a", rgb=rgb, fps=8.0, source="", frames=np.arange(FRAMES))
+        clip = clip.with_(flow=slots.compute_flow(clip, flow).flow)
+        depth(clip, flow)
+        for frame in rgb:
+            detect(frame)
+        for prompts in (np.zeros((3, 4), np.float32), np.zeros((2, 2), np.float32)):  # of the two stages
+            for frame in rgb:
+                segment(frame)(prompts)
+    parts = ", ".join(f"{name} {spent:.2f}" for name, spent in seconds.items())
+    print(
+        f"  {parts}; together {seconds.total():.2f} s, or {seconds.total() - seconds['transfers']:.2f} without transfers"
+    )
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--only", choices=("memory", "host"))
+    only = parser.parse_args().only
+    for part in (memory, host):  # the simulated GPU cannot be removed again
+        if only in (None, part.__name__):
+            print(part.__name__)
+            part()
