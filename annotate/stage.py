@@ -16,7 +16,7 @@ class Stage:
     name: str
     """Its name in the plan and in the journal."""
     kind: str
-    """The method."""
+    """The name of its method, such as `moge2`."""
     load: Callable[[], Any]
     """Called once in each worker. It returns an `Annotate`; the stage that provides flow returns a `FlowModel`."""
     provides: tuple[str, ...]

@@ -74,7 +74,6 @@ class MoGe2(Annotator):
         return self.weights_licence if self.weights else self.licence
 
     def networks(self) -> tuple[Network, ...]:
-        """The one file it needs."""
         source, revision, num_bytes = PUBLISHED[self.variant]
         return (
             Network(
@@ -134,7 +133,7 @@ class Loaded:
 
 
 class Predictor:
-    """The network on its device."""
+    """MoGe-2 on its device: it gives each frame's maps, before the focal length is known."""
 
     def __init__(self, config: MoGe2, net: Any) -> None:
         import torch

@@ -13,11 +13,10 @@ from annotate.networks.batches import in_batches
 from annotate.networks.cache import Arrays, cached
 from annotate.networks.cpu.idle_cores import map_frames
 from annotate.networks.sharing import shareable
-from annotate.networks.weights import device_of, get_pretrained, hub_weights
+from annotate.networks.weights import cannot_load, device_of, get_pretrained, hub_weights
 from annotate.stage import Stage
 from shared.clip import AnnotatedClip, RawDepth
 from shared.config import FREE
-from shared.errors import InputError
 
 (ZOE_DEPTH,) = hub_weights("Intel/zoedepth-nyu-kitti", None, "MIT")
 """The model that the benchmark on filmed footage was run with."""
@@ -64,13 +63,12 @@ class Transformers(Annotator):
             processor = AutoImageProcessor.from_pretrained(folder)
             net = AutoModelForDepthEstimation.from_pretrained(folder)
         except (OSError, ValueError, ImportError) as error:
-            reason = " ".join(str(error).split())[:400]
-            raise InputError(f"depth.model={self.model}: transformers cannot load it for depth ({reason})") from None
+            raise cannot_load("depth.model", self.model, error) from None
         return Loaded(self, processor, net)
 
 
 class Loaded:
-    """Fills depth."""
+    """Gives `raw_depth` by a loaded model of transformers."""
 
     def __init__(self, config: Transformers, processor: Any, net: Any) -> None:
         from annotate.networks.cpu import int8, zoedepth

@@ -1,5 +1,4 @@
-"""Caches the flow between any two frames of a clip, because cameras, depth, motion and the flow labels need overlapping
-pairs."""
+"""Caches the flow between any two frames of a clip: cameras, depth, motion and the flow labels need overlapping pairs."""
 
 from collections.abc import Iterable
 from itertools import groupby
@@ -14,8 +13,7 @@ from annotate.annotator import FlowModel, PairFlow, Start
 from shared.clip import KEY_STRIDE, Flow
 
 MAX_CHAINED_GAP = 16
-"""Frames farther apart than this either move slowly or do not overlap, and a chained initial flow would hide which is the
-case."""
+"""The largest gap in frames with a chained initial flow. Beyond it, chaining would hide that two frames do not overlap."""
 
 MAX_REMAP_WIDTH = 30_000
 """The number of coordinates per row passed to `cv2.remap`, which needs fewer than 32,767."""
@@ -27,8 +25,7 @@ def read(
     v: Float32[np.ndarray, "n m"],
     how: int = cv2.INTER_LINEAR,
 ) -> Num[np.ndarray, "..."]:
-    """Samples an image at any number of coordinates (origin at the first pixel's center), replicating the
-    border."""
+    """Samples an image at any number of coordinates (origin at the first pixel's center), replicating the border."""
     if u.shape[1] <= MAX_REMAP_WIDTH:
         return cv2.remap(image, u, v, how, borderMode=cv2.BORDER_REPLICATE)
     starts = range(0, u.shape[1], MAX_REMAP_WIDTH)
@@ -210,19 +207,16 @@ class PairFlows:
         return flow, confidence * inside, error
 
     def _chain_end(self, chain: tuple[Pair, ...], known: dict[tuple[Pair, ...], ChainEnd]) -> ChainEnd:
-        """Returns the end of a chain and its forward-backward error. Chains with a common prefix share the work through
-        `known`."""
+        """The end of a chain and its forward-backward error. Chains with a common prefix share the work through `known`."""
         if chain not in known:
             (uv, missed), (i, j) = self._chain_end(chain[:-1], known), chain[-1]
-            end = self.followed(uv, [(i, j)])
-            known[chain] = end, missed + self.followed(end, [(j, i)]) - uv
+            end = self._moved(uv, (i, j))
+            known[chain] = end, missed + self._moved(end, (j, i)) - uv
         return known[chain]
 
-    def followed(self, uv: Float32[np.ndarray, "N 2"], chain: list[Pair]) -> Float32[np.ndarray, "N 2"]:
-        """Follows these pixel coordinates through a chain of pairs, and returns where they end."""
-        for field in self._fields(chain):
-            uv = uv + read(field, *(uv - 0.5).T[:, None])[0]
-        return uv
+    def _moved(self, uv: Float32[np.ndarray, "N 2"], pair: Pair) -> Float32[np.ndarray, "N 2"]:
+        """Where these pixel coordinates of a pair's first frame are in its second."""
+        return uv + read(self._fields([pair])[0], *(uv - 0.5).T[:, None])[0]
 
 
 def _gap(pair: Pair) -> int:

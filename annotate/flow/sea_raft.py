@@ -49,7 +49,6 @@ class SeaRaft(Annotator):
         return self.weights_licence if self.weights else self.licence
 
     def networks(self) -> tuple[Network, ...]:
-        """Returns the one weights file that it needs."""
         name = f"Tartan-C-T-TSKH432x960-{'S' if self.variant == 'S' else 'M'}"
         return (
             Network(

@@ -7,7 +7,6 @@ stem) is the sum of one convolution of either image, and those are computed once
 
 import copy
 from collections.abc import Collection, Iterator
-from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 
 import numpy as np
@@ -112,10 +111,8 @@ class VideoFlow:
             finest = None if finest is None else finest[: len(group.backward)].mT.contiguous()
             yield pairs, cells
 
-    def _precision(self, like: Tensor) -> AbstractContextManager[object]:
-        if self.dtype == torch.float32:
-            return nullcontext()
-        return torch.autocast(like.device.type, dtype=self.dtype)
+    def _precision(self, like: Tensor) -> torch.autocast:
+        return torch.autocast(like.device.type, dtype=self.dtype, enabled=self.dtype != torch.float32)
 
 
 def _select(batch: Tensor, indices: list[int]) -> Tensor:

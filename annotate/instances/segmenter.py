@@ -53,7 +53,6 @@ Segment = Callable[[UInt8[np.ndarray, "H W 3"]], Ask]
 
 
 def weights_of(variant: Variant) -> Network:
-    """The published weights of SAM 2.1."""
     revision, num_bytes = PUBLISHED[variant]
     return Network(
         name=f"SAM 2.1 {variant}",

@@ -39,8 +39,7 @@ def read_state_dict(weights: Weights, device: str = "cpu") -> tuple[dict[str, An
 
 
 def read_shapes(path: Path) -> dict[str, Any]:
-    """Reads a state dict onto the meta device: shapes and dtypes without values, so that a file of any size is checked
-    quickly."""
+    """Reads shapes and dtypes onto the meta device, without values, so that a file of any size is checked quickly."""
     if path.suffix != ".safetensors" or not path.is_file():
         return read_state_dict(path, "meta")[0]
     try:

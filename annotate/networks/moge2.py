@@ -101,9 +101,8 @@ class MoGe2(nn.Module):
 
         def run_head(head: Pyramid) -> Float[Tensor, "B H W C"]:
             last = head(levels)[-1]
-            with torch.autocast(
-                last.device.type, enabled=False
-            ):  # half precision would quantize log z into visible steps
+            # half precision would quantize log z into visible steps
+            with torch.autocast(last.device.type, enabled=False):
                 maps = head.output_blocks[-1](last.float())
             return F.interpolate(maps, size=size, mode="bilinear").permute(0, 2, 3, 1)
 

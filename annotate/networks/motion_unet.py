@@ -42,9 +42,8 @@ class MotionUNet(nn.Module):
         for down in self.down:
             levels.append(down(levels[-1]))
         x = levels.pop()
-        x = F.relu(
-            x + self.whole(x.mean((2, 3), keepdim=True))
-        )  # a residual that is everywhere comes from camera errors
+        # a residual that is everywhere comes from camera errors
+        x = F.relu(x + self.whole(x.mean((2, 3), keepdim=True)))
         for up, join, fine in zip(reversed(self.up), reversed(self.join), reversed(levels)):
             x = F.interpolate(up(x), scale_factor=2.0)[..., : fine.shape[2], : fine.shape[3]] + fine
             x = x + join(x)

@@ -16,8 +16,7 @@ _BACKBONES = {
     "base-plus": (112, (2, 3, 16, 3), (12, 16, 20), (8, 4, 14, 7), 14),
     "large": (144, (2, 6, 36, 4), (23, 33, 43), (8, 4, 16, 8), 7),
 }
-"""Per variant: channels of the first stage, blocks per stage, global attention blocks, window sizes, position embedding
-size."""
+"""By variant: the first stage's channels, blocks per stage, global attention blocks, window sizes, position grid size."""
 _VIDEO_ONLY = (
     "memory_",
     "mask_downsample",

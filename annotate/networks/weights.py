@@ -183,13 +183,18 @@ def files_at(path: Path) -> list[Path]:
 
 
 def size_at(path: Path) -> int:
-    """The bytes of `files_at`."""
+    """The total size in bytes of the weights at a path."""
     return sum(file.stat().st_size for file in files_at(path))
 
 
 def get_pretrained(model: str, revision: str | None) -> str:
     """The folder for `from_pretrained`, given a folder or a hub id. Downloads the model as `get` does."""
     return next((str(get(network)) for network in hub_weights(model, revision, "")), model)
+
+
+def cannot_load(option: str, model: str, error: Exception) -> InputError:
+    """One sentence for any error with which transformers refuses a model."""
+    return InputError(f"{option}={model}: transformers cannot load it ({' '.join(str(error).split())[:400]})")
 
 
 def get(network: Network) -> Path:
@@ -295,8 +300,7 @@ def is_offered(network: Network, seconds: float = 5.0) -> bool:
 
 
 def check(network: Network, path: Path) -> None:
-    """Compares a file's keys and shapes with the network, without reading its values. Raises InputError naming what
-    differs.
+    """Compares a file's keys and shapes with the network, without reading its values. Raises InputError if they differ.
 
     For weights that transformers or an external model loads, only the file format is checked.
     """

@@ -111,9 +111,3 @@ class Describer(Annotator):
                 return Labels(**self.failed())
 
         return annotate
-
-
-def cannot_load(option: str, model: str, error: Exception) -> InputError:
-    """One sentence for any error with which transformers refuses a model."""
-    reason = " ".join(str(error).split())[:400]
-    return InputError(f"{option}={model}: transformers cannot load it ({reason})")

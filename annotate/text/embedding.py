@@ -6,8 +6,8 @@ import numpy as np
 from jaxtyping import Float32
 
 from annotate.networks.sharing import shareable
-from annotate.networks.weights import Network, device_of, get_pretrained, hub_weights
-from annotate.text.base import Describe, Describer, Frames, cannot_load
+from annotate.networks.weights import Network, cannot_load, device_of, get_pretrained, hub_weights
+from annotate.text.base import Describe, Describer, Frames
 from shared.errors import InputError
 from shared.process.clock import in_network
 

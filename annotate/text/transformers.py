@@ -3,8 +3,8 @@
 from typing import Any, ClassVar, Literal
 
 from annotate.networks.sharing import shareable
-from annotate.networks.weights import Network, device_of, get_pretrained, hub_weights
-from annotate.text.base import Frames, cannot_load
+from annotate.networks.weights import Network, cannot_load, device_of, get_pretrained, hub_weights
+from annotate.text.base import Frames
 from annotate.text.caption import Answer, Captioner
 from shared.process.clock import in_network
 

@@ -17,20 +17,14 @@ def show(source: str, out: str, recipe: recipes.AnnotateRecipe, *, limit: int | 
     missing = [network for stage in recipe.plan.stages for network in _missing(stage)]
     downloads = f"{_size(missing)}, once on each machine" if missing else "none"
     print(f"{_table(recipe.plan)}\n\nDownloads: {downloads}.", flush=True)
-    if any(stage.gpus for stage in recipe.plan.stages):
-        print(_gpu_memory(recipe), flush=True)
+    if parts := gpu_memory.needed(recipe):
+        terms = " + ".join(f"{forecast.size(num_bytes)} for {name}" for name, num_bytes in parts.items())
+        print(f"GPU memory: at least {forecast.size(sum(parts.values()))}, by estimate: {terms}.", flush=True)
     try:
         lines = list(forecast.lines(source, files.absolute(out), recipe, limit=limit, on_cluster=on_cluster))
     except ValueError as error:
         lines = [f"There is no forecast of time and disk space: {error}"]
     print("\n".join(map(terminal.plain, lines)))
-
-
-def _gpu_memory(recipe: recipes.AnnotateRecipe) -> str:
-    if not (parts := gpu_memory.needed(recipe)):
-        return "GPU memory: unknown."
-    terms = " + ".join(f"{forecast.size(num_bytes)} for {name}" for name, num_bytes in parts.items())
-    return f"GPU memory: at least {forecast.size(sum(parts.values()))}, by estimate: {terms}."
 
 
 def _table(plan: Plan) -> str:

@@ -28,7 +28,7 @@ class SourceTime:
     uneven_clips: int = 0
 
     def lines(self) -> list[str]:
-        """The shares as sentences."""
+        """Sentences that say which share of the time became clips, and why the rest did not."""
         lines = []
         if total := self.in_clips + self.lost.total():
             rest = "; ".join(f"{_percent(seconds / total)} {cause}" for cause, seconds in self.lost.most_common())

@@ -146,7 +146,7 @@ class RayPool:
             actor.is_lost = True
             if isinstance(error, self._ray.exceptions.OutOfMemoryError):
                 # Ray ends the task that began last, not the one that fills the memory
-                message = f"its machine had no memory left, and Ray ended its worker ({_summary(error)})"
+                message = f"its machine had no memory left, and Ray ended its worker ({one_line(error)})"
                 outcome.set_result(Failure(kind="no memory left", message=message))
             else:
                 outcome.set_result(_vanished(error))
@@ -166,7 +166,7 @@ class RayPool:
 
 
 def _vanished(error: Exception | str) -> Failure:
-    why = _summary(error)
+    why = one_line(error)
     if "WrongClusterID" in why:  # only a remote client can connect to a new cluster
         why = "the head of the cluster was restarted: run the same command again to resume"
     return Failure(kind="vanished", message=f"its worker was lost together with its machine or Ray actor ({why})")
@@ -243,10 +243,10 @@ def explain(error: Exception) -> str:
         )
     said = str(error).strip()
     cause = said.splitlines()[-1] if "Traceback" in said else said  # the head sends its own
-    return f"no Ray cluster answers ({_summary(cause)})"
+    return f"no Ray cluster answers ({one_line(cause)})"
 
 
-def _summary(error: Exception | str) -> str:
+def one_line(error: Exception | str) -> str:
     return " ".join(str(error).split())[:200]
 
 

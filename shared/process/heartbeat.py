@@ -1,11 +1,8 @@
 """The signals by which a process tells its watchdog that it is making progress, or that it is waiting for storage."""
 
-from typing import TYPE_CHECKING
+from mmap import mmap
 
-if TYPE_CHECKING:
-    from mmap import mmap
-
-signs: "bytearray | mmap" = bytearray(2)
+signs: bytearray | mmap = bytearray(2)
 """WAITS is 1 while this process waits for storage; MOVES changes with every step of its work. If another process enforces a
 timeout, this is memory that both share."""
 WAITS, MOVES = 0, 1

@@ -41,9 +41,9 @@ from train.step.update import unfreeze
 log = logging.getLogger(__name__)
 
 COUNTED_PROMPTS = 10_000
-ROW_GROUP = 2_000
+ROWS_PER_GROUP = 2_000
 """Rows of a selection that are read at once when a clip of a large one is drawn."""
-TRIES = 3
+MAX_READ_ATTEMPTS = 3
 """A source counts as unreadable if none of its first so many clips can be read."""
 LARGE_RUN_PIXELS = 1e9
 """A run whose samples have more pixels in total takes a CPU hours. The recipe `small` has a fifth of this."""
@@ -82,7 +82,7 @@ def open_selection(
             before = pq.read_table(path) if path.exists() else None
             table = unlabeled.selection(outs[0], before)
             if before is None or not table.equals(before):  # another trainer may be reading it
-                files.write_whole(path, lambda file: pq.write_table(table, file, row_group_size=ROW_GROUP))
+                files.write_whole(path, lambda file: pq.write_table(table, file, row_group_size=ROWS_PER_GROUP))
     return Selection(path, shards_elsewhere=recipe.shards_elsewhere)
 
 
@@ -137,7 +137,7 @@ def check_data(recipe: TrainRecipe, root: str, stream: Stream, world: World) -> 
     """Reads one sample of every dataset at every size. Raises InputError for a source without a readable clip."""
     parts = frozenset[str]().union(*(phase.stage.parts for phase in recipe.phases))
     for dataset, size in stream.sources()[world.rank :: world.size]:
-        for number in range(TRIES):
+        for number in range(MAX_READ_ATTEMPTS):
             failures = read(stream, root, parts, recipe.reading, [stream.position_of(dataset, size, number)]).failures
             if not failures:
                 break

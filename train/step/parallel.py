@@ -43,8 +43,8 @@ MAX_GRAPHS = 64
 """Compiled graphs of one kind of block: it needs one for each size, with and without gradients."""
 FLOAT32_PARTS = ("heads", "dense_out", "inpaint_out", "intrinsics_out", "pose_out", "motion_out")
 """Submodules that compute in float32 whatever the rest does: the last layers of the decoder and of the geometry head."""
-RESCUE = timedelta(seconds=30)
-"""A rank that has failed waits so long for the others to fail too."""
+RESCUE_TIMEOUT = timedelta(seconds=30)
+"""How long a rank that has failed waits for the others to fail too."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -57,11 +57,11 @@ class World:
     group: Any
     """Process group on CPUs: ranks exchange a few numbers there without stopping a GPU."""
     rescue_group: Any = None
-    """Another such group, for ranks that have failed: the others may be waiting in the first."""
+    """A second process group on CPUs, for ranks that have failed: the others may be waiting in `group`."""
     sequence: int = 1
     """Number of neighboring ranks that divide the tokens of each sample."""
     sequence_group: Any = None
-    """Process group of these neighbors."""
+    """The process group of the ranks that divide the tokens of one sample."""
 
     @property
     def is_first(self) -> bool:
@@ -90,7 +90,6 @@ class World:
         return values
 
     def wait(self) -> None:
-        """Waits until every rank is here."""
         dist.barrier(group=self.group)
 
     @contextmanager
@@ -128,7 +127,7 @@ def join() -> Iterator[World]:
         single = {} if "WORLD_SIZE" in os.environ else {"store": dist.HashStore(), "rank": 0, "world_size": 1}
         dist.init_process_group(backend, **single)
     try:
-        group, rescue = dist.new_group(backend="gloo"), dist.new_group(backend="gloo", timeout=RESCUE)
+        group, rescue = dist.new_group(backend="gloo"), dist.new_group(backend="gloo", timeout=RESCUE_TIMEOUT)
         yield World(rank=dist.get_rank(), size=dist.get_world_size(), device=device, group=group, rescue_group=rescue)
     finally:
         if creates_group:

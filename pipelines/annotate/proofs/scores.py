@@ -27,7 +27,7 @@ class Proof:
     score: Callable[[Any], float]
     """Asks a loaded network, and compares its answer with the ground truth."""
     name: str
-    """What the score is."""
+    """The name of the score in messages."""
     at_least: float = -math.inf
     at_most: float = math.inf
 

@@ -1,9 +1,9 @@
 """`worldreel tools check-cluster`: finds the problems of each machine of a cluster before a run starts."""
 
-import importlib.metadata
 import os
 import resource
 import shutil
+from importlib.metadata import distributions
 from typing import Any
 
 from pipelines.annotate import preflight, weights
@@ -98,13 +98,7 @@ def _check_out(out: str, mark: str) -> None:
 
 def _versions() -> dict[str, str]:
     """The versions of this machine's packages; "" for one that is missing."""
-    found = {}
-    for name in _PACKAGES:
-        try:
-            found[name] = importlib.metadata.version(name)
-        except importlib.metadata.PackageNotFoundError:
-            found[name] = ""
-    return found
+    return {name: next((one.version for one in distributions(name=name)), "") for name in _PACKAGES}
 
 
 def _shm_gib() -> float:

@@ -28,7 +28,7 @@ _GET_ADDRESS = 0x8915
 
 
 class _Rank:
-    """One rank in its own process."""
+    """The Ray actor of one training rank."""
 
     def __init__(self) -> None:
         self._stop = threading.Event()
@@ -123,8 +123,7 @@ def _train_on(ray: Any, train: Callable[..., Outcome], ranks: int | None) -> Out
         ]
         return _wait_for(ray, calls, actors)
     except ray.exceptions.RayActorError as error:
-        reason = " ".join(str(error).split())[:200]
-        raise InputError(f"a rank died ({reason}): run the same command again to resume") from None
+        raise InputError(f"a rank died ({ray_pool.one_line(error)}): run the same command again to resume") from None
     finally:
         ray.util.remove_placement_group(group)  # and its actors
 

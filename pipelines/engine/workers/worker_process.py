@@ -85,8 +85,7 @@ def _explain(error: Exception) -> Failure:
 
 def _die_with(parent: int) -> None:
     """Makes the system kill this process when its guard ends, even while it hangs."""
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:
         os._exit(1)
 

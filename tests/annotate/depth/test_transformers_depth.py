@@ -73,7 +73,7 @@ def test_a_dpt_network_on_dinov2_gives_meters_also_if_it_was_saved_in_half_preci
 
 
 def test_a_model_that_is_none_is_refused(tmp_path):
-    with pytest.raises(InputError, match="transformers cannot load it for depth"):
+    with pytest.raises(InputError, match=r"depth\.model=.*: transformers cannot load it"):
         Transformers(model=str(tmp_path)).load()
 
 
