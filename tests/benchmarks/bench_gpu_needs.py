@@ -60,7 +60,7 @@ def memory() -> None:
         torch.set_default_dtype(torch.float32)
         count("GeometryCrafter: UNet", lambda x, y: gc._run_unet(unet, x, 1.6, y), (FRAMES, 8, *cells), (FRAMES, 1024))
         large = moge2.MoGe2("L")
-        with mock.patch.object(torch, "isfinite", lambda _: np.True_):  # there are no values to check
+        with mock.patch.object(torch, "isfinite", return_value=np.True_):  # there are no values to check
             count("MoGe-2 L in float32, 1 frame", lambda x: large(x, 2500, normals=False), (1, 3, HEIGHT, WIDTH))
             prior = geometry_crafter._build("moge")
             count("GeometryCrafter: prior, 1 frame", lambda x: prior.maps(x, 9), (1, 3, HEIGHT, WIDTH))
