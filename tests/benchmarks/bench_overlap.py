@@ -14,6 +14,7 @@ import argparse
 import contextlib
 import json
 import os
+import re
 import shutil
 import tempfile
 import threading
@@ -27,10 +28,12 @@ import numpy as np
 import psutil
 
 from pipelines.annotate import run as annotation
+from pipelines.recipes import annotate_recipe
 from shared.shards import codecs
 from tests.benchmarks import simulated_networks
 from tests.support import scene
 from tests.support.command import worldreel
+from tests.support.networks import tiny_workers
 
 FPS = 8.0
 SIMULATED = [f"{part}.gpus=0" for part in ("flow", "depth", "motion")]
@@ -41,9 +44,12 @@ SIMULATED += ["depth.every=1", "motion.every=1", "caption.kind=none", "fleet.sha
 def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--size", type=int, nargs=3, default=(17, 240, 368), metavar=("FRAMES", "HEIGHT", "WIDTH"))
-    parser.add_argument("--clips", type=int, default=32, help="the number of videos; a rendered one gives one clip")
+    parser.add_argument(
+        "--clips", type=int, help="the number of videos, each of one clip if rendered; three for each worker"
+    )
     parser.add_argument("--latency", type=float, default=1.0, help="a factor on all waits: 0.25 is a faster GPU")
     parser.add_argument("--real", action="store_true")
+    parser.add_argument("--tiny", action="store_true", help="with --real: tiny networks with random weights")
     parser.add_argument("--videos", help="with --real: your own videos instead of the rendered clip")
     asked, more = parser.parse_known_args(arguments)
     if asked.videos and not asked.real:
@@ -51,8 +57,15 @@ def main(arguments: Sequence[str] | None = None) -> None:
     frames, height, width = asked.size
     options = [f"cut.frames={frames}", f"cut.min_frames={frames}", f"cut.height={height}", f"cut.width={width}"]
     settings = [f"--set={option}" for option in (options if asked.real else options + SIMULATED)]
-    with tempfile.TemporaryDirectory() as name, patch.dict(os.environ):
+    annotators = 0
+    if not asked.clips:
+        overrides = re.findall(r"--set[= ](\S+)", " ".join([*settings, *more]))
+        planned = annotation.workers(annotate_recipe("open", overrides), None)
+        annotators = sum("annotate" in worker.kinds for worker in planned)
+        asked.clips = max(3 * annotators, 0 if asked.real else 32)
+    with tempfile.TemporaryDirectory() as name, patch.dict(os.environ), contextlib.ExitStack() as stack:
         folder = Path(name)
+        settings += stack.enter_context(tiny_workers.installed(folder)) if asked.tiny else []
         os.environ |= {simulated_networks.FOLDER: name, simulated_networks.FACTOR: str(asked.latency)}
         videos = asked.videos or _render(folder, asked.clips, frames, height, width)
         networks = annotation._NETWORKS if asked.real else f"{simulated_networks.__name__}:load_networks"
@@ -62,7 +75,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         simulation = f"SIMULATION: the networks are waits of {asked.latency:g} times their published latency."
         print("The real networks." if asked.real else simulation)
         print(f"{'Your' if asked.videos else 'Rendered'} clips of {frames}x{height}x{width}.")
-        _report(events, free, None if asked.real else simulated_networks.total_wait_s(folder))
+        _report(events, annotators, free, None if asked.real else simulated_networks.total_wait_s(folder))
         print(worldreel("status", folder / "out").splitlines()[-1])
 
 
@@ -106,14 +119,15 @@ class _FreeCores(threading.Thread):
         return float(last - first) / (ended - began)
 
 
-def _report(events: list[dict[str, Any]], free: _FreeCores, total_wait_s: float | None) -> None:
+def _report(events: list[dict[str, Any]], annotators: int, free: _FreeCores, total_wait_s: float | None) -> None:
+    """`annotators` is the number of workers that annotate; 0: all that started."""
     clips = [event for event in events if event["event"] == "done" and event["task"] == "annotate"]
-    workers = {event["worker"] for event in events if event["event"] == "worker started"}
-    if len(clips) < 3 * len(workers):
-        raise SystemExit(
-            f"{len(clips)} clips are too few for {len(workers)} workers: raise --clips to {3 * len(workers)}"
-        )
-    before, *steady = clips[len(workers) - 1 : -len(workers)]
+    workers = annotators or len({event["worker"] for event in events if event["event"] == "worker started"})
+    if len(clips) >= 3 * workers:
+        before, *steady = clips[workers - 1 : -workers]
+    else:
+        print(f"So few clips do not show a long run: the start is included. Use --clips {3 * workers}.")
+        before, steady = events[0], clips
     began, ended = before["time"], steady[-1]["time"]
 
     def per_clip(name: str) -> float:
@@ -125,7 +139,7 @@ def _report(events: list[dict[str, Any]], free: _FreeCores, total_wait_s: float 
         free.between(began, ended),
     )
     measured = 60 * len(steady) / (ended - began)
-    print(f"{len(clips)} clips, {len(workers)} workers, {cores:.2f} free cores of {len(os.sched_getaffinity(0))}.")
+    print(f"{len(clips)} clips, {workers} workers, {cores:.2f} free cores of {len(os.sched_getaffinity(0))}.")
     print(f"A clip: {cpu_s:.2f} CPU seconds beside the networks, {busy_s:.2f} s in the network process.")
     print(f"Measured: {measured:.1f} clips/min.")
     if total_wait_s is None:

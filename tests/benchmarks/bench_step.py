@@ -55,6 +55,8 @@ FULL = {
     "wan22": {"num_attention_heads": 24, "attention_head_dim": 128, "num_layers": 30, "ffn_dim": 14336, "text_dim": 4096},
     "wan": {"num_attention_heads": 40, "attention_head_dim": 128, "num_layers": 8, "ffn_dim": 13824, "text_dim": 4096},
 }  # fmt: skip
+WHOLE_MODEL_BYTES = 135 * 2**30
+"""The GPU memory that `FULL` needs with gradients and AdamW's state. A smaller GPU gets fewer layers."""
 TINY = {
     "cogvideox": {
         "num_attention_heads": 2, "attention_head_dim": 16, "num_layers": 2, "time_embed_dim": 32,
@@ -176,8 +178,12 @@ def measure(way: str, world: parallel.World, size: Size, *, ceiling: float, aske
     """`ceiling` is the TFLOP/s to compare the step with; it is 0 on a CPU, which takes the tiny model."""
     paper = ceiling > 0
     config, base = WAYS[way], BASES[asked.base]
+    options = dict((FULL if paper else TINY)[asked.base])
+    if paper and (share := torch.cuda.get_device_properties(world.device).total_memory / WHOLE_MODEL_BYTES) < 1:
+        options["num_layers"] = max(1, int(share * options["num_layers"]) - 1)
+        print(f"  only {options['num_layers']} layers fit on this GPU")
     with torch.device(world.device):
-        net = base.transformer(**WIDENED[asked.base], **(FULL if paper else TINY)[asked.base])
+        net = base.transformer(**WIDENED[asked.base], **options)
     text_tokens = getattr(net.config, "max_text_seq_length", 0)  # where they are part of the sequence
     shape = flops.Transformer(
         layers=net.config.num_layers,
@@ -272,23 +278,28 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--profile", action="store_true", help="of the last way")
     parser.add_argument("--attention", choices=["auto", *BACKENDS], default="auto")
     parser.add_argument("--size", default="49x480x720")
+    parser.add_argument("--tiny", action="store_true", help="the tiny model, also on a GPU")
     asked = parser.parse_args(arguments)
     table()
     with parallel.join() as world:
-        paper = world.device.type == "cuda"
+        paper = world.device.type == "cuda" and not asked.tiny
         frames, height, width = map(int, asked.size.split("x"))
         side = BASES[asked.base].side
         size = Size(frames=frames, height=height // side * side, width=width // side * side)
         size = size if paper else Size(frames=9, height=64, width=96)
         ceiling = ceilings(size) if paper else 0.0
         print(f"{asked.base}{'' if paper else ', tiny'}, widened, {size}, one sample, AdamW, {world.device}")
+        failed = []
         for way in asked.ways:
             try:
                 with preferring(asked.attention):
                     measure(way, world, size, ceiling=ceiling, asked=asked)
             except (ValueError, torch.OutOfMemoryError) as problem:  # the others may fit
                 print(f"  {way}: {str(problem).splitlines()[0]}", flush=True)
+                failed.append(way)
                 gc.collect()
+    if failed == asked.ways:
+        raise SystemExit("no way could be measured")
 
 
 if __name__ == "__main__":

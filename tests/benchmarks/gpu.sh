@@ -1,56 +1,87 @@
 #!/usr/bin/env bash
-# What one GPU does, in blocks of at most nine minutes, each useful alone. First activate the environment that has torch for it,
-# and run `worldreel tools weights fetch --recipe open`.
+# What one GPU does, in blocks that are each useful alone. First activate the environment that has torch for it, install
+# '.[dev]', and run `worldreel tools weights fetch --recipe open`.
 #
-#     make gpu                  all blocks, about an hour
-#     make gpu BLOCK=steps      one; or several, in quotes
+#     make gpu                                   all blocks, about an hour
+#     make gpu BLOCK=steps                       one; or several, in quotes
+#     PYTHONPATH=tests/support/gpu make gpu      a rehearsal on the simulated GPU, at tiny sizes
 #
-# What a block prints is kept in build/gpu/BLOCK.txt, for docs/results.md. Without a GPU, steps and networks are tried at tiny size.
+# What a block prints is kept in build/gpu/BLOCK.txt, for docs/results.md. If a block fails, the others still run.
 cd "$(dirname "$0")/../.." || exit 1
-export PYTHONPATH=$PWD PYTHONUNBUFFERED=1 OUT=build/gpu BENCH=tests/benchmarks
+export PYTHONPATH=$PWD${PYTHONPATH:+:$PYTHONPATH} PYTHONUNBUFFERED=1 OUT=${GPU_OUT:-build/gpu} BENCH=tests/benchmarks
+ALL="tests steps wan float8 networks annotation overlap rooms"
+blocks=${*:-$ALL}
 
 worldreel() { python -m pipelines.cli "$@"; }
 
-tests() { python -m pytest -n 0 -rs tests/train/test_cuda.py tests/annotate/motion/test_evidence.py; }
+tests() { python -m pytest -rs -m "$MARKS" $(grep -rlE 'mark\.gpu|@needs_gpu' --include='test_*.py' tests); }
 
-steps() { python $BENCH/bench_step.py --ways diffusers full eager compiled; }
+steps() { python $BENCH/bench_step.py $TINY --ways diffusers $WAYS; }
 
-wan() {
-  for base in wan22 wan; do python $BENCH/bench_step.py --base $base --ways full eager compiled; done
+wan() { for base in wan22 wan; do python $BENCH/bench_step.py $TINY --base $base --ways $WAYS; done; }
+
+float8() {
+  if [ "$HAS_FLOAT8" = False ]; then echo "Skipped: it needs an H100 or newer, and torchao."; return; fi
+  python $BENCH/bench_step.py --ways compiled float8
 }
 
-float8() { python $BENCH/bench_step.py --ways compiled float8; }
+networks() { python $BENCH/bench_networks.py ${TINY:+--frames 2 --size 64 96 --only "sea_raft S bfloat16, 4"}; }
 
-networks() { python $BENCH/bench_networks.py; }
-
-# Clips a minute of `open` with two workers that each load the networks. VIDEOS=FOLDER labels your footage, not a rendered clip.
-annotation() {
-  python $BENCH/bench_overlap.py --real --size 49 480 720 --clips 8 ${VIDEOS:+--videos "$VIDEOS"} --set fleet.share_networks=false
+# Clips a minute of `open` at the defaults: the networks are loaded once, and all cores feed them. It says how busy they are.
+# VIDEOS=FOLDER labels your footage, not a rendered clip.
+overlap() {
+  python $BENCH/bench_overlap.py --real $TINY --size $SIZE ${VIDEOS:+--videos "$VIDEOS"} ${TINY:+--set fleet.workers=1} "$@"
 }
 
-# The same at the defaults: the networks are loaded once, and all cores feed them. It says how busy they are.
-overlap() { python $BENCH/bench_overlap.py --real --size 49 480 720 --clips 60 ${VIDEOS:+--videos "$VIDEOS"}; }
+# The same with two workers that each load the networks.
+annotation() { overlap --set fleet.share_networks=false; }
 
 # The model that ships, 16 times as large. Each call resumes the last one.
 rooms() {
-  trap : TERM # a training that runs out of time saves, and then its status is printed
+  trap : TERM # a training that runs out of time saves first
   size=(height=${HEIGHT:=256} width=${WIDTH:=384})
   worldreel annotate rooms:${ROOMS:=1000} $OUT/rooms --recipe embedded --set source.frames=17 \
-    "${size[@]/#/--set=source.}" "${size[@]/#/--set=cut.}" && worldreel curate $OUT/rooms &&
+    "${size[@]/#/--set=source.}" "${size[@]/#/--set=cut.}" && worldreel curate $OUT/rooms --set keep=flag &&
     worldreel train $OUT/rooms $OUT/model --recipe rooms --set "sizes=[{frames: 17, height: $HEIGHT, width: $WIDTH}]" \
-      --set batch=8 --set parallel.micro_batch=8 --set reading.workers=8 --set logging.sample_every=1000 --set "phases=[
+      --set batch=${BATCH:=8} --set parallel.micro_batch=$BATCH --set reading.workers=$((BATCH / 2)) --set logging.sample_every=1000 --set "phases=[
         {stage: {kind: autoencoder}, steps: ${STEPS:=3000}, learning_rate: 0.002, cooldown: 0.6},
         {stage: {kind: generator, image_dropout: 0}, steps: $STEPS, learning_rate: 0.001, cooldown: 0.6},
         {stage: {kind: decoder}, steps: $STEPS, learning_rate: 0.001, cooldown: 0.6}]" &&
     worldreel generate $OUT/model $OUT/new --image train/weights/rooms/room.png \
-      --prompt "a red ball rolls to the left, the camera pans right"
-  worldreel status $OUT/model
+      --prompt "a red ball rolls to the left, the camera pans right" ${TINY:+--steps 1} &&
+    worldreel status $OUT/model
 }
 
-blocks=${*:-tests steps wan float8 networks annotation overlap rooms}
+for block in $blocks; do
+  [[ " $ALL " == *" $block "* ]] || { echo "$block: is no block, expected one of $ALL" >&2; exit 1; }
+done
+machine=$(python -c '
+import importlib.util, sys
+import psutil, pytest, torch
+from shared.process import device
+if device.announce(is_large=False).type != "cuda":
+    sys.exit("make gpu needs a GPU that torch can use")
+has_float8 = torch.cuda.get_device_capability() >= (8, 9) and importlib.util.find_spec("torchao") is not None
+print("second_device" in sys.modules, has_float8)') || exit 1
+export HAS_FLOAT8=${machine#* } TINY="" MARKS=gpu WAYS="full eager compiled" SIZE="49 480 720"
+if [ "${machine% *}" = True ]; then
+  export TINY=--tiny MARKS="gpu and not release" WAYS="eager --steps 1" SIZE="5 64 96" HEIGHT=32 WIDTH=48 ROOMS=4 STEPS=1 BATCH=1
+  OUT=$OUT/simulated
+elif [[ $blocks == *annotation* || $blocks == *overlap* ]]; then
+  worldreel tools weights check --recipe open || exit 1
+  [ -z "$VIDEOS" ] || [ -e "$VIDEOS" ] || { echo "$VIDEOS: no such folder" >&2; exit 1; }
+fi
+
 mkdir -p $OUT
-export -f worldreel $blocks
+export -f worldreel $ALL
+failed=()
 for block in $blocks; do
   echo "== $block"
-  timeout --kill-after=20 520 bash -c "$block" 2>&1 | tee "$OUT/$block.txt"
+  timeout --kill-after=60 1500 bash -ec "$block" 2>&1 | tee "$OUT/$block.txt"
+  case $block:${PIPESTATUS[0]} in
+    *:0) ;;
+    rooms:124) echo "Out of time; the same command resumes." ;;
+    *) failed+=("$block") ;;
+  esac
 done
+[ ${#failed[@]} = 0 ] || { echo "Failed: ${failed[*]}; see $OUT" >&2; exit 1; }
