@@ -127,7 +127,7 @@ def only_rotates(problem: Problem, rotating: State, full: State, sigma_px: float
     It must explain as much of the frame too, because a large object that keeps pace with the camera seems only to rotate.
     """
     left_px = median_residual(problem, rotating)
-    if left_px >= min(max(STILL_PX, 2 * median_residual(problem, full)), MAX_ROTATION_RESIDUAL_PX):
+    if left_px >= min(2 * max(sigma_px, median_residual(problem, full)), MAX_ROTATION_RESIDUAL_PX):
         return False
     of_rotating, of_full = (agreement(problem, state, sigma_px).agreeing for state in (rotating, full))
     return of_rotating > MIN_ROTATION_AGREEMENT * of_full

@@ -26,7 +26,7 @@ MIN_PARALLAX_PX, MIN_FLOW_GAIN = 2.0, 0.5
 """A region has parallax if its flow differs from the rotation's by so many grid points, and explains so many gray levels more."""
 OUTDOORS_M, OUTDOORS_RATIO = 8.0, 3.0
 """No ceiling or wall is farther than this: in meters, and for a network without meters in units of `_Candidates.z`."""
-BEHIND_RATIO = 1.3
+BEHIND_RATIO = 1.2
 """A blue sky is at least so many times as far as the scene, even where a network takes the clip for a room."""
 MIN_DEPTH_SHARE, MIN_BRIGHTNESS_SHARE = 0.5, 0.8
 """All of the sky has these shares of its usual depth and blue level. Snow and sea are nearer, and hazy mountains darker."""
