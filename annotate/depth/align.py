@@ -37,14 +37,16 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
     assert cameras is not None
     scores = {} if raw.focal_px is None else {"depth_focal_px": raw.focal_px}
     unit = Unit(scale=1.0, metric=cameras.metric)
+    has_measured_scale = cameras.metric and cameras.source != raw.source  # one network may give both
     is_measured = raw.metric and cameras.metric and not raw.from_network
     if raw.in_unit_of_cameras or is_measured or len(clip.rgb) < 2 or not raw.valid.any():
         depth = _masked(raw.plain(), np.full(clip.shape, raw.inverse))
     else:
         pairs = with_keyframes(clip.rgb, flow, LONG_SIDE_PX)
         found = triangulate(pairs, cameras, clip.shape[1:], SPACING_PX, raw.frames)
-        if raw.metric and cameras.metric and certain(clip, found).mean() < 0.1:  # noise must not overrule meters
-            found = replace(found, precision=np.zeros_like(found.precision))
+        if raw.metric and cameras.metric:
+            found = _defer_to_meters(clip, raw, found)
+            has_measured_scale &= bool(found.precision.any())
         depth, log_unit, more = (_corrected if raw.from_network else _rescaled)(clip, raw, found)
         if depth.metric and not cameras.metric:
             unit = Unit(scale=float(np.exp(log_unit)), metric=True)
@@ -58,6 +60,8 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
     if raw.from_network and depth.metric and not cameras.metric and (ratio := meters.size_ratio(clip, depth)):
         metric, scores["depth_size_ratio"] = meters.is_plausible(ratio), ratio
         depth, unit = replace(depth, metric=metric), replace(unit, metric=metric)
+    if depth.metric and raw.from_network:
+        scores["is_scale_guessed"] = float(not has_measured_scale and "depth_size_ratio" not in scores)
     return Labels(depth=depth, unit=unit, scores=scores)
 
 
@@ -112,10 +116,29 @@ def _may_move(
     return follows if ids is None else follows | (warping.resized_mask(ids[found.frames], grid) > 0)
 
 
+def _log_ratios(raw: RawDepth, found: Triangulation, usable: Bool[np.ndarray, "K h w"]) -> Float32[np.ndarray, " N"]:
+    """ln of the raw depth over the triangulated depth, at the usable grid points."""
+    z = warping.resized(raw.z[found.frames], usable.shape[1:], cv2.INTER_NEAREST_EXACT)
+    return np.log((z * found.inverse_depth)[usable & (z > 0)])
+
+
+def _defer_to_meters(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> Triangulation:
+    """Keeps the errors of flow from rescaling depth that is in meters, as the cameras are.
+
+    These errors are shared by all points and do not average out, so the scale is no more certain than a typical point.
+    """
+    usable = certain(clip, found)
+    if usable.mean() < 0.1 or not len(log_ratios := _log_ratios(raw, found, usable)):
+        return replace(found, precision=np.zeros_like(found.precision))
+    ratio = np.exp(np.median(log_ratios))
+    if abs(ratio - 1) * np.median((found.inverse_depth * np.sqrt(found.precision))[usable]) > 1:
+        return found
+    return replace(found, inverse_depth=found.inverse_depth / ratio, precision=found.precision * ratio**2)
+
+
 def _rescaled(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tuple[Depth, float, dict[str, float]]:
     """Depth that keeps its shape, such as a dataset's: only its median ratio to triangulation is taken."""
-    z = warping.resized(raw.z[found.frames], found.precision.shape[1:], cv2.INTER_NEAREST_EXACT)
-    ratios = np.log((z * found.inverse_depth)[certain(clip, found) & (z > 0)])
+    ratios = _log_ratios(raw, found, certain(clip, found))
     if len(ratios) < MIN_POINTS:
         return raw.plain(), 0.0, {}
     log_unit = float(np.median(ratios))

@@ -14,8 +14,9 @@ ALIGNMENT = Stage(
         "depth_scale_residual",
         "depth_held_out",
         "depth_size_ratio",
+        "is_scale_guessed",
         "network_agreement",
     ),
     is_fallback=True,
-    version=6,
+    version=7,
 )

@@ -9,7 +9,7 @@ from jaxtyping import Bool, Float32, Int64
 
 from annotate.depth.layers import static
 from annotate.depth.triangulate import Triangulation
-from annotate.depth.views import PosedFrames
+from annotate.depth.views import Map, PosedFrames
 from annotate.flow import warping
 from shared.clip import RawDepth
 
@@ -18,7 +18,9 @@ MIN_RELIEF = 0.1
 """The standard deviation of the network's ln z below which a frame shows a flat scene, whose order in depth is noise."""
 MAX_FRAMES, HELD_OUT_FRAMES = 12, 5
 MAX_ERROR = 0.5
-"""A larger difference of ln z says no more."""
+"""Differences of ln z are clipped here, so that a few pixels do not decide the score."""
+CONTRADICTION = 0.3
+"""A region whose ln z differs by more between two frames, a factor of 1.35, is wrong in one of them."""
 
 
 def compare_order(raw: RawDepth, found: Triangulation, certain: Bool[np.ndarray, "K h w"]) -> dict[str, float]:
@@ -36,14 +38,39 @@ def compare_order(raw: RawDepth, found: Triangulation, certain: Bool[np.ndarray,
     return {"network_agreement": float(np.mean(correlations))} if correlations else {}
 
 
-def compare_views(log_z: static.Maps, frames: Sequence[int], views: PosedFrames) -> dict[str, float]:
-    """The mean difference of ln z between each seen frame and the next, carried there by the cameras, before they are merged."""
-    errors = []
-    for k, other in pairwise(static.choose_anchors(len(frames), HELD_OUT_FRAMES)):
-        difference = np.abs(views.warp(log_z[k], frames[k], frames[other]) - log_z[other])
-        if np.count_nonzero(np.isfinite(difference)) >= MIN_POINTS:
-            errors.append(np.nanmean(np.minimum(difference, MAX_ERROR)))
-    return {"depth_held_out": float(np.mean(errors))} if errors else {}
+def compare_views(
+    log_z: static.Maps, frames: Sequence[int], views: PosedFrames
+) -> tuple[dict[str, float], static.Maps]:
+    """Compares the seen frames before they are merged: each with a few others, which the cameras carry to it.
+
+    Returns the score `depth_held_out`, and the error of ln z in the regions that another frame contradicts, 0 elsewhere. Such a
+    region, as a window may be, loses its own confidence and is left out of the score.
+    """
+    anchors, errors, regional = static.choose_anchors(len(frames), HELD_OUT_FRAMES), [], np.zeros_like(log_z)
+    for first, last in pairwise(anchors):
+        between = [(end, k) for end in (first, last) for k in range(first, last + 1) if k != end]
+        for source, k in between:
+            difference = views.warp(log_z[source], frames[source], frames[k]) - log_z[k]
+            contradiction = _find_contradiction(difference)
+            regional[k] = np.maximum(regional[k], contradiction)
+            if (source, k) == (first, last) and (known := np.isfinite(difference)).sum() >= MIN_POINTS:
+                errors.append(_mean_error(np.abs(difference[known]).clip(max=MAX_ERROR), contradiction[known] == 0))
+    return {"depth_held_out": float(np.mean(errors))} if errors else {}, regional
+
+
+def _find_contradiction(difference: Map) -> Map:
+    """The size of a difference of ln z where it is large over a whole region, and 0 elsewhere. The median ignores depth edges."""
+    size = np.abs(cv2.medianBlur(np.nan_to_num(difference).astype(np.float32), 5))
+    return size * (size > CONTRADICTION)
+
+
+def _mean_error(errors: Float32[np.ndarray, " N"], is_counted: Bool[np.ndarray, " N"]) -> float:
+    """The mean of the counted errors, but at least the mean of an exponential distribution with the median of all.
+
+    So leaving out regions helps only where the rest is clearly better, and does not help depth that is poor everywhere.
+    """
+    counted = errors.sum(where=is_counted) / max(is_counted.sum(), 1)
+    return float(min(max(counted, np.median(errors) / np.log(2)), errors.mean()))
 
 
 def _ranks(values: Float32[np.ndarray, " N"]) -> Int64[np.ndarray, " N"]:

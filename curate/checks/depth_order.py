@@ -30,7 +30,17 @@ class HeldOut(Check):
     doubts: ClassVar = DEPTH
     is_confidence: ClassVar[bool] = True
     depth_held_out: Thresholds | None = Thresholds(fail_above=0.105)
-    """An estimate of AbsRel: the mean relative error of static depth, carried into a frame that it was not made from."""
+    """An estimate of AbsRel: the mean relative error of static depth, carried into a frame that it was not made from.
+    Single regions that are far off do not count: they have a low confidence."""
+
+
+class Meters(Check):
+    """Whether more than a depth network says that the unit is meters. The score comes with the clip."""
+
+    complaint: ClassVar[str] = "only a network guessed its meters"
+    doubts: ClassVar = GEOMETRY
+    is_scale_guessed: Thresholds | None = None
+    """1 if neither metric cameras nor people or cars confirm the network's meters. They can be off by a factor of three or more."""
 
 
 class Ground(Check):

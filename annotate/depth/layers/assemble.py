@@ -44,7 +44,7 @@ def build(clip: AnnotatedClip, seen: Float32[np.ndarray, "K H W"], found: Triang
     coarse = warping.resized(scene, grid, cv2.INTER_NEAREST_EXACT)
     corrected = correction.correct(coarse, frames, found, views.resize((2 * grid[0], 2 * grid[1])))
     coarse_views = views.resize(grid)
-    scores = witness.compare_views(corrected.log_z, frames, coarse_views)
+    scores, contradiction = witness.compare_views(corrected.log_z, frames, coarse_views)
     merged, flicker = static.merge(corrected.log_z, frames, coarse_views)
     changes = merged - coarse
     for k, change in enumerate(changes):
@@ -57,7 +57,7 @@ def build(clip: AnnotatedClip, seen: Float32[np.ndarray, "K H W"], found: Triang
     bodies.paint(z, ids, evidence, clip)
     for t in range(len(z)):  # in place, and a frame at a time: it fits the processor's cache
         z[t] = np.fmax(np.exp(z[t]), 0) * ~empty[t]
-    sigma = _spread_sigma(corrected.sigma, frames, clip)
+    sigma = _spread_sigma(np.maximum(corrected.sigma, contradiction), frames, clip)
     sigma[warping.resized_mask(ids, grid) > 0] = correction.NETWORK_SIGMA
     return Layered(z=z, sigma=sigma, log_unit=-float(np.median(corrected.scales)), scores=scores)
 

@@ -8,6 +8,7 @@ import pytest
 
 from annotate.depth import between
 from annotate.depth.moge2 import Loaded, MoGe2
+from curate.checks.depth_order import HeldOut
 from shared.clip import AnnotatedClip, Flow, RawDepth
 from tests.support import scene
 from tests.support.labeling import bare, label
@@ -107,6 +108,30 @@ def test_confidence_is_higher_where_parallax_confirms_the_network():
     (_, moving, _), (_, still, _) = labeled("lateral", 6), labeled("static", 6)
     confidence, dynamic = moving.depth.confidence, moving.motion.dynamic
     assert np.median(confidence[~dynamic]) > max(np.median(confidence[dynamic]), still.depth.confidence.max())
+
+
+@pytest.mark.parametrize(("columns", "is_trusted"), [(16, True), (44, False)], ids=["window", "most"])
+def test_a_region_in_which_the_network_contradicts_itself_loses_only_its_own_confidence(columns: int, is_trusted: bool):
+    ground_truth = scene.tiny("static", frames=5)
+    said = ground_truth.depth.z.copy()
+    said[::2, :24, :columns] *= 2  # in opposite directions, so that no scale of the frame repairs it
+    said[::2, 24:, :columns] /= 2
+    clip, still = joined(ground_truth, said), ~ground_truth.motion.dynamic
+    assert (clip.scores["depth_held_out"] < HeldOut().depth_held_out.fail_above) == is_trusted
+    assert clip.depth.valid.all()
+    if is_trusted:
+        assert np.median(clip.depth.confidence[..., :columns][still[..., :columns]]) < 0.25
+        assert clip.depth.confidence[..., columns + 4 :].min() > 0.3
+
+
+@pytest.mark.parametrize(
+    ("kind", "metric", "source", "is_guessed"),
+    [("lateral", True, "rig", 0), ("lateral", False, "rig", 1), ("lateral", True, "network", 1), ("static", True, "rig", 1)],
+)  # fmt: skip
+def test_meters_are_a_guess_unless_metric_cameras_measure_them(kind: str, metric: bool, source: str, is_guessed: int):
+    ground_truth = scene.recorded(kind, frames=9, height=120, width=160, focal=150.0)
+    cameras = replace(ground_truth.cameras, metric=metric, source=source)
+    assert joined(ground_truth, ground_truth.depth.z, cameras=cameras).scores["is_scale_guessed"] == is_guessed
 
 
 def test_an_overlay_has_no_depth():

@@ -26,6 +26,7 @@ def test_a_person_confirms_or_contradicts_meters(z: float, metric: bool) -> None
     clip = with_instance("person", slice(6, 40), slice(20, 30), z)
     assert clip.scores["depth_size_ratio"] == pytest.approx(z / 3)
     assert clip.depth.metric == clip.cameras.metric == shards.index_row(clip)["metric"] == metric
+    assert not clip.scores.get("is_scale_guessed")
 
 
 @pytest.mark.parametrize(
