@@ -54,15 +54,12 @@ def render(numbers: str, out: Path, size: Size = SMALL, *, held_out: int = 0) ->
             if not output.is_busy(str(out), kinds.ROOMS) and not has_selection(out):
                 raise
             time.sleep(_POLL_SECONDS)
-    rendered = {
-        row["clip_id"]
-        for rows in iter_selection(str(out), ["clip_id", "split"])
-        for row in rows
-        if row["split"] == "train"
-    }
-    if rendered != {f"room-{number}" for number in for_training}:
+    columns = ["clip_id", "num_frames", "height", "width"]
+    rows = (row for batch in iter_selection(str(out), [*columns, "split"]) for row in batch)
+    rendered = {tuple(row[name] for name in columns) for row in rows if row["split"] == "train"}
+    if rendered != {(f"room-{number}", size.frames, size.height, size.width) for number in for_training}:
         raise InputError(
-            f"{out}: holds {len(rendered)} other rooms than rooms:{numbers}; use a new folder, or annotate these into an OUT"
+            f"{out}: holds {len(rendered)} other rooms than rooms:{numbers} at {size}; use a new folder, or annotate these into an OUT"
         )
     return str(out)
 

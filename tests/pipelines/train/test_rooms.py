@@ -63,6 +63,8 @@ def test_rooms_become_a_selection_to_train_on(tmp_path):
     assert rooms.render("7-9", tmp_path) == folder
     with pytest.raises(InputError, match="holds 3 other rooms than rooms:7-10"):
         rooms.render("7-10", tmp_path)
+    with pytest.raises(InputError, match="at 17x64x96"):
+        rooms.render("7-9", tmp_path, rooms.SMALL.changed(frames=17))
 
 
 def test_one_of_several_ranks_renders(tmp_path, monkeypatch):
