@@ -18,6 +18,7 @@ from shared.errors import InputError
 from shared.shards import codecs
 from shared.shards.selection import read_selection
 from tests.support.command import worldreel
+from tests.support.gpu.card import needs_gpu
 from tests.support.training import corpus, examples
 from train.config import Size
 from train.experiments.recipes import TINY
@@ -107,7 +108,17 @@ def test_a_test_set_starts_from_the_first_frames_of_its_clips(model, tmp_path):
     worldreel("generate", model, tmp_path / "out", "--list", root, "--test-set", "complex")
     (clip,), real = shards.read_clips(str(tmp_path / "out")), shards.read_clip(str(root), rows[2])
     assert np.array_equal(clip.input_image, real.rgb[0])
+    sets["general"] = sets["complex"]
+    files.write_whole(str(root / "report" / "summary.json"), json.dumps({"evaluation": sets}).encode())
+    with pytest.raises(InputError, match="with test_set 'complex', now it is 'general'"):
+        api.generate(root, tmp_path / "out", run=model)
     assert (clip.caption, (tmp_path / "out" / "videos" / f"{real.id}.mp4").exists()) == (real.caption, True)
+
+
+@needs_gpu
+def test_a_gpu_generates_a_list(model, table, tmp_path, capsys):
+    assert [clip.caption for clip in api.generate(table, tmp_path / "out", run=model)] == ["one", "two", "three"]
+    assert capsys.readouterr().err.startswith("Device: GPU")
 
 
 @pytest.mark.release

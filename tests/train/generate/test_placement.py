@@ -3,13 +3,19 @@
 import numpy as np
 import pytest
 import torch
+from diffusers import AutoencoderKLCogVideoX, CogVideoXTransformer3DModel
+from torch._subclasses.fake_tensor import FakeTensorMode
+from transformers import T5Config, T5EncoderModel
 
 from shared.errors import InputError
 from tests.support.gpu.card import memory, needs_gpu
-from train.config import ModelConfig, Parallel, Size, TextConfig
+from train.bases.cogvideox import CogVideoX
+from train.config import PAPER_MODEL, ModelConfig, Parallel, Size, TextConfig
 from train.generate import placement
 from train.generate.sampling import generate
-from train.models import parts
+from train.models import dit, latents, parts
+from train.models.dpt import TemporalDPT
+from train.preflight.memory import Peak
 from train.step import parallel
 
 SIZE = Size(frames=9, height=16, width=32)
@@ -35,3 +41,37 @@ def test_a_small_gpu_gives_the_same_clip_or_refuses():
     assert np.array_equal(swapped, whole)
     with pytest.raises(InputError, match=r"needs .* GiB, but the GPU has"):
         run(free=peak / 10)
+
+
+def _transformer(num_layers):
+    """CogVideoX-5B, widened."""
+    sizes = {"num_attention_heads": 48, "in_channels": 48, "out_channels": 32, "num_layers": num_layers}
+    return CogVideoXTransformer3DModel(**sizes, use_rotary_positional_embeddings=True)
+
+
+@pytest.mark.release
+def test_the_papers_model_fits_into_20_gib():
+    """Counted on tensors without numbers. With -s it prints the figures of the manual."""
+    with torch.device("meta"):
+        t5 = T5Config(d_model=4096, d_ff=10240, num_layers=24, num_heads=64, feed_forward_proj="gated-gelu")
+        networks = {"vae": AutoencoderKLCogVideoX(), "dit": _transformer(42), "dpt": TemporalDPT()}
+        text = latents.T5(None, T5EncoderModel(t5), 226)
+    models = parts.Models(
+        config=PAPER_MODEL, base=CogVideoX(), text=text, alpha_bar=torch.ones(1, dtype=torch.float64), **networks
+    )
+    for module in models.modules:
+        parallel.freeze(module, Parallel(precision="bfloat16"), torch.device("cpu"))
+    plans = {gib: placement.choose(models, Size(), (gib - 0.5) * 2**30) for gib in (24, 80)}
+    print({gib: (plan.swaps, plan.tiles, round(plan.peak / 2**30, 1)) for gib, plan in plans.items()})
+    assert plans[24].peak < 20 * 2**30
+    assert not plans[80].swaps
+    assert placement.choose(models, Size(frames=9, height=768, width=1360), 23.5 * 2**30).tiles
+
+    with FakeTensorMode(allow_non_fake_inputs=True), torch.no_grad(), torch.autocast("cpu", torch.bfloat16):
+        two_blocks = _transformer(2)
+        inputs = torch.empty(2, 13, 32, 60, 90), torch.empty(2, 13, 16, 60, 90), torch.empty(2, 226, 4096)
+        with Peak() as denoising:
+            dit.predict(two_blocks, *inputs, torch.zeros(2, dtype=torch.int64))
+    weights = sum(p.nbytes for module in (models.dit, models.vae, models.dpt) for p in module.parameters())
+    print(f"a denoising step: {(weights + denoising.most) / 2**30:.1f} GiB")
+    assert weights + denoising.most < plans[24].peak
