@@ -30,7 +30,7 @@ from train.step import parallel
 SHIPPED = Path(train.__file__).parent / "weights" / "rooms"
 """The small model that ships with worldreel. It was trained on synthetic rooms only: see its README.md."""
 VERSION = 1
-"""Raise it if the same model and options give another clip than before."""
+"""A part of every clip's fingerprint. Raise it if the same model and options give another clip than before."""
 LARGE_MODEL_BYTES = 1 << 30
 """A model with larger files would take hours on a CPU."""
 _MODEL_FILES = (
@@ -42,7 +42,7 @@ Image = UInt8[np.ndarray, "H W 3"]
 
 
 class ClipGenerator:
-    """Call it with an image and a prompt. Raises InputError at once if the model cannot run on this machine."""
+    """Generates a clip from an image and a prompt. Raises InputError at once if the model cannot run on this machine."""
 
     def __init__(
         self,

@@ -46,7 +46,7 @@ class Base(ABC):
     wide_pipeline: ClassVar[str]
     """The name of the pipeline for two latents, in `train.bases.pipeline`."""
     video_pipeline: ClassVar[str] = ""
-    """The pipeline of that file for a model without geometry, if that of diffusers would give another result."""
+    """The pipeline in `train.bases.pipeline` for a model without geometry; empty if that of diffusers gives the same result."""
     pipeline_options: ClassVar[Mapping[str, Any]] = {}
     """Options with which diffusers opens the pipeline."""
     other_pipelines: ClassVar[tuple[str, ...]] = ()
@@ -62,7 +62,7 @@ class Base(ABC):
     image_channels: ClassVar[int] = 16
     """Number of input channels that show the first frame."""
     input_layer: ClassVar[str]
-    """Path of the layer that turns patches into tokens."""
+    """Name of the submodule that turns patches into tokens."""
     rows_by_channel: ClassVar[bool]
     """The output layer's rows are sorted by channel, then by pixel of the patch; False: the other way round."""
     min_noise: ClassVar[float] = 0.0
@@ -110,7 +110,7 @@ class Base(ABC):
 
     @abstractmethod
     def alpha_bar(self, transformer: Any) -> Float64[Tensor, " steps"]:
-        """The share of signal at each time."""
+        """The share of signal in the variance of the noisy latents, at each diffusion time."""
 
     @abstractmethod
     def scheduler(self, transformer: Any) -> Any:

@@ -157,7 +157,7 @@ class Wan(Base):
     def _flow(
         self, transformer: Any, x: Noisy, image: ImageChannels, text: Text, times: Float[Tensor, "B *tokens"]
     ) -> Noisy:
-        """What Wan itself predicts of its own x; `times` are in 0..1000, one for each sample or for each token."""
+        """The flow eps - x_0 of latents that are noised as Wan does it. `times` are in 0..1000, for each sample or each token."""
         width = transformer.config.image_dim
         flow = transformer(
             hidden_states=self.transformer_input(x, image).transpose(1, 2).to(transformer.dtype),
@@ -180,7 +180,7 @@ class Wan(Base):
         return torch.cat((mask, latent), dim=2)
 
     def layer_weights(self, transformer: Any) -> float:
-        """Attention over the text has queries and outputs too, and the MLP a width of its own."""
+        """Weights per video token and squared width: 4 of self-attention, 2 of attention to the text, and the MLP's."""
         config = transformer.config
         return 4 + 2 + 2 * config.ffn_dim / (config.num_attention_heads * config.attention_head_dim)
 
@@ -215,7 +215,7 @@ class Wan(Base):
         return torch.cat((F.pad(states, (0, text.shape[-1] - states.shape[-1])).to(text.dtype), text), dim=1)
 
     def _sigma(self, transformer: Any, t: Int64[Tensor, " N"]) -> Float64[Tensor, " N"]:
-        """Wan's s, the share of noise at each time; 1 at the last."""
+        """The weight s of the noise in x = (1 - s) x_0 + s eps at each time; 1 at the last."""
         unshifted = (t.double() + 1) / NUM_TIMESTEPS
         schedule = schedule_of(transformer)
         shift = schedule.get("flow_shift", schedule.get("shift", self.shift))
@@ -223,5 +223,5 @@ class Wan(Base):
 
 
 def _norm(sigma: Float64[Tensor, " N"]) -> Float64[Tensor, " N"]:
-    """The c of the module's docstring."""
+    """The standard deviation of (1 - sigma) x_0 + sigma eps, for latents and noise of unit variance."""
     return ((1 - sigma) ** 2 + sigma**2).sqrt()

@@ -19,7 +19,7 @@ from train.models import diffusion, latents
 
 
 class Wan22(Wan):
-    """Wan2.2-TI2V-5B. What `image_condition` gives is a mask of what is known, and the latent of that."""
+    """Wan2.2-TI2V-5B. Its image channels are a mask of the given latent frame, and that frame's clean latent."""
 
     wide_pipeline = "WorldReelWan22Pipeline"
     pipeline_options: ClassVar[Mapping[str, Any]] = {"expand_timesteps": True}

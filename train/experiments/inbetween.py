@@ -20,18 +20,18 @@ from train.models.outputs import MIN_DEPTH, LatentLabels
 
 MIN_SHARE = 0.002
 """A connected component of a mask is an object only if it covers this fraction of the image."""
-INNER, OUTER = 0.7, 1.4
-"""Flow is read on an object shrunk by the first factor, away from its blurred boundary. Its mask is searched within the second."""
+INNER_SCALE, OUTER_SCALE = 0.7, 1.4
+"""Factors of an object's size: flow is read within the first, away from the blurred boundary; its mask is sought in the second."""
 MIN_SPREAD = 0.3
 """The standard deviation of unit directions above which a component holds two objects. A right angle between halves gives 0.7."""
 NUM_SHIFTS = 3
 BLUR_PX = 3.0
-"""Masks are blurred before they are blended, so that the boundary moves from one to the other."""
+"""The standard deviation of the blur of two masks before they are blended, so that the boundary moves from one to the other."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Scene:
-    """What lifts an object's path from the image into the world."""
+    """The pointmap and the cameras, which unproject an object's trajectory from the image into the world."""
 
     points: Float32[Tensor, "K H W 3"]
     """The pointmap of the latent frames."""
@@ -143,7 +143,7 @@ def _path(
     offsets = pixels - center
     for _ in range(NUM_SHIFTS):
         end = end + mean_shift(next_mask, center + end, offsets)
-    path = warp.sample(flow, center + (share[:-1] * end)[:, None] + INNER * offsets).mean(1).cumsum(0)
+    path = warp.sample(flow, center + (share[:-1] * end)[:, None] + INNER_SCALE * offsets).mean(1).cumsum(0)
     return path + share[1:] * (end - path[-1])
 
 
@@ -151,8 +151,8 @@ def mean_shift(
     mask: Bool[Tensor, "H W"], center: Float32[Tensor, " 2"], offsets: Float32[Tensor, "N 2"]
 ) -> Float32[Tensor, " 2"]:
     """The step from the center of an object with these pixel offsets to that of the mask around it; 0 if there is none."""
-    on_mask = warp.sample(mask[..., None].float(), center + OUTER * offsets)
-    return (OUTER * offsets * on_mask).sum(0) / on_mask.sum().clamp_min(1)
+    on_mask = warp.sample(mask[..., None].float(), center + OUTER_SCALE * offsets)
+    return (OUTER_SCALE * offsets * on_mask).sum(0) / on_mask.sum().clamp_min(1)
 
 
 def _soft(mask: Bool[Tensor, "H W"]) -> Float32[Tensor, "H W 1"]:

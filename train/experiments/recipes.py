@@ -84,7 +84,7 @@ ROOMS_TEXT = TextConfig(length=16, width=160, skipped=("a", "an", "the", "to", "
 _LABELS = Decoding(
     points=SceneTerm(weight=0.3), cameras=CamerasTerm(weight=10.0, huber_delta=0.05), mask=MaskTerm(weight=3.0)
 )
-"""Warping needs exact cameras and masks, and no pointmaps. The narrow Huber loss keeps small camera errors from being ignored."""
+"""The shipped decoder's losses. Warping needs exact cameras and masks; with a narrow Huber loss small camera errors count."""
 _ONE_STEP: dict[str, Any] = {"caption_dropout": 0.0, "image_dropout": 0.0, "least_time": 1.0, "foreground": 4.0}
 """Image and caption determine a room's clip, so the model is sampled in one step from pure noise, and learns only that step.
 Warping sharpens the video, so the transformer's few weights are better spent on the geometry of objects."""

@@ -11,7 +11,7 @@ from shared.clip import AnnotatedClip
 from shared.geometry import warp
 from train.experiments import holes, inbetween
 from train.experiments.holes import dilate
-from train.experiments.inbetween import INNER
+from train.experiments.inbetween import INNER_SCALE
 
 CORE_PX, MARGIN_PX = 2, 3
 """The true boundary of an object is expected at most this far inside its generated mask, and at most this far outside."""
@@ -66,9 +66,9 @@ def _follow(clip: AnnotatedClip, core: Bool[Tensor, "H W"], alpha: Float32[Tenso
     centers, z = [pixels.mean(0)], [depth[0][core].median()]
     for t in range(1, len(depth)):
         offsets = (pixels - centers[0]) * z[0] / z[-1]
-        center = centers[-1] + warp.sample(flow[t - 1], centers[-1] + INNER * offsets).mean(0)
+        center = centers[-1] + warp.sample(flow[t - 1], centers[-1] + INNER_SCALE * offsets).mean(0)
         centers.append(center + MASK_GAIN * inbetween.mean_shift(dynamic[t], center, offsets))
-        z.append(warp.sample(depth[t, ..., None], centers[-1] + INNER * offsets).median())
+        z.append(warp.sample(depth[t, ..., None], centers[-1] + INNER_SCALE * offsets).median())
     return Sprite(alpha=alpha, center=torch.stack(centers), z=_steady(torch.stack(z)))
 
 

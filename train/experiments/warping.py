@@ -19,9 +19,9 @@ from train.experiments import holes, sprites
 from train.experiments.holes import dilate
 
 COLOR_TOLERANCE = 20.0
-"""Where the generated colors of both frames differ by so many of 255 levels, the warped image has the weight 1/e."""
+"""The warped image has the weight 1/e where a generated frame differs from the warped first one by so many of 255 levels."""
 WINDOW_PX = 5
-"""The side of the squares in which these colors are compared."""
+"""The side of the squares in which a generated frame is compared with the warped first frame."""
 HALO_PX = 4
 """How far the VAE blurs an object into its background."""
 
@@ -44,7 +44,7 @@ def sharpen(clip: AnnotatedClip, image: UInt8[np.ndarray, "H W 3"]) -> Annotated
 def _background(
     clip: AnnotatedClip, plate: Float32[Tensor, "H W 3"], video: Float32[Tensor, "T H W 3"]
 ) -> Float32[Tensor, "T H W 3"]:
-    """`plate` is the given image and `video` the generated one, both without their dynamic objects."""
+    """The sharpened background. `plate` is the given image and `video` the generated one, both without dynamic objects."""
     assert clip.depth is not None and clip.cameras is not None  # noqa: PT018
     labels = clip.depth.z, clip.cameras.world_from_cam, clip.cameras.intrinsics
     z, first_from_cam, intrinsics = (torch.from_numpy(label).float() for label in labels)

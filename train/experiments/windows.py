@@ -32,15 +32,15 @@ class Drift:
     """How much a window disagrees with the one before on the frames that they share."""
 
     color: float
-    """Mean |ΔI| / 255."""
+    """Mean absolute difference of colors, in 0..1."""
     depth: float
-    """Median |ln z - ln z'|, after scaling."""
+    """Median absolute difference of log depth, after scaling."""
     scale: float
     """Factor on the window's lengths that fits its depth to the window before."""
     position: float
     """Distance of the two cameras at the end of the overlap, in median depths."""
     angle_deg: float
-    """Angle between them."""
+    """Angle in degrees between the two cameras at the end of the overlap."""
 
 
 @torch.no_grad()

@@ -16,7 +16,7 @@ from train import bases
 from train.bases.base import ImageChannels, Noisy, Text, Times
 
 Transformer = Any
-"""One of the classes in `train.bases`."""
+"""A transformer of diffusers: the class that `Base.transformer` names."""
 
 
 def widen(

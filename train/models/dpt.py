@@ -22,7 +22,7 @@ from train.config import SIZES, DecoderConfig, Size
 from train.data.sample import Predicted
 from train.models import pose
 
-GRID = 4, 6
+OVERVIEW_GRID = 4, 6
 """Rows and columns of the coarse image that the camera's token sees."""
 
 
@@ -60,7 +60,7 @@ class Backbone(nn.Module):
         self.config = config
         self.embed = nn.Conv2d(in_channels, config.width, config.patch, stride=config.patch)
         self.camera_token = nn.Parameter(torch.randn(2, config.width) * 0.02)
-        self.overview = nn.Linear(3 * in_channels * math.prod(GRID), 2 * config.width)
+        self.overview = nn.Linear(3 * in_channels * math.prod(OVERVIEW_GRID), 2 * config.width)
         self.blocks = nn.ModuleList(Block(config.width, config.num_heads) for _ in range(config.depth))
         self.pyramid = Pyramid(config)
         self.camera_norm = nn.LayerNorm(config.width)
@@ -103,7 +103,7 @@ def _overview(latent: Float[Tensor, "B K C h w"]) -> Float[Tensor, "B K G"]:
     A camera's pose is nearly a linear function of these, because motion adds up to it. They go into the camera token, and also
     directly to the camera head.
     """
-    coarse = F.adaptive_avg_pool2d(latent.flatten(0, 1), GRID).flatten(1).unflatten(0, latent.shape[:2])
+    coarse = F.adaptive_avg_pool2d(latent.flatten(0, 1), OVERVIEW_GRID).flatten(1).unflatten(0, latent.shape[:2])
     return torch.cat((coarse, coarse[:, :1].expand_as(coarse), coarse.cumsum(1) / latent.shape[1] ** 0.5), dim=-1)
 
 
@@ -267,13 +267,13 @@ class Heads(nn.Module):
             )
 
     def _camera(self, token: Float[Tensor, "B K D"]) -> Float[Tensor, "B K 9"]:
-        """The offset from a camera at rest. Before training it is nearly 0."""
+        """The nine numbers of each camera (`train.models.pose`). Before training they are nearly those of a camera at rest."""
         offset = self.camera(token) + self.camera_linear(token)
         return pose.row(offset, *pose.REST) + offset * pose.row(offset, *pose.SPREAD)
 
 
 class Task(nn.Sequential):
-    """Two convolutions. Before training their output is nearly 0: depth is 1 and nothing moves."""
+    """The head of one dense task: two convolutions. Before training their output is nearly 0: depth is 1 and nothing moves."""
 
     def __init__(self, features: int, hidden: int, channels: int) -> None:
         last = nn.Conv2d(hidden, channels, 1)

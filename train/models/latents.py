@@ -30,9 +30,9 @@ from train.data.noise import Noise
 from train.data.sample import Batch, Encoded, sent, unit
 
 VideoVAE = Any
-"""One of the classes in `train.bases`."""
+"""A video VAE of diffusers: the class that `Base.vae` names."""
 ImageLatent = Callable[[VideoVAE, Tensor, int], Tensor | None]
-"""`train.bases.base.Base.image_latent`."""
+"""Encodes the first frame for a number of latent frames, as `Base.image_latent` does."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -42,7 +42,7 @@ class Ranges:
     depth_min: Float32[Tensor, " B"]
     depth_max: Float32[Tensor, " B"]
     flow_max: Float32[Tensor, " B"]
-    """Pixels."""
+    """The flow that is mapped to 1, in pixels."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -59,12 +59,12 @@ class Moments:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Latents:
-    """Both videos of a batch, encoded."""
+    """The latents of a batch's RGB video and of its geometry video."""
 
     rgb: Moments
     geometry: Moments
     image: Float32[Tensor, "B G C h w"] | None
-    """See `train.bases.base.Base.image_latent`."""
+    """The latent of the first frame; None for a base that encodes it under fresh noise at every step."""
 
 
 def geometry_video(batch: Batch, config: LatentConfig) -> tuple[Float32[Tensor, "B T H W 3"], Ranges]:
@@ -144,7 +144,7 @@ def scale_latents(vae: VideoVAE, encoded: Encoded) -> Latents:
 
 @torch.no_grad()
 def _posterior(vae: VideoVAE, video: Float[Tensor, "B T H W 3"], one_by_one: bool = False) -> tuple[Tensor, Tensor]:
-    """Mean and standard deviation, unscaled and in the VAE's own precision."""
+    """Mean and standard deviation of a video's latent, unscaled and in the VAE's own precision."""
     parts = video.permute(0, 4, 1, 2, 3).split(1 if one_by_one else len(video))
     with _without_autocast(video):
         posteriors = [vae.encode(part.to(vae.dtype)).latent_dist for part in parts]

@@ -23,7 +23,7 @@ SOURCE = "worldreel"
 MIN_DEPTH = 1e-4
 """The least depth, in units of the scene: depth at a valid pixel must be above zero."""
 MIN_SPEED = 0.005
-"""The labels call points static that move less from one latent frame to the next, in units of the scene."""
+"""A point that moves less from one latent frame to the next is static. In units of the scene."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -34,7 +34,7 @@ class LatentLabels:
     intrinsics: Float[Tensor, "K 4"]
     depth: Float[Tensor, "K H W"]
     points: Float[Tensor, "K H W 3"]
-    """The depth, lifted by the cameras."""
+    """The pointmap: the depth unprojected by the cameras."""
     dynamic: Bool[Tensor, "K H W"]
     scene_flow: Float[Tensor, "K H W 3"]
     scores: dict[str, float]
@@ -112,7 +112,7 @@ def with_motion(
 
 
 def between(keys: Float[Tensor, "B K *map"], stride: int = KEY_STRIDE) -> Float[Tensor, "B T *map"]:
-    """`interpolate` for a batch, from the first latent frame to the last."""
+    """Interpolates a batch of values at latent frames linearly in time, to every frame."""
     return interpolate(keys.transpose(0, 1), (keys.shape[1] - 1) * stride + 1, stride).transpose(0, 1)
 
 
@@ -148,7 +148,7 @@ def invert_flow(flow: Float[Tensor, "P H W 2"], num_rounds: int = 5) -> Float[Te
 def _cameras(
     world_from_key: Float[Tensor, "K 4 4"], intrinsics: Float[Tensor, "K 4"], frames: int, stride: int
 ) -> Cameras:
-    """Positions and intrinsics are interpolated linearly, rotations along the shorter arc."""
+    """The cameras of every frame: positions and intrinsics are interpolated linearly, rotations along the shorter arc."""
     quaternion = pose.quaternion_of(world_from_key[:, :3, :3])
     for k in range(1, len(quaternion)):
         if quaternion[k] @ quaternion[k - 1] < 0:

@@ -48,7 +48,7 @@ class Models:
     licences: Mapping[str, bytes] = field(default_factory=dict)
     """The licence files of the base, by their names."""
     new_parts: tuple[str, ...] = ()
-    """What `build` did not load from the base."""
+    """The names of the parts that start from random weights, because the base lacks them."""
     cache: LatentWriter | None = None
     """Stores latents that had to be encoded; None: they are not stored."""
     swaps_on: torch.device | None = None
@@ -92,7 +92,7 @@ class Models:
         return latents.scale_latents(self.vae, encoded)
 
     def decoder_input(self, x0: Float[Tensor, "B F Z h w"]) -> Float[Tensor, "B F C h w"]:
-        """The one of both clean latents that the decoder reads."""
+        """The channels of the clean latents that the DPT reads: those of geometry, or of RGB."""
         channels = self.base.channels
         return x0[:, :, :channels] if self.dpt.config.reads == "rgb" else x0[:, :, channels:]
 

@@ -61,9 +61,9 @@ class Score:
     object_obeys: float = float("nan")
     """1 if an object reverses its direction when the caption says so: its flow is nearer to that of the room where it does."""
     others_px: float = float("nan")
-    """How many pixels the other dynamic objects then deviate, from the first frame to the last. The ground truth is 0."""
+    """How many pixels the other dynamic objects deviate over the clip when the caption reverses one. The ground truth is 0."""
     rest_px: float = float("nan")
-    """How many pixels the static scene then deviates."""
+    """How many pixels the static scene deviates over the clip when the caption reverses one object."""
 
 
 def score(generated: AnnotatedClip, true: AnnotatedClip, opposite: tuple[np.ndarray, AnnotatedClip] | None) -> Score:

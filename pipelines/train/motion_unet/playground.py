@@ -19,7 +19,7 @@ from shared.clip import Cameras
 
 FRAMES, HEIGHT, WIDTH = 13, 192, 256
 SAMPLES = 2
-"""Samples per pixel along each axis."""
+"""Rendered samples per pixel along each axis, against aliasing."""
 TEXTURES, TEXELS = 10, 128
 TIME = np.arange(FRAMES)[:, None] - FRAMES // 2
 """Frame offsets from the middle frame."""

@@ -27,7 +27,7 @@ LUMA_SPREAD, CHROMA_SPREAD, FALLOFF = 0.35, 0.25, 6.0
 
 
 class PatchVAE(ModelMixin, ConfigMixin):
-    """It has the `encode` and `decode` of `AutoencoderKLCogVideoX`."""
+    """A video VAE on patches, with the `encode` and `decode` of `AutoencoderKLCogVideoX`."""
 
     @register_to_config
     def __init__(
@@ -69,7 +69,7 @@ class PatchVAE(ModelMixin, ConfigMixin):
                 bias.zero_()
 
     def encode(self, video: Float[Tensor, "B 3 T H W"]) -> AutoencoderKLOutput:
-        """T is 4 N + 1. Each latent frame depends only on its own frames."""
+        """The posterior of a video of 4 N + 1 frames. Each latent frame depends only on its own frames."""
         first, later = self.first_in(_patches(video[:, :, :1], 1)), self.later_in(_patches(video[:, :, 1:], GROUP))
         latent = self.to_latent(self.encoder(torch.cat((first, later), dim=1).movedim(-1, 1)))
         mean = self.unit(latent.to(self.unit.get_buffer("running_mean").dtype)).float()

@@ -15,10 +15,10 @@ from torch import Tensor
 
 COLORS = 3
 SIGNALS = 4 * COLORS
-GAIN = 2.0
+LATENT_GAIN = 2.0
 """Factor of the latent, which gives it a deviation near 1 for usual images and depth."""
-CONSTANT = 20.0
-"""Signals are at most 1, so the norm's divisor varies by less than a percent."""
+NORM_CONSTANT = 20.0
+"""The value of the last norm's constant channels. Signals are at most 1, so its divisor varies by less than a percent."""
 LOG_VARIANCE = -6.0
 LEFT, RIGHT = (0.0, 0.25, 0.25), (0.25, 0.25, 0.0)
 """Kernels for the left and right half of a cell. On upsampled values they smooth neighboring halves by (1/4, 1/2, 1/4)."""
@@ -60,8 +60,8 @@ def _start_encoder(encoder: Any) -> None:
     doubled = encoder.down_blocks[3].resnets[0].conv_shortcut
     _double(doubled, SIGNALS)
     constants = doubled.out_channels - 2 * SIGNALS
-    encoder.norm_out.weight.fill_(CONSTANT * (constants / doubled.out_channels) ** 0.5)
-    _undouble(encoder.conv_out.conv, SIGNALS, GAIN)
+    encoder.norm_out.weight.fill_(NORM_CONSTANT * (constants / doubled.out_channels) ** 0.5)
+    _undouble(encoder.conv_out.conv, SIGNALS, LATENT_GAIN)
     encoder.conv_out.conv.bias[len(encoder.conv_out.conv.bias) // 2 :] = LOG_VARIANCE
 
 
@@ -69,7 +69,7 @@ def _start_decoder(decoder: Any) -> None:
     """Puts the quarters back in their places, smoothed, and repeats them as blocks of equal pixels; doubles and undoes as above."""
     _zero(decoder.conv_in.conv)
     for signal in range(SIGNALS):
-        decoder.conv_in.conv.weight[signal, signal, -1, 1, 1] = 1 / GAIN
+        decoder.conv_in.conv.weight[signal, signal, -1, 1, 1] = 1 / LATENT_GAIN
     place, spread, last = (block.upsamplers[0].conv for block in decoder.up_blocks[:3])
     _zero(place)
     for signal in range(SIGNALS):
@@ -79,7 +79,7 @@ def _start_decoder(decoder: Any) -> None:
     _copy(spread)
     _double(last, COLORS)
     constants = last.out_channels - 2 * COLORS
-    decoder.norm_out.norm_layer.weight.fill_(CONSTANT * (constants / last.out_channels) ** 0.5)
+    decoder.norm_out.norm_layer.weight.fill_(NORM_CONSTANT * (constants / last.out_channels) ** 0.5)
     for conv, value in ((decoder.norm_out.conv_y.conv, 1.0), (decoder.norm_out.conv_b.conv, 0.0)):
         _zero(conv)
         conv.bias.fill_(value)
@@ -104,8 +104,8 @@ def _double(conv: Any, signals: int) -> None:
     for signal in range(signals):
         _center(conv)[2 * signal, signal] = 1
         _center(conv)[2 * signal + 1, signal] = -1
-    conv.bias[2 * signals :: 2] = CONSTANT
-    conv.bias[2 * signals + 1 :: 2] = -CONSTANT
+    conv.bias[2 * signals :: 2] = NORM_CONSTANT
+    conv.bias[2 * signals + 1 :: 2] = -NORM_CONSTANT
 
 
 def _undouble(conv: Any, signals: int, gain: float) -> None:

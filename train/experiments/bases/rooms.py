@@ -79,7 +79,7 @@ class Rooms(CogVideoX):
         return diffusion.velocity_of(noisy, clean, signal)
 
     def _prepare(self, transformer: Any, noisy: Noisy, signal: Float[Tensor, " B"]) -> Noisy:
-        """What the transformer is shown of the noisy latents. `signal` is their alpha_bar."""
+        """The transformer's input for noisy latents whose share of signal (alpha_bar) is `signal`."""
         return noisy
 
     def image_latent(self, vae: Any, image: Float[Tensor, "B H W 3"], frames: int) -> Float[Tensor, "B F C h w"]:

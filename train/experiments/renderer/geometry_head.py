@@ -36,7 +36,7 @@ class Geometry:
     background: Float[Tensor, "B H W 3"]
     """The first frame without dynamic objects and their shadows."""
     camera: Float[Tensor, "B T 9"]
-    """See `train.models.pose`."""
+    """Translation, quaternion and fields of view of each frame, as in `train.models.pose`."""
     motion: Float[Tensor, "B T h w 3"]
     """The displacement since the first frame of the object whose center lies in each latent cell."""
 
@@ -49,7 +49,7 @@ class Geometry:
 
 
 class GeometryHead(nn.Module):
-    """It adds its own prediction to the DPT's. Before training its own is zero."""
+    """Predicts a correction of the DPT's geometry from the first frame and the latents. Before training it is zero."""
 
     def __init__(self, channels: int, cell: int, frames: int) -> None:
         """A latent frame has `channels`, and each of its cells stands for `frames` frames of `cell` x `cell` pixels."""
@@ -68,7 +68,7 @@ class GeometryHead(nn.Module):
     def forward(
         self, image: Float[Tensor, "B H W 3"], latent: Float[Tensor, "B F Z h w"], predicted: Predicted
     ) -> Geometry:
-        """`predicted` is the DPT's output at the size of the image."""
+        """The corrected geometry. `predicted` is the DPT's output at the size of the image."""
         patches = F.pixel_unshuffle(image.movedim(-1, 1), self.patch)
         fine, coarse = self.image_encoder(2 * patches, latent[:, :2].flatten(1, 2))
         num_pairs = latent.shape[1] - 1

@@ -56,7 +56,7 @@ def weighted_losses(
 
 
 def _first_twice(label: Tensor) -> Tensor:
-    """The first frame is predicted twice: by the geometry head and by the renderer."""
+    """Repeats the label of the first frame, which both the geometry head and the renderer predict."""
     return torch.cat((label[:, :1], label), dim=1)
 
 

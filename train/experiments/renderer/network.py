@@ -30,7 +30,7 @@ FRAMES_AT_ONCE = 4
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Rendered:
-    """Some frames of a video."""
+    """Rendered frames with their depth and masks."""
 
     video: Float[Tensor, "B P H W 3"]
     """Colors in -1..1, or slightly beyond."""
@@ -39,7 +39,7 @@ class Rendered:
     source_uv: Float[Tensor, "B P H W 2"]
     """Pixel coordinates in the first frame of the dynamic object at this pixel, or of the nearest one."""
     has_source: Bool[Tensor, "B P H W"]
-    """Whether that object is near."""
+    """Whether a dynamic object of the first frame is splatted within two pixels of this one."""
     in_view: Float[Tensor, "B P H W"]
     """1 where the background lies within the first frame, else 0."""
 
@@ -49,7 +49,7 @@ for _returned in (Rendered, Geometry):  # FSDP and DDP look for tensors inside t
 
 
 class Renderer(nn.Module):
-    """Before training it renders the DPT's geometry, and takes the VAE's video where the first frame shows nothing."""
+    """Renders a video from its first frame. Untrained, it uses the DPT's geometry, and the VAE's video for unseen regions."""
 
     def __init__(self, channels: int, cell: int, frames: int) -> None:
         """A latent frame has `channels`, and each of its cells stands for `frames` rendered frames of `cell` x `cell` pixels."""

@@ -11,12 +11,12 @@ from torch.nn import functional as F
 from shared import camera
 from train.models.dpt import Block, Residual
 
-HEAD = 32
+HEAD_CHANNELS = 32
 """Channels of an attention head."""
 
 
 class UNet(nn.Module):
-    """Each level has half the resolution of the one before. Its maps have `widths[0]` channels."""
+    """A U-Net whose output has `widths[0]` channels. Each level has half the resolution of the one before."""
 
     def __init__(self, channels: int, widths: Sequence[int], *, extra_channels: int = 0, blocks: int = 1) -> None:
         """`extra_channels` are concatenated at the coarsest level."""
@@ -31,7 +31,7 @@ class UNet(nn.Module):
     def forward(
         self, x: Float[Tensor, "N C H W"], *extra: Float[Tensor, "N E h w"]
     ) -> tuple[Float[Tensor, "N D H W"], Float[Tensor, "N G h w"]]:
-        """The finest map, and the coarsest."""
+        """The feature maps of the finest level and of the coarsest."""
         x, levels = self.into(x.contiguous(memory_format=torch.channels_last)), []
         for left, down in zip(self.left, self.down):
             levels.append(left(x))
@@ -48,7 +48,7 @@ class Bottleneck(nn.Module):
     def __init__(self, channels: int, width: int, blocks: int) -> None:
         super().__init__()
         self.into, self.near = nn.Conv2d(channels + 2, width, 1), _residual(width)
-        self.blocks = nn.Sequential(*(Block(width, width // HEAD) for _ in range(blocks)))
+        self.blocks = nn.Sequential(*(Block(width, width // HEAD_CHANNELS) for _ in range(blocks)))
 
     def forward(self, *maps: Float[Tensor, "N _ h w"]) -> Float[Tensor, "N D h w"]:
         count, _, rows, columns = maps[0].shape
