@@ -95,6 +95,14 @@ DOCUMENTED = {
         train.models.dit: widen
         worldreel: AnnotatedClip read_clips
     """,
+    "2dfab80": """
+        annotate.labels: Labels
+        pipelines: recipes
+        pipelines.export.viewer: show
+        pipelines.train.generate: generator save_clip
+        shared: config files
+        shared.plugins: kinds
+    """,
 }
 PATHS = """
     annotate/drivers/protocol.py pipelines/cluster.yaml pipelines/kuberay.yaml pipelines/slurm.sh shared/read_member.py
