@@ -14,7 +14,7 @@ from shared.output import Result
 CORRECTED = "+"
 """In the version of a shard, it precedes a hash of the corrections of its index."""
 EDIT_PLAN = ".edit/plan.json"
-"""Earlier releases had this file in a folder of shards while they rewrote its tars."""
+"""A folder of shards has this file while its tars are rewritten."""
 
 
 class Current(NamedTuple):
@@ -29,8 +29,8 @@ class Current(NamedTuple):
 def list_current(folder: str) -> dict[str, Current]:
     """The current shards in a folder of shards, sorted by name. Raises InputError if one of them has been deleted."""
     if files.exists(files.join(folder, EDIT_PLAN)):
-        advice = "repeat the `worldreel annotate` or `worldreel remove` that was interrupted"
-        raise InputError(f"{folder}: was left half changed by an earlier release; {advice}")
+        advice = "wait for `worldreel annotate` or `worldreel remove` to end, or repeat it if it was interrupted"
+        raise InputError(f"{folder}: its tars are being rewritten; {advice}")
     root, prefix = locate(folder)
     listed = {prefix + name for name in files.sizes(folder) if name.endswith(".parquet")}  # before the record is read
     if (record := output.read(root)) is None:
