@@ -58,9 +58,8 @@ def render(numbers: str, out: Path, size: Size = SMALL, *, held_out: int = 0) ->
     rows = (row for batch in iter_selection(str(out), [*columns, "split"]) for row in batch)
     rendered = {tuple(row[name] for name in columns) for row in rows if row["split"] == "train"}
     if rendered != {(f"room-{number}", size.frames, size.height, size.width) for number in for_training}:
-        raise InputError(
-            f"{out}: holds {len(rendered)} other rooms than rooms:{numbers} at {size}; use a new folder, or annotate these into an OUT"
-        )
+        advice = "use a new folder, or annotate these into an OUT"
+        raise InputError(f"{out}: holds {len(rendered)} other rooms than rooms:{numbers} at {size}; {advice}")
     return str(out)
 
 
