@@ -7,7 +7,8 @@ from tests.support.gpu import card
 from tests.support.training import examples, ranks, runs
 from train.config import Decoder, Generator, Joint, ModelConfig, Parallel
 from train.data.noise import Noise
-from train.models import parts
+from train.models import latents, parts
+from train.preflight import memory
 from train.step import parallel, stages
 
 pytestmark = [
@@ -124,3 +125,18 @@ def test_attention_is_kept_whatever_its_kernel():
         with sdpa_kernel(backend), Names():
             torch.nn.functional.scaled_dot_product_attention(query, query, query)
         assert any(parallel.ATTENTION in name for name in seen), (backend, seen)
+
+
+def test_the_forecast_of_the_vaes_memory_holds_under_autocast():
+    models, recipe, device = parts.build(ranks.BASE.model), ranks.BASE, torch.device("cuda")
+    forecast, size = memory._vae_peak(recipe, models, device, decodes=False), memory._largest_size(recipe)
+    parallel.freeze(models.vae, recipe.parallel, device)
+    vae, video = models.vae.to(device), torch.zeros(1, size.frames, size.height, size.width, 3, device=device)
+    with card.memory() as counted, parallel.precision(recipe.parallel, device), torch.no_grad():
+        before = counted.now
+        latents.encode(vae, video)
+    assert counted.peak - before == pytest.approx(forecast, rel=0.15)
+
+
+def test_a_vae_that_one_phase_trains_encodes_for_the_next(small, tmp_path):
+    assert runs.train(ranks.quick(("autoencoder", 1), ("generator", 1)), small, tmp_path).finished

@@ -104,7 +104,7 @@ def encode(vae: VideoVAE, video: Float[Tensor, "B T H W 3"]) -> Moments:
 def decode(vae: VideoVAE, latent: Float[Tensor, "B F C h w"]) -> Float32[Tensor, "B T H W 3"]:
     """The video of a latent, -1..1 or slightly beyond."""
     latent = latent.transpose(1, 2).to(vae.dtype) / _scaling_factor(vae)
-    with _without_autocast(latent):
+    with _without_autocast(vae):
         return vae.decode(latent).sample.float().permute(0, 2, 3, 4, 1)
 
 
@@ -146,15 +146,15 @@ def scale_latents(vae: VideoVAE, encoded: Encoded) -> Latents:
 def _posterior(vae: VideoVAE, video: Float[Tensor, "B T H W 3"], one_by_one: bool = False) -> tuple[Tensor, Tensor]:
     """Mean and standard deviation of a video's latent, unscaled and in the VAE's own precision."""
     parts = video.permute(0, 4, 1, 2, 3).split(1 if one_by_one else len(video))
-    with _without_autocast(video):
+    with _without_autocast(vae):
         posteriors = [vae.encode(part.to(vae.dtype)).latent_dist for part in parts]
     mean, std = torch.cat([one.mean for one in posteriors]), torch.cat([one.std for one in posteriors])
     return mean.transpose(1, 2).contiguous(), std.transpose(1, 2).contiguous()
 
 
-def _without_autocast(values: Tensor) -> AbstractContextManager[Any]:
-    """The frozen VAE computes in the precision of its weights. On a GPU, autocast would keep its largest maps in float32."""
-    return torch.autocast("cuda", enabled=False) if values.device.type == "cuda" else nullcontext()
+def _without_autocast(vae: VideoVAE) -> AbstractContextManager[Any]:
+    """Turns autocast off for a VAE that was frozen in half precision: it would keep the largest maps in float32."""
+    return nullcontext() if vae.dtype == torch.float32 else torch.autocast("cuda", enabled=False)
 
 
 def _scaled_moments(vae: VideoVAE, mean: Tensor, std: Tensor) -> Moments:
