@@ -75,6 +75,7 @@ def train(
     # clusters send SIGTERM some time before they take a machine back
     with parallel.join() as world, signals.handled(signal.SIGTERM, stop.set), ExitStack() as stack:
         checks.check_machine(recipe, world.size)
+        checks.check_device(recipe)
         world = parallel.with_sequence_parallel(world, recipe.parallel)
         selection = checks.open_selection(recipe, outs, folder, world)
         stream = checks.open_stream(recipe, selection)

@@ -100,6 +100,7 @@ def annotate(
     for annotator in recipe.annotators:
         annotator.check()
     files.check_writable(out)
+    preflight.check_device(recipe.plan, on_cluster=address is not None)
     preflight.check_codecs()
     with Lock(out) as lock:
         upgrade.upgrade_run(out)
