@@ -15,7 +15,7 @@ from train.models import latents
 def test_the_latent_is_the_average_of_blocks():
     vae = examples.built().vae
     video = torch.rand(1, 3, 9, 32, 48, generator=torch.Generator().manual_seed(0)) * 2 - 1
-    mean = vae.encode(video).latent_dist.mean[:, : pooling.SIGNALS] / pooling.GAIN
+    mean = vae.encode(video).latent_dist.mean[:, : pooling.SIGNALS] / pooling.LATENT_GAIN
     after_first = F.avg_pool3d(video[:, :, 1:], 4)
     blocks = torch.cat((F.avg_pool3d(video[:, :, :1], (1, 4, 4)), after_first), dim=2)
     quarters = blocks.unflatten(-1, (6, 2)).unflatten(-3, (4, 2)).permute(0, 1, 4, 6, 2, 3, 5)
