@@ -7,6 +7,7 @@ import numpy as np
 from annotate.annotator import Annotator
 from annotate.labels import Labels
 from shared.clip import RawDepth
+from shared.errors import InputError
 
 
 class MyDepth(Annotator):
@@ -25,6 +26,10 @@ class MyDepth(Annotator):
         from transformers import pipeline
 
         network = pipeline("depth-estimation", self.model, device=0 if self.gpus else "cpu")
+        try:
+            network(Image.new("RGB", (64, 64)))
+        except NameError:  # some processors, such as ZoeDepth's, use torchvision without checking that it is installed
+            raise InputError(f"depth.model={self.model}: needs a missing package; pip install torchvision") from None
 
         def annotate(clip, flow):
             frames = sorted({*range(0, len(clip.rgb), 8), len(clip.rgb) - 1})  # flow carries depth to the other frames
