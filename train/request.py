@@ -206,6 +206,8 @@ def _declared(option: str) -> Change:
     """An option has the declaration of its group. One that declares nothing is fixed."""
     if option == "the selection":
         return Change.DATA
+    if option in ("model.guidance", "model.sampling_steps", "model.gate_scene_flow"):  # no step reads them
+        return Change.FREE
     name, *below = option.split(".")
     field = Phase.model_fields[below[1]] if name == "phases" and below[1:] else TrainRecipe.model_fields[name]
     return next((mark for mark in field.metadata if isinstance(mark, Change)), Change.FIXED)
