@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from pipelines import sources, upgrade
 from pipelines.annotate import preflight, status
-from pipelines.annotate.redo import label_keys, label_options, stored_options
+from pipelines.annotate.redo import conflicts, label_keys, label_options, stored_options
 from pipelines.engine import manifest
 from pipelines.engine.journal import Journal
 from pipelines.engine.manifest import Manifest, Run, Shard
@@ -22,6 +22,7 @@ from pipelines.engine.workers.pool import InlinePool, LocalPool, WorkerPool, thi
 from pipelines.engine.workers.sizing import Machine, fit_workers
 from pipelines.maintain import changes, edit, replacement
 from pipelines.maintain.stored import Stored
+from pipelines.sources import left_out
 from pipelines.sources.lists import Entry
 from shared import config, files
 from shared.errors import InputError
@@ -120,6 +121,9 @@ def annotate(
         progress = _finish_shards(
             run, recipe, listing, changed, folders, limit=limit, start_pool=start_pool, lock=lock, display=display
         )
+        if (table := listing.left_out_table()) is not None:
+            uri = files.join(out, left_out.FILE_NAME)
+            files.write_whole(uri, table) if table else files.remove(uri)
         _refuse_no_clips(progress, source)
         replacement.drop_runs(folders, earlier)
         has_replaced, troubles = replacement.drop_outdated(out)
@@ -134,10 +138,7 @@ def _refuse_other_recipe(out: str, recipe: "AnnotateRecipe") -> None:
     """Raises InputError with the first option that affects labels and differs from that of the run in OUT."""
     if not (manifest.list_files(out) and (saved := manifest.saved_recipe(out))):
         return
-    before, now = (
-        each.model_dump(mode="json", exclude={"fleet"}) for each in (config.load(type(recipe), saved), recipe)
-    )
-    for path, (old, new) in config.differences(before, now).items():
+    for path, (old, new) in conflicts(config.load(type(recipe), saved).model_dump(mode="json"), recipe).items():
         advice = "choose another folder, or add --redo to relabel it"
         raise InputError(f"{out}: was annotated with another recipe ({path}: {old}, now {new}); {advice}")
 
@@ -150,13 +151,11 @@ def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) 
     runs = [replace(run, recipe=stored_options(run.recipe)) for run in manifest.runs(out).values()]
     options, versions = label_options(recipe), recipe.plan.versions()
     run = next((run for run in runs if run.recipe == options and run.versions == versions), None)
-    if run is None and not redo and (run := next((run for run in runs if run.recipe == options), None)):
-        changed = ", ".join(name for name, version in versions.items() if run.versions.get(name) != version)
-        print(
-            f"{out} was started with other versions of these stages: {changed}. Finished clips keep their labels; "
-            "--redo labels them again.",
-            file=sys.stderr,
-        )
+    if run is None and not redo:
+        run = next((run for run in runs if not conflicts(run.recipe, recipe)), None)
+    if run and (changed := ", ".join(name for name, version in versions.items() if run.versions.get(name) != version)):
+        advice = "Finished clips keep their labels; --redo labels them again."
+        print(f"{out} was started with other versions of these stages: {changed}. {advice}", file=sys.stderr)
     earlier = [other for other in runs if other is not run]
     run = run or Run.of(earlier[0].source if earlier else source, options, versions, label_keys(recipe))
     if earlier:

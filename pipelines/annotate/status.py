@@ -7,6 +7,7 @@ from pathlib import Path
 from pipelines import upgrade
 from pipelines.annotate import source_time
 from pipelines.engine.progress import Progress
+from pipelines.sources import left_out
 from shared import files
 from shared.files.lock import is_locked
 from shared.process import terminal
@@ -44,7 +45,8 @@ def show(out: str, *, as_json: bool = False) -> None:
         facts = {"complete": progress.complete, "at_work": is_running, **vars(progress), "source_time": vars(time)}
         print(json.dumps(facts, indent=1))
     else:
-        print("\n".join(map(terminal.plain, lines(progress, is_running, time.lines()))))
+        said = [*lines(progress, is_running, time.lines()), *left_out.describe_saved(out)]
+        print("\n".join(map(terminal.plain, said)))
 
 
 def lines(progress: Progress, is_running: bool, on_time: Sequence[str] = ()) -> list[str]:

@@ -13,6 +13,7 @@ import pytest
 from pipelines import sources
 from shared import shards, video
 from shared.errors import InputError
+from tests.support.command import worldreel
 from tests.support.miniatures import drawing
 from tests.support.miniatures.independent import extra_sets, world
 from tests.support.workers import quick
@@ -193,3 +194,14 @@ def test_frames_of_floats_have_their_real_range(tmp_path: Path, white: int) -> N
             (cv2.IMWRITE_TIFF_COMPRESSION, 1),
         )
     np.testing.assert_array_equal(video.read(video.probe(str(tmp_path)), np.arange(1))[0], TEXTURE)
+
+
+def test_a_run_keeps_the_table_until_nothing_is_left_out(tmp_path: Path) -> None:
+    source, out = quick.video(tmp_path / "in" / "a.mp4", 0).parent, tmp_path / "out"
+    (source / "notes.xyz").write_text("no video")
+    run_annotate(source, out)
+    assert "notes.xyz" in (out / "left_out.csv").read_text()
+    assert "notes.xyz" in worldreel("status", out)
+    (source / "notes.xyz").unlink()
+    run_annotate(source, out)
+    assert not (out / "left_out.csv").exists()
