@@ -127,7 +127,7 @@ class Segmenter:
 
         def predict(prompts: Float32[np.ndarray, "N C"]) -> list[np.ndarray]:
             found = in_batches(lambda some: run(prompts[some]), len(prompts), PROMPTS_AT_ONCE)
-            return [np.concatenate(parts) if len(parts) > 1 else parts[0] for parts in zip(*found)]
+            return [np.concatenate(parts) for parts in zip(*found)] if len(found) > 1 else found[0]
 
         def ask(prompts: Float32[np.ndarray, "N C"]) -> Masks:
             logits, quality = cached(self._name, [rgb, prompts], lambda: predict(prompts))

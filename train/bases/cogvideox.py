@@ -1,7 +1,7 @@
 """CogVideoX 1.0: it predicts v, has one scale for all latents, sees the first frame in extra channels, and reads padding."""
 
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import torch
 from diffusers.models.autoencoders.autoencoder_kl_cogvideox import AutoencoderKLCogVideoX
@@ -65,7 +65,7 @@ class CogVideoX(Base):
         kind = CogVideoXDPMScheduler if self.sampling_method(transformer) == "dpm" else CogVideoXDDIMScheduler
         return kind(
             **_SCHEDULE,
-            prediction_type=self.prediction_type,
+            prediction_type=cast(Any, self.prediction_type),
             timestep_spacing="trailing",
             snr_shift_scale=_snr_shift(transformer),
             clip_sample=False,

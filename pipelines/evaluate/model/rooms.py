@@ -151,7 +151,7 @@ def evaluate(
         scores = json.dumps({"rooms": count} | means | released, indent=1).encode()
         rows = [_draw_row(*pair) for pair in shown]
         sheet = codecs.encode_image(np.concatenate([_draw_titles(rows[0].shape[1]), *rows]))
-        contents = dict(zip(_FILES, (scores, sheet, _animate(shown))))
+        contents: dict[str, bytes] = dict(zip(_FILES, (scores, sheet, _animate(shown))))
         target.commit({name: Result(fingerprint=fingerprint, files=[name]) for name in _FILES}, contents)
     return means
 
