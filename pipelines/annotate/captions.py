@@ -31,7 +31,7 @@ from shared import config, files, shards
 from shared.config import Config
 from shared.errors import InputError
 from shared.files.lock import Lock
-from shared.process import terminal
+from shared.process import device, terminal
 from shared.shards.selection import has_selection
 
 Label = Literal["caption", "embedding"]
@@ -143,6 +143,8 @@ def _start(
             f"{out}: was begun with {recorded.model_name()}, whose embeddings cannot be mixed with others; "
             "`worldreel annotate --redo` with another embedding.model replaces them"
         )
+    if cluster is None and model.is_shareable and (model.gpus or not gpus):  # not for a server, or an idle GPU
+        device.announce(is_large=True)
     worker = _worker(options, label, shards.folder_of(out))
     if inline:
         return InlinePool(worker), options

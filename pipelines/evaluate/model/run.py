@@ -26,6 +26,7 @@ from shared import files, shards, video
 from shared.clip import AnnotatedClip, Clip
 from shared.errors import InputError
 from shared.geometry import metrics
+from shared.process import device
 from shared.process.clock import Clock
 from shared.video import photo
 from train.config import LATENT, TrainRecipe
@@ -81,6 +82,7 @@ def evaluate_model(
     their labels are the reference. With `json_` the numbers of each clip are saved at once, and an interrupted call continues.
     Raises InputError if a folder holds no clip.
     """
+    device.announce(is_large=True)
     options = add_fetched(options or Networks())
     # all paths are opened before the first clip is measured, so that a wrong one is refused at once
     distances, quality_networks = _load_distances(options), _load_quality_networks(options)
