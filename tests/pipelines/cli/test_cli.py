@@ -123,7 +123,7 @@ def test_a_refusal_is_one_sentence(arguments, words, annotated, tmp_path):
         ("annotate in out --nope", "annotate: no such option: --nope; see"),
         ("curate out more", "curate: got unexpected extra argument(s) (more); see"),
         ("train out", "train: missing argument 'run'; see"),
-        ("generate run out", "generate: missing option '--image'; see"),
+        ("generate run out", "generate: invalid value: expected either --image with its --prompt, or --list; see"),
         ("evaluate labels pred", "evaluate: labels: missing argument 'truth'; see `worldreel evaluate labels --help`"),
         ("status", "status: missing argument 'out'; see"),
         ("weights fetch --recipe", "option '--recipe' requires an argument; see `worldreel --help`"),
