@@ -193,9 +193,16 @@ def test_a_size_that_the_base_would_crop_is_refused(folder):
         preflight.check_sizes(recipe)
 
 
+def _plain_transformer(built: parts.Models, folder: Path) -> Any:
+    """The folder's transformer as diffusers loads it, with the folder's noise schedule."""
+    plain = base_of.pretrained(built.base.transformer, folder, "transformer", torch.float32)
+    plain.schedule = snapshot.read_json(folder, snapshot.SCHEDULER)
+    return plain
+
+
 def test_at_step_0_rgb_is_the_base_bit_for_bit_and_all_that_is_new_learns(folder):
     built = parts.build(_config(folder))
-    plain = base_of.pretrained(built.base.transformer, folder, "transformer", torch.float32)
+    plain = _plain_transformer(built, folder)
     noisy, image = _noisy(built, 2), _image(built, 2)
     text = built.context(["a red ball", ""], torch.rand(2, *SIZE, 3, generator=torch.Generator().manual_seed(1)))
     assert (text[0] - text[1]).abs().max() > 0
@@ -227,7 +234,7 @@ def test_adapters_alone_are_read_by_diffusers(folder, tmp_path):
     )
     ends = load_file(tmp_path / "adapters" / lora.WIDENED)
     assert not plain.load_state_dict(ends, strict=False).unexpected_keys
-    merged = base_of.pretrained(adapted.base.transformer, tmp_path, "transformer", torch.float32)
+    merged = _plain_transformer(adapted, tmp_path)
     t, text = torch.tensor([500]), adapted.context(["a red ball"], torch.zeros(1, *SIZE, 3))
     inputs = _noisy(adapted, 1), _image(adapted, 1), text, t
     with torch.no_grad():
