@@ -273,11 +273,6 @@ def unit(rgb: UInt8[Tensor, "*shape"]) -> Float32[Tensor, "*shape"]:
     return rgb.float().div_(127.5).sub_(1)
 
 
-def usual_device() -> torch.device:
-    """The GPU, if there is one."""
-    return torch.device("cuda" if torch.cuda.is_available() else "cpu")
-
-
 def sent(tensor: Tensor, device: torch.device) -> Tensor:
     """Copies without waiting. From memory that is not pinned, the copy would wait until the GPU has finished its queue."""
     if device.type == "cuda" and tensor.device.type == "cpu":

@@ -33,10 +33,11 @@ from shared.clip import AnnotatedClip
 from shared.config import dump, load
 from shared.errors import InputError
 from shared.geometry import metrics
+from shared.process import device
 from shared.process.clock import Clock
 from train import loop
 from train.config import TrainRecipe
-from train.data.sample import Batch, usual_device
+from train.data.sample import Batch
 from train.data.stream import Stream
 from train.models import parts
 
@@ -147,7 +148,7 @@ def _train_and_measure(
         raise SystemExit(STOPPED)
     models, has_decoder = parts.load(folder / "model"), arms.has_decoder(recipe)
     for module in models.modules:
-        module.to(usual_device())
+        module.to(device.default())
     labeler, per_clip = Labeler(annotators, threads=1), []
     true_features, generated_features = Gaussian(), Gaussian()
     for index, batch in enumerate(batches):

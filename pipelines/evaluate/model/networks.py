@@ -22,14 +22,14 @@ from torch.nn import functional as F
 
 from pipelines.evaluate.model.measures import Backbone, Features, Frames, Interpolator
 from shared.errors import InputError
-from train.data.sample import usual_device
+from shared.process import device
 
 SIDE = 224
 """Side in pixels of the images that most networks take."""
 IMAGENET = (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)
 """Mean and deviation by which pixels are normalized for a TorchScript backbone; a transformers folder has its own."""
 FRAMES_AT_ONCE = 16
-DEVICE = usual_device()
+DEVICE = device.default()
 View = Literal["whole", "middle", "cropped", "squeezed"]
 """How VBench fits a frame to a network.
 
