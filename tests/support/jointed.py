@@ -78,7 +78,8 @@ def scene(
 
 def _person(rng: np.random.Generator, action: str, seconds: np.ndarray, half_view: float) -> list[Body]:
     """`seconds` are 0 in the middle of the clip."""
-    at, across, duration = (rng.uniform(-0.4, 0.4), rng.uniform(3.3, 4.2)), rng.choice((-90, 90)), np.ptp(seconds)
+    at, across = (rng.uniform(-0.4, 0.4), rng.uniform(3.3, 4.2)), float(rng.choice((-90, 90)))
+    duration = np.ptp(seconds)
     if action == "walks":  # in any direction, and no further than stays in view
         return _walker(rng, seconds, (at[0], at[1] + 0.8), rng.uniform(0, 360), min(1.2, 3 / duration), 1)
     if action == "passes_post":
