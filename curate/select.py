@@ -8,7 +8,7 @@ they come in.
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import closing
+from contextlib import closing, nullcontext
 from typing import Any
 
 import numpy as np
@@ -28,6 +28,7 @@ from curate.verdicts.rules import FAIL, JudgedTable
 from shared import files, shards
 from shared.config import save
 from shared.errors import InputError
+from shared.shards import selection
 from shared.shards.index import INDEX, SCORE, VERSION
 from shared.shards.selection import CURATED, LABELS, read_selection, write_selection
 
@@ -57,8 +58,13 @@ def curate(
 
     Raises InputError if there is no annotated clip, or a dataset of the mixture has no clip that is kept.
     """
-    if marks is None:
-        marks = reviews.update(reviews.read_stored(out_uri) or {}, recipe.reviews)
+    with nullcontext() if dry_run else selection.write(to or out_uri):
+        if marks is None:
+            marks = reviews.update(reviews.read_stored(out_uri) or {}, recipe.reviews)
+        return _select(out_uri, recipe, marks, to or out_uri, dry_run=dry_run)
+
+
+def _select(out_uri: str, recipe: CurateRecipe, marks: Mapping[str, str], target: str, *, dry_run: bool) -> Summary:
     summary, sample, splitter = Summary(), Sample(recipe.report.sample), Splitter(out_uri, recipe.splits)
     with SortedRows() as rows, closing(Corpus(out_uri, recipe)) as corpus:
         for judged in _judged_tables(out_uri, recipe, marks):
@@ -81,7 +87,6 @@ def curate(
         corpus.decide()
         splitter.decide(corpus.copies)
         summary.failed_by.update(corpus.rejected_by)
-        target = to or out_uri
         decided = _decided_tables(rows, corpus, splitter, recipe, summary, _kept_before(target))
         if dry_run:
             deque(decided, maxlen=0)  # only counts
@@ -228,5 +233,5 @@ def _with_columns(table: pa.Table, **columns: Any) -> pa.Table:
 
 def _kept_before(out_uri: str) -> UInt64[np.ndarray, " M"] | None:
     """Sorted hashes of the clips that the present selection keeps; None if there is none."""
-    selection = read_selection(out_uri, ["clip_id", "keep"])
-    return None if selection is None else np.sort(hash_texts(selection.filter(selection["keep"])["clip_id"]))
+    before = read_selection(out_uri, ["clip_id", "keep"])
+    return None if before is None else np.sort(hash_texts(before.filter(before["keep"])["clip_id"]))

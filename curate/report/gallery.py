@@ -3,7 +3,7 @@
 import hashlib
 import re
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from itertools import chain, zip_longest
@@ -13,10 +13,11 @@ from curate.config import CurateRecipe
 from curate.corpus.find import index_rows
 from curate.report import clip_page
 from curate.verdicts.explain import object_words, plain_reasons, plain_verdict, trust_words
-from shared import files, shards
+from shared import shards
 from shared.errors import InputError
+from shared.output import Content, Output, Result
 from shared.shards import codecs
-from shared.shards.index import WORDS
+from shared.shards.index import VERSION, WORDS
 from shared.shards.selection import TRUST, iter_selection
 
 MOST_ROWS = 20_000
@@ -26,7 +27,8 @@ THUMBNAIL = 224
 PAGES = 4
 """Version of the data of the pages. Increase it to write all files anew."""
 THREADS = 2
-"""Clips in memory at once."""
+"""The number of clips in memory at once."""
+_FOLDER = "report/clips/"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -61,17 +63,20 @@ class Card:
     """Why there is no preview of a clip that was chosen to have one."""
 
 
-def cards(out_uri: str, recipe: CurateRecipe) -> list[Card]:
-    """A sample of the selection, in order of quality. Writes their files into OUT/report/clips, or reuses them."""
-    rows = _sample(out_uri, recipe.report.clips)
-    with_previews = _choose_previews(rows, recipe.report.previews)
-    folder = files.join(out_uri, "report", "clips")
-    names, damage = _write_pages(out_uri, folder, with_previews, recipe)
-    for uri in files.list_files(folder, (".mp4", ".js", ".html")) if files.exists(folder) else ():
-        if uri.rpartition("/")[2].rpartition(".")[0] not in names.values():
-            files.remove(uri)
+def cards(target: Output, recipe: CurateRecipe) -> list[Card]:
+    """A sample of the selection, in order of quality. Commits their files in report/clips, or reuses them, and drops all others."""
+    rows = _sample(target.folder, recipe.report.clips)
+    names, damage = _write_pages(target, _choose_previews(rows, recipe.report.previews), recipe)
+    shown = {_FOLDER + name for name in names.values()}
+    target.keep_only([key for key in target.results if not key.startswith(_FOLDER) or key.rpartition(".")[0] in shown])
     ordered = sorted(rows, key=lambda row: -(row["quality"] or 0))
     return [_card(row, names.get(row["clip_id"]), damage.get(row["clip_id"], "")) for row in ordered]
+
+
+def keys_of(target: Output, clip_ids: Collection[str]) -> list[str]:
+    """The keys of the previews and pages of these clips."""
+    stems = {_FOLDER + _stem(clip_id) for clip_id in clip_ids}
+    return [key for key in target.results if key.rpartition("-")[0] in stems]
 
 
 def _card(row: Mapping[str, Any], preview: str | None, damage: str) -> Card:
@@ -101,7 +106,7 @@ def _sample(out_uri: str, number: int) -> list[dict[str, Any]]:
     """Half kept and half dropped clips; if there are too few of one, more of the other."""
     rows: list[dict[str, Any]] = []
     columns = ["clip_id", "source", "keep", "outcome", "reasons", "width", "height", "work_key", "shard", "parts"]
-    columns += ["caption", *WORDS.names, *TRUST.names]
+    columns += ["caption", VERSION, *WORDS.names, *TRUST.names]
     for batch in iter_selection(out_uri, columns):
         rows += [dict.fromkeys(columns) | row for row in batch]  # the selection of an audit lacks some columns
         num_kept = sum(row["keep"] for row in rows)
@@ -129,37 +134,43 @@ def _in_turn(*groups: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _write_pages(
-    out_uri: str, folder: str, selected: list[dict[str, Any]], recipe: CurateRecipe
+    target: Output, selected: list[dict[str, Any]], recipe: CurateRecipe
 ) -> tuple[dict[str, str], dict[str, str]]:
-    """Clip id to the name of its files, and clip id to what is wrong with a clip that cannot be read."""
+    """By clip ID, the name of its files, and what is wrong with a clip that cannot be read."""
     damage: dict[str, str] = {}
+    contents: dict[str, Content] = {}
 
-    def write_labels(row: dict[str, Any]) -> None:
-        path = files.join(folder, _file_name(row))
-        if files.exists(f"{path}.js"):
-            return
+    def stage_labels(row: dict[str, Any]) -> None:
         try:
-            clip = shards.read_clip(out_uri, row)
+            clip = shards.read_clip(target.folder, row)
         except InputError as error:
             damage[row["clip_id"]] = str(error)
             return
-        video, _ = clip_page.mosaic(clip, THUMBNAIL)
-        files.write_whole(f"{path}.mp4", codecs.encode_rgb(video, clip.fps, crf=28))
-        files.write_whole(f"{path}.js", clip_page.labels(clip).encode())
+        video, path = clip_page.mosaic(clip, THUMBNAIL)[0], _FOLDER + _file_name(row)
+        contents[f"{path}.mp4"] = target.stage(codecs.encode_rgb(video, clip.fps, crf=28))
+        contents[f"{path}.js"] = target.stage(clip_page.labels(clip).encode())
 
-    index, names = index_rows(out_uri, selected), {}
+    def has_labels(row: dict[str, Any]) -> bool:
+        return all(target.is_up_to_date(f"{_FOLDER}{_file_name(row)}.{suffix}", "") for suffix in ("mp4", "js"))
+
+    index, names = index_rows(target.folder, selected), {}
     with ThreadPoolExecutor(THREADS) as pool:
-        list(pool.map(write_labels, selected))
+        list(pool.map(stage_labels, [row for row in selected if not has_labels(row)]))
     for row in selected:  # not in threads: a page parses the source of the checks, which Python 3.11 cannot do there
         if row["clip_id"] not in damage:
             name = names[row["clip_id"]] = _file_name(row)
             script = f'<script src="{name}.js"></script>'
             html = clip_page.page(index[row["clip_id"]], row, recipe, [script], back="../index.html")
-            files.write_whole(files.join(folder, f"{name}.html"), html.encode())
+            contents[f"{_FOLDER}{name}.html"] = html.encode()
+    target.commit({name: Result(files=[name]) for name in contents}, contents)
     return names, damage
 
 
 def _file_name(row: Mapping[str, Any]) -> str:
-    """Changes if the labels or the format of the pages do."""
-    key = f"{PAGES} {row['clip_id']} {row['work_key']} {row['shard']} {row['parts'][0]['offset']}"
-    return f"{re.sub(r'[^A-Za-z0-9-]+', '-', row['clip_id'])[:60]}-{hashlib.sha256(key.encode()).hexdigest()[:8]}"
+    """Ends in a fingerprint of the clip's labels and of the format of the pages."""
+    key = f"{PAGES} {row['clip_id']} {row['work_key']} {row['shard']} {row['parts'][0]['offset']} {row[VERSION] or ''}"
+    return f"{_stem(row['clip_id'])}-{hashlib.sha256(key.encode()).hexdigest()[:8]}"
+
+
+def _stem(clip_id: str) -> str:
+    return re.sub(r"[^A-Za-z0-9-]+", "-", clip_id)[:60]

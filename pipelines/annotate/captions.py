@@ -30,7 +30,7 @@ from pipelines.recipes import CaptionChoice, EmbeddingChoice
 from shared import config, files, shards
 from shared.config import Config
 from shared.errors import InputError
-from shared.files.lock import Lock
+from shared.output import Output
 from shared.process import device, terminal
 from shared.shards.selection import has_selection
 
@@ -78,11 +78,11 @@ def add(
     if not any("annotated" in table["status"].to_pylist() for table in shards.iter_index(out, ["status"])):
         raise InputError(f"{out}: holds no annotated clip; run `worldreel annotate` first")
     counts = Counts()
-    with Lock(out) as lock:
+    with shards.amend(out) as target:
         pool, options = _start(out, label, overrides, address=address, inline=inline)
         with closing(pool):
             tasks = _tasks(out, label, options.fleet, counts, redo=redo)
-            with closing(_Indexes(out, lock, options, label)) as indexes:
+            with closing(_Indexes(out, target, options, label)) as indexes:
                 for task, outcome in map_tasks(pool, tasks):
                     if isinstance(outcome, Done):
                         counts.added += 1
@@ -200,8 +200,8 @@ def _tasks(out: str, label: Label, fleet: Fleet, counts: Counts, *, redo: bool) 
 class _Indexes:
     """Collects new values, and writes them to the indexes now and then, and when it is closed."""
 
-    def __init__(self, out: str, lock: Lock, options: Options, label: Label) -> None:
-        self._out, self._lock, self._label, self._model = out, lock, label, getattr(options, label)
+    def __init__(self, out: str, target: Output, options: Options, label: Label) -> None:
+        self._out, self._target, self._label, self._model = out, target, label, getattr(options, label)
         self._unsaved: dict[str, dict[str, dict[str, Any]]] = defaultdict(dict)
         self._saved_at = time.monotonic()
 
@@ -214,13 +214,12 @@ class _Indexes:
     def close(self) -> None:
         if self._unsaved and self._label == "embedding" and model_of_run(self._out, "embedding") is None:
             recorded = {"embedding": self._model.model_dump(mode="json")}
-            files.write_whole(files.join(self._out, _EMBEDDING_FILE), yaml.safe_dump(recorded).encode())
+            self._target.put(_EMBEDDING_FILE, "", {_EMBEDDING_FILE: yaml.safe_dump(recorded).encode()})
         folder = shards.folder_of(self._out)
         while self._unsaved:
             shard, changes = self._unsaved.popitem()
-            self._lock.check()
             self._add_licence(folder, shard, changes)
-            shards.update_index(folder, shard, changes)
+            shards.update_index(self._target, shard, changes)
         self._saved_at = time.monotonic()
 
     def _add_licence(self, folder: str, shard: str, changes: dict[str, dict[str, Any]]) -> None:

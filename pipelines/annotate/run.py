@@ -3,12 +3,14 @@
 It can be killed at any time; the same command resumes where it stopped.
 """
 
+import itertools
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from pipelines import sources, upgrade
+from pipelines import sources
 from pipelines.annotate import preflight, status
 from pipelines.annotate.redo import conflicts, label_keys, label_options, stored_options
 from pipelines.engine import manifest
@@ -16,18 +18,19 @@ from pipelines.engine.journal import Journal
 from pipelines.engine.manifest import Manifest, Run, Shard
 from pipelines.engine.progress import Display, Progress, number
 from pipelines.engine.scheduler import Scheduler
-from pipelines.engine.shard import Folders, artifacts_folder, artifacts_folders, remove_leftovers
+from pipelines.engine.shard import Folders, artifacts_folder, artifacts_folders, remove_leftovers, video_key
+from pipelines.engine.tars import Tars
 from pipelines.engine.tasks import Worker
 from pipelines.engine.workers.pool import InlinePool, LocalPool, WorkerPool, this_machine
 from pipelines.engine.workers.sizing import Machine, fit_workers
-from pipelines.maintain import changes, edit, replacement
+from pipelines.maintain import changes, folder, replacement
 from pipelines.maintain.stored import Stored
 from pipelines.sources import left_out
 from pipelines.sources.lists import Entry
-from shared import config, files
+from shared import config, files, output
 from shared.errors import InputError
 from shared.files import addresses
-from shared.files.lock import Lock
+from shared.output import Output, kinds
 from shared.process import terminal
 
 if TYPE_CHECKING:
@@ -100,37 +103,40 @@ def annotate(
             raise
     for annotator in recipe.annotators:
         annotator.check()
-    files.check_writable(out)
+    output.check(out, kinds.ANNOTATION)
     preflight.check_device(recipe.plan, on_cluster=address is not None)
     preflight.check_codecs()
-    with Lock(out) as lock:
-        upgrade.upgrade_run(out)
-        edit.finish(out)
-        if not redo:
-            _refuse_other_recipe(out, recipe)
-        changed = changes.follow(listing, out, retries_failed=retry == "failed")
-        run, earlier = _choose_run(out, source, recipe, redo=redo)
+    if not redo:
+        _refuse_other_recipe(out, recipe)
+    with folder.write(out) as target:
+        files.check_writable(out)
+        run, earlier = _choose_run(target, source, recipe, redo=redo)
+        changed = changes.follow(listing, target)
+        if earlier is not None:
+            replacement.refuse_losing_clips(target, run)
+        replacement.begin_run(target, run)
+        files.write_whole(target.uri("recipe.yaml"), config.save(recipe))
+        if retry is not None:
+            replacement.begin_retry(target, retry)
         folders = Folders(
             out=out, artifacts=artifacts_folder(out, recipe.fleet.scratch, on_cluster=address is not None)
         )
-        if retry is not None:
-            replacement.reopen_shards(folders, run, retry, lock)
-        if start_pool is None:
-            start_pool = _pool_starter(recipe, source, folders, earlier, inline=inline, address=address)
-        display = Display(out, console)
+        start_pool = start_pool or _pool_starter(recipe, source, folders, earlier, inline=inline, address=address)
+        stored, display, troubles = Stored(target), Display(out, console), []
         progress = _finish_shards(
-            run, recipe, listing, changed, folders, limit=limit, start_pool=start_pool, lock=lock, display=display
+            stored, recipe, listing, changed, folders, limit=limit, start_pool=start_pool, display=display
         )
         if (table := listing.left_out_table()) is not None:
-            uri = files.join(out, left_out.FILE_NAME)
+            uri = target.uri(left_out.FILE_NAME)
             files.write_whole(uri, table) if table else files.remove(uri)
-        _refuse_no_clips(progress, source)
-        replacement.drop_runs(folders, earlier)
-        has_replaced, troubles = replacement.drop_outdated(out)
-        if has_replaced or progress.outdated:
-            progress = edit.count_again(out)
-        for folder in (out, folders.shards, files.join(out, "manifest")):
-            files.sweep(folder)  # partial files of killed workers and schedulers
+        if stored.is_redo and not changed.replacing:
+            _refuse_no_clips(progress, source)
+        if stored.is_redo or any(map(stored.is_replacing, stored.by_shard)):
+            troubles = replacement.commit(target, changed.replacing)
+            progress = Stored(target).count_again()
+        for place in (out, folders.shards, target.uri("manifest")):
+            files.sweep(place)  # partial files of killed workers and schedulers
+    _refuse_no_clips(progress, source)
     return _summary(progress, troubles, out)
 
 
@@ -143,34 +149,25 @@ def _refuse_other_recipe(out: str, recipe: "AnnotateRecipe") -> None:
         raise InputError(f"{out}: was annotated with another recipe ({path}: {old}, now {new}); {advice}")
 
 
-def _choose_run(out: str, source: str, recipe: "AnnotateRecipe", *, redo: bool) -> tuple[Run, list[Run]]:
-    """The run of this recipe in OUT, new or continued, and the runs of other recipes that it replaces.
-
-    Raises InputError if a new run could not replace the clips of a missing video.
-    """
-    runs = [replace(run, recipe=stored_options(run.recipe)) for run in manifest.runs(out).values()]
-    options, versions = label_options(recipe), recipe.plan.versions()
-    run = next((run for run in runs if run.recipe == options and run.versions == versions), None)
+def _choose_run(target: Output, source: str, recipe: "AnnotateRecipe", *, redo: bool) -> tuple[Run, Run | None]:
+    """The run of this recipe in OUT, new or continued, and the run of another recipe that it replaces."""
+    tars, options, versions = Tars(target), label_options(recipe), recipe.plan.versions()
+    runs = [run for run in (tars.run, tars.current_run) if run and tars.current_run]
+    run = next((run for run in runs if stored_options(run.recipe) == options and run.versions == versions), None)
     if run is None and not redo:
         run = next((run for run in runs if not conflicts(run.recipe, recipe)), None)
     if run and (changed := ", ".join(name for name, version in versions.items() if run.versions.get(name) != version)):
         advice = "Finished clips keep their labels; --redo labels them again."
-        print(f"{out} was started with other versions of these stages: {changed}. {advice}", file=sys.stderr)
-    earlier = [other for other in runs if other is not run]
-    run = run or Run.of(earlier[0].source if earlier else source, options, versions, label_keys(recipe))
-    if earlier:
-        replacement.refuse_losing_clips(out, run)
-    files.write_whole(files.join(out, "recipe.yaml"), config.save(recipe))
-    for old in earlier:
-        manifest.adopt(out, old, run)
-    return run, earlier
+        print(f"{target.folder} was started with other versions of these stages: {changed}. {advice}", file=sys.stderr)
+    run = run or Run.of(runs[0].source if runs else source, options, versions, label_keys(recipe))
+    return run, tars.current_run if tars.current_run and tars.current_run.name != run.name else None
 
 
 def _pool_starter(
-    recipe: "AnnotateRecipe", source: str, folders: Folders, earlier: list[Run], *, inline: bool, address: str | None
+    recipe: "AnnotateRecipe", source: str, folders: Folders, earlier: Run | None, *, inline: bool, address: str | None
 ) -> Callable[[], WorkerPool]:
     """A function that starts workers in this process, on this machine or on a cluster."""
-    reused = {run.name: run.keys for run in earlier}
+    reused = {earlier.name: earlier.keys} if earlier else {}
     place = sources.place(source)
     local = (uri for uri in (place, files.join(folders.out, "recipe.yaml")) if uri and files.has_path(uri))
     shared = () if address is None else tuple(filter(files.exists, local))
@@ -235,7 +232,7 @@ def _clip_bytes(recipe: "AnnotateRecipe") -> int:
 
 
 def _finish_shards(
-    run: Run,
+    stored: Stored,
     recipe: "AnnotateRecipe",
     listing: sources.Listing,
     changed: changes.Changes,
@@ -243,14 +240,13 @@ def _finish_shards(
     *,
     limit: int | None,
     start_pool: Callable[[], WorkerPool],
-    lock: Lock,
     display: Display,
 ) -> Progress:
     """Runs the scheduler on the shards that are not committed yet. The progress counts the committed ones too."""
-    stored, journal = Stored(folders.out), Journal(folders.out)
-    for folder in artifacts_folders(folders.out):
-        remove_leftovers(folder, keep=lambda shard: shard not in stored.committed)
-    progress = stored.count(run.name)
+    run, journal, progress = stored.run, Journal(folders.out), stored.count()
+    assert run is not None
+    for place in artifacts_folders(folders.out):
+        remove_leftovers(place, keep=lambda shard: shard.startswith(run.name) and not stored.is_finished(shard))
 
     def list_videos() -> Iterator[Entry]:
         try:
@@ -264,7 +260,16 @@ def _finish_shards(
     def list_shards() -> Iterator[Shard]:
         for shard in recorded.shards(scheduler.retry_storage):
             recorded.report(progress)
-            yield shard
+            entries = tuple(changed.replacing.get(entry.key, entry) for entry in shard.entries)
+            if stored.state(shard.name) is not None:
+                entries = scheduler.retry_storage(
+                    partial(_to_label_again, stored, replace(shard, entries=entries), progress)
+                )
+            if entries:
+                yield replace(shard, entries=entries)
+            else:
+                scheduler.retry_storage(partial(stored.finish, shard.name))
+                progress.shards_committed += 1
 
     def start() -> WorkerPool:
         pool = start_pool()
@@ -272,7 +277,9 @@ def _finish_shards(
         return pool
 
     size = recipe.fleet.videos_per_shard
-    recorded = Manifest(folders.out, run, list_videos, videos_per_shard=size, limit=limit, committed=stored.committed)
+    recorded = Manifest(
+        folders.out, run, list_videos, videos_per_shard=size, limit=limit, is_finished=stored.is_finished
+    )
     recorded.report(progress)
     scheduler = Scheduler(
         start,
@@ -282,7 +289,7 @@ def _finish_shards(
         progress=progress,
         display=display,
         journal=journal,
-        check_lock=lock.check,
+        tars=stored,
         find_rows=stored.find_rows,
     )
     journal.write("run", run=run.name, source=listing.source, recipe=recipe.model_dump(mode="json"))
@@ -296,13 +303,24 @@ def _finish_shards(
     finally:
         display.update(progress, (), 0, last=True)
         journal.flush()
-    for folder in artifacts_folders(folders.out):
-        remove_leftovers(folder, keep=lambda shard: not shard.startswith(run.name))
+    for place in artifacts_folders(folders.out):
+        remove_leftovers(place, keep=lambda shard: False)
     return progress
 
 
+def _to_label_again(stored: Stored, shard: Shard, progress: Progress) -> tuple[Entry, ...]:
+    """The videos of a reopened shard that have rows to replace. The rows of the others are counted."""
+    rows = [stored.find_rows(shard, entry) for entry in shard.entries]
+    is_open = [
+        video_key(entry) in stored.changed or any(row["is_replaced"] for row in found)
+        for entry, found in zip(shard.entries, rows)
+    ]
+    progress.add_rows(row for found, again in zip(rows, is_open) if not again for row in found)
+    return tuple(itertools.compress(shard.entries, is_open))
+
+
 def _refuse_no_clips(progress: Progress, source: str) -> None:
-    if progress.annotated + progress.outdated == 0:
+    if progress.annotated == 0:
         reasons = (progress.screened + progress.failed).most_common(3)
         why = "; ".join(f"{times} {reason}" for reason, times in reasons) or "no clip was found"
         example = f", for example {progress.examples[reasons[0][0]][0]}" if reasons else ""

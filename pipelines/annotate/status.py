@@ -2,14 +2,14 @@
 
 import json
 from collections.abc import Sequence
-from pathlib import Path
 
 from pipelines import upgrade
 from pipelines.annotate import source_time
 from pipelines.engine.progress import Progress
 from pipelines.sources import left_out
-from shared import files
-from shared.files.lock import is_locked
+from shared import files, output
+from shared.errors import InputError
+from shared.output import kinds
 from shared.process import terminal
 
 _DETAILS = (
@@ -24,22 +24,17 @@ def command(out: str) -> str:
     return terminal.command("worldreel", "status", out)
 
 
-def holds_training(out: str) -> bool:
-    """Whether the folder is that of a training run."""
-    has_checkpoints = (Path(out) / "checkpoints").is_dir()
-    has_started = all((Path(out) / name).is_file() for name in ("events.jsonl", "recipe.yaml"))
-    return (has_checkpoints or has_started) and not (Path(out) / "shards").exists()
-
-
 def show(out: str, *, as_json: bool = False) -> None:
     """Print the progress of an annotation or a training. Raises InputError if OUT holds no run."""
-    if holds_training(out):
+    if (kind := output.kind_of(out)) is kinds.TRAINING:
         from pipelines.train import status  # it imports torch
 
         status.show(out, as_json=as_json)
         return
+    if kind not in (None, kinds.ANNOTATION):
+        raise InputError(f"{out}: holds {kind.title}, expected annotated videos or a training run")
     out = files.absolute(out)
-    progress, is_running = upgrade.count_progress(out) or Progress.read(out), is_locked(out)
+    progress, is_running = upgrade.count_progress(out) or Progress.read(out), output.is_busy(out, kinds.ANNOTATION)
     time = source_time.count(out)
     if as_json:
         facts = {"complete": progress.complete, "at_work": is_running, **vars(progress), "source_time": vars(time)}

@@ -137,11 +137,12 @@ def publish(
     ] = False,
 ) -> None:
     """Write a run's clips as a dataset, or a trained model, with a card. Others can load it without worldreel."""
-    from pipelines.annotate import status
     from pipelines.curate.kept import ClipFilter
     from pipelines.export.publish import clips
+    from shared import output
+    from shared.output import kinds
 
-    if status.holds_training(out):
+    if output.kind_of(out) is kinds.TRAINING:
         from pipelines.export.publish import model  # it imports torch
 
         card = model.publish(out, dest, step, private=private, dry_run=dry_run)

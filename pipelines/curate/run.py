@@ -10,7 +10,9 @@ from curate.report.summary import Summary
 from curate.verdicts.explain import explain as explain_clip
 from shared import files
 from shared.errors import InputError
+from shared.output import Output
 from shared.process import terminal
+from shared.shards import selection
 
 
 def curate(
@@ -34,25 +36,25 @@ def curate(
     print("\n".join(map(terminal.plain, summary.lines(out, verbose=verbose))))
     if dry_run:
         return summary
-    page = _write_report(out, summary, recipe)
+    with selection.write(out) as target:
+        _write_report(target, out, summary, recipe)
+    page = files.join(out, "report", "index.html")
     print(terminal.plain(page))
     if not (summary.kept or summary.with_kept_frames or (partial_clips and summary.partial)):
         raise InputError(f"{out}: none of {summary.status['annotated']} annotated clips is kept; {page} says why")
     return summary
 
 
-def _write_report(out: str, summary: Summary, recipe: CurateRecipe) -> str:
-    """Write OUT/report/index.html with a page for some clips, and summary.json; return the uri of index.html."""
+def _write_report(target: Output, out: str, summary: Summary, recipe: CurateRecipe) -> None:
+    """Commits report/index.html, with a page for some clips, and report/summary.json."""
     from curate.report import gallery, histograms, page
 
     scores = histograms.histograms(summary.sample, recipe) if summary.sample is not None else []
-    numbers = json.dumps(summary.numbers(), indent=1) + "\n"
-    files.write_whole(files.join(out, "report", "summary.json"), numbers.encode())
-    cards = gallery.cards(out, recipe)
+    cards = gallery.cards(target, recipe)
     if damaged := [card.damage for card in cards if card.damage]:
         print(
             f"the report lacks previews of {len(damaged)} of its clips: {terminal.plain(damaged[0])}", file=sys.stderr
         )
-    uri = files.join(out, "report", "index.html")
-    files.write_whole(uri, page.page(out, summary, recipe, scores, cards).encode())
-    return uri
+    numbers = json.dumps(summary.numbers(), indent=1) + "\n"
+    for name, text in (("summary.json", numbers), ("index.html", page.page(out, summary, recipe, scores, cards))):
+        target.put(f"report/{name}", "", {f"report/{name}": text.encode()})

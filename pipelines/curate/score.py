@@ -12,20 +12,21 @@ def add_scores(out: str) -> int:
 
     Existing scores stay, because they were measured before the labels were compressed.
     """
-    folder = shards.folder_of(out)
-    total = 0
-    for table in shards.iter_index(out):
-        changes: dict[str, dict[str, Any]] = {}
-        rows = table.to_pylist()
-        for row in rows:
-            if row["status"] == "annotated":
-                clip = shards.read_clip(folder, row)
-                scores = {SCORE + name: value for name, value in measure.scores(clip).items()}
-                columns = scores | shards.motion_columns(clip)
-                changes[row["clip_id"]] = {name: value for name, value in columns.items() if row.get(name) is None}
-        if changes:
-            name = rows[0]["shard"].removesuffix(".tar")
-            shards.update_index(folder, name, changes)
-            total += len(changes)
-            print(f"{name}: {len(changes)} clips scored")
+    folder, total = shards.folder_of(out), 0
+    with shards.amend(out) as target:
+        for table in shards.iter_index(out):
+            rows = table.to_pylist()
+            changes = {row["clip_id"]: _missing(folder, row) for row in rows if row["status"] == "annotated"}
+            if changes:
+                name = rows[0]["shard"].removesuffix(".tar")
+                if any(changes.values()):
+                    shards.update_index(target, name, changes)
+                total += len(changes)
+                print(f"{name}: {len(changes)} clips scored")
     return total
+
+
+def _missing(folder: str, row: dict[str, Any]) -> dict[str, Any]:
+    clip = shards.read_clip(folder, row)
+    columns = {SCORE + name: value for name, value in measure.scores(clip).items()} | shards.motion_columns(clip)
+    return {name: value for name, value in columns.items() if row.get(name) is None and value is not None}

@@ -18,7 +18,10 @@ from pipelines.export import viewer
 from pipelines.train import generate
 from pipelines.train import run as training
 from pipelines.train.rooms import HELD_OUT
+from shared import output
+from shared.output import kinds
 from shared.process import terminal
+from shared.shards import selection
 
 TRAIN_OPTIONS = (
     "partial_clips=true",
@@ -33,7 +36,12 @@ TRAIN_OPTIONS = (
 
 def run_demo(folder: str) -> None:
     """Runs every step into `folder`, and writes its index.html. If it is run again, each step resumes where it stopped."""
-    root, started = Path(folder), time.monotonic()
+    with output.write(folder, kinds.DEMO, working=("videos.csv", "log.txt", "index.html")):
+        _run_steps(Path(folder))
+
+
+def _run_steps(root: Path) -> None:
+    started = time.monotonic()
     data, videos, log = str(root / "data"), root / "videos.csv", root / "log.txt"
     footage.write_list(videos)
     chosen, why = recipes.choose_and_fetch(data)
@@ -47,7 +55,8 @@ def run_demo(folder: str) -> None:
     curate_recipe = recipes.curate_recipe("default", [])
     with _step("2/4 curate: which labels can be trusted", log):
         curate(data, curate_recipe, partial_clips=True)  # without networks, none may be kept whole
-        cards = sorted(gallery.cards(data, curate_recipe), key=_showing_order)
+        with selection.write(data) as target:
+            cards = sorted(gallery.cards(target, curate_recipe), key=_showing_order)
         viewer.look(data, cards[0].clip_id, str(root / "look"))
     for card in cards:
         print(terminal.plain(f"    {card.verdict}: {card.caption or card.clip_id}"))

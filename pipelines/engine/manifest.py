@@ -4,13 +4,13 @@
 file for every 10,000 videos. A resumed run finishes the recorded videos, then lists the source again for new ones. A file changes
 only if its videos change or are removed (`pipelines/maintain/`). It alone has the secrets of signed addresses.
 
-RUN is a hash of source and recipe. OUT holds one run, or several while a changed recipe replaces the others (`--redo`).
+RUN is a hash of the source and the first recipe. The header has the run whose labels are current.
 """
 
 import hashlib
 import itertools
 import json
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
@@ -27,8 +27,6 @@ from shared.files import addresses, stamps
 
 FILE_VIDEOS = 10_000
 """The maximum number of videos in one file of the manifest."""
-OUTDATED = " outdated"
-"""The stamp of a video ends with this if its file has other bytes now. Those are recorded as another video with the same key."""
 _FORMAT = 2
 _BYTES_PER_SECOND = 500_000
 """The size of a second of a typical video."""
@@ -77,11 +75,11 @@ class Manifest:
         *,
         videos_per_shard: int,
         limit: int | None = None,
-        committed: Collection[str] = (),
+        is_finished: Callable[[str], bool] = lambda name: False,
     ) -> None:
         self._out, self.run, self._listing = out, run, listing
-        self._videos_per_shard, self._limit, self._committed = videos_per_shard, limit, committed
-        self._files = list_files(out, run.name)
+        self._videos_per_shard, self._limit, self._is_finished = videos_per_shard, limit, is_finished
+        self._files = list_files(out)
         self._hashes = np.empty(0, np.uint64)
         """The sorted hashes of the keys of all recorded videos."""
         self._entries: Iterator[Entry] | None = None
@@ -110,19 +108,20 @@ class Manifest:
                 return
             rows = retry(lambda uri=self._files[number]: list(read(uri)))
             for shard, group in itertools.groupby(rows, key=lambda row: row[0]):
-                if (name := shard_name(self.run.name, shard)) not in self._committed:
+                if not self._is_finished(name := shard_name(self.run.name, shard)):
                     yield Shard(name=name, entries=tuple(entry for _, entry in group))
 
     def extend(self) -> bool:
         """Writes the next file of the manifest; False if the source holds no new video."""
         count = FILE_VIDEOS if self._limit is None else min(FILE_VIDEOS, self._limit - self.num_videos)
-        uri = files.join(self._out, "manifest", f"{self.run.name}-{len(self._files):06d}.jsonl")
+        first = self._files[0] if self._files else files.join(self._out, "manifest", f"{self.run.name}-")
+        uri = f"{first.rpartition('-')[0]}-{len(self._files):06d}.jsonl"
         try:
             new = enumerate(with_stamps(self._next_videos(count).values()))
             videos = [(self._next_shard + number // self._videos_per_shard, entry) for number, entry in new]
             if not videos:
                 return False
-            write(uri, self.run, videos)
+            files.write_whole(uri, encode(read_header(first) if self._files else self.run, videos))
         except files.StorageError:
             self._entries = None  # whoever tries again needs the same videos: list from the start
             raise
@@ -145,14 +144,10 @@ class Manifest:
         numbers = {shard for shard, _ in videos}
         self.num_shards += len(numbers)
         self._next_shard = max(numbers, default=self._next_shard - 1) + 1
-        hashes = (hash_key(entry.key) for _, entry in videos if not is_outdated(entry))
+        hashes = (hash_key(entry.key) for _, entry in videos)
         self._hashes = np.union1d(self._hashes, np.fromiter(hashes, np.uint64))
-        left = (entry for shard, entry in videos if shard_name(self.run.name, shard) not in self._committed)
+        left = (entry for shard, entry in videos if not self._is_finished(shard_name(self.run.name, shard)))
         self.open_bytes += sum(map(estimate_bytes, left))
-
-
-def is_outdated(entry: Entry) -> bool:
-    return entry.stamp.endswith(OUTDATED)
 
 
 def estimate_bytes(entry: Entry) -> int:
@@ -178,20 +173,13 @@ def saved_recipe(out: str) -> dict[str, Any]:
 
 
 def runs(out: str) -> dict[str, Run]:
-    """The runs that OUT holds, by name."""
+    """The run of the manifest, by the name of its files. Earlier releases had two manifests during a `--redo`."""
     by_name: dict[str, Run] = {}
     for uri in list_files(out):
         name = uri.rpartition("/")[2].rpartition("-")[0]
         if name not in by_name:
             by_name[name] = read_header(uri)
     return by_name
-
-
-def adopt(out: str, old: Run, new: Run) -> None:
-    """Copies the files of a run's manifest that another run lacks: both have the same videos in the same shards."""
-    for uri in list_files(out, old.name):
-        if not files.exists(copy := uri.replace(f"/{old.name}-", f"/{new.name}-")):
-            write(copy, new, read(uri))
 
 
 def list_files(out: str, run: str = "") -> list[str]:
@@ -201,11 +189,11 @@ def list_files(out: str, run: str = "") -> list[str]:
     return [uri for uri in uris if uri.rpartition("/")[2].startswith(run)]
 
 
-def write(uri: str, run: Run, videos: Iterable[tuple[int, Entry]]) -> None:
-    """Writes one file of the manifest from pairs of shard number and video."""
+def encode(run: Run, videos: Iterable[tuple[int, Entry]]) -> bytes:
+    """One file of the manifest from pairs of shard number and video."""
     lines = [{"format": _FORMAT, **asdict(run)}, *({"shard": shard, **entry.to_json()} for shard, entry in videos)]
     # JSON escapes the bytes of a file name that are not UTF-8, so that they are read back unchanged
-    files.write_whole(uri, b"".join(json.dumps(line).encode() + b"\n" for line in lines))
+    return b"".join(json.dumps(line).encode() + b"\n" for line in lines)
 
 
 def read_header(uri: str) -> Run:

@@ -26,7 +26,8 @@ from pipelines.engine.config import Fleet
 from pipelines.engine.journal import Journal
 from pipelines.engine.manifest import Shard
 from pipelines.engine.progress import Display, Progress
-from pipelines.engine.shard import FindRows, Folders, OpenShard
+from pipelines.engine.shard import FindRows, Folders, OpenShard, clip_uri
+from pipelines.engine.tars import Tars
 from pipelines.engine.tasks import (
     MAX_WAIT_S,
     RULES,
@@ -71,12 +72,12 @@ class Scheduler:
         progress: Progress,
         display: Display,
         journal: Journal,
-        check_lock: Callable[[], None],
+        tars: Tars,
         find_rows: FindRows,
     ) -> None:
-        """`clip_bytes` is the estimated memory for annotating one clip; `check_lock` raises if another scheduler has taken over."""
+        """`clip_bytes` is the estimated memory for annotating one clip."""
         self._start_pool, self._folders, self._fleet, self._clip_bytes = start_pool, folders, fleet, clip_bytes
-        self._progress, self._display, self._journal, self._check_lock = progress, display, journal, check_lock
+        self._progress, self._display, self._journal, self._tars = progress, display, journal, tars
         self._find_rows = find_rows
         self._pool: WorkerPool
         self._workers: Sequence[Worker] = ()
@@ -140,7 +141,7 @@ class Scheduler:
     def _open_shards(self, shards: Iterator[Shard]) -> None:
         """Opens shards until two tasks wait for each worker, or finished clips take too much disk."""
         while self._num_waiting() < 2 * len(self._workers) and self._has_room():
-            self.retry_storage(self._check_lock)
+            self.retry_storage(self._tars.target.lock.check)
             shard = next(shards, None)
             if shard is None:
                 return
@@ -160,8 +161,14 @@ class Scheduler:
 
     def _add_tasks(self, shard: OpenShard, tasks: list[Pending]) -> None:
         """Adds tasks of a shard, and the task that packs its next tar if nothing of that is missing any more."""
-        for pending in (*tasks, *shard.pack_tasks()):
+        for pending in (*tasks, *shard.pack_tasks(self._tars.has)):
             self._add_task(pending)
+        if shard.is_finished:
+            self.retry_storage(lambda: self._tars.finish(shard.name))
+            del self._open[shard.name]
+            self._progress.shards_committed += 1
+            self._journal.write("committed", shard=shard.name)
+            self.retry_storage(lambda: files.remove_folder(shard.folder))
 
     def _add_task(self, pending: Pending) -> None:
         (self._alone.append if pending.alone else self._backlog.add)(pending)
@@ -177,7 +184,7 @@ class Scheduler:
         for worker in sorted(self._idle):
             if (pending := self._next_task(worker)) is not None:
                 if pending.task.kind == "pack":
-                    self.retry_storage(self._check_lock)
+                    self.retry_storage(partial(self._tars.reserve, pending.task.key))
                 self._idle.remove(worker)
                 pending.began = now
                 self._running[self._pool.submit(worker, pending.task)] = worker, pending
@@ -264,7 +271,6 @@ class Scheduler:
         self._count_failure("")
         self._progress.add_time(task.kind, outcome)
         self._backlog.count_time(task.kind, outcome.seconds)
-        self._progress.outdated += value.get("outdated", 0)
         if task.kind == "cut":
             self._refused_videos = 0
             self._add_tasks(shard, self.retry_storage(lambda: shard.add_clips(task.key)))
@@ -273,13 +279,17 @@ class Scheduler:
         elif task.kind == "annotate":
             shard.finish_clip(task.key, value["bytes"], value["video_seconds"])
             self._add_tasks(shard, [])
-        elif value["missing"] or not task.arguments["is_last"]:
+        elif value["missing"]:
             self._add_tasks(shard, shard.finish_pack(value["missing"]))
         else:
-            del self._open[shard.name]
-            self._progress.shards_committed += 1
-            self._journal.write("committed", shard=shard.name)
-            self.retry_storage(lambda: files.remove_folder(shard.folder))
+            self.retry_storage(lambda: self._tars.commit(task.key, value["sha256"]))
+            shard.finish_pack([])
+            if not shard.is_finished:  # otherwise its whole folder goes
+                packed = [
+                    clip_uri(shard.folder, row["clip_id"]) for each in task.arguments["videos"] for row in each["rows"]
+                ]
+                self.retry_storage(lambda: files.for_each(files.remove, packed))
+            self._add_tasks(shard, [])
 
     def _use_up_attempt(self, pending: Pending, failure: Failure) -> None:
         """Records the failure of a video or clip, and tries it again if it has an attempt left."""

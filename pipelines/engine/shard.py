@@ -19,8 +19,9 @@ from typing import Any
 
 from annotate.ingest import cut_list
 from pipelines.engine.config import Fleet
-from pipelines.engine.manifest import Shard, estimate_bytes, is_outdated, saved_recipe
+from pipelines.engine.manifest import Shard, estimate_bytes, saved_recipe
 from pipelines.engine.progress import Progress
+from pipelines.engine.tars import NAME
 from pipelines.engine.tasks import TIME_LIMITS, Failure, Pending, Task, TaskKind, is_given_up
 from pipelines.sources import Entry
 from shared import files
@@ -29,7 +30,7 @@ from shared.shards.index import SCORE
 
 Row = dict[str, Any]
 FindRows = Callable[[Shard, Entry], list[Row]]
-"""Gives the rows that OUT had of a video when the run began, in tars and artifacts of any recipe."""
+"""Gives the rows that the tars had of a video when the command began; see `pipelines.maintain.stored.Stored.rows`."""
 
 _CUT_BYTES = 512 << 20
 """Memory for a decoder and the few frames that it holds at once."""
@@ -52,10 +53,6 @@ class Folders:
     @property
     def failures(self) -> str:
         return files.join(self.out, "failures")
-
-    def reopened(self, shard: str) -> str:
-        """Where the tars of a shard are unpacked. That is never a scratch folder, because the clips have no other copy."""
-        return files.join(self.out, "artifacts", shard)
 
 
 def artifacts_folder(out: str, scratch: str | None, *, on_cluster: bool) -> str:
@@ -113,12 +110,11 @@ class OpenShard:
         """The rows that are not packed, by video and clip."""
         self._packed: set[str] = set()
         """The IDs of all other rows."""
-        self._tars: set[str] = set()
         self._next_number: Counter[str] = Counter()
         """For each series, a number below which all tars are committed."""
         self._packing: Task | None = None
         self._earlier: dict[str, dict[str, Row]] = {}
-        """The clips that were finished before and are in no tar of this shard, by video. Each stays until it is replaced."""
+        """The rows of the clips that wait for a replacement, by video and clip."""
         self._sizes: dict[str, int] = {}
         """Bytes of the artifacts, by file name."""
         self._failures: dict[str, list[Failure]] = {}
@@ -126,8 +122,6 @@ class OpenShard:
 
     def open(self, find_rows: FindRows) -> list[Pending]:
         """Reads what earlier runs left, and returns the tasks that remain."""
-        if (reopened := self._folders.reopened(self.name)) != self.folder and files.exists(reopened):
-            self.folder = reopened
         files.sweep(self.folder)
         self._sizes, self._failures = files.sizes(self.folder), self._read_failures()
         uris = {key: cut_uri(self.folder, key) for key in self.entries}
@@ -140,11 +134,8 @@ class OpenShard:
             if (key := name.partition(".cut.json.")[0]) != name and key not in lists:
                 files.remove(files.join(self.folder, name))
         tasks: list[Pending] = []
-        for key, entry in self.entries.items():
+        for key in self.entries:
             self._add_found(key, found[key])
-            if is_outdated(entry):  # its list describes frames that the file no longer has
-                lists.pop(key, None)
-                self._failures[key] = [Failure(kind="refused", message="it was replaced while it was labeled")]
             tasks += self._add_clips(key, lists.get(key, []))
             if key in self._packed or (key in lists and key not in given_up):
                 self._finish_cut(key, has_failed=key in self._packed)
@@ -154,12 +145,12 @@ class OpenShard:
 
     def _add_found(self, key: str, rows: list[Row]) -> None:
         for row in rows:
-            if (row["shard"] or "").startswith(f"{self.name}-"):
+            if not row["is_replaced"]:
                 self._packed.add(row["clip_id"])
-                self._tars.add(row["shard"].removesuffix(".tar"))
                 self._progress.add_row(row)
-        annotated = (row for row in rows if row["status"] == "annotated")
-        self._earlier[key] = {row["clip_id"]: row for row in annotated if row["clip_id"] not in self._packed}
+        self._earlier[key] = {
+            row["clip_id"]: row for row in rows if row["is_replaced"] and row["status"] == "annotated"
+        }
 
     def add_first_clips(self, keys: list[str]) -> list[Pending]:
         """Tasks for the clips that are listed so far of videos that are still being cut."""
@@ -206,6 +197,9 @@ class OpenShard:
             self._rows[key][clip.clip_id] = clip.row | {"reason": clip.reason}
             if clip.reason:
                 self._progress.add_reason("screened", clip.row["source"], clip.reason)
+            elif self._earlier[key].get(clip.clip_id, {}).get("is_valid"):
+                self._rows[key][clip.clip_id]["is_stored"] = True
+                self.finish_clip(clip.clip_id, 0, clip.row["num_frames"] / clip.row["fps"])
             elif size := self._sizes.get(f"{clip.clip_id}.clip", 0):
                 self.finish_clip(clip.clip_id, size, clip.row["num_frames"] / clip.row["fps"])
             else:
@@ -243,25 +237,27 @@ class OpenShard:
 
     # Packing
 
-    def pack_tasks(self) -> list[Pending]:
+    @property
+    def is_finished(self) -> bool:
+        """Whether all rows are in committed tars."""
+        return not (self.missing or self._packing or any(self._rows.values()))
+
+    def pack_tasks(self, is_taken: Callable[[str], bool]) -> list[Pending]:
         """The task that writes the next tar, if nothing of it is missing and no other is being written."""
-        if self._packing is not None:
-            return []
-        tars = ((name, self._next_rows(keys, size)) for name, keys, size in self._next_tars())
-        name, rows = next((tar for tar in tars if tar[1]), (min(self._tars, default=f"{self.name}-00"), []))
-        is_last = not self.missing and len(rows) == sum(map(len, self._rows.values()))
-        if not (rows or is_last):
+        tars = ((name, self._next_rows(keys, size)) for name, keys, size in self._next_tars(is_taken))
+        name, rows = ("", []) if self._packing else next((tar for tar in tars if tar[1]), ("", []))
+        if not rows:
             return []
         videos = [
             {
                 "entry": self._arguments[key],
                 "key": key,
-                "rows": list(self._complete_rows(key, [row for _, row in group])),
+                "rows": [self._with_status(key, row) for _, row in group],
             }
             for key, group in itertools.groupby(rows, key=lambda pair: pair[0])
         ]
         arguments = {"name": name, "folder": self.folder, "shards_uri": self._folders.shards, "videos": videos}
-        self._packing = self._task("pack", name, arguments | {"is_last": is_last})
+        self._packing = self._task("pack", name, arguments)
         return [Pending(task=self._packing, uri=name)]
 
     def finish_pack(self, damaged: list[str]) -> list[Pending]:
@@ -271,25 +267,28 @@ class OpenShard:
         if damaged:
             self._progress.annotated -= len(damaged)
             return [pending for clip_id in damaged for pending in self._add_clip(clip_id)]
-        self._tars.add(task.key)
         for video in task.arguments["videos"]:
             for row in video["rows"]:
                 del self._rows[video["key"]][row["clip_id"]]
-                self._packed.update(each["clip_id"] for each in (row, *row["earlier"]))
+                self._packed.add(row["clip_id"])
                 self.waiting_bytes -= self._sizes.pop(f"{row['clip_id']}.clip", 0)
         return []
 
-    def _next_tars(self) -> Iterator[tuple[str, list[str], int]]:
+    def _next_tars(self, is_taken: Callable[[str], bool]) -> Iterator[tuple[str, list[str], int]]:
         """For each series: the name of its next tar, its videos, and the most clips in that tar."""
         size = self._fleet.clips_per_shard
-        yield self._find_name("{:02d}")[0], [key for key in self.entries if self._num_wanted[key] <= size], size
+        yield (
+            self._find_name("{:02d}", is_taken)[0],
+            [key for key in self.entries if self._num_wanted[key] <= size],
+            size,
+        )
         for key in (key for key in self.entries if self._num_wanted[key] > size and self._rows[key]):
-            name, number = self._find_name(digest(key, size=4) + "_{:04d}")
+            name, number = self._find_name(digest(key, size=4) + "_{:04d}", is_taken)
             yield name, [key], min(_FIRST_CLIPS << number, size)
 
-    def _find_name(self, series: str) -> tuple[str, int]:
+    def _find_name(self, series: str, is_taken: Callable[[str], bool]) -> tuple[str, int]:
         """The first free name of this format, and its number."""
-        while (name := f"{self.name}-{series.format(self._next_number[series])}") in self._tars:
+        while is_taken(name := f"{self.name}-{series.format(self._next_number[series])}"):
             self._next_number[series] += 1
         return name, self._next_number[series]
 
@@ -307,20 +306,11 @@ class OpenShard:
                 rows.append((key, row))
         return rows
 
-    def _complete_rows(self, key: str, rows: list[Row]) -> Iterator[Row]:
-        """The rows with their status. One that failed has under `earlier` the finished clips that it was to replace."""
-        earlier, taken = self._earlier[key], set()
-        for row in rows:
-            failure, kept = self.failed.get(row["clip_id"]), []
-            if failure:
-                # clips that are cut in another way have other IDs
-                unlisted = (old for old in earlier.values() if old["clip_id"] not in self._clips and _overlap(old, row))
-                kept = [earlier[row["clip_id"]]] if row["clip_id"] in earlier else list(unlisted)
-                kept = [old for old in kept if old["clip_id"] not in taken and old["clip_id"] not in self._packed]
-                taken.update(old["clip_id"] for old in kept)
-            status = "failed" if failure else "screened" if row["reason"] else "annotated"
-            unused = None if row["clip_id"] == key else self.failed.get(key, self._unused[key])
-            yield row | {"status": status, "reason": failure or row["reason"], "unused": unused, "earlier": kept}
+    def _with_status(self, key: str, row: Row) -> Row:
+        failure = self.failed.get(row["clip_id"])
+        status = "failed" if failure else "screened" if row["reason"] else "annotated"
+        unused = None if row["clip_id"] == key else self.failed.get(key, self._unused[key])
+        return row | {"status": status, "reason": failure or row["reason"], "unused": unused}
 
     # Failures
 
@@ -366,12 +356,6 @@ def _failed_row(entry: Entry, reason: str) -> Row:
     return {"clip_id": video_key(entry), "source": files.printable(entry.uri), **stated, **scores}
 
 
-def _overlap(clip: Row, other: Row) -> bool:
-    """Whether a clip has frames of another one, or of a whole video. Consecutive clips may share one frame."""
-    is_whole = "first_frame" not in other
-    return is_whole or (clip["first_frame"] < other["last_frame"] and other["first_frame"] < clip["last_frame"])
-
-
 def failure_files(folder: str) -> list[str]:
     """Uris of the failure files below a folder, one for each video or clip that failed at least once."""
     return list(files.list_files(folder, (".json",))) if files.exists(folder) else []
@@ -415,7 +399,7 @@ def clip_uri(folder: str, clip_id: str) -> str:
 def remove_leftovers(folder: str, keep: Callable[[str], bool]) -> None:
     """Removes the subfolders of all shards but those to keep, and the folder if it is then empty."""
     if files.exists(folder):
-        for shard in itertools.filterfalse(keep, (name.strip("/") for name in files.list_folder(folder))):
-            files.remove_folder(files.join(folder, shard))
-        if not files.is_remote(folder) and not os.listdir(folder):
-            os.rmdir(folder)
+        for shard in (name.strip("/") for name in files.list_folder(folder)):
+            if NAME.fullmatch(shard) and not keep(shard):
+                files.remove_folder(files.join(folder, shard))
+        files.remove_empty(folder, up_to=os.path.dirname(folder))

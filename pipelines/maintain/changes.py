@@ -1,7 +1,7 @@
 """Compares a run with its source, and brings it up to date. A video is read only if its stamp or its place is new.
 
 * A video with the same bytes keeps its clips, wherever it is now. Its index rows get its place, caption, licence and scores.
-* A video with other bytes is labeled as a new one. Its old clips are outdated, and leave the run once the new ones are sound.
+* A video with other bytes is labeled again. Its old clips stay until the new ones are sound (`replacement`).
 * A video that is missing keeps its clips.
 """
 
@@ -13,8 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 
 from pipelines import upgrade
-from pipelines.engine.manifest import OUTDATED, is_outdated
 from pipelines.engine.progress import number
+from pipelines.engine.shard import video_key
 from pipelines.maintain import moves
 from pipelines.maintain.edit import Edit
 from pipelines.maintain.hashes import READERS, Hashes
@@ -24,6 +24,7 @@ from pipelines.sources import Entry, Listing
 from pipelines.sources.lists import with_stamps
 from shared import files
 from shared.files import addresses, stamps
+from shared.output import Output
 from shared.process import terminal
 from shared.shards.selection import has_selection
 
@@ -41,6 +42,8 @@ class Changes:
 
     num_new: int = 0
     changed: list[str] = field(default_factory=list)
+    replacing: dict[str, Entry] = field(default_factory=dict)
+    """The new entries of the changed videos that have clips, by key. The manifest gets them when those are replaced."""
     moved: Counter[tuple[str, str]] = field(default_factory=Counter)
     """How many videos were moved from one place to another."""
     missing: list[str] = field(default_factory=list)
@@ -91,23 +94,20 @@ class Changes:
             changed = f"gives other intrinsics or another fps for {number(len(self.other_cameras), 'video')}"
             advice = "this run keeps the old values; annotate into a new folder to use the new ones"
             yield f"{source}: {changed} than when they were listed: {advice}"
-        if (self.changed or self.moved or self.corrected) and has_selection(out):
+        if (self.changed or self.corrected) and has_selection(out):
             yield f"{out}: its selection is out of date; run `worldreel curate` again"
 
 
-def follow(listing: Listing, out: str, *, retries_failed: bool = False) -> Changes:
-    """Brings the run in OUT up to date with its source, and says what changed. Call it with OUT locked.
-
-    With `retries_failed`, videos that could not be cut stay in their shards even if they changed: the caller cuts them again.
-    """
-    stored = Stored(out)
+def follow(listing: Listing, target: Output) -> Changes:
+    """Brings the run in OUT up to date with its source, and says what changed."""
+    stored, out = Stored(target), target.folder
+    if stored.current_run is None:
+        return Changes()
     try:
         entries = iter(listing)
     except files.NotFound:  # the run refuses it itself, if anything is left to do
-        return Changes()
-    if not stored.runs:
-        return Changes()
-    changes = _Comparison(stored).apply(with_stamps(entries), retries_failed=retries_failed)
+        return _Comparison(stored).commit()
+    changes = _Comparison(stored).apply(with_stamps(entries))
     if changes.missing:
         names = "".join(f"{uri}\n" for uri in dict.fromkeys(changes.to_remove))
         files.write_whole(files.join(out, MISSING), names.encode(errors="surrogateescape"))
@@ -133,10 +133,8 @@ class _Comparison:
         """What the source says of the known videos that differ, by key."""
         self._unknown: list[Entry] = []
         """The entries at new places that may be known videos."""
-        self._replaced_by: dict[Recorded, list[Recorded]] = {}
-        """For each video that differs, the outdated ones with the same key. They go wherever it goes."""
 
-    def apply(self, entries: Iterator[Entry], *, retries_failed: bool) -> Changes:
+    def apply(self, entries: Iterator[Entry]) -> Changes:
         differing = self._find_differences(entries)
         self._add_moves_by_name([video for video in differing if self._is_gone(video)])
         gone = [video for video in differing if self._is_gone(video)]
@@ -150,8 +148,6 @@ class _Comparison:
                 self._keep(video, now)
             elif is_same is None:
                 self._changes.unreachable.append(now.uri)
-                self._keep(video, replace(now, stamp=video.entry.stamp))
-            elif retries_failed and self._has_failed(video):
                 self._keep(video, replace(now, stamp=video.entry.stamp))
             else:
                 replaced.append(video)
@@ -167,8 +163,17 @@ class _Comparison:
         for video in gone:
             if video not in moved:
                 self._keep_missing(video)
-        self._edit.apply()
+        self.commit()
         self._sort_out_new(replaced, moved)
+        return self._changes
+
+    def commit(self) -> Changes:
+        """Makes the changes. A replacement that an earlier command began is given up if the source no longer asks for it."""
+        for video in self._stored.videos() if self._stored.changed else ():
+            if video_key(video.entry) in self._stored.changed and video.entry.key not in self._changes.replacing:
+                self._edit.cancel_change(video)
+                self._edit.reopen(video.shard)
+        self._edit.apply()
         return self._changes
 
     def _find_differences(self, entries: Iterator[Entry]) -> list[Recorded]:
@@ -176,8 +181,7 @@ class _Comparison:
         recorded: dict[int, int] = {}
         shards: set[int] = set()
         for video in self._stored.videos():
-            if not is_outdated(video.entry) or hash(video.entry.key) not in recorded:
-                recorded[hash(video.entry.key)] = _fingerprint(video.entry)
+            recorded[hash(video.entry.key)] = _fingerprint(video.entry)
             self._sizes.add(_size(video.entry))
             shards.add(video.shard)
         self._is_finished = all(map(self._stored.is_committed, shards))
@@ -195,21 +199,11 @@ class _Comparison:
                 self._listed[entry.key] = entry
         if sum(is_same.values()) == len(recorded):
             return []
-        by_key: dict[str, list[Recorded]] = defaultdict(list)
-        for video in self._stored.videos():
-            if not is_same.get(hash(video.entry.key)):
-                by_key[video.entry.key].append(video)
-        for videos in by_key.values():
-            newest = [video for video in videos if not is_outdated(video.entry)] or videos[:1]
-            self._replaced_by |= {video: [old for old in videos if old not in newest] for video in newest}
-        return list(self._replaced_by)
+        return [video for video in self._stored.videos() if not is_same.get(hash(video.entry.key))]
 
     def _is_gone(self, video: Recorded) -> bool:
         now = self._listed.get(video.entry.key)
         return now is None or now.stamp == stamps.ABSENT
-
-    def _has_failed(self, video: Recorded) -> bool:
-        return [row["first_frame"] for row in self._stored.rows(video)] == [None]
 
     def _add_moves_by_name(self, gone: list[Recorded]) -> None:
         """Finds the new folder of videos that have no stamp, so that they are compared like those that stayed."""
@@ -315,7 +309,7 @@ class _Comparison:
         sizes = {_size(entry) for entry in entries if stamps.size(entry.stamp)}
         if not sizes:
             return []
-        stored = Stored(self._stored.out)  # as it is after the edit
+        stored = Stored(self._stored.target)  # as it is after the edit
         known = [video for video in stored.videos() if _size(video.entry) in sizes]
         labeled = {(stored.sha256(each) or self._hashes.read(each.entry), _how_to_read(each.entry)) for each in known}
         sizes = {_size(video.entry) for video in known}
@@ -338,17 +332,17 @@ class _Comparison:
         now = replace(now, known_as="" if now.uri == first_place else first_place, camera=before.camera, fps=before.fps)
         if now != before or now.stamp != before.stamp:
             self._edit.update(video, now)
-        for old in self._replaced_by[video] if now.uri != before.uri else ():
-            self._edit.update(old, replace(old.entry, uri=now.uri, known_as=old.entry.known_as or before.uri))
 
     def _replace(self, video: Recorded, *, is_taken: bool) -> None:
         """`is_taken` says that another video of the run was moved to its place, so the new clips are finished."""
         self._changes.changed.append(video.entry.uri)
-        if is_taken or not self._stored.clips(video):
-            for old in (video, *self._replaced_by[video]) if is_taken else (video,):
-                self._edit.drop_video(old)
-        elif not is_outdated(video.entry):
-            self._edit.update(video, replace(video.entry, stamp=video.entry.stamp + OUTDATED))
+        now = self._listed[video.entry.key]
+        if is_taken or not any(map(Stored.is_current, self._stored.clips(video))):
+            self._edit.drop_video(video)
+            return
+        self._changes.replacing[now.key] = now
+        if self._stored.changed.get(video_key(video.entry), {}).get("stamp") != now.stamp:
+            self._edit.begin_change(video, now.stamp)
 
     def _keep_missing(self, video: Recorded) -> None:
         """Its row in a list may still correct it. If it is deleted before it gave a clip, the run forgets it."""
@@ -356,6 +350,8 @@ class _Comparison:
         is_range = listed is None and bool(before.tag)  # other rows may still use its file
         # with another signature of an unknown kind, it is listed as new
         is_renewed = f"{addresses.DIGEST}=" in before.uri
+        # a link that had no target, or a time range that left its list
+        is_void = before.stamp == stamps.ABSENT or (is_range and self._stored.is_committed(video.shard))
         if listed is not None:
             self._keep(video, replace(listed, stamp=before.stamp))
         elif (
@@ -364,7 +360,7 @@ class _Comparison:
             self._changes.withdrawn.append(before.uri)
             self._edit.drop_video(video)
             return
-        elif (is_renewed or (is_range and self._stored.is_committed(video.shard))) and not self._stored.clips(video):
+        elif (is_renewed or is_void) and not self._stored.clips(video):
             self._edit.drop_video(video)
             return
         self._changes.missing.append(f"{before.uri} from {before.start:g} s" if is_range else before.uri)

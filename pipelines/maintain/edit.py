@@ -1,225 +1,195 @@
-"""Changes the videos and clips that a run has stored, so that it can be killed at any point.
+"""Changes the videos, rows and clips that an OUT has stored, in one commit. A tar that loses a clip is written anew beside it.
 
-All changes are first written down as a plan, whose steps can be repeated. `annotate` and `remove` begin by finishing a plan that
-they find, and readers refuse the shards until then.
+Waiting clips and failed attempts are changed before that commit. They are work in progress, which can be done again.
 """
 
 import contextlib
 import json
 from collections import defaultdict
-from collections.abc import Collection, Iterable
-from dataclasses import asdict, dataclass, field
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Any
 
-from pipelines.engine import manifest, packing
-from pipelines.engine.progress import Progress
-from pipelines.engine.shard import failure_files, video_key
-from pipelines.maintain import removed
-from pipelines.maintain.removed import Removal
-from pipelines.maintain.stored import Recorded, Stored
+from pipelines.engine import manifest, tars
+from pipelines.engine.manifest import Run
+from pipelines.engine.shard import Row, failure_files, video_key
+from pipelines.maintain.stored import CHANGED, Recorded, Stored
 from pipelines.sources import Entry
 from shared import files, shards
 from shared.errors import InputError
-from shared.shards import current, selection
-
-
-@dataclass(kw_only=True)
-class _ShardPlan:
-    """What happens to the shards with one number. Clips are named by ID, because the steps change everything else."""
-
-    entries: list[dict[str, Any]] = field(default_factory=list)
-    """All of its videos afterwards."""
-    columns: dict[str, dict[str, Any]] = field(default_factory=dict)
-    """New values for its rows, by clip."""
-    dropped: list[str] = field(default_factory=list)
-    indexes: list[str] = field(default_factory=list)
-    """The names of its committed files, without their suffix."""
-    cut_again: dict[str, str] = field(default_factory=dict)
-    """The videos whose lists of clips and failed attempts are forgotten: the URI by the key."""
+from shared.output import Result
+from shared.shards import current
 
 
 class Edit:
     """Collects changes; `apply` makes them."""
 
     def __init__(self, stored: Stored) -> None:
-        self._stored = stored
-        self._shards: dict[int, _ShardPlan] = defaultdict(_ShardPlan)
-        self._entries: dict[tuple[int, str], Entry | None] = {}
-        """What becomes of a video, by its shard and its key."""
-        self._removals: list[Removal] = []
+        self._stored, self._target = stored, stored.target
+        self.results: dict[str, Result | None] = {}
+        self.entries: dict[tuple[int, str], Entry | None] = {}
+        """What becomes of a video of the manifest, by its shard and its key."""
+        self.shards: dict[int, list[Entry]] = {}
+        """All videos of a shard, in place of those that it has."""
+        self.run: Run | None = None
+        """Another run for the manifest."""
+        self._changed = dict(stored.changed)
+        self._contents: dict[str, str] = {}
+        self._dropped: dict[str, set[str]] = defaultdict(set)
+        self._columns: dict[str, dict[str, Row]] = defaultdict(dict)
+        """The IDs of the rows to drop, and new values by ID; both by the key of their tar."""
+        self._unwanted: dict[int, set[str]] = defaultdict(set)
+        """For each shard, the keys of the videos and clips whose artifacts are deleted, and the URIs of those videos."""
+        self._moved: dict[str, Row] = {}
+        """The new source of waiting clips, by the URI of their artifact."""
 
     def update(self, video: Recorded, now: Entry) -> None:
         """Gives a video another place, stamp, caption, licence or scores. Its clips stay."""
-        before, plan, stored = video.entry, self._shards[video.shard], self._stored
-        self._entries[video.shard, before.key] = now
+        before, stored = video.entry, self._stored
+        self.entries[video.shard, before.key] = now
         columns: dict[str, Any] = {}
         if now.stated != before.stated:  # a score that the source no longer has becomes null
             columns = dict.fromkeys(before.stated) | now.stated
         if now.uri != before.uri or (before.known_as and not before.stamp):
-            columns |= {"source": files.printable(now.uri), "source_sha256": stored.sha256(video)}
+            place = {"source": files.printable(now.uri), "source_sha256": stored.sha256(video)}
+            self._moved |= {row["artifact"]: place for row in stored.rows(video) if "artifact" in row}
+            columns |= place
         if columns:
-            plan.columns |= {row["clip_id"]: columns for row in stored.rows(video)}
-        if not stored.is_committed(video.shard) and now.stamp != before.stamp and not stored.sha256(video):
-            self._cut_again(video)  # it may be another video than the one that was tried
-        if now.uri != before.uri:
+            self.correct(stored.rows(video), columns)
+        may_be_other = now.stamp != before.stamp and not stored.is_committed(video.shard) and not stored.sha256(video)
+        if may_be_other or now.uri != before.uri:
             self._cut_again(video)
+
+    def correct(self, rows: Iterable[Row], columns: Row) -> None:
+        """Sets values in the index. Waiting clips get caption, licence and scores from the manifest when they are packed."""
+        for row in rows:
+            if "tar" in row:
+                self._columns[row["tar"]][row["clip_id"]] = columns
 
     def drop_video(self, video: Recorded) -> None:
         """Takes a video out of the manifest, with all its clips."""
-        self._entries[video.shard, video.entry.key] = None
-        self.drop_clips(video, [row["clip_id"] for row in self._stored.rows(video)])
+        self.entries[video.shard, video.entry.key] = None
+        self._changed.pop(video_key(video.entry), None)
+        self.drop_clips(video, self._stored.rows(video))
 
-    def drop_clips(self, video: Recorded, clip_ids: Iterable[str]) -> None:
-        self._shards[video.shard].dropped += clip_ids
+    def drop_clips(self, video: Recorded, rows: Iterable[Row]) -> None:
+        rows = list(rows)
+        self.drop_rows(rows)
+        self._unwanted[video.shard].update(row["clip_id"] for row in rows)
         self._cut_again(video)
 
-    def remember(self, removal: Removal) -> None:
-        """Records that something was removed for good."""
-        self._removals.append(removal)
+    def drop_rows(self, rows: Iterable[Row]) -> None:
+        for row in rows:
+            if "tar" in row:
+                self._dropped[row["tar"]].add(row["clip_id"])
+
+    def mark(self, rows: Iterable[Row], *, is_replaced: bool) -> None:
+        """Says whether these rows wait for a replacement. They stay current until it is committed."""
+        by_tar: dict[str | None, set[str]] = defaultdict(set)
+        for row in rows:
+            by_tar[row.get("tar")].add(row["clip_id"])
+        for key, clip_ids in by_tar.items():
+            if key is not None and (result := self.result(key)) is not None:
+                before = set(result.facts.get("replaced", ()))
+                self.results[key] = with_replaced(result, before | clip_ids if is_replaced else before - clip_ids)
+
+    def reopen(self, shard: int) -> None:
+        """Lets the scheduler work on the videos of a finished shard whose rows wait for a replacement."""
+        if self.result(key := tars.shard_key(self._stored.names(shard)[0])) is not None:
+            self.results[key] = tars.REOPENED
+
+    def begin_change(self, video: Recorded, stamp: str) -> None:
+        """Starts to replace the clips of a video by those of its file with this stamp."""
+        self.cancel_change(video)
+        was_finished = self.result(tars.shard_key(self._stored.names(video.shard)[-1])) is not None
+        self._changed[video_key(video.entry)] = {"stamp": stamp, "was_finished": was_finished}
+        self.mark(filter(Stored.is_current, self._stored.rows(video)), is_replaced=True)
+        self.reopen(video.shard)
+
+    def cancel_change(self, video: Recorded) -> None:
+        """Drops what is not current of a video, so that its current clips stay."""
+        rows = self._stored.rows(video)
+        self.drop_clips(video, (row for row in rows if not Stored.is_current(row)))
+        self.mark(rows, is_replaced=False)
+        if not self._changed.pop(video_key(video.entry), {}).get("was_finished", True):
+            self.results[tars.shard_key(self._stored.names(video.shard)[-1])] = None
+
+    def end_change(self, video: Recorded, now: Entry) -> None:
+        del self._changed[video_key(video.entry)]
+        self.entries[video.shard, video.entry.key] = now
+
+    def result(self, key: str) -> Result | None:
+        """A result as the changes so far leave it."""
+        return self.results.get(key, self._target.results.get(key))
+
+    def prepare(self) -> None:
+        """Writes the new tars and indexes of the changes so far, so that these need no memory until the commit."""
+        for key in sorted(self._dropped.keys() | self._columns.keys()):
+            if (result := self.result(key)) is not None:
+                self.results[key] = self._edit_tar(result, self._dropped.pop(key, set()), self._columns.pop(key, {}))
 
     def apply(self) -> None:
-        if not self._shards and not self._removals:
-            return
-        for video in self._stored.videos():
-            entry = self._entries.get((video.shard, video.entry.key), video.entry)
-            if video.shard in self._shards and entry is not None:
-                self._shards[video.shard].entries.append(entry.to_json())
-        for number, plan in self._shards.items():
-            plan.indexes = [_stem(index) for index in self._stored.indexes(number)]
-        content = {
-            "shards": {number: vars(plan) for number, plan in self._shards.items()},
-            "removals": [asdict(removal) for removal in self._removals],
-        }
-        files.write_whole(files.join(self._stored.shards, current.EDIT_PLAN), json.dumps(content).encode())
-        finish(self._stored.out)
+        self._edit_artifacts()
+        self.prepare()
+        if self.entries or self.shards or self.run:
+            self._edit_manifest()
+        self.results[CHANGED] = Result(facts=self._changed) if self._changed else None
+        self._target.commit(self.results, self._contents)
 
     def _cut_again(self, video: Recorded) -> None:
-        self._shards[video.shard].cut_again[video_key(video.entry)] = files.printable(video.entry.uri)
+        self._unwanted[video.shard] |= {video_key(video.entry), files.printable(video.entry.uri)}
 
+    def _edit_tar(self, result: Result, dropped: set[str], columns: Mapping[str, Row]) -> Result | None:
+        name, folder = current.name_of(result) or "", self._stored.folder
+        rows = shards.read_index(files.join(folder, f"{name}.tar")).to_pylist()
+        kept = [row for row in rows if row["clip_id"] not in dropped]
+        if not kept:
+            return None
+        result = current.corrected(with_replaced(result, set(result.facts.get("replaced", ())) - dropped), columns)
+        if not any(row["parts"] for row in rows if row["clip_id"] in dropped):
+            self._contents[result.files[0]] = self._target.stage(shards.edit_index(folder, name, columns, dropped))
+            return result
+        stem, _, revision = name.partition(".")
+        name = f"{stem}.{int(revision or 0) + 1}"
+        clips = ((row["clip_id"], shards.read_members(folder, row) if row["parts"] else {}, row) for row in kept)
+        result = replace(result, files=shards.add_shard(self._target, name, clips, "").files)
+        if columns:
+            files.write_whole(self._target.uri(result.files[0]), shards.edit_index(folder, name, columns))
+        return result
 
-def finish(out: str) -> None:
-    """Carries out the plan in OUT, if there is one. Call it with OUT locked."""
-    uri = files.join(out, "shards", current.EDIT_PLAN)
-    if not files.exists(uri):
-        return
-    content = json.loads(files.read_bytes(uri))
-    plans = {int(number): _ShardPlan(**plan) for number, plan in content["shards"].items()}
-    if content["removals"]:
-        removed.add(out, map(Removal.from_json, content["removals"]))
-    dropped = {clip_id for plan in plans.values() for clip_id in plan.dropped}
-    if dropped:  # first, so that no training draws them while the tars are rewritten
-        _remove_previews(out, dropped)
-        selection.drop_clips(out, dropped)
-    stored, staging = Stored(out), uri.rpartition("/")[0]
-    files_by_shard = _files_by_shard(stored.shards)
-    for number, plan in plans.items():
-        for folder in stored.artifact_folders(number):
-            _edit_artifacts(folder, plan)
-        for name in stored.names(number):
-            _forget_failures(files.join(out, "failures", name), plan.cut_again.values())
-            _remove_unused(files_by_shard[name], plan.indexes if plan.entries else ())
-            if not plan.entries:
-                files.remove(packing.open_marker(stored.shards, name))
-        for name in plan.indexes if plan.entries else ():
-            _edit_shard(stored.shards, staging, name, plan)
-    if rewritten := [name for plan in plans.values() if plan.dropped and plan.entries for name in plan.indexes]:
-        selection.update_parts(out, {f"{name}.tar": _read_parts(stored.shards, name) for name in rewritten})
-    _edit_manifest(out, plans)
-    files.sweep(stored.shards)
-    files.remove_folder(staging)
-
-
-def count_again(out: str) -> Progress:
-    """Corrects the counts that `status` shows of a complete run."""
-    stored = Stored(out)
-    progress = stored.count("")
-    progress.videos, progress.shards, progress.complete = sum(1 for _ in stored.videos()), len(stored.committed), True
-    progress.write(out)
-    return progress
-
-
-def _edit_shard(folder: str, staging: str, name: str, plan: _ShardPlan) -> None:
-    """Edits one committed tar and its index. A new tar is written aside first, and its index is moved last."""
-    tar, index = f"{name}.tar", f"{name}.parquet"
-    if plan.dropped and not files.exists(files.join(staging, index)):
-        rows = shards.read_index(files.join(folder, tar)).to_pylist()
-        dropped = set(plan.dropped)
-        if len(kept := [row for row in rows if row["clip_id"] not in dropped]) < len(rows):
-            clips = ((row["clip_id"], shards.read_members(folder, row) if row["parts"] else {}, row) for row in kept)
-            shards.write_shard(staging, name, clips)
-    if plan.dropped and files.exists(files.join(staging, index)):
-        files.remove(files.join(folder, index))
-        for each in (tar, index):
-            if files.exists(files.join(staging, each)):
-                files.move(files.join(staging, each), files.join(folder, each))
-    if plan.columns:
-        shards.update_index(folder, name, plan.columns)
-
-
-def _edit_artifacts(folder: str, plan: _ShardPlan) -> None:
-    """Captions, licences and scores are left to packing, which takes them from the manifest."""
-    if not plan.entries:
-        files.remove_folder(folder)
-        return
-    files.sweep(folder)
-    unwanted = {*plan.dropped, *plan.cut_again}
-    for name in files.sizes(folder):
-        uri, key = files.join(folder, name), name.partition(".")[0]
-        if key in unwanted:
-            files.remove(uri)
-        elif name.endswith(".clip") and "source" in plan.columns.get(key, ()):
+    def _edit_artifacts(self) -> None:
+        for shard, unwanted in self._unwanted.items():
+            for folder in self._stored.artifact_folders(shard):
+                files.sweep(folder)
+                for name in files.sizes(folder):
+                    if name.partition(".")[0] in unwanted:
+                        files.remove(files.join(folder, name))
+            for name in self._stored.names(shard):
+                for failure in failure_files(self._target.uri("failures", name)):
+                    if json.loads(files.read_bytes(failure))["video"] in unwanted:
+                        files.remove(failure)
+        for uri, place in self._moved.items():
             with contextlib.suppress(InputError):  # packing removes a damaged artifact
-                _, members, row = shards.read_artifact(uri)
-                place = {column: plan.columns[key][column] for column in ("source", "source_sha256")}
-                shards.write_artifact(uri, key, members, row | place)
+                clip_id, members, row = shards.read_artifact(uri)
+                shards.write_artifact(uri, clip_id, members, row | place)
+
+    def _edit_manifest(self) -> None:
+        for uri in manifest.list_files(self._stored.out):
+            before = list(manifest.read(uri))
+            if self.run or any(shard in self.shards or (shard, entry.key) in self.entries for shard, entry in before):
+                by_shard: dict[int, list[Entry]] = defaultdict(list)
+                for shard, entry in before:
+                    by_shard[shard] += filter(None, [self.entries.get((shard, entry.key), entry)])
+                videos = [(shard, entry) for shard, kept in by_shard.items() for entry in self.shards.get(shard, kept)]
+                content = manifest.encode(self.run or manifest.read_header(uri), videos)
+                self._contents[f"manifest/{uri.rpartition('/')[2]}"] = self._target.stage(content)
+                for shard in {shard for shard, _ in before} - {
+                    shard for shard, _ in videos
+                }:  # its number is free again
+                    self.results |= dict.fromkeys(map(tars.shard_key, self._stored.names(shard)))
 
 
-def _edit_manifest(out: str, plans: dict[int, _ShardPlan]) -> None:
-    for uri in manifest.list_files(out):
-        by_shard: dict[int, list[Entry]] = defaultdict(list)
-        for number, entry in manifest.read(uri):
-            by_shard[number].append(entry)
-        if edited := by_shard.keys() & plans.keys():
-            by_shard |= {number: [Entry(**entry) for entry in plans[number].entries] for number in edited}
-            videos = ((number, entry) for number, entries in by_shard.items() for entry in entries)
-            manifest.write(uri, manifest.read_header(uri), videos)
-
-
-def _forget_failures(folder: str, uris: Collection[str]) -> None:
-    for failure in failure_files(folder) if uris else ():
-        if json.loads(files.read_bytes(failure))["video"] in uris:
-            files.remove(failure)
-
-
-def _remove_unused(uris: list[str], committed: Collection[str]) -> None:
-    """Removes the files of a shard that has no video left, and those that interrupted packing left: they hold clips too."""
-    for uri in sorted(uris, key=lambda uri: not uri.endswith(".parquet")):
-        if _stem(uri) not in committed:
-            files.remove(uri)
-
-
-def _remove_previews(out: str, clip_ids: Collection[str]) -> None:
-    """Removes the pages and videos of these clips from the report, and its first page if that shows them too."""
-    folder = files.join(out, "report", "clips")
-    for name in files.sizes(folder):
-        if name.rpartition("-")[0] in clip_ids:
-            files.remove(files.join(folder, name))
-    selected = selection.read_selection(out, ["clip_id"])
-    if selected is None or any(clip_id in clip_ids for clip_id in selected["clip_id"].to_pylist()):
-        files.remove(files.join(out, "report", "index.html"))
-
-
-def _read_parts(folder: str, name: str) -> dict[str, Any]:
-    (table,) = shards.iter_index(files.join(folder, f"{name}.tar"), ("clip_id", "parts"))
-    return dict(zip(table["clip_id"].to_pylist(), table["parts"].to_pylist()))
-
-
-def _files_by_shard(folder: str) -> dict[str, list[str]]:
-    by_shard = defaultdict(list)
-    for name in files.sizes(folder):
-        by_shard[name.rpartition("-")[0]].append(files.join(folder, name))
-    return by_shard
-
-
-def _stem(uri: str) -> str:
-    return uri.rpartition("/")[2].rpartition(".")[0]
+def with_replaced(result: Result, clip_ids: Iterable[str]) -> Result:
+    """The result of a tar in which exactly these rows wait for a replacement."""
+    facts = {**result.facts, "replaced": sorted(clip_ids)}
+    return replace(result, facts={name: value for name, value in facts.items() if value})

@@ -1,25 +1,27 @@
 """`worldreel remove`: takes videos and clips out of a run for good."""
 
+import contextlib
 import os
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field, replace
 
-from pipelines import upgrade
+from curate.report import gallery
 from pipelines.engine import journal
 from pipelines.engine.progress import Progress, number
 from pipelines.engine.shard import Row
-from pipelines.maintain import edit
+from pipelines.maintain import folder, removed
+from pipelines.maintain.edit import Edit
 from pipelines.maintain.hashes import Hashes
 from pipelines.maintain.removed import Removal, Removed
 from pipelines.maintain.stored import Recorded, Stored
 from pipelines.sources import Entry
 from pipelines.sources.lists import with_stamps
-from shared import files, shards
+from shared import files, output, shards
 from shared.errors import InputError
 from shared.files import addresses, stamps
-from shared.files.lock import Lock
+from shared.output import kinds
 from shared.process import terminal
-from shared.shards.selection import has_selection
+from shared.shards import selection
 
 
 @dataclass(kw_only=True)
@@ -42,28 +44,28 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
     names = [addresses.remember(name) for name in (*names, *(_read_names(listed) if listed else ()))]
     if not names:
         raise InputError(f"{listed or out}: nothing to remove is named, expected videos or the IDs of clips")
-    if not files.exists(files.join(out, "recipe.yaml")):
+    if output.kind_of(out) is not kinds.ANNOTATION:
         raise InputError(f"{out}: holds no run of worldreel annotate")
-    with Lock(out):
-        upgrade.upgrade_run(out)
-        edit.finish(out)
-        stored = Stored(out)
+    with folder.write(out) as target:
+        stored = Stored(target)
         found = _find(stored, names)
         earlier = _removed_earlier(out, [name for name in names if name not in found.names])
         rows = [*(row for video in found.videos for row in stored.rows(video)), *(row for _, row in found.clips)]
         num_clips = len({row["clip_id"] for row in rows if row["status"] == "annotated"})
         videos = list(dict.fromkeys(video.entry.uri for video in found.videos))
         if not dry_run:
-            _remove_staged(out, {row["clip_id"] for row in rows})
-            _plan(stored, found).apply()
+            edit = _plan(stored, found)
+            with _leaving_selection(out, {row["clip_id"] for row in rows}):
+                _remove_staged(out, {row["clip_id"] for row in rows})
+                edit.apply()
             if files.exists(files.join(out, "progress.json")) and Progress.read(out).complete:
-                edit.count_again(out)  # other runs count again when they resume
+                Stored(target).count_again()  # other runs count again when they resume
             journal.record(out, "removed", videos=len(videos), clips=num_clips)
     counts = f"{number(len(videos), 'video')} and {number(num_clips, 'clip')}"
     lines = [f"{out}: {counts} {'would be removed' if dry_run else 'removed'}", *(f"  {uri}" for uri in videos[:20])]
     if earlier:
         lines.append(f"{number(earlier, 'name')} had been removed before.")
-    if has_selection(out) and not dry_run:
+    if selection.has_selection(out) and not dry_run:
         lines.append(f"Run `{terminal.command('worldreel', 'curate', out)}` to renew the weights and the report.")
     print("\n".join(map(terminal.plain, [*lines, *_out_of_reach(out)])))
 
@@ -97,9 +99,9 @@ def _find(stored: Stored, names: list[str]) -> _Found:
 
 def _removed_earlier(out: str, names: list[str]) -> int:
     """Counts names that the run no longer has. Raises InputError for one that it never had."""
-    removed = Removed(out)
-    clip_ids = {clip_id for removal in removed.all for clip_id in (removal.clip, *removal.clips)}
-    places = set(map(files.absolute, removed.places))
+    earlier = Removed(out)
+    clip_ids = {clip_id for removal in earlier.all for clip_id in (removal.clip, *removal.clips)}
+    places = set(map(files.absolute, earlier.places))
     for name in names:
         if name not in clip_ids and files.absolute(name) not in places:
             listing = terminal.command("worldreel", "clips", out)
@@ -109,8 +111,9 @@ def _removed_earlier(out: str, names: list[str]) -> int:
     return len(names)
 
 
-def _plan(stored: Stored, found: _Found) -> edit.Edit:
-    plan, hashes = edit.Edit(stored), Hashes(stored.out)
+def _plan(stored: Stored, found: _Found) -> Edit:
+    """The edit that drops the videos and clips. The removals are written down at once, so that no clip is labeled again."""
+    plan, hashes, removals = Edit(stored), Hashes(stored.out), list[Removal]()
     for video in (*found.videos, *(video for video, _ in found.clips)):
         addresses.remember(video.entry.signed)
     places = (Entry(uri=video.entry.uri, dataset=video.entry.dataset) for video in found.videos)
@@ -122,12 +125,12 @@ def _plan(stored: Stored, found: _Found) -> edit.Edit:
             contents[sha256] = _size(now)  # whoever names a file means what is in it now, too
         clips = tuple(row["clip_id"] for row in stored.rows(video))
         for sha256, size in (contents or {None: None}).items():
-            plan.remember(Removal(video=now.uri, sha256=sha256, size=size, clips=clips))
+            removals.append(Removal(video=now.uri, sha256=sha256, size=size, clips=clips))
     rows_by_place: dict[str, list[Row]] = {video.entry.uri: [] for video, _ in found.clips}
     for video in (video for video in stored.videos() if video.entry.uri in rows_by_place):  # in all its time ranges
         rows_by_place[video.entry.uri] += (row for row in stored.rows(video) if row["first_frame"] is not None)
     for video, row in found.clips:
-        plan.drop_clips(video, [row["clip_id"]])
+        plan.drop_clips(video, [row])
         frames = {name: row[name] for name in ("first_frame", "last_frame")}
         sha256 = stored.sha256(video) or hashes.read(video.entry)
         removal = Removal(video=video.entry.uri, sha256=sha256, clip=row["clip_id"], **frames)
@@ -135,21 +138,44 @@ def _plan(stored: Stored, found: _Found) -> edit.Edit:
         overlapping = {
             other["clip_id"] for other in others if removal.overlaps(other["first_frame"], other["last_frame"])
         }
-        plan.remember(replace(removal, spared=tuple(sorted(overlapping - {row["clip_id"]}))))
+        removals.append(replace(removal, spared=tuple(sorted(overlapping - {row["clip_id"]}))))
+    removed.add(stored.out, removals)
     return plan
+
+
+@contextlib.contextmanager
+def _leaving_selection(out: str, clip_ids: set[str]) -> Iterator[None]:
+    """First takes the clips out of the selection and the report, so that no training draws them. In the end, the selection
+    follows the other clips into their new tars."""
+    if not selection.has_selection(out):
+        yield
+        return
+    with selection.write(out) as target:
+        selected = selection.read_selection(out, ["clip_id"])
+        shown = gallery.keys_of(target, clip_ids)
+        if selected is not None and not clip_ids.isdisjoint(selected["clip_id"].to_pylist()):
+            shown.append("report/index.html")
+        target.commit(dict.fromkeys(shown))
+        selection.drop_clips(out, clip_ids)
+        yield
+        selection.follow_clips(out)
 
 
 def _remove_staged(out: str, clip_ids: set[str]) -> None:
     """Removes the local copies of datasets on the hub that hold one of these clips. `publish` writes them again."""
-    folder = files.join(out, "published")
-    for name in files.list_folder(folder) if files.exists(folder) else ():
-        staged = files.join(folder, name.rstrip("/"))
-        tables = shards.iter_index(staged, ["clip_id"]) if name.endswith("/") else ()
-        if any(clip_ids.intersection(table["clip_id"].to_pylist()) for table in tables):
-            # these go first, so that a repeated command finds the indexes
-            for tar in list(files.list_files(staged, (".tar", ".jpg"))):
-                files.remove(tar)
-            files.remove_folder(staged)
+    copies = files.join(out, "published")
+    for name in files.list_folder(copies) if files.exists(copies) else ():
+        if output.kind_of(staged := files.join(copies, name.rstrip("/"))) is kinds.PUBLICATION:
+            with output.write(staged, kinds.PUBLICATION) as target:
+                tars = [
+                    target.uri(each)
+                    for result in target.results.values()
+                    for each in result.files
+                    if each.endswith(".tar")
+                ]
+                tables = (table for tar in tars for table in shards.iter_index(tar, ["clip_id"]))
+                if any(clip_ids.intersection(table["clip_id"].to_pylist()) for table in tables):
+                    target.keep_only(())
 
 
 def _out_of_reach(out: str) -> Iterator[str]:

@@ -1,53 +1,74 @@
-"""Replaces finished clips, for `--retry`, `--redo` and changed videos. None is deleted before its replacement is sound.
+"""Replaces rows of an OUT, for `--retry`, `--redo` and changed videos. No clip is deleted before its replacement is sound.
 
-Where a retry or a redo fails on a finished clip, `pipelines.engine.packing` copies the old one into the new tar.
+All three take one path. Rows are marked as replaced, and stay current. The scheduler labels their videos into staged tars. Then
+`commit` makes those current in one step, and drops the marked rows, except clips whose replacement has failed.
 """
 
 import itertools
 import sys
-from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
 
-from pipelines.engine import manifest, packing
-from pipelines.engine.manifest import Run, is_outdated
-from pipelines.engine.shard import Folders, artifacts_folders, failure_files, read_failures, remove_leftovers
-from pipelines.maintain.edit import Edit
+from pipelines.engine import tars
+from pipelines.engine.manifest import Run, shard_name
+from pipelines.engine.shard import Row, failure_files, read_failures, remove_leftovers, video_key
+from pipelines.maintain.edit import Edit, with_replaced
 from pipelines.maintain.stored import Recorded, Stored
+from pipelines.sources import Entry
 from shared import files
 from shared.errors import InputError
 from shared.files import stamps
-from shared.files.lock import Lock
+from shared.output import Output, Result
 from shared.process import terminal
 
 
-def reopen_shards(folders: Folders, run: Run, retry: str, lock: Lock) -> None:
-    """Unpack every shard that holds clips or videos to retry, and forget their failed attempts.
+def begin_retry(target: Output, retry: str) -> None:
+    """Marks the rows that failed, and forgets their attempts. With `failed`, videos that were used only in part are cut again."""
+    stored = Stored(target)
+    edit = Edit(stored)
 
-    With `failed`, videos that were used only in part are cut again, too. A shard with clips of a missing video stays as it is.
-    """
-    stored, by_shard = Stored(folders.out), defaultdict(list)
+    def is_retried(reason: str) -> bool:
+        return bool(reason) and (retry == "failed" or not reason.startswith("refused"))
+
     for video in stored.videos():
-        by_shard[manifest.shard_name(run.name, video.shard)].append(video)
-    for shard, indexes in stored.indexes_by_name.items():
-        rows = packing.read_rows(indexes) if shard.startswith(f"{run.name}-") else []
-        reasons = [row["reason"] for row in rows if row["status"] != "screened" and row["reason"]]
-        is_quarantined = any(not reason.startswith("refused") for reason in reasons)
-        if is_quarantined or (retry == "failed" and (reasons or any(row["unused"] for row in rows))):
-            if gone := _find_irreplaceable(stored, by_shard[shard]):
-                why = f"cannot be read, so shard {shard} is not retried; restore it, or take it out with `worldreel remove`"
-                print(terminal.plain(f"{gone.entry.uri}: {why}"), file=sys.stderr)
-                continue
-            lock.check()
-            packing.unpack(indexes, folders.reopened(shard))
-    for uri in failure_files(folders.failures):
-        if retry == "failed" or read_failures(uri)[-1].kind != "refused":
+        rows = [row for row in stored.rows(video) if "tar" in row and not row["is_replaced"]]
+        failed = [row for row in rows if row["status"] != "screened" and is_retried(row["reason"])]
+        if (failed or retry == "failed") and any(row["unused"] for row in rows):
+            failed = rows
+        if failed and _find_irreplaceable(stored, [video]):
+            why = "cannot be read, so it is not retried; restore it, or take it out with `worldreel remove`"
+            print(terminal.plain(f"{video.entry.uri}: {why}"), file=sys.stderr)
+        elif failed:
+            edit.mark(failed, is_replaced=True)
+            edit.reopen(video.shard)
+    for uri in failure_files(target.uri("failures")):
+        if is_retried(read_failures(uri)[-1].kind):
             files.remove(uri)
+    edit.apply()
 
 
-def refuse_losing_clips(out: str, run: Run) -> None:
-    """A run that replaces another cuts every video again, so it cannot keep the clips of a missing one."""
-    stored = Stored(out)
-    to_cut = (video for video in stored.videos() if manifest.shard_name(run.name, video.shard) not in stored.committed)
+def begin_run(target: Output, run: Run) -> None:
+    """Makes a run the one that is worked on. If it is not that of the manifest, all current rows count as replaced.
+
+    What another run has staged is dropped, and its shards are open again.
+    """
+    stored = Stored(target)
+    results: dict[str, Result | None] = {tars.RUN: tars.run_result(run)}
+    if stored.run is not None and stored.run.name != run.name:
+        for shard, keys in stored.by_shard.items():
+            staged = [key for key in keys if not target.results[key].is_current]
+            results |= dict.fromkeys(staged)
+            if (staged and not stored.is_redo) or any(target.results[key].facts.get("replaced") for key in keys):
+                results[tars.shard_key(stored.names(shard)[-1])] = None
+        if stored.is_redo:
+            results |= {key: None for key in target.results if key.startswith(tars.shard_key(stored.run.name))}
+    target.commit(results)
+
+
+def refuse_losing_clips(target: Output, run: Run) -> None:
+    """A run that replaces another cuts every video again, so it cannot replace the clips of a missing one."""
+    stored = Stored(target)
+    to_cut = (each for each in stored.videos() if not stored.is_finished(shard_name(run.name, each.shard)))
     if gone := _find_irreplaceable(stored, to_cut):
         raise InputError(
             f"{files.printable(gone.entry.uri)}: cannot be read, so --redo would lose its clips; restore it, "
@@ -55,54 +76,82 @@ def refuse_losing_clips(out: str, run: Run) -> None:
         )
 
 
-def drop_runs(folders: Folders, runs: list[Run]) -> None:
-    """Removes the runs that another one has replaced. The manifest goes last, so that a killed command finds the rest."""
-    for name in (run.name for run in runs):
-        packing.remove_run(folders.shards, name)
-        for folder in (*artifacts_folders(folders.out), folders.failures):
-            remove_leftovers(folder, keep=lambda shard, name=name: not shard.startswith(name))
-        for uri in manifest.list_files(folders.out, name):
-            files.remove(uri)
+def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
+    """Puts the staged tars in place of the marked rows. Call it when all shards are finished.
 
-
-def drop_outdated(out: str) -> tuple[bool, list[str]]:
-    """Removes the outdated clips whose replacement is sound. Call it when all shards are committed.
-
-    Returns whether anything was replaced or refused, and a sentence for each video that keeps its outdated clips.
+    `changed` has the new entry of each changed video, by its key. Returns a sentence for each one that keeps its old clips.
     """
-    stored, troubles = Stored(out), []
-    edit, outdated = Edit(stored), _find_outdated(stored)
-    successors = [each for each in stored.videos() if each.entry.key in outdated and not is_outdated(each.entry)]
-    for video in successors:
-        rows, before = stored.rows(video), outdated[video.entry.key]
-        was_whole = not any(row["unused"] for old in before for row in stored.clips(old))
-        failure = next((row["reason"] for row in rows if row["status"] != "screened" and row["reason"]), "")
-        damage = next((row["unused"] for row in rows if row["unused"] and was_whole), "")
-        if damage or not stored.clips(video):
-            edit.drop_video(video)  # it may be a copy in progress, so the next run looks at it again
-            why = failure or damage or next((row["reason"] for row in rows), "it gives no clip")
-            advice = "so it counts as out of reach, and its old clips are kept; restore it, or give it another name"
-            troubles.append(f"{video.entry.uri}: has changed and cannot be labeled ({why}), {advice}")
-        elif failure:
-            advice = "so its old clips are kept too; add --retry failed, or `worldreel remove` the failed clips"
-            troubles.append(f"{video.entry.uri}: has changed, and some of its new clips failed ({failure}), {advice}")
-        else:
-            for old in before:
-                edit.drop_video(old)
+    stored, troubles = Stored(target), []
+    edit = Edit(stored)
+    for shard, videos in itertools.groupby(stored.videos(), key=lambda video: video.shard):
+        if not stored.is_replacing(shard):
+            continue
+        for video in videos:
+            rows = [row for row in stored.rows(video) if "tar" in row]
+            old, new = ([row for row in rows if row["is_replaced"] == side] for side in (True, False))
+            if video_key(video.entry) in stored.changed and (why := _why_unsound(old, new)):
+                edit.cancel_change(video)  # it may be a copy in progress, so the next command looks at it again
+                edit.correct(_annotated(old) if stored.is_redo else (), {"reason": f"refused: {why}"})
+                advice = "so it counts as out of reach, and its old clips are kept; restore it, or give it another name"
+                troubles.append(f"{video.entry.uri}: has changed and cannot be labeled ({why}), {advice}")
+                continue
+            if video_key(video.entry) in stored.changed:
+                edit.end_change(video, changed[video.entry.key])
+            _replace_rows(edit, old, new)
+        for key in stored.by_shard.get(shard, ()):
+            edit.results[key] = replace(with_replaced(target.results[key], ()), is_current=True)
+        if stored.is_redo:
+            edit.results[tars.shard_key(stored.names(shard)[-1])] = None
+        edit.prepare()
+    if stored.is_redo and stored.run is not None:
+        edit.run, name = stored.run, stored.run.name
+        remove_leftovers(target.uri("failures"), keep=lambda shard: shard.startswith(name))
     edit.apply()
-    return bool(successors), troubles
+    return troubles
 
 
-def _find_outdated(stored: Stored) -> dict[str, list[Recorded]]:
-    by_key: dict[str, list[Recorded]] = defaultdict(list)
-    for video in stored.videos():
-        if is_outdated(video.entry):
-            by_key[video.entry.key].append(video)
-    return by_key
+def _replace_rows(edit: Edit, old: list[Row], new: list[Row]) -> None:
+    """Drops the old rows of a video. A clip stays if it is still valid, or with the reason if what was to replace it has failed."""
+    by_id, failed = {row["clip_id"]: row for row in new}, [row for row in new if row["status"] == "failed"]
+    for row in old:
+        successor = by_id.get(row["clip_id"])
+        if row["status"] != "annotated":
+            edit.drop_rows([row])
+        elif successor and (
+            successor["status"] == "failed" or (row["is_valid"] and successor["status"] == "annotated")
+        ):
+            edit.correct([row], {name: successor[name] for name in ("reason", "unused")})
+            edit.drop_rows([successor])
+        elif not successor and (failure := next((each for each in failed if _overlap(row, each)), None)):
+            edit.correct([row], {"reason": failure["reason"]})  # clips that are cut in another way have other IDs
+        else:
+            edit.drop_rows([row])
+
+
+def _why_unsound(old: list[Row], new: list[Row]) -> str:
+    """Why the rows of a changed file must not replace those of the earlier one: it gives no clip, or it has lost more frames."""
+
+    def count_frames(rows: list[Row]) -> int:
+        return sum(row["last_frame"] - row["first_frame"] + 1 for row in rows if row["first_frame"] is not None)
+
+    damage = next((row["unused"] for row in new if row["unused"]), "")
+    if damage and (not any(row["unused"] for row in old) or count_frames(new) < count_frames(old)):
+        return damage
+    return "" if _annotated(new) else next((row["reason"] for row in new), "it gives no clip")
+
+
+def _annotated(rows: list[Row]) -> list[Row]:
+    return [row for row in rows if row["status"] == "annotated"]
+
+
+def _overlap(clip: Row, other: Row) -> bool:
+    """Whether a clip has frames of another one, or of a whole video. Consecutive clips may share one frame."""
+    is_whole = other["first_frame"] is None
+    return is_whole or (clip["first_frame"] < other["last_frame"] and other["first_frame"] < clip["last_frame"])
 
 
 def _find_irreplaceable(stored: Stored, videos: Iterable[Recorded]) -> Recorded | None:
-    """One of these videos that has annotated clips and cannot be read any more. Cutting it again would lose them."""
+    """One of these videos that has annotated clips and cannot be read any more."""
     videos, reader = (video for video in videos if video.entry.dataset == "video"), stamps.Reader()
     while group := list(itertools.islice(videos, 1000)):
         for video, stamp in zip(group, reader.read([video.entry.signed or video.entry.uri for video in group])):

@@ -6,19 +6,25 @@ import itertools
 import json
 from collections import defaultdict
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
 from annotate.ingest.given import tag_of
+from curate.corpus.find import index_rows
 from pipelines.annotate.redo import stored_options
-from pipelines.engine import manifest, packing
+from pipelines.engine import manifest
 from pipelines.engine.progress import Progress
-from pipelines.engine.shard import Row, artifacts_folders, read_source_hash
+from pipelines.engine.shard import Row, artifacts_folders, read_source_hash, video_key
+from pipelines.engine.tars import Tars, shard_key, shard_number
 from pipelines.sources import Entry
 from shared import files, shards
 from shared.errors import InputError
 from shared.files import addresses
+from shared.output import Output, Result
 
+CHANGED = "changed"
+"""The key of a result that has, for each video whose clips are being replaced, the stamp of its new file."""
 _OF_CLIP = ("clip_id", "status", "reason", "first_frame", "last_frame", "num_frames", "fps")
 _COLUMNS = (*_OF_CLIP, "source", "source_sha256", "unused", "shard")
 
@@ -33,19 +39,15 @@ class Recorded:
     """The URIs of all videos of that shard."""
 
 
-class Stored:
-    """The state of OUT when it is made; OUT must be locked.
+class Stored(Tars):
+    """The state of a locked OUT when this is made."""
 
-    While `--redo` replaces a run, OUT has several with the same videos under the same shard numbers. They are treated as one.
-    """
-
-    def __init__(self, out: str) -> None:
-        self.out, self.shards = out, files.join(out, "shards")
-        self.runs = manifest.runs(out)
-        self.indexes_by_name, self.committed = packing.list_shards(self.shards)
+    def __init__(self, target: Output) -> None:
+        super().__init__(target)
+        self.changed = target.results.get(CHANGED, Result()).facts
         self._open: dict[str, list[str]] = defaultdict(list)
         """The folders with the artifacts of each shard, by its name."""
-        for folder in filter(files.exists, artifacts_folders(out)):
+        for folder in filter(files.exists, artifacts_folders(self.out)):
             for name in files.list_folder(folder):
                 self._open[name.rstrip("/")].append(files.join(folder, name.rstrip("/")))
         self._rows = functools.lru_cache(maxsize=32)(self._read_rows)
@@ -53,28 +55,23 @@ class Stored:
     @functools.cached_property
     def recipes(self) -> list[dict[str, Any]]:
         """The options of each run, under today's names."""
-        return [stored_options(run.recipe) for run in self.runs.values()]
+        return [stored_options(run.recipe) for run in (self.current_run, self.run) if run]
 
     def videos(self) -> Iterator[Recorded]:
         """Every video of the manifest, in the order of the shards."""
-        seen: set[int] = set()
         for uri in manifest.list_files(self.out):
             for shard, group in itertools.groupby(manifest.read(uri), key=lambda row: row[0]):
-                entries = [] if shard in seen else [entry for _, entry in group]
+                entries = [entry for _, entry in group]
                 places = frozenset(entry.uri for entry in entries)
-                seen.add(shard)
                 yield from (Recorded(shard, entry, places) for entry in entries)
 
-    def names(self, shard: int) -> list[str]:
-        """The name of the shard with this number in each run."""
-        return [manifest.shard_name(run, shard) for run in self.runs]
-
-    def indexes(self, shard: int) -> list[str]:
-        """The URIs of the indexes that a shard has so far."""
-        return [index for name in self.names(shard) for index in self.indexes_by_name.get(name, ())]
-
     def is_committed(self, shard: int) -> bool:
-        return not self.committed.isdisjoint(self.names(shard))
+        """Whether a run has ever finished the shard with this number."""
+        return any(map(self.state, self.names(shard)))
+
+    @staticmethod
+    def is_current(row: Row) -> bool:
+        return row.get("is_current", False)
 
     def is_untouched(self, video: Recorded) -> bool:
         """Whether the run has nothing to show for a video yet."""
@@ -84,7 +81,17 @@ class Stored:
         return [folder for name in self.names(shard) for folder in self._open.get(name, ())]
 
     def rows(self, video: Recorded) -> list[Row]:
-        """The rows of a video's clips, or of its failure. Those of waiting clips have `artifact`, its URI."""
+        """The rows of a video's clips, or of its failure, the current ones first.
+
+        A waiting clip has `artifact`, its URI. A row of a tar has `tar`, the key of that, and `is_current`. It `is_replaced` if it
+        waits for a replacement, and `is_valid` if its labels may stay, because it is only cut again.
+        """
+        rows = self._find_rows(video)
+        if video_key(video.entry) in self.changed:
+            return [row | {"is_valid": False} for row in rows]
+        return rows
+
+    def _find_rows(self, video: Recorded) -> list[Row]:
         by_source, entry = self._rows(video.shard), video.entry
         if rows := by_source.get((files.printable(entry.uri), entry.tag)):
             return rows
@@ -99,9 +106,9 @@ class Stored:
         return by_source.get((closest, entry.tag), [])
 
     def find_rows(self, shard: manifest.Shard, entry: Entry) -> list[Row]:
-        """`rows` for the engine."""
-        places = frozenset(each.uri for each in shard.entries)
-        return self.rows(Recorded(int(shard.name.rpartition("-")[2]), entry, places))
+        """The rows in tars, for the engine. The old clips of a changed video are left out, so that no label of them is reused."""
+        rows = self.rows(Recorded(shard_number(shard.name), entry, frozenset(each.uri for each in shard.entries)))
+        return [row for row in rows if "tar" in row and not (row["is_replaced"] and video_key(entry) in self.changed)]
 
     def clips(self, video: Recorded) -> list[Row]:
         """The rows of a video's annotated clips."""
@@ -109,7 +116,11 @@ class Stored:
 
     def sha256(self, video: Recorded) -> str | None:
         """The hash that a video had when it was cut. It is None if it was not cut yet, or by an earlier release."""
-        in_rows = next(filter(None, (row.get("source_sha256") for row in self.rows(video))), None)
+        rows = [row for row in self.rows(video) if self.is_current(row) or video_key(video.entry) not in self.changed]
+        rows.sort(key=lambda row: row["status"] == "annotated" and bool(row["reason"]))  # it may be of earlier bytes
+        in_rows = next(filter(None, (row.get("source_sha256") for row in rows)), None)
+        if video_key(video.entry) in self.changed:
+            return in_rows
         in_artifacts = (read_source_hash(folder, video.entry) for folder in self.artifact_folders(video.shard))
         return in_rows or next(filter(None, in_artifacts), None)
 
@@ -117,20 +128,56 @@ class Stored:
         """The `json` member of an annotated clip of this video."""
         for row in self.clips(video):
             with contextlib.suppress(InputError):  # another one may be intact
-                return json.loads(packing.read_clip(self.shards, row)[0]["json"])
+                if "artifact" in row:
+                    return json.loads(shards.read_artifact(row["artifact"])[1]["json"])
+                (found,) = index_rows(self.folder, [row]).values()
+                return json.loads(shards.read_members(self.folder, found, ())["json"])
         return None
 
-    def count(self, run: str) -> Progress:
-        """What the committed shards of a run hold."""
-        progress = packing.count(self.indexes_by_name[name] for name in sorted(self.committed) if name.startswith(run))
+    def count(self) -> Progress:
+        """What the finished shards hold of the run that is worked on."""
+        progress, prefix = Progress(), shard_key(f"{self.run.name}-" if self.run else "")
+        finished = [
+            shard_number(key)
+            for key, result in self.target.results.items()
+            if key.startswith(prefix) and not result.facts
+        ]
+        with ThreadPoolExecutor(16) as readers:
+            for rows in readers.map(self._read_tars, sorted(finished)):
+                progress.add_rows(row for row in rows if not row["is_replaced"])
+                progress.shards_committed += 1
         if progress.shards_committed:
             progress.keep_timing(self.out)
         return progress
 
+    def count_again(self) -> Progress:
+        """Corrects the counts that `status` shows of a complete run."""
+        progress = self.count()
+        progress.videos, progress.shards, progress.complete = (
+            sum(1 for _ in self.videos()),
+            progress.shards_committed,
+            True,
+        )
+        progress.write(self.out)
+        return progress
+
+    def _read_tars(self, shard: int) -> list[Row]:
+        rows: list[Row] = []
+        for key in self.by_shard.get(shard, ()):
+            result = self.target.results[key]
+            marked, is_outdated = set(result.facts.get("replaced", ())), self.is_redo and result.is_current
+            (table,) = shards.iter_index(self.target.uri(result.files[1]), _COLUMNS)
+            for row in table.to_pylist():
+                is_replaced, is_valid = is_outdated or row["clip_id"] in marked, not (is_outdated or row["reason"])
+                rows.append(
+                    row
+                    | {"tar": key, "is_current": result.is_current, "is_replaced": is_replaced, "is_valid": is_valid}
+                )
+        return sorted(rows, key=lambda row: not row["is_current"])
+
     def _read_rows(self, shard: int) -> dict[tuple[str, str], list[Row]]:
         """The rows of a shard by their source and the tag of their time range."""
-        tables = (table for index in self.indexes(shard) for table in shards.iter_index(packing.tar(index), _COLUMNS))
-        rows = [row for table in tables for row in table.to_pylist()]
+        rows = self._read_tars(shard)
         for folder in self.artifact_folders(shard):
             for uri in (files.join(folder, name) for name in sorted(files.sizes(folder)) if name.endswith(".clip")):
                 with contextlib.suppress(InputError):  # packing removes a damaged artifact

@@ -21,8 +21,9 @@ import time
 import weakref
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 from urllib.parse import unquote, urlsplit
 
 from shared.errors import InputError, NotFound, StorageError
@@ -50,9 +51,11 @@ OPEN_HANDLES = 128
 """The number of handles that each process keeps open for range reads."""
 STALE_SECONDS = 3600.0
 """After this time without a change, a temporary file of another machine counts as abandoned."""
+_REQUESTS = 16
 _MAX_COPY_BYTES = 5 * 10**9
 """The largest object that a server copies in one request."""
 
+T = TypeVar("T")
 Choose = Callable[[str, Collection[str]], Collection[str]]
 """Given a folder and the names in it, with a slash after those of folders, it returns those that a listing takes."""
 OnSkip = Callable[[str, str], None]
@@ -279,6 +282,14 @@ def move(uri: Uri, to: Uri) -> None:
         with open_input(uri) as file:
             write_whole(to, functools.partial(shutil.copyfileobj, file))
     remove(uri)
+
+
+def for_each(action: Callable[[str], T], uris: Collection[str]) -> list[T]:
+    """Calls a function for many files. In a bucket it sends several requests at once, because each costs a round trip."""
+    if len(uris) < 2 or not is_remote(next(iter(uris))):
+        return [action(uri) for uri in uris]
+    with ThreadPoolExecutor(_REQUESTS) as requests:
+        return list(requests.map(action, uris))
 
 
 def sync(uri: Uri) -> None:

@@ -14,7 +14,6 @@ import os
 import re
 import uuid
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from types import MappingProxyType
 from typing import Any, BinaryIO
 
@@ -44,7 +43,7 @@ def write(
     `working` names the files and folders that the command changes in place, such as a log. `inputs` are the folders that it reads.
     Raises InputError if the folder is of another kind, is an input, is locked, or has a file of the user's under a working name.
     """
-    folder = files.absolute(os.fspath(folder))
+    folder = files.absolute(os.fspath(folder)).rstrip("/") or "/"
     check(folder, kind, inputs=inputs)
     is_new = not files.exists(folder)
     try:
@@ -63,7 +62,7 @@ def write(
 
 def check(folder: files.Uri, kind: Kind, *, inputs: Iterable[files.Uri] = ()) -> None:
     """Raises InputError if `write` would refuse the folder for its kind. It writes nothing, so a command can ask early."""
-    folder = files.absolute(os.fspath(folder))
+    folder = files.absolute(os.fspath(folder)).rstrip("/") or "/"
     parent, _, name = _real(folder).rpartition("/")
     if any(_real(each) == _real(folder) for each in inputs):
         raise InputError(f"{folder}: is also the input of this command, expected another folder to write to")
@@ -120,13 +119,11 @@ class Output:
         self.folder, self.lock, self._record = state.folder, lock, state
         self._listings: dict[str, Collection[str]] = {}
         self._is_claimed_now = not state.load()
-        self._is_inherited = self._is_claimed_now and kinds.has_mark(self.folder, state.kind)
-        if self._is_inherited:
-            state.apply(Commit(results=self._inherit(), working=[*working]))
+        self._is_inherited = not state.working and kinds.has_mark(self.folder, state.kind)
         new = sorted(set(working) - state.working)
-        self.check_names(new)
+        self.check_names(() if self._is_inherited else new)
         if self._is_claimed_now:
-            state.apply(Commit(working=new))
+            state.apply(Commit(results=self._inherit() if self._is_inherited else {}, working=new))
             state.save()
         self._tidy()
         if new and not self._is_claimed_now:
@@ -235,11 +232,11 @@ class Output:
         self._record.append(commit)
 
     def _move(self) -> None:
-        def move(name: str) -> None:
-            if (staged := self._record.uri(name)) != self.uri(name):
-                files.move(staged, self.uri(name))
+        def move(uri: str) -> None:
+            if (staged := self._record.uri(uri.removeprefix(f"{self.folder}/"))) != uri:
+                files.move(staged, uri)
 
-        _for_each(move, self._record.moves)
+        files.for_each(move, [self.uri(name) for name in self._record.moves])
         self._record.moves = {}
 
     def _delete(self, names: Iterable[str]) -> None:
@@ -248,7 +245,7 @@ class Output:
         ours = set(filter(self._is_ours, unused))
         indexes = {name for name in ours if name.endswith(".parquet")}
         for group in (indexes, ours - indexes):
-            _for_each(files.remove, [self.uri(name) for name in sorted(group)])
+            files.for_each(files.remove, [self.uri(name) for name in sorted(group)])
         for parent in {os.path.dirname(name) for name in unused}:
             self._listings.pop(parent, None)
             files.sweep(self.uri(parent))
@@ -287,11 +284,6 @@ def _recorded_kind(folder: str) -> Kind | None:
     names = files.list_folder(place) if files.is_folder(place := files.join(folder, record.FOLDER)) else ()
     recorded = (kind for kind in kinds.ALL if f"{kind.name}/" in names)
     return next((kind for kind in recorded if files.exists(files.join(place, kind.name, record.SNAPSHOT))), None)
-
-
-def _for_each(action: Callable[[str], None], names: Collection[str]) -> None:
-    with ThreadPoolExecutor(record.REQUESTS) as requests:
-        list(map(action, names) if len(names) < record.REQUESTS else requests.map(action, names))
 
 
 def _real(uri: files.Uri) -> str:

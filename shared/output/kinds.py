@@ -52,7 +52,7 @@ ROOM_SCORES = Kind(
 )
 ABLATION = Kind("ablation", "an ablation", ("ablation.md ablation.json",), "ablation.md ablation.json ablation.png")
 SWEEP = Kind("sweep", "a sweep", ("sweep.json sweep.yaml",), "sweep.json sweep.yaml table.md sweep.png")
-DEMO = Kind("demo", "the demo", ("videos.csv log.txt data/recipe.yaml",), "videos.csv index.html")
+DEMO = Kind("demo", "the demo", ("videos.csv log.txt data/recipe.yaml",))
 PAGE = Kind("page", "the page of a clip")
 TEXT_CACHE = Kind("text-cache", "embeddings of captions")
 

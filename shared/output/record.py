@@ -7,7 +7,6 @@ commits into the snapshot. Readers need no lock.
 import json
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -17,8 +16,6 @@ from shared.output.kinds import Kind
 
 FOLDER = ".worldreel"
 SNAPSHOT = "record.json"
-REQUESTS = 16
-"""The number of files that are read, moved or deleted at once, because each costs a round trip in a bucket."""
 _FORMAT = 1
 
 
@@ -28,7 +25,7 @@ class Result:
 
     fingerprint: str = ""
     """A hash of everything that decides its bytes; empty for a result of an earlier release."""
-    files: Sequence[str] = ()
+    files: list[str] = field(default_factory=list)
     """Paths relative to the folder."""
     facts: Mapping[str, Any] = field(default_factory=dict)
     """What else its command has to remember. JSON must be able to express it."""
@@ -72,8 +69,7 @@ class Record:
             return False
         version, snapshot = _read(uri)
         try:
-            with ThreadPoolExecutor(REQUESTS) as readers:
-                commits = list(readers.map(_read, map(self._commit_uri, range(version + 1, last + 1))))
+            commits = files.for_each(_read, [self._commit_uri(each) for each in range(version + 1, last + 1)])
         except NotFound:
             if _read(uri)[0] == version:
                 raise
@@ -96,8 +92,7 @@ class Record:
         whole = Commit(results=results, working=sorted(self.working), reserved=unused, checksums=checksums)
         _write(files.join(self.place, SNAPSHOT), self.version, whole)
         self.snapshot_version = self.version
-        with ThreadPoolExecutor(REQUESTS) as requests:
-            list(requests.map(files.remove, map(self._commit_uri, self._list_commits())))
+        files.for_each(files.remove, [self._commit_uri(each) for each in self._list_commits()])
 
     def apply(self, commit: Commit) -> None:
         """Changes the state in memory."""

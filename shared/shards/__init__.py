@@ -10,6 +10,7 @@ import io
 import os
 import tarfile
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, BinaryIO
 
@@ -23,7 +24,7 @@ from shared.errors import InputError
 from shared.labels.instances import dynamic_instances
 from shared.labels.motion_words import camera_motion, object_motion
 from shared.old_names import former_names, with_both_names
-from shared.output import Output, Result
+from shared.output import Output, Result, kinds
 from shared.shards import current
 from shared.shards.index import FORMAT, INDEX, SCORE, VERSION, check_paths, without_secrets
 from shared.shards.members import checksums, decode, is_part, ordered, seal, unseal
@@ -129,13 +130,32 @@ def add_shard(target: Output, name: str, items: Iterable[tuple[str, Members, Row
     return current.result_of(name, fingerprint)
 
 
-def update_index(folder: files.Uri, name: str, changes: Mapping[str, Mapping[str, Any]]) -> None:
-    """Replaces values (clip id -> column -> value) in a shard's index, and adds columns of scores. The tar is not changed.
+def amend(uri: files.Uri) -> AbstractContextManager[Output]:
+    """Opens a folder of shards of any kind for `update_index`."""
+    root = current.locate(folder_of(uri))[0]
+    return output.write(root, output.kind_of(root) or kinds.CLIPS)
+
+
+def update_index(target: Output, name: str, changes: Mapping[str, Mapping[str, Any]]) -> None:
+    """Commits new values in the index of a shard; see `edit_index`. The tar is not changed."""
+    folder = folder_of(target.folder)
+    key, names = f"shards/{name.partition('.')[0]}", current.files_of(name, current.locate(folder)[1])
+    if target.results.get(key, Result()).files != names:
+        key = next((key for key, result in target.results.items() if current.name_of(result) == name), f"shards/{name}")
+        target.commit({key: target.results.get(key, Result(files=names))})
+    target.commit({key: current.corrected(target.results[key], changes)}, {names[0]: edit_index(folder, name, changes)})
+
+
+def edit_index(
+    folder: files.Uri, name: str, changes: Mapping[str, Mapping[str, Any]], dropped: Collection[str] = ()
+) -> bytes:
+    """The index of a shard without the rows `dropped`, and with other values (clip ID -> column -> value) or further scores.
 
     A `caption` without a `caption_source` is the user's: it wins over that of a model, unless it is empty.
     """
     index_uri = _uris(folder, name)[1]
     table, facts = _read_table(index_uri), _read_facts(index_uri)
+    table = table.filter(pa.array([clip_id not in dropped for clip_id in table["clip_id"].to_pylist()], pa.bool_()))
     ids = table["clip_id"].to_pylist()
     by_model = {clip_id for clip_id, model in zip(ids, table["caption_source"].to_pylist()) if model}
     changes = {clip: _over_model_caption(new) if clip in by_model else new for clip, new in changes.items()}
@@ -147,7 +167,7 @@ def update_index(folder: files.Uri, name: str, changes: Mapping[str, Mapping[str
         table = table.append_column(column, pa.array(values, kind))
     table = with_both_names(table, INDEX)
     table = table.select([*INDEX.names, *sorted(set(table.column_names) - set(INDEX.names))])
-    files.write_whole(index_uri, _to_parquet(table, {key: facts[key].decode() for key in (_FORMAT, _SHA256, _BYTES)}))
+    return _to_parquet(table, {key: facts[key].decode() for key in (_FORMAT, _SHA256, _BYTES)})
 
 
 def _over_model_caption(changes: Row) -> Row:
@@ -166,11 +186,15 @@ def is_committed(folder: files.Uri, name: str) -> bool:
 
 def verify(folder: files.Uri, name: str) -> None:
     """Reads all of a shard's tar. Raises InputError if it is not the one that its index was written for."""
-    tar_uri, index_uri = _uris(folder, name)
-    with files.open_input(tar_uri) as file:
+    with files.open_input(tar_uri := _uris(folder, name)[0]) as file:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
-    if digest != _read_facts(index_uri)[_SHA256].decode():
+    if digest != tar_sha256(folder, name):
         raise InputError(f"{tar_uri}: its sha256 is not the one in its index")
+
+
+def tar_sha256(folder: files.Uri, name: str) -> str:
+    """The hash that a shard's index states of its tar."""
+    return _read_facts(_uris(folder, name)[1])[_SHA256].decode()
 
 
 def read_index(shards_uri: files.Uri) -> pa.Table:
@@ -395,7 +419,7 @@ def _split_uri(shards_uri: files.Uri) -> tuple[str, str | None]:
         folder, _, base = uri.rpartition("/")
         return folder or ".", base.removesuffix(".tar")
     inner = files.join(uri, "shards")
-    if files.exists(inner) or output.kind_of(uri) is not None:
+    if files.exists(inner) or output.kind_of(uri) not in (None, kinds.CLIPS):
         return inner, None
     if not files.exists(uri) and output.kind_of(current.locate(uri)[0]) is None:
         raise files.NotFound(f"{uri}: no such folder of shards")

@@ -4,7 +4,9 @@ The folder's record decides (`shared.output`). A shard that no record knows is c
 release, or somebody has copied it there.
 """
 
+import hashlib
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from shared import files, output
@@ -14,7 +16,9 @@ from shared.output import Result
 CORRECTED = "+"
 """In the version of a shard, it precedes a hash of the corrections of its index."""
 EDIT_PLAN = ".edit/plan.json"
-"""A folder of shards has this file while its tars are rewritten."""
+"""Earlier releases had this file in a folder of shards while they rewrote its tars."""
+_NOT_JUDGED = {"source", "source_sha256", "unused", "reason"}
+"""Columns of the index that can change without outdating a selection."""
 
 
 class Current(NamedTuple):
@@ -71,6 +75,14 @@ def result_of(name: str, fingerprint: str, **more: Any) -> Result:
 def name_of(result: Result) -> str | None:
     """The name of the shard among the files of a result, if there is one."""
     return next((_stem(name) for name in result.files if name.endswith(".tar")), None)
+
+
+def corrected(result: Result, changes: Mapping[str, Mapping[str, Any]]) -> Result:
+    """The result of a shard after these changes of its index (clip ID -> column -> value)."""
+    if all(_NOT_JUDGED.issuperset(columns) for columns in changes.values()):
+        return result
+    corrections = hashlib.sha256(repr((version(result), changes)).encode()).hexdigest()[:8]
+    return replace(result, facts={**result.facts, "corrections": corrections})
 
 
 def version(result: Result) -> str:

@@ -4,15 +4,17 @@ This module alone knows its file name and its columns, and reads and writes it. 
 commands and workers that need no selection start faster.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+import functools
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, NamedTuple
 
 import pyarrow as pa
 
-from shared import files
+from shared import files, output, shards
 from shared.errors import InputError
+from shared.output import Output, kinds
 from shared.process import terminal
 from shared.shards import current
 from shared.shards.index import PARTS, VERSION, WORDS, without_secrets
@@ -81,6 +83,11 @@ def selection_uri(out: str | Path) -> str:
     return files.join(str(out), FILE_NAME)
 
 
+def write(out: str | Path) -> AbstractContextManager[Output]:
+    """Locks the selection of a folder, with its options, its reviews and its report."""
+    return output.write(out, kinds.CURATION, working=(FILE_NAME, "selection.yaml", "selection.reviews.json"))
+
+
 def has_selection(out: str | Path) -> bool:
     return files.exists(selection_uri(out))
 
@@ -91,12 +98,12 @@ def check_current(out: str | Path) -> None:
     Every consumer of a selection calls it first.
     """
     read_schema(str(out))
-    shards = current.list_current(files.join(str(out), "shards"))
+    now = current.list_current(files.join(str(out), "shards"))
     stale = [
         row["clip_id_count"]
         for rows in iter_row_groups(str(out), ["clip_id", "work_key", "shard", VERSION])
         for row in _count_by_shard(rows)
-        if row["shard"].startswith("shards/") and not current.is_unchanged(row["shard"], row.get(VERSION), shards)
+        if row["shard"].startswith("shards/") and not current.is_unchanged(row["shard"], row.get(VERSION), now)
     ]
     if stale:
         clips = "1 clip" if sum(stale) == 1 else f"{sum(stale):,} clips"
@@ -207,16 +214,28 @@ def drop_clips(out: str, clip_ids: Collection[str]) -> None:
     _rewrite(out, lambda table: table.filter(~pc.field("clip_id").isin(dropped)))
 
 
-def update_parts(out: str, parts: Mapping[str, Mapping[str, Any]]) -> None:
-    """Gives the selection the offsets of tars that were rewritten. `parts` has them by the name of the tar, then by clip."""
+def follow_clips(out: str) -> None:
+    """Gives the selection the names and offsets of the tars that were written again without some other clips."""
+    now = current.list_current(folder := files.join(out, "shards"))
+    by_stem = {name.partition(".")[0]: name for name in now}
+
+    @functools.cache
+    def read_parts(name: str) -> dict[str, Any]:
+        (index,) = shards.iter_index(files.join(folder, f"{name}.tar"), ("clip_id", "parts"))
+        return dict(zip(index["clip_id"].to_pylist(), index["parts"].to_pylist()))
+
+    def follow(row: dict[str, Any]) -> dict[str, Any]:
+        name = by_stem.get(row["shard"].removeprefix("shards/").partition(".")[0], "")
+        if row["shard"] == f"shards/{name}.tar" or not current.is_unchanged(f"{name}.tar", row.get(VERSION), now):
+            return row
+        parts = read_parts(name).get(row["clip_id"])
+        return row if parts is None else row | {"shard": f"shards/{name}.tar", "parts": parts}
 
     def update(table: pa.Table) -> pa.Table:
-        of_tars = [parts.get((shard or "").rpartition("/")[2], {}) for shard in table["shard"].to_pylist()]
-        if not any(of_tars):
-            return table
-        rows = zip(of_tars, table["clip_id"].to_pylist(), table["parts"].to_pylist())
-        column = pa.array([of_tar.get(clip_id, before) for of_tar, clip_id, before in rows], PARTS)
-        return table.set_column(table.column_names.index("parts"), "parts", column)
+        is_same = all(
+            tar.removeprefix("shards/").removesuffix(".tar") in now for tar in table["shard"].unique().to_pylist()
+        )
+        return table if is_same else pa.Table.from_pylist(list(map(follow, table.to_pylist())), table.schema)
 
     _rewrite(out, update)
 

@@ -11,13 +11,13 @@ import pytest
 from curate import select
 from curate.checks import Checks
 from curate.corpus import find, sorted_rows
-from curate.report import gallery
 from curate.verdicts.explain import explain
 from shared import files, shards
 from shared.errors import InputError
 from shared.labels.pixel_filter import PixelFilter
 from shared.shards.index import INDEX
 from shared.shards.selection import SELECTION, read_selection
+from tests.support import living
 from tests.support.curation import ALL, curate_recipe, row, selected, write
 
 
@@ -135,7 +135,7 @@ def test_the_gallery_holds_kept_and_dropped_however_rare(tmp_path: Path) -> None
     for clips, kept in ((20, 10), (60, 20), (9, 5)):
         recipe = curate_recipe(ALL, [f"report.clips={clips}", "report.previews=0"])
         select.curate(out, recipe)
-        cards = gallery.cards(out, recipe)
+        cards = living.cards(out, recipe)
         assert (len(cards), sum(card.keep for card in cards)) == (clips, kept)
 
 

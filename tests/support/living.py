@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import json
+import shutil
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,9 +14,9 @@ import numpy as np
 
 from curate import select
 from curate.config import CurateRecipe
+from curate.report import gallery
 from shared import files, shards
-from shared.shards import codecs
-from shared.shards.selection import read_selection
+from shared.shards import codecs, selection
 
 _SIZE = 20_000
 
@@ -57,10 +58,10 @@ def curate(out: Path | str, **options: Any) -> None:
 
 def selected(out: Path | str) -> dict[tuple[str, int], dict[str, Any]]:
     """The verdicts of the selection, with the pixels that its offsets lead to, by the keys of `clips`."""
-    selection = read_selection(out)
-    assert selection is not None
+    table = selection.read_selection(out)
+    assert table is not None
     found = {}
-    for row in selection.to_pylist():
+    for row in table.to_pylist():
         clip = shards.read_clip(out, row, ["rgb"])
         verdict = {name: row[name] for name in ("keep", "weight", "outcome", "split", "caption")}
         found[Path(row["source"]).stem, int(clip.frames[0])] = verdict | {"pixels": int(clip.rgb.sum())}
@@ -88,14 +89,27 @@ def ids_in_tars(out: Path) -> set[str]:
     return found
 
 
+def correct_index(out: Path, name: str, changes: dict[str, dict[str, Any]]) -> None:
+    """Changes values in the index of a shard, as `worldreel tools caption` does."""
+    with shards.amend(out) as target:
+        shards.update_index(target, name, changes)
+
+
+def cards(out: Path | str, recipe: CurateRecipe) -> list[gallery.Card]:
+    """The gallery of a curated folder."""
+    with selection.write(out) as target:
+        return gallery.cards(target, recipe)
+
+
 def as_earlier_release(out: Path) -> None:
-    """Takes from a run what earlier releases did not store: stamps and hashes."""
+    """Takes from a run what earlier releases did not store: stamps, hashes and the record."""
     for path in (out / "manifest").glob("*.jsonl"):
         lines = [json.loads(line) for line in path.read_text().splitlines()]
         path.write_text("".join(json.dumps({k: v for k, v in line.items() if k != "stamp"}) + "\n" for line in lines))
     for path in (out / "shards").glob("*.parquet"):
         ids = shards.read_index(path.with_suffix(".tar"))["clip_id"].to_pylist()
-        shards.update_index(path.parent, path.stem, {clip_id: {"source_sha256": None} for clip_id in ids})
+        path.write_bytes(shards.edit_index(path.parent, path.stem, {each: {"source_sha256": None} for each in ids}))
+    shutil.rmtree(out / ".worldreel")
 
 
 class Killed(KeyboardInterrupt):

@@ -31,7 +31,7 @@ from pipelines.evaluate.audit import diagnose
 from pipelines.evaluate.audit.diagnose import Audit, MeasuredFlow
 from pipelines.evaluate.ground_truth.sources import annotated_rows
 from pipelines.sources import datasets
-from shared import files, shards
+from shared import files, output, shards
 from shared.clip import AnnotatedClip
 from shared.config import digest
 from shared.errors import InputError
@@ -98,7 +98,9 @@ def audit(
     summary = Summary()
     write_selection(to, _read_verdicts(to, summary))
     uri = files.join(to, "report", "index.html")
-    files.write_whole(uri, page(to, summary, CurateRecipe(), [], gallery.cards(to, CurateRecipe())).encode())
+    with output.write(to, output.kinds.AUDIT) as target:
+        cards = gallery.cards(target, CurateRecipe())
+    files.write_whole(uri, page(to, summary, CurateRecipe(), [], cards).encode())
     print(_format_summary(summary))
     print(uri)
     return summary

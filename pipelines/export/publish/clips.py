@@ -11,7 +11,7 @@ import cv2
 import numpy as np
 
 from pipelines.curate.kept import ALL_CLIPS, ClipFilter, Row, why_none
-from pipelines.engine import journal, packing
+from pipelines.engine import journal
 from pipelines.export.publish import data_card, hub
 from pipelines.export.publish.data_card import Codec, Published
 from shared import files, read_member, shards
@@ -121,7 +121,15 @@ def _item(out: str, row: Row, codec: Codec) -> tuple[str, dict[str, bytes], Row]
     }
     members["facts.json"] = json.dumps(facts).encode()
     columns = {name: value for name, value in row.items() if name in INDEX.names or name.startswith(SCORE)}
-    return row["clip_id"], members, packing.unpacked_row(columns)
+    return row["clip_id"], members, _without_place(columns)
+
+
+def _without_place(row: Row) -> Row:
+    """An index row without the columns that `write_shard` adds."""
+    kept = {
+        name: value for name, value in row.items() if name not in ("shard", "parts", "format") and value is not None
+    }
+    return {**kept, "annotators": dict(row["annotators"] or ())}
 
 
 def _read_and_measure(folder: str, row: Row) -> tuple[AnnotatedClip, Row]:

@@ -9,10 +9,10 @@ from pyarrow import parquet
 
 from curate import select
 from curate.config import PerSource, checks_for
-from curate.report import gallery
 from curate.verdicts.explain import explain, plain_reasons
 from pipelines.curate.search import list_clips
 from shared.shards.selection import LABELS, SELECTION
+from tests.support import living
 from tests.support.curation import ALL, curate_recipe, write
 from tests.support.curation import row as bare_row
 
@@ -75,7 +75,7 @@ def test_the_best_clips_and_hours(tmp_path: Path) -> None:
     qualities = [clips[name]["quality"] for name in ("c0", "c1", "c2", "c3", "flagged", "failed")]
     assert qualities == sorted(set(qualities), reverse=True)
     assert 0 < qualities[-1] < qualities[0] == 1
-    cards = gallery.cards(out, curate_recipe(ALL, ["report.previews=0"]))
+    cards = living.cards(out, curate_recipe(ALL, ["report.previews=0"]))
     assert (cards[0].clip_id, cards[-1].clip_id, cards[-1].verdict) == ("c0", "failed", "Usable in part")
     for option, best in (("best.clips=2", {"c0", "c1"}), (f"best.hours={20 / 3600}", {"c0", "c1", "c2"})):
         clips = curated(out, option)

@@ -16,7 +16,7 @@ from pipelines import recipes
 from pipelines.annotate import captions
 from pipelines.engine.workers import pool
 from shared import config, shards
-from tests.support import scene
+from tests.support import living, scene
 from tests.support.command import KNOWN_FOCAL, SMALL, refusal, worldreel
 from tests.support.networks.text_models import ChatServer, chat_server, completion, save_embedder
 
@@ -67,7 +67,7 @@ def test_caption_counts_failures_and_resumes(out: Path, server: ChatServer, monk
 
 def test_a_corrected_list_wins_over_a_model_unless_it_has_no_caption(out: Path, server: ChatServer) -> None:
     worldreel("caption", out, "--inline", *sets(*server.options))
-    shards.update_index(out / "shards", "b", {"green": {"caption": "grass"}, "blue": {"caption": "", "licence": "MIT"}})
+    living.correct_index(out, "b", {"green": {"caption": "grass"}, "blue": {"caption": "", "licence": "MIT"}})
     assert [column(out, name)["green"] for name in ("caption", "caption_source")] == ["grass", ""]
     assert [column(out, name)["blue"] for name in ("caption", "licence")] == ["3 images of brightness 40.", "MIT"]
 

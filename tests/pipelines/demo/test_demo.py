@@ -7,12 +7,11 @@ import pytest
 
 from curate import measure
 from curate.config import CurateRecipe
-from curate.report import gallery
 from curate.select import curate
 from pipelines import recipes
 from pipelines.demo import footage, page
 from shared.errors import InputError
-from tests.support import scene, shot
+from tests.support import living, scene, shot
 
 
 def test_a_missing_video_names_the_command_that_installs_it() -> None:
@@ -29,7 +28,7 @@ def test_the_page_links_each_clip_and_says_when_there_was_no_depth_network(tmp_p
     clip = replace(scene.tiny(), caption="a <b>box</b>")
     data = str(shot.store([clip.with_(scores=measure.scores(clip))], tmp_path / "data"))
     curate(data, CurateRecipe())
-    (card,) = cards = gallery.cards(data, CurateRecipe())
+    (card,) = cards = living.cards(data, CurateRecipe())
     html = {
         name: page.write(tmp_path, recipes.ANNOTATE[name], cards, recipes.TRAIN["tiny"], "a room").read_text()
         for name in ("light", "embedded")

@@ -16,7 +16,7 @@ from shared.clip import AnnotatedClip
 from shared.errors import InputError
 from shared.shards import codecs
 from shared.video import exr
-from tests.support import scene, shot
+from tests.support import living, scene, shot
 from tests.support.command import refusal, worldreel
 
 
@@ -122,7 +122,7 @@ def test_an_export_resumes_and_follows_the_run(run: Path, tmp_path: Path) -> Non
     (to / "pose_files" / "clip1.txt").unlink()
     assert export(out, to).startswith(f"1 clip exported to {to}, 2 there before")
     assert contents(to) == whole
-    shards.update_index(out / "shards", "a-00", {"clip2": {"caption": "corrected"}})
+    living.correct_index(out, "a-00", {"clip2": {"caption": "corrected"}})
     said = export(out, to, "--kept")
     assert "1 there before, 0 failed, 1 left out (not kept by `worldreel curate`)" in said
     assert "The files of 1 clip that this command did not choose remain" in said

@@ -14,7 +14,7 @@ from pipelines import sources
 from pipelines.engine.tasks import Outcome, Task
 from pipelines.export.publish import clips as publishing
 from pipelines.sources.lists import Entry
-from shared import files, shards
+from shared import shards
 from shared.shards.selection import read_selection
 from tests.support import living
 from tests.support.workers import quick
@@ -97,29 +97,6 @@ def test_a_run_that_resumes_lists_its_source_once(tmp_path: Path, monkeypatch: p
     assert run_annotate(tmp_path / "in", tmp_path / "out").videos == 3
     assert [row[1] for row in facts(tmp_path / "out")] == ["A man walks"] * 2 + [""] * 4
     assert len(listings) == 1
-
-
-def test_a_correction_that_was_interrupted_is_made_again(
-    listed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    out = tmp_path / "out"
-    run_annotate(listed, out)
-    listed.write_text(listed.read_text().replace("says", "caption"))
-    write, written = files.write_whole, []
-
-    def interrupted(uri: str, content: object) -> None:
-        written.append(uri)
-        if "manifest" in uri:
-            raise KeyboardInterrupt
-        write(uri, content)  # pyright: ignore[reportArgumentType]
-
-    monkeypatch.setattr(files, "write_whole", interrupted)
-    with pytest.raises(KeyboardInterrupt):
-        run_annotate(listed, out)
-    monkeypatch.undo()
-    assert any(uri.endswith(".parquet") for uri in written)
-    run_annotate(listed, out)
-    assert [row[1] for row in facts(out)] == ["A man walks"] * 2 + ["Two dogs"] * 2
 
 
 def test_clips_that_wait_for_their_shard_are_corrected_too(listed: Path, tmp_path: Path) -> None:

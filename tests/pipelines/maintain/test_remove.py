@@ -1,6 +1,5 @@
 """`worldreel remove`."""
 
-import shutil
 from pathlib import Path
 
 import pytest
@@ -9,7 +8,6 @@ from pipelines.export.publish.clips import publish
 from pipelines.export.run import export_all
 from pipelines.maintain.remove import remove
 from shared import shards
-from shared.errors import InputError
 from tests.support import living
 from tests.support.command import refusal, worldreel
 from tests.support.workers import quick
@@ -113,22 +111,3 @@ def test_clips_that_wait_for_their_shard_are_removed_too(source: Path, tmp_path:
     )
     run_annotate(source, out)
     assert set(living.clips(out)) == {("b", 0), ("c", 0), ("c", 5)}
-
-
-def test_a_removal_that_is_killed_at_any_point_is_finished(source: Path, out: Path, tmp_path: Path) -> None:
-    clips, selected, gone = living.clips(out), living.selected(out), (("a", 0), ("a", 5), ("c", 5))
-    names, refusals = [str(source / "a.mp4"), clips["c", 5][0]], 0
-    for changes in range(100):
-        copy = shutil.copytree(out, tmp_path / str(changes))
-        with living.killed_after(changes) as kills:
-            remove(str(copy), names)
-        try:
-            assert living.clips(copy) in (clips, without(clips, *gone))
-        except InputError as error:
-            refusals += "repeat it if it was interrupted" in str(error)
-        remove(str(copy), names)
-        assert living.selected(copy) == without(selected, *gone)
-        assert living.ids_in_tars(copy) == {clip_id for clip_id, _ in without(clips, *gone).values()}
-        if not kills:
-            break
-    assert 10 < refusals < changes < 99

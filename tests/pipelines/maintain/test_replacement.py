@@ -1,14 +1,11 @@
 """No finished clip is deleted before its replacement exists and is sound."""
 
-import itertools
 import shutil
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from pipelines.engine.tasks import Failure, Outcome, Task
 from pipelines.maintain.remove import remove
 from pipelines.recipes import AnnotateRecipe
 from shared import shards
@@ -16,7 +13,7 @@ from shared.errors import InputError
 from tests.support import living
 from tests.support.videos import blank
 from tests.support.workers import quick
-from tests.support.workers.threads import ThreadPool, run_annotate
+from tests.support.workers.threads import ThreadPool, failing, run_annotate
 
 RECIPE = quick.recipe(clips_per_shard=2)
 RELABELED = RECIPE.changed(motion={"max_speed_ratio": 3.0})
@@ -27,19 +24,6 @@ RECUT = RECIPE.changed(cut=RECIPE.cut.changed(height=32))
 def out(source: Path, tmp_path: Path) -> Path:
     run_annotate(source, tmp_path / "out", RECIPE)
     return tmp_path / "out"
-
-
-def failing(recipe: AnnotateRecipe, kind: str, number: int | None = None) -> Callable[[], ThreadPool]:
-    """Workers that fail the tasks of this kind for a.mp4, or only its clip with this number."""
-
-    class Failing(ThreadPool):
-        def _do(self, worker: int, task: Task) -> Outcome:
-            is_chosen = task.kind == kind and number in (None, task.arguments.get("number"))
-            if is_chosen and task.arguments["entry"]["uri"].endswith("/a.mp4"):
-                return Failure(kind="refused", message="bad luck")
-            return super()._do(worker, task)
-
-    return lambda: Failing(recipe, 1)
 
 
 def labels(out: Path) -> dict[tuple[str, int], tuple[str, dict[str, bytes]]]:
@@ -85,12 +69,12 @@ def test_a_redo_that_gives_no_clip_deletes_none(source: Path, out: Path) -> None
 
 def test_a_retry_keeps_the_clips_of_a_video_that_cannot_be_cut_again(source: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
-    (source / "broken.mp4").write_bytes(b"no video")
-    run_annotate(source, out, RECIPE)
+    run_annotate(source, out, RECIPE, start_pool=failing(RECIPE, "annotate", 1))
     before = labels(out)
-    with pytest.raises(InputError, match="2 finished clips could not be labeled again"):
-        run_annotate(source, out, RECIPE, retry="failed", start_pool=failing(RECIPE, "cut"))
+    assert run_annotate(source, out, RECIPE, retry="failed", start_pool=failing(RECIPE, "cut")).failed == 1
     assert labels(out) == before
+    assert run_annotate(source, out, RECIPE, retry="failed").failed == 0
+    assert labels(out).keys() - before.keys() == {("a", 5)}
 
 
 def test_losing_the_scratch_folder_during_a_retry_costs_no_clip(source: Path, tmp_path: Path) -> None:
@@ -130,42 +114,14 @@ def test_a_copy_in_progress_costs_no_clip(tmp_path: Path, damage: str, redo: boo
 
 
 @pytest.mark.parametrize("repair", ["retry", "remove"])
-def test_old_clips_stay_while_a_clip_of_the_new_video_fails(source: Path, out: Path, repair: str) -> None:
-    old = {clip_id for (name, _), (clip_id, _) in living.clips(out).items() if name == "a"}
+def test_an_old_clip_stays_while_its_frames_fail_in_the_new_video(source: Path, out: Path, repair: str) -> None:
+    before = living.clips(out)
     living.put(source, a=2)
-    with pytest.raises(InputError, match=r"a\.mp4: has changed, and some of its new clips failed"):
+    with pytest.raises(InputError, match="1 finished clip could not be labeled again"):
         run_annotate(source, out, RECIPE, start_pool=failing(RECIPE, "annotate", 1))
-    assert old < living.ids_in_tars(out)
+    assert {key for key, clip in living.clips(out).items() if clip != before[key]} == {("a", 0)}
     if repair == "remove":
-        remove(str(out), [row["clip_id"] for row in shards.read_index(out).to_pylist() if row["status"] == "failed"])
+        remove(str(out), [before["a", 5][0]])
     summary = run_annotate(source, out, RECIPE, retry="failed" if repair == "retry" else None)
     assert (summary.videos, summary.annotated) == (2, 4 if repair == "retry" else 3)
-    assert old.isdisjoint(living.ids_in_tars(out))
-
-
-@pytest.mark.parametrize("step", [5, pytest.param(1, marks=pytest.mark.release)])
-@pytest.mark.parametrize("change", ["recipe", "video"])
-def test_a_replacement_that_is_killed_at_any_point_ends_like_any_other(
-    source: Path, out: Path, tmp_path: Path, change: str, step: int
-) -> None:
-    """The redo fails one clip, which must keep its labels."""
-    recipe = RELABELED if change == "recipe" else RECIPE
-    living.put(source, **({"a": 2} if change == "video" else {}))
-
-    def finish(folder: Path) -> None:
-        if change == "video":
-            run_annotate(source, folder, recipe)
-            return
-        with pytest.raises(InputError, match="1 finished clip could not"):
-            run_annotate(source, folder, recipe, redo=True, start_pool=failing(recipe, "annotate", 1))
-
-    finish(calm := shutil.copytree(out, tmp_path / "calm"))
-    for changes in itertools.count(0, step):  # a slow machine writes its progress more often
-        copy = shutil.copytree(out, tmp_path / str(changes))
-        with living.killed_after(changes) as kills:
-            finish(copy)
-        if not kills:
-            break
-        finish(copy)
-        assert living.stored_bytes(copy) == living.stored_bytes(calm), changes
-    assert changes > 15
+    assert before["a", 5][0] not in living.ids_in_tars(out)

@@ -16,7 +16,7 @@ from shared import files, shards, video
 from shared.errors import InputError
 from shared.files import buckets, web
 from shared.source_map import load_frames
-from tests.support import videos
+from tests.support import living, videos
 from tests.support.disturbances import panning
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
@@ -132,7 +132,7 @@ def test_an_empty_caption_leaves_a_models_and_a_given_one_replaces_it(tmp_path: 
     run_annotate(listed, out)
     ((clip_id, tar),) = rows_of(out, "clip_id", "shard")
     written = {"caption": "by a model", "caption_source": "model"}
-    shards.update_index(out / "shards", tar.removesuffix(".tar"), {clip_id: written})
+    living.correct_index(out, tar.removesuffix(".tar"), {clip_id: written})
     for caption, expected in (("", ("by a model", "model", "MIT")), ("mine", ("mine", "", "MIT"))):
         listed.write_text(f"video,caption,licence\na.mp4,{caption},MIT\n")
         run_annotate(listed, out)

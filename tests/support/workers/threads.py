@@ -1,11 +1,12 @@
 """Runs `annotate` with quick workers in threads of the test's process."""
 
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 from pipelines.annotate import run
-from pipelines.engine.tasks import Outcome, Task
+from pipelines.engine.tasks import Failure, Outcome, Task
 from pipelines.engine.workers.pool import InlinePool
 from pipelines.recipes import AnnotateRecipe
 from tests.support.workers import quick
@@ -36,6 +37,19 @@ class ThreadPool:
 
     def close(self) -> None:
         self._threads.shutdown()
+
+
+def failing(recipe: AnnotateRecipe, kind: str, number: int | None = None) -> Callable[[], ThreadPool]:
+    """Workers that fail the tasks of this kind for a.mp4, or only its clip with this number."""
+
+    class Failing(ThreadPool):
+        def _do(self, worker: int, task: Task) -> Outcome:
+            is_chosen = task.kind == kind and number in (None, task.arguments.get("number"))
+            if is_chosen and task.arguments["entry"]["uri"].endswith("/a.mp4"):
+                return Failure(kind="refused", message="bad luck")
+            return super()._do(worker, task)
+
+    return lambda: Failing(recipe, 1)
 
 
 def run_annotate(

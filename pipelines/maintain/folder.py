@@ -1,0 +1,40 @@
+"""Opens an OUT for the commands that change it: `annotate` and `remove`."""
+
+import contextlib
+import sys
+from collections.abc import Iterator
+
+from pipelines import upgrade
+from pipelines.engine.progress import number
+from pipelines.engine.tars import Tars, shard_key
+from pipelines.maintain.changes import MISSING
+from pipelines.sources import left_out
+from shared import output
+from shared.output import Output, kinds
+from shared.process import terminal
+
+_WORKING = (
+    *("recipe.yaml", "manifest", "artifacts", "failures", "removed.jsonl", MISSING, left_out.FILE_NAME),
+    *("journal.jsonl", "journal", "progress.json", "metrics.prom"),
+)
+
+
+@contextlib.contextmanager
+def write(out: str) -> Iterator[Output]:
+    """Locks OUT, in today's layout. A shard of which somebody has deleted a file is open again."""
+    with output.write(out, kinds.ANNOTATION, working=_WORKING) as target:
+        upgrade.upgrade_run(target)
+        tars = Tars(target)
+        lost = {
+            key: shard
+            for shard, keys in tars.by_shard.items()
+            for key in keys
+            if not target.is_whole(target.results[key])
+        }
+        if lost:
+            said = f"{out}: {number(len(lost), 'tar')} or indexes were deleted; `worldreel annotate` labels their clips again"
+            print(terminal.plain(said), file=sys.stderr)
+            target.commit(
+                dict.fromkeys([*lost, *(shard_key(name) for shard in lost.values() for name in tars.names(shard))])
+            )
+        yield target

@@ -1,0 +1,131 @@
+"""A law: if a change of an OUT is killed at any write, every reader gets each clip exactly once, and the command then finishes.
+
+Each case states the clips before and after it from the videos alone.
+"""
+
+import contextlib
+import itertools
+import shutil
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+import webdataset
+
+import worldreel
+from curate import select
+from curate.config import CurateRecipe
+from pipelines.maintain.remove import remove
+from shared import shards
+from shared.errors import InputError
+from tests.support import living
+from tests.support.workers import quick
+from tests.support.workers.threads import failing, run_annotate
+
+RECIPE = quick.recipe(clips_per_shard=3)
+RECUT = RECIPE.changed(cut=RECIPE.cut.changed(height=32))
+Clips = list[tuple[str, int, int, str]]
+"""For each clip the name of its video, its first frame, its height and its caption; sorted."""
+
+
+@dataclass
+class Case:
+    before: Clips
+    command: Callable[[Path], object]
+    after: Clips
+    refusal: str | None = None
+    """What the finished command must say."""
+
+
+def clips_of(names: str, *, height: int = 48, firsts: tuple[int, ...] = (0, 5), caption: str = "") -> Clips:
+    return [(name, first, height, caption) for name in names for first in firsts]
+
+
+def retry(source: Path, out: Path) -> Case:
+    with contextlib.suppress(InputError):
+        run_annotate(source, out, RECIPE, start_pool=failing(RECIPE, "annotate", 1))
+    before = clips_of("a", firsts=(0,)) + clips_of("b")
+    return Case(before, lambda out: run_annotate(source, out, RECIPE, retry="failed"), clips_of("ab"))
+
+
+def redo(source: Path, out: Path) -> Case:
+    """One clip fails, and must keep its labels."""
+    run_annotate(source, out, RECIPE)
+    after = [("a", 0, 32, ""), ("a", 5, 48, ""), *clips_of("b", height=32)]
+    start_pool = failing(RECUT, "annotate", 1)
+    command = lambda out: run_annotate(source, out, RECUT, redo=True, start_pool=start_pool)  # noqa: E731
+    return Case(clips_of("ab"), command, after, "1 finished clip could not")
+
+
+def changed_video(source: Path, out: Path) -> Case:
+    run_annotate(source, out, RECIPE)
+    quick.video(source / "a.mp4", 7, frames=15)
+    after = clips_of("a", firsts=(0, 5, 10)) + clips_of("b")
+    return Case(clips_of("ab"), lambda out: run_annotate(source, out, RECIPE), after)
+
+
+def half_copied_video(source: Path, out: Path) -> Case:
+    """Its time range ends after the video, so the whole file was used only in part too."""
+    whole = quick.video(source / "a.mp4", 0, frames=30).read_bytes()
+    (listed := source / "list.csv").write_text("video,start,end\na.mp4,0,10\n")
+    run_annotate(listed, out, RECIPE)
+    (source / "a.mp4").write_bytes(whole[: len(whole) * 7 // 10])
+    clips = clips_of("a", firsts=tuple(range(0, 30, 5)))
+    return Case(clips, lambda out: run_annotate(listed, out, RECIPE), clips, "its old clips are kept")
+
+
+def corrected_captions(source: Path, out: Path) -> Case:
+    (listed := source / "list.csv").write_text("video,caption\na.mp4,old\nb.mp4,old\n")
+    run_annotate(listed, out, RECIPE)
+    listed.write_text(listed.read_text().replace("old", "new"))
+    command = lambda out: run_annotate(listed, out, RECIPE)  # noqa: E731
+    return Case(clips_of("ab", caption="old"), command, clips_of("ab", caption="new"))
+
+
+def removal(source: Path, out: Path) -> Case:
+    run_annotate(source, out, RECIPE)
+    living.curate(out)
+    names = [str(source / "a.mp4"), living.clips(out)["b", 0][0]]
+    return Case(clips_of("ab"), lambda out: remove(str(out), names), clips_of("b", firsts=(5,)))
+
+
+def read(out: Path) -> Clips:
+    """The clips that all readers agree on."""
+    clips = list(shards.read_clips(out, ["rgb"]))
+    ids = sorted(clip.id for clip in clips)
+    assert sorted(clip.id for clip in worldreel.read_clips(out, labels=["rgb"])) == ids
+    assert select.curate(str(out), CurateRecipe(), dry_run=True).status["annotated"] == len(ids)
+    return sorted((Path(clip.source).stem, int(clip.frames[0]), clip.shape[1], clip.caption) for clip in clips)
+
+
+@pytest.mark.parametrize("step", [4, pytest.param(1, marks=pytest.mark.release)])
+@pytest.mark.parametrize("prepare", [retry, redo, changed_video, half_copied_video, corrected_captions, removal])
+def test_a_killed_change_shows_each_clip_once_and_is_finished(
+    tmp_path: Path, prepare: Callable[[Path, Path], Case], step: int
+) -> None:
+    living.put(tmp_path / "in", a=0, b=1)
+    case = prepare(tmp_path / "in", tmp_path / "out")
+    seen = []
+
+    def run(out: Path) -> None:
+        with pytest.raises(InputError, match=case.refusal) if case.refusal else contextlib.nullcontext():
+            case.command(out)
+
+    for writes in itertools.count(0, 1 if prepare in (removal, corrected_captions) else step):
+        out = shutil.copytree(tmp_path / "out", tmp_path / str(writes))
+        with living.killed_after(writes) as kills:
+            run(out)
+        seen.append(read(out))
+        assert seen[-1] in (case.before, case.after), writes
+        if kills:
+            run(out)
+        assert read(out) == case.after, writes
+        plain = webdataset.WebDataset(sorted(map(str, out.glob("shards/*.tar"))), shardshuffle=False, empty_check=False)
+        assert sorted(sample["__key__"] for sample in plain) == sorted(clip.id for clip in shards.read_clips(out, ()))
+        if prepare is removal:
+            assert set(living.selected(out)) == {clip[:2] for clip in case.after}
+        if not kills:
+            break
+    assert (seen[0], seen[-1]) == (case.before, case.after)
+    assert writes > 10
