@@ -63,6 +63,16 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: rank.get(item.path.stem, len(rank)))
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_fixture_setup() -> None:
+    type_checks.calls.clear()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_call() -> None:
+    type_checks.calls.clear()
+
+
 @pytest.fixture(scope="module", autouse=True)
 def kept_memory() -> Iterator[None]:
     """As in a worker, freed memory is used again: the kernel need not clear fresh pages for every array."""

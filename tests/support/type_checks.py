@@ -6,6 +6,7 @@ pytest's option `--jaxtyping-packages` decorates every function with `jaxtyping.
 import dataclasses
 import inspect
 import re
+from collections import Counter
 from functools import partial, wraps
 from importlib.machinery import SourceFileLoader
 from types import CodeType
@@ -17,7 +18,9 @@ from beartype import BeartypeConf, beartype
 from jaxtyping import _import_hook
 
 ALWAYS = 2
-"""So many first calls of a function are checked, then those whose number is a power of two."""
+"""So many first calls of a function in a test are checked, then those whose number is a power of two."""
+calls: Counter[object] = Counter()
+"""Cleared before each test and fixture, so that which calls are checked does not depend on the tests that ran before."""
 
 _check = jaxtyping.jaxtyped
 _beartype = beartype(conf=BeartypeConf(is_pep484_tower=True))
@@ -34,13 +37,13 @@ def jaxtyped(decorated: Any = None, *, typechecker: Any) -> Any:
         return decorated
     if decorated.__name__ == "__del__":  # may run when Python has ended, and can prepare nothing
         return decorated
-    calls, checked = 0, None
+    checked, key = None, object()
 
     @wraps(decorated)
     def call(*args: Any, **kwargs: Any) -> Any:
-        nonlocal calls, checked
-        calls += 1
-        if calls > ALWAYS and calls & (calls - 1):
+        nonlocal checked
+        calls[key] = count = calls[key] + 1
+        if count > ALWAYS and count & (count - 1):
             return decorated(*args, **kwargs)
         checked = checked or _with_checks(decorated)
         return checked(*args, **kwargs)
