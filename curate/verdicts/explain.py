@@ -16,7 +16,7 @@ from curate.verdicts import rules, stretches
 from shared.config import meanings
 from shared.process import terminal
 from shared.shards.index import SCORE
-from shared.shards.selection import find_selected
+from shared.shards.selection import find_selected, is_current
 
 _COMPLAINTS = {
     "duplicates": "looks like another clip",
@@ -70,7 +70,7 @@ def explain(out_uri: str, clip_id: str, recipe: CurateRecipe) -> str:
             lines.append(f"  {score.name} {value}" + (f" ({score.thresholds})" if score.thresholds else ""))
             if score.outcome in ("flag", "fail"):
                 lines.append(f"    {' '.join((score.about or check.about).split())}")
-    selected = find_selected(out_uri, clip_id)
+    selected = find_selected(out_uri, clip_id) if is_current(out_uri) else None
     if selected is None:
         lines.append(f"not in a selection: run `{terminal.command('worldreel', 'curate', out_uri)}`")
     else:

@@ -12,7 +12,7 @@ from curate.verdicts.explain import plain_reasons
 from shared import shards
 from shared.errors import InputError
 from shared.process import terminal
-from shared.shards.selection import TRUST, has_selection, iter_selection
+from shared.shards.selection import TRUST, check_current, is_current, iter_selection
 
 
 def show(out: str, *, kept: bool = False, reason: str | None = None, as_json: bool = False) -> None:
@@ -84,14 +84,10 @@ def _how_to_embed(out: str) -> str:
 
 
 def list_clips(out: str, *, kept: bool = False, reason: str | None = None) -> Iterator[dict[str, Any]]:
-    """The clips of the selection or, if there is none yet, of the indexes. One batch at a time is in memory."""
-    if has_selection(out):
-        clips = _read_selection(out)
-    elif not kept:
-        clips = _read_indexes(out)
-    else:
-        raise InputError(f"{out}: nothing was selected yet; run `{terminal.command('worldreel', 'curate', out)}`")
-    for clip in clips:
+    """The clips of the selection or, if none is up to date, of the indexes. One batch at a time is in memory."""
+    if kept:
+        check_current(out)
+    for clip in _read_selection(out) if kept or is_current(out) else _read_indexes(out):
         if (not kept or clip["verdict"] == "kept" or clip.get("kept_frames")) and (
             reason is None or _has_reason(clip["reasons"], reason)
         ):

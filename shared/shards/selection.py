@@ -5,6 +5,7 @@ commands and workers that need no selection start faster.
 """
 
 import functools
+import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
@@ -50,7 +51,7 @@ LABELS = ("video", "flow", "cameras", "depth", "dynamic", "scene_flow")
 """The labels that get a verdict of their own."""
 
 FRAMES = pa.list_(pa.struct([("first", pa.int32()), ("last", pa.int32())]))
-"""Runs of frames of a clip, counted from 0 and in order. Both ends belong to a run."""
+"""Stretches of a clip's frames, counted from 0 and in order. Both ends belong to a stretch."""
 
 TRUST = pa.schema(
     [
@@ -69,7 +70,7 @@ CURATED = pa.schema([*SELECTION, *WORDS, *TRUST, ("split_key", pa.uint64()), (VE
 
 
 class Frames(NamedTuple):
-    """A run of frames of a clip, with both ends."""
+    """A stretch of a clip's frames, with both ends."""
 
     first: int
     last: int
@@ -95,7 +96,7 @@ def has_selection(out: str | Path) -> bool:
 def check_current(out: str | Path) -> None:
     """Raises InputError if the selection has judged labels that the folder no longer has. Clips that were added do not count.
 
-    Every consumer of a selection calls it first.
+    Every consumer of a selection calls it first, or `is_current` if it can do without one.
     """
     read_schema(str(out))
     now = current.list_current(files.join(str(out), "shards"))
@@ -111,6 +112,19 @@ def check_current(out: str | Path) -> None:
             f"{selection_uri(out)}: is out of date, because the shards of {clips} have changed since they were judged; "
             f"run `{terminal.command('worldreel', 'curate', str(out))}`"
         )
+
+
+def is_current(out: str | Path, *, warn: bool = True) -> bool:
+    """Whether the folder has a selection that is up to date. With `warn`, the user is told if it has an outdated one."""
+    if not has_selection(out):
+        return False
+    try:
+        check_current(out)
+    except InputError as error:
+        if warn:
+            print(terminal.plain(str(error)), file=sys.stderr)
+        return False
+    return True
 
 
 def _count_by_shard(rows: pa.RecordBatch) -> list[dict[str, Any]]:

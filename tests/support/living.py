@@ -17,6 +17,7 @@ from curate.config import CurateRecipe
 from curate.report import gallery
 from shared import files, shards
 from shared.shards import codecs, selection
+from shared.shards.index import VERSION
 
 _SIZE = 20_000
 
@@ -49,6 +50,19 @@ def clips(out: Path | str) -> dict[tuple[str, int], tuple[str, int]]:
 def stored_bytes(out: Path) -> dict[str, bytes]:
     """The content of every file in the folder of shards, by its name."""
     return {file.name: file.read_bytes() for file in sorted((out / "shards").iterdir())}
+
+
+def contents(out: Path) -> dict[str, tuple[dict[str, Any], dict[str, bytes]]]:
+    """The row and the members of each clip, by its ID. In which tar a clip lies is left out."""
+    rows, placement = shards.read_index(out).to_pylist(), ("shard", "parts", VERSION)
+    assert len({row["clip_id"] for row in rows}) == len(rows)
+    return {
+        row["clip_id"]: (
+            {name: value for name, value in row.items() if name not in placement},
+            shards.read_members(str(out / "shards"), row) if row["parts"] else {},
+        )
+        for row in rows
+    }
 
 
 def curate(out: Path | str, **options: Any) -> None:

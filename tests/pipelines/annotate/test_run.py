@@ -34,16 +34,16 @@ from pipelines.engine.tasks import Failure, FailureKind, Outcome, Task
 from pipelines.engine.workers.pool import InlinePool
 from pipelines.export import viewer
 from pipelines.recipes import AnnotateRecipe
-from shared import files, shards
+from shared import files, output, shards
 from shared.config import load
 from shared.errors import InputError
-from shared.files.lock import Lock
+from shared.output import kinds
 from shared.shards import codecs
 from shared.shards.selection import read_selection
 from shared.video import Video
 from tests.support import scene
 from tests.support.command import KNOWN_FOCAL, SMALL
-from tests.support.living import stored_bytes
+from tests.support.living import contents, stored_bytes
 from tests.support.videos import blank
 from tests.support.workers import quick
 from tests.support.workers.threads import ThreadPool, run_annotate
@@ -105,7 +105,7 @@ def test_shards_do_not_depend_on_the_number_of_workers_or_on_order(videos: Path,
 def test_the_files_of_a_finished_run(videos: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     first = run_annotate(videos, out)
-    names = {"journal.jsonl", "manifest", "metrics.prom", "progress.json", "recipe.yaml", "shards"}
+    names = {".worldreel", "journal.jsonl", "manifest", "metrics.prom", "progress.json", "recipe.yaml", "shards"}
     assert {path.name for path in out.iterdir()} == names
     clips = list(shards.read_clips(out))
     assert len(clips) == len({clip.id for clip in clips}) == 12
@@ -194,7 +194,7 @@ def test_retry_gives_quarantined_clips_another_chance(one_video: Path, tmp_path:
     assert run_annotate(one_video, out, retry="failed").annotated == 6
     assert not list((out / "failures").rglob("*.json"))
     run_annotate(one_video, tmp_path / "fresh")
-    assert stored_bytes(out) == stored_bytes(tmp_path / "fresh")
+    assert contents(out) == contents(tmp_path / "fresh")
 
 
 @pytest.fixture
@@ -610,7 +610,7 @@ def test_the_death_of_drivers_costs_nothing(one_video: Path, tmp_path: Path) -> 
 
 def test_a_second_driver_is_refused(videos: Path, tmp_path: Path) -> None:
     with (
-        Lock(str(tmp_path / "out")),
+        output.write(tmp_path / "out", kinds.ANNOTATION),
         pytest.raises(InputError, match=r"another command is at work here \(process \d+\)"),
     ):
         run_annotate(videos, tmp_path / "out")
@@ -634,5 +634,8 @@ def test_from_bucket_to_bucket(videos: Path, tmp_path: Path, bucket: str, monkey
     assert run_annotate(f"{bucket}/in", f"{bucket}/out") == summary
     clips = list(shards.read_clips(f"{bucket}/out"))
     assert {clip.source for clip in clips} == {f"{bucket}/in/a.mp4", f"{bucket}/in/b.mp4"}
-    with Lock(f"{bucket}/out"), pytest.raises(InputError, match="another command is at work here"):
+    with (
+        output.write(f"{bucket}/out", kinds.ANNOTATION),
+        pytest.raises(InputError, match="another command is at work here"),
+    ):
         run_annotate(f"{bucket}/in", f"{bucket}/out")

@@ -15,9 +15,9 @@ from pipelines.annotate import status
 from pipelines.engine.progress import Display, Progress
 from pipelines.engine.tasks import Done
 from pipelines.engine.workers.pool import InlinePool
-from shared import files, shards, video
+from shared import files, output, shards, video
 from shared.errors import InputError
-from shared.files.lock import Lock
+from shared.output import kinds
 from tests.support.command import worldreel
 from tests.support.workers import quick
 
@@ -140,7 +140,7 @@ def test_a_run_that_was_cut_off_says_so(tmp_path: Path, capsys: pytest.CaptureFi
     Progress(videos=4, videos_cut=2, clips_found=4, annotated=3).write(str(tmp_path))
     status.show(str(tmp_path))
     assert "stopped before its end" in capsys.readouterr().out
-    with Lock(str(tmp_path)):
+    with output.write(tmp_path, kinds.ANNOTATION):
         status.show(str(tmp_path))
     assert "The run is in progress" in capsys.readouterr().out
 

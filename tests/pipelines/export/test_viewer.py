@@ -198,7 +198,7 @@ def test_clips_are_listed_before_and_after_curation(
         truth.id: "annotated",
         "blind": "annotated",
     }
-    with pytest.raises(InputError, match="nothing was selected yet"):
+    with pytest.raises(InputError, match="has no selection"):
         list(search.list_clips(out, kept=True))
     select.curate(out, CurateRecipe(min_frames=99))
     capsys.readouterr()
