@@ -152,18 +152,12 @@ def interpolate(
     known: Int64[np.ndarray, " N"], world_from_cam: Float64[np.ndarray, "N 4 4"], wanted: Int64[np.ndarray, " T"]
 ) -> Float64[np.ndarray, "T 4 4"]:
     """Interpolates poses between the nearest known frames: positions linearly, rotations by slerp."""
-    after = np.clip(np.searchsorted(known, wanted), 1, max(len(known) - 1, 1))
-    if len(known) == 1:
-        return np.repeat(world_from_cam, len(wanted), axis=0)
-    a, b = world_from_cam[after - 1], world_from_cam[after]
-    weight = (wanted - known[after - 1]) / (known[after] - known[after - 1])
-    out = a.copy()
-    out[:, :3, 3] += weight[:, None] * (b - a)[:, :3, 3]
-    import cv2
+    from scipy.spatial.transform import Rotation, Slerp
 
-    for i in range(len(wanted)):
-        rotation_vector = cv2.Rodrigues(np.ascontiguousarray(a[i, :3, :3].T @ b[i, :3, :3]))[0]
-        out[i, :3, :3] = a[i, :3, :3] @ cv2.Rodrigues(rotation_vector * weight[i])[0]
+    out = np.repeat(world_from_cam[:1], len(wanted), axis=0)
+    if len(known) > 1:
+        out[:, :3, :3] = Slerp(known, Rotation.from_matrix(world_from_cam[:, :3, :3]))(wanted).as_matrix()
+        out[:, :3, 3] = np.stack([np.interp(wanted, known, axis) for axis in world_from_cam[:, :3, 3].T], axis=1)
     return out
 
 
