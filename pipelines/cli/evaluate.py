@@ -18,6 +18,9 @@ from pipelines.cli.common import (
 )
 from shared.errors import InputError
 
+Inception = Annotated[str | None, typer.Option(help="Inception network as TorchScript, for FID.")]
+I3D = Annotated[str | None, typer.Option(help="I3D network as TorchScript, for FVD.")]
+
 
 @evaluate_app.command(rich_help_panel="Check labels and thresholds")
 def audit(
@@ -107,12 +110,15 @@ def evaluate_model(
     background: Annotated[str | None, typer.Option(help="CLIP weights, for background consistency.")] = None,
     image_background: Annotated[str | None, typer.Option(help="DreamSim folder, for i2v background.")] = None,
     interpolator: Annotated[str | None, typer.Option(help="AMT weights, for motion smoothness.")] = None,
-    fid: Annotated[str | None, typer.Option(help="Inception network as TorchScript; FID also needs --real.")] = None,
-    fvd: Annotated[str | None, typer.Option(help="I3D network as TorchScript; FVD also needs --real.")] = None,
-    real: Annotated[str | None, typer.Option(help="Shards or videos of real clips, for FID and FVD.")] = None,
+    fid: Inception = None,
+    fvd: I3D = None,
+    real: Annotated[
+        str | None,
+        typer.Option(help="Real clips for FID and FVD: the matching test set of a curated OUT, or all of a folder."),
+    ] = None,
     fvd_frames: Annotated[int, typer.Option(min=1, help="FVD looks at this many first frames of each clip.")] = 16,
     images: Annotated[
-        str | None, typer.Option(help="The images that the videos start from, named as the videos.")
+        str | None, typer.Option(help="The input images, named like the videos. Generated clips have their own.")
     ] = None,
 ) -> None:
     """Measure motion, image quality and geometry of generated clips, in the layout of the paper's tables.
@@ -120,20 +126,20 @@ def evaluate_model(
     `worldreel tools weights fetch --recipe evaluate` downloads the networks that some columns need.
     """
     from pipelines import recipes
-    from pipelines.evaluate.model import run
+    from pipelines.evaluate.model import judge, run
 
-    options = run.Networks(
+    options = judge.Networks(
         subject=subject,
         background=background,
         image_background=image_background,
         interpolator=interpolator,
         fid=fid,
         fvd=fvd,
-        real=real,
         fvd_frames=fvd_frames,
-        images=images,
     )
-    run.evaluate_model(generated, recipes.reference_recipe(recipe, set_), json_, options=options)
+    run.evaluate_model(
+        generated, recipes.reference_recipe(recipe, set_), json_, options=options, real=real, images=images
+    )
 
 
 @evaluate_app.command("latents")
@@ -156,9 +162,10 @@ def evaluate_rooms(
     run: Annotated[str | None, typer.Option(help="A run trained on rooms. Default: the model that ships.")] = None,
     count: Annotated[int, typer.Option(min=1, help="Number of rooms, none of them trained on.")] = 50,
     render: Annotated[bool, typer.Option(help="As in `generate`.")] = True,
+    match_objects: Annotated[bool, typer.Option("--match-objects", help="As in `generate`.")] = False,
 ) -> None:
     """Generate synthetic rooms from their first frame and caption, and compare them with the true continuation."""
     from pipelines.evaluate.model import rooms
 
-    for name, value in rooms.evaluate(run, folder, count=count, render=render).items():
+    for name, value in rooms.evaluate(run, folder, count=count, render=render, match_objects=match_objects).items():
         print(f"{name:20} {value:.3f}")

@@ -11,6 +11,7 @@ from pipelines.cli.common import (
     SetTrain,
     evaluate_app,
 )
+from pipelines.cli.evaluate import I3D, Inception
 
 
 @evaluate_app.command(rich_help_panel="Experiments")
@@ -26,11 +27,14 @@ def ablate(
     steps: Annotated[int | None, typer.Option(min=1, help="Denoising steps. Default: the model's own.")] = None,
     annotators: Annotated[str, typer.Option(help=JudgeWith)] = "embedded",
     at_once: Annotated[int, typer.Option(min=1, help="Number of runs to train at the same time.")] = 1,
+    fid: Inception = None,
+    fvd: I3D = None,
     set_: SetTrain = [],  # noqa: B006
 ) -> None:
     """Train the variants of the paper's ablation and compare them on held-out clips. Run it again to resume."""
     from pipelines import recipes
     from pipelines.evaluate.experiments import ablation
+    from pipelines.evaluate.model.judge import Networks
 
     ablation.ablate(
         out,
@@ -42,6 +46,7 @@ def ablate(
         clips=clips,
         steps=steps,
         at_once=at_once,
+        options=Networks(fid=fid, fvd=fvd),
     )
 
 

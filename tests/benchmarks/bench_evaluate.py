@@ -18,6 +18,7 @@ import torch
 
 from pipelines import recipes
 from pipelines.evaluate.model import amt, run
+from pipelines.evaluate.model.judge import Judge, Networks
 from shared.shards import codecs
 from tests.support import scene
 
@@ -45,7 +46,7 @@ def main() -> None:
     asked = parser.parse_args()
     torch.set_num_threads(1)
     cv2.setNumThreads(1)
-    judge, counted = run.measure_clip, itertools.count(1)
+    judge, counted = Judge.measure, itertools.count(1)
 
     def judge_and_report(*clips, **seeing):
         found, number = judge(*clips, **seeing), next(counted)
@@ -55,7 +56,7 @@ def main() -> None:
             print(f"{number} clips: peak {peak:.2f} GiB, now {now:.3f}", flush=True)
         return found
 
-    run.measure_clip = judge_and_report
+    Judge.measure = judge_and_report
     with tempfile.TemporaryDirectory() as place:
         here = Path(place)
         movie(here / "large", asked.clips, 49, 480, 720)
@@ -63,9 +64,9 @@ def main() -> None:
         torch.save(amt.AMT().state_dict(), here / "amt.pth")
         torch.jit.script(Colors()).save(str(here / "colors.pt"))
         colors = str(here / "colors.pt")
-        options = run.Networks(interpolator=str(here / "amt.pth"), fid=colors, fvd=colors, real=str(here / "large"))
+        options = Networks(interpolator=str(here / "amt.pth"), fid=colors, fvd=colors)
         folders = [str(here / "large"), str(here / "small")]
-        run.evaluate_model(folders, recipes.annotate_recipe("embedded", []), options=options)
+        run.evaluate_model(folders, recipes.annotate_recipe("embedded", []), options=options, real=str(here / "large"))
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 
 What an arm decodes from the latents of held-out clips, with and without noise, is compared with their labels. From the first
 frame of each clip it also generates one, which is compared with the true clip and judged by annotators from its pixels, as in the
-paper. Finished arms are not run again.
+paper. Finished arms are not trained again, and measured again only by other annotators or networks.
 """
 
 import json
@@ -18,23 +18,24 @@ import cv2
 import numpy as np
 import yaml
 
-from pipelines.annotate.labeler import Labeler
 from pipelines.evaluate import tables
 from pipelines.evaluate.experiments import arms
 from pipelines.evaluate.experiments.seeds import Measures, format_mean, plot
 from pipelines.evaluate.model.decoder import read_batches
+from pipelines.evaluate.model.judge import Judge, Networks, fingerprint
 from pipelines.evaluate.model.measures import Gaussian, frechet
-from pipelines.evaluate.model.run import QUALITY, measure_clip, strip_labels
+from pipelines.evaluate.model.run import GEOMETRY, QUALITY
 from pipelines.recipes import AnnotateRecipe
 from pipelines.train import generate, rooms
 from pipelines.train.run import STOPPED
-from shared import files
+from shared import files, output
 from shared.clip import AnnotatedClip
 from shared.config import dump, load
 from shared.errors import InputError
 from shared.geometry import metrics
+from shared.output import kinds
 from shared.process import device
-from shared.process.clock import Clock
+from shared.shards.selection import check_current
 from train import loop
 from train.config import TrainRecipe
 from train.data.sample import Batch
@@ -60,20 +61,15 @@ COLUMNS = {
     "made logRMSE": "made true depth log-RMSE",
     "made angle °": "made true camera angle",
     "made IoU": "made true mask IoU",
-    "dynamic": "made dynamic",
-    "object dynamic": "made object dynamic",
-    "judged logRMSE": "made log_rmse",
-    "judged δ1.25": "made delta_1.25",
-    "judged ATE": "made ate",
-    "judged RRE °": "made rre_deg",
-    "length": "made length",
-    "rotation °": "made rotation_deg",
 }
-"""Columns of the table and their measures. The first half is about held-out clips, the second about generated ones."""
+"""The columns that compare with the labels of held-out clips, and their measures. `made` ones are of generated clips."""
+QUALITY_COLUMNS, GEOMETRY_COLUMNS = ({name: f"made {name}" for name in names} for names in (QUALITY, GEOMETRY))
+"""The columns of the paper's Tables 3 and 2."""
 RENDERING, HOW = ("PSNR", "flow gap"), ("unrendered", "rendered", "change")
 RENDERING_COLUMNS = {f"{name} {how}": f"made {name} {how}" for name in RENDERING for how in HOW}
-"""The second table, of arms with a renderer: how near the video is to the true one, and to its own world (`arms.flow_gap`)."""
+"""The last table, of arms with a renderer: how near the video is to the true one, and to its own world (`arms.flow_gap`)."""
 RESULT = "ablation.json"
+_PAGES = ("ablation.md", RESULT, "ablation.png")
 BASELINE = "(constant baseline)"
 """The row of a prediction that learned nothing: constant depth, a static camera and a static scene."""
 
@@ -89,6 +85,7 @@ def ablate(
     clips: int,
     steps: int | None = None,
     at_once: int = 1,
+    options: Networks | None = None,
 ) -> dict[str, Any]:
     """Trains and measures every arm of `names` with every seed. Returns the rows of the JSON file.
 
@@ -97,32 +94,42 @@ def ablate(
     `out` may be `rooms:COUNT`: these rooms are then rendered into `to`/data first, with `clips` more of them held out.
     Raises InputError for an unknown arm, and if no clip is held out.
     """
-    folder = Path(to)
-    out = rooms.prepare_data(out, folder, recipe.sizes[0], held_out=clips)
+    folder, options = Path(to), (options or Networks()).with_fetched()
     runs = {(arm, seed): arms.recipe_of(recipe, arm, seed) for seed in seeds for arm in names}
-    baseline = metrics.average([arms.measure_baseline(batch) for batch in _read_held_out(out, recipe, clips)])
-    rows: list[dict[str, Any]] = [{"arm": BASELINE, "seed": None, "measures": baseline}]
-    tasks = {
-        (arm, seed): partial(
-            _train_and_measure, out, folder / f"{arm}-{seed}", runs[arm, seed], annotators, clips, steps
-        )
-        for arm, seed in sorted(runs, key=lambda run: (run[1], len(runs[run].phases)))
-    }
-    for (arm, seed), measures in _run_tasks(runs, tasks, at_once):
-        rows.append({"arm": arm, "seed": seed, "measures": measures})
-        _write_results(folder, rows, (BASELINE, *names), clips)
+    keys = {(arm, seed): f"{arm}-{seed}" for arm, seed in runs}
+    working = [*_PAGES, *(f"{key}/{name}" for key in keys.values() for name in (RESULT, "maps.png"))]
+    with output.write(to, kinds.ABLATION, working=working, inputs=[out]) as target:
+        device.announce(is_large=True)
+        out = rooms.prepare_data(out, folder, recipe.sizes[0], held_out=clips)
+        check_current(out)
+        baseline = metrics.average([arms.measure_baseline(batch) for batch in _read_held_out(out, recipe, clips)])
+        stream = partial(Stream, out, sizes=recipe.sizes, partial_clips=recipe.partial_clips)
+        data = stream(splits=recipe.splits).hash + stream(splits=("test",)).hash
+        setup, judged_by, tasks = {"clips": clips, "steps": steps, "data": data}, fingerprint(annotators, options), {}
+        for run in sorted(runs, key=lambda run: (run[1], len(runs[run].phases))):
+            place = folder / keys[run]
+            _check_earlier_result(place / RESULT, runs[run], setup)
+            tasks[run] = partial(_train_and_measure, out, place, runs[run], annotators, options, clips, steps)
+            if target.is_up_to_date(keys[run], judged_by):
+                tasks[run] = partial(json.loads, (place / RESULT).read_text())
+        rows: list[dict[str, Any]] = [{"arm": BASELINE, "seed": None, "measures": baseline}]
+        for (arm, seed), result in _run_tasks(runs, tasks, at_once):
+            if not target.is_up_to_date(key := keys[arm, seed], judged_by):
+                target.put(key, judged_by, {f"{key}/{RESULT}": json.dumps(result | setup, indent=1).encode()})
+            rows.append({"arm": arm, "seed": seed, "measures": result["measures"]})
+            _write_results(folder, rows, (BASELINE, *names), clips)
     print((folder / "ablation.md").read_text())
     return {"rows": rows}
 
 
 def _run_tasks(
-    runs: Mapping[Run, TrainRecipe], tasks: Mapping[Run, Callable[[], Measures]], at_once: int
-) -> Iterator[tuple[Run, Measures]]:
-    """Each run with its measures, as runs end. A run that can continue from the end of another one waits for it."""
+    runs: Mapping[Run, TrainRecipe], tasks: Mapping[Run, Callable[[], dict[str, Any]]], at_once: int
+) -> Iterator[tuple[Run, dict[str, Any]]]:
+    """Each run with its result, as runs end. A run that can continue from the end of another one waits for it."""
     if at_once == 1:
         yield from ((run, task()) for run, task in tasks.items())
         return
-    waiting, active = list(tasks), dict[Future[Measures], Run]()
+    waiting, active = list(tasks), dict[Future[dict[str, Any]], Run]()
     with ProcessPoolExecutor(at_once, mp_context=get_context("spawn")) as pool:
         while waiting or active:
             unfinished = {*waiting, *active.values()}
@@ -135,11 +142,15 @@ def _run_tasks(
 
 
 def _train_and_measure(
-    out: str, folder: Path, recipe: TrainRecipe, annotators: AnnotateRecipe, clips: int, steps: int | None
-) -> Measures:
+    out: str,
+    folder: Path,
+    recipe: TrainRecipe,
+    annotators: AnnotateRecipe,
+    options: Networks,
+    clips: int,
+    steps: int | None,
+) -> dict[str, Any]:
     """Train one arm with one seed, from where an earlier call stopped, and measure it."""
-    if (measures := _read_result(folder, recipe, clips, steps)) is not None:
-        return measures
     _copy_shared_stages(folder, recipe)
     batches = _read_held_out(out, recipe, clips)
     outcome = loop.train(recipe, out, str(folder))
@@ -149,21 +160,22 @@ def _train_and_measure(
     models, has_decoder = parts.load(folder / "model"), arms.has_decoder(recipe)
     for module in models.modules:
         module.to(device.default())
-    labeler, per_clip = Labeler(annotators, threads=1), []
-    true_features, generated_features = Gaussian(), Gaussian()
+    judge, per_clip = Judge(annotators, options), []
+    true_features, generated_features = (judge.new_features() | {"latent FVD": Gaussian()} for _ in range(2))
     for index, batch in enumerate(batches):
         clip = arms.generate_from(models, batch, steps=steps, seed=index)
         generate.save_clip(clip, str(folder / "generated"))
-        true_features.add(arms.latent_features(models, batch.rgb[0].numpy()))
-        generated_features.add(arms.latent_features(models, clip.rgb))
-        estimated = labeler(strip_labels(clip), Clock())
-        made = measure_clip(clip, estimated)["measures"]
+        for features, rgb in ((true_features, batch.rgb[0].numpy()), (generated_features, clip.rgb)):
+            judge.add_features(features, rgb)
+            features["latent FVD"].add(arms.latent_features(models, rgb))
+        estimated = judge.label(clip)
+        made = judge.measure(clip, batch.rgb[0, 0].numpy(), estimated)["measures"]
         if not has_decoder:
-            made = {name: value for name, value in made.items() if name in QUALITY}
+            made = {name: value for name, value in made.items() if name in (*QUALITY, "length", "rotation_deg")}
         made |= arms.measure_generated(clip, batch, decoder=has_decoder)
         if models.renderer is not None:
             plain = arms.generate_from(models, batch, steps=steps, seed=index, render=False)
-            unrendered = _measure_rendering(batch, plain, labeler(strip_labels(plain), Clock()))
+            unrendered = _measure_rendering(batch, plain, judge.label(plain))
             made |= _compare_rendering(_measure_rendering(batch, clip, estimated), unrendered)
         per_clip.append(
             arms.measure_held_out(models, batch, index, decoder=has_decoder) | metrics.prefixed("made ", made)
@@ -172,13 +184,11 @@ def _train_and_measure(
     if len(per_clip) > 1:
         for name in means.keys() & RENDERING_COLUMNS.values():
             means[f"{name} error"] = float(np.std([one[name] for one in per_clip], ddof=1) / len(per_clip) ** 0.5)
-        means["made latent FVD"] = frechet(true_features, generated_features)
+        means |= {f"made {name}": frechet(true, generated_features[name]) for name, true in true_features.items()}
     if has_decoder:
         images = [arms.draw_maps(models, batch) for batch in batches[:: max(1, len(batches) // 4)][:4]]
         cv2.imwrite(str(folder / "maps.png"), np.concatenate(images)[..., ::-1])
-    record = {"recipe": dump(recipe), "clips": clips, "steps": steps, "measures": means, "each": per_clip}
-    files.write_whole(str(folder / RESULT), json.dumps(record, indent=1).encode())
-    return means
+    return {"recipe": dump(recipe), "measures": means, "each": per_clip}
 
 
 def _measure_rendering(batch: Batch, clip: AnnotatedClip, estimated: AnnotatedClip) -> Measures:
@@ -201,18 +211,16 @@ def _read_held_out(out: str, recipe: TrainRecipe, clips: int) -> list[Batch]:
     return list(read_batches(stream, out, recipe, clips))
 
 
-def _read_result(folder: Path, recipe: TrainRecipe, clips: int, steps: int | None) -> Measures | None:
-    """Measures of an earlier call, if there are any. Raises InputError if they belong to other settings."""
-    path = folder / RESULT
-    if not path.exists():
-        return None
-    record = json.loads(path.read_text())
-    before = load(TrainRecipe, yaml.safe_load(record["recipe"]))  # an earlier release wrote fewer options
-    if (dump(before), record["clips"], record["steps"]) != (dump(recipe), clips, steps):
-        raise InputError(
-            f"{path}: was measured with another recipe, or another number of clips or steps; use another folder"
-        )
-    return record["measures"]
+def _check_earlier_result(path: Path, recipe: TrainRecipe, setup: dict[str, Any]) -> None:
+    """Raises InputError if the arm was measured with another recipe or setup. Earlier releases did not record the data."""
+    if path.exists():
+        before = setup | json.loads(path.read_text())
+        if before | setup != before or _recipe_of_result(path) != recipe:
+            raise InputError(f"{path}: was measured with another recipe, other clips or steps; use another folder")
+
+
+def _recipe_of_result(path: Path) -> TrainRecipe:
+    return load(TrainRecipe, yaml.safe_load(json.loads(path.read_text())["recipe"]))
 
 
 def _copy_shared_stages(folder: Path, recipe: TrainRecipe) -> None:
@@ -221,25 +229,27 @@ def _copy_shared_stages(folder: Path, recipe: TrainRecipe) -> None:
         return
     num_stages = {}
     for result in folder.parent.glob(f"*/{RESULT}"):
-        other = load(TrainRecipe, yaml.safe_load(json.loads(result.read_text())["recipe"]))
+        other = _recipe_of_result(result)
         if arms.begins_with(recipe, other):
             num_stages[result.parent] = len(other.phases)
     if num_stages:
-        partial_copy = folder / "checkpoints.partial"
-        shutil.rmtree(partial_copy, ignore_errors=True)
-        shutil.copytree(max(num_stages, key=num_stages.__getitem__) / "checkpoints", partial_copy)
-        partial_copy.rename(folder / "checkpoints")
+        with output.write(folder, kinds.TRAINING, working=["checkpoints"]) as target:
+            shutil.copytree(max(num_stages, key=num_stages.__getitem__) / "checkpoints", staged := target.staging())
+            Path(staged).rename(folder / "checkpoints")
 
 
 def _write_results(to: Path, rows: Sequence[Mapping[str, Any]], names: Sequence[str], clips: int) -> None:
     """Writes table, plot and numbers of the runs that are done, with the arms in the order of `names`."""
     by_arm = {arm: runs for arm in names if (runs := [row["measures"] for row in rows if row["arm"] == arm])}
-    page = _format_table(by_arm, COLUMNS)
+    trained = {arm: runs for arm, runs in by_arm.items() if arm != BASELINE}
+    page = "\n".join(
+        (_format_table(by_arm, COLUMNS), *(_format_table(trained, one) for one in (QUALITY_COLUMNS, GEOMETRY_COLUMNS)))
+    )
     if with_renderer := {arm: runs for arm, runs in by_arm.items() if "made PSNR change" in runs[0]}:
         page += "\n" + _format_table(with_renderer, RENDERING_COLUMNS)
     files.write_whole(str(to / "ablation.md"), page.encode())
     files.write_whole(str(to / "ablation.json"), json.dumps({"clips": clips, "rows": list(rows)}, indent=1).encode())
-    plot(to / "ablation.png", by_arm, COLUMNS)
+    plot(to / "ablation.png", by_arm, COLUMNS | QUALITY_COLUMNS | GEOMETRY_COLUMNS)
 
 
 def _format_table(by_arm: Mapping[str, Sequence[Measures]], columns: Mapping[str, str]) -> str:

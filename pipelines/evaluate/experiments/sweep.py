@@ -20,15 +20,19 @@ from pydantic import Field, model_validator
 from curate import select
 from curate.checks import Checks
 from curate.config import CurateRecipe, Report, Splits
+from curate.verdicts import reviews
 from pipelines.evaluate import tables
 from pipelines.evaluate.experiments.seeds import format_mean, plot
 from pipelines.evaluate.model import decoder
 from pipelines.evaluate.thresholds.strictness import tighten
 from pipelines.train.run import train
-from shared import files, shards
+from shared import files, output, shards
 from shared.config import Config, dump, load
 from shared.errors import InputError
 from shared.old_names import OldOptions, below
+from shared.output import kinds
+from shared.process import device
+from shared.shards import current
 from shared.shards.selection import SELECTION, read_selection, write_selection
 from train.config import Decoder, Logging, Phase, TrainRecipe
 from train.data.stream import Stream
@@ -133,16 +137,19 @@ def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
     Raises InputError if `folder` holds another sweep, or if no clip is held out.
     """
     root = Path(folder)
-    _check_definition(root, out, recipe)
-    held_out = _select_held_out(out, root, recipe)
-    results: list[dict[str, Any]] = []
-    for number, point in enumerate(points(recipe)):
-        place = root / "points" / f"{number:03d}"
-        if not (place / "result.json").exists():
-            result = _run_point(out, place, point, recipe, held_out, results)
-            files.write_whole(str(place / "result.json"), (json.dumps(result, indent=1) + "\n").encode())
-        results.append(json.loads((place / "result.json").read_text()))
-        _write_results(root, results)
+    working = ["points", "held_out", "sweep.json", "sweep.yaml", "table.md", "sweep.png"]
+    with output.write(folder, kinds.SWEEP, working=working, inputs=[out, recipe.held_out or out]):
+        device.announce(is_large=True)
+        _check_definition(root, out, recipe)
+        held_out = _select_held_out(out, root, recipe)
+        results: list[dict[str, Any]] = []
+        for number, point in enumerate(points(recipe)):
+            place = root / "points" / f"{number:03d}"
+            if not (place / "result.json").exists():
+                result = _run_point(out, place, point, recipe, held_out, results)
+                files.write_whole(str(place / "result.json"), (json.dumps(result, indent=1) + "\n").encode())
+            results.append(json.loads((place / "result.json").read_text()))
+            _write_results(root, results)
     print((root / "table.md").read_text(), end="")
     print(f"{root / 'table.md'}  {root / 'sweep.png'}")
     return results
@@ -161,7 +168,7 @@ def _check_definition(root: Path, out: str, recipe: SweepRecipe) -> None:
     before = json.loads(path.read_text())
     # an earlier release wrote fewer options
     before["recipe"] = dump(load(SweepRecipe, yaml.safe_load(before["recipe"])))
-    descriptions = {"recipe": "another recipe", "indexes": "another OUT", "held_out_indexes": "other clips held out"}
+    descriptions = {"recipe": "another recipe", "indexes": "other clips", "held_out_indexes": "other clips held out"}
     for name, other in descriptions.items():
         if before.get(name) != now.get(name):
             raise InputError(
@@ -170,11 +177,14 @@ def _check_definition(root: Path, out: str, recipe: SweepRecipe) -> None:
 
 
 def _fingerprint(out: str) -> str:
-    """A hash that changes if an index changes."""
-    digest = hashlib.blake2b(digest_size=16)
-    for uri in sorted(files.list_files(shards.folder_of(out), (".parquet",))):
-        digest.update(f"{uri} {files.identity(uri)}\n".encode())
-    return digest.hexdigest()
+    """A hash that changes with the current shards of an annotated folder, and with its reviews."""
+    folder = shards.folder_of(out)
+    lines = [
+        f"{files.join(folder, name)}.parquet {files.identity(shard.index)}{shard.version}\n"
+        for name, shard in current.list_current(folder).items()
+    ]
+    marks = map(str, sorted((reviews.read_stored(out) or {}).items()))
+    return hashlib.blake2b("".join((*lines, *marks)).encode(), digest_size=16).hexdigest()
 
 
 def _select_held_out(out: str, root: Path, recipe: SweepRecipe) -> pa.Table:
@@ -231,12 +241,12 @@ def _run_point(
     train(str(place), str(place / "run"), training)
     # `SELECTION` has no pixel filter, so all points are measured on the same pixels.
     stream = Stream(held_out.cast(SELECTION), seed=0, batch=1, sizes=training.sizes, splits=("validation",))
-    batches = decoder.read_batches(stream, str(place), training, recipe.held_out_clips)
+    batches = list(decoder.read_batches(stream, str(place), training, recipe.held_out_clips))
     errors = decoder.measure_held_out(place / "run" / "model", training, batches)
     return row | {
         "run": str((place / "run").relative_to(place.parent.parent)),
         "selection": selection,
-        "held_out": min(recipe.held_out_clips, len(held_out)),
+        "held_out": len(batches),
         "measures": {name: errors[name] for name in MEASURES if name in errors},
     }
 

@@ -92,7 +92,7 @@ class AMT(nn.Module):
 
 
 def _decoder_input(features: Tensor, pyramids: list[list[Tensor]], level: int, flows: Tensor) -> Tensor:
-    """The features so far, those of both frames warped by the flows, and the flows."""
+    """Concatenates a level's features, the features of both frames warped by the flows, and the flows."""
     warped = [_warp(pyramid[level], flow) for pyramid, flow in zip(pyramids, flows.chunk(2, 1))]
     return torch.cat((features, *warped, flows), 1)
 

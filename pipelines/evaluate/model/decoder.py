@@ -1,6 +1,8 @@
 """Errors of the VAE and of the decoder on clips with labels, as the trainer reads them."""
 
-from collections.abc import Collection, Iterator
+import itertools
+import sys
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -20,21 +22,32 @@ from train.step import parallel, stages
 def read_batches(
     stream: Stream, root: str, recipe: TrainRecipe, max_clips: int, labels: Collection[str] = LABELS
 ) -> Iterator[Batch]:
-    """Reads the first clips of a stream, each as a batch of one. Raises InputError if none can be read."""
-    count, failures = min(max_clips, stream.num_clips), 0
-    for position in range(count):
+    """Reads the first different clips of a stream, each as a batch of one, and says how many are left out.
+
+    Raises InputError if none can be read.
+    """
+    count, positions = min(max_clips, stream.num_clips), dict[str, int]()
+    for position in itertools.count():  # a clip with a high weight is drawn again before the others are
+        positions.setdefault(stream[position].clip_id, position)
+        if len(positions) == count:
+            break
+    print(f"{root}: measuring one window in each of {count} of {stream.num_clips} clips", file=sys.stderr)
+    if unused := stream.describe_unused():
+        print(f"{root}: {unused}", file=sys.stderr)
+    failures = []
+    for clip_id, position in positions.items():
         loaded = reader.read(stream, root, labels, recipe.reading, [position])
         if loaded.failures:
-            failures += 1
+            failures.append(clip_id)
         else:
             yield loaded.batch
-    if failures == count:
+    if len(failures) == count:
         raise InputError(f"{root}: none of the {count} clips to measure on could be read")
     if failures:
-        print(f"{root}: {failures} of {count} clips could not be read, and are not measured")
+        print(f"{root}: not measured, because they could not be read: {', '.join(failures)}", file=sys.stderr)
 
 
-def measure_held_out(model: Path, recipe: TrainRecipe, batches: Iterator[Batch]) -> dict[str, float]:
+def measure_held_out(model: Path, recipe: TrainRecipe, batches: Iterable[Batch]) -> dict[str, float]:
     """The mean errors of a trained decoder that reads the clean latents of these clips."""
     models, errors = parts.load(model), []
     with parallel.inference(models.modules, recipe.parallel):
@@ -48,8 +61,10 @@ def measure_round_trip(vae: latents.VideoVAE, batch: Batch, config: LatentConfig
     """Errors of depth and flow after the geometry video of one clip (a batch of one) went through the VAE and back.
 
     AbsRel of depth and end-point error of flow in pixels, over pixels with valid depth. `limit` is the error without the VAE, which
-    comes from clipping the video's ranges.
+    comes from clipping the video's ranges. A clip without depth or flow has no errors.
     """
+    if not bool(batch.has_flow) or not batch.depth_valid[:, :-1].any():
+        return {}
     video, ranges = latents.geometry_video(batch, config)
     decoded = latents.decode(vae, latents.encode(vae, video).mean)
     valid, errors = batch.depth_valid, {}

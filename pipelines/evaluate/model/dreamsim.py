@@ -65,7 +65,7 @@ def _quick_gelu(x: Tensor) -> Tensor:
 
 
 class DreamSim(nn.Module):
-    """The ensemble, read from the folder that its own package fills."""
+    """DreamSim's ensemble of three ViTs, read from the folder that its own package fills."""
 
     def __init__(self, folder: str | Path) -> None:
         """Raises InputError naming a file that is missing or holds something else."""

@@ -4,9 +4,7 @@ The caller provides the networks (features of frames, frames between frames); no
 Convention: features have one row for each frame; flow is in pixels; lengths are in units of the clip's median depth.
 """
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from itertools import pairwise
+from collections.abc import Callable
 
 import numpy as np
 import torch
@@ -20,95 +18,58 @@ from shared.errors import InputError
 from shared.geometry import align, metrics, warp
 from train.models import outputs
 
-MIN_DEPTH_SHARE = 0.5
-"""Object motion is unknown if the share of pixels with depth is smaller."""
+SIGNATURES = ("static_collapse", "geometric_inconsistency", "camera_scene_confusion")
+"""Three known failures: nothing moves; the geometry contradicts the flow or itself; static pixels have scene flow."""
+MIN_OBJECT_AREA = 0.01
+"""The share of a frame that its dynamic pixels must cover to count as object motion. Smaller regions are mostly errors of flow."""
 MIN_CAMERA_PATH = 0.02
 """Length of the camera's path, in median depths, below which the camera counts as static."""
 MAX_FLOW_GAP = 0.01
-"""The largest `flow_gap` of a consistent clip, in image diagonals; see `find_signatures`."""
+"""The largest median distance between projected scene flow and optical flow in a consistent clip, in image diagonals."""
 MAX_DEPTH_GAP = 0.05
-"""The largest `depth_gap` of a consistent clip; see `find_signatures`."""
+"""The largest median relative difference between two views' depths of a static point in a consistent clip."""
 MAX_LEAK = 0.2
-"""The most scene flow that static pixels may have; see `outputs.scene_flow_leak`."""
+"""The largest ratio of the mean scene flow of static pixels to that of dynamic pixels in a consistent clip."""
 
 Frames = UInt8[np.ndarray, "T H W 3"]
 Features = Float[Tensor, "T D"]
-
-
 Backbone = Callable[[Frames], Features]
 """Computes features of every frame: DINO ViT-B/16 for subjects, CLIP ViT-B/32 and DreamSim for backgrounds."""
 Interpolator = Callable[[Frames], Frames]
 """Makes the frame between each two neighboring ones: AMT-S in VBench."""
 
 
-def sampled_frames(num_frames: int, fps: float) -> list[int]:
-    """The frames that VBench compares: about eight a second by the frame rate of the file."""
-    return list(range(0, num_frames, max(1, round(fps / 8))))
+def frame_step(fps: float) -> int:
+    """The step between the frames that VBench compares: about eight a second, by the frame rate of the file."""
+    return max(1, round(fps / 8))
 
 
-def sum_between_sampled(
-    motion: Float[np.ndarray, "P H W 2"], flow: Float[np.ndarray, "P H W 2"], fps: float
-) -> Float[np.ndarray, "Q H W 2"]:
-    """Sums `motion` (the flow, or a part of it) along the flow, from each sampled frame to the next. At 8 fps nothing is summed.
-
-    VBench runs its network on the sampled frames instead; this needs no network.
-    """
-    frames = sampled_frames(len(flow) + 1, fps)
-    if len(frames) == len(flow) + 1:
-        return motion
-    steps, flow_steps = torch.tensor(motion), torch.tensor(flow)
-    sums = []
-    for start, end in pairwise(frames):
-        path, total = flow_steps[start : start + 1], steps[start : start + 1]
-        for t in range(start + 1, end):
-            uv = warp.targets(path)
-            path, total = path + warp.sample(flow_steps[t : t + 1], uv), total + warp.sample(steps[t : t + 1], uv)
-        sums.append(total)
-    return torch.cat(sums).numpy() if sums else motion[:0]
+def sampled_flow(flow: Float[np.ndarray, "P H W 2"], fps: float) -> Float[np.ndarray, "Q H W 2"]:
+    """The flow over each `frame_step`, chained from that of neighboring frames. VBench runs its network again instead."""
+    step = frame_step(fps)
+    steps = torch.tensor(flow[: len(flow) // step * step])
+    chained = steps[::step]
+    for offset in range(1, step if len(steps) else 0):
+        chained = chained + warp.sample(steps[offset::step], warp.targets(chained))
+    return chained.numpy()
 
 
 def is_dynamic(flow: Float[np.ndarray, "P H W 2"]) -> bool:
     """VBench's rule for one video, on flow between neighboring sampled frames.
 
     A pair moves if the mean of its ⌊0.05 HW⌋ longest vectors exceeds 6 · min(H, W) / 256 pixels; of N = P + 1 frames, round(N / 4)
-    pairs must move (halves to even). A clip in which only the camera moves is dynamic too: see `object_flow`.
+    pairs must move (halves to even). A clip in which only the camera moves is dynamic too: see `has_object_motion`.
     """
     pairs, height, width = flow.shape[:3]
     lengths = torch.from_numpy(np.ascontiguousarray(flow)).norm(dim=-1).flatten(1)
     fastest = lengths.topk(max(1, int(0.05 * height * width)), dim=1).values.mean(1)
     moving = int((fastest > 6 * min(height, width) / 256).sum())
-    return pairs > 0 and moving >= round(4 * (pairs + 1) / 16)
+    return moving >= max(1, round((pairs + 1) / 4))
 
 
-def object_flow(clip: AnnotatedClip) -> tuple[Float[np.ndarray, "P H W 2"], Bool[np.ndarray, "P H W"]]:
-    """Flow minus the part that the camera's motion causes, and where depth is valid; elsewhere it is 0.
-
-    Raises InputError for a clip without depth, cameras and flow.
-    """
-    if clip.depth is None or clip.cameras is None or clip.flow is None:
-        raise InputError(f"{clip.id}: object motion needs depth, cameras and flow")
-    world_from_cam = torch.tensor(clip.cameras.world_from_cam)
-    next_from_this = camera.invert(world_from_cam[1:]) @ world_from_cam[:-1]
-    intrinsics, valid = torch.tensor(clip.cameras.intrinsics), torch.tensor(clip.depth.valid[:-1])
-    remainder, known = np.zeros_like(clip.flow.forward), np.zeros_like(clip.depth.valid[:-1])
-    for t in range(len(remainder)):  # one by one, to save memory on large clips
-        this = slice(t, t + 1)
-        z = torch.tensor(clip.depth.z[this]).double().clamp_min(1e-6)
-        rigid, z_next = camera.rigid_flow(z, next_from_this[this], intrinsics[this], intrinsics[t + 1 : t + 2])
-        usable = valid[this] & (z_next > 1e-6)
-        known[this] = usable
-        remainder[this] = torch.where(usable[..., None], torch.tensor(clip.flow.forward[this]) - rigid, 0)
-    return remainder, known
-
-
-def is_object_dynamic(clip: AnnotatedClip) -> bool | None:
-    """VBench's rule on `object_flow`. None means unknown: the clip lacks depth, cameras or flow, or most pixels have no depth."""
-    if clip.depth is None or clip.cameras is None or clip.flow is None:
-        return None
-    remainder, known = object_flow(clip)
-    if known.size == 0 or known.mean() < MIN_DEPTH_SHARE:
-        return None
-    return is_dynamic(sum_between_sampled(remainder, clip.flow.forward, clip.fps))
+def has_object_motion(dynamic: Bool[np.ndarray, "T H W"]) -> bool:
+    """True if dynamic objects are seen in a quarter of the frames, the share that `is_dynamic` asks for too."""
+    return bool(np.mean(dynamic.mean((1, 2)) >= MIN_OBJECT_AREA) >= 0.25)
 
 
 def consistency(features: Features) -> float:
@@ -173,12 +134,27 @@ def frechet(real: Gaussian, generated: Gaussian) -> float:
     return max(0.0, float(distance))  # with fewer samples than features, the roots of rounding errors add up
 
 
+def measure_camera_motion(reference: AnnotatedClip) -> dict[str, float]:
+    """The sums of the camera's translations (`length`, in median depths) and of its rotations from frame to frame.
+
+    They belong beside the errors of cameras, because a static camera is easy to match.
+    """
+    if reference.cameras is None:
+        return {}
+    poses = torch.tensor(reference.cameras.world_from_cam)
+    motion = {"rotation_deg": float(metrics.angle_deg(poses[:-1, :3, :3].mT @ poses[1:, :3, :3]).sum())}
+    if reference.depth is not None and reference.depth.valid.any():
+        motion["length"] = metrics.path_length(poses) / float(np.median(reference.depth.z[reference.depth.valid]))
+    elif reference.cameras.source.startswith("flow_ba"):  # its unit is the median depth of its own points
+        motion["length"] = metrics.path_length(poses)
+    return motion
+
+
 def measure_geometry(clip: AnnotatedClip, reference: AnnotatedClip) -> dict[str, float]:
     """Errors of a generated clip's depth and cameras against `reference`, the same clip with labels estimated from its pixels.
 
-    Depth is compared after the clip's median scale, and after a scale and shift (`_fitted`); cameras after a similarity: ATE, and
-    RTE and RRE from frame to frame. `length` (in median depths) and `rotation_deg` are the motion of the reference's camera,
-    because a static camera is easy to match. Raises InputError if no depth can be compared.
+    Depth is compared after the clip's median scale, and after a scale and shift (`_fitted`); δ is in percent. Cameras are compared
+    after a similarity: ATE, and RTE and RRE from frame to frame. Raises InputError if no depth can be compared.
     """
     if clip.depth is None or clip.cameras is None or reference.depth is None or reference.cameras is None:
         raise InputError(f"{clip.id}: the geometry metrics need depth and cameras of the clip and of its reference")
@@ -200,37 +176,22 @@ def measure_geometry(clip: AnnotatedClip, reference: AnnotatedClip) -> dict[str,
     )
     return {
         "log_rmse": scaled["log_rmse"],
-        "delta_1.25": scaled["delta_1"],
+        "delta_1.25": 100 * scaled["delta_1"],
         "log_rmse_fitted": fitted["log_rmse"],
-        "delta_1.25_fitted": fitted["delta_1"],
+        "delta_1.25_fitted": 100 * fitted["delta_1"],
         "ate": poses["ate"] / unit,
         "rte": poses["rpe_translation"] / unit,
         "rre_deg": poses["rpe_rotation_deg"],
-        "length": poses["path"] / unit,
-        "rotation_deg": poses["rotation_deg"],
         "near_still": poses["near_still"],
     }
 
 
-@dataclass(frozen=True, kw_only=True)
-class Signatures:
-    """Which of the three known failures a clip shows, and the measures that decide it."""
+def find_signatures(clip: AnnotatedClip) -> dict[str, float]:
+    """1 for each of the `SIGNATURES` that a clip's own labels show, else 0, and the measures that decide them.
 
-    measures: Mapping[str, float]
-    static_collapse: bool
-    """Neither the image nor the camera moves."""
-    geometric_inconsistency: bool
-    """Depth, cameras and scene flow do not explain the flow, or the depths of two views contradict each other."""
-    camera_scene_confusion: bool
-    """Static pixels have scene flow."""
-
-
-def find_signatures(clip: AnnotatedClip) -> Signatures:
-    """Looks for the known failures in a clip. Raises InputError unless it has depth, cameras, flow, key flow and motion.
-
-    `flow_gap` is the median of |π(P + F3d) - (u + F2d)| over key pairs, in image diagonals; `depth_gap` the median relative
+    `flow_gap` is the median of |π(P + F3d) - (u + F2d)| between latent frames, in image diagonals; `depth_gap` the median relative
     difference between a static point's z in the next latent frame and the depth there; `leak` see `outputs.scene_flow_leak`;
-    `length` the camera's path in median depths.
+    `length` the camera's path in median depths. Raises InputError if a label is missing.
     """
     if clip.depth is None or clip.cameras is None or clip.flow is None or clip.motion is None:
         raise InputError(f"{clip.id}: the failure signatures need depth, cameras, flow and motion")
@@ -238,21 +199,21 @@ def find_signatures(clip: AnnotatedClip) -> Signatures:
         raise InputError(f"{clip.id}: has no pixel with valid depth, expected some to measure lengths by")
     flow_gap, depth_gap = _key_gaps(clip)
     unit = float(np.median(clip.depth.z[clip.depth.valid]))
-    measures = {
-        "dynamic": float(is_dynamic(sum_between_sampled(clip.flow.forward, clip.flow.forward, clip.fps))),
-        "length": metrics.path_length(torch.tensor(clip.cameras.world_from_cam)) / unit,
-        "flow_gap": flow_gap,
-        "depth_gap": depth_gap,
-        "leak": clip.scores.get("scene_flow_leak", _scene_flow_leak(clip, unit)),
+    dynamic = is_dynamic(sampled_flow(clip.flow.forward, clip.fps))
+    length = metrics.path_length(torch.tensor(clip.cameras.world_from_cam)) / unit
+    scene_flow, mask = torch.tensor(clip.motion.key_scene_flow), torch.tensor(clip.motion.dynamic[::KEY_STRIDE][:-1])
+    leak = clip.scores.get("scene_flow_leak", outputs.scene_flow_leak(scene_flow, mask, unit))
+    return {
+        "static_collapse": float(not dynamic and length < MIN_CAMERA_PATH),
+        "geometric_inconsistency": float(flow_gap > MAX_FLOW_GAP or depth_gap > MAX_DEPTH_GAP),
+        "camera_scene_confusion": float(leak > MAX_LEAK),
+        "own dynamic": float(dynamic),
+        "own object_dynamic": float(has_object_motion(clip.motion.dynamic)),
+        "own length": length,
+        "own flow_gap": flow_gap,
+        "own depth_gap": depth_gap,
+        "own leak": leak,
     }
-    if (moves := is_object_dynamic(clip)) is not None:
-        measures["object_dynamic"] = float(moves)
-    return Signatures(
-        measures=measures,
-        static_collapse=not measures["dynamic"] and measures["length"] < MIN_CAMERA_PATH,
-        geometric_inconsistency=flow_gap > MAX_FLOW_GAP or depth_gap > MAX_DEPTH_GAP,
-        camera_scene_confusion=measures["leak"] > MAX_LEAK,
-    )
 
 
 def measure_quality(
@@ -265,38 +226,30 @@ def measure_quality(
     image_background: Backbone | None = None,
     interpolate: Interpolator | None = None,
 ) -> dict[str, float]:
-    """The columns of Table 1 for one clip, as far as the networks and the clip's flow are given.
+    """The columns of Table 1 for one clip, as far as the networks, the image and the clip's labels are given.
 
-    `image` is the image that the clip was made from; by default its first frame.
+    `image` is the image that the clip was made from. The first frame cannot replace it: 40 % of the score would then be 1.
     VBench takes CLIP for background consistency (`background`) and DreamSim for i2v background (`image_background`).
     """
     scores: dict[str, float] = {}
     if clip.flow is not None:
-        scores["dynamic"] = float(is_dynamic(sum_between_sampled(clip.flow.forward, clip.flow.forward, clip.fps)))
-    if (moves := is_object_dynamic(clip)) is not None:
-        scores["object dynamic"] = float(moves)
-    if interpolate is not None:
+        scores["dynamic"] = float(is_dynamic(sampled_flow(clip.flow.forward, clip.fps)))
+    # where flow fails, as on plain walls, the static scene seems to move
+    if clip.motion is not None and clip.cameras is not None and "flow_unreliable" not in clip.cameras.flags:
+        scores["object dynamic"] = float(has_object_motion(clip.motion.dynamic))
+    if interpolate is not None and len(clip.rgb) > 2:
         scores["m.s."] = smoothness(clip.rgb, interpolate)
     for column, backbone in (("i2v-s", image_subject), ("i2v-b", image_background)):
-        if backbone is not None:
-            features = backbone(clip.rgb)
-            scores[column] = faithfulness(features[:1] if image is None else backbone(image[None]), features)
+        if backbone is not None and image is not None:
+            scores[column] = faithfulness(backbone(image[None]), backbone(clip.rgb))
     for column, backbone in (("s.c.", subject), ("b.c.", background)):
         if backbone is not None:
             scores[column] = consistency(backbone(clip.rgb))
     return scores
 
 
-def _scene_flow_leak(clip: AnnotatedClip, unit: float) -> float:
-    assert clip.motion is not None
-    if clip.motion.key_scene_flow is None:
-        return 0.0
-    dynamic = torch.tensor(clip.motion.dynamic[::KEY_STRIDE][:-1])
-    return outputs.scene_flow_leak(torch.tensor(clip.motion.key_scene_flow), dynamic, unit)
-
-
 def _key_gaps(clip: AnnotatedClip) -> tuple[float, float]:
-    """The `flow_gap` and `depth_gap` of `find_signatures`."""
+    """The median reprojection error of scene flow against optical flow, and the median relative depth error of static points."""
     assert clip.depth is not None
     assert clip.cameras is not None
     assert clip.motion is not None

@@ -144,8 +144,7 @@ def _script(path: str) -> Any:
     if not Path(path).is_file():
         raise InputError(f"{path}: no such file, expected TorchScript or a folder of transformers with its config.json")
     try:
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore", DeprecationWarning)  # the published files have this format
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # the published format
             return torch.jit.load(path, map_location=DEVICE).eval()
     except RuntimeError as error:
         raise InputError(f"{path}: not a TorchScript file ({str(error).splitlines()[0]})") from None

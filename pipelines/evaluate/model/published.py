@@ -12,6 +12,7 @@ from annotate.networks import weights
 from pipelines.evaluate.model import amt, dreamsim, networks
 from shared.errors import InputError
 
+FETCH = "worldreel tools weights fetch --recipe evaluate"
 _HUB = "https://huggingface.co"
 _DINO = "https://dl.fbaipublicfiles.com/dino/dino_vitbase16_pretrain/dino_vitbase16_pretrain.pth"
 
@@ -117,7 +118,7 @@ def check() -> None:
     """Loads every network. Raises InputError that names one that is missing or has other weights."""
     for option, network in NETWORKS.items():
         if (path := network.find()) is None:
-            raise InputError(f"{network.name}: not on this machine, run `worldreel weights fetch --recipe evaluate`")
+            raise InputError(f"{network.name}: not on this machine, run `{FETCH}`")
         if isinstance(load(option, path), str):
             networks.backbone(path)
 

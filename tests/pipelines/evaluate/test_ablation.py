@@ -10,9 +10,11 @@ import torch
 
 from pipelines import recipes
 from pipelines.evaluate.experiments import ablation, arms
+from pipelines.evaluate.model.judge import Networks
 from shared.config import dump, load
 from shared.errors import InputError
 from tests.support import scene
+from tests.support.networks import scripted
 from tests.support.training import corpus, examples
 from train.config import TrainRecipe
 from train.experiments.recipes import ROOMS_ARMS, SMALL, TINY
@@ -31,12 +33,15 @@ def _recipe(**changes) -> TrainRecipe:
 @pytest.fixture(scope="module")
 def root(tmp_path_factory) -> str:
     split = lambda number: "test" if number == 1 else "train"  # noqa: E731
-    return str(corpus.write(tmp_path_factory.mktemp("root"), height=32, width=48, split=split))
+    folder = corpus.write(tmp_path_factory.mktemp("root"), height=32, width=48, split=split)
+    scripted.mean_color(folder / "colors.pt")
+    return str(folder)
 
 
-def _ablate(root: str, to: Path, **changes) -> dict:
+def _ablate(root: str, to: Path, names=ARMS, subject: str | None = "colors.pt", **changes) -> dict:
     judges = recipes.annotate_recipe("embedded", ["cameras.horizontal_fov_deg=56"])  # known: three times as fast
-    return ablation.ablate(root, str(to), _recipe(**changes), ARMS, [0], judges, clips=1, steps=1)
+    options = Networks(subject=subject and f"{root}/{subject}")
+    return ablation.ablate(root, str(to), _recipe(**changes), names, [0], judges, clips=1, steps=1, options=options)
 
 
 def test_all_arms_one_table_nothing_twice(root, tmp_path, draw_plot):
@@ -53,13 +58,20 @@ def test_all_arms_one_table_nothing_twice(root, tmp_path, draw_plot):
     assert kept == {name for name in before.state_dict() if name.startswith("backbone.")}  # the heads learned
     events = [json.loads(line) for line in (tmp_path / "frozen_backbone-0" / "events.jsonl").read_text().splitlines()]
     assert [event["step"] for event in events if event["event"] == "start"] == [2]  # after the stages it shares
-    table = (tmp_path / "ablation.md").read_text()
+    table, quality, _ = (tmp_path / "ablation.md").read_text().split("\n\n")
+    assert quality.startswith("| arm | dynamic | object dynamic | m.s. | i2v-s | i2v-b | s.c. | b.c. | FVD | FID |")
+    assert all(0 < rows[arm]["made i2v-s"] <= 1 for arm in ARMS)
     assert [line.split("|")[1].strip() for line in table.splitlines()[2:]] == [ablation.BASELINE, *ARMS]
     results = {path: path.stat().st_mtime_ns for path in tmp_path.glob(f"*/{ablation.RESULT}")}
     assert _ablate(root, tmp_path) == found
     assert {path: path.stat().st_mtime_ns for path in tmp_path.glob(f"*/{ablation.RESULT}")} == results
     with pytest.raises(InputError, match="measured with another recipe"):
         _ablate(root, tmp_path, batch=2)
+    other = corpus.write(tmp_path / "other", height=32, width=48, split=lambda n: "test" if n == 2 else "train")
+    with pytest.raises(InputError, match="other clips"):
+        _ablate(str(other), tmp_path, subject=None)
+    _, again = _ablate(root, tmp_path, ["base_finetuned"], subject=None)["rows"]
+    assert "made i2v-s" not in again["measures"]
     draw_plot()
     assert (tmp_path / "ablation.png").stat().st_size > 1000
 

@@ -4,60 +4,67 @@ import json
 from dataclasses import replace
 
 import pytest
-import torch
-from torch import Tensor, nn
 
 from pipelines import recipes
-from pipelines.evaluate.model import run
-from pipelines.evaluate.model.run import Networks
+from pipelines.evaluate.model import decoder, inputs, run
+from pipelines.evaluate.model.judge import Judge, Networks
+from pipelines.evaluate.model.measures import SIGNATURES
 from shared import shards
 from shared.errors import InputError
 from shared.shards import codecs
 from tests.support import scene, videos
+from tests.support.networks import scripted
+from tests.support.training import corpus
+from train.config import Size
+from train.data.stream import Stream
 
 JUDGE = recipes.annotate_recipe("embedded", ["cameras.horizontal_fov_deg=56"])
 """Given the focal length, cameras take a third of the time."""
 
 
-class _Colors(nn.Module):
-    def forward(self, x: Tensor) -> Tensor:
-        return x.float().flatten(2).mean(-1).flatten(1)[:, :3]
-
-
 def store(folder, **size) -> str:
     for kind in ("orbit", "many_moving"):
         clip = replace(scene.clip(kind, **size), id=kind)
+        clip = clip.with_(input_image=clip.rgb[0])
         shards.write_shard(str(folder), kind, [(kind, shards.encode(clip, shards.Store()), shards.index_row(clip))])
     return str(folder)
 
 
 @pytest.fixture
 def network(tmp_path) -> str:
-    path = str(tmp_path / "colors.pt")
-    with pytest.warns(DeprecationWarning, match="deprecated"):
-        torch.jit.save(torch.jit.script(_Colors()), path)
-    return path
+    return scripted.mean_color(tmp_path / "colors.pt")
+
+
+def _write_videos(folder, names, frames: int = 5) -> str:
+    clip = scene.clip("orbit", frames=frames, height=48, width=64, focal=60.0)
+    for name in names:
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(codecs.encode_rgb(clip.rgb, clip.fps, crf=10))
+    return str(folder)
 
 
 def test_every_column_of_the_papers_tables(network, tmp_path, capsys):
     made = store(tmp_path / "made", frames=9, height=96, width=128, focal=120.0)
-    options = Networks(
-        subject=network, background=network, image_background=network, fid=network, fvd=network, real=made
-    )
-    found = run.evaluate_model([made], JUDGE, str(tmp_path / "x.json"), options=options)
+    options = Networks(subject=network, background=network, image_background=network, fid=network, fvd=network)
+    found = run.evaluate_model([made], JUDGE, str(tmp_path / "x.json"), options=options, real=made)
     total = found[made]["total"]
     assert {"dynamic", "object dynamic", "i2v-s", "i2v-b", "s.c.", "b.c.", "FVD", "FID"} <= set(total)
     assert abs(total["FVD"]) < 1e-6  # made and real are the same clips
     assert abs(total["FID"]) < 1e-6
     assert set(run.GEOMETRY) <= set(total)
-    assert 0.2 < total["delta_1.25"] <= 1  # nine small frames tell the annotator little
-    assert not any(total[name] for name in run.SIGNATURES)
-    printed = capsys.readouterr().out
+    assert 20 < total["delta_1.25"] <= 100  # nine small frames tell the annotator little
+    assert not any(total[name] for name in SIGNATURES)
+    assert found[made]["clips"]["many_moving"]["measures"]["object dynamic"] == 1
+    printed, progress = capsys.readouterr()
+    assert f"{made}: clip 2 of 2" in progress
     assert "| method | dynamic | object dynamic | m.s. | i2v-s | i2v-b | s.c. | b.c. | FVD | FID |" in printed
     assert "| method | log_rmse | delta_1.25 | ate | rte | rre_deg | length | rotation_deg |" in printed
-    assert "FVD: 2 real clips, covariance with N - 1, weights " in printed
-    assert "no m.s.: AMT-S is not on this machine; `worldreel weights fetch --recipe evaluate` downloads it" in printed
-    assert "reference: flow_ba cameras" in printed
+    assert f"FVD and FID against 2 real clips, all in {made}" in printed
+    assert (
+        "no m.s.: AMT-S is not on this machine; `worldreel tools weights fetch --recipe evaluate` downloads it"
+        in printed
+    )
+    assert "reference: flow_ba cameras, multiview depth, dis flow" in printed
     assert json.loads((tmp_path / "x.json").read_text())[made]["total"] == total
 
 
@@ -68,31 +75,85 @@ def test_videos_of_any_model_beside_ours(network, tmp_path, capsys, monkeypatch)
     for clip in shards.read_clips(made):
         (videos / f"{clip.id}.mp4").write_bytes(codecs.encode_rgb(clip.rgb, clip.fps, crf=10))
     result = str(tmp_path / "x.json")
-    places, judge, calls = [str(videos), made], run.measure_clip, []
+    places, judge, calls = [str(videos), made], Judge.measure, []
 
-    def counted(*clips, **seeing):
-        calls.append(clips[0].id)
+    def counted(self, clip, image):
+        calls.append(clip.id)
         if len(calls) == 2:
             raise KeyboardInterrupt
-        return judge(*clips, **seeing)
+        return judge(self, clip, image)
 
-    monkeypatch.setattr(run, "measure_clip", counted)
+    monkeypatch.setattr(Judge, "measure", counted)
     with pytest.raises(KeyboardInterrupt):
         run.evaluate_model(places, JUDGE, result, options=Networks(subject=network))
     found = run.evaluate_model(places, JUDGE, result, options=Networks(subject=network))
     assert len(calls) == 5  # four clips, one of them twice
     theirs, ours = (found[place]["total"] for place in places)
     assert theirs["s.c."] == pytest.approx(ours["s.c."], abs=0.01)
-    assert "log_rmse" not in theirs
+    assert theirs.keys() & {"log_rmse", "i2v-s", "length", "rotation_deg"} == {"length", "rotation_deg"}
     printed = capsys.readouterr().out
     assert "| theirs |" in printed
     assert "| made |" in printed
     assert "no geometry: the geometry metrics need depth and cameras" in printed
+    assert "no i2v scores: the image that it was made from is unknown; give --images (2 clips)" in printed
+
+
+@pytest.mark.parametrize("change", ["nothing", "video", "recipe", "network"])
+def test_a_stopped_evaluation_keeps_only_what_is_current(change, network, tmp_path, monkeypatch):
+    folder, result, calls = _write_videos(tmp_path / "v", ["a.mp4", "b.mp4"]), str(tmp_path / "x.json"), []
+
+    def measure(self, clip, image):
+        calls.append(clip.id)
+        if calls == ["a", "b"]:
+            raise KeyboardInterrupt
+        return {"measures": {}, "refused": {}, "fps": clip.fps}
+
+    monkeypatch.setattr(Judge, "measure", measure)
+    with pytest.raises(KeyboardInterrupt):
+        run.evaluate_model([folder], JUDGE, result)
+    if change == "video":
+        _write_videos(tmp_path / "v", ["a.mp4"], frames=6)
+    recipe = recipes.annotate_recipe("embedded", []) if change == "recipe" else JUDGE
+    run.evaluate_model([folder], recipe, result, options=Networks(subject=network if change == "network" else None))
+    assert calls[2:] == (["b"] if change == "nothing" else ["a", "b"])
+
+
+def test_a_file_of_the_user_is_not_replaced(tmp_path):
+    (tmp_path / "mine.json").write_text('{"mine": 1}')
+    with pytest.raises(InputError, match="was not written by this command"):
+        run.evaluate_model([_write_videos(tmp_path / "v", ["a.mp4"])], JUDGE, str(tmp_path / "mine.json"))
+
+
+def test_every_file_is_measured_or_named(tmp_path, capsys):
+    folder = _write_videos(tmp_path, ["x/1.mp4", "y/1.mp4", "a.b.mp4", "a-b.mp4"])
+    (tmp_path / "2.gif").touch()
+    clips = [read() for read in inputs.list_clips(folder)]
+    assert len({clip.id for clip in clips}) == 4
+    assert sorted(map(inputs.name_of, clips)) == ["1", "1", "a-b", "a.b"]
+    assert f"not measured: 1 file without the suffix of a video, such as {tmp_path}/2.gif" in capsys.readouterr().err
+
+
+def test_real_clips_are_the_matching_test_set(tmp_path):
+    out = str(corpus.write(tmp_path, height=32, width=48))
+    ids = shards.read_index(out)["clip_id"].to_pylist()
+    sets = {"general": ids[:3], "complex": ids[2:5]}
+    (tmp_path / "report").mkdir()
+    (tmp_path / "report" / "summary.json").write_text(json.dumps({"evaluation": sets}))
+    for names, expected in ((ids[2:4], "complex"), (ids[:2], "general"), (["other"], "general")):
+        assert [read().id for read in inputs.list_real(out, names)[1]] == sets[expected]
+
+
+def test_a_sample_has_no_clip_twice_and_says_its_size(tmp_path, capsys):
+    root = str(corpus.write(tmp_path, height=32, width=48, weight=lambda number: 1.0 + 9 * (number == 0)))
+    stream = Stream(root, sizes=[Size(frames=9, height=32, width=48)])
+    batches = decoder.read_batches(stream, root, recipes.train_recipe("tiny", []), 4)
+    assert len({batch.ids for batch in batches}) == 4
+    assert "4 of 6 clips" in capsys.readouterr().err
 
 
 def test_distances_ask_for_real_clips(network):
     with pytest.raises(InputError, match="--real"):
-        Networks(fid=network)
+        run.evaluate_model([], JUDGE, options=Networks(fid=network))
 
 
 def test_nothing_to_judge_is_refused(tmp_path):

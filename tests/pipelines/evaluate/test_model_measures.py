@@ -29,10 +29,7 @@ def _features(*rows: tuple[float, ...]) -> torch.Tensor:
 
 
 def test_vbench_looks_at_eight_frames_a_second():
-    assert measures.sampled_frames(49, 8.0) == list(range(49))
-    assert measures.sampled_frames(49, 16.0) == list(range(0, 49, 2))
-    assert len(measures.sampled_frames(49, 16.0)) == 25
-    assert measures.sampled_frames(5, 3.0) == [0, 1, 2, 3, 4]
+    assert [measures.frame_step(fps) for fps in (3.0, 8.0, 10.0, 12.0, 16.0, 24.0)] == [1, 1, 1, 2, 2, 3]
 
 
 def test_a_video_is_dynamic_above_the_published_speed_in_enough_pairs():
@@ -47,13 +44,13 @@ def test_a_video_is_dynamic_above_the_published_speed_in_enough_pairs():
 
 def test_at_any_rate_the_same_motion_is_as_dynamic():
     slow = _uniform_flow(48, 4.0, 32, 32)
-    assert np.array_equal(measures.sum_between_sampled(slow, slow, 8.0), slow)
-    twice = measures.sum_between_sampled(slow, slow, 16.0)
+    assert np.array_equal(measures.sampled_flow(slow, 8.0), slow)
+    twice = measures.sampled_flow(slow, 16.0)
     assert twice.shape == (24, 32, 32, 2)
     assert np.allclose(twice[..., 0], 8)
-    assert measures.sum_between_sampled(slow, slow, 24.0).shape == (16, 32, 32, 2)
+    assert measures.sampled_flow(slow, 24.0).shape == (16, 32, 32, 2)
     clip = scene.tiny("many_moving")
-    followed = measures.sum_between_sampled(clip.flow.forward, clip.flow.forward, 32.0)
+    followed = measures.sampled_flow(clip.flow.forward, 32.0)
     assert np.median(np.abs(followed - clip.key_flow.forward)) < 0.02
 
 
@@ -65,14 +62,12 @@ def test_five_percent_of_the_pixels_are_enough():
     assert not measures.is_dynamic(flow)
 
 
-def test_a_gliding_camera_is_dynamic_but_moves_no_object():
-    clip = scene.clip("dolly", frames=9, height=48, width=64, focal=60.0)
-    left, _ = measures.object_flow(clip)
-    known = ~clip.motion.dynamic[:-1]
-    assert np.abs(left[known]).max() < 0.01
-    moving = scene.tiny("many_moving")
-    left, _ = measures.object_flow(moving)
-    assert np.linalg.norm(left[moving.motion.dynamic[:-1]], axis=-1).mean() > 0.05
+def test_object_motion_needs_a_hundredth_of_a_quarter_of_the_frames():
+    dynamic = np.zeros((8, 10, 20), bool)
+    dynamic[:, 0, 0], dynamic[0] = True, True
+    assert not measures.has_object_motion(dynamic)
+    dynamic[1, 0, :2] = True
+    assert measures.has_object_motion(dynamic)
 
 
 def test_consistency_and_faithfulness_by_hand():
@@ -136,10 +131,11 @@ def test_geometry_against_itself_is_perfect_whatever_its_unit():
     made = clip.with_(depth=shrunk, cameras=replace(clip.cameras, world_from_cam=poses, metric=False))
     found = measures.measure_geometry(made, clip)
     assert found["log_rmse"] < 1e-5
-    assert found["delta_1.25"] == 1
+    assert found["delta_1.25"] == 100
     assert found["ate"] < 1e-6
     assert found["rre_deg"] < 1e-4
-    assert found["length"] > 0.01
+    path = np.linalg.norm(np.diff(clip.cameras.world_from_cam[:, :3, 3], axis=0), axis=1).sum()
+    assert measures.measure_camera_motion(made)["length"] == pytest.approx(path / np.median(clip.depth.z), rel=1e-4)
 
 
 def test_geometry_notices_wrong_depth_and_wrong_cameras():
@@ -158,10 +154,10 @@ def test_geometry_notices_wrong_depth_and_wrong_cameras():
 @pytest.mark.parametrize("kind", ["orbit", "many_moving", "handheld", "dolly"])
 def test_truth_shows_no_failure(kind):
     found = measures.find_signatures(scene.tiny(kind))
-    assert not found.geometric_inconsistency
-    assert not found.camera_scene_confusion
-    assert not found.static_collapse
-    assert found.measures["flow_gap"] < 1e-4
+    assert not found["geometric_inconsistency"]
+    assert not found["camera_scene_confusion"]
+    assert not found["static_collapse"]
+    assert found["own flow_gap"] < 1e-4
 
 
 def _frozen(clip: AnnotatedClip) -> AnnotatedClip:
@@ -182,40 +178,40 @@ def _frozen(clip: AnnotatedClip) -> AnnotatedClip:
 
 def test_a_frozen_clip_is_a_static_collapse():
     found = measures.find_signatures(_frozen(scene.tiny("orbit")))
-    assert found.static_collapse
-    assert not found.geometric_inconsistency
+    assert found["static_collapse"]
+    assert not found["geometric_inconsistency"]
 
 
 def test_depth_that_wobbles_is_inconsistent():
     clip = scene.tiny("orbit")
     wobble = np.where(np.arange(9) % 8 < 4, 1.0, 1.15).astype(np.float32)[:, None, None]
     found = measures.find_signatures(clip.with_(depth=replace(clip.depth, z=clip.depth.z * wobble)))
-    assert found.geometric_inconsistency
-    assert not found.static_collapse
+    assert found["geometric_inconsistency"]
+    assert not found["static_collapse"]
 
 
 def test_scene_flow_against_the_flow_is_inconsistent():
     clip = scene.tiny("many_moving")
     wrong = clip.motion.key_scene_flow + np.float32(0.3)
     found = measures.find_signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=wrong)))
-    assert found.geometric_inconsistency
+    assert found["geometric_inconsistency"]
 
 
 def test_camera_motion_told_as_scene_motion_is_confusion():
     clip = scene.tiny("many_moving")
     drift = clip.motion.key_scene_flow + np.where(clip.motion.dynamic[:-1:4, ..., None], 0, 0.1).astype(np.float32)
     found = measures.find_signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=drift)))
-    assert found.camera_scene_confusion
+    assert found["camera_scene_confusion"]
 
 
 def test_a_world_that_as_good_as_stands_still_confuses_nothing():
     tremble = np.float32(1e-4) * np.ones_like(scene.tiny("orbit").motion.key_scene_flow)
     clip = _frozen(scene.tiny("orbit"))
     found = measures.find_signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=tremble)))
-    assert not found.camera_scene_confusion
-    assert measures.find_signatures(
-        clip.with_(motion=replace(clip.motion, key_scene_flow=1000 * tremble))
-    ).camera_scene_confusion
+    assert not found["camera_scene_confusion"]
+    assert measures.find_signatures(clip.with_(motion=replace(clip.motion, key_scene_flow=1000 * tremble)))[
+        "camera_scene_confusion"
+    ]
 
 
 def test_tables_have_the_papers_layout():
@@ -234,19 +230,23 @@ def test_video_quality_uses_what_it_is_given():
         return torch.tensor(rgb).float().flatten(1)
 
     seeing = dict.fromkeys(("subject", "image_subject", "background", "image_background"), _colors)
-    found = measures.measure_quality(clip, **seeing, interpolate=lambda rgb: rgb[:-1])
+    found = measures.measure_quality(clip, **seeing, image=clip.rgb[0], interpolate=lambda rgb: rgb[:-1])
     assert set(found) == {"dynamic", "object dynamic", "m.s.", "i2v-s", "s.c.", "i2v-b", "b.c."}
     assert 0.5 < found["s.c."] <= 1
+    assert measures.measure_quality(clip, **seeing, image=255 - clip.rgb[0])["i2v-s"] < found["i2v-s"] - 0.01
+    assert "i2v-s" not in measures.measure_quality(clip, **seeing)
     assert set(measures.measure_quality(clip)) == {"dynamic", "object dynamic"}
     assert set(measures.measure_quality(clip, background=_colors)) == {"dynamic", "object dynamic", "b.c."}
 
 
-def test_without_depth_object_motion_is_unknown_not_zero():
+def test_without_depth_objects_and_cameras_are_still_measured():
     clip = scene.tiny("many_moving")
-    assert measures.is_object_dynamic(clip) is not None
     blind = clip.with_(depth=replace(clip.depth, z=0 * clip.depth.z, valid=np.zeros_like(clip.depth.valid)))
-    assert measures.is_object_dynamic(blind) is None
-    assert set(measures.measure_quality(blind)) == {"dynamic"}
+    assert measures.measure_quality(blind)["object dynamic"] == 1
+    assert set(measures.measure_camera_motion(blind)) == {"rotation_deg"}  # these cameras have no known unit
+    assert (
+        measures.measure_camera_motion(blind.with_(cameras=replace(clip.cameras, source="flow_ba(dis)")))["length"] > 0
+    )
     still = replace(clip.cameras, degenerate="static_camera")
     with pytest.raises(InputError, match="its frames, whose cameras are flagged static_camera"):
         measures.measure_geometry(clip, blind.with_(cameras=still))

@@ -10,7 +10,7 @@ import pytest
 import torch
 from torch import Tensor, nn
 
-from pipelines.evaluate.model import amt, dreamsim, networks, published, run
+from pipelines.evaluate.model import amt, dreamsim, judge, networks, published
 from shared.errors import InputError
 
 AMT = 0.569382, 0.022503, 0.229307, 0.595947
@@ -87,17 +87,17 @@ def test_fetched_networks_are_taken_without_being_named(
             archive.write(path, path.relative_to(dreamsim_folder))
     places = {"dreamsim/pretrained.zip": "pretrained.zip", "amt-s.pth": "amt-s.pth"}
     for option in ("image_background", "interpolator"):
-        judge = published.NETWORKS[option]
-        files = {file: (tmp_path / places[file]).as_uri() for file in judge.files if file in places}
-        monkeypatch.setitem(published.NETWORKS, option, replace(judge, files=files))
+        network = published.NETWORKS[option]
+        files = {file: (tmp_path / places[file]).as_uri() for file in network.files if file in places}
+        monkeypatch.setitem(published.NETWORKS, option, replace(network, files=files))
         assert published.NETWORKS[option].find() is None
         assert published.NETWORKS[option].fetch() == published.NETWORKS[option].find()
     with pytest.raises(
-        InputError, match="CLIP ViT-B/32: not on this machine, run `worldreel weights fetch --recipe evaluate`"
+        InputError, match="CLIP ViT-B/32: not on this machine, run `worldreel tools weights fetch --recipe evaluate`"
     ):
         published.check()
     (tmp_path / "amt-s.pth").unlink()
-    given = run.add_fetched(run.Networks())
+    given = judge.Networks().with_fetched()
     assert given.background is None
     assert given.interpolator == published.NETWORKS["interpolator"].fetch()
     assert isinstance(published.load("image_background", str(given.image_background)), nn.Module)

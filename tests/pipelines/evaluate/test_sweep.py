@@ -1,6 +1,7 @@
 """The sweep: points that differ in what is trained on and not in what is measured on, each done once."""
 
 import json
+import shutil
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -11,11 +12,14 @@ import pytest
 
 from curate import measure
 from curate.checks import Checks
+from curate.verdicts import reviews
 from pipelines.evaluate.experiments import sweep
 from pipelines.evaluate.thresholds.strictness import tighten
-from shared import shards
+from shared import output, shards
 from shared.config import load
 from shared.errors import InputError
+from shared.output import kinds
+from shared.shards import current
 from shared.shards.selection import read_selection
 from tests.support import scene
 from train.config import TrainRecipe
@@ -94,6 +98,20 @@ def test_a_sweep_continues_in_a_release_with_more_options(out: str, tmp_path: Pa
     assert older != definition
     (tmp_path / "sweep.json").write_text(older)
     assert sweep.sweep(out, str(tmp_path), recipe) == rows
+
+
+@pytest.mark.parametrize("change", ["review", "shard"])
+def test_a_sweep_is_refused_when_its_clips_have_changed(change: str, out: str, tmp_path: Path) -> None:
+    copy = shutil.copytree(out, tmp_path / "out")
+    recipe = sweep.sweep_recipe("default", [*FAST, "strictness=[1000000]", f"held_out={Path(out).parent / 'true'}"])
+    sweep.sweep(str(copy), str(tmp_path / "sweep"), recipe)
+    if change == "review":
+        reviews.store(str(copy), {next(shards.read_clips(copy)).id: "keep"})
+    else:
+        with output.write(copy, kinds.CLIPS) as target:  # the same files, as other labels of equal size would be
+            target.commit({"shards/a-000000": current.result_of("a-000000", "other")})
+    with pytest.raises(InputError, match="holds a sweep with other clips"):
+        sweep.sweep(str(copy), str(tmp_path / "sweep"), recipe)
 
 
 def test_one_selection_is_trained_once(out: str, tmp_path: Path) -> None:

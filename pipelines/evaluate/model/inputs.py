@@ -1,0 +1,106 @@
+"""What `evaluate model` reads: generated clips or videos, the images that they were made from, and real clips."""
+
+import glob
+import sys
+from collections.abc import Callable, Collection
+from functools import partial
+from pathlib import Path, PurePosixPath
+
+import numpy as np
+from jaxtyping import UInt8
+
+from pipelines.engine.progress import number
+from pipelines.train import test_sets
+from shared import files, shards, video
+from shared.clip import AnnotatedClip
+from shared.errors import InputError
+from shared.process import terminal
+from shared.shards.kept import read_kept
+from shared.shards.selection import check_current, has_selection
+from shared.video import frame_folder, photo
+
+Readers = list[Callable[[], AnnotatedClip]]
+"""A function for each clip, which reads it."""
+
+
+def list_clips(folder: str, parts: Collection[str] | None = None) -> Readers:
+    """The clips in a folder's shards, or if it has none, its videos. Says which files are left out.
+
+    Raises InputError if there is no clip.
+    """
+    found = list(files.list_files(folder))
+    videos = [uri for uri in found if uri.lower().endswith(video.SUFFIXES)]
+    if any(uri.endswith(".tar") for uri in found):
+        rows = (row for table in shards.iter_index(folder) for row in table.to_pylist() if row["status"] == "annotated")
+        readers: Readers = [partial(shards.read_clip, shards.folder_of(folder), row, parts) for row in rows]
+        # `generate` writes each of its clips to videos/ too
+        left_out, reason = [uri for uri in videos if PurePosixPath(uri).parent.name != "videos"], "beside its shards"
+    else:
+        readers = [partial(_read_video, uri, clip_id) for uri, clip_id in zip(videos, _unique_ids(videos))]
+        left_out, reason = sorted(set(found) - set(videos)), "without the suffix of a video"
+    if not readers:
+        raise InputError(f"{folder}: holds no clip, expected what `worldreel generate` writes, or videos")
+    if left_out:
+        note = f"{folder}: not measured: {number(len(left_out), 'file')} {reason}, such as {left_out[0]}"
+        print(terminal.plain(note), file=sys.stderr)
+    return readers
+
+
+def list_real(real: str, names: Collection[str]) -> tuple[str, Readers]:
+    """The real clips that generated ones with these names are compared with, and a description of them.
+
+    Of a curated run that is the test set with most of the names, by default the general one. Of any other folder it is every clip.
+    """
+    if has_selection(real):
+        check_current(real)
+    try:
+        sets = {name: test_sets.rows(real, name) for name in ("general", "complex")}
+    except InputError as error:
+        return f"all in {real}, because there is no test set ({error})", list_clips(real, ["rgb"])
+    name = max(sets, key=lambda name: sum(row["clip_id"] in names for row in sets[name]))
+    return f"the {name} test set of {real}", [partial(read_kept, real, row, ["rgb"]) for row in sets[name]]
+
+
+def name_of(clip: AnnotatedClip) -> str:
+    """The name that `generate` gave a clip, or the name of a video's file."""
+    is_video = clip.source.lower().endswith(video.SUFFIXES) and clip.depth is None
+    return clip.provenance.get("generate", {}).get("name") or (_stem(clip.source) if is_video else clip.id)
+
+
+def find_image(clip: AnnotatedClip, folder: str | None) -> UInt8[np.ndarray, "H W 3"] | None:
+    """The image that a clip was made from: the one with its name in the folder, or else the one that it stores.
+
+    Raises InputError if a folder is given and there is neither.
+    """
+    if folder is None:
+        return clip.input_image
+    name = name_of(clip)
+    for path in sorted(Path(folder).glob(f"{glob.escape(name)}.*")):
+        if path.stem == name and path.suffix.lower() in (*frame_folder.SUFFIXES, ".heic"):
+            return photo.read(str(path))
+    if clip.input_image is None:
+        raise InputError(f"{folder}: has no image {name}.png or .jpg, expected the one that {name} was made from")
+    return clip.input_image
+
+
+def _unique_ids(videos: list[str]) -> list[str]:
+    """The names of the files, or their paths if two have the same name. An ID has no dot."""
+    ids = [_stem(uri).replace(".", "-") for uri in videos]
+    return ids if len(set(ids)) == len(ids) else [uri.replace("%", "%25").replace(".", "%2E") for uri in videos]
+
+
+def _stem(uri: str) -> str:
+    return PurePosixPath(uri).stem
+
+
+def _read_video(uri: str, clip_id: str) -> AnnotatedClip:
+    """Raises InputError for a video that is damaged, has one frame, or changes its size."""
+    facts = video.scan(video.probe(uri), lambda thumbnail: None)
+    if facts.unused:
+        raise InputError(f"{uri}: lacks {facts.unused}, expected a whole video; replace it, or remove it")
+    frames = [frame for _, frame in video.frames(facts)]
+    sizes = dict.fromkeys(f"{frame.shape[1]} x {frame.shape[0]}" for frame in frames)
+    if len(frames) < 2 or len(sizes) > 1:
+        found = f"{number(len(frames), 'frame')} of {' and '.join(sizes)}"
+        raise InputError(f"{uri}: holds {found}, expected at least 2 of one size; convert it, or remove it")
+    return AnnotatedClip(id=clip_id, rgb=np.stack(frames), fps=facts.fps, source=uri, frames=np.arange(len(frames)))

@@ -1,0 +1,33 @@
+"""TorchScript files that stand in for the networks of `evaluate model`."""
+
+import warnings
+from pathlib import Path
+
+import torch
+from torch import Tensor, nn
+
+
+class _MeanColor(nn.Module):
+    def forward(self, pixels: Tensor) -> Tensor:
+        return pixels.float().flatten(2).mean(-1)
+
+
+class _Blend(nn.Module):
+    def forward(self, before: Tensor, after: Tensor) -> Tensor:
+        return (before + after) / 2
+
+
+def mean_color(path: Path) -> str:
+    """Writes a network whose features are the mean color of a frame or a video."""
+    return _save(_MeanColor(), path)
+
+
+def blend(path: Path) -> str:
+    """Writes an interpolator that averages two frames."""
+    return _save(_Blend(), path)
+
+
+def _save(network: nn.Module, path: Path) -> str:
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        torch.jit.script(network).save(str(path))
+    return str(path)
