@@ -35,6 +35,7 @@ nav:
       - Resume and change a run: runs.md
       - Generate: generate.md
       - Audit, publish, compare: audit.md
+      - Reproduce the paper: paper.md
       - From a bucket to a model: bucket-to-model.md
       - Clusters and buckets: clusters.md
       - Troubleshooting: troubleshooting.md

@@ -2,6 +2,7 @@
 
 The video is a short rendered one, of which `curate` keeps a clip even without networks, so that later commands have one to work on.
 Commands that need a network connection, a GPU, a cluster or a dataset are only listed; `tests/test_docs.py` checks that they parse.
+Those of docs/paper.md all run, on stand-ins: see `docs_paper`.
 """
 
 import json
@@ -14,6 +15,7 @@ import time
 from pathlib import Path
 
 from shared.shards import codecs, read_clips
+from tests.benchmarks import docs_paper
 from tests.support import scene
 from tests.support.command import SMALL
 
@@ -24,6 +26,7 @@ PAGES = (
         f"docs/{name}.md"
         for name in ("index", "annotate", "curate", "export", "train", "generate", "data-format", "audit")
     ),
+    "docs/paper.md",
 )
 ELSEWHERE = re.compile(
     r"s3://|hf://|/data/|head:|--address|torchrun|pip |make |source |cd |fetch|(open|paper)\b|transformers|moge2|"
@@ -51,6 +54,10 @@ def main(pages: tuple[str, ...]) -> None:
             (here / video).write_bytes(codecs.encode_rgb(frames, 24.0, crf=14))
         env = os.environ | OFFLINE | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
         for page in pages:
+            if Path(page).name == "paper.md":
+                (here / "paper").mkdir()
+                docs_paper.check(ROOT / page, here / "paper")
+                continue
             for command in commands(ROOT / page):
                 if ELSEWHERE.search(command.partition(" #")[0]):
                     print(f"{page}: not run here: {command}", flush=True)

@@ -1,0 +1,137 @@
+"""Runs every command of docs/paper.md, with tiny random networks and generated stand-ins for the datasets.
+
+Bash interprets the page. Its `worldreel` and `torchrun` hand their arguments to this process, in which the networks are tiny.
+"""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import time
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from curate.checks import Checks
+from pipelines import recipes
+from pipelines.evaluate.model import published, run
+from shared import shards
+from tests.support.command import worldreel
+from tests.support.miniatures import bedlam, drawing, dynamic_replica, omniworld, point_odyssey, spatialvid
+from tests.support.networks import fake_vipe, scripted, tiny_networks
+
+FRAMES, SIDE = 9, 128
+"""The smallest clip that the trainer and all annotators accept."""
+SHELL = """set -e
+worldreel() { printf '%s\\0' "$@" >&$REQUESTS; echo >&$REQUESTS; read -r; cat .printed; }
+torchrun() { worldreel "${@:4}"; }
+which() { echo "$1"; }
+"""
+LABEL = (
+    *(f"cut.{name}" for name in (f"frames={FRAMES}", "fps=24", f"height={SIDE}", f"width={SIDE}")),
+    *(f"{part}.gpus=0" for part in ("flow", "cameras", "depth", "motion", "caption")),
+    *("flow.variant=S", "depth.precision=float32", "depth.max_side_px=64", "caption.max_tokens=2"),
+    *("cameras.python={here}/vipe/bin/python", "cameras.weights_dir={here}/weights", "caption.model={here}/captioner"),
+)
+CURATE = (*(f"checks.{name}=null" for name in Checks.model_fields), "duplicates=null", "report.previews=0")
+"""No check would pass the labels of random networks."""
+TRAIN = (
+    *("model.base=tiny", "model.decoder=tiny", "model.text={kind: bytes, length: 16, dtype: float32}"),
+    *("model.sampling_steps=2", f"sizes=[{{frames: {FRAMES}, height: {SIDE}, width: {SIDE}}}]", "batch=1"),
+    *("parallel.compile=false", "reading.workers=0", "preflight=false", "logging.tensorboard=false"),
+    *(f"phases.{number}.steps=1" for number in range(3)),
+)
+
+
+def check(page: Path, here: Path) -> None:
+    """Raises AssertionError if a command fails, or a cell of the paper's tables stays empty."""
+    script = "".join(re.findall(r"^```bash\n(.*?)^```", page.read_text(), re.MULTILINE | re.DOTALL))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.chdir(here)
+        patch.setenv("WORLDREEL_SKIP_PROOFS", "1")
+        _write_datasets(here / "data", patch)
+        _write_networks(here, patch)
+        _run(re.sub(r"steps: \d+", "steps: 1", script), here)
+    assert {clip.cameras.source for clip in shards.read_clips(here / "spatialvid")} == {"vipe-default"}
+    for test_set in ("general", "complex"):
+        results = json.loads((here / f"{test_set}.json").read_text())
+        columns = {*run.QUALITY, *run.GEOMETRY} - {"object dynamic"}  # noise has no reliable flow
+        missing = {arm: columns - result["total"].keys() for arm, result in results.items()}
+        assert list(missing.values()) == [set()] * 5, missing
+
+
+def _run(script: str, here: Path) -> None:
+    reading, writing = os.pipe()
+    environment = os.environ | {"REQUESTS": str(writing)}
+    command = ["bash", "-c", SHELL + script]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, pass_fds=[writing], env=environment, text=True) as shell:
+        os.close(writing)
+        for request in os.fdopen(reading):
+            arguments, started = request.split("\0")[:-1], time.monotonic()
+            (here / ".printed").write_text(worldreel(*arguments, *_smaller(arguments, here)))
+            print(f"docs/paper.md: worldreel {shlex.join(arguments)}  ({time.monotonic() - started:.0f} s)", flush=True)
+            print(file=shell.stdin, flush=True)
+    assert shell.returncode == 0
+
+
+def _smaller(arguments: list[str], here: Path) -> list[str]:
+    """The options that are appended to a command of the page."""
+    match arguments:
+        case ["config", "annotate", *_]:
+            options = [option.format(here=here) for option in LABEL]
+        case ["config", "train", *_]:
+            options = TRAIN
+        case ["curate", name]:
+            options = (
+                *CURATE,
+                f"splits.validation={0.5 * (name == 'spatialvid')}",
+                "splits.test=0",
+                "evaluation_clips=2",
+            )
+        case ["evaluate", *_]:
+            options = ["flow.kind=dis"]  # it labels twenty clips in a third of the time
+        case ["annotate", *_]:
+            return ["--inline"]
+        case _:
+            options = ()
+    return [f"--set={option}" for option in options]
+
+
+def _write_datasets(data: Path, patch: pytest.MonkeyPatch) -> None:
+    true = partial(drawing.true, frames=FRAMES, height=SIDE, width=SIDE)
+    patch.setattr(drawing, "true", true)
+    patch.setattr(drawing, "HEIGHT", SIDE)
+    patch.setattr(drawing, "WIDTH", SIDE)
+    writers = {
+        "omniworld": omniworld,
+        "bedlam": bedlam,
+        "pointodyssey": point_odyssey,
+        "dynamic_replica": dynamic_replica,
+    }
+    for name, miniature in writers.items():
+        miniature.write(data / name)
+    for seed in range(4):
+        patch.setattr(drawing, "true", lambda seed=seed, **_: true(seed=seed))
+        patch.setattr(spatialvid, "UUID", f"video-{seed}")
+        spatialvid.write(data / "video")
+        shutil.copytree(data / "video", data / "spatialvid", dirs_exist_ok=True)
+        shutil.rmtree(data / "video")
+
+
+def _write_networks(here: Path, patch: pytest.MonkeyPatch) -> None:
+    fake_vipe.install(here / "vipe")
+    tiny_networks.captioner(here / "captioner")
+    options = [option.format(here=here) for option in LABEL]
+    recipe = recipes.annotate_recipe("paper", options)
+    tiny_networks.install(recipe, here / "weights", patch)
+    fake_vipe.put_weights(recipe.cameras.changed(dense_depth=True).networks())
+    for name in ("inception.pt", "i3d.pt", "weights/features.pt"):
+        scripted.mean_color(here / name)
+    scripted.blend(here / "weights/blend.pt")
+    for option, network in published.NETWORKS.items():
+        file = "blend.pt" if option == "interpolator" else "features.pt"
+        patch.setitem(published.NETWORKS, option, replace(network, files={file: file}, place=file))

@@ -1,0 +1,113 @@
+"""The trainer's loss, with the options that docs/paper.md gives, equals equations 1 to 4 of the paper, computed here in NumPy.
+
+Only the networks and the random numbers are the trainer's. The noise schedule is that of diffusers.
+"""
+
+import itertools
+import re
+from pathlib import Path
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+import torch
+from diffusers import CogVideoXDDIMScheduler
+from scipy.ndimage import map_coordinates
+from scipy.spatial.transform import Rotation
+from scipy.special import expit, huber
+
+from pipelines import recipes
+from tests.support import scene
+from train.config import ModelConfig
+from train.data import sample
+from train.data.noise import Noise
+from train.models import dit, parts
+from train.step import stages
+
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "paper.md"
+HEIGHT, WIDTH = 32, 48
+
+
+@pytest.fixture(scope="module")
+def models():
+    """Weights are perturbed, because outputs that start at zero would hide errors."""
+    built, random = parts.build(ModelConfig(seed=3)), torch.Generator().manual_seed(0)
+    with torch.no_grad():
+        for weight in (*built.dit.proj_out.parameters(), *built.dpt.heads.parameters()):
+            weight += 0.05 * torch.randn(weight.shape, generator=random)
+    return built
+
+
+def _arrays(tensors) -> SimpleNamespace:
+    """The first sample of a batch."""
+    found = {name: value[0].numpy() for name, value in vars(tensors).items() if isinstance(value, torch.Tensor)}
+    return SimpleNamespace(**{name: a if a.dtype == bool else a.astype(np.float64) for name, a in found.items()})
+
+
+def _equation_2(out, label) -> dict[str, float]:
+    rotation = Rotation.from_matrix(label.world_from_cam[:, :3, :3]).as_quat(canonical=True)
+    fov = 2 * np.arctan(np.array([HEIGHT, WIDTH]) / 2 / label.intrinsics[:, [1, 0]])
+    camera = np.concatenate((label.world_from_cam[:, :3, 3], rotation, fov), axis=1)
+    probability = expit(out.dynamic_logit)
+    flow_weight = label.scene_flow_valid * np.where(label.dynamic, 10, 1)
+    return {
+        "depth": np.abs(out.depth - label.key_depth)[label.key_valid].mean(),
+        "points": np.abs(out.points - label.points).sum(-1)[label.key_valid].mean(),
+        "cameras": huber(1.0, out.camera - camera).mean(),
+        "mask": -np.log(np.where(label.dynamic, probability, 1 - probability)).mean(),
+        "scene_flow": np.average(np.abs(out.scene_flow - label.scene_flow).sum(-1), weights=flow_weight),
+    }
+
+
+def _equation_3(out, label) -> dict[str, float]:
+    rotations, centers = Rotation.from_quat(out.camera[:, 3:7]).as_matrix(), out.camera[:, :3]
+    v, u = np.mgrid[:HEIGHT, :WIDTH] + 0.5
+    depth = flow = 0.0
+    for i, j in itertools.permutations(range(len(centers)), 2):
+        fx, fy, cx, cy = label.intrinsics[i]
+        in_i = np.stack(((u - cx) / fx, (v - cy) / fy, np.ones_like(u)), -1) * out.depth[i, ..., None]
+        x, y, z = np.moveaxis((in_i @ rotations[i].T + centers[i] - centers[j]) @ rotations[j], -1, 0)
+        fx, fy, cx, cy = label.intrinsics[j]
+        column, row = fx * x / z + cx, fy * y / z + cy
+        inside = (z > 0) & (column >= 0) & (column <= WIDTH) & (row >= 0) & (row <= HEIGHT)
+        depth_j = map_coordinates(out.depth[j], (row - 0.5, column - 0.5), order=1, mode="nearest")
+        depth += np.linalg.norm((depth_j - z)[inside & label.key_valid[i] & ~label.dynamic[i]])
+    for vectors, foreground in zip(out.scene_flow, label.dynamic & label.scene_flow_valid):
+        flow += np.linalg.norm(np.diff(vectors, axis=1)[foreground[:, 1:] & foreground[:, :-1]])
+        flow += np.linalg.norm(np.diff(vectors, axis=0)[foreground[1:] & foreground[:-1]])
+    return {"depth_consistency": depth, "smooth_flow": flow}
+
+
+def _l_dpt(terms: dict[str, float]) -> float:
+    return terms["depth"] + terms["points"] + terms["cameras"] + terms["mask"] + 5 * terms["scene_flow"]
+
+
+@pytest.mark.parametrize("position", [1, 2])
+@torch.no_grad()
+def test_the_literal_options_give_the_papers_losses(models, position, monkeypatch):
+    options = re.findall(r"`--set (phases\.[^`]+)`", PAGE.read_text())
+    generator, decoder, joint = (phase.stage for phase in recipes.train_recipe("paper", options).phases)
+    batch = sample.collate([sample.from_clip(scene.tiny("many_moving"), 9, HEIGHT, WIDTH)])
+    label, noise = _arrays(batch), Noise(seed=0, positions=(position,))
+    calls, predict = [], dit.predict
+    monkeypatch.setattr(dit, "predict", lambda *given: calls.append(given) or predict(*given))
+    found = {name: float(loss) for name, loss in stages.loss(joint, models, batch, noise).items()}
+
+    ((_, _, image, text, t),) = calls
+    scheduler = CogVideoXDDIMScheduler(snr_shift_scale=1.0, rescale_betas_zero_snr=True)
+    encoded = models.latents(batch)
+    z0 = torch.cat([getattr(encoded, name).sample(noise, f"{name}_posterior") for name in ("rgb", "geometry")], dim=2)
+    eps = noise.normal("diffusion", z0.shape[1:], z0)
+    zt, signal = scheduler.add_noise(z0, eps, t), float(scheduler.alphas_cumprod[t])
+    velocity = predict(models.dit, zt, image, text, t)
+    rgb, geometry = np.split((velocity - scheduler.get_velocity(z0, eps, t)).numpy() ** 2, 2, axis=2)
+    l_diff = rgb.mean() + geometry.mean()
+    out = _arrays(models.dpt((signal**0.5 * zt - (1 - signal) ** 0.5 * velocity).chunk(2, dim=2)[1]))
+    terms, regularizers = _equation_2(out, label), _equation_3(out, label)
+
+    assert min(*terms.values(), *regularizers.values()) > 1e-4
+    assert {name: found[name] for name in terms | regularizers} == pytest.approx(terms | regularizers, rel=1e-3)
+    assert found["total"] == pytest.approx(l_diff + 0.1 * _l_dpt(terms) + 0.5 * sum(regularizers.values()), rel=1e-4)
+    assert float(stages.loss(generator, models, batch, noise)["total"]) == pytest.approx(l_diff, rel=1e-4)
+    from_clean = _equation_2(_arrays(models.dpt(encoded.geometry.mean)), label)
+    assert float(stages.loss(decoder, models, batch, noise)["total"]) == pytest.approx(_l_dpt(from_clean), rel=1e-4)
