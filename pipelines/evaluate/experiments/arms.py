@@ -8,7 +8,7 @@ from jaxtyping import Float, UInt8
 from torch import Tensor
 from torch.nn import functional as F
 
-from pipelines.evaluate.model.decoder import gate_scene_flow, measure_prediction
+from pipelines.evaluate.model.decoder import measure_prediction
 from shared.clip import KEY_STRIDE, AnnotatedClip, Flow
 from shared.errors import InputError
 from shared.geometry import metrics, warp
@@ -74,10 +74,11 @@ def measure_held_out(models: Models, batch: Batch, index: int, *, decoder: bool)
         denoised = _denoise(models, batch, position)
         measures = {name: float(value) for name, value in denoised.losses.items()}
         if decoder:
-            measures |= metrics.prefixed(NOISY, _measure_latent(models, models.decoder_input(denoised.x0), labels))
+            predicted = _predict(models, models.decoder_input(denoised.x0))
+            measures |= metrics.prefixed(NOISY, measure_prediction(predicted, labels))
         by_time.append(measures)
-    clean = metrics.prefixed(CLEAN, _measure_latent(models, stages.clean(models, batch), labels)) if decoder else {}
-    return clean | metrics.average(by_time)
+    clean = measure_prediction(_predict(models, stages.clean(models, batch)), labels) if decoder else {}
+    return metrics.prefixed(CLEAN, clean) | metrics.average(by_time)
 
 
 def measure_baseline(batch: Batch) -> dict[str, float]:
@@ -165,11 +166,8 @@ def draw_maps(models: Models, batch: Batch) -> UInt8[np.ndarray, "H W 3"]:
     Rows: the labels, the decoder's output for the clean latent, and for the latent that the transformer predicts from a noisy one.
     """
     on_device = batch.to(models.device)
-    latents = (
-        stages.clean(models, on_device),
-        models.decoder_input(_denoise(models, on_device, position=3).x0),  # from time 181 of 1000
-    )
-    predictions = [gate_scene_flow(models.dpt(latent)).cpu() for latent in latents]
+    denoised = models.decoder_input(_denoise(models, on_device, position=3).x0)  # from time 181 of 1000
+    predictions = [_predict(models, latent) for latent in (stages.clean(models, on_device), denoised)]
     rows = [
         (batch.key_depth, batch.dynamic.float(), batch.scene_flow),
         *((one.depth, one.dynamic_logit.sigmoid(), one.scene_flow) for one in predictions),
@@ -191,9 +189,11 @@ def _denoise(models: Models, batch: Batch, position: int) -> stages.Denoised:
     return stages.denoise(Generator(caption_dropout=0, image_dropout=0), models, batch, noise)
 
 
-def _measure_latent(models: Models, latent: Tensor, labels: Batch) -> dict[str, float]:
-    """Errors of the decoder's output for a latent; `labels` are on the CPU."""
-    return measure_prediction(gate_scene_flow(models.dpt(latent).cpu()), labels)
+def _predict(models: Models, latent: Tensor) -> Predicted:
+    """The decoder's output on the CPU. Scene flow outside the motion mask is 0 only if the model's `gate_scene_flow` is set."""
+    predicted = models.dpt(latent).cpu()
+    is_kept = (predicted.dynamic_logit > 0) | (not models.config.gate_scene_flow)
+    return replace(predicted, scene_flow=predicted.scene_flow * is_kept[..., None])
 
 
 def _phases(base: TrainRecipe, stage: Stage, name: str) -> list[Phase]:

@@ -140,8 +140,10 @@ def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
     working = ["points", "held_out", "sweep.json", "sweep.yaml", "table.md", "sweep.png"]
     with output.write(folder, kinds.SWEEP, working=working, inputs=[out, recipe.held_out or out]):
         device.announce(is_large=True)
-        _check_definition(root, out, recipe)
+        definition = _check_definition(root, out, recipe)
         held_out = _select_held_out(out, root, recipe)
+        files.write_whole(str(root / "sweep.json"), (json.dumps(definition, indent=1) + "\n").encode())
+        files.write_whole(str(root / "sweep.yaml"), definition["recipe"].encode())
         results: list[dict[str, Any]] = []
         for number, point in enumerate(points(recipe)):
             place = root / "points" / f"{number:03d}"
@@ -155,25 +157,20 @@ def sweep(out: str, folder: str, recipe: SweepRecipe) -> list[dict[str, Any]]:
     return results
 
 
-def _check_definition(root: Path, out: str, recipe: SweepRecipe) -> None:
-    """Raises InputError if the sweep was started with another recipe or other clips: its rows could not be compared."""
+def _check_definition(root: Path, out: str, recipe: SweepRecipe) -> dict[str, str]:
+    """Returns the recipe and a hash of the clips. Raises InputError if the sweep began with others: its rows would not compare."""
     now = {"recipe": dump(recipe), "indexes": _fingerprint(out)}
     if recipe.held_out:
         now["held_out_indexes"] = _fingerprint(recipe.held_out)
     path = root / "sweep.json"
-    if not path.exists():
-        files.write_whole(str(path), (json.dumps(now, indent=1) + "\n").encode())
-        files.write_whole(str(root / "sweep.yaml"), now["recipe"].encode())
-        return
-    before = json.loads(path.read_text())
+    before = json.loads(path.read_text()) if path.exists() else dict(now)
     # an earlier release wrote fewer options
     before["recipe"] = dump(load(SweepRecipe, yaml.safe_load(before["recipe"])))
     descriptions = {"recipe": "another recipe", "indexes": "other clips", "held_out_indexes": "other clips held out"}
     for name, other in descriptions.items():
         if before.get(name) != now.get(name):
-            raise InputError(
-                f"{root}: holds a sweep with {other}, expected the same again (sweep.yaml) or a new folder"
-            )
+            raise InputError(f"{root}: holds a sweep with {other}, expected the same (sweep.yaml) or a new folder")
+    return now
 
 
 def _fingerprint(out: str) -> str:

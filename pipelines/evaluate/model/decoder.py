@@ -3,7 +3,6 @@
 import itertools
 import sys
 from collections.abc import Collection, Iterable, Iterator
-from dataclasses import replace
 from pathlib import Path
 
 import torch
@@ -73,11 +72,6 @@ def measure_round_trip(vae: latents.VideoVAE, batch: Batch, config: LatentConfig
         errors[f"AbsRel{suffix}"] = float(((depth - batch.depth).abs() / batch.depth)[valid].mean())
         errors[f"EPE{suffix}"] = float((flow - batch.flow).norm(dim=-1)[valid[:, :-1]].mean())
     return errors
-
-
-def gate_scene_flow(predicted: Predicted) -> Predicted:
-    """The prediction with scene flow set to 0 where the motion mask is static (equation 5)."""
-    return replace(predicted, scene_flow=predicted.scene_flow * (predicted.dynamic_logit > 0)[..., None])
 
 
 def measure_prediction(predicted: Predicted, batch: Batch) -> dict[str, float]:

@@ -20,14 +20,15 @@ from jaxtyping import Float, UInt8
 from torch import Tensor, nn
 from torch.nn import functional as F
 
+from annotate.networks.dinov2 import IMAGENET_MEAN, IMAGENET_STD
 from pipelines.evaluate.model.measures import Backbone, Features, Frames, Interpolator
+from shared import files
+from shared.config import digest
 from shared.errors import InputError
 from shared.process import device
 
 SIDE = 224
 """Side in pixels of the images that most networks take."""
-IMAGENET = (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)
-"""Mean and deviation by which pixels are normalized for a TorchScript backbone; a transformers folder has its own."""
 FRAMES_AT_ONCE = 16
 DEVICE = device.default()
 View = Literal["whole", "middle", "cropped", "squeezed"]
@@ -45,11 +46,11 @@ def backbone(source: str | nn.Module, view: View = "whole") -> Backbone:
     itself. Raises InputError for a path that holds no network.
     """
     if isinstance(source, nn.Module):
-        network, (mean, std), side = source.to(DEVICE), ((0, 0, 0), (1, 1, 1)), SIDE
+        network, mean, std, side = source.to(DEVICE), (0, 0, 0), (1, 1, 1), SIDE
     elif (Path(source) / "config.json").is_file():
         network, mean, std, side = _transformer(Path(source))
     else:
-        network, (mean, std), side = _script(source), IMAGENET, SIDE
+        network, mean, std, side = _script(source), IMAGENET_MEAN, IMAGENET_STD, SIDE
 
     @torch.no_grad()
     def compute_features(rgb: Frames) -> Features:
@@ -96,44 +97,23 @@ def interpolator(source: str | nn.Module) -> Interpolator:
 
 def frame_features(path: str) -> Callable[[Frames], Features]:
     """Features for FID, by a TorchScript Inception like the published one: it takes uint8 N 3 H W and resizes by itself."""
-    network = _script(path)
-    options = _options(network)
-
-    @torch.no_grad()
-    def compute_features(rgb: Frames) -> Features:
-        frames = torch.tensor(rgb, device=DEVICE).permute(0, 3, 1, 2)
-        parts = frames.split(FRAMES_AT_ONCE)
-        return torch.cat([network(part, **options).flatten(1).double().cpu() for part in parts])
-
-    return compute_features
+    network = _feature_network(path)
+    return lambda rgb: torch.cat([network(part.byte()) for part in _pixels(rgb).split(FRAMES_AT_ONCE)])
 
 
 def video_features(path: str) -> Callable[[Frames], Float[Tensor, "1 D"]]:
-    """Features for FVD, one row for each video, by a TorchScript I3D that takes 1 3 T 224 224 in -1..1.
-
-    Frames are resized bilinearly, with corners not aligned.
-    """
-    network = _script(path)
-    options = _options(network)
-
-    @torch.no_grad()
-    def compute_features(rgb: Frames) -> Float[Tensor, "1 D"]:
-        frames = F.interpolate(_pixels(rgb) / 127.5 - 1, (SIDE, SIDE), mode="bilinear", align_corners=False)
-        return network(frames.transpose(0, 1)[None], **options).flatten(1).double().cpu()
-
-    return compute_features
+    """Features for FVD, one row for each video, by a TorchScript I3D that takes 1 3 T 224 224 in -1..1."""
+    network, resize = _feature_network(path), nn.Upsample((SIDE, SIDE), mode="bilinear", align_corners=False)
+    return lambda rgb: network(resize(_pixels(rgb) / 127.5 - 1).transpose(0, 1)[None])
 
 
 def weight_hash(path: str) -> str:
     """A hash of a file, or of all files of a folder, which says by which weights a number was computed."""
-    digest = hashlib.sha256()
-    files = sorted(file for file in Path(path).rglob("*") if file.is_file()) if Path(path).is_dir() else [Path(path)]
-    for file in files:
-        digest.update(file.name.encode())
-        with file.open("rb") as opened:
-            while block := opened.read(1 << 20):
-                digest.update(block)
-    return digest.hexdigest()[:16]
+    hashes = []
+    for uri in files.list_files(path):
+        with files.open_input(uri) as file:
+            hashes.append((Path(uri).name, hashlib.file_digest(file, "sha256").hexdigest()))
+    return digest(hashes, 8)
 
 
 def _pixels(rgb: UInt8[np.ndarray, "T H W 3"]) -> Float[Tensor, "T 3 H W"]:
@@ -150,14 +130,14 @@ def _script(path: str) -> Any:
         raise InputError(f"{path}: not a TorchScript file ({str(error).splitlines()[0]})") from None
 
 
-def _options(network: Any) -> dict[str, bool]:
-    """Options of the published Fréchet networks, if the network has them: return features, not classes, and do not resize."""
-    options = {"return_features": True, "rescale": False, "resize": False}
-    names = {argument.name for argument in network.forward.schema.arguments}
-    return {name: value for name, value in options.items() if name in names}
+def _feature_network(path: str) -> Callable[[Tensor], Float[Tensor, "N D"]]:
+    """Loads the TorchScript network of a Fréchet distance, and asks it for features instead of classes, without resizing."""
+    network, wanted = _script(path), {"return_features": True, "rescale": False, "resize": False}
+    options = {each.name: wanted[each.name] for each in network.forward.schema.arguments if each.name in wanted}
+    return torch.no_grad()(lambda pixels: network(pixels, **options).flatten(1).double().cpu())
 
 
-def _transformer(folder: Path) -> tuple[Callable[[Tensor], Tensor], Sequence[float], Sequence[float], int]:
+def _transformer(folder: Path) -> tuple[Callable[[Tensor], Tensor], Sequence[int | float], Sequence[int | float], int]:
     """A network of transformers, with the mean, deviation and side of the images that it takes."""
     from transformers import AutoModel
 
@@ -169,10 +149,7 @@ def _transformer(folder: Path) -> tuple[Callable[[Tensor], Tensor], Sequence[flo
     config = json.loads(config_file.read_text()) if config_file.is_file() else {}
     vision = getattr(network.config, "vision_config", network.config)
     side = int(getattr(vision, "image_size", SIDE))
-    mean, std = (
-        [float(value) for value in config.get(name, default)]
-        for name, default in zip(("image_mean", "image_std"), IMAGENET)
-    )
+    mean, std = config.get("image_mean", IMAGENET_MEAN), config.get("image_std", IMAGENET_STD)
     if not hasattr(network, "get_image_features"):
         interpolates = "interpolate_pos_encoding" in inspect.signature(network.forward).parameters
         options = {"interpolate_pos_encoding": True} if interpolates else {}

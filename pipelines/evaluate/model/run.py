@@ -7,12 +7,12 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import is_dataclass
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 
-from pipelines.engine.progress import number
+from pipelines.engine import progress
 from pipelines.evaluate import tables
 from pipelines.evaluate.model import decoder, inputs, measures, published
 from pipelines.evaluate.model.judge import Judge, Networks, fingerprint
@@ -47,6 +47,7 @@ def evaluate_model(
     A folder holds shards that `worldreel generate` wrote, or videos of any model. With `json_` the numbers of each clip are saved
     at once, and an interrupted call resumes. Raises InputError if a folder holds no clip.
     """
+    device.announce(is_large=True)
     options = (options or Networks()).with_fetched()
     if (options.fid or options.fvd) and real is None:
         raise InputError("FID and FVD compare with real clips: give their shards with --real")
@@ -55,7 +56,6 @@ def evaluate_model(
     readers = {folder: inputs.list_clips(folder) for folder in generated}
     if real is not None:
         inputs.list_real(real, ())
-    device.announce(is_large=True)
     judge, results, notes = Judge(recipe, options), {}, []
     real_features: dict[str, dict[str, measures.Gaussian]] = {}
     for folder, of_folder in readers.items():
@@ -85,11 +85,12 @@ def evaluate_model(
 
 def evaluate_latents(out: str, recipe: TrainRecipe, clips: int) -> dict[str, float]:
     """Prints the mean errors of depth and flow of kept clips after the recipe's VAE has encoded and decoded them."""
+    place = device.announce(is_large=True)
     check_current(out)
     stream = Stream(out, batch=1, sizes=recipe.sizes, splits=("train", "validation", "test"))
-    models = parts.build(recipe.model)
+    vae = parts.build(recipe.model).vae.to(place)
     batches = decoder.read_batches(stream, out, recipe, clips, LATENT)
-    per_clip = [decoder.measure_round_trip(models.vae, batch, recipe.model.latent) for batch in batches]
+    per_clip = [decoder.measure_round_trip(vae, batch.to(place), recipe.model.latent) for batch in batches]
     errors = metrics.average(per_clip)
     without_vae = {name.removesuffix(" limit"): value for name, value in errors.items() if name.endswith(" limit")}
     print(f"{sum(map(bool, per_clip))} of {len(per_clip)} clips have depth and flow; VAE of {recipe.model.base}")
@@ -140,13 +141,13 @@ class _Saved:
 def _with_progress(folder: str, readers: inputs.Readers) -> Iterator[AnnotatedClip]:
     started = time.monotonic()
     for done, read in enumerate(readers):
-        left = f", {(time.monotonic() - started) / done * (len(readers) - done) / 60:.0f} min left" if done else ""
+        left = f", {progress.left((time.monotonic() - started) / done * (len(readers) - done))}" if done else ""
         print(terminal.plain(f"{folder}: clip {done + 1} of {len(readers)}{left}"), file=sys.stderr, flush=True)
         yield read()
 
 
 def _print_tables(results: dict[str, Any]) -> None:
-    rows = {PurePosixPath(folder).name: result["total"] for folder, result in results.items()}
+    rows = {Path(folder).name: result["total"] for folder, result in results.items()}
     if len(rows) < len(results):
         rows = {folder: result["total"] for folder, result in results.items()}
     if len(results) == 1:
@@ -168,7 +169,7 @@ def _describe_gaps(results: dict[str, Any]) -> Iterator[str]:
             yield f"{folder}: of its {len(clips)} clips, only so many have a value: {', '.join(partial)}"
         reasons = (item for clip in clips for item in clip["refused"].items())
         refused.update(f"no {kind}: {reason.partition(': ')[2] or reason}" for kind, reason in reasons)
-    yield from (f"{reason} ({number(count, 'clip')})" for reason, count in refused.most_common())
+    yield from (f"{reason} ({progress.number(count, 'clip')})" for reason, count in refused.most_common())
 
 
 def _describe_rates(results: dict[str, Any]) -> Iterator[str]:

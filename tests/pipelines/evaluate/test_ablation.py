@@ -89,6 +89,18 @@ def test_a_generated_clip_is_held_against_the_true_one():
     assert 5 < repeated < found["PSNR"] - 10
 
 
+@pytest.mark.parametrize(("gate", "static_error"), [(True, 0), (False, 0.1 * 3**0.5)])
+def test_scene_flow_is_gated_only_if_the_model_asks_for_it(gate, static_error, monkeypatch):
+    batch, models = examples.batch("many_moving"), parts.build(TINY.model.changed(gate_scene_flow=gate))
+    truth = examples.truth(batch)
+    monkeypatch.setattr(models.dpt, "forward", lambda _: examples.changed(truth, scene_flow=truth.scene_flow + 0.1))
+    monkeypatch.setattr(arms, "NUM_TIMES", 1)
+    found = arms.measure_held_out(models, batch, 0, decoder=True)
+    for prefix in (arms.CLEAN, arms.NOISY):
+        assert found[f"{prefix}scene flow static"] == pytest.approx(static_error, rel=1e-4)
+        assert found[f"{prefix}scene flow moving"] == pytest.approx(0.1 * 3**0.5, rel=1e-4)
+
+
 def test_arms_with_a_renderer_say_what_rendering_changes(tmp_path):
     batch, clip = examples.batch("many_moving"), scene.tiny("many_moving")
     unrendered = ablation._measure_rendering(batch, replace(clip, rgb=clip.rgb // 2), scene.tiny("static"))

@@ -151,6 +151,18 @@ def test_a_sample_has_no_clip_twice_and_says_its_size(tmp_path, capsys):
     assert "4 of 6 clips" in capsys.readouterr().err
 
 
+def test_evaluate_latents_names_its_device_first(tmp_path, capsys):
+    root = str(corpus.write(tmp_path, height=32, width=48))
+    errors = run.evaluate_latents(root, recipes.train_recipe("tiny", ["sizes=[{frames: 9, height: 32, width: 48}]"]), 1)
+    assert errors["AbsRel"] > errors["AbsRel limit"]
+    assert "CPU" in capsys.readouterr().err.splitlines()[0]
+
+
+def test_a_missing_network_is_refused_by_its_name(tmp_path):
+    with pytest.raises(InputError, match=r"dino\.pt: no such file"):
+        run.evaluate_model([], JUDGE, options=Networks(subject=str(tmp_path / "dino.pt")))
+
+
 def test_distances_ask_for_real_clips(network):
     with pytest.raises(InputError, match="--real"):
         run.evaluate_model([], JUDGE, options=Networks(fid=network))

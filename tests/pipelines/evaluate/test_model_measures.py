@@ -117,10 +117,7 @@ def test_what_is_decoded_is_measured_apart_where_objects_move():
     assert max(value for name, value in found.items() if name not in ("d1.25 scaled", "mask IoU")) < 1e-2
     assert found["mask IoU"] == 1
     leaking = examples.changed(truth, scene_flow=truth.scene_flow + 0.1)
-    raw, gated = (decoder.measure_prediction(one, batch) for one in (leaking, decoder.gate_scene_flow(leaking)))
-    assert raw["scene flow static"] == pytest.approx(0.1 * 3**0.5, rel=1e-4)
-    assert gated["scene flow static"] == 0
-    assert gated["scene flow moving"] == pytest.approx(raw["scene flow moving"])
+    assert decoder.measure_prediction(leaking, batch)["scene flow static"] == pytest.approx(0.1 * 3**0.5, rel=1e-4)
 
 
 def test_geometry_against_itself_is_perfect_whatever_its_unit():

@@ -86,7 +86,7 @@ def test_points_are_done_once_and_measured_alike(
     draw_plot()
     assert (tmp_path / "sweep.png").stat().st_size > 1000
     assert "| strictness 0 | 2 | 1 |" in capsys.readouterr().out
-    with pytest.raises(InputError, match="holds a sweep with another recipe, expected the same again"):
+    with pytest.raises(InputError, match="holds a sweep with another recipe, expected the same"):
         sweep.sweep(out, str(tmp_path), load(sweep.SweepRecipe, recipe, ["seeds=[1]"]))
 
 
@@ -145,6 +145,8 @@ def test_a_control_trains_on_as_many_clips_drawn_from_all(out: str, tmp_path: Pa
 def test_what_cannot_be_swept_is_refused(out: str, tmp_path: Path) -> None:
     with pytest.raises(InputError, match="no clip is held out, expected some"):
         sweep.sweep(out, str(tmp_path), sweep.sweep_recipe("default", [*FAST, "curate.splits.validation=0"]))
+    advised = [*FAST, "strictness=[1000000]", f"held_out={Path(out).parent / 'true'}"]
+    assert sweep.sweep(out, str(tmp_path), sweep.sweep_recipe("default", advised))
     with pytest.raises(InputError, match=r"unknown option pixels\.edge, did you mean pixels\.edge_px"):
         sweep.sweep_recipe("default", ["vary={pixels.edge: [1]}"])
     with pytest.raises(InputError, match="a sweep trains on `train` alone"):
