@@ -117,7 +117,7 @@ class Output:
 
     def __init__(self, state: Record, lock: Lock, working: Collection[str]) -> None:
         self.folder, self.lock, self._record = state.folder, lock, state
-        self._listings: dict[str, Collection[str]] = {}
+        self._listings: dict[str, dict[str, int]] = {}
         self._is_claimed_now = not state.load()
         self._is_inherited = not state.working and kinds.has_mark(self.folder, state.kind)
         new = sorted(set(working) - state.working)
@@ -247,17 +247,19 @@ class Output:
         for group in (indexes, ours - indexes):
             files.for_each(files.remove, [self.uri(name) for name in sorted(group)])
         for parent in {os.path.dirname(name) for name in unused}:
-            self._listings.pop(parent, None)
-            files.sweep(self.uri(parent))
             files.remove_empty(self.uri(parent), up_to=self.folder)
         for name in unused:
+            self._listings.get(os.path.dirname(name), {}).pop(os.path.basename(name), None)
             del self._record.uses[name]
             self._record.checksums.pop(name, None)
 
     def _tidy(self) -> None:
         """Finishes the last commit, which may have been killed, and deletes what was written for commits that never came."""
         self._move()
-        self._delete([name for name, count in self._record.uses.items() if not count])
+        unused = [name for name, count in self._record.uses.items() if not count]
+        for parent in {os.path.dirname(name) for name in unused}:
+            files.sweep(self.uri(parent))
+        self._delete(unused)
         if self._record.version != self._record.snapshot_version:
             self._record.save()
         files.remove_folder(files.join(self._record.place, _STAGED))

@@ -145,6 +145,20 @@ def test_a_commit_writes_as_much_however_many_results_there_are(tmp_path: Path) 
     assert os.listdir(tmp_path / ".worldreel" / "export") == ["record.json"]
 
 
+def test_replacing_a_result_lists_no_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A listing for each result would make the time grow with the square of their number."""
+    with output.write(tmp_path, kinds.EXPORT) as target:
+        for key in "ab":
+            target.put(key, "1", {f"clips/{key}1": b""})
+        assert target.is_up_to_date("a", "1")
+        with monkeypatch.context() as patch:
+            patch.delattr(os, "scandir")
+            patch.delattr(files, "sizes")
+            target.put("a", "2", {"clips/a2": b""})
+            assert target.is_up_to_date("b", "1")
+    assert sorted(os.listdir(tmp_path / "clips")) == ["a2", "b1"]
+
+
 @pytest.mark.parametrize(
     ("content", "message"),
     [
