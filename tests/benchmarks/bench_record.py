@@ -1,4 +1,7 @@
-"""What the record of a folder costs as it grows: `python -m tests.benchmarks.bench_record 1000 100000`. The shards are empty files."""
+"""What the record of a folder costs as it grows: `python -m tests.benchmarks.bench_record 1000 100000`.
+
+The shards are empty files.
+"""
 
 import sys
 import tempfile

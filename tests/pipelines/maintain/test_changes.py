@@ -15,6 +15,7 @@ from pipelines.maintain.remove import remove
 from shared import files, shards, video
 from shared.errors import InputError
 from shared.files import buckets, stamps
+from shared.shards import selection
 from shared.source_map import load_frames
 from tests.support import living
 from tests.support.disturbances import panning
@@ -57,7 +58,8 @@ def test_a_replaced_video_of_the_same_size_and_time_is_labeled_again(
     run_annotate(source, tmp_path / "fresh")
     assert living.clips(out) == living.clips(tmp_path / "fresh") != before
     assert living.ids_in_tars(out) == {clip_id for clip_id, _ in living.clips(out).values()}
-    assert {name for name, _ in living.selected(out)} == {"b"}  # until the next curate
+    with pytest.raises(InputError, match=r"out of date.*worldreel curate"):
+        selection.check_current(out)
 
 
 def test_a_new_licence_never_reaches_the_old_pixels(source: Path, tmp_path: Path) -> None:
@@ -170,7 +172,7 @@ def test_redo_and_retry_do_not_lose_the_clips_of_a_missing_video(source: Path, t
     with pytest.raises(InputError, match=r"b\.mp4: cannot be read, so --redo would lose its clips"):
         run_annotate(source, out, recipe.changed(cut=recipe.cut.changed(height=32)), redo=True)
     run_annotate(source, out, retry="failed")
-    assert "b.mp4: cannot be read, so shard" in capsys.readouterr().err
+    assert "b.mp4: cannot be read, so it is not retried" in capsys.readouterr().err
     assert living.clips(out) == before
 
 
