@@ -36,6 +36,15 @@ def _visible(value: Any) -> Any:
     return "\n".join(map(terminal.plain, value.split("\n"))) if type(value) is str else value
 
 
+def camera_phrase(word: str) -> str:
+    """A word of `camera_motion` in plain English: "moves right" for `truck_right`, which would read as a vehicle."""
+    motion, _, direction = word.partition("_")
+    if motion == "dolly":
+        return "moves forward" if direction == "in" else "moves backward"
+    verb = "move" if motion in ("truck", "pedestal") else motion
+    return f"{verb}s {direction}" if direction else word
+
+
 pages = jinja2.Environment(
     loader=jinja2.PackageLoader("curate", "report"),
     autoescape=True,
@@ -44,6 +53,7 @@ pages = jinja2.Environment(
     lstrip_blocks=True,
 )
 """The templates of all pages. Values that are put into them stay text."""
+pages.filters["camera_phrase"] = camera_phrase
 
 
 def page(
@@ -181,7 +191,7 @@ def _clip_table(row: Mapping[str, Any]) -> list[tuple[str, str]]:
         ("frames", f"{row['num_frames']} at {row['fps']:g} fps, {row['width']} × {row['height']}"),
         ("caption", row["caption"]),
         ("caption by", row.get("caption_source")),
-        ("camera motion", ", ".join(row.get("camera_motion") or ()).replace("_", " ")),
+        ("camera motion", ", ".join(map(camera_phrase, row.get("camera_motion") or ()))),
         ("object motion", ", ".join(object_words(row.get("object_motion") or ()))),
         ("licence", row["licence"] or "unknown"),
         ("ID", row["clip_id"]),

@@ -1,4 +1,4 @@
-"""The page that explains a selection: a gallery to review, the run statistics, and every score with its thresholds."""
+"""The page that explains a selection: a gallery to review, the statistics, and every score with its thresholds."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -55,9 +55,7 @@ def page(
         sources=sorted({card.source for card in cards if card.source}),
         camera_words=sorted({word for card in cards for word in card.camera_motion}),
         classes=sorted({name for card in cards for name in card.classes}),
-        composition=[
-            (_FACETS[facet], _shares(groups), facet == "source") for facet, groups in summary.composition.items()
-        ],
+        composition=[(_FACETS[facet], _shares(groups), facet) for facet, groups in summary.composition.items()],
         marks=list(zip(MARKS, "kxdcm")),
         statistics=[("From found to kept", "", _steps(summary)), dropped, doubtful],
         tables=[("Datasets", summary.kept_of), ("Splits", summary.split)],

@@ -32,7 +32,7 @@ def annotate(
     retry: Annotated[
         str | None,
         typer.Option(
-            help="Try clips again that failed in an earlier run. `failed`: all of them; `quarantined`: those that crashed, "
+            help="Try clips again that failed earlier. `failed`: all of them; `quarantined`: those that crashed, "
             "hung or ran out of memory."
         ),
     ] = None,

@@ -68,7 +68,7 @@ Source = Annotated[
         "dataset as KIND:FOLDER (see `worldreel tools datasets`)."
     ),
 ]
-Out = Annotated[str, typer.Argument(help="The folder of the annotated run: a path, s3:// or gs://.")]
+Out = Annotated[str, typer.Argument(help="The annotated folder: a path, s3:// or gs://.")]
 Clip = Annotated[
     str | None, typer.Argument(help="The ID of the clip. Default: the most reliable clip that curate kept.")
 ]

@@ -18,7 +18,7 @@ def remove(
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Print what would be removed and remove nothing.")] = False,
 ) -> None:
-    """Remove videos or clips from a run for good: from its shards, its selection and its report. Source files stay."""
+    """Remove videos or clips from OUT for good: from its shards, its selection and its report. Source files stay."""
     from pipelines.maintain import remove as removal
 
     removal.remove(out, names or (), listed=list_, dry_run=dry_run)

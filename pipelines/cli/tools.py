@@ -1,4 +1,4 @@
-"""`worldreel tools`: the commands that prepare a run or add to one."""
+"""`worldreel tools`: the commands that prepare annotation and training, or add to an annotated folder."""
 
 from typing import Annotated
 
@@ -15,7 +15,7 @@ from pipelines.cli.common import (
     tools_app,
 )
 
-_ADD, _PREPARE = "Add to an annotated run", "Prepare a run"
+_ADD, _PREPARE = "Add to an annotated folder", "Prepare annotation and training"
 weights_app = Commands(
     no_args_is_help=True, help="List, download and check the published networks that a recipe needs."
 )
@@ -30,7 +30,7 @@ def caption(
     inline: Inline = False,
     redo: Annotated[bool, typer.Option("--redo", help="Also replace captions that a model wrote.")] = False,
 ) -> None:
-    """Write a caption for each clip of a run that has none. No label changes. Run it again to resume."""
+    """Write a caption for each clip that has none. No label changes. Run it again to resume."""
     from pipelines.annotate import captions
 
     captions.add(out, "caption", set_, address=address, inline=inline, redo=redo)
@@ -43,7 +43,7 @@ def embed(
     address: Address = None,
     inline: Inline = False,
 ) -> None:
-    """Give each clip of a run an embedding, for `clips --search` and so that `curate` finds copies. Run it again to resume."""
+    """Give each clip an embedding, for `clips --search` and so that `curate` finds copies. Run it again to resume."""
     from pipelines.annotate import captions
 
     captions.add(out, "embedding", set_, address=address, inline=inline)

@@ -70,6 +70,13 @@ def test_the_page_shows_each_clip_once_with_its_reasons(out: str, capsys: pytest
     assert "<b>no</b>" not in page  # what others wrote is text
 
 
+def test_camera_motion_does_not_read_as_an_object(out: str) -> None:
+    curation.curate(out, ALL)
+    pages = [path.read_text() for path in (Path(out) / "report").rglob("*.html")]
+    assert any(re.search(r"<span>camera: [^<]*moves forward", page) for page in pages)
+    assert not any(re.search(r"truck (left|right)|dolly (in|out)", page) for page in pages)
+
+
 def test_pages_of_clips_are_made_once(out: str, monkeypatch: pytest.MonkeyPatch) -> None:
     curation.curate(out, ALL)
     before = sorted((Path(out) / "report" / "clips").iterdir())
