@@ -31,7 +31,7 @@ class PairFlow:
 
 
 Start = Callable[[int, int], Float32[np.ndarray, "H W 2"] | None]
-"""Gives a first guess of the flow between two frames, the sum of the flows of the frames between; None: there are none."""
+"""Gives an initial flow between two frames, by chaining the flows of the frames between; None if there are none."""
 
 
 @runtime_checkable
@@ -57,7 +57,7 @@ class Annotator(Config):
     """The licence of its code and its published weights."""
 
     provides: ClassVar[tuple[str, ...]] = ()
-    """`Stage` explains `provides` to `version`. An annotator that provides nothing gets the defaults of its recipe key."""
+    """The labels that it gives. `Stage` explains the fields from here to `version`. Empty: the defaults of its recipe key."""
     offers: ClassVar[tuple[str, ...]] = ()
     requires: ClassVar[tuple[str, ...]] = ()
     uses: ClassVar[tuple[str, ...]] = ()
@@ -69,7 +69,7 @@ class Annotator(Config):
     """Whether a depth annotator that declares no labels runs after the cameras. False: they start from its depth."""
 
     supports_smoke_test: ClassVar[bool] = True
-    """Whether a smoke test on a few small frames tells if it works. False: its `load()` tells."""
+    """Whether a smoke test on a few small frames shows that it works. False: only its `load()` is tried."""
 
     skip_smoke_test: ClassVar[bool] = False
     """Whether it works on every CPU as long as its options ask for no network, so that it needs no smoke test."""
@@ -107,7 +107,8 @@ class Annotator(Config):
         raise InputError(f"{type(self).__name__} has no load(), which every annotator needs")
 
     def label_options(self) -> dict[str, Any]:
-        """The options that its labels depend on. Those marked FREE stand at their defaults, as in the keys of earlier releases."""
+        """The options that its labels depend on. Those marked FREE are given at their defaults, as in the keys of earlier
+        releases."""
         return self.model_dump(mode="json") | self.defaults_of(FREE)
 
     def working_bytes(self, frames: int, height: int, width: int) -> int:

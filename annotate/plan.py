@@ -26,11 +26,11 @@ def of_recipe(recipe: Config) -> "Plan":
 @dataclass(frozen=True)
 class Plan:
     stages: tuple[Stage, ...]
-    """In the order in which they run."""
+    """The stages, in the order in which they run."""
 
     @classmethod
     def of(cls, stages: Iterable[Stage]) -> "Plan":
-        """Stages that do not depend on each other keep their order."""
+        """Orders stages by their dependencies. Those that do not depend on each other keep their order."""
         unordered = cls(tuple(_without_replaced(list(stages))))
         return cls(_ordered(unordered._dependencies()))
 

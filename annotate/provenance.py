@@ -13,7 +13,7 @@ from shared.clip import AnnotatedClip
 from shared.config import digest
 
 ReadEarlier = Callable[[Collection[str]], AnnotatedClip]
-"""Reads these slots of the clip as an earlier run stored it."""
+"""Reads these slots of a clip as it was stored before `--redo`."""
 
 _STORED = fields_of(name for name, label in LABELS.items() if label.is_stored)
 
@@ -24,7 +24,7 @@ class Result:
 
     labels: Labels
     left_out: frozenset[str] = frozenset()
-    """Labels that it gave an earlier run, and that are not stored. A stage that reads one makes it run again."""
+    """Labels that the stage gave earlier, and that are not stored. A stage that reads one makes it run again."""
 
     @property
     def names(self) -> set[str]:
@@ -67,7 +67,7 @@ def record(results: Mapping[Stage, Result], keys: Mapping[Stage, str]) -> dict[s
 
 
 def restore(read: ReadEarlier, keys: Mapping[Stage, str]) -> dict[Stage, Result]:
-    """The results of the stages whose keys are those of the earlier run. Clips of releases up to 53f2311 have no record."""
+    """The stored results of the stages whose keys have not changed. Clips of releases up to 53f2311 have no provenance."""
     records = read(()).provenance
     same = {stage: records[stage.name] for stage, key in keys.items() if records.get(stage.name, {}).get("key") == key}
     names = {name for entry in same.values() for name in entry["labels"]}

@@ -45,7 +45,7 @@ class Runner:
     def __call__(
         self, clip: AnnotatedClip, clock: Clock | None = None, earlier: ReadEarlier | None = None
     ) -> AnnotatedClip:
-        """The clip with the labels that it lacks. With `earlier` it is the same, but stages that have not changed do not run.
+        """Returns the clip with the labels that it lacks. With `earlier`, unchanged stages are skipped, and the result is the same.
 
         Raises InputError if a stage does not return what it declares.
         """

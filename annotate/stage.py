@@ -30,9 +30,9 @@ class Stage:
     scores: tuple[str, ...] | None = ()
     """The scores that it may give. None, for a plug-in that does not say: it may give any, and reads all labels before it."""
     is_fallback: bool = False
-    """It runs only if no other stage gives its labels."""
+    """Whether it runs only if no other stage gives its labels."""
     version: int = 1
-    """Raise it when a change of the code changes its labels: `--redo` then computes them again."""
+    """The version of its code. Raise it when its labels change: `--redo` then computes them again."""
     options: Mapping[str, Any] = field(default_factory=dict)
     """The options that its labels depend on."""
     recorded: Mapping[str, Any] = field(default_factory=dict)

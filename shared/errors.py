@@ -1,4 +1,4 @@
-"""The errors that are not bugs. Every other exception is one: it keeps its traceback, and counts against a run's failure limit."""
+"""The errors that are not bugs. Any other exception is a bug: it keeps its traceback, and counts toward the failure limit."""
 
 import traceback
 from importlib.metadata import entry_points

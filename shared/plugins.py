@@ -22,7 +22,7 @@ M = TypeVar("M", bound=type[Config])
 
 
 _entry_points = cache(entry_points)
-"""Cached, because reading entry points opens a file of every installed package."""
+"""The entry points of a group. They are cached, because reading them opens a file of every installed package."""
 
 
 @cache

@@ -57,7 +57,7 @@ class GeometryCrafter(Annotator):
     accept_licence: bool = False
     """Set it when you have read the notice and may use GeometryCrafter for what you do."""
     variant: Literal["determ", "diff"] = "determ"
-    """One pass, or five steps from noise; about as accurate."""
+    """`determ` makes one deterministic pass, and `diff` denoises in five steps. They are about equally accurate."""
     max_side_px: Annotated[int, Field(ge=64)] = 1024
     """Clips are processed with sides rounded up to multiples of 64, and reduced if one is longer than this."""
     window: Annotated[int, Field(ge=1), RECORDED] = 110
@@ -183,7 +183,7 @@ class Loaded:
         self._networks = networks or _official_networks(config, self._device)
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
-        """Depth is in a unit of the clip's own."""
+        """The clip's raw depth, in an arbitrary unit that is the same for all frames."""
         import torch
 
         frames = torch.tensor(clip.rgb, device=self._device).permute(0, 3, 1, 2).float() / 255
@@ -231,7 +231,7 @@ def _official_networks(config: GeometryCrafter, device: str) -> "geometry_crafte
     from annotate.networks.geometry_crafter import Networks
 
     def load(network: Network, dtype: torch.dtype) -> Any:
-        """Built without memory, filled from the file, then moved: the largest network never exists twice."""
+        """Builds a network on the meta device, fills it from its file and moves it, so that it is never in memory twice."""
         assert network.build is not None
         with torch.device("meta"):
             net: Any = network.build()

@@ -116,7 +116,7 @@ class Loaded:
         self._config, self._predict = config, Predictor(config, net) if isinstance(net, nn.Module) else net
 
     def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
-        """Frames without a valid pixel have no depth."""
+        """The clip's raw depth in meters. Frames without a valid pixel have none."""
         from annotate.depth.between import seen_frames
         from annotate.networks.moge import focal_px
 
@@ -163,7 +163,7 @@ class Predictor:
         image, dtype = rgb.permute(0, 3, 1, 2).float() / 255, getattr(torch, self._config.dtype)
         with torch.inference_mode(), torch.autocast(self._device, dtype=dtype, enabled=dtype != torch.float32):
             points, _, mask, scale = self._net(image, self._config.num_tokens, normals=False)
-        return points.float(), mask > moge2.VALID, scale
+        return points.float(), mask > moge2.VALID_THRESHOLD, scale
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

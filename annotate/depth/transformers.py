@@ -34,13 +34,12 @@ class Transformers(Annotator):
     model: str = "depth-anything/Depth-Anything-V2-Small-hf"
     """A hub id, or a folder that holds what `save_pretrained` wrote."""
     revision: str | None = None
-    """A commit of the hub: pin it for runs that must be repeatable."""
+    """The model's commit on the hub. Pin it for labels that must be repeatable."""
     weights_licence: str = "unknown"
     """The licence on the model's card, by which `curate` decides."""
     relative: bool | None = None
-    """The model gives inverse depth of unknown scale and shift, which parallax tells: clips of a still camera get no depth.
-    None: as the model's own configuration says.
-    """
+    """Whether the model gives inverse depth of unknown scale and shift. Both are found by triangulation, so clips of a static
+    camera get no depth. None: as the model's own configuration says."""
     every: Annotated[int, Field(ge=1)] | None = None
     """The network sees every n-th frame, and flow carries depth to those between. None: all on a GPU, every sixteenth on a CPU."""
     frames_at_once: Annotated[int, Field(ge=1), FREE] = 1

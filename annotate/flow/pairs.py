@@ -85,7 +85,7 @@ class PairFlows:
         return flow if isinstance(flow, PairFlows) and flow.rgb is rgb else cls(rgb, flow)
 
     def remember(self, *labels: Flow | None) -> None:
-        """Takes the pairs of these labels as computed."""
+        """Adds the flow of these labels to the cache."""
         for flow in filter(None, labels):
             pairs = [(t, t + flow.stride) for t in range(0, len(flow.forward) * flow.stride, flow.stride)]
             self._known.update([*zip(pairs, flow.forward), *zip(((j, i) for i, j in pairs), flow.backward)])
@@ -172,7 +172,7 @@ class PairFlows:
         return chains[last]
 
     def at_most(self, long_side: int) -> "PairFlows":
-        """Returns the same clip with a long side of at most `long_side`. What it is told to `compare` does not change this one."""
+        """The clip with a long side of at most `long_side`. Its `compare` does not affect this instance."""
         scale = min(1.0, long_side / max(self.size))
         small = (round(self.size[0] * scale), round(self.size[1] * scale))
         if small not in self._smaller:

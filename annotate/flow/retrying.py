@@ -1,4 +1,4 @@
-"""Flow that survives a GPU that runs out of memory."""
+"""Retries flow in smaller batches when the GPU runs out of memory."""
 
 import numpy as np
 from jaxtyping import Int64, UInt8

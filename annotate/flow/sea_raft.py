@@ -43,7 +43,7 @@ class SeaRaft(Annotator):
     channels_last: Annotated[bool, FREE] = True
     """Use the channels-last memory layout, which is faster on most devices and gives the same result."""
     compiled: Annotated[bool, FREE] = False
-    """Use torch.compile. It takes minutes once per frame size, and pays off in long runs on a GPU."""
+    """Use torch.compile. It takes minutes once per frame size, and pays off for many clips on a GPU."""
 
     def terms(self) -> str:
         return self.weights_licence if self.weights else self.licence

@@ -18,17 +18,17 @@ from shared.clip import Flow
 Coordinates = tuple[Float32[np.ndarray, "_ _"], Float32[np.ndarray, "_ _"]]
 """Pixel coordinates: an array of columns u, and one of rows v."""
 Trust = Float32[np.ndarray, "_ _"]
-"""0 to 1: how well forward and backward flow agree all along a track. 0 where it leaves the frame."""
+"""The forward-backward consistency of flow along a whole track, from 0 to 1. It is 0 where the track leaves the frame."""
 
 NUM_PIXELS = 120 * 180
 """Pixels of the grid on which tracks are followed from frame to frame. Flow has little finer detail, and chaining blurs that."""
 DISTRUSTED = 1e-3
-"""The weight of a track whose flow is not consistent: it is still better than nothing."""
+"""The weight of a track with inconsistent flow. It is above 0, so that such a track is used where there is no other."""
 
 _reduced = WeakKeyDictionary[Flow, dict[tuple[int, int], Flow]]()
 """The reduced copies of each flow, by size. Four stages follow tracks on the same grid."""
 _steps = WeakKeyDictionary[Flow, dict[tuple[int, int], tuple[Coordinates, Trust]]]()
-"""`followed` for the pixel grid of each flow, by frame and direction. The stages ask for each step about ten times."""
+"""Caches `followed` for the pixel grid of each flow, by frame and direction. The stages ask for each step about ten times."""
 
 
 def evenly_spaced(num_frames: int, every: int) -> list[int]:
@@ -38,13 +38,13 @@ def evenly_spaced(num_frames: int, every: int) -> list[int]:
 
 
 def size_within(size: Sequence[int], num_pixels: int) -> tuple[int, int]:
-    """Height and width of the same shape with at most about so many pixels."""
+    """The height and width of the same aspect ratio with at most about `num_pixels` pixels."""
     scale = min(1.0, (num_pixels / (size[0] * size[1])) ** 0.5)
     return round(scale * size[0]), round(scale * size[1])
 
 
 def divided(size: Sequence[int], num_pixels: int) -> tuple[int, int]:
-    """Height and width over the whole number that leaves about so many pixels. Such a reduction is up to ten times as fast."""
+    """Height and width divided by the integer that leaves about `num_pixels` pixels. Such resizing is up to ten times as fast."""
     factor = max(1, round((size[0] * size[1] / num_pixels) ** 0.5))
     return -(-size[0] // factor), -(-size[1] // factor)
 
@@ -125,7 +125,7 @@ def enlarged(at: Coordinates, size: Sequence[int]) -> Coordinates:
 def from_both_sides(
     flow: Flow, frames: Sequence[int], size: Sequence[int]
 ) -> Iterator[tuple[int, list[tuple[int, float, Coordinates, Trust]]]]:
-    """Each frame between these, with the one of them before it and the one after it.
+    """Yields each frame between the given `frames`, with its two neighbors among them.
 
     Of each side: its number, its share in a linear interpolation, and the frame's `origins` there, at this size.
     """
@@ -142,5 +142,5 @@ def from_both_sides(
 
 
 def nearest_values(image: np.ndarray, at: Coordinates) -> np.ndarray:
-    """The values of the nearest pixels, unmixed."""
+    """Samples an image at these coordinates by the nearest pixel."""
     return read(image, *at, cv2.INTER_NEAREST)

@@ -31,7 +31,7 @@ SIZE_PX, SIZE_ON_CPU_PX = 1024, 448
 """Frames are resized to a square of this side. The smaller one takes an eighth of the time and gives masks as good: the network's
 windows fill it exactly, while those of 512 px need padding."""
 PROMPTS_AT_ONCE = 64
-REMEMBERED, REMEMBERED_ON_CPU = 128, 32
+CACHED_FRAMES, CACHED_FRAMES_ON_CPU = 128, 32
 """The number of recent frames whose embeddings stay on the device, at up to 16 MiB each, or 3 on a CPU. A frame is asked about
 several times, by two stages, and a shared network serves several clips in turn."""
 
@@ -49,7 +49,7 @@ class Masks:
 Ask = Callable[[Float32[np.ndarray, "N C"]], Masks]
 """The masks of one frame for points (C = 2) or boxes (C = 4), given as shares of its width and height."""
 Segment = Callable[[UInt8[np.ndarray, "H W 3"]], Ask]
-"""Encodes a frame once, when it is first asked about."""
+"""Gives the `Ask` function of a frame. The frame is encoded once, at the first prompt."""
 
 
 def weights_of(variant: Variant) -> Network:
@@ -96,7 +96,7 @@ class Segmenter:
         import torch
 
         self._name, self._net, self._device = name, net.to(device).eval(), device
-        self._embed_once = functools.lru_cache(REMEMBERED_ON_CPU if device == "cpu" else REMEMBERED)(self._embed)
+        self._embed_once = functools.lru_cache(CACHED_FRAMES_ON_CPU if device == "cpu" else CACHED_FRAMES)(self._embed)
         is_half = device != "cpu" and torch.cuda.is_bf16_supported(including_emulation=False)  # as its authors run it
         self._precision = functools.partial(torch.autocast, device, torch.bfloat16, enabled=is_half)
 

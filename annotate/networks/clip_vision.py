@@ -11,11 +11,11 @@ SIDE = 224
 MEAN = (0.48145466, 0.4578275, 0.40821073)
 STD = (0.26862954, 0.26130258, 0.27577711)
 OLD_BUFFER = "vision_model.embeddings.position_ids"
-"""Older exports have this key; it holds no weights."""
+"""A key in older checkpoints that holds no weights, and is ignored."""
 
 
 class ClipVision(nn.Module):
-    """ViT-H/14 by default."""
+    """CLIP's image encoder, by default ViT-H/14."""
 
     def __init__(
         self,
@@ -58,7 +58,7 @@ class ClipVision(nn.Module):
 
 
 def pixels(video: Float[Tensor, "T 3 H W"]) -> Float[Tensor, "T 3 224 224"]:
-    """The whole frame, not a crop: blurred against aliasing, resized (bicubic, corners aligned) and normalized."""
+    """The encoder's input: whole frames, blurred against aliasing, resized (bicubic, corners aligned) and normalized."""
     blurred = _blur_rows(_blur_rows(video).mT).mT
     small = F.interpolate(blurred, size=(SIDE, SIDE), mode="bicubic", align_corners=True)
     mean, std = (torch.tensor(c, dtype=video.dtype, device=video.device).view(3, 1, 1) for c in (MEAN, STD))

@@ -15,7 +15,7 @@ IMAGENET_MEAN, IMAGENET_STD = (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)
 
 
 class DINOv2(nn.Module):
-    """ViT-L/14 by default."""
+    """DINOv2's vision transformer, by default ViT-L/14."""
 
     def __init__(self, *, width: int = 1024, depth: int = 24, heads: int = 16, positions: int = 37) -> None:
         """`positions` is the side of the square grid of patches that position embeddings are stored for."""

@@ -36,16 +36,16 @@ class PriorMaps(NamedTuple):
     """The prior in the representation of the point-map VAE."""
 
     disparity: Float[Tensor, "T 1 H W"]
-    """-1..1, where -1 and 1 are the same depths in all frames."""
+    """Inverse depth, normalized to -1..1 by one range for all frames."""
     sign: Float[Tensor, "T 1 H W"]
     """1 where valid, -1 elsewhere."""
     xy: Float[Tensor, "T 2 H W"]
     """x/z and y/z."""
     log_z: Float[Tensor, "T 1 H W"]
-    """0 where not valid."""
+    """The logarithm of depth; 0 where not valid."""
     center: Float[Tensor, "T 2"]
     focal: Float[Tensor, "T 2"]
-    """xy ≈ center + focal · grid."""
+    """The focal lengths f of the fit xy ≈ center + f · grid."""
 
     def stacked(self, size: tuple[int, int]) -> Float[Tensor, "T 4 h w"]:
         """The VAE's input at a processing size: θ, log z, disparity and sign. Depth itself is resized, not its logarithm."""
@@ -60,7 +60,7 @@ class PriorMaps(NamedTuple):
 
 
 def prior_maps(points: Float[Tensor, "T H W 3"], valid: Bool[Tensor, "T H W"]) -> PriorMaps:
-    """All frames share one scale and one range of disparity. Points that are not in front of the camera count as not valid."""
+    """Converts the prior's points, with one scale and disparity range for all frames. Points behind the camera are not valid."""
     points = points.permute(0, 3, 1, 2)
     valid = (valid & (points[:, 2] > 0))[:, None]
     m = valid.float()
@@ -142,9 +142,9 @@ class Encoded(NamedTuple):
     images: Float[Tensor, "T E"]
     """CLIP embeddings."""
     video: Float[Tensor, "T 4 h w"]
-    """Latents, not scaled."""
+    """The video's latents, not scaled."""
     prior: Float[Tensor, "T 4 h w"]
-    """Latents, scaled by 0.18215."""
+    """The prior's latents, scaled by `LATENT_SCALE`."""
 
     def window(self, start: int, end: int) -> "Encoded":
         """The frames `start` to `end - 1`."""
@@ -257,7 +257,7 @@ class Geometry(NamedTuple):
     """The number of frames that were decoded together; the fewest, if memory ran out."""
 
     def points(self) -> Float[Tensor, "T H W 3"]:
-        """(fx·g_x·z, fy·g_y·z, z)."""
+        """The camera-frame points (fx·g_x·z, fy·g_y·z, z)."""
         x, y = grid(self.z.shape[1], self.z.shape[2], self.z)
         return torch.stack((self.focal_x * x * self.z, self.focal_y * y[:, None] * self.z, self.z), dim=-1)
 
@@ -302,7 +302,7 @@ def _resize_depth(log_z: Tensor, logit: Tensor, size: tuple[int, int], nearest: 
 
 
 def _mean_focal(focal: Float[Tensor, "T H W"], valid: Bool[Tensor, "T H W"], fixed: bool) -> Float[Tensor, "T 1 1"]:
-    """The mean over valid pixels of each frame, or of the whole video."""
+    """The mean focal length over the valid pixels of each frame or, if `fixed`, of the whole video."""
     over = (0, 1, 2) if fixed else (1, 2)
     m = valid.float()
     mean = (focal * m).mean(dim=over, keepdim=True) / (m.mean(dim=over, keepdim=True) + 1e-4)

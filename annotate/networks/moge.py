@@ -21,7 +21,7 @@ from shared.errors import InputError
 
 TRAINED_AREAS = (250_000, 500_000)
 """Pixels of the network's input at detail levels 0 and 9."""
-VALID = 0.5
+VALID_THRESHOLD = 0.5
 """Raw validity above which a pixel is valid."""
 SOLVER_SIDE = 64
 
@@ -38,7 +38,7 @@ class Inferred(NamedTuple):
 
 
 class MoGe(nn.Module):
-    """ViT-L by default; the options exist for tests with tiny networks."""
+    """MoGe's network, by default ViT-L. The options exist for tests with tiny networks."""
 
     image_mean: Tensor
     image_std: Tensor
@@ -91,7 +91,7 @@ class MoGe(nn.Module):
         `level` is the detail, 0 to 9. With a known `focal` only the shift of z is solved for.
         """
         points, raw_valid = self.maps(image, level)
-        focals, shifts = solve(points, raw_valid > VALID, focal)
+        focals, shifts = solve(points, raw_valid > VALID_THRESHOLD, focal)
         return apply_camera(points, raw_valid, focals, shifts, (image.shape[2], image.shape[3]))
 
     def maps(
@@ -126,7 +126,7 @@ def apply_camera(
     projected = pinhole(z, focals.nan_to_num(1.0), size[1] / size[0])
     stacked = torch.cat((projected.permute(0, 3, 1, 2), raw_valid[:, None]), dim=1)
     stacked = F.interpolate(stacked, size=size, mode="bilinear")
-    return Inferred(stacked[:, :3].permute(0, 2, 3, 1), stacked[:, 2], stacked[:, 3] > VALID, focals, shifts)
+    return Inferred(stacked[:, :3].permute(0, 2, 3, 1), stacked[:, 2], stacked[:, 3] > VALID_THRESHOLD, focals, shifts)
 
 
 def focal_px(focal: float, height: int, width: int) -> float:

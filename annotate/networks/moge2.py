@@ -28,12 +28,12 @@ BACKBONES = {
 }
 LEVELS = (256, 128, 64, 32)
 """Channels of the pyramid above its first level, which is as wide as the backbone."""
-VALID = 0.5
+VALID_THRESHOLD = 0.5
 """Probability above which a pixel is valid."""
 
 
 class MoGe2(nn.Module):
-    """ViT-S, B or L, with normals. Builds an empty network; `load_checkpoint` fills it."""
+    """MoGe-2's network with normals, as ViT-S, B or L. It is built empty; `load_checkpoint` fills it."""
 
     def __init__(self, variant: Variant) -> None:
         super().__init__()
@@ -75,7 +75,8 @@ class MoGe2(nn.Module):
             )
 
     def _narrow_last_level(self) -> None:
-        """The finest level is linear up to the heads' outputs, so it needs only as many channels as they have: 7 instead of 32."""
+        """Narrows the finest level from 32 channels to the 7 that the heads output. That level is linear, so the result is the
+        same."""
         heads: Any = (self.points_head, self.normal_head, self.mask_head)
         for head in heads:
             head.mix_last_level(head.output_blocks[-1].weight)
@@ -162,7 +163,7 @@ class Pyramid(nn.Module):
         self.output_blocks = nn.ModuleList([*(nn.Identity() for _ in LEVELS), last])
 
     def mix_last_level(self, matrix: Float[Tensor, "O C 1 1"]) -> None:
-        """From now on the last level has the channels that this matrix makes of its present ones."""
+        """Folds a matrix into the last level, whose output channels become these mixtures of the present ones."""
         for layer in (*self.resamplers[-1].children(), self.input_blocks[-1]):
             if not isinstance(layer, nn.Conv2d):
                 continue

@@ -14,7 +14,7 @@ from torch import Tensor, nn
 
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
 
-OFFSET = 0.1
+OFFSET_SCALE = 0.1
 """Factor of the point-map encoder's output when it is added to the latent of the disparity."""
 LATENT_CHANNELS = 4
 
@@ -53,7 +53,7 @@ class PointmapVAE(nn.Module):
     ) -> Float[Tensor, "T 8 h w"]:
         """Mean and log-variance of the latent. `disparity_latent` holds those of the disparity, from `SVDEncoder`."""
         mean, log_variance = disparity_latent.chunk(2, dim=1)
-        return torch.cat((mean + OFFSET * self.encoder(maps), log_variance), dim=1)
+        return torch.cat((mean + OFFSET_SCALE * self.encoder(maps), log_variance), dim=1)
 
     def decode(self, latents: Float[Tensor, "T 4 h w"]) -> PointMaps:
         """The frames of one call see each other, so the result depends on how a video is cut into calls."""

@@ -30,7 +30,7 @@ LN_EPS = 1e-6
 
 
 class SeaRAFT(nn.Module):
-    """S has 2 blocks in each stage, M and L have 3, 4 and 6. S and M run 4 iterations; L is M's weights with 12."""
+    """SEA-RAFT's network. S has 2 blocks in each stage; M and L have 3, 4 and 6. S and M run 4 iterations, and L runs 12."""
 
     def __init__(self, variant: str, *, scale: int = 0, max_volume_mib: int = 4096) -> None:
         """Images are resized by 2^`scale` first (the Spring settings use -1).
@@ -74,7 +74,7 @@ class SeaRAFT(nn.Module):
         return self.finish(*self.upsample(*last(predictions)), size, scale)  # only the last one is worth up-sampling
 
     def prepare(self, image: Num[Tensor, "B 3 H W"], scale: int) -> Float[Tensor, "B 3 H8 W8"]:
-        """Scaled, in -1..1, and padded to multiples of 8 by repeating the border on both sides."""
+        """The network's input: the image scaled, in -1..1, and padded to multiples of 8 by repeating the border."""
         if image.is_floating_point() and not torch.isfinite(image).all():  # asking makes the host wait for a GPU
             raise InputError("SEA-RAFT was given an image with values that are not finite, expected 0..255")
         image = image.to(self.init_conv.weight.dtype)
@@ -240,7 +240,7 @@ def _read_taps(volume: Tensor, x: Float[Tensor, "B R"], y: Float[Tensor, "B R"],
 
 
 class Encoder(nn.Module):
-    """256 features for each cell of 8x8 pixels."""
+    """A ResNet that gives 256 features for each cell of 8x8 pixels."""
 
     def __init__(self, in_channels: int, blocks: tuple[int, int, int]) -> None:
         super().__init__()
@@ -257,7 +257,7 @@ class Encoder(nn.Module):
 
 
 class ResidualBlock(nn.Module):
-    """As torchvision's, but with a ReLU before the sum. `bn3` and `downsample.1` are one module with two official names."""
+    """torchvision's residual block, but with a ReLU before the sum. `bn3` and `downsample.1` are one module with two names."""
 
     def __init__(self, in_channels: int, channels: int, stride: int) -> None:
         super().__init__()
@@ -336,7 +336,7 @@ def _two_convolutions(out_channels: int, last_kernel: int) -> nn.Sequential:
 
 
 def _padding(height: int, width: int) -> tuple[int, int, int, int]:
-    """Left, right, top, bottom up to multiples of 8, split over both sides."""
+    """The padding on the left, right, top and bottom that makes both sides multiples of 8."""
     rows, columns = -height % 8, -width % 8
     return columns // 2, columns - columns // 2, rows // 2, rows - rows // 2
 

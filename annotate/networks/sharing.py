@@ -62,7 +62,7 @@ Calls = tuple[tuple[uuid.UUID, tuple[Any, ...]], ...]
 class Request:
     model: str
     calls: Calls = ()
-    """Without calls, it only asks whether the host has the model."""
+    """The calls to make. A request without any only asks whether the host has the model."""
     in_use: frozenset[uuid.UUID] = frozenset()
     """The earlier calls that returned a function which the worker still holds."""
 

@@ -12,7 +12,7 @@ from shared.errors import InputError
 
 
 class SVDUNet(UNetSpatioTemporalConditionModel):
-    """8 input channels for GeometryCrafter's `determ`, 12 for `diff`. The sides of the latents are multiples of 8."""
+    """The UNet, with 8 input channels for GeometryCrafter's `determ` and 12 for `diff`. Latent sides are multiples of 8."""
 
     def __init__(
         self,

@@ -236,7 +236,7 @@ def _reporting_progress() -> Iterator[None]:
 
 
 def _download_pretrained(network: Network) -> Path:
-    """The weights come last and in one format only, so a folder that has them is complete."""
+    """Downloads a model of transformers. The weights come last and in one format only, so a folder that has them is complete."""
     from huggingface_hub import snapshot_download
 
     snapshot_download(network.source, revision=network.revision, ignore_patterns=_NOT_SETTINGS)

@@ -52,7 +52,7 @@ class Describer(Annotator):
 
     scores: ClassVar = ()
     skip_smoke_test: ClassVar[bool] = True
-    """A trial run would show nothing, because failures are not raised."""
+    """A smoke test would show nothing, because a model's failure on a clip is not raised."""
     incidental: ClassVar[tuple[str, ...]] = ("cpus", "gpus")
     """Options that `--redo` may change without computing the label again."""
 

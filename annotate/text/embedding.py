@@ -24,7 +24,7 @@ class Embedding(Describer):
     model: str = "google/siglip2-base-patch16-224"
     """A hub id, or a folder that holds what `save_pretrained` wrote."""
     revision: str | None = None
-    """A commit of the hub: pin it for runs that must be repeatable."""
+    """The model's commit on the hub. Pin it for embeddings that must be repeatable."""
 
     def model_name(self) -> str:
         return self.model
@@ -64,7 +64,7 @@ class Encoder:
         return self._embed(self._net.get_image_features, inputs)
 
     def of_text(self, text: str) -> Vector:
-        """SigLIP was trained on lower-case text that is padded to the full length; CLIP ignores both."""
+        """The embedding of a text. It is lower-cased and padded to full length, as SigLIP was trained; CLIP ignores both."""
         length = self._net.config.text_config.max_position_embeddings
         padded = {"padding": "max_length", "max_length": length, "truncation": True}
         inputs = self._processor(text=[text.lower()], return_tensors="pt", **padded)

@@ -26,7 +26,7 @@ KEY_VARIABLE = "OPENAI_API_KEY"
 FIRST_WAIT_S, MAX_WAIT_S = 0.5, 30.0
 MAX_ANSWER_BYTES = 1 << 20
 REASONING_TOKENS = 4096
-"""Models that refuse `max_tokens` reason before they answer, and count that against `max_completion_tokens`."""
+"""Extra tokens for a reasoning model, whose reasoning counts against `max_completion_tokens`."""
 
 
 class ServerCaptioner(Captioner):
@@ -62,7 +62,7 @@ class ServerCaptioner(Captioner):
 
 
 class _Unavailable(Exception):
-    """The same request may succeed later."""
+    """The server is busy, failing or unreachable, so the same request may succeed later."""
 
     def __init__(self, reason: str, retry_after: str = "") -> None:
         super().__init__(reason)

@@ -10,7 +10,7 @@ from shared.process.clock import in_network
 
 ON_CPU = "HuggingFaceTB/SmolVLM2-256M-Video-Instruct"
 ON_GPU = "HuggingFaceTB/SmolVLM2-2.2B-Instruct"
-"""Its 4.5 GB fit beside the networks for geometry, and it needs no package beyond our own dependencies."""
+"""The default model on a GPU. Its 4.5 GB fit beside the geometry networks, and it needs no further package."""
 
 
 class TransformersCaptioner(Captioner):
@@ -23,7 +23,7 @@ class TransformersCaptioner(Captioner):
     """A hub id, or a folder that holds what `save_pretrained` wrote. None: SmolVLM2, with 256M parameters on a CPU and 2.2B on a
     GPU."""
     revision: str | None = None
-    """A commit of the hub: pin it for runs that must be repeatable."""
+    """The model's commit on the hub. Pin it for captions that must be repeatable."""
 
     def model_name(self) -> str:
         return self.model or (ON_GPU if self.gpus else ON_CPU)

@@ -1,1 +1,1 @@
-"""What depends on all clips at once: duplicates, balance, ranking and search."""
+"""Decisions that compare clips with each other: duplicates, balance, ranking, splits and search."""

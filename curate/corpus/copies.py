@@ -15,10 +15,10 @@ from shared.errors import InputError
 
 log = logging.getLogger(__name__)
 
-COMPARED = 3
-"""A clip is compared with so many better ones, those with the nearest signatures: one camera may have thousands of takes."""
-CACHED = 64
-"""Clips whose small frames stay in memory, about 1 MB each."""
+NUM_CANDIDATES = 3
+"""How many better clips, nearest by signature, a clip's frames are compared with: one camera may have thousands of takes."""
+CACHED_CLIPS = 64
+"""The number of clips whose downscaled frames stay in memory, about 1 MB each."""
 
 
 Indices = Int64[np.ndarray, " N"]
@@ -68,7 +68,7 @@ class _Reader:
     def __init__(self, out_uri: str, wanted: Hashes) -> None:
         self._folder, self._rows = shards.folder_of(out_uri), dict[int, dict[str, Any]]()
         self.errors: dict[int, InputError] = {}
-        self.read: Callable[[int], Footage | None] = lru_cache(CACHED)(self._read)
+        self.read: Callable[[int], Footage | None] = lru_cache(CACHED_CLIPS)(self._read)
         wanted = np.sort(wanted)
         for table in shards.iter_index(out_uri, ["clip_id", "shard", "parts"]):
             hashes = hash_texts(table["clip_id"])
@@ -82,7 +82,7 @@ class _Reader:
         return clip in self._rows
 
     def _read(self, clip: int) -> Footage | None:
-        """None if the clip was stored without frames, or if they cannot be read; `errors` then says why."""
+        """A clip's footage. None if it was stored without frames, or if they cannot be read; `errors` then says why."""
         if clip not in self._rows:
             return None
         try:
@@ -106,7 +106,7 @@ def _find_in_group(reader: _Reader, clips: list[int], source: Hashes, may_be_cro
             signatures[index] = footage.signature
             similarity = signatures[:index] @ signatures[index]
             better = better[np.argsort(-similarity[better], kind="stable")]
-        for candidate in better[:COMPARED]:
+        for candidate in better[:NUM_CANDIDATES]:
             other = reader.read(clips[candidate])
             if clips[candidate] not in reader.errors and (footage is None or other is None or same(footage, other)):
                 original[index] = candidate

@@ -12,7 +12,7 @@ from jaxtyping import Int32, Int64
 from curate.corpus.sorted_rows import Hashes
 
 _INDEX = np.int32
-"""Half the memory of numpy's default, for up to two thousand million clips."""
+"""The dtype of row indices. It takes half the memory of NumPy's default, and suffices for 2^31 clips."""
 
 
 def group_alike(phash: Hashes, max_distance_bits: int) -> Int64[np.ndarray, " N"]:

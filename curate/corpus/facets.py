@@ -1,4 +1,4 @@
-"""What a dataset is made of. A facet puts each clip into one group; `curate` balances by them, and the report counts them."""
+"""A facet, such as camera motion, puts each clip into one group. `curate` balances the groups, and the report counts them."""
 
 from collections import Counter, defaultdict
 from typing import Any, Literal, get_args
@@ -13,13 +13,13 @@ Facet = Literal["camera_motion", "object_motion", "class", "source"]
 FACETS: tuple[Facet, ...] = get_args(Facet)
 DYNAMIC_SHARE = SCORE + "dyn_ratio"
 COLUMNS = ("camera_motion", "object_motion", "source", DYNAMIC_SHARE)
-"""Of the index."""
-AMOUNTS = {"none": 0.0, "little": 0.002, "some": 0.03, "much": 0.15}
+"""The columns of the index that the facets are computed from."""
+MOTION_AMOUNTS = {"none": 0.0, "little": 0.002, "some": 0.03, "much": 0.15}
 """Amounts of object motion, each with the share of dynamic pixels at which it begins."""
 UNKNOWN = "unknown"
 
 MOST_COUNTED, MOST_SHOWN = 1000, 12
-"""Groups of one facet. Clips come in the order of their hashes, so the large groups are among the first to appear."""
+"""How many groups of one facet are counted, and how many shown. Clips come in hash order, so large groups appear early."""
 
 
 def groups(table: pa.Table, facet: Facet) -> pa.Array:
@@ -29,8 +29,8 @@ def groups(table: pa.Table, facet: Facet) -> pa.Array:
         found = table["source"].combine_chunks()
     elif facet == "object_motion":
         share = table[DYNAMIC_SHARE].to_numpy() if DYNAMIC_SHARE in table.column_names else np.full(len(table), np.nan)
-        indices = np.searchsorted(list(AMOUNTS.values()), share, "right") - 1
-        found = pa.array(list(AMOUNTS)).take(pa.array(indices, mask=np.isnan(share)))
+        indices = np.searchsorted(list(MOTION_AMOUNTS.values()), share, "right") - 1
+        found = pa.array(list(MOTION_AMOUNTS)).take(pa.array(indices, mask=np.isnan(share)))
     elif facet == "camera_motion":
         found = _first(table["camera_motion"])
     else:
@@ -48,7 +48,7 @@ def _first(lists: pa.ChunkedArray | pa.Array) -> pa.Array:
 
 
 def column(facet: Facet) -> str:
-    """Holds the groups in the rows that wait for their decision."""
+    """The name of the column that holds a facet's groups until the clips are decided."""
     return f"facet.{facet}"
 
 
@@ -59,7 +59,7 @@ class Composition:
         self._counts: dict[Facet, dict[str, Counter[str]]] = {facet: defaultdict(Counter) for facet in FACETS}
 
     def add(self, table: pa.Table) -> None:
-        """Takes decided rows."""
+        """Counts the clips of a table whose `keep` and `weight` are decided."""
         table = table.select(["keep", "weight", *map(column, FACETS)]).filter(table["annotated"])
         for facet, counts in self._counts.items():
             names = table[column(facet)]

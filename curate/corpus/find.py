@@ -1,4 +1,4 @@
-"""Finds single clips of a run by their ids, without reading everything that is known of the others."""
+"""Finds the index rows of single clips by their IDs, without reading all columns of the others."""
 
 from collections.abc import Iterable, Mapping
 from os.path import commonprefix
@@ -49,5 +49,5 @@ def _with_id(table: pa.Table, clip_id: str) -> pa.Table:
 
 
 def _likeness(clip_id: str, other: str) -> int:
-    """The number of letters that are alike from the beginning and from the end: all but one after a typing error."""
+    """The length of the common prefix plus the common suffix of two IDs. After a typing error, that is all letters but one."""
     return len(commonprefix((clip_id, other))) + len(commonprefix((clip_id[::-1], other[::-1])))  # noqa: RUF071

@@ -1,4 +1,4 @@
-"""What depends on all clips at once: duplicates, balance, the best clips, and the mixture. Holds some 70 bytes a clip."""
+"""Ranks all clips to drop duplicates, apply caps, and weight them for balance and mixture. It holds about 70 bytes a clip."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -18,11 +18,11 @@ from shared.errors import InputError
 
 Columns = dict[str, np.ndarray]
 _TRIMMED_BITS = 6
-"""The hashes of a copy that begins a few frames later differ by up to this. Both clips stay, in the same split."""
+"""Hamming distance, in bits, up to which a perceptual hash may be that of a trimmed copy. Both clips stay, in the same split."""
 
 
 class Corpus:
-    """Call `add` for every table and `decide` once; then the other methods answer for any clip. `close` frees a temporary file."""
+    """The decisions that need all clips. Call `add` for every table, then `decide` once, and `close` to free a temporary file."""
 
     def __init__(self, out_uri: str, recipe: CurateRecipe) -> None:
         self._out_uri, self._recipe = out_uri, recipe
@@ -187,7 +187,8 @@ def _find(hashes: UInt64[np.ndarray, " K"], clip: Hashes) -> tuple[Int64[np.ndar
 
 
 def _faults(table: pa.Table, level: Int8[np.ndarray, " N"], is_partial: np.ndarray) -> Int64[np.ndarray, " N"]:
-    """Smaller for the better one of two copies. From the worst: doubtful labels, no caption, a model's, flags, small frames."""
+    """A sort key, smaller for the better copy. From the worst: doubtful labels, no caption, a model's caption, flags, small
+    frames."""
     has_caption, is_by_model = (
         pc.greater(pc.utf8_length(table[name]), 0).fill_null(False).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
         for name in ("caption", "caption_source")

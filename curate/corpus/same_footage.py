@@ -12,8 +12,8 @@ from jaxtyping import Bool, Float32, Float64, UInt8
 
 SIZE = (96, 64)
 """Width and height at which frames are compared, whatever their shape."""
-NOISE = 8.0
-"""Of 255 levels, by which a region of a copy may differ from the original."""
+NOISE_LEVELS = 8.0
+"""The difference, in levels of 255, that a region of a copy may have from the original."""
 SIGNATURE_SIZE = 4 * 8 * 12
 _FEATURE_SCALE = 4
 _MIN_INLIERS = 12
@@ -25,10 +25,10 @@ Mask = Bool[np.ndarray, "h w"]
 
 @dataclass(frozen=True, eq=False)
 class Footage:
-    """What is compared of a clip."""
+    """The downscaled frames by which two clips are compared."""
 
     frames: UInt8[np.ndarray, "T h w 3"]
-    """Luma and chroma: encoders keep colors less exactly, and in RGB that would count as a difference."""
+    """Frames in luma and chroma: encoders keep colors less exactly, and in RGB that would count as a difference."""
     fps: float
     middle: UInt8[np.ndarray, "H W"]
     """The middle frame, gray and larger, by which cropped and mirrored copies are aligned."""
@@ -80,7 +80,7 @@ def _agree(frames: Frames, other: Frames, step: float, inside: Mask) -> bool:
     difference = _regional(frames - other)
     # Clips that were sampled at other moments differ where both of them change from frame to frame.
     motion = np.minimum(_change_nearby(frames), _change_nearby(other))
-    allowed = NOISE + 2 * min(float(np.median(difference[:, inside])), NOISE / 2) + motion
+    allowed = NOISE_LEVELS + 2 * min(float(np.median(difference[:, inside])), NOISE_LEVELS / 2) + motion
     differs = (difference > allowed)[:, inside]
     return not (differs[1:-1] if len(differs) > 2 else differs).any()  # at the ends, motion is known on one side only
 
@@ -107,7 +107,7 @@ def _align_in_time(frames: Frames, other: Frames, step: float, inside: Mask) -> 
 
 def _holds_motion(frames: Frames, overlap: np.ndarray) -> bool:
     """Whether a third of a clip's motion is in the overlap: different takes often begin or end with the same still scene."""
-    moves = _regional(np.diff(frames, axis=0, append=frames[-1:])).max(axis=(1, 2)) > NOISE
+    moves = _regional(np.diff(frames, axis=0, append=frames[-1:])).max(axis=(1, 2)) > NOISE_LEVELS
     return bool(3 * moves[overlap[0] : overlap[-1]].sum() >= moves.sum())
 
 

@@ -14,7 +14,7 @@ from curate.corpus.search import check_size
 from shared.errors import InputError
 
 EXACT_UP_TO = 10_000
-"""Up to so many clips, all pairs are compared."""
+"""The number of clips up to which all pairs are compared, without an approximate index."""
 NEIGHBORS = 16
 CODE_SIZE, CLIPS_PER_CELL, PROBED_CELLS = 128, 128, 4
 _CHUNK = 2048
@@ -31,7 +31,7 @@ class Embeddings:
         self._count = self._size = 0
 
     def add(self, vectors: Float32[np.ndarray, "N E"]) -> Rows:
-        """Returns their positions, by which `originals` knows them."""
+        """Stores embeddings, and returns the positions by which `originals` refers to them."""
         if len(vectors):
             self._size = self._size or vectors.shape[1]
             check_size(vectors.shape[1], self._size)

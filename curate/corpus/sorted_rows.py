@@ -15,9 +15,9 @@ import pyarrow.compute as pc
 from jaxtyping import Int32, UInt64
 
 IN_MEMORY = 200_000
-"""Rows that are held before they are written to disk."""
+"""The number of rows that are buffered before they are written to disk."""
 PARTS_BITS = 6
-"""There are 2 ** PARTS_BITS parts."""
+"""The number of leading bits of a hash that choose its part on disk."""
 
 Hashes = UInt64[np.ndarray, " N"]
 
@@ -30,7 +30,7 @@ def hash_texts(texts: pa.ChunkedArray | pa.Array, salt: str = "") -> Hashes:
 
 
 def distinct_texts(texts: pa.ChunkedArray | pa.Array) -> tuple[list[str], Int32[np.ndarray, " N"]]:
-    """(Each text once, the index of every row's text among them.) Null is the empty text."""
+    """The distinct texts, and the index of every row's text among them. Null counts as the empty text."""
     joined = texts.combine_chunks() if isinstance(texts, pa.ChunkedArray) else texts
     encoded = joined.fill_null("").dictionary_encode()
     return encoded.dictionary.to_pylist(), encoded.indices.to_numpy()
@@ -61,7 +61,7 @@ class SortedRows:
             self._spill()
 
     def parts(self) -> Iterator[tuple[Hashes, pa.Table]]:
-        """All rows, a part at a time. Call it once, after everything was added."""
+        """Yields all rows in hash order, a part at a time. Call it once, after everything was added."""
         if not self._writers:
             if self._held:
                 yield _sort(*self._take_held())

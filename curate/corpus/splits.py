@@ -20,11 +20,11 @@ log = logging.getLogger(__name__)
 
 
 _NONE = np.uint64(2**64 - 1)
-"""Stands for no key. It is above all others, so a minimum ignores it."""
+"""The key of a video that has none. It is above all others, so a minimum ignores it."""
 
 
 class Splitter:
-    """Call `add` for every table and `decide` once; then `keys` answers for any video, by the hash that `hash_sources` gives."""
+    """Assigns split keys. Call `add` for every table and `decide` once; then `keys` looks up videos by `hash_sources`."""
 
     def __init__(self, out_uri: str, config: Splits) -> None:
         self._config, self._parts = config, list[np.ndarray]()
@@ -53,7 +53,10 @@ class Splitter:
         self._parts.append(np.unique(np.stack(columns, 1), axis=0))
 
     def decide(self, copies: UInt64[np.ndarray, "M 2"]) -> None:
-        """`copies` are pairs of sources that share footage. Raises InputError if the pattern of groups matches nothing."""
+        """Gives copies and groups of videos one key. `copies` are pairs of sources that share footage.
+
+        Raises InputError if the pattern of groups matches nothing.
+        """
         from scipy.sparse import coo_array, csgraph
 
         source, group, content, by_clip, by_source = np.concatenate(self._parts).T
@@ -75,7 +78,7 @@ class Splitter:
             )
 
     def splits(self, keys: Hashes) -> np.ndarray:
-        """Takes each permuted key as a number from 0 to 1: test comes first, then validation, then train."""
+        """The split of each key. Its permutation is read as a number from 0 to 1: first comes test, then validation, then train."""
         share, config = keys * self._factor / 2.0**64, self._config
         held_out = np.where(share < config.test, "test", "validation")
         return np.where(share < config.test + config.validation, held_out, "train")

@@ -21,13 +21,13 @@ from shared.shards.index import VERSION, WORDS
 from shared.shards.selection import TRUST, iter_selection
 
 MOST_ROWS = 20_000
-"""Rows of the selection that are searched for the gallery's clips. They are in the order of a hash: the first are a fair sample."""
-THUMBNAIL = 224
+"""The number of rows of the selection that the gallery is drawn from. Rows are in hash order, so the first are a fair sample."""
+THUMBNAIL_PX = 224
 """Pixels of the longer side of one label's panel."""
-PAGES = 4
-"""Version of the data of the pages. Increase it to write all files anew."""
+PAGE_VERSION = 4
+"""The version of the data format of clip pages. Raising it writes all their files anew."""
 THREADS = 2
-"""The number of clips in memory at once."""
+"""The number of threads that make previews. Each holds one clip in memory."""
 _FOLDER = "report/clips/"
 
 
@@ -40,11 +40,11 @@ class Card:
     outcome: str
     keep: bool
     verdict: str
-    """For people."""
+    """The verdict in plain words."""
     gates: tuple[str, ...]
-    """What the reasons begin with, for the filter."""
+    """The name before the colon of each reason, by which the gallery is filtered."""
     reasons: Mapping[str, str]
-    """In plain words, the main one first, with the scores that cause them."""
+    """The reasons in plain words, the main one first, each with the scores that cause it."""
     quality: float | None
     trusted: str
     """The labels that may be used of a clip that is usable in part; otherwise empty."""
@@ -103,7 +103,7 @@ def _card(row: Mapping[str, Any], preview: str | None, damage: str) -> Card:
 
 
 def _sample(out_uri: str, number: int) -> list[dict[str, Any]]:
-    """Half kept and half dropped clips; if there are too few of one, more of the other."""
+    """Samples rows of the selection, half kept and half dropped; if there are too few of one kind, more of the other."""
     rows: list[dict[str, Any]] = []
     columns = ["clip_id", "source", "keep", "outcome", "reasons", "width", "height", "work_key", "shard", "parts"]
     columns += ["caption", VERSION, *WORDS.names, *TRUST.names]
@@ -136,7 +136,7 @@ def _in_turn(*groups: list[dict[str, Any]]) -> list[dict[str, Any]]:
 def _write_pages(
     target: Output, selected: list[dict[str, Any]], recipe: CurateRecipe
 ) -> tuple[dict[str, str], dict[str, str]]:
-    """By clip ID, the name of its files, and what is wrong with a clip that cannot be read."""
+    """Commits the previews and pages. Returns their file names, and the errors of unreadable clips, both by clip ID."""
     damage: dict[str, str] = {}
     contents: dict[str, Content] = {}
 
@@ -146,7 +146,7 @@ def _write_pages(
         except InputError as error:
             damage[row["clip_id"]] = str(error)
             return
-        video, path = clip_page.mosaic(clip, THUMBNAIL)[0], _FOLDER + _file_name(row)
+        video, path = clip_page.mosaic(clip, THUMBNAIL_PX)[0], _FOLDER + _file_name(row)
         contents[f"{path}.mp4"] = target.stage(codecs.encode_rgb(video, clip.fps, crf=28))
         contents[f"{path}.js"] = target.stage(clip_page.labels(clip).encode())
 
@@ -167,8 +167,8 @@ def _write_pages(
 
 
 def _file_name(row: Mapping[str, Any]) -> str:
-    """Ends in a fingerprint of the clip's labels and of the format of the pages."""
-    key = f"{PAGES} {row['clip_id']} {row['work_key']} {row['shard']} {row['parts'][0]['offset']} {row[VERSION] or ''}"
+    """The stem of a clip's files. It ends in a fingerprint of the clip's labels and of the format of the pages."""
+    key = f"{PAGE_VERSION} {row['clip_id']} {row['work_key']} {row['shard']} {row['parts'][0]['offset']} {row[VERSION] or ''}"
     return f"{_stem(row['clip_id'])}-{hashlib.sha256(key.encode()).hexdigest()[:8]}"
 
 

@@ -22,25 +22,25 @@ _STYLE: Any = {
     "xtick.color": "#9a9da8",
     "axes.edgecolor": "#3a3d46",
 }
-MOVES = (0.5, 0.75, 1.0, 1.5, 2.0)
-"""Factors of a bound for which the report tells what would be kept."""
+THRESHOLD_FACTORS = (0.5, 0.75, 1.0, 1.5, 2.0)
+"""Factors of a threshold, for each of which the report says what would be kept."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Histogram:
-    """One score."""
+    """The distribution of one score."""
 
     check: str
     score: str
     measured: int
-    """Clips of the sample that have it."""
+    """The number of sampled clips that have this score."""
     svg: str
     moves: list[tuple[str, list[tuple[float, float]]]]
-    """For each bound that rejects (`above 2`): other bounds, and the share of the sample that each would keep."""
+    """For each threshold that rejects (`above 2`): other values for it, and the share of the sample that each would keep."""
 
 
 def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
-    """One for each score of a check, if clips differ in it."""
+    """A histogram for each score of a check that is not the same in all clips."""
     num_rejecting = np.zeros(len(sample), int)
     for _, score, side, bound in rejecting_bounds(recipe.checks):
         num_rejecting += is_beyond(rules.column(sample, score), side, bound)
@@ -58,7 +58,7 @@ def histograms(sample: pa.Table, recipe: CurateRecipe) -> list[Histogram]:
             for outcome, side, bound in thresholds.bounds():
                 if outcome == "fail" and bound:
                     candidates = ~otherwise_rejected & (num_rejecting - is_beyond(values, side, bound) == 0)
-                    bounds = [factor * bound for factor in MOVES]
+                    bounds = [factor * bound for factor in THRESHOLD_FACTORS]
                     kept = [float((candidates & ~is_beyond(values, side, moved)).mean()) for moved in bounds]
                     moves.append((f"{side} {bound:g}", list(zip(bounds, kept))))
             svg = _svg(measured, thresholds)

@@ -11,17 +11,17 @@ from jaxtyping import Bool, Float32, Int32, UInt8
 
 from shared.clip import AnnotatedClip
 
-FAR = 12.0
+MAX_DEPTH_IN_MEDIANS = 12.0
 """Points beyond this many median depths are drawn at that depth, so that 16 bits resolve the near ones."""
-EDGE = 0.05
+EDGE_THRESHOLD = 0.05
 """Neighboring pixels are on two surfaces if their inverse depths differ by this share of the larger one, or of the clip's
 median if that is larger. The median keeps distant ground whole, where depth grows quickly from row to row."""
 EDGE_FOCAL_PX = 300.0
-"""With fewer vertices a radian than this, a slanted surface makes larger steps, so the threshold of an edge grows."""
+"""The focal length, in vertices, below which the edge threshold grows, because a slanted surface then makes larger steps."""
 MIN_PIXELS = 9
-"""Smaller islands of pixels are noise."""
-COARSE = 3
-"""The coarse triangles span this many vertices."""
+"""The size of the smallest connected region that is drawn, in pixels. Smaller ones are noise."""
+COARSE_STRIDE = 3
+"""The number of vertices that a coarse triangle spans."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -55,7 +55,7 @@ class View:
     rays: Float32[np.ndarray, "H W 3"]
     """The camera-frame points at depth 1."""
     z: Float32[np.ndarray, "H W"]
-    """0 where there is no depth, as in the sky."""
+    """Depth; 0 where there is none, as in the sky."""
     sky: Bool[np.ndarray, "H W"]
     moves: Bool[np.ndarray, "H W"]
     """True where a pixel is dynamic, or belongs to an instance that moves in any frame."""
@@ -90,7 +90,7 @@ class View:
         return cls(
             rgb=clip.rgb[t],
             rays=rays,
-            z=np.where(valid & ~sky, np.minimum(z, np.float32(FAR * median_depth)), np.float32(0)),
+            z=np.where(valid & ~sky, np.minimum(z, np.float32(MAX_DEPTH_IN_MEDIANS * median_depth)), np.float32(0)),
             sky=sky,
             moves=moves,
             world_from_cam=clip.cameras.world_from_cam[t].astype(np.float32),
@@ -112,15 +112,15 @@ def triangulate(view: View, shown: Bool[np.ndarray, "H W"], stride: int = 1) -> 
     grid = np.s_[top : top + height : stride, left : left + width : stride]
     shown, rays, rgb = _without_islands(shown[grid]), view.rays[grid], view.rgb[grid]
     disparity = np.divide(view.median_depth, view.z[grid], out=np.zeros(shown.shape, np.float32), where=shown)
-    threshold = EDGE * max(1.0, stride * EDGE_FOCAL_PX / float(view.intrinsics[0])) ** 0.5
+    threshold = EDGE_THRESHOLD * max(1.0, stride * EDGE_FOCAL_PX / float(view.intrinsics[0])) ** 0.5
     disparity = _sharpen_edges(disparity, shown, threshold)
     index = np.where(shown, np.cumsum(shown, dtype=np.int32).reshape(shown.shape) - 1, np.int32(-1))
-    sparse = np.s_[::COARSE, ::COARSE]
+    sparse = np.s_[::COARSE_STRIDE, ::COARSE_STRIDE]
     surfaces = Mesh(
         p_world=view.to_world(rays[shown] * (view.median_depth / disparity[shown])[:, None]),
         color=rgb[shown],
         triangles=_connect(index, disparity, threshold),
-        coarse=_connect(index[sparse], disparity[sparse], COARSE * threshold),
+        coarse=_connect(index[sparse], disparity[sparse], COARSE_STRIDE * threshold),
     )
     return join([surfaces, _close_cracks(view, rays, rgb, disparity, threshold)])
 

@@ -16,7 +16,7 @@ from shared.config import dump
 from shared.process import terminal
 
 Bar = tuple[str, str, int, float, str]
-"""Text, a note beside it, number of clips, percent, color."""
+"""One bar of a chart: its text, a note beside it, the number of clips, their percentage, and its color."""
 _FACETS = {
     "camera_motion": "Largest camera motion",
     "object_motion": "Amount of object motion",

@@ -9,13 +9,13 @@ import numpy as np
 from jaxtyping import Bool, Float32, Float64, UInt32
 
 from curate.report import static_scene
-from curate.report.mesh import FAR, Mesh, View, triangulate
+from curate.report.mesh import MAX_DEPTH_IN_MEDIANS, Mesh, View, triangulate
 from shared.clip import AnnotatedClip
 from shared.labels.instances import Instance, dynamic_instances
 from shared.labels.visualize import instance_color
 
 VERTEX = np.dtype([("p", "<u2", 3), ("padding", "<u2"), ("color", "u1", 4)])
-"""Positions are in units of `Scene.step`."""
+"""The layout of a vertex in the page's buffer. Positions are in units of `Scene.step`."""
 Range = tuple[int, int]
 """The first index and the count: of triangles in a layer of surfaces, and of vertices in the others."""
 Mode = Literal["surfaces", "hatched", "sky", "lines", "image"]
@@ -27,7 +27,7 @@ DYNAMIC_VERTICES, FLOW_LINES, TRACKS = 400_000, 60, 400
 FLOW_SECONDS, TRACK_FRAMES = 0.25, 8
 """A line of scene flow shows the motion of this time, and a track that of this many preceding frames."""
 MAX_INSTANCES = 12
-"""The largest instances get a path and switches of their own."""
+"""The number of instances, largest first, that get a trajectory and switches of their own."""
 PATH, FRUSTUM, FLOW = (255, 176, 64), (240, 240, 245), (90, 225, 255)
 
 
@@ -83,9 +83,9 @@ def build_scene(clip: AnnotatedClip) -> Scene | None:
         return None
     num_frames, instances = len(clip.rgb), dynamic_instances(clip)
     dynamic_ids = [instance.id for instance in instances]
-    buffers = _Buffers(clip.cameras.world_from_cam[:, :3, 3], 1.5 * FAR * depth)
+    buffers = _Buffers(clip.cameras.world_from_cam[:, :3, 3], 1.5 * MAX_DEPTH_IN_MEDIANS * depth)
     views = [View.of(clip, t, depth, dynamic_ids) for t in static_scene.choose_frames(num_frames)]
-    sky = static_scene.sky(views, FAR * depth)
+    sky = static_scene.sky(views, MAX_DEPTH_IN_MEDIANS * depth)
     layers = [
         _static_layer("world", "surfaces", static_scene.surfaces(views), num_frames, buffers),
         _static_layer("sky", "sky", replace(sky, p_world=sky.p_world + buffers.center), num_frames, buffers),

@@ -17,12 +17,12 @@ MAX_VIEWS = 9
 """The static scene is made of at most this many frames."""
 VIEW_VERTICES = 120_000
 """Frames with more pixels are subsampled."""
-BEHIND = 1.2
-"""A point is hidden from a view if it is this many times as far as the surface there. A nearer one is the same surface."""
-MARGIN = 3
+OCCLUSION_RATIO = 1.2
+"""The ratio of a point's depth to a view's depth above which the point is occluded. A nearer point is on the same surface."""
+MARGIN_PX = 3
 """Pixels this close to a dynamic object often have its color or depth, so another frame is preferred for them."""
 SEAM_PIXELS = 9
-"""An added part follows the depth of its neighbors over a few times this distance."""
+"""The scale, in pixels, over which an added part is bent to the depth of its neighbors."""
 MAX_TILT_DEG, GROUND_DEG, MIN_GROUND = 55.0, 12.0, 0.06
 """The ground is tilted by at most the first angle against the cameras, and its normals agree within the second. It covers at
 least this share of the frames."""
@@ -37,7 +37,9 @@ def choose_frames(num_frames: int) -> list[int]:
 
 def surfaces(views: list[View]) -> Mesh:
     """Returns what the views show of the static scene, each part from the first view that sees it."""
-    away_from_motion = [replace(view, z=np.where(_grow(view.moves, MARGIN), np.float32(0), view.z)) for view in views]
+    away_from_motion = [
+        replace(view, z=np.where(_grow(view.moves, MARGIN_PX), np.float32(0), view.z)) for view in views
+    ]
     static = replace(views[0], z=np.where(views[0].moves, np.float32(0), views[0].z))
     return _merge([*away_from_motion, static], _stride(views[0]))
 
@@ -94,7 +96,7 @@ def _merge(views: list[View], stride: int) -> Mesh:
         ratio = np.zeros_like(view.z)
         for earlier in placed:
             found = _depth_ratio(p_world, earlier)
-            is_seen = found > 1 / BEHIND
+            is_seen = found > 1 / OCCLUSION_RATIO
             ratio.flat[pixels[is_seen]] = found[is_seen]
             pixels, p_world = pixels[~is_seen], p_world[~is_seen]
         placed.append(replace(view, z=view.z * _spread(ratio)))
@@ -105,7 +107,7 @@ def _merge(views: list[View], stride: int) -> Mesh:
 
 def _spread(ratio: Float32[np.ndarray, "H W"]) -> Float32[np.ndarray, "H W"]:
     """Smooths the depth ratios of the pixels where two views see one surface, and lets them fade to 1 away from there."""
-    weight = ((ratio > 0) & (ratio < BEHIND)).astype(np.float32)
+    weight = ((ratio > 0) & (ratio < OCCLUSION_RATIO)).astype(np.float32)
 
     def blur(image: np.ndarray) -> np.ndarray:
         near, wide = ((size, size) for size in (SEAM_PIXELS, 5 * SEAM_PIXELS))

@@ -17,7 +17,7 @@ from shared.shards.index import SCORE
 from shared.shards.kept import kept_lengths
 
 MOST_REASONS = 4
-"""The main reasons that the terminal names."""
+"""The number of main reasons that the terminal names."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -37,12 +37,12 @@ class Summary:
     """Gate -> clips that no other gate rejects: those that would be kept without it."""
     flagged_by: Counter[str] = field(default_factory=Counter)
     outcome: Counter[str] = field(default_factory=Counter)
-    """pass, flag or fail, of all clips in the end."""
+    """The number of clips with each final outcome: pass, flag or fail."""
     kept: int = 0
     partial: int = 0
     """Clips that are not kept, but whose trusted labels a trainer may use."""
     with_kept_frames: int = 0
-    """Those of them that have a stretch in which all labels are trusted."""
+    """The number of clips that are usable in part and have a stretch in which all labels are trusted."""
     main_reasons: Counter[str] = field(default_factory=Counter)
     """Check or other gate -> annotated clips that are not kept, and whose first reason it is."""
     kept_frames: Counter[float] = field(default_factory=Counter)
@@ -58,7 +58,7 @@ class Summary:
     composition: dict[str, list[dict[str, Any]]] = field(default_factory=dict)
     """Facet -> its largest groups, before and after; see `curate.corpus.facets.Composition`."""
     newly_kept: int | None = None
-    """Compared with the selection that was there; None: there was none."""
+    """The number of kept clips that the previous selection did not keep; None if there was none."""
     newly_dropped: int | None = None
     sample: pa.Table | None = None
     """Scores, level (0 pass, 1 flag, 2 fail) and reasons of some clips, drawn by hash whatever the order of the index."""
@@ -83,7 +83,7 @@ class Summary:
                 self.flagged_by[finding.gate] += len(rows)
 
     def count_decided(self, table: pa.Table, was_kept: Bool[np.ndarray, " N"] | None) -> None:
-        """Count a table of the selection. `was_kept`: by the selection before; None: there was none."""
+        """Counts a table of the selection. `was_kept` is the previous selection's `keep`, or None if there was none."""
         for level, number in zip(*np.unique(table["level"].to_numpy(), return_counts=True)):
             self.outcome[OUTCOMES[level]] += int(number)
         kept = table.filter(table["keep"])
@@ -111,7 +111,7 @@ class Summary:
 
     @property
     def kept_duration(self) -> tuple[str, str]:
-        """A number and its unit, for people."""
+        """The duration of the kept clips, as a formatted number and its unit."""
         for size, unit in ((1, "hours"), (1 / 60, "minutes")):
             if self.kept_hours >= size:
                 return f"{self.kept_hours / size:,.3g}", unit
@@ -155,7 +155,7 @@ class Summary:
         return lines
 
     def numbers(self) -> dict[str, Any]:
-        """Everything but the sample, for programs."""
+        """All counts without the sample, for JSON."""
         return {name: dict(v) if isinstance(v, Counter) else v for name, v in vars(self).items() if name != "sample"}
 
 
@@ -195,7 +195,7 @@ class Evaluation:
         self._complex: list[tuple[float, str]] = []
 
     def add(self, table: pa.Table) -> None:
-        """Rows must come in the order of their hashes: then the first ones are a fair sample."""
+        """Draws from a table. Rows must come in the order of their hashes, so that the first ones are a fair sample."""
         held_out = pc.and_(table["keep"], pc.equal(table["split"], "validation"))  # pyright: ignore[reportAttributeAccessIssue]
         table = table.select(["clip_id", "complexity"]).filter(held_out)
         ids = table["clip_id"].to_pylist()

@@ -42,7 +42,7 @@ def _table(plan: Plan) -> str:
 
 
 def _downloads(stage: Stage) -> str:
-    """Up to two networks are named; more are only counted."""
+    """What a stage downloads, in words. Up to two networks are named; more are only counted."""
     missing = _missing(stage)
     if not missing:
         return "on this machine" if stage.networks else "none"

@@ -1,4 +1,4 @@
-"""Estimates the clips, hours and disk space of an annotation run before it starts. It writes nothing to OUT."""
+"""Estimates the clips, hours and disk space of an annotation before it starts. It writes nothing to OUT."""
 
 import array
 import contextlib
@@ -30,7 +30,7 @@ _SAMPLE_VIDEOS = 20
 _TRIAL_PIXELS, _MIN_TRIAL_FRAMES = 49 * 240 * 368, 17
 """One clip is labeled to measure the cost. If it has more pixels than this it is shortened, so that a dry run stays quick."""
 _TRIAL_SECONDS = 10.0
-"""How much of a video is searched for that clip."""
+"""How many seconds of a video are searched for the trial clip."""
 _ADVICE = "For a better forecast, annotate with --limit 20, then repeat this dry run."
 
 
@@ -95,7 +95,7 @@ def _count_and_sample(entries: Iterator[Entry]) -> tuple[int, list[Entry]]:
 
 
 def _progress_of_recipe(out: str, recipe: AnnotateRecipe) -> Progress:
-    """The progress of the run in OUT if it has this recipe, and otherwise an empty one."""
+    """The progress of OUT if it has this recipe, and otherwise an empty one."""
     if [redo.conflicts(run.recipe, recipe) for run in manifest.runs(out).values()] == [{}]:
         with contextlib.suppress(ValueError):
             return Progress.read(out)

@@ -1,4 +1,4 @@
-"""The GPU memory that a recipe needs at least: the weights, which all stay on the GPU, and the work of its largest stage."""
+"""The least GPU memory that a recipe needs: all its weights, plus the working memory of its largest stage."""
 
 from annotate.annotator import Annotator
 from pipelines.recipes import AnnotateRecipe
@@ -7,7 +7,7 @@ from shared.process import device
 
 
 def needed(recipe: AnnotateRecipe) -> dict[str, int]:
-    """Bytes by what they hold, as far as they are known."""
+    """The bytes of GPU memory that a recipe needs, by what they hold, as far as they are known."""
     parts: dict[str, int] = {}
     for stage in recipe.plan.stages:
         sizes = [network.num_bytes for network in stage.networks if stage.gpus]

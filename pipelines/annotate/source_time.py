@@ -1,4 +1,4 @@
-"""Which share of the sources' time became clips, and where the rest went. It is summed from the indexes of a run."""
+"""Which share of the sources' time became clips, and where the rest went. It is summed from the indexes of OUT."""
 
 from collections import Counter
 from dataclasses import dataclass, field
@@ -46,7 +46,7 @@ class SourceTime:
 
 
 def count(out: str) -> SourceTime:
-    """Reads a few columns of every index of the run."""
+    """Sums the sources' time from a few columns of every index of OUT."""
     time, folder = SourceTime(), files.join(out, "shards")
     columns = ["status", "reason", *(SCORE + name for name in (*TIME_SCORES, UNEVEN))]
     for table in shards.iter_index(folder, columns) if files.exists(folder) else ():

@@ -1,1 +1,1 @@
-"""`worldreel curate` (see `run`), and the commands that score and search the clips of a run."""
+"""`worldreel curate` (see `run`), and the commands that score and search annotated clips."""

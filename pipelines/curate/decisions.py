@@ -17,7 +17,7 @@ from shared.config import differences, load
 from shared.errors import InputError
 
 MOST_NAMED = 6
-"""Options that one message names."""
+"""The largest number of options that one message names."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -1,4 +1,4 @@
-"""`worldreel clips`: the clips of a run, one per line: all of them, or those that a search finds."""
+"""`worldreel clips`: prints one line for each clip of OUT, or for each that a search finds."""
 
 import json
 import sys

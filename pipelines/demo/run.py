@@ -31,7 +31,7 @@ TRAIN_OPTIONS = (
     "phases.1.steps=8",
     "phases.2.steps=4",
 )
-"""A few steps of each stage show that it runs as well as many would. `tiny` alone reads only 16 bytes of a caption."""
+"""Shortens training: a few steps of each stage show that it works. Also lengthens captions, of which `tiny` reads 16 bytes."""
 
 
 def run_demo(folder: str) -> None:

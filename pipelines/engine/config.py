@@ -1,4 +1,4 @@
-"""The options `fleet`: how a run uses its machines. They change no label; the first two decide which clips share a shard."""
+"""The options `fleet`: how `annotate` uses its machines. They change no label; the first two decide which clips share a shard."""
 
 from typing import Annotated
 
@@ -9,7 +9,7 @@ from shared.files.buckets import PATIENCE_SECONDS
 
 
 class Fleet(Config):
-    """Workers, their limits, and when a run stops."""
+    """Workers, their limits, and when annotation stops."""
 
     videos_per_shard: Annotated[int, Field(ge=1)] = 64
     """The number of videos whose clips may share a tar."""
@@ -51,7 +51,7 @@ class Fleet(Config):
     attempts: Annotated[int, Field(ge=1)] = 3
     """A clip is quarantined after this many crashes, timeouts or errors. Invalid input, such as a corrupt file, is not retried."""
     storage_patience_s: Annotated[float, Field(ge=0)] = PATIENCE_SECONDS
-    """How long a run waits for storage that denies access or is full, busy or unreachable. Then it stops, and the same command
-    resumes it."""
+    """How long `annotate` waits for storage that denies access or is full, busy or unreachable. Then it stops, and the same command
+    resumes."""
     max_failure_share: Annotated[float, Field(gt=0, le=1)] = 0.5
-    """If more than this share of the last 50 tasks fail in the same way, the run is aborted and names the failure."""
+    """If more than this share of the last 50 tasks fail in the same way, `annotate` stops and names the failure."""

@@ -21,16 +21,16 @@ from shared.errors import InputError
 
 _CLIENT = "ray://"
 _HEAD_FAILED = "Initialization failure from server"
-"""A head starts a process for every remote client. On a busy head that can time out after half a minute, or fail at once."""
+"""Ray's message when a head fails to start the process for a remote client, which a busy head does at once or by timeout."""
 _PATIENCE_S = 600.0
-"""How long a run waits for a lost head. A machine takes minutes to start."""
+"""How long the scheduler waits for a lost head, in seconds. A machine takes minutes to start."""
 _POLL_S = 5.0
 _ROOT = Path(__file__).resolve().parents[2]
 """The folder of our packages. Ray's processes import from the folder in which it is started, and a user's may hold a `train.py`."""
 _OBJECT_STORE_BYTES = 80_000_000
-"""The minimum that Ray accepts. Only paths and numbers pass through the object store."""
+"""The size of Ray's object store: the minimum that it accepts. Only paths and numbers pass through it."""
 _FOLDERS = ("GOOGLE_APPLICATION_CREDENTIALS", "HF_HOME", "HF_HUB_CACHE", "TORCH_HOME", "WORLDREEL_WEIGHTS")
-_SENT = (
+_SENT_VARIABLES = (
     *_FOLDERS,
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
@@ -230,7 +230,7 @@ def runtime_env() -> dict[str, Any]:
     """Ships our five packages to the machines of a cluster, which have the dependencies already, and the scheduler's keys."""
     return {
         "py_modules": [str(_ROOT / name) for name in ("annotate", "curate", "pipelines", "shared", "train")],
-        "env_vars": {name: os.environ[name] for name in _SENT if os.environ.get(name)},
+        "env_vars": {name: os.environ[name] for name in _SENT_VARIABLES if os.environ.get(name)},
     }
 
 

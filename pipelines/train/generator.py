@@ -74,10 +74,10 @@ class ClipGenerator:
             "overlap": overlap,
             "version": VERSION,
         }
-        """All that decides a clip, but for its image and prompt. `model` is a hash of the model's files."""
+        """All that decides a clip except its image and prompt. `model` is a hash of the model's files."""
 
     def clip_id(self, image: Image, prompt: str, **more: Any) -> str:
-        """A hash of all that decides the bytes of a clip. `more` is what else its record says."""
+        """A hash of all that decides the bytes of a clip. `more` holds further entries of its provenance."""
         size = stream.size_for(image.shape, self._recipe.clip_sizes)
         return sampling.clip_id_of(image, prompt, str(size), self.settings, more)
 

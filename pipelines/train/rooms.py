@@ -18,20 +18,20 @@ SMALL = Size(frames=9, height=64, width=96)
 HELD_OUT = range(90_000_000, 100_000_000)
 """Numbers of rooms that are never trained on."""
 _STORE = shards.Store(rgb_crf=0)
-"""Exact colors: at this size, subsampled chroma alone costs as much as the VAE does (35 dB)."""
+"""Stores colors exactly: at this size, chroma subsampling alone loses as much as the VAE does (35 dB)."""
 _POLL_SECONDS = 0.2
 _KEPT = {"keep": True, "weight": 1.0, "outcome": "pass", "reasons": []}
 
 
 def prepare_data(out: str, folder: Path, size: Size, *, held_out: int = 0) -> str:
-    """The annotated run to train on: `out` itself or, if it is named `rooms:4000`, `folder`/data with 4000 rooms rendered there."""
+    """The annotated folder to train on: `out` itself or, for `rooms:4000`, `folder`/data with 4000 rooms rendered there."""
     if not out.startswith("rooms:"):
         return out
     return render(out.removeprefix("rooms:"), folder / "data", size, held_out=held_out)
 
 
 def planned(out: str, folder: Path, size: Size) -> pa.Table | None:
-    """The selection that `prepare_data` would render first, or None if there is nothing to render. All rooms are as the first."""
+    """The selection that `prepare_data` would render, or None if there is nothing to render. The first room stands for all."""
     if not out.startswith("rooms:") or has_selection(folder / "data"):
         return None
     numbers = _numbers(out.removeprefix("rooms:"))
@@ -40,7 +40,7 @@ def planned(out: str, folder: Path, size: Size) -> pa.Table | None:
 
 
 def render(numbers: str, out: Path, size: Size = SMALL, *, held_out: int = 0) -> str:
-    """Write rooms (COUNT or FIRST-LAST) as an annotated run with all clips selected. Finished shards are kept.
+    """Writes rooms (COUNT or FIRST-LAST) as an annotated folder with all clips selected. Finished shards are kept.
 
     The first `held_out` rooms of `HELD_OUT` are added as the test split. Of several ranks, one renders and the others wait.
     """

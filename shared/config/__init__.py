@@ -155,7 +155,7 @@ def meanings(model: type[Config]) -> dict[str, str]:
 
 
 def _help_lines(recipe: Config, schema: dict[str, Any], indent: str, kinds: str = "") -> Iterator[str]:
-    """`kinds` names the alternatives to the recipe's own `kind`."""
+    """Yields the commented YAML lines of a group of options. `kinds` names the alternatives to its own `kind`."""
     groups, descriptions = schema.get("$defs", {}), meanings(type(recipe))
     for name, field in type(recipe).model_fields.items():
         value, option = getattr(recipe, name), schema["properties"][name]

@@ -43,7 +43,7 @@ FIRST_WAIT_SECONDS = 0.2
 MAX_WAIT_SECONDS = 20.0
 
 _COARSE_NS = 2 * 10**9
-"""The longest step of the times that buckets and disks store."""
+"""The coarsest resolution of the modification times that buckets and disks store, in nanoseconds."""
 _GOOGLE_TIMEOUT_SECONDS = 5.0  # per attempt; by default the client retries for 15 minutes
 
 Uri = str | os.PathLike[str]
@@ -175,7 +175,7 @@ class _S3:
         return call
 
     def find_region(self, bucket: str) -> None:
-        """Only the error about the bucket itself is sure to name its region."""
+        """Looks up a bucket's region by asking for the bucket itself: only that error is sure to name it."""
         try:
             self.get_file_info(bucket)
         except OSError as error:

@@ -72,7 +72,7 @@ class Base(ABC):
 
     @property
     def side(self) -> int:
-        """Sides of videos are multiples of so many pixels: the transformer joins 2 x 2 cells."""
+        """The number of pixels that a video's sides must be multiples of: the transformer joins 2 x 2 latent cells."""
         return 2 * self.cell
 
     @classmethod
@@ -164,11 +164,11 @@ class Base(ABC):
         return self._show(latent, frames, noise if blur else None)
 
     def _show(self, latent: Float[Tensor, "B G D h w"], frames: int, noise: Noise | None) -> ImageChannels:
-        """The channels that show an `image_latent`: by default the latent itself, blurred if there is `noise`."""
+        """The transformer's image channels for an `image_latent`: by default the latent itself, blurred if there is `noise`."""
         return latent if noise is None else latents.add_image_noise(latent, noise)
 
     def with_image(self, x0: Noisy, image: ImageChannels) -> Noisy:
-        """The clean latents. In those of a base that takes the first frame as given, the image replaces it."""
+        """The clean latents, with the first latent frame replaced by the image's for a base that takes that frame as given."""
         return x0
 
     def load_extra_parts(self, folder: str | Path) -> dict[str, Any]:

@@ -25,7 +25,7 @@ _SCHEDULE: dict[str, Any] = {
     "num_train_timesteps": diffusion.NUM_TIMESTEPS,
     "rescale_betas_zero_snr": True,
 }
-"""The noise that all published models were trained with."""
+"""The noise schedule that all published CogVideoX models were trained with."""
 
 
 class CogVideoX(Base):

@@ -41,7 +41,7 @@ from train.models import latents
 from train.models.diffusion import NUM_TIMESTEPS
 
 TEXT_TOKENS = 512
-"""The transformer takes the last so many tokens as text, and those before them as image."""
+"""The number of text tokens at the end of the context. The transformer takes those before them as image tokens."""
 MASK_CHANNELS = 4
 """Input channels that say which frames are given."""
 
@@ -157,7 +157,7 @@ class Wan(Base):
     def _flow(
         self, transformer: Any, x: Noisy, image: ImageChannels, text: Text, times: Float[Tensor, "B *tokens"]
     ) -> Noisy:
-        """The flow eps - x_0 of latents that are noised as Wan does it. `times` are in 0..1000, for each sample or each token."""
+        """Wan's prediction of eps - x_0, for latents with Wan's noise. `times` are in 0..1000, for each sample or each token."""
         width = transformer.config.image_dim
         flow = transformer(
             hidden_states=self.transformer_input(x, image).transpose(1, 2).to(transformer.dtype),

@@ -23,5 +23,5 @@ def push_pull(summed: Float[Tensor, "N C H W"]) -> Float[Tensor, "N D H W"]:
 
 
 def dilate(mask: Bool[Tensor, "B H W"], pixels: int = 1) -> Bool[Tensor, "B H W"]:
-    """Grows the masks by so many pixels to each side."""
+    """Grows the masks by `pixels` on each side."""
     return F.max_pool2d(mask[:, None].float(), 2 * pixels + 1, stride=1, padding=pixels)[:, 0] > 0

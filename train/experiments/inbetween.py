@@ -1,4 +1,4 @@
-"""Masks and scene flow of an upscaled clip between its latent frames, which are too far apart to warp them along blurred flow.
+"""Interpolates the masks and scene flow of an upscaled clip between its latent frames, which are too far apart for warping by flow.
 
 Each object is moved as a whole. Its mask in the next latent frame says where it arrives, and the flow says on which path.
 """

@@ -16,9 +16,9 @@ from train.experiments.inbetween import INNER_SCALE
 CORE_PX, MARGIN_PX = 2, 3
 """The true boundary of an object is expected at most this far inside its generated mask, and at most this far outside."""
 MIN_CONTRAST = 10.0
-"""A boundary pixel is transparent if object and background differ by much less than so many of 255 levels."""
+"""Color contrast between object and background, in levels of 255, well below which a boundary pixel becomes transparent."""
 MASK_GAIN = 0.5
-"""Flow drifts and masks jitter. In each frame an object moves by its flow, and then by this part of its offset from the mask."""
+"""The share of its offset from the mask by which an object is corrected after each step of flow: flow drifts, masks jitter."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -73,6 +73,6 @@ def _follow(clip: AnnotatedClip, core: Bool[Tensor, "H W"], alpha: Float32[Tenso
 
 
 def _steady(z: Float32[Tensor, " T"]) -> Float32[Tensor, " T"]:
-    """The closest depths that change at a constant rate from the first, so that the object's size does not flicker."""
+    """Fits depths that change at a constant rate from the first frame's, so that the object's size does not flicker."""
     t = torch.arange(len(z))
     return (z[0] + t * ((z - z[0]) * t).sum() / t.square().sum()).clamp_min(z.min())

@@ -19,7 +19,7 @@ from train.experiments import holes, sprites
 from train.experiments.holes import dilate
 
 COLOR_TOLERANCE = 20.0
-"""The warped image has the weight 1/e where a generated frame differs from the warped first one by so many of 255 levels."""
+"""Color difference, in levels of 255, between a generated frame and the warped first one at which the warp's weight is 1/e."""
 WINDOW_PX = 5
 """The side of the squares in which a generated frame is compared with the warped first frame."""
 HALO_PX = 4

@@ -55,7 +55,9 @@ def choose(models: Models, size: Size, free: float) -> Plan:
     resident = sum(count for module, count in weights.items() if module not in models.swapped)
     shape = flops.transformer(models)
     # one block's activations, for the prompt and the negative prompt
-    denoising = 2 * memory.KEPT["none"] * shape.width * shape.tokens(size) * models.dit.dtype.itemsize
+    denoising = (
+        2 * memory.ACTIVATIONS_PER_CHANNEL["none"] * shape.width * shape.tokens(size) * models.dit.dtype.itemsize
+    )
     large = max(weights[models.dit] + denoising, *(weights[module] for module in models.swapped))
     decoding = _decoding_peak(models, size, tiles=False)
     plan = Plan(swaps=False, tiles=False, peak=sum(weights.values()) + max(denoising, decoding))
@@ -72,7 +74,7 @@ def choose(models: Models, size: Size, free: float) -> Plan:
 
 
 def _decoding_peak(models: Models, size: Size, *, tiles: bool) -> float:
-    """The bytes that the DPT, and then the VAE for both videos, take beside their weights. Counted on tensors without numbers."""
+    """Peak bytes that the DPT, and then the VAE for both videos, need beside their weights. Counted from shapes alone."""
     with FakeTensorMode(), torch.no_grad():
         decoder, latent = dpt.example(models.dpt.config, size, models.base.channels, models.base.cell)
         with memory.Peak() as of_decoder:  # in float32, which bounds what autocast takes

@@ -267,7 +267,7 @@ class Heads(nn.Module):
             )
 
     def _camera(self, token: Float[Tensor, "B K D"]) -> Float[Tensor, "B K 9"]:
-        """The nine numbers of each camera (`train.models.pose`). Before training they are nearly those of a camera at rest."""
+        """Predicts each camera's pose encoding (`train.models.pose`). Before training it is nearly that of a camera at rest."""
         offset = self.camera(token) + self.camera_linear(token)
         return pose.row(offset, *pose.REST) + offset * pose.row(offset, *pose.SPREAD)
 

@@ -37,7 +37,7 @@ ImageLatent = Callable[[VideoVAE, Tensor, int], Tensor | None]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Ranges:
-    """The three numbers of each clip that turn its geometry video back into depth and flow."""
+    """Each clip's depth range and largest flow, which turn its geometry video back into depth and flow."""
 
     depth_min: Float32[Tensor, " B"]
     depth_max: Float32[Tensor, " B"]

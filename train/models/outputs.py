@@ -23,7 +23,7 @@ SOURCE = "worldreel"
 MIN_DEPTH = 1e-4
 """The least depth, in units of the scene: depth at a valid pixel must be above zero."""
 MIN_SPEED = 0.005
-"""A point that moves less from one latent frame to the next is static. In units of the scene."""
+"""Displacement between latent frames, in units of the scene, below which a point is static."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -1,21 +1,20 @@
-"""The nine numbers of a camera: translation of `world_from_cam` (3), its rotation as a quaternion xyzw with w >= 0 (4), and the
-vertical and horizontal field of view in radians (2). The principal point is taken to be the image's center.
-"""
+"""Encodes a camera as nine numbers: the translation of `world_from_cam` (3), its rotation as a quaternion xyzw with w >= 0 (4), and
+the vertical and horizontal field of view in radians (2). The principal point is the image's center."""
 
 import torch
 from jaxtyping import Float
 from torch import Tensor
 
 REST = (0, 0, 0, 0, 0, 0, 1, 1, 1)
-"""A camera at rest: the identity, and a field of view of one radian."""
+"""The encoding of a camera at rest: the identity pose, and a field of view of one radian."""
 SPREAD = (0.1, 0.1, 0.1, 0.05, 0.05, 0.05, 0.005, 0.1, 0.1)
-"""The usual deviation of each number from that of a static camera with a normal lens. Predictions and losses are in this unit."""
+"""The typical deviation of each entry of the encoding from `REST`. Predictions and losses are in this unit."""
 
 
 def encode(
     world_from_cam: Float[Tensor, "*batch 4 4"], intrinsics: Float[Tensor, "*batch 4"], height: int, width: int
 ) -> Float[Tensor, "*batch 9"]:
-    """The nine numbers of cameras with images of height x width pixels."""
+    """The pose encoding of cameras with images of height x width pixels."""
     fov = 2 * torch.atan(row(intrinsics, height, width) / 2 / intrinsics[..., :2].flip(-1))
     quaternion = quaternion_of(world_from_cam[..., :3, :3])
     return torch.cat((world_from_cam[..., :3, 3], quaternion, fov), dim=-1)
@@ -33,7 +32,7 @@ def decode(
 
 
 def quaternion_of(rotation: Float[Tensor, "*batch 3 3"]) -> Float[Tensor, "*batch 4"]:
-    """xyzw with w >= 0. Of the four formulas, each rotation uses the one that divides by the largest number."""
+    """The quaternion xyzw of a rotation matrix, with w >= 0. Of four formulas it uses the one with the largest divisor."""
     m = rotation
     xx, yy, zz = m[..., 0, 0], m[..., 1, 1], m[..., 2, 2]
     x_first, y_first, z_first = 1 + xx - yy - zz, 1 - xx + yy - zz, 1 - xx - yy + zz
@@ -64,5 +63,5 @@ def rotation_of(quaternion: Float[Tensor, "*batch 4"]) -> Float[Tensor, "*batch 
 
 
 def row(like: Tensor, *numbers: float | int) -> Float[Tensor, " n"]:
-    """The numbers as a tensor that is created on the device of `like`: copying them there would wait for the device."""
+    """A tuple of constants as a tensor, created on the device of `like`: copying it there would wait for the device."""
     return torch.stack([like.new_full((), number) for number in numbers])

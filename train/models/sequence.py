@@ -93,7 +93,7 @@ class _UlyssesAttention:
 
 
 class _AllToAll(torch.autograd.Function):
-    """Sends part r of the first axis to rank r. The gradient takes the same way back."""
+    """Sends part r of the first axis to rank r. The backward pass does the same exchange."""
 
     @staticmethod
     def forward(context: Any, parts: Tensor, group: Any) -> Tensor:
@@ -109,10 +109,8 @@ class _AllToAll(torch.autograd.Function):
 
 
 class _AllGather(torch.autograd.Function):
-    """The tokens of all ranks.
-
-    All ranks compute the same loss of them, so the gradient is the sum of `ranks` equal ones. The trainer averages it over ranks.
-    """
+    """Gathers the tokens of all ranks. Each rank computes the same loss of them, so the gradient is the sum of `ranks` equal ones,
+    which the trainer averages."""
 
     @staticmethod
     def forward(context: Any, own: Tensor, group: Any, ranks: int) -> Tensor:

@@ -44,7 +44,7 @@ COUNTED_PROMPTS = 10_000
 ROWS_PER_GROUP = 2_000
 """Rows of a selection that are read at once when a clip of a large one is drawn."""
 MAX_READ_ATTEMPTS = 3
-"""A source counts as unreadable if none of its first so many clips can be read."""
+"""The number of a source's first clips that must all be unreadable for the source to count as unreadable."""
 LARGE_RUN_PIXELS = 1e9
 """A run whose samples have more pixels in total takes a CPU hours. The recipe `small` has a fifth of this."""
 
@@ -128,7 +128,7 @@ def check_disk(recipe: TrainRecipe, models: Models, folder: Path) -> None:
 
 
 def disk_gib(recipe: TrainRecipe, models: Models, folder: Path) -> tuple[float, float]:
-    """The room that a run needs, and that which is free on the disk where its folder is, or will be."""
+    """The disk space that a run needs, and the free space where its folder is or will be, in GiB."""
     there = next(path for path in (folder, *folder.absolute().parents) if path.exists())
     return memory.on_disk(recipe, models) / 2**30, shutil.disk_usage(there).free / 2**30
 

@@ -1,4 +1,4 @@
-"""How much memory a run takes, before it takes any. Nothing here computes: the networks only pass shapes on."""
+"""Estimates the memory of a training run before it starts. The networks only propagate shapes, and compute nothing."""
 
 import weakref
 from typing import Any
@@ -16,13 +16,13 @@ from train.monitoring import flops
 from train.step import parallel, stages
 from train.step.parallel import World
 
-KEPT = {"full": 1, "selective": 3, "none": 25}
-"""Numbers that a block keeps for the backward pass, for each channel of a token, by `activation_checkpointing`.
+ACTIVATIONS_PER_CHANNEL = {"full": 1, "selective": 3, "none": 25}
+"""Activations that a block stores for the backward pass, for each channel of a token, by `activation_checkpointing`.
 
 full: the block's input. selective: also the outputs of attention and of the MLP. none: everything.
 """
-BLOCKS_AT_WORK = 3
-"""Blocks that are on the device with `parallel.offload`: one computes, one arrives, one leaves with its gradient."""
+RESIDENT_BLOCKS = 3
+"""The number of blocks on the device with `parallel.offload`: one computes, one arrives, one leaves with its gradient."""
 
 
 def of_step(recipe: TrainRecipe, models: Models, world: World) -> float:
@@ -33,7 +33,7 @@ def of_step(recipe: TrainRecipe, models: Models, world: World) -> float:
     """
     state, gradients = state_bytes(recipe, models), 4.0 * _largest_phase(recipe, models)
     if recipe.parallel.offload:
-        state, gradients = BLOCKS_AT_WORK * _largest_block(recipe, models), 0.0
+        state, gradients = RESIDENT_BLOCKS * _largest_block(recipe, models), 0.0
     elif recipe.parallel.mode != "ddp":
         state, gradients = state / world.size, gradients / world.size
     encoding = _vae_peak(recipe, models, world.device, decodes=False) * recipe.parallel.micro_batch
@@ -64,11 +64,11 @@ def on_disk(recipe: TrainRecipe, models: Models) -> float:
 
 
 def activation_bytes(recipe: TrainRecipe, models: Models) -> float:
-    """What the costliest phase keeps for the backward pass: a rank's micro-batch at the largest size, in half precision."""
+    """Bytes of activations in the costliest phase: a rank's micro-batch at the largest size, in half precision."""
     size, checkpointing = _largest_size(recipe), recipe.parallel.activation_checkpointing
     shape = flops.transformer(models)
     tokens = shape.tokens(size) / recipe.parallel.sequence_parallel
-    by_network = {"dit": 2.0 * KEPT[checkpointing] * shape.layers * shape.width * tokens}
+    by_network = {"dit": 2.0 * ACTIVATIONS_PER_CHANNEL[checkpointing] * shape.layers * shape.width * tokens}
     if "dpt" in stages.networks(recipe.phases, models):
         by_network["dpt"] = decoder_activation_bytes(
             models.config.decoder_config, size, checkpointing, models.base.channels, models.base.cell
@@ -80,7 +80,7 @@ def activation_bytes(recipe: TrainRecipe, models: Models) -> float:
 def decoder_activation_bytes(
     config: DecoderConfig, size: Size, checkpointing: str, channels: int = 16, cell: int = 8
 ) -> float:
-    """What the decoder keeps for one sample. Most of it lies in the large feature maps, for which there is no simple formula."""
+    """Bytes of the decoder's activations for one sample. Most are in the large feature maps, which have no simple formula."""
     saved = dict[int, Tensor]()
 
     def keep(tensor: Tensor) -> Tensor:
@@ -96,14 +96,14 @@ def decoder_activation_bytes(
 
 
 def state_bytes(recipe: TrainRecipe, models: Models) -> float:
-    """Everything that belongs to trained weights: they, their averages, and the largest phase's gradient and running means."""
+    """Bytes of the trained weights, their moving averages, and the largest phase's gradient and optimizer state."""
     weights = _trained(recipe, models)
     averages = weights if recipe.adam.ema_decay is not None else 0
     return 4.0 * (weights + averages) + (4.0 + 2 * recipe.adam.bits / 8) * _largest_phase(recipe, models)
 
 
 def frozen_bytes(recipe: TrainRecipe, models: Models, device: torch.device) -> float:
-    """Frozen networks, which every rank holds in full: in the precision of the arithmetic, the text encoder in its own."""
+    """Bytes of the frozen networks, which every rank holds in full, in the compute precision; the text encoder has its own."""
     itemsize = parallel.computes_in(recipe.parallel, device).itemsize
     networks = models.frozen(stages.networks(recipe.phases, models))
     text = models.text.encoder.parameters() if isinstance(models.text, latents.T5) else ()
@@ -116,7 +116,7 @@ def _trained(recipe: TrainRecipe, models: Models) -> int:
 
 
 def _largest_phase(recipe: TrainRecipe, models: Models) -> int:
-    """The number of weights that the phase with most of them trains."""
+    """The largest number of weights that one phase trains."""
     return max(sum(map(_size, stages.trainable(phase.stage, models).values())) for phase in recipe.phases)
 
 
@@ -137,7 +137,7 @@ def _largest_size(recipe: TrainRecipe) -> Size:
 
 
 def _vae_peak(recipe: TrainRecipe, models: Models, device: torch.device, *, decodes: bool = True) -> float:
-    """The most that the video VAE takes beside its weights, to encode or decode a video of the largest size."""
+    """Peak bytes that the video VAE needs beside its weights, to encode or decode a video of the largest size."""
     size = _largest_size(recipe)
     with torch.device("meta"), torch.no_grad():
         vae: Any = type(models.vae).from_config(models.vae.config)
@@ -152,7 +152,7 @@ def _vae_peak(recipe: TrainRecipe, models: Models, device: torch.device, *, deco
 
 
 class Peak(TorchDispatchMode):
-    """Measures the most memory that the tensors which are made under it take at a time."""
+    """Measures the peak memory of the tensors that are created in this context."""
 
     def __init__(self) -> None:
         super().__init__()

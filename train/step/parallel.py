@@ -38,9 +38,9 @@ from train.config import Parallel, TrainRecipe
 ATTENTION = "scaled_dot_product"
 """Part of the name of every attention operator, whatever the backend."""
 MATRIX_PRODUCTS = (torch.ops.aten.mm.default, torch.ops.aten.addmm.default)
-"""Operators whose last two arguments are the factors."""
+"""The matrix multiplication operators. Their last two arguments are the factors."""
 MAX_GRAPHS = 64
-"""Compiled graphs of one kind of block: it needs one for each size, with and without gradients."""
+"""The limit of compiled graphs for one kind of block, which needs one for each size, with and without gradients."""
 FLOAT32_PARTS = ("heads", "dense_out", "inpaint_out", "intrinsics_out", "pose_out", "motion_out")
 """Submodules that compute in float32 whatever the rest does: the last layers of the decoder and of the geometry head."""
 RESCUE_TIMEOUT = timedelta(seconds=30)
@@ -94,7 +94,7 @@ class World:
 
     @contextmanager
     def together(self) -> Iterator[None]:
-        """Raises on all ranks a refusal or an error of storage that one raises in this block, which must have no collective."""
+        """If one rank raises an InputError or a storage error in this block, all raise it. The block must have no collective."""
         error = None
         try:
             yield
@@ -397,7 +397,8 @@ def _selective_contexts() -> tuple[Any, Any]:
 
 
 def _save_or_recompute(_context: Any, operator: Any, *inputs: Any, **_: Any) -> recomputation.CheckpointPolicy:
-    """Saves what is much work for little memory: the output of attention, and of matrix products that narrow their input."""
+    """The policy of selective checkpointing: saves the outputs of attention and of matrix products that narrow their input, which
+    are small and costly to recompute."""
     is_attention = ATTENTION in str(operator)
     if is_attention or (operator in MATRIX_PRODUCTS and inputs[-2].shape[1] > inputs[-1].shape[1]):
         return recomputation.CheckpointPolicy.MUST_SAVE

@@ -1,4 +1,4 @@
-"""Runs a network on several frames at once while cores are idle, as they are when a run has fewer clips than workers.
+"""Runs a network on several frames at once while cores are idle, as they are when there are fewer clips than workers.
 
 More threads within torch would change the order of its sums, and so the labels. Whole frames side by side give the same bytes.
 """
@@ -12,7 +12,7 @@ from shared.process import limits
 from shared.process.clock import in_network
 
 MAX_AT_ONCE = 8
-"""Each frame in a network takes some hundred MB."""
+"""The largest number of frames that are processed in parallel. Each takes some hundred MB."""
 LOAD = Path("/proc/loadavg")
 
 Item = TypeVar("Item")

@@ -10,7 +10,7 @@ from jaxtyping import Float32, Int8, UInt8
 from torch import Tensor, nn
 
 MAX_WEIGHT, MAX_INPUT = 64, 255
-"""A CPU without VNNI adds two products in 16 bits. With weights up to 64 that sum cannot overflow."""
+"""The largest quantized weight and input. A CPU without VNNI adds two products in 16 bits, which these cannot overflow."""
 MIN_CHANNELS = 64
 """A layer with fewer inputs or outputs stays float32: converting them would take longer than multiplying them."""
 
@@ -45,7 +45,8 @@ def _is_worth_it(layer: nn.Conv2d) -> bool:
 
 
 class _Layer(nn.Module):
-    """An input is `low + step * levels`, so the output is `step * (weights @ levels) + low * sum(weights) + bias`."""
+    """A quantized layer. With an input `low + step * levels`, its output is `step * (weights @ levels) + low * sum(weights) +
+    bias`."""
 
     def _quantize_weights(self, layer: nn.Linear | nn.Conv2d) -> Int8[Tensor, "O I *kernel"]:
         rows = layer.weight.detach().flatten(1)

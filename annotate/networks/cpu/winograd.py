@@ -6,11 +6,11 @@ from jaxtyping import Float32
 from torch import Tensor, nn
 
 MIN_CHANNELS = 64
-"""With fewer, transforming the tiles takes longer than the products that it saves."""
+"""The fewest channels of a convolution that is converted. With fewer, transforming the tiles costs more than it saves."""
 
 
 def is_fast() -> bool:
-    """Whether it beats oneDNN on this CPU. NNPACK has no kernels for AVX-512."""
+    """Whether Winograd's algorithm beats oneDNN on this CPU. NNPACK has no kernels for AVX-512."""
     return torch.backends.cpu.get_cpu_capability() == "AVX2" and torch.backends.nnpack.is_available()
 
 

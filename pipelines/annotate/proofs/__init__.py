@@ -1,1 +1,1 @@
-"""Every network proves itself before its first use, on a rendered scene whose answers are known."""
+"""Tests each network before its first use, on a rendered scene with known answers."""

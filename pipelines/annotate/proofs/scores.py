@@ -19,7 +19,7 @@ from annotate.networks.sharing import NoFlow
 from pipelines.annotate.proofs import scene
 
 MIN_VALID_SHARE = 0.2
-"""Depth on less of the frame than this counts as no depth."""
+"""The share of the frame that must have valid depth for a depth network to pass."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -28,7 +28,7 @@ from shared.version import version
 if TYPE_CHECKING:
     from pipelines.annotate.proofs.scores import Proof
 
-SWITCH = "WORLDREEL_SKIP_PROOFS"
+SKIP_VARIABLE = "WORLDREEL_SKIP_PROOFS"
 """With this environment variable set to 1, networks are used without a proof. Tests with random weights need it."""
 
 
@@ -55,7 +55,7 @@ class Verdict:
 
 
 def is_switched_off() -> bool:
-    return os.environ.get(SWITCH, "") not in ("", "0")
+    return os.environ.get(SKIP_VARIABLE, "") not in ("", "0")
 
 
 def subjects(plan: Plan, motion: Motion) -> list[Subject]:
@@ -98,7 +98,7 @@ def require(subject: Subject, *, again: bool = False) -> Verdict:
     if not verdict.is_right:
         raise InputError(
             f"{subject.name}: {_describe_failure(subject, verdict)}; fetch its weights again or choose another network "
-            f"({SWITCH}=1 uses it anyway)"
+            f"({SKIP_VARIABLE}=1 uses it anyway)"
         )
     return verdict
 
@@ -192,7 +192,8 @@ def _open_record(subject: Subject) -> Iterator[TextIO | None]:
 
 
 def _read(record: TextIO | None) -> Verdict | None:
-    """A failure holds only for the version of worldreel that found it, because the fault may have been ours."""
+    """The verdict in a file. A failure holds only for the version of worldreel that found it, because the fault may have been
+    ours."""
     if record is None:
         return None
     record.seek(0)
@@ -214,7 +215,7 @@ def _record_path(subject: Subject) -> Path:
 
 @functools.cache
 def _device(*, on_gpu: bool) -> list[str]:
-    """The models of this machine's processors, and the GPUs' driver. Asking torch would start CUDA in every worker."""
+    """Describes this machine's processors and GPU driver, without torch, which would start CUDA in every worker."""
     driver = Path("/proc/driver/nvidia")
     paths = [driver / "version", *driver.glob("gpus/*/information")] if on_gpu else [Path("/proc/cpuinfo")]
     text = "\n".join(path.read_text() for path in paths if path.exists())

@@ -1,4 +1,4 @@
-"""`worldreel tools check-cluster`: finds the problems of each machine of a cluster before a run starts."""
+"""`worldreel tools check-cluster`: finds the problems of each machine of a cluster before work starts."""
 
 import os
 import resource

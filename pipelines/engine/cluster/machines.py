@@ -7,7 +7,7 @@ from pipelines.engine import ray_pool
 
 _PATIENCE_S = 120.0
 _SHOW_GPUS = {"RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0"}
-"""Without this, older versions of Ray hide a machine's GPUs from a task that reserves none."""
+"""The environment that shows a machine's GPUs to a task that reserves none. Older versions of Ray hide them otherwise."""
 
 
 def ask(address: str, question: Callable[..., list[str]], *arguments: Any) -> dict[str, list[str]]:

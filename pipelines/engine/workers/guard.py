@@ -78,7 +78,7 @@ class Guard:
         self._worker, self._environment, self._networks = worker, environment or {}, networks
         self.thread = ThreadPoolExecutor(1, thread_name_prefix="guard")
         self._mailboxes: list[int] = []
-        """A worker's own, or in a network process those of all of its workers."""
+        """Descriptors of mailboxes: a worker's own or, for a network process, those of all its workers."""
         if networks is not None:
             self._mailboxes.append(calls.new_mailbox())
             networks._mailboxes.append(self._mailboxes[0])

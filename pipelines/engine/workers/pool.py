@@ -17,7 +17,7 @@ from shared.errors import InputError
 from shared.process import device, limits
 
 _FILES_PER_PROCESS = 9
-"""A guard holds five files open, and four more while it starts its process."""
+"""The open files needed for each worker process: its guard holds five, and four more while it starts the process."""
 _OTHER_FILES = 24
 _USUAL_FILES = 1024
 

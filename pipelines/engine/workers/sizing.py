@@ -1,4 +1,4 @@
-"""How many workers a run gets, and which of them share a network process. It follows from the machines' cores, memory and GPUs."""
+"""Chooses the number of workers, and which of them share a network process, from the machines' cores, memory and GPUs."""
 
 import math
 from dataclasses import replace
@@ -18,7 +18,7 @@ _WAITING_WORKERS = 2
 _MAX_CORES_PER_GROUP = 16
 """A network process answers one call at a time. The workers of this many cores keep it busy, and more would only wait."""
 _MAX_ASSISTANTS_PER_GPU = 4
-"""Cutting and packing take a small part of the CPU time of a clip."""
+"""The most processes for each GPU that cut and pack, which takes a small part of a clip's CPU time."""
 _MEAN_MEMORY = 0.5
 """The share of its `memory_bytes` that a worker holds on average."""
 _USABLE_MEMORY = 0.8

@@ -1,4 +1,4 @@
-"""`worldreel evaluate rooms`: rooms that no model was trained on, generated from first frame and caption, against the true ones."""
+"""`worldreel evaluate rooms`: generates held-out rooms from first frame and caption, and compares them with ground truth."""
 
 # pyright: reportOptionalMemberAccess=false, reportOptionalSubscript=false
 # true and generated rooms have all labels
@@ -100,7 +100,7 @@ def score_reversed_object(
     ids, other_ids = (clip.motion.instances[:-1:KEY_STRIDE] for clip in (true, true_other))
 
     def flow_distance(one: AnnotatedClip, another: AnnotatedClip, where: Bool[np.ndarray, "Q H W"]) -> float:
-        """The median distance between their flows, summed over every fourth frame."""
+        """The median distance between the flows of two clips, summed over every fourth frame."""
         distances = np.linalg.norm(one.key_flow.forward - another.key_flow.forward, axis=-1)
         medians = [np.median(distance[here]) for distance, here in zip(distances, where) if here.any()]
         return float(np.sum(medians)) if medians else float("nan")

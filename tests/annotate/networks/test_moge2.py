@@ -12,7 +12,7 @@ from annotate.depth import between
 from annotate.depth import moge2 as annotator
 from annotate.depth.moge2 import Loaded
 from annotate.networks import moge
-from annotate.networks.moge2 import BACKBONES, VALID, MoGe2, grid
+from annotate.networks.moge2 import BACKBONES, VALID_THRESHOLD, MoGe2, grid
 from shared.clip import AnnotatedClip
 from tests.annotate.networks import official
 from tests.support import scene
@@ -77,7 +77,7 @@ def test_tuning_for_a_cpu_changes_only_the_rounding(small):
 def test_the_camera_is_the_official_one(small):
     with torch.inference_mode():
         points, _, mask, metric_scale = small(official.images("moge2.A_image").float() / 255, 150, normals=False)
-    focal, shift = moge.solve(points, mask > VALID)
+    focal, shift = moge.solve(points, mask > VALID_THRESHOLD)
     z = (points[..., 2] + shift[:, None, None]) * metric_scale[:, None, None]
     assert official.error(z, "moge2.A_infer_depth") < 1e-4
     height, width = mask.shape[1:]

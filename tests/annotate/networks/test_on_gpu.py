@@ -84,7 +84,7 @@ def test_the_detector_prepares_frames_on_the_gpu_as_its_processor_does(clip):
 
 @needs_gpu
 def test_a_frame_is_embedded_once_and_only_so_many_stay_on_the_gpu(clip, monkeypatch):
-    monkeypatch.setattr(segmenter, "REMEMBERED", 1)
+    monkeypatch.setattr(segmenter, "CACHED_FRAMES", 1)
     segment = segmenter.load("tiny", "cuda")
     asks = [segment(frame) for frame in clip.rgb[:2]]
     held = []

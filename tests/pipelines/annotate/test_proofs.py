@@ -28,7 +28,7 @@ USERS_HUB = Path(os.environ.get("HF_HOME", Path.home() / ".cache" / "huggingface
 
 @pytest.fixture(autouse=True)
 def _with_proofs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv(verdicts.SWITCH)
+    monkeypatch.delenv(verdicts.SKIP_VARIABLE)
     monkeypatch.setenv("HOME", str(tmp_path))
 
 
@@ -83,7 +83,7 @@ def test_wrong_weights_stop_a_named_recipe_unless_proofs_are_off(
         Labeler(recipe, 1)
     command = ("tools", "weights", "check", "--recipe=embedded", f"--set={SEA_RAFT}")
     assert "SEA-RAFT S: gives wrong answers" in refusal(*command)
-    monkeypatch.setenv(verdicts.SWITCH, "1")
+    monkeypatch.setenv(verdicts.SKIP_VARIABLE, "1")
     Labeler(recipe, 1)
     worldreel(*command)
 

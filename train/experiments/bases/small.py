@@ -49,7 +49,7 @@ VAE_SHAPE: dict[str, Any] = {
     "up_block_types": ("CogVideoXUpBlock3D",) * 4,
 }
 SCALING = 0.7
-"""The factor of latents in all 5B models."""
+"""The VAE's `scaling_factor`, as in all 5B models of CogVideoX."""
 
 
 class SmallCogVideoX(CogVideoX):

@@ -70,7 +70,7 @@ def _color(rendered: Float[Tensor, "B P H W 3"], target: Float[Tensor, "B P H W 
 def _blur(
     rendered: Float[Tensor, "B P H W 3"], target: Float[Tensor, "B P H W 3"], dynamic: Bool[Tensor, "B P H W"]
 ) -> Float[Tensor, " B"]:
-    """How much weaker the edges of dynamic objects are. Color errors alone would wash out stripes that may be a pixel off."""
+    """Penalizes edges of dynamic objects that are weaker than the target's. Color errors alone would blur shifted stripes."""
 
     def edges(video: Tensor) -> Tensor:
         gradient = video.diff(dim=2)[:, :, :, 1:].abs() + video.diff(dim=3)[:, :, 1:].abs()

@@ -17,7 +17,7 @@ from train.models.parts import Models
 
 
 def losses(stage: Rendering, models: Models, batch: Batch, noise: Noise) -> Losses:
-    """The renderer's losses on latents that the transformer generates, and the error of those if it learns too."""
+    """The renderer's losses on latents that the transformer generates, plus their error if the transformer is trained too."""
     assert isinstance(models.renderer, Renderer)
     coarse = detail.downscale_video(unit(batch.rgb), models.config.detail)
     with torch.set_grad_enabled(stage.latent_weight > 0):
