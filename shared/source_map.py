@@ -17,9 +17,9 @@ Box = tuple[int, int, int, int]
 """Left, top, right and bottom in pixels; right and bottom are not included."""
 
 MAX_FOV_DEG = 110.0
-"""Along the longer side of undistorted frames. A wider pinhole spends most of its pixels on stretched borders."""
+"""The widest field of view along the longer side of undistorted frames. A wider pinhole spends most pixels on stretched borders."""
 _MIN_UNDISTORTED_SHARE = 0.25
-"""Of the source's pixels, which undistorted frames must show."""
+"""The least share of the source's pixels that undistorted frames must show."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -1,1 +1,1 @@
-"""Poses and intrinsics, with a reason wherever they are not to be trusted."""
+"""Estimates camera poses and intrinsics, and flags those that cannot be trusted."""

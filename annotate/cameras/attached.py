@@ -19,33 +19,34 @@ from annotate.cameras.degenerate import BORDER
 from annotate.cameras.views import FINE, LONG_SIDE_PX, Views
 from annotate.labels import Attached, Inputs, Labels
 
-FAST, SLOW = 0.85, 0.2
-"""The quantile over grid points that stands for the moving part, and that over time for a point's slow steps."""
+FAST_QUANTILE, SLOW_QUANTILE = 0.85, 0.2
+"""Quantiles of flow: over grid points, for the moving part of the frame; and over time, for a grid point's slow steps."""
 MIN_TRAVEL_PX = 6.0
-"""If the moving part travels less over the clip, nothing streams."""
-STILL = (0.04, 0.08, 0.16, 0.32)
-"""Shares of that travel within which a region may stay. All are tried, because a hood is still and a head sways."""
+"""The least summed flow of the moving part, in pixels, at which an attached region is looked for."""
+STILL_TRAVEL_SHARES = (0.04, 0.08, 0.16, 0.32)
+"""The travel that a still region may have, as shares of the moving part's. All are tried: a hood is still, and a head sways."""
 MIN_WEIGHT = 0.1
 """A grid point with less mean weight has no consistent flow, or is on an instance that can move."""
 MIN_SHARE = 0.05
 """A region with a smaller share of the weight does not mislead the solver."""
-SMEAR, RING = 1.5, 3.0
-"""The ring around a region lies between these distances, in grid points. Nearer than that, flow mixes the two parts."""
+RING_INNER, RING_OUTER = 1.5, 3.0
+"""The inner and outer radius of the ring around a region, in grid points. Inside the inner one, flow mixes the two parts."""
 MIN_JUMP, MIN_STREAMING = 2.5, 0.5
-"""A boundary stays if this share of its ring keeps moving, so many times as far as the region may."""
-MOVING, MIN_MOVING = 0.1, 0.6
-"""A grid point with more `Streaming.lasting` keeps moving. This share of the rest does before a moving camera. Measured: 0.67
-to 1, and at most 0.44 around people before a fixed one."""
+"""A region's boundary is fixed if `MIN_STREAMING` of its ring moves `MIN_JUMP` times as far as the region may."""
+MIN_LASTING, MIN_MOVING = 0.1, 0.6
+"""The `Streaming.lasting` above which a grid point keeps moving, and the share of such points outside the region that shows a
+moving camera. Measured shares: 0.67 to 1, and at most 0.44 around people before a fixed camera."""
 MIN_FLOW_PX = 1.5
 """Less flow fits any geometry, so it does not show that something is rigid."""
 MAYBE_RIGID, RIGID = 0.5, 0.6
-"""The shares of inliers of its fundamental matrices from which on the rest may be one scene, and is one."""
-FLAT, MIN_CROSSING = 0.85, 0.12
-"""A scene is flat if homographies have this share of those inliers. Flow crosses a boundary if this share of it is normal to it."""
-NEARER, FARTHER = 0.75, 0.5
-"""A region is in front of the scene if more of it is nearer by a network's depth, and behind it if less is."""
-LOWER = 0.25
-"""A region is low in the frame if it covers so much more of the bottom border than of the top border, and high if so much less."""
+"""The shares of fundamental-matrix inliers at which the flow outside the region is possibly, and certainly, one rigid scene."""
+FLAT_SHARE, MIN_CROSSING = 0.85, 0.12
+"""A scene is flat if homographies have the first share of the epipolar inliers. Flow crosses a boundary if the second is normal to
+it."""
+IN_FRONT_SHARE, BEHIND_SHARE = 0.75, 0.5
+"""The shares of a region, nearer than the scene by network depth, above which it is in front, and below which it is behind."""
+MIN_BORDER_BIAS = 0.25
+"""The difference between a region's shares of the bottom and top border at which it counts as low, or as high, in the frame."""
 
 Grid = Float32[np.ndarray, "rows columns"]
 Region = Bool[np.ndarray, "rows columns"]
@@ -64,13 +65,13 @@ class Streaming:
 
 
 def find_attached(clip: Inputs, flow: FlowModel) -> Labels:
-    """The stage."""
+    """The stage `attached`: finds the region of the frame that travels with the camera."""
     return Labels(attached=_find(Views.of(clip, flow, LONG_SIDE_PX)) or Attached())
 
 
 def without_attached(views: Views, attached: Attached) -> Views:
-    """The views of the scene alone."""
-    return views if attached.region is None else views.without(_distance(attached.region) <= SMEAR)
+    """The views with no weight on the attached region."""
+    return views if attached.region is None else views.without(_distance(attached.region) <= RING_INNER)
 
 
 def _find(views: Views) -> Attached | None:
@@ -84,39 +85,39 @@ def _find(views: Views) -> Attached | None:
     if (streaming := _measure_streaming(steps, known)) is None:
         return None
     region = _still_region(streaming, weight)
-    rest = known & (_distance(region) > SMEAR)
+    rest = known & (_distance(region) > RING_INNER)
     if not (region & known).any() or not rest.any():
         return None
-    if np.average(streaming.lasting[rest] > MOVING, weights=weight[rest]) < MIN_MOVING:
+    if np.average(streaming.lasting[rest] > MIN_LASTING, weights=weight[rest]) < MIN_MOVING:
         return None
     in_front = _is_in_front(views.fine, region & known, rest)
     rigid, flat = _inlier_shares(views.fine, rest)
     if in_front is False or rigid < MAYBE_RIGID:
         return None
-    may_be_a_train = flat > FLAT * rigid and _crossing(steps, region, rest) < MIN_CROSSING
+    may_be_a_train = flat > FLAT_SHARE * rigid and _crossing(steps, region, rest) < MIN_CROSSING
     is_certain = bool(in_front) and rigid >= RIGID and not may_be_a_train
     return Attached(region=region, is_certain=is_certain)
 
 
 def _measure_streaming(steps: Steps, known: Region) -> Streaming | None:
-    """What passes each grid point; None if hardly anything moves."""
+    """Measures the flow that passes each grid point; None if hardly anything moves."""
     if not known.any():
         return None
     path = np.cumsum([np.zeros_like(steps[0]), *steps], axis=0)
     travel = np.linalg.norm(np.ptp(path, axis=0), axis=-1)
-    if (fast_px := np.quantile(travel[known], FAST)) < MIN_TRAVEL_PX:
+    if (fast_px := np.quantile(travel[known], FAST_QUANTILE)) < MIN_TRAVEL_PX:
         return None
     speed = np.linalg.norm(steps, axis=-1)
-    pace = np.quantile(speed[:, known], FAST, axis=1)
+    pace = np.quantile(speed[:, known], FAST_QUANTILE, axis=1)
     moves = pace > pace.mean() / 2  # a camera may halt for a while
-    slow = np.quantile(speed[moves] / pace[moves, None, None], SLOW, axis=0)
+    slow = np.quantile(speed[moves] / pace[moves, None, None], SLOW_QUANTILE, axis=0)
     return Streaming(travel=travel / fast_px, lasting=np.minimum(travel / fast_px, slow))
 
 
 def _still_region(streaming: Streaming, weight: Grid) -> Region:
     """The regions at the frame's border that stay in place, and around which the frame keeps moving."""
     candidates = []
-    for radius in STILL:
+    for radius in STILL_TRAVEL_SHARES:
         count, labels = cv2.connectedComponents((streaming.travel < radius).astype(np.uint8), connectivity=4)
         for part in (labels == label for label in range(1, count)):
             is_at_border = part[1:-1, 1:-1].sum() < part.sum()
@@ -137,19 +138,20 @@ def _distance(region: Region) -> Grid:
 
 def _ring(region: Region) -> Region:
     distance = _distance(region)
-    return (distance > SMEAR) & (distance <= RING)
+    return (distance > RING_INNER) & (distance <= RING_OUTER)
 
 
 def _is_in_front(problem: Problem, region: Region, rest: Region) -> bool | None:
     """Whether the region is in front of the rest; None if that is not clear. What is low in the frame is mostly near."""
     lower = region[-BORDER:].any(0).mean() - region[:BORDER].any(0).mean()
     if problem.prior is None:
-        return None if abs(lower) < LOWER else bool(lower > 0)
+        return None if abs(lower) < MIN_BORDER_BIAS else bool(lower > 0)
     inverse_depth = problem.prior.median(0).values.cpu().numpy().reshape(region.shape)
     nearer = np.mean(inverse_depth[region] > np.median(inverse_depth[rest]))
-    if nearer >= NEARER:
+    if nearer >= IN_FRONT_SHARE:
         return True
-    return None if nearer > FARTHER or lower > LOWER else False  # a network may take a glossy hood for what it mirrors
+    # a network may take a glossy hood for what it mirrors
+    return None if nearer > BEHIND_SHARE or lower > MIN_BORDER_BIAS else False
 
 
 def _inlier_shares(problem: Problem, rest: Region) -> tuple[float, float]:

@@ -22,9 +22,9 @@ from shared import camera
 from shared.geometry.solver import cauchy_weight
 
 NEAREST = 100.0
-"""The largest inverse depth, in medians: rocks in front of a mountainside come close to it."""
+"""The largest inverse depth, as a multiple of the median. Rocks in front of a mountainside come close to it."""
 NEAR = 0.05
-"""Points closer than this (in units of the median depth) are projected as if they were here."""
+"""The near plane of projection, in median depths. Closer points are projected as if they lay on it."""
 IN_FRONT = 0.1
 """A point is in front of a camera if it keeps this share of its depth in the source camera."""
 BEHIND_COST = 9.0
@@ -36,18 +36,18 @@ MIN_SIGMA_PX, MAX_SIGMA_PX = 0.15, 4.0
 SIGMA_PER_MEDIAN = 1.2
 """The scale of the robust kernel in median residuals."""
 MAX_POSE_STEP, MAX_LOG_FOCAL_STEP = 0.3, 0.15
-"""One iteration changes no parameter of a pose, and not ln f, by more."""
+"""The largest change in one iteration of a pose parameter, and of ln f."""
 CONFIDENT = 0.3
 """Weight above which the flow at a point counts as confident."""
 PARAMS_PER_KEYFRAME = 7
-"""The unknowns of one keyframe."""
+"""The number of unknowns of one keyframe: translation, rotation and zoom."""
 ZOOM_SIGMA = 1e-3
 """The standard deviation of the change of a zoom's speed from one frame to the next, in ln f a frame."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Problem:
-    """What was seen: for each edge, where the points of its first keyframe lie in its second, and how far to trust that."""
+    """The measurements: for each edge, where flow takes the grid points of its first keyframe in its second, with weights."""
 
     points: Float[Tensor, "N 2"]
     grid: tuple[int, int]
@@ -55,7 +55,7 @@ class Problem:
     target: Float[Tensor, "E N 2"]
     weight: Float[Tensor, "E N"]
     size: tuple[int, int]
-    """Height and width, pixels."""
+    """Height and width in pixels."""
     prior: Float[Tensor, "K N"] | None = None
     """A network's inverse depth, each keyframe in a unit of its own; 0 where it is not known."""
 
@@ -88,7 +88,7 @@ class Problem:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class State:
-    """What is solved for."""
+    """The unknowns of bundle adjustment: poses, focal lengths and inverse depths."""
 
     rotation: Float[Tensor, "K 3 3"]
     translation: Float[Tensor, "K 3"]
@@ -109,7 +109,7 @@ class State:
 
     @property
     def focal(self) -> float:
-        """Pixels; the geometric mean over a zoom."""
+        """The focal length in pixels; for a zoom, the geometric mean over keyframes."""
         return float(self.log_focal.mean().exp())
 
     @property
@@ -126,21 +126,22 @@ class State:
 
 @dataclass(frozen=True, kw_only=True)
 class Solve:
-    """How to solve. `free` names the keyframes whose pose moves; None: all but the first."""
+    """The solver's settings. `free` names the keyframes whose poses are optimized; None: all but the first."""
 
     iterations: int
     free: Bool[Tensor, " K"] | None = None
     translations: bool = True
-    """False: the rotation model; translations stay, and with them depth."""
+    """Whether translations are optimized. False gives the rotation model, in which depth has no effect."""
     depths: bool = True
     focal_prior: tuple[float, float] | None = None
-    """Mean and standard deviation of ln f; None: the focal length stays."""
+    """The mean and standard deviation of the prior on ln f; None: the focal length is fixed."""
     zoom_frames: list[int] | None = None
     """The frame number of each keyframe, if each free one has a focal length of its own, which changes smoothly over time."""
     prior_sigma: float | None = None
     """Relative standard deviation of the problem's prior on inverse depth; None: it is not used."""
     damping: float = 1e-6
-    """Tiny on purpose: the diagonal of B is not that of its Schur complement, and 1e-4 froze the focal length."""
+    """Levenberg damping. It is tiny because the diagonal of B is not that of its Schur complement: 1e-4 freezes the focal
+    length."""
     smoothing: float = 1e-4
     """The pull of inverse depth towards its neighbors. More biases the focal length: by 5 % at 0.002."""
     tolerance: float = 1e-4
@@ -326,7 +327,7 @@ class SchurSparsity:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Depths:
-    """The part of the normal equations that depths have."""
+    """The blocks of the normal equations that involve inverse depths."""
 
     sparsity: SchurSparsity
     mixed: Float[Tensor, "K W N"]
@@ -342,7 +343,7 @@ class Normal:
     hessian: Float[Tensor, "M M"]
     gradient: Float[Tensor, " M"]
     depths: Depths | None
-    """None: the depths stay."""
+    """The blocks of the inverse depths; None if those are fixed."""
 
 
 def normal_equations(
@@ -423,7 +424,7 @@ def _eliminate_depths(normal: Normal, depths: Depths) -> tuple[Float[Tensor, "M 
 
 
 def neighbor_mean(d: Float[Tensor, "K N"], grid: tuple[int, int]) -> Float[Tensor, "K N"]:
-    """3x3 mean on the grid; at the border of those that exist."""
+    """The 3x3 mean on the grid. At the border it averages the neighbors that exist."""
     image = d.view(-1, 1, *grid)
     return torch.nn.functional.avg_pool2d(image, 3, 1, 1, count_include_pad=False).view_as(d)
 

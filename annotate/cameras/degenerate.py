@@ -14,7 +14,7 @@ STILL_PX = 0.35
 BORDER = 2
 """The width of the frame's border, in points of the coarse grid."""
 BACKGROUND_BORDER, BACKGROUND_SEPARATION = 0.73, 0.94
-"""A background explains more of the border, and has a higher `Agreement.inlier_separation`, than an object or a compromise."""
+"""The least `agreeing_border` and `inlier_separation` of a background's solution. That of an object or a compromise has less."""
 STILL_BORDER = 0.3
 """The share of the border that stands still: 0.35 and more before still cameras, below 0.1 before moving ones."""
 MAX_ROTATION_RESIDUAL_PX = 0.8
@@ -46,7 +46,7 @@ class Agreement:
 
 
 def far(problem: Problem) -> Bool[Tensor, " E"]:
-    """Edges between keyframes at least 2 apart; all, where there are none."""
+    """The problem with only the edges between keyframes at least 2 apart, or with all if there are none."""
     apart = (problem.edges[:, 0] - problem.edges[:, 1]).abs() >= 2
     return apart if apart.any() else torch.ones_like(apart)
 
@@ -63,7 +63,7 @@ def median_flow(problem: Problem) -> float:
 
 
 def still_border(problem: Problem) -> float:
-    """Share of the border's weight whose flow is nothing, 20th percentile over edges; that of its lower half, where that is less.
+    """The share of the border's weight with no flow, as the 20th percentile over edges; or that of its lower half, if that is less.
 
     Something near can fill most of a frame, but rarely its border. The lower half alone, because a moving camera sees the sky, or
     mountains, stand still. An object that keeps pace with the camera is seldom at the border at all.
@@ -117,7 +117,7 @@ def agreement(problem: Problem, state: State, sigma_px: float) -> Agreement:
 
 
 def is_static(problem: Problem) -> bool:
-    """Whether only objects move."""
+    """Whether the camera is static, so that only objects move."""
     return median_flow(problem) < STILL_PX or still_border(problem) > STILL_BORDER
 
 

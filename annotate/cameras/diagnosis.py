@@ -22,13 +22,13 @@ LOW_PARALLAX_PX = 1.5
 WEAK_FOCAL = 0.15
 """The relative standard deviation above which a focal length is little more than a guess."""
 POOR_FIT_PX, POOR_FIT_CYCLES = 0.3, 3
-"""A fit is poor if its noise exceeds these pixels, and so many forward-backward errors of the flow."""
+"""A fit is poor if its noise exceeds both this many pixels and this multiple of the flow's forward-backward error."""
 MIN_EXPLAINED, MIN_CONFIDENT = 0.65, 0.35
 """The shares of the flow that the cameras must explain, and that must be consistent."""
 
 
 def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
-    """What is stored as `cameras.degenerate`. Flags that the cameras' own source set stay."""
+    """The stage that gives `cameras.degenerate`. Flags that the cameras' own source has set are kept."""
     cameras = clip.cameras
     assert cameras is not None
     assert clip.attached is not None

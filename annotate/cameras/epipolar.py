@@ -1,4 +1,4 @@
-"""Which points are static, before any camera is known: a vote of every edge by its fundamental matrix.
+"""Finds the static points before any camera is known: every edge votes by its fundamental matrix.
 
 A near object's parallax captures plain least squares; counted in pixels, the larger area wins.
 """
@@ -17,11 +17,11 @@ from shared.geometry.solver import cauchy_weight
 
 THRESHOLD_PX = 0.6
 FEWEST_POINTS = 60
-"""Two views are compared only if so many points are confident."""
+"""The fewest confident points with which two views are compared."""
 MAX_SAMPLES = 300
-"""So many RANSAC samples find a fundamental matrix with 60 % inliers, and an essential matrix with 50 %."""
+"""The limit of RANSAC samples. It suffices for a fundamental matrix with 60 % inliers, and an essential matrix with 50 %."""
 MIN_AGREEMENT, MIN_STATIC = 0.02, 0.005
-"""No point loses all of its weight by a vote, because the vote may be wrong."""
+"""The floors of a point's agreement and static weight. They are above 0, because a vote may be wrong."""
 
 
 def vote(problem: Problem, num_keyframes: int) -> tuple[Float[Tensor, "E N"], Float[Tensor, "K N"]]:
@@ -56,7 +56,7 @@ def static_by_residual(problem: Problem, state: State, sigma_px: float) -> Float
 
 
 def reweight(problem: Problem, static: Float[Tensor, "K N"], agreement: Float[Tensor, "E N"] | None = None) -> Problem:
-    """The problem with less weight on what does not move with the rest."""
+    """The problem with less weight on points that are not static, or disagree with their edge's epipolar geometry."""
     weight = problem.weight * static[problem.edges[:, 0]].clamp(MIN_STATIC, 1)
     return replace(problem, weight=weight if agreement is None else weight * agreement.clamp(min=MIN_AGREEMENT))
 

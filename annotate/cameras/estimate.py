@@ -31,7 +31,7 @@ class Estimate:
     zoom: Float64[np.ndarray, " T"]
     """Each frame's focal length over `focal`."""
     is_ambiguous: bool = False
-    """Whether the scene may be inside out."""
+    """Whether the scene's mirror image in depth explains the flow as well."""
 
 
 def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Estimate:

@@ -4,9 +4,9 @@ from annotate.stage import Stage, late
 
 WITHOUT_PARALLAX = frozenset({"static_camera", "rotation_only"})
 IN_DOUBT = frozenset({"poor_fit", "flow_unreliable", "depth_ambiguous"})
-"""With flags of either kind, triangulation gives no depth."""
+"""Flags of unreliable cameras. With one of these or of `WITHOUT_PARALLAX`, triangulation gives no depth."""
 FLAT = frozenset({"planar", "drawn"})
-"""With these, a network's relief and its meters are invented."""
+"""Flags of footage without real depth, for which a network invents both relief and metric scale."""
 _SCORES = [
     "flow_px",
     "keyframes",

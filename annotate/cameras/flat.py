@@ -8,9 +8,9 @@ from annotate.cameras.bundle import CONFIDENT, Problem
 from annotate.cameras.epipolar import FEWEST_POINTS
 
 FIELDS_OF_VIEW_DEG = np.geomspace(20, 110, 9)
-"""Of plausible lenses. Below 14°, where `curate` doubts a lens too, a pan is more like a sliding image than like the first."""
+"""The fields of view of plausible lenses. Below 14°, where `curate` doubts a lens too, a pan looks more like a sliding image."""
 MAX_RELIEF_PX, MIN_BEND_PX = 1.0, 0.07
-"""What a homography may leave of the flow, and how precisely a homography is known."""
+"""The largest residual of a homography on a planar scene, and the precision of a fitted homography, in pixels."""
 MIN_FILLED = 0.4
 """The share of flat colors in a drawing. Screens and drawings have 0.5 to 0.8; of 78 filmed videos only a dark one had as much."""
 

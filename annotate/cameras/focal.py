@@ -1,4 +1,4 @@
-"""What is known of the focal length before bundle adjustment, and whether the flow knows better."""
+"""The prior on the focal length, and the decision whether bundle adjustment may override it."""
 
 import math
 from dataclasses import dataclass, replace
@@ -6,26 +6,26 @@ from dataclasses import dataclass, replace
 from annotate.cameras import bundle
 from annotate.cameras.bundle import Fit, Problem, Solve, State
 
-GUESS = 0.9
+DEFAULT_FOCAL = 0.9
 """The focal length in long sides when nothing is known: a field of view of 58 degrees."""
 REL_SIGMA = {"given": None, "network": 0.1, "prior": 0.3}
 """The relative standard deviation of a focal length from each source."""
-CORRELATED = 8.0
-"""Neighboring pixels share their flow errors, so the standard deviations of the normal equations are this much too small."""
+SIGMA_INFLATION = 8.0
+"""The factor on standard deviations from the normal equations, which ignore that neighboring pixels share their flow errors."""
 
 
 @dataclass(frozen=True)
 class Focal:
     px: float
     source: str
-    """As `Cameras.focal_source` has it."""
+    """Where the focal length comes from, as in `Cameras.focal_source`."""
     rel_sigma: float | None
 
     @classmethod
     def known(cls, given_px: float | None, network_px: float | None, long_side: int) -> "Focal":
-        """The best that is known before solving."""
+        """The best prior: a given focal length, else a network's, else the default."""
         source = "given" if given_px else "network" if network_px else "prior"
-        return cls(given_px or network_px or GUESS * long_side, source, REL_SIGMA[source])
+        return cls(given_px or network_px or DEFAULT_FOCAL * long_side, source, REL_SIGMA[source])
 
     @property
     def is_given(self) -> bool:
@@ -38,9 +38,9 @@ class Focal:
     def solve(self, problem: Problem, state: State, how: Solve) -> tuple[State, Fit, "Focal"]:
         """The solution with the most probable focal length. It is frozen unless the flow says more than is known."""
         if self.rel_sigma is not None:
-            prior = math.log(self.px), self.rel_sigma / CORRELATED
+            prior = math.log(self.px), self.rel_sigma / SIGMA_INFLATION
             free, fit = bundle.solve(problem, state, replace(how, focal_prior=prior))
-            rel_sigma = CORRELATED * fit.focal_std
+            rel_sigma = SIGMA_INFLATION * fit.focal_std
             if 2 * rel_sigma**2 < self.rel_sigma**2:
                 return free, fit, Focal(free.focal, "self_calibrated", rel_sigma)
         return *bundle.solve(problem, _set_focal(state, self.px), how), self

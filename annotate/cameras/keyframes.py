@@ -16,10 +16,10 @@ from annotate.flow.pairs import PairFlows
 from shared import camera
 from shared.geometry import warp
 
-FEWEST, MOST = 8, 36
-"""Keyframes of a clip, frames permitting."""
-APART = 4
-"""Keyframes from one to the farthest that it has an edge to."""
+MIN_KEYFRAMES, MAX_KEYFRAMES = 8, 36
+"""The smallest and largest number of keyframes of a clip, if it has enough frames."""
+MAX_GAP = 4
+"""The longest edge, counted in keyframes."""
 NEAR_CONFIDENT, NEAR_MEDIAN, NEAR_FAST = 0.55, 0.04, 0.1
 """A frame is near a keyframe if this share of its flow is confident, and its median and 80th percentile stay within these long
 sides."""
@@ -52,7 +52,7 @@ def with_keyframes(rgb: UInt8[np.ndarray, "T H W 3"], flow: FlowModel, long_side
 
 
 def choose(pairs: PairFlows) -> list[int]:
-    """First, last, and frames in between about 0.025 of the long side of median flow apart."""
+    """Chooses keyframes: the first and last frame, and others whose median flow to each other is about 0.025 of the long side."""
     num_frames, long_side = len(pairs.rgb), max(pairs.size)
     _, points = point_grid(pairs.size, 40)
     keys, t = [0], 1
@@ -69,18 +69,18 @@ def choose(pairs: PairFlows) -> list[int]:
         keys.pop()
     if keys[-1] != num_frames - 1:
         keys.append(num_frames - 1)
-    if len(keys) < FEWEST:
-        return pick_evenly(list(range(num_frames)), FEWEST)
-    return pick_evenly(keys, MOST) if len(keys) > MOST else keys
+    if len(keys) < MIN_KEYFRAMES:
+        return pick_evenly(list(range(num_frames)), MIN_KEYFRAMES)
+    return pick_evenly(keys, MAX_KEYFRAMES) if len(keys) > MAX_KEYFRAMES else keys
 
 
 def around(keys: list[int], t: int) -> list[int]:
-    """Indices of the nearest keyframes, at most two to each side; for a keyframe, those beside it and `APART` from it."""
+    """Indices of the nearest keyframes, at most two to each side; for a keyframe, its neighbors and those `MAX_GAP` away."""
     after = int(np.searchsorted(keys, t))
     if keys[after] != t:
         outer = [k for k in (after - 2, after + 1) if 0 <= k < len(keys)]
         return [after - 1, after, *sorted(outer, key=lambda k: abs(keys[k] - t))]
-    near = [k for k in range(max(after - APART, 0), min(after + APART + 1, len(keys))) if k != after]
+    near = [k for k in range(max(after - MAX_GAP, 0), min(after + MAX_GAP + 1, len(keys))) if k != after]
     return near if len(near) <= 4 else sorted({near[0], after - 1, after + 1, near[-1]})
 
 
@@ -116,7 +116,7 @@ def make_problem(
 def _seen_by_centered_camera(
     pairs: PairFlows, frames: Int64[np.ndarray, "E 2"], points: Float[Tensor, "N 2"], intrinsics: np.ndarray
 ) -> tuple[Float[Tensor, "E N 2"], Float[Tensor, "E N"]]:
-    """The targets of that camera's grid points, and their confidence."""
+    """The flow targets and their confidence at the grid points of a centered camera with the median focal length."""
     real = points.new_tensor(np.broadcast_to(intrinsics, (len(pairs.rgb), 4)).copy())
     focal_px, (height, width) = float(np.median(intrinsics[..., 0])), pairs.size
     centered = points.new_tensor((focal_px, focal_px, width / 2, height / 2))
@@ -131,12 +131,12 @@ def _seen_by_centered_camera(
 
 
 def _choose_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:
-    """Keyframes 1, 2 and `APART` apart, both directions; the longer ones where over a quarter of the points is confident.
+    """The edges, both ways, between keyframes 1, 2 and `MAX_GAP` apart; long ones only if over 25 % of points are confident.
 
     Those two apart add little to most clips, but without them a moving object before a long lens bends the end of the path.
     """
     count = len(keys)
-    edges = np.array([(a, a + gap) for gap in (1, 2, APART) for a in range(count - gap)], np.int64).reshape(-1, 2)
+    edges = np.array([(a, a + gap) for gap in (1, 2, MAX_GAP) for a in range(count - gap)], np.int64).reshape(-1, 2)
     edges = np.concatenate((edges, edges[:, ::-1]))
     _, points = point_grid(pairs.size, 20)
     _, confidence, _ = pairs.at_points(np.array(keys)[edges], points)

@@ -16,20 +16,20 @@ from annotate.cameras.bundle import Fit, Problem, Solve, State
 from annotate.cameras.focal import Focal
 from annotate.cameras.views import Views
 
-STARTS = (1.05, 1.5, 0.78)
+START_FOCAL_FACTORS = (1.05, 1.5, 0.78)
 """Focal lengths to start from, as multiples of the guess."""
 COMMON_NOISE_PX = 0.4
 """All solutions are compared at this noise. By its own noise, a poor fit would explain as much as a good one."""
-SAME = 0.01
-"""The mean difference of two solutions' static weights below which they are one."""
-DOUBTFUL = 0.75
-"""If the best solution explains less of the flow, it may be that of a large object, and further starts are tried."""
-GROUND = 0.4
-"""A correlation of nearness with the image row that shows which way round a scene is."""
+SAME_SOLUTION = 0.01
+"""The mean difference in static weights below which two solutions count as the same."""
+MIN_EXPLAINED = 0.75
+"""The share of explained flow below which further starts are tried, because the best solution may be that of a large object."""
+MIN_GROUND_CUE = 0.4
+"""The correlation of inverse depth with the image row that tells a scene from its mirror image in depth."""
 MAX_REFITS = 30
-"""The most refits of a solution on its inliers. Before a long lens they may hardly grow for twenty, and then shed an object."""
-AS_GOOD = 0.9
-"""A solution that explains this share of what another does cannot be ruled out by the flow."""
+"""The most refits of a solution on its inliers. With a long lens, inliers may hardly grow for twenty before an object drops out."""
+TIE_RATIO = 0.9
+"""The ratio of two solutions' explained flow above which the flow cannot rule out the worse one."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -37,7 +37,7 @@ class Solution:
     state: State
     fit: Fit
     static: Float[Tensor, "K N"]
-    """How well it explains each grid point, 0 to 1."""
+    """How well the solution explains each grid point, from 0 to 1."""
 
     @classmethod
     def of(cls, problem: Problem, state: State, fit: Fit) -> "Solution":
@@ -48,9 +48,9 @@ def search(views: Views, focal: Focal) -> Solution:
     """The best solution on the coarse grid."""
     problem = views.coarse
     best = refit_on_inliers(problem, best_of(problem, _starts(views, focal)), focal)
-    if _agreement(views, best).agreeing < DOUBTFUL:
+    if _agreement(views, best).agreeing < MIN_EXPLAINED:
         best = _refit_at_fixed_noise(problem, best, focal)
-    if _agreement(views, best).is_doubtful(DOUBTFUL):
+    if _agreement(views, best).is_doubtful(MIN_EXPLAINED):
         best = best_of(problem, [best, *solve_parts(problem, best, focal)])
     return best
 
@@ -86,7 +86,7 @@ def resolve_mirror(problem: Problem, found: Solution, focal: Focal) -> tuple[Sol
 
     The flow decides if it can. Otherwise the one wins that has the ground in front.
     """
-    if (ground := degenerate.ground_cue(problem, found.state, found.static)) > GROUND:
+    if (ground := degenerate.ground_cue(problem, found.state, found.static)) > MIN_GROUND_CUE:
         return found, False
     d = found.state.inverse_depth
     mirrored = (2 * d.median(1, keepdim=True).values - d).clamp(0.1, 3)
@@ -96,12 +96,12 @@ def resolve_mirror(problem: Problem, found: Solution, focal: Focal) -> tuple[Sol
     )
     ours, theirs = explained(problem, found.state), explained(problem, twin.state)
     has_flipped_back = (found.static * (d - 1).sign() * (twin.state.inverse_depth - 1).sign()).sum() > 0
-    if has_flipped_back or min(ours, theirs) < AS_GOOD * max(ours, theirs):
+    if has_flipped_back or min(ours, theirs) < TIE_RATIO * max(ours, theirs):
         better = found if ours >= theirs else twin
         return better, False
     twin_ground = degenerate.ground_cue(problem, twin.state, twin.static)
     better = found if ground >= twin_ground else twin
-    is_guess = abs(ground - twin_ground) < GROUND
+    is_guess = abs(ground - twin_ground) < MIN_GROUND_CUE
     return better, is_guess
 
 
@@ -124,14 +124,14 @@ def _starts(views: Views, focal: Focal) -> Iterator[Solution]:
         found = Solution.of(problem, *_first_solution(voted, begin(problem, num_keys, focal_px), focal))
         yield found
         static = epipolar.static_by_residual(problem, found.state, COMMON_NOISE_PX)
-        is_repeated = any(torch.mean((static - other).abs()) < SAME for other in seen)
-        if is_repeated and not _agreement(views, found).is_doubtful(DOUBTFUL):
+        is_repeated = any(torch.mean((static - other).abs()) < SAME_SOLUTION for other in seen)
+        if is_repeated and not _agreement(views, found).is_doubtful(MIN_EXPLAINED):
             return
         seen.append(static)
 
 
 def _first_solution(problem: Problem, state: State, focal: Focal) -> tuple[State, Fit]:
-    """Depth is smoothed more than usual until the basin is found."""
+    """Solves from a start, with more smoothing of depth than usual until the basin of convergence is found."""
     state, fit = bundle.solve(problem, state, Solve(iterations=25, damping=1e-5, tolerance=1e-3, smoothing=0.002))
     if focal.is_given:
         return state, fit
@@ -150,4 +150,4 @@ def _agreement(views: Views, found: Solution) -> degenerate.Agreement:
 
 
 def _focals(focal: Focal) -> list[float]:
-    return [focal.px] if focal.is_given else [ratio * focal.px for ratio in STARTS]
+    return [focal.px] if focal.is_given else [ratio * focal.px for ratio in START_FOCAL_FACTORS]

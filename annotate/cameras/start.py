@@ -14,11 +14,11 @@ from annotate.cameras.epipolar import FEWEST_POINTS, MAX_SAMPLES, falloff
 from annotate.cameras.focal import Focal
 
 ROTATING = Solve(iterations=12, translations=False, depths=False, damping=1e-5)
-"""The rotation model."""
-THRESHOLD_PX, FARTHEST = 0.5, 1e3
-"""An inlier is at most so far from its epipolar line, and at most so many steps of the camera deep."""
-SLOW = 0.4
-"""Share of the flow that is slow."""
+"""The solver's settings for the rotation model."""
+THRESHOLD_PX, MAX_DEPTH_BASELINES = 0.5, 1e3
+"""An inlier's largest distance from its epipolar line in pixels, and its largest depth in baselines."""
+SLOW_QUANTILE = 0.4
+"""The quantile of flow length below which a point counts as slow."""
 
 
 def rotating(problem: Problem, num_keyframes: int, focal_px: float, focal: Focal | None = None) -> tuple[State, Fit]:
@@ -51,7 +51,7 @@ def slowest(problem: Problem) -> Problem:
     """The problem with most weight on what moves least: on what is far away, mostly, and so beyond large objects."""
     size = (problem.target - problem.points).norm(dim=-1)
     seen = torch.where(problem.weight > CONFIDENT, size, torch.nan)
-    slow = torch.nanquantile(seen, SLOW, dim=1, keepdim=True).nan_to_num(0) + THRESHOLD_PX
+    slow = torch.nanquantile(seen, SLOW_QUANTILE, dim=1, keepdim=True).nan_to_num(0) + THRESHOLD_PX
     return replace(problem, weight=problem.weight * falloff(size, slow))
 
 
@@ -91,7 +91,7 @@ def _two_views(
         if essential is None or essential.shape != (3, 3):
             return None
         _, step_rotation, step, inliers, points = cv2.recoverPose(
-            essential, here, there, intrinsics, distanceThresh=FARTHEST, mask=inliers
+            essential, here, there, intrinsics, distanceThresh=MAX_DEPTH_BASELINES, mask=inliers
         )
     except cv2.error:  # it asserts where no sample gives a model
         return None

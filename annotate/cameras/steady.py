@@ -16,13 +16,14 @@ from annotate.cameras.views import Views
 WINDOW_PX = 15
 """Side of the windows that are compared."""
 MIN_CORRELATION = 0.9
-"""Two windows show the same if they correlate so well. It allows a shift of about 2 px."""
+"""The correlation at which two windows count as the same. It allows a shift of about 2 px."""
 MIN_VARIANCE = 4.0
-"""A window whose gray levels vary less says nothing."""
+"""The variance of gray levels below which a window has too little texture to be compared."""
 MIN_BORDER_SHARE = 0.08
-"""Measured: 0.08 to 0.4 before a steady camera with people who fill the frame, below 0.03 where the camera travels or pans."""
+"""The least unchanged share of a steady camera's border. Measured: 0.08 to 0.4 behind large people, below 0.03 in pans and
+travels."""
 STEADY_PX = 0.6
-"""A rotation model that leaves less has no parallax to explain, and a rotation that moves the frame by less is none."""
+"""The rotation model's residual below which there is no parallax, and the image motion below which there is no rotation."""
 
 
 def rotations(views: Views, focal_px: float) -> tuple[State, Fit] | None:

@@ -20,7 +20,7 @@ from shared.clip import AnnotatedClip
 LONG_SIDE_PX = 384
 """The working size at which thresholds in pixels hold. Stages that use the same size share their flow."""
 COARSE, FINE = 20, 40
-"""Grid points along the long side."""
+"""The number of points along the long side of the coarse and of the fine grid."""
 MOVABLE_WEIGHT = 0.003
 """The weight of instances that can move. It is not 0, because they may be all that a frame shows."""
 SMEAR_PX = 6
@@ -29,7 +29,7 @@ SMEAR_PX = 6
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Views:
-    """Everything is in pixels of `pairs`."""
+    """A clip's flow, weights and depth prior at the working size. All coordinates are in pixels of `pairs`."""
 
     pairs: PairFlows
     weight: Float32[np.ndarray, "T h w"] | None = None

@@ -9,7 +9,7 @@ from annotate.cameras.search import Solution
 from annotate.cameras.views import Views
 
 MIN_ZOOM = 1.08
-"""The longest focal length over the shortest. Errors of the flow and focus breathing stay below."""
+"""The least ratio of longest to shortest focal length that counts as a zoom. Flow errors and focus breathing stay below it."""
 MAX_COST = 0.93
 """A zoom must lower the cost to this share of that with one focal length. In compressed video a step forward reaches 0.95."""
 

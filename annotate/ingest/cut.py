@@ -27,9 +27,9 @@ from shared.video import Video
 
 _MIN_SIDE_PX = 32
 _LONG_SHOT_S = 30.0
-"""A shot that lasts longer is cut before it ends, at a rate that suits what is known of it."""
+"""The duration in seconds after which a shot is cut into clips before its end is known, at a rate that suits it so far."""
 _LATE_CUT_FRAMES = 3
-"""The detectors find a cut at most so many frames late, or those of the shortest shot."""
+"""The largest delay, in frames, with which the detectors report a cut, unless the shortest shot is longer."""
 _LATE_END_S = 1.0
 """A range that ends later than this after its video is reported: the list may count frames, or the file may be cut off."""
 _LEAST_KEPT = 0.745
@@ -43,14 +43,14 @@ class Span:
     """A clip without its pixels: frames of a video, their scores, and the reason if it is refused."""
 
     id: str
-    """Hex digits: the same for the same bytes under the same uri, cut the same way, on any machine."""
+    """The clip ID in hex digits. It is the same on any machine for the same bytes under the same URI, cut the same way."""
     video: Video
     frames: Int64[np.ndarray, " T"]
     """Numbers of source frames; all those of a stretch if no clip fits into it."""
     fps: float
     scores: Mapping[str, float] = field(default_factory=dict)
     source_map: SourceMap | None = None
-    """None: the whole frame is resized and cut at the center."""
+    """How the clip maps to its source. None: the whole frame is resized and cropped at the center."""
     phash: int = 0
     """Signed 64-bit perceptual hash of a frame near the middle: duplicates differ in few bits."""
     reason: str = ""
@@ -84,7 +84,7 @@ def find_clips(
         size = f"{video.width} x {video.height}"
         raise InputError(f"{video.uri}: its frames are {size}, expected at least {_MIN_SIDE_PX} px a side")
     parts: list[_Part] = []
-    """Those with clips that were not found yet."""
+    """The parts whose clips have not all been passed to `found`."""
     seconds, tag = video.seconds, given.range_tag(start, end)
 
     counted_seconds = 0.0
@@ -155,7 +155,7 @@ class _Part:
         self._cuts: list[int] = []
         """The first frames of the shots after the current one."""
         self._start, self._is_begun = 0, False
-        """Of the current shot, without the clips that were found in it; and whether there are any."""
+        """The current shot's first frame after the clips that were found in it, and whether there are any."""
         self._look_at = thumbnail.seconds + _LONG_SHOT_S
         """The time at which a shot that has not ended is cut as far as it is known."""
         self._meter = Meter(min(screen.sample_seconds, cut.frames / cut.fps / 2), cut.fps)
@@ -295,7 +295,7 @@ def spans_of(
 
 
 def clip_id(video: Video, frames: list[int], fps: float, cut: Cut, mapping: SourceMap | None = None) -> str:
-    """The same clip of the same video has the same id in every run. Another crop or camera gives another id."""
+    """A clip's ID, which is the same in every annotation of the same video. Another crop or camera gives another ID."""
     content = f"{video.identity} {frames} {cut.frames} {fps!r} {cut.height} {cut.width}"
     if mapping is not None and (mapping.given_intrinsics or mapping.crop != (0, 0, *mapping.source_size[::-1])):
         model = None if mapping.is_estimated else mapping.distortion_model  # it is estimated after the clip has its id

@@ -19,8 +19,8 @@ from shared.shards.index import SCORE
 from shared.source_map import SourceMap
 from shared.video import Video
 
-_CLIPS = 4
-"""In each file but the first and the last. The first file has one clip, so that annotators need not wait."""
+_CLIPS_PER_FILE = 4
+"""The number of clips in each file but the first and the last. The first has one, so that annotators need not wait."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,7 +44,7 @@ class Writer:
     def __init__(self, uri: str, dataset: str) -> None:
         self._uri, self._dataset = uri, dataset
         self._spans: list[Span] = []
-        """Those that are not written yet."""
+        """The clips that are not written yet."""
         self._written = 0
 
     def add(self, spans: list[Span]) -> None:
@@ -85,7 +85,7 @@ def read(uri: str, since: int = 0) -> list[Listed]:
     """Every clip of a cut video from this number on, in order."""
     last = _load(uri)
     first = last["first_clip"]
-    parts = [_part(uri, number) for number in (0, *range(1, first, _CLIPS)) if since < _next(number) <= first]
+    parts = [_part(uri, number) for number in (0, *range(1, first, _CLIPS_PER_FILE)) if since < _next(number) <= first]
     unused = last["video"].get("unused", "")
     clips = [clip for part in parts for clip in _listed(part, _load(part))] + _listed(uri, last)
     return [replace(clip, row={**clip.row, "unused": unused}) for clip in clips if clip.number >= since]
@@ -108,7 +108,7 @@ def read_span(uri: str, number: int) -> Span:
     content = _load(uri)
     first = content["first_clip"]
     if number < first:
-        return read_span(_part(uri, number and (number - 1) // _CLIPS * _CLIPS + 1), number)
+        return read_span(_part(uri, number and (number - 1) // _CLIPS_PER_FILE * _CLIPS_PER_FILE + 1), number)
     span = content["spans"][number - first]
     return Span(
         id=span["id"],
@@ -127,8 +127,8 @@ def _part(uri: str, first_clip: int) -> str:
 
 
 def _next(first_clip: int) -> int:
-    """Where the file after that with this first clip begins."""
-    return first_clip + _CLIPS if first_clip else 1
+    """The number of the first clip in the file after the one that begins with `first_clip`."""
+    return first_clip + _CLIPS_PER_FILE if first_clip else 1
 
 
 def _load(uri: str) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from shared.source_map import Size, SourceMap
 from shared.video import Video
 
 ID_DIGITS = 32
-"""Of the id of a clip or video. Those of a row with a time range are followed by the digits of `range_tag`."""
+"""The number of hex digits in the ID of a clip or video. For a row with a time range, those of `range_tag` follow."""
 
 
 def range_tag(start: float, end: float | None) -> str:
@@ -43,18 +43,18 @@ class KnownCamera:
     """The camera that filmed a video, in pixels of the video's upright frames."""
 
     fov: float | None = None
-    """Horizontal, in degrees. It is used if `fx` is not given."""
+    """The horizontal field of view in degrees. It is used if `fx` is not given."""
     fx: float | None = None
     fy: float | None = None
     cx: float | None = None
     cy: float | None = None
     model: Model | None = None
-    """None: a pinhole."""
+    """The distortion model; None for a pinhole."""
     distortion: tuple[float, ...] = ()
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> "KnownCamera":
-        """From values as JSON holds them."""
+        """Builds the camera from values as JSON holds them."""
         fields: dict[str, Any] = {**values, "distortion": tuple(values.get("distortion", ()))}
         return cls(**fields)
 

@@ -16,11 +16,11 @@ Lumas = Int16[np.ndarray, "N h w"]
 _BLACK, _FLAT = 32, 4
 """Luma up to which a bar is black, and by how much encoding changes a flat color."""
 _MIN_BAR, _MAX_BAR = 0.015, 0.42
-"""Shares of a side. Thinner bars are not worth another crop; portrait video in a landscape frame has bars of 0.34."""
+"""The thinnest and widest bar, as shares of a side. Thinner ones are not worth a crop; portrait video in landscape has 0.34."""
 _RINGING_PX = 8
 """Encoding disturbs a flat color this far from an edge."""
-_SEAM = 1.6
-"""Where two images meet, luma changes this many times more than within them."""
+_SEAM_RATIO = 1.6
+"""The ratio of the luma step at a seam between two images to the steps within them."""
 _SPLITS = (1 / 2, 1 / 3, 2 / 3)
 _STEREO_WIDTH = 128
 _WIDEST_FRAME = 1.9
@@ -47,7 +47,7 @@ class Layout:
     """Where the scene is in the frames of a video."""
 
     crop: Box | None = None
-    """None: the whole frame."""
+    """The part of the frame that shows the scene; None for all of it."""
     stretch: float = 1.0
     """The factor on the pixels' aspect that undoes the squeezing of an eye."""
     reason: str = ""
@@ -151,7 +151,7 @@ def _blurred_padding(lumas: Lumas, steps: Float32[np.ndarray, " S"]) -> int:
     for of_side, steps_of_side in ((detail, steps), (detail[::-1], steps[::-1])):
         outside, inside = np.quantile(of_side[: row - 4], 0.9), of_side[row + 2 : height // 2].mean()
         around = np.median(np.r_[steps_of_side[row - 6 : row - 2], steps_of_side[row + 1 : row + 5]])
-        if outside > min(0.5 * inside, 1.5) or steps_of_side[row - 2 : row + 1].max() < _SEAM * around + 3:
+        if outside > min(0.5 * inside, 1.5) or steps_of_side[row - 2 : row + 1].max() < _SEAM_RATIO * around + 3:
             return 0
     return max(_past_edge(steps, row), _past_edge(steps[::-1], row))
 
@@ -162,7 +162,7 @@ def _has_seam(lumas: Lumas, row: int) -> bool:
         return False
     steps = np.abs(np.diff(lumas[:, row - 8 : row + 8], axis=1)).mean(0)
     parts = np.stack([part.mean(1) for part in np.array_split(steps, 8, axis=1)])
-    is_step = parts[:, 4:11] > _SEAM * np.median(parts, axis=1, keepdims=True) + 1
+    is_step = parts[:, 4:11] > _SEAM_RATIO * np.median(parts, axis=1, keepdims=True) + 1
     return bool(is_step.mean(0).max() > 0.6)
 
 
@@ -220,5 +220,5 @@ def _is_equirectangular(lumas: Lumas) -> bool:
 
 
 def _correlation(a: np.ndarray, b: np.ndarray) -> float:
-    """Of arrays whose means are 0."""
+    """The correlation of two arrays whose means are 0."""
     return float((a * b).sum() / (np.sqrt((a * a).sum() * (b * b).sum()) + 1e-6))

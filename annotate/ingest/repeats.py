@@ -8,8 +8,8 @@ from jaxtyping import Bool, Float64, UInt8
 
 _LONGEST_HOLD = 12
 """A frame that is shown more often than this is a still image."""
-_MOTION = 0.25
-"""Mean change of luma that encoding noise does not explain."""
+_MIN_MOTION = 0.25
+"""The mean change of luma above which a frame shows motion, not encoding noise."""
 _REPEAT, _NOISE = 0.25, 2.0
 """A repeat changes less than this share of the motion before and after it, and less than this much luma."""
 
@@ -21,13 +21,13 @@ def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
     small = [cv2.resize(luma, None, fx=0.5, fy=0.5, interpolation=cv2.INTER_AREA) for luma in lumas]  # less noise
     changes = np.array([cv2.norm(a, b, cv2.NORM_L1) / a.size for a, b in itertools.pairwise(small)])
     is_repeat = np.zeros(len(lumas), bool)
-    if np.count_nonzero(changes > _MOTION) < 4:
+    if np.count_nonzero(changes > _MIN_MOTION) < 4:
         return is_repeat
     for step, change in enumerate(changes):
         before, after = changes[max(step - _LONGEST_HOLD, 0) : step], changes[step + 1 : step + 1 + _LONGEST_HOLD]
         sides = [side for side in (before, after) if len(side) >= min(_LONGEST_HOLD, len(changes) // 2)]
         motion = min(float(np.sort(side)[-2]) for side in sides)  # the largest change may be a cut
-        is_repeat[step + 1] = motion > _MOTION and change < min(_REPEAT * motion, _NOISE)
+        is_repeat[step + 1] = motion > _MIN_MOTION and change < min(_REPEAT * motion, _NOISE)
     return is_repeat if _is_cadence(is_repeat) else np.zeros_like(is_repeat)
 
 

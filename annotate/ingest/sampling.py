@@ -47,13 +47,13 @@ class Window:
 
 @dataclass(frozen=True)
 class Windows:
-    """What a shot becomes, in order."""
+    """The clips and unused stretches of a shot, in order."""
 
     parts: list[Window]
 
     @property
     def frames(self) -> list[Frames]:
-        """Those of each clip."""
+        """The frame numbers of each clip."""
         return [window.frames for window in self.parts if not window.reason]
 
 

@@ -12,8 +12,8 @@ from annotate.ingest.layout import Layout, LayoutOptions
 from shared import video as videos
 from shared.video import Thumbnail, Video
 
-_BLOCK = 80
-"""Frames that are looked at together: enough for three repeats of 24 frames a second stored as 25."""
+_BLOCK_FRAMES = 80
+"""The number of frames that are analyzed together: enough for three repeats of 24 frames a second stored as 25."""
 _LAYOUT_FRAMES = 8
 _FRAMES_PER_GLIMPSE, _MAX_GLIMPSES = 100, 16
 """The layout of a long video is also looked for in frames from all over it, because it may begin with a title."""
@@ -30,7 +30,7 @@ class SceneFrames:
         self._video, self._wanted, self._options, self._show = video, wanted, options, show
         self._waiting: list[Thumbnail] = []
         self._layouts: dict[tuple[int, int], Layout] = {}
-        """By the size of the frames, which may change within a file."""
+        """The layout for each frame size, which may change within a file."""
         self._step: float | None = None
         """Seconds between the distinct frames of the last block; None if it had no repeats."""
         self._shift = self._last_seconds = 0.0
@@ -40,8 +40,8 @@ class SceneFrames:
         if thumbnail.is_first:
             self.flush()
         self._waiting.append(thumbnail)
-        if len(self._waiting) == _BLOCK + _BLOCK // 2:  # so that the last block is never short
-            self._pass_on(_BLOCK)
+        if len(self._waiting) == _BLOCK_FRAMES + _BLOCK_FRAMES // 2:  # so that the last block is never short
+            self._pass_on(_BLOCK_FRAMES)
 
     def flush(self) -> None:
         """Passes on the frames that wait. Call it after the last one."""

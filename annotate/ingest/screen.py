@@ -77,7 +77,7 @@ class _Sample:
     """Shares of height or width that are black: top, bottom, left, right."""
     phash: int
     motion: float | None
-    """Since the sample before; None for the first."""
+    """The mean flow since the previous sample, in pixels per half second; None for the first."""
     least_fps: float
     """The lowest rate at which flow from an earlier frame to this one can be trusted; 0: the lowest that was tried."""
 
@@ -98,7 +98,7 @@ class Meter:
         self._change: list[float] = []
         self._samples: list[_Sample] = []
         self._half_luma: UInt8[np.ndarray, "h w"] | None = None
-        """Of the last sample."""
+        """The last sample's luma at half size."""
         self._blurred: Float32[np.ndarray, "h w"] | None = None
 
     def add(self, thumbnail: Thumbnail) -> None:
@@ -274,7 +274,7 @@ def _deviation(image: np.ndarray) -> float:
 
 
 def _complaint(name: str, score: float | None, bounds: Range) -> str:
-    """Empty if the score is within its range."""
+    """Says that a score is out of its range; empty if it is within."""
     if score is None or math.isnan(score):
         return f"{name} is not known"
     if bounds.min is not None and score < bounds.min:

@@ -7,11 +7,11 @@ from jaxtyping import Float32, UInt8
 
 from annotate.ingest.options import Cut
 
-_AROUND = 2
-"""A change is compared with so many before and after it, as PySceneDetect's adaptive detector does."""
+_NEIGHBORS = 2
+"""The number of changes on each side that a change is compared with, as in PySceneDetect's adaptive detector."""
 _SMALL = (64, 36)
 _CONTRAST_PER_CONTENT = 0.04
-"""With the default `min_content` of 15, a faint cut changes luma by 0.6 of what shuffling the pixels would."""
+"""The factor from `min_content` to a faint cut's least luma change: by default 0.6 of what shuffling the pixels would give."""
 _NOISE = 2.0
 """Mean change of luma that the keyframes of an encoder can cause."""
 
@@ -36,8 +36,8 @@ class CutDetector:
         self._clock = FrameTimecode(0, 25.0)  # PySceneDetect needs a frame rate; a fixed one makes it count frames
         self._cut, self._count, self._last_cut = cut, 0, 0
         self._luma: Float32[np.ndarray, "h w"] | None = None
-        self._changes: deque[tuple[float, float]] = deque(maxlen=2 * _AROUND + 1)
-        """Of the last frames: the change of luma to each, and the least change that can be a cut there."""
+        self._changes: deque[tuple[float, float]] = deque(maxlen=2 * _NEIGHBORS + 1)
+        """For each recent frame, its change of luma and the least change that can be a cut there."""
 
     def add(self, bgr: UInt8[np.ndarray, "H W 3"]) -> list[int]:
         """Takes the next frame. Returns the first frames of the shots that are found with it, counted from 0."""
@@ -48,8 +48,8 @@ class CutDetector:
         self._count += 1
         if self._cut.detector == "adaptive":
             self._measure(bgr)
-            if not cuts and index - _AROUND - self._last_cut >= repeats and self._is_faint_cut():
-                cuts = [index - _AROUND]
+            if not cuts and index - _NEIGHBORS - self._last_cut >= repeats and self._is_faint_cut():
+                cuts = [index - _NEIGHBORS]
         self._last_cut = max([self._last_cut, *cuts])
         return cuts
 
@@ -67,9 +67,9 @@ class CutDetector:
             self._changes.append((float(np.abs(luma - before).mean()), least))
 
     def _is_faint_cut(self) -> bool:
-        """Whether there is one in the middle of the last frames."""
-        if len(self._changes) <= 2 * _AROUND:
+        """Whether the middle one of the recent frames begins a new shot by a faint cut."""
+        if len(self._changes) <= 2 * _NEIGHBORS:
             return False
-        change, least = self._changes[_AROUND]
-        around = (sum(other for other, _ in self._changes) - change) / (2 * _AROUND)
+        change, least = self._changes[_NEIGHBORS]
+        around = (sum(other for other, _ in self._changes) - change) / (2 * _NEIGHBORS)
         return change >= max(least, self._cut.threshold * around)

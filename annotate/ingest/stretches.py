@@ -12,11 +12,11 @@ from shared.video.frame_folder import JITTER
 Seconds = Float64[np.ndarray, " N"]
 
 _NEIGHBORS = 3
-"""A step is compared with the median of so many on both sides."""
+"""The number of time steps on each side whose median a step is compared with."""
 _MAX_OFFSET, _MAX_DRIFT = 0.75, 0.005
 """A rate has changed if a frame is off it by this share of a step, and by this share of the time to the nearer end."""
-_GAP = 2.5
-"""In a stretch without a constant rate, a step of so many usual ones is a gap, unless clips have longer steps anyway."""
+_GAP_RATIO = 2.5
+"""The multiple of the usual time step above which a step is a gap, where the rate varies, unless clips have longer steps."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -26,7 +26,7 @@ class Stretch:
     first: int
     end: int
     is_constant: bool
-    """Whether they have one rate."""
+    """Whether the frames have one rate."""
 
 
 def split(seconds: Seconds, min_frames: int, longest_step: float) -> list[Stretch]:
@@ -35,7 +35,7 @@ def split(seconds: Seconds, min_frames: int, longest_step: float) -> list[Stretc
     is_odd = (steps > JITTER * usual) | (steps < usual / JITTER)
     edges = [0, *(np.flatnonzero(is_odd) + 1).tolist(), len(seconds)]
     runs = [run for first, end in pairwise(edges) for run in _constant_runs(seconds, first, end)]
-    is_gap = steps > np.maximum(_GAP * usual, longest_step)
+    is_gap = steps > np.maximum(_GAP_RATIO * usual, longest_step)
     stretches: list[Stretch] = []
     follows_short = False
     for first, end in runs:

@@ -17,15 +17,15 @@ from shared.errors import InputError
 from shared.source_map import SourceMap
 
 _LONG_SIDE_PX = 384
-"""Larger clips are reduced to it."""
+"""The long side to which larger clips are reduced."""
 _ANGLES = np.radians(np.arange(0.0, 201.0, 20.0))
 _MIN_ANGLE = np.radians(90.0)
-"""Less is mild, and left alone. A rolling shutter can look like 80°."""
+"""The smallest fisheye angle that is undistorted. Less is mild, and a rolling shutter can look like 80°."""
 _MAX_ANGLE = np.radians(180.0)
 _MAX_COST, _MIN_VOTES = 0.95, 0.7
 """Distortion counts if it costs at most this share of what a pinhole does, and is strong in this share of the pairs of frames."""
 _STARTS, _MAX_STEPS, _CORNERS = 8, 16, 250
-"""Tracks start at so many corners in each of so many frames, and last for at most so many frames."""
+"""The number of frames in which tracks start, a track's largest length in frames, and the number of corners in each start."""
 _MIN_PAIRS, _MIN_TRACKS = 4, 50
 _MIN_MOTION_PX = 3.0
 _NOISE_PX = 0.3
@@ -37,7 +37,7 @@ class _Pair:
 
     ends: Float64[np.ndarray, "2 N 2"]
     is_inlier: Bool[np.ndarray, " N"]
-    """Roughly, for any lens."""
+    """Whether each track roughly fits the epipolar geometry, whatever the lens."""
     long_side_px: int
 
 
@@ -59,7 +59,7 @@ def undistorted(clip: Clip) -> SourceMap | None:
 
 
 def find(rgb: UInt8[np.ndarray, "T H W 3"], overlay: Bool[np.ndarray, "T H W"] | None) -> float | None:
-    """The angle in radians, if the distortion is strong and explains clearly more than a pinhole."""
+    """The fisheye angle in radians, if the distortion is strong and explains clearly more than a pinhole."""
     pairs = _tracked(rgb, overlay)
     if len(pairs) < _MIN_PAIRS:
         return None

@@ -17,7 +17,7 @@ COEFFICIENTS: dict[Model, tuple[str, ...]] = {
     "fisheye": ("k1", "k2", "k3", "k4"),
     "nerfstudio": ("k1", "k2", "k3", "k4", "p1", "p2"),
 }
-"""In their authors' order. Missing ones at the end are 0. A fisheye whose coefficients are all 0 is equidistant."""
+"""The names of each model's coefficients, in its authors' order. Missing last ones are 0; with all 0, a fisheye is equidistant."""
 
 _NEWTON_STEPS = 20
 _DELTA = 1e-6

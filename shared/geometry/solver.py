@@ -14,7 +14,7 @@ def cauchy_weight(squared: Array, scale: Array | float) -> Array:
 
 
 def weighted_median(values: np.ndarray, weights: np.ndarray) -> float:
-    """0 if nothing has weight."""
+    """The weighted median of the values; 0 if all weights are 0."""
     order = np.argsort(values, axis=None)
     total = np.cumsum(weights.ravel()[order], dtype=np.float64)
     return float(values.ravel()[order[np.searchsorted(total, total[-1] / 2)]]) if total[-1] > 0 else 0.0

@@ -76,6 +76,6 @@ def cycle(
 
 
 def _squared(vectors: Float[Tensor, "*points 2"]) -> Float[Tensor, "*points"]:
-    """A sum over a dimension of two takes several times as long."""
+    """The squared lengths of 2-D vectors. A sum over a dimension of two would take several times as long."""
     u, v = vectors.unbind(-1)
     return u * u + v * v

@@ -106,9 +106,9 @@ class Thumbnail:
     is_first: bool
     """Whether continuity with the previous frame is broken, because the size changes here or frames are lost to damage."""
     luma: UInt8[np.ndarray, "h w"]
-    """At most as many pixels as 640 x 360, never enlarged; 16 is black, 235 white."""
+    """Luma with at most as many pixels as 640 x 360, never enlarged; 16 is black, 235 white."""
     bgr: UInt8[np.ndarray, "h2 w2 3"]
-    """At half that size, in OpenCV's order of channels."""
+    """Colors at half the size of `luma`, in OpenCV's order of channels."""
     luminance: float
     """Mean of 0.2126 R + 0.7152 G + 0.0722 B, 0 to 255."""
     as_announced: bool = True

@@ -34,7 +34,7 @@ _WITHOUT_INDEX = ("mpegts", "mpeg", "mpegvideo", "h264", "hevc", "obu", "m4v")
 _BACK_OFF_SECONDS = (0.0, 1.0, 2.0, 4.0, 8.0, 16.0, None)
 """How far before the wanted frames each attempt seeks. None decodes from the beginning, without a seek."""
 _LATE_STREAM = IndexError
-"""PyAV raises it at the end of the file, after all packets, if a stream was found that is not in the header."""
+"""The error that PyAV raises after the last packet, if the file has a stream that is not in its header."""
 _PACKETS_UNTIL_A_FRAME = 300
 _FALLBACK_FPS = 25.0
 _LOCAL_BUFFER_BYTES = 1 << 15
@@ -72,7 +72,7 @@ def open_video(uri: str) -> Iterator[tuple[av.container.InputContainer, av.Video
 
 
 def _priority(stream: av.VideoStream) -> int:
-    """The ffmpeg program takes the stream with the most pixels, and counts five million more for the default one."""
+    """A stream's rank in ffmpeg's choice: its number of pixels, plus five million for the default stream."""
     context = stream.codec_context
     pixels = context.width * context.height if context else 0
     return pixels + 5_000_000 if stream.disposition & Disposition.default else pixels

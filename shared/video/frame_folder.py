@@ -19,9 +19,9 @@ SUFFIXES = (".jpg", ".jpeg", ".png", ".webp", ".bmp", ".tif", ".tiff")
 JITTER = 1.6
 """Steps in time within this factor of the usual one are jitter of the clock. A dropped frame makes a step twice as long."""
 _CLOCK_TIME = re.compile(r"(?<!\d)(?P<date>(19|20)\d{6})[-_T]?(?P<time>\d{6})\D*$")
-"""As in 20240131_235959.jpg, whose next second is not the next number."""
+"""Matches a date and time as in 20240131_235959.jpg, whose next second is not the next number."""
 _NUMBERED = re.compile(r"(?P<before>.*?)(?P<number>\d+(\.\d+)?)(?P<after>\D*)")
-"""The last number of a name counts. It may be a time stamp, such as 1305031102.175304.png."""
+"""Splits a name at its last number, which may be a time stamp, as in 1305031102.175304.png."""
 _LABEL_WORD = re.compile(
     r"(?<![a-z])(depth(map)?s?|disp|disparit(y|ies)|masks?|mattes?|alpha|seg|segmentations?|semantics?|instances?|labels?"
     r"|annotations?|normals?|flows?|conf|confidence)(?![a-z])"

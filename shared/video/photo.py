@@ -39,7 +39,7 @@ def read(path: str) -> UInt8[np.ndarray, "H W 3"]:
 
 
 def _read_float_tiff(path: str) -> UInt8[np.ndarray, "H W 3"] | None:
-    """Pillow does not know TIFFs with colors in floating point, or with 64 bits."""
+    """Reads a TIFF that Pillow cannot: one with colors in floating point, or with 64 bits."""
     return bit_depth.decode_rgb(Path(path).read_bytes()) if path.lower().endswith((".tif", ".tiff")) else None
 
 

@@ -14,10 +14,10 @@ Image = Float32[np.ndarray, "H W"]
 
 _FRAMES = 12
 _EDGE, _SHARP = 10.0, 24.0
-"""Steps in luma: of an edge, and of the edges of a logo."""
+"""The least luma step of an edge, and of a logo's edge."""
 _CELL_PX = 8
 _MAX_AREA = 0.4
-"""Share of the frame. If more stands still, it is the background."""
+"""The largest share of the frame that an overlay may cover. If more stands still, it is the background."""
 
 
 def find(gray: UInt8[np.ndarray, "T H W"]) -> Mask:
@@ -60,7 +60,7 @@ class _Evidence:
             self.steps_y += y / len(frames)
         self.fixed: Mask = (self.strength > _EDGE) & (agreeing >= 0.9 * len(frames))
         self.mostly_fixed: Mask = (self.strength > _EDGE) & (agreeing >= 0.65 * len(frames))
-        """The scene beside a boundary is at times as dark as the overlay."""
+        """Edges that stay in most frames. Not all are required, because the scene beside an overlay is at times as dark as it."""
         edge_share = self._cells(edges) / len(frames)
         self._textured = edge_share > 0.05
         self._moving = self._textured & (self._cells(self.fixed) < 0.25 * edge_share)
@@ -87,7 +87,8 @@ class _Evidence:
 
 
 def _is_logo(evidence: _Evidence, box: Slices, region: Mask) -> bool:
-    """Sharp and two-dimensional. In the middle of the frame only text counts: a followed subject stays there too."""
+    """Whether a fixed region is a logo: sharp, with corners. In mid-frame only text counts, as a followed subject stays there
+    too."""
     rows, columns = box
     height, width = region.shape
     edges = evidence.fixed[box] & region
@@ -116,7 +117,7 @@ def _drift_px(evidence: _Evidence, box: Slices, edges: Mask) -> float:
 
 
 def _hood(evidence: _Evidence, known: Mask) -> Mask:
-    """All below a wide fixed boundary near the bottom, if it changes much less than the scene above it."""
+    """Finds a hood: all below a wide fixed boundary near the bottom, if it changes much less than the scene above it."""
     height, width = evidence.height, evidence.width
     first = round(0.55 * height)
     change = np.abs(np.diff(evidence.frames[::2, first:].astype(np.int16), axis=0)).mean(0, dtype=np.float32)

@@ -12,10 +12,10 @@ from annotate.ingest.overlays.regions import Mask, Slices
 Gray = UInt8[np.ndarray, "H W"]
 
 _WINDOW_SECONDS = 0.4
-"""Text must stay this long. It is certain to be found if it stays twice as long."""
-_CONTRAST, _SAME = 64, 16
-"""Luma between a letter and what is beside it, and by how much encoding changes a letter."""
-_SHOWN = 0.7
+"""How long text must stay, in seconds. It is certain to be found if it stays twice as long."""
+_CONTRAST, _ENCODING_NOISE = 64, 16
+"""The least luma contrast of a letter with its surroundings, and the largest change that encoding makes to a letter."""
+_MIN_SHOWN_SHARE = 0.7
 """A frame shows a text if it has this share of its strokes."""
 _LINE = (21, 7)
 """Width and height in pixels over which the density of letters is measured."""
@@ -42,12 +42,12 @@ def find(gray: UInt8[np.ndarray, "T H W"], fps: float, known: Mask) -> Bool[np.n
             for box, region, letters in candidates:
                 shown = _matches(gray, start, box, letters)
                 if _ends_at_once(shown, start) and (not is_static or _switches(gray, box, shown)):
-                    masks[(shown > _SHOWN, *box)] |= region
+                    masks[(shown > _MIN_SHOWN_SHARE, *box)] |= region
     return masks
 
 
 def _steady(first: Gray, *others: Gray) -> Mask:
-    return np.logical_and.reduce([cv2.absdiff(first, other) < _SAME for other in others])
+    return np.logical_and.reduce([cv2.absdiff(first, other) < _ENCODING_NOISE for other in others])
 
 
 def _lines(letters: Mask, gray: Gray) -> Iterator[tuple[Slices, Mask, Mask]]:
@@ -82,23 +82,23 @@ def _scene_moves(edges: Mask, held: Mask, box: Slices, lines: list[tuple[Slices,
 def _matches(gray: UInt8[np.ndarray, "T H W"], start: int, box: Slices, letters: Mask) -> np.ndarray:
     """For each frame, the share of the letters of frame `start` that it shows too."""
     pixels = gray[(slice(None), *box)][:, letters].astype(np.int16)
-    return (np.abs(pixels - pixels[start]) < 2 * _SAME).mean(1)
+    return (np.abs(pixels - pixels[start]) < 2 * _ENCODING_NOISE).mean(1)
 
 
 def _ends_at_once(shown: np.ndarray, start: int) -> bool:
-    """Text is there or not, whereas a far and slow part of the scene drifts away from what frame `start` shows."""
+    """Whether the text appears or vanishes abruptly. A far and slow part of the scene drifts away from frame `start` instead."""
     for away in (shown[start:], shown[start::-1]):
-        end = int(np.argmax(away <= _SHOWN))
+        end = int(np.argmax(away <= _MIN_SHOWN_SHARE))
         if end and away[end - 1] - away[end] < 0.3:
             return False
-    return bool(np.median(shown[shown > _SHOWN]) > 0.85)
+    return bool(np.median(shown[shown > _MIN_SHOWN_SHARE]) > 0.85)
 
 
 def _switches(gray: UInt8[np.ndarray, "T H W"], box: Slices, shown: np.ndarray) -> bool:
     """Whether the letters come or go from one frame to the next while little else changes, unlike what a hand uncovers."""
     changes = np.abs(np.diff(shown))
     step = int(changes.argmax())
-    changed = cv2.absdiff(gray[step], gray[step + 1]) > 2 * _SAME
+    changed = cv2.absdiff(gray[step], gray[step + 1]) > 2 * _ENCODING_NOISE
     rows, columns = box
     beside = np.concatenate((changed[max(rows.start - 6, 0) : rows.start, columns], changed[rows.stop :, columns][:6]))
     return bool(changes[step] > 0.55 and np.sort(changes)[-3] < 0.25 and beside.mean() < 0.12)
