@@ -35,9 +35,9 @@ from shared.shards.selection import CURATED, LABELS, read_selection, write_selec
 BATCH = 50_000
 """Rows that are judged at once, from as many indexes as it takes."""
 BATCH_BYTES = 32 << 20
-"""Embeddings make rows ten times as large."""
+"""The size limit of a batch, which matters because embeddings make rows ten times as large."""
 ROW_GROUP = 5_000
-"""The trainer reads this many rows to get one of them, if a selection is too large for its memory."""
+"""Rows in a Parquet row group. The trainer reads a whole group to get one row, if a selection is too large for its memory."""
 _COPIED = [name for name in CURATED.names if name in (*INDEX.names, VERSION) and name != "shard"]
 _COMPLEXITY = {"parallax": 1.0, "rot_angle_rad": 1.0, "motion_strength": 30.0}
 """How much moves in 3-D: the camera's path in median depths, its rotation in radians, and 30 frames of object motion."""
@@ -52,7 +52,7 @@ def curate(
     to: str | None = None,
     marks: Mapping[str, str] | None = None,
 ) -> Summary:
-    """Write the selection, its options and its marks into OUT, or into the folder `to`; return the run statistics.
+    """Write the selection, its options and its marks into OUT, or into the folder `to`; return the statistics.
 
     `dry_run` writes nothing. `marks` are all that people said of clips; None: those of OUT and of the recipe's reviews.
 
@@ -219,7 +219,7 @@ def _decide(clip: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, rec
 
 
 def _long_runs(runs: pa.ListArray, is_used: Bool[np.ndarray, " N"], min_frames: int) -> pa.ListArray:
-    """The runs of frames that are long enough, of the clips that are used."""
+    """The stretches of kept frames that are long enough, of the clips that are used."""
     flat, row = runs.flatten(), runs.value_parent_indices().to_numpy()
     stays = is_used[row] & (flat.field("last").to_numpy() - flat.field("first").to_numpy() + 1 >= min_frames)
     offsets = np.r_[0, np.bincount(row[stays], minlength=len(runs)).cumsum()]

@@ -41,8 +41,8 @@ MIN_FLOW_PX = 1.5
 MAYBE_RIGID, RIGID = 0.5, 0.6
 """The shares of fundamental-matrix inliers at which the flow outside the region is possibly, and certainly, one rigid scene."""
 FLAT_SHARE, MIN_CROSSING = 0.85, 0.12
-"""A scene is flat if homographies have the first share of the epipolar inliers. Flow crosses a boundary if the second is normal to
-it."""
+"""A scene is flat if homographies have `FLAT_SHARE` of its epipolar inliers. Flow crosses a boundary if `MIN_CROSSING` of it is
+normal to the boundary."""
 IN_FRONT_SHARE, BEHIND_SHARE = 0.75, 0.5
 """The shares of a region, nearer than the scene by network depth, above which it is in front, and below which it is behind."""
 MIN_BORDER_BIAS = 0.25

@@ -140,8 +140,7 @@ class Solve:
     prior_sigma: float | None = None
     """Relative standard deviation of the problem's prior on inverse depth; None: it is not used."""
     damping: float = 1e-6
-    """Levenberg damping. It is tiny because the diagonal of B is not that of its Schur complement: 1e-4 freezes the focal
-    length."""
+    """Levenberg damping. It is tiny because the diagonal of B is not that of its Schur complement: 1e-4 freezes ln f."""
     smoothing: float = 1e-4
     """The pull of inverse depth towards its neighbors. More biases the focal length: by 5 % at 0.002."""
     tolerance: float = 1e-4

@@ -20,8 +20,7 @@ MIN_CORRELATION = 0.9
 MIN_VARIANCE = 4.0
 """The variance of gray levels below which a window has too little texture to be compared."""
 MIN_BORDER_SHARE = 0.08
-"""The least unchanged share of a steady camera's border. Measured: 0.08 to 0.4 behind large people, below 0.03 in pans and
-travels."""
+"""The least unchanged share of a steady camera's border. Measured: 0.08 to 0.4 behind large people, below 0.03 if it moves."""
 STEADY_PX = 0.6
 """The rotation model's residual below which there is no parallax, and the image motion below which there is no rotation."""
 

@@ -75,8 +75,7 @@ class MoGe2(nn.Module):
             )
 
     def _narrow_last_level(self) -> None:
-        """Narrows the finest level from 32 channels to the 7 that the heads output. That level is linear, so the result is the
-        same."""
+        """Narrows the finest level from 32 channels to the 7 that the heads output. It is linear, so the result is the same."""
         heads: Any = (self.points_head, self.normal_head, self.mask_head)
         for head in heads:
             head.mix_last_level(head.output_blocks[-1].weight)

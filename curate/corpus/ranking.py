@@ -187,8 +187,7 @@ def _find(hashes: UInt64[np.ndarray, " K"], clip: Hashes) -> tuple[Int64[np.ndar
 
 
 def _faults(table: pa.Table, level: Int8[np.ndarray, " N"], is_partial: np.ndarray) -> Int64[np.ndarray, " N"]:
-    """A sort key, smaller for the better copy. From the worst: doubtful labels, no caption, a model's caption, flags, small
-    frames."""
+    """A sort key, smaller for the better copy. Worst first: doubtful labels, no caption, a model's caption, flags, small size."""
     has_caption, is_by_model = (
         pc.greater(pc.utf8_length(table[name]), 0).fill_null(False).to_numpy()  # pyright: ignore[reportAttributeAccessIssue]
         for name in ("caption", "caption_source")

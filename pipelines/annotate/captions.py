@@ -57,7 +57,7 @@ class Options(Config):
 class Counts:
     added: int = 0
     skipped: int = 0
-    """Clips that had the label."""
+    """The number of clips that already had the label."""
     failures: Counter[str] = field(default_factory=Counter)
 
 
@@ -112,7 +112,7 @@ def report_missing(out: str, plan: Plan) -> None:
 
 
 def model_of_run(out: str, label: Label) -> Describer | None:
-    """The model that made the run's captions or embeddings, as far as the run has recorded it."""
+    """The model that made the captions or embeddings of OUT, as far as it was recorded."""
     for uri in (files.join(out, "recipe.yaml"), files.join(out, _EMBEDDING_FILE)):
         saved = yaml.safe_load(files.read_bytes(uri)) if files.exists(uri) else {}
         if label in saved and isinstance(
@@ -125,7 +125,7 @@ def model_of_run(out: str, label: Label) -> Describer | None:
 def _start(
     out: str, label: Label, overrides: Sequence[str], *, address: str | None, inline: bool
 ) -> tuple[WorkerPool, Options]:
-    """The pool, and the options: the run's own model or else the default, on GPUs if there are any, with the overrides."""
+    """The worker pool and the options: OUT's own model or else the default, on GPUs if there are any, with the overrides."""
     from pipelines.engine.ray_pool import RayPool
 
     cluster = RayPool(address) if address is not None and not inline else None

@@ -1,4 +1,4 @@
-"""`worldreel status`: the progress of an annotation run, as the run last wrote it to its folder."""
+"""`worldreel status`: the progress of an annotation, as it was last written to OUT."""
 
 import json
 from collections.abc import Sequence

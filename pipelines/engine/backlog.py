@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection
 from pipelines.engine.tasks import Pending, Task, TaskKind
 
 _AMONG = 4
-"""The next task is one of the first few of its queue, so that a task that kills every scheduler does not block the others."""
+"""The next task is one of this many at the head of its queue, so that a task that kills every scheduler blocks no others."""
 _MAX_CLIPS = 50_000
 """No video is cut while this many clips wait. It bounds the scheduler's memory."""
 
@@ -21,7 +21,7 @@ class Backlog:
         self._packs: deque[Pending] = deque()
         self._cuts: deque[Pending] = deque()
         self._clips: dict[str, deque[Pending]] = {}
-        """By the URI of their video."""
+        """The waiting clips, by the URI of their video."""
         self._cut_lead_s = 0.0
         """How much longer workers have cut than annotated. Long videos may catch up, or all would be cut before any is labeled."""
 
@@ -37,7 +37,7 @@ class Backlog:
         self._cut_lead_s = max(self._cut_lead_s + (seconds if kind == "cut" else -seconds), 0.0)
 
     def count_urgent(self) -> int:
-        """The clips of long videos do not count, so they keep no later shard from being opened."""
+        """The number of waiting tasks without the clips of long videos, which must not keep later shards from being opened."""
         return len(self._packs) + len(self._cuts) + sum(map(len, self._short()))
 
     def take(self, kinds: Collection[TaskKind], fits: Callable[[Task], bool]) -> Pending | None:

@@ -51,7 +51,6 @@ class Fleet(Config):
     attempts: Annotated[int, Field(ge=1)] = 3
     """A clip is quarantined after this many crashes, timeouts or errors. Invalid input, such as a corrupt file, is not retried."""
     storage_patience_s: Annotated[float, Field(ge=0)] = PATIENCE_SECONDS
-    """How long `annotate` waits for storage that denies access or is full, busy or unreachable. Then it stops, and the same command
-    resumes."""
+    """How long `annotate` waits for storage that denies access or is full, busy or unreachable. Then it stops, and can resume."""
     max_failure_share: Annotated[float, Field(gt=0, le=1)] = 0.5
     """If more than this share of the last 50 tasks fail in the same way, `annotate` stops and names the failure."""

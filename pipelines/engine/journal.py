@@ -19,7 +19,7 @@ _MAX_LINES = 10_000
 
 
 class Journal:
-    """Trouble with storage delays lines of the journal, but never the run."""
+    """Appends events to the journal. Trouble with storage delays its lines, but never the work."""
 
     def __init__(self, out: str) -> None:
         self._out, self._bucket = out, files.is_remote(out)

@@ -37,7 +37,7 @@ class Shard:
     """Videos whose clips may share a tar."""
 
     name: str
-    """RUN-NUMBER."""
+    """The name of the manifest's run and the shard's number, as RUN-NUMBER."""
     entries: tuple[Entry, ...]
 
 
@@ -46,7 +46,7 @@ class Run:
     """One source under one recipe."""
 
     name: str
-    """The same source, recipe and stage versions give the same name, so the same bytes."""
+    """A hash of source, recipe and stage versions. Equal names mean equal bytes."""
     source: str
     recipe: dict[str, Any]
     """The options that labels depend on."""

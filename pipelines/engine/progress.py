@@ -19,7 +19,7 @@ _MAX_EXAMPLES = 3
 _MAX_UNUSED = 100
 _BEYOND_THRESHOLD = re.compile(r"(?P<score>\w+) \S+ is (?P<side>below|above) (?P<threshold>[^\s;]+)")
 """How `annotate.ingest.screen` says why a clip is screened out: without the measured value, all such clips have the same reason."""
-_SATURATED = 0.8
+_SATURATED_SHARE = 0.8
 """Shared networks that are busy for this share of the time are the bottleneck."""
 _MAX_NAMED = 4
 """If more workers are busy, their number is shown instead of their files."""
@@ -55,7 +55,7 @@ class Progress:
     """The size of the videos in the shards that were not committed when the run was last started."""
     cut_bytes: int = 0
     cut_clips: int = 0
-    """The size of those that are cut or being cut, and the clips that their duration will give."""
+    """The bytes of the videos that are cut or being cut, and the number of clips that their duration will give."""
     listed_clips: int = 0
     """The part of `cut_clips` that is found already."""
     shards: int = 0
@@ -63,13 +63,13 @@ class Progress:
     stage_seconds: dict[str, float] = field(default_factory=dict)
     """The time that workers spent on each stage, and on cutting and packing, without the queue for shared networks."""
     network_seconds: dict[str, float] = field(default_factory=dict)
-    """The part of it in which a network process worked for them."""
+    """The part of `stage_seconds` in which a network process worked for the workers."""
     network_idle_seconds: float = 0.0
     """The time in which network processes had no call to answer."""
     timed_clips: int = 0
     """The number of clips whose time is in `stage_seconds`."""
     timed_bytes: int = 0
-    """Their size."""
+    """The size in bytes of the clips whose time is in `stage_seconds`."""
     clips_per_second: float = 0.0
     """The throughput since the run was last started."""
     complete: bool = False
@@ -143,7 +143,7 @@ class Progress:
         if not networks.total():
             return f"{per_clip}. The bottleneck is {_slowest(stages)}."
         busy = networks.total() / (networks.total() + self.network_idle_seconds)
-        side, seconds = ("shared networks", +networks) if busy >= _SATURATED else ("workers", stages - networks)
+        side, seconds = ("shared networks", +networks) if busy >= _SATURATED_SHARE else ("workers", stages - networks)
         return (
             f"{per_clip}, {networks.total() / self.timed_clips:.1f} s of them in the shared networks, which are busy "
             f"{100 * busy:.0f} % of the time. The bottleneck is in the {side}: {_slowest(seconds)}."
@@ -233,7 +233,7 @@ class Display:
         self._logged: list[str] = []
         """The last lines in a log."""
         self.trouble = ""
-        """What the run waits for."""
+        """What the scheduler is waiting for, such as storage; empty if nothing."""
 
     def update(self, progress: Progress, doing: Sequence[str], workers: int, *, last: bool = False) -> None:
         """Shows and writes the progress every few seconds, and at the `last` call. `doing` has a phrase for each busy worker."""

@@ -86,7 +86,7 @@ class Scheduler:
         self._alone: list[Pending] = []
         """Tasks that need a machine to themselves."""
         self._paused: list[tuple[float, Callable[[], None]]] = []
-        """What is tried again, and when."""
+        """The delayed retries: when each is due, and the function to call."""
         self._set_aside: list[str] = []
         """For each task that is not tried again in this run, the reason: storage denies it, or it lost its machine every time."""
         self._running: dict[Future[Outcome], tuple[int, Pending | None]] = {}

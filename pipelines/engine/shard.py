@@ -109,7 +109,7 @@ class OpenShard:
         self._rows: dict[str, dict[str, Row]] = defaultdict(dict)
         """The rows that are not packed, by video and clip."""
         self._packed: set[str] = set()
-        """The IDs of all other rows."""
+        """The IDs of the rows that are packed."""
         self._next_number: Counter[str] = Counter()
         """For each series, a number below which all tars are committed."""
         self._packing: Task | None = None

@@ -99,7 +99,7 @@ class Failure:
 
     kind: FailureKind
     message: str
-    """One sentence."""
+    """What went wrong, in one sentence."""
     log: str = ""
     """The worker's last output, or the traceback."""
     starting: bool = False

@@ -30,7 +30,7 @@ from shared.shards.selection import has_selection
 
 MISSING = "missing.txt"
 """This file in OUT names the videos that the last listing lacked."""
-_NAMED = 3
+_MAX_NAMED = 3
 """A message names at most this many videos."""
 _MAX_PAIRS = 100
 """Videos without hash and size are compared with each new file if that makes at most this many pairs. Each pair reads a file."""
@@ -48,7 +48,7 @@ class Changes:
     """How many videos were moved from one place to another."""
     missing: list[str] = field(default_factory=list)
     to_remove: list[str] = field(default_factory=list)
-    """What `worldreel remove` takes for them: a video, or the clips of a time range whose row has left its list."""
+    """What `worldreel remove` takes for each missing video: its URI, or the clips of a time range whose row has left its list."""
     withdrawn: list[str] = field(default_factory=list)
     """Videos that were deleted before they gave a clip."""
     unreachable: list[str] = field(default_factory=list)
@@ -81,9 +81,9 @@ class Changes:
             if uris:
                 advice = f", unless you run `{remove}`" if uris is self.missing else ""
                 yield f"{source}: {number(len(uris), 'video')} {sentence.format(_examples(uris))}{advice}"
-        for (before, now), count in self.moved.most_common(_NAMED):
+        for (before, now), count in self.moved.most_common(_MAX_NAMED):
             yield f"{now}: {number(count, 'video')} moved here from {before}; their clips are kept"
-        if more := sum(count for _, count in self.moved.most_common()[_NAMED:]):
+        if more := sum(count for _, count in self.moved.most_common()[_MAX_NAMED:]):
             yield f"{source}: {number(more, 'more video')} moved; their clips are kept"
         if self.unproven is not None:
             same = f"has videos with the same names as those in {self.unproven.before}"
@@ -265,7 +265,7 @@ class _Comparison:
         return {by_hash[sha256, entry.tag].pop(0): entry for entry, sha256 in hashed if by_hash[sha256, entry.tag]}
 
     def _pair_by_clips(self, arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recorded, Entry]:
-        """Earlier releases stored no hash. Their videos have a size only if this release has listed them once."""
+        """Pairs moved videos by their clip IDs. Those of earlier releases have no hash, and no size until they are listed again."""
         by_size: dict[tuple[int | None, str], list[Entry]] = defaultdict(list)
         for entry in arrivals:
             by_size[_size(entry)].append(entry)
@@ -334,7 +334,7 @@ class _Comparison:
             self._edit.update(video, now)
 
     def _replace(self, video: Recorded, *, is_taken: bool) -> None:
-        """`is_taken` says that another video of the run was moved to its place, so the new clips are finished."""
+        """Marks a changed video for replacement. `is_taken`: a labeled video was moved to its place, so the new clips exist."""
         self._changes.changed.append(video.entry.uri)
         now = self._listed[video.entry.key]
         if is_taken or not any(map(Stored.is_current, self._stored.clips(video))):
@@ -345,7 +345,8 @@ class _Comparison:
             self._edit.begin_change(video, now.stamp)
 
     def _keep_missing(self, video: Recorded) -> None:
-        """Its row in a list may still correct it. If it is deleted before it gave a clip, the run forgets it."""
+        """Keeps a missing video, which its row in a list may still correct. One that was deleted before it gave a clip is
+        forgotten."""
         before, listed = video.entry, self._listed.get(video.entry.key)
         is_range = listed is None and bool(before.tag)  # other rows may still use its file
         # with another signature of an unknown kind, it is listed as new
@@ -377,12 +378,12 @@ def _how_to_read(entry: Entry) -> tuple[str, str, float | None]:
 
 
 def _size(entry: Entry) -> tuple[int | None, str]:
-    """Only entries with the same size and time range can be the same work."""
+    """The size and time range of an entry. Only entries that agree in both can be the same video."""
     return stamps.size(entry.stamp), entry.tag
 
 
 def _pair_by_stamp(arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recorded, Entry]:
-    """A file on a disk keeps its name and its stamp if a folder above it is renamed. Times in whole seconds prove nothing."""
+    """Pairs moved files by name and stamp, which both survive renaming a folder above. Times in whole seconds prove nothing."""
 
     def identify(entry: Entry) -> tuple[str, str, str]:
         return entry.uri.rpartition("/")[2], entry.stamp, entry.tag
@@ -394,5 +395,5 @@ def _pair_by_stamp(arrivals: list[Entry], vacated: list[Recorded]) -> dict[Recor
 
 def _examples(uris: list[str]) -> str:
     distinct = list(dict.fromkeys(uris))
-    more = f" and {len(distinct) - _NAMED} more" if len(distinct) > _NAMED else ""
-    return f" ({', '.join(map(files.printable, distinct[:_NAMED]))}{more})"
+    more = f" and {len(distinct) - _MAX_NAMED} more" if len(distinct) > _MAX_NAMED else ""
+    return f" ({', '.join(map(files.printable, distinct[:_MAX_NAMED]))}{more})"

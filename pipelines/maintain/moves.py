@@ -19,7 +19,7 @@ from shared import files, video
 from shared.errors import InputError
 from shared.source_map import SourceMap
 
-_COMPARED = 3
+_NUM_COMPARED = 3
 """This many videos are compared with their clips before the whole folder counts as moved."""
 _MAX_SAME_NAME = 10_000
 """At most this many videos with matching names are examined."""
@@ -52,7 +52,7 @@ def find(unknown: list[str], known: Iterable[Recorded], stored: Stored) -> Move 
     if files.exists(moved[0][0].entry.uri):
         return None
     clips = ((stored.find_clip(each), each.entry, uri) for each, uri in moved)
-    compared = itertools.islice(((clip, entry, uri) for clip, entry, uri in clips if clip is not None), _COMPARED)
+    compared = itertools.islice(((clip, entry, uri) for clip, entry, uri in clips if clip is not None), _NUM_COMPARED)
     proofs = [is_from(clip, entry, uri, stored.recipes) for clip, entry, uri in compared]
     return Move(before=before, now=now, is_proven=bool(proofs) and all(proofs))
 
@@ -86,7 +86,7 @@ def _by_name(uris: list[str]) -> dict[str, str]:
 
 
 def _end(uri: str, folders: int) -> str:
-    """The name, and so many folders before it."""
+    """The end of a URI: its name, and this number of folders before it."""
     return "/".join(uri.split("/")[-1 - folders :])
 
 

@@ -25,7 +25,7 @@ class Removal:
     first_frame: int | None = None
     last_frame: int | None = None
     spared: tuple[str, ...] = ()
-    """The IDs of the clips that overlapped it, and were not removed."""
+    """The IDs of the clips that overlapped the removed clip, and were not removed."""
 
     @classmethod
     def from_json(cls, values: dict[str, Any]) -> "Removal":

@@ -40,7 +40,7 @@ _INSTANCE = [
     ("rotation_deg", pa.float32()),
     ("rigid", pa.float32()),
 ]
-"""See `shared.labels.instances.Instance`."""
+"""The fields of an entry of the column `instances`; see `shared.labels.instances.Instance`."""
 
 WORDS = pa.schema(
     [

@@ -1,7 +1,7 @@
 """What "kept" means: which clips, frames and labels of a selection its consumers get.
 
 A consumer gets all frames of a kept clip, and the `kept_frames` of a clip that is usable in part. The trainer draws windows from
-them. All others need one sequence of each clip, and take the longest run. The pixel filter applies to all.
+them. All others need one sequence of each clip, and take the longest stretch. The pixel filter applies to all.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -26,7 +26,7 @@ NAMED_CLIPS = 3
 
 
 def kept_lengths(rows: pa.Table | pa.RecordBatch) -> Int32[np.ndarray, " N"]:
-    """The most consecutive frames of each clip that are kept: all of a kept clip, otherwise its longest run of `kept_frames`."""
+    """The most consecutive kept frames of each clip: all of a kept clip, otherwise its longest stretch of `kept_frames`."""
     keep, num_frames = (rows[name].to_numpy(zero_copy_only=False) for name in ("keep", "num_frames"))
     lengths = np.where(keep, num_frames, 0).astype(np.int32)
     if "kept_frames" in rows.schema.names:
@@ -83,7 +83,7 @@ def per_trusted(batch: pa.RecordBatch, function: Callable[[list[str] | None], An
 
 
 def longest_run(row: Mapping[str, Any]) -> Frames | None:
-    """The longest run of kept frames of a clip that is usable in part; None for any other row."""
+    """The longest stretch of kept frames of a clip that is usable in part; None for any other row."""
     runs = () if row.get("keep", True) else row.get("kept_frames") or ()
     return max((Frames(**run) for run in runs), key=lambda run: run.length, default=None)
 
@@ -95,7 +95,7 @@ def instance_parts(row: Mapping[str, Any], parts: Collection[str]) -> set[str]:
 
 
 def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None = None) -> AnnotatedClip:
-    """Reads the longest run of kept frames of a row, as `shards.read_clip` reads a clip. The row's `pixels` is the pixel filter."""
+    """Reads a row's longest stretch of kept frames, as `shards.read_clip` reads a clip. The row's `pixels` is the pixel filter."""
     run, pixels = longest_run(row), PixelFilter.model_validate(row.get("pixels", {}))
     needed = pixels.parts | ({"cameras"} if run else set()) | instance_parts(row, parts or ())
     clip = shards.read_clip(root, row, None if parts is None else {*parts, *needed})

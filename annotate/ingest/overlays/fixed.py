@@ -87,8 +87,7 @@ class _Evidence:
 
 
 def _is_logo(evidence: _Evidence, box: Slices, region: Mask) -> bool:
-    """Whether a fixed region is a logo: sharp, with corners. In mid-frame only text counts, as a followed subject stays there
-    too."""
+    """Whether a region is a logo: sharp, with corners. In mid-frame only text counts: a followed subject stays there too."""
     rows, columns = box
     height, width = region.shape
     edges = evidence.fixed[box] & region

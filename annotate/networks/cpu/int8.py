@@ -45,8 +45,7 @@ def _is_worth_it(layer: nn.Conv2d) -> bool:
 
 
 class _Layer(nn.Module):
-    """A quantized layer. With an input `low + step * levels`, its output is `step * (weights @ levels) + low * sum(weights) +
-    bias`."""
+    """A quantized layer. The input `low + step * levels` gives `step * (weights @ levels) + low * sum(weights) + bias`."""
 
     def _quantize_weights(self, layer: nn.Linear | nn.Conv2d) -> Int8[Tensor, "O I *kernel"]:
         rows = layer.weight.detach().flatten(1)

@@ -192,8 +192,7 @@ def _open_record(subject: Subject) -> Iterator[TextIO | None]:
 
 
 def _read(record: TextIO | None) -> Verdict | None:
-    """The verdict in a file. A failure holds only for the version of worldreel that found it, because the fault may have been
-    ours."""
+    """The verdict in a file. A failure holds only for the version of worldreel that found it: the fault may have been ours."""
     if record is None:
         return None
     record.seek(0)
