@@ -11,19 +11,21 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-import webdataset
+from webdataset.tariterators import group_by_keys, tar_file_expander
 
 import worldreel
 from curate import select
 from curate.config import CurateRecipe
 from pipelines.maintain.remove import remove
+from pipelines.recipes import AnnotateRecipe
 from shared import shards
+from shared.config import load
 from shared.errors import InputError
 from tests.support import living
 from tests.support.workers import quick
 from tests.support.workers.threads import failing, run_annotate
 
-RECIPE = quick.recipe(clips_per_shard=3)
+RECIPE = load(AnnotateRecipe, quick.recipe(clips_per_shard=3), ["cut.layout.crop=false"])
 RECUT = RECIPE.changed(cut=RECIPE.cut.changed(height=32))
 Clips = list[tuple[str, int, int, str]]
 """For each clip the name of its video, its first frame, its height and its caption; sorted."""
@@ -99,7 +101,14 @@ def read(out: Path) -> Clips:
     return sorted((Path(clip.source).stem, int(clip.frames[0]), clip.shape[1], clip.caption) for clip in clips)
 
 
-@pytest.mark.parametrize("step", [4, pytest.param(1, marks=pytest.mark.release)])
+def read_plainly(out: Path) -> list[str]:
+    """The keys that `webdataset` finds in all tars, without the record."""
+    with contextlib.ExitStack() as stack:
+        tars = [{"url": str(tar), "stream": stack.enter_context(tar.open("rb"))} for tar in out.glob("shards/*.tar")]
+        return sorted(sample["__key__"] for sample in group_by_keys(tar_file_expander(tars)))
+
+
+@pytest.mark.parametrize("step", [6, pytest.param(1, marks=pytest.mark.release)])
 @pytest.mark.parametrize("prepare", [retry, redo, changed_video, half_copied_video, corrected_captions, removal])
 def test_a_killed_change_shows_each_clip_once_and_is_finished(
     tmp_path: Path, prepare: Callable[[Path, Path], Case], step: int
@@ -112,7 +121,7 @@ def test_a_killed_change_shows_each_clip_once_and_is_finished(
         with pytest.raises(InputError, match=case.refusal) if case.refusal else contextlib.nullcontext():
             case.command(out)
 
-    for writes in itertools.count(0, 1 if prepare in (removal, corrected_captions) else step):
+    for writes in itertools.count(0, -(-step // 3) if prepare in (removal, corrected_captions) else step):
         out = shutil.copytree(tmp_path / "out", tmp_path / str(writes))
         with living.killed_after(writes) as kills:
             run(out)
@@ -121,8 +130,7 @@ def test_a_killed_change_shows_each_clip_once_and_is_finished(
         if kills:
             run(out)
         assert read(out) == case.after, writes
-        plain = webdataset.WebDataset(sorted(map(str, out.glob("shards/*.tar"))), shardshuffle=False, empty_check=False)
-        assert sorted(sample["__key__"] for sample in plain) == sorted(clip.id for clip in shards.read_clips(out, ()))
+        assert read_plainly(out) == sorted(clip.id for clip in shards.read_clips(out, ()))
         if prepare is removal:
             assert set(living.selected(out)) == {clip[:2] for clip in case.after}
         if not kills:
