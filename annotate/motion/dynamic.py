@@ -1,7 +1,8 @@
-"""The stage that decides which pixels are dynamic.
+"""The stage that decides which pixels are dynamic, which are static, and which are unknown.
 
 A small network weighs the evidence of motion at every pixel. An instance then moves or rests as a whole, by the evidence within
 it. With SAM, what moves and has no instance yet prompts one, and little else counts: flow also fails on roads and plain walls.
+A pixel that is not dynamic is static only where the evidence says so.
 """
 
 from dataclasses import dataclass, replace
@@ -23,14 +24,12 @@ from annotate.instances.segmenter import Segment
 from annotate.instances.tracking import Tracker
 from annotate.labels import Dynamic, Inputs, Labels, has_measured_geometry
 from annotate.motion import depth_conflict, evidence, measured, verify, voting
-from annotate.motion.evidence import SURE, Odds, Weigh
+from annotate.motion.evidence import DYNAMIC_LOGIT, SURE, Odds, Weigh
+from annotate.motion.limbs import add_limbs
 from shared.clip import AnnotatedClip, Flow, Instances
-from shared.geometry.nearest import nearest
 
-DYNAMIC_LOGIT = 1.5
-"""The log odds from which on a pixel moves. The network learned from rendered clips, and is too sure of filmed ones."""
-CONFIDENT_LOGIT, REACH = 4.0, 0.03
-"""A pixel with these log odds is part of a moving instance that is within this share of the long side."""
+CONFIDENT_LOGIT = 4.0
+"""The log odds from which on a pixel outside the mask counts against `motion_mask_stability`."""
 
 Masks = Bool[np.ndarray, "T H W"]
 
@@ -48,16 +47,16 @@ class FindDynamic:
     def __call__(self, clip: Inputs, flow: FlowModel) -> Labels:
         sky = find_sky(clip)
         if len(clip.rgb) < 2:
-            return Labels(
-                dynamic=_label(np.zeros(clip.shape, bool), clip.instances, sky, f"motion_unet({flow.source})")
-            )
+            nothing = np.zeros(clip.shape, bool)
+            return Labels(dynamic=_label(nothing, None, clip.instances, sky, f"motion_unet({flow.source})"))
         assert clip.flow is not None
         hidden = reduce(
             np.logical_or, (one for one in (clip.overlay, sky) if one is not None), np.zeros(clip.shape, bool)
         )
         pairs = with_keyframes(clip.rgb, flow, self.long_side_px)
         small = warping.reduced(clip.flow, warping.size_within(clip.shape[1:], evidence.NUM_PIXELS))
-        vote = voting.Vote(clip, pairs, small, self.still_px)
+        nearness = _find_nearness(clip, small)
+        vote = voting.Vote(clip, pairs, small, nearness * _has_parallax(clip), self.still_px)
         if is_measured := has_measured_geometry(clip):
             logits = np.where(measured.not_rigid(clip, pairs), SURE, -SURE).astype(np.float32)
             found = _Evidence(of_pixels=logits, of_objects=logits)
@@ -67,12 +66,15 @@ class FindDynamic:
             dynamic, instances = _decide_with_given(clip, found, vote), clip.instances
         else:
             tracker = Tracker(clip, clip.flow, self.segment, self.every)
-            dynamic, instances = _decide_with_sam(clip, found, vote, tracker, small)
+            dynamic, instances = _decide_with_sam(clip, found, vote, tracker, small, nearness > 1)
         if not is_measured:
-            dynamic |= _find_attached(clip, small)
+            dynamic |= _find_attached(clip, nearness)
         dynamic &= ~hidden
+        unknown = None if is_measured else _find_unknown(dynamic, instances, found) & ~hidden
         source = f"{'rigid' if is_measured else 'motion_unet'}({flow.source})"
-        return Labels(dynamic=_label(dynamic, instances, sky, source), scores=_scores(dynamic, found.of_pixels))
+        return Labels(
+            dynamic=_label(dynamic, unknown, instances, sky, source), scores=_scores(dynamic, found.of_pixels)
+        )
 
     def _gather_evidence(self, clip: AnnotatedClip, flow: Flow, hidden: Masks) -> "_Evidence":
         cameras, raw = clip.cameras, clip.raw_depth
@@ -80,8 +82,7 @@ class FindDynamic:
         of_pixels = self.weigh(clip.rgb, cameras, flow)
         hidden = warping.resized_mask(hidden, of_pixels.shape[1:])
         of_objects = of_pixels
-        has_parallax = (flags.WITHOUT_PARALLAX | flags.IN_DOUBT | {"dynamic_dominated"}).isdisjoint(cameras.flags)
-        if raw is not None and raw.from_network and not raw.in_unit_of_cameras and has_parallax:
+        if raw is not None and raw.from_network and not raw.in_unit_of_cameras and _has_parallax(clip):
             of_objects = np.maximum(of_pixels, depth_conflict.weigh(cameras, raw, flow, (of_pixels < 0) & ~hidden))
         least = np.float32(-SURE)
         return _Evidence(of_pixels=np.where(hidden, least, of_pixels), of_objects=np.where(hidden, least, of_objects))
@@ -107,7 +108,7 @@ def _decide_with_given(clip: AnnotatedClip, found: _Evidence, vote: voting.Vote)
 
 
 def _decide_with_sam(
-    clip: AnnotatedClip, found: _Evidence, vote: voting.Vote, tracker: Tracker, flow: Flow
+    clip: AnnotatedClip, found: _Evidence, vote: voting.Vote, tracker: Tracker, flow: Flow, is_near: Masks
 ) -> tuple[Masks, Instances]:
     """Only instances move: those that the clip has, and those that SAM finds where the evidence points.
 
@@ -123,13 +124,13 @@ def _decide_with_sam(
     is_part = every_id != owners
     if (prompted := ids * (_paint(moves, ids) & (ids > num_given))).any():
         by_flow = (of_pixels > DYNAMIC_LOGIT) & ~is_part[ids]  # flow smears an instance's motion over what it touches
-        by_depth = (odds > DYNAMIC_LOGIT) & (found.of_objects > found.of_pixels) & _find_near(clip, flow)
+        by_depth = (odds > DYNAMIC_LOGIT) & (found.of_objects > found.of_pixels) & is_near
         moves[:, verify.find_static(clip, flow, tracker.keyframes, prompted, by_flow, by_depth)] = False
     stays = moves.any(0) | (every_id <= num_given)
     is_whole = stays & ~is_part
     instances = _renumber(instances, (np.cumsum(is_whole) - 1)[owners] * stays, is_whole)
     dynamic = _paint(moves[:, is_whole], instances.ids)
-    _add_parts(dynamic, instances.ids, _exceed(of_pixels, CONFIDENT_LOGIT, clip.shape[1:]))
+    add_limbs(dynamic, instances.ids, clip.rgb, of_pixels)
     return dynamic, instances
 
 
@@ -145,25 +146,45 @@ def _renumber(instances: Instances, new_ids: Int[np.ndarray, " N"], is_kept: Boo
     return replace(instances, ids=new_ids.astype(np.int32)[instances.ids], classes=classes)
 
 
-def _find_near(clip: AnnotatedClip, flow: Flow) -> Bool[np.ndarray, "#T #h #w"]:
-    """The pixels that a depth network has nearer than the median of the clip, on the grid of the flow."""
+def _find_unknown(dynamic: Masks, instances: Instances | None, found: _Evidence) -> Masks:
+    """The pixels that are not dynamic, and whose flow and colors in the frames around are not those of a static scene either.
+
+    An instance that seems to move over its whole track is static nowhere. Nor is a cell of the evidence's grid beside a dynamic
+    pixel: it mixes the object with what the object covers and uncovers.
+    """
+    grid, unknown = found.of_pixels.shape[1:], _exceed(found.of_pixels, 0, dynamic.shape[1:])
+    if instances is not None:
+        ids = warping.resized_mask(instances.ids, grid)
+        unknown |= voting.seem_to_move(ids, instances.count, _probability(found.of_objects))[instances.ids]
+    cell = cv2.getStructuringElement(cv2.MORPH_ELLIPSE, (2 * round(dynamic.shape[1] / grid[0]) + 1,) * 2)
+    return (unknown | np.stack([cv2.dilate(one.view(np.uint8), cell) > 0 for one in dynamic])) & ~dynamic
+
+
+def _has_parallax(clip: AnnotatedClip) -> bool:
+    """Whether the cameras translate, and are not in doubt."""
+    assert clip.cameras is not None
+    return (flags.WITHOUT_PARALLAX | flags.IN_DOUBT | {"dynamic_dominated"}).isdisjoint(clip.cameras.flags)
+
+
+def _find_nearness(clip: AnnotatedClip, flow: Flow) -> voting.Maps:
+    """A network's inverse depth on the grid of the flow, with a median of 1; 0 where it is not known."""
     if clip.raw_depth is None or not clip.raw_depth.valid.any():
-        return np.zeros((1, 1, 1), bool)
-    return between.inverse_depth(clip.raw_depth, flow, flow.forward.shape[1:3]) > 1
+        return np.zeros((len(clip.rgb), *flow.forward.shape[1:3]), np.float32)
+    return between.inverse_depth(clip.raw_depth, flow, flow.forward.shape[1:3])
 
 
-def _find_attached(clip: Inputs, small: Flow) -> Bool[np.ndarray, "#H #W"]:
+def _find_attached(clip: Inputs, nearness: voting.Maps) -> Bool[np.ndarray, "#H #W"]:
     """What travels with the camera, such as a hood. To flow it looks infinitely far, so it takes a depth network to tell."""
     assert clip.cameras is not None
     nothing = np.zeros((1, 1), bool)
-    if clip.raw_depth is None or not clip.raw_depth.valid.any() or flags.WITHOUT_PARALLAX & set(clip.cameras.flags):
+    if not nearness.any() or flags.WITHOUT_PARALLAX & set(clip.cameras.flags):
         return nothing
     if (found := clip.attached) is None or found.region is None or not found.is_certain:
         return nothing
     size = clip.shape[:0:-1]
     region = cv2.resize(found.region.astype(np.float32), size) > 0.25
-    nearness = cv2.resize(np.median(between.inverse_depth(clip.raw_depth, small, small.forward.shape[1:3]), 0), size)
-    return region & (nearness > np.quantile(nearness[~region], 0.75)) if not region.all() else nothing
+    typical = cv2.resize(np.median(nearness, 0), size)
+    return region & (typical > np.quantile(typical[~region], 0.75)) if not region.all() else nothing
 
 
 def _exceed(odds: Odds, threshold: float, size: tuple[int, ...]) -> Masks:
@@ -171,18 +192,11 @@ def _exceed(odds: Odds, threshold: float, size: tuple[int, ...]) -> Masks:
     return np.stack([cv2.resize(one, size[::-1]) > threshold for one in odds])
 
 
-def _add_parts(dynamic: Masks, ids: Int32[np.ndarray, "T H W"], surely: Masks) -> None:
-    """Adds to the moving instances what surely moves right beside them: masks lose limbs, and lag behind between keyframes."""
-    for t in range(len(ids)):
-        part, source = nearest(dynamic[t], surely[t] & (ids[t] == 0), REACH * max(ids.shape[1:]))
-        dynamic[t][part], ids[t][part] = True, ids[t][source]
-
-
-def _label(mask: Masks, instances: Instances | None, sky: Masks | None, source: str) -> Dynamic:
+def _label(mask: Masks, unknown: Masks | None, instances: Instances | None, sky: Masks | None, source: str) -> Dynamic:
     if instances is not None:
         source = f"{source}, {instances.source}"
         instances = replace(instances, ids=instances.ids * ~sky) if sky is not None and sky.any() else instances
-    return Dynamic(mask=mask, instances=instances, sky=sky, source=source)
+    return Dynamic(mask=mask, unknown=unknown, instances=instances, sky=sky, source=source)
 
 
 def _scores(dynamic: Masks, odds: Odds) -> dict[str, float]:

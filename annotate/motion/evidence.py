@@ -21,6 +21,8 @@ NUM_PIXELS = 120 * 160
 """Of the grid, at most: objects are then about as large as those that the network learned from."""
 SURE = 6.0
 """The largest log odds that one frame may give."""
+DYNAMIC_LOGIT = 1.5
+"""The log odds from which on a pixel moves. The network learned from rendered clips, and is too sure of filmed ones."""
 MEMORY = 0.6
 """What a frame counts in the next one, where flow is consistent."""
 BATCH = 8

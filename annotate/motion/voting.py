@@ -1,69 +1,105 @@
-"""Whether an instance moves: enough of its pixels must seem to, and they must get somewhere."""
+"""Whether an instance moves, by its whole track: enough of its pixels must seem to, and at some time they must get somewhere."""
 
 from itertools import pairwise
 
 import numpy as np
-from jaxtyping import Bool, Float32, Int32
+from jaxtyping import Bool, Float32, Float64, Int32
+from scipy import ndimage
 
 from annotate.depth.triangulate import median_depth
+from annotate.depth.views import NEAR
 from annotate.flow import warping
 from annotate.flow.pairs import PairFlows
 from shared import camera
 from shared.clip import KEY_STRIDE, AnnotatedClip, Flow
 
-PART = 0.35
-"""An instance moves if this share of it does."""
+MOVING_SHARE = 0.35
+"""An instance seems to move if this share of its pixels does."""
 WINDOW = 8
-"""Frames before and after over which it is judged."""
-MAX_PAUSE = 2 * WINDOW
-"""An instance stays dynamic through a pause of so many frames: evidence also fails for a while."""
+"""The frames before and after one over which an instance is judged. It stays dynamic through a pause of twice as many."""
+MAX_DRIFT = 0.25
+"""An instance follows the camera if its offset from it changes by less than this share of its distance and of the camera's travel.
+A static object does so only if it is four times as far as the depth network says."""
 NUM_PIXELS = 60 * 80
-"""Of the grid on which speed is measured, roughly."""
+"""The approximate size of the grid on which speed is measured."""
+
+Ids = Int32[np.ndarray, "T h w"]
+Maps = Float32[np.ndarray, "T h w"]
 
 
 class Vote:
-    """Decides for the instances of one clip. `still_px`: per `KEY_STRIDE` frames, at the size of `pairs`."""
+    """Decides for the instances of one clip, on the grid of `flow`.
 
-    def __init__(self, clip: AnnotatedClip, pairs: PairFlows, flow: Flow, still_px: float) -> None:
-        self._clip, self._pairs, self._flow, self._still_px = clip, pairs, flow, still_px
+    `still_px` is per `KEY_STRIDE` frames, at the size of `pairs`. `nearness` is a network's inverse depth with a median of 1;
+    it is 0 where it is not known, or cannot be compared with the cameras.
+    """
 
-    def __call__(
-        self, ids: Int32[np.ndarray, "T h w"], count: int, probability: Float32[np.ndarray, "T h w"]
-    ) -> Bool[np.ndarray, "T N"]:
+    def __init__(self, clip: AnnotatedClip, pairs: PairFlows, flow: Flow, nearness: Maps, still_px: float) -> None:
+        assert clip.cameras is not None
+        self._poses, self._intrinsics, self._size = clip.cameras.world_from_cam, clip.cameras.intrinsics, clip.shape[1:]
+        self._pairs, self._flow, self._nearness, self._still_px = pairs, flow, nearness, still_px
+
+    def __call__(self, ids: Ids, count: int, probability: Maps) -> Bool[np.ndarray, "T N"]:
         """For each frame and each ID from 0 to `count`, whether that instance moves."""
         if not count:
             return np.zeros((len(ids), 1), bool)
-        flow = warping.reduced(self._flow, warping.divided(self._flow.forward.shape[1:3], NUM_PIXELS))
-        to_pairs = max(self._pairs.size) / max(flow.forward.shape[1:3])
-        is_fast = _speed(self._clip, self._pairs, flow) * KEY_STRIDE * to_pairs > self._still_px
-        votes = probability * warping.resized_mask(is_fast, probability.shape[1:])
-        margins = np.stack([np.bincount(one.ravel(), vote.ravel() - PART, count + 1) for one, vote in zip(ids, votes)])
-        moves = np.stack([margins[max(t - WINDOW, 0) : t + WINDOW + 1].sum(0) > 0 for t in range(len(ids))])
-        for of_instance in moves.T:
-            for last, following in pairwise(np.flatnonzero(of_instance)):
-                of_instance[last:following] |= following - last <= MAX_PAUSE
+        unit = median_depth(self._pairs, self._poses, self._intrinsics_at(self._pairs.size))
+        is_fast = warping.resized_mask(self._speed(unit) > self._still_px, probability.shape[1:])
+        seems, travels = (
+            ndimage.convolve1d(_margins(ids, count, votes), np.ones(2 * WINDOW + 1), 0, mode="constant") > 0
+            for votes in (probability, probability * is_fast)
+        )
+        moves = seems & travels.any(0)
         moves[:, 0] = False
+        for k, of_instance in enumerate(moves.T[1:], 1):
+            of_instance |= self._follows_camera(ids == k, unit)
+            for last, following in pairwise(np.flatnonzero(of_instance)):
+                of_instance[last:following] |= following - last <= 2 * WINDOW
         return moves
 
+    def _follows_camera(self, masks: Bool[np.ndarray, "T h w"], unit: float) -> bool:
+        """Whether an instance keeps its size and direction while the camera travels. To flow it looks infinitely far."""
+        if not masks.any() or not (nearness := np.median(self._nearness[masks])):
+            return False
+        frames, distance = np.flatnonzero(masks.any((1, 2))), unit / nearness
+        poses, intrinsics = self._poses[frames], self._intrinsics_at(masks.shape[1:])[frames]
+        sizes = np.sqrt(masks.sum((1, 2))[frames]) / intrinsics[:, 0]
+        centers = np.array([np.argwhere(masks[t]).mean(0)[::-1] for t in frames]) + camera.CENTER
+        offsets = np.einsum(
+            "fab,fb,f->fa", poses[:, :3, :3], camera.rays(centers, intrinsics), np.median(sizes) / sizes
+        )
+        drift, travel = (np.linalg.norm(np.ptp(path, axis=0)) for path in (offsets, poses[:, :3, 3] / distance))
+        return bool(travel > MAX_DRIFT and drift < MAX_DRIFT * min(travel, 1))
 
-def _speed(clip: AnnotatedClip, pairs: PairFlows, flow: Flow) -> Float32[np.ndarray, "T h w"]:
-    """Pixels a frame, over `WINDOW` frames, beyond the motion of a static point at infinity or at the median depth.
+    def _speed(self, unit: float) -> Maps:
+        """The motion beyond that of a static point at infinity or at the depth `unit`, over `WINDOW` frames, as in `still_px`.
 
-    The larger of the two counts, so it is small only if the camera does not translate and the pixel really stays.
-    """
-    assert clip.cameras is not None
-    poses, size = clip.cameras.world_from_cam, flow.forward.shape[1:3]
-    intrinsics = camera.resized(clip.cameras.intrinsics, clip.shape[1:], size).astype(np.float32)
-    unit = median_depth(pairs, poses, camera.resized(clip.cameras.intrinsics, clip.shape[1:], pairs.size))
-    grid, speed = warping.pixel_grid(size), np.zeros((len(poses), *size), np.float32)
-    for t in range(len(poses)):
-        sign = 1 if 2 * t < len(poses) - 1 else -1
-        at, other = grid, int(np.clip(t + sign * WINDOW, 0, len(poses) - 1))
-        for here in range(t, other, sign):
-            at = warping.moved(flow, here, sign, at)
-        other_from_t = (camera.invert(poses[other]) @ poses[t]).astype(np.float32)
-        rotated = camera.rays(np.dstack(grid) + camera.CENTER, intrinsics[t]) @ other_from_t[:3, :3].T
-        for p_cam in (rotated, rotated + other_from_t[:3, 3] / unit):
-            miss = camera.project(p_cam, intrinsics[other], near=0.05) - camera.CENTER - np.dstack(at)
-            speed[t] = np.maximum(speed[t], np.hypot(miss[..., 0], miss[..., 1]) / abs(other - t))
-    return speed
+        The larger of the two counts, so it is small only if the camera does not translate and the pixel really stays.
+        """
+        size, poses = warping.divided(self._flow.forward.shape[1:3], NUM_PIXELS), self._poses
+        flow, intrinsics = warping.reduced(self._flow, size), self._intrinsics_at(size).astype(np.float32)
+        grid, speed = warping.pixel_grid(size), np.zeros((len(poses), *size), np.float32)
+        for t in range(len(poses)):
+            sign = 1 if 2 * t < len(poses) - 1 else -1
+            at, other = grid, int(np.clip(t + sign * WINDOW, 0, len(poses) - 1))
+            for here in range(t, other, sign):
+                at = warping.moved(flow, here, sign, at)
+            other_from_t = (camera.invert(poses[other]) @ poses[t]).astype(np.float32)
+            rotated = camera.rays(np.dstack(grid) + camera.CENTER, intrinsics[t]) @ other_from_t[:3, :3].T
+            for p_cam in (rotated, rotated + other_from_t[:3, 3] / unit):
+                miss = camera.project(p_cam, intrinsics[other], NEAR) - camera.CENTER - np.dstack(at)
+                speed[t] = np.maximum(speed[t], np.hypot(miss[..., 0], miss[..., 1]) / abs(other - t))
+        return speed * (KEY_STRIDE * max(self._pairs.size) / max(size))
+
+    def _intrinsics_at(self, size: tuple[int, ...]) -> Float64[np.ndarray, "T 4"]:
+        return camera.resized(self._intrinsics, self._size, size)
+
+
+def seem_to_move(ids: Ids, count: int, probability: Maps) -> Bool[np.ndarray, " N"]:
+    """For each ID from 0 to `count`, whether enough pixels of its whole track seem to move, even if they get nowhere."""
+    return np.r_[False, _margins(ids, count, probability).sum(0)[1:] > 0]
+
+
+def _margins(ids: Ids, count: int, votes: Maps) -> Float64[np.ndarray, "T N"]:
+    """By how many pixels the votes of each instance exceed `MOVING_SHARE` of its area, in each frame."""
+    return np.stack([np.bincount(one.ravel(), vote.ravel() - MOVING_SHARE, count + 1) for one, vote in zip(ids, votes)])

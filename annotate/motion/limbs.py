@@ -1,0 +1,43 @@
+"""Gives moving instances back the limbs that their masks lose: masks lag behind between keyframes, and SAM drops blurred parts."""
+
+import cv2
+import numpy as np
+from jaxtyping import Bool, Float32, Int32, UInt8
+from scipy import ndimage
+
+from annotate.motion.evidence import DYNAMIC_LOGIT, Odds
+from shared.geometry.nearest import nearest
+
+REACH = 0.05
+"""The largest distance of a limb from its mask, as a share of the long side."""
+COLOR_BINS = 16
+"""The bins of a color histogram in each channel."""
+
+
+def add_limbs(
+    dynamic: Bool[np.ndarray, "T H W"], ids: Int32[np.ndarray, "T H W"], rgb: UInt8[np.ndarray, "T H W 3"], odds: Odds
+) -> None:
+    """Extends the masks and IDs, in place, by the pixels without an instance that move and are connected to a moving one.
+
+    The log odds of motion are coarse. Those of a pixel's color, on the moving instances against their surroundings, are added.
+    """
+    of_bodies = _log_histogram(_color_bins(rgb[dynamic]))
+    for t in np.flatnonzero(dynamic.any((1, 2))):
+        around, source = nearest(dynamic[t], ids[t] == 0, REACH * max(ids.shape[1:]))
+        by_motion, bins = cv2.resize(odds[t], ids.shape[:0:-1]), _color_bins(rgb[t][around])
+        by_color = np.zeros_like(by_motion)
+        by_color[around] = (of_bodies - _log_histogram(bins[by_motion[around] < DYNAMIC_LOGIT]))[bins]
+        moves = dynamic[t].copy()
+        moves[around] = (by_motion + cv2.blur(by_color, (3, 3)))[around] > DYNAMIC_LOGIT
+        dynamic[t] = ndimage.binary_propagation(dynamic[t], mask=moves)
+        ids[t][around] = ids[t][source] * dynamic[t][around]
+
+
+def _color_bins(colors: UInt8[np.ndarray, "N 3"]) -> Int32[np.ndarray, " N"]:
+    return colors // (256 // COLOR_BINS) @ COLOR_BINS ** np.arange(3, dtype=np.int32)
+
+
+def _log_histogram(bins: Int32[np.ndarray, " N"]) -> Float32[np.ndarray, " B"]:
+    """The ln of each color's share, mixed in equal parts with a uniform distribution so that rare colors decide nothing."""
+    counts = np.bincount(bins, minlength=COLOR_BINS**3)
+    return np.log(counts / max(len(bins), 1) + 1 / len(counts), dtype=np.float32)
