@@ -54,7 +54,7 @@ def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
         scores |= more
         if raw.from_network and flags.WITHOUT_PARALLAX.isdisjoint(cameras.flags):
             scores |= witness.compare_order(raw, found, certain(clip, found))
-    depth = depth if clip.overlay is None else _masked(depth, clip.overlay)
+    depth = _doubt_unknown(depth if clip.overlay is None else _masked(depth, clip.overlay), clip)
     if not flags.FLAT.isdisjoint(cameras.flags):
         depth, unit = replace(depth, metric=False), replace(unit, metric=False)
     if raw.from_network and depth.metric and not cameras.metric and (ratio := meters.size_ratio(clip, depth)):
@@ -69,6 +69,14 @@ def _masked(depth: Depth, invalid: Bool[np.ndarray, "T H W"]) -> Depth:
     valid = depth.valid & ~invalid
     confidence = None if depth.confidence is None else depth.confidence * valid
     return replace(depth, z=depth.z * valid, valid=valid, confidence=confidence)
+
+
+def _doubt_unknown(depth: Depth, clip: AnnotatedClip) -> Depth:
+    """Lowers the confidence of unknown pixels. They got the depth of the static scene, but may show a limb in front of it."""
+    if depth.confidence is None or clip.motion is None or (unknown := clip.motion.unknown) is None:
+        return depth
+    low = np.float32(1 / (1 + witness.MAX_ERROR / CERTAIN))
+    return replace(depth, confidence=np.minimum(depth.confidence, low, out=depth.confidence.copy(), where=unknown))
 
 
 def certain(clip: AnnotatedClip, found: Triangulation, rel_sigma: float = CERTAIN) -> Bool[np.ndarray, "T h w"]:

@@ -18,5 +18,5 @@ ALIGNMENT = Stage(
         "network_agreement",
     ),
     is_fallback=True,
-    version=7,
+    version=8,
 )
