@@ -4,11 +4,13 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from scipy import ndimage
 
+from annotate.datasets.synthetic.raycast import cast, centers
 from annotate.flow import warping
 from annotate.flow.pairs import read
 from annotate.instances.tracking import iou
-from shared.clip import AnnotatedClip, Instances
+from shared.clip import AnnotatedClip, Instances, RawDepth
 from tests.support import scene
 from tests.support.labeling import bare, label
 from tests.support.networks.true_masks import TrueMasks, telling
@@ -54,8 +56,9 @@ def test_an_instance_that_does_not_get_anywhere_rests() -> None:
     """Leaves that rustle, or a spectator who sways, before a still camera."""
     ground_truth = scene.clip("static", **SIZE)
     instances = with_parked_car(ground_truth)
-    dynamic = found(ground_truth, instances.ids > 0, instances=instances).motion.dynamic
-    assert (dynamic == (instances.ids == 1)).all()
+    motion = found(ground_truth, instances.ids > 0, instances=instances).motion
+    assert (motion.dynamic == (instances.ids == 1)).all()
+    assert motion.unknown[instances.ids == 2].all()
 
 
 def test_objects_without_a_class_keep_their_ids_where_evidence_is_missing() -> None:
@@ -156,3 +159,46 @@ def test_sam_takes_nothing_from_a_cloth_that_waves_by_less_than_a_pixel(seed: in
     for segment in (None, TrueMasks(waving)):
         stage = replace(telling(cloth > 0, segment), still_px=0)
         assert iou(label(clip, until="dynamic", dynamic=stage).motion.dynamic, cloth > 0) > 0.95
+
+
+def test_motion_without_an_instance_is_unknown_and_is_not_taught_as_rest() -> None:
+    """The evidence points at a region that SAM does not accept as an object, as happens with a blurred arm."""
+    ground_truth = scene.clip("lateral", **SIZE)
+    box, missed = ground_truth.motion.dynamic, np.zeros(ground_truth.shape, bool)
+    missed[:, 70:85, 5:25] = True
+    raw = RawDepth(z=ground_truth.depth.z, valid=ground_truth.depth.valid, metric=True, source="network")
+    given = {name: getattr(ground_truth, name) for name in ("cameras", "flow", "key_flow")}
+    clip = label(bare(ground_truth, raw_depth=raw, **given), dynamic=telling(box | missed, TrueMasks(ground_truth)))
+    motion, rest = clip.motion, ~missed & ~ndimage.binary_dilation(box, np.ones((1, 7, 7), bool))
+    assert motion.unknown[missed].all()
+    assert not motion.scene_flow_valid[missed[:-1]].any()
+    assert not motion.key_scene_flow_valid[missed[:-1:4]].any()
+    assert clip.depth.confidence[missed].max() < 0.2 < np.median(clip.depth.confidence[rest])
+    assert not motion.unknown[rest].any()
+    assert motion.scene_flow_valid[(rest & clip.depth.valid)[:-1]].all()
+    assert not motion.unknown[motion.dynamic].any()
+
+
+def test_a_limb_that_the_mask_lost_joins_its_instance() -> None:
+    ground_truth = scene.clip("lateral", **SIZE)
+    box = ground_truth.motion.dynamic
+    trunk = box & np.roll(box, 5, axis=2)
+    person = Instances(ids=trunk.astype(np.int32), classes=("person",), source="detector")
+    nothing_new = TrueMasks(ground_truth.with_(motion=replace(ground_truth.motion, instances=person.ids)))
+    motion = found(ground_truth, box, nothing_new, instances=person).motion
+    assert (motion.dynamic & (motion.instances == 1))[box & ~trunk].mean() > 0.9
+    assert motion.dynamic[~box].mean() < 0.002
+
+
+@pytest.mark.parametrize(("kind", "moves"), [("follow", True), ("lateral", False)])
+def test_an_instance_that_keeps_its_size_and_place_before_a_traveling_camera_moves(kind: str, moves: bool) -> None:
+    """No pixel has evidence of motion. The second instance is a piece of furniture, which parallax carries through the image."""
+    options = SIZE | {"frames": 49, "height": 48, "width": 64, "focal": 60.0}
+    ground_truth, world = scene.clip(kind, **options), scene.build(kind, seed=0, **options)
+    is_furniture = np.stack([cast(world, t, centers(48, 64)).body.reshape(48, 64) == 1 for t in range(49)])
+    mask = ground_truth.motion.dynamic if moves else is_furniture
+    assert mask.any((1, 2)).sum() > 40
+    raw = RawDepth(z=ground_truth.depth.z, valid=ground_truth.depth.valid, metric=True, source="network")
+    instances = Instances(ids=mask.astype(np.int32), classes=("truck",), source="detector")
+    motion = found(ground_truth, np.zeros(mask.shape, bool), instances=instances, raw_depth=raw).motion
+    assert (motion.dynamic == (mask & moves)).all()
