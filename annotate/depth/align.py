@@ -168,7 +168,8 @@ def _corrected(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tupl
     layered = assemble.build(clip, seen, found)
     valid = layered.z > 0
     facts = {"metric": raw.metric, "source": raw.source, "confidence": confidence(layered.sigma, valid)}
-    return Depth(z=layered.z, valid=valid, from_network=True, **facts), layered.log_unit, layered.scores
+    scores = layered.scores | {"depth_gap_frames": (len(valid) - 1) / max(len(seen) - 1, 1)}
+    return Depth(z=layered.z, valid=valid, from_network=True, **facts), layered.log_unit, scores
 
 
 def _from_relative(

@@ -10,6 +10,7 @@ ALIGNMENT = Stage(
     requires=("flow", "raw_depth", "cameras", "camera_flags", "dynamic"),
     scores=(
         "depth_focal_px",
+        "depth_gap_frames",
         "depth_scale",
         "depth_scale_residual",
         "depth_held_out",

@@ -34,6 +34,7 @@ _FIRST = (
     "motion",
     "mask",
     "scene_flow",
+    "unseen_motion",
     "body_size",
 )
 """The order of recipes and reasons: causes before their effects. Other checks follow."""

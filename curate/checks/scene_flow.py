@@ -1,5 +1,6 @@
-"""Whether scene flow leads where optical flow leads, is zero where nothing moves, and lets a body keep its size."""
+"""Whether scene flow leads where optical flow leads, is zero where nothing moves, lets a body keep its size, and was observed."""
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
@@ -7,7 +8,7 @@ import numpy as np
 from curate.check import FAST_PX, INSTANCE, MAX_INSTANCES, SCENE_FLOW, Check, Thresholds, error_above
 from curate.checks.motion import MIN_MASK
 from curate.upgrade import FormerBodySize
-from shared.labels.instances import size_changes
+from shared.labels.instances import size_changes, unsteady_motion
 
 if TYPE_CHECKING:
     from curate.label_grid import View
@@ -71,11 +72,38 @@ class BodySize(FormerBodySize):
         if not view.is_depth_estimated or not (changes := size_changes(view.clip)):
             return {}
         pixels, in_depth, length, z = np.transpose(list(changes.values()))
-        errors = in_depth / (length + STRETCH * z)
-        order = errors.argsort()
-        of_clip = errors[order][np.searchsorted(pixels[order].cumsum(), pixels.sum() / 4)]
-        named = {f"size_error{INSTANCE}{n}": float(error) for n, error in zip(changes, errors) if n < MAX_INSTANCES}
-        return named | {"size_error": float(of_clip)}
+        return _by_instance("size_error", changes, pixels, in_depth / (length + STRETCH * z))
+
+
+class UnseenMotion(Check):
+    """Between the frames that a depth network saw, a body moves steadily in depth, because nothing observes anything else.
+
+    How unsteadily it moves across the image tells how much that misses: little of a passing car, and most of a dance.
+    """
+
+    complaint: ClassVar[str] = "the depth network saw too few frames to observe how the objects move in depth"
+    doubts: ClassVar = SCENE_FLOW
+    advice: ClassVar = {"unseen_share": "annotate with depth.every=1, so that the depth network sees all frames"}
+    per_instance: ClassVar = ("unseen_share",)
+    unseen_share: Thresholds | None = Thresholds(fail_above=0.5)
+    """The share of an instance's motion that is no steady translation from one seen frame to the next, times the share of the
+    frames that were not seen. It estimates the relative error of scene flow, and decides as `size_error` does."""
+
+    @staticmethod
+    def measure(view: "View") -> dict[str, float]:
+        gap = view.clip.scores.get("depth_gap_frames", 1)
+        if gap <= 1 or not (sums := unsteady_motion(view.clip, gap)):
+            return {}
+        pixels, unsteady, length = np.transpose(list(sums.values()))
+        return _by_instance("unseen_share", sums, pixels, (1 - 1 / gap) * unsteady / length.clip(min=1e-12))
+
+
+def _by_instance(score: str, ids: Iterable[int], pixels: np.ndarray, errors: np.ndarray) -> dict[str, float]:
+    """The score of each instance, and that of the clip: the error within which a quarter of the dynamic pixels stays."""
+    order = errors.argsort()
+    of_clip = errors[order][np.searchsorted(pixels[order].cumsum(), pixels.sum() / 4)]
+    named = {f"{score}{INSTANCE}{n}": float(error) for n, error in zip(ids, errors) if n < MAX_INSTANCES}
+    return named | {score: float(of_clip)}
 
 
 def _reprojection_px(view: "View") -> float | None:

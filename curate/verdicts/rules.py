@@ -142,15 +142,15 @@ def columns(recipe: CurateRecipe) -> set[str]:
 
 def doubted_instances(table: pa.Table, recipe: CurateRecipe, reviews: Mapping[str, str]) -> pa.Array:
     """For each row, the IDs of the instances that fail a threshold. A person's `keep` overrules it."""
-    doubted, present = dict[int, list[int]](), set(table.column_names)
+    doubted, present = dict[int, set[int]](), set(table.column_names)
     for checks, rows in checks_of_rows(table, recipe):
         for score, instance, thresholds in _instance_scores(checks):
             if SCORE + score in present:
                 for outcome, _, _, beyond in thresholds.decisions(column(table, score)[rows]):
                     for row in rows[beyond & (outcome != recipe.keep)].tolist():
-                        doubted.setdefault(row, []).append(instance)
+                        doubted.setdefault(row, set()).add(instance)
     marks = (reviews.get(clip_id) for clip_id in table["clip_id"].to_pylist())
-    lists = [() if mark == "keep" else doubted.get(row, ()) for row, mark in enumerate(marks)]
+    lists = [() if mark == "keep" else sorted(doubted.get(row, ())) for row, mark in enumerate(marks)]
     return pa.array(lists, pa.list_(pa.int32()))
 
 

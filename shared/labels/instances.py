@@ -3,6 +3,8 @@
 All of it is derived from a clip's labels, whichever method made them.
 """
 
+from collections import defaultdict
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -72,22 +74,46 @@ def size_changes(clip: AnnotatedClip) -> dict[int, Float64[np.ndarray, " 4"]]:
     """Sums over the pixels that have scene flow, by instance ID: of 1, of the step in depth that would keep the instance's size,
     of the length of its step, and of its depth. The ID 0 has the dynamic pixels outside all instances.
     """
-    motion, depth, sums = clip.motion, clip.depth, {}
+    sums = {}
+    for t, instance_id, count, chosen, step in _sample_steps(clip):
+        assert clip.depth is not None
+        start, (a, b) = _unproject(clip, t, chosen), _neighbors(chosen, clip.shape[2])
+        before, after = (np.linalg.norm(points[a] - points[b], axis=1) for points in (start, start + step))
+        z, length = np.median(clip.depth.z[t].ravel()[chosen]), np.linalg.norm(step, axis=1).mean()
+        of_pixel = np.array((1, abs(np.median(after / before) - 1) * z, length, z))
+        sums[instance_id] = sums.get(instance_id, 0) + count * of_pixel
+    return sums
+
+
+def unsteady_motion(clip: AnnotatedClip, span: float) -> dict[int, Float64[np.ndarray, " 3"]]:
+    """Sums over the pixels that have scene flow, by instance ID: of 1, of how far a step differs, across the image, from the
+    instance's mean step during `span` frames, and of the length of the step.
+    """
+    spans, sums = defaultdict(list), {}
+    for t, instance_id, count, _, step in _sample_steps(clip):
+        spans[instance_id, t // span].append((t, count, step))
+    for (instance_id, _), frames in spans.items():
+        assert clip.cameras is not None
+        mean = np.mean([step.mean(0) for *_, step in frames], 0)
+        for t, count, step in frames:
+            across = (step - mean) @ clip.cameras.world_from_cam[t, :3, :2]
+            of_pixel = np.array((1, *(np.linalg.norm(one, axis=1).mean() for one in (across, step))))
+            sums[instance_id] = sums.get(instance_id, 0) + count * of_pixel
+    return sums
+
+
+def _sample_steps(clip: AnnotatedClip) -> Iterator[tuple[int, int, int, np.ndarray, np.ndarray]]:
+    """For each frame and instance with scene flow: the frame, the ID, its number of such pixels, some of them, and their steps."""
+    motion, depth = clip.motion, clip.depth
     if motion is None or depth is None or clip.cameras is None:
-        return {}
+        return
     for t, scene_flow in enumerate(motion.scene_flow):
         pixels = np.flatnonzero(motion.dynamic[t] & motion.scene_flow_valid[t] & depth.valid[t])
         ids = np.zeros_like(pixels) if motion.instances is None else motion.instances[t].ravel()[pixels]
         for instance_id in np.unique(ids).tolist():
             if len(own := pixels[ids == instance_id]) >= MIN_POINTS:
                 chosen = own[np.linspace(0, len(own) - 1, min(NUM_PAIRED, len(own))).astype(int)]
-                start, step = _unproject(clip, t, chosen), scene_flow.reshape(-1, 3)[chosen]
-                a, b = _neighbors(chosen, clip.shape[2])
-                before, after = (np.linalg.norm(points[a] - points[b], axis=1) for points in (start, start + step))
-                z, length = np.median(depth.z[t].ravel()[chosen]), np.linalg.norm(step, axis=1).mean()
-                of_pixel = np.array((1, abs(np.median(after / before) - 1) * z, length, z))
-                sums[instance_id] = sums.get(instance_id, 0) + len(own) * of_pixel
-    return sums
+                yield t, instance_id, len(own), chosen, scene_flow.reshape(-1, 3)[chosen]
 
 
 def _neighbors(pixels: Int64[np.ndarray, " N"], width: int) -> Int64[np.ndarray, "2 M"]:

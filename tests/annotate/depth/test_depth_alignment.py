@@ -52,6 +52,7 @@ def test_alignment_about_halves_the_networks_error(kind, every):
     assert np.std(np.log(scales)) < 0.01
     assert np.median(scales) == pytest.approx(1, abs=0.05)  # meters, the cameras' too
     assert clip.cameras.metric
+    assert clip.scores["depth_gap_frames"] == every
 
     dynamic_pixels = ground_truth.motion.dynamic[:-1]
     kept = dynamic_pixels & clip.motion.scene_flow_valid

@@ -81,6 +81,20 @@ def test_scene_flow_that_is_mostly_wrong_is_not_trusted(camera: str, tmp_path: P
     assert row["quality"] < 0.3
 
 
+@pytest.mark.parametrize(("gap", "is_steady", "doubted"), [(16, False, [1]), (16, True, []), (1, False, [])])
+def test_motion_in_depth_that_no_network_saw_is_not_trusted(
+    gap: int, is_steady: bool, doubted: list[int], tmp_path: Path
+) -> None:
+    """A person boxes on the spot, or glides sideways as a whole."""
+    clip = estimated(jointed.scene(22).clip).with_(scores={"depth_gap_frames": gap})
+    if is_steady:
+        gliding = clip.motion.dynamic[:-1, ..., None] * np.float32([0.02, 0, 0])
+        clip = clip.with_(motion=replace(clip.motion, scene_flow=gliding))
+    row = curated(tmp_path, clip, "checks.scene_flow=null")
+    assert row["doubted_instances"] == doubted
+    assert ("scene_flow" in row["trusted"], "dynamic" in row["trusted"]) == (not doubted, True)
+
+
 def test_only_a_stored_recipe_judges_by_the_score_that_took_bowing_for_shrinking() -> None:
     stored = curate_recipe({"checks": {"body_size": {"body_size_error": {"fail_above": 0.9}}}})
     assert judge({"body_size_error": 1.5}, stored.checks)["body_size"][0] == "fail"
