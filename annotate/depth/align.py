@@ -21,11 +21,11 @@ from shared.geometry.align import lad_scale_shift
 from shared.geometry.solver import weighted_median
 
 SPACING_PX = 4
-"""Of the grid on which depth is compared with triangulation, at the cameras' working size."""
+"""The spacing of the grid on which depth is compared with triangulation, at the cameras' working size."""
 CERTAIN = 0.1
 """The relative standard deviation up to which a triangulated point may serve to fit a scale."""
 MIN_POINTS = 100
-"""Fewer such points give no scale."""
+"""The fewest certain points from which a scale is fitted."""
 NEARBY = 0.08
 """A point is near a body if that covers this share of a Gaussian around it, whose width is the same share of the long side."""
 

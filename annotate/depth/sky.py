@@ -95,7 +95,7 @@ def _is_plain_sky(rgb: UInt8[np.ndarray, "h w 3"]) -> Mask:
 
 
 def _find_candidates(raw: RawDepth, views: PosedFrames, flow: Flow | None, t: int) -> _Candidates:
-    """Without `flow`, parallax is not tested."""
+    """The regions of one frame that may be sky. Without `flow`, parallax is not tested."""
     regions = cv2.connectedComponents(_is_plain_sky(views.rgb[t]).view(np.uint8), connectivity=4)[1].astype(np.int32)
     for other in {max(t - KEY_STRIDE, 0), min(t + KEY_STRIDE, len(views.rgb) - 1)} - {t}:
         if flow is not None:

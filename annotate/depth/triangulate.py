@@ -24,14 +24,14 @@ OUTLIER_PX, OUTLIER_SHARE = 0.5, 0.03
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Triangulation:
-    """On a grid. Inverse depth is in the unit of the cameras' translations; noise can make it negative."""
+    """The triangulated points of a grid. Inverse depth is in the unit of the cameras' translations; noise can make it negative."""
 
     frames: list[int]
     inverse_depth: Float32[np.ndarray, "K h w"]
     precision: Float32[np.ndarray, "K h w"]
-    """The inverse of its variance, if the errors of flow were independent; 0 where fewer than two other frames see a point."""
+    """1 / variance of the inverse depth, if flow errors were independent; 0 where fewer than two other frames see a point."""
     is_outlier: Bool[np.ndarray, "K h w"]
-    """No static point at any depth has this flow."""
+    """True where no static point at any depth has the observed flow."""
     median_depth: float
     residual_px: float
     """The median residual of confident flow."""
@@ -104,7 +104,7 @@ def outliers(pairs: PairFlows, cameras: Cameras, z: Float32[np.ndarray, "T H W"]
 def median_depth(
     pairs: PairFlows, world_from_cam: Float64[np.ndarray, "T 4 4"], intrinsics: Float64[np.ndarray, "T 4"]
 ) -> float:
-    """In the unit of the cameras' translations; 1 if there is no parallax."""
+    """The median triangulated depth, in the unit of the cameras' translations; 1 if there is no parallax."""
     _, points = keyframes.point_grid(pairs.size, 20)
     medians = []
     for t in keyframes.pick_evenly(list(range(len(pairs.rgb))), 8):
@@ -124,7 +124,7 @@ def _observe(
     *,
     with_keyframes: bool = True,
 ) -> _Observations:
-    """From the adjacent frames, and from the keyframes around, which have more parallax."""
+    """Collects a frame's observations from the adjacent frames, and from the keyframes around, which have more parallax."""
     others = [j for j in (t - 1, t + 1) if 0 <= j < len(pairs.rgb)]
     if with_keyframes:
         keys = pairs.keyframes

@@ -12,12 +12,12 @@ from annotate.instances.tracking import MIN_QUALITY, Mask, Proposal, Track, Trac
 from shared.clip import Instances
 
 MAX_POINTS = 8
-"""In a keyframe. Each costs a core about 0.03 s."""
+"""The most point prompts in a keyframe. Each costs a core about 0.03 s."""
 BORDER_CONTACT = 3.0
 """The square of an object's length along the frame's border over its area, at most. Half a disc has 2.5."""
 MAX_PART = 0.2
 """The largest share of an instance's area that a part of it has."""
-WHOLE = 0.3
+AREA_EXPONENT = 0.3
 """Of two masks that are nearly as good, the larger is taken: quality times area to this power decides."""
 
 
@@ -34,7 +34,7 @@ def without_stuff(odds: Float32[np.ndarray, "T h w"], taken: Bool[np.ndarray, "T
 
 
 def _is_stuff(parts: np.ndarray, areas: np.ndarray) -> Bool[np.ndarray, " N"]:
-    """For each of the numbered regions; 0 is none."""
+    """Whether each numbered region lies along the frame's border, as water or ground does. The number 0 is no region."""
     inner = parts[2:-2, 2:-2]  # SAM's masks often stop short of the border
     contact = np.bincount(np.concatenate((inner[0], inner[-1], inner[1:-1, 0], inner[1:-1, -1])), minlength=len(areas))
     contact[0] = 0
@@ -109,7 +109,9 @@ def chosen(masks: list[tuple[Mask, float]], moves: Float32[np.ndarray, "h w"], t
     found: list[int] = []
     while True:
         fresh = {k: moves[masks[k][0] & ~taken] for k in good if is_mostly_free(masks[k][0], taken)}
-        scores = {k: len(one) ** WHOLE * masks[k][1] * one.mean() for k, one in fresh.items() if one.mean() > 0.5}
+        scores = {
+            k: len(one) ** AREA_EXPONENT * masks[k][1] * one.mean() for k, one in fresh.items() if one.mean() > 0.5
+        }
         if not scores:
             return found
         found.append(max(scores, key=scores.__getitem__))

@@ -21,16 +21,16 @@ from shared.geometry.nearest import box_of
 from shared.geometry.solver import cauchy_weight
 
 NUM_PIXELS = 240 * 384
-"""Of the grid on which masks are tracked, roughly."""
-CLEAR = 6.0
+"""The approximate number of pixels of the grid on which masks are tracked."""
+MAX_LOGIT = 6.0
 """Logits are clipped here, so that no mask outvotes another by its confidence alone."""
 MIN_PIXELS = 20
-"""Of a mask."""
+"""The smallest area of a mask, in pixels of that grid."""
 MIN_QUALITY = 0.6
 """The IoU that SAM must expect of a mask."""
 MATCH_IOU, EXTEND_IOU = 0.2, 0.5
-"""The overlap with a carried mask at which a mask that was found by itself is the same instance, and one that was asked for."""
-SAME_COLORS = 0.7
+"""The IoU with a mask carried by flow from which on a detected mask, and one that its box prompted, continue its track."""
+MIN_SIMILARITY = 0.7
 """The Bhattacharyya coefficient of color histograms, less the distance in frame widths, at which a lost instance is back."""
 STEADY_FRAMES = 2
 """The keyframes that are at most so many frames before and after one vote on its masks."""
@@ -47,17 +47,17 @@ class Proposal:
 
     logits: Logits
     name: str = ""
-    """Its class."""
+    """The detector's class name."""
     is_sure: bool = True
     """False: it may continue a track, but not begin one."""
 
 
 @dataclass(eq=False)
 class Track:
-    """One instance."""
+    """The masks and class names of one instance in the keyframes."""
 
     logits: dict[int, Logits] = field(default_factory=dict)
-    """By keyframe."""
+    """The logits of its mask, by the frame number of the keyframe."""
     names: Counter[str] = field(default_factory=Counter)
 
     @property
@@ -67,7 +67,7 @@ class Track:
 
 
 class Tracker:
-    """For one clip. Masks have the size `size`."""
+    """Links SAM's masks in the keyframes of one clip into tracks. Masks have the size `size`."""
 
     def __init__(self, clip: Clip, flow: Flow, segment: Segment, every: int) -> None:
         self.size = warping.divided(clip.shape[1:], NUM_PIXELS)
@@ -80,7 +80,7 @@ class Tracker:
         if not len(prompts):
             return []
         found = self._ask[t](prompts)
-        logits = found.logits.reshape(-1, *found.logits.shape[2:]).clip(-CLEAR, CLEAR)
+        logits = found.logits.reshape(-1, *found.logits.shape[2:]).clip(-MAX_LOGIT, MAX_LOGIT)
         return list(zip(warping.resized(logits, self.size, cv2.INTER_LINEAR), found.quality.ravel().tolist()))
 
     def track(self, propose: Callable[[int], Sequence[Proposal]], taken: Callable[[int], Mask]) -> list[Track]:
@@ -131,7 +131,7 @@ class Tracker:
         for k, one in enumerate(tracks, 1):
             if len(seen := [key for key in origins if key in one.logits]) >= majority:
                 votes = sum((read(one.logits[key], *origins[key]) > 0).view(np.uint8) for key in seen)
-                own = one.logits.get(t, np.float32(-CLEAR))
+                own = one.logits.get(t, np.float32(-MAX_LOGIT))
                 steady[k] = np.where(votes >= majority, np.maximum(own, 1), own)
         return steady
 
@@ -172,7 +172,7 @@ class Tracker:
 
         scores = {one: likeness(one) for one in tracks if t not in one.logits and one.name == proposal.name}
         best = max(scores, key=scores.__getitem__, default=None)
-        return best if best is not None and scores[best] > SAME_COLORS else Track()
+        return best if best is not None and scores[best] > MIN_SIMILARITY else Track()
 
 
 def iou(a: np.ndarray, b: np.ndarray) -> float:
@@ -211,7 +211,7 @@ def _strongest(logits: dict[int, Logits], size: Sequence[int]) -> Int32[np.ndarr
 
 
 def _box(mask: Mask) -> Float32[np.ndarray, " 4"]:
-    """As shares of width and height, without stray pixels."""
+    """The bounding box of a mask without its stray pixels, as shares of width and height."""
     rows, columns = np.nonzero(mask)
     (left, right), (top, bottom) = (np.percentile(indices, (0.5, 99.5)) for indices in (columns, rows))
     return (np.array((left, top, right + 1, bottom + 1)) / np.tile(mask.shape[::-1], 2)).astype(np.float32)

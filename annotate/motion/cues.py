@@ -19,18 +19,18 @@ from annotate.motion.neighbors import Coordinates, Maps, Neighbors, Tracks, insi
 from shared.clip import Cameras, Flow
 
 GAPS = (1, 3, 8)
-"""Frames to the views before and after."""
+"""The distances in frames to the earlier and later frames with which a frame is compared."""
 OF_FRAME, OF_SIDE = 9, 2 + 6 * len(GAPS)
 """Number of cues of the frame itself, which begin with its colors; those of the time before and after it follow."""
 COUNT = OF_FRAME + 2 * OF_SIDE
 UNIT = 32
-"""A cue of 1 as a byte."""
+"""The byte value that stands for a cue of 1."""
 PLANES = 20
-"""Depths at which frames are compared."""
+"""The number of depths of the plane sweep."""
 WINDOW, SURROUNDINGS = 5, 41
-"""Sides in pixels."""
-DIFFERENT = 40
-"""Gray levels: what differs more says no more."""
+"""The sides in pixels of the window over which colors are compared, and of that which gives the surrounding depth."""
+MAX_DIFFERENCE = 40
+"""Color differences are clipped at this many gray levels, so that an occlusion does not decide a window."""
 UNSEEN = -1.0
 
 Colors = Float32[Tensor, "B #S #G h w 4"]
@@ -39,7 +39,7 @@ OfNeighbors = Float32[Tensor, "B S G h w"]
 
 
 class Cues:
-    """Of a clip of two frames or more, on the grid of this flow."""
+    """Computes the cues of a clip of two frames or more, on the grid of its flow."""
 
     def __init__(self, rgb: UInt8[np.ndarray, "T H W 3"], cameras: Cameras, flow: Flow, device: str = "cpu") -> None:
         frames = warping.resized(rgb, flow.forward.shape[1:3])
@@ -84,14 +84,14 @@ class _Comparison:
         return filters.sample(self._images, self._which, uv)
 
     def difference(self, uv: Coordinates) -> OfNeighbors:
-        """In gray levels."""
+        """The absolute color difference of each pixel from these coordinates of the neighbors, in gray levels."""
         return _gray(self.colors(uv).sub_(self.here).abs_())
 
     def cost(self, d: Float32[Tensor, "B 1 1"]) -> Float32[Tensor, "B S h w"]:
         """The difference around each pixel if all is at this inverse depth. The adjacent frames have too little parallax."""
         far, by_depth = self.others.homographies[:, :, 1:].unbind(3)
         colors = filters.warped(self._images, self._which[:, :, 1:], far + d[:, None, None] * by_depth)
-        return filters.mean(_gray(colors.sub_(self.here).abs_()).clamp_(max=DIFFERENT).mean(2), WINDOW)
+        return filters.mean(_gray(colors.sub_(self.here).abs_()).clamp_(max=MAX_DIFFERENCE).mean(2), WINDOW)
 
 
 def _plane_sweep(

@@ -16,11 +16,11 @@ from annotate.motion.neighbors import Tracks, length
 from shared.clip import Cameras, Flow, RawDepth
 from shared.geometry import align
 
-FARTHER, NEARER = 0.4, 0.6
+MAX_FARTHER, MAX_NEARER = 0.4, 0.6
 """By how much ln z of a static object may be larger and smaller by parallax than by the network. Networks take what hangs or
 floats to stand on the ground behind it."""
-RARE = 5.0
-"""The same, at least, in medians of the static scene."""
+MIN_CONFLICT_RATIO = 5.0
+"""A conflict of ln z must also be this many times the median conflict of the static scene."""
 NOISE_PX, MIN_PARALLAX_PX = 0.3, 1.0
 """The error of flow, and the parallax that a static object must have: less is outdone by the flow of whatever passes by."""
 EVERY = 4
@@ -32,7 +32,7 @@ Map = Float32[np.ndarray, "h w"]
 
 
 def weigh(cameras: Cameras, depth: RawDepth, flow: Flow, static: Bool[np.ndarray, "T h w"]) -> evidence.Odds:
-    """On the grid of the flow, which carries it from frames that the network saw. `static`: by the other evidence."""
+    """The log odds of motion by depth conflicts, on the grid of the flow. `static` marks what the other evidence calls static."""
     frames, shares = list(depth.frames or range(len(static))), np.zeros(static.shape, np.float32)
     frames = pick_evenly(frames, 2 + len(static) // EVERY)
     tracks = Tracks(flow, cameras, depth.z.shape[1:])
@@ -50,7 +50,7 @@ def _parallax(tracks: Tracks, t: int) -> tuple[Map, Map]:
 
 
 def _conflict(network: Map, by_flow: Map, parallax: Map, static: Bool[np.ndarray, "h w"]) -> Float32[np.ndarray, "h w"]:
-    """0 to 1, from two inverse depths. The network's has any scale and shift, and is 0 where it is not known."""
+    """How far two inverse depths conflict, 0 to 1. The network's has any scale and shift, and is 0 where it is not known."""
     noise = NOISE_PX / parallax.clip(1e-9)
     known = static & (network > 0) & (by_flow > noise)
     if known.mean() < 0.05:
@@ -58,7 +58,7 @@ def _conflict(network: Map, by_flow: Map, parallax: Map, static: Bool[np.ndarray
     scale, shift = align.lad_scale_shift(*(torch.from_numpy(one[known][::11]) for one in (network, by_flow)))
     expected = (scale * network + shift).clip(0)
     off = np.log((by_flow.clip(0) + noise) / (expected + noise))
-    threshold = np.where(off < 0, FARTHER, NEARER).clip(RARE * np.median(np.abs(off[known])))
+    threshold = np.where(off < 0, MAX_FARTHER, MAX_NEARER).clip(MIN_CONFLICT_RATIO * np.median(np.abs(off[known])))
     is_measurable = _stands_out(expected) & (scale > 0) & (expected * parallax > MIN_PARALLAX_PX)
     return (np.clip(2 * np.abs(off) / threshold - 1.5, 0, 1) * is_measurable).astype(np.float32)
 

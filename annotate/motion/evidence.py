@@ -18,25 +18,25 @@ from shared.clip import Cameras, Flow
 from shared.process.clock import in_network
 
 NUM_PIXELS = 120 * 160
-"""Of the grid, at most: objects are then about as large as those that the network learned from."""
+"""The most pixels of the evidence's grid: objects are then about as large as those that the network learned from."""
 SURE = 6.0
 """The largest log odds that one frame may give."""
 DYNAMIC_LOGIT = 1.5
 """The log odds from which on a pixel moves. The network learned from rendered clips, and is too sure of filmed ones."""
-MEMORY = 0.6
-"""What a frame counts in the next one, where flow is consistent."""
+DECAY = 0.6
+"""The weight of a frame's log odds in the next frame, where flow is consistent."""
 BATCH = 8
 """Frames at a time on a GPU. A CPU takes one, which fits its cache."""
 
 Odds = Float32[np.ndarray, "T h w"]
 """The logarithm of the odds that a pixel moves."""
 Weigh = Callable[[UInt8[np.ndarray, "T H W 3"], Cameras, Flow], Odds]
-"""On the grid of the flow."""
+"""Gives the log odds of motion of a clip, on the grid of its flow."""
 
 
 @shareable
 def _load_network(device: str) -> Callable[..., Float32[np.ndarray, "K h w"]]:
-    """From a clip to the log odds of some of its frames. The cues are computed on the same device."""
+    """Returns a function from a clip to the log odds of some of its frames. The cues are computed on the same device."""
     net, batch = MotionUNet().load_checkpoint().to(device), 1 if device == "cpu" else BATCH
 
     @torch.inference_mode()
@@ -52,7 +52,7 @@ def _load_network(device: str) -> Callable[..., Float32[np.ndarray, "K h w"]]:
 
 
 def load(device: str, every: int = 1) -> Weigh:
-    """With the weights that ship. The network sees every n-th frame."""
+    """Loads the motion network with the weights that ship. The network sees every n-th frame."""
     predict = _load_network(device)
 
     def weigh(rgb: np.ndarray, cameras: Cameras, flow: Flow) -> Odds:
@@ -72,6 +72,6 @@ def steadied(odds: Float32[np.ndarray, "K h w"], frames: Sequence[int], flow: Fl
         brought = np.zeros_like(own[0])
         for t in range(len(own))[::sign][1:]:
             at, trust = warping.followed(flow, t, -sign, grid)
-            brought = (MEMORY * trust + DISTRUSTED) * np.stack([read(one, *at) for one in brought + own[t - sign]])
+            brought = (DECAY * trust + DISTRUSTED) * np.stack([read(one, *at) for one in brought + own[t - sign]])
             total[t] += brought
     return total[:, 0] / total[:, 1]

@@ -27,7 +27,7 @@ def sample(
 def warped(
     images: Float32[Tensor, "T h w C"], which: Int64[np.ndarray, " *batch"], homographies: Float32[Tensor, "*batch 3 3"]
 ) -> Float32[Tensor, "*batch h w C"]:
-    """The same, where these homographies take the pixels."""
+    """The images `which`, sampled bilinearly where these homographies take the pixels."""
     size = images.shape[1:3]
     if not _has_opencv(images):
         pixels = F.pad(camera.pixel_centers(*size, like=images) - camera.CENTER, (0, 1), value=1)

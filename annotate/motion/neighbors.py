@@ -26,7 +26,7 @@ Coordinates = Float32[Tensor, "B S G 2 h w"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Neighbors:
-    """They show a static pixel of inverse depth d at `far + d * shift` in their cameras."""
+    """The frames around a frame. They show a static pixel of inverse depth d at `far + d * shift` in their cameras."""
 
     frames: Int64[np.ndarray, "B S G"]
     far: Float32[Tensor, "B S G 3 h w"]
@@ -69,7 +69,7 @@ class Tracks:
         self.pixels = (camera.pixel_centers(*grid, like=self._steps) - camera.CENTER).movedim(-1, 0).contiguous()
 
     def neighbors(self, frames: Sequence[int], gaps: Sequence[int]) -> Neighbors:
-        """So many frames away, as far as the clip goes. At the ends of the clip the one side stands for both."""
+        """The frames at these distances before and after each frame. At the ends of the clip, one side stands for both."""
         first, signs = np.array(frames)[:, None], self._signs(frames)
         at, ends = self.pixels.expand(*signs.shape, -1, -1, -1), []
         for gap in range(max(gaps)):

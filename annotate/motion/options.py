@@ -26,7 +26,7 @@ _TESTS = [
     "speed",
     "all",
 ]
-"""What a dynamic pixel must pass to get scene flow."""
+"""The names of the tests that a dynamic pixel must pass to get scene flow."""
 
 
 class Motion(Annotator):

@@ -14,12 +14,12 @@ from jaxtyping import Bool, Float32, Int32
 from annotate.cameras.flags import IN_DOUBT
 from annotate.depth.views import Map, PosedFrames
 from annotate.flow import warping
-from annotate.motion.cues import DIFFERENT, WINDOW
+from annotate.motion.cues import MAX_DIFFERENCE, WINDOW
 from annotate.motion.neighbors import Neighbors, Tracks, length
 from shared.clip import AnnotatedClip, Flow
 
 GAPS = (1, 3)
-"""Frames to the views before and after."""
+"""The distances in frames to the earlier and later frames with which a frame is compared."""
 PLANES = np.array((0.01, 0.15, 0.3, 0.5, 0.7, 0.9, 1.1, 1.4, 1.8, 2.3, 3))
 """The inverse depths that are tried besides that of the flow, in medians of the frame."""
 NOISE, NOISE_OF_CONTRAST = 1.5, 0.05
@@ -31,7 +31,7 @@ MAX_FLOW = 0.08
 MIN_CONTRAST, FLOW_ERROR_PX = 8.0, 0.2
 """Flow is reliable where gray levels vary by so much across three pixels, and the flow back returns so close to its start."""
 MIN_SHARE = 0.25
-"""Of the frames in which an instance seems to move, which must contradict a static one."""
+"""The share of an instance's area, summed over its frames, that must contradict a static instance for it to move."""
 
 
 def find_static(
@@ -77,11 +77,11 @@ def _excess(
         depths += [np.full_like(by_flow, share * np.median(by_flow)) for share in PLANES]
 
     def cost(other: int, at: warping.Coordinates) -> Map:
-        return cv2.blur(np.minimum(views.compare_colors(t, other, at), DIFFERENT), (WINDOW, WINDOW))
+        return cv2.blur(np.minimum(views.compare_colors(t, other, at), MAX_DIFFERENCE), (WINDOW, WINDOW))
 
     def static_cost(other: int, inverse_depth: Map) -> Map:
         at, there = views.project(-np.log(inverse_depth), t, other)
-        return np.where(np.isnan(there), DIFFERENT, cost(other, at))
+        return np.where(np.isnan(there), MAX_DIFFERENCE, cost(other, at))
 
     excess = []
     for frames, ends in zip(others.frames[0].T.tolist(), others.ends[0].numpy().swapaxes(0, 1)):
@@ -89,6 +89,6 @@ def _excess(
         flowing = np.min([cost(other, (u, v)) for other, (u, v) in zip(frames, ends)], 0)
         static = np.min([static_cost(other, one) for other in frames for one in depths], 0)
         allowed = np.minimum(flowing, MISMATCH * cv2.blur(contrast, (WINDOW, WINDOW)) + EXPOSURE)
-        excess.append(np.where(static < DIFFERENT, static - allowed - NOISE - NOISE_OF_CONTRAST * contrast, 0))
+        excess.append(np.where(static < MAX_DIFFERENCE, static - allowed - NOISE - NOISE_OF_CONTRAST * contrast, 0))
     excess[-1] *= length(others.ends[0, :, -1] - tracks.pixels).amax(0).numpy() < MAX_FLOW * max(views.size)
     return np.stack(excess).astype(np.float32)

@@ -48,9 +48,9 @@ class CameraPath(Check):
     dolly: Thresholds | None = None
     """Share of the path that leads forward, as the camera looks at that moment: 1 forward, -1 back."""
     truck: Thresholds | None = None
-    """The same to the camera's right."""
+    """Share of the path that leads to the camera's right: 1 right, -1 left."""
     pedestal: Thresholds | None = None
-    """The same to the camera's top."""
+    """Share of the path that leads to the camera's top: 1 up, -1 down."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

@@ -26,7 +26,7 @@ class DepthReprojection(Check):
     depth_ratio_4: Thresholds | None = _RATIO
     depth_ratio_8: Thresholds | None = _RATIO
     depth_ratio_worst: Thresholds | None = error_above(0.2)
-    """The median of the worst frame, one frame later."""
+    """The median depth ratio of the worst pair of adjacent frames."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:

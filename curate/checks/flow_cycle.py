@@ -19,7 +19,7 @@ class FlowCycle(Check):
     fb_ok: Thresholds | None = Thresholds(fail_below=0.5, flag_below=0.7)
     """Share of pixels with |F(x) + B(x + F)| < max(1, 0.01 |F| + 0.5) px at 720 wide."""
     fb_ok_worst: Thresholds | None = Thresholds(fail_below=0.25)
-    """The same for the worst pair of frames: a frame out of order spoils two pairs."""
+    """`fb_ok` of the worst pair of frames: a frame out of order spoils two pairs."""
     flow_px: Thresholds | None = None
     """The mean length of the flow, in px at 720 wide. The quality counts errors relative to it."""
 

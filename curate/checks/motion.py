@@ -93,7 +93,7 @@ def _find_gaps(areas: np.ndarray) -> np.ndarray:
 
 
 def _strength(view: "View") -> float | None:
-    """0 where nothing moves; None without depth, cameras or flow."""
+    """The score `motion_strength`: 0 where nothing moves; None without depth, cameras or flow."""
     landing, cycle = view.landing(1), view.cycle.get(1)
     if landing is None or cycle is None or view.z is None or view.clip.motion is None:
         return None

@@ -34,18 +34,18 @@ class RigidFlow(FormerRigidFlow):
     doubts_by_score: ClassVar = dict.fromkeys(("rigid_patches", "estimated_patches"), ("dynamic", *GEOMETRY))
     is_confidence: ClassVar[bool] = True
     rigid_flow_px: Thresholds | None = error_above(2.0)
-    """Median, from frame to frame."""
+    """Median error of the static flow between adjacent frames."""
     rigid_flow_worst_px: Thresholds | None = error_above(3.2)
-    """Median of the worst pair of frames."""
+    """Median error of the static flow in the worst pair of adjacent frames."""
     rigid_key_px: Thresholds | None = error_above(2.2)
-    """Median, over four frames: four times the parallax, so a wrong unit or focal length shows."""
+    """Median error of the static flow over four frames: four times the parallax, so a wrong unit or focal length shows."""
     rigid_outliers: Thresholds | None = error_above(0.1)
     """Share of pixels off by more than 4 px and 5 % of their flow, over four frames."""
     rigid_patches: Thresholds | None = error_above(0.004)
     """Share of the frame in the middle of 3 x 3 grid points (a twentieth of its side) that are all such outliers: dynamic objects
     that the mask missed. Estimated flow errs in ribbons along silhouettes, which make no patch."""
     estimated_key_px: Thresholds | None = error_above(4.0)
-    """Takes the place of the last three for estimated depth, whose outliers are mostly the flow's own."""
+    """`rigid_key_px` of estimated depth. Its outliers are mostly the flow's own, so they are not judged."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:

@@ -28,7 +28,7 @@ _COMPLAINTS = {
     "mixture": "its dataset is not in the mixture",
     "review": "a person said so",
 }
-"""Of the gates that are no checks."""
+"""The complaints of the gates that are no checks."""
 
 
 @dataclass(frozen=True, kw_only=True)

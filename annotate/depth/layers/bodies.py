@@ -31,7 +31,7 @@ RELIEF = 0.4
 DRIFT = 0.06
 """The standard deviation by which a part moves along the line of sight within its body, in sizes after one second."""
 BOUNDARY_PX = 4.0
-"""Over this width such a network mixes a body with the background, and one part with the next."""
+"""Over this width a network that blurs its edges mixes a body with the background, and one part with the next."""
 MAX_TOUCHING = 0.1
 """A body with other bodies along a larger share of its boundary may be covered by them."""
 _STEPS = ((-2, 0), (2, 0), (0, -2), (0, 2))
@@ -45,15 +45,15 @@ class Evidence:
 
     frames: list[int]
     network: Float32[np.ndarray, "K H W"]
-    """In these frames, in the network's unit."""
+    """The network's ln z in `frames`, in its own unit."""
     scales: Float32[np.ndarray, " K"]
-    """What brings each of them as a whole to the unit of the cameras."""
+    """The offset of ln z that brings each of these frames to the unit of the cameras."""
     gains: Float32[np.ndarray, "K h w"]
     """What the static layer gained over the network in all, on a coarse grid; NaN outside it."""
     blur: float
-    """Of the network's edges, 0 to 1."""
+    """How blurred the network's depth edges are, 0 to 1."""
     flicker: float
-    """Of the network on the static scene."""
+    """The standard deviation of the network's ln z on the static scene, from frame to frame."""
 
 
 def find_ids(motion: Motion) -> Int32[np.ndarray, "T H W"]:
@@ -81,7 +81,7 @@ class _Patch:
     number: int
     box: tuple[slice, slice]
     mask: Mask
-    """Within the box."""
+    """The body's pixels within `box`."""
 
 
 def paint(

@@ -34,9 +34,9 @@ CLEAR_GAIN = 0.06
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Corrected:
     log_z: Float32[np.ndarray, "K h w"]
-    """In the unit of the cameras."""
+    """The corrected ln z, in the unit of the cameras."""
     sigma: Float32[np.ndarray, "K h w"]
-    """Its standard deviation."""
+    """The standard deviation of `log_z`."""
     scales: Float32[np.ndarray, " K"]
     """What each frame's ln z gained as a whole."""
 

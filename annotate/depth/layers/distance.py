@@ -24,9 +24,9 @@ CORRELATED_S = 0.4
 CONTACT = 0.15
 """A body stands on the ground if their ln z differ by less than about this."""
 ACCELERATION = 1.5
-"""Its standard deviation along the line of sight, in sizes of the body per second squared. A person's size is about 0.8 m."""
+"""The standard deviation of a body's acceleration in depth, in its sizes per second squared. A person's size is about 0.8 m."""
 SPEED = 8.0
-"""The same of its speed, in sizes per second. It only matters where a single frame measures the distance."""
+"""The standard deviation of a body's speed in depth, in its sizes per second. It only matters if one frame gives the distance."""
 ITERATIONS = 5
 
 Vector = Float64[np.ndarray, " F"]
@@ -47,7 +47,7 @@ class Sighting:
     ground: float
     """The static scene right below it."""
     ground_slope: float
-    """By how much that grows with each row upwards."""
+    """By how much the ground's ln z grows with each row upwards."""
     behind: float
     """The static scene that it covers."""
     step: float = np.nan

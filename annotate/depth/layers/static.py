@@ -24,7 +24,7 @@ MAX_ANCHORS = 13
 SAME_SURFACE = 0.2
 """Two estimates of ln z that differ by much more than this are of different surfaces; twice this, if their colors agree."""
 TOLERANCE = 8.0
-"""The same for a steadier network, in standard deviations of its flicker."""
+"""The difference of ln z that separates two surfaces of a steady network, in standard deviations of its flicker."""
 WINDOW_PX = 9
 """The side of the window whose colors choose between two surfaces."""
 FADE = 0.06
@@ -34,7 +34,7 @@ COLOR_NOISE = 10.0
 MAX_SOURCES = 6
 """The seen frames in which a pixel's surface is looked for."""
 NUM_PIXELS = 240 * 384
-"""Of the grid on which depth is carried, roughly. Warping blurs finer detail."""
+"""The approximate number of pixels of the grid on which depth is carried. Warping blurs finer detail."""
 
 Maps = Float32[np.ndarray, "K h w"]
 
@@ -44,9 +44,9 @@ class Pair:
     """The points of one seen frame as another shows them. All is 0 where it does not."""
 
     growth: Map
-    """By how much their ln z is larger in the other camera."""
+    """By how much the points' ln z is larger in the other camera."""
     offset: Map
-    """By how much the other frame's ln z exceeds that."""
+    """By how much the other frame's own ln z exceeds that of the carried points."""
     agreement: Map
     """0 to 1: whether their colors are the same in both."""
 

@@ -21,7 +21,7 @@ MIN_NOISE_PX = 0.02
 RIGID_SHARE = 0.95
 """The noise is the residual within which this share of the points stays, so it is large if only a part of the body is rigid."""
 ROTATION_SIGMA = 0.05
-"""Radians in one step. It decides where a rotation and a translation look alike."""
+"""The standard deviation of a body's rotation in one step, in radians. It decides where a rotation and a translation look alike."""
 RELIEF_BIAS = 7.0
 """Where the frame cuts a long body, parts of it come into view and leave it, so its median does not follow its points. A step is
 then off by this many times itself, for each unit by which the body's ln z spreads."""

@@ -36,9 +36,9 @@ class Flicker:
     """Standard deviations of what changes in a network's ln z from frame to frame although the world does not."""
 
     distance: float
-    """Of a body as a whole."""
+    """The flicker of a body's ln z as a whole."""
     shape: float
-    """Of its parts around that."""
+    """The flicker of a body's parts around its distance."""
 
 
 def deviation(errors: np.ndarray) -> float:
@@ -73,7 +73,7 @@ def measure_flicker(
     clip: AnnotatedClip,
     of_scene: float,
 ) -> Flicker:
-    """Along the flow of the bodies, whose depth in these frames is `log_z`.
+    """Measures the flicker along the flow of the bodies, whose depth in these frames is `log_z`.
 
     Unless the network saw adjacent frames, flicker cannot be told from motion there, and that of the static scene stands in.
     """
