@@ -14,6 +14,7 @@ from annotate.cameras.views import LONG_SIDE_PX
 from annotate.depth import meters, witness
 from annotate.depth.layers import assemble
 from annotate.depth.triangulate import Triangulation, triangulate
+from annotate.depth.witness import MIN_POINTS
 from annotate.flow import warping
 from annotate.labels import Labels, Unit
 from shared.clip import AnnotatedClip, Depth, RawDepth
@@ -24,8 +25,6 @@ SPACING_PX = 4
 """The spacing of the grid on which depth is compared with triangulation, at the cameras' working size."""
 CERTAIN = 0.1
 """The relative standard deviation up to which a triangulated point may serve to fit a scale."""
-MIN_POINTS = 100
-"""The fewest certain points from which a scale is fitted."""
 NEARBY = 0.08
 """A point is near a body if that covers this share of a Gaussian around it, whose width is the same share of the long side."""
 

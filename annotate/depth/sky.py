@@ -33,6 +33,7 @@ MIN_DEPTH_SHARE, MIN_BRIGHTNESS_SHARE = 0.5, 0.8
 MAX_OCCLUDER_PX = 8
 """A white sky continues behind wires and branches up to this width, in grid points. Its color is too common for more."""
 COLOR_BINS = 16
+"""The bins of a color histogram in each channel."""
 
 Mask = Bool[np.ndarray, "h w"]
 
@@ -195,17 +196,18 @@ def _refine(share: Map, rgb: UInt8[np.ndarray, "H W 3"], odds: Float32[np.ndarra
     """The sky at full size from a coarse estimate of it, 0 to 1. Near its boundary the color decides."""
     near = cv2.resize(cv2.GaussianBlur(share, (0, 0), 2.5), rgb.shape[1::-1])
     likely, box = np.zeros(near.shape, bool), box_of(near > 0)
-    likely[box] = near[box] * odds[_color_bins(rgb[box])] > 1 - near[box]
+    likely[box] = near[box] * odds[color_bins(rgb[box])] > 1 - near[box]
     return cv2.medianBlur(likely.view(np.uint8), 3).view(bool)
 
 
 def _color_odds(rgb: UInt8[np.ndarray, "K h w 3"], sky: Bool[np.ndarray, "K h w"]) -> Float32[np.ndarray, " B"]:
     """For each bin of colors, how many times more frequent it is in the sky than elsewhere."""
-    bins = _color_bins(rgb)
+    bins = color_bins(rgb)
     inside, outside = (np.bincount(bins[mask], minlength=COLOR_BINS**3) / max(mask.sum(), 1) for mask in (sky, ~sky))
     return ((inside + 1e-5) / (outside + 1e-4)).clip(0.02, 20).astype(np.float32)
 
 
-def _color_bins(rgb: UInt8[np.ndarray, "*batch 3"]) -> np.ndarray:
+def color_bins(rgb: UInt8[np.ndarray, "*batch 3"]) -> np.ndarray:
+    """The index of each color in a histogram of `COLOR_BINS`³ bins."""
     red, green, blue = np.moveaxis((rgb // (256 // COLOR_BINS)).astype(np.uint16), -1, 0)
     return (red * COLOR_BINS + green) * COLOR_BINS + blue

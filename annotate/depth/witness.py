@@ -14,6 +14,7 @@ from annotate.flow import warping
 from shared.clip import RawDepth
 
 MIN_POINTS = 100
+"""The fewest points from which a scale is fitted, or a score is measured."""
 MIN_RELIEF = 0.1
 """The standard deviation of the network's ln z below which a frame shows a flat scene, whose order in depth is noise."""
 MAX_FRAMES, HELD_OUT_FRAMES = 12, 5

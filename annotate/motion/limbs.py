@@ -2,16 +2,15 @@
 
 import cv2
 import numpy as np
-from jaxtyping import Bool, Float32, Int32, UInt8
+from jaxtyping import Bool, Float32, Int32, UInt8, UInt16
 from scipy import ndimage
 
+from annotate.depth.sky import COLOR_BINS, color_bins
 from annotate.motion.evidence import DYNAMIC_LOGIT, Odds
 from shared.geometry.nearest import nearest
 
 REACH = 0.05
 """The largest distance of a limb from its mask, as a share of the long side."""
-COLOR_BINS = 16
-"""The bins of a color histogram in each channel."""
 
 
 def add_limbs(
@@ -21,10 +20,10 @@ def add_limbs(
 
     The log odds of motion are coarse. Those of a pixel's color, on the moving instances against their surroundings, are added.
     """
-    of_bodies = _log_histogram(_color_bins(rgb[dynamic]))
+    of_bodies = _log_histogram(color_bins(rgb[dynamic]))
     for t in np.flatnonzero(dynamic.any((1, 2))):
         around, source = nearest(dynamic[t], ids[t] == 0, REACH * max(ids.shape[1:]))
-        by_motion, bins = cv2.resize(odds[t], ids.shape[:0:-1]), _color_bins(rgb[t][around])
+        by_motion, bins = cv2.resize(odds[t], ids.shape[:0:-1]), color_bins(rgb[t][around])
         by_color = np.zeros_like(by_motion)
         by_color[around] = (of_bodies - _log_histogram(bins[by_motion[around] < DYNAMIC_LOGIT]))[bins]
         moves = dynamic[t].copy()
@@ -33,11 +32,7 @@ def add_limbs(
         ids[t][around] = ids[t][source] * dynamic[t][around]
 
 
-def _color_bins(colors: UInt8[np.ndarray, "N 3"]) -> Int32[np.ndarray, " N"]:
-    return colors // (256 // COLOR_BINS) @ COLOR_BINS ** np.arange(3, dtype=np.int32)
-
-
-def _log_histogram(bins: Int32[np.ndarray, " N"]) -> Float32[np.ndarray, " B"]:
+def _log_histogram(bins: UInt16[np.ndarray, " N"]) -> Float32[np.ndarray, " B"]:
     """The ln of each color's share, mixed in equal parts with a uniform distribution so that rare colors decide nothing."""
     counts = np.bincount(bins, minlength=COLOR_BINS**3)
     return np.log(counts / max(len(bins), 1) + 1 / len(counts), dtype=np.float32)

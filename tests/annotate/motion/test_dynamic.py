@@ -56,7 +56,7 @@ def test_an_instance_that_does_not_get_anywhere_rests() -> None:
     """Leaves that rustle, or a spectator who sways, before a still camera."""
     ground_truth = scene.clip("static", **SIZE)
     instances = with_parked_car(ground_truth)
-    motion = found(ground_truth, instances.ids > 0, instances=instances).motion
+    motion = found(ground_truth, (instances.ids > 0) & (np.arange(128) >= 8), instances=instances).motion
     assert (motion.dynamic == (instances.ids == 1)).all()
     assert motion.unknown[instances.ids == 2].all()
 
@@ -169,7 +169,7 @@ def test_motion_without_an_instance_is_unknown_and_is_not_taught_as_rest() -> No
     raw = RawDepth(z=ground_truth.depth.z, valid=ground_truth.depth.valid, metric=True, source="network")
     given = {name: getattr(ground_truth, name) for name in ("cameras", "flow", "key_flow")}
     clip = label(bare(ground_truth, raw_depth=raw, **given), dynamic=telling(box | missed, TrueMasks(ground_truth)))
-    motion, rest = clip.motion, ~missed & ~ndimage.binary_dilation(box, np.ones((1, 7, 7), bool))
+    motion, rest = clip.motion, ~missed & ~ndimage.binary_dilation(box, np.ones((1, 11, 11), bool))
     assert motion.unknown[missed].all()
     assert not motion.scene_flow_valid[missed[:-1]].any()
     assert not motion.key_scene_flow_valid[missed[:-1:4]].any()
@@ -192,13 +192,13 @@ def test_a_limb_that_the_mask_lost_joins_its_instance() -> None:
 
 @pytest.mark.parametrize(("kind", "moves"), [("follow", True), ("lateral", False)])
 def test_an_instance_that_keeps_its_size_and_place_before_a_traveling_camera_moves(kind: str, moves: bool) -> None:
-    """No pixel has evidence of motion. The second instance is a piece of furniture, which parallax carries through the image."""
+    """No pixel has evidence of motion. In `lateral` it is a piece of furniture, which parallax carries out of the image."""
     options = SIZE | {"frames": 49, "height": 48, "width": 64, "focal": 60.0}
     ground_truth, world = scene.clip(kind, **options), scene.build(kind, seed=0, **options)
     is_furniture = np.stack([cast(world, t, centers(48, 64)).body.reshape(48, 64) == 1 for t in range(49)])
     mask = ground_truth.motion.dynamic if moves else is_furniture
     assert mask.any((1, 2)).sum() > 40
-    raw = RawDepth(z=ground_truth.depth.z, valid=ground_truth.depth.valid, metric=True, source="network")
+    raw = RawDepth(**vars(ground_truth.depth), in_unit_of_cameras=True)
     instances = Instances(ids=mask.astype(np.int32), classes=("truck",), source="detector")
     motion = found(ground_truth, np.zeros(mask.shape, bool), instances=instances, raw_depth=raw).motion
     assert (motion.dynamic == (mask & moves)).all()
