@@ -182,7 +182,7 @@ def _decided_tables(
             clip = hashes[begin : begin + BATCH]
             table = _decide(clip, part.slice(begin, BATCH), corpus, recipe)
             keys = splitter.keys(table["source_hash"].to_numpy())
-            table = _with_columns(table, split_key=keys, split=splitter.splits(keys))
+            table = _with_columns(table, split_key=keys, split=splitter.assign(keys, table["split"]))
             was_kept = None
             if kept_before is not None:
                 was_kept = np.searchsorted(kept_before, clip, "right") > np.searchsorted(kept_before, clip, "left")

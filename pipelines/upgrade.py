@@ -159,12 +159,6 @@ def caption_options(saved_recipe: Mapping[str, Any]) -> list[str]:
     return ["caption.kind=none"] if saved_recipe.get("caption", {}).get("kind", "none") == "none" else []
 
 
-def link_old_folders(export: Path) -> None:
-    """Gives the folders of an exported clip their former names too."""
-    if (export / "instances").exists():
-        (export / "things").symlink_to("instances")
-
-
 def count_progress(out: str) -> Progress | None:
     """The progress of a run of the first release, counted from its shards; None for other runs."""
     blocks = [json.loads(line)["block"] for uri in _plan(out) for line in files.read_bytes(uri).splitlines()[1:]]

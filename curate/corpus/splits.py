@@ -77,6 +77,15 @@ class Splitter:
                 "%d videos keep their split, though a copy is in another; delete selection.parquet to split anew", apart
             )
 
+    def assign(self, keys: Hashes, published: pa.ChunkedArray) -> np.ndarray:
+        """The split of each clip: the one that it was published with, or else that of its key."""
+        is_published = published.is_valid().to_numpy()
+        if is_published.any() and self._config != Splits():
+            log.warning(
+                "%d clips keep the split that they were published with, whatever `splits` says", is_published.sum()
+            )
+        return np.where(is_published, published.to_numpy(), self.splits(keys))
+
     def splits(self, keys: Hashes) -> np.ndarray:
         """The split of each key. Its permutation is read as a number from 0 to 1: first comes test, then validation, then train."""
         share, config = keys * self._factor / 2.0**64, self._config

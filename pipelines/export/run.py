@@ -1,7 +1,7 @@
 """`worldreel export`: clips and shots in the formats of other tools.
 
-A worker writes the files of a clip, or of consecutive clips, to a scratch folder and copies them to the destination. The record
-`exported/CLIP_ID.json` is written last. Clips whose record is up to date are skipped, so the same command resumes.
+A worker stages the files of a clip, or of consecutive clips. They are committed together with `exported/CLIP_ID.json`, which
+describes them. Clips that are up to date are skipped, so the same command resumes.
 """
 
 import functools
@@ -12,7 +12,7 @@ import shutil
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
 from importlib import import_module
@@ -27,36 +27,45 @@ from pipelines.engine.parallel import map_tasks
 from pipelines.engine.progress import number
 from pipelines.engine.tasks import Done, Task, Worker
 from pipelines.engine.workers.pool import InlinePool, LocalPool, this_machine
-from pipelines.export import shots, viewer
+from pipelines.export import shots, upgrade, viewer
 from pipelines.export.formats import single
+from pipelines.export.origin import Origin
 from pipelines.export.sequence import Format, Sequence, SizeChoice
 from pipelines.export.source import SourceReader
-from shared import config, files, shards
+from shared import config, files, output, shards
 from shared.errors import InputError
-from shared.files.lock import Lock
+from shared.output import Output, Result, kinds
 from shared.process import heartbeat, terminal
+from shared.shards.index import SCORE
 from shared.shards.kept import read_kept
 
-SETTINGS, RECORDS = "export.json", "exported"
+SETTINGS, RECORDS, SPLITS = "export.json", "exported", "splits.json"
+_LISTS = "lists"
+"""The key of the result with the files that list many clips."""
 PROGRESS_EVERY_S = 20.0
 SHOWN_NOTES = 10
-_IDENTIFYING = ("clip_id", "work_key", "annotators", "caption", "licence")
-"""If one of these columns of the index changes, the clip is exported again."""
+_UNUSED = (SCORE, "embedding")
+"""No format has the columns of the index that begin so, and a change of them outdates no export."""
 _WITHOUT_SOURCE = "its source cannot be read again"
 """These words are in the note of a sequence that has the stored frames instead."""
 
 
 def export(out: str, clip_id: str | None, to: str, *, size: str = "stored", shot: bool = False) -> Path:
-    """Writes all labels of one clip, or of its shot, into the new local folder `to`. See `viewer.find_clip` for the default clip.
+    """Writes all labels of one clip, or of its shot, into the local folder `to`. See `viewer.find_clip` for the default clip.
 
-    Raises InputError if the run does not have the clip, or if `to` exists.
+    Raises InputError if the run does not have the clip, or if `to` holds another clip.
     """
     if files.is_remote(to):
         raise InputError(f"{to}: is no local folder; an export to a bucket needs --format")
-    sources = SourceReader(out)
-    with files.new_folder(to) as folder:
-        sequence = Sequence(viewer.find_shot(out, clip_id, join=shot), _parse_size(size), sources, even=False)
-        single.write(sequence, folder)
+    origin = Origin(out)
+    with output.write(to, kinds.CLIP_EXPORT, inputs=[origin.folder]) as target:
+        sequence = Sequence(viewer.find_shot(out, clip_id, join=shot), _parse_size(size), SourceReader(out), even=False)
+        row = origin.with_split(sequence.shot.rows[0])
+        if other := target.results.keys() - {row["clip_id"]}:
+            raise InputError(f"{to}: holds the export of another clip, {min(other)}; choose another folder")
+        single.write(sequence, Path(staging := target.staging()))
+        contents = output.staged_files(staging) | _splits_file({sequence.name: row["split"]})
+        target.put(row["clip_id"], config.digest([size, shot]), contents)
     journal.record(files.absolute(out), "exported", to=files.absolute(to))
     for note in sequence.notes:
         print(terminal.plain(f"{sequence.name}: {note}"), file=sys.stderr)
@@ -78,6 +87,7 @@ def export_all(
 ) -> None:
     """Writes the chosen clips in one format to a folder or a bucket, and prints the counts. `shot` joins consecutive clips.
 
+    Clips that the same choice exported before and no longer takes are deleted. Those of another run or choice remain.
     Raises InputError if no clip is chosen or `to` holds something else, and at the end if some clips could not be exported.
     """
     out, to, format_, size_choice = files.absolute(out), files.absolute(to), _format(format_name), _parse_size(size)
@@ -85,23 +95,70 @@ def export_all(
         raise InputError(f"--size {size}: expected an even width and height, which H.264 video needs")
     left_out, settings = Counter[str](), {"format": format_name, "size": size, "shot": shot}
     runs = _chosen_runs(out, clip_id, ClipFilter(kept=kept, commercial=commercial), left_out, shot=shot)
-    _check_destination(to, settings)
+    origin = Origin(out)
     count = 1 if clip_id is not None else workers or int(this_machine(with_gpus=False)["CPU"])
-    arguments = {"out": out, "to": to, "format_name": format_name, "size": size}
+    arguments = {"out": out, "format_name": format_name, "size": size}
     worker = Worker(factory=f"{__name__}:Exporter", arguments=arguments, kinds=frozenset(("export",)))
-    with Lock(to), closing(InlinePool(worker) if count == 1 else LocalPool([worker] * count)) as pool:
-        files.write_whole(files.join(to, SETTINGS), json.dumps(settings).encode())
+    with (
+        output.write(to, kinds.EXPORT, inputs=[origin.folder]) as target,
+        closing(InlinePool(worker) if count == 1 else LocalPool([worker] * count)) as pool,
+    ):
+        _begin(target, settings, [*format_.lists])
         journal.record(out, "exported", to=to)
-        report = _Report(others=set(files.sizes(files.join(to, RECORDS))))
-        for task, outcome in map_tasks(pool, _tasks(runs, to, report, SourceReader(out))):
+        report, choice = _Report(), config.digest([out, clip_id, kept, commercial])
+        others = target.results.keys() - {SETTINGS, _LISTS}
+        for task, outcome in map_tasks(pool, _tasks(runs, origin, target, settings, report, others)):
             if isinstance(outcome, Done):
-                report.add(outcome.value, is_new=True)
+                key, record = _key(task.key), outcome.value
+                contents = output.staged_files(task.arguments["staging"]) | {key: _to_json(record)}
+                facts = {"choice": choice, "splits": {each["name"]: each["split"] for each in record["sequences"]}}
+                upgrade.adopt_exported(target, key, contents, marker=_LISTS)
+                target.put(key, task.arguments["fingerprint"], contents, facts)
+                report.add(record, is_new=True)
             else:
                 report.fail(task, outcome.message)
-        for name, entry in format_.lists.items():
-            entries = [entry(*sequence) for sequence in sorted(report.captions.items())]
-            files.write_whole(files.join(to, name), json.dumps(entries, indent=1).encode())
-    report.finish(to, left_out)
+        dropped = {key for key in others if target.results[key].facts.get("choice") == choice}
+        _commit_lists(target, format_, report.captions, dropped)
+    report.finish(to, left_out, deleted=len(dropped), remaining=len(others - dropped))
+
+
+def _begin(target: Output, settings: dict[str, Any], lists: list[str]) -> None:
+    """Writes the options. Raises InputError if the folder has an export with other ones, or a list of the user's."""
+    uri, text = target.uri(SETTINGS), json.dumps(settings)
+    before = (
+        files.read_bytes(uri).decode(errors="replace") if SETTINGS in target.results and files.exists(uri) else text
+    )
+    if before != text:
+        advice = "repeat them, or choose a new folder"
+        raise InputError(f"{target.folder}: holds an export with other options ({before[:200]}); {advice}")
+    target.check_names([SPLITS])
+    upgrade.adopt_exported(target, _LISTS, lists, marker=SETTINGS)
+    target.check_names(lists)
+    target.put(SETTINGS, config.digest(settings), {SETTINGS: text.encode()})
+
+
+def _commit_lists(target: Output, format_: Format, captions: Mapping[str, str], dropped: set[str]) -> None:
+    """Drops these results, and writes the format's lists of the chosen sequences, and the splits of all in the folder."""
+    facts = (result.facts for key, result in target.results.items() if key not in dropped)
+    splits = dict(sorted(pair for each in facts for pair in each.get("splits", {}).items() if pair[1]))
+    contents, marks = _splits_file(splits), {name: {"split": split} for name, split in splits.items()}
+    for file, entry in format_.lists.items():
+        contents[file] = _to_json([entry(name, captions[name]) | marks.get(name, {}) for name in sorted(captions)])
+    lists = Result(fingerprint=config.digest([captions, splits]), files=sorted(contents))
+    target.commit({**dict.fromkeys(dropped), _LISTS: lists}, contents)
+
+
+def _splits_file(splits: Mapping[str, str | None]) -> dict[str, bytes]:
+    """The file with the split of each sequence by its name; no file if the clips were not curated."""
+    return {SPLITS: _to_json(splits)} if any(splits.values()) else {}
+
+
+def _key(clip_id: str) -> str:
+    return f"{RECORDS}/{clip_id}.json"
+
+
+def _to_json(value: Any) -> bytes:
+    return json.dumps(value, indent=1).encode()
 
 
 def _chosen_runs(
@@ -136,36 +193,23 @@ def _parse_size(text: str) -> SizeChoice:
     return int(found[2]), int(found[1])
 
 
-def _check_destination(to: str, settings: dict[str, Any]) -> None:
-    if files.exists(uri := files.join(to, SETTINGS)):
-        if (before := files.read_bytes(uri).decode(errors="replace")) != json.dumps(settings):
-            raise InputError(
-                f"{to}: holds an export with other options ({before[:200]}); repeat them, or choose a new folder"
-            )
-    elif files.exists(to) and not (
-        files.is_folder(to) and all(name.startswith("lock") for name in files.list_folder(to))
-    ):
-        raise InputError(f"{to}: holds other files, expected a new or empty folder, or an earlier run of this command")
-    files.check_writable(to)
-
-
 @dataclass
 class _Report:
     """Counts the outcomes, and tells the user the first notes and failures."""
 
-    others: set[str]
-    """The records in the destination that belong to no chosen clip."""
     captions: dict[str, str] = field(default_factory=dict)
-    """By the name of each exported sequence."""
+    """The caption of each chosen sequence, by its name."""
+    held_out: int = 0
     new: int = 0
     old: int = 0
     notes: int = 0
     failures: Counter[str] = field(default_factory=Counter)
     shown_at: float = field(default_factory=time.monotonic)
 
-    def add(self, record: dict[str, Any], *, is_new: bool) -> None:
+    def add(self, record: Mapping[str, Any], *, is_new: bool) -> None:
         for sequence in record["sequences"]:
             self.captions[sequence["name"]] = sequence["caption"]
+            self.held_out += len(sequence["clips"]) * (sequence["split"] not in (None, "train"))
             if is_new:
                 self.new += len(sequence["clips"])
             else:
@@ -183,7 +227,7 @@ class _Report:
             print(terminal.plain(f"{task.key}: {reason}"), file=sys.stderr)
         self.failures[reason] += len(task.arguments["rows"])
 
-    def finish(self, to: str, left_out: Counter[str]) -> None:
+    def finish(self, to: str, left_out: Counter[str], *, deleted: int, remaining: int) -> None:
         """Prints the counts. Raises InputError if a clip failed."""
         counts = [f"{self.old} there before", f"{self.failures.total()} failed"]
         counts += [f"{count} left out ({reason})" for reason, count in left_out.most_common()]
@@ -192,10 +236,12 @@ class _Report:
             lines.append(f"The clips are joined into {number(len(self.captions), 'shot')}.")
         if self.notes > SHOWN_NOTES:
             lines.append(f"All {self.notes} notes are in the records under {files.join(to, RECORDS)}.")
-        if self.others:
-            lines.append(
-                f"The files of {number(len(self.others), 'clip')} that this command did not choose remain there."
-            )
+        if self.held_out:
+            lines.append(f"{files.join(to, SPLITS)} marks {number(self.held_out, 'clip')} as held out from training.")
+        if deleted:
+            lines.append(f"The files of {number(deleted, 'clip')} that this command no longer chooses were deleted.")
+        if remaining:
+            lines.append(f"The files of {number(remaining, 'clip')} that this command did not choose remain there.")
         print("\n".join(map(terminal.plain, lines)))
         if self.failures:
             ((reason, _),) = self.failures.most_common(1)
@@ -203,51 +249,46 @@ class _Report:
             raise InputError(f"{to}: {failed} could not be exported ({reason}); the same command tries again")
 
 
-def _tasks(runs: Iterable[list[Row]], to: str, report: _Report, sources: SourceReader) -> Iterator[Task]:
-    """A task for each run of clips whose record is missing or out of date. The other runs are reported as done."""
-    timeout_s = Fleet().clip_timeout_s
-    for rows in runs:
-        key, digest = rows[0]["clip_id"], config.digest([[row[name] for name in _IDENTIFYING] for row in rows])
-        uri = files.join(to, RECORDS, name := f"{key}.json")
-        if name in report.others:
-            report.others.remove(name)
-            record = json.loads(files.read_bytes(uri))
-            if record["digest"] == digest and not _has_other_source(record, rows[0]["source"], sources):
+def _tasks(
+    runs: Iterable[list[Row]],
+    origin: Origin,
+    target: Output,
+    settings: dict[str, Any],
+    report: _Report,
+    others: set[str],
+) -> Iterator[Task]:
+    """A task for each run of clips that is missing or out of date. Other runs are reported as done; all leave `others`."""
+    timeout_s, sources = Fleet().clip_timeout_s, SourceReader(origin.out)
+    for run in runs:
+        rows = [{name: value for name, value in row.items() if not name.startswith(_UNUSED)} for row in run]
+        rows, clip_id = list(map(origin.with_split, rows)), rows[0]["clip_id"]
+        fingerprint = origin.fingerprint(rows, settings)
+        others.discard(key := _key(clip_id))
+        if target.is_up_to_date(key, fingerprint):
+            record = json.loads(files.read_bytes(target.uri(key)))
+            if "source_stamp" not in record or record["source_stamp"] == sources.stamp(rows[0]["source"]):
                 report.add(record, is_new=False)
                 continue
-            files.remove(uri)
-        arguments = {"rows": rows, "digest": digest, "uri": uri}
-        yield Task(kind="export", key=key, shard=rows[0]["shard"], arguments=arguments, timeout_s=timeout_s)
-
-
-def _has_other_source(record: dict[str, Any], source: str, sources: SourceReader) -> bool:
-    """Whether the source has moved since the export, or could not be read then and has changed since."""
-    if any(sequence["source"] != source for sequence in record["sequences"]):
-        return True
-    return _lacks_source(record) and record.get("source_stamp") != sources.stamp(source)
-
-
-def _lacks_source(record: dict[str, Any]) -> bool:
-    return any(_WITHOUT_SOURCE in note for sequence in record["sequences"] for note in sequence["notes"])
+        arguments = {"rows": rows, "fingerprint": fingerprint, "staging": target.staging()}
+        yield Task(kind="export", key=clip_id, shard=rows[0]["shard"], arguments=arguments, timeout_s=timeout_s)
 
 
 class Exporter:
     """The worker. It is called with the index rows of consecutive clips, and returns their record."""
 
-    def __init__(self, *, out: str, to: str, format_name: str, size: str) -> None:
-        self._read, self._to = functools.partial(read_kept, shards.folder_of(out)), to
+    def __init__(self, *, out: str, format_name: str, size: str) -> None:
+        self._read = functools.partial(read_kept, shards.folder_of(out))
         self._format, self._sources = _format(format_name), SourceReader(out)
         self._size: SizeChoice = _parse_size(size)
 
     def __call__(self, task: Task) -> dict[str, Any]:
-        written = [self._write(shot) for shot in shots.join_clips(task.arguments["rows"], self._read)]
-        record = {"digest": task.arguments["digest"], "sequences": written}
-        if _lacks_source(record):
-            record["source_stamp"] = self._sources.stamp(written[0]["source"])
-        files.write_whole(task.arguments["uri"], json.dumps(record, indent=1).encode())
-        return record
+        joined = shots.join_clips(task.arguments["rows"], self._read)
+        written = [self._write(shot, task.arguments["staging"]) for shot in joined]
+        if any(_WITHOUT_SOURCE in note for sequence in written for note in sequence["notes"]):
+            return {"sequences": written, "source_stamp": self._sources.stamp(written[0]["source"])}
+        return {"sequences": written}
 
-    def _write(self, shot: shots.Shot) -> dict[str, Any]:
+    def _write(self, shot: shots.Shot, staging: str) -> dict[str, Any]:
         sequence = Sequence(shot, self._size, self._sources, even=self._format.has_video)
         if missing := [label for label in self._format.requires if not sequence.has(label)]:
             raise InputError(f"has no {' and no '.join(missing)}, which this format needs")
@@ -256,13 +297,14 @@ class Exporter:
             for path in filter(Path.is_file, sorted(Path(scratch).rglob("*"))):
                 heartbeat.move_on()
                 with open(path, "rb") as file:
-                    uri = files.join(self._to, path.relative_to(scratch).as_posix())
+                    uri = files.join(staging, path.relative_to(scratch).as_posix())
                     files.write_whole(uri, functools.partial(shutil.copyfileobj, file))
         columns = ("clip_id", "first_frame", "last_frame", "num_frames", "degenerate", "licence", "annotator_licences")
         return {
             "name": sequence.name,
             "source": sequence.source,
             "caption": sequence.caption,
+            "split": shot.rows[0]["split"],
             "height": sequence.view.size[0],
             "width": sequence.view.size[1],
             "fps": sequence.fps,

@@ -20,12 +20,14 @@ from curate.report.scene import build_scene
 from pipelines.annotate import status
 from pipelines.curate.kept import ALL_CLIPS
 from pipelines.engine.shard import find_waiting
-from pipelines.export import shots
+from pipelines.export import shots, upgrade
 from pipelines.export.formats import ply as ply_files
-from shared import files, shards
+from pipelines.export.origin import warn_if_outdated
+from shared import files, output, shards
 from shared.clip import AnnotatedClip
-from shared.config import load
+from shared.config import digest, load
 from shared.errors import InputError
+from shared.output import kinds
 from shared.process import terminal
 from shared.shards.members import decode
 from shared.shards.selection import find_selected, read_selection
@@ -34,6 +36,9 @@ MOST_POINTS = 400_000
 """The most points that the viewer of a laptop rotates smoothly."""
 MAX_SHOT_FRAMES = 200
 """The page of a longer shot shows every n-th frame."""
+_PAGE = "index.html"
+_RECORDING = rb"(?s)RRF.*worldreel"
+"""The beginning of a file of Rerun that names worldreel as its application."""
 
 
 def look(
@@ -49,8 +54,12 @@ def look(
     """Write a clip of a run, or with `shot` its whole shot, as `to`/index.html, and return the path of the page.
 
     `beside` is another run that has the same clip, such as its ground truth. `ply` and `rerun` are files for other viewers.
-    Raises InputError if a run does not have the clip.
+    Raises InputError if a run does not have the clip, or if a file of the user's would be replaced.
     """
+    output.check(to, kinds.PAGE, inputs=filter(None, (out, beside)))
+    for uri, beginning in ((ply, ply_files.BEGINNING), (rerun, _RECORDING)):
+        if uri is not None:
+            output.check_file(uri, beginning)
     if shot:
         whole = find_shot(out, clip_id, join=True)
         row, clip = whole.rows[0], _as_clip(whole)
@@ -61,14 +70,14 @@ def look(
         clips = {Path(out).name: clip, Path(beside).name: _as_clip(find_shot(beside, row["clip_id"], join=shot))}
     if clip.id != row["clip_id"]:  # scores and verdicts belong to single clips
         row = shards.index_row(clip, annotator_licences=row["annotator_licences"] or ())
+    recipe, saved = CurateRecipe(), files.join(out, "selection.yaml")
+    if files.exists(saved):
+        recipe = load(CurateRecipe, yaml.safe_load(files.read_bytes(saved)))
+    page = _write(clips, to, row, None if warn_if_outdated(out) else find_selected(out, row["clip_id"]), recipe)
     if ply is not None:
         files.write_whole(ply, as_ply(clip))
     if rerun is not None:
         write_rerun(clip, rerun)
-    recipe, saved = CurateRecipe(), files.join(out, "selection.yaml")
-    if files.exists(saved):
-        recipe = load(CurateRecipe, yaml.safe_load(files.read_bytes(saved)))
-    page = _write(clips, to, row, find_selected(out, row["clip_id"]), recipe)
     print(terminal.plain(str(page)))
     return page
 
@@ -192,6 +201,8 @@ def _write(
     recipe: CurateRecipe,
 ) -> Path:
     scripts = [f"<script>{clip_page.labels(clip)}</script>" for clip in clips.values()]
-    path = Path(to) / "index.html"
-    files.write_whole(str(path), clip_page.page(row, selected, recipe, scripts, list(clips)).encode())
-    return path
+    page = clip_page.page(row, selected, recipe, scripts, list(clips))
+    with output.write(to, kinds.PAGE) as target:
+        upgrade.adopt_page(target, _PAGE)
+        target.put(_PAGE, digest(page), {_PAGE: page.encode()})
+    return Path(to) / _PAGE

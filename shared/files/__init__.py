@@ -246,21 +246,6 @@ def write_whole(uri: Uri, content: bytes | Callable[[BinaryIO], None]) -> None:
             _write_local(split(uri)[1], content)
 
 
-@contextlib.contextmanager
-def new_folder(path: str) -> Iterator[Path]:
-    """A local folder to fill, which appears at `path` when the block ends without an error. Raises InputError if `path` exists."""
-    folder = Path(path)
-    if folder.exists():
-        raise InputError(f"{path}: already exists, expected the name of a new folder")
-    partial = folder.with_name(f"{folder.name}.partial-{os.getpid()}")
-    try:
-        partial.mkdir(parents=True)
-        yield partial
-        partial.rename(folder)
-    finally:
-        shutil.rmtree(partial, ignore_errors=True)
-
-
 def open_to_readers(folder: Path) -> None:
     """Gives weight files the permissions of their folder, because safetensors writes files that only their owner can read."""
     for path in folder.rglob("*.safetensors"):

@@ -81,6 +81,7 @@ INDEX = pa.schema(
         ("embedding", pa.list_(pa.float32())),  # of length 1; null unless the recipe asks for it
         ("phash", pa.int64()),  # perceptual hash of a frame near the middle; null where there is none
         ("work_key", pa.string()),  # hash of clip, recipe and models: another value means other labels
+        ("split", pa.string()),  # of a published clip that was curated; `curate` keeps it
         ("format", pa.int32()),
         ("shard", pa.string()),  # file name of the tar beside this index
         ("parts", PARTS),

@@ -7,6 +7,8 @@ from collections.abc import Iterable
 
 import numpy as np
 
+BEGINNING = b"ply\nformat binary_little_endian 1.0\ncomment worldreel\n"
+
 
 def write(file: io.BufferedIOBase, batches: Iterable[tuple[np.ndarray, np.ndarray]]) -> None:
     """Takes batches of positions and RGB colors. They wait on disk, because the header states their number."""
@@ -19,6 +21,6 @@ def write(file: io.BufferedIOBase, batches: Iterable[tuple[np.ndarray, np.ndarra
             count += len(rows)
         properties = [*(f"float {axis}" for axis in "xyz"), *(f"uchar {name}" for name in ("red", "green", "blue"))]
         header = "".join(f"property {one}\n" for one in properties)
-        file.write(f"ply\nformat binary_little_endian 1.0\nelement vertex {count}\n{header}end_header\n".encode())
+        file.write(BEGINNING + f"element vertex {count}\n{header}end_header\n".encode())
         body.seek(0)
         shutil.copyfileobj(body, file)

@@ -5,7 +5,7 @@ from pathlib import Path
 import cv2
 import numpy as np
 
-from pipelines import upgrade
+from pipelines.export import upgrade
 from pipelines.export.formats import colmap, nerfstudio, writers
 from pipelines.export.sequence import Frame, Sequence
 from shared.video import exr
@@ -17,7 +17,7 @@ def write(sequence: Sequence, folder: Path) -> None:
     if sequence.has("cameras"):
         colmap.write_model(sequence, folder)
         colmap.note_fixed_camera(sequence)
-    upgrade.link_old_folders(folder)
+    upgrade.copy_old_folders(folder)
 
 
 def _with_labels_written(frame: Frame, folder: Path) -> Frame:

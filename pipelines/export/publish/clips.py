@@ -2,134 +2,164 @@
 
 import itertools
 import json
-from collections import Counter
+import re
+from collections import Counter, defaultdict
 from collections.abc import Iterator
-from operator import itemgetter
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import cv2
 import numpy as np
 
 from pipelines.curate.kept import ALL_CLIPS, ClipFilter, Row, why_none
 from pipelines.engine import journal
-from pipelines.export.publish import data_card, hub
-from pipelines.export.publish.data_card import Codec, Published
-from shared import files, read_member, shards
+from pipelines.export import upgrade
+from pipelines.export.origin import Origin
+from pipelines.export.publish import hub
+from pipelines.export.publish.data_card import PREVIEWS, READER, Codec, Published
+from shared import config, files, output, read_member, shards
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
 from shared.labels import visualize
+from shared.output import Output, Result, kinds
+from shared.shards import current
 from shared.shards.index import INDEX, SCORE
 from shared.shards.kept import read_kept
-from shared.shards.members import restate, unseal
+from shared.shards.members import seal, unseal
 
 CLIPS_PER_SHARD = 256
-PREVIEWS = 6
+_CARD = "README.md"
 _NAMES = {"json": "worldreel.txt"}
 """The JSON member of clips differs in its fields, which loaders of tables reject. It is published as text."""
-_IDENTITY = itemgetter("clip_id", "work_key")
+_VERBATIM = ("clip_id", "caption", "licence", "embedding", "shard", "parts")
+"""The facts of a clip in which no path is looked for."""
+_FOLDERS = re.compile(r"""(?:file://|(?<![^\s(='":]))/(?=[^\s/])(?:[^(),]*/)?""")
+"""Matches the folders of an absolute path within a text, such as the name of a model that was loaded from a disk."""
 
 
 def describe(out: str, dest: str, which: ClipFilter, codec: Codec) -> Published:
     """Counts the clips that `publish` would write, and makes their card. Nothing is written and the hub is not contacted.
 
-    Raises InputError if no clip is left.
+    Raises InputError if no clip is left, or if DEST is a folder of another kind.
     """
-    repository = hub.repository(dest, "dataset")
-    folder = _staging_folder(out, repository) if repository else dest
-    published = Published()
-    for row in which.rows(out, published.left_out):
-        published.add(row)
-    if not published.clips:
-        raise InputError(f"{out}: no clip can be published ({why_none(published.left_out)})")
-    title = (repository or folder.rstrip("/")).rpartition("/")[2]
-    published.card = data_card.write(published, title, repository, codec)
+    origin, published = Origin(out), Published(dest=dest, codec=codec)
+    output.check(_local_folder(out, dest), kinds.PUBLICATION, inputs=[origin.folder])
+    for _ in _plan_shards(origin, which, published):
+        pass
     return published
 
 
 def publish(
     out: str, dest: str, which: ClipFilter = ALL_CLIPS, *, codec: Codec = "compact", private: bool = False
 ) -> Published:
-    """Writes DEST/shards, DEST/README.md and previews, and uploads them if DEST is `hf://datasets/USER/NAME`.
+    """Writes or updates DEST/shards, the card and the previews, and uploads them if DEST is `hf://datasets/USER/NAME`.
 
-    An interrupted call resumes when it is repeated. Raises InputError if no clip is left, if DEST holds other clips, or if the
-    hub refuses.
+    New shards replace the old ones in one commit, together with the card. An interrupted call resumes when it is repeated.
+    Raises InputError if no clip is left, if DEST holds other clips or a README.md of the user's, or if the hub refuses.
     """
-    published = describe(out, dest, which, codec)
-    repository = hub.repository(dest, "dataset")
-    folder = _staging_folder(out, repository) if repository else dest
+    origin, published = Origin(out), Published(dest=dest, codec=codec)
+    folder, repository = _local_folder(out, dest), hub.repository(dest, "dataset")
+    planned = _plan_shards(origin, which, published)
+    planned = itertools.chain([next(planned)], planned)  # refuses before anything is made if no clip is left
     if repository:
         hub.create(repository, "dataset", private=private)
-    journal.record(files.absolute(out), "published", to=files.absolute(dest))
-    for name, labels in published.tables.items():
-        rows = which.rows(out, Counter())
-        _write_table(out, folder, name, (row for row in rows if data_card.labels(row) == labels), codec)
-    if shards.is_committed(files.join(folder, "shards"), f"clips-{len(published.tables) + 1}-000000"):
-        raise _other_clips(folder)
-    files.write_whole(files.join(folder, "read_member.py"), Path(read_member.__file__).read_bytes())
-    if sheet := _previews(folder):
-        files.write_whole(files.join(folder, "previews.jpg"), sheet)
-    files.write_whole(files.join(folder, "README.md"), published.card.encode())
-    if repository:
-        hub.upload(folder, repository, "dataset")
+    with output.write(folder, kinds.PUBLICATION, inputs=[origin.folder]) as target:
+        upgrade.check_card(target, _CARD)
+        target.check_names([_CARD, READER, PREVIEWS])
+        if not repository:
+            _check_same_clips(target, out)
+        journal.record(files.absolute(out), "published", to=files.absolute(dest))
+        results: dict[str, Result | None] = dict.fromkeys(target.results)
+        for stem, rows in planned:
+            key = _write_shard(target, origin, stem, rows, codec)
+            results[key] = replace(target.results[key], is_current=True)
+        contents = {_CARD: published.card.encode(), READER: Path(read_member.__file__).read_bytes()}
+        contents |= {PREVIEWS: _previews(origin, published.previewed)} if published.previewed else {}
+        fingerprint = config.digest([content.hex() for content in contents.values()])
+        results["card"] = Result(fingerprint=fingerprint, files=sorted(contents))
+        target.commit(results, {} if target.is_up_to_date("card", fingerprint) else contents)
+        if repository:
+            hub.upload(folder, repository, "dataset")
     return published
 
 
-def _write_table(out: str, folder: str, name: str, rows: Iterator[Row], codec: Codec) -> None:
-    """Write the shards that are not there yet. Raises InputError if one that is there holds other clips."""
-    target = files.join(folder, "shards")
-    for number in itertools.count():
-        group = list(itertools.islice(rows, CLIPS_PER_SHARD))
-        shard = f"{name}-{number:06d}"
-        there = []
-        if shards.is_committed(target, shard):
-            there = shards.read_index(files.join(target, f"{shard}.tar")).to_pylist()
-            if list(map(_IDENTITY, there)) != list(map(_IDENTITY, group)):
-                raise _other_clips(folder)
-        if group and (not there or any(_has_secret(target, row) for row in there)):
-            shards.write_shard(target, shard, (_item(out, row, codec) for row in group), names=_NAMES)
-        if not group:
-            return
+def _plan_shards(origin: Origin, which: ClipFilter, published: Published) -> Iterator[tuple[str, list[Row]]]:
+    """Yields the stem of each shard with its index rows, and counts them in `published`. Raises InputError if there are none."""
+    waiting, numbers = defaultdict[str, list[Row]](list), Counter[str]()
+    for row in map(origin.with_split, which.rows(origin.out, published.left_out)):
+        prefix = published.add(row := _without_paths(row))
+        waiting[stem := f"{prefix}-{numbers[prefix] // CLIPS_PER_SHARD:06d}"].append(row)
+        numbers[prefix] += 1
+        if len(waiting[stem]) == CLIPS_PER_SHARD:
+            yield stem, waiting.pop(stem)
+    if not published.clips:
+        raise InputError(f"{origin.out}: no clip can be published ({why_none(published.left_out)})")
+    yield from waiting.items()
 
 
-def _has_secret(folder: str, row: Row) -> bool:
-    """Whether an earlier release published this clip with a signed address."""
-    return (
-        files.is_web(row["source"]) and unseal(shards.read_members(folder, row, ())["json"])["source"] != row["source"]
-    )
+def _write_shard(target: Output, origin: Origin, stem: str, rows: list[Row], codec: Codec) -> str:
+    """Writes a shard unless it is up to date, and returns its key. Readers ignore a new shard until the last commit."""
+    fingerprint = origin.fingerprint(rows, codec)
+    name = f"{stem}.{fingerprint[:8]}"
+    before = target.results.get(key := f"shards/{name}", Result(is_current=False))
+    if current.version(before) != fingerprint or not target.is_whole(before):
+        staging, items = target.staging(), (_item(origin.shards, row, codec) for row in rows)
+        shards.write_shard(files.join(staging, "shards"), name, items, names=_NAMES)
+        result = current.result_of(name, fingerprint, is_current=before.is_current)
+        target.commit({key: result}, output.staged_files(staging))
+    return key
 
 
-def _other_clips(folder: str) -> InputError:
-    return InputError(f"{folder}: holds other clips, expected an empty folder or an earlier run of this command")
+def _check_same_clips(target: Output, out: str) -> None:
+    """Raises InputError if a publication has clips and `out` has none of them, because an update would delete them all."""
+
+    def clip_ids(uri: str) -> Iterator[str]:
+        return (each for table in shards.iter_index(uri, ["clip_id"]) for each in table["clip_id"].to_pylist())
+
+    names = (current.name_of(result) for result in target.results.values() if target.is_whole(result))
+    there = {each for name in names if name for each in clip_ids(target.uri("shards", f"{name}.tar"))}
+    if there and there.isdisjoint(clip_ids(out)):
+        raise InputError(f"{target.folder}: holds other clips, and none of {out}; choose another folder")
 
 
-def _item(out: str, row: Row, codec: Codec) -> tuple[str, dict[str, bytes], Row]:
-    folder = shards.folder_of(out)
+def _item(folder: str, row: Row, codec: Codec) -> tuple[str, dict[str, bytes], Row]:
+    """The ID, the members and the index row of a published clip."""
     if row.keys() & {"kept_frames", "pixels", "doubted_instances"}:
         clip, row = _read_and_measure(folder, row)
         members = shards.encode(clip, shards.Store(codec=codec), truth=row["dataset"])
     else:
         members = shards.read_members(folder, row)
-        stated = {name: row[name] or "" for name in ("source", "caption", "licence")}
-        members["json"] = restate(members["json"], **stated)  # the index may be corrected, and is read without secrets
-        if codec == "plain":
-            members = shards.encode(shards.decode(row["clip_id"], members), shards.Store(codec="plain"))
-    names = ("clip_id", "source", "caption", "licence", "dataset", "fps", "num_frames", "height", "width")
-    facts = {name: row[name] for name in names}
-    facts |= {
-        "caption_source": row["caption_source"] or "",
-        "annotator_licences": list(row["annotator_licences"] or ()),
-    }
-    members["facts.json"] = json.dumps(facts).encode()
+        if any(name.endswith(".wrz" if codec == "plain" else ".npy") for name in members):
+            clip = shards.decode(row["clip_id"], members)
+            members = shards.encode(clip, shards.Store(codec=codec), truth=row["dataset"])
+    stated = {name: row[name] or "" for name in ("source", "caption", "caption_source", "licence")}
+    members["json"] = seal(_without_paths(unseal(members["json"]) | stated))  # the index has the corrections
+    facts = {name: row[name] for name in ("clip_id", "dataset", "fps", "num_frames", "height", "width")}
+    facts |= {"annotator_licences": list(row["annotator_licences"] or ()), "split": row["split"] or "train"}
+    members["facts.json"] = json.dumps(facts | stated).encode()
     columns = {name: value for name, value in row.items() if name in INDEX.names or name.startswith(SCORE)}
-    return row["clip_id"], members, _without_place(columns)
+    return row["clip_id"], members, {name: value for name, value in columns.items() if value is not None}
 
 
-def _without_place(row: Row) -> Row:
-    """An index row without the columns that `write_shard` adds."""
-    kept = {
-        name: value for name, value in row.items() if name not in ("shard", "parts", "format") and value is not None
-    }
-    return {**kept, "annotators": dict(row["annotators"] or ())}
+def _without_paths(facts: Row) -> Row:
+    """The index row or the JSON member of a clip without the folders of this machine, which often hold the user's name.
+
+    A hash takes the place of the source's folder, so that videos of the same name stay apart.
+    """
+
+    def shorten(value: Any) -> Any:
+        if isinstance(value, dict):
+            return {name: shorten(each) for name, each in value.items()}
+        if isinstance(value, list | tuple):
+            return type(value)(map(shorten, value))
+        return public if value == source else _FOLDERS.sub("", value) if isinstance(value, str) else value
+
+    source = public = facts["source"]
+    if _FOLDERS.search(source) and not files.is_remote(source):
+        folder, _, name = source.rstrip("/").rpartition("/")
+        public = f"{config.digest(folder, 4)}/{name}"
+    return facts | {name: shorten(value) for name, value in facts.items() if name not in _VERBATIM}
 
 
 def _read_and_measure(folder: str, row: Row) -> tuple[AnnotatedClip, Row]:
@@ -144,25 +174,24 @@ def _read_and_measure(folder: str, row: Row) -> tuple[AnnotatedClip, Row]:
     return clip, columns | shards.motion_columns(clip) | {SCORE + name: value for name, value in clip.scores.items()}
 
 
-def _previews(folder: str) -> bytes:
-    """The middle frame of a few clips with its depth and dynamic pixels, as JPEG. It is empty if no clip has all three."""
+def _previews(origin: Origin, rows: list[Row]) -> bytes:
+    """The middle frame of each clip with its depth and dynamic pixels, as one JPEG."""
     lines = []
-    for clip in shards.read_clips(folder, ("rgb", "depth", "motion.dynamic")):
-        if clip.depth is None or clip.motion is None:
-            continue
+    for row in rows:
+        clip = read_kept(origin.shards, row, ("rgb", "depth", "motion.dynamic"))
+        assert clip.depth and clip.motion  # noqa: PT018
         t = slice(clip.shape[0] // 2, clip.shape[0] // 2 + 1)
         depth = visualize.depth(clip.depth.z[t], clip.depth.valid[t])[0]
         dynamic = visualize.marked(clip.rgb[t], clip.motion.dynamic[t])[0]
         line = np.concatenate((clip.rgb[t][0], depth, dynamic), axis=1)
         lines.append(cv2.resize(line, (960, round(line.shape[0] * 960 / line.shape[1])), interpolation=cv2.INTER_AREA))
-        if len(lines) == PREVIEWS:
-            break
-    if not lines:
-        return b""
     return cv2.imencode(".jpg", np.concatenate(lines)[..., ::-1], [cv2.IMWRITE_JPEG_QUALITY, 85])[1].tobytes()
 
 
-def _staging_folder(out: str, repository: str) -> str:
+def _local_folder(out: str, dest: str) -> str:
+    """The folder that is written: DEST itself, or one in OUT from which the hub gets its files."""
+    if (repository := hub.repository(dest, "dataset")) is None:
+        return dest
     if files.is_remote(out):
         raise InputError(f"{out}: publish clips in a bucket to a local folder first, and that folder to {repository}")
     return files.join(out, "published", repository.replace("/", "--"))

@@ -1,16 +1,28 @@
 """The README.md of a published dataset. Its code runs as it stands, for somebody who has nothing but the card."""
 
+import json
 import re
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Literal
 
 import yaml
 
+from curate.config import Licences
+from curate.verdicts.licences import refusal
+from pipelines.curate.kept import Row
+from pipelines.export.publish import hub
+from shared import files
 from shared.process import terminal
 
 Codec = Literal["compact", "plain"]
+READER, PREVIEWS = "read_member.py", "previews.jpg"
+_MAX_PREVIEWS = 6
+_COMMERCIAL = "The licences of all videos and of the models that labeled them allow commercial use."
+_NON_COMMERCIAL = "**Some videos or labels are non-commercial, or are not known to allow commercial use.**\n\n"
+_HUB_LICENCES = re.compile(r"cc-by(-nc)?(-sa|-nd)?-4\.0|cc0-1\.0|mit|apache-2\.0")
+"""Identifiers that the hub accepts in the field `license`."""
 _ARRAYS = {
     "depth": "frames, height, width; along the optical axis, in the unit of the poses; 0 is unknown",
     "flow.forward": "pairs, height, width, 2; optical flow to the next frame, in pixels",
@@ -19,81 +31,112 @@ _ARRAYS = {
 """What the card reads, if clips have it."""
 
 
-@dataclass
+@dataclass(kw_only=True)
 class Published:
     """What is published, as the card says it."""
 
+    dest: str
+    codec: Codec
     clips: int = 0
     num_bytes: int = 0
     seconds: float = 0.0
     left_out: Counter[str] = field(default_factory=Counter)
     licences: Counter[str] = field(default_factory=Counter)
     annotators: Counter[str] = field(default_factory=Counter)
-    groups: Counter[tuple[str, ...]] = field(default_factory=Counter)
-    """Counts the clips by their set of labels. Each group is published as its own table, with the same columns in every row."""
-    card: str = ""
-    """The text of README.md."""
+    restrictions: Counter[str] = field(default_factory=Counter)
+    """Counts the clips by the reasons why they may not be used commercially."""
+    tables: dict[tuple[str, ...], str] = field(default_factory=dict)
+    """The name of the table for each set of labels. `datasets` needs the same members in every row of a table."""
+    splits: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """Counts the clips by table and split."""
+    previewed: list[Row] = field(default_factory=list)
 
-    def add(self, row: Mapping[str, Any]) -> None:
+    def add(self, row: Row) -> str:
+        """Counts a clip, and returns how the names of the shards of its table and split begin."""
         self.clips += 1
         self.num_bytes += sum(part["size"] for part in row["parts"])
         self.seconds += row["num_frames"] / row["fps"]
         self.licences[row["licence"] or "not stated"] += 1
         self.annotators.update(f"{slot}: {source}" for slot, source in dict(row["annotators"] or {}).items())
-        self.groups[labels(row)] += 1
+        rule = Licences(commercial_ok=True)
+        reasons = refusal(rule, row["licence"], ()), refusal(rule, "own", row["annotator_licences"] or ())
+        self.restrictions.update(reason.removeprefix("licences: ") for reason in reasons if reason)
+        labels = tuple(sorted({part["name"].rpartition(".")[0] for part in row["parts"]} - {"", "facts"}))
+        if {"depth", "motion.dynamic"} <= set(labels) and len(self.previewed) < _MAX_PREVIEWS:
+            self.previewed.append(row)
+        name = self.tables.setdefault(labels, f"clips-{len(self.tables) + 1}" if self.tables else "clips")
+        self.splits[name, split := row["split"] or "train"] += 1
+        return _prefix(name, split)
 
     @property
-    def tables(self) -> dict[str, tuple[str, ...]]:
-        """The labels of each group, by the name of its table."""
-        return {f"clips-{number}" if number > 1 else "clips": group for number, group in enumerate(self.groups, 1)}
-
-
-def labels(row: Mapping[str, Any]) -> tuple[str, ...]:
-    """The members of a clip, without their file extensions."""
-    return tuple(sorted(part["name"].rpartition(".")[0] for part in row["parts"] if part["name"] != "json"))
-
-
-def write(published: Published, title: str, repository: str | None, codec: Codec) -> str:
-    """The card of a dataset that goes to a repository of the hub, or stays the folder that the card is in."""
-    about = {
-        "pretty_name": title,
-        "tags": ["video", "depth-estimation", "optical-flow", "camera-pose", "4d", "webdataset"],
-        "configs": [{"config_name": name, "data_files": f"shards/{name}-0*.tar"} for name in published.tables],
-    }
-    has_previews = any({"depth", "motion.dynamic"} <= set(group) for group in published.groups)
-    return f"""---
+    def card(self) -> str:
+        """The text of README.md."""
+        repository, configs = hub.repository(self.dest, "dataset"), {name: [] for name in self.tables.values()}
+        for name, split in sorted(self.splits, key=lambda pair: (pair[1] != "train", pair)):
+            configs[name].append({"split": split, "path": f"shards/{_prefix(name, split)}-0*.tar"})
+        title = (repository or files.absolute(self.dest).rstrip("/")).rpartition("/")[2]
+        about = {
+            "pretty_name": title,
+            **self._licence_fields(),
+            "tags": ["video", "depth-estimation", "optical-flow", "camera-pose", "4d", "webdataset"],
+            "configs": [{"config_name": name, "data_files": splits} for name, splits in configs.items()],
+        }
+        contents = {
+            f"{name}, {split}: {', '.join(labels)}": count
+            for labels, name in self.tables.items()
+            for (other, split), count in sorted(self.splits.items())
+            if other == name
+        }
+        return f"""---
 {yaml.safe_dump(about, sort_keys=False)}---
 # {as_markdown(title)}
 
-{published.clips:,} video clips ({published.seconds / 60:,.1f} minutes) with depth, cameras, optical flow, scene flow and
-motion masks, labeled with worldreel. They take {published.num_bytes / 2**30:.2f} GiB in the compact codec.
+{self.clips:,} video clips ({self.seconds / 60:,.1f} minutes) with depth, cameras, optical flow, scene flow and
+motion masks, labeled with worldreel. They take {self.num_bytes / 2**30:.2f} GiB in the compact codec.
 Plain arrays take about ten times as much.
 
-{"![Frames with their depth and dynamic pixels](previews.jpg)" if has_previews else ""}
+{f"![Frames with their depth and dynamic pixels]({PREVIEWS})" if self.previewed else ""}
 
 ## Load it
 
-{_usage(published.tables["clips"], repository, codec)}
+{_usage(self, configs["clips"][0]["split"], repository)}
+
+## Licences
+
+{table("licence of the video", "clips", self.licences)}
+
+{_NON_COMMERCIAL + table("reason", "clips", self.restrictions) if self.restrictions else _COMMERCIAL}
 
 ## What is in it
 
-{table("labels", "clips", {", ".join(group): count for group, count in published.groups.items()})}
+{table("table, split and labels", "clips", contents)}
 
-{table("label and its annotator", "clips", published.annotators)}
+{table("label and its annotator", "clips", self.annotators)}
 
-{table("licence of the video", "clips", published.licences)}
-
-{table("left out because", "clips", published.left_out) if published.left_out else "No annotated clip was left out."}
+{table("left out because", "clips", self.left_out) if self.left_out else "No annotated clip was left out."}
 """
 
+    def _licence_fields(self) -> dict[str, str]:
+        """The licence of the videos, if all have the same one and no annotator restricts their labels."""
+        name, *others = {re.sub(r"\s+", "-", licence.strip().lower()) for licence in self.licences}
+        is_plain = not others and not any(" of an annotator " in reason for reason in self.restrictions)
+        if is_plain and (name == "not-stated" or _HUB_LICENCES.fullmatch(name)):
+            return {"license": name.replace("not-stated", "unknown")}
+        return {"license": "other", "license_name": "see-the-card"}
 
-def _usage(group: tuple[str, ...], repository: str | None, codec: Codec) -> str:
-    """Code that reads clips with these labels, by `datasets` and by `webdataset`."""
-    source, download = '"webdataset", data_files="shards/clips-0*.tar"', ""
-    reader, shard = '"read_member.py"', '"shards/clips-000000.tar"'
+
+def _prefix(name: str, split: str) -> str:
+    return name if split == "train" else f"{name}-{split}"
+
+
+def _usage(published: Published, split: str, repository: str | None) -> str:
+    """Code that loads all tables by `datasets`, reads a clip of this split of the first, and reads the tars by `webdataset`."""
+    group = next(iter(published.tables))
+    reader, folder, download = f'"{READER}"', '"."', ""
     if repository:
-        source, download = f'"{repository}", "clips"', "\nfrom huggingface_hub import hf_hub_download"
-        reader, shard = (f'hf_hub_download("{repository}", {name}, repo_type="dataset")' for name in (reader, shard))
+        reader = f'huggingface_hub.hf_hub_download("{repository}", {reader}, repo_type="dataset")'
+        folder = f'huggingface_hub.snapshot_download("{repository}", repo_type="dataset")'
+        download = "import huggingface_hub\n"
     lines = ['video = clip["rgb.mp4"]["bytes"]  # an MP4 file']
     if "cameras" in group:
         lines += [
@@ -101,7 +144,7 @@ def _usage(group: tuple[str, ...], repository: str | None, codec: Codec) -> str:
             'intrinsics = np.array(clip["cameras.npz"]["intrinsics"])  # frames, 4; fx fy cx cy in pixels',
         ]
     imports, read, ending = "", "np.array", "npy"
-    if codec == "compact":
+    if published.codec == "compact":
         imports, read, ending = "import runpy\n\n", "read_member", "wrz"
         lines += ["", f'read_member = runpy.run_path({reader})["read_member"]']
     lines += [
@@ -113,10 +156,12 @@ def _usage(group: tuple[str, ...], repository: str | None, codec: Codec) -> str:
     return f"""{"Anywhere" if repository else "In the folder of this file"}, after `pip install datasets webdataset`:
 
 ```python
-{imports}import numpy as np
-from datasets import Video, load_dataset{download}
+{imports}{download}import numpy as np
+from datasets import Video, load_dataset
 
-clips = load_dataset({source}, split="train", streaming=True)
+names = {json.dumps([*published.tables.values()])}  # clips with the same labels share a table
+tables = {{name: load_dataset("{repository or "."}", name, streaming=True) for name in names}}
+clips = tables["clips"]["{split}"]  # each table has its splits, which are listed below
 clip = next(iter(clips.cast_column("rgb.mp4", Video(decode=False))))
 {code}
 ```
@@ -124,11 +169,14 @@ clip = next(iter(clips.cast_column("rgb.mp4", Video(decode=False))))
 The shards are plain tar files. `webdataset` gives the same members as bytes:
 
 ```python
-import webdataset{download}
+import glob
+import json
 
-shard = {shard}
-for clip in webdataset.WebDataset(shard, shardshuffle=False):
-    print(clip["__key__"], list(clip))
+{download}import webdataset
+
+shards = sorted(glob.glob({folder} + "/shards/clips-*.tar"))
+for clip in webdataset.WebDataset(shards, shardshuffle=False):
+    print(clip["__key__"], json.loads(clip["facts.json"])["split"], list(clip))
 ```
 
 With worldreel installed, `worldreel.read_clips(FOLDER)` reads a copy of this folder as whole clips."""

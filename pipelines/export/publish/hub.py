@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from shared.errors import InputError
+from shared.output import record
 
 Kind = Literal["dataset", "model"]
 _PREFIXES = {"dataset": "hf://datasets/", "model": "hf://"}
@@ -55,11 +56,11 @@ def upload(folder: str | Path, name: str, kind: Kind, extra: Mapping[str, bytes]
     # newer versions have only the second, which resumes too
     send = getattr(api, "upload_large_folder", api.upload_folder)
     with _explain_errors(name, "run the same command again: what has arrived is not sent again"):
-        send(repo_id=name, folder_path=folder, repo_type=kind)
+        send(repo_id=name, folder_path=folder, repo_type=kind, ignore_patterns=[f"{record.FOLDER}/*"])
         for path, content in extra.items():
             api.upload_file(path_or_fileobj=content, path_in_repo=path, repo_id=name, repo_type=kind)
         there = api.list_repo_files(name, repo_type=kind)
-        if old := [path for path in there if path.startswith("shards/") and not Path(folder, path).exists()]:
+        if old := [path for path in there if path.startswith("shards/clips-") and not Path(folder, path).exists()]:
             api.delete_files(name, old, repo_type=kind)
 
 

@@ -18,8 +18,10 @@ from pipelines.export.publish.hub import create
 from pipelines.train import generate
 from shared import shards
 from shared.errors import InputError
+from shared.shards import selection
 from tests.support import scene
 from tests.support.command import refusal, worldreel
+from tests.support.published import held_out_run
 from tests.support.servers import hub_server
 
 pytestmark = pytest.mark.filterwarnings("ignore:Use 'content:DeprecationWarning")  # the client's own
@@ -34,7 +36,10 @@ for folder, code in json.loads(sys.argv[1]):
     names = {}
     exec(code, names)
     depth, flow, moving = (names[name] for name in ("depth", "forward", "dynamic"))
-    found.append([float(depth.sum()), float(flow.sum()), int(moving.sum()), names["poses"].tolist()])
+    tables = [pair for table in names["tables"].values() for pair in table.items()]
+    undecoded = [(split, clips.cast_column("rgb.mp4", datasets.Video(decode=False))) for split, clips in tables]
+    splits = sorted((clip["__key__"], split) for split, clips in undecoded for clip in clips)
+    found.append([splits, float(depth.sum()), float(flow.sum()), int(moving.sum()), names["poses"].tolist()])
 assert "shared" not in sys.modules
 print(json.dumps(found))
 """
@@ -73,8 +78,9 @@ def code(card: Path) -> str:
     return "\n".join(re.findall("```python\n(.*?)```", card.read_text(), re.DOTALL))
 
 
-def test_the_code_of_a_data_card_runs_without_worldreel(hub: hub_server.Hub, out: str, tmp_path: Path) -> None:
-    """On the hub by name, and in a folder."""
+def test_the_code_of_a_data_card_runs_without_worldreel(hub: hub_server.Hub, tmp_path: Path) -> None:
+    """On the hub by name, and in a folder. It leads to all clips, each in its split."""
+    out = held_out_run(tmp_path / "run")
     worldreel("publish", out, "hf://datasets/someone/worlds")
     worldreel("publish", out, tmp_path / "folder")
     cards = [(tmp_path, hub.folder / "datasets/someone/worlds"), (tmp_path / "folder", tmp_path / "folder")]
@@ -89,7 +95,8 @@ def test_the_code_of_a_data_card_runs_without_worldreel(hub: hub_server.Hub, out
     assert ours.cameras is not None
     found = json.loads(done.stdout.splitlines()[-1])
     assert len(found) == 2
-    for depth, flow, moving, poses in found:
+    for splits, depth, flow, moving, poses in found:
+        assert splits == sorted([row["clip_id"], row["split"]] for row in selection.read_selection(out).to_pylist())
         assert depth == pytest.approx(ours.depth.z.sum(), rel=1e-5)
         assert flow == pytest.approx(ours.flow.forward.sum(), abs=1e-2)
         assert moving == ours.motion.dynamic.sum()

@@ -1,23 +1,30 @@
 """What `worldreel publish` writes into a folder. How others load it: test_hub.py."""
 
+import io
 import json
+import shutil
 import tarfile
 from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 import pytest
+import yaml
 
 from curate import measure
 from curate.config import CurateRecipe
 from curate.select import curate as select
 from pipelines.curate.kept import ClipFilter
+from pipelines.export import viewer
 from pipelines.export.publish import clips as publishing
 from pipelines.export.publish import data_card
+from pipelines.export.run import export_all
 from shared import read_member, shards
 from shared.errors import InputError
-from shared.shards import codecs, members
-from tests.support import scene
+from shared.shards import codecs, members, selection
+from tests.support import living, scene
+from tests.support.command import refusal, worldreel
+from tests.support.published import held_out_run, visible_files
 
 
 @pytest.fixture(scope="module")
@@ -32,11 +39,42 @@ def out(tmp_path_factory: pytest.TempPathFactory) -> str:
     return str(folder)
 
 
+@pytest.fixture(scope="module")
+def curated(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return held_out_run(tmp_path_factory.mktemp("curated"))
+
+
+@pytest.fixture
+def run(curated: Path, tmp_path: Path) -> Path:
+    return shutil.copytree(curated, tmp_path / "out")
+
+
+def in_tars(folder: Path, suffix: str) -> dict[str, bytes]:
+    """A member of each clip by the clip's ID, as a reader of plain tars gets it."""
+    found = {}
+    for path in sorted(folder.glob("shards/*.tar")):
+        with tarfile.open(path) as tar:
+            for member in tar:
+                clip_id, _, name = member.name.partition(".")
+                if name == suffix:
+                    assert clip_id not in found
+                    found[clip_id] = tar.extractfile(member).read()
+    return found
+
+
+def facts(folder: Path, name: str) -> dict[str, str]:
+    return {clip_id: json.loads(data)[name] for clip_id, data in in_tars(folder, "facts.json").items()}
+
+
+def splits(folder: Path) -> dict[str, str]:
+    return {row["clip_id"]: row["split"] for row in selection.read_selection(folder).to_pylist()}
+
+
 def test_clips_with_other_labels_are_a_table_of_their_own(out: str, tmp_path: Path) -> None:
     dest = str(tmp_path / "data")
     found = publishing.publish(out, dest)
-    assert (found.clips, list(found.tables)) == (3, ["clips", "clips-2"])
-    assert [len(shards.read_index(f"{dest}/shards/{name}-000000.tar")) for name in found.tables] == [2, 1]
+    assert found.splits == {("clips", "train"): 2, ("clips-2", "train"): 1}
+    assert [len(shards.read_index(tar)) for tar in sorted(Path(dest).glob("shards/*.tar"))] == [2, 1]
     card = Path(dest, "README.md").read_text()
     assert "| CC0 | 2 |" in card
     assert Path(dest, "previews.jpg").stat().st_size > 1000
@@ -48,8 +86,7 @@ def test_the_metadata_says_which_model_wrote_a_caption(tmp_path: Path) -> None:
         tmp_path / "shards", "a-00", [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip))]
     )
     publishing.publish(str(tmp_path), str(tmp_path / "data"))
-    with tarfile.open(tmp_path / "data" / "shards" / "clips-000000.tar") as tar:
-        assert json.load(tar.extractfile(f"{clip.id}.facts.json"))["caption_source"] == "a captioner"
+    assert facts(tmp_path / "data", "caption_source") == {clip.id: "a captioner"}
 
 
 def test_licences_are_text_in_the_card() -> None:
@@ -75,25 +112,145 @@ def test_clips_are_chosen_by_verdict_and_by_commercial_licence(out: str, tmp_pat
     assert sum(sold.left_out.values()) == 1
 
 
-def test_it_resumes_and_refuses_a_folder_of_other_clips(out: str, tmp_path: Path) -> None:
-    dest = str(tmp_path / "data")
-    publishing.publish(out, dest)
-    shard = Path(dest, "shards", "clips-000000.tar")
-    before = shard.stat().st_mtime_ns
-    publishing.publish(out, dest)
-    assert shard.stat().st_mtime_ns == before
-    shards.write_shard(str(Path(dest, "shards")), "clips-000000", [])
-    with pytest.raises(InputError, match="holds other clips"):
-        publishing.publish(out, dest)
+def test_it_resumes_after_an_interruption_that_readers_do_not_see(
+    run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    dest, written, write = tmp_path / "data", [], shards.write_shard
+
+    def write_but_second(folder: str, name: str, *arguments: object, **options: object) -> None:
+        written.append(name)
+        if len(written) == 2:
+            raise KeyboardInterrupt
+        write(folder, name, *arguments, **options)
+
+    publishing.publish(str(run), str(dest))
+    before = shards.read_index(dest).to_pylist()
+    monkeypatch.setattr(shards, "write_shard", write_but_second)
+    with pytest.raises(KeyboardInterrupt):
+        publishing.publish(str(run), str(dest), codec="plain")
+    assert shards.read_index(dest).to_pylist() == before
+    for _ in range(2):
+        publishing.publish(str(run), str(dest), codec="plain")
+    assert len(written) == len(set(written)) + 1  # only the interrupted shard is begun twice
+    assert in_tars(dest, "depth.npy").keys() == splits(run).keys()
+    assert not in_tars(dest, "depth.wrz")
 
 
-def test_plain_arrays_open_with_numpy(out: str, tmp_path: Path) -> None:
-    publishing.publish(out, str(tmp_path), codec="plain")
-    with tarfile.open(tmp_path / "shards" / "clips-000000.tar") as tar:
-        tar.extractall(tmp_path / "tar", filter="data")
-    depth = np.load(next((tmp_path / "tar").glob("*.depth.npy")))
+@pytest.mark.parametrize("change", ["licence", "caption", "codec", "split", "record"])
+def test_publishing_again_gives_what_a_first_publication_gives(run: Path, tmp_path: Path, change: str) -> None:
+    dest, fresh = tmp_path / "again" / "data", tmp_path / "fresh" / "data"
+    options = ["--kept", "--codec=plain"] if change == "codec" else ["--kept"]
+    worldreel("publish", run, dest, "--kept")
+    before = visible_files(dest)
+    if change == "record":  # as an earlier release left it, or as it is downloaded
+        shutil.rmtree(dest / ".worldreel")
+    if change in ("licence", "caption", "record"):
+        living.correct_index(run, "a-00", {"c0": {change.replace("record", "caption"): "CC-BY-NC-4.0"}})
+    worldreel("curate", run, "--recipe", run / "selection.yaml", *["--set=splits.validation=0"] * (change == "split"))
+    for folder in (dest, fresh):
+        worldreel("publish", run, folder, *options)
+    assert visible_files(dest) == visible_files(fresh) != before
+    if change in ("licence", "caption"):
+        assert facts(dest, change)["c0"] == "CC-BY-NC-4.0"
+        assert json.loads(in_tars(dest, "worldreel.txt")["c0"])[change] == "CC-BY-NC-4.0"
+
+
+def test_files_of_others_are_never_replaced(run: Path, out: str, tmp_path: Path) -> None:
+    def refused(source: object, dest: Path) -> str:
+        before = visible_files(dest)
+        said = refusal("publish", source, dest)
+        assert visible_files(dest) == before
+        return said
+
+    (dest := tmp_path / "project").mkdir()
+    (dest / "README.md").write_text("my project")
+    assert "README.md: is not worldreel's" in refused(run, dest)
+    (dest / "README.md").rename(dest / "notes.md")
+    worldreel("publish", run, dest)
+    assert (dest / "notes.md").read_text() == "my project"
+    assert "holds other clips" in refused(out, dest)
+    assert "is also the input" in refused(run, run)
+    (dest / "README.md").write_text((dest / "README.md").read_text() + "\nPlease cite us.\n")
+    assert "README.md: " in refused(run, dest)
+    shutil.rmtree(dest / ".worldreel")
+    assert "README.md: is not the card" in refused(run, dest)
+
+
+def test_a_clip_keeps_its_split_in_the_copy_and_in_a_copy_of_that(run: Path, tmp_path: Path) -> None:
+    expected = splits(run)
+    worldreel("publish", run, tmp_path / "first")
+    worldreel("publish", tmp_path / "first", tmp_path / "second")
+    for folder in (tmp_path / "first", tmp_path / "second"):
+        assert facts(folder, "split") == expected
+        worldreel("curate", folder)
+        assert splits(folder) == expected
+
+
+def test_an_outdated_selection_is_refused_with_kept_and_named_otherwise(
+    run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    living.correct_index(run, "a-00", {"c0": {"licence": "CC-BY-NC-4.0"}})
+    for command in (("publish", run, tmp_path / "a"), ("export", run, "--format=npz", "--to", tmp_path / "a")):
+        assert "is out of date" in refusal(*command, "--kept")
+        assert not (tmp_path / "a").exists()
+    for write in (
+        lambda: publishing.publish(str(run), str(tmp_path / "b")),
+        lambda: export_all(str(run), str(tmp_path / "c"), "npz", clip_id="c0"),
+        lambda: viewer.look(str(run), "c0", str(tmp_path / "d")),
+    ):
+        write()
+        assert capsys.readouterr().err.count("run `worldreel curate") == 1
+
+
+def test_no_path_of_this_machine_is_published(tmp_path: Path) -> None:
+    clip, home = scene.tiny("orbit"), "/home/somebody"
+    clip = clip.with_(
+        depth=replace(clip.depth, source=f"transformers:{home}/my models/depth"),
+        caption_source=f"{home}/captioner (mit)",
+        caption="either/or /this/too",
+    )
+    sources = [f"{home}/a/v.mp4", f"{home}/b (old)/v.mp4", f"file://{home}/v.mp4", f"sintel:{home}/alley"]
+    sources += ["https://example.org/get?id=/a/v.mp4", "s3://bucket/a/v.mp4"]
+    clips = [clip.with_(id=f"c{number}", source=source) for number, source in enumerate(sources)]
+    items = [(each.id, shards.encode(each, shards.Store()), shards.index_row(each)) for each in clips]
+    shards.write_shard(tmp_path / "out" / "shards", "a-00", items)
+    worldreel("publish", tmp_path / "out", dest := tmp_path / "data")
+    texts = [path.read_bytes() for path in dest.rglob("*") if path.is_file()]
+    texts.append(repr(shards.read_index(dest).to_pylist()).encode())
+    assert not [text[:50] for text in texts if b"somebody" in text or bytes(tmp_path) in text]
+    published = list(shards.read_clips(dest))
+    assert len({each.source for each in published}) == len(sources)
+    assert [each.source for each in published[-2:]] == sources[-2:]
+    assert published[0].caption == clip.caption
+
+
+@pytest.mark.parametrize(
+    ("licences", "annotator", "field", "is_restricted"),
+    [
+        (("CC-BY-4.0", "CC BY 4.0"), "apache-2.0", "cc-by-4.0", False),
+        (("CC-BY-NC-4.0",), "apache-2.0", "cc-by-nc-4.0", True),
+        (("CC-BY-4.0",), "cc-by-nc-4.0", "other", True),
+        (("CC-BY-4.0", "MIT"), "mit", "other", False),
+        (("",), "mit", "unknown", True),
+    ],
+)
+def test_the_card_states_the_licence(
+    out: str, licences: tuple[str, ...], annotator: str, field: str, is_restricted: bool
+) -> None:
+    published, row = data_card.Published(dest="data", codec="compact"), shards.read_index(out).to_pylist()[0]
+    for licence in licences:
+        published.add(row | {"licence": licence, "annotator_licences": [annotator]})
+    assert yaml.safe_load(published.card.split("---")[1])["license"] == field
+    assert ("are non-commercial" in published.card) == is_restricted
+
+
+def test_the_arrays_have_the_codec_that_the_card_reads(out: str, tmp_path: Path) -> None:
+    publishing.publish(out, str(tmp_path / "plain"), codec="plain")
+    depth = np.load(io.BytesIO(in_tars(tmp_path / "plain", "depth.npy").popitem()[1]))
     assert depth.shape[0] == 9
-    assert depth.max() > 0
+    publishing.publish(str(tmp_path / "plain"), str(tmp_path / "compact"))
+    again = read_member.read_member(in_tars(tmp_path / "compact", "depth.wrz").popitem()[1])
+    np.testing.assert_allclose(again, depth, rtol=0.01)
 
 
 def test_the_reader_of_one_file_agrees_with_the_codecs() -> None:

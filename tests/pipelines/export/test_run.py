@@ -1,4 +1,4 @@
-"""`worldreel export`: one clip with all its labels, and a selection that resumes. For the formats see test_export_formats.py."""
+"""`worldreel export`: one clip with all its labels, and a selection that resumes. For the formats see test_formats.py."""
 
 import json
 import shutil
@@ -14,10 +14,11 @@ from pipelines.export import run as exporting
 from shared import files, shards, video
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
-from shared.shards import codecs
+from shared.shards import codecs, selection
 from shared.video import exr
 from tests.support import living, scene, shot
 from tests.support.command import refusal, worldreel
+from tests.support.published import held_out_run, visible_files
 
 
 @pytest.fixture(scope="module")
@@ -76,16 +77,17 @@ def test_depth_and_flow_are_those_of_the_clip(truth: AnnotatedClip, folder: Path
     assert np.abs(flow - truth.flow.forward[3]).max() < 0.1
 
 
-def test_an_existing_folder_is_not_overwritten(folder: Path) -> None:
-    with pytest.raises(InputError, match="expected the name of a new folder"):
-        exporting.export(str(folder.parent), None, str(folder))
-    assert len(list((folder / "images").iterdir())) == 9
+def test_a_file_of_the_user_is_not_overwritten(folder: Path, tmp_path: Path) -> None:
+    (tmp_path / "transforms.json").write_text("mine")
+    with pytest.raises(InputError, match=r"transforms\.json: is not worldreel's"):
+        exporting.export(str(folder.parent), None, str(tmp_path))
+    assert [(path.name, path.read_text()) for path in tmp_path.iterdir()] == [("transforms.json", "mine")]
 
 
 def test_a_clip_without_labels_gives_its_frames(truth: AnnotatedClip, tmp_path: Path) -> None:
     out = shot.store([truth.with_(depth=None, cameras=None, flow=None, motion=None)], tmp_path / "out")
     worldreel("export", out, "--to", tmp_path / "one")
-    assert sorted(path.name for path in (tmp_path / "one").iterdir()) == ["images", "masks"]
+    assert sorted(path.name for path in (tmp_path / "one").glob("[!.]*")) == ["images", "masks"]
 
 
 @pytest.fixture(scope="module")
@@ -110,30 +112,64 @@ def listed(to: object) -> dict[str, str]:
     return {entry["clip_name"]: entry["caption"] for entry in json.loads(files.read_bytes(f"{to}/annotations.json"))}
 
 
-def contents(folder: Path) -> dict[Path, bytes]:
-    return {path.relative_to(folder): path.read_bytes() for path in folder.rglob("*.*")}
-
-
 def test_an_export_resumes_and_follows_the_run(run: Path, tmp_path: Path) -> None:
     out, to = shutil.copytree(run, tmp_path / "out"), tmp_path / "to"
     assert export(out, to).startswith(f"3 clips exported to {to}, 0 there before, 0 failed")
-    whole = contents(to)
+    whole = visible_files(to)
     (to / "exported" / "clip1.json").unlink()  # as if it had been interrupted
     (to / "pose_files" / "clip1.txt").unlink()
     assert export(out, to).startswith(f"1 clip exported to {to}, 2 there before")
-    assert contents(to) == whole
+    assert visible_files(to) == whole
     living.correct_index(out, "a-00", {"clip2": {"caption": "corrected"}})
+    worldreel("curate", out, "--set=min_frames=5")
     said = export(out, to, "--kept")
     assert "1 there before, 0 failed, 1 left out (not kept by `worldreel curate`)" in said
     assert "The files of 1 clip that this command did not choose remain" in said
     assert listed(to) == {"clip0": "a room, part 0", "clip2": "corrected"}
 
 
+def test_a_command_deletes_only_what_it_chose_before(run: Path, tmp_path: Path) -> None:
+    out, to = shutil.copytree(run, tmp_path / "out"), tmp_path / "to"
+    export(out, to, "clip0")
+    assert "1 clip that this command did not choose remain" in export(out, to, "clip1")
+    export(out, to, "--kept")
+    living.correct_index(out, "a-00", {"clip2": {"degenerate": "poor_fit"}})
+    worldreel("curate", out, "--set=min_frames=5")
+    assert "1 clip that this command no longer chooses were deleted" in export(out, to, "--kept")
+    assert {path.stem for path in to.rglob("clip*.*")} == {"clip0", "clip1"}
+    assert list(listed(to)) == ["clip0"]
+
+
+def test_held_out_clips_are_marked(tmp_path: Path) -> None:
+    out, to = held_out_run(tmp_path / "out"), tmp_path / "to"
+    for validation in (0.5, 0):
+        worldreel("curate", out, "--recipe", out / "selection.yaml", f"--set=splits.validation={validation}")
+        assert ("as held out" in export(out, to, "--kept")) == bool(validation)
+        expected = {row["clip_id"]: row["split"] for row in selection.read_selection(out).to_pylist()}
+        assert json.loads((to / "splits.json").read_text()) == expected
+        assert {
+            each["clip_name"]: each["split"] for each in json.loads((to / "annotations.json").read_text())
+        } == expected
+
+
+def test_an_export_of_an_earlier_release_is_resumed(run: Path, tmp_path: Path) -> None:
+    export(run, tmp_path)
+    whole = visible_files(tmp_path)
+    shutil.rmtree(tmp_path / ".worldreel")
+    for name in ("splits.json", "exported/clip1.json"):  # it was interrupted before the record of this clip
+        (tmp_path / name).unlink()
+    (tmp_path / "pose_files" / "clip0.mine.txt").write_text("mine")
+    export(run, tmp_path, "clip0", "--size=64x48", code=1)
+    export(run, tmp_path)
+    assert visible_files(tmp_path) == whole | {"pose_files/clip0.mine.txt": b"mine"}
+    assert "3 there before" in export(run, tmp_path)
+
+
 def test_workers_write_the_same_files_to_a_bucket(run: Path, tmp_path: Path, bucket: str) -> None:
     export(run, tmp_path, "--kept")
     export(run, f"{bucket}/poses", "--kept", "--workers=2")
     assert [
-        path for path, data in contents(tmp_path).items() if files.read_bytes(f"{bucket}/poses/{path}") != data
+        path for path, data in visible_files(tmp_path).items() if files.read_bytes(f"{bucket}/poses/{path}") != data
     ] == []
     assert "2 there before" in export(run, f"{bucket}/poses", "--kept")
 
@@ -180,7 +216,7 @@ def test_wrong_options_are_refused(run: Path, tmp_path: Path) -> None:
     assert "the nearest is clip" in export(run, tmp_path, "clip7", code=1)
     assert "clip clip1 is left out (by --kept" in export(run, tmp_path, "clip1", "--kept", code=1)
     assert "no clip can be exported (" in export(run, tmp_path, "--commercial", code=1)
-    assert "holds other files" in export(run, run, code=1)
+    assert "is also the input" in export(run, run, code=1)
     export(run, tmp_path, "clip1")
     assert list(listed(tmp_path)) == ["clip1"]
     assert "holds an export with other options" in export(run, tmp_path, "--size=64x48", code=1)

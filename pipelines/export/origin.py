@@ -1,0 +1,50 @@
+"""What exports and publications must know of the folder that their clips come from."""
+
+import functools
+import sys
+from collections.abc import Iterable
+from typing import Any
+
+from pipelines.curate.kept import Row
+from shared import config, shards
+from shared.errors import InputError
+from shared.process import terminal
+from shared.shards import current, selection
+
+
+class Origin:
+    """A folder with clips, such as an annotated folder."""
+
+    def __init__(self, out: str) -> None:
+        self.out, self.shards = out, shards.folder_of(out)
+        self.folder = current.locate(self.shards)[0]
+        self._tar_sha256 = functools.cache(lambda tar: shards.tar_sha256(self.shards, tar.removesuffix(".tar")))
+
+    def with_split(self, row: Row) -> Row:
+        """The index row with the split that `curate` gave the clip or another clip of its video, or else with None."""
+        split = self._splits.get(row["clip_id"]) or self._splits.get(row["source"]) or row.get("split")
+        return row | {"split": split if split in ("train", "validation", "test") else None}  # it enters file names
+
+    def fingerprint(self, rows: Iterable[Row], *options: Any) -> str:
+        """A hash of the options, of these index rows, and of the tars with their labels."""
+        return config.digest([options, [row | {"shard": self._tar_sha256(row["shard"])} for row in rows]])
+
+    @functools.cached_property
+    def _splits(self) -> dict[str, str]:
+        """The split by clip ID and by source. New labels do not change it, so an outdated selection gives it too."""
+        if not selection.has_selection(self.folder):
+            return {}
+        warn_if_outdated(self.folder)
+        rows = (row for rows in selection.iter_selection(self.folder, ["clip_id", "source", "split"]) for row in rows)
+        return {row[column]: sys.intern(row["split"] or "") for row in rows for column in ("clip_id", "source")}
+
+
+def warn_if_outdated(out: str) -> bool:
+    """Tells the user and returns True if the folder has a selection that judged other labels than its present ones."""
+    try:
+        if selection.has_selection(out):
+            selection.check_current(out)
+    except InputError as error:
+        print(terminal.plain(str(error)), file=sys.stderr)
+        return True
+    return False

@@ -1,0 +1,41 @@
+"""Pages, publications and exports of earlier releases. They have no record, so their files are known by content or by name."""
+
+import re
+import shutil
+from collections.abc import Iterable
+from pathlib import Path
+
+from shared import files
+from shared.errors import InputError
+from shared.output import Output, Result
+
+_PAGE = rb'(?s)<!doctype html>\n<html lang="en">.*(<div id="stages" class=|<input id="scrub" type="range")'
+_CARD = rb"(?s)---\npretty_name: .* with worldreel\. .*\n(No annotated clip was left out\.|\| left out bec[^#]*\|)\n"
+
+
+def adopt_page(target: Output, name: str) -> None:
+    """Enters the page of a clip in the record, unless the file is something else."""
+    if not target.results and files.exists(uri := target.uri(name)) and re.match(_PAGE, files.read_bytes(uri)):
+        target.commit({name: Result(files=[name])})
+
+
+def check_card(target: Output, name: str) -> None:
+    """Raises InputError if the user has replaced or extended the card of a publication that had no record."""
+    uri = target.uri(name)
+    if name in target.results and files.exists(uri) and not re.fullmatch(_CARD, files.read_bytes(uri)):
+        raise InputError(f"{uri}: is not the card that worldreel wrote, and would be replaced; move it away")
+
+
+def adopt_exported(target: Output, key: str, names: Iterable[str], *, marker: str) -> None:
+    """Enters files that are about to be exported in the record, if the result `key` or `marker` is of an earlier release.
+
+    That release wrote the same names, but did not list them.
+    """
+    if any(each in target.results and not target.results[each].fingerprint for each in (key, marker)):
+        target.commit({key: Result(files=sorted({*target.results.get(key, Result()).files, *names}))})
+
+
+def copy_old_folders(export: Path) -> None:
+    """Gives the folders of an exported clip their former names too."""
+    if (export / "instances").exists():
+        shutil.copytree(export / "instances", export / "things")

@@ -1,0 +1,28 @@
+"""A small run to publish and export, and what users see of the result."""
+
+from pathlib import Path
+
+import numpy as np
+
+from shared.shards.selection import read_selection
+from tests.support import scene, shot
+from tests.support.command import worldreel
+
+
+def held_out_run(out: Path) -> Path:
+    """Makes `out` a curated run of four videos, of which some are held out. The last has an overlay, and so other members."""
+    clip = scene.tiny("orbit", frames=9)
+    overlay = np.zeros(clip.shape, bool)
+    overlay[:, :2, :2] = True
+    clips = [clip.with_(id=f"c{number}", source=f"video{number}.mp4", licence="CC-BY-4.0") for number in range(4)]
+    shot.store([*clips[:3], clips[3].with_(overlay=overlay)], out)
+    worldreel("curate", out, "--set=min_frames=5", "--set=duplicates=null", "--set=splits.validation=0.5")
+    rows = read_selection(out).to_pylist()
+    assert {row["split"] for row in rows if row["keep"] and row["clip_id"] != "c3"} == {"train", "validation"}
+    return out
+
+
+def visible_files(folder: Path) -> dict[str, bytes]:
+    """The content of each file below a folder by its name, without the folder's record."""
+    paths = (path for path in folder.rglob("*") if path.is_file() and ".worldreel" not in path.parts)
+    return {path.relative_to(folder).as_posix(): path.read_bytes() for path in paths}
