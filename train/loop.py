@@ -7,36 +7,36 @@ noise (`Noise`) and the learning rate. So a resumed run does what an uninterrupt
 import os
 import signal
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, nullcontext
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 import torch
 from torch import nn
 
-from shared import config, files
+from shared import files, output
 from shared.errors import InputError
-from shared.files.lock import Lock
+from shared.output import kinds
 from shared.process import signals
 from shared.shards.index import WORDS
-from train.checkpoint import export
-from train.checkpoint.checkpoints import Checkpoints
-from train.checkpoint.record import Span
-from train.config import Autoencoder, Phase, Rendering, TrainRecipe
+from train.checkpoint import export, pins
+from train.checkpoint.checkpoints import Checkpoints, upgrade_all
+from train.config import Autoencoder, Phase, Reading, Rendering, TrainRecipe
 from train.config.recipes import PAPER
-from train.data import latent_cache, reader
+from train.data import clips, latent_cache, reader
 from train.data.clips import Selection
 from train.data.latent_cache import LatentWriter
 from train.data.stream import Stream
-from train.models import latents, parts
+from train.models import latents
 from train.models.parts import Models
 from train.monitoring import preview
 from train.monitoring.flops import Meter
-from train.monitoring.log import Log
 from train.monitoring.validation import Validation
 from train.preflight import checks
-from train.request import Request
+from train.progress import Diverged, Progress
+from train.request import WENT_BACK, Command, Request
 from train.step import health, parallel, stages
 from train.step.parallel import World
 from train.step.update import NotFinite, Stepper, StepResult, mean_losses
@@ -45,6 +45,11 @@ __all__ = ["PAPER", "Outcome", "TrainRecipe", "train"]
 
 FREE_FAILURES = 8
 """So many damaged clips do not end a run, unless they are most of its clips."""
+WORKING = (
+    *("recipe.yaml", "metrics.jsonl", "events.jsonl", "loss.png", "wandb-run", WENT_BACK),
+    *("checkpoints", "preflight", "samples", "model", "model.partial", "model.abandoned", pins.FOLDER),
+)
+"""The files and folders of RUN that training replaces or deletes."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,12 +69,14 @@ def train(
     stop: threading.Event | None = None,
     show: preview.Show | None = None,
     back_to: int | None = None,
+    typed: Command | None = None,
 ) -> Outcome:
     """Trains on the selection in `root`, or on several, and writes everything into the folder `run`. Called again, it resumes.
 
     Runs as a single process, or as one of the ranks that torchrun or Ray started. After SIGTERM or Ctrl-C, or once another thread
     sets `stop`, it finishes the step, saves and returns. `show` writes the page of each clip that is generated on the way.
-    `back_to` gives up all steps after that one first. Raises InputError with one sentence if the run cannot work.
+    `back_to` gives up all steps after that one first, unless the same request has done that before; `typed` is its command line.
+    Raises InputError with one sentence if the run cannot work.
     """
     folder, stop, outs = Path(run), stop or threading.Event(), (root,) if isinstance(root, str) else tuple(root)
     # clusters send SIGTERM some time before they take a machine back
@@ -77,14 +84,20 @@ def train(
         checks.check_machine(recipe, world.size)
         checks.check_device(recipe)
         world = parallel.with_sequence_parallel(world, recipe.parallel)
-        selection = checks.open_selection(recipe, outs, folder, world)
-        stream = checks.open_stream(recipe, selection)
-        request = Request(recipe=recipe, outs=outs, selection=stream.hash, run=folder, back_to=back_to)
-        if request.is_done():
-            return Outcome(step=recipe.num_steps, finished=True, message=f"{run} is finished; its model is {run}/model")
         with world.together():
             if world.is_first:
-                stack.enter_context(Lock(folder))
+                check_folders(recipe, outs, run)
+        selection = checks.open_selection(recipe, outs, folder, world)
+        stream = checks.open_stream(recipe, selection)
+        request = Request(recipe=recipe, outs=outs, selection=stream.hash, run=folder, back_to=back_to, typed=typed)
+        if request.is_done():
+            repeated = "" if back_to is None else f"; {request.describe_repetition()}"
+            message = f"{run} is finished; its model is {run}/model{repeated}"
+            return Outcome(step=recipe.num_steps, finished=True, message=message)
+        with world.together():
+            if world.is_first:
+                stack.enter_context(output.write(folder, kinds.TRAINING, working=WORKING))
+                upgrade_all(folder / "checkpoints")
         trainer = _Trainer(request, selection, stream, world, stop, show)
         stack.callback(trainer.close)
         try:
@@ -94,6 +107,13 @@ def train(
         except Exception as error:
             trainer.rescue(error)
             raise
+
+
+def check_folders(recipe: TrainRecipe, outs: Sequence[str], run: str) -> None:
+    """Raises InputError if `run` holds something else than a training, or if a selection judged labels that have changed since."""
+    output.check(run, kinds.TRAINING, inputs=outs)
+    for out in () if recipe.unlabeled else outs:
+        clips.check_current(out)
 
 
 class _Trainer:
@@ -111,32 +131,33 @@ class _Trainer:
         """Prepares the first step: builds the models, and restores the checkpoint. Only then does it change the run's folder."""
         self.request, self.stream, self.world, self.stop, self.show = request, stream, world, stop, show
         self.root, self.folder = request.outs[0], request.run
-        self.checkpoints = Checkpoints(self.folder / "checkpoints", world, keep=request.recipe.checkpoints.keep)
         self.start = request.start(world)
         self.record = self.start.record
         self.recipe = recipe = self.record.recipe
         draws = recipe.validation.prompts or recipe.logging.sample_every
         self.examples = preview.examples(recipe, self.root, stream) if draws else []
-        checks.check_sizes(recipe)
+        with world.together():
+            if world.is_first:
+                self.record.pins = pins.secure(recipe.model, self.folder, self.record.pins)
+        self.record.pins = world.gather(self.record.pins)[0]
+        checks.check_sizes(pins.locate(recipe, self.folder, self.record.pins))
         self.record.fps = recipe.model.fps or stream.fps
         with nullcontext() if world.is_first else torch.device("meta"):  # the others get the weights by `_place`
-            self.models = parts.build(recipe.model.changed(fps=self.record.fps))
+            self.models = export.build(self.folder, self.record)
         self.trained = self._check_and_place()
         averaged = nn.ModuleDict(self.trained if recipe.adam.ema_decay is not None else {})
         self.ema = {name: parameter.detach().clone() for name, parameter in averaged.named_parameters()}
         if self.start.checkpoint is not None:
-            self.checkpoints.restore(self.start.checkpoint, self.trained, None, self.ema)
+            Checkpoints.restore(self.start.checkpoint, self.trained, None, self.ema)
         self.validation = Validation(recipe, self.root, selection, self.models, world)
         self.latents: LatentWriter | None = None
         self.stepper: Stepper | None = None
-        self.start_step = self.saved_step = self.step
+        self.saved_step = self.step
         self.stopping = False
         """Some rank was asked to stop; all ranks agree."""
         self.samples_in_memory: reader.KeptSamples = {}
-        self._abandon_later_steps()
-        self.log = Log(
-            self.folder, recipe.logging, first_step=self.step, last_step=recipe.num_steps, writes=world.is_first
-        )
+        self.progress = Progress(request, self.start, world)
+        self.checkpoints, self.log = self.progress.checkpoints, self.progress.log
         self._record_start(selection)
 
     @property
@@ -157,26 +178,18 @@ class _Trainer:
             checks.check_steps(recipe, self.root, self.stream, world, self.models, trained, self.folder)
         return trained
 
-    def _abandon_later_steps(self) -> None:
-        """What was derived from steps that are done again goes with them. A model goes only if the user asked to go back."""
-        if self.world.is_first:
-            preview.abandon_after(self.folder / "samples", self.step)
-            if self.start.goes_back:
-                export.abandon_after(self.folder, self.step)
-        self.checkpoints.healthy_step = self.record.healthy_step
-        self.checkpoints.abandon_after(self.step)
-
     def _record_start(self, selection: Selection) -> None:
-        """Writes the recipe and the first event, and says what the run starts from and what its data lacks."""
-        if self.world.is_first:
-            files.write_whole(self.folder / "recipe.yaml", config.save(self.recipe))
+        """Writes the first event, and says what the run starts from and what its data lacks."""
         data = {"outs": list(map(files.absolute, self.request.outs)), "selection": self.stream.hash}
+        data |= {"request": self.request.command.model_dump(), "pins": self.record.pins}
         origin = f"resuming at step {self.step}" if self.step else self.models.describe_origin()
         self.log.tell(
             "start", f"{origin}\ndata: {self._describe_data()}", step=self.step, ranks=self.world.size, **data
         )
         if self.start.goes_back:
             self.log.tell("went_back", f"the steps after {self.step} are given up", step=self.step)
+        elif self.request.back_to is not None:
+            self.log.tell("repeated_command", self.request.describe_repetition(), step=self.step)
         if self.start.changes:
             self.log.tell("options_changed", f"changed options: {self.start.changes}", step=self.step)
         for kind, sentence in checks.describe_left_out(self.recipe, selection, self.stream, self.models).items():
@@ -209,7 +222,9 @@ class _Trainer:
     def run_phases(self) -> Outcome:
         """Trains until the last step, or until the run is asked to stop; exports the model at the end."""
         last_step = self.recipe.num_steps
-        self._check_health()
+        if self.progress.is_at_end_of_phase:  # the run may have failed before it could measure its last weights
+            phase = self.recipe.phases[self.recipe.phase_at(self.step - 1)[0]]
+            self.progress.judge_last_weights(partial(self._measure, phase))
         while self.step < last_step and not self.stopping:
             index, first, last = self.recipe.phase_at(self.step)
             self._run_phase(self.recipe.phases[index], first, last)
@@ -218,9 +233,7 @@ class _Trainer:
             self.log.event("stopped", step=self.step)
             message = f"stopped at step {self.step} of {last_step} and saved; run the same command again to resume"
             return Outcome(step=self.step, finished=False, message=message)
-        path = export.save(self.models, self.trained, self.ema, self.folder, self.record, self.world)
-        if not self.record.health.excess and self.step - self.record.healthy_step < health.MIN_STEPS:
-            self.checkpoints.confirm(self.step)  # no further step will
+        path = export.save(self.trained, self.ema, self.folder, self.record, self.world)
         self.log.event("finished", step=self.step, model=str(path))
         skipped = sum(span.skipped for span in self.record.spans)
         steps = f"{self.step} steps" + (f", of which {skipped} were skipped" if skipped else "")
@@ -231,74 +244,40 @@ class _Trainer:
         self._open_latent_cache(phase)
         self.stepper = None  # it frees the optimizer of the phase before
         self.stepper = stepper = self._stepper(phase, first)
-        self._begin_span(phase, first)
+        self.progress.begin_phase(phase, first, self._describe_data(), partial(self._measure, phase))
         meter = Meter(self.models, stages.networks([phase], self.models), self.world.device, self.world.size)
         pin = self.world.device.type == "cuda" and not self.recipe.reading.keep
         # closing ends the decoding workers: they ignore signals, so this process could not end before them
-        with closing(reader.batches(self._samples(phase, last), pin=pin)) as batches:
+        with closing(reader.batches(self._samples(phase, last, self.recipe.reading), pin=pin)) as batches:
             while self.step < last and not self.stopping:
                 try:
                     result = stepper(batches, self.step, self.step - first, self.stop)
                 except NotFinite as error:
-                    raise InputError(f"{error}; {self.request.advise_going_back(self.record, self.step)}") from None
+                    raise InputError(f"{error}; {self.progress.advise_going_back(self.step)}") from None
                 meter.step(self.stream.size(self.step), stepper.recipe.batch)
-                self._count(result)
-                stepper.is_torn = False
+                self.progress.count(result.loss, result.norm, result.skipped)
+                self.stopping, stepper.is_torn = result.stopping, False
                 self._record_failures(result)
                 self._record_metrics(phase, stepper, meter, result)
-                self._check_health()
+                self.progress.judge(partial(self._measure, phase))
                 if self.step % self.recipe.checkpoints.every == 0 or self.step == last or self.stopping:
                     self._save(stepper)
                 self._validate_and_sample(phase)
                 self.checkpoints.poll()
 
-    def _begin_span(self, phase: Phase, first: int) -> None:
-        """A phase has statistics and a span of its own. Options that are changed within it begin another span."""
-        record = self.record
-        changes = self.start.amendments if self.step == self.start_step else ""
-        if self.step == first:
-            record.health = health.Health()
-        if self.step == first or changes:
-            span = Span(
-                first=self.step,
-                stage=phase.stage.kind,
-                learning_rate=phase.learning_rate,
-                data=self._describe_data(),
-                selection=self.stream.hash,
-                changes=changes,
-            )
-            record.spans.append(span)
-
-    def _count(self, result: StepResult) -> None:
-        """Enters a step into the record."""
-        record, self.stopping = self.record, result.stopping
-        if record.health.add(result.loss, result.norm, self.recipe.divergence):
-            record.healthy_step = record.step
-            self.checkpoints.confirm(record.step)
-        record.step += 1
-        record.spans[-1].steps += 1
-        record.spans[-1].skipped += result.skipped
-
-    def _check_health(self) -> None:
-        """Says at once that the run has diverged. Raises InputError if it has not recovered in time, or by the end of its phase."""
-        if not (num_diverged := self.record.health.num_diverged):
-            return
-        is_over = num_diverged > health.PATIENCE or self.step == self.recipe.phase_at(self.step - 1)[2]
-        if is_over or num_diverged == 1:
-            self.checkpoints.finish()
-            sentence = (
-                f"{self.folder}: has diverged, its loss or its gradient is far larger at step {self.step} than at step "
-                f"{self.record.healthy_step + 1}; {self.request.advise_going_back(self.record, self.step - 1)}"
-            )
-            if is_over:
-                raise InputError(f"{sentence}, or accept it with a larger value of the option `divergence`")
-            self.log.tell("diverged", f"{sentence} unless it recovers", step=self.step)
+    def _measure(self, phase: Phase) -> Iterator[float]:
+        """Yields the phase's losses for the batches of the next steps, with the weights as they are now."""
+        stepper = self.stepper or self._stepper(phase, self.step)
+        # fetching ahead is wasted if the first loss is enough
+        samples = self._samples(phase, self.step + health.WINDOW, self.recipe.reading.changed(ahead=1))
+        batches = map(samples.__getitem__, range(len(samples)))
+        return (stepper.measure(batches) for _ in range(health.WINDOW))
 
     def rescue(self, error: Exception) -> None:
         """Records an error, and saves the steps since the last checkpoint if they are sound on all ranks."""
-        self.log.event("failed", step=self.step, reason=str(error))
-        stepper = self.stepper
-        is_sound = stepper is not None and not stepper.is_torn and not self.record.health.num_diverged
+        self.log.event("failed", step=self.step, reason=str(error), diverged=isinstance(error, Diverged))
+        stepper, has_diverged = self.stepper, isinstance(error, Diverged) or self.record.health.num_diverged
+        is_sound = stepper is not None and not stepper.is_torn and not has_diverged
         try:
             if self.world.all_failed_at(self.step if is_sound else -1):
                 if stepper is not None and is_sound and self.step > self.saved_step:
@@ -344,7 +323,7 @@ class _Trainer:
             self.checkpoints.restore(self.start.checkpoint, self.trained, stepper.optimizer, self.ema)
         return stepper
 
-    def _samples(self, phase: Phase, last: int) -> reader.Samples:
+    def _samples(self, phase: Phase, last: int, reading: Reading) -> reader.Samples:
         phases = self.recipe.phases if self.recipe.reading.keep else (phase,)
         renders = any(isinstance(phase.stage, Rendering) for phase in phases)  # it needs the pixels, cached or not
         recipe = self.recipe.of_phase(phase)
@@ -352,7 +331,7 @@ class _Trainer:
             self.stream.with_batch(recipe.batch),
             self.root,
             [phase.stage for phase in phases],
-            self.recipe.reading,
+            reading,
             first_step=self.step,
             last_step=last,
             micro_batch=recipe.parallel.micro_batch,

@@ -1,25 +1,56 @@
 """What a request means for a RUN: begin it, resume it, extend it or take it back; or refuse, with the command that is meant.
 
 The law: steps that are done keep their meaning. Each option declares by a `Change` whether it may have another value in those that
-remain. Nothing here writes to RUN, so a refusal changes nothing.
+remain. No decision writes to RUN, so a refusal changes nothing.
 """
 
-from collections.abc import Iterator
+import os
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cached_property
+from itertools import count
 from pathlib import Path
 from typing import Any
 
-from shared import config
+import yaml
+from pydantic import BaseModel
+
+from shared import config, files, tables
 from shared.config import to_inline_yaml
 from shared.errors import InputError
 from shared.process import terminal
-from train.checkpoint import checkpoints, record
+from train.checkpoint import checkpoints, pins, record
 from train.checkpoint.record import Record
-from train.config import Change, Phase, TrainRecipe
+from train.config import Change, ModelConfig, Phase, TrainRecipe
 from train.models import origin
-from train.step.health import Health
 from train.step.parallel import World
+
+WENT_BACK = "went-back.json"
+"""The file in RUN with the last `Command` that had `--back-to`."""
+SAMPLING_DEFAULTS = ("model.guidance", "model.sampling_steps", "model.gate_scene_flow")
+"""Options of the model that no step reads."""
+
+
+class Command(BaseModel):
+    """A request as it was given. It holds nothing that RUN or the data decide, so it is equal when a job is requeued."""
+
+    outs: list[str]
+    recipe: str
+    """The name of a built-in recipe, or a hash of the options in a file or in a Python object."""
+    options: list[str] = []
+    """The values of `--set`."""
+    back_to: int | None = None
+
+    @classmethod
+    def typed(
+        cls, outs: Sequence[str], run: str, recipe: str, options: Sequence[str], back_to: int | None
+    ) -> "Command":
+        """The command with these arguments. An edited recipe file makes another one, but for RUN's own, which training rewrites."""
+        path = Path(recipe)
+        if path.suffix in (".yaml", ".yml") and path.resolve() != Path(run, "recipe.yaml").resolve():
+            recipe = config.digest(yaml.safe_dump(yaml.safe_load(tables.read_text(recipe))))
+        return cls(outs=_names(outs), recipe=recipe, options=list(options), back_to=back_to)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -47,11 +78,31 @@ class Request:
     """The hash of the data in `outs`."""
     run: Path
     back_to: int | None = None
+    typed: Command | None = None
+    """The command line. Without one, `recipe` is the request as it was given."""
+
+    @cached_property
+    def command(self) -> Command:
+        return self.typed or Command(
+            outs=_names(self.outs), recipe=config.digest(self.recipe.model_dump(mode="json")), back_to=self.back_to
+        )
+
+    def remember(self) -> None:
+        """Records a request with `--back-to`, once RUN is back at that step."""
+        if self.back_to is not None:
+            files.write_whole(self.run / WENT_BACK, self.command.model_dump_json(indent=1).encode())
+
+    def describe_repetition(self) -> str:
+        """The sentence for a request whose `--back-to` was carried out before."""
+        return (
+            f"this command has gone back to step {self.back_to} before, so it keeps the steps since; "
+            f"to go back again, change it, for example by adding `{terminal.command(*self._no_change())}`"
+        )
 
     def is_done(self) -> bool:
         """Whether RUN/model is what is asked for. Raises InputError if the request contradicts that model."""
         model = record.of_model(self.run / "model")
-        if model is None or max(self._steps(), default=0) > model.step or self._goes_back(model):
+        if model is None or max(self._steps(), default=0) > model.step or self._goes_back():
             return False
         self._check(model)
         if model.step < self.recipe.num_steps and not any(self.run.glob(f"checkpoints/*/{checkpoints.STATE}")):
@@ -60,52 +111,88 @@ class Request:
 
     def start(self, world: World | None = None) -> Start:
         """Decides where the run continues. Raises InputError if it cannot. With a `world`, every rank must call it."""
-        folder = self.run / "checkpoints"
-        path = None
-        with suppress(*([] if self.back_to is None else [InputError])):  # to go back is the way out if all are damaged
-            path = checkpoints.find(folder, None, world) if self._steps() else None
-        if goes_back := self._goes_back(path and record.of_checkpoint(path)):
-            path = checkpoints.find(folder, self.back_to, world) if self.back_to else None
+        goes_back = self._goes_back()
+        path = self._find_checkpoint(goes_back, world)
         if path is None:
-            new = Record(recipe=origin.inherit(self.recipe), selection=self.selection, back_to=self.back_to)
+            new = Record(recipe=self._inherited, selection=self.selection, pins=pins.read(self.run))
             return Start(checkpoint=None, record=new, goes_back=goes_back)
         done = record.of_checkpoint(path)
         self._check(done)
         changes, amendments = self._changes(done), self._amendments(done)
-        now: dict[str, Any] = {"recipe": self._recipe_for(done), "selection": self.selection, "back_to": self.back_to}
-        if goes_back:
-            now |= {"healthy_step": done.step}
+        index, health = done.recipe.phase_at(done.step - 1)[0], done.health
+        now: dict[str, Any] = {"recipe": self._recipe_for(done), "selection": self.selection, "back_to": None}
         if "the selection" in amendments:  # a clip that was labeled again is worth another try
             now |= {"damaged": {}}
-        stage = f"phases.{done.recipe.phase_at(done.step - 1)[0]}.stage"
-        if any(option.startswith(stage) or _declared(option) is Change.DATA for option in amendments):
-            now |= {"health": Health(num_diverged=done.health.num_diverged, excess=done.health.excess)}  # another loss
+        if self.recipe.divergence > done.recipe.divergence:  # the next step is judged by the new threshold
+            health.num_diverged = 0
+        if any(option.startswith(f"phases.{index}.stage") or _declared(option) is Change.DATA for option in amendments):
+            kind = done.recipe.phases[index].stage.kind
+            health = health.for_other_loss(kind, kind)
         return Start(
             checkpoint=path,
-            record=done.model_copy(update=now),
+            record=done.model_copy(update=now | {"health": health, "pins": pins.read(self.run) | done.pins}),
             goes_back=goes_back,
             changes=_in_words(changes),
             amendments=_in_words(amendments),
         )
 
-    def advise_going_back(self, done: Record, bad_step: int) -> str:
-        """The command that returns a run to its last healthy checkpoint, and lowers the learning rate of the step that went bad."""
-        step = max((step for step in self._steps() if step <= done.healthy_step), default=0)
-        index = done.recipe.phase_at(bad_step)[0]
-        rate = f"phases.{index}.learning_rate={done.recipe.phases[index].learning_rate / 10:g}"
-        return f"go back with `{self._command(str(self.run), '--back-to', str(step), '--set', rate)}`"
+    def advise_going_back(self, recipe: TrainRecipe, step: int, bad_step: int) -> str:
+        """The command that returns a run to the checkpoint of `step`, and lowers the learning rate of the step that went bad."""
+        index = recipe.phase_at(bad_step)[0]
+        options = [f"phases.{index}.learning_rate={recipe.phases[index].learning_rate / 10:g}"]
+        with suppress(InputError):  # step 0 has no checkpoint
+            if self._changes_data(record.of_checkpoint(self.run / "checkpoints" / f"{step:08d}")):
+                options.append("allow_other_selection=true")
+        words = *self._back_to_words(step, options), *(word for option in options for word in ("--set", option))
+        return f"go back with `{self._command(str(self.run), *words)}`"
+
+    def _find_checkpoint(self, goes_back: bool, world: World | None) -> Path | None:
+        if not (self.back_to if goes_back else self._steps()):
+            return None
+        try:
+            return checkpoints.find(self.run / "checkpoints", self.back_to if goes_back else None, world)
+        except checkpoints.AllDamaged as error:
+            words = self._back_to_words(0, self.command.options)
+            raise InputError(f"{error}: add `{terminal.command(*words)}` to start again") from None
 
     def _steps(self) -> list[int]:
         return [int(path.name) for path in checkpoints.committed(self.run / "checkpoints")]
 
-    def _goes_back(self, done: Record | None) -> bool:
-        """A cluster repeats the command of a job that it requeues. That resumes, or the job would lose its steps each time."""
+    def _went_back(self) -> Command | None:
+        path = self.run / WENT_BACK
+        return Command.model_validate_json(path.read_bytes()) if path.exists() else None
+
+    def _goes_back(self) -> bool:
+        """True for `--back-to`, unless the same command has gone back already, as that of a requeued job has."""
         if self.back_to is None:
             return False
-        return done is None or done.back_to != self.back_to or bool(self._amendments(done))
+        if went_back := self._went_back():
+            return went_back != self.command
+        for path in checkpoints.committed(self.run / "checkpoints")[-1:]:
+            with suppress(InputError):  # release 2dfab80 recorded only the step
+                done = record.of_checkpoint(path)
+                return done.back_to != self.back_to or bool(self._changes(done).keys() - {"the selection"})
+        return True
+
+    def _back_to_words(self, step: int, options: Sequence[str]) -> list[str]:
+        """The words that take a command with these `--set` options back, even if such a command has gone back before."""
+        before = self._went_back()
+        is_repeated = before is not None and (before.back_to, before.options) == (step, list(options))
+        return ["--back-to", str(step), *(self._no_change() if is_repeated else ())]
+
+    def _no_change(self) -> tuple[str, str]:
+        """An option that makes a command another one, and changes nothing else."""
+        return "--set", f"seed={self.recipe.seed}"
+
+    @cached_property
+    def _inherited(self) -> TrainRecipe:
+        return origin.inherit(self.recipe, pins.locate(self.recipe, self.run, pins.read(self.run)).model.base)
 
     def _recipe_for(self, done: Record) -> TrainRecipe:
-        return self.recipe if self.recipe.model == done.recipe.model else origin.inherit(self.recipe)
+        return self.recipe if self.recipe.model == done.recipe.model else self._inherited
+
+    def _changes_data(self, done: Record) -> bool:
+        return any(_declared(option) is Change.DATA for option in self._changes(done))
 
     def _changes(self, done: Record) -> dict[str, tuple[Any, Any]]:
         """Each option that differs from the record, and the selection, with both values."""
@@ -167,49 +254,72 @@ class Request:
             more = more.changed(steps=more.steps - done.recipe.phases[index].steps)
         stage = more.stage.model_dump(mode="json", include={"kind"} if more.stage == type(more.stage)() else None)
         phase = more.model_dump(mode="json", exclude_defaults=True) | {"stage": stage}
-        append = ["--set", f"phases.{len(done.recipe.phases)}={to_inline_yaml(phase)}"]
+        # The advised command starts from the options of the run's last start, which may be newer than the checkpoint.
+        saved = (
+            config.load(TrainRecipe, self.run / "recipe.yaml") if (self.run / "recipe.yaml").exists() else done.recipe
+        )
+        options = self._as_options(done, saved)
+        append = ["--set", f"phases.{len(saved.phases)}={to_inline_yaml(phase)}"]
+        if self._changes_data(done):
+            options += ["--set", "allow_other_selection=true"]
         if _declared(option) is Change.DATA:
-            options = [*self._as_options(done), "--set", "allow_other_selection=true"]
-            options += append if recipe.num_steps <= done.step else []
+            options += append if saved.num_steps <= max(done.step, *self._steps(), 0) else []
             return f"to continue on the new data, run `{self._command(str(self.run), *options)}`"
         step = 0
         for path in checkpoints.committed(self.run / "checkpoints"):
             with suppress(InputError):  # it is damaged
                 step = step if any(self._conflicts(record.of_checkpoint(path))) else int(path.name)
         return (
-            f"append a phase with `{self._command(str(self.run), *self._as_options(done), *append)}`, "
-            f"or add `--back-to {step}` to give up the steps after that one"
+            f"append a phase with `{self._command(str(self.run), *options, *append)}`, or add "
+            f"`{terminal.command(*self._back_to_words(step, self.command.options))}` to give up the steps after that one"
         )
 
     def _advise_new_run(self, done: Record) -> str:
         model, before = f"{self.run}/model", ""
         if not Path(model).exists():
-            model = f"{self.run}-model"
-            before = f"`{terminal.command('worldreel', 'publish', str(self.run), model)}`, then "
+            model = _unused(f"{self.run}-model")
+            step = checkpoints.kept(self.run / "checkpoints")[-1:] if done.health.num_diverged else []
+            words = "publish", str(self.run), model, *(f"--step={number}" for number in step)
+            before = f"`{terminal.command('worldreel', *words)}`, then "
         options = "--recipe", f"{self.run}/recipe.yaml", "--set", f"model.base={model}", *self._as_options(done)
-        return f"start a new run from its model with {before}`{self._command(f'{self.run}-2', *options)}`"
+        return f"start a new run from its model with {before}`{self._command(_unused(str(self.run)), *options)}`"
 
-    def _as_options(self, done: Record) -> list[str]:
-        """The changes outside the phases, as a command takes them."""
-        options, names = _options(self.recipe), {option.partition(".")[0] for option in self._changes(done)}
-        changed = {
-            name: options[name] for name in options if name in names - {"phases", "model", "allow_other_selection"}
-        }
-        changed |= {option: new for option, (_, new) in self._changes(done).items() if option.startswith("model.")}
+    def _as_options(self, done: Record, saved: TrainRecipe | None = None) -> list[str]:
+        """The changes outside the phases, as a command takes them: those to the `saved` options, by default the record's."""
+        options = _options(self._recipe_for(done))
+        changes = config.differences(_options(saved or done.recipe), options)
+        names = {option.partition(".")[0] for option in changes} - {"phases", "model", "allow_other_selection"}
+        changed = {name: options[name] for name in options if name in names}
+        changed |= {option: new for option, (_, new) in changes.items() if option.startswith("model.")}
         return [word for option, value in changed.items() for word in ("--set", f"{option}={to_inline_yaml(value)}")]
 
     def _command(self, *words: str) -> str:
         return terminal.command("worldreel", "train", *self.outs, *words)
 
 
+def _names(outs: Sequence[str]) -> list[str]:
+    """The OUTs of a command in one spelling and order. An address loses its secrets, which may be renewed."""
+    return sorted(files.absolute(out).rstrip("/") if "://" in out else os.path.normpath(out) for out in outs)
+
+
+def _unused(path: str) -> str:
+    """The path if nothing is there, or else the first of PATH-2, PATH-3, ... that is free."""
+    names = (f"{path}-{number}" if number > 1 else path for number in count(1))
+    return next(name for name in names if not Path(name).exists())
+
+
 def _declared(option: str) -> Change:
-    """An option has the declaration of its group. One that declares nothing is fixed."""
+    """The mark on an option of a phase or of the model, or on the group of any other option. Without a mark it is fixed."""
     if option == "the selection":
         return Change.DATA
-    if option in ("model.guidance", "model.sampling_steps", "model.gate_scene_flow"):  # no step reads them
+    if option in SAMPLING_DEFAULTS:
         return Change.FREE
     name, *below = option.split(".")
-    field = Phase.model_fields[below[1]] if name == "phases" and below[1:] else TrainRecipe.model_fields[name]
+    field = TrainRecipe.model_fields[name]
+    if name == "phases" and below[1:]:
+        field = Phase.model_fields[below[1]]
+    elif name == "model" and below:
+        field = ModelConfig.model_fields[below[0]]
     return next((mark for mark in field.metadata if isinstance(mark, Change)), Change.FIXED)
 
 

@@ -16,7 +16,7 @@ from shared.errors import InputError
 from shared.geometry.resize import Resize
 from shared.labels.pixel_filter import PixelFilter
 from shared.shards.kept import NAMED_CLIPS, WEIGHTING, kept_lengths, read_kept, sampling_weights
-from shared.shards.selection import iter_row_groups, read_schema, selection_uri
+from shared.shards.selection import check_current, iter_row_groups, read_schema, selection_uri
 
 Split = Literal["train", "validation", "test"]
 Item = dict[str, Any]
@@ -53,6 +53,8 @@ class Items:
         if (frames is not None and frames < 2) or (size is not None and min(size) < 1):
             raise InputError(f"frames is {frames} and size is {size}, expected at least 2 frames and a size above 0")
         self._labels = _chosen_labels(labels)
+        out = out if files.is_remote(out) else files.absolute(out)  # the caller may change its working directory
+        check_current(out)
         self._out, self._split, self._pixels = out, split, PixelFilter.of(read_schema(out).metadata).model_dump()
         self._required = [name for name in _REQUIRED if name in self._labels]
         self._identity = files.identity(selection_uri(out))

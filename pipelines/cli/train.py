@@ -46,8 +46,10 @@ def train(
             clips.find(out)
     # imported late: it takes seconds to load, and a run without a selection is refused at once
     from pipelines.train import run as training
+    from train.request import Command
 
+    typed = Command.typed(outs, run, recipe, set_, back_to)
     if dry_run:
-        print(training.plan(outs, run, config, ranks or 1, back_to))
+        print(training.plan(outs, run, config, ranks or 1, typed))
     else:
-        training.train(outs, run, config, address=address, ranks=ranks, back_to=back_to)
+        training.train(outs, run, config, address=address, ranks=ranks, back_to=back_to, typed=typed)

@@ -1,6 +1,7 @@
 """`worldreel train` and `worldreel tools cache-text`."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -8,14 +9,17 @@ from pipelines.engine.cluster import ranks as ray_ranks
 from pipelines.engine.progress import number
 from pipelines.export import viewer
 from pipelines.train import rooms
+from shared import output
 from shared.errors import InputError
+from shared.output import kinds
 from train import bases, loop
 from train.bases import snapshot
+from train.checkpoint import pins
 from train.config import TrainRecipe
-from train.data import prompts
-from train.data.clips import Selection
+from train.data import clips, prompts
 from train.models import latents, origin, parts
 from train.preflight import dry_run
+from train.request import Command
 
 PAPER_BASE_BYTES = 21_400_000_000
 """The size that is shown for a base model before it is downloaded."""
@@ -31,6 +35,7 @@ def train(
     address: str | None = None,
     ranks: int | None = None,
     back_to: int | None = None,
+    typed: Command | None = None,
 ) -> None:
     """Train on the selection of the annotated run `out`, or of several, into the folder `run`; continue if it was trained before.
 
@@ -38,22 +43,24 @@ def train(
     without it, `ranks` processes of this machine are used. If a signal stops the run, it saves a checkpoint and exits with a status
     other than 0.
     """
+    output.check(run, kinds.TRAINING)  # before rooms are rendered into it
     outs = [rooms.prepare_data(one, Path(run), recipe.sizes[0]) for one in ([out] if isinstance(out, str) else out)]
     if address is None and ranks is None:
-        outcome = loop.train(recipe, outs, run, show=viewer.show, back_to=back_to)
+        outcome = loop.train(recipe, outs, run, show=viewer.show, back_to=back_to, typed=typed)
     else:
-        outcome = ray_ranks.train(recipe, outs, run, address=address, ranks=ranks, back_to=back_to)
+        outcome = ray_ranks.train(recipe, outs, run, address=address, ranks=ranks, back_to=back_to, typed=typed)
     print(outcome.message)
     if not outcome.finished:
         raise SystemExit(STOPPED)
 
 
-def plan(outs: Sequence[str], run: str, recipe: TrainRecipe, ranks: int, back_to: int | None = None) -> str:
+def plan(outs: Sequence[str], run: str, recipe: TrainRecipe, ranks: int, typed: Command | None = None) -> str:
     """Describes what `train` would read and take. Rooms are rendered only if they are mixed with another OUT."""
+    loop.check_folders(recipe, [out for out in outs if not out.startswith("rooms:")], run)
     table = rooms.planned(outs[0], Path(run), recipe.sizes[0]) if len(outs) == 1 else None
     if table is None:
         outs = [rooms.prepare_data(out, Path(run), recipe.sizes[0]) for out in outs]
-    return dry_run.report(recipe, outs, run, ranks, table, back_to)
+    return dry_run.report(recipe, outs, run, ranks, table, typed)
 
 
 def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any]]:
@@ -85,13 +92,23 @@ def base_model(recipe: TrainRecipe, fetched: bool = False) -> list[dict[str, Any
 
 def cache_text(out: str, folder: str, recipe: TrainRecipe) -> None:
     """Write the text embedding of every prompt that training with this recipe can draw, and of the empty prompt."""
-    selection = Selection(out, shards_elsewhere=True)  # no shard is read
+    output.check(folder, kinds.TEXT_CACHE, inputs=[out])
+    clips.check_current(out)
+    selection = clips.Selection(out, shards_elsewhere=True)  # no shard is read
     captions = sorted(set(prompts.of_selection(selection, recipe)))
     encoder = parts.text_encoder(origin.inherit(recipe).model)
     assert isinstance(encoder, latents.T5)
     if too_long := prompts.describe_long(captions, encoder.fits):
         print(too_long)
-    latents.cache_text(encoder, captions, Path(folder))
+    with output.write(folder, kinds.TEXT_CACHE):
+        stored = None
+        with suppress(InputError):  # the cache is new
+            stored = latents.CachedText(Path(folder))([""])
+        if stored is not None and not pins.is_same_embedding(encoder([""]).cpu(), stored):
+            raise InputError(
+                f"{folder}: holds the embeddings of another text encoder than this recipe's; choose another folder"
+            )
+        latents.cache_text(encoder, captions, Path(folder))
     print(
         f"{number(len(captions), 'caption')} in {folder}; train with --set model.text.kind=cached --set model.text.folder={folder}"
     )

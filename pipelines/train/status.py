@@ -9,9 +9,10 @@ from typing import Any
 from pipelines.engine.progress import left
 from shared.config import load
 from shared.errors import InputError
-from shared.files.lock import is_locked
+from shared.output import is_busy, kinds
+from shared.process import terminal
 from train.checkpoint import record
-from train.checkpoint.checkpoints import committed
+from train.checkpoint.checkpoints import committed, keep_file, kept
 from train.config import TrainRecipe
 from train.monitoring import log
 
@@ -54,10 +55,13 @@ def facts(run: Path) -> dict[str, Any]:
         "seconds_left": (recipe.num_samples(recipe.num_steps) - recipe.num_samples(step)) / speed
         if recipe and speed
         else None,
-        "at_work": is_locked(run),
+        "at_work": is_busy(run, kinds.TRAINING),
         "complete": recipe is not None and model is not None and model.step == recipe.num_steps,
+        "model_step": model and model.step,
         "failure": ends[-1].get("reason") if ends else None,
+        "diverged": bool((ends and ends[-1].get("diverged")) or (done and done.health.num_diverged)),
         "checkpoints": checkpoints,
+        "kept": kept(run / "checkpoints"),
         "record": done.describe() if done else [],
         "events": {kind: times for kind, times in events.items() if kind not in _ORDINARY},
         "samples": [str(path) for path in sorted((run / "samples").glob("*.mp4"))],
@@ -81,6 +85,10 @@ def lines(run: Path, found: dict[str, Any]) -> list[str]:
         state = "running"
         if found["seconds_left"] is not None:
             state += f", {found['samples_per_second']:.2g} samples/s, {left(found['seconds_left'])}"
+    if found["diverged"] and "has diverged" not in state:
+        state += "; it had diverged at its newest checkpoint"
+    if found["model_step"] and not found["complete"]:
+        state += f"; {run}/model is still that of step {found['model_step']}"
     progress = f"{found['step']} of {found['steps']} steps"
     if found["loss"] is not None:
         progress += f", {found['phase']} loss {found['loss']:.4g}"
@@ -90,12 +98,17 @@ def lines(run: Path, found: dict[str, Any]) -> list[str]:
     if found["checkpoints"]:
         steps = ", ".join(map(str, found["checkpoints"]))
         shown.append(f"checkpoints of steps {steps}: worldreel generate {run} NEW --step N makes a video with one")
+    for step in found["kept"]:
+        release = terminal.command("rm", str(keep_file(run / "checkpoints", step)))
+        shown.append(
+            f"the checkpoint of step {step} is kept, because the run diverged after it; `{release}` releases it"
+        )
     if found["samples"]:
         shown.append(f"last video: {found['samples'][-1]}")
     if found["events"]:
-        kinds = (
+        names = (
             kind.replace("_", " ") + (f" ({times} times)" if times > 1 else "")
             for kind, times in found["events"].items()
         )
-        shown.append(f"unusual: {', '.join(kinds)}; see {run}/events.jsonl")
+        shown.append(f"unusual: {', '.join(names)}; see {run}/events.jsonl")
     return shown

@@ -27,9 +27,9 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from pipelines.annotate import status
 from pipelines.train import rooms
 from pipelines.train import status as training_status
+from shared.output import kind_of, kinds
 from train.monitoring import log
 
 EVERY = 10
@@ -91,7 +91,7 @@ class Chaos:
         while self.num_steps() < step:
             if launcher.poll() is not None:
                 return False
-            if status.holds_training(str(self.run)):
+            if kind_of(self.run) is kinds.TRAINING:
                 training_status.lines(self.run, training_status.facts(self.run))
             time.sleep(0.1)
         return True

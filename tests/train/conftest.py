@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.training import corpus
+from train.step import update
 
 
 @pytest.fixture(scope="session")
@@ -18,6 +19,19 @@ def root(once) -> Path:
 def small(once) -> Path:
     """The same scenes in 9 frames of 16x32, for tests that take many steps."""
     return once("small-corpus", lambda folder: corpus.write(folder, height=16, width=32))
+
+
+@pytest.fixture
+def before_step(monkeypatch):
+    """Functions of the stepper and the stop event, by the step before which they are called once."""
+    hooks, plain = {}, update.Stepper.__call__
+
+    def call(self, batches, step, phase_step, stop):
+        hooks.pop(step, lambda *_: None)(self, stop)
+        return plain(self, batches, step, phase_step, stop)
+
+    monkeypatch.setattr(update.Stepper, "__call__", call)
+    return hooks
 
 
 @pytest.fixture(autouse=True)

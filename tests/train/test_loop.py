@@ -17,7 +17,7 @@ from shared import files
 from shared.config import load
 from shared.errors import InputError
 from shared.files import buckets
-from shared.files.lock import Lock
+from shared.output import kinds, write
 from shared.shards import codecs
 from tests.support.servers import bucket_server
 from tests.support.training import ranks
@@ -54,7 +54,7 @@ def stages(root, tmp_path_factory):
 
 def test_a_run_leaves_what_it_promises(stages):
     assert {path.name for path in stages.iterdir()} == {
-        "recipe.yaml", "events.jsonl", "metrics.jsonl", "checkpoints", "model",
+        "recipe.yaml", "events.jsonl", "metrics.jsonl", "checkpoints", "model", ".worldreel",
     }  # fmt: skip
     assert [record["phase"] for record in read(stages / "metrics.jsonl")] == ["generator", "decoder", "joint"]
     for record in read(stages / "metrics.jsonl"):
@@ -111,9 +111,10 @@ def test_a_bucket_that_is_busy_for_a_while_only_costs_time(root, four, tmp_path,
 
 
 def test_a_second_trainer_of_a_run_is_refused_and_harms_nothing(root, tmp_path):
-    (tmp_path / "checkpoints" / "00000001.partial").mkdir(parents=True)
-    with Lock(tmp_path), pytest.raises(InputError, match="another command is at work here"):
-        train(ranks.generator(2), root, tmp_path)
+    with write(tmp_path, kinds.TRAINING, working=loop.WORKING):
+        (tmp_path / "checkpoints" / "00000001.partial").mkdir(parents=True)
+        with pytest.raises(InputError, match="another command is at work here"):
+            train(ranks.generator(2), root, tmp_path)
     assert [path.name for path in (tmp_path / "checkpoints").iterdir()] == ["00000001.partial"]
 
 

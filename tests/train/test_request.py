@@ -1,12 +1,12 @@
 """A run that lives for weeks: it is stopped, made longer, given new data, and goes bad."""
 
 import json
-import random
 import re
 import shlex
 import shutil
-from contextlib import suppress
+from pathlib import Path
 
+import huggingface_hub
 import pytest
 from safetensors.torch import load_file
 
@@ -17,9 +17,9 @@ from shared.errors import InputError
 from tests.support.command import refusal, worldreel
 from tests.support.training import corpus, ranks
 from tests.support.training.ranks import quick
-from tests.support.training.runs import assert_equal, events, losses, train, weights
+from tests.support.training.runs import assert_equal, events, losses, saved_steps, snapshot, train, weights
 from train import loop
-from train.checkpoint import checkpoints, export, record
+from train.checkpoint import export, pins, record
 from train.config import Change, ModelConfig, Phase, TrainRecipe
 from train.data import reader
 from train.models import latents, origin, parts
@@ -27,34 +27,9 @@ from train.preflight import checks
 from train.step import health, update
 
 
-class Killed(BaseException):
-    """Ends a training as SIGKILL does: it gets no chance to save."""
-
-
-def snapshot(run):
-    return {path: path.read_bytes() for path in run.rglob("*") if path.is_file() and path.name != "lock"}
-
-
-def saved_steps(run):
-    return [int(path.name) for path in checkpoints.committed(run / "checkpoints")]
-
-
 def follow(advice: str) -> str:
     """Runs the commands that a refusal names."""
     return "".join(worldreel(*shlex.split(command)) for command in re.findall("`worldreel ([^`]+)`", advice))
-
-
-@pytest.fixture
-def before_step(monkeypatch):
-    """Functions of the stepper and the stop event, by the step before which they are called once."""
-    hooks, plain = {}, update.Stepper.__call__
-
-    def call(self, batches, step, phase_step, stop):
-        hooks.pop(step, lambda *_: None)(self, stop)
-        return plain(self, batches, step, phase_step, stop)
-
-    monkeypatch.setattr(update.Stepper, "__call__", call)
-    return hooks
 
 
 @pytest.fixture(scope="module")
@@ -68,60 +43,6 @@ def finished(small, tmp_path_factory):
 @pytest.fixture
 def run(finished, tmp_path):
     return shutil.copytree(finished, tmp_path / "run")
-
-
-@pytest.mark.parametrize("seed", range(2))  # one with averaged weights, one without
-def test_any_history_ends_as_its_record_says_or_with_a_refusal_that_changes_nothing(
-    seed, small, tmp_path, before_step, monkeypatch
-):
-    rng, out, run = random.Random(seed), shutil.copytree(small, tmp_path / "out"), tmp_path / "run"
-    save = checkpoints.Checkpoints.save  # a thread must not outlive the process that is killed
-    monkeypatch.setattr(checkpoints.Checkpoints, "save", lambda *given, wait: save(*given, wait=True))
-    recipe = quick(
-        ("generator", 4), adam={"warmup_steps": 2, "ema_decay": rng.choice([None, 0.9])}, checkpoints={"every": 2}
-    )
-    actions = ["lengthen", "lengthen", "append", "append", "go back", "damage a clip", "damage a checkpoint"]
-
-    def end(error):
-        raise error
-
-    ends = [lambda _, stop: stop.set(), lambda *_: end(Killed), lambda *_: end(ZeroDivisionError), lambda *_: None]
-    for action in ["begin", *rng.sample(actions, len(actions))]:
-        phases, back_to, saved = list(recipe.phases), None, saved_steps(run)
-        if action == "lengthen":
-            index = rng.randrange(len(phases))
-            phases[index] = phases[index].changed(steps=phases[index].steps + 1)
-        elif action == "append":
-            kind, cooldown = rng.choice(["generator", "decoder"]), rng.choice([0, 1])
-            phases.append(Phase(stage={"kind": kind}, steps=2, learning_rate=1e-3, cooldown=cooldown))
-        elif action == "go back":
-            back_to = rng.choice(saved or [0])
-        elif action == "damage a clip":
-            corpus.damage(out, rng.randrange(6))
-        elif action == "damage a checkpoint" and len(saved) > 1:
-            rng.choice(sorted((run / "checkpoints" / f"{saved[-1]:08d}").iterdir())).write_text("damaged")
-        before_step.clear()
-        before_step[(back_to or max(saved, default=0)) + rng.randrange(1, 3)] = rng.choice(ends)
-        before = snapshot(run)
-        try:
-            with suppress(Killed, ZeroDivisionError):
-                loop.train(recipe.changed(phases=phases), str(out), str(run), back_to=back_to)
-        except InputError:
-            assert snapshot(run) == before
-        recipe = config.load(TrainRecipe, run / "recipe.yaml")
-    before_step.clear()
-    assert train(recipe, out, run).finished
-
-    done = record.of_model(run / "model")
-    stages = [phase.stage.kind for phase in recipe.phases for _ in range(phase.steps)]
-    assert done.recipe == recipe
-    assert [span.stage for span in done.spans for _ in range(span.steps)] == stages
-    for clip, step in done.damaged.items():
-        before_step[step - 1] = lambda stepper, _, found={clip: step}: stepper.record.damaged.update(found)
-    train(recipe.changed(checkpoints={"every": 100}), small, tmp_path / "calm")
-    assert (run / "metrics.jsonl").read_text().count("\n") == len(stages)
-    for part in ("transformer", "decoder"):
-        assert_equal(weights(run, part), weights(tmp_path / "calm", part))
 
 
 def test_every_option_declares_what_a_change_of_it_means():
@@ -234,7 +155,7 @@ def test_each_phase_has_its_own_spikes(small, tmp_path, monkeypatch):
     norms = iter([1.0, 1.0, 10.0, 8.0, 8.0, 8.0])
     plain = update.parallel.clip
     monkeypatch.setattr(update.parallel, "clip", lambda *given: plain(*given) * 0 + next(norms))
-    monkeypatch.setattr(health, "MIN_STEPS", 2)
+    monkeypatch.setattr(health, "WINDOW", 2)
     outcome = train(quick(("generator", 3), ("decoder", 3), adam={"skip_spikes": 4.0}), small, tmp_path)
     assert "6 steps, of which 1 were skipped" in outcome.message
     assert [span.skipped for span in record.of_model(tmp_path / "model").spans] == [1, 0]
@@ -279,6 +200,40 @@ def test_a_trained_model_is_a_starting_point_at_another_size(small, finished, tm
         assert 0 < max(float((low[name] - high[name]).abs().max()) for name in low) < 1e-5
 
 
+def test_a_run_keeps_the_frozen_weights_of_its_first_start(small, tmp_path):
+    """With LoRA, nearly all of the transformer is read from the base."""
+    base, run = tmp_path / "base", tmp_path / "run"
+    first = parts.build(ModelConfig(seed=1))
+    first.save(base)
+    train(quick(("generator", 1), model={"base": str(base), "lora_rank": 2}), small, run)
+    shutil.rmtree(run / pins.FOLDER / pins.read(run)[str(base)])
+    worldreel("train", small, run, "--set", "phases.0.steps=2")  # the base is as it was, so it is copied again
+    parts.build(ModelConfig(seed=2)).save(base)
+    worldreel("train", small, run, "--set", "phases.0.steps=3")
+    for model in (run / "model", export.folder(run, 2)):
+        assert_equal(load_file(model / "decoder" / parts.WEIGHTS), first.dpt.state_dict())
+        assert_equal(load_file(model / "vae" / parts.WEIGHTS), first.vae.state_dict())
+    next(run.glob(f"{pins.FOLDER}/*/vae/{parts.WEIGHTS}")).write_bytes(b"damaged")
+    assert "no longer holds that model" in refusal("train", small, run, "--set", "phases.0.steps=4")
+
+
+def test_a_run_keeps_the_revision_of_a_base_on_the_hub(small, tmp_path, monkeypatch):
+    cached, run = tmp_path / "models--someone--base", tmp_path / "run"
+    monkeypatch.setattr(huggingface_hub.constants, "HF_HUB_CACHE", str(tmp_path))
+    (cached / "refs").mkdir(parents=True)
+    for steps in (1, 2):
+        parts.build(ModelConfig(seed=steps)).save(cached / "snapshots" / (str(steps) * 40))
+        (cached / "refs" / "main").write_text(str(steps) * 40)
+        train(quick(("decoder", steps), model={"base": "someone/base"}), small, run)
+    assert_equal(weights(run), parts.build(ModelConfig(seed=1)).dit.state_dict())
+
+
+def test_what_a_user_put_into_the_model_is_not_deleted_with_it(small, run):
+    (run / "model" / "notes.txt").write_text("mine")
+    worldreel("train", small, run, "--set", "phases.1.steps=2")
+    assert (run / "from-model-3" / "notes.txt").read_text() == "mine"
+
+
 def test_every_part_of_a_base_comes_along_with_its_options(tmp_path):
     decoder = ModelConfig().decoder_config.changed(patch=1)
     options = {"decoder": decoder, "renderer": True, "text": {"kind": "bytes", "length": 24, "dtype": "float32"}}
@@ -300,6 +255,19 @@ def test_captions_are_cached_with_the_text_options_of_a_trained_base(small, tmp_
     base.save(tmp_path / "base")
     cache_text(str(small), str(tmp_path / "text"), quick(("joint", 1), model={"base": str(tmp_path / "base")}))
     assert latents.CachedText(tmp_path / "text")([""]).equal(base.text([""]))
+    with pytest.raises(InputError, match="holds the embeddings of another text encoder"):
+        cache_text(str(small), str(tmp_path / "text"), quick(("joint", 1)))
+    with pytest.raises(InputError, match="holds embeddings of captions, expected a training run"):
+        train(quick(("joint", 1)), small, tmp_path / "text")
+
+
+def test_an_out_named_data_mixes_with_rooms(small, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    shutil.copytree(small, "data")
+    Path("my.yaml").write_bytes(config.save(quick(("generator", 1), mixture={"data": 1, "rooms": 3})))
+    said = worldreel("train", "data", "rooms:1", "mixed", "--recipe", "my.yaml", "--dry-run")
+    assert "25 % from 6 clips of data" in said
+    assert "75 % from 1 clips of rooms" in said
 
 
 def test_several_outs_get_their_shares(small, root, tmp_path):

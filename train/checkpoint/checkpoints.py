@@ -2,7 +2,7 @@
 
 RUN/checkpoints/{step:08d}/ holds one safetensors file for each rank, with that rank's rows of each tensor, and `state.json`: the
 run's `Record`. Beside each file lies its checksum, as `sha256sum -c` reads it; that of `state.json` is written last and makes the
-checkpoint whole. Nothing is ever unpickled.
+checkpoint whole. A checkpoint with a file named `keep` is deleted only by going back. Nothing is ever unpickled.
 """
 
 import hashlib
@@ -38,6 +38,10 @@ Pieces = dict[str, list[tuple[int, Any, str]]]
 """For each tensor: the first row of each of its pieces, the open file that holds the piece, and its name there."""
 
 
+class AllDamaged(InputError):
+    """A run has checkpoints, and none of them is intact."""
+
+
 class Checkpoints:
     """The checkpoints of one run, in a folder that all ranks share. Every rank must make every call."""
 
@@ -52,7 +56,6 @@ class Checkpoints:
             folder.mkdir(parents=True, exist_ok=True)
             for partial in folder.glob("*.partial"):
                 shutil.rmtree(partial)
-            upgrade_all(folder)
         world.wait()
 
     def abandon_after(self, step: int) -> None:
@@ -72,10 +75,23 @@ class Checkpoints:
         if self._has_surplus:
             self._prune()
 
+    def keep_healthy(self) -> int:
+        """Keeps the newest healthy checkpoint until it is released, and returns its step; 0 if there is none."""
+        self.finish()
+        step = 0
+        if self.world.is_first and (healthy := self._newest_healthy()):
+            step = int(healthy.name)
+            files.write_whole(keep_file(self.folder, step), b"The run diverged after this checkpoint.\n")
+        return self.world.gather(step)[0]
+
+    def release(self, step: int) -> None:
+        """Lets a kept checkpoint be deleted in its turn. Only the first rank calls it."""
+        keep_file(self.folder, step).unlink(missing_ok=True)
+
     def save(
         self,
         trained: Mapping[str, nn.Module],
-        optimizer: torch.optim.Optimizer,
+        optimizer: torch.optim.Optimizer | None,
         ema: Mapping[str, Tensor],
         state: Mapping[str, Any],
         *,
@@ -161,12 +177,15 @@ class Checkpoints:
         self._prune()
         log.info("checkpoint step=%d path=%s", state["step"], path)
 
+    def _newest_healthy(self) -> Path | None:
+        paths = reversed(committed(self.folder))
+        return next((path for path in paths if self.healthy_step is None or int(path.name) <= self.healthy_step), None)
+
     def _prune(self) -> None:
-        paths = committed(self.folder)
-        healthy = [path for path in paths if self.healthy_step is None or int(path.name) <= self.healthy_step][-1:]
-        self._has_surplus = any(path in healthy for path in paths[: -self.keep])
-        for path in paths[: -self.keep]:
-            if path not in healthy:
+        old, healthy = committed(self.folder)[: -self.keep], self._newest_healthy()
+        self._has_surplus = healthy in old
+        for path in old:
+            if path != healthy and int(path.name) not in kept(self.folder):
                 _remove(path)
 
 
@@ -184,7 +203,7 @@ def find(folder: Path, step: int | None, world: World | None = None) -> Path:
             return path
         damage.append(next(filter(None, found)))
     if damage and step is None:
-        raise InputError(f"{damage[0]}, and no older checkpoint is intact: train with --back-to 0 to start again")
+        raise AllDamaged(f"{damage[0]}, and no older checkpoint is intact")
     steps = ", ".join(str(int(path.name)) for path in paths) or "none"
     asked = "a complete checkpoint" if step is None else f"a checkpoint of step {step}"
     raise InputError(f"{folder}: expected {asked}, found {f'that {damage[0]}' if damage else f'those of {steps}'}")
@@ -205,6 +224,15 @@ def checksum(path: Path) -> str:
 def committed(folder: Path) -> list[Path]:
     """Checkpoints that were written completely, oldest first."""
     return [path for path in _list(folder) if _checksum_file(path / STATE).exists()]
+
+
+def kept(folder: Path) -> list[int]:
+    """The steps of the checkpoints that stay until the user releases them, by deleting their `keep_file`."""
+    return [int(path.name) for path in committed(folder) if keep_file(folder, int(path.name)).exists()]
+
+
+def keep_file(folder: Path, step: int) -> Path:
+    return folder / f"{step:08d}" / "keep"
 
 
 def _list(folder: Path) -> list[Path]:

@@ -11,7 +11,7 @@ from shared import config
 from shared.errors import InputError
 from train import upgrade
 from train.checkpoint.checkpoints import read_state
-from train.config import TrainRecipe
+from train.config import Phase, TrainRecipe
 from train.step.health import Health
 
 TRAINING = "training.json"
@@ -56,9 +56,16 @@ class Record(BaseModel):
     """The clips that are left out, each from the step at which it could not be read."""
     health: Health = Health()
     healthy_step: int = 0
-    """The last step whose weights the step after it has shown to be healthy."""
+    """The last step whose weights are known to be healthy."""
+    pins: dict[str, str] = {}
+    """The fingerprint or the revision of the base, see `train.checkpoint.pins`."""
     back_to: int | None = None
-    """The step that the run last went back to."""
+    """The step that a run of release 2dfab80 last went back to. Later releases record the whole request."""
+
+    def begin_span(self, phase: Phase, data: str, changes: str) -> None:
+        """Begins a span at this step. `data` and `changes` are those of `Span`."""
+        facts = {"stage": phase.stage.kind, "learning_rate": phase.learning_rate, "selection": self.selection}
+        self.spans.append(Span(first=self.step, data=data, changes=changes, **facts))
 
     def describe(self) -> list[str]:
         """A line for each span, and one for the damaged clips."""

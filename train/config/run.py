@@ -1,6 +1,5 @@
 """The options of a training run: phases, optimizer, data loading, parallelism and logging, and the recipe that holds them all."""
 
-from enum import Enum
 from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field, model_validator
@@ -9,20 +8,10 @@ from shared.config import Config
 from shared.errors import InputError
 from shared.old_names import OldOptions, below
 from train import OLD_RECIPE_OPTIONS
+from train.config.change import DATA, FIXED, FREE, LATER
+from train.config.change import Change as Change
 from train.config.model import Count, ModelConfig, Share, Size
 from train.config.stages import Rendering, Stage
-
-
-class Change(Enum):
-    """What another value of an option means for a run that has begun. `train.request` decides by it."""
-
-    FREE = "It says how the run is carried out, and may change at any time."
-    LATER = "It applies to the steps that remain, and the run's record says so."
-    DATA = "It is like LATER, but only with `allow_other_selection`."
-    FIXED = "It gives every step its meaning, so another value needs a new run."
-
-
-FREE, LATER, DATA, FIXED = Change
 
 
 class Phase(Config):
@@ -139,7 +128,8 @@ class Saving(Config):
     every: Count = 500
     """The number of steps between checkpoints."""
     keep: Count = 3
-    """The number of checkpoints that are kept; older ones are deleted, except for the last one that is known to be healthy."""
+    """The number of checkpoints that are kept; older ones are deleted, except for the last healthy one, and the last
+    before each divergence."""
 
 
 class Logging(Config):
@@ -201,8 +191,8 @@ class TrainRecipe(Config):
     phases: Annotated[tuple[Phase, ...], LATER]
     adam: Annotated[Adam, LATER] = Adam()
     divergence: Annotated[float, Field(gt=1), FREE] = 3.0
-    """A run has diverged if its loss stays this many times above the largest of the best 64 steps of the phase, or its gradient
-    norm 30 times as far above the median."""
+    """A run has diverged if the loss of its last 16 steps is this many times the lowest mean of 64 steps of its stage, or its
+    gradient norm 30 times as far above the median."""
     reading: Annotated[Reading, FREE] = Reading()
     parallel: Annotated[Parallel, FREE] = Parallel()
     checkpoints: Annotated[Saving, FREE] = Saving()

@@ -14,6 +14,7 @@ from jaxtyping import Float32, Int32
 
 from shared import files
 from shared.errors import InputError
+from shared.shards import selection as selections
 from shared.shards.index import check_paths
 from shared.shards.kept import NAMED_CLIPS, WEIGHTING, kept_lengths, per_trusted, sampling_weights, untrusted
 from shared.shards.selection import selection_uri, stored_schema
@@ -34,6 +35,12 @@ def find(folder: str) -> str:
     if not files.exists(uri):
         raise InputError(f"{uri} does not exist: run `worldreel curate {folder}` first")
     return uri
+
+
+def check_current(out: str) -> None:
+    """Raises InputError if the selection in a folder is out of date. One that is named itself has no shards beside it."""
+    if find(out) != out:
+        selections.check_current(out)
 
 
 class Selection:

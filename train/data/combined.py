@@ -8,9 +8,10 @@ from typing import Any
 
 import pyarrow as pa
 
-from shared import files
+from shared import files, output
 from shared.errors import InputError
 from shared.labels.pixel_filter import PixelFilter
+from shared.output import kinds
 from train.data.clips import SUMMARY, Selection
 
 
@@ -26,6 +27,10 @@ class CombinedSelection(Selection):
         self._parts = [selections[out] for out in outs]
         self._roots = [files.absolute(out) for out in outs]
         self._names = [next((n for n in (out.rstrip("/"), Path(out).name) if n in mixture), None) for out in outs]
+        for index, out in enumerate(outs):
+            # Rooms are rendered into RUN/data. If an OUT has that name too, it is the one that the mixture means.
+            if self._names.count(self._names[index]) > 1 and output.kind_of(out) is kinds.ROOMS:
+                self._names[index] = None
         self._firsts = [0, *itertools.accumulate(part.num_rows for part in self._parts)]
         self.uri, self.metadata = ", ".join(part.uri for part in self._parts), self._parts[0].metadata
         for out, part, name in zip(outs, self._parts, self._names):

@@ -10,22 +10,24 @@ from train.config import ModelConfig, TrainRecipe
 
 INHERITED = ("text", "latent", "decoder", "renderer", "detail")
 """The options of a model without which its weights would be lost, or would read other inputs than they were trained on."""
+TRAINED_PATTERNS = ("model.yaml", "text_encoder/*", "decoder/*", "renderer/*", "painter/*")
+"""The files that are read only from a base that worldreel trained."""
 
 
 def find(base: str) -> tuple[Path, ModelConfig] | None:
     """The folder and the options of a base that worldreel trained; None for any other base."""
     if not bases.is_published(base) or snapshot.find_file(base, "model.yaml") is None:
         return None
-    folder = snapshot.fetch(base, ["model.yaml", "text_encoder/*", "decoder/*", "renderer/*", "painter/*"])
+    folder = snapshot.fetch(base, TRAINED_PATTERNS)
     return folder, config.load(ModelConfig, folder / "model.yaml")
 
 
-def inherit(recipe: TrainRecipe) -> TrainRecipe:
-    """The recipe with its base's values in place of the defaults of `INHERITED`.
+def inherit(recipe: TrainRecipe, place: str = "") -> TrainRecipe:
+    """The recipe with its base's values in place of the defaults of `INHERITED`. `place` is a copy of the base to read.
 
     Raises InputError if it asks for another decoder than the base has.
     """
-    if (found := find(recipe.model.base)) is None:
+    if (found := find(place or recipe.model.base)) is None:
         return recipe
     folder, base = found
     default, options = (

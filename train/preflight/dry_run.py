@@ -8,12 +8,13 @@ import pyarrow as pa
 import torch
 from huggingface_hub import try_to_load_from_cache
 
+from train.checkpoint import pins
 from train.config import TrainRecipe
 from train.data.clips import Selection
 from train.models import parts
 from train.monitoring import flops, preview
 from train.preflight import checks, memory
-from train.request import Request
+from train.request import Command, Request
 from train.step import stages
 from train.step.parallel import World
 
@@ -27,7 +28,7 @@ def report(
     run: str,
     gpus: int,
     table: pa.Table | None = None,
-    back_to: int | None = None,
+    typed: Command | None = None,
 ) -> str:
     """Lines about data, base model, memory, disk and the time of each stage. Raises InputError for what a run would refuse.
 
@@ -37,9 +38,11 @@ def report(
     outs = (root,) if isinstance(root, str) else tuple(root)
     selection = checks.open_selection(recipe, outs) if table is None else Selection(table)
     stream = checks.open_stream(recipe, selection)
-    request = Request(recipe=recipe, outs=outs, selection=stream.hash, run=Path(run), back_to=back_to)
+    back_to = typed.back_to if typed else None
+    request = Request(recipe=recipe, outs=outs, selection=stream.hash, run=Path(run), back_to=back_to, typed=typed)
     if not request.is_done():
         recipe = request.start().record.recipe
+    recipe = pins.locate(recipe, Path(run), pins.read(Path(run)))
     if recipe.validation.prompts:
         preview.examples(recipe, outs[0], stream)
     checks.check_sizes(recipe)

@@ -1,60 +1,107 @@
-"""Judges each step of a phase by those before it: whether its gradient is a spike, and whether training has diverged."""
+"""Judges each step by those before it: whether its gradient is a spike, and whether training has diverged.
+
+The arithmetic mean of the loss in its best window is the `level`. Recent steps are compared with it by their geometric mean. That
+is below the arithmetic mean by a factor that grows with the noise, so a noisy loss, such as that of one sample, gets more room.
+"""
 
 import math
-from statistics import median_low
+from collections.abc import Sequence
+from itertools import accumulate
+from statistics import fmean, median_low
 
 from pydantic import BaseModel
 
-WINDOW = 64
-"""A step is compared with so many before it."""
-MIN_STEPS = 16
-"""Fewer steps say little about a phase."""
+BASELINE_STEPS = 64
+"""The number of steps that give the level of the loss and the usual gradient norm."""
+WINDOW = 16
+"""The number of recent steps that are judged together. Fewer steps than this give no level and no usual norm."""
 MAX_SPIKES = 4
-"""After so many spikes in a row, the norm has changed for good."""
-EARLY, NORM = 3.0, 30.0
-"""Further factors of `divergence`: for the loss in the first steps of a phase, and for the norm, which varies far more."""
-DIVERGED, MAX_EXCESS = 2.0, 4.0
-"""Values of `Health.excess`. No single step, such as one with a bad label, reaches the first. The second lets a run recover."""
+"""After this many spikes in a row, the larger gradient norm is accepted."""
+NORM_FACTOR = 30.0
+"""The gradient norm may grow this many times as much as the loss, because it varies far more."""
+EXPLOSION_FACTOR, EXPLOSION_STEPS = 10.0, 3
+"""This many steps in a row, each this many times above the threshold, are a divergence at once. One bad label is not."""
+DRIFT = 0.25
+"""A healthy loss may stay above its level by this power of `divergence`. A single step may be above it by all of it."""
+HUGE = 1e30
+"""The value that stands for a loss that is not finite."""
 PATIENCE = 100
-"""A run that has diverged gets so many steps to recover."""
+"""The number of steps in which a diverged run must recover."""
 
 
 class Health(BaseModel):
-    """The statistics of one phase. They are the same on every rank, and part of a checkpoint."""
+    """Statistics of the recent losses and gradient norms. They are the same on every rank, and part of a checkpoint."""
 
+    level: float | None = None
+    """The running minimum of the mean loss. It never rises. None: the loss has changed its meaning, and is measured anew."""
+    stage_levels: dict[str, float] = {}
+    """The level that each kind of stage had when it was last measured anew or left."""
+    inherited: float | None = None
+    """The level that this kind of stage had before. The next measurement can only raise it, and at most tenfold."""
     losses: list[float] = []
     norms: list[float] = []
-    level: float | None = None
-    """The lowest that the largest loss of the window has been. It never rises, so a slow divergence cannot take it along."""
-    excess: float = 0.0
-    """By how many powers of ten the last steps exceeded their threshold, in sum. A step adds or takes at most 1."""
+    ratios: list[float] = []
+    """For each step of the window, its loss over the level; or its gradient norm over the usual one, if that is worse."""
     num_diverged: int = 0
-    """The number of steps since the run diverged."""
+    """The number of steps since the run diverged; 0 if it has not, or has recovered."""
     num_spikes: int = 0
     """The number of spikes in a row."""
 
+    @property
+    def is_suspect(self) -> bool:
+        """True if the run has diverged, or if its last steps may be the beginning of an explosion."""
+        return bool(self.num_diverged) or max(self.ratios[-EXPLOSION_STEPS:], default=0) > EXPLOSION_FACTOR
+
+    def for_other_loss(self, old_stage: str, new_stage: str) -> "Health":
+        """The statistics after a change of stage, loss weights or data. Suspect weights are not measured anew."""
+        if self.is_suspect and old_stage == new_stage:
+            return self
+        levels = self.stage_levels | ({old_stage: self.level} if self.level else {})
+        return Health(stage_levels=levels, inherited=levels.get(new_stage))
+
+    def set_level(self, losses: Sequence[float]) -> None:
+        """Takes the level from losses of weights that no step has changed since the loss got its meaning."""
+        if not (losses := [loss for loss in losses if loss > 0]):
+            return
+        mean = fmean(min(loss, HUGE) for loss in losses)
+        if self.inherited:  # the cap is for weights that the last step has destroyed
+            self.level = min(max(mean, self.inherited), EXPLOSION_FACTOR * self.inherited)
+        else:  # a few losses can be low by chance, at timesteps with little noise; an untrained model has a loss near 1
+            self.level = max(mean, 1.0) if len(losses) < WINDOW / 2 else mean
+
     def is_spike(self, norm: float, factor: float | None) -> bool:
         """Whether the norm is more than `factor` times the usual one. Call it once for each step."""
-        is_spike = factor is not None and len(self.norms) >= MIN_STEPS and norm > factor * median_low(self.norms)
+        is_spike = factor is not None and len(self.norms) >= WINDOW and norm > factor * median_low(self.norms)
         self.num_spikes = self.num_spikes + 1 if is_spike else 0
-        if self.num_spikes >= MAX_SPIKES and not self.excess:
+        if self.num_spikes >= MAX_SPIKES and not self.num_diverged:
             self.norms = []
         return is_spike
 
     def add(self, loss: float, norm: float, divergence: float) -> bool:
-        """Takes the loss and the norm of a step. Returns True if they show that the weights before the step were healthy."""
+        """Takes the loss and the gradient norm of a step. Returns True if the weights before the step were healthy.
+
+        They were if the last n steps were near the level, for every n up to the window. A divergence ends only if the mean of the
+        whole window is near the level too.
+        """
         if loss <= 0:  # its samples have no label for this stage
             return False
-        # An untrained model has a loss near 1. A first loss far below that may be chance, such as a time with little noise.
-        usual = self.level or max(1.0, median_low(self.losses or [loss]))
-        usual_norm = max(1.0, median_low(self.norms or [norm]))
-        ratio = max(loss / usual / (1 if self.level else EARLY), norm / usual_norm / NORM) / divergence
-        self.excess = min(MAX_EXCESS, max(0.0, self.excess + math.log10(min(10.0, max(0.1, ratio)))))
-        self.num_diverged = (
-            self.num_diverged + 1 if self.excess >= DIVERGED or (self.num_diverged and self.excess) else 0
-        )
-        if ratio <= 1:
-            self.losses, self.norms = [*self.losses, loss][-WINDOW:], [*self.norms, norm][-WINDOW:]
-            if len(self.losses) >= MIN_STEPS:
-                self.level = min(self.level or math.inf, max(self.losses))
-        return not self.excess and loss <= usual
+        loss = loss if math.isfinite(loss) else HUGE
+        if self.level is None:
+            self.set_level([loss])
+        assert self.level is not None
+        ratio = max(loss / self.level, norm / max(1.0, median_low(self.norms or [norm])) / NORM_FACTOR)
+        self.ratios = [*self.ratios, ratio][-WINDOW:]
+        explosion = EXPLOSION_FACTOR * divergence
+        logs = [math.log(min(max(ratio, 1 / EXPLOSION_FACTOR), explosion)) for ratio in reversed(self.ratios)]
+        is_healthy = max(accumulate(log / math.log(divergence) - DRIFT for log in logs)) <= 1 - DRIFT
+        has_exploded = sum(ratio >= explosion for ratio in self.ratios[-EXPLOSION_STEPS:]) == EXPLOSION_STEPS
+        is_high = len(logs) == WINDOW and fmean(logs) > math.log(divergence)
+        has_recovered = is_healthy and fmean(map(math.exp, logs)) <= divergence**DRIFT
+        is_diverged = has_exploded or is_high or (self.num_diverged > 0 and not has_recovered)
+        self.num_diverged = self.num_diverged + 1 if is_diverged else 0
+        self.losses = [*self.losses, min(loss, divergence * self.level)][-BASELINE_STEPS:]
+        if ratio <= divergence:
+            self.norms = [*self.norms, norm][-BASELINE_STEPS:]
+        if len(self.losses) >= WINDOW:
+            self.level = min(self.level, fmean(self.losses))
+        return is_healthy and not is_diverged

@@ -90,9 +90,7 @@ class Stepper:
             self._backward(loaded)
             weight += float(loaded.batch.weight.sum())
             failures.extend(loaded.failures)
-        loss = (
-            sum(float(losses["total"]) for losses, _ in self._micro_batches) * self.recipe.batch / self.world.data_size
-        )
+        loss = self._sum_over_samples([losses for losses, _ in self._micro_batches])
         weight, loss, num_failures, num_stops = self.world.sum([weight, loss, len(failures), stop.is_set()])
         if num_failures:
             failures = self._gather(failures)
@@ -106,6 +104,34 @@ class Stepper:
             failures=tuple(failures),
             stopping=num_stops > 0,
         )
+
+    def measure(self, batches: Iterator[Loaded]) -> float:
+        """The loss of the next step's batch. It changes no weight and no statistics. Every rank must call it."""
+        weight, measured = 0.0, []
+        buffers = self.models.vae.buffers() if isinstance(self.phase.stage, Autoencoder) else ()
+        statistics = [(buffer, buffer.clone()) for buffer in buffers]
+        with torch.no_grad(), parallel.attention(self.recipe.parallel, self.world.device):
+            try:
+                for _ in range(self.recipe.num_micro_batches(self.world.size)):
+                    loaded = self._next(batches)
+                    measured.append(self._forward(loaded))
+                    weight += float(loaded.batch.weight.sum())
+            finally:
+                for buffer, before in statistics:
+                    buffer.copy_(before)
+        weight, loss = self.world.sum([weight, self._sum_over_samples(measured)])
+        return loss / weight if weight else 0.0
+
+    def _sum_over_samples(self, micro_batches: list[dict[str, Tensor]]) -> float:
+        """Σ weight · loss over this rank's samples."""
+        return sum(float(losses["total"]) for losses in micro_batches) * self.recipe.batch / self.world.data_size
+
+    def _forward(self, loaded: Loaded) -> dict[str, Tensor]:
+        """The losses of a micro-batch, each as Σ weight · loss / (samples a rank)."""
+        device, noise = self.world.device, Noise(seed=self.recipe.seed, positions=loaded.positions)
+        samples_per_rank = torch.full((), self.recipe.batch / self.world.data_size, device=device)
+        with parallel.precision(self.recipe.parallel, device):
+            return stages.loss(self.phase.stage, self.models, loaded.batch.to(device), noise, samples_per_rank)
 
     def _next(self, batches: Iterator[Loaded]) -> Loaded:
         """The next micro-batch. A clip that was damaged has no weight, even if some cache or stage could still read it."""
@@ -124,10 +150,9 @@ class Stepper:
         batch = loaded.batch.to(self.world.device)
         self.is_torn = isinstance(self.phase.stage, Autoencoder)  # its forward pass updates running statistics
         noise = Noise(seed=self.recipe.seed, positions=loaded.positions)
-        samples_per_rank = torch.full((), self.recipe.batch / self.world.data_size, device=self.world.device)
+        samples_per_rank = self.recipe.batch / self.world.data_size
         with parallel.attention(self.recipe.parallel, self.world.device):
-            with parallel.precision(self.recipe.parallel, self.world.device):
-                losses = stages.loss(self.phase.stage, self.models, batch, noise, samples_per_rank)
+            losses = self._forward(replace(loaded, batch=batch))
             losses["total"].backward()
         self._micro_batches.append(({name: loss.detach() for name, loss in losses.items()}, batch.ids))
         self.sums.add({f"loss.{name}": loss * samples_per_rank for name, loss in losses.items()})

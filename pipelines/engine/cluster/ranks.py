@@ -22,6 +22,7 @@ from shared.process import signals
 from train import loop
 from train.config import TrainRecipe
 from train.loop import Outcome
+from train.request import Command
 
 _GET_ADDRESS = 0x8915
 """Linux's SIOCGIFADDR."""
@@ -86,6 +87,7 @@ def train(
     address: str | None,
     ranks: int | None,
     back_to: int | None = None,
+    typed: Command | None = None,
 ) -> Outcome:
     """Calls `train.loop.train` in every rank on the cluster at `address`. `ranks` None: one for each GPU, or one without GPUs.
 
@@ -94,7 +96,7 @@ def train(
     """
     ray, must_shut_down = ray_pool.connect(address)
     try:
-        return _train_on(ray, partial(loop.train, recipe, out, run, back_to=back_to), ranks)
+        return _train_on(ray, partial(loop.train, recipe, out, run, back_to=back_to, typed=typed), ranks)
     finally:
         if must_shut_down:
             ray.shutdown()

@@ -145,3 +145,39 @@ def test_a_stream_deals_each_kept_clip_to_one_worker_of_one_rank(
     write_selection(tmp_path, [table])
     with pytest.raises(InputError, match="was curated again"):
         next(iter(clips))
+
+
+@pytest.mark.filterwarnings("ignore:This DataLoader will create")
+def test_ranks_take_equal_steps_even_with_more_readers_than_clips(out: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("WORLD_SIZE", "5")
+    for rank in (0, 4):  # four clips are kept
+        monkeypatch.setenv("RANK", str(rank))
+        clips = worldreel.stream_clips(out, frames=9, labels=["cameras"]).with_epoch(3)
+        assert len(list(DataLoader(clips, num_workers=2))) == 6
+        with pytest.raises(InputError, match="more readers than clips, 5 ranks for 4"):
+            list(worldreel.stream_clips(out, frames=9, labels=["cameras"]))
+
+
+@pytest.mark.parametrize("num_workers", [0, 1])
+def test_epochs_continue_and_shuffling_has_a_seed(out: Path, num_workers: int) -> None:
+    def read(length: int, **options: object) -> list[str]:
+        clips = worldreel.stream_clips(out, frames=9, labels=["cameras"], **options)
+        loader = DataLoader(clips.with_epoch(length) if length else clips, batch_size=None, num_workers=num_workers)
+        return [item["id"] for _ in range(4 if length else 3) for item in loader]
+
+    kept = [clip.id for clip in worldreel.read_clips(out, kept=True)]
+    assert read(3) == kept * 3
+    shuffled = read(0, shuffle=True, seed=1)
+    passes = [shuffled[first : first + 4] for first in (0, 4, 8)]
+    assert all(sorted(ids) == sorted(kept) for ids in passes)
+    assert passes[0] != passes[1] != passes[2]
+    with torch.random.fork_rng(devices=[]):
+        torch.manual_seed(1)
+        assert read(3, shuffle=True) == shuffled != read(0, shuffle=True, seed=2)
+
+
+def test_a_dataset_works_after_a_change_of_directory(out: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(out.parent)
+    dataset, stream = (make(out.name, frames=9) for make in (worldreel.ClipDataset, worldreel.stream_clips))
+    monkeypatch.chdir(out)
+    assert dataset[0]["id"] == next(iter(stream))["id"]

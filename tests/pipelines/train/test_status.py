@@ -7,7 +7,7 @@ import pytest
 
 from pipelines.train import status
 from shared import config
-from shared.files.lock import Lock
+from shared.output import kinds, write
 from tests.support.command import worldreel
 from train.experiments.recipes import TINY
 
@@ -37,7 +37,7 @@ def test_steps_whose_samples_could_not_be_read_have_no_loss(tmp_path: Path) -> N
 def test_a_run_can_be_saved_before_it_is_measured(
     tmp_path: Path, locked: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(status, "is_locked", lambda _: locked)
+    monkeypatch.setattr(status, "is_busy", lambda *_: locked)
     found = told(tmp_path, checkpoint=3)
     assert found[:2] == [
         "3 of 50 steps",
@@ -52,6 +52,6 @@ def test_what_was_unusual_is_counted(tmp_path: Path) -> None:
 
 def test_a_run_that_still_loads_its_model_is_a_training(tmp_path: Path) -> None:
     (tmp_path / "checkpoints").mkdir()
-    with Lock(tmp_path):
+    with write(tmp_path, kinds.TRAINING):
         assert worldreel("status", tmp_path) == "running: it is loading the model and checking the setup\n"
     assert worldreel("status", tmp_path) == "stopped before its first step\n"

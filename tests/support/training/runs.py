@@ -6,11 +6,20 @@ import torch
 from safetensors.torch import load_file
 
 from train import loop
+from train.checkpoint import checkpoints
 from train.monitoring.log import read
 
 
 def train(recipe, root, run):
     return loop.train(recipe, str(root), str(run))
+
+
+def snapshot(run):
+    return {path: path.read_bytes() for path in run.rglob("*") if path.is_file() and ".worldreel" not in path.parts}
+
+
+def saved_steps(run):
+    return [int(path.name) for path in checkpoints.committed(run / "checkpoints")]
 
 
 def events(run, kind):

@@ -6,6 +6,7 @@ what each rank was told in FOLDER/NAME-RANK.txt.
 """
 
 import os
+import shutil
 import subprocess
 import sys
 import threading
@@ -45,6 +46,7 @@ FULL = PAPER.changed(
 PLAIN = FULL.changed(logging=FULL.logging.changed(validate_every=0, sample_every=0), latent_cache="", preflight=False)
 DAMAGED = ranks.quick(("generator", 6), batch=2)
 """Two epochs. The storage of the second rank fails in the fourth step."""
+CURED = ranks.DIVERGING.changed(phases=ranks.quick(("generator", 2), ("generator", 2)).phases)
 
 
 def launch(root: Path, damaged: Path, folder: Path) -> None:
@@ -59,6 +61,7 @@ def launch(root: Path, damaged: Path, folder: Path) -> None:
 def main(root: str, damaged: str, folder: str) -> None:
     heap.keep()
     with heap.lasting():
+        from tests.support.training import runs
         from train import loop
         from train.data import reader
         from train.monitoring import log, preview
@@ -69,6 +72,19 @@ def main(root: str, damaged: str, folder: str) -> None:
             loop.train(recipe, damaged, f"{folder}/{name}")
         except (InputError, StorageError) as error:
             Path(f"{folder}/{name}-{world.rank}.txt").write_text(str(error))
+
+    def go_back(run):
+        """A copy of the diverged run goes back, is preempted after one step, and is requeued."""
+        if world.is_first:
+            shutil.copytree(f"{folder}/diverged", run)
+        world.wait()
+        stop.set()
+        assert loop.train(CURED, damaged, str(run), stop, back_to=2).step == 3
+        assert loop.train(CURED, damaged, str(run), back_to=2).finished
+        world.wait()
+        assert [event["step"] for event in runs.events(run, "start")] == [0, 2, 3]
+        assert runs.saved_steps(run) == [4]
+        assert max(loss for _, loss in runs.losses(run)) < 5
 
     def read(self, item, plain=reader.Samples.__getitem__):
         if world.rank == 1 and item == 3:
@@ -86,6 +102,7 @@ def main(root: str, damaged: str, folder: str) -> None:
         assert loop.train(FULL, root, f"{folder}/full").finished
         assert loop.train(PLAIN, root, f"{folder}/plain").finished
         fail(ranks.DIVERGING, "diverged")
+        go_back(Path(folder, "back"))
         with patch.object(reader.Samples, "__getitem__", read):
             fail(DAMAGED, "damaged")
         assert loop.train(DAMAGED, damaged, f"{folder}/damaged").finished

@@ -14,7 +14,7 @@ from torch import nn
 
 from shared.errors import InputError
 from shared.files import StorageError
-from train.checkpoint.checkpoints import Checkpoints, committed, find, read_state
+from train.checkpoint.checkpoints import Checkpoints, committed, find, read_state, upgrade_all
 from train.experiments.recipes import TINY
 from train.step import parallel
 
@@ -175,7 +175,7 @@ def test_a_run_does_not_begin_anew_by_itself(saved, tmp_path):
     assert len(committed(tmp_path)) == 2
 
 
-def test_an_old_checkpoint_that_would_run_code_is_refused(world, tmp_path):
+def test_an_old_checkpoint_that_would_run_code_is_refused(tmp_path):
     class Harmful:
         def __reduce__(self):
             return (tmp_path / "ran").touch, ()
@@ -184,7 +184,7 @@ def test_an_old_checkpoint_that_would_run_code_is_refused(world, tmp_path):
     (tmp_path / "00000001" / "state.json").write_text(json.dumps({"recipe": TINY.model_dump(mode="json")}))
     (tmp_path / "00000001" / ".metadata").write_bytes(pickle.dumps(Harmful()))
     with pytest.raises(InputError, match=r"00000001/.metadata.*does not belong there"):
-        Checkpoints(tmp_path, world)
+        upgrade_all(tmp_path)
     assert not (tmp_path / "ran").exists()
 
 

@@ -41,14 +41,29 @@ def test_divergence_is_noticed_whether_sudden_or_slow_and_in_loss_or_norm(seed):
     assert 500 < first_alarm(losses, np.where(after, 1e5, 1) * norms) < 505
 
 
-def test_a_phase_can_diverge_in_its_first_steps_and_recover():
-    assert first_alarm([1, 1e3, 1e5], [1, 1, 1]) == 2
+def test_a_phase_can_diverge_in_its_first_steps_and_recovers_only_over_a_window():
+    assert first_alarm([1, 1e3, 1e5, 1e4], [1] * 4) == 3
     assert first_alarm([1e-4, 0.5, 0.7, 0.6], [1e-4, 1, 1, 1]) is None
     judge = Health()
-    is_healthy = [judge.add(loss, 1.0, 3.0) for loss in [1.0] + [1e3] * 50 + [1.0] * 6]
-    assert is_healthy[:52] == [True] + [False] * 51
-    assert is_healthy[-1]
+    is_healthy = [judge.add(loss, 1.0, 3.0) for loss in [1.0] + [1e3] * 50 + [1.0] * health.WINDOW]
+    assert is_healthy == [True] + [False] * (49 + health.WINDOW) + [True]
     assert not judge.num_diverged
+
+
+def test_a_loss_that_hovers_after_an_explosion_neither_recovers_nor_raises_the_level():
+    judge = Health()
+    losses = [0.9] * 40 + [67_900.0] * 4 + [4.0, 4.0, 4.0, 0.8] * 100
+    assert not any([judge.add(loss, 1.0, 3.0) for loss in losses][40:])
+    assert judge.level == pytest.approx(0.9)
+
+
+def test_a_stage_inherits_its_level_across_other_stages():
+    judge = Health(level=0.1).for_other_loss("generator", "decoder")
+    judge.set_level([50.0] * health.WINDOW)
+    assert judge.level == 50
+    judge = judge.for_other_loss("decoder", "generator")
+    judge.set_level([1e4] * health.WINDOW)
+    assert judge.level == pytest.approx(1)
 
 
 def test_a_spike_is_skipped_and_a_lasting_change_is_accepted():

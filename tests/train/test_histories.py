@@ -1,0 +1,288 @@
+"""The law of a RUN: any history of commands, kills and changes around it ends as an independent model predicts.
+
+Most histories run the trainer's decisions and bookkeeping on real folders, with scripted losses in place of weights. A few train.
+"""
+
+import json
+import random
+import shutil
+import threading
+from collections import Counter
+from contextlib import closing
+from functools import partial
+from itertools import count
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from pipelines import recipes
+from shared import config
+from shared.errors import InputError
+from tests.support.training import histories, runs
+from tests.support.training.histories import Command, Model, Step, is_broken
+from tests.support.training.ranks import quick
+from train import loop, request
+from train.checkpoint import checkpoints, export, pins
+from train.config import ModelConfig
+from train.models import parts
+from train.monitoring.log import read
+from train.progress import Diverged, Progress
+from train.step import parallel, update
+
+SAVING = {"every": histories.EVERY, "keep": histories.KEEP}
+
+
+class Killed(BaseException):
+    """Ends a training as SIGKILL does: it gets no chance to save."""
+
+
+def kill(*_):
+    raise Killed
+
+
+class Scripted:
+    """The trainer without tensors. Its weights are the list of their steps, stored in the state of a checkpoint."""
+
+    diverges = True
+
+    def __init__(self, folder: Path, base: Path, world) -> None:
+        self.run, self.base, self.world, self.data = folder / "run", folder / "base", world, 0
+        shutil.copytree(base, self.base)
+        self.change_base(0)
+
+    def change_base(self, version: int) -> None:
+        (self.base / "transformer" / "weights").write_text(str(version))
+
+    def train(self, recipe, typed, event, event_step) -> str:
+        asked = request.Request(
+            recipe=recipe,
+            outs=("out",),
+            selection=f"data {self.data}",
+            run=self.run,
+            back_to=typed.back_to,
+            typed=typed,
+        )
+        if asked.is_done():
+            return "is finished"
+        start = asked.start(self.world)
+        record, recipe = start.record, start.record.recipe
+        record.pins = pins.secure(recipe.model, self.run, record.pins)
+        base = int(Path(pins.locate(recipe, self.run, record.pins).model.base, "transformer", "weights").read_text())
+        self.weights = self._parse(checkpoints.read_state(start.checkpoint)["weights"]) if start.checkpoint else ()
+        progress = Progress(asked, start, self.world)
+        with closing(progress.log):
+            if progress.is_at_end_of_phase:
+                progress.judge_last_weights(self._losses)
+            while record.step < recipe.num_steps:
+                index, first, last = recipe.phase_at(record.step)
+                phase = recipe.phases[index]
+                progress.begin_phase(phase, first, "", self._losses)
+                for step in range(record.step, last):
+                    if (event, event_step) == ("kill", step):
+                        kill()
+                    progress.count(next(self._losses()), 1.0, False)
+                    self.weights += (Step(index, phase.stage.kind, phase.learning_rate, self.data, recipe.seed, base),)
+                    progress.judge(self._losses)
+                    is_stopped = (event, event_step) == ("stop", step)
+                    if record.step % recipe.checkpoints.every == 0 or record.step == last or is_stopped:
+                        state = record.model_dump(mode="json") | {"weights": self.weights}
+                        progress.checkpoints.save({}, None, {}, state, wait=True)
+                    if is_stopped and record.step < recipe.num_steps:
+                        return "stopped"
+        export._write(Mock(parts.Models, save=self._save), self.run / "model", record)
+        return "trained"
+
+    def check(self, model: Model, is_last: bool) -> None:
+        for path in checkpoints.committed(self.run / "checkpoints"):
+            assert self._parse(checkpoints.read_state(path)["weights"]) == model.saved[int(path.name)]
+        if model.exported:
+            assert self._parse(json.loads((self.run / "model" / "weights").read_text())) == model.exported
+
+    def _losses(self):
+        """Broken weights give an explosion, and then four times the usual loss, with a lucky step now and then."""
+        num_broken = sum(is_broken(self.weights[: number + 1]) for number in range(len(self.weights)))
+        hovers = num_broken > 8 and len({step.data for step in self.weights}) == 1
+        for step in count(len(self.weights)):
+            if not is_broken(self.weights):
+                yield 0.9 + step % 3 / 20
+            else:
+                yield (4.0 if step % 4 else 0.8) if hovers else 1e4
+
+    def _save(self, folder: Path) -> None:
+        folder.mkdir()
+        (folder / "weights").write_text(json.dumps(self.weights))
+
+    @staticmethod
+    def _parse(steps) -> histories.Weights:
+        return tuple(Step(*step) for step in steps)
+
+
+class Real:
+    """The trainer itself, started from a model that worldreel saved."""
+
+    diverges = False
+
+    def __init__(self, folder: Path, out: Path, hooks, monkeypatch) -> None:
+        self.run, self.base, self.out, self.hooks, self.monkeypatch = (
+            folder / "run",
+            folder / "base",
+            out,
+            hooks,
+            monkeypatch,
+        )
+        self.change_base(0)
+        save = checkpoints.Checkpoints.save  # a thread must not outlive the process that is killed
+        monkeypatch.setattr(checkpoints.Checkpoints, "save", lambda *given, wait: save(*given, wait=True))
+
+    def change_base(self, version: int) -> None:
+        parts.build(ModelConfig(seed=version)).save(self.base)
+
+    def train(self, recipe, typed, event, event_step) -> str:
+        self.hooks.clear()
+        if event in ("kill", "stop"):
+            self.hooks[event_step] = kill if event == "kill" else lambda _, stop: stop.set()
+        return loop.train(recipe, str(self.out), str(self.run), threading.Event(), None, typed.back_to, typed).message
+
+    def check(self, model: Model, is_last: bool) -> None:
+        """In the end, the weights are bit for bit those of an uninterrupted run of the predicted steps."""
+        if not is_last:
+            return
+        self.change_base(0)
+        self.hooks.clear()
+        rates = iter([step.rate for step in model.exported])
+        self.monkeypatch.setattr(update.Stepper, "_learning_rate", lambda *_: next(rates))
+        calm = recipe_of(model.options, self.base).changed(checkpoints={"every": 100})
+        runs.train(calm, self.out, self.run.with_name("calm"))
+        for part in ("transformer", "decoder", "vae"):
+            runs.assert_equal(runs.weights(self.run, part), runs.weights(self.run.with_name("calm"), part))
+
+
+def recipe_of(options: histories.Options, base: Path):
+    adam = {"warmup_steps": 0, "ema_decay": 0.9}
+    return quick(*options.phases, seed=options.seed, checkpoints=SAVING, adam=adam, model={"base": str(base)})
+
+
+def live(seed: int, trainer, num_commands: int, monkeypatch) -> Counter:
+    """Runs one history, and compares RUN with the model after every command. Returns how often each case occurred."""
+    rng, run, seen = random.Random(seed), trainer.run, Counter()
+    model = Model(histories.first_options(rng, trainer.diverges))
+    monkeypatch.setitem(recipes.TRAIN, "tiny", recipe_of(model.options, trainer.base))
+
+    def issue(command: Command, event: str = "", is_advised: bool = False) -> tuple[str, str]:
+        goes_back, before = model.goes_back(command), runs.snapshot(run)
+        event_step = (command.back_to if goes_back else max(model.saved, default=0)) + rng.randrange(6)
+        num_events = len(read(run / "events.jsonl"))
+        print(seed, command, event, event_step)
+        expected = model.run(command, event, event_step)
+        typed = request.Command.typed(["out"], str(run), "tiny", command.options, command.back_to)
+        with monkeypatch.context() as patch:
+            if event == "kill at the start":
+                patch.setattr(request.Request, "remember", kill)
+            try:
+                said = trainer.train(recipes.recipe_of_run(str(run), "tiny", command.options), typed, event, event_step)
+                found = "finished before" if "is finished" in said else "stopped" if "stopped" in said else "finished"
+            except InputError as error:
+                said, found = str(error), "diverged" if isinstance(error, Diverged) else "refused"
+            except Killed:
+                said, found = "", "killed"
+        assert found == expected, said
+        if is_advised:
+            assert found != "refused", said
+            assert goes_back == (command.back_to is not None)
+        if found in ("refused", "finished before"):
+            assert runs.snapshot(run) == before
+        if model.advised_step is not None:
+            warnings = [
+                event["message"] for event in read(run / "events.jsonl")[num_events:] if event["event"] == "diverged"
+            ]
+            assert f"--back-to {model.advised_step} " in (said if found == "diverged" else warnings[-1])
+        steps = set(runs.saved_steps(run))
+        assert model.needed | model.kept <= steps <= model.saved.keys()
+        assert set(checkpoints.kept(run / "checkpoints")) == model.kept
+        assert (run / "model").exists() == (model.exported is not None)
+        model.forget(lambda step: step not in steps)
+        trainer.check(model, is_last=False)
+        seen.update([found, *(["went back"] * goes_back), *(["advised"] * is_advised)])
+        seen["requeued"] += command.back_to is not None and not goes_back
+        return found, said
+
+    command = Command()
+    issue(command, rng.choice(["", "", "kill", "stop"]))
+    for _ in range(num_commands):
+        disturb(rng, trainer, model, issue)
+        again = [command, command, *filter(None, [model.went_back])]
+        command = rng.choice(again) if rng.random() < 0.3 else histories.random_command(rng, model, trainer.diverges)
+        found, said = issue(command, rng.choice(["", "", "", "", "kill", "kill", "stop", "kill at the start"]))
+        if (
+            found in ("refused", "diverged")
+            and (advised := histories.advised_commands(command, said))
+            and rng.random() < 0.7
+        ):
+            issue(command := rng.choice(advised), rng.choice(["", "", "kill"]), is_advised=True)
+    if not trainer.diverges:
+        assert issue(Command())[0].startswith("finished")
+        trainer.check(model, is_last=True)
+    return seen
+
+
+def disturb(rng: random.Random, trainer, model: Model, issue) -> None:
+    """What happens between two commands: the base changes or disappears, the data changes, a checkpoint is released or damaged."""
+    chance, folder = rng.random(), trainer.run / "checkpoints"
+    if chance < 0.2 and model.base is not None:
+        model.base += 1
+        trainer.change_base(model.base)
+    elif chance < 0.25:
+        model.base = None
+        shutil.rmtree(trainer.base, ignore_errors=True)
+    elif chance < 0.4 and trainer.diverges:
+        model.data = trainer.data = rng.randrange(2)
+    elif chance < 0.5 and model.kept:
+        model.kept.remove(step := rng.choice(sorted(model.kept)))
+        checkpoints.keep_file(folder, step).unlink()
+    elif (
+        chance < 0.6
+        and len(model.saved) > 1
+        and (newest := max(model.saved)) > max([len(model.exported or ()), *model.kept])
+    ) and model.options.can_follow(model.saved[sorted(model.saved)[-2]], model.data):
+        (folder / f"{newest:08d}" / "rank-00000.safetensors").write_text("damaged")
+        model.forget(lambda step: step == newest)
+        issue(Command())
+
+
+@pytest.fixture(scope="module")
+def scripted(tmp_path_factory):
+    """Makes a scripted trainer in a folder. Its base has only the configuration of a transformer."""
+    base = tmp_path_factory.mktemp("base")
+    parts.build(ModelConfig()).dit.save_config(base / "transformer")
+    with parallel.join() as world, pytest.MonkeyPatch.context() as patch:
+        # JSON is YAML, and is written many times faster
+        patch.setattr(config, "save", lambda recipe: recipe.model_dump_json().encode())
+        yield partial(Scripted, base=base, world=world)
+
+
+@pytest.mark.parametrize(
+    "seeds", [range(25), pytest.param(range(25, 1000), marks=pytest.mark.release)], ids=["few", "many"]
+)
+def test_any_history_ends_as_the_model_predicts(seeds, scripted, tmp_path, monkeypatch):
+    seen = Counter()
+    for seed in seeds:
+        seen += live(seed, scripted(tmp_path / str(seed)), 8, monkeypatch)
+        shutil.rmtree(tmp_path / str(seed))
+    cases = (
+        "finished",
+        "finished before",
+        "refused",
+        "diverged",
+        "killed",
+        "stopped",
+        "went back",
+        "requeued",
+        "advised",
+    )
+    assert min(seen[case] for case in cases) >= 3, seen
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in (1, 2, 3))])
+def test_any_history_gives_the_weights_of_an_uninterrupted_run(seed, small, tmp_path, before_step, monkeypatch):
+    live(seed, Real(tmp_path, small, before_step, monkeypatch), 5, monkeypatch)

@@ -1,0 +1,139 @@
+"""Fixes what a run reads beside its data, so that its frozen networks stay those of its first start.
+
+A base or a VAE in a folder is copied into RUN/pinned. One on the hub is held at its revision. Cached text embeddings may grow, so
+only their encoder is compared.
+"""
+
+import hashlib
+import json
+import shutil
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import torch
+
+from shared import config, files
+from shared.errors import InputError
+from train import bases
+from train.bases import snapshot
+from train.bases.base import network_config
+from train.config import ModelConfig, TrainRecipe
+from train.models import latents, origin
+
+Pins = dict[str, str]
+"""By the name that the recipe gives it: a folder's fingerprint, `@` and a revision, or the first values of a text embedding."""
+
+FOLDER = "pinned"
+_PINS = f"{FOLDER}/pins.json"
+_PATTERNS = {"base": (*snapshot.PATTERNS, *origin.TRAINED_PATTERNS, "adapters/*"), "vae": ("vae/*",)}
+"""The files that a model reads from the value of each of these options."""
+
+
+def read(run: Path) -> Pins:
+    """The pins of the run's last start. Runs of the releases up to 2dfab80 have none before they resume."""
+    return json.loads((run / _PINS).read_text()) if (run / _PINS).exists() else {}
+
+
+def locate(recipe: TrainRecipe, run: Path, pins: Pins) -> TrainRecipe:
+    """The recipe from which the model is built: it names the run's copy or revision of the base, if there is one."""
+    places = {}
+    for option, name in _sources(recipe.model).items():
+        if pins.get(name, "").startswith("@"):
+            places[option] = name.partition("@")[0] + pins[name]
+        elif name in pins and (run / FOLDER / pins[name]).is_dir():
+            places[option] = str(run / FOLDER / pins[name])
+    return recipe.model_copy(update={"model": recipe.model.model_copy(update=places)})
+
+
+def secure(model: ModelConfig, run: Path, known: Pins) -> Pins:
+    """Verifies what is pinned and pins the rest. One process calls it. Raises InputError if something pinned has changed."""
+    pins: Pins = {}
+    for option, name in _sources(model).items():
+        pin = known.get(name)
+        if pin is None:  # these explain what is missing
+            bases.find(name) if option == "base" else network_config(bases.BASES[0].vae, name, "vae")
+        if pin is None and not Path(name).is_dir():
+            pin = "@" + snapshot.fetch(name, ["vae/config.json"]).name
+        elif pin is None or not (pin.startswith("@") or _is_intact(run / FOLDER / pin, _PATTERNS[option])):
+            pin = _copy(Path(name), _PATTERNS[option], run / FOLDER, pin)
+        pins[name] = pin
+    if model.text.kind == "cached":
+        name, now = model.text.folder, latents.CachedText(Path(model.text.folder))([""]).flatten()[:16].float()
+        pins[name] = known.get(name) or json.dumps(now.tolist())
+        if not is_same_embedding(now, torch.tensor(json.loads(pins[name]))):
+            raise InputError(
+                f"{name}: holds the embeddings of another text encoder than the one that {run} began with; "
+                "write them again with that one, or start a new run"
+            )
+    return pins
+
+
+def is_same_embedding(left: torch.Tensor, right: torch.Tensor) -> bool:
+    """Whether two text embeddings differ only by rounding, as those of two devices do."""
+    return left.shape == right.shape and bool((left - right).float().norm() <= 0.1 * right.float().norm())
+
+
+def commit(run: Path, pins: Pins) -> None:
+    """Records the pins of a start, and deletes the copies that they do not name."""
+    if pins != read(run):
+        files.write_whole(run / _PINS, json.dumps(pins, indent=1).encode())
+    for stamp in (run / FOLDER).glob("*/.stamp"):
+        if stamp.parent.name not in pins.values():
+            shutil.rmtree(stamp.parent)
+
+
+def _sources(model: ModelConfig) -> dict[str, str]:
+    """The option that names published or trained weights, with its value; nothing if all weights are random."""
+    if bases.is_published(model.base):
+        return {"base": model.base}
+    return {"vae": model.vae} if model.base.startswith("rooms") and model.vae not in ("", "dct") else {}
+
+
+def _copy(source: Path, patterns: tuple[str, ...], folder: Path, expected: str | None) -> str:
+    """Copies a model into `folder`, under its fingerprint, which it returns. Raises InputError if another one is `expected`."""
+    copy, before = folder / "partial", _stamp(source, patterns)
+    if expected and _fingerprint(source, patterns) != expected:
+        raise InputError(
+            f"{folder / expected}: the run's copy of {source} is missing or damaged, and {source} no longer holds that model; "
+            "put one of them back, or start a new run"
+        )
+    shutil.rmtree(copy, ignore_errors=True)
+    for name, path in _list(source, patterns).items():
+        with files.explain_errors(path, "read"), path.open("rb") as file:
+            files.write_whole(copy / name, partial(shutil.copyfileobj, file))
+    if _stamp(source, patterns) != before:
+        raise InputError(f"{source}: changed while it was copied into {folder}; run the same command again")
+    fingerprint = expected or _fingerprint(copy, patterns)
+    (copy / ".stamp").write_text(_stamp(copy, patterns))
+    shutil.rmtree(folder / fingerprint, ignore_errors=True)
+    return copy.rename(folder / fingerprint).name
+
+
+def _is_intact(copy: Path, patterns: tuple[str, ...]) -> bool:
+    """Whether a copy has the fingerprint that is its name. It is read only if the sizes or times of its files have changed."""
+    stamp = _stamp(copy, patterns)
+    with suppress(FileNotFoundError):
+        if (copy / ".stamp").read_text() == stamp:
+            return True
+    if is_intact := _fingerprint(copy, patterns) == copy.name:
+        (copy / ".stamp").write_text(stamp)
+    return is_intact
+
+
+def _list(model: Path, patterns: tuple[str, ...]) -> dict[str, Path]:
+    paths = (path for pattern in patterns for path in model.glob(pattern) if path.is_file())
+    return {str(path.relative_to(model)): path for path in paths}
+
+
+def _stamp(model: Path, patterns: tuple[str, ...]) -> str:
+    stats = {name: path.stat() for name, path in _list(model, patterns).items()}
+    return config.digest({name: (stat.st_size, stat.st_mtime_ns) for name, stat in stats.items()})
+
+
+def _fingerprint(model: Path, patterns: tuple[str, ...]) -> str:
+    digests = {}
+    for name, path in _list(model, patterns).items():
+        with path.open("rb") as file:
+            digests[name] = hashlib.file_digest(file, "sha256").hexdigest()
+    return config.digest(digests)
