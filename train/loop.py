@@ -354,6 +354,7 @@ class _Trainer:
             self.log.tell("corrupt", sentence, position=failure.position, clip=failure.clip_id, reason=failure.reason)
             if len(damaged) > max(min(FREE_FAILURES, num_clips // 2), max_corrupt * num_drawn):
                 self.record.damaged = {}  # so many have a common cause: once that is repaired, they are read again
+                check_folders(self.recipe, self.request.outs, str(self.folder))
                 raise InputError(
                     f"{len(damaged)} of {num_drawn} clips could not be read, more than reading.max_corrupt={max_corrupt} "
                     f"allows: repair them, or raise that option; the last: {failure.reason}"

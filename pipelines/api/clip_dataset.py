@@ -27,7 +27,8 @@ class ClipDataset(Dataset[Item]):
         by default as many as the shortest clip has. They are resized and cropped at the center to `size` (height, width), by
         default the most frequent size. `labels` names what they hold, such as `["rgb", "cameras"]`; the default is everything.
 
-        Warns if clips are left out, or shortened by default. Raises InputError if the run was not curated or no clip is left.
+        Warns if clips are left out, or shortened by default. Raises InputError if the selection is missing or out of date, or if no
+        clip is left.
         """
         self._items = Items(os.fspath(out), split, frames, size, labels)
         batches = list(self._items.rows())

@@ -31,7 +31,7 @@ _MEMBERS = {
 }
 """For each label of an item, the members of a shard that hold it."""
 _REQUIRED = ("cameras", "depth", "flow")
-"""A clip that lacks one of these is left out, if the label was asked for. A clip without motion labels counts as static."""
+"""A clip that lacks one of these is left out, if the label was asked for. Without motion labels, all its pixels are `unknown`."""
 _COLUMNS = ("clip_id", "split", "height", "width", "caption", "shard", "parts", "doubted_instances", *WEIGHTING)
 
 
@@ -39,7 +39,7 @@ class Items:
     """The kept clips of a run that can be items of one shape. It holds no rows, so it is cheap to send to a loader's workers.
 
     A clip that is not kept as a whole is an item if it has enough consecutive kept frames. Warns if clips are left out, or
-    shortened by default. Raises InputError if the run was not curated or no clip is left.
+    shortened by default. Raises InputError if the selection is missing or out of date, or if no clip is left.
     """
 
     def __init__(
@@ -77,7 +77,11 @@ class Items:
     def read(self, row: dict[str, Any]) -> Item:
         """Reads the item of a row. Only the bytes of the chosen labels are read."""
         parts = [member for name in self._labels for member in _MEMBERS[name]]
-        clip = read_kept(self._out, row | {"pixels": self._pixels}, parts).cut(0, self.frames - 1)
+        try:
+            clip = read_kept(self._out, row | {"pixels": self._pixels}, parts).cut(0, self.frames - 1)
+        except InputError:
+            check_current(self._out)  # the shard may have been replaced since the dataset was made
+            raise
         item: Item = {"id": clip.id, "caption": clip.caption, "fps": clip.fps}
         if scaled := ("cameras" in self._labels and clip.cameras) or clip.depth:
             item["metric"] = scaled.metric
@@ -148,9 +152,11 @@ class Items:
             yield "flow", resize_frames(view.flow, clip.flow.forward)
         if self._labels.isdisjoint({"dynamic", "scene_flow"}):
             return
-        motion = clip.motion or Motion.of_masks(np.zeros(clip.shape, bool), "")
+        nowhere = np.zeros(clip.shape, bool)
+        motion = clip.motion or Motion.of_masks(nowhere, "", unknown=~nowhere)
         if "dynamic" in self._labels:
             yield "dynamic", resize_frames(view.nearest, motion.dynamic)
+            yield "unknown", resize_frames(view.nearest, nowhere if motion.unknown is None else motion.unknown)
         if "scene_flow" in self._labels:
             yield "scene_flow", resize_frames(view.nearest, motion.scene_flow)
             yield "scene_flow_valid", resize_frames(view.nearest, motion.scene_flow_valid)

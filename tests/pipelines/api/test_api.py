@@ -114,8 +114,8 @@ def test_an_item_holds_the_chosen_labels(out: Path) -> None:
     whole = worldreel.ClipDataset(out)[3]
     for labels, names in (
         (["rgb"], {"rgb"}),
-        (["depth", "dynamic"], {"metric", "depth", "dynamic"}),
-        (["motion"], {"dynamic", "scene_flow", "scene_flow_valid"}),
+        (["depth", "dynamic"], {"metric", "depth", "dynamic", "unknown"}),
+        (["motion"], {"dynamic", "unknown", "scene_flow", "scene_flow_valid"}),
     ):
         item = worldreel.ClipDataset(out, labels=labels)[3]
         assert set(item) == {"id", "caption", "fps", *names}
@@ -181,3 +181,27 @@ def test_a_dataset_works_after_a_change_of_directory(out: Path, monkeypatch: pyt
     dataset, stream = (make(out.name, frames=9) for make in (worldreel.ClipDataset, worldreel.stream_clips))
     monkeypatch.chdir(out)
     assert dataset[0]["id"] == next(iter(stream))["id"]
+
+
+def test_an_item_says_which_pixels_are_not_known_to_be_static(tmp_path: Path) -> None:
+    clip = scene.tiny("orbit")
+    unknown = ~clip.motion.dynamic & (np.arange(64) < 8)
+    clips = [clip.with_(motion=replace(clip.motion, unknown=unknown)), scene.tiny("dolly")]
+    folder = shot.store([*clips, scene.tiny("lateral").with_(motion=None)], tmp_path / "out")
+    command.worldreel("curate", folder)
+    for make in (worldreel.ClipDataset, worldreel.stream_clips):
+        found = {item["id"]: item["unknown"] for item in make(folder, labels=["dynamic"])}
+        assert np.array_equal(found.pop(clips[0].id), unknown)
+        assert not found.pop(clips[1].id).any()
+        assert [bool(mask.all()) for mask in found.values()] == [True]
+
+
+def test_a_selection_that_is_out_of_date_is_named(annotated: Path, tmp_path: Path) -> None:
+    folder = shutil.copytree(annotated / "data", tmp_path / "out")
+    command.worldreel("curate", folder)
+    dataset, stream = worldreel.ClipDataset(folder), worldreel.stream_clips(folder)
+    again = "--inline", "--redo", *command.SMALL, command.KNOWN_FOCAL
+    command.worldreel("annotate", annotated / "videos", folder, *again)
+    for use in (lambda: dataset[0], lambda: list(stream), lambda: worldreel.ClipDataset(folder)):
+        with pytest.raises(InputError, match=r"is out of date.*worldreel curate"):
+            use()
