@@ -62,6 +62,8 @@ class Facts:
     """Difference between the numbers of adjacent frames."""
     max_tracks: int = 0
     """Maximum number of tracks kept per clip."""
+    unused: str = ""
+    """Words for the frames that are in no shot because a part of them is missing; empty if there are none."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

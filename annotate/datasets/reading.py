@@ -150,10 +150,17 @@ def exr_channel(uri: str, names: Sequence[str]) -> np.ndarray:
 
 
 def array(uri: str) -> np.ndarray:
-    """An .npy file, or the first array of an .npz. Nothing is unpickled."""
+    """An .npy file; of an .npz the array `depth`, or else its only array of images. Nothing is unpickled."""
     with expect(uri, "a numpy array"):
         loaded = np.load(io.BytesIO(files.read_bytes(uri)), allow_pickle=False)
-        return loaded if isinstance(loaded, np.ndarray) else loaded[loaded.files[0]]
+        if isinstance(loaded, np.ndarray):
+            return loaded
+        names = ["depth"] if "depth" in loaded else [name for name in loaded if loaded[name].ndim > 1]
+        if len(names) > 1:  # a camera matrix is no image
+            names = [name for name in names if loaded[name].shape[-1] > 4 or loaded[name].shape[-2] > 4]
+        if len(names) != 1:
+            raise InputError(f"{uri}: holds {', '.join(loaded)}, expected a single array, or one that is named depth")
+        return loaded[names[0]]
 
 
 def npz_names(uri: str) -> list[str]:
@@ -272,8 +279,26 @@ def common_frames(uri: str, parts: str, *frames: Collection[int]) -> Int64[np.nd
     return np.array(common, np.int64)
 
 
-def facts(uri: str, config: Any, images: Mapping[int, str], *shots: Int64[np.ndarray, " _"], **more: Any) -> Facts:
-    """Describes a scene with one file per image. The size comes from the first image, the rest from `more` or `config`."""
+def facts(
+    uri: str,
+    config: Any,
+    images: Mapping[int, str],
+    *shots: Int64[np.ndarray, " _"],
+    labeled: Collection[int],
+    **more: Any,
+) -> Facts:
+    """Describes a scene with one file per image. The size comes from the first image, the rest from `more` or `config`.
+
+    `labeled` are the numbers of the frames that have labels, whether or not they have an image.
+    """
     height, width = read_rgb(images[int(shots[0][0])]).shape[:2]
+    more = {"unused": describe_unused({*images, *labeled}, shots), **more}
     fps = more.pop("fps") if "fps" in more else config.fps
     return Facts(uri=uri, licence=config.licence, fps=fps, height=height, width=width, shots=shots, **more)
+
+
+def describe_unused(numbers: Collection[int], shots: Sequence[Int64[np.ndarray, " _"]]) -> str:
+    """Words for those of a scene's frames that are in no shot; empty if there are none."""
+    unused = np.setdiff1d(list(numbers), np.concatenate(shots))
+    found = f"{len(unused)} of {len(numbers)} frames"
+    return f"{found}, first frame {unused[0]}: an image, a camera or a label is missing" if len(unused) else ""

@@ -169,13 +169,13 @@ def with_stamps(entries: Iterable[Entry]) -> Iterator[Entry]:
         found = dict(zip(uris, reader.read(uris)))
         uris = [entry.uri for entry in group if entry.dataset != "video" and not entry.stamp]
         with ThreadPoolExecutor(_READ_AT_ONCE) as readers:
-            found |= zip(uris, readers.map(functools.partial(stamps.read, ask=_stamp_scene), uris))
+            found |= zip(uris, readers.map(functools.partial(stamps.read, ask=stamp_tree), uris))
         scenes = (entry.uri for entry in group if not entry.followed)
         found |= {uri: "" for uri in scenes if stamps.size(found[uri]) is None}
         yield from (replace(entry, stamp=found[entry.uri]) if entry.uri in found else entry for entry in group)
 
 
-def _stamp_scene(folder: str) -> str:
+def stamp_tree(folder: str) -> str:
     """One stamp for all files below the folder, because only reading the scene tells which of them belong to it."""
     listed = files.list_stamped(folder, choose=functools.partial(own_output.choose_footage, folder))
     return stamps.combine(stamp or stamps.read(uri) for uri, stamp in listed)

@@ -102,7 +102,7 @@ def main() -> None:
         tried[cause], found[cause] = tried[cause] + 1, found[cause] + (looked.verdict == "wrong")
         named[cause] += right
         if right and all(one.repair for one in looked.findings):
-            off[cause].append(_off(diagnose.repaired(wrong, looked.findings), clip))
+            off[cause].append(_off(diagnose.apply_repairs(wrong, looked.findings), clip))
         if not right:
             print(f"{kind} {asked.first + number}, {cause}: {looked.verdict} {[one.cause for one in looked.findings]}")
     print(f"{asked.scenes} scenes with true labels: {dict(verdicts)}")

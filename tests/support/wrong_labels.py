@@ -37,3 +37,23 @@ ERRORS: dict[str, Callable[[AnnotatedClip], AnnotatedClip]] = {
     "flow length": lambda clip: edits.scale_flow(clip, 0.5),
     "motion mask": mirrored_mask,
 }
+
+
+def wrong_from(start: int, cause: str, clip: AnnotatedClip) -> AnnotatedClip:
+    """The clip with true labels before frame `start`, and with one error from there on."""
+    if cause == "depth scale":
+        return edits.scale_depth(clip, np.where(np.arange(clip.shape[0]) >= max(start, 1), 1.1, 1.0))
+    wrong = ERRORS[cause](clip)
+    true = clip.cut(0, wrong.shape[0] - 1)
+
+    def spliced(name: str, *arrays: str) -> object:
+        label, other = getattr(true, name), getattr(wrong, name)
+        parts = {each: (getattr(label, each)[:start], getattr(other, each)[start:]) for each in arrays}
+        return replace(label, **{each: np.concatenate(halves) for each, halves in parts.items()})
+
+    return true.with_(
+        depth=spliced("depth", "z", "valid"),
+        cameras=spliced("cameras", "world_from_cam", "intrinsics"),
+        flow=spliced("flow", "forward", "backward"),
+        motion=spliced("motion", "dynamic"),
+    )

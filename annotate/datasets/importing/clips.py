@@ -52,6 +52,7 @@ def as_video(facts: Facts, wanted_fps: float, known_as: str = "") -> Video:
         num_frames=len(numbers),
         identity=hashlib.blake2b(identity.encode(), digest_size=16).hexdigest(),
         licence=facts.licence,
+        unused=facts.unused,
         time_base=_TIME_BASE,
         pts=np.round(seconds / float(_TIME_BASE)).astype(np.int64),
     )

@@ -4,8 +4,8 @@ A few frames are enough to detect depth in another unit, inverted poses, ray len
 The errors become scores of every clip. A scene that fails is rejected with a message that gives its error.
 """
 
-from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 
 import numpy as np
 import torch
@@ -13,7 +13,7 @@ from jaxtyping import Bool, Float, Float64
 from torch import Tensor
 
 from annotate.datasets.dataset import Field, Frame, Scene
-from annotate.datasets.importing.dynamics import project_in_front
+from annotate.datasets.importing.conventions import CORRECTIONS, Correction, Geometry
 from shared import camera
 from shared.errors import InputError
 from shared.geometry import warp
@@ -41,25 +41,12 @@ _MIN_PIXELS = 60
 class Pair:
     """Sampled pixels of one frame (static ones, if those are known), and another frame that may show them."""
 
-    picked: Bool[Tensor, "H W"]
+    picked: Bool[np.ndarray, "H W"]
     """The mask of the sampled pixels."""
-    uv: Float[Tensor, "N 2"]
-    z: Float[Tensor, " N"]
-    world_from_here: Float[Tensor, "4 4"]
-    world_from_there: Float[Tensor, "4 4"]
-    intrinsics_here: Float[Tensor, " 4"]
-    intrinsics_there: Float[Tensor, " 4"]
-    z_there: Float[Tensor, "H W"]
-    valid_there: Float[Tensor, "H W"]
+    geometry: Geometry
+    """The two frames. Where the second may move, it has no depth."""
     known_static: bool
     """False if some of the pixels may move."""
-
-    def project(self) -> tuple[Float[Tensor, "N 2"], Float[Tensor, " N"], Bool[Tensor, " N"]]:
-        """Projects the points into the other frame. Returns pixel coordinates, depth, and whether they are in front of it."""
-        there_from_here = camera.invert(self.world_from_there) @ self.world_from_here
-        p_there = camera.transform(there_from_here, camera.unproject(self.uv, self.z, self.intrinsics_here))
-        uv, in_front = project_in_front(p_there, self.intrinsics_there)
-        return uv, p_there[:, 2], in_front
 
 
 def check(scene: Scene) -> dict[str, float]:
@@ -95,31 +82,27 @@ def _choose_frames(scene: Scene) -> list[tuple[int, int]]:
 def _pair(scene: Scene, a: int, b: int) -> Pair | None:
     """Returns None if a label is missing or too few pixels have depth."""
     here, there = scene.frame(a), scene.frame(b)
-    if any(x is None for f in (here, there) for x in (f.z, f.world_from_cam, f.intrinsics)):
+    if (
+        here.z is None
+        or there.z is None
+        or any(f.world_from_cam is None or f.intrinsics is None for f in (here, there))
+    ):
         return None
-    assert here.z is not None
-    assert there.z is not None
     can_move = _can_move(here)
-    good, valid_there = here.z > 0, there.z > 0
+    good, z_there = here.z > 0, there.z
     if can_move is not None:
         good &= ~can_move
         if there.instances is not None:
-            valid_there &= there.instances == 0
-    picked = torch.from_numpy(good & _grid(good))
+            z_there = z_there * (there.instances == 0)
+    picked = good & _grid(good)
     if picked.sum() < _MIN_PIXELS:
         return None
-    return Pair(
-        picked=picked,
-        uv=camera.pixel_centers(*here.z.shape)[picked],
-        z=_tensor(here.z)[picked],
-        world_from_here=_tensor(here.world_from_cam),
-        world_from_there=_tensor(there.world_from_cam),
-        intrinsics_here=_tensor(here.intrinsics),
-        intrinsics_there=_tensor(there.intrinsics),
-        z_there=_tensor(there.z),
-        valid_there=_tensor(valid_there),
-        known_static=scene.facts.static or can_move is not None,
+    geometry = Geometry(
+        z=np.stack((here.z, z_there)),
+        world_from_cam=np.array((here.world_from_cam, there.world_from_cam), np.float64),
+        intrinsics=np.array((here.intrinsics, there.intrinsics), np.float64),
     )
+    return Pair(picked=picked, geometry=geometry, known_static=scene.facts.static or can_move is not None)
 
 
 def _grid(good: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
@@ -144,7 +127,7 @@ def _check_reprojection(uri: str, pairs: list[Pair]) -> dict[str, float]:
     errors = _all_errors(pairs)
     if errors is None:
         return {}
-    others = {name: _all_errors([change(pair) for pair in pairs]) for name, change in INTERPRETATIONS.items()}
+    others = {description: _all_errors(pairs, correct) for (_, description), correct in CORRECTIONS.items()}
     thresholds = {quantile: 1.0} if quantile == 0.5 else {quantile: 1.0, 0.5: MAX_ALTERNATIVE_ERROR}
     for q, threshold in thresholds.items():
         fits = ((float(other.quantile(q)), name) for name, other in others.items() if other is not None)
@@ -156,7 +139,7 @@ def _check_reprojection(uri: str, pairs: list[Pair]) -> dict[str, float]:
         raise InputError(f"{_describe_error(uri, errors, quantile)}, expected {MAX_REPROJECTION_ERROR:.0%} at most")
     by_shift = {0.0: error}
     for shift_px in (-0.5, 0.5):
-        shifted = _all_errors([_shift_center(pair, shift_px) for pair in pairs])
+        shifted = _all_errors(pairs, partial(_shift_center, shift_px=shift_px))
         by_shift[shift_px] = np.inf if shifted is None else float(shifted.quantile(quantile))
     return {"selfcheck_reprojection": error, "selfcheck_half_pixel_px": min(by_shift, key=lambda px: by_shift[px])}
 
@@ -175,55 +158,17 @@ def _name(quantile: float) -> str:
     return "median" if quantile == 0.5 else f"the best {MIN_STATIC_FRACTION:.0%}"
 
 
-def _all_errors(pairs: list[Pair]) -> Float[Tensor, " M"] | None:
+def _all_errors(pairs: list[Pair], correct: Correction = lambda geometry: geometry) -> Float[Tensor, " M"] | None:
     """Relative depth errors of all points that are in view and not hidden in the other frame; None if these are too few."""
-    errors = torch.cat([_errors(pair) for pair in pairs])
-    num_points = sum(len(pair.z) for pair in pairs)
-    return errors if len(errors) >= max(_MIN_PIXELS, 0.1 * num_points) else None
+    corrected = ((correct(pair.geometry), pair.picked) for pair in pairs)
+    ratios = torch.cat([geometry.depth_ratios(1, *geometry.reproject(0, 1, picked)) for geometry, picked in corrected])
+    num_points = sum(int(pair.picked.sum()) for pair in pairs)
+    return (ratios - 1).abs() if len(ratios) >= max(_MIN_PIXELS, 0.1 * num_points) else None
 
 
-def _errors(pair: Pair) -> Float[Tensor, " M"]:
-    uv, z, in_front = pair.project()
-    in_view = in_front & warp.in_bounds(uv, *pair.z_there.shape)
-    inverse = torch.where(pair.z_there > 0, 1 / pair.z_there.clamp(min=1e-9), 0.0)
-    inverse, valid = warp.sample(torch.stack((inverse, pair.valid_there), -1), uv[in_view]).unbind(-1)
-    return (1 / inverse[valid > 0.999] / z[in_view][valid > 0.999] - 1).abs()
-
-
-def _invert_poses(pair: Pair) -> Pair:
-    here, there = camera.invert(pair.world_from_here), camera.invert(pair.world_from_there)
-    return replace(pair, world_from_here=here, world_from_there=there)
-
-
-def _scale_depth(factor: float) -> Callable[[Pair], Pair]:
-    return lambda pair: replace(pair, z=pair.z * factor, z_there=pair.z_there * factor)
-
-
-def _depth_as_ray_length(pair: Pair) -> Pair:
-    def ray_length(uv: Tensor, intrinsics: Tensor) -> Tensor:
-        return camera.unproject(uv, torch.ones_like(uv[..., 0]), intrinsics).norm(dim=-1)
-
-    here = ray_length(pair.uv, pair.intrinsics_here)
-    height, width = pair.z_there.shape
-    there = ray_length(camera.pixel_centers(height, width), pair.intrinsics_there)
-    return replace(pair, z=pair.z / here, z_there=pair.z_there / there)
-
-
-def _shift_center(pair: Pair, shift_px: float) -> Pair:
+def _shift_center(geometry: Geometry, shift_px: float) -> Geometry:
     """Shifts the principal points right and down."""
-    shift = torch.tensor([0.0, 0.0, shift_px, shift_px], dtype=torch.float64)
-    here, there = pair.intrinsics_here + shift, pair.intrinsics_there + shift
-    return replace(pair, intrinsics_here=here, intrinsics_there=there)
-
-
-INTERPRETATIONS: dict[str, Callable[[Pair], Pair]] = {
-    "its poses are inverted": _invert_poses,
-    "its depth is ten times too large for its poses": _scale_depth(0.1),
-    "its depth is ten times too small for its poses": _scale_depth(10.0),
-    "its depth is a hundred times too large for its poses": _scale_depth(0.01),
-    "its depth is a hundred times too small for its poses": _scale_depth(100.0),
-    "its depth is the length of rays": _depth_as_ray_length,
-}
+    return replace(geometry, intrinsics=geometry.intrinsics + np.array((0, 0, shift_px, shift_px)))
 
 
 def _track_error(scene: Scene, numbers: np.ndarray) -> float | None:
@@ -286,9 +231,9 @@ def _check_flow(scene: Scene) -> float | None:
 
 def _flow_and_rigid_flow(field: Field, pair: Pair) -> tuple[Tensor, Tensor]:
     """Returns the dataset's flow and the rigid flow at the pair's pixels with valid flow."""
-    uv, _, in_front = pair.project()
-    known = torch.from_numpy(field.valid)[pair.picked] & in_front
-    return _tensor(field.values)[pair.picked][known], (uv - pair.uv)[known]
+    known = pair.picked & field.valid
+    uv, z = pair.geometry.reproject(0, 1, known)
+    return _tensor(field.values[known])[z > 0], (uv - camera.pixel_centers(*known.shape)[known])[z > 0]
 
 
 def _tensor(array: np.ndarray | None) -> Tensor:

@@ -107,7 +107,9 @@ class Sequence(Scene):
         self._max_range_m = config.max_range_m
         self._masks = person_masks(masks)
         numbers = reading.common_frames(uri, "both an image and depth", images, depths)
-        self.facts = reading.facts(uri, config, images, numbers)
+        step = max(np.gcd.reduce(np.diff(numbers)), 1)  # depth is published for every frame, or for every fifth
+        expected = {number: image for number, image in images.items() if (number - numbers[0]) % step == 0}
+        self.facts = reading.facts(uri, config, expected, numbers, labeled=depths)
         self._cameras, self._rows = cameras, list(tables.rows(cameras, _COLUMNS))
         if numbers[-1] >= len(self._rows):
             raise InputError(f"{cameras}: has {len(self._rows)} rows, expected one for frame {numbers[-1]}")

@@ -61,7 +61,7 @@ def is_capture(folder: str) -> bool:
 def hash_content(uri: str) -> str:
     """The SHA-256 of a capture's cameras, images and depth. Other files in its folder do not count, nor does its place."""
     digest = hashlib.sha256()
-    for view in (view for shot in _number_views(uri, _read_views(uri)) for view in shot.values()):
+    for view in (view for shot in _number_views(uri, _read_views(uri))[0] for view in shot.values()):
         pose = np.rint(view.world_from_cam * 1e6).astype(np.int64).tolist()  # machines differ in the last bits
         contents = [video.hash_content(file) for file in (view.image, view.depth) if file and files.exists(file)]
         digest.update(repr((pose, *vars(view.camera).values(), view.depth_unit, contents)).encode())
@@ -84,7 +84,7 @@ def _captures_below(folder: str, depth: int) -> Iterator[str]:
 class _Scene(Scene):
     def __init__(self, uri: str, config: Capture, views: list[View]) -> None:
         self._config, exported = config, _read_export_record(uri)
-        shots = _number_views(uri, views)
+        shots, num_frames = _number_views(uri, views)
         self._views = {number: view for shot in shots for number, view in shot.items()}
         self._has_depth = config.depth and any(view.depth for view in self._views.values())
         self._pinhole = functools.lru_cache(maxsize=4)(_Pinhole.of)
@@ -102,6 +102,7 @@ class _Scene(Scene):
             shots=tuple(np.array(list(shot), np.int64) for shot in shots),
             metric=exported.get("metric", False) if config.metric is None else config.metric,
             step=int(np.quantile(steps, 0.5, method="lower")) if len(steps) else 1,
+            unused=reading.describe_unused(range(num_frames), [np.array(list(self._views))]),
         )
 
     def frame(self, number: int) -> Frame:
@@ -194,8 +195,8 @@ def _check_shape(uri: str, size: Size, camera: Camera) -> None:
         raise InputError(f"{uri}: is {size[1]} x {size[0]}, expected the shape of its camera, {camera.aspect:.3g} : 1")
 
 
-def _number_views(uri: str, views: list[View]) -> list[dict[int, View]]:
-    """The views by frame number, in one shot for each model and sequence of images: a rig has several.
+def _number_views(uri: str, views: list[View]) -> tuple[list[dict[int, View]], int]:
+    """The views by frame number, in one shot for each model and sequence of images (a rig has several), and the number of frames.
 
     A frame's number is its position among the images of its sequence, so an image without a camera leaves a gap. So does a camera
     without an image. Raises InputError if no image exists.
@@ -212,7 +213,7 @@ def _number_views(uri: str, views: list[View]) -> list[dict[int, View]]:
         first += len(images)
     if not shots:
         raise InputError(f"{uri}: none of its {len(views)} images exists, expected for example {views[0].image}")
-    return list(shots.values())
+    return list(shots.values()), first
 
 
 def _sequence(image: str) -> tuple[str, str]:

@@ -33,7 +33,7 @@ class _Reader:
     def __init__(self, folder: str) -> None:
         self._folder = folder
         self._names = functools.cache(lambda folder: set(reading.folder(folder)))
-        self._copies = functools.cache(lambda place: {place: 1} if place == folder else with_downscaled(place))
+        self._copies = functools.cache(self._find_copies)
         self._first_size: list[int] | None = None
 
     def view(self, where: str, values: Mapping[str, Any]) -> View:
@@ -58,6 +58,13 @@ class _Reader:
                 if name + suffix in self._names(place):
                     return files.join(place, name + suffix), factor
         return uri, 1
+
+    def _find_copies(self, folder: str) -> dict[str, int]:
+        """The folder and its downscaled copies, with their factors. Those of `images/left` may be `images_4/left`."""
+        if len(folder) <= len(self._folder):
+            return {folder: 1}
+        parent, _, name = folder.rpartition("/")
+        return with_downscaled(folder) | {files.join(copy, name): by for copy, by in self._copies(parent).items()}
 
     def _camera(self, where: str, values: Mapping[str, Any], image: str, factor: int) -> Camera:
         number = functools.partial(_number, where, values)

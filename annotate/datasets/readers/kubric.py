@@ -125,7 +125,10 @@ class _Scene(Scene):
         if numbers[-1] >= num_cameras:
             raise InputError(f"{stored.name}: holds {num_cameras} cameras, expected one for frame {numbers[-1]}")
         fps = stored.fps or config.fps
-        self.facts = Facts(uri=uri, licence=config.licence, fps=fps, height=height, width=width, shots=(numbers,))
+        unused = reading.describe_unused(range(numbers[0], num_cameras), [numbers])
+        self.facts = Facts(
+            uri=uri, licence=config.licence, fps=fps, height=height, width=width, shots=(numbers,), unused=unused
+        )
 
     def frame(self, number: int) -> Frame:
         rays = poses.unproject(np.ones((self.facts.height, self.facts.width), np.float32), self._k)

@@ -106,7 +106,9 @@ class _Scene(Scene):
         if not shots:
             raise InputError(f"{uri}: no frame has an image, depth and a camera with a unit quaternion")
         fps = _read_fps(self._parts.get("fps.txt"), config.fps)
-        self.facts = reading.facts(uri, config, self._images, *shots, fps=fps, metric=self._scale is not None)
+        self.facts = reading.facts(
+            uri, config, self._images, *shots, labeled=self._depths, fps=fps, metric=self._scale is not None
+        )
 
     def _shots(self) -> list[Int64[np.ndarray, " N"]]:
         """Returns, for each split, the frames that have an image, depth and a camera."""

@@ -80,7 +80,9 @@ class _Scene(Scene):
         )
         masks = [self._masks] if self._masks else []
         numbers = reading.common_frames(uri, "an image, depth and a mask", self._images, self._depths, *masks)
-        self.facts = reading.facts(uri, config, self._images, numbers, max_tracks=config.max_tracks)
+        self.facts = reading.facts(
+            uri, config, self._images, numbers, labeled=self._depths, max_tracks=config.max_tracks
+        )
         rows = np.arange(numbers[-1] + 1)
         cam_from_world = poses.checked(self._anno, reading.npz_rows(self._anno, "extrinsics", rows))
         self._world_from_cam = poses.inverse(cam_from_world)

@@ -49,7 +49,8 @@ class _Scene(Scene):
         if rows.shape[1] != 19:
             raise InputError(f"{table}: rows of shape {rows.shape}, expected 19 numbers per line")
         self._images = _find_images(uri)
-        rows = rows[np.isin(rows[:, 0].astype(np.int64), list(self._images))]
+        listed = rows[:, 0].astype(np.int64).tolist()
+        rows = rows[np.isin(listed, list(self._images))]
         if len(rows) < 2:
             found = f"{len(self._images)} frames, of which {len(rows)} have cameras"
             raise InputError(f"{uri}: holds {found}; expected images named by their timestamp in microseconds")
@@ -57,7 +58,7 @@ class _Scene(Scene):
         self._world_from_cam = poses.inverse(poses.checked(table, rows[:, 7:].reshape(-1, 3, 4)))
         step = int(np.median(np.diff(self._times)))
         self.facts = reading.facts(
-            uri, config, self._images, self._times, fps=1e6 / step, step=step, metric=False, static=True
+            uri, config, self._images, self._times, labeled=listed, fps=1e6 / step, step=step, metric=False, static=True
         )
         self._intrinsics = rows[:, 1:5] * np.tile((self.facts.width, self.facts.height), 2)
 

@@ -56,7 +56,7 @@ class _Scene(Scene):
         numbers = reading.common_frames(
             uri, "an image, depth and a camera", self._images, self._files["depth"], self._files["camdata_left"]
         )
-        self.facts = reading.facts(uri, config, self._images, numbers)
+        self.facts = reading.facts(uri, config, self._images, numbers, labeled=self._files["depth"])
 
     def frame(self, number: int) -> Frame:
         z = _read_floats(self._files["depth"][number], 1)[..., 0]

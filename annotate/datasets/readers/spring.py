@@ -65,7 +65,7 @@ class _Scene(Scene):
         self._last_smooth: dict[int, Bool[np.ndarray, "H W"]] = {}
         parts = "both an image and disparity (disp1_left); the test split has no disparity"
         numbers = reading.common_frames(uri, parts, self._images, self._disparities)
-        self.facts = reading.facts(uri, config, self._images, numbers)
+        self.facts = reading.facts(uri, config, self._images, numbers, labeled=self._disparities)
         intrinsics, extrinsics = (files.join(uri, f"cam_data/{name}.txt") for name in ("intrinsics", "extrinsics"))
         self._k, rows = tables.numbers(intrinsics), tables.numbers(extrinsics)
         if self._k.shape[1:] != (4,) or rows.shape[1:] != (16,) or len(self._k) != len(rows):

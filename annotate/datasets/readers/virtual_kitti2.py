@@ -64,7 +64,7 @@ class _Scene(Scene):
         numbers = reading.common_frames(
             uri, "an image, depth and a camera", self._images, self._depths, self._cam_from_world, self._k
         )
-        self.facts = reading.facts(uri, config, self._images, numbers)
+        self.facts = reading.facts(uri, config, self._images, numbers, labeled=self._depths)
 
     def frame(self, number: int) -> Frame:
         raw = reading.uint16(self._depths[number])

@@ -1,53 +1,52 @@
-"""Are the labels of a clip right? They are compared with flow that was measured in its own frames.
+"""Finds what is wrong with the labels of a clip, by comparing them with the flow that `evidence` measured in its frames.
 
-If depth or cameras are wrong, the flow that they predict for static pixels differs from the measured flow. The cause is found by
-trying repairs: the one that makes labels and frames agree tells what was wrong. Masks, flow and the order of frames have tests of
-their own. Labels and measured flow have one size; some 160 pixels of width are enough.
+The cause is found by trying corrections, each from the frame on at which the disagreement begins. The one that makes labels and
+frames agree tells what was wrong. Masks, flow, captions and the order of frames have tests of their own.
 """
 
 import re
-from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Literal
 
 import cv2
 import numpy as np
 import torch
-from jaxtyping import Bool, Float32, Float64, Int64
+from jaxtyping import Bool, Float64
 
-from pipelines.evaluate.thresholds.edits import (
-    flip_axes,
-    invert_poses,
-    scale_depth,
-    scale_flow,
-    scale_focal,
-    shift_labels,
-)
+from annotate.datasets.importing import conventions
+from annotate.datasets.importing.conventions import Correction, Geometry
+from pipelines.evaluate.audit.evidence import FAR, MIN_PIXELS, Pair
+from pipelines.evaluate.thresholds import edits
 from shared import camera
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
 
 Repair = Callable[[AnnotatedClip], AnnotatedClip]
+Verdict = Literal["sound", "not determined", "doubtful", "wrong"]
 
-FACTORS = np.geomspace(0.6, 1.7, 19)
+MAX_DISAGREEMENT = 0.25
+"""Labels are doubtful if the pairs of frames that span one step disagree with them by more, on average."""
+MIN_DISAGREEMENT, MAX_REMAINING_SHARE = 0.04, 0.5
+"""A correction is accepted if the labels disagree by this much, and it leaves at most this share of the disagreement."""
+FACTORS = np.geomspace(0.45, 2.2, 15)
 """Errors of the focal length and of the unit of depth that are tried."""
-MIN_AGREEMENT = 0.7
-"""Labels with a lower agreement (see `_measure_agreement`) are doubtful."""
-MIN_REPAIRED_AGREEMENT, MAX_REMAINING_DISAGREEMENT = 0.6, 0.75
-"""A repair is accepted if it reaches this agreement, and leaves at most this share of the disagreement."""
 MIN_FACTOR_ERROR = 0.07
 """Flow cannot tell smaller errors of a factor."""
-NUM_REPAIR_PAIRS = 6
-MIN_SHIFT_Z_SCORE, MAX_MISFIT_PX = 1.5, 3.0
-"""Labels belong to another frame if its flow fits them better by this many standard errors; and the largest misfit that counts."""
-MIN_OVERLAPS = ((0.05, 0.6), (0.01, 0.4))
-"""(Area, IoU): a mask with this share of the frame is not of these frames if it overlaps less with what moves. Small and slow
-objects are hard to see."""
-MIN_COLOR_GAIN = 4
-"""Something moves if colors differ by so many of 255 levels more along the camera's flow than along the measured flow."""
-MIN_CAPTION_FLOW_PX = 1.0
-"""Median flow over four frames that contradicts what a caption says of the camera."""
+NUM_TRIAL_PAIRS = 3
+"""Corrections are tried on this many pairs of frames, those that disagree most. The best is then checked on all."""
+MIN_DEPTH_JUMP, MIN_JUMP_RATIO = 0.03, 5.0
+"""The scale of depth jumps where its logarithm changes by this much, and by this multiple of its median change."""
+MIN_SHIFT_GAIN, MIN_SHIFT_Z_SCORE = 0.04, 3.0
+"""Labels belong to the adjacent frame if they match its colors better by this share, summed over the steps, and on average by this
+many standard errors."""
+MIN_MOVING_AREA, MAX_MARKED_CHANGE = 0.01, 0.4
+"""A mask is wrong if this share of a frame moves outside of it, while its own colors change by less than this share as much."""
+MIN_FLOW_PX, MIN_FLOW_ERROR, MIN_FLOW_DISAGREEMENT = 0.2, 0.12, 0.005
+"""The length of labeled flow is compared where flow is this long. It is wrong if off by this share, with this disagreement."""
+MIN_CAPTION_FLOW_PX, MIN_CAPTION_AREA = 1.0, 0.25
+"""The median flow over four frames that contradicts a caption, and the share of the frame in which it must be reliable."""
 CAMERA_PHRASE = re.compile(
     r"\bcamera (?:\w+ly )?(?:pan|turn|move|track|truck|slide|glide|tilt)(?:s|es|ing)? (?:\w+ly )?(?:to the |towards the )?"
     r"(left|right|up|down)\b",
@@ -56,48 +55,6 @@ CAMERA_PHRASE = re.compile(
 """What a caption says of the camera, where frames can tell whether it is true."""
 FLOW_BY_DIRECTION = {"left": (0, 1.0), "right": (0, -1.0), "up": (1, 1.0), "down": (1, -1.0)}
 """The component of flow, and its sign, when a camera goes there."""
-MIN_FLOW_PX = 0.4
-"""Below this median flow, the frames say nothing about depth and cameras."""
-
-
-@dataclass(frozen=True, kw_only=True, eq=False)
-class MeasuredFlow:
-    """Flow measured between pairs of frames."""
-
-    pairs: Int64[np.ndarray, "N 2"]
-    flow: Float32[np.ndarray, "N H W 2"]
-    known: Bool[np.ndarray, "N H W"]
-    """True where the backward flow agrees with the forward flow."""
-
-    def take(self, chosen: np.ndarray) -> "MeasuredFlow":
-        """Selects pairs by index or by mask."""
-        return MeasuredFlow(pairs=self.pairs[chosen], flow=self.flow[chosen], known=self.known[chosen])
-
-    @property
-    def neighbors(self) -> "MeasuredFlow":
-        """The pairs of adjacent frames."""
-        return self.take(np.diff(self.pairs)[:, 0] == 1)
-
-    @property
-    def far(self) -> "MeasuredFlow":
-        """The pairs of frames that are farther apart, in which slow motion is large enough to be seen."""
-        return self.take(np.ptp(self.pairs, axis=1) > 1)
-
-
-@dataclass(frozen=True, kw_only=True, eq=False)
-class Pair:
-    """Two frames, and what flow and labels say of the pixels of the first."""
-
-    first: int
-    second: int
-    flow: Float32[np.ndarray, "H W 2"]
-    """The measured flow."""
-    rigid: Float64[np.ndarray, "H W 2"]
-    """The flow that depth and cameras predict for a static scene."""
-    z_second: Float64[np.ndarray, "H W"]
-    """Predicted depth in the second camera."""
-    known: Bool[np.ndarray, "H W"]
-    """True where both flow and depth are known."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -107,41 +64,48 @@ class Finding:
     cause: str
     """`what: how`; the words before the colon are the same for the same cause."""
     evidence: str
-    factor: float | None = None
     repair: Repair | None = field(default=None, compare=False)
     """Corrects the labels at any size; None: the right labels cannot be derived from the wrong ones."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Audit:
-    verdict: Literal["sound", "doubtful", "wrong"]
-    findings: tuple[Finding, ...]
-    agreement: float | None
-    """The agreement of depth and cameras with the frames, 0 to 1. None if the camera hardly moves, or one label is missing."""
+    verdict: Verdict
+    findings: tuple[Finding, ...] = ()
+    agreement: float | None = None
+    """The agreement of the labels with the frames at the clip's worst step, 0 to 1. None if no step could be examined."""
+    remark: str = ""
+    """Why a clip is doubtful or not determined."""
 
 
-def audit(clip: AnnotatedClip, measured: MeasuredFlow) -> Audit:
-    """Finds what is wrong with the labels of a clip, most certain first."""
+def audit(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Audit:
+    """The verdict on a clip's labels, with all errors that were found."""
+    has_geometry = clip.depth is not None and clip.cameras is not None
+    if not pairs or not (has_geometry or clip.flow is not None):
+        return Audit(
+            verdict="not determined", remark="nothing to compare: expected two frames with flow, or depth and cameras"
+        )
+    by_label = [] if clip.flow is None else [_disagreement_of_flow(clip, pairs)]
+    by_label += [_disagreement_of_geometry(clip, pairs)] if has_geometry else []
+    by_step = np.fmax.reduce([_by_step(values, pairs) for values in by_label])
+    unseen = np.flatnonzero(np.isnan(_by_step(by_label[-1], pairs)))
+    agreement = None if np.isnan(by_step).all() else 1 - float(np.nanmax(by_step))
     findings: list[Finding] = []
-    agreement = None
-    if clip.depth is not None and clip.cameras is not None:
-        agreement = _measure_agreement(clip, measured) if _has_motion(measured) else None
-        finding = _find_depth_jump(clip, measured) or _find_frame_shift(clip, measured)
-        if finding is None and agreement is not None:
-            finding = _find_geometry_error(clip, _select_longest(measured))
-        if finding is not None:
+    for test in (_find_flow_scale, _find_geometry_error, _find_frame_shift, _find_wrong_mask, _find_wrong_caption):
+        if (finding := test(clip, pairs)) is not None:
             findings.append(finding)
-            repaired_clip = finding.repair(clip) if finding.repair else clip
-            if len(repaired_clip.rgb) < len(clip.rgb):
-                measured = _shift_pairs(measured, int(finding.factor or 0), len(clip.rgb))
-            clip = repaired_clip
-    for test in (_find_flow_scale, _find_wrong_mask, _find_wrong_caption):
-        if (finding := test(clip, measured)) is not None:
-            findings.append(finding)
+            if test is _find_frame_shift:  # the other tests would take the shift for their own error
+                break
+            clip = finding.repair(clip) if finding.repair else clip
     if findings:
         return Audit(verdict="wrong", findings=tuple(findings), agreement=agreement)
-    doubtful = agreement is not None and agreement < MIN_AGREEMENT
-    return Audit(verdict="doubtful" if doubtful else "sound", findings=(), agreement=agreement)
+    if agreement is not None and 1 - agreement > MAX_DISAGREEMENT:
+        remark = f"labels disagree with the frames: most after frame {np.nanargmax(by_step)}, and no cause was found"
+        return Audit(verdict="doubtful", agreement=agreement, remark=remark)
+    if len(unseen):
+        remark = f"too little texture: no flow is reliable in {len(unseen)} of {len(by_step)} steps, first after frame {unseen[0]}"
+        return Audit(verdict="not determined", agreement=agreement, remark=remark)
+    return Audit(verdict="sound", agreement=agreement)
 
 
 def apply_repairs(clip: AnnotatedClip, findings: Iterable[Finding]) -> AnnotatedClip:
@@ -153,249 +117,234 @@ def apply_repairs(clip: AnnotatedClip, findings: Iterable[Finding]) -> Annotated
     return clip
 
 
-def _has_motion(measured: MeasuredFlow) -> bool:
-    return float(np.median(np.linalg.norm(measured.flow, axis=-1))) > MIN_FLOW_PX
+def _disagreement_of_geometry(
+    clip: AnnotatedClip, pairs: Sequence[Pair], correct: Correction = lambda geometry: geometry
+) -> Float64[np.ndarray, " N"]:
+    """For each pair, the mean disagreement of the static pixels with depth and cameras; NaN if too few have reliable flow."""
+    geometry = correct(edits.geometry_of(clip))
+    return np.array([pair.mean_disagreement(pair.rigid_flow(geometry), _static(clip, pair)) for pair in pairs])
 
 
-def _select_longest(measured: MeasuredFlow) -> MeasuredFlow:
-    """Selects the few pairs with the longest flow: they are the most informative, and every repair is tried on them."""
-    lengths = np.median(np.linalg.norm(measured.flow[:, ::4, ::4], axis=-1), axis=(1, 2))
-    return measured.take(np.sort(np.argsort(-lengths)[:NUM_REPAIR_PAIRS]))
+def _static(clip: AnnotatedClip, pair: Pair) -> Bool[np.ndarray, "H W"]:
+    """The pixels of the first frame that have depth, and are not near a dynamic pixel of either frame.
 
-
-def _find_geometry_error(clip: AnnotatedClip, measured: MeasuredFlow) -> Finding | None:
-    """The repair of cameras or of units that explains the frames best; None if there is none, or no need of one."""
-    before = _measure_agreement(clip, measured) or 0.0
-    repairs: dict[str, Repair] = {}
-    factors: dict[str, float] = {}
-    if before < MIN_AGREEMENT:
-        repairs = {
-            "inverted poses: they are cam_from_world, expected world_from_cam": invert_poses,
-            "OpenGL axes: y is up and z backward, expected OpenCV's": flip_axes,
-            "inverted poses with OpenGL axes: expected world_from_cam with OpenCV's": lambda one: flip_axes(
-                invert_poses(one)
-            ),
-        }
-    for name, scale in (("focal length", scale_focal), ("unit of depth", scale_depth)):
-        tried = np.array([_measure_agreement(scale(clip, 1 / factor), measured) or 0.0 for factor in FACTORS])
-        factor = _peak(FACTORS, tried)
-        if abs(factor - 1) > MIN_FACTOR_ERROR:
-            factors[name], repairs[name] = factor, partial(scale, factor=1 / factor)
-    scores = {name: _measure_agreement(repair(clip), measured) or 0.0 for name, repair in repairs.items()}
-    best = max(scores, key=lambda name: scores[name], default="")
-    if "focal length" in scores and scores["focal length"] > scores[best] - 0.02:
-        best = "focal length"  # a camera that only translates cannot tell it from another unit
-    if (
-        not best
-        or scores[best] < MIN_REPAIRED_AGREEMENT
-        or 1 - scores[best] > MAX_REMAINING_DISAGREEMENT * (1 - before)
-    ):
-        return None
-    factor = factors.get(best)
-    return Finding(
-        cause=best if factor is None else f"{best}: {factor:.2f} times what the frames show",
-        evidence=f"agreement with measured flow rises from {before:.2f} to {scores[best]:.2f} when it is repaired",
-        factor=factor,
-        repair=repairs[best],
-    )
-
-
-def _measure_agreement(clip: AnnotatedClip, measured: MeasuredFlow) -> float | None:
-    """How well depth and cameras explain the measured flow of static pixels: the mean of 1 - error / tolerance, not below 0.
-
-    The tolerance is 12 % of the flow and at least a pixel: small errors of a factor show, those of measured flow hardly do.
-    None: hardly a pixel is static while the camera moves.
+    Measured flow bleeds over an object's boundary, and into the background that the object hides in the other frame.
     """
-    agreements = []
-    for pair in _predict_pairs(clip, measured):
-        length = np.linalg.norm(pair.flow, axis=-1)
-        counted = pair.known & (length > MIN_FLOW_PX)
-        if clip.motion is not None:
-            counted &= ~clip.motion.dynamic[pair.first]
-        if counted.sum() > 50:
-            error = np.linalg.norm(pair.rigid - pair.flow, axis=-1) / np.maximum(1.0, 0.12 * length)
-            agreements.append(float(np.clip(1 - error, 0, 1)[counted].mean()))
-    return float(np.median(agreements)) if agreements else None
-
-
-def _predict_pairs(clip: AnnotatedClip, measured: MeasuredFlow) -> Iterator[Pair]:
     assert clip.depth is not None
-    assert clip.cameras is not None
-    poses, intrinsics = torch.tensor(clip.cameras.world_from_cam), torch.tensor(clip.cameras.intrinsics)
-    for (first, second), flow, known in zip(measured.pairs.tolist(), measured.flow, measured.known):
-        z = torch.tensor(clip.depth.z[first, None]).double()
-        second_from_first = camera.invert(poses[second]) @ poses[first]
-        rigid, z_second = camera.rigid_flow(
-            z, second_from_first[None], intrinsics[first, None], intrinsics[second, None]
-        )
-        yield Pair(
-            first=first,
-            second=second,
-            flow=flow,
-            rigid=torch.where(z_second[0, ..., None] > 1e-6, rigid[0], 1e6).numpy(),  # behind the camera: far off
-            z_second=z_second[0].numpy(),
-            known=known & clip.depth.valid[first],
-        )
+    if clip.motion is None:
+        return clip.depth.valid[pair.first]
+    marked = clip.motion.dynamic[pair.first] | clip.motion.dynamic[pair.second]
+    return clip.depth.valid[pair.first] & (cv2.dilate(marked.view(np.uint8), np.ones((5, 5), np.uint8)) == 0)
 
 
-def _peak(factors: Float64[np.ndarray, " F"], scores: Float64[np.ndarray, " F"]) -> float:
-    """The factor at the top of a parabola through the best score and its neighbors."""
-    best = int(scores.argmax())
-    if 0 < best < len(scores) - 1:
-        left, middle, right = scores[best - 1 : best + 2]
-        if (bend := left - 2 * middle + right) < 0:
-            step = np.log(factors[1] / factors[0])
-            return float(factors[best] * np.exp(step * np.clip(0.5 * (left - right) / bend, -0.5, 0.5)))
+def _disagreement_of_flow(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Float64[np.ndarray, " N"]:
+    """For each pair of adjacent frames, the mean disagreement with the labeled flow; NaN for the other pairs."""
+    assert clip.flow is not None
+    flows = (clip.flow.forward[pair.first] if pair.second == pair.first + 1 else None for pair in pairs)
+    return np.array([np.nan if flow is None else pair.mean_disagreement(flow) for pair, flow in zip(pairs, flows)])
+
+
+def _by_step(by_pair: np.ndarray, pairs: Sequence[Pair]) -> Float64[np.ndarray, " S"]:
+    """For each step between adjacent frames, the mean of the near pairs that span it; NaN if none has a value."""
+    sums, counts = np.zeros((2, len(pairs[0].rgb) - 1))
+    for pair, value in zip(pairs, by_pair):
+        if np.isfinite(value) and abs(pair.second - pair.first) <= FAR:
+            sums[pair.steps] += value
+            counts[pair.steps] += 1
+    return sums / np.where(counts > 0, counts, np.nan)
+
+
+def _adjacent(pairs: Sequence[Pair]) -> list[Pair]:
+    return [pair for pair in pairs if pair.second == pair.first + 1]
+
+
+def _far(pairs: Sequence[Pair]) -> list[Pair]:
+    return [pair for pair in pairs if 1 < abs(pair.second - pair.first) <= FAR]
+
+
+def _since(frame: int) -> str:
+    return f", from frame {frame} on" if frame else ""
+
+
+def _find_geometry_error(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
+    """Wrong cameras also look like a jump of depth, so a jump is the cause only if no other correction removes it."""
+    if clip.depth is None or clip.cameras is None:
+        return None
+    jump, other = _find_depth_jumps(clip, pairs), _find_correction(clip, pairs)
+    if jump is None or other is None:
+        return jump or other
+    is_removed = _find_depth_jumps(apply_repairs(clip, [other]), pairs) is None
+    return other if is_removed and not other.cause.startswith("unit of depth") else jump
+
+
+def _find_correction(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
+    """The correction of depth or cameras that explains the frames best; None if there is none, or no need of one."""
+    before = np.nan_to_num(_disagreement_of_geometry(clip, pairs))
+    if before.max() < MIN_DISAGREEMENT:
+        return None
+    adjacent = before[: len(clip.rgb) - 1]
+    starts = {0, int(np.argmax(adjacent >= adjacent.max() / 2)) + 1}
+    worst = [pairs[index] for index in np.argsort(-before)[:NUM_TRIAL_PAIRS] if before[index] > 0]
+    best = (_best_correction(clip, worst, start) for start in sorted(starts))
+    tried = [(np.nan_to_num(_disagreement_of_geometry(clip, pairs, fix)), cause, fix) for cause, fix in best]
+    after, cause, correct = min(tried, key=lambda trial: trial[0].mean())
+    changed = np.maximum(before, after) >= before.max() / 4
+    was, now = before[changed].mean(), after[changed].mean()
+    if was < MIN_DISAGREEMENT or now > min(MAX_REMAINING_SHARE * was, MAX_DISAGREEMENT):
+        return None
+    evidence = f"agreement with the frames rises from {1 - was:.2f} to {1 - now:.2f} when it is repaired"
+    return Finding(cause=cause, evidence=evidence, repair=partial(edits.corrected, correct=correct))
+
+
+def _best_correction(clip: AnnotatedClip, pairs: Sequence[Pair], start: int) -> tuple[str, Correction]:
+    """The cause and the correction that fit these pairs best, if the labels are wrong from frame `start` on."""
+
+    def misfit(correct: Correction) -> float:
+        return float(np.nanmean(_disagreement_of_geometry(clip, pairs, partial(_correct_from, start, correct))))
+
+    candidates = {f"{name}: {how}": correct for (name, how), correct in conventions.CORRECTIONS.items()}
+    for name, scale in (("unit of depth", conventions.scale_depth), ("focal length", conventions.scale_focal)):
+        factor = _lowest(FACTORS, np.array([misfit(partial(scale, factor=1 / factor)) for factor in FACTORS]))
+        if abs(factor - 1) > MIN_FACTOR_ERROR:
+            candidates[f"{name}: {factor:.2f} times what the frames show"] = partial(scale, factor=1 / factor)
+    # A camera that only translates cannot tell a wrong focal length from a wrong unit, and the former is more common.
+    cause = min(candidates, key=lambda cause: misfit(candidates[cause]) - 0.01 * cause.startswith("focal"))
+    return cause + _since(start), partial(_correct_from, start, candidates[cause])
+
+
+def _correct_from(start: int, correct: Correction, geometry: Geometry) -> Geometry:
+    corrected = correct(geometry)
+    parts = ((name, kept[:start], getattr(corrected, name)[start:]) for name, kept in vars(geometry).items())
+    return Geometry(**{name: np.concatenate((head, tail)) for name, head, tail in parts}) if start else corrected
+
+
+def _lowest(factors: Float64[np.ndarray, " F"], misfits: Float64[np.ndarray, " F"]) -> float:
+    """The factor at the bottom of a parabola through the lowest misfit and its neighbors."""
+    best = int(misfits.argmin())
+    if 0 < best < len(misfits) - 1:
+        left, middle, right = misfits[best - 1 : best + 2]
+        if (bend := left - 2 * middle + right) > 0:
+            return float(factors[best] * (factors[1] / factors[0]) ** (0.5 * (left - right) / bend))
     return float(factors[best])
 
 
-def _find_depth_jump(clip: AnnotatedClip, measured: MeasuredFlow) -> Finding | None:
-    """Finds a jump in the scale of depth: points that two adjacent frames show are suddenly nearer or farther."""
-    assert clip.depth is not None
-    changes: dict[int, float] = {}  # of log depth from the frame before, by frame
-    for pair in _predict_pairs(clip, measured.neighbors):
-        height, width = pair.known.shape
-        v, u = np.nonzero(pair.known)
-        ends = (np.stack((u, v), axis=1) + pair.flow[v, u]).round().astype(int)
-        inside = ((ends >= 0) & (ends < (width, height))).all(axis=1)
-        predicted = pair.z_second[v, u][inside]
-        labeled = clip.depth.z[pair.second][ends[inside, 1], ends[inside, 0]]
-        both = (predicted > 0) & (labeled > 0)
-        if both.sum() > 50:
-            changes[pair.second] = float(np.median(np.log(labeled[both] / predicted[both])))
-    if len(changes) < 3:
+def _find_depth_jumps(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
+    """Finds jumps in the scale of depth: points that two adjacent frames show are suddenly nearer or farther."""
+    geometry, changes = edits.geometry_of(clip), np.zeros(len(clip.rgb))
+    for pair in _adjacent(pairs):
+        followed = pair.is_consistent & _static(clip, pair)
+        ends = (camera.pixel_centers(*followed.shape).numpy() + pair.flow)[followed]
+        _, z = geometry.reproject(pair.first, pair.second, followed)
+        if len(ratios := geometry.depth_ratios(pair.second, torch.from_numpy(ends), z)) >= MIN_PIXELS:
+            changes[pair.second] = float(ratios.median().log())
+    usual = float(np.quantile(np.abs(changes[1:]), 0.5, method="lower"))
+    jumps = np.where(np.abs(changes) >= max(MIN_DEPTH_JUMP, MIN_JUMP_RATIO * usual), changes, 0)
+    if not jumps.any():
         return None
-    at = max(changes, key=lambda frame: abs(changes[frame]))
-    others = np.median([abs(change) for frame, change in changes.items() if frame != at])
-    if abs(changes[at]) < 0.03 or abs(changes[at]) < 5 * max(others, 0.004):
-        return None
-    factor = float(np.exp(changes[at]))
+    at, count = int(np.abs(jumps).argmax()), np.count_nonzero(jumps)
     return Finding(
-        cause=f"depth scale: from frame {at} on it is {factor:.2f} times as large",
-        evidence=f"pixels followed from frame {at - 1} change their depth by {changes[at]:+.0%}, else by {others:.1%}",
-        factor=factor,
-        repair=lambda clip: scale_depth(clip, np.where(np.arange(clip.shape[0]) >= at, 1 / factor, 1.0)),
+        cause=f"depth scale: from frame {at} on it is {np.exp(jumps[at]):.2f} times as large",
+        evidence=f"the depth of followed pixels jumps in {count} of {len(jumps) - 1} steps, and else changes by {usual:.1%}",
+        repair=partial(edits.scale_depth, factor=np.exp(-np.cumsum(jumps))),
     )
 
 
-def _find_frame_shift(clip: AnnotatedClip, measured: MeasuredFlow) -> Finding | None:
+def _find_frame_shift(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
     """Labels predict how pixels move from frame to frame. If they fit the frame before or after better, they are one off."""
-    misfits = _measure_misfits(clip, measured)
-    if len(misfits) < 5:
-        return None
-    gains = misfits[:, [1]] - misfits[:, [0, 2]]
-    certainty = gains.mean(0) / (gains.std(0) / np.sqrt(len(gains)) + 1e-6)
-    best = int(certainty.argmax())
-    if certainty[best] < MIN_SHIFT_Z_SCORE or certainty[1 - best] > 0:
-        return None
-    by, word = ((-1, "earlier"), (1, "later"))[best]
-    own, other = misfits.mean(0)[[1, 2 * best]]
-    return Finding(
-        cause=f"shifted frames: labels belong to the frame one {word}",
-        evidence=f"their flow differs {other / own:.2f} times as much from that frame's flow as from their own frame's",
-        factor=float(by),
-        repair=partial(shift_labels, by=by),
-    )
+    steps = _adjacent(pairs)
+    if clip.flow is None:
+        geometry = edits.geometry_of(clip)
+        flows, known = [pair.rigid_flow(geometry) for pair in steps], [_static(clip, pair) for pair in steps]
+    else:
+        flows, known = clip.flow.forward, [True] * len(steps)
 
+    def misfit(labels: int, step: int) -> float:
+        if not 0 <= labels < len(steps) or (counted := steps[step].is_reliable & known[labels]).sum() < MIN_PIXELS:
+            return np.nan
+        return float(
+            (np.log1p(steps[step].color_difference(flows[labels])) - np.log1p(steps[step].residual))[counted].mean()
+        )
 
-def _measure_misfits(clip: AnnotatedClip, measured: MeasuredFlow) -> Float64[np.ndarray, "N 3"]:
-    """Mean distance of each frame's labeled flow, scaled to fit best, from that measured one frame earlier, there, and one later.
-
-    In pixels, at most `MAX_MISFIT_PX` each. Without labeled flow: that predicted by depth and cameras, where nothing moves.
-    """
-    pairs = {pair.first: pair for pair in _predict_pairs(clip, measured.neighbors)}
-    misfits = []
-    for t in sorted(pairs):
-        if t - 1 not in pairs or t + 1 not in pairs:
+    own = np.array([misfit(t, t) for t in range(len(steps))])
+    for by, word in ((-1, "earlier"), (1, "later")):
+        gains = own - np.array([misfit(t - by, t) for t in range(len(steps))])
+        late = gains[(start := _onset(gains)) :]
+        late = late[np.isfinite(late)]
+        if late.sum() < MIN_SHIFT_GAIN:
             continue
-        labeled, known = pairs[t].rigid, pairs[t].known
-        if clip.flow is not None:
-            labeled = clip.flow.forward[t]
-        elif clip.motion is not None:
-            known = known & ~clip.motion.dynamic[t]
-        row = []
-        for pair in (pairs[t - 1], pairs[t], pairs[t + 1]):
-            both = known & pair.known
-            ours, theirs = labeled[both], pair.flow[both]
-            scale = (ours * theirs).sum() / max(np.square(ours).sum(), 1e-6)
-            distance = np.linalg.norm(theirs - scale * ours, axis=-1).clip(max=MAX_MISFIT_PX)
-            row.append(distance.mean() if both.any() else np.nan)
-        misfits.append(row)
-    rows = np.array(misfits, np.float64).reshape(-1, 3)
-    return rows[np.isfinite(rows).all(1)]
+        if len(late) < 3:  # too few for a standard error, so the shift must explain most of their misfit
+            is_certain = late.mean() > MAX_REMAINING_SHARE * np.nanmean(own[start:])
+        else:
+            is_certain = late.mean() > MIN_SHIFT_Z_SCORE * late.std(ddof=1) / np.sqrt(len(late))
+        if is_certain:
+            return Finding(
+                cause=f"shifted frames: labels belong to the frame one {word}{_since(start)}",
+                evidence=f"their flow matches the colors of that frame better by {late.mean():.1%}",
+                repair=None if start else partial(edits.shift_labels, by=by),
+            )
+    return None
 
 
-def _shift_pairs(measured: MeasuredFlow, by: int, num_frames: int) -> MeasuredFlow:
-    """The measured flow of the frames that `shift_labels` leaves."""
-    pairs = measured.pairs - max(by, 0)
-    return replace(measured, pairs=pairs).take((pairs.min(1) >= 0) & (pairs.max(1) < num_frames - 1))
+def _onset(gains: Float64[np.ndarray, " S"]) -> int:
+    """The step from which on the gains of a correction add up to most."""
+    return int(np.nancumsum(gains[::-1])[::-1].argmax())
 
 
-def _find_flow_scale(clip: AnnotatedClip, measured: MeasuredFlow) -> Finding | None:
+def _find_flow_scale(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
     """Finds labeled flow that is longer or shorter than the measured flow, or points in the opposite direction."""
     if clip.flow is None:
         return None
-    ratios = []
-    neighbors = measured.neighbors
-    for first, flow, known in zip(neighbors.pairs[:, 0], neighbors.flow, neighbors.known):
-        moving = known & (np.linalg.norm(flow, axis=-1) > 0.5)
-        if moving.sum() > 50:
-            along = (clip.flow.forward[first] * flow).sum(-1)[moving] / np.square(flow).sum(-1)[moving]
-            low, middle, high = np.percentile(along, (25, 50, 75))
-            ratios.append((middle, high - low))
-    if not ratios:
+    steps, flows = _adjacent(pairs), clip.flow.forward
+    ratios, spreads = np.full((2, len(steps)), np.nan)
+    for t, pair in enumerate(steps):
+        if (moving := pair.is_reliable & (pair.length > MIN_FLOW_PX)).sum() >= MIN_PIXELS:
+            along = (flows[t] * pair.flow).sum(-1)[moving] / np.square(pair.length[moving])
+            low, ratios[t], high = np.percentile(along, (25, 50, 75))
+            spreads[t] = high - low
+    start = _onset(np.abs(ratios - 1).clip(max=2 * MIN_FLOW_ERROR) - MIN_FLOW_ERROR)
+    if np.isnan(ratios[start:]).all():
         return None
-    factor, spread = np.median(np.array(ratios), axis=0)
-    if abs(factor - 1) < 0.12 or spread > max(0.35 * abs(factor), 0.1):
+    factor, spread = float(np.nanmedian(ratios[start:])), float(np.nanmedian(spreads[start:]))
+    if abs(factor - 1) < MIN_FLOW_ERROR or spread > max(0.35 * abs(factor), 0.1):
         return None
-    return Finding(
-        cause=f"flow length: {factor:.2f} times that in the frames",
-        evidence=f"along measured flow, half of the pixels lie within {spread:.2f} of that",
-        factor=float(factor),
-        repair=partial(scale_flow, factor=1 / factor) if abs(factor) > 0.02 else None,
-    )
+    repair = partial(edits.scale_flow, factor=1 / factor, start=start) if abs(factor) > 0.02 else None
+    was = np.nansum(_disagreement_of_flow(clip, steps[start:]))
+    now = np.nansum(_disagreement_of_flow(repair(clip), steps[start:])) if repair else 0.0
+    if was < MIN_FLOW_DISAGREEMENT * len(steps[start:]) or now > MAX_REMAINING_SHARE * was:
+        return None
+    cause = f"flow length: {factor:.2f} times that in the frames{_since(start)}"
+    return Finding(cause=cause, evidence=f"half of the pixels lie within {spread:.2f} of that", repair=repair)
 
 
-def _find_wrong_mask(clip: AnnotatedClip, measured: MeasuredFlow) -> Finding | None:
+def _find_wrong_mask(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
     """Depth and cameras do not explain the flow of what moves. A mask that marks other pixels is not of these frames."""
     if clip.motion is None or clip.depth is None or clip.cameras is None or not clip.motion.dynamic.any():
         return None
-    num_both, num_marked, num_moving = 0, 0, 0
-    for pair in _predict_pairs(clip, measured.far):
-        error, length = np.linalg.norm(pair.rigid - pair.flow, axis=-1), np.linalg.norm(pair.flow, axis=-1)
-        marked = pair.known & clip.motion.dynamic[pair.first]
-        frames = clip.rgb[pair.first], clip.rgb[pair.second]
-        by_camera, by_flow = (_color_difference(*frames, flow) for flow in (pair.rigid, pair.flow))
-        moving = pair.known & (error > np.maximum(1.0, 0.25 * length))
-        moving &= marked | (by_camera > by_flow + MIN_COLOR_GAIN)  # flow also errs where a texture repeats
-        moving = cv2.medianBlur(moving.astype(np.uint8), 5) > 0
-        num_both += int((moving & marked).sum())
-        num_marked += int(marked.sum())
-        num_moving += int(moving.sum())
-    area = min(num_marked, num_moving) / max(1, measured.far.known.size)
-    least_overlap = next((overlap for least, overlap in MIN_OVERLAPS if area >= least), 0.0)
-    if num_both >= least_overlap * (num_marked + num_moving - num_both):
+    geometry, wrong = edits.geometry_of(clip), []
+    for pair in _far(pairs):
+        rigid, is_seen = pair.rigid_flow(geometry), pair.is_reliable & clip.depth.valid[pair.first]
+        moving = cv2.medianBlur((is_seen & (pair.disagreement(rigid) > 0.8)).view(np.uint8), 5) > 0
+        missed, marked = moving & _static(clip, pair), clip.motion.dynamic[pair.first]
+        if not MIN_MOVING_AREA * missed.size <= missed.sum() <= 0.7 * is_seen.sum():  # if all moves, cameras are wrong
+            continue
+        change = pair.color_difference(rigid)  # shadows also move outside of a right mask
+        if marked.any() and np.median(change[marked]) < MAX_MARKED_CHANGE * np.median(change[missed]):
+            wrong.append(pair.first)
+    if len(wrong) < 2:
         return None
     return Finding(
         cause="motion mask: it marks other objects than those that move",
-        evidence=f"{num_both / num_marked:.0%} of its pixels move against the camera, "
-        f"and it holds {num_both / num_moving:.0%} of those that do",
+        evidence=f"it marks what is at rest and misses what moves in {len(wrong)} frames, first in frame {min(wrong)}",
     )
 
 
-def _color_difference(frame: np.ndarray, other: np.ndarray, flow: np.ndarray) -> Float32[np.ndarray, "H W"]:
-    """The mean color difference between the surroundings of each pixel and those of its flow target."""
-    ends = np.moveaxis(np.indices(flow.shape[:2], np.float32)[::-1], 0, -1) + flow.clip(-1e4, 1e4).astype(np.float32)
-    there = cv2.remap(other, ends, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)  # pyright: ignore
-    return cv2.blur(np.abs(there.astype(np.float32) - frame).mean(-1), (5, 5))
-
-
-def _find_wrong_caption(clip: AnnotatedClip, measured: MeasuredFlow) -> Finding | None:
-    """Finds a caption that has the camera move in one direction, while the flow shows the opposite one."""
+def _find_wrong_caption(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
+    """Finds a caption that has the camera move in one direction, while reliable flow shows the opposite one."""
     if (match := CAMERA_PHRASE.search(clip.caption)) is None:
         return None
     axis, sign = FLOW_BY_DIRECTION[match[1].lower()]
-    flow = sign * np.median(measured.far.flow[..., axis], axis=(1, 2))
+    seen = [pair for pair in _far(pairs) if pair.first < pair.second and pair.is_reliable.mean() > MIN_CAPTION_AREA]
+    flow = sign * np.array([np.median(pair.flow[pair.is_reliable, axis]) for pair in seen])
     if not len(flow) or np.median(flow) > -MIN_CAPTION_FLOW_PX or (flow < 0).mean() < 0.8:
         return None
     return Finding(

@@ -1,54 +1,48 @@
 """Changes to a clip's labels, with which `corrupt` makes true ones wrong and `audit` makes wrong ones right."""
 
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 from jaxtyping import Float64
 
+from annotate.datasets import poses
+from annotate.datasets.importing import conventions
+from annotate.datasets.importing.conventions import Correction, Geometry
 from shared.clip import AnnotatedClip, Flow
 from shared.shards.kept import start_at_origin
 
-OPENCV_FROM_OPENGL = np.diag([1.0, -1.0, -1.0, 1.0])
+
+def geometry_of(clip: AnnotatedClip) -> Geometry:
+    assert clip.depth is not None
+    assert clip.cameras is not None
+    return Geometry(z=clip.depth.z, world_from_cam=clip.cameras.world_from_cam, intrinsics=clip.cameras.intrinsics)
+
+
+def corrected(clip: AnnotatedClip, correct: Correction) -> AnnotatedClip:
+    """The clip with other depth and cameras. The last rows of the poses are made exact, as `Cameras` needs them."""
+    assert clip.depth is not None
+    assert clip.cameras is not None
+    geometry = correct(geometry_of(clip))
+    world_from_cam = poses.pose(geometry.world_from_cam[:, :3, :3], geometry.world_from_cam[:, :3, 3])
+    cameras = replace(clip.cameras, world_from_cam=world_from_cam, intrinsics=geometry.intrinsics)
+    return clip.with_(depth=replace(clip.depth, z=geometry.z), cameras=cameras)
 
 
 def scale_depth(clip: AnnotatedClip, factor: float | np.ndarray) -> AnnotatedClip:
-    """Multiplies depth by one factor, by one for each frame (T), or by one for each pixel (T H W)."""
-    assert clip.depth is not None
-    factor = np.asarray(factor)
-    z = clip.depth.z * (factor if factor.ndim == 3 else factor.reshape(-1, 1, 1))
-    return clip.with_(depth=replace(clip.depth, z=z.astype(np.float32)))
+    return corrected(clip, partial(conventions.scale_depth, factor=factor))
 
 
 def scale_focal(clip: AnnotatedClip, factor: float | np.ndarray) -> AnnotatedClip:
-    """Multiplies the focal length by one factor, or by one for each frame (T)."""
-    assert clip.cameras is not None
-    intrinsics = clip.cameras.intrinsics.copy()
-    intrinsics[:, :2] *= np.reshape(factor, (-1, 1))
-    return clip.with_(cameras=replace(clip.cameras, intrinsics=intrinsics))
+    return corrected(clip, partial(conventions.scale_focal, factor=factor))
 
 
 def with_poses(clip: AnnotatedClip, world_from_cam: Float64[np.ndarray, "T 4 4"]) -> AnnotatedClip:
-    """The clip with other poses, whose last rows are made exact, as `Cameras` needs them."""
-    assert clip.cameras is not None
-    world_from_cam = world_from_cam.copy()
-    world_from_cam[:, 3] = (0, 0, 0, 1)
-    return clip.with_(cameras=replace(clip.cameras, world_from_cam=world_from_cam))
+    return corrected(clip, partial(replace, world_from_cam=world_from_cam))
 
 
-def invert_poses(clip: AnnotatedClip) -> AnnotatedClip:
-    assert clip.cameras is not None
-    return with_poses(clip, _relative_to_first(np.linalg.inv(clip.cameras.world_from_cam)))
-
-
-def flip_axes(clip: AnnotatedClip) -> AnnotatedClip:
-    """Converts the cameras' axes from OpenGL's to OpenCV's, or back."""
-    assert clip.cameras is not None
-    return with_poses(clip, _relative_to_first(clip.cameras.world_from_cam @ OPENCV_FROM_OPENGL))
-
-
-def _relative_to_first(poses: Float64[np.ndarray, "T 4 4"]) -> Float64[np.ndarray, "T 4 4"]:
-    """The same poses in the frame of the first camera."""
-    return np.linalg.inv(poses[0]) @ poses
+invert_poses = partial(corrected, correct=conventions.invert_poses)
+flip_axes = partial(corrected, correct=conventions.flip_axes)
 
 
 def shift_labels(clip: AnnotatedClip, by: int) -> AnnotatedClip:
@@ -59,10 +53,12 @@ def shift_labels(clip: AnnotatedClip, by: int) -> AnnotatedClip:
     return start_at_origin(labels).with_(**of_frames, scores=clip.scores)
 
 
-def scale_flow(clip: AnnotatedClip, factor: float) -> AnnotatedClip:
-    def scaled(flow: Flow | None) -> Flow | None:
-        if flow is None:
-            return None
-        return replace(flow, forward=flow.forward * np.float32(factor), backward=flow.backward * np.float32(factor))
+def scale_flow(clip: AnnotatedClip, factor: float, start: int = 0) -> AnnotatedClip:
+    """Multiplies the flow of the steps from frame `start` on."""
 
-    return clip.with_(flow=scaled(clip.flow), key_flow=scaled(clip.key_flow))
+    def scaled(flow: Flow) -> Flow:
+        factors = np.where(np.arange(len(flow.forward)) * flow.stride < start, 1, factor).astype(np.float32)
+        factors = factors[:, None, None, None]
+        return replace(flow, forward=flow.forward * factors, backward=flow.backward * factors)
+
+    return clip.with_(flow=clip.flow and scaled(clip.flow), key_flow=clip.key_flow and scaled(clip.key_flow))

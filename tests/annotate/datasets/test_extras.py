@@ -137,10 +137,9 @@ def test_kubrics_flow_is_rows_first(tmp_path: Path) -> None:
 
 
 def test_kubrics_depth_is_the_length_of_rays(tmp_path: Path) -> None:
-    """Were it taken for z, points at the border would be a meter off."""
-    true = extras.kubric(tmp_path, rays=False)
-    clip = imported.clip(Kubric(), tmp_path, 12.0)
-    assert imported.point_error_mm(clip, true) > 500
+    extras.kubric(tmp_path, rays=False)
+    with pytest.raises(InputError, match="if its depth was taken for the length of rays"):
+        imported.clip(Kubric(), tmp_path, 12.0)
 
 
 def test_realestate10k(tmp_path: Path) -> None:

@@ -6,15 +6,21 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from annotate.datasets.importing import clips as importing
+from annotate.datasets.synthetic.rooms import Rooms
+from annotate.ingest.cut import Cut
 from pipelines.evaluate.audit import diagnose, run
 from pipelines.evaluate.thresholds import edits
 from shared import shards
+from shared.clip import AnnotatedClip
+from shared.errors import InputError
 from tests.support import scene
-from tests.support.wrong_labels import ERRORS, true_clip
+from tests.support.miniatures.independent import paper_sets, world
+from tests.support.wrong_labels import ERRORS, true_clip, write_run, wrong_from
 
 
 def test_overlays_and_confidence_are_cut_with_the_frames() -> None:
-    true = scene.tiny("orbit", frames=run.FRAMES + 2)
+    true = scene.tiny("orbit", frames=5)
     confidence = np.random.default_rng(0).random(true.shape, np.float32)
     clip = true.with_(overlay=confidence > 0.99, depth=replace(true.depth, confidence=confidence))
     reduced, shifted = run._reduce(clip), edits.shift_labels(clip, 1)
@@ -24,25 +30,99 @@ def test_overlays_and_confidence_are_cut_with_the_frames() -> None:
     np.testing.assert_array_equal(shifted.motion.instances, clip.motion.instances[:-1])
 
 
-def test_true_labels_are_sound() -> None:
-    result = run.examine(true_clip())
-    assert result.verdict == "sound"
-    assert result.agreement > 0.8
+def _room(number: int, height: int = 64, frames: int = 9) -> AnnotatedClip:
+    size = {"height": height, "width": height * 3 // 2, "frames": frames}
+    room, cut = Rooms(**size).open(f"rooms://{number:08d}"), Cut(**size, min_frames=frames)
+    return importing.load(room, importing.spans(room, cut, {})[0], cut, "rooms")
 
 
+def _with_depth_doubled(clip: AnnotatedClip, start: int) -> AnnotatedClip:
+    return edits.scale_depth(clip, np.where(np.arange(clip.shape[0]) >= start, 2.0, 1.0))
+
+
+def _contents(folder: Path) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+@pytest.mark.parametrize(
+    ("height", "count"), [(64, 5), (96, 1), *(pytest.param(h, 8, marks=pytest.mark.release) for h in (64, 128, 192))]
+)
+def test_law_exact_labels_are_sound(height: int, count: int) -> None:
+    for number in np.random.default_rng([height, count]).integers(0, 10_000, count).tolist():
+        result = run.examine(_room(number, height))
+        assert result.verdict == "sound", (number, result)
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in (1, 2, 3))])
 @pytest.mark.parametrize("cause", ERRORS)
-def test_the_cause_is_named(cause: str) -> None:
-    result = run.examine(ERRORS[cause](true_clip()))
+def test_law_an_error_is_found_wherever_it_begins(cause: str, seed: int) -> None:
+    """The last start leaves three wrong frames. A shift costs the clip one frame."""
+    clip = true_clip()
+    last = clip.shape[0] - 3 - (cause == "shifted frames")
+    start = (last, 0, *np.random.default_rng(len(cause)).integers(1, last, 2).tolist())[seed]
+    result = run.examine(wrong_from(start, cause, clip))
+    assert result.verdict == "wrong"
     assert [finding.cause.partition(":")[0] for finding in result.findings] == [cause]
 
 
-def test_a_mend_holds_for_all_frames_of_a_long_clip() -> None:
-    """Only the first ones are looked at."""
-    clip = scene.clip("lateral", frames=17, height=96, width=128, focal=120.0)
-    assert clip.depth is not None
-    wrong = edits.scale_depth(clip, np.where(np.arange(17) >= 6, 1.1, 1.0))
-    repaired = diagnose.apply_repairs(wrong, run.examine(wrong).findings)
-    np.testing.assert_allclose(repaired.depth.z, clip.depth.z, rtol=0.02)
+def test_depth_that_doubles_late_in_a_long_clip_is_repaired() -> None:
+    clip = scene.clip("lateral", frames=21, height=64, width=96, focal=90.0)
+    findings = run.examine(wrong := _with_depth_doubled(clip, 19)).findings
+    assert [finding.cause for finding in findings] == ["depth scale: from frame 19 on it is 2.00 times as large"]
+    np.testing.assert_allclose(diagnose.apply_repairs(wrong, findings).depth.z, clip.depth.z, rtol=0.01)
+
+
+def test_a_clip_without_texture_is_not_determined_and_is_kept(tmp_path: Path) -> None:
+    clip = scene.tiny("lateral", frames=5)
+    out = write_run(tmp_path / "out", clip.with_(rgb=np.full_like(clip.rgb, 128)))
+    summary = run.audit(out, str(tmp_path / "report"), repair=str(tmp_path / "repaired"), workers=1)
+    assert (summary.kept, dict(summary.flagged_by)) == (1, {"too little texture": 1})
+    assert [each.id for each in shards.read_clips(tmp_path / "repaired")] == [clip.id]
+
+
+def test_changed_labels_are_audited_again(tmp_path: Path) -> None:
+    clip, report = _room(1), str(tmp_path / "report")
+    out = write_run(tmp_path / "out", _with_depth_doubled(clip, 6))
+    assert dict(run.audit(out, report, workers=1).outcome) == {"fail": 1}
+    assert dict(run.audit(write_run(tmp_path / "out", clip), report, workers=1).outcome) == {"pass": 1}
+    assert len(list(Path(report, "shards").iterdir())) == 2
+
+
+def test_a_sample_says_how_much_it_examined(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    clip = scene.tiny("lateral", frames=5)
+    out = write_run(tmp_path / "out", *(replace(clip, id=name) for name in "abc"))
+    assert run.audit(out, str(tmp_path / "report"), sample=1, workers=1).found == 1
+    assert "a sample of 1 of the 3 clips" in capsys.readouterr().out
+    assert "a sample of 1 of the 3 clips" in (tmp_path / "report/report/index.html").read_text()
+
+
+def test_all_frames_of_a_scene_are_examined(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """Frame 3 lacks its depth, so it is named, and no clip bridges it."""
+    paper_sets.point_odyssey(tmp_path / "po", world.World(num_frames=39, width=48, height=32, focal=45.0))
+    next(tmp_path.rglob("depth_00003.png")).unlink()
+    run.audit(f"pointodyssey:{tmp_path / 'po'}", str(tmp_path / "report"), workers=1)
+    rows = shards.read_index(tmp_path / "report").to_pylist()
+    assert [(row["first_frame"], row["last_frame"]) for row in rows] == [(0, 2), (4, 36), (6, 38)]
+    assert "1 of 39 frames" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("source", "report", "repair"),
+    [
+        ("out", "out", None),
+        ("out/shards", "out", None),
+        ("out", "other", None),
+        ("out", "new", "out"),
+        ("out", "new", "new"),
+    ],
+)
+def test_a_folder_of_labels_is_not_written_to(tmp_path: Path, source: str, report: str, repair: str | None) -> None:
+    for name in ("out", "other"):
+        write_run(tmp_path / name, scene.tiny("lateral", frames=5))
+    before = _contents(tmp_path)
+    with pytest.raises(InputError, match="another folder"):
+        run.audit(str(tmp_path / source), str(tmp_path / report), repair=repair and str(tmp_path / repair), workers=1)
+    assert _contents(tmp_path) == before
 
 
 def test_a_caption_that_frames_contradict_is_of_another_clip() -> None:

@@ -1,0 +1,97 @@
+"""Depth with cameras, and the conventions that they may have been written in by mistake.
+
+The importer's self-check and `worldreel evaluate audit` both try these corrections: the one that fits names the error.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import partial
+
+import numpy as np
+import torch
+from jaxtyping import Bool, Float, Float64
+from torch import Tensor
+
+from annotate.datasets import poses
+from annotate.datasets.importing.dynamics import project_in_front
+from shared import camera
+from shared.geometry import warp
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Geometry:
+    """Depth and cameras of some frames. Depth is 0 where it is unknown."""
+
+    z: Float[np.ndarray, "T H W"]
+    world_from_cam: Float64[np.ndarray, "T 4 4"]
+    intrinsics: Float64[np.ndarray, "T 4"]
+
+    def reproject(
+        self, first: int, second: int, pixels: Bool[np.ndarray, "H W"]
+    ) -> tuple[Float[Tensor, "N 2"], Float[Tensor, " N"]]:
+        """Pixel coordinates and depth in the second frame of these static pixels of the first; depth 0 behind its camera."""
+        rows, columns = np.nonzero(pixels)
+        uv, z = np.stack((columns, rows), -1) + camera.CENTER, self.z[first, rows, columns].astype(np.float64)
+        points = camera.unproject(torch.from_numpy(uv), torch.from_numpy(z), torch.tensor(self.intrinsics[first]))
+        second_from_first = poses.inverse(self.world_from_cam[second]) @ self.world_from_cam[first]
+        points = camera.transform(torch.from_numpy(second_from_first), points)
+        uv_second, in_front = project_in_front(points, torch.tensor(self.intrinsics[second]))
+        return uv_second, points[:, 2] * in_front
+
+    def depth_ratios(self, frame: int, uv: Float[Tensor, "N 2"], z: Float[Tensor, " N"]) -> Float[Tensor, " M"]:
+        """The frame's depth at these pixel coordinates over `z`, for the points that are in view and have depth there."""
+        labeled = torch.tensor(self.z[frame], dtype=torch.float64)
+        in_view = (z > 0) & warp.in_bounds(uv, *labeled.shape)
+        maps = torch.stack((torch.where(labeled > 0, 1 / labeled, 0.0), (labeled > 0).double()), -1)
+        inverse, known = warp.sample(maps, uv[in_view].double()).unbind(-1)  # inverse depth is linear on planes
+        return (1 / inverse / z[in_view])[known > 0.999]
+
+
+Correction = Callable[[Geometry], Geometry]
+
+
+def scale_depth(geometry: Geometry, factor: float | np.ndarray) -> Geometry:
+    """Multiplies depth by one factor, by one for each frame (T), or by one for each pixel (T H W)."""
+    factors = np.asarray(factor if np.ndim(factor) == 3 else np.reshape(factor, (-1, 1, 1)), geometry.z.dtype)
+    return replace(geometry, z=geometry.z * factors)
+
+
+def scale_focal(geometry: Geometry, factor: float | np.ndarray) -> Geometry:
+    """Multiplies the focal length by one factor, or by one for each frame (T)."""
+    return replace(geometry, intrinsics=geometry.intrinsics * np.reshape(factor, (-1, 1)) ** (1, 1, 0, 0))
+
+
+def invert_poses(geometry: Geometry) -> Geometry:
+    return replace(geometry, world_from_cam=poses.relative_to_first(poses.inverse(geometry.world_from_cam)))
+
+
+def flip_axes(geometry: Geometry) -> Geometry:
+    """Converts the cameras' axes from OpenGL's to OpenCV's, or back."""
+    flipped = geometry.world_from_cam @ poses.BLENDER_FROM_OPENCV
+    return replace(geometry, world_from_cam=poses.relative_to_first(flipped))
+
+
+def scale_by_ray_length(geometry: Geometry, power: int) -> Geometry:
+    """Converts lengths of rays to depth along the optical axis with the power -1, and back with 1."""
+    ones = np.ones(geometry.z.shape[1:], np.float32)
+    lengths = np.stack([np.linalg.norm(poses.unproject(ones, each), axis=-1) for each in geometry.intrinsics])
+    return scale_depth(geometry, lengths**power)
+
+
+CORRECTIONS: dict[tuple[str, str], Correction] = {
+    ("inverted poses", "its poses are inverted"): invert_poses,
+    ("OpenGL axes", "its cameras have y up and z backward"): flip_axes,
+    ("inverted poses with OpenGL axes", "its poses are inverted, and have y up and z backward"): (
+        lambda geometry: flip_axes(invert_poses(geometry))
+    ),
+    ("ray lengths", "its depth is the length of rays"): partial(scale_by_ray_length, power=-1),
+    ("ray lengths", "its depth was taken for the length of rays"): partial(scale_by_ray_length, power=1),
+    **{
+        ("unit of depth", f"its depth is {word} times too {how} for its poses"): partial(
+            scale_depth, factor=base**power
+        )
+        for word, base in (("ten", 10.0), ("a hundred", 100.0), ("a thousand", 1000.0))
+        for how, power in (("large", -1), ("small", 1))
+    },
+}
+"""The correction of each mistake, by the mistake's name and its description."""
