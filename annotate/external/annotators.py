@@ -1,7 +1,8 @@
 """Models that run in a Python of their own: a driver process reads frames and writes labels. The protocol: docs/drivers.md."""
 
+import warnings
 import zipfile
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -13,6 +14,7 @@ from pydantic import Field
 
 from annotate import drivers
 from annotate.annotator import Annotate, Annotator, FlowModel, PairFlow
+from annotate.external import UnreadArrays
 from annotate.labels import Dynamic, Labels, RawSceneFlow
 from annotate.networks.sharing import shareable
 from annotate.stage import Stage
@@ -23,12 +25,34 @@ from shared.errors import InputError
 if TYPE_CHECKING:  # it imports OpenCV, which a recipe does not need
     from annotate.external.process import Driver
 
+Arrays = Mapping[str, np.ndarray]
+_Model = Callable[[Clip, float | None, dict[str, Any]], Arrays]
+"""Returns the arrays of a driver for a clip, a timeout in seconds, and further fields of the request."""
+
+_MAIN_ARRAYS = {
+    "raw_depth": "z",
+    "cameras": "world_from_cam",
+    "instances": "instances",
+    "dynamic": "dynamic",
+    "raw_scene_flow": "scene_flow",
+}
+"""For each label, the array from which it is made."""
+_READ_WITH = {
+    "intrinsics": ("world_from_cam",),
+    "metric": ("z", "world_from_cam"),
+    "crop": ("z", "instances", "dynamic"),
+    "sky": ("instances", "dynamic"),
+    "classes": ("instances",),
+}
+"""The other arrays, each of which is read only if one of these is there."""
+
 
 class _ExternalModel(Annotator):
     """The options of all external models."""
 
     scores: ClassVar = ()
     supports_smoke_test: ClassVar[bool] = False
+    is_shareable: ClassVar[bool] = True
 
     kind: Literal["external"] = "external"
     command: Annotated[tuple[str, ...], Field(min_length=1)]
@@ -42,12 +66,16 @@ class _ExternalModel(Annotator):
     def terms(self) -> str:
         return self.weights_licence
 
-    def start_driver(self) -> "Driver":
+    def name(self) -> str:
+        """The name of the driver's script, which messages and labels show."""
+        return Path(next((part for part in self.command if part.endswith(".py")), self.command[0])).stem
+
+    @shareable
+    def start_driver(self) -> _Model:
         """Raises InputError if the driver cannot load its model."""
         from annotate.external.process import Driver
 
-        script = next((part for part in self.command if part.endswith(".py")), self.command[0])
-        return Driver([drivers.SCRIPTS.get(part, part) for part in self.command], Path(script).stem)
+        return partial(_run, Driver([drivers.SCRIPTS.get(part, part) for part in self.command], self.name()))
 
 
 class External(_ExternalModel):
@@ -56,29 +84,28 @@ class External(_ExternalModel):
     It must give what its key in the recipe names. The rest is taken where the recipe has no other network for it.
     """
 
-    provides: ClassVar = ("raw_depth", "cameras", "instances", "dynamic", "raw_scene_flow")
+    provides: ClassVar = tuple(_MAIN_ARRAYS)
 
     def stages(self, key: str) -> tuple[Stage, ...]:
         chosen = "raw_depth" if key == "depth" else key
         offers = tuple(label for label in self.provides if label != chosen)
-        return tuple(replace(stage, provides=(chosen,), offers=offers) for stage in super().stages(key))
+        load = partial(self.load, _MAIN_ARRAYS[chosen])
+        return tuple(replace(stage, load=load, provides=(chosen,), offers=offers) for stage in super().stages(key))
 
-    @shareable
-    def load(self) -> Annotate:
-        """Raises InputError if the driver cannot load its model."""
-        return partial(_label, self.start_driver(), self.timeout_s)
+    def load(self, needed: str | None = None) -> Annotate:
+        """`needed` is an array that every answer must have. Raises InputError if the driver cannot load its model."""
+        return _Labeler(self.start_driver(), self.name(), self.timeout_s, needed)
 
 
 class ExternalFlow(_ExternalModel):
     """Flow of an external model."""
 
-    @shareable
     def load(self) -> FlowModel:
         """Raises InputError if the driver cannot load its model."""
-        return _Flow(self.start_driver(), self.timeout_s)
+        return _Flow(self.start_driver(), self.name(), self.timeout_s)
 
 
-def _run(driver: "Driver", clip: Clip, timeout_s: float | None, **more: Any) -> Mapping[str, np.ndarray]:
+def _run(driver: "Driver", clip: Clip, timeout_s: float | None, more: dict[str, Any]) -> Arrays:
     """The arrays that the driver wrote to `labels.npz`. Its failures: see `Driver.run`."""
     with files.scratch_folder() as folder:
         out = driver.run(clip, Path(folder), timeout_s, **more)
@@ -89,17 +116,38 @@ def _run(driver: "Driver", clip: Clip, timeout_s: float | None, **more: Any) -> 
             raise InputError(f"{clip.id}: {driver.name} wrote no labels.npz that can be read ({error})") from None
 
 
-def _label(driver: "Driver", timeout_s: float | None, clip: AnnotatedClip, flow: FlowModel) -> Labels:
-    answer = _Answer(clip, _run(driver, clip, timeout_s), driver.name)
-    raw_depth = answer.depth() if "z" in answer.arrays else None
-    instances = answer.instances() if "instances" in answer.arrays else None
-    return Labels(
-        raw_depth=raw_depth,
-        cameras=answer.cameras() if "world_from_cam" in answer.arrays else None,
-        instances=instances,
-        dynamic=answer.dynamic(instances) if "dynamic" in answer.arrays else None,
-        raw_scene_flow=answer.scene_flow(raw_depth) if "scene_flow" in answer.arrays else None,
-    )
+def _warn_of_unread(source: str, names: list[str]) -> None:
+    if names:
+        found = f"{source} wrote arrays that are not read: {', '.join(sorted(names))}"
+        warnings.warn(f"{found}; docs/drivers.md lists the names, and which need others", UnreadArrays, stacklevel=2)
+
+
+@dataclass
+class _Labeler:
+    """Turns the arrays of a driver into labels. It runs in the worker, also where several workers share the driver."""
+
+    model: _Model
+    source: str
+    timeout_s: float | None
+    needed: str | None
+
+    def __call__(self, clip: AnnotatedClip, flow: FlowModel) -> Labels:
+        frames = Clip(id=clip.id, rgb=clip.rgb, fps=clip.fps, source=clip.source, frames=clip.frames)
+        arrays = self.model(frames, self.timeout_s, {})
+        if self.needed is not None and self.needed not in arrays:
+            raise InputError(f"{clip.id}: {self.source} wrote {', '.join(arrays) or 'nothing'}, expected {self.needed}")
+        read = {*_MAIN_ARRAYS.values(), *(name for name, others in _READ_WITH.items() if arrays.keys() & others)}
+        _warn_of_unread(self.source, [name for name in arrays if name not in read])
+        answer = _Answer(clip, arrays, self.source)
+        raw_depth = answer.depth() if "z" in arrays else None
+        instances = answer.instances() if "instances" in arrays else None
+        return Labels(
+            raw_depth=raw_depth,
+            cameras=answer.cameras() if "world_from_cam" in arrays else None,
+            instances=instances,
+            dynamic=answer.dynamic(instances) if "dynamic" in arrays else None,
+            raw_scene_flow=answer.scene_flow(raw_depth) if "scene_flow" in arrays else None,
+        )
 
 
 @dataclass
@@ -107,7 +155,7 @@ class _Answer:
     """The arrays of a driver as labels of the whole frames. Its methods raise InputError for arrays of a wrong shape."""
 
     clip: Clip
-    arrays: Mapping[str, np.ndarray]
+    arrays: Arrays
     source: str
 
     def depth(self) -> RawDepth:
@@ -190,16 +238,15 @@ class _Answer:
 
 @dataclass
 class _Flow:
-    driver: "Driver"
+    model: _Model
+    source: str
     timeout_s: float | None
-
-    def __post_init__(self) -> None:
-        self.source = self.driver.name
 
     def __call__(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"]) -> PairFlow:
         clip = Clip(id="pairs", rgb=rgb, fps=1.0, source="pairs", frames=np.arange(len(rgb)))
-        labels = _run(self.driver, clip, self.timeout_s, pairs=pairs.tolist())
+        labels = self.model(clip, self.timeout_s, {"pairs": pairs.tolist()})
         expected = (len(pairs), *rgb.shape[1:3], 2)
         if "flow" not in labels or labels["flow"].shape != expected:
             raise InputError(f"{self.source} wrote {', '.join(labels) or 'nothing'}, expected flow of shape {expected}")
+        _warn_of_unread(self.source, [name for name in labels if name not in ("flow", "uncertainty")])
         return PairFlow(flow=labels["flow"].astype(np.float32), uncertainty=labels.get("uncertainty"))

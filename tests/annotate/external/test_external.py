@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 
 from annotate import drivers
+from annotate.external import UnreadArrays
 from annotate.external.annotators import External, ExternalFlow
 from annotate.flow import slots as flow_slots
 from annotate.flow.dis import Dis
@@ -60,7 +61,7 @@ def annotate(wanted, request):
                   instances=z > 100, classes=["bird"], dynamic=z > 100)
     steps = np.zeros((frames - 1, 24, 32, 3)) + (0.25, 0, 0.5)
     steps[0] = np.nan
-    more = dict(scene_flow=steps, all_dynamic=z > 0)
+    more = dict(scene_flow=steps, all_dynamic=z > 0, depth=z, confidence=z)
     np.savez(out / "labels.npz", **{name.removeprefix("all_"): (labels | more)[name] for name in wanted or labels})
 
 serve(load, annotate)
@@ -146,8 +147,13 @@ def test_gpu_memory_that_torch_keeps_is_released_before_an_external_model_runs(c
 
 
 def test_a_model_must_give_what_its_key_names(command, clip):
-    with pytest.raises(InputError, match=r"cameras \(external\) gave no cameras"):
-        labeling.label(clip, f"cameras={{kind: external, command: {list(command('z'))}}}")
+    with pytest.raises(InputError, match="my_model wrote depth, expected z"):
+        labeling.label(clip, f"depth={{kind: external, command: {list(command('depth'))}}}")
+
+
+def test_arrays_that_are_not_read_are_named(command, clip):
+    with pytest.warns(UnreadArrays, match="my_model wrote arrays that are not read: classes, confidence, intrinsics;"):
+        External(command=command("z", "metric", "confidence", "intrinsics", "classes")).load()(clip, FLOW)
 
 
 def test_flow_is_that_of_the_pairs_asked_for(command, clip):
