@@ -7,6 +7,7 @@ A *packed* file is named like its video. Its arrays: `shape` (T, H, W), `depth_d
 
 import io
 import math
+import sys
 import zipfile
 import zlib
 from pathlib import Path
@@ -17,6 +18,8 @@ from annotate.datasets import reading
 from pipelines.evaluate.ground_truth.truth import GroundTruth
 from shared import camera, files, video
 from shared.errors import InputError
+
+_PLAIN_ARRAYS = ("frames", "world_from_cam", "K", "depth", "dynamic", "track", "track_px", "static")
 
 
 def read_plain(folder: Path) -> GroundTruth:
@@ -32,6 +35,9 @@ def read_plain(folder: Path) -> GroundTruth:
                 raise InputError(f"{path}: {label} has the shape {values.shape}, expected {frame_shape} for each frame")
             return dict(zip(numbers.tolist(), values, strict=True))
 
+        if unread := [name for name in stored if name.removesuffix("_frames") not in _PLAIN_ARRAYS]:
+            known = ", ".join(_PLAIN_ARRAYS)
+            print(f"{path}: these arrays are not read: {', '.join(unread)}; expected {known}", file=sys.stderr)
         if ("track" in stored) != ("track_px" in stored):
             raise InputError(f"{path}: holds only one of track and track_px, expected both or neither")
         frames = range(probed.num_frames)

@@ -6,7 +6,7 @@ by number.
 """
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any
 
@@ -32,12 +32,8 @@ Readers = dict[str, list[Callable[[], GroundTruth]]]
 
 def find_files_or_run(uri: str) -> Readers:
     """The packed .npz files below `uri`, or else the clips of its shards. Raises InputError if there are none."""
-    readers: Readers = {}
-    for path in files.list_files(uri, (".npz",)):
-        readers.setdefault(video_name(path), []).append(partial(npz.read_packed, path))
-    if not readers:
-        for row in annotated_rows(uri):
-            readers.setdefault(video_name(row["source"]), []).append(partial(_read_clip, uri, row))
+    readers = _by_name((path, partial(npz.read_packed, path)) for path in files.list_files(uri, (".npz",)))
+    readers = readers or _by_name((row["source"], partial(_read_clip, uri, row)) for row in annotated_rows(uri))
     if not readers:
         raise InputError(f"{uri}: holds no ground truth, expected annotated shards or .npz files")
     return readers
@@ -49,7 +45,7 @@ def find_published(uri: str, values_per_unit: float) -> Readers:
         dataset = datasets.DATASETS[named[0]]
         if not isinstance(dataset, Dataset):
             raise InputError(f"{uri}: {named[0]} has no ground truth")
-        return {video_name(one): [partial(_read_scene, dataset, one)] for one in (e.uri for e in sources.entries(uri))}
+        return _by_name((entry.uri, partial(_read_scene, dataset, entry.uri)) for entry in sources.entries(uri))
     folders = [name for name in reading.folders_in(uri) if name not in ("depth", "masks")]
     if not folders:
         raise InputError(f"{uri}: holds neither an annotated run nor a folder of labels for each video")
@@ -80,6 +76,18 @@ def annotated_rows(run: str) -> Iterator[dict[str, Any]]:
         for row in table.select(["clip_id", "status", "source", "shard", "parts"]).to_pylist():
             if row["status"] == "annotated":
                 yield row
+
+
+def _by_name(found: Iterable[tuple[str, Callable[[], GroundTruth]]]) -> Readers:
+    """Groups readers by the names of their videos. Raises InputError if two videos have one name, because names match them."""
+    readers, videos = Readers(), dict[str, str]()
+    for uri, read in found:
+        if (other := videos.setdefault(name := video_name(uri), uri)) != uri:
+            raise InputError(
+                f"{uri}: has the same name as {other}, expected one video of each name; compare them apart"
+            )
+        readers.setdefault(name, []).append(read)
+    return readers
 
 
 def _read_clip(run: str, row: dict[str, Any]) -> GroundTruth:
@@ -115,6 +123,9 @@ def _read_folder(folder: str, values_per_unit: float) -> GroundTruth:
     texts = _list_files(folder, _TRAJECTORY) or [
         uri for uri in _list_files(folder, r"\.txt$") if "intrinsics" not in uri
     ]
+    if len(texts) > 1:
+        names = ", ".join(uri.rpartition("/")[2] for uri in texts)
+        raise InputError(f"{folder}: holds {names}, expected one trajectory; move the others away")
     poses = dict(enumerate(trajectories.read(texts[0]))) if texts else {}
     counts = {"poses": len(poses), "masks": len(masks), "depths": len(depth)}
     count = next(filter(None, counts.values()), 0)

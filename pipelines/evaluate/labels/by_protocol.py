@@ -1,6 +1,7 @@
 """`worldreel evaluate labels --protocol NAME`: errors of whole videos, measured as in published tables."""
 
 import json
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -56,7 +57,7 @@ class _Prediction(NamedTuple):
 def evaluate(pred: str, true: str, name: str, overrides: Sequence[str] = ()) -> tuple[str, dict[str, Any]]:
     """Compares all videos that have both a prediction and ground truth.
 
-    Returns a table with one row per protocol, and {protocol: {rules, sequences, total}}. `name` is one of
+    Returns a table with one row per protocol, and {protocol: {rules, sequences, total, left_out}}. `name` is one of
     `PROTOCOLS`, or `all`; `overrides` are `path=value` for options of the protocol or, after `files.`, of `FileOptions`.
     """
     if name != "all" and name not in protocols.PROTOCOLS:
@@ -72,8 +73,8 @@ def evaluate(pred: str, true: str, name: str, overrides: Sequence[str] = ()) -> 
 
 
 def _evaluate_protocol(pred: str, true: str, protocol: Protocol, options: FileOptions) -> dict[str, Any]:
-    videos = {}
-    for prediction, truth in _match_videos(pred, true, protocol, options):
+    videos, left_out = {}, defaultdict[str, list[str]](list)
+    for prediction, truth in _match_videos(pred, true, protocol, options, left_out):
         name = prediction.name if prediction.name not in videos else f"{prediction.name}@{prediction.labels.frames[0]}"
         videos[name] = _score_video(prediction, truth, protocol, options)
     if not videos:
@@ -81,11 +82,13 @@ def _evaluate_protocol(pred: str, true: str, protocol: Protocol, options: FileOp
     total: dict[str, float] = {}
     for kind in ("depth", "cameras", "masks"):
         scores = [video[kind] for video in videos.values() if kind in video]
+        if scores and len(scores) < len(videos):
+            left_out[f"{kind} missing on one side"] = [name for name, video in videos.items() if kind not in video]
         rule = protocol.depth if kind == "depth" else None
         means = metrics.average(scores, rule.weigh) if rule else metrics.average(scores)
         total |= metrics.prefixed(f"{kind}.", means)
     rules = json.loads(protocol.model_dump_json())  # JSON has no infinity, so such a bound becomes null
-    return {"rules": rules, "sequences": videos, "total": total}
+    return {"rules": rules, "sequences": videos, "total": total, "left_out": dict(left_out)}
 
 
 def _read_predictions(uri: str, options: FileOptions) -> Iterator[_Prediction]:
@@ -98,19 +101,30 @@ def _read_predictions(uri: str, options: FileOptions) -> Iterator[_Prediction]:
 
 
 def _match_videos(
-    pred: str, true: str, protocol: Protocol, options: FileOptions
+    pred: str, true: str, protocol: Protocol, options: FileOptions, left_out: defaultdict[str, list[str]]
 ) -> Iterator[tuple[_Prediction, GroundTruth]]:
-    """Each prediction that the protocol scores, with its ground truth. Published ground truth is never resized."""
+    """Each prediction that the protocol scores, with its ground truth. Published ground truth is never resized.
+
+    The names of all other videos are added to `left_out`, under the reason.
+    """
     is_published = not sources.is_files_or_run(true)
     readers = sources.find_published(true, options.true_png) if is_published else sources.find_files_or_run(true)
-    names = readers.keys() & set(protocol.sequences) or readers.keys()
+    names = set(protocol.sequences) if readers.keys() & set(protocol.sequences) else set(readers)
+    predicted = set()
     for prediction in _read_predictions(pred, options):
-        if prediction.name not in names:
-            continue
-        if is_published or prediction.clip is None:
-            yield prediction, readers[prediction.name][0]()
+        predicted.add(name := prediction.name)
+        if name not in readers or name not in names:
+            left_out["not a sequence of the protocol" if name in readers else "no ground truth"].append(name)
+        elif is_published or prediction.clip is None:
+            if len(readers[name]) > 1:
+                raise InputError(f"{true}: has {len(readers[name])} clips of {name}, expected one with all its frames")
+            yield prediction, readers[name][0]()
         elif truth := sources.read_covering(readers, prediction.clip):
             yield prediction, truth.for_clip(prediction.clip)
+        else:
+            left_out["no ground truth"].append(f"{name}@{prediction.clip.frames[0]}")
+    for name in sorted(names - predicted):
+        left_out["no prediction"].append(name)
 
 
 def _select_frames(prediction: _Prediction, truth: GroundTruth, protocol: Protocol) -> tuple[list[int], list[int]]:
@@ -154,4 +168,9 @@ def _format_table(results: Mapping[str, dict[str, Any]]) -> str:
         [name, len(result["sequences"]), *tables.cells(result["total"], columns.values(), ".4g")]
         for name, result in results.items()
     )
-    return tables.text(["protocol", "videos", *columns], rows)
+    left_out = [
+        f"{name}: {len(videos)} left out ({', '.join(videos)}): {reason}"
+        for name, result in results.items()
+        for reason, videos in result["left_out"].items()
+    ]
+    return "\n".join([tables.text(["protocol", "videos", *columns], rows), *left_out])

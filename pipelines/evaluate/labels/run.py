@@ -9,7 +9,7 @@ from pipelines.evaluate.ground_truth import sources
 from pipelines.evaluate.ground_truth.truth import GroundTruth, video_name
 from pipelines.evaluate.labels import by_protocol
 from pipelines.evaluate.labels.compare import compare
-from shared import files, shards
+from shared import files, output, shards
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
 from shared.geometry import metrics
@@ -31,12 +31,16 @@ COLUMNS = {
     "IoU": "dynamic.iou",
 }
 """Columns of the printed table. The JSON file has all metrics."""
+_JSON_BEGINNING = rb'\{\s*"(clips": \{|[\w-]+": \{\s*"rules")'
+"""How the JSON files of this command begin, without and with a protocol."""
 
 
 def print_labels(
     pred: str, truth: str, json_: str | None = None, *, protocol: str | None = None, overrides: Sequence[str] = ()
 ) -> None:
     """Prints the table of `evaluate_labels`, or of a published protocol; with `json_`, also writes every number there."""
+    if json_ is not None:
+        output.check_file(json_, _JSON_BEGINNING)
     if protocol is not None:
         table, result = by_protocol.evaluate(pred, truth, protocol, overrides)
     elif overrides:
@@ -51,8 +55,9 @@ def print_labels(
 def evaluate_labels(run: str, truth_uri: str) -> tuple[str, dict[str, Any]]:
     """Compares a run with ground truth from shards or .npz files. Raises InputError if no clip can be compared.
 
-    Returns a table, and {clips: {clip id: errors}, total, unmatched, matched_by}. A clip is compared with the ground truth that has
-    the name of its source and all its frames. If no name matches and the numbers of clips are equal, they are compared in order.
+    Returns a table, and {clips: {clip id: errors}, total, unmatched, unused_truth, matched_by}. A clip is compared with the
+    ground truth that has the name of its source and all its frames. If no name matches and the numbers of clips are equal, they are
+    compared in order.
     """
     readers = sources.find_files_or_run(truth_uri)
     names = (video_name(source) for table in shards.iter_index(run) for source in table["source"].to_pylist())
@@ -69,7 +74,9 @@ def evaluate_labels(run: str, truth_uri: str) -> tuple[str, dict[str, Any]]:
     if not clips:
         raise InputError(f"{run}: none of {len(unmatched)} clips has its source and frames in {truth_uri}")
     total = {"clips": float(len(clips)), **metrics.average(errors, _weigh)}
-    result = {"clips": clips, "total": total, "unmatched": unmatched, "matched_by": "name" if by_name else "order"}
+    unused = sorted(readers.keys() - {video_name(clip["source"]) for clip in clips.values()}) if by_name else []
+    result = {"clips": clips, "total": total, "unmatched": unmatched, "unused_truth": unused}
+    result["matched_by"] = "name" if by_name else "order"
     return _format_table(result), result
 
 
@@ -100,6 +107,8 @@ def _format_table(result: dict[str, Any]) -> str:
         lines.append("no file names match, so clips were compared in order")
     if result["unmatched"]:
         lines.append(f"without ground truth: {', '.join(result['unmatched'])}")
+    if result["unused_truth"]:
+        lines.append(f"ground truth without an annotated clip: {', '.join(result['unused_truth'])}")
     return "\n".join(lines)
 
 

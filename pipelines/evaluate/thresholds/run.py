@@ -18,7 +18,7 @@ from pipelines.evaluate.labels.compare import compare
 from pipelines.evaluate.labels.run import evaluate_labels
 from pipelines.evaluate.thresholds import corruption_report, report
 from pipelines.evaluate.thresholds.report import Reference
-from shared import files, shards
+from shared import files, output, shards
 from shared.errors import InputError
 
 
@@ -27,6 +27,7 @@ def corrupt_and_measure(clips: str, recipe: CurateRecipe, to: str | None) -> str
 
     Raises InputError if a clip has no true depth, cameras, flow and motion.
     """
+    _check_page(to)
     for table in shards.iter_index(clips):
         for row in table.filter(pc.equal(table["status"], "annotated")).to_pylist():  # pyright: ignore[reportAttributeAccessIssue]
             labels = dict(row["annotators"] or ())
@@ -44,6 +45,7 @@ def corrupt_and_measure(clips: str, recipe: CurateRecipe, to: str | None) -> str
 
 def compare_with_truth(clips: str, truth: str, recipe: CurateRecipe, to: str | None) -> str:
     """Prints how well the verdicts agree with exact ground truth. Raises InputError if no clip has any."""
+    _check_page(to)
     table, result = evaluate_labels(clips, truth)
     print(table, end="\n\n")
     judged, ids = _judge(clips, result["clips"], recipe)
@@ -61,6 +63,7 @@ def compare_with_filmed(
 
     `static` and `held_out` are shell patterns of sequences.
     """
+    _check_page(to)
     sequences = layouts.find(Path(folder))
     static, held_out = (layouts.match_names(list(sequences), patterns) for patterns in (static, held_out))
     rows, omitted = filmed.match_rows(Path(clips), sequences)
@@ -72,6 +75,8 @@ def compare_with_filmed(
             errors[clip.id], is_held_out[clip.id] = measured, name in held_out
     if not errors:
         raise InputError(f"{folder}: has ground truth for no clip of {clips}, expected poses, depth, masks or a track")
+    if len(errors) < len(rows):
+        print(f"Clips without ground truth, which are not scored: {len(rows) - len(errors)}")
     judged, ids = _judge(clips, errors, recipe)
     reference = Reference.from_errors([errors[clip_id] for clip_id in ids], right.FILMED)
     command = f"worldreel evaluate calibrate {clips} --filmed {folder}"
@@ -80,10 +85,13 @@ def compare_with_filmed(
 
 def compare_with_reviews(clips: str, file: str, recipe: CurateRecipe, to: str | None) -> str:
     """Prints how well the verdicts agree with a person's reviews. Raises InputError if the run has no reviewed clip."""
+    _check_page(to)
     marks = reviews.read(file)
     judged, ids = _judge(clips, marks, recipe)
     if not ids:
         raise InputError(f"{clips}: holds none of the {len(marks)} clips of {file}")
+    if len(ids) < len(marks):
+        print(f"Reviews of clips that are not in the run, which are not scored: {len(marks) - len(ids)}")
     reference = Reference(name="the person", marks=np.array([marks[clip_id] for clip_id in ids]))
     return _print_page(
         report.page(judged, reference, recipe, f"worldreel evaluate calibrate {clips} --reviews {file}"), to
@@ -96,6 +104,12 @@ def _judge(clips: str, clip_ids: Iterable[str], recipe: CurateRecipe) -> tuple[r
     indexes = [index.filter(pc.is_in(index["clip_id"], ids)) for index in shards.iter_index(clips)]  # pyright: ignore[reportAttributeAccessIssue]
     rows = pa.concat_tables(indexes, promote_options="default")
     return rules.judge(rows, recipe), rows["clip_id"].to_pylist()
+
+
+def _check_page(to: str | None) -> None:
+    """Raises InputError if the page would replace a file that is not an earlier page."""
+    if to is not None:
+        output.check_file(to, rb"# (Verdicts and |How well the checks find |How good the (gates|verdicts) are)")
 
 
 def _print_page(page: str, to: str | None) -> str:

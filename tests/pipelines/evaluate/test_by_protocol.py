@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 from pipelines.evaluate.labels import by_protocol
+from pipelines.evaluate.labels.run import print_labels
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
 from tests.support import scene
@@ -69,6 +70,44 @@ def test_a_missing_frame_is_told(tmp_path: Path) -> None:
     next(pred.rglob("frame_0004.npy")).unlink()
     with pytest.raises(InputError, match="4 depths, but 5 frames"):
         by_protocol.evaluate(str(pred), truth, "pi3")
+
+
+def test_videos_that_are_not_scored_are_named(tmp_path: Path) -> None:
+    clip = scene.tiny("orbit", frames=5)
+    clips = {name: replace(clip, id=name, source=name) for name in "abcde"}
+    truth = write_run(tmp_path / "true", *(clips[name] for name in "abce"))
+    for name in "abde":
+        publish(tmp_path / "pred", clips[name])
+    (tmp_path / "pred" / "b" / "pred_traj.txt").unlink()
+    table, found = by_protocol.evaluate(str(tmp_path / "pred"), truth, "pi3", ["sequences=[a, b, c]"])
+    assert found["pi3"]["left_out"] == {
+        "cameras missing on one side": ["b"],
+        "no prediction": ["c"],
+        "no ground truth": ["d"],
+        "not a sequence of the protocol": ["e"],
+    }
+    assert "pi3: 1 left out (c): no prediction" in table
+
+
+def test_neither_a_trajectory_nor_a_video_is_chosen_by_chance(tmp_path: Path) -> None:
+    clip = scene.tiny("orbit", frames=5)
+    truth, pred = write_run(tmp_path / "true", clip), publish(tmp_path / "pred", clip)
+    twins = write_run(tmp_path / "twins", clip, replace(clip, id="twin", source=f"other/{Path(clip.source).name}"))
+    with pytest.raises(InputError, match="has the same name as"):
+        by_protocol.evaluate(str(pred), twins, "pi3")
+    next(pred.iterdir()).joinpath("gt_traj.txt").touch()
+    with pytest.raises(InputError, match=r"holds gt_traj\.txt, pred_traj\.txt, expected one trajectory"):
+        by_protocol.evaluate(str(pred), truth, "pi3")
+
+
+def test_json_replaces_only_the_commands_own_file(tmp_path: Path) -> None:
+    run, file = write_run(tmp_path / "run", scene.tiny("orbit", frames=5)), tmp_path / "scores.json"
+    for protocol in (None, "vggt-omega", None):
+        print_labels(run, run, str(file), protocol=protocol)
+    file.write_text('{"mine": 1}')
+    with pytest.raises(InputError, match="was not written by this command"):
+        print_labels(run, run, str(file))
+    assert file.read_text() == '{"mine": 1}'
 
 
 def test_an_unknown_protocol_is_refused() -> None:

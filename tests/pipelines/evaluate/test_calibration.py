@@ -67,6 +67,13 @@ def test_verdicts_are_compared_with_filmed_ground_truth(tmp_path: Path) -> None:
     assert "expected --filmed" in refusal("calibrate", run, "--held-out", "sta*")
 
 
+@pytest.mark.parametrize("option", ["--recipe=default", "--truth=x", "--filmed=x", "--reviews=x"])
+def test_a_users_file_is_not_replaced(tmp_path: Path, option: str) -> None:
+    (to := tmp_path / "README.md").write_text("# Mine")
+    assert "was not written by this command" in refusal("calibrate", tmp_path, option, "--to", to)
+    assert to.read_text() == "# Mine"
+
+
 def test_truth_of_other_clips_is_refused(tmp_path: Path) -> None:
     clips = [scene.tiny("orbit"), scene.tiny("static", frames=5)]
     made, truth = (write(tmp_path / name, [clip], 1) for name, clip in zip("ab", clips))
