@@ -2,33 +2,37 @@
 
 from collections.abc import Collection
 
-from pipelines.sources import left_out
-from shared import files
-from shared.shards import selection
-
-_MARKS = (
-    ("an export", {"export.json", "exported/"}),
-    ("an export", {"export.json", "lock"}),
-    ("an export", {"transforms.json", "depth_exr/"}),
-    ("a training run", {"recipe.yaml", "checkpoints/"}),
-    ("a training run", {"recipe.yaml", "metrics.jsonl"}),
-)
-"""What a folder is if it holds all of these names."""
-_MARKS_OF_A_RUN = {selection.FILE_NAME, "shards/"}
-_NAMES_OF_A_RUN = {*_MARKS_OF_A_RUN, "report/", "manifest/", "recipe.yaml", "journal.jsonl", "lock", left_out.FILE_NAME}
+from shared import files, output
+from shared.output import kinds, record
+from shared.output.kinds import Kind
 
 
 def choose_footage(
     source: str, folder: str, names: Collection[str], on_skip: files.OnSkip = lambda uri, reason: None
 ) -> Collection[str]:
-    """The names in a folder that may be footage. An export that is SOURCE itself was asked for, and is read.
+    """The names in a folder that may be footage. An output folder that is SOURCE itself was asked for, and is read.
 
     Other files in an annotated folder are searched, because OUT may be the folder of the videos.
     """
-    kind = next((kind for kind, marks in _MARKS if all(mark in names for mark in marks)), None)
-    if kind is not None and folder != source.rstrip("/"):
-        on_skip(folder, f"{kind} of worldreel")
+    present = {name.rstrip("/") for name in names}
+    marks = (mark for kind in (*kinds.ALL, kinds.CURATION) for mark in kind.marks)
+    if record.FOLDER not in present and not any(_top_names(mark) <= present for mark in marks):
+        return names  # known from the listing alone, which spares a bucket many requests for each folder
+    kind = output.kind_of(folder)
+    if kind not in (None, kinds.ANNOTATION, kinds.CLIPS) and folder != source.rstrip("/"):
+        on_skip(folder, f"holds {kind.title}, which worldreel wrote; to label it, name it as SOURCE")
         return ()
-    if selection.FILE_NAME in names or ("shards/" in names and ("manifest/" in names or "report/" in names)):
-        return [name for name in names if name not in _NAMES_OF_A_RUN]
-    return names
+    own = {record.FOLDER}
+    if kind is kinds.ANNOTATION or kinds.has_mark(folder, kinds.CURATION):  # tars with an index alone may be a user's
+        own = own.union(*(_written_names(folder, each) for each in (kinds.ANNOTATION, kinds.CLIPS, kinds.CURATION)))
+    return [name for name in names if name.rstrip("/") not in own]
+
+
+def _written_names(folder: str, kind: Kind) -> set[str]:
+    """The names directly in a folder under which a command of this kind writes."""
+    (state := record.Record(folder, kind)).load()
+    return _top_names(" ".join((*kind.marks, kind.inherits, *state.working)))
+
+
+def _top_names(paths: str) -> set[str]:
+    return {path.partition("/")[0] for path in paths.split()}

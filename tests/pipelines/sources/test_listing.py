@@ -10,8 +10,9 @@ import pytest
 from pipelines import sources
 from pipelines.engine import manifest
 from pipelines.engine.manifest import Manifest, Run
-from shared import files
+from shared import files, output
 from shared.errors import InputError
+from shared.output import kinds
 from tests.support.miniatures import capture
 
 
@@ -156,17 +157,33 @@ def test_long_listings_are_written_piece_by_piece(
 
 
 def test_own_output_inside_the_source_is_not_footage(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    ours = ["out/report/clips/a.mp4", "out/selection.parquet", "one/transforms.json", "one/depth_exr/0.exr"]
-    ours += ["x/export.json", "x/exported/a.json", "x/rgb/a.mp4", "run/recipe.yaml", "run/metrics.jsonl", "run/p/1.mp4"]
-    ours += [f"{folder}/images/{number}.png" for folder in ("x/a", "one") for number in (0, 1)]
-    theirs = ["a.mp4", "other/export.json", "other/report/b.mp4", "out/c.mp4"]
+    """These folders are of earlier releases, and have no record."""
+    ours = ["out/report/clips/a.mp4", "out/selection.parquet", "run/recipe.yaml", "run/events.jsonl", "run/p/1.mp4"]
+    ours += ["x/export.json", "x/exported/a.json", "x/rgb/a.mp4", "x/a/images/0.png", "x/a/images/1.png"]
+    theirs = [
+        "a.mp4",
+        "other/export.json",
+        "other/report/b.mp4",
+        "out/c.mp4",
+        "web/shards/0.parquet",
+        "web/shards/d.mp4",
+    ]
     for name in ours + theirs:
         files.write_whole(tmp_path / name, b"")
     for source in (tmp_path, tmp_path / "**/*.mp4"):
         found = [entry.uri.removeprefix(f"{tmp_path}/") for entry in sources.entries(str(source))]
-        assert found == ["a.mp4", "other/report/b.mp4", "out/c.mp4"]
-    assert f"({tmp_path}/one, {tmp_path}/x): an export of worldreel" in capsys.readouterr().err
+        assert found == [name for name in theirs if name.endswith(".mp4")]
+    assert f"({tmp_path}/x): holds an export, which worldreel wrote" in capsys.readouterr().err
     assert f"{tmp_path}/x/rgb/a.mp4" in [entry.uri for entry in sources.entries(str(tmp_path / "x"))]
+
+
+def test_a_folder_of_any_kind_is_known_by_its_record(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    for kind in set(kinds.ALL) - {kinds.CLIPS}:
+        with output.write(tmp_path / kind.name, kind, working=["work"]):
+            files.write_whole(tmp_path / kind.name / "work" / "a.mp4", b"")
+    (tmp_path / "annotation" / "mine.mp4").touch()
+    assert [entry.uri for entry in sources.entries(str(tmp_path))] == [f"{tmp_path}/annotation/mine.mp4"]
+    assert capsys.readouterr().err.count("which worldreel wrote") == len(kinds.ALL) - 2
 
 
 def test_a_video_that_the_list_of_its_folder_names_counts_once(
