@@ -82,6 +82,13 @@ def _l_dpt(terms: dict[str, float]) -> float:
     return terms["depth"] + terms["points"] + terms["cameras"] + terms["mask"] + 5 * terms["scene_flow"]
 
 
+@pytest.mark.parametrize(("table", "load"), [("labels", recipes.annotate_recipe), ("training", recipes.train_recipe)])
+def test_every_literal_option_changes_the_recipe(table, load):
+    options = re.findall(r"`--set '?([^`']+)", PAGE.read_text().partition(f"| {table} |")[2].partition("\n\n")[0])
+    assert options
+    assert [option for option in options if load("paper", [option]) == load("paper", [])] == []
+
+
 @pytest.mark.parametrize("position", [1, 2])
 @torch.no_grad()
 def test_the_literal_options_give_the_papers_losses(models, position, monkeypatch):
