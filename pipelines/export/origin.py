@@ -7,8 +7,6 @@ from typing import Any
 
 from pipelines.curate.kept import Row
 from shared import config, shards
-from shared.errors import InputError
-from shared.process import terminal
 from shared.shards import current, selection
 
 
@@ -34,17 +32,6 @@ class Origin:
         """The split by clip ID and by source. New labels do not change it, so an outdated selection gives it too."""
         if not selection.has_selection(self.folder):
             return {}
-        warn_if_outdated(self.folder)
+        selection.is_current(self.folder, warn=True)
         rows = (row for rows in selection.iter_selection(self.folder, ["clip_id", "source", "split"]) for row in rows)
         return {row[column]: sys.intern(row["split"] or "") for row in rows for column in ("clip_id", "source")}
-
-
-def warn_if_outdated(out: str) -> bool:
-    """Tells the user and returns True if the folder has a selection that judged other labels than its present ones."""
-    try:
-        if selection.has_selection(out):
-            selection.check_current(out)
-    except InputError as error:
-        print(terminal.plain(str(error)), file=sys.stderr)
-        return True
-    return False

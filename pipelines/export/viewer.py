@@ -22,7 +22,6 @@ from pipelines.curate.kept import ALL_CLIPS
 from pipelines.engine.shard import find_waiting
 from pipelines.export import shots, upgrade
 from pipelines.export.formats import ply as ply_files
-from pipelines.export.origin import warn_if_outdated
 from shared import files, output, shards
 from shared.clip import AnnotatedClip
 from shared.config import digest, load
@@ -30,7 +29,7 @@ from shared.errors import InputError
 from shared.output import kinds
 from shared.process import terminal
 from shared.shards.members import decode
-from shared.shards.selection import find_selected, read_selection
+from shared.shards.selection import find_selected, is_current, read_selection
 
 MOST_POINTS = 400_000
 """The most points that the viewer of a laptop rotates smoothly."""
@@ -73,7 +72,7 @@ def look(
     recipe, saved = CurateRecipe(), files.join(out, "selection.yaml")
     if files.exists(saved):
         recipe = load(CurateRecipe, yaml.safe_load(files.read_bytes(saved)))
-    page = _write(clips, to, row, None if warn_if_outdated(out) else find_selected(out, row["clip_id"]), recipe)
+    page = _write(clips, to, row, find_selected(out, row["clip_id"]) if is_current(out, warn=True) else None, recipe)
     if ply is not None:
         files.write_whole(ply, as_ply(clip))
     if rerun is not None:

@@ -4,9 +4,13 @@ from pathlib import Path
 
 import numpy as np
 
+from curate.config import Splits
 from shared.shards.selection import read_selection
-from tests.support import scene, shot
-from tests.support.command import worldreel
+from tests.support import living, scene, shot
+
+
+def select(out: Path, validation: float = 0.5) -> None:
+    living.curate(out, min_frames=5, duplicates=None, splits=Splits(validation=validation))
 
 
 def held_out_run(out: Path) -> Path:
@@ -16,7 +20,7 @@ def held_out_run(out: Path) -> Path:
     overlay[:, :2, :2] = True
     clips = [clip.with_(id=f"c{number}", source=f"video{number}.mp4", licence="CC-BY-4.0") for number in range(4)]
     shot.store([*clips[:3], clips[3].with_(overlay=overlay)], out)
-    worldreel("curate", out, "--set=min_frames=5", "--set=duplicates=null", "--set=splits.validation=0.5")
+    select(out)
     rows = read_selection(out).to_pylist()
     assert {row["split"] for row in rows if row["keep"] and row["clip_id"] != "c3"} == {"train", "validation"}
     return out

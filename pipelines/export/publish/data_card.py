@@ -132,11 +132,11 @@ def _prefix(name: str, split: str) -> str:
 def _usage(published: Published, split: str, repository: str | None) -> str:
     """Code that loads all tables by `datasets`, reads a clip of this split of the first, and reads the tars by `webdataset`."""
     group = next(iter(published.tables))
-    reader, folder, download = f'"{READER}"', '"."', ""
+    reader, dataset, folder, module = f'"{READER}"', "os.getcwd()", "os.getcwd()", "os"
     if repository:
-        reader = f'huggingface_hub.hf_hub_download("{repository}", {reader}, repo_type="dataset")'
-        folder = f'huggingface_hub.snapshot_download("{repository}", repo_type="dataset")'
-        download = "import huggingface_hub\n"
+        dataset, module = f'"{repository}"', "huggingface_hub"
+        reader = f'huggingface_hub.hf_hub_download({dataset}, {reader}, repo_type="dataset")'
+        folder = f'huggingface_hub.snapshot_download({dataset}, repo_type="dataset")'
     lines = ['video = clip["rgb.mp4"]["bytes"]  # an MP4 file']
     if "cameras" in group:
         lines += [
@@ -156,11 +156,12 @@ def _usage(published: Published, split: str, repository: str | None) -> str:
     return f"""{"Anywhere" if repository else "In the folder of this file"}, after `pip install datasets webdataset`:
 
 ```python
-{imports}{download}import numpy as np
+{imports}import {module}
+import numpy as np
 from datasets import Video, load_dataset
 
 names = {json.dumps([*published.tables.values()])}  # clips with the same labels share a table
-tables = {{name: load_dataset("{repository or "."}", name, streaming=True) for name in names}}
+tables = {{name: load_dataset({dataset}, name, streaming=True) for name in names}}
 clips = tables["clips"]["{split}"]  # each table has its splits, which are listed below
 clip = next(iter(clips.cast_column("rgb.mp4", Video(decode=False))))
 {code}
@@ -172,9 +173,10 @@ The shards are plain tar files. `webdataset` gives the same members as bytes:
 import glob
 import json
 
-{download}import webdataset
+import {module}
+import webdataset
 
-shards = sorted(glob.glob({folder} + "/shards/clips-*.tar"))
+shards = sorted(glob.glob(glob.escape({folder}) + "/shards/clips-*.tar"))
 for clip in webdataset.WebDataset(shards, shardshuffle=False):
     print(clip["__key__"], json.loads(clip["facts.json"])["split"], list(clip))
 ```

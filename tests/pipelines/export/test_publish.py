@@ -22,7 +22,7 @@ from pipelines.export.run import export_all
 from shared import read_member, shards
 from shared.errors import InputError
 from shared.shards import codecs, members, selection
-from tests.support import living, scene
+from tests.support import living, published, scene
 from tests.support.command import refusal, worldreel
 from tests.support.published import held_out_run, visible_files
 
@@ -146,7 +146,7 @@ def test_publishing_again_gives_what_a_first_publication_gives(run: Path, tmp_pa
         shutil.rmtree(dest / ".worldreel")
     if change in ("licence", "caption", "record"):
         living.correct_index(run, "a-00", {"c0": {change.replace("record", "caption"): "CC-BY-NC-4.0"}})
-    worldreel("curate", run, "--recipe", run / "selection.yaml", *["--set=splits.validation=0"] * (change == "split"))
+    published.select(run, validation=0 if change == "split" else 0.5)
     for folder in (dest, fresh):
         worldreel("publish", run, folder, *options)
     assert visible_files(dest) == visible_files(fresh) != before
@@ -182,7 +182,7 @@ def test_a_clip_keeps_its_split_in_the_copy_and_in_a_copy_of_that(run: Path, tmp
     worldreel("publish", tmp_path / "first", tmp_path / "second")
     for folder in (tmp_path / "first", tmp_path / "second"):
         assert facts(folder, "split") == expected
-        worldreel("curate", folder)
+        living.curate(folder)
         assert splits(folder) == expected
 
 
@@ -218,10 +218,10 @@ def test_no_path_of_this_machine_is_published(tmp_path: Path) -> None:
     texts = [path.read_bytes() for path in dest.rglob("*") if path.is_file()]
     texts.append(repr(shards.read_index(dest).to_pylist()).encode())
     assert not [text[:50] for text in texts if b"somebody" in text or bytes(tmp_path) in text]
-    published = list(shards.read_clips(dest))
-    assert len({each.source for each in published}) == len(sources)
-    assert [each.source for each in published[-2:]] == sources[-2:]
-    assert published[0].caption == clip.caption
+    copies = list(shards.read_clips(dest))
+    assert len({each.source for each in copies}) == len(sources)
+    assert [each.source for each in copies[-2:]] == sources[-2:]
+    assert copies[0].caption == clip.caption
 
 
 @pytest.mark.parametrize(
@@ -237,11 +237,11 @@ def test_no_path_of_this_machine_is_published(tmp_path: Path) -> None:
 def test_the_card_states_the_licence(
     out: str, licences: tuple[str, ...], annotator: str, field: str, is_restricted: bool
 ) -> None:
-    published, row = data_card.Published(dest="data", codec="compact"), shards.read_index(out).to_pylist()[0]
+    counted, row = data_card.Published(dest="data", codec="compact"), shards.read_index(out).to_pylist()[0]
     for licence in licences:
-        published.add(row | {"licence": licence, "annotator_licences": [annotator]})
-    assert yaml.safe_load(published.card.split("---")[1])["license"] == field
-    assert ("are non-commercial" in published.card) == is_restricted
+        counted.add(row | {"licence": licence, "annotator_licences": [annotator]})
+    assert yaml.safe_load(counted.card.split("---")[1])["license"] == field
+    assert ("are non-commercial" in counted.card) == is_restricted
 
 
 def test_the_arrays_have_the_codec_that_the_card_reads(out: str, tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ import numpy as np
 import pycolmap
 import pytest
 
+from curate.config import Licences
 from pipelines.export import run as exporting
 from shared import files, shards, video
 from shared.clip import AnnotatedClip
@@ -18,7 +19,7 @@ from shared.shards import codecs, selection
 from shared.video import exr
 from tests.support import living, scene, shot
 from tests.support.command import refusal, worldreel
-from tests.support.published import held_out_run, visible_files
+from tests.support.published import held_out_run, select, visible_files
 
 
 @pytest.fixture(scope="module")
@@ -100,7 +101,7 @@ def run(clips: list[AnnotatedClip], tmp_path_factory: pytest.TempPathFactory) ->
     """Three clips, of which `curate` drops the one in the middle."""
     doubtful = clips[1].with_(cameras=replace(clips[1].cameras, degenerate="poor_fit"))
     out = shot.store([clips[0], doubtful, clips[2]], tmp_path_factory.mktemp("run"))
-    worldreel("curate", out, "--set=min_frames=5")
+    living.curate(out, min_frames=5)
     return out
 
 
@@ -121,7 +122,7 @@ def test_an_export_resumes_and_follows_the_run(run: Path, tmp_path: Path) -> Non
     assert export(out, to).startswith(f"1 clip exported to {to}, 2 there before")
     assert visible_files(to) == whole
     living.correct_index(out, "a-00", {"clip2": {"caption": "corrected"}})
-    worldreel("curate", out, "--set=min_frames=5")
+    living.curate(out, min_frames=5)
     said = export(out, to, "--kept")
     assert "1 there before, 0 failed, 1 left out (not kept by `worldreel curate`)" in said
     assert "The files of 1 clip that this command did not choose remain" in said
@@ -133,8 +134,8 @@ def test_a_command_deletes_only_what_it_chose_before(run: Path, tmp_path: Path) 
     export(out, to, "clip0")
     assert "1 clip that this command did not choose remain" in export(out, to, "clip1")
     export(out, to, "--kept")
-    living.correct_index(out, "a-00", {"clip2": {"degenerate": "poor_fit"}})
-    worldreel("curate", out, "--set=min_frames=5")
+    living.correct_index(out, "a-00", {"clip0": {"licence": "own"}})
+    living.curate(out, min_frames=5, licences=Licences(allowed=("own",)))
     assert "1 clip that this command no longer chooses were deleted" in export(out, to, "--kept")
     assert {path.stem for path in to.rglob("clip*.*")} == {"clip0", "clip1"}
     assert list(listed(to)) == ["clip0"]
@@ -143,7 +144,7 @@ def test_a_command_deletes_only_what_it_chose_before(run: Path, tmp_path: Path) 
 def test_held_out_clips_are_marked(tmp_path: Path) -> None:
     out, to = held_out_run(tmp_path / "out"), tmp_path / "to"
     for validation in (0.5, 0):
-        worldreel("curate", out, "--recipe", out / "selection.yaml", f"--set=splits.validation={validation}")
+        select(out, validation)
         assert ("as held out" in export(out, to, "--kept")) == bool(validation)
         expected = {row["clip_id"]: row["split"] for row in selection.read_selection(out).to_pylist()}
         assert json.loads((to / "splits.json").read_text()) == expected

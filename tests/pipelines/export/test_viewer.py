@@ -184,6 +184,20 @@ def test_ply_points_lie_in_the_world(truth: AnnotatedClip) -> None:
     np.testing.assert_allclose(rows["p"].max(0), expected.max(0), atol=1e-5)
 
 
+def test_only_files_that_look_wrote_are_replaced(run: str, truth: AnnotatedClip, tmp_path: Path) -> None:
+    page, points = tmp_path / "index.html", tmp_path / "points.ply"
+    for mine in (page, points):
+        mine.write_text("mine")
+        with pytest.raises(InputError, match=f"{mine.name}: .*move it away"):
+            viewer.look(run, "blind", str(tmp_path), ply=str(points))
+        assert [(path, path.read_text()) for path in tmp_path.iterdir()] == [(mine, "mine")]
+        mine.unlink()
+    before = viewer.look(run, "blind", str(tmp_path)).read_bytes()
+    shutil.rmtree(tmp_path / ".worldreel")  # as an earlier release left it
+    points.write_bytes(viewer.as_ply(truth))
+    assert viewer.look(run, truth.id, str(tmp_path), ply=str(points)).read_bytes() != before
+
+
 def test_a_wrong_id_names_the_nearest(run: str, tmp_path: Path) -> None:
     with pytest.raises(InputError, match="no clip blond; the nearest is blind"):
         viewer.look(run, "blond", str(tmp_path))
