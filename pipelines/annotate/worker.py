@@ -4,6 +4,7 @@ import functools
 import itertools
 import os
 import socket
+import warnings
 from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import cv2
 
 from annotate.datasets.dataset import Dataset, Footage
+from annotate.external import UnreadArrays
 from annotate.ingest import cut as cutting
 from annotate.ingest import cut_list
 from annotate.ingest.given import KnownCamera
@@ -100,7 +102,7 @@ class SceneClips:
         cut_list.write(
             to, entry.dataset, importing.as_video(scene.facts, self._cut.fps), list(filter(is_wanted, spans))
         )
-        return ""
+        return scene.facts.unused
 
     def load(self, cut_uri: str, number: int) -> AnnotatedClip:
         from annotate.datasets.importing import clips as importing
@@ -201,15 +203,17 @@ class TaskRunner:
             clip, read_earlier = redo.reuse(clip, earlier_tar, keys, self._recipe)
             licences |= redo.text_licences(clip, earlier_tar.rsplit("/", 2)[0])
             clock.lap("reuse")
-        clip = self._labeler(clip, clock, read_earlier)
+        with warnings.catch_warnings(record=True, action="always", category=UnreadArrays) as caught:
+            clip = self._labeler(clip, clock, read_earlier)
+        notes = sorted({str(each.message) for each in caught or () if each.category is UnreadArrays})
         key = redo.work_key(clip.id, read_source_hash(to.rpartition("/")[0], listed), self._recipe)
         row = shards.index_row(clip, dataset=listed.dataset, work_key=key, annotator_licences=licences)
         members = shards.encode(clip, self._recipe.store, truth=source.truth)
         clock.lap("encode")
         shards.write_artifact(to, clip.id, members, row)
         clock.lap("write")
-        num_bytes = sum(map(len, members.values()))
-        return clock.seconds() | {"bytes": num_bytes, "video_seconds": clip.shape[0] / clip.fps}
+        sizes = {"bytes": sum(map(len, members.values())), "video_seconds": clip.shape[0] / clip.fps}
+        return clock.seconds() | sizes | ({"notes": notes} if notes else {})
 
 
 def load_networks(*, recipe: dict[str, Any], stages: list[str], threads: int) -> sharing.Host:

@@ -234,6 +234,13 @@ class Display:
         """The last lines in a log."""
         self.trouble = ""
         """What the scheduler is waiting for, such as storage; empty if nothing."""
+        self._said: set[str] = set()
+
+    def say_once(self, sentences: Iterable[str]) -> None:
+        """Prints those of these sentences that it has not printed before."""
+        for sentence in sorted(set(sentences) - self._said):
+            self._said.add(sentence)
+            self._console.print(terminal.plain(sentence), highlight=False, markup=False, soft_wrap=True)
 
     def update(self, progress: Progress, doing: Sequence[str], workers: int, *, last: bool = False) -> None:
         """Shows and writes the progress every few seconds, and at the `last` call. `doing` has a phrase for each busy worker."""

@@ -277,6 +277,7 @@ class Scheduler:
             if unused := value.get("unused"):
                 self._progress.add_unused(pending.uri, unused)
         elif task.kind == "annotate":
+            self._display.say_once(value.get("notes", ()))
             shard.finish_clip(task.key, value["bytes"], value["video_seconds"])
             self._add_tasks(shard, [])
         elif value["missing"]:
