@@ -130,7 +130,7 @@ captions."""
 
 
 def without_gpu(name: str, out: str = "", *, on_cluster: bool = False) -> list[str]:
-    """Options with which `open` runs on this machine though it has no GPU, and a run in OUT resumes on the device that it began on.
+    """Options that put the networks on the CPU: for `open` on a machine without a GPU, and for an OUT that began on the CPU.
 
     They come before those of `--set`. On a cluster, other machines have the GPUs.
     """
@@ -207,7 +207,7 @@ def _size(network: weights.Network) -> str:
 def annotate_recipe(
     name_or_file: str | dict[str, Any] | AnnotateRecipe, overrides: Sequence[str], source: str = ""
 ) -> AnnotateRecipe:
-    """A built-in recipe, a YAML file or a value, with `--set` overrides. `source.NAME=VALUE` sets one of SOURCE's dataset."""
+    """A built-in recipe, a YAML file or a value, with `--set` overrides. `source.NAME=VALUE` sets an option of SOURCE's dataset."""
     named = sources.parse_dataset(source)
     if named is None and (wrong := next((o for o in overrides if o.startswith("source.")), "")):
         raise InputError(f"--set {wrong}: SOURCE names no dataset, so it has no such option")

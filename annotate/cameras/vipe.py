@@ -33,13 +33,13 @@ class Vipe(Annotator):
 
     kind: Literal["vipe"] = "vipe"
     gpus: float = 1.0
-    """Share of a GPU that a worker reserves for it."""
+    """The share of a GPU that a worker reserves for ViPE."""
     accept_licence: bool = False
     """Set it when you have read the notice and may use ViPE for what you do."""
     python: str = "python"
     """The interpreter of ViPE's environment, such as /opt/vipe/bin/python."""
     preset: Literal["default", "no_vda", "static_vda", "lyra", "dav3", "wide_angle"] = "default"
-    """ViPE's own pipeline of this name."""
+    """The name of one of ViPE's own pipelines."""
     dense_depth: bool = True
     """False: only cameras and masks, which saves time and downloads when the recipe's `depth` is another network."""
     semantic_masks: bool = False
@@ -101,7 +101,7 @@ class Vipe(Annotator):
         return Session(self._attempts(), self._environment(), self.timeout_s, self.clips_per_process)
 
     def _check_installed(self) -> None:
-        """Before gigabytes are downloaded for it."""
+        """Raises InputError if `python` cannot import ViPE. It runs before gigabytes of weights are downloaded."""
         from annotate.external.process import users_environment
 
         probe = [self.python, "-c", "import sys; sys.path = [p for p in sys.path if p]; import vipe.config"]
@@ -117,7 +117,7 @@ class Vipe(Annotator):
             )
 
     def _attempts(self) -> dict[tuple[str, ...], str]:
-        """Commands and their presets: that of these options, then lighter ones, which need no other weights."""
+        """The commands to try, with their presets: first the configured one, then lighter ones that need no other weights."""
         without_video_model = self.changed(preset="no_vda") if self.preset == "default" and self.dense_depth else self
         attempts = (self, without_video_model, self.changed(dense_depth=False))
         driver = self.command or (self.python, drivers.SCRIPTS["vipe.py"])

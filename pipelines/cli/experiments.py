@@ -4,13 +4,7 @@ from typing import Annotated
 
 import typer
 
-from pipelines.cli.common import (
-    JudgeWith,
-    Out,
-    SetSweep,
-    SetTrain,
-    evaluate_app,
-)
+from pipelines.cli.common import JudgeWith, Out, SetSweep, SetTrain, evaluate_app
 from pipelines.cli.evaluate import I3D, Inception
 
 

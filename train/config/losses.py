@@ -38,12 +38,8 @@ class SceneFlowTerm(Term):
 
 NORM = (480 * 720) ** -0.5
 """‖x‖₂ / ‖x‖₁ of a constant map at the paper's size. The paper sums norms in L_reg and absolute differences in L_dpt. Here both are
-means, which do not depend on the size, and this factor on the weights of L_reg keeps the paper's balance.
-
-If the paper's norms are means too, their weights would be 1, which is 49 and 588 times as much. On a small model of rooms, over
-three seeds (`tests/benchmarks/bench_joint.py`), the depth error is then 1.6 times as large. With this factor, depth and masks are
-as good as without L_reg, and camera errors are 8 % lower. That model predicts no scene flow, so it says nothing of `smooth_flow`.
-"""
+means, and this factor on the weights of L_reg keeps the paper's balance. Without it, the depth error of a small model is 1.6 times
+as large (`tests/benchmarks/bench_joint.py`). docs/paper.md gives the options that follow the paper literally."""
 
 
 class DepthConsistencyTerm(Term):

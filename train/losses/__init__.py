@@ -3,5 +3,5 @@
 Every loss is one number for each sample: a mean over that sample's valid pixels. It does not depend on the resolution, on the other
 samples of the batch, or on the number of ranks. A sample without the labels that a loss needs contributes exactly 0 to it.
 
-The options in `train.config.losses` say where the losses differ from the paper's equations, and which values restore them.
+docs/paper.md says where the losses differ from the paper's equations, and which options restore them.
 """

@@ -1,4 +1,4 @@
-"""L_reg: depth, cameras and scene flow must agree with each other, whatever the labels say of each alone (equation 3).
+"""L_reg: depth, cameras and scene flow must agree with each other, independently of their labels (equation 3).
 
 Convention: frames are latent frames; a pair (i, j) holds their indices; X is a point in camera j.
 """
@@ -26,10 +26,10 @@ def depth_consistency(
     max_depth_gap: float | None = 0.05,
     reduce: Reduce = root_mean,
 ) -> Float[Tensor, " B"]:
-    """mean over pairs of √mean r² with r = D_j(π(X)) - z(X) and X = T_j←i · D_i · K_i⁻¹ u, in units of the scene.
+    """Depth reprojection error: the mean over pairs of √mean r², with r = D_j(π(X)) - z(X) and X = T_j←i · D_i · K_i⁻¹ u.
 
     It counts pixels u of frame i that are static in both frames, land inside frame j and are visible there: the label depths agree.
-    Depth and pose are the predicted ones. Intrinsics are the label's, because the nine numbers leave out the principal point.
+    Depth and pose are predicted. Intrinsics are the label's, because the predicted camera has no principal point.
     """
     height, width = predicted.depth.shape[-2:]
     world_from_cam, _ = pose.decode(predicted.camera, height, width)
@@ -41,9 +41,9 @@ def depth_consistency(
 def smooth_flow(
     predicted: Predicted, moving: Bool[Tensor, "B K H W"], reduce: Reduce = root_mean
 ) -> Float[Tensor, " B"]:
-    """mean over frames of √mean |∇x F3d|² + √mean |∇y F3d|², in units of the scene a pixel, over neighbors that both move.
+    """Roughness of scene flow: the mean over frames of √mean |∇x F3d|² + √mean |∇y F3d|², between neighbors that both move.
 
-    `moving` are pixels of the foreground with valid motion. At its edge the true scene flow jumps, so such neighbors do not count.
+    `moving` are dynamic pixels with valid scene flow. The true scene flow jumps at their boundary, so it does not count.
     """
     flow = predicted.scene_flow
     along_x = (flow[:, :, :, 1:] - flow[:, :, :, :-1]).square().sum(-1)
@@ -64,7 +64,7 @@ def reproject(
     intrinsics: Float[Tensor, "B K 4"],
     pairs: Int64[Tensor, "B N 2"],
 ) -> tuple[Float[Tensor, "B N H W 2"], Float[Tensor, "B N H W"], Bool[Tensor, "B N H W"]]:
-    """Where frame i's pixels lie in frame j if nothing moves: pixel, z, and whether the pixel is inside the image.
+    """Projects the pixels of frame i into frame j of a static scene: their coordinates, their z, and whether they are in the image.
 
     Points at or behind the camera are not inside, and their pixel carries no gradient.
     """

@@ -17,8 +17,8 @@ from train.losses import regularizers
 from train.losses.reduce import masked_mean
 from train.models import pose
 
-NEAR = 0.05
-"""No point that a camera sees should be nearer than this, in units of the mean distance of a scene's points."""
+NEAR_PLANE = 0.05
+"""The smallest z of a visible point, in units of the mean distance of a scene's points."""
 
 
 def reprojection(predicted: Predicted, batch: Batch, huber_delta_diagonals: float = 0.005) -> Float[Tensor, " B"]:
@@ -33,10 +33,10 @@ def reprojection(predicted: Predicted, batch: Batch, huber_delta_diagonals: floa
     target = pairs[..., 1]
     next_from_world = camera.invert(regularizers.select(world_from_cam, target))
     p_next = camera.transform(next_from_world[:, :, None, None], regularizers.select(moved, pairs[..., 0]))
-    uv = camera.project(p_next, regularizers.select(intrinsics, target)[:, :, None, None], near=NEAR)
+    uv = camera.project(p_next, regularizers.select(intrinsics, target)[:, :, None, None], near=NEAR_PLANE)
     error = (uv - _flow_target(batch)) / math.hypot(*batch.key_flow.shape[2:4])
     loss = F.huber_loss(error, torch.zeros_like(error), reduction="none", delta=huber_delta_diagonals).sum(-1)
-    too_near = (1 - p_next[..., 2] / NEAR).clamp_min(0)
+    too_near = (1 - p_next[..., 2] / NEAR_PLANE).clamp_min(0)
     return masked_mean(loss / huber_delta_diagonals + too_near, reliable_flow(batch))
 
 

@@ -91,5 +91,5 @@ def some_pairs(predicted: Predicted, noise: Noise, num_random: int | None) -> In
 
 
 def _full_precision(predicted: Predicted) -> AbstractContextManager[Any]:
-    """Losses are exact whatever the networks run in: poses multiplied in half precision would move every surface."""
+    """Turns autocast off for the losses, because poses that are multiplied in half precision would move every surface."""
     return torch.autocast(predicted.depth.device.type, enabled=False)

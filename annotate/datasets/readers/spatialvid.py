@@ -71,9 +71,9 @@ class SpatialVID(Choice):
         fit = Fit.between((video.height, video.width), clip.shape[1:])
         cameras = _AnnotatedFrames.read(paths)
         clip = _with_cameras(clip, cameras, fit, video, self.kind)
-        indices = cameras.find(clip.frames)
-        if indices is None or clip.cameras is None:
+        if not np.isin(clip.frames, cameras.frames).all():
             return clip
+        indices = np.searchsorted(cameras.frames, clip.frames)
         clip = _with_depth(clip, paths, indices, fit, len(cameras.frames), self.kind)
         if not files.exists(uri := files.join(paths.annotations, "dyn_masks.npz")):
             return clip
@@ -127,12 +127,6 @@ class _AnnotatedFrames:
         if (np.diff(frames) <= 0).any():
             raise InputError(f"{folder}/indexes.txt: frame numbers are not increasing")
         return cls(frames=frames, world_from_cam=poses.inverse(cam_from_world), intrinsics=intrinsics)
-
-    def find(self, frames: Int64[np.ndarray, " T"]) -> Int64[np.ndarray, " T"] | None:
-        """Returns the indices of these frames among the annotated ones; None if one of them is not annotated."""
-        indices = np.searchsorted(self.frames, frames)
-        inside = indices < len(self.frames)
-        return indices if inside.all() and (self.frames[indices] == frames).all() else None
 
 
 def _with_cameras(clip: AnnotatedClip, cameras: _AnnotatedFrames, fit: Fit, video: Video, source: str) -> AnnotatedClip:

@@ -67,7 +67,7 @@ QUALITY_COLUMNS, GEOMETRY_COLUMNS = ({name: f"made {name}" for name in names} fo
 """The columns of the paper's Tables 3 and 2."""
 RENDERING, HOW = ("PSNR", "flow gap"), ("unrendered", "rendered", "change")
 RENDERING_COLUMNS = {f"{name} {how}": f"made {name} {how}" for name in RENDERING for how in HOW}
-"""The last table, of arms with a renderer: how near the video is to the true one, and to its own world (`arms.flow_gap`)."""
+"""The columns of arms with a renderer: PSNR against the true video, and the gap between the video's flow and the generated flow."""
 RESULT = "ablation.json"
 _PAGES = ("ablation.md", RESULT, "ablation.png")
 BASELINE = "(constant baseline)"
@@ -150,7 +150,7 @@ def _train_and_measure(
     clips: int,
     steps: int | None,
 ) -> dict[str, Any]:
-    """Train one arm with one seed, from where an earlier call stopped, and measure it."""
+    """Trains one arm with one seed, or resumes it, and measures it."""
     _copy_shared_stages(folder, recipe)
     batches = _read_held_out(out, recipe, clips)
     outcome = loop.train(recipe, out, str(folder))
@@ -192,7 +192,7 @@ def _train_and_measure(
 
 
 def _measure_rendering(batch: Batch, clip: AnnotatedClip, estimated: AnnotatedClip) -> Measures:
-    """The measures of `RENDERING` of a generated clip. `estimated` has the labels that annotators find in its frames."""
+    """PSNR and flow gap of a generated clip. `estimated` has the labels that annotators find in its frames."""
     assert estimated.key_flow is not None
     return arms.measure_generated(clip, batch, decoder=False) | {"flow gap": arms.flow_gap(clip, estimated.key_flow)}
 
@@ -224,7 +224,7 @@ def _recipe_of_result(path: Path) -> TrainRecipe:
 
 
 def _copy_shared_stages(folder: Path, recipe: TrainRecipe) -> None:
-    """Start from the checkpoints of a finished run with the same first stages: to train them again would give the same weights."""
+    """Copies the checkpoints of a finished run with the same first stages, because training them again gives the same weights."""
     if (folder / "checkpoints").exists():
         return
     num_stages = {}
@@ -242,12 +242,10 @@ def _write_results(to: Path, rows: Sequence[Mapping[str, Any]], names: Sequence[
     """Writes table, plot and numbers of the runs that are done, with the arms in the order of `names`."""
     by_arm = {arm: runs for arm in names if (runs := [row["measures"] for row in rows if row["arm"] == arm])}
     trained = {arm: runs for arm, runs in by_arm.items() if arm != BASELINE}
-    page = "\n".join(
-        (_format_table(by_arm, COLUMNS), *(_format_table(trained, one) for one in (QUALITY_COLUMNS, GEOMETRY_COLUMNS)))
-    )
+    sections = [(by_arm, COLUMNS), (trained, QUALITY_COLUMNS), (trained, GEOMETRY_COLUMNS)]
     if with_renderer := {arm: runs for arm, runs in by_arm.items() if "made PSNR change" in runs[0]}:
-        page += "\n" + _format_table(with_renderer, RENDERING_COLUMNS)
-    files.write_whole(str(to / "ablation.md"), page.encode())
+        sections.append((with_renderer, RENDERING_COLUMNS))
+    files.write_whole(str(to / "ablation.md"), "\n".join(_format_table(*section) for section in sections).encode())
     files.write_whole(str(to / "ablation.json"), json.dumps({"clips": clips, "rows": list(rows)}, indent=1).encode())
     plot(to / "ablation.png", by_arm, COLUMNS | QUALITY_COLUMNS | GEOMETRY_COLUMNS)
 

@@ -24,7 +24,7 @@ from train.step import stages
 CLEAN, NOISY = "clean ", "noisy "
 """Prefixes of measures: the decoder read the latent of the true clip, or the transformer's prediction of it from a noisy one."""
 NUM_TIMES = 9
-"""Each clip is denoised from so many different diffusion times."""
+"""The number of diffusion times from which each clip is denoised."""
 
 
 def recipe_of(base: TrainRecipe, name: str, seed: int) -> TrainRecipe:
@@ -142,7 +142,7 @@ def measure_generated(clip: AnnotatedClip, batch: Batch, *, decoder: bool) -> di
 
 
 def flow_gap(clip: AnnotatedClip, seen: Flow) -> float:
-    """How far the flow that is `seen` in a generated video is from that of its world: pixels from latent frame to latent frame."""
+    """The mean end-point error in pixels between a clip's generated key flow and the flow that is `seen` in its frames."""
     assert clip.key_flow is not None
     stays = warp.cycle_ok(torch.tensor(clip.key_flow.forward), torch.tensor(clip.key_flow.backward)).numpy()
     gap = np.linalg.norm(seen.forward - clip.key_flow.forward, axis=-1)

@@ -190,8 +190,7 @@ def _select_held_out(out: str, root: Path, recipe: SweepRecipe) -> pa.Table:
         keep_all = CurateRecipe(checks=Checks(**dict.fromkeys(Checks.model_fields)), duplicates=None)
         kept = _select(recipe.held_out, keep_all, root / "held_out")
     else:
-        kept = _select(out, recipe.curate, root / "held_out")
-        kept = kept.filter(pc.equal(kept["split"], "validation"))  # pyright: ignore[reportAttributeAccessIssue]
+        kept = _select(out, recipe.curate, root / "held_out").filter(pc.field("split") == "validation")
     if not len(kept):
         raise InputError(
             f"{recipe.held_out or out}: no clip is held out, expected some: raise curate.splits.validation or set held_out"
@@ -218,10 +217,8 @@ def _run_point(
     out: str, place: Path, point: Point, recipe: SweepRecipe, held_out: pa.Table, done: list[dict[str, Any]]
 ) -> dict[str, Any]:
     """Selects, trains and measures one point. If an earlier point has the same selection and seed, its result is copied."""
-    curate = _curate_recipe(recipe, point)
-    kept = _select(out, curate, place / "curated")
-    is_held_out = pc.is_in(kept["source"], value_set=pc.unique(held_out["source"]))  # pyright: ignore[reportAttributeAccessIssue]
-    kept = _with_split(kept.filter(pc.invert(is_held_out)), "train")  # pyright: ignore[reportAttributeAccessIssue]
+    curate, is_held_out = _curate_recipe(recipe, point), pc.field("source").isin(held_out["source"].unique())
+    kept = _with_split(_select(out, curate, place / "curated").filter(~is_held_out), "train")
     if point.control:
         original = point.changed(control=False).label, point.seed
         kept = _draw(kept, next(row["clips"] for row in done if (row["label"], row["seed"]) == original), point.seed)

@@ -15,11 +15,12 @@ from torch import Tensor, nn
 from annotate.networks.loading import Weights, load_strictly, read_state_dict
 from annotate.networks.sea_raft import LEVELS, Correlation
 from shared.errors import InputError
+from shared.geometry import warp
 
 CHANNELS = 20, 32, 44, 56
 """Feature channels at a half, a quarter, an eighth and a sixteenth of the size."""
-SIDE = 20
-"""Channels that a residual block also processes on their own."""
+SIDE_CHANNELS = 20
+"""The number of channels that a residual block also processes on their own."""
 FLOWS = 3
 RADIUS = 3
 """The lookup radius of the correlation around the flow target, in cells."""
@@ -117,10 +118,7 @@ def _resize(maps: Tensor, factor: int | float) -> Tensor:
 
 def _warp(image: Float[Tensor, "B C h w"], flow: Float[Tensor, "B 2 h w"]) -> Float[Tensor, "B C h w"]:
     """Samples the image at the flow targets, replicating the border."""
-    y, x = (torch.arange(side, device=flow.device, dtype=flow.dtype) for side in flow.shape[2:])
-    ends = torch.stack((x + flow[:, 0], y[:, None] + flow[:, 1]), -1)
-    sides = ends.new_tensor([image.shape[3] - 1, image.shape[2] - 1])
-    return F.grid_sample(image, 2 * ends / sides - 1, align_corners=True, padding_mode="border")
+    return warp.sample(image.movedim(1, -1), warp.targets(flow.movedim(1, -1))).movedim(-1, 1)
 
 
 class Update(nn.Module):
@@ -189,19 +187,19 @@ class Decoder(nn.Module):
 
 
 class ResidualBlock(nn.Module):
-    """Five convolutions with a shortcut around them; the second and fourth see only the last `SIDE` channels."""
+    """Five convolutions with a shortcut around them; the second and fourth see only the last `SIDE_CHANNELS` channels."""
 
     def __init__(self, channels: int) -> None:
         super().__init__()
         self.conv1, self.conv3 = _convolution(channels, channels), _convolution(channels, channels)
-        self.conv2, self.conv4 = _convolution(SIDE, SIDE), _convolution(SIDE, SIDE)
+        self.conv2, self.conv4 = _convolution(SIDE_CHANNELS, SIDE_CHANNELS), _convolution(SIDE_CHANNELS, SIDE_CHANNELS)
         self.conv5, self.prelu = nn.Conv2d(channels, channels, 3, padding=1), nn.PReLU(channels)
 
     def forward(self, x: Tensor) -> Tensor:
         y = x
         for all_channels, last_channels in ((self.conv1, self.conv2), (self.conv3, self.conv4)):
             y = all_channels(y)
-            y = torch.cat((y[:, :-SIDE], last_channels(y[:, -SIDE:])), 1)
+            y = torch.cat((y[:, :-SIDE_CHANNELS], last_channels(y[:, -SIDE_CHANNELS:])), 1)
         return self.prelu(x + self.conv5(y))
 
 

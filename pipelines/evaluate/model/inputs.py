@@ -4,7 +4,7 @@ import glob
 import sys
 from collections.abc import Callable, Collection
 from functools import partial
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 
 import numpy as np
 from jaxtyping import UInt8
@@ -34,7 +34,7 @@ def list_clips(folder: str, parts: Collection[str] | None = None) -> Readers:
         rows = (row for table in shards.iter_index(folder) for row in table.to_pylist() if row["status"] == "annotated")
         readers: Readers = [partial(shards.read_clip, shards.folder_of(folder), row, parts) for row in rows]
         # `generate` writes each of its clips to videos/ too
-        left_out, reason = [uri for uri in videos if PurePosixPath(uri).parent.name != "videos"], "beside its shards"
+        left_out, reason = [uri for uri in videos if Path(uri).parent.name != "videos"], "beside its shards"
     else:
         readers = [partial(_read_video, uri, clip_id) for uri, clip_id in zip(videos, _unique_ids(videos))]
         left_out, reason = sorted(set(found) - set(videos)), "without the suffix of a video"
@@ -64,7 +64,7 @@ def list_real(real: str, names: Collection[str]) -> tuple[str, Readers]:
 def name_of(clip: AnnotatedClip) -> str:
     """The name that `generate` gave a clip, or the name of a video's file."""
     is_video = clip.source.lower().endswith(video.SUFFIXES) and clip.depth is None
-    return clip.provenance.get("generate", {}).get("name") or (_stem(clip.source) if is_video else clip.id)
+    return clip.provenance.get("generate", {}).get("name") or (Path(clip.source).stem if is_video else clip.id)
 
 
 def find_image(clip: AnnotatedClip, folder: str | None) -> UInt8[np.ndarray, "H W 3"] | None:
@@ -85,12 +85,8 @@ def find_image(clip: AnnotatedClip, folder: str | None) -> UInt8[np.ndarray, "H 
 
 def _unique_ids(videos: list[str]) -> list[str]:
     """The names of the files, or their paths if two have the same name. An ID has no dot."""
-    ids = [_stem(uri).replace(".", "-") for uri in videos]
+    ids = [Path(uri).stem.replace(".", "-") for uri in videos]
     return ids if len(set(ids)) == len(ids) else [uri.replace("%", "%25").replace(".", "%2E") for uri in videos]
-
-
-def _stem(uri: str) -> str:
-    return PurePosixPath(uri).stem
 
 
 def _read_video(uri: str, clip_id: str) -> AnnotatedClip:

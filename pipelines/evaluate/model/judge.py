@@ -18,27 +18,25 @@ from shared.process.clock import Clock
 
 VERSION = 2
 """Raise it when a measure changes: stored results are then measured again."""
+_BACKBONES: dict[str, tuple[str, networks.View]] = {
+    "i2v-s": ("subject", "cropped"),
+    "i2v-b": ("image_background", "squeezed"),
+    "s.c.": ("subject", "whole"),
+    "b.c.": ("background", "middle"),
+}
+"""For each column that compares features: the option that names its network, and the crop that VBench gives it."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Networks:
-    """The paths of networks, in the formats of `published` or of `networks`.
-
-    Networks that are not given are those that `worldreel tools weights fetch --recipe evaluate` downloaded.
-    """
+    """The paths of the networks of `published.NETWORKS`, and of Inception for FID and I3D for FVD."""
 
     subject: str | None = None
-    """DINO ViT-B/16: i2v subject, subject consistency."""
     background: str | None = None
-    """CLIP ViT-B/32: background consistency."""
     image_background: str | None = None
-    """DreamSim: i2v background."""
     interpolator: str | None = None
-    """AMT-S: motion smoothness."""
     fid: str | None = None
-    """Inception, for FID."""
     fvd: str | None = None
-    """I3D, for FVD."""
     fvd_frames: int = 16
     """FVD uses this many first frames of each clip."""
 
@@ -60,7 +58,13 @@ class Judge:
     """The loaded annotators and networks. Raises InputError if one cannot be loaded."""
 
     def __init__(self, recipe: AnnotateRecipe, options: Networks) -> None:
-        self._networks = _load_quality_networks(options)
+        loaded = {name: published.load(name, path) for name in published.NETWORKS if (path := getattr(options, name))}
+        self._backbones = {
+            column: networks.backbone(loaded[name], view)
+            for column, (name, view) in _BACKBONES.items()
+            if name in loaded
+        }
+        self._interpolate = networks.interpolator(loaded["interpolator"]) if options.interpolator else None
         self._features: dict[str, Callable[[measures.Frames], Tensor]] = {}
         if options.fvd is not None:
             of_video = networks.video_features(options.fvd)
@@ -93,9 +97,9 @@ class Judge:
             reference = reference or self.label(clip)
         except InputError as error:
             reference, refused["labels"] = _without_labels(clip), str(error)
-        values = measures.measure_quality(reference, image=image, **self._networks)
+        values = measures.measure_quality(reference, self._backbones, self._interpolate, image)
         values |= measures.measure_camera_motion(reference)
-        if image is None and self._networks.keys() & {"image_subject", "image_background"}:
+        if image is None and self._backbones.keys() & {"i2v-s", "i2v-b"}:
             refused["i2v scores"] = f"{clip.id}: the image that it was made from is unknown; give --images"
         try:
             if clip.depth is not None and reference.depth is not None and clip.depth.source == reference.depth.source:
@@ -113,20 +117,3 @@ class Judge:
 
 def _without_labels(clip: AnnotatedClip) -> AnnotatedClip:
     return AnnotatedClip(**{part.name: getattr(clip, part.name) for part in fields(Clip)})
-
-
-def _load_quality_networks(options: Networks) -> dict[str, Any]:
-    """The networks of `measures.measure_quality`, each with the crop of the frame that VBench gives it."""
-    paths = {name: getattr(options, name) for name in published.NETWORKS}
-    loaded = {name: published.load(name, path) for name, path in paths.items() if path is not None}
-    result: dict[str, Any] = {}
-    if "subject" in loaded:
-        result["subject"] = networks.backbone(loaded["subject"])
-        result["image_subject"] = networks.backbone(loaded["subject"], "cropped")
-    if "background" in loaded:
-        result["background"] = networks.backbone(loaded["background"], "middle")
-    if "image_background" in loaded:
-        result["image_background"] = networks.backbone(loaded["image_background"], "squeezed")
-    if "interpolator" in loaded:
-        result["interpolate"] = networks.interpolator(loaded["interpolator"])
-    return result

@@ -4,7 +4,7 @@ The caller provides the networks (features of frames, frames between frames); no
 Convention: features have one row for each frame; flow is in pixels; lengths are in units of the clip's median depth.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 import numpy as np
 import torch
@@ -28,7 +28,7 @@ MAX_FLOW_GAP = 0.01
 """The largest median distance between projected scene flow and optical flow in a consistent clip, in image diagonals."""
 MAX_DEPTH_GAP = 0.05
 """The largest median relative difference between two views' depths of a static point in a consistent clip."""
-MAX_LEAK = 0.2
+MAX_STATIC_FLOW_RATIO = 0.2
 """The largest ratio of the mean scene flow of static pixels to that of dynamic pixels in a consistent clip."""
 
 Frames = UInt8[np.ndarray, "T H W 3"]
@@ -36,7 +36,7 @@ Features = Float[Tensor, "T D"]
 Backbone = Callable[[Frames], Features]
 """Computes features of every frame: DINO ViT-B/16 for subjects, CLIP ViT-B/32 and DreamSim for backgrounds."""
 Interpolator = Callable[[Frames], Frames]
-"""Makes the frame between each two neighboring ones: AMT-S in VBench."""
+"""Interpolates the frame between each two neighboring frames: AMT-S in VBench."""
 
 
 def frame_step(fps: float) -> int:
@@ -55,7 +55,7 @@ def sampled_flow(flow: Float[np.ndarray, "P H W 2"], fps: float) -> Float[np.nda
 
 
 def is_dynamic(flow: Float[np.ndarray, "P H W 2"]) -> bool:
-    """VBench's rule for one video, on flow between neighboring sampled frames.
+    """True if a video is dynamic by VBench's rule, given the optical flow between its sampled frames.
 
     A pair moves if the mean of its ⌊0.05 HW⌋ longest vectors exceeds 6 · min(H, W) / 256 pixels; of N = P + 1 frames, round(N / 4)
     pairs must move (halves to even). A clip in which only the camera moves is dynamic too: see `has_object_motion`.
@@ -68,7 +68,7 @@ def is_dynamic(flow: Float[np.ndarray, "P H W 2"]) -> bool:
 
 
 def has_object_motion(dynamic: Bool[np.ndarray, "T H W"]) -> bool:
-    """True if dynamic objects are seen in a quarter of the frames, the share that `is_dynamic` asks for too."""
+    """True if dynamic pixels cover `MIN_OBJECT_AREA` in a quarter of the frames, the share that VBench asks for too."""
     return bool(np.mean(dynamic.mean((1, 2)) >= MIN_OBJECT_AREA) >= 0.25)
 
 
@@ -206,7 +206,7 @@ def find_signatures(clip: AnnotatedClip) -> dict[str, float]:
     return {
         "static_collapse": float(not dynamic and length < MIN_CAMERA_PATH),
         "geometric_inconsistency": float(flow_gap > MAX_FLOW_GAP or depth_gap > MAX_DEPTH_GAP),
-        "camera_scene_confusion": float(leak > MAX_LEAK),
+        "camera_scene_confusion": float(leak > MAX_STATIC_FLOW_RATIO),
         "own dynamic": float(dynamic),
         "own object_dynamic": float(has_object_motion(clip.motion.dynamic)),
         "own length": length,
@@ -218,18 +218,14 @@ def find_signatures(clip: AnnotatedClip) -> dict[str, float]:
 
 def measure_quality(
     clip: AnnotatedClip,
-    *,
-    image: UInt8[np.ndarray, "H W 3"] | None = None,
-    subject: Backbone | None = None,
-    image_subject: Backbone | None = None,
-    background: Backbone | None = None,
-    image_background: Backbone | None = None,
+    backbones: Mapping[str, Backbone] | None = None,
     interpolate: Interpolator | None = None,
+    image: UInt8[np.ndarray, "H W 3"] | None = None,
 ) -> dict[str, float]:
     """The columns of Table 1 for one clip, as far as the networks, the image and the clip's labels are given.
 
-    `image` is the image that the clip was made from. The first frame cannot replace it: 40 % of the score would then be 1.
-    VBench takes CLIP for background consistency (`background`) and DreamSim for i2v background (`image_background`).
+    `backbones` has the network of each column that compares features. `image` is the image that the clip was made from. The first
+    frame cannot replace it: 40 % of the image-to-video scores would then be 1.
     """
     scores: dict[str, float] = {}
     if clip.flow is not None:
@@ -239,12 +235,11 @@ def measure_quality(
         scores["object dynamic"] = float(has_object_motion(clip.motion.dynamic))
     if interpolate is not None and len(clip.rgb) > 2:
         scores["m.s."] = smoothness(clip.rgb, interpolate)
-    for column, backbone in (("i2v-s", image_subject), ("i2v-b", image_background)):
-        if backbone is not None and image is not None:
-            scores[column] = faithfulness(backbone(image[None]), backbone(clip.rgb))
-    for column, backbone in (("s.c.", subject), ("b.c.", background)):
-        if backbone is not None:
+    for column, backbone in (backbones or {}).items():
+        if not column.startswith("i2v"):
             scores[column] = consistency(backbone(clip.rgb))
+        elif image is not None:
+            scores[column] = faithfulness(backbone(image[None]), backbone(clip.rgb))
     return scores
 
 

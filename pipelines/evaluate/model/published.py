@@ -19,7 +19,7 @@ _DINO = "https://dl.fbaipublicfiles.com/dino/dino_vitbase16_pretrain/dino_vitbas
 
 @dataclass(frozen=True, kw_only=True)
 class Network:
-    """One published network."""
+    """A network of VBench, and the files that it is downloaded as."""
 
     name: str
     columns: str

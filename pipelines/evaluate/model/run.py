@@ -147,9 +147,8 @@ def _with_progress(folder: str, readers: inputs.Readers) -> Iterator[AnnotatedCl
 
 
 def _print_tables(results: dict[str, Any]) -> None:
-    rows = {Path(folder).name: result["total"] for folder, result in results.items()}
-    if len(rows) < len(results):
-        rows = {folder: result["total"] for folder, result in results.items()}
+    is_unique = len({Path(folder).name for folder in results}) == len(results)
+    rows = {Path(folder).name if is_unique else folder: result["total"] for folder, result in results.items()}
     if len(results) == 1:
         (result,) = results.values()
         rows = {name: clip["measures"] for name, clip in result["clips"].items()} | {"mean": result["total"]}

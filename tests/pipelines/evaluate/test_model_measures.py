@@ -226,14 +226,14 @@ def test_video_quality_uses_what_it_is_given():
     def _colors(rgb: np.ndarray) -> torch.Tensor:
         return torch.tensor(rgb).float().flatten(1)
 
-    seeing = dict.fromkeys(("subject", "image_subject", "background", "image_background"), _colors)
-    found = measures.measure_quality(clip, **seeing, image=clip.rgb[0], interpolate=lambda rgb: rgb[:-1])
+    seeing = dict.fromkeys(("i2v-s", "i2v-b", "s.c.", "b.c."), _colors)
+    found = measures.measure_quality(clip, seeing, image=clip.rgb[0], interpolate=lambda rgb: rgb[:-1])
     assert set(found) == {"dynamic", "object dynamic", "m.s.", "i2v-s", "s.c.", "i2v-b", "b.c."}
     assert 0.5 < found["s.c."] <= 1
-    assert measures.measure_quality(clip, **seeing, image=255 - clip.rgb[0])["i2v-s"] < found["i2v-s"] - 0.01
-    assert "i2v-s" not in measures.measure_quality(clip, **seeing)
+    assert measures.measure_quality(clip, seeing, image=255 - clip.rgb[0])["i2v-s"] < found["i2v-s"] - 0.01
+    assert "i2v-s" not in measures.measure_quality(clip, seeing)
     assert set(measures.measure_quality(clip)) == {"dynamic", "object dynamic"}
-    assert set(measures.measure_quality(clip, background=_colors)) == {"dynamic", "object dynamic", "b.c."}
+    assert set(measures.measure_quality(clip, {"b.c.": _colors})) == {"dynamic", "object dynamic", "b.c."}
 
 
 def test_without_depth_objects_and_cameras_are_still_measured():
