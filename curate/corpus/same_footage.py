@@ -20,6 +20,7 @@ _MIN_INLIERS = 12
 _REGION, _NEARBY = (3, 3), (5, 5)
 
 Frames = Float32[np.ndarray, "T h w 3"]
+OtherFrames = Float32[np.ndarray, "S h w 3"]
 Mask = Bool[np.ndarray, "h w"]
 
 
@@ -69,7 +70,7 @@ def is_same(one: Footage, other: Footage, *, may_be_cropped: bool = False) -> bo
     return bool(inside.mean() > 0.25) and _agree(warped, other_frames, step, inside)
 
 
-def _agree(frames: Frames, other: Frames, step: float, inside: Mask) -> bool:
+def _agree(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> bool:
     """Whether no region differs where the clips overlap in time. `step` frames of `other` last as long as one of `frames`."""
     frames, other = (np.stack([cv2.GaussianBlur(frame, (0, 0), 0.8) for frame in clip]) for clip in (frames, other))
     own, matched = _align_in_time(frames, other, step, inside)
@@ -85,7 +86,7 @@ def _agree(frames: Frames, other: Frames, step: float, inside: Mask) -> bool:
     return not (differs[1:-1] if len(differs) > 2 else differs).any()  # at the ends, motion is known on one side only
 
 
-def _align_in_time(frames: Frames, other: Frames, step: float, inside: Mask) -> tuple[np.ndarray, np.ndarray]:
+def _align_in_time(frames: Frames, other: OtherFrames, step: float, inside: Mask) -> tuple[np.ndarray, np.ndarray]:
     """Indices of corresponding frames, at the shift in time with the least squared difference."""
     own, others = (clip[:, inside].reshape(len(clip), -1).astype(np.float64) for clip in (frames, other))
     own, others = own - own.mean(), others - others.mean()

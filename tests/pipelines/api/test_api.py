@@ -14,6 +14,7 @@ import torch
 from torch.utils.data import DataLoader, DistributedSampler
 
 import worldreel
+from curate.checks import Checks
 from shared import camera, shards
 from shared.errors import InputError
 from shared.shards.selection import read_selection, write_selection
@@ -165,7 +166,7 @@ def test_epochs_continue_and_shuffling_has_a_seed(out: Path, num_workers: int) -
         loader = DataLoader(clips.with_epoch(length) if length else clips, batch_size=None, num_workers=num_workers)
         return [item["id"] for _ in range(4 if length else 3) for item in loader]
 
-    kept = [clip.id for clip in worldreel.read_clips(out, kept=True)]
+    kept = [item["id"] for item in worldreel.ClipDataset(out, frames=9, labels=["cameras"])]
     assert read(3) == kept * 3
     shuffled = read(0, shuffle=True, seed=1)
     passes = [shuffled[first : first + 4] for first in (0, 4, 8)]
@@ -188,7 +189,7 @@ def test_an_item_says_which_pixels_are_not_known_to_be_static(tmp_path: Path) ->
     unknown = ~clip.motion.dynamic & (np.arange(64) < 8)
     clips = [clip.with_(motion=replace(clip.motion, unknown=unknown)), scene.tiny("dolly")]
     folder = shot.store([*clips, scene.tiny("lateral").with_(motion=None)], tmp_path / "out")
-    command.worldreel("curate", folder)
+    command.worldreel("curate", folder, *(f"--set=checks.{name}=null" for name in Checks.model_fields))
     for make in (worldreel.ClipDataset, worldreel.stream_clips):
         found = {item["id"]: item["unknown"] for item in make(folder, labels=["dynamic"])}
         assert np.array_equal(found.pop(clips[0].id), unknown)

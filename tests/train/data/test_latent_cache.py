@@ -77,7 +77,7 @@ def test_what_one_stage_keeps_serves_the_others(root, tmp_path):
     one = [{**phase, "steps": 1} for phase in ranks.BASE.model_dump()["phases"]]
     train(root, tmp_path / "first", tmp_path / "cache", phases=[one[0]])
     kept = sorted(path.name for path in (tmp_path / "cache").glob("*/*.clip"))
-    assert len(kept) == 2
+    assert len(kept) == 4  # the batch of the step, and the next one, on which the last weights are measured
     assert train(root, tmp_path / "live", phases=[one[2]]) == train(
         root, tmp_path / "joint", tmp_path / "cache", phases=[one[2]]
     )

@@ -3,6 +3,7 @@
 import json
 import math
 import shutil
+import traceback
 from pathlib import Path
 
 import pytest
@@ -168,7 +169,7 @@ def test_a_preview_that_runs_out_of_memory_leaves_no_weight_gathered(root, tmp_p
     forward = CogVideoXBlock.forward
 
     def fail_in_previews(self, **inputs):
-        if not torch.is_grad_enabled():
+        if any(frame.filename.endswith("preview.py") for frame in traceback.extract_stack()):
             raise torch.OutOfMemoryError("out of memory")
         return forward(self, **inputs)
 
