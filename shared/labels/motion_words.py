@@ -33,11 +33,11 @@ REVERSAL = np.radians(10)
 """A camera that goes at least this far in both directions of an axis gets both words."""
 MIN_ORBIT = np.radians(8)
 ORBIT_RADII = (0.2, 2.0)
-"""An orbit is a truck with a pan against it, about a point that is so many median depths away."""
+"""The smallest and largest distance, in median depths, of the point that an orbit (a truck with a pan against it) circles."""
 SLOW_BELOW, FAST_ABOVE = 0.1, 0.4
-"""Change of the view per second."""
+"""The change of the view per second below which a camera is `slow`, and above which it is `fast`."""
 SHAKY_ABOVE = np.radians(0.25)
-"""Root mean square of the distance from a smooth trajectory."""
+"""The RMS distance from a smooth trajectory, in radians, above which a camera is `shaky`."""
 SMOOTHING_S = 0.75
 
 DIRECTIONS = (("left", "right"), ("up", "down"), ("closer", "away"))
