@@ -24,7 +24,7 @@ I3D = Annotated[str | None, typer.Option(help="I3D network as TorchScript, for F
 
 @evaluate_app.command(rich_help_panel="Check labels and thresholds")
 def audit(
-    source: Annotated[str, typer.Argument(help="A dataset (KIND:FOLDER), or the folder of an annotated run.")],
+    source: Annotated[str, typer.Argument(help="A dataset (KIND:FOLDER), or an annotated folder.")],
     report: Annotated[str, typer.Argument(help="The folder to write the findings and their page to.")],
     sample: Annotated[int | None, typer.Option(min=1, help="Audit only this many clips, always the same ones.")] = None,
     repair: Annotated[str | None, typer.Option(help="Also write correct and repaired clips to this folder.")] = None,
@@ -39,8 +39,8 @@ def audit(
 
 @evaluate_app.command(rich_help_panel="Check labels and thresholds")
 def calibrate(
-    clips: Annotated[str, typer.Argument(help="An annotated run. Without an option below: one with ground truth.")],
-    truth: Annotated[str | None, typer.Option(help="Compare the verdicts with the ground truth of this run.")] = None,
+    clips: Annotated[str, typer.Argument(help="An annotated folder. Without an option below: one with ground truth.")],
+    truth: Annotated[str | None, typer.Option(help="Compare the verdicts with the ground truth of this OUT.")] = None,
     reviews: Annotated[
         str | None, typer.Option(help="Reviews saved from the report: compare verdicts with them.")
     ] = None,
@@ -77,11 +77,11 @@ def calibrate(
 
 @evaluate_app.command("labels")
 def evaluate_labels(
-    pred: Annotated[str, typer.Argument(help="The labels to measure: a run's folder, or a folder per video.")],
+    pred: Annotated[str, typer.Argument(help="The labels to measure: an OUT, or a folder per video.")],
     truth: Annotated[
         str,
         typer.Argument(
-            help="The ground truth: a run's folder, .npz files, a dataset (sintel:FOLDER), or a folder with one folder "
+            help="The ground truth: an OUT, .npz files, a dataset (sintel:FOLDER), or a folder with one folder "
             "per video."
         ),
     ],
