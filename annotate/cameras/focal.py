@@ -36,7 +36,7 @@ class Focal:
         return how if self.rel_sigma is None else replace(how, focal_prior=(math.log(self.px), 2 * self.rel_sigma))
 
     def solve(self, problem: Problem, state: State, how: Solve) -> tuple[State, Fit, "Focal"]:
-        """The solution with the most probable focal length. It is frozen unless the flow says more than is known."""
+        """Solves with a free focal length, and keeps it fixed instead unless the flow determines it better than the prior does."""
         if self.rel_sigma is not None:
             prior = math.log(self.px), self.rel_sigma / SIGMA_INFLATION
             free, fit = bundle.solve(problem, state, replace(how, focal_prior=prior))

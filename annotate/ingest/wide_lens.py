@@ -23,7 +23,7 @@ _MIN_ANGLE = np.radians(90.0)
 """The smallest fisheye angle that is undistorted. Less is mild, and a rolling shutter can look like 80°."""
 _MAX_ANGLE = np.radians(180.0)
 _MAX_COST, _MIN_VOTES = 0.95, 0.7
-"""Distortion counts if it costs at most this share of what a pinhole does, and is strong in this share of the pairs of frames."""
+"""A fisheye is accepted at this ratio of its cost to a pinhole's or less, if this share of frame pairs shows strong distortion."""
 _STARTS, _MAX_STEPS, _CORNERS = 8, 16, 250
 """The number of frames in which tracks start, a track's largest length in frames, and the number of corners in each start."""
 _MIN_PAIRS, _MIN_TRACKS = 4, 50
