@@ -6,7 +6,7 @@ error, and a half at the threshold. The quality is the product of these grades.
 
 import numpy as np
 import pyarrow as pa
-from jaxtyping import Float32
+from jaxtyping import Float, Float32
 
 from curate.check import Check, thresholds_of
 from curate.config import CurateRecipe
@@ -51,7 +51,7 @@ def _motion_allowance(table: pa.Table) -> Float32[np.ndarray, " N"]:
     return np.sqrt((flow_px / USUAL_FLOW_PX).clip(min=1)).astype(np.float32)
 
 
-def _ratios(table: pa.Table, check: Check) -> list[Float32[np.ndarray, " N"]]:
+def _ratios(table: pa.Table, check: Check) -> list[Float[np.ndarray, " N"]]:
     """Each error of a check over its rejecting threshold. Scores with a lower threshold are shares of good pixels."""
     ratios = []
     for score, thresholds in thresholds_of(check).items():

@@ -69,6 +69,7 @@ def test_the_marks_of_an_earlier_release_are_taken_from_its_selection(out: str) 
 
 @pytest.mark.parametrize("text", ["", "keep: [", "keep: never"])
 def test_damaged_options_are_not_dropped_in_silence(out: str, text: str) -> None:
+    kept(out)
     Path(out, "selection.yaml").write_text(text)
     assert "--fresh" in refusal("curate", out)
     assert kept(out, "--fresh") == kept(out, "--recipe=default") == {"a", "b", "private"}
