@@ -28,8 +28,6 @@ from train.step.parallel import World
 
 WENT_BACK = "went-back.json"
 """The file in RUN with the last `Command` that had `--back-to`."""
-SAMPLING_DEFAULTS = ("model.guidance", "model.sampling_steps", "model.gate_scene_flow")
-"""Options of the model that no step reads."""
 
 
 class Command(BaseModel):
@@ -312,8 +310,6 @@ def _declared(option: str) -> Change:
     """The mark on an option of a phase or of the model, or on the group of any other option. Without a mark it is fixed."""
     if option == "the selection":
         return Change.DATA
-    if option in SAMPLING_DEFAULTS:
-        return Change.FREE
     name, *below = option.split(".")
     field = TrainRecipe.model_fields[name]
     if name == "phases" and below[1:]:

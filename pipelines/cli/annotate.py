@@ -51,9 +51,12 @@ def annotate(
     """Cut videos into clips, label them, and write WebDataset shards. Run it again to resume."""
     from pipelines import recipes
     from pipelines.annotate import captions, run
+    from shared import output
     from shared.files import addresses
+    from shared.output import kinds
 
     source = addresses.remember(source)
+    output.check(out, kinds.ANNOTATION)  # before its recipe.yaml is read
     base: Any = recipe
     if recipe == "auto":
         base, why = recipes.choose_and_fetch(out, fetch=not dry_run)

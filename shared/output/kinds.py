@@ -30,7 +30,7 @@ TRAINING = Kind(
 )
 MODEL = Kind("model", "a published model", ("recipe.yaml model.yaml",))
 EXPORT = Kind("export", "an export", ("export.json exported", "export.json lock"), "export.json exported/*.json")
-CLIP_EXPORT = Kind("clip-export", "the export of one clip")
+CLIP_EXPORT = Kind("clip-export", "the export of one clip", ("transforms.json depth_exr",))
 PUBLICATION = Kind(
     "publication",
     "a published dataset",

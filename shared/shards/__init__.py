@@ -131,8 +131,11 @@ def add_shard(target: Output, name: str, items: Iterable[tuple[str, Members, Row
 
 
 def amend(uri: files.Uri) -> AbstractContextManager[Output]:
-    """Opens a folder of shards of any kind for `update_index`."""
-    root = current.locate(folder_of(uri))[0]
+    """Opens a folder of clips for `update_index`. Raises InputError if it holds something else, or no shard."""
+    root = current.locate(folder := folder_of(uri))[0]
+    output.check(root, kinds.CURATION)
+    if not current.list_current(folder):
+        raise InputError(f"{root}: has no shards, expected a folder with clips")
     return output.write(root, output.kind_of(root) or kinds.CLIPS)
 
 

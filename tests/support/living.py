@@ -53,13 +53,13 @@ def stored_bytes(out: Path) -> dict[str, bytes]:
 
 
 def contents(out: Path) -> dict[str, tuple[dict[str, Any], dict[str, bytes]]]:
-    """The row and the members of each clip, by its ID. In which tar a clip lies is left out."""
+    """The row and the labels of each clip, by its ID. Its tar is left out, and so is its JSON member, which the row corrects."""
     rows, placement = shards.read_index(out).to_pylist(), ("shard", "parts", VERSION)
     assert len({row["clip_id"] for row in rows}) == len(rows)
     return {
         row["clip_id"]: (
             {name: value for name, value in row.items() if name not in placement},
-            shards.read_members(str(out / "shards"), row) if row["parts"] else {},
+            shards.read_members(str(out / "shards"), row) | {"json": b""} if row["parts"] else {},
         )
         for row in rows
     }

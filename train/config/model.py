@@ -8,6 +8,7 @@ from shared.config import Config
 from shared.errors import InputError
 from shared.old_names import OldOptions
 from train import OLD_MODEL_OPTIONS
+from train.config.change import FREE
 
 Count = Annotated[int, Field(ge=1)]
 Share = Annotated[float, Field(ge=0, le=1)]
@@ -187,11 +188,11 @@ class ModelConfig(Config):
     """The seed of all random weights."""
     export_dtype: Literal["float32", "float16"] = "float32"
     """The precision of the weights in the exported model."""
-    sampling_steps: Count = 50
+    sampling_steps: Annotated[Count, FREE] = 50
     """The default number of denoising steps for a generated clip."""
-    guidance: Annotated[float, Field(ge=1)] | None = None
+    guidance: Annotated[Annotated[float, Field(ge=1)] | None, FREE] = None
     """The default scale of classifier-free guidance; 1 turns it off. With null it is the base's own: 6, or 5 for Wan."""
-    gate_scene_flow: bool = True
+    gate_scene_flow: Annotated[bool, FREE] = True
     """Post-process generated scene flow: set it to 0 where the generated mask is static. The paper does not."""
     fps: Annotated[float, Field(gt=0)] | None = None
     """The default frame rate of a generated clip. With null, the exported model stores the rate of most training samples."""

@@ -69,10 +69,10 @@ def changed_video(source: Path, out: Path) -> Case:
 
 def half_copied_video(source: Path, out: Path) -> Case:
     """Its time range ends after the video, so the whole file was used only in part too."""
-    whole = quick.video(source / "a.mp4", 0, frames=30).read_bytes()
+    quick.video(source / "a.mp4", 0, frames=30)
     (listed := source / "list.csv").write_text("video,start,end\na.mp4,0,10\n")
     run_annotate(listed, out, RECIPE)
-    (source / "a.mp4").write_bytes(whole[: len(whole) * 7 // 10])
+    quick.video(source / "a.mp4", 0, frames=12)  # the beginning of a stream can be read, and looks complete
     clips = clips_of("a", firsts=tuple(range(0, 30, 5)))
     return Case(clips, lambda out: run_annotate(listed, out, RECIPE), clips, "its old clips are kept")
 

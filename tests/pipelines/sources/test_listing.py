@@ -160,6 +160,7 @@ def test_own_output_inside_the_source_is_not_footage(tmp_path: Path, capsys: pyt
     """These folders are of earlier releases, and have no record."""
     ours = ["out/report/clips/a.mp4", "out/selection.parquet", "run/recipe.yaml", "run/events.jsonl", "run/p/1.mp4"]
     ours += ["x/export.json", "x/exported/a.json", "x/rgb/a.mp4", "x/a/images/0.png", "x/a/images/1.png"]
+    ours += ["one/transforms.json", "one/depth_exr/0.exr", "one/images/0.png", "one/images/1.png"]
     theirs = [
         "a.mp4",
         "other/export.json",
@@ -173,7 +174,9 @@ def test_own_output_inside_the_source_is_not_footage(tmp_path: Path, capsys: pyt
     for source in (tmp_path, tmp_path / "**/*.mp4"):
         found = [entry.uri.removeprefix(f"{tmp_path}/") for entry in sources.entries(str(source))]
         assert found == [name for name in theirs if name.endswith(".mp4")]
-    assert f"({tmp_path}/x): holds an export, which worldreel wrote" in capsys.readouterr().err
+    said = capsys.readouterr().err
+    assert f"({tmp_path}/x): holds an export, which worldreel wrote" in said
+    assert f"({tmp_path}/one): holds the export of one clip" in said
     assert f"{tmp_path}/x/rgb/a.mp4" in [entry.uri for entry in sources.entries(str(tmp_path / "x"))]
 
 

@@ -1,0 +1,161 @@
+"""A law: after one input has changed, a command gives in its own folder what it gives in a new one, or refuses and changes nothing.
+
+A refusal is right only where the tables here expect it.
+"""
+
+import contextlib
+import shlex
+import shutil
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import cv2
+import numpy as np
+import pytest
+
+from curate.checks import Checks
+from shared import shards
+from shared.shards import codecs
+from tests.support import living, scene
+from tests.support.command import KNOWN_FOCAL, ONE_STEP_EACH, refusal, worldreel
+
+pytestmark = pytest.mark.usefixtures("without_plots")
+
+CUT = f"{KNOWN_FOCAL} --set=cut.frames=5 --set=cut.min_frames=5 --set=cut.fps=24 --set=cut.height=48 --set=cut.width=64"
+ANNOTATE = f"annotate list.csv TO --inline --recipe embedded {CUT}"
+CURATE = "curate TO --set=duplicates=null " + " ".join(f"--set=checks.{name}=null" for name in Checks.model_fields)
+"""It keeps every clip."""
+CONSUMERS = (
+    "publish out TO",
+    "publish out TO --kept",
+    "export out --kept --format realestate10k --workers 1 --to TO",
+    "look out --to TO",
+    "evaluate audit out TO --workers 1",
+)
+
+
+def run(command: str, to: str = "out") -> str:
+    return worldreel(*shlex.split(command.replace("TO", to)))
+
+
+def stored(folder: str) -> dict[str, bytes]:
+    """Every file but the record. A page may name its own folder."""
+    paths = (path for path in Path(folder).rglob("*") if path.is_file() and ".worldreel" not in path.parts)
+    return {str(path.relative_to(folder)): path.read_bytes().replace(folder.encode(), b"TO") for path in paths}
+
+
+def film(name: str, kind: str, frames: int = 5) -> None:
+    clip = scene.clip(kind, frames=3 * frames, height=48, width=64, focal=60.0)
+    Path(f"{name}.mp4").write_bytes(codecs.encode_rgb(clip.rgb[::3].copy(), 24.0, crf=14))
+
+
+def edit_list(old: str, new: str) -> None:
+    Path("list.csv").write_text(Path("list.csv").read_text().replace(old, new))
+
+
+def add_video() -> None:
+    film("c", "dolly")
+    edit_list("b.mp4,", "c.mp4,a hall,MIT\nb.mp4,")
+
+
+def remove_video() -> None:
+    run("remove TO b.mp4")
+    edit_list("b.mp4,a room,MIT\n", "")
+
+
+CHANGES: dict[str, tuple[Callable[[], object], str, bool]] = {
+    "licence": (lambda: edit_list("CC-BY-4.0", "CC-BY-NC-4.0"), "", True),
+    "video": (lambda: film("a", "orbit"), "", True),
+    "caption": (lambda: edit_list("a street", "a park"), "", True),
+    "recipe": (lambda: None, "--redo --set=cut.height=40", True),
+    "added video": (add_video, "", False),
+    "removed video": (remove_video, "", False),
+}
+"""What the user does, what `annotate` is told then, and whether the selection is out of date afterwards."""
+
+
+def check_again(command: str, folder: str) -> None:
+    shutil.rmtree("result9", ignore_errors=True)
+    run(command, folder)
+    run(command, "result9")
+    again, anew = stored(folder), stored("result9")
+    assert again.keys() == anew.keys(), command
+    assert not [name for name in anew if again[name] != anew[name]], command
+
+
+@pytest.fixture
+def here(tmp_path: Path) -> Iterator[None]:
+    with contextlib.chdir(tmp_path):
+        yield
+
+
+@pytest.mark.usefixtures("here")
+@pytest.mark.parametrize(
+    "history",
+    [("licence", "video"), *(pytest.param((name,), marks=pytest.mark.release) for name in CHANGES)],
+    ids=", ".join,
+)
+def test_results_follow_the_clips(history: tuple[str, ...]) -> None:
+    film("a", "follow")
+    film("b", "lateral")
+    Path("list.csv").write_text("video,caption,licence\na.mp4,a street,CC-BY-4.0\nb.mp4,a room,MIT\n")
+    run(ANNOTATE)
+    run(CURATE)
+    for number, command in enumerate(CONSUMERS):
+        run(command, f"result{number}")
+    for name in history:
+        change, options, is_outdated = CHANGES[name]
+        before = living.contents(Path("out"))
+        change()
+        run(f"{ANNOTATE} {options}")
+        run(f"{ANNOTATE} {options}", fresh := f"fresh-{name.split()[0]}")
+        assert before != living.contents(Path("out")) == living.contents(Path(fresh))
+
+        for number, command in enumerate(CONSUMERS):
+            if is_outdated and "--kept" in command:
+                files = stored(f"result{number}")
+                assert "worldreel curate" in refusal(*command.replace("TO", f"result{number}").split())
+                assert stored(f"result{number}") == files
+            elif "--kept" in command:
+                check_again(command, f"result{number}")
+        if is_outdated:
+            assert "worldreel curate" in refusal("clips", "out", "--kept")
+            assert "worldreel curate" in refusal("train", "out", "run", *ONE_STEP_EACH)
+        run(CURATE)
+        run(CURATE, fresh)
+        assert living.selected("out") == living.selected(fresh)
+        for number, command in enumerate(CONSUMERS):
+            check_again(command, f"result{number}")
+    check_again("publish out TO --codec plain", "result0")
+
+
+def generated(folder: str) -> dict[str, Any]:
+    clips = shards.read_clips(folder, ["rgb"])
+    return {clip.id: (clip.caption, clip.rgb.tobytes()) for clip in clips}
+
+
+@pytest.mark.usefixtures("here")
+def test_results_follow_the_model(trained: Path) -> None:
+    """Generated clips accumulate: one that another model, image or prompt gives replaces none."""
+    shutil.copytree(trained / "run", "run")
+    command, known = "generate run TO --image first.png --steps 1 --guidance 1", dict[str, Any]()
+    longer = [option.replace("joint}, steps: 1", "joint}, steps: 2") for option in ONE_STEP_EACH]
+
+    def paint(gray: int) -> str:
+        cv2.imwrite("first.png", np.full((64, 96, 3), gray, np.uint8))
+        return ""
+
+    def train_on() -> str:
+        run("publish run TO", "result0")
+        worldreel("train", trained / "data", "run", *longer)
+        check_again("publish run TO", "result0")
+        return ""
+
+    for number, change in enumerate((lambda: paint(99), lambda: paint(30), train_on, lambda: "--seed 3 --prompt a")):
+        options = change()
+        run(f"{command} {options}", "made")
+        run(f"{command} {options}", f"fresh{number}")
+        known |= generated(f"fresh{number}")
+        assert generated("made") == known
+        assert len(known) == number + 1

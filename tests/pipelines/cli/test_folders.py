@@ -1,0 +1,245 @@
+"""A law: any command into any folder changes no file that is not its own.
+
+The tables here say whose a folder is. They know nothing of the record.
+"""
+
+import contextlib
+import io
+import re
+import shlex
+import shutil
+import sys
+import tarfile
+from collections.abc import Iterator
+from dataclasses import dataclass
+from fnmatch import fnmatch
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+import typer
+
+from pipelines import cli
+from shared import output, shards
+from shared.output import kinds
+from tests.support.command import KNOWN_FOCAL, ONE_STEP_EACH, SMALL
+from tests.support.networks.text_models import chat_server, save_embedder
+
+pytestmark = pytest.mark.usefixtures("without_plots")
+
+ROOT = Path(__file__).parents[3]
+TRAIN = shlex.join(ONE_STEP_EACH)
+
+
+@dataclass(frozen=True)
+class Writer:
+    """A command that fills the folder TO."""
+
+    command: str
+    reads: str | None = "out"
+    """The folder that it reads."""
+    slow_as: kinds.Kind | None = None
+    """For a command that takes minutes: its kind. It is only tried where it must be refused; its own tests do the rest."""
+
+
+WRITERS = {
+    "annotation": Writer(f"annotate videos TO --inline --limit 1 {KNOWN_FOCAL} {shlex.join(SMALL)}", reads=None),
+    "training": Writer(f"train out TO {TRAIN}"),
+    "generation": Writer("generate run TO --image first.png --steps 1 --guidance 1", reads="run"),
+    "publication": Writer("publish out TO"),
+    "model": Writer("publish run TO", reads="run"),
+    "export": Writer("export out --format realestate10k --workers 1 --to TO"),
+    "clip export": Writer("export out CLIP --format colmap --to TO"),
+    "page": Writer("look out CLIP --to TO"),
+    "audit": Writer("evaluate audit out TO --sample 1 --workers 1"),
+    "repair": Writer("evaluate audit out findings --sample 1 --workers 1 --repair TO"),
+    "text cache": Writer("tools cache-text out TO --recipe tiny"),
+    "room scores": Writer("evaluate rooms TO --count 1", reads=None, slow_as=kinds.ROOM_SCORES),
+    "ablation": Writer(f"evaluate ablate out TO --recipe tiny {TRAIN}", slow_as=kinds.ABLATION),
+    "sweep": Writer("evaluate sweep out TO", slow_as=kinds.SWEEP),
+    "demo": Writer("demo TO", reads=None, slow_as=kinds.DEMO),
+}
+"""By the name of the folder that each one fills."""
+RELEASED = {"out": "annotation", "run": "training", "generated": "generation"}
+"""The folders of a release, which have no record, and whose they are."""
+WITH_CLIPS = ("annotation", "generation", "publication", "repair")
+EDITORS = {
+    "curate TO --set keep=flag": (WITH_CLIPS, "selection.* report/*"),
+    "tools score TO": (WITH_CLIPS, "shards/*.parquet"),
+    "tools embed TO --inline --set embedding.model=siglip": (WITH_CLIPS, "shards/*.parquet embedding.yaml"),
+    "tools caption TO --inline SERVER": (WITH_CLIPS, "shards/*.parquet"),
+    "remove TO videos/good.mp4": (("annotation",), "*"),
+}
+"""Commands that change a folder which another one has filled: the folders that they accept, and the files that they may change."""
+FILE_WRITERS = (
+    "evaluate labels out out --json TO",
+    "evaluate model generation --json TO",
+    "evaluate calibrate out --to TO",
+    "look out CLIP --to other --ply TO",
+    "look out CLIP --to other --rerun TO",
+)
+READERS = ("status TO", "clips TO", "curate TO --dry-run")
+WITHOUT_FOLDER = (
+    *("config", "evaluate latents", "tools datasets", "tools check-cluster"),
+    *("tools weights list", "tools weights fetch", "tools weights check"),
+)
+USER_FILES = (".git/HEAD", "notes.txt", "mine/photo.png", "shards/notes.txt", "report/mine.html", "videos/holiday.mp4")
+
+
+class World:
+    """A folder with the inputs of all commands, and with the results of each one."""
+
+    def __init__(self, root: Path, server: str) -> None:
+        self.root, self._server = root, server
+        self._clip = next(shards.read_clips(root / "out", ())).id
+
+    def run(self, command: str, to: Path | str) -> tuple[bool, str]:
+        """Whether the command succeeds, and what it prints."""
+        line = command.replace("CLIP", self._clip).replace("SERVER", self._server)
+        words = [str(to) if word == "TO" else word for word in shlex.split(line)]
+        with (
+            contextlib.chdir(self.root),
+            patch.object(sys, "argv", ["worldreel", *words]),
+            contextlib.redirect_stdout(said := io.StringIO()),
+            contextlib.redirect_stderr(said),
+        ):
+            return cli.run() == 0, said.getvalue()
+
+    def refuses(self, command: str, to: Path, watched: Path | None = None) -> str:
+        """The sentence of a refusal that names the place and changes nothing."""
+        before = state(watched or to)
+        has_succeeded, said = self.run(command, to)
+        assert not has_succeeded, (to.name, said)
+        assert state(watched or to) == before, (to.name, said)
+        sentence = said.splitlines()[-1]
+        assert sentence.startswith("worldreel: ")
+        assert to.name in sentence
+        return sentence
+
+    def folders(self) -> Iterator[tuple[Path, str]]:
+        """A folder of every kind, with the name of its writer."""
+        yield from ((self.root / name, name) for name in WRITERS)
+        yield from ((self.root / "2dfab80" / name, owner) for name, owner in RELEASED.items())
+
+
+def state(folder: Path) -> dict[str, tuple[int, int, int]]:
+    """What changes when a file is written, also with the same bytes. A folder may get a record and a lock.
+
+    The journal of an OUT is left out, because it lists the copies that were made, for `remove`.
+    """
+    found = {str(path.relative_to(folder)): path.lstat() for path in folder.rglob("*") if not path.is_dir()}
+    kept = {name: stat for name, stat in found.items() if ".worldreel/" not in name and name != "journal.jsonl"}
+    return {name: (stat.st_ino, stat.st_size, stat.st_mtime_ns) for name, stat in kept.items()}
+
+
+def put_user_files(folder: Path, names: tuple[str, ...] = USER_FILES) -> dict[str, tuple[int, int, int]]:
+    for name in names:
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text("This is mine.\n")
+    return {name: stat for name, stat in state(folder).items() if name in names}
+
+
+@pytest.fixture(scope="module")
+def world(annotated: Path, trained: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
+    """Each writer has filled a folder in which the user had files."""
+    root = tmp_path_factory.mktemp("world")
+    for name, folder in (("out", trained / "data"), ("run", trained / "run")):
+        shutil.copytree(folder, root / name)
+    (root / "videos").mkdir()
+    shutil.copy(annotated / "videos" / "good.mp4", root / "videos")
+    shutil.copy(ROOT / "tests" / "released" / "first.png", root)
+    with tarfile.open(ROOT / "tests" / "released" / "2dfab80.tar.xz") as tar:
+        tar.extractall(root, filter="data")
+    save_embedder(root / "siglip")
+    with chat_server() as server, patch("train.monitoring.log.Log.draw"):
+        world = World(root, shlex.join(f"--set={option}" for option in server.options))
+        inputs = {name: state(root / name) for name in ("out", "run", "videos")}
+        for name, writer in WRITERS.items():
+            mine = put_user_files(root / name)
+            if writer.slow_as is None:
+                has_succeeded, said = world.run(writer.command, name)
+                assert has_succeeded, said
+            else:
+                with output.write(root / name, writer.slow_as) as target:
+                    target.put("result", "", {"result.txt": b"result"})
+            assert mine.items() < state(root / name).items(), name
+            assert {name: state(root / name) for name in inputs} == inputs, name
+        yield world
+
+
+def test_the_tables_have_every_command() -> None:
+    def walk(command: Any, path: tuple[str, ...]) -> Iterator[str]:
+        if not hasattr(command, "commands"):
+            yield " ".join(path)
+        for name, each in getattr(command, "commands", {}).items():
+            yield from () if each.hidden else walk(each, (*path, name))  # a hidden one is a former name
+
+    lines = [*(writer.command for writer in WRITERS.values()), *EDITORS, *FILE_WRITERS, *READERS, *WITHOUT_FOLDER]
+    commands = set(walk(typer.main.get_command(cli.app), ()))
+    assert len(commands) > 20
+    assert not [command for command in commands if not any(f"{line} ".startswith(f"{command} ") for line in lines)]
+
+
+@pytest.mark.parametrize("name", WRITERS)
+def test_a_writer_refuses_other_folders_and_its_input(world: World, name: str) -> None:
+    writer = WRITERS[name]
+    for folder, owner in world.folders():
+        if owner != name:
+            world.refuses(writer.command, folder)
+    if writer.reads is not None:
+        world.refuses(writer.command, world.root / writer.reads)
+    world.refuses(writer.command, world.root / "out" / "shards", watched=world.root / "out")
+
+
+@pytest.mark.parametrize("name", [name for name, writer in WRITERS.items() if writer.slow_as is None])
+def test_a_writer_keeps_the_users_files_in_its_own_folder(world: World, name: str, tmp_path: Path) -> None:
+    folder = shutil.copytree(world.root / name, tmp_path / "copy", symlinks=True)
+    mine = put_user_files(folder, ("later.txt", "shards/later.txt", "frames/later.png", *USER_FILES))
+    has_succeeded, said = world.run(WRITERS[name].command, folder)
+    assert has_succeeded, said
+    assert mine.items() < state(folder).items()
+
+
+@pytest.mark.parametrize("count", [1, pytest.param(99, marks=pytest.mark.release)])
+@pytest.mark.parametrize("name", [name for name, writer in WRITERS.items() if writer.slow_as is None])
+def test_a_writer_replaces_no_file_of_the_users(world: World, name: str, count: int, tmp_path: Path) -> None:
+    """The user has a file under a name that the command wants. Names with a hash, as those of shards, are worldreel's own."""
+    written = sorted(state(world.root / name).keys() - set(USER_FILES), key=lambda path: (path.count("/"), path))
+    by_folder = {path.partition("/")[0]: path for path in written if not re.search("^shards/|[0-9a-f]{16}", path)}
+    for number, path in enumerate([*by_folder.values()][:count]):
+        put_user_files(folder := tmp_path / f"folder{number}", (path,))
+        assert path.partition("/")[0] in world.refuses(WRITERS[name].command, folder)
+
+
+@pytest.mark.parametrize("command", EDITORS)
+def test_an_editor_changes_only_its_own_files(world: World, command: str, tmp_path: Path) -> None:
+    owners, patterns = EDITORS[command]
+    put_user_files(tmp_path / "plain")
+    for folder, owner in (*world.folders(), (tmp_path / "plain", "user")):
+        if owner not in owners:
+            world.refuses(command, folder)
+            continue
+        copy = shutil.copytree(folder, tmp_path / "copies" / folder.name)
+        mine, before = put_user_files(copy), state(copy)
+        _, said = world.run(command, copy)  # it may find nothing to keep or to remove
+        assert "Traceback" not in said
+        changed = {name for name, _ in before.items() ^ state(copy).items()}
+        assert not changed & mine.keys(), owner
+        assert not [name for name in changed if not any(fnmatch(name, each) for each in patterns.split())], owner
+
+
+@pytest.mark.parametrize("command", FILE_WRITERS)
+def test_an_option_that_names_a_file_replaces_none_of_the_users(world: World, command: str, tmp_path: Path) -> None:
+    put_user_files(tmp_path, ("mine",))
+    world.refuses(command, tmp_path / "mine", watched=tmp_path)
+    world.refuses(command, world.root / "out" / "selection.parquet", watched=world.root / "out")
+
+
+@pytest.mark.parametrize("command", READERS)
+def test_a_reader_changes_nothing(world: World, command: str) -> None:
+    for folder, _ in world.folders():
+        before, names = state(folder), {*folder.rglob("*")}
+        assert "Traceback" not in world.run(command, folder)[1]
+        assert {name for name, _ in before.items() ^ state(folder).items()} <= {"loss.png"}  # `status` draws it anew
+        assert {path.name for path in names ^ {*folder.rglob("*")}} <= {"loss.png"}
