@@ -66,7 +66,7 @@ class FindDynamic:
             dynamic, instances = _decide_with_given(clip, found, vote), clip.instances
         else:
             tracker = Tracker(clip, clip.flow, self.segment, self.every)
-            dynamic, instances = _decide_with_sam(clip, found, vote, tracker, small, nearness > 1)
+            dynamic, instances = _decide_with_sam(clip, found, vote, tracker, small, nearness)
         if not is_measured:
             dynamic |= _find_attached(clip, nearness)
         dynamic &= ~hidden
@@ -108,7 +108,7 @@ def _decide_with_given(clip: AnnotatedClip, found: _Evidence, vote: voting.Vote)
 
 
 def _decide_with_sam(
-    clip: AnnotatedClip, found: _Evidence, vote: voting.Vote, tracker: Tracker, flow: Flow, is_near: Masks
+    clip: AnnotatedClip, found: _Evidence, vote: voting.Vote, tracker: Tracker, flow: Flow, nearness: voting.Maps
 ) -> tuple[Masks, Instances]:
     """Only instances move: those that the clip has, and those that SAM finds where the evidence points.
 
@@ -124,7 +124,7 @@ def _decide_with_sam(
     is_part = every_id != owners
     if (prompted := ids * (_paint(moves, ids) & (ids > num_given))).any():
         by_flow = (of_pixels > DYNAMIC_LOGIT) & ~is_part[ids]  # flow smears an instance's motion over what it touches
-        by_depth = (odds > DYNAMIC_LOGIT) & (found.of_objects > found.of_pixels) & is_near
+        by_depth = (odds > DYNAMIC_LOGIT) & (found.of_objects > found.of_pixels) & (nearness > 1)
         moves[:, verify.find_static(clip, flow, tracker.keyframes, prompted, by_flow, by_depth)] = False
     stays = moves.any(0) | (every_id <= num_given)
     is_whole = stays & ~is_part

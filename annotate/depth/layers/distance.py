@@ -88,7 +88,7 @@ def solve(seen: Mapping[int, Sighting], cameras: Cameras, fps: float, flicker: f
     is_ground = (of["ground_slope"] > 0) & of["is_whole"]
     compared = is_ground & known if (is_ground & known).any() else is_ground
     gap = np.median((of["ground"] - start[at])[compared]) if compared.any() else np.inf
-    contact = float(cauchy_weight(np.array(gap**2), CONTACT) ** 2)
+    contact = cauchy_weight(np.array([gap**2]), CONTACT).item() ** 2
     steps = np.isfinite(of["step"])
     measured = [
         measure(known, 0, anchor, sigma),
