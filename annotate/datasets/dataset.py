@@ -53,7 +53,7 @@ class Facts:
     """None if undocumented. Every frame is then used, and the clip gets the recipe's frame rate."""
     height: int
     width: int
-    shots: tuple[Int64[np.ndarray, " N"], ...]
+    shots: tuple[Int64[np.ndarray, " _"], ...]
     """Numbers of the existing frames, in ascending order. A clip lies within one shot; a missing number is a gap."""
     metric: bool = True
     static: bool = False

@@ -23,8 +23,8 @@ calls: Counter[object] = Counter()
 """Cleared before each test and fixture, so that which calls are checked does not depend on the tests that ran before."""
 
 _check = jaxtyping.jaxtyped
-_beartype = beartype(conf=BeartypeConf(is_pep484_tower=True))
-"""An int is a float, as for pyright. Otherwise a test that passes 1 for 1.0 fails only if that call happens to be checked."""
+_beartype = beartype(conf=BeartypeConf(is_pep484_tower=True, is_random=False))
+"""An int is a float, as for pyright. Of a list, the first item is checked: a random one would fail a test only now and then."""
 
 
 def jaxtyped(decorated: Any = None, *, typechecker: Any) -> Any:

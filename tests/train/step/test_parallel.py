@@ -25,6 +25,8 @@ from train.models import parts, sequence
 from train.monitoring.log import read
 from train.step import parallel, stages, update
 
+pytestmark = pytest.mark.timeout(1800)  # the first test waits for all trainings on two ranks
+
 SHARDED = Parallel(mode="fsdp", activation_checkpointing="none")
 STAGE_ENDS = [launched.STEPS * number for number in (1, 2, 3)]
 
