@@ -233,7 +233,8 @@ def _flow_and_rigid_flow(field: Field, pair: Pair) -> tuple[Tensor, Tensor]:
     """Returns the dataset's flow and the rigid flow at the pair's pixels with valid flow."""
     known = pair.picked & field.valid
     uv, z = pair.geometry.reproject(0, 1, known)
-    return _tensor(field.values[known])[z > 0], (uv - camera.pixel_centers(*known.shape)[known])[z > 0]
+    rigid_flow = uv - camera.pixel_centers(*known.shape)[torch.from_numpy(known)]
+    return _tensor(field.values[known])[z > 0], rigid_flow[z > 0]
 
 
 def _tensor(array: np.ndarray | None) -> Tensor:
