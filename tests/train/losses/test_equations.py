@@ -95,6 +95,8 @@ def test_the_literal_options_give_the_papers_losses(models, position, monkeypatc
     options = re.findall(r"`--set (phases\.[^`]+)`", PAGE.read_text())
     generator, decoder, joint = (phase.stage for phase in recipes.train_recipe("paper", options).phases)
     batch = sample.collate([sample.from_clip(scene.tiny("many_moving"), 9, HEIGHT, WIDTH)])
+    batch.key_valid[..., :8] = False
+    batch.world_from_cam[0, -1, 0, 3] += 3  # into the linear part of the Huber loss
     label, noise = _arrays(batch), Noise(seed=0, positions=(position,))
     calls, predict = [], dit.predict
     monkeypatch.setattr(dit, "predict", lambda *given: calls.append(given) or predict(*given))
