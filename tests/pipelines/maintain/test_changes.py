@@ -20,7 +20,7 @@ from shared.source_map import load_frames
 from tests.support import living
 from tests.support.disturbances import panning
 from tests.support.workers import quick
-from tests.support.workers.threads import run_annotate
+from tests.support.workers.threads import failing, run_annotate
 
 Capture = pytest.CaptureFixture[str]
 
@@ -166,13 +166,13 @@ def test_a_row_that_leaves_its_list_is_missing_and_can_be_removed_alone(
 def test_redo_and_retry_do_not_lose_the_clips_of_a_missing_video(source: Path, tmp_path: Path, capsys: Capture) -> None:
     out, recipe = tmp_path / "out", quick.recipe()
     (source / "broken.mp4").write_bytes(b"no video")
-    run_annotate(source, out)
+    run_annotate(source, out, start_pool=failing(recipe, "annotate", 1))
     before = living.clips(out)
-    (source / "b.mp4").unlink()
-    with pytest.raises(InputError, match=r"b\.mp4: cannot be read, so --redo would lose its clips"):
+    (source / "a.mp4").unlink()
+    with pytest.raises(InputError, match=r"a\.mp4: cannot be read, so --redo would lose its clips"):
         run_annotate(source, out, recipe.changed(cut=recipe.cut.changed(height=32)), redo=True)
     run_annotate(source, out, retry="failed")
-    assert "b.mp4: cannot be read, so it is not retried" in capsys.readouterr().err
+    assert "a.mp4: cannot be read, so it is not retried" in capsys.readouterr().err
     assert living.clips(out) == before
 
 

@@ -238,7 +238,7 @@ def test_cached_text_has_every_prompt_of_the_run(tmp_path):
     root = _write(tmp_path / "out", _clip(), MOTION, MOTION | _partial("depth") | {"caption": "A hall"})
     recipe, folder = ranks.generator(1, batch=6, partial_clips=True, motion_words=0.5), tmp_path / "text"
     training.cache_text(root, str(folder), recipe)
-    assert len(list(folder.iterdir())) == 5  # both captions with and without words, and the empty prompt
+    assert len(list(folder.glob("*.safetensors"))) == 5  # both captions with and without words, and the empty prompt
     model = recipe.model.changed(text=recipe.model.text.changed(kind="cached", folder=str(folder)))
     assert loop.train(recipe.changed(model=model), root, str(tmp_path / "run")).finished
 
