@@ -1,6 +1,7 @@
 """The published architectures at a tiny size with random weights, so that a recipe runs without downloads."""
 
 from functools import partial
+from importlib import import_module
 
 import torch
 import transformers
@@ -51,8 +52,12 @@ def shrink(monkeypatch):
     monkeypatch.setitem(sea_raft.BLOCKS, "S", (1, 1, 1))
     monkeypatch.setitem(sea_raft.ITERATIONS, "S", 1)
     monkeypatch.setattr(detector, "SHORT_SIDE_ON_CPU_PX", 64)
-    monkeypatch.setattr(transformers, "ResNetConfig", partial(transformers.ResNetConfig, **TINY_RESNET))
-    monkeypatch.setattr(transformers, "DetrConfig", partial(transformers.DetrConfig, **TINY_DETR))
+    import_module(
+        "transformers.processing_utils"
+    )  # it replaces the module `transformers`, and so drops earlier patches
+    current = import_module("transformers")
+    monkeypatch.setattr(current, "ResNetConfig", partial(transformers.ResNetConfig, **TINY_RESNET))
+    monkeypatch.setattr(current, "DetrConfig", partial(transformers.DetrConfig, **TINY_DETR))
     monkeypatch.setattr(detector, "SHORT_SIDE_PX", 64)
     monkeypatch.setattr(segmenter, "SIZE_PX", 224)
 
