@@ -253,7 +253,7 @@ class _Trainer:
                 try:
                     result = stepper(batches, self.step, self.step - first, self.stop)
                 except NotFinite as error:
-                    raise InputError(f"{error}; {self.progress.advise_going_back(self.step)}") from None
+                    self.progress.stop_not_finite(error)
                 meter.step(self.stream.size(self.step), stepper.recipe.batch)
                 self.progress.count(result.loss, result.norm, result.skipped)
                 self.stopping, stepper.is_torn = result.stopping, False

@@ -103,7 +103,14 @@ class Progress:
         self.record.health.num_diverged = 0
         self._confirm()
 
-    def advise_going_back(self, bad_step: int) -> str:
+    def stop_not_finite(self, error: InputError) -> NoReturn:
+        """Ends the run at a gradient that is not finite. After healthy steps, a damaged label is as likely as a divergence."""
+        advice = self._advise_going_back(self.step)
+        if self.record.health.is_suspect:
+            raise Diverged(f"{self.request.run}: has diverged, {error}; {advice}") from None
+        raise InputError(f"{error}; unless a label is damaged, the run has diverged; {advice}") from None
+
+    def _advise_going_back(self, bad_step: int) -> str:
         """Keeps the last healthy checkpoint, and returns the command that goes back to it."""
         return self.request.advise_going_back(self.recipe, self.checkpoints.keep_healthy(), bad_step)
 
@@ -118,7 +125,7 @@ class Progress:
         )
 
     def _warn_diverged(self) -> None:
-        sentence = f"{self._describe_divergence()}; {self.advise_going_back(self.step - 1)} unless it recovers"
+        sentence = f"{self._describe_divergence()}; {self._advise_going_back(self.step - 1)} unless it recovers"
         for step in checkpoints.kept(self.checkpoints.folder)[-1:]:
             release = terminal.command("rm", str(checkpoints.keep_file(self.checkpoints.folder, step)))
             sentence += f"; the checkpoint of step {step} stays until then, or until `{release}`"
@@ -126,6 +133,6 @@ class Progress:
 
     def _stop_diverged(self) -> NoReturn:
         raise Diverged(
-            f"{self._describe_divergence()}; {self.advise_going_back(self.step - 1)}, "
+            f"{self._describe_divergence()}; {self._advise_going_back(self.step - 1)}, "
             "or accept it with a larger value of the option `divergence`"
         )

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from pydantic import BaseModel
+from pydantic import BaseModel, Field
 
 from shared import config, files, tables
 from shared.config import to_inline_yaml
@@ -39,16 +39,24 @@ class Command(BaseModel):
     options: list[str] = []
     """The values of `--set`."""
     back_to: int | None = None
+    launch: list[str] = Field([], exclude=True)
+    """The words of `--ranks` and `--address`. Advised commands repeat them, but they do not make another request."""
 
     @classmethod
     def typed(
-        cls, outs: Sequence[str], run: str, recipe: str, options: Sequence[str], back_to: int | None
+        cls,
+        outs: Sequence[str],
+        run: str,
+        recipe: str,
+        options: Sequence[str],
+        back_to: int | None,
+        launch: Sequence[str] = (),
     ) -> "Command":
         """The command with these arguments. An edited recipe file makes another one, but for RUN's own, which training rewrites."""
         path = Path(recipe)
         if path.suffix in (".yaml", ".yml") and path.resolve() != Path(run, "recipe.yaml").resolve():
             recipe = config.digest(yaml.safe_dump(yaml.safe_load(tables.read_text(recipe))))
-        return cls(outs=_names(outs), recipe=recipe, options=list(options), back_to=back_to)
+        return cls(outs=_names(outs), recipe=recipe, options=list(options), back_to=back_to, launch=list(launch))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -165,7 +173,7 @@ class Request:
         if self.back_to is None:
             return False
         if went_back := self._went_back():
-            return went_back != self.command
+            return went_back.model_dump() != self.command.model_dump()
         for path in checkpoints.committed(self.run / "checkpoints")[-1:]:
             with suppress(InputError):  # release 2dfab80 recorded only the step
                 done = record.of_checkpoint(path)
@@ -292,7 +300,7 @@ class Request:
         return [word for option, value in changed.items() for word in ("--set", f"{option}={to_inline_yaml(value)}")]
 
     def _command(self, *words: str) -> str:
-        return terminal.command("worldreel", "train", *self.outs, *words)
+        return terminal.command("worldreel", "train", *self.outs, *words, *self.command.launch)
 
 
 def _names(outs: Sequence[str]) -> list[str]:

@@ -48,7 +48,8 @@ def train(
     from pipelines.train import run as training
     from train.request import Command
 
-    typed = Command.typed(outs, run, recipe, set_, back_to)
+    launch = [f"--{name}={value}" for name, value in (("ranks", ranks), ("address", address)) if value]
+    typed = Command.typed(outs, run, recipe, set_, back_to, launch)
     if dry_run:
         print(training.plan(outs, run, config, ranks or 1, typed))
     else:

@@ -5,6 +5,7 @@ Most histories run the trainer's decisions and bookkeeping on real folders, with
 
 import json
 import random
+import re
 import shutil
 import threading
 from collections import Counter
@@ -17,6 +18,7 @@ from unittest.mock import Mock
 import pytest
 
 from pipelines import recipes
+from pipelines.train import rooms
 from shared import config
 from shared.errors import InputError
 from tests.support.training import histories, runs
@@ -44,7 +46,7 @@ def kill(*_):
 class Scripted:
     """The trainer without tensors. Its weights are the list of their steps, stored in the state of a checkpoint."""
 
-    diverges = True
+    diverges, scale = True, 1.0
 
     def __init__(self, folder: Path, base: Path, world) -> None:
         self.run, self.base, self.world, self.data = folder / "run", folder / "base", world, 0
@@ -53,6 +55,9 @@ class Scripted:
 
     def change_base(self, version: int) -> None:
         (self.base / "transformer" / "weights").write_text(str(version))
+
+    def recipe(self, options: histories.Options):
+        return recipe_of(options, self.base)
 
     def train(self, recipe, typed, event, event_step) -> str:
         asked = request.Request(
@@ -73,17 +78,18 @@ class Scripted:
         progress = Progress(asked, start, self.world)
         with closing(progress.log):
             if progress.is_at_end_of_phase:
-                progress.judge_last_weights(self._losses)
+                progress.judge_last_weights(partial(self._losses, self.weights[-1].kind))
             while record.step < recipe.num_steps:
                 index, first, last = recipe.phase_at(record.step)
                 phase = recipe.phases[index]
-                progress.begin_phase(phase, first, "", self._losses)
+                losses = partial(self._losses, phase.stage.kind)
+                progress.begin_phase(phase, first, "", losses)
                 for step in range(record.step, last):
                     if (event, event_step) == ("kill", step):
                         kill()
-                    progress.count(next(self._losses()), 1.0, False)
+                    progress.count(next(losses()), 1.0, False)
                     self.weights += (Step(index, phase.stage.kind, phase.learning_rate, self.data, recipe.seed, base),)
-                    progress.judge(self._losses)
+                    progress.judge(losses)
                     is_stopped = (event, event_step) == ("stop", step)
                     if record.step % recipe.checkpoints.every == 0 or record.step == last or is_stopped:
                         state = record.model_dump(mode="json") | {"weights": self.weights}
@@ -99,15 +105,16 @@ class Scripted:
         if model.exported:
             assert self._parse(json.loads((self.run / "model" / "weights").read_text())) == model.exported
 
-    def _losses(self):
+    def _losses(self, kind: str):
         """Broken weights give an explosion, and then four times the usual loss, with a lucky step now and then."""
         num_broken = sum(is_broken(self.weights[: number + 1]) for number in range(len(self.weights)))
         hovers = num_broken > 8 and len({step.data for step in self.weights}) == 1
+        scale = self.scale if kind == "generator" else 1.0
         for step in count(len(self.weights)):
             if not is_broken(self.weights):
-                yield 0.9 + step % 3 / 20
+                yield scale * (0.9 + step % 3 / 20)
             else:
-                yield (4.0 if step % 4 else 0.8) if hovers else 1e4
+                yield scale * ((4.0 if step % 4 else 0.8) if hovers else 1e4)
 
     def _save(self, folder: Path) -> None:
         folder.mkdir()
@@ -119,18 +126,14 @@ class Scripted:
 
 
 class Real:
-    """The trainer itself, started from a model that worldreel saved."""
+    """The trainer itself, started from a model that worldreel saved. It mixes rooms with an OUT that is named like their folder."""
 
     diverges = False
 
     def __init__(self, folder: Path, out: Path, hooks, monkeypatch) -> None:
-        self.run, self.base, self.out, self.hooks, self.monkeypatch = (
-            folder / "run",
-            folder / "base",
-            out,
-            hooks,
-            monkeypatch,
-        )
+        self.run, self.base, self.hooks, self.monkeypatch = folder / "run", folder / "base", hooks, monkeypatch
+        self.outs = [str(shutil.copytree(out, folder / "data"))]
+        self.outs.append(rooms.prepare_data("rooms:2", self.run, quick(("generator", 1)).sizes[0]))
         self.change_base(0)
         save = checkpoints.Checkpoints.save  # a thread must not outlive the process that is killed
         monkeypatch.setattr(checkpoints.Checkpoints, "save", lambda *given, wait: save(*given, wait=True))
@@ -138,11 +141,14 @@ class Real:
     def change_base(self, version: int) -> None:
         parts.build(ModelConfig(seed=version)).save(self.base)
 
+    def recipe(self, options: histories.Options):
+        return recipe_of(options, self.base).changed(mixture={"data": 1, "rooms": 1})
+
     def train(self, recipe, typed, event, event_step) -> str:
         self.hooks.clear()
         if event in ("kill", "stop"):
             self.hooks[event_step] = kill if event == "kill" else lambda _, stop: stop.set()
-        return loop.train(recipe, str(self.out), str(self.run), threading.Event(), None, typed.back_to, typed).message
+        return loop.train(recipe, self.outs, str(self.run), threading.Event(), None, typed.back_to, typed).message
 
     def check(self, model: Model, is_last: bool) -> None:
         """In the end, the weights are bit for bit those of an uninterrupted run of the predicted steps."""
@@ -152,22 +158,24 @@ class Real:
         self.hooks.clear()
         rates = iter([step.rate for step in model.exported])
         self.monkeypatch.setattr(update.Stepper, "_learning_rate", lambda *_: next(rates))
-        calm = recipe_of(model.options, self.base).changed(checkpoints={"every": 100})
-        runs.train(calm, self.out, self.run.with_name("calm"))
+        calm = self.recipe(model.options).changed(checkpoints={"every": 100})
+        loop.train(calm, self.outs, str(self.run.with_name("calm")))
         for part in ("transformer", "decoder", "vae"):
             runs.assert_equal(runs.weights(self.run, part), runs.weights(self.run.with_name("calm"), part))
 
 
 def recipe_of(options: histories.Options, base: Path):
     adam = {"warmup_steps": 0, "ema_decay": 0.9}
-    return quick(*options.phases, seed=options.seed, checkpoints=SAVING, adam=adam, model={"base": str(base)})
+    changes = {"seed": options.seed, "allow_other_selection": options.allows_other_data, "model": {"base": str(base)}}
+    return quick(*options.phases, checkpoints=SAVING, adam=adam, **changes)
 
 
 def live(seed: int, trainer, num_commands: int, monkeypatch) -> Counter:
     """Runs one history, and compares RUN with the model after every command. Returns how often each case occurred."""
     rng, run, seen = random.Random(seed), trainer.run, Counter()
-    model = Model(histories.first_options(rng, trainer.diverges))
-    monkeypatch.setitem(recipes.TRAIN, "tiny", recipe_of(model.options, trainer.base))
+    is_warm = trainer.diverges and seed % 5 == 0
+    model, trainer.scale = Model(histories.first_options(rng, trainer.diverges, is_warm)), 1e-4 if is_warm else 1.0
+    monkeypatch.setitem(recipes.TRAIN, "tiny", trainer.recipe(model.options))
 
     def issue(command: Command, event: str = "", is_advised: bool = False) -> tuple[str, str]:
         goes_back, before = model.goes_back(command), runs.snapshot(run)
@@ -175,7 +183,8 @@ def live(seed: int, trainer, num_commands: int, monkeypatch) -> Counter:
         num_events = len(read(run / "events.jsonl"))
         print(seed, command, event, event_step)
         expected = model.run(command, event, event_step)
-        typed = request.Command.typed(["out"], str(run), "tiny", command.options, command.back_to)
+        launch = [f"--ranks={event_step + 1}"]  # a requeued job may get other machines
+        typed = request.Command.typed(["out"], str(run), "tiny", command.options, command.back_to, launch)
         with monkeypatch.context() as patch:
             if event == "kill at the start":
                 patch.setattr(request.Request, "remember", kill)
@@ -187,6 +196,7 @@ def live(seed: int, trainer, num_commands: int, monkeypatch) -> Counter:
             except Killed:
                 said, found = "", "killed"
         assert found == expected, said
+        assert all(text.endswith(launch[0]) for text in re.findall(r"`(worldreel train [^`]+)`", said))
         if is_advised:
             assert found != "refused", said
             assert goes_back == (command.back_to is not None)
@@ -236,7 +246,9 @@ def disturb(rng: random.Random, trainer, model: Model, issue) -> None:
         model.base = None
         shutil.rmtree(trainer.base, ignore_errors=True)
     elif chance < 0.4 and trainer.diverges:
-        model.data = trainer.data = rng.randrange(2)
+        model.data = trainer.data = 1 - model.data if model.went_back else rng.randrange(2)
+        if model.went_back:
+            issue(model.went_back)
     elif chance < 0.5 and model.kept:
         model.kept.remove(step := rng.choice(sorted(model.kept)))
         checkpoints.keep_file(folder, step).unlink()

@@ -222,7 +222,9 @@ def test_a_loss_that_is_not_finite_names_its_terms_and_its_sample(root, tmp_path
     (event,) = events(tmp_path, "gradient_not_finite")
     assert event["losses"] == ["scene_flow", "total"]
     assert len(event["samples"]) == 1
-    assert f"in {event['samples'][0]}; go back with" in str(refusal.value)
+    assert f"in {event['samples'][0]}; unless a label is damaged, the run has diverged; go back with" in str(
+        refusal.value
+    )
 
 
 def test_the_average_of_the_weights_is_what_is_exported(root, tmp_path):

@@ -14,6 +14,8 @@ import yaml
 
 EVERY, KEEP = 2, 2
 """The options `checkpoints.every` and `checkpoints.keep` of every history."""
+LONG = 36
+"""The steps of a phase that is long enough for its level to be measured before it begins."""
 RATES, EXPLODING, STUMBLING = (1e-3, 2e-3, 5e-4), 3.0, 0.5
 """Learning rates: healthy ones, one that destroys the weights for good, and one that does so for four steps."""
 
@@ -179,10 +181,12 @@ class Model:
         return "diverged"
 
 
-def first_options(rng: random.Random, diverges: bool) -> Options:
+def first_options(rng: random.Random, diverges: bool, is_warm: bool) -> Options:
+    """A warm start has a loss far below that of an untrained model, and begins with a long phase."""
     rate = EXPLODING if diverges and rng.random() < 0.1 else RATES[0]
     stumbling = [("generator", 24, STUMBLING)] if diverges and rng.random() < 0.2 else []
-    return Options(phases=(("generator", rng.randint(3, 7), rate), *stumbling))
+    phases = ("generator", LONG if is_warm else rng.randint(3, 7), rate), *stumbling
+    return Options(phases=phases, allows_other_data=diverges and rng.random() < 0.3)
 
 
 def random_command(rng: random.Random, model: Model, diverges: bool) -> Command:
@@ -192,6 +196,7 @@ def random_command(rng: random.Random, model: Model, diverges: bool) -> Command:
         index = rng.choice([len(phases) - 1, rng.randrange(len(phases))])
         rate = EXPLODING if diverges and rng.random() < 0.3 else rng.choice(RATES)
         kind, steps = rng.choice(["generator", "generator", "decoder"]), rng.randint(1, 7 if diverges else 3)
+        steps += 12 * (rate == EXPLODING and rng.random() < 0.5)  # time for a false recovery
         append = f"phases.{len(phases)}={{stage: {{kind: {kind}}}, steps: {steps}, learning_rate: {rate}}}"
         change = rng.choice([1, 3, -1, -2] if phases[index][1] < 20 else [1])
         resize = f"phases.{index}.steps={max(1, phases[index][1] + change)}"
