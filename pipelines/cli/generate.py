@@ -109,6 +109,8 @@ def generate(
         render=render,
         fps=fps,
     )
+    if table is None and command.is_first_rank():
+        viewer.check_page(f"{out}/look")
     ids = command.generate(model, out, items, options, step=step, then=then or (), frames=frames, overlap=overlap)
     if command.is_first_rank():
         place = f"{out}/videos" if table else viewer.show(next(command.read(out, ids)), f"{out}/look")

@@ -87,6 +87,15 @@ def show(clip: AnnotatedClip, to: str, *, truth: AnnotatedClip | None = None) ->
     return _write(clips, to, shards.index_row(clip), None, CurateRecipe())
 
 
+def check_page(to: str) -> None:
+    """Raises InputError if `show` would refuse this folder, so that a command can ask before its work."""
+    output.check(to, kinds.PAGE)
+    if files.exists(files.join(to, _PAGE)):
+        with output.write(to, kinds.PAGE) as target:
+            upgrade.adopt_page(target, _PAGE)
+            target.check_names([_PAGE])
+
+
 def find_clip(out: str, clip_id: str | None) -> tuple[dict[str, Any], AnnotatedClip]:
     """The index row and the clip with this ID. The default is the kept clip with the fewest warnings, or before `curate` the first.
 

@@ -12,6 +12,7 @@ from pipelines.train import rooms
 from shared import output
 from shared.errors import InputError
 from shared.output import kinds
+from shared.process import device
 from train import bases, loop
 from train.bases import snapshot
 from train.checkpoint import pins
@@ -98,6 +99,7 @@ def cache_text(out: str, folder: str, recipe: TrainRecipe) -> None:
     captions = sorted(set(prompts.of_selection(selection, recipe)))
     encoder = parts.text_encoder(origin.inherit(recipe).model)
     assert isinstance(encoder, latents.T5)
+    encoder.encoder.to(device.announce(is_large=bases.is_published(recipe.model.base)))
     if too_long := prompts.describe_long(captions, encoder.fits):
         print(too_long)
     with output.write(folder, kinds.TEXT_CACHE):

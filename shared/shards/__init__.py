@@ -179,14 +179,6 @@ def _over_model_caption(changes: Row) -> Row:
     return {column: value for column, value in changes.items() if column != "caption"}
 
 
-def is_committed(folder: files.Uri, name: str) -> bool:
-    """Whether the shard has an index, and a tar of the size that the index states."""
-    tar_uri, index_uri = _uris(folder, name)
-    if not files.exists(index_uri):
-        return False
-    return files.exists(tar_uri) and files.size(tar_uri) == int(_read_facts(index_uri)[_BYTES])
-
-
 def verify(folder: files.Uri, name: str) -> None:
     """Reads all of a shard's tar. Raises InputError if it is not the one that its index was written for."""
     with files.open_input(tar_uri := _uris(folder, name)[0]) as file:

@@ -13,6 +13,7 @@ from typing import Any
 import cv2
 import numpy as np
 import pytest
+from safetensors.torch import load_file, save_file
 
 from curate.checks import Checks
 from shared import shards
@@ -152,7 +153,14 @@ def test_results_follow_the_model(trained: Path) -> None:
         check_again("publish run TO", "result0")
         return ""
 
-    for number, change in enumerate((lambda: paint(99), lambda: paint(30), train_on, lambda: "--seed 3 --prompt a")):
+    def replace_weights() -> str:
+        """Another model of the same step, as after going back."""
+        (path,) = Path("run/model/transformer").glob("*.safetensors")
+        save_file({name: 0.9 * weight for name, weight in load_file(path).items()}, path, {"format": "pt"})
+        return ""
+
+    changes = lambda: paint(99), lambda: paint(30), train_on, replace_weights, lambda: "--seed 3 --prompt a"
+    for number, change in enumerate(changes):
         options = change()
         run(f"{command} {options}", "made")
         run(f"{command} {options}", f"fresh{number}")

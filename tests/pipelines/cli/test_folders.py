@@ -209,7 +209,7 @@ def test_a_writer_replaces_no_file_of_the_users(world: World, name: str, count: 
     by_folder = {path.partition("/")[0]: path for path in written if not re.search("^shards/|[0-9a-f]{16}", path)}
     for number, path in enumerate([*by_folder.values()][:count]):
         put_user_files(folder := tmp_path / f"folder{number}", (path,))
-        assert path.partition("/")[0] in world.refuses(WRITERS[name].command, folder, watched=(folder / path).parent)
+        assert path.partition("/")[0] in world.refuses(WRITERS[name].command, folder)
 
 
 @pytest.mark.parametrize("command", EDITORS)

@@ -222,9 +222,8 @@ def test_a_selection_row_is_read_from_the_run(make_clip: MakeClip, tmp_path: Pat
 def test_a_tar_without_index_does_not_exist(make_clip: MakeClip, tmp_path: Path) -> None:
     shards.write_shard(tmp_path, "s-000000", [item(make_clip())])
     shards.write_shard(tmp_path, "s-000001", [item(make_clip("b0"))])
-    assert shards.is_committed(tmp_path, "s-000000")
+    assert len(list(shards.read_clips(tmp_path))) == 2
     (tmp_path / "s-000000.parquet").unlink()
-    assert not shards.is_committed(tmp_path, "s-000000")
     assert [clip.id for clip in shards.read_clips(tmp_path)] == ["b0"]
     with pytest.raises(InputError, match=r"s-000000.tar: not committed: it has no index s-000000.parquet"):
         list(shards.read_clips(tmp_path / "s-000000.tar"))
@@ -246,7 +245,7 @@ def test_a_failing_write_leaves_nothing(make_clip: MakeClip, tmp_path: Path) -> 
         shards.write_shard(tmp_path, "s-000000", [(good[0], good[1], {"colour": 1})])
     with pytest.raises(InputError, match="index column height"):
         shards.write_shard(tmp_path, "s-000000", [(good[0], good[1], {"height": "tall"})])
-    assert not shards.is_committed(tmp_path, "s-000000")
+    assert not list(tmp_path.glob("*.parquet"))
 
 
 def test_a_newer_format_is_refused_in_one_sentence(make_clip: MakeClip, tmp_path: Path) -> None:
@@ -291,7 +290,6 @@ def test_every_damaged_member_is_named(make_clip: MakeClip, tmp_path: Path) -> N
         tar.write_bytes(whole[: part["offset"] + part["size"] // 2])
         with pytest.raises(InputError, match=rf"s-000000.tar: clip a1b2c3d4: {part['name']} is torn"):
             shards.read_clip(tmp_path, row)
-        assert not shards.is_committed(tmp_path, "s-000000")
     tar.unlink()
     with pytest.raises(InputError, match=r"s-000000.tar: no such file"):
         shards.read_clip(tmp_path, row)
