@@ -157,12 +157,13 @@ class Chaos:
         for place in ("output", "scratch"):
             disk, out = self.folder / f"disk-{place}", self.folder / f"full-{place}"
             disk.mkdir()
-            run = command(self.videos, disk / "out" if place == "output" else out)
+            run = command(self.videos, written := disk / "out" if place == "output" else out)
             if place == "scratch":
                 run[-1] = json.dumps({"scratch": str(disk)})
             script = f"""
                 mount -t tmpfs -o size=2g tmpfs {disk} || exit 77
-                (sleep 3; mount -o remount,size=$(df --output=used -k {disk} | tail -1 | tr -d ' ')k {disk}
+                (until grep -qs "worker started" {written}/journal.jsonl; do kill -0 $$ || exit; sleep 0.2; done
+                 mount -o remount,size=$(df --output=used -k {disk} | tail -1 | tr -d ' ')k {disk}
                  sleep {self.options.outage}; mount -o remount,size=2g {disk}) &
                 "$@"; status=$?; [ ! -e {disk}/out ] || cp -r {disk}/out {out}; exit $status"""
             done = subprocess.run(
