@@ -3,4 +3,6 @@
 Read in this order: `tasks` (what scheduler and workers exchange, and what a failure costs), `scheduler`, `backlog` (what is next),
 `guard` (supervises a worker), `pool` and `ray_pool` (where workers run), `sizing` (how many), `calls` (how they share networks),
 `shard` and `packing` (from artifacts to a tar), `tars` (commits), `manifest`. `parallel` and `ranks` serve other commands.
+
+A batch is a group of videos whose clips may share a tar. Identifiers call it `shard`, as the stored files do.
 """

@@ -6,14 +6,14 @@ from collections.abc import Callable, Collection
 
 from pipelines.engine.tasks import Pending, Task, TaskKind
 
-_AMONG = 4
-"""The next task is one of this many at the head of its queue, so that a task that kills every scheduler blocks no others."""
+_NUM_CANDIDATES = 4
+"""The next task is drawn from this many at the head of its queue, so that one which kills every scheduler blocks no others."""
 _MAX_CLIPS = 50_000
 """No video is cut while this many clips wait. It bounds the scheduler's memory."""
 
 
 class Backlog:
-    """Packing comes first, because it frees the disk. Then come short videos' clips, cutting, and long videos' clips."""
+    """The queues of waiting tasks by priority: packing, which frees the disk; short videos' clips; cutting; long videos' clips."""
 
     def __init__(self, max_short: int) -> None:
         """A video is short if at most `max_short` of its clips wait."""
@@ -26,7 +26,7 @@ class Backlog:
         """How much longer workers have cut than annotated. Long videos may catch up, or all would be cut before any is labeled."""
 
     def add(self, pending: Pending) -> None:
-        """A task that is tried again goes to the front, because later clips cannot be packed before it."""
+        """Queues a task. A retry goes to the front, because later clips cannot be packed before it."""
         kind = pending.task.kind
         queue = self._packs if kind == "pack" else self._cuts
         if kind == "annotate":
@@ -37,7 +37,7 @@ class Backlog:
         self._cut_lead_s = max(self._cut_lead_s + (seconds if kind == "cut" else -seconds), 0.0)
 
     def count_urgent(self) -> int:
-        """The number of waiting tasks without the clips of long videos, which must not keep later shards from being opened."""
+        """The number of waiting tasks without the clips of long videos, which must not keep later batches from being opened."""
         return len(self._packs) + len(self._cuts) + sum(map(len, self._short()))
 
     def take(self, kinds: Collection[TaskKind], fits: Callable[[Task], bool]) -> Pending | None:
@@ -48,7 +48,7 @@ class Backlog:
         catches_up = self._cut_lead_s > 0 and len(self._clips) > 1  # one long video must not keep short ones waiting
         for queue in (self._packs, clips, cuts) if short or catches_up else (self._packs, cuts, clips):
             if queue and queue[0].task.kind in kinds and fits(queue[0].task):
-                pending = queue[random.randrange(min(len(queue), _AMONG))]
+                pending = queue[random.randrange(min(len(queue), _NUM_CANDIDATES))]
                 queue.remove(pending)
                 if queue is clips and not queue:
                     del self._clips[pending.uri]

@@ -12,9 +12,9 @@ class Fleet(Config):
     """Workers, their limits, and when annotation stops."""
 
     videos_per_shard: Annotated[int, Field(ge=1)] = 64
-    """The number of videos whose clips may share a tar."""
+    """The number of videos whose clips may share a shard."""
     clips_per_shard: Annotated[int, Field(ge=1)] = 64
-    """The most clips in a tar. A video with more gets tars of its own. Each tar is committed as soon as its clips are finished."""
+    """The most clips in a shard. A video with more gets shards of its own. A shard is committed once its clips are finished."""
 
     workers: Annotated[int, Field(ge=1)] | None = None
     """The number of processes that annotate clips. None: as many as fit and help."""
@@ -46,7 +46,7 @@ class Fleet(Config):
     """The folder in which finished clips wait until their shard is packed. None: OUT/artifacts, or `~/.cache/worldreel` if OUT is
     a bucket and there is no cluster."""
     scratch_gib: Annotated[float, Field(gt=0)] = 200.0
-    """No new shard is started while the finished clips in the scratch folder take more space than this."""
+    """No further videos are started while the finished clips in the scratch folder take more space than this."""
 
     attempts: Annotated[int, Field(ge=1)] = 3
     """A clip is quarantined after this many crashes, timeouts or errors. Invalid input, such as a corrupt file, is not retried."""

@@ -12,8 +12,7 @@ from typing import Any
 
 from shared import files
 
-_BUCKET_S = 10.0
-"""The interval between two objects in a bucket."""
+_BUCKET_FLUSH_S = 10.0
 _MAX_LINES = 10_000
 """This many lines are buffered while storage is unavailable; later ones are dropped."""
 
@@ -27,11 +26,10 @@ class Journal:
         self._sent = time.monotonic()
 
     def write(self, event: str, **facts: Any) -> None:
-        """Adds a line with the time."""
         line = {"time": round(time.time(), 3), "event": event, **facts}
         if len(self._lines) < _MAX_LINES:
             self._lines.append(json.dumps(line).encode() + b"\n")
-        if not self._bucket or time.monotonic() - self._sent > _BUCKET_S:
+        if not self._bucket or time.monotonic() - self._sent > _BUCKET_FLUSH_S:
             self.flush()
 
     def flush(self) -> None:
@@ -52,7 +50,7 @@ class Journal:
 
 
 def record(out: str, event: str, **facts: Any) -> None:
-    """Adds one event to the journal of a run, if OUT is a run and can be written."""
+    """Adds one event to the journal of OUT, if that is an annotated folder and can be written."""
     if files.exists(files.join(out, "recipe.yaml")):
         journal = Journal(out)
         journal.write(event, **facts)

@@ -1,10 +1,10 @@
-"""The manifest: which videos are in which shard. It is written before the work, so that shards do not change when the source does.
+"""The manifest: which videos are in which batch. It is written before the work, so that batches stay when the source changes.
 
-`OUT/manifest/RUN-000000.jsonl` and so on: a header, then one line for each video. The source is listed during the run, with one
-file for every 10,000 videos. A resumed run finishes the recorded videos, then lists the source again for new ones. A file changes
-only if its videos change or are removed (`pipelines/maintain/`). It alone has the secrets of signed addresses.
+`OUT/manifest/HASH-000000.jsonl` and so on: a header, then one line for each video. The source is listed on demand, with one
+file for every 10,000 videos. A resumed `annotate` finishes the recorded videos, then lists the source again for new ones. A
+file changes only if its videos change or are removed (`pipelines/maintain/`). It alone has the secrets of signed addresses.
 
-RUN is a hash of the source and the first recipe. The header has the run whose labels are current.
+HASH is a hash of the source and the first recipe. The header has the setup (`Run`) whose labels are current.
 """
 
 import hashlib
@@ -34,16 +34,16 @@ _BYTES_PER_SECOND = 500_000
 
 @dataclass(frozen=True, kw_only=True)
 class Shard:
-    """Videos whose clips may share a tar."""
+    """A batch: videos whose clips may share a tar."""
 
     name: str
-    """The name of the manifest's run and the shard's number, as RUN-NUMBER."""
+    """The name of the setup and the number of the batch, as HASH-NUMBER."""
     entries: tuple[Entry, ...]
 
 
 @dataclass(frozen=True, kw_only=True)
 class Run:
-    """One source under one recipe."""
+    """The setup of an annotated folder: its source, recipe and stage versions."""
 
     name: str
     """A hash of source, recipe and stage versions. Equal names mean equal bytes."""
@@ -51,7 +51,7 @@ class Run:
     recipe: dict[str, Any]
     """The options that labels depend on."""
     versions: dict[str, int] = field(default_factory=dict)
-    """The version of each stage when the run started. Early releases stored none."""
+    """The version of each stage when annotation began. Early releases stored none."""
     keys: dict[str, str] = field(default_factory=dict)
     """The cache key of each label."""
 
@@ -62,7 +62,7 @@ class Run:
 
 
 class Manifest:
-    """The uncommitted shards of one run: first those that are recorded, then the rest of the source, which is listed on demand.
+    """The unfinished batches of OUT: first those that are recorded, then the rest of the source, which is listed on demand.
 
     Memory holds one file of the manifest at a time, and 8 bytes for each video.
     """
@@ -86,9 +86,9 @@ class Manifest:
         """The rest of the source, which is not recorded yet."""
         self.num_shards = 0
         self._next_shard = 0
-        """The number of the next new shard. It is above `num_shards` if all videos of a shard were removed."""
+        """The number of the next new batch. It is above `num_shards` if all videos of a batch were removed."""
         self.open_bytes = 0
-        """The size of the videos in uncommitted shards."""
+        """The size of the videos in unfinished batches."""
         for uri in self._files:
             self._count(list(read(uri)))
 
@@ -98,11 +98,11 @@ class Manifest:
         return len(self._hashes)
 
     def report(self, progress: Progress) -> None:
-        """Tells the progress how much is recorded so far."""
+        """Copies the counts of recorded videos, batches and bytes to `progress`."""
         progress.videos, progress.shards, progress.open_bytes = self.num_videos, self.num_shards, self.open_bytes
 
     def shards(self, retry: Callable[[Callable[[], Any]], Any] = lambda action: action()) -> Iterator[Shard]:
-        """Every shard in order. `retry` calls what needs storage, and calls it again while storage is unavailable."""
+        """Every unfinished batch in order. `retry` calls what needs storage, and calls it again while storage is unavailable."""
         for number in itertools.count():
             if number == len(self._files) and not retry(self.extend):
                 return
@@ -167,13 +167,13 @@ def signed_addresses(out: str) -> dict[str, str]:
 
 
 def saved_recipe(out: str) -> dict[str, Any]:
-    """The options that the run in OUT was last started with; empty if OUT holds no run."""
+    """The options that `annotate` was last started with on OUT; empty if it never was."""
     uri = files.join(out, "recipe.yaml")
     return yaml.safe_load(files.read_bytes(uri)) if files.exists(uri) else {}
 
 
 def runs(out: str) -> dict[str, Run]:
-    """The run of the manifest, by the name of its files. Earlier releases had two manifests during a `--redo`."""
+    """The setup of the manifest, by the name of its files. Earlier releases had two manifests during a `--redo`."""
     by_name: dict[str, Run] = {}
     for uri in list_files(out):
         name = uri.rpartition("/")[2].rpartition("-")[0]
@@ -183,21 +183,21 @@ def runs(out: str) -> dict[str, Run]:
 
 
 def list_files(out: str, run: str = "") -> list[str]:
-    """The manifest's files, of all runs or of one, in order."""
+    """The manifest's files, of all setups or of the one named `run`, in order."""
     folder = files.join(out, "manifest")
     uris = sorted(files.list_files(folder, (".jsonl",))) if files.exists(folder) else []
     return [uri for uri in uris if uri.rpartition("/")[2].startswith(run)]
 
 
 def encode(run: Run, videos: Iterable[tuple[int, Entry]]) -> bytes:
-    """One file of the manifest from pairs of shard number and video."""
+    """One file of the manifest from pairs of batch number and video."""
     lines = [{"format": _FORMAT, **asdict(run)}, *({"shard": shard, **entry.to_json()} for shard, entry in videos)]
     # JSON escapes the bytes of a file name that are not UTF-8, so that they are read back unchanged
     return b"".join(json.dumps(line).encode() + b"\n" for line in lines)
 
 
 def read_header(uri: str) -> Run:
-    """The run of a file of the manifest."""
+    """The setup that a file of the manifest states in its first line."""
     with files.open_input(uri) as file:
         header = json.loads(file.readline())
     if (version := header.pop("format")) != _FORMAT:
@@ -207,7 +207,7 @@ def read_header(uri: str) -> Run:
 
 
 def read(uri: str) -> Iterator[tuple[int, Entry]]:
-    """The pairs of shard number and video in one file of the manifest."""
+    """The pairs of batch number and video in one file of the manifest."""
     for line in files.read_bytes(uri).splitlines()[1:]:
         row = json.loads(line)
         if (address := addresses.public(row["uri"])) != row["uri"]:  # an earlier release knew it by its signed address
@@ -220,5 +220,5 @@ def read(uri: str) -> Iterator[tuple[int, Entry]]:
 
 
 def hash_key(key: str) -> int:
-    """64 bits that stand for a video, or for a time range of it."""
+    """The 64-bit hash of the key of a video or of a time range."""
     return int.from_bytes(hashlib.blake2b(key.encode(errors="surrogateescape"), digest_size=8).digest(), "little")

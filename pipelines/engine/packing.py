@@ -1,4 +1,4 @@
-"""Packs the artifacts of a shard into its tars. The bytes of a tar depend only on the manifest and the artifacts."""
+"""Packs the artifacts of a batch into its tars. The bytes of a tar depend only on the manifest and the artifacts."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -41,7 +41,7 @@ def _read_video(folder: str, video: dict[str, Any]) -> Iterator[Item]:
 
 
 def _read_row(folder: str, row: Row) -> Item:
-    """The clip of a row. One whose labels stay in an earlier tar (`is_stored`) gets a row without members."""
+    """The clip of an index row. It has no members if its labels stay in an earlier tar (`is_stored`)."""
     clip_id = row["clip_id"]
     if row.pop("is_stored", False) or row["status"] != "annotated":
         return clip_id, {}, row

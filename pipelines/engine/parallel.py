@@ -33,7 +33,7 @@ class _Map:
         self._pool = pool
         self._waiting: deque[Task] = deque()
         self._running: dict[Future[Outcome], tuple[int, Task | None]] = {}
-        """Worker and task; None while the worker starts."""
+        """The worker and task of each pending future. The task is None while the worker starts."""
         self._unstarted = list(reversed(range(len(pool.workers))))
         self._idle: list[int] = []
         self._blameless_failures = Counter[str]()

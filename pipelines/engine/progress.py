@@ -1,4 +1,4 @@
-"""The progress of a run: counted from the files that exist when it starts, then updated after every task."""
+"""The progress of `annotate`: counted from the files that exist when it starts, then updated after every task."""
 
 import json
 import re
@@ -18,7 +18,7 @@ from shared.process import terminal
 _MAX_EXAMPLES = 3
 _MAX_UNUSED = 100
 _BEYOND_THRESHOLD = re.compile(r"(?P<score>\w+) \S+ is (?P<side>below|above) (?P<threshold>[^\s;]+)")
-"""How `annotate.ingest.screen` says why a clip is screened out: without the measured value, all such clips have the same reason."""
+"""Matches a reason of `annotate.ingest.screen` without its measured value, so that clips can be counted by reason."""
 _SATURATED_SHARE = 0.8
 """Shared networks that are busy for this share of the time are the bottleneck."""
 _MAX_NAMED = 4
@@ -29,7 +29,7 @@ _LIVE_S, _LINE_S, _FILE_S = 0.5, 15.0, 15.0
 
 @dataclass(kw_only=True)
 class Progress:
-    """Counts of a run, including the work that was done before it was resumed."""
+    """Counts of videos, clips and time, including the work that was done before `annotate` resumed."""
 
     videos: int = 0
     """The videos in the manifest so far."""
@@ -48,11 +48,11 @@ class Progress:
     videos_partly_used: int = 0
     """Videos that were cut, but are damaged, truncated or unreadable from some frame on."""
     unused: dict[str, str] = field(default_factory=dict)
-    """For the first hundred such videos, by URI: which part could not be used, and why."""
+    """For the first hundred partly used videos, by URI: which part could not be used, and why."""
     video_seconds: float = 0.0
     """The total duration of the annotated clips."""
     open_bytes: int = 0
-    """The size of the videos in the shards that were not committed when the run was last started."""
+    """The size of the videos in the batches that were unfinished when `annotate` last started."""
     cut_bytes: int = 0
     cut_clips: int = 0
     """The bytes of the videos that are cut or being cut, and the number of clips that their duration will give."""
@@ -71,7 +71,7 @@ class Progress:
     timed_bytes: int = 0
     """The size in bytes of the clips whose time is in `stage_seconds`."""
     clips_per_second: float = 0.0
-    """The throughput since the run was last started."""
+    """The throughput since `annotate` last started."""
     complete: bool = False
     """Whether all shards are committed."""
 
@@ -127,7 +127,7 @@ class Progress:
             self.timed_bytes += done.value["bytes"]
 
     def keep_timing(self, out: str) -> None:
-        """Takes over the times that were measured before the run was resumed."""
+        """Takes over the times that were measured before `annotate` resumed."""
         with suppress(ValueError):
             if (before := self.read(out)).timed_clips:
                 self.stage_seconds, self.network_seconds = before.stage_seconds, before.network_seconds
@@ -175,7 +175,7 @@ class Progress:
         yield f"{self.shards_committed} of {number(self.shards, 'shard')} committed"
 
     def time_left(self) -> str:
-        """An estimate from the throughput and the share of clips kept so far."""
+        """The remaining time as a phrase, estimated from the throughput and the share of clips that passed screening."""
         clips_left = self.clips_expected - self.clips_settled
         if clips_left <= 0 and self.videos_cut + self.videos_failed >= self.videos:
             return "no clip left"
@@ -192,12 +192,12 @@ class Progress:
 
     @classmethod
     def read(cls, out: str) -> "Progress":
-        """Reads what `write` wrote last. Raises InputError if OUT holds no run."""
+        """Reads what `write` wrote last. Raises InputError if OUT is not an annotated folder."""
         uri = files.join(out, "progress.json")
         try:
             values = json.loads(files.read_bytes(uri))
         except files.NotFound:
-            raise InputError(f"{out}: holds no run of worldreel annotate") from None
+            raise InputError(f"{out}: was not written by worldreel annotate") from None
         except ValueError:  # an object that was rewritten while it was read
             values = json.loads(files.read_bytes(uri))
         return cls(**values | {name: Counter(values[name]) for name in ("screened", "failed")})
@@ -228,7 +228,7 @@ class Display:
         self._live: Any = None
         self._began = time.monotonic()
         self._annotated_before: int | None = None
-        """Clips that earlier runs annotated."""
+        """The number of clips that were annotated before this command."""
         self._shown = self._written = float("-inf")
         self._logged: list[str] = []
         """The last lines in a log."""

@@ -21,7 +21,7 @@ from shared.errors import InputError
 
 _CLIENT = "ray://"
 _HEAD_FAILED = "Initialization failure from server"
-"""Ray's message when a head fails to start the process for a remote client, which a busy head does at once or by timeout."""
+"""Ray's message when a busy head fails to start the process for a remote client."""
 _PATIENCE_S = 600.0
 """How long the scheduler waits for a lost head, in seconds. A machine takes minutes to start."""
 _POLL_S = 5.0

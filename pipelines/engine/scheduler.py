@@ -1,11 +1,11 @@
 """The scheduler: gives tasks to workers, commits shards, and tries again what failed, as `tasks.RULES` says. Nothing else does.
 
-    while a shard is open:
-        open shards while few tasks wait
+    while a batch is open:
+        open batches while few tasks wait
         give each idle worker one task
         for each outcome:
             done     the task's file exists; a tar of which nothing is missing is packed
-            failure  retry the task, quarantine its clip, or set it aside for the next run
+            failure  retry the task, quarantine its clip, or set it aside until the command is repeated
 
 An attempt is recorded only after it has failed, so losing the scheduler or a machine costs no attempt.
 """
@@ -48,19 +48,19 @@ from shared.errors import InputError
 T = TypeVar("T")
 
 _POLL_S = 0.25
-_LOOK_S = 2.0
+_CLIP_SEARCH_S = 2.0
 """The interval between searches for the first clips of videos that are still being cut, while no worker is idle."""
 _MAX_OPEN_SHARDS = 64
 _RECENT_TASKS = 50
 """The number of recent tasks to which `fleet.max_failure_share` applies."""
 _MAX_REFUSED_VIDEOS = 1000
-"""The run ends after this many refusals in a row. It is large, because a folder may hold many files that are not videos."""
+"""`annotate` stops after this many refusals in a row. It is large, because a folder may hold many files that are not videos."""
 _RESUME = "{}; nothing is lost or marked failed: run the same command again to resume"
 _ACTIVITY: dict[TaskKind, str] = {"cut": "cutting", "annotate": "annotating", "pack": "packing"}
 
 
 class Scheduler:
-    """Runs every task of one run, in one thread."""
+    """Runs every task of one `annotate` command, in one thread."""
 
     def __init__(
         self,
@@ -88,9 +88,9 @@ class Scheduler:
         self._paused: list[tuple[float, Callable[[], None]]] = []
         """The delayed retries: when each is due, and the function to call."""
         self._set_aside: list[str] = []
-        """For each task that is not tried again in this run, the reason: storage denies it, or it lost its machine every time."""
+        """Why each task was set aside until the command is repeated: storage denies it, or it lost its machine every time."""
         self._running: dict[Future[Outcome], tuple[int, Pending | None]] = {}
-        """Worker and task; None while the worker starts."""
+        """The worker and task of each pending future. The task is None while the worker starts."""
         self._idle: set[int] = set()
         self._machines: dict[int, dict[str, Any]] = {}
         """Name and memory of the machine of each worker that has started."""
@@ -101,12 +101,12 @@ class Scheduler:
         """For each of the last tasks, the kind of its failure, or "" if it did not fail."""
         self._refused_videos = 0
         self._looked = 0.0
-        """When the clips of videos that are being cut were looked for last."""
+        """The time of the last search for clips of videos that are still being cut."""
 
     def run(self, shards: Iterator[Shard]) -> None:
-        """Works until every shard is committed. If there is no shard, no worker is started.
+        """Works until every batch is committed. Without a batch, no worker is started.
 
-        Raises InputError if the run is aborted, StorageError if storage stays unavailable: one sentence each.
+        Raises InputError if too many tasks fail, and StorageError if storage stays unavailable.
         """
         first = next(shards, None)
         if first is None:
@@ -139,7 +139,7 @@ class Scheduler:
     # Choosing the next task
 
     def _open_shards(self, shards: Iterator[Shard]) -> None:
-        """Opens shards until two tasks wait for each worker, or finished clips take too much disk."""
+        """Opens batches until two tasks wait for each worker, or finished clips take too much disk."""
         while self._num_waiting() < 2 * len(self._workers) and self._has_room():
             self.retry_storage(self._tars.target.lock.check)
             shard = next(shards, None)
@@ -160,7 +160,7 @@ class Scheduler:
         return has_room or not self._open
 
     def _add_tasks(self, shard: OpenShard, tasks: list[Pending]) -> None:
-        """Adds tasks of a shard, and the task that packs its next tar if nothing of that is missing any more."""
+        """Queues tasks of a batch, and the packing of its next tar once that tar's clips are finished."""
         for pending in (*tasks, *shard.pack_tasks(self._tars.has)):
             self._add_task(pending)
         if shard.is_finished:
@@ -191,7 +191,7 @@ class Scheduler:
 
     def _add_first_clips(self, now: float) -> None:
         """Looks from time to time for clips of videos that are still being cut, and often if a worker waits for them."""
-        pause = _POLL_S if self._idle else _LOOK_S
+        pause = _POLL_S if self._idle else _CLIP_SEARCH_S
         if now - self._looked < pause:
             return
         self._looked = now
@@ -328,7 +328,7 @@ class Scheduler:
     def _wait_for_storage(self, pending: Pending, message: str) -> None:
         """Pauses a task for which storage is unavailable.
 
-        After `storage_patience_s` it stops the run, or sets the task aside if storage works for others.
+        After `storage_patience_s` it stops `annotate`, or sets the task aside if storage works for others.
         """
         self._check_patience(message)
         now = time.monotonic()
@@ -352,14 +352,14 @@ class Scheduler:
         self._paused.append((time.monotonic() + seconds * random.uniform(0.5, 1.0), action))
 
     def _count_failure(self, kind: str) -> None:
-        """Adds the kind of a task's failure ("": none). Aborts the run if one kind has too large a share of the last tasks."""
+        """Adds the kind of a task's failure ("": none). Stops `annotate` if one kind has too large a share of the last tasks."""
         self._recent_failures.append(kind)
         if len(self._recent_failures) < _RECENT_TASKS:
             return
         for worst, times in Counter(filter(None, self._recent_failures)).most_common(1):
             if times > self._fleet.max_failure_share * _RECENT_TASKS:
                 raise InputError(
-                    f"run aborted: {times} of the last {_RECENT_TASKS} tasks failed in the same way ({worst}); see "
+                    f"annotate aborted: {times} of the last {_RECENT_TASKS} tasks failed in the same way ({worst}); see "
                     "`worldreel status`, fix the cause, and resume with --retry quarantined"
                 )
 
@@ -370,7 +370,7 @@ class Scheduler:
         self._running[self._pool.start(worker)] = worker, None
 
     def _handle_start(self, worker: int, outcome: Outcome) -> None:
-        """Makes a worker idle that has started; starts it again if that failed, or ends the run."""
+        """Marks a started worker as idle. After a failed start it starts the worker again, or raises if that keeps failing."""
         if isinstance(outcome, Done):
             self._failed_starts.clear()
             self._machines[worker] = outcome.value

@@ -1,10 +1,10 @@
-"""A shard that is worked on, and its artifacts: a file with the list of clips of each cut video, and a file for each finished clip.
+"""A batch in progress, and its artifacts: a list of clips for each cut video, and a file for each finished clip.
 
-They are written whole or not at all, and are the state of a run: a clip is finished if its artifact exists or its tar is
+Artifacts are written atomically, and `annotate` resumes from them: a clip is finished if its artifact exists or its tar is
 committed.
 
-The short videos of a shard fill one series of tars in their order, and each long video fills a series of its own. A tar is packed
-as soon as its clips are finished, and which clips these are does not depend on when they were finished.
+The short videos of a batch fill one series of tars in their order, and each long video fills a series of its own. A tar is
+packed as soon as its clips are finished, and which clips these are does not depend on when they were finished.
 """
 
 import itertools
@@ -41,8 +41,6 @@ _FIRST_CLIPS = 8
 
 @dataclass(frozen=True, kw_only=True)
 class Folders:
-    """Folders of a run."""
-
     out: str
     artifacts: str
 
@@ -56,7 +54,7 @@ class Folders:
 
 
 def artifacts_folder(out: str, scratch: str | None, *, on_cluster: bool) -> str:
-    """The folder where finished clips of a run wait for their shard. `scratch` is the recipe's `fleet.scratch`."""
+    """The folder where finished clips of OUT wait for their shard. `scratch` is the recipe's `fleet.scratch`."""
     if scratch is not None:
         return files.join(scratch, digest(out))
     if on_cluster or not files.is_remote(out):
@@ -69,7 +67,7 @@ def artifacts_folder(out: str, scratch: str | None, *, on_cluster: bool) -> str:
 
 
 def artifacts_folders(out: str) -> list[str]:
-    """The folders in which the run in OUT may have left artifacts, on one machine or on a cluster."""
+    """The folders in which `annotate` may have left artifacts of OUT, on one machine or on a cluster."""
     scratch = saved_recipe(out).get("fleet", {}).get("scratch")
     return sorted({artifacts_folder(out, scratch, on_cluster=False), files.join(out, "artifacts")})
 
@@ -82,7 +80,7 @@ def find_waiting(out: str, clip_id: str | None) -> str | None:
 
 
 class OpenShard:
-    """One shard from its first task to its commit."""
+    """One batch from its first task to its last commit."""
 
     def __init__(self, shard: Shard, folders: Folders, fleet: Fleet, clip_bytes: int, progress: Progress) -> None:
         """`clip_bytes` is the estimated memory for annotating one clip. Everything found or done is counted in `progress`."""
@@ -105,7 +103,7 @@ class OpenShard:
         self._num_expected: Counter[str] = Counter()
         """How many clips each video gives in all. It is an estimate until the video is cut."""
         self._unused: dict[str, str | None] = {}
-        """What could not be used of each video. It is known only when its last clips are."""
+        """The part of each video that could not be used, which is known only once the video is cut to its end."""
         self._rows: dict[str, dict[str, Row]] = defaultdict(dict)
         """The rows that are not packed, by video and clip."""
         self._packed: set[str] = set()
@@ -118,10 +116,10 @@ class OpenShard:
         self._sizes: dict[str, int] = {}
         """Bytes of the artifacts, by file name."""
         self._failures: dict[str, list[Failure]] = {}
-        """The failures from before the run was resumed, by key."""
+        """The failures from before `annotate` resumed, by key."""
 
     def open(self, find_rows: FindRows) -> list[Pending]:
-        """Reads what earlier runs left, and returns the tasks that remain."""
+        """Reads what earlier commands left, and returns the tasks that remain."""
         files.sweep(self.folder)
         self._sizes, self._failures = files.sizes(self.folder), self._read_failures()
         uris = {key: cut_uri(self.folder, key) for key in self.entries}
@@ -178,7 +176,7 @@ class OpenShard:
         self._expect(key, self._num_clips[key])
 
     def _expect(self, key: str, num_clips: int) -> None:
-        """Counts how many clips a video gives in all. From then on its size no longer stands for its duration."""
+        """Records the expected number of a video's clips, which replaces the estimate from its file size."""
         if key not in self._num_expected:
             self._progress.cut_bytes += estimate_bytes(self.entries[key])
         self._progress.cut_clips += num_clips - self._num_expected[key]
@@ -214,7 +212,7 @@ class OpenShard:
         return self._add_task("annotate", clip_id, key, arguments)
 
     def _add_task(self, kind: TaskKind, key: str, video: str, arguments: dict[str, Any]) -> list[Pending]:
-        """The task, unless earlier runs used up its attempts."""
+        """The task, unless earlier commands used up its attempts."""
         task = self._task(kind, key, arguments | {"entry": self._arguments[video]})
         pending = Pending(task=task, uri=self.entries[video].uri, failures=self._failures.get(key, []))
         if self._give_up(pending):
@@ -228,7 +226,7 @@ class OpenShard:
         return Task(kind=kind, key=key, shard=self.name, arguments=arguments, timeout_s=timeout_s, num_bytes=num_bytes)
 
     def finish_clip(self, clip_id: str, num_bytes: int, video_seconds: float) -> None:
-        """Call it when the clip's artifact is written."""
+        """Counts a clip whose artifact is written."""
         self.missing.discard(clip_id)
         self._sizes[f"{clip_id}.clip"] = num_bytes
         self.waiting_bytes += num_bytes
@@ -261,7 +259,8 @@ class OpenShard:
         return [Pending(task=self._packing, uri=name)]
 
     def finish_pack(self, damaged: list[str]) -> list[Pending]:
-        """Call it when a tar is committed, or is not because of these clips. Returns the tasks that make them again."""
+        """Ends the packing of a tar. If `damaged` artifacts prevented its commit, returns the tasks that label those clips
+        again."""
         assert self._packing is not None
         task, self._packing = self._packing, None
         if damaged:
@@ -357,7 +356,7 @@ def _failed_row(entry: Entry, reason: str) -> Row:
 
 
 def failure_files(folder: str) -> list[str]:
-    """Uris of the failure files below a folder, one for each video or clip that failed at least once."""
+    """URIs of the failure files below a folder, one for each video or clip that failed at least once."""
     return list(files.list_files(folder, (".json",))) if files.exists(folder) else []
 
 
@@ -371,7 +370,7 @@ def _name(uri: str) -> str:
 
 
 def video_key(entry: Entry) -> str:
-    """Names a video in artifacts and failures, and in the index if it fails. Hexadecimal, as clip ids are."""
+    """The hexadecimal key of a video in artifacts and failures, and in the index if it fails."""
     return digest(entry.uri) + entry.tag
 
 
@@ -380,12 +379,11 @@ def cut_uri(folder: str, key: str) -> str:
 
 
 def write_source_hash(folder: str, entry: Entry, sha256: str) -> None:
-    """Records which bytes a video had when it was cut."""
     files.write_whole(files.join(folder, f"{video_key(entry)}.sha256"), sha256.encode())
 
 
 def read_source_hash(folder: str, entry: Entry) -> str | None:
-    """What `write_source_hash` recorded, if anything."""
+    """The SHA-256 that a video had when it was cut, or None."""
     try:
         return files.read_bytes(files.join(folder, f"{video_key(entry)}.sha256")).decode()
     except files.NotFound:
@@ -397,7 +395,7 @@ def clip_uri(folder: str, clip_id: str) -> str:
 
 
 def remove_leftovers(folder: str, keep: Callable[[str], bool]) -> None:
-    """Removes the subfolders of all shards but those to keep, and the folder if it is then empty."""
+    """Removes the subfolders of all batches but those to keep, and the folder if it is then empty."""
     if files.exists(folder):
         for shard in (name.strip("/") for name in files.list_folder(folder)):
             if NAME.fullmatch(shard) and not keep(shard):

@@ -1,7 +1,7 @@
-"""What the record of an OUT (`shared.output`) says of its tars and shards.
+"""What the record of an OUT (`shared.output`) says of its tars and batches.
 
 A tar is a result. One that replaces clips is staged: it is not current until `pipelines.maintain.replacement` commits it, and its
-fact `replaced` lists the rows that are waiting for that. A shard is a result without files once all its tars are written.
+fact `replaced` lists the rows that are waiting for that. A batch is a result without files once all its tars are written.
 """
 
 import re
@@ -14,15 +14,15 @@ from shared.output import Output, Result
 from shared.shards import current
 
 RUN = "run"
-"""The key of the run that is worked on. During a `--redo` it differs from that of the manifest, whose clips are still current."""
+"""The record's key of the setup in progress. During a `--redo` that differs from the manifest's, whose clips are still current."""
 REOPENED = Result(facts={"reopened": True})
-"""A shard that was finished, and of which some videos are labeled again."""
+"""The state of a finished batch of which some videos are labeled again."""
 NAME = re.compile(r"(?P<run>[0-9a-f]+)-(?P<shard>\d{6,})(-[0-9a-f_]+(\.\d+)?)?")
-"""Matches the name of a shard, and that of a tar. The number after the dot counts how often clips were taken out of the tar."""
+"""Matches the name of a batch, and that of a tar. The number after the dot counts how often clips were taken out of the tar."""
 
 
 class Tars:
-    """The tars of a locked OUT. `by_shard` has those that existed when this was made."""
+    """The tars of a locked OUT. `by_shard` is not updated by later commits."""
 
     def __init__(self, target: Output) -> None:
         self.target, self.out, self.folder = target, target.folder, target.uri("shards")
@@ -30,24 +30,24 @@ class Tars:
         self.run = Run(**target.results[RUN].facts) if RUN in target.results else self.current_run
         self.is_redo = bool(self.run and self.current_run and self.run.name != self.current_run.name)
         self.by_shard: dict[int, list[str]] = defaultdict(list)
-        """The keys of the tars of each shard number, of any run."""
+        """The keys of the tars of each batch number, under any setup."""
         for key in sorted(target.results):
             if key.startswith("shards/") and (name := NAME.fullmatch(key.removeprefix("shards/"))):
                 self.by_shard[int(name["shard"])].append(key)
 
     def names(self, shard: int) -> list[str]:
-        """The name of the shard with this number in the run that is worked on, and then in the one that it replaces."""
+        """The names of the batch with this number: under the setup in progress, and then under the one that it replaces."""
         return [*dict.fromkeys(manifest.shard_name(run.name, shard) for run in (self.run, self.current_run) if run)]
 
     def state(self, name: str) -> Result | None:
-        """None for a shard that was never finished."""
+        """The record's entry of a batch; None if it was never finished."""
         return self.target.results.get(shard_key(name))
 
     def is_finished(self, name: str) -> bool:
         return self.state(name) == Result()
 
     def is_replacing(self, shard: int) -> bool:
-        """Whether new tars of a shard are staged."""
+        """Whether new tars of a batch are staged."""
         results = (self.target.results[key] for key in self.by_shard.get(shard, ()))
         return self.is_redo or any(result.facts.get("replaced") or not result.is_current for result in results)
 
@@ -56,7 +56,7 @@ class Tars:
         return tar_key(tar) in self.target.results
 
     def reserve(self, tar: str) -> None:
-        """Call it before a worker writes the tar."""
+        """Reserves the file names of a tar in the record, before a worker writes it."""
         self.target.reserve(current.files_of(tar))
 
     def commit(self, tar: str, sha256: str) -> None:
@@ -64,7 +64,7 @@ class Tars:
         self.target.commit({tar_key(tar): current.result_of(tar, sha256[:16], is_current=is_current)})
 
     def finish(self, name: str) -> None:
-        """Records that all tars of a shard are committed."""
+        """Records that all tars of a batch are committed."""
         self.target.commit({shard_key(name): Result()})
 
 
@@ -82,5 +82,5 @@ def tar_key(tar: str) -> str:
 
 
 def shard_number(name: str) -> int:
-    """The number in the name of a shard or of a tar."""
+    """The batch number in the name of a batch or of a tar."""
     return int(name.split("-")[1])

@@ -40,13 +40,13 @@ class Rule:
     attempts: int | None = None
     """The task is given up after this many such failures. None: `fleet.attempts`; for storage, `fleet.storage_patience_s`."""
     then: FailureKind | None = None
-    """What further failures count as. None: the task is set aside, and the next run tries it again."""
+    """The kind that failures count as after `attempts`. None: the task is set aside until the command is repeated."""
     wait_s: float = 0.0
     """The wait before the second attempt. It doubles before each further one, up to `MAX_WAIT_S`."""
     alone: bool = False
     """Whether the next attempt gets a machine to itself."""
     starts: int = 10
-    """The run ends if a worker fails to start this many times in a row. No video or clip is blamed."""
+    """The command stops if a worker fails to start this many times in a row. No video or clip is blamed."""
 
 
 RULES: dict[FailureKind, Rule] = {
@@ -69,20 +69,20 @@ class Task:
 
     kind: TaskKind
     key: str
-    """The key of the video, the clip or the shard."""
+    """The key of the video, the clip or the tar."""
     shard: str
     arguments: dict[str, Any] = field(default_factory=dict)
     timeout_s: float
     num_bytes: int = 0
-    """An estimate of the memory that it needs."""
+    """The estimated memory of the task."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Call:
-    """A worker in the middle of a task asks for a turn in its network process. See `calls`."""
+    """A request of a busy worker to its network process. See `calls`."""
 
     mailbox: int
-    """The descriptor of the file that holds its request."""
+    """The descriptor of the file that holds the request."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -117,15 +117,15 @@ class Pending:
     uri: str
     """The URI of the video."""
     failures: list[Failure] = field(default_factory=list)
-    """The failures that count against it, including those from before the run was resumed."""
+    """The failures that count against the task, including those from before `annotate` resumed."""
     blameless_failures: Counter[FailureKind] = field(default_factory=Counter)
-    """How often it failed in this run through no fault of its own."""
+    """How often the task failed in this command through no fault of its own."""
     waits_since: float | None = None
-    """When storage became unavailable for it."""
+    """The time at which storage became unavailable for the task."""
     alone: bool = False
-    """Whether its next attempt needs a machine to itself."""
+    """Whether the next attempt needs a machine to itself."""
     began: float = 0.0
-    """When its last attempt began."""
+    """The start time of the last attempt."""
 
 
 def is_given_up(failures: list[Failure], fleet: Fleet) -> bool:
@@ -148,7 +148,7 @@ class Worker:
     path: tuple[str, ...] = ()
     """Folders that are added to the module search path."""
     kinds: frozenset[TaskKind] = frozenset(("pack", "annotate", "cut"))
-    """Tasks that it accepts."""
+    """The kinds of tasks that the worker accepts."""
     at_first: "Worker | None" = None
     """A lighter worker that the process runs until it gets a task which that one does not accept. It has no models, so it starts
     cutting at once, and the first clips are ready when the other workers have loaded their models."""
@@ -157,9 +157,9 @@ class Worker:
     cpus: float = 1.0
     gpus: float = 0.0
     memory_bytes: int = 0
-    """An estimate of the memory that it needs while it annotates a clip."""
+    """The estimated memory of the worker while it annotates a clip."""
     networks: "Worker | None" = None
-    """The process that holds the networks which it shares with the other workers of its `group`. That one's `cpus` and `gpus` are
-    reserved for the whole group. Its instance is called with a worker's number and request."""
+    """The network process of the worker's `group`, whose `cpus` and `gpus` are reserved for the whole group. Its instance is
+    called with a worker's number and request."""
     group: int = 0
     limits: Fleet = field(default_factory=Fleet)

@@ -20,7 +20,7 @@ _MIN_SHM_GIB = 1.0
 
 
 def check(address: str, name: str, recipe: AnnotateRecipe, *, source: str | None, out: str | None) -> None:
-    """Print what is wrong on each machine. `name` is that of the recipe. Raises InputError if there is anything."""
+    """Prints the problems of each machine, and raises InputError if there are any. `name` is the recipe's name."""
     mark = None
     if out is not None:
         out = files.absolute(out)
@@ -56,7 +56,7 @@ def find_problems(
     for package, version in _versions().items():
         if version != versions[package]:
             problems.append(
-                f"{package} is {version or 'missing'} here, but {versions[package]} where the run starts; install that version"
+                f"{package} is {version or 'missing'} here, but {versions[package]} on the starting machine; install that version"
             )
     checks = [preflight.check_codecs]
     if cpus:

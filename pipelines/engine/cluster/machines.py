@@ -1,4 +1,4 @@
-"""Asks every machine of a Ray cluster the same question."""
+"""Calls a function on every machine of a Ray cluster."""
 
 from collections.abc import Callable
 from typing import Any

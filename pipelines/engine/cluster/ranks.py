@@ -1,4 +1,4 @@
-"""Trains on a Ray cluster with one actor for each rank. Ray only starts them: the trainer itself is exact and resumes.
+"""Trains on a Ray cluster with one actor for each rank. Ray only starts them: the trainer does its own resuming.
 
 This uses Ray Core, not Ray Train, which needs pandas, tensorboardX and more for nothing that is used here. Each actor gets the
 environment variables that torchrun would set.
@@ -24,8 +24,8 @@ from train.config import TrainRecipe
 from train.loop import Outcome
 from train.request import Command
 
-_GET_ADDRESS = 0x8915
-"""Linux's SIOCGIFADDR."""
+_SIOCGIFADDR = 0x8915
+"""Linux's ioctl request for the address of a network interface."""
 
 
 class _Rank:
@@ -73,7 +73,7 @@ def _interface(address: str) -> str | None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
         for _, name in socket.if_nameindex():
             with contextlib.suppress(OSError):
-                answer = fcntl.ioctl(any_socket, _GET_ADDRESS, struct.pack("256s", name.encode()))
+                answer = fcntl.ioctl(any_socket, _SIOCGIFADDR, struct.pack("256s", name.encode()))
                 if socket.inet_ntoa(answer[20:24]) == address:
                     return name
     return None

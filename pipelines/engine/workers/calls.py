@@ -30,7 +30,7 @@ class Caller:
         """The sums of what `Callee` measures, and of `queued`: the time in which calls waited for their turn."""
 
     def __call__(self, request: Any) -> Any:
-        """The answer. If the network process fails on the request, the guard ends this worker instead."""
+        """Sends a request and returns the answer. If the network process fails on it, the guard ends this worker instead."""
         with self._lock:
             _put(self._mailbox, request)
             began = time.perf_counter()

@@ -35,10 +35,10 @@ _STORAGE_TIMEOUT_S = 900.0
 """The time limit of a single read or write."""
 _EXTERNAL_SIGNALS = {signal.SIGKILL, signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
 """A process that ends by one of these was killed from outside: programs do not raise them by their own fault."""
-_MOST_OF_MEMORY = 0.5
+_BLAMED_MEMORY_SHARE = 0.5
 """A process that the kernel kills is blamed only if it held this share of the machine's memory. The kernel picks the largest
 process, which may be one of many that fill the memory together."""
-_RUN_ENDS = Failure(kind="killed", message="the run ends")
+_CLOSING = Failure(kind="killed", message="the command ends")
 
 
 @dataclasses.dataclass
@@ -57,7 +57,7 @@ class _Attempt:
 
 @dataclasses.dataclass(order=True)
 class _Waiting:
-    """A call that waits for the network process. That of the oldest task goes first.
+    """A call that waits for the network process. The oldest task's call goes first.
 
     In the order of their arrival, the clips of a group would stay in step: all wait for the networks, then all need a core.
     """
@@ -69,7 +69,7 @@ class _Waiting:
 
 
 class Guard:
-    """Use it from one thread only, such as its `thread`: a worker process dies with the thread that started it."""
+    """Supervises one process. Use it from one thread only, such as its `thread`: a process dies with the thread that started it."""
 
     def __init__(
         self, worker: Worker, environment: dict[str, str] | None = None, networks: "Guard | None" = None
@@ -145,9 +145,9 @@ class Guard:
             oldest.outcome.set_exception(error)
 
     def _serve(self, call: Call, attempt: _Attempt) -> Outcome:
-        """Runs one call in this network process. The process is replaced first if it died, has leaked, or is due."""
+        """Runs one call in this network process. The process is replaced first if it died, holds too much memory, or is due."""
         if self.closing:
-            return _RUN_ENDS
+            return _CLOSING
         is_new_task = attempt.num_calls == 0
         is_due = is_new_task and self._num_tasks >= self._worker.limits.recycle_after
         is_sound = self._process is not None and self._process.poll() is None and self._used_mib() <= self._max_mib
@@ -158,7 +158,6 @@ class Guard:
         return self._ask(call, attempt)
 
     def close(self) -> None:
-        """Kills the process."""
         self.closing = True
         self._kill()
         if self._networks is not None:
@@ -220,7 +219,7 @@ class Guard:
                     return answer
                 if failure := self._check_limits(attempt, waited_s) or (answer and self._forward(answer, attempt)):
                     return failure
-            return _RUN_ENDS
+            return _CLOSING
         except (EOFError, OSError):  # the pipe closes when the process ends
             return self._explain_death(attempt.name, oom_kills)
 
@@ -258,7 +257,7 @@ class Guard:
         self._kill()
         status = process.returncode
         if status == -signal.SIGKILL and _count_oom_kills() > oom_kills_before:
-            filled_it = self._held_mib > _MOST_OF_MEMORY * memory_gib() * 1024
+            filled_it = self._held_mib > _BLAMED_MEMORY_SHARE * memory_gib() * 1024
             reason = f"{name} was killed by the system, which had no memory left; it held {self._held_mib} MiB"
             return Failure(
                 kind="out of memory" if filled_it else "no memory left", message=reason, log=self._read_log()

@@ -135,7 +135,7 @@ def _raise_file_limit(num_processes: int) -> None:
 def _visible_gpus() -> list[str]:
     """The GPUs that this process may use, by their names in CUDA_VISIBLE_DEVICES. An entry like -1 ends that list.
 
-    A GPU that torch cannot use counts too, so that a run is refused with the reason instead of taking the CPU.
+    A GPU that torch cannot use counts too, so that the command fails with the reason instead of taking the CPU.
     """
     if (visible := os.environ.get("CUDA_VISIBLE_DEVICES")) is not None:
         names = (name.strip() for name in visible.split(","))

@@ -391,7 +391,9 @@ def test_no_clip_at_all_is_a_failed_run(tmp_path: Path) -> None:
 def test_a_run_whose_tasks_fail_alike_is_aborted(tmp_path: Path) -> None:
     for number in range(10):
         quick.video(tmp_path / "in" / f"raise_{number}.mp4", number)
-    with pytest.raises(InputError, match=r"run aborted: \d+ of the last 50 tasks failed in the same way \(exception\)"):
+    with pytest.raises(
+        InputError, match=r"annotate aborted: \d+ of the last 50 tasks failed in the same way \(exception\)"
+    ):
         run_annotate(tmp_path / "in", tmp_path / "out")
     assert len(_journal(tmp_path / "out")) < 150
 

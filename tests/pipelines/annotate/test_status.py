@@ -132,7 +132,7 @@ def test_metrics_are_in_prometheus_format(out: Path) -> None:
 
 
 def test_a_folder_without_a_run_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(InputError, match="holds no run"):
+    with pytest.raises(InputError, match="was not written by worldreel annotate"):
         status.show(str(tmp_path))
 
 
