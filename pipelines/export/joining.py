@@ -22,13 +22,13 @@ PARTS = ("rgb", "overlay", "cameras", "depth", "motion.dynamic")
 """The members of a clip that a join reads."""
 MAX_MATCHES = 4000
 MIN_MATCHED_SHARE = 0.05
-"""Of the pixels of a frame. Across a cut, fewer pixels than this pass the forward-backward check of the flow."""
+"""The least share of a frame's pixels that must match. Across a cut, fewer pass the forward-backward check of the flow."""
 INLIER_PX = 1.0
 MIN_INLIER_SHARE = 0.6
 MAX_DEPTH_SPREAD = 0.15
-"""The median deviation of the logarithm of the depth ratio. Above it, the two depth maps do not have one scale between them."""
+"""The largest median deviation of the log depth ratio. Above it, no single scale aligns the two depth maps."""
 MAX_FOCAL_RATIO = 1.25
-"""Neighboring frames have the same focal length. If its estimates differ by more, one clip's geometry is distorted."""
+"""The largest ratio of the two clips' focal lengths at their border. Above it, one clip's geometry is distorted."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -44,7 +44,8 @@ class Join:
 
 
 def join(earlier: AnnotatedClip, later: AnnotatedClip) -> Join:
-    """Raises InputError with the reason if the join is not certain."""
+    """Estimates the pose and scale of the later clip in the earlier one. Raises InputError with the reason if they are
+    uncertain."""
     for clip in (earlier, later):
         if clip.cameras is None or clip.depth is None:
             raise InputError(f"clip {clip.id} has no {'cameras' if clip.cameras is None else 'depth'}")
@@ -117,7 +118,7 @@ def _matches(
 def _pnp(
     p_last: Float64[np.ndarray, "N 3"], uv: Float64[np.ndarray, "N 2"], intrinsics: Float64[np.ndarray, " 4"]
 ) -> Float64[np.ndarray, "4 4"]:
-    """first_from_last. The step between neighboring frames is small, so a robust fit can start from the identity."""
+    """The pose first_from_last by robust PnP. It starts from the identity, because neighboring frames are close."""
     from scipy.optimize import least_squares
 
     unit = np.median(p_last[:, 2])

@@ -44,16 +44,16 @@ _LISTS = "lists"
 """The key of the result with the files that list many clips."""
 PROGRESS_EVERY_S = 20.0
 SHOWN_NOTES = 10
-_UNUSED = (SCORE, "embedding")
-"""No format has the columns of the index that begin so, and a change of them outdates no export."""
+_IGNORED_COLUMNS = (SCORE, "embedding")
+"""Prefixes of the index columns that no format exports, so that their changes outdate no export."""
 _WITHOUT_SOURCE = "its source cannot be read again"
-"""These words are in the note of a sequence that has the stored frames instead."""
+"""The words in a note that mark a sequence which was exported with its stored frames."""
 
 
 def export(out: str, clip_id: str | None, to: str, *, size: str = "stored", shot: bool = False) -> Path:
     """Writes all labels of one clip, or of its shot, into the local folder `to`. See `viewer.find_clip` for the default clip.
 
-    Raises InputError if the run does not have the clip, or if `to` holds another clip.
+    Raises InputError if OUT does not have the clip, or if `to` holds another clip.
     """
     if files.is_remote(to):
         raise InputError(f"{to}: is no local folder; an export to a bucket needs --format")
@@ -87,14 +87,14 @@ def export_all(
 ) -> None:
     """Writes the chosen clips in one format to a folder or a bucket, and prints the counts. `shot` joins consecutive clips.
 
-    Clips that the same choice exported before and no longer takes are deleted. Those of another run or choice remain.
+    Clips that the same choice exported before and no longer takes are deleted. Those of another OUT or choice remain.
     Raises InputError if no clip is chosen or `to` holds something else, and at the end if some clips could not be exported.
     """
     out, to, format_, size_choice = files.absolute(out), files.absolute(to), _format(format_name), _parse_size(size)
     if format_.has_video and not isinstance(size_choice, str) and (size_choice[0] % 2 or size_choice[1] % 2):
         raise InputError(f"--size {size}: expected an even width and height, which H.264 video needs")
     left_out, settings = Counter[str](), {"format": format_name, "size": size, "shot": shot}
-    runs = _chosen_runs(out, clip_id, ClipFilter(kept=kept, commercial=commercial), left_out, shot=shot)
+    groups = _chosen_groups(out, clip_id, ClipFilter(kept=kept, commercial=commercial), left_out, shot=shot)
     origin = Origin(out)
     count = 1 if clip_id is not None else workers or int(this_machine(with_gpus=False)["CPU"])
     arguments = {"out": out, "format_name": format_name, "size": size}
@@ -107,7 +107,7 @@ def export_all(
         journal.record(out, "exported", to=to)
         report, choice = _Report(), config.digest([out, clip_id, kept, commercial])
         others = target.results.keys() - {SETTINGS, _LISTS}
-        for task, outcome in map_tasks(pool, _tasks(runs, origin, target, settings, report, others)):
+        for task, outcome in map_tasks(pool, _tasks(groups, origin, target, settings, report, others)):
             if isinstance(outcome, Done):
                 key, record = _key(task.key), outcome.value
                 contents = output.staged_files(task.arguments["staging"]) | {key: _to_json(record)}
@@ -161,21 +161,21 @@ def _to_json(value: Any) -> bytes:
     return json.dumps(value, indent=1).encode()
 
 
-def _chosen_runs(
+def _chosen_groups(
     out: str, clip_id: str | None, which: ClipFilter, left_out: Counter[str], *, shot: bool
 ) -> Iterator[list[Row]]:
     """The index rows of the clips that are exported together. Raises InputError at once if there are none."""
     rows = which.rows(out, left_out)
-    runs = shots.consecutive(rows) if shot else ([row] for row in rows)
+    groups = shots.consecutive(rows) if shot else ([row] for row in rows)
     if clip_id is None:
-        if (first := next(runs, None)) is None:
+        if (first := next(groups, None)) is None:
             raise InputError(f"{out}: no clip can be exported ({why_none(left_out)})")
-        return itertools.chain([first], runs)
+        return itertools.chain([first], groups)
     row = find_row(out, clip_id)
-    if (run := next((run for run in runs if shots.has_clip(run, clip_id)), None)) is None:
+    if (group := next((each for each in groups if shots.has_clip(each, clip_id)), None)) is None:
         raise InputError(f"{out}: clip {clip_id} is left out ({row['reason'] or 'by --kept or --commercial'})")
     left_out.clear()  # the user did not ask for the other clips
-    return iter([run])
+    return iter([group])
 
 
 def _format(name: str) -> Format:
@@ -250,17 +250,17 @@ class _Report:
 
 
 def _tasks(
-    runs: Iterable[list[Row]],
+    groups: Iterable[list[Row]],
     origin: Origin,
     target: Output,
     settings: dict[str, Any],
     report: _Report,
     others: set[str],
 ) -> Iterator[Task]:
-    """A task for each run of clips that is missing or out of date. Other runs are reported as done; all leave `others`."""
+    """Yields a task for each group of clips that is missing or outdated, and reports the rest. Each is taken out of `others`."""
     timeout_s, sources = Fleet().clip_timeout_s, SourceReader(origin.out)
-    for run in runs:
-        rows = [{name: value for name, value in row.items() if not name.startswith(_UNUSED)} for row in run]
+    for group in groups:
+        rows = [{name: value for name, value in row.items() if not name.startswith(_IGNORED_COLUMNS)} for row in group]
         rows, clip_id = list(map(origin.with_split, rows)), rows[0]["clip_id"]
         fingerprint = origin.fingerprint(rows, settings)
         others.discard(key := _key(clip_id))

@@ -25,11 +25,11 @@ class Frame:
     """One frame with its labels, which are resized when they are asked for."""
 
     number: int
-    """Its position in the sequence."""
+    """The frame's index in the sequence."""
     rgb: UInt8[np.ndarray, "H W 3"]
     clip: AnnotatedClip
     t: int
-    """Its position in the clip."""
+    """The frame's index in its clip."""
     view: Resize
 
     @property
@@ -44,7 +44,7 @@ class Frame:
 
     @property
     def depth(self) -> Float32[np.ndarray, "H W"]:
-        """0 where it is unknown."""
+        """The resized depth, 0 where it is unknown."""
         if (depth := self.clip.depth) is None:
             return np.zeros(self.view.size, np.float32)
         return self.view.depth(depth.z[self.t] * depth.valid[self.t])
@@ -76,7 +76,7 @@ class Frame:
 
 
 class Sequence:
-    """`notes` collects what the user should know about the export of this shot."""
+    """A clip or a joined shot at the size of the export. `notes` collects what the user should know about it."""
 
     def __init__(self, shot: Shot, size: SizeChoice, sources: SourceReader, *, even: bool) -> None:
         """`even` crops a row or a column if that makes the size even, as H.264 video needs it."""

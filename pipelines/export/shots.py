@@ -63,15 +63,15 @@ class Shot:
 
 
 def consecutive(rows: Iterable[Row]) -> Iterator[list[Row]]:
-    """Groups index rows into runs of clips that follow each other in their source. The index has the rows of a source together."""
+    """Groups the index rows of clips that follow each other in their source. The index has the rows of a source together."""
     for _, of_source in itertools.groupby(rows, lambda row: row["source"]):
-        run: list[Row] = []
+        group: list[Row] = []
         for row in sorted(of_source, key=lambda row: row["first_frame"]):
-            if run and not _follows(run[-1], row):
-                yield run
-                run = []
-            run.append(row)
-        yield run
+            if group and not _follows(group[-1], row):
+                yield group
+                group = []
+            group.append(row)
+        yield group
 
 
 def has_clip(rows: Iterable[Row], clip_id: str) -> bool:
@@ -118,7 +118,7 @@ def _placed_after(
 
 
 def _shot(rows: Sequence[Row], read: Read, placed: list[Similarity], joins: list[joining.Join], refusal: str) -> Shot:
-    """The unit is the geometric mean of the clips' units: each metric clip is one estimate of the meter."""
+    """Builds a shot whose unit is the geometric mean of the clips' units, since each metric clip is one estimate of the meter."""
     unit = math.exp(np.mean([math.log(one.scale) for one in placed]))
     placed = [replace(one, scale=one.scale / unit, translation=one.translation / unit) for one in placed]
     return Shot(rows=rows, read=read, world_from_clip=placed, joins=joins, refusal=refusal)

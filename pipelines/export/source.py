@@ -15,14 +15,14 @@ from shared.source_map import Size
 
 _THUMBNAIL = (32, 32)
 _MAX_DIFFERENCE = 12.0
-"""The mean difference between the thumbnails of a frame and of its stored copy, in gray levels."""
+"""The largest mean difference, in gray levels, between the thumbnails of a source frame and of its stored copy."""
 
 
 class SourceReader:
-    """Remembers the last video that it probed. Probing reads the whole file, and a long video has many clips."""
+    """Reads source frames, and caches the last probe: probing reads the whole file, and a long video has many clips."""
 
     def __init__(self, out: str) -> None:
-        """`out` is the run whose manifest has the signed addresses of the videos."""
+        """`out` is the annotated folder whose manifest has the signed addresses of the videos."""
         self._probe = functools.lru_cache(maxsize=1)(video.probe)
         self._signed = functools.cache(functools.partial(manifest.signed_addresses, out))
 

@@ -31,7 +31,7 @@ from shared.process import terminal
 from shared.shards.members import decode
 from shared.shards.selection import find_selected, is_current, read_selection
 
-MOST_POINTS = 400_000
+MAX_POINTS = 400_000
 """The most points that the viewer of a laptop rotates smoothly."""
 MAX_SHOT_FRAMES = 200
 """The page of a longer shot shows every n-th frame."""
@@ -50,10 +50,10 @@ def look(
     ply: str | None = None,
     rerun: str | None = None,
 ) -> Path:
-    """Write a clip of a run, or with `shot` its whole shot, as `to`/index.html, and return the path of the page.
+    """Write a clip of OUT, or with `shot` its whole shot, as `to`/index.html, and return the path of the page.
 
-    `beside` is another run that has the same clip, such as its ground truth. `ply` and `rerun` are files for other viewers.
-    Raises InputError if a run does not have the clip, or if a file of the user's would be replaced.
+    `beside` is another OUT that has the same clip, such as its ground truth. `ply` and `rerun` are files for other viewers.
+    Raises InputError if either does not have the clip, or if a file of the user's would be replaced.
     """
     output.check(to, kinds.PAGE, inputs=filter(None, (out, beside)))
     for uri, beginning in ((ply, ply_files.BEGINNING), (rerun, _RECORDING)):
@@ -90,7 +90,7 @@ def show(clip: AnnotatedClip, to: str, *, truth: AnnotatedClip | None = None) ->
 def find_clip(out: str, clip_id: str | None) -> tuple[dict[str, Any], AnnotatedClip]:
     """The index row and the clip with this ID. The default is the kept clip with the fewest warnings, or before `curate` the first.
 
-    While a run is annotated, finished clips are found even if their shard is not complete yet.
+    While `annotate` works, finished clips are found even if their shard is not complete yet.
     """
     try:
         row = find_row(out, clip_id or _default_id(out))
@@ -109,8 +109,8 @@ def find_shot(out: str, clip_id: str | None, *, join: bool) -> shots.Shot:
     if not join:
         return found
     rows = (other for other in ALL_CLIPS.rows(out, Counter()) if other["source"] == row["source"])
-    for run in filter(lambda run: shots.has_clip(run, clip.id), shots.consecutive(rows)):
-        for shot in shots.join_clips(run, functools.partial(shards.read_clip, shards.folder_of(out))):
+    for group in filter(lambda group: shots.has_clip(group, clip.id), shots.consecutive(rows)):
+        for shot in shots.join_clips(group, functools.partial(shards.read_clip, shards.folder_of(out))):
             if shot.refusal:
                 print(terminal.plain(shot.refusal), file=sys.stderr)
             found = shot if shots.has_clip(shot.rows, clip.id) else found
@@ -134,7 +134,7 @@ def _default_id(out: str) -> str:
 
 
 def points(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "N 3"], UInt8[np.ndarray, "N 3"]]:
-    """Position in the world and color of about `MOST_POINTS` pixels: static ones of all frames, dynamic ones of frame 0 only."""
+    """Position in the world and color of about `MAX_POINTS` pixels: static ones of all frames, dynamic ones of frame 0 only."""
     p_world, rgb = clip.pointmap(), clip.rgb
     geometry = clip.depth if clip.points is None else clip.points
     assert geometry is not None  # else there is no pointmap
@@ -142,12 +142,11 @@ def points(clip: AnnotatedClip) -> tuple[Float32[np.ndarray, "N 3"], UInt8[np.nd
     if clip.motion is not None:
         shown[1:] &= ~clip.motion.dynamic[1:]
     p, color = p_world[shown], rgb[shown]
-    step = max(1, len(p) // MOST_POINTS)
+    step = max(1, len(p) // MAX_POINTS)
     return p[::step], color[::step]
 
 
 def as_ply(clip: AnnotatedClip) -> bytes:
-    """The clip's points as a binary PLY."""
     file = io.BytesIO()
     ply_files.write(file, [points(clip)])
     return file.getvalue()

@@ -1,1 +1,1 @@
-"""Keeps a run right over time: it follows its source, and `worldreel remove` takes videos and clips out of it."""
+"""Keeps an annotated folder up to date: it follows its source, and `worldreel remove` takes videos and clips out of it."""

@@ -1,4 +1,4 @@
-"""Compares a run with its source, and brings it up to date. A video is read only if its stamp or its place is new.
+"""Compares an OUT with its source, and brings it up to date. A video is read only if its stamp or its place is new.
 
 * A video with the same bytes keeps its clips, wherever it is now. Its index rows get its place, caption, licence and scores.
 * A video with other bytes is labeled again. Its old clips stay until the new ones are sound (`replacement`).
@@ -38,12 +38,12 @@ _MAX_PAIRS = 100
 
 @dataclass(kw_only=True)
 class Changes:
-    """How the source differed from the run. Lists hold URIs."""
+    """How the source differed from OUT. Lists hold URIs."""
 
     num_new: int = 0
     changed: list[str] = field(default_factory=list)
     replacing: dict[str, Entry] = field(default_factory=dict)
-    """The new entries of the changed videos that have clips, by key. The manifest gets them when those are replaced."""
+    """The new entries of the changed videos that have clips, by key. The manifest gets them once their clips are replaced."""
     moved: Counter[tuple[str, str]] = field(default_factory=Counter)
     """How many videos were moved from one place to another."""
     missing: list[str] = field(default_factory=list)
@@ -72,7 +72,7 @@ class Changes:
             "missing{}; the clips are kept": self.missing,
             "deleted before labeling{}": self.withdrawn,
             "out of reach, and not checked for changes{}; the clips are kept": self.unreachable,
-            "not labeled again, because the run has the same bytes from another file{}": copies,
+            "not labeled again, because the folder has the same bytes from another file{}": copies,
             "removed earlier, and left out{}": removed,
         }
         if self.num_new:
@@ -92,20 +92,20 @@ class Changes:
             yield f"{source}: updated the captions, licences, datasets or scores of {number(len(self.corrected), 'video')}"
         if self.other_cameras:
             changed = f"gives other intrinsics or another fps for {number(len(self.other_cameras), 'video')}"
-            advice = "this run keeps the old values; annotate into a new folder to use the new ones"
+            advice = "this folder keeps the old values; annotate into a new folder to use the new ones"
             yield f"{source}: {changed} than when they were listed: {advice}"
         if (self.changed or self.corrected) and has_selection(out):
             yield f"{out}: its selection is out of date; run `worldreel curate` again"
 
 
 def follow(listing: Listing, target: Output) -> Changes:
-    """Brings the run in OUT up to date with its source, and says what changed."""
+    """Brings OUT up to date with its source, and says what changed."""
     stored, out = Stored(target), target.folder
     if stored.current_run is None:
         return Changes()
     try:
         entries = iter(listing)
-    except files.NotFound:  # the run refuses it itself, if anything is left to do
+    except files.NotFound:  # `annotate` refuses it later, if anything is left to do
         return _Comparison(stored).commit()
     changes = _Comparison(stored).apply(with_stamps(entries))
     if changes.missing:
@@ -119,16 +119,16 @@ def follow(listing: Listing, target: Output) -> Changes:
 
 
 class _Comparison:
-    """Memory holds two numbers for each video, and the entries of those that differ."""
+    """Compares the manifest with a listing. Memory holds two numbers for each video, and the entries of those that differ."""
 
     def __init__(self, stored: Stored) -> None:
         self._stored, self._edit, self._changes = stored, Edit(stored), Changes()
         self._hashes = Hashes(stored.out)
         self._removed = Removed(stored.out)
         self._sizes: set[tuple[int | None, str]] = set()
-        """The size and the tag of each video of the run."""
+        """The size and the tag of each recorded video."""
         self._is_finished = True
-        """Whether all shards are committed."""
+        """Whether all batches are committed."""
         self._listed: dict[str, Entry] = {}
         """What the source says of the known videos that differ, by key."""
         self._unknown: list[Entry] = []
@@ -177,7 +177,7 @@ class _Comparison:
         return self._changes
 
     def _find_differences(self, entries: Iterator[Entry]) -> list[Recorded]:
-        """The videos of the run of which the source says something else now, or nothing."""
+        """The recorded videos whose entry in the source has changed or is gone."""
         recorded: dict[int, int] = {}
         shards: set[int] = set()
         for video in self._stored.videos():
@@ -286,7 +286,7 @@ class _Comparison:
         return moved
 
     def _sort_out_new(self, replaced: list[Recorded], moved: dict[Recorded, Entry]) -> None:
-        """Finds the removed videos and the copies among the files that no video of the run has moved to."""
+        """Finds the removed videos and the copies among the files that no recorded video has moved to."""
         changes, taken = self._changes, {entry.key for entry in moved.values()}
         successors = [self._listed[video.entry.key] for video in replaced]
         suspects = [
@@ -301,9 +301,9 @@ class _Comparison:
         self._hashes.save([*changes.copies, *changes.removed])
 
     def _find_copies(self, entries: list[Entry]) -> list[Entry]:
-        """The new files that have the bytes of a video which stays in the run.
+        """The new files that have the bytes of a video which stays in OUT.
 
-        An interrupted run takes no new file for a copy, because it would have labeled it without the interruption.
+        While batches are unfinished, no new file counts as a copy: an uninterrupted `annotate` would have labeled it.
         """
         entries = [entry for entry in entries if self._is_finished or self._hashes.was_left_out(entry)]
         sizes = {_size(entry) for entry in entries if stamps.size(entry.stamp)}

@@ -28,18 +28,18 @@ class Edit:
         self._stored, self._target = stored, stored.target
         self.results: dict[str, Result | None] = {}
         self.entries: dict[tuple[int, str], Entry | None] = {}
-        """What becomes of a video of the manifest, by its shard and its key."""
+        """The new manifest entry of a video, by its batch and its key; None drops it."""
         self.shards: dict[int, list[Entry]] = {}
-        """All videos of a shard, in place of those that it has."""
+        """For each batch, the videos that replace all those that it has."""
         self.run: Run | None = None
-        """Another run for the manifest."""
+        """A new setup for the manifest's header."""
         self._changed = dict(stored.changed)
         self._contents: dict[str, str] = {}
         self._dropped: dict[str, set[str]] = defaultdict(set)
         self._columns: dict[str, dict[str, Row]] = defaultdict(dict)
         """The IDs of the rows to drop, and new values by ID; both by the key of their tar."""
         self._unwanted: dict[int, set[str]] = defaultdict(set)
-        """For each shard, the keys of the videos and clips whose artifacts are deleted, and the URIs of those videos."""
+        """For each batch, the keys of the videos and clips whose artifacts are deleted, and the URIs of those videos."""
         self._moved: dict[str, Row] = {}
         """The new source of waiting clips, by the URI of their artifact."""
 
@@ -84,7 +84,7 @@ class Edit:
                 self._dropped[row["tar"]].add(row["clip_id"])
 
     def mark(self, rows: Iterable[Row], *, is_replaced: bool) -> None:
-        """Says whether these rows wait for a replacement. They stay current until it is committed."""
+        """Marks or unmarks these rows as waiting for a replacement. They stay current until it is committed."""
         by_tar: dict[str | None, set[str]] = defaultdict(set)
         for row in rows:
             by_tar[row.get("tar")].add(row["clip_id"])
@@ -94,7 +94,7 @@ class Edit:
                 self.results[key] = with_replaced(result, before | clip_ids if is_replaced else before - clip_ids)
 
     def reopen(self, shard: int) -> None:
-        """Lets the scheduler work on the videos of a finished shard whose rows wait for a replacement."""
+        """Lets the scheduler work on the videos of a finished batch whose rows wait for a replacement."""
         if self.result(key := tars.shard_key(self._stored.names(shard)[0])) is not None:
             self.results[key] = tars.REOPENED
 
@@ -107,7 +107,7 @@ class Edit:
         self.reopen(video.shard)
 
     def cancel_change(self, video: Recorded) -> None:
-        """Drops what is not current of a video, so that its current clips stay."""
+        """Drops the staged and waiting clips of a video, and keeps its current ones."""
         rows = self._stored.rows(video)
         self.drop_clips(video, (row for row in rows if not Stored.is_current(row)))
         self.mark(rows, is_replaced=False)

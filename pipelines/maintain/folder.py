@@ -21,7 +21,7 @@ _WORKING = (
 
 @contextlib.contextmanager
 def write(out: str) -> Iterator[Output]:
-    """Locks OUT, in today's layout. A shard of which somebody has deleted a file is open again."""
+    """Locks OUT and upgrades its layout. A batch is reopened if one of its tars or indexes was deleted."""
     with output.write(out, kinds.ANNOTATION, working=_WORKING) as target:
         upgrade.upgrade_run(target)
         tars = Tars(target)

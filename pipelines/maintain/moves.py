@@ -1,4 +1,4 @@
-"""Recognizes videos, and scenes of datasets, that were moved to another folder, if the run has no hash of them.
+"""Recognizes videos, and scenes of datasets, that were moved to another folder, if OUT has no hash of them.
 
 That holds for datasets, and for videos that earlier releases labeled. The IDs of their clips serve as proof.
 """
@@ -35,7 +35,7 @@ class Move:
     """Whether the stored clips were shown to come from these videos. Names alone prove nothing."""
 
     def uri_before(self, uri: str) -> str:
-        """The uri of a video before it was moved; the same uri if it was not."""
+        """The URI of a video before it was moved; the same URI if it was not."""
         return f"{self.before}{uri.removeprefix(self.now)}" if uri.startswith(f"{self.now}/") else uri
 
 
@@ -64,7 +64,7 @@ def is_from(clip: dict[str, Any], entry: Entry, uri: str, recipes: list[dict[str
 
 
 def _has_id(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any]) -> bool:
-    """The ID of a clip is a hash of what is cut, and how."""
+    """Whether cutting the video at `uri` by this recipe gives the clip's ID, which hashes what is cut, and how."""
     cut, known_as = Cut.model_validate(recipe["cut"]), entry.known_as
     dataset = datasets.with_options(entry.dataset, recipe.get("source"))
     try:
@@ -81,7 +81,7 @@ def _has_id(clip: dict[str, Any], entry: Entry, uri: str, recipe: dict[str, Any]
 
 
 def _by_name(uris: list[str]) -> dict[str, str]:
-    """Uris by name; if names repeat, with as many of their folders as tell most of them apart."""
+    """URIs by name; if names repeat, with as many of their folders as tell most of them apart."""
     return max(({_end(uri, depth): uri for uri in uris} for depth in range(3)), key=len)
 
 
@@ -91,7 +91,7 @@ def _end(uri: str, folders: int) -> str:
 
 
 def folders(before: str, now: str) -> tuple[str, str]:
-    """Both uris without the name and the folders at their end that they share."""
+    """Both URIs without their common ending."""
     parts, other = before.split("/"), now.split("/")
     while parts and other and parts[-1] == other[-1]:
         parts.pop()

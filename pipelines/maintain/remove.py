@@ -1,4 +1,4 @@
-"""`worldreel remove`: takes videos and clips out of a run for good."""
+"""`worldreel remove`: takes videos and clips out of an annotated folder for good."""
 
 import contextlib
 import os
@@ -26,26 +26,26 @@ from shared.shards import selection
 
 @dataclass(kw_only=True)
 class _Found:
-    """What the names of a command stand for."""
+    """The videos and clips that the names given to `remove` match."""
 
     videos: list[Recorded] = field(default_factory=list)
     clips: list[tuple[Recorded, Row]] = field(default_factory=list)
     """Single clips, each with its video."""
     names: set[str] = field(default_factory=set)
-    """The names that stand for something."""
+    """The names that matched something."""
 
 
 def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, dry_run: bool = False) -> None:
-    """Removes videos (by path or address) and clips (by ID) from the run in OUT, and prints what it did and what it cannot reach.
+    """Removes videos (by path or address) and clips (by ID) from OUT, and prints what it did and what it cannot reach.
 
-    `listed` is a text with a name on each line. Raises InputError, and removes nothing, if the run never had one of the names.
+    `listed` is a text with a name on each line. Raises InputError, and removes nothing, if OUT never had one of the names.
     """
     out = files.absolute(out)
     names = [addresses.remember(name) for name in (*names, *(_read_names(listed) if listed else ()))]
     if not names:
         raise InputError(f"{listed or out}: nothing to remove is named, expected videos or the IDs of clips")
     if output.kind_of(out) is not kinds.ANNOTATION:
-        raise InputError(f"{out}: holds no run of worldreel annotate")
+        raise InputError(f"{out}: was not written by worldreel annotate")
     with folder.write(out) as target:
         stored = Stored(target)
         found = _find(stored, names)
@@ -59,7 +59,7 @@ def remove(out: str, names: Collection[str] = (), *, listed: str | None = None, 
                 _remove_staged(out, {row["clip_id"] for row in rows})
                 edit.apply()
             if files.exists(files.join(out, "progress.json")) and Progress.read(out).complete:
-                Stored(target).count_again()  # other runs count again when they resume
+                Stored(target).count_again()  # an unfinished OUT is counted when it resumes
             journal.record(out, "removed", videos=len(videos), clips=num_clips)
     counts = f"{number(len(videos), 'video')} and {number(num_clips, 'clip')}"
     lines = [f"{out}: {counts} {'would be removed' if dry_run else 'removed'}", *(f"  {uri}" for uri in videos[:20])]
@@ -98,7 +98,7 @@ def _find(stored: Stored, names: list[str]) -> _Found:
 
 
 def _removed_earlier(out: str, names: list[str]) -> int:
-    """Counts names that the run no longer has. Raises InputError for one that it never had."""
+    """Counts names that OUT no longer has. Raises InputError for one that it never had."""
     earlier = Removed(out)
     clip_ids = {clip_id for removal in earlier.all for clip_id in (removal.clip, *removal.clips)}
     places = set(map(files.absolute, earlier.places))
@@ -179,13 +179,13 @@ def _remove_staged(out: str, clip_ids: set[str]) -> None:
 
 
 def _out_of_reach(out: str) -> Iterator[str]:
-    """Lines that name the copies which were made of the run."""
+    """Lines that name the copies which were made of OUT."""
     copies = {event["to"]: event["event"] for event in journal.read(out, "exported", "published")}
     if copies:
         yield "These copies are out of reach, and may still hold the clips. Delete them, and make them again:"
         yield from (f"  {how} to {to}" for to, how in copies.items())
     yield (
-        "Not known to this run, and not changed: pages of `look`, models that were trained on the clips, "
+        "Not known to this folder, and not changed: pages of `look`, models that were trained on the clips, "
         "and exports and publications of earlier releases."
     )
 

@@ -51,7 +51,7 @@ def removed_uri(out: str) -> str:
 
 
 class Removed:
-    """What was removed from the run in OUT; nothing without one. Raises InputError for a line that is no removal."""
+    """What was removed from OUT; nothing if `out` is None. Raises InputError for a line that is no removal."""
 
     def __init__(self, out: str | None) -> None:
         self.all = list(_read(removed_uri(out))) if out and files.exists(removed_uri(out)) else []
@@ -61,7 +61,7 @@ class Removed:
         self.sizes = {removal.size for removal in self.all if removal.clip is None and removal.size is not None}
         """The sizes of removed videos. Only files of these sizes can be copies of them."""
         self._unhashed_clips = {removal.clip for removal in self.all if removal.sha256 is None}
-        """Clips of datasets. They keep their IDs if the dataset is moved."""
+        """The IDs of removed clips without a source hash, as those of datasets are. These IDs survive a move of the dataset."""
         self.places = {removal.video for removal in self.all if removal.clip is None}
 
     def has_video(self, uri: str, sha256: str | None) -> bool:

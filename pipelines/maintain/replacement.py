@@ -48,9 +48,9 @@ def begin_retry(target: Output, retry: str) -> None:
 
 
 def begin_run(target: Output, run: Run) -> None:
-    """Makes a run the one that is worked on. If it is not that of the manifest, all current rows count as replaced.
+    """Records the setup in progress. If it is not the manifest's, all current rows count as replaced.
 
-    What another run has staged is dropped, and its shards are open again.
+    What was staged under another setup is dropped, and its batches are reopened.
     """
     stored = Stored(target)
     results: dict[str, Result | None] = {tars.RUN: tars.run_result(run)}
@@ -66,7 +66,7 @@ def begin_run(target: Output, run: Run) -> None:
 
 
 def refuse_losing_clips(target: Output, run: Run) -> None:
-    """A run that replaces another cuts every video again, so it cannot replace the clips of a missing one."""
+    """Raises InputError if a video with clips is unreadable, because `--redo` cuts every video again and would lose them."""
     stored = Stored(target)
     to_cut = (each for each in stored.videos() if not stored.is_finished(shard_name(run.name, each.shard)))
     if gone := _find_irreplaceable(stored, to_cut):
@@ -77,7 +77,7 @@ def refuse_losing_clips(target: Output, run: Run) -> None:
 
 
 def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
-    """Puts the staged tars in place of the marked rows. Call it when all shards are finished.
+    """Puts the staged tars in place of the marked rows. Call it when all batches are finished.
 
     `changed` has the new entry of each changed video, by its key. Returns a sentence for each one that keeps its old clips.
     """
@@ -111,7 +111,7 @@ def commit(target: Output, changed: Mapping[str, Entry]) -> list[str]:
 
 
 def _replace_rows(edit: Edit, old: list[Row], new: list[Row]) -> None:
-    """Drops the old rows of a video. A clip stays if it is still valid, or with the reason if what was to replace it has failed."""
+    """Drops the old rows of a video, except clips that are still valid or whose replacement failed. The latter get the reason."""
     by_id, failed = {row["clip_id"]: row for row in new}, [row for row in new if row["status"] == "failed"]
     for row in old:
         successor = by_id.get(row["clip_id"])
@@ -151,7 +151,7 @@ def _overlap(clip: Row, other: Row) -> bool:
 
 
 def _find_irreplaceable(stored: Stored, videos: Iterable[Recorded]) -> Recorded | None:
-    """One of these videos that has annotated clips and cannot be read any more."""
+    """The first of these videos that has annotated clips and cannot be read any more."""
     videos, reader = (video for video in videos if video.entry.dataset == "video"), stamps.Reader()
     while group := list(itertools.islice(videos, 1000)):
         for video, stamp in zip(group, reader.read([video.entry.signed or video.entry.uri for video in group])):

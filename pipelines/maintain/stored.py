@@ -1,4 +1,4 @@
-"""Finds what a run holds of each video: rows in committed tars, and finished clips that wait for their tar."""
+"""Finds what an OUT holds of each video: rows in committed tars, and finished clips that wait for their tar."""
 
 import contextlib
 import functools
@@ -31,22 +31,22 @@ _COLUMNS = (*_OF_CLIP, "source", "source_sha256", "unused", "shard")
 
 @dataclass(frozen=True, eq=False)
 class Recorded:
-    """A video of the manifest, with the number of its shard."""
+    """A video of the manifest, with the number of its batch."""
 
     shard: int
     entry: Entry
     places: frozenset[str]
-    """The URIs of all videos of that shard."""
+    """The URIs of all videos of the same batch."""
 
 
 class Stored(Tars):
-    """The state of a locked OUT when this is made."""
+    """A snapshot of the videos, rows and artifacts of a locked OUT."""
 
     def __init__(self, target: Output) -> None:
         super().__init__(target)
         self.changed = target.results.get(CHANGED, Result()).facts
         self._open: dict[str, list[str]] = defaultdict(list)
-        """The folders with the artifacts of each shard, by its name."""
+        """The folders with the artifacts of each batch, by its name."""
         for folder in filter(files.exists, artifacts_folders(self.out)):
             for name in files.list_folder(folder):
                 self._open[name.rstrip("/")].append(files.join(folder, name.rstrip("/")))
@@ -54,11 +54,11 @@ class Stored(Tars):
 
     @functools.cached_property
     def recipes(self) -> list[dict[str, Any]]:
-        """The options of each run, under today's names."""
+        """The recipes of the current setup and of the one in progress, under today's option names."""
         return [stored_options(run.recipe) for run in (self.current_run, self.run) if run]
 
     def videos(self) -> Iterator[Recorded]:
-        """Every video of the manifest, in the order of the shards."""
+        """Every video of the manifest, in the order of the batches."""
         for uri in manifest.list_files(self.out):
             for shard, group in itertools.groupby(manifest.read(uri), key=lambda row: row[0]):
                 entries = [entry for _, entry in group]
@@ -66,7 +66,7 @@ class Stored(Tars):
                 yield from (Recorded(shard, entry, places) for entry in entries)
 
     def is_committed(self, shard: int) -> bool:
-        """Whether a run has ever finished the shard with this number."""
+        """Whether the batch with this number was ever finished."""
         return any(map(self.state, self.names(shard)))
 
     @staticmethod
@@ -74,7 +74,7 @@ class Stored(Tars):
         return row.get("is_current", False)
 
     def is_untouched(self, video: Recorded) -> bool:
-        """Whether the run has nothing to show for a video yet."""
+        """Whether OUT holds no row of a video yet, and its batch was never finished."""
         return not self.is_committed(video.shard) and not self.rows(video)
 
     def artifact_folders(self, shard: int) -> list[str]:
@@ -83,7 +83,7 @@ class Stored(Tars):
     def rows(self, video: Recorded) -> list[Row]:
         """The rows of a video's clips, or of its failure, the current ones first.
 
-        A waiting clip has `artifact`, its URI. A row of a tar has `tar`, the key of that, and `is_current`. It `is_replaced` if it
+        A waiting clip has `artifact`, its URI. A row of a tar has `tar`, that tar's key, and `is_current`. It `is_replaced` if it
         waits for a replacement, and `is_valid` if its labels may stay, because it is only cut again.
         """
         rows = self._find_rows(video)
@@ -135,7 +135,7 @@ class Stored(Tars):
         return None
 
     def count(self) -> Progress:
-        """What the finished shards hold of the run that is worked on."""
+        """Counts the videos and clips in the finished batches of the setup in progress."""
         progress, prefix = Progress(), shard_key(f"{self.run.name}-" if self.run else "")
         finished = [
             shard_number(key)
@@ -151,7 +151,7 @@ class Stored(Tars):
         return progress
 
     def count_again(self) -> Progress:
-        """Corrects the counts that `status` shows of a complete run."""
+        """Corrects the counts that `status` shows of a complete OUT."""
         progress = self.count()
         progress.videos, progress.shards, progress.complete = (
             sum(1 for _ in self.videos()),
@@ -176,7 +176,7 @@ class Stored(Tars):
         return sorted(rows, key=lambda row: not row["is_current"])
 
     def _read_rows(self, shard: int) -> dict[tuple[str, str], list[Row]]:
-        """The rows of a shard by their source and the tag of their time range."""
+        """The rows of a batch by their source and the tag of their time range."""
         rows = self._read_tars(shard)
         for folder in self.artifact_folders(shard):
             for uri in (files.join(folder, name) for name in sorted(files.sizes(folder)) if name.endswith(".clip")):
@@ -190,5 +190,5 @@ class Stored(Tars):
 
 
 def _count_shared_names(first: str, second: str) -> int:
-    """Compares two paths from their ends."""
+    """The number of equal components of two paths, aligned at their ends."""
     return sum(map(str.__eq__, reversed(first.split("/")), reversed(second.split("/"))))

@@ -38,7 +38,7 @@ def image_name(number: int) -> str:
 
 
 def write_image_and_mask(frame: Frame, folder: Path) -> None:
-    """The mask is 0 at the pixels that a reconstruction should ignore: dynamic ones and overlays."""
+    """Writes a frame and its mask, which is 0 where a reconstruction should ignore it: on dynamic pixels and overlays."""
     name, mask = image_name(frame.number), ~(frame.dynamic | frame.overlay) * np.uint8(255)
     writers.new_file(folder / "images" / name).write_bytes(writers.png(frame.rgb))
     writers.new_file(folder / "masks" / name).write_bytes(writers.png(mask))

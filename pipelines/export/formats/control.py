@@ -48,7 +48,7 @@ def write(sequence: Sequence, root: Path) -> None:
 
 
 def _inverse_depth_range(sequence: Sequence) -> tuple[float, float]:
-    """One range for all frames, so that the video does not flicker."""
+    """The smallest and largest inverse depth of the whole sequence. One range for all frames keeps the video from flickering."""
     ranges = [
         np.percentile(1 / clip.depth.z[clip.depth.valid], (0.5, 99.5))
         for clip in sequence.clips(("depth",))
@@ -61,8 +61,8 @@ def _inverse_depth_range(sequence: Sequence) -> tuple[float, float]:
 
 
 def _inverse_depth(frame: Frame) -> Float32[np.ndarray, "H W"]:
-    """A control video cannot say "unknown". The sky and large holes are infinitely far, because depth networks leave the sky
-    empty. Small holes take the value of the nearest pixel that has one."""
+    """Inverse depth without holes, which a control video cannot express. The sky and large holes are infinitely far, because
+    depth networks leave the sky empty. Small holes take the nearest valid value."""
     depth, motion = frame.clip.depth, frame.clip.motion
     assert depth is not None
     z, valid = depth.z[frame.t], depth.valid[frame.t]
@@ -80,7 +80,7 @@ def _large_parts(holes: Bool[np.ndarray, "h w"]) -> Bool[np.ndarray, "h w"]:
 
 
 def flow_colors(flow: Float32[np.ndarray, "H W 2"]) -> UInt8[np.ndarray, "H W 3"]:
-    """Direction is hue. Saturation is the length relative to the longest vector of the frame."""
+    """Colors optical flow: direction is hue, and saturation is the length relative to the frame's longest vector."""
     u, v = flow[..., 0], flow[..., 1]
     length = np.hypot(u, v)
     position = (np.arctan2(-v, -u) / np.pi + 1) / 2 * (_WHEEL_STEPS[-1] - 1)

@@ -9,7 +9,7 @@ from pipelines.export.formats import colmap, ply, points, writers
 from pipelines.export.sequence import Format, Frame, Sequence
 
 OPENCV_FROM_OPENGL = np.diag([1.0, -1.0, -1.0, 1.0])
-DEPTH_PNG = 1000.0
+DEPTH_PNG_SCALE = 1000.0
 """Values of 16-bit PNG depth per unit of the cameras, as nerfstudio expects. Depth that does not fit is written as unknown."""
 
 
@@ -30,7 +30,7 @@ def write_frames(sequence: Sequence, frames: Iterable[Frame], folder: Path) -> N
         colmap.write_image_and_mask(frame, folder)
         entry: dict[str, object] = {"file_path": f"images/{name}", "mask_path": f"masks/{name}"}
         if has_depth:
-            steps = np.rint(frame.depth * DEPTH_PNG)
+            steps = np.rint(frame.depth * DEPTH_PNG_SCALE)
             depth = np.where(steps <= np.iinfo(np.uint16).max, steps, 0).astype(np.uint16)
             writers.new_file(folder / "depth" / name).write_bytes(writers.png(depth))
             entry["depth_file_path"] = f"depth/{name}"

@@ -12,7 +12,7 @@ from pipelines.export.sequence import Format, Frame, Sequence
 
 
 def write(sequence: Sequence, root: Path) -> None:
-    """Arrays grow on disk frame by frame, and are zipped at the end."""
+    """Appends each frame to arrays on disk, and zips them at the end."""
     with tempfile.TemporaryDirectory(dir=root) as folder:
         arrays = Path(folder)
         for frame in sequence.frames():

@@ -11,7 +11,7 @@ BEGINNING = b"ply\nformat binary_little_endian 1.0\ncomment worldreel\n"
 
 
 def write(file: io.BufferedIOBase, batches: Iterable[tuple[np.ndarray, np.ndarray]]) -> None:
-    """Takes batches of positions and RGB colors. They wait on disk, because the header states their number."""
+    """Writes batches of positions and RGB colors. They are buffered on disk, because the header states their number."""
     count = 0
     with tempfile.TemporaryFile() as body:
         for positions, colors in batches:

@@ -12,8 +12,8 @@ VIDEO, POSES = "video_clips/{}.mp4", "pose_files/{}.txt"
 
 
 def write(sequence: Sequence, root: Path) -> None:
-    """The first line names the exported video. Each other line has the time in that video in microseconds, intrinsics as shares
-    of the width and height, two zeros, and the first three rows of cam_from_world."""
+    """Writes a video and its pose file, whose first line names the video. Each other line has the time in microseconds,
+    intrinsics as shares of the width and height, two zeros, and the first three rows of cam_from_world."""
     lines, size = [VIDEO.format(sequence.name)], np.tile(sequence.view.size[::-1], 2)
     with writers.video(root / VIDEO.format(sequence.name), sequence) as append:
         for frame in sequence.frames():

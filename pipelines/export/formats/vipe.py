@@ -10,9 +10,9 @@ from pipelines.export.sequence import Format, Frame, Sequence
 from shared.video import exr
 
 _FIRST_PHRASES = ("background", "sky", "dynamic")
-"""Of the mask values 0, 1 and 2. The instances follow; `dynamic` marks dynamic pixels that belong to none."""
+"""The names of the mask values 0, 1 and 2. The instances follow; `dynamic` marks dynamic pixels that belong to none."""
 SKY_DEPTH = 1000.0
-"""GEN3C drops pixels without depth, so the sky gets one that is beyond the scene."""
+"""The depth that is written for the sky, beyond the scene, because GEN3C drops pixels without depth."""
 GEN3C_FRAMES = 121
 
 

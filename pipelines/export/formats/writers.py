@@ -19,7 +19,7 @@ _X264 = {"crf": "14", "preset": "veryfast", "threads": "1", "x264-params": codec
 
 
 def new_file(path: Path) -> Path:
-    """The path, after its folder was made."""
+    """Creates the parent folder, and returns the path."""
     path.parent.mkdir(parents=True, exist_ok=True)
     return path
 

@@ -31,9 +31,9 @@ from shared.shards.members import seal, unseal
 CLIPS_PER_SHARD = 256
 _CARD = "README.md"
 _NAMES = {"json": "worldreel.txt"}
-"""The JSON member of clips differs in its fields, which loaders of tables reject. It is published as text."""
+"""Renames the JSON member to a text file, because its fields differ between clips, which loaders of tables reject."""
 _VERBATIM = ("clip_id", "caption", "licence", "embedding", "shard", "parts")
-"""The facts of a clip in which no path is looked for."""
+"""The fields of a clip that are published unchanged, even if they look like paths."""
 _FOLDERS = re.compile(r"""(?:file://|(?<![^\s(='":]))/(?=[^\s/])(?:[^(),]*/)?""")
 """Matches the folders of an absolute path within a text, such as the name of a model that was loaded from a disk."""
 

@@ -28,12 +28,12 @@ _ARRAYS = {
     "flow.forward": "pairs, height, width, 2; optical flow to the next frame, in pixels",
     "motion.dynamic": "frames, height, width; True at dynamic objects",
 }
-"""What the card reads, if clips have it."""
+"""The arrays that the card's example reads, with their descriptions."""
 
 
 @dataclass(kw_only=True)
 class Published:
-    """What is published, as the card says it."""
+    """The counts of a publication, from which its card is written."""
 
     dest: str
     codec: Codec
@@ -52,7 +52,7 @@ class Published:
     previewed: list[Row] = field(default_factory=list)
 
     def add(self, row: Row) -> str:
-        """Counts a clip, and returns how the names of the shards of its table and split begin."""
+        """Counts a clip, and returns the name prefix of the shards of its table and split."""
         self.clips += 1
         self.num_bytes += sum(part["size"] for part in row["parts"])
         self.seconds += row["num_frames"] / row["fps"]
@@ -70,7 +70,6 @@ class Published:
 
     @property
     def card(self) -> str:
-        """The text of README.md."""
         repository, configs = hub.repository(self.dest, "dataset"), {name: [] for name in self.tables.values()}
         for name, split in sorted(self.splits, key=lambda pair: (pair[1] != "train", pair)):
             configs[name].append({"split": split, "path": f"shards/{_prefix(name, split)}-0*.tar"})

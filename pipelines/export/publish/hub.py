@@ -26,7 +26,7 @@ def repository(dest: str, kind: Kind) -> str | None:
 
 
 def create(name: str, kind: Kind, *, private: bool) -> None:
-    """Make the repository, unless it exists. Done before any other work, because it shows whether the hub will take the rest.
+    """Creates the repository unless it exists. Call it first, so that a refusal of the hub comes before any other work.
 
     Raises InputError if it should be private but exists and is public.
     """

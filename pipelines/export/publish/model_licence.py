@@ -15,7 +15,7 @@ class Licence:
     """What is known of the licence of a base."""
 
     name: str | None
-    """Its identifier on the hub, such as apache-2.0 or other; None for weights that were trained from scratch."""
+    """The licence's identifier on the hub, such as apache-2.0 or other; None for weights that were trained from scratch."""
     texts: Mapping[str, bytes]
     """The files that must accompany the weights."""
     restriction: str = ""

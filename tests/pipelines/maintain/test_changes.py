@@ -83,7 +83,7 @@ def test_the_same_bytes_are_not_labeled_again(source: Path, out: Path, capsys: C
     living.put(source, a=0, copy=1)
     resume_without_labels(source, out)
     assert living.clips(out) == before
-    assert f"the run has the same bytes from another file ({source}/copy.mp4)" in capsys.readouterr().err
+    assert f"the folder has the same bytes from another file ({source}/copy.mp4)" in capsys.readouterr().err
 
     (source / "b.mp4").unlink()
     resume_without_labels(source, out)

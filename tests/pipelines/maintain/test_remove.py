@@ -93,7 +93,7 @@ def test_a_name_that_the_run_never_had_removes_nothing(source: Path, out: Path, 
     clips = living.clips(out)
     assert "d.mp4: is neither a video nor a clip" in refusal("remove", out, source / "a.mp4", source / "d.mp4")
     assert "nothing to remove is named" in refusal("remove", out)
-    assert "holds no run" in refusal("remove", tmp_path / "nowhere", "a.mp4")
+    assert "was not written by worldreel annotate" in refusal("remove", tmp_path / "nowhere", "a.mp4")
     assert living.clips(out) == clips
 
 
