@@ -43,8 +43,8 @@ from train.step.update import NotFinite, Stepper, StepResult, mean_losses
 
 __all__ = ["PAPER", "Outcome", "TrainRecipe", "train"]
 
-FREE_FAILURES = 8
-"""So many damaged clips do not end a run, unless they are most of its clips."""
+TOLERATED_DAMAGED_CLIPS = 8
+"""This many damaged clips never end a run, unless they are most of its clips."""
 WORKING = (
     *("recipe.yaml", "metrics.jsonl", "events.jsonl", "loss.png", "wandb-run", WENT_BACK),
     *("checkpoints", "preflight", "samples", "model", "model.partial", "model.abandoned", pins.FOLDER),
@@ -154,7 +154,7 @@ class _Trainer:
         self.stepper: Stepper | None = None
         self.saved_step = self.step
         self.stopping = False
-        """Some rank was asked to stop; all ranks agree."""
+        """Whether any rank was asked to stop. All ranks agree on it."""
         self.samples_in_memory: reader.KeptSamples = {}
         self.progress = Progress(request, self.start, world)
         self.checkpoints, self.log = self.progress.checkpoints, self.progress.log
@@ -293,7 +293,7 @@ class _Trainer:
         self.log.close()
 
     def _open_latent_cache(self, phase: Phase) -> None:
-        """Latents are cached under the VAE's weights and precision as they are now, and not at all while it is trained."""
+        """Opens the latent cache for the VAE's current weights and precision. There is none while the VAE is trained."""
         if "vae" in self.trained:
             parallel.receive(self.models.vae, self.world)  # each rank has gathered running statistics of its own
             if self.latents is not None:
@@ -352,7 +352,7 @@ class _Trainer:
             damaged[failure.clip_id] = self.step
             sentence = f"clip {failure.clip_id} is damaged, and left out from now on: {failure.reason}"
             self.log.tell("corrupt", sentence, position=failure.position, clip=failure.clip_id, reason=failure.reason)
-            if len(damaged) > max(min(FREE_FAILURES, num_clips // 2), max_corrupt * num_drawn):
+            if len(damaged) > max(min(TOLERATED_DAMAGED_CLIPS, num_clips // 2), max_corrupt * num_drawn):
                 self.record.damaged = {}  # so many have a common cause: once that is repaired, they are read again
                 check_folders(self.recipe, self.request.outs, str(self.folder))
                 raise InputError(

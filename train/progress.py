@@ -78,7 +78,7 @@ class Progress:
         self.record.spans[-1].skipped += skipped
 
     def judge(self, measure: Measure) -> None:
-        """Says at once that the run has diverged. Raises InputError if it has not recovered in time, or at the end of a phase."""
+        """Warns as soon as the run diverges. Raises InputError if it has not recovered in time, or by the end of a phase."""
         if self.record.health.num_diverged == 1:
             self._warn_diverged()
         if self.is_at_end_of_phase:

@@ -44,7 +44,7 @@ class Command(BaseModel):
     def typed(
         cls, outs: Sequence[str], run: str, recipe: str, options: Sequence[str], back_to: int | None
     ) -> "Command":
-        """The command with these arguments. An edited recipe file makes another one, but for RUN's own, which training rewrites."""
+        """The command with these arguments. A recipe file counts by its content, except RUN's own, which training rewrites."""
         path = Path(recipe)
         if path.suffix in (".yaml", ".yml") and path.resolve() != Path(run, "recipe.yaml").resolve():
             recipe = config.digest(yaml.safe_dump(yaml.safe_load(tables.read_text(recipe))))
@@ -56,14 +56,14 @@ class Start:
     """Where and how a run continues."""
 
     checkpoint: Path | None
-    """None: at step 0."""
+    """The checkpoint to restore; None to start at step 0."""
     record: Record
-    """That of the checkpoint, with the options and the data of the steps to come."""
+    """The checkpoint's record, with the options and the data of the remaining steps."""
     goes_back: bool = False
     changes: str = ""
     """What differs from the checkpoint, in words."""
     amendments: str = ""
-    """Those of the changes that affect what the model learns."""
+    """The changes that affect what the model learns, in words."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -179,7 +179,7 @@ class Request:
         return ["--back-to", str(step), *(self._no_change() if is_repeated else ())]
 
     def _no_change(self) -> tuple[str, str]:
-        """An option that makes a command another one, and changes nothing else."""
+        """A `--set` without effect, which makes a command differ from its earlier self."""
         return "--set", f"seed={self.recipe.seed}"
 
     @cached_property
@@ -320,7 +320,7 @@ def _declared(option: str) -> Change:
 
 
 def _options(recipe: TrainRecipe) -> dict[str, Any]:
-    """Phases are keyed by their index, so that lists of different lengths are compared phase by phase."""
+    """The recipe as a dictionary with its phases keyed by index, so that lists of different lengths are compared phase by phase."""
     options = recipe.model_dump(mode="json")
     return options | {"phases": {str(index): phase for index, phase in enumerate(options["phases"])}}
 

@@ -70,7 +70,8 @@ class Checkpoints:
         self.world.wait()
 
     def confirm(self, step: int) -> None:
-        """Notes that the weights after this step were healthy. An older checkpoint that was kept in their place can go."""
+        """Records that the weights after this step were healthy, and prunes a checkpoint that was kept only as the last
+        healthy one."""
         self.healthy_step = step
         if self._has_surplus:
             self._prune()
@@ -85,7 +86,7 @@ class Checkpoints:
         return self.world.gather(step)[0]
 
     def release(self, step: int) -> None:
-        """Lets a kept checkpoint be deleted in its turn. Only the first rank calls it."""
+        """Removes the `keep` file of a checkpoint, so that it can be pruned. Only the first rank calls it."""
         keep_file(self.folder, step).unlink(missing_ok=True)
 
     def save(
@@ -117,7 +118,7 @@ class Checkpoints:
             self.finish()
 
     def poll(self) -> None:
-        """Gives a checkpoint its name if it is written by now; returns at once if it is not."""
+        """Commits the pending checkpoint if it is written by now, without waiting."""
         if self._pending is not None and self._pending[2].done():
             self._pending[2].result()
             self._commit()
@@ -144,7 +145,7 @@ class Checkpoints:
     ) -> None:
         """Loads weights, averages and the state of the optimizer, if one is given, in place.
 
-        A network that no phase trained then stays as it is, and an average that was not kept then begins with the weights. Raises
+        A network that the checkpoint lacks stays as it is, and a missing average starts from the weights. Raises
         InputError if the checkpoint lacks anything else.
         """
         with ExitStack() as open_files, torch.no_grad():
@@ -192,7 +193,7 @@ class Checkpoints:
 def find(folder: Path, step: int | None, world: World | None = None) -> Path:
     """The undamaged checkpoint of this step, or the newest one. With a `world`, all ranks share the work, and must call it.
 
-    Raises InputError, with the steps that there are, if there is none.
+    Raises InputError, listing the available steps, if there is none.
     """
     paths, damage = committed(folder), list[str]()
     for path in (path for path in reversed(paths) if step in (None, int(path.name))):
@@ -269,12 +270,12 @@ def _named_tensors(
 
 
 def _network(name: str) -> str:
-    """`dpt` for the tensor `model/dpt.embed.weight`."""
+    """The network that a tensor belongs to, such as `dpt` for `model/dpt.embed.weight`."""
     return name.partition("/")[2].partition(".")[0]
 
 
 def _local_rows(tensor: Tensor) -> tuple[int, Tensor]:
-    """This rank's rows of a tensor, after the index of the first of them in the full tensor; a scalar counts as one row."""
+    """The index of this rank's first row in the full tensor, and its rows. A scalar counts as one row."""
     if not isinstance(tensor, DTensor):
         return 0, tensor if tensor.ndim else tensor.view(1)
     first = 0
@@ -318,9 +319,9 @@ def _read_rows(tensor: Tensor, name: str, pieces: Pieces, path: Path) -> None:
 
 
 def _is_quantized(tensor: Tensor) -> bool:
-    """Whether it is a running mean in 8 bits.
+    """Whether a tensor is an optimizer moment in 8 bits.
 
-    Files hold the numbers that it stands for, which any number of ranks can load, and the scales of its blocks, with which the same
+    Files hold its dequantized values, which any number of ranks can load, and the scales of its blocks, with which the same
     number of ranks restores it exactly.
     """
     return hasattr(tensor, "codes")

@@ -44,7 +44,7 @@ def folder(run: Path, step: int | None = None) -> Path:
             done.pins = pins.secure(recipe.model, run, known)
         models = build(run, done)
         trained = {name: getattr(models, name) for name in stages.networks(recipe.phases, models)}
-        # restored in the place of their averages, the weights become those
+        # passing the weights as the averages loads the averaged values into them
         averages = dict(nn.ModuleDict(trained).named_parameters()) if recipe.adam.ema_decay is not None else {}
         checkpoints.Checkpoints.restore(checkpoint, trained, None, averages)
         _write(models, path, done, checkpoint=checksum)
@@ -87,7 +87,7 @@ def save(learned: Mapping[str, nn.Module], ema: Mapping[str, Tensor], run: Path,
 
 
 def _write(models: Models, path: Path, done: Record, checkpoint: str = "") -> None:
-    """Writes the whole model or nothing. `checkpoint` is the checksum of the one that it is made of."""
+    """Writes the whole model or nothing. `checkpoint` is the checksum of the checkpoint that it comes from."""
     if path.exists() and not (path / TRAINING).exists():
         raise InputError(f"{path}: is not a model that worldreel wrote, and would be replaced; move it away")
     partial = path.with_name(f"{path.name}.partial")

@@ -1,4 +1,4 @@
-"""Fixes what a run reads beside its data, so that its frozen networks stay those of its first start.
+"""Pins the pretrained weights of a run, so that its frozen networks stay those of its first start.
 
 A base or a VAE in a folder is copied into RUN/pinned. One on the hub is held at its revision. Cached text embeddings may grow, so
 only their encoder is compared.
@@ -22,7 +22,7 @@ from train.config import ModelConfig, TrainRecipe
 from train.models import latents, origin
 
 Pins = dict[str, str]
-"""By the name that the recipe gives it: a folder's fingerprint, `@` and a revision, or the first values of a text embedding."""
+"""For each model name in the recipe: a folder's fingerprint, `@` and a revision, or the first values of a text embedding."""
 
 FOLDER = "pinned"
 _PINS = f"{FOLDER}/pins.json"

@@ -21,17 +21,17 @@ class Span(BaseModel):
     """Consecutive steps of one phase, with the same options and data."""
 
     first: int
-    """The number of steps before it."""
+    """The number of steps before the span."""
     steps: int = 0
     skipped: int = 0
-    """Those of its steps that changed no weight: spikes, and steps without a readable sample."""
+    """The number of steps that changed no weight: spikes, and steps without a readable sample."""
     stage: str
     learning_rate: float
     data: str
-    """Its datasets and their shares, in words."""
+    """The span's datasets and their shares, in words."""
     selection: str | None = None
     changes: str = ""
-    """The options that were changed before it, in words."""
+    """The options that were changed at the start of the span, in words."""
 
     def __str__(self) -> str:
         skipped = f" ({self.skipped} skipped)" if self.skipped else ""
@@ -53,7 +53,7 @@ class Record(BaseModel):
     fps: float | None = None
     spans: list[Span] = []
     damaged: dict[str, int] = {}
-    """The clips that are left out, each from the step at which it could not be read."""
+    """The clips that are left out, each with the step at which it could not be read."""
     health: Health = Health()
     healthy_step: int = 0
     """The last step whose weights are known to be healthy."""

@@ -26,11 +26,11 @@ HASHED = ("clip_id", "dataset", "weight", "num_frames", "height", "width", "work
 SUMMARY = (*HASHED, "split", "fps", "trusted_frames", "doubted_instances")
 """Columns that are read for every clip."""
 MAX_CACHED_ROWS = 1000
-"""Reading ahead asks for each row several times."""
+"""The size of the cache of rows. Reading ahead asks for each row several times."""
 
 
 def find(folder: str) -> str:
-    """The selection in the folder of a run, which may also be named itself. Raises InputError if there is none."""
+    """The URI of an OUT's selection, or `folder` itself if it names a Parquet file. Raises InputError if there is none."""
     uri = folder if folder.endswith(".parquet") else selection_uri(folder)
     if not files.exists(uri):
         raise InputError(f"{uri} does not exist: run `worldreel curate {folder}` first")
@@ -38,7 +38,7 @@ def find(folder: str) -> str:
 
 
 def check_current(out: str) -> None:
-    """Raises InputError if the selection in a folder is out of date. One that is named itself has no shards beside it."""
+    """Raises InputError if the selection of an OUT is outdated. A Parquet file that is named directly is not checked."""
     if find(out) != out:
         selections.check_current(out)
 
@@ -129,13 +129,13 @@ class Clips:
     fps: Float32[np.ndarray, " n"]
     datasets: tuple[str, ...]
     shapes: tuple[tuple[int, int, int], ...]
-    """Frames, height, width. Of a clip that is drawn for its kept frames, the frames are those of their longest run."""
+    """Frames, height and width. For a clip that is kept in part, the frames are those of its longest kept stretch."""
     digest: bytes
     """A hash of the clips, their weights and their labels. It does not depend on how the selection is cut into batches."""
     num_partial: int
-    """Clips of these splits that were not kept and that only `partial_clips` draws, whether it is set or not."""
+    """The number of clips that only `partial_clips` draws, whether it is set or not."""
     partial_ids: tuple[str, ...]
-    """The first few of them."""
+    """The IDs of the first few clips that only `partial_clips` draws."""
 
 
 def load_clips(selection: Selection, splits: Sequence[str], partial_clips: bool = False, min_frames: int = 1) -> Clips:

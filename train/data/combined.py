@@ -16,7 +16,7 @@ from train.data.clips import SUMMARY, Selection
 
 
 class CombinedSelection(Selection):
-    """The rows of each OUT after those of the one before. An OUT that `mixture` names counts as one dataset of that name.
+    """Concatenates the selections of several OUTs. An OUT that `mixture` names counts as one dataset of that name.
 
     Raises InputError if the OUTs filter pixels differently, or if a mixture gives one of them no share.
     """
@@ -53,7 +53,7 @@ class CombinedSelection(Selection):
         return any(part.has(column, partial_clips) for part in self._parts)
 
     def row(self, number: int) -> dict[str, Any]:
-        """The row, with the whole address of its shard."""
+        """The row, with the absolute URI of its shard."""
         index = bisect.bisect(self._firsts, number) - 1
         row = self._parts[index].row(number - self._firsts[index])
         return row | {"shard": files.join(self._roots[index], row["shard"])}

@@ -39,7 +39,7 @@ class CachedWindow:
     """What the cache holds of one window. The generator stage needs nothing else."""
 
     encoded: Encoded
-    """A batch of one."""
+    """The window's latents, as a batch of one."""
     first_frame: UInt8[Tensor, "H W 3"]
     has_depth: Bool[Tensor, ""]
     has_flow: Bool[Tensor, ""]
@@ -62,7 +62,7 @@ class LatentCache:
         return digest.hexdigest()
 
     def read(self, name: str) -> CachedWindow | None:
-        """None if there is no such file, or a damaged one."""
+        """The cached window; None if its file is missing or damaged."""
         try:
             tensors = load(shards.read_artifact(self._path(name))[1][_MEMBER])
             first, has_depth, has_flow = (tensors.pop(key) for key in ("first", "has_depth", "has_flow"))
@@ -71,7 +71,7 @@ class LatentCache:
             return None
 
     def write(self, name: str, clip_id: str, window: CachedWindow) -> int:
-        """Returns the number of bytes."""
+        """Writes a window, and returns its size in bytes."""
         others = {"first": window.first_frame, "has_depth": window.has_depth, "has_flow": window.has_flow}
         data = save({key: tensor.contiguous() for key, tensor in (window.encoded.tensors() | others).items()})
         shards.write_artifact(self._path(name), clip_id, {_MEMBER: data}, {})

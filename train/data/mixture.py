@@ -1,4 +1,4 @@
-"""A mixture of names without state: a repeating table deals the turns, and keyed permutations shuffle."""
+"""Stateless sampling from a weighted mixture: a periodic schedule picks the name, and keyed permutations shuffle."""
 
 import hashlib
 from collections.abc import Mapping
@@ -9,10 +9,10 @@ import numpy as np
 from shared.errors import InputError
 
 PERIOD = 4096
-"""Slots of a table. Each name gets its share within 1 / PERIOD."""
+"""The length of a schedule. Each name gets its share within 1 / PERIOD."""
 
-ROUNDS = 6
-_BITS = 2**64 - 1
+FEISTEL_ROUNDS = 6
+_MASK_64 = 2**64 - 1
 
 
 class Schedule:
@@ -40,7 +40,7 @@ class Schedule:
         return self.names[index], int(periods * self.count[index] + self.before[place, index])
 
     def turn(self, name: str, number: int) -> int:
-        """The inverse: the turn at which `name` has had `number` turns before."""
+        """The turn at which `name` has had `number` turns before: the inverse of indexing."""
         index = self.names.index(name)
         periods, nth = divmod(number, int(self.count[index]))
         return periods * PERIOD + int(np.flatnonzero(self.slot == index)[nth])
@@ -72,7 +72,7 @@ def permute(index: int, size: int, seed: int) -> int:
     low = (1 << half) - 1
     while True:
         left, right = index >> half, index & low
-        for turn in range(1, ROUNDS + 1):
+        for turn in range(1, FEISTEL_ROUNDS + 1):
             left, right = right, left ^ (_mix(right + seed + turn * 0x9E3779B97F4A7C15) & low)
         index = left << half | right
         if index < size:
@@ -81,7 +81,7 @@ def permute(index: int, size: int, seed: int) -> int:
 
 def _mix(x: int) -> int:
     """The finalizer of splitmix64 (Steele et al. 2014): every input bit flips about half of the output bits."""
-    x &= _BITS
-    x = (x ^ x >> 30) * 0xBF58476D1CE4E5B9 & _BITS
-    x = (x ^ x >> 27) * 0x94D049BB133111EB & _BITS
+    x &= _MASK_64
+    x = (x ^ x >> 30) * 0xBF58476D1CE4E5B9 & _MASK_64
+    x = (x ^ x >> 27) * 0x94D049BB133111EB & _MASK_64
     return x ^ x >> 31

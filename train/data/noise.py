@@ -44,7 +44,7 @@ class Noise:
         return self._draw(purpose, like, lambda generator: torch.randint(high, shape, generator=generator))
 
     def times(self, num: int, like: Tensor, least: float = 0.0) -> Int64[Tensor, " B"]:
-        """A diffusion time in 0..num - 1 for each sample, from the share `least` of them on.
+        """A diffusion time for each sample, from `least * num` to `num - 1`.
 
         Times are uniform, and spread evenly over the samples of any step: each position adds the golden ratio (modulo 1).
         """

@@ -39,7 +39,7 @@ KeptSamples = dict[tuple[int, str], Sample]
 """Decoded samples by the row of their clip and their size."""
 SHARED_MEMORY = Path("/dev/shm")
 DATA_ERRORS = (InputError, OSError)
-"""What bad data raises. Any other exception is a fault of the program and stops it."""
+"""The exceptions that bad data raises. Any other is a bug, and stops training."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -73,7 +73,7 @@ class Cache:
         folder.mkdir(parents=True, exist_ok=True)
 
     def get(self, name: str) -> Members | None:
-        """None if there is no such file, or a damaged one."""
+        """The cached members; None if their file is missing or damaged."""
         path = self.folder / name
         try:
             members = shards.read_artifact(path)[1]
@@ -264,7 +264,7 @@ def _load(stream: Stream, draws: list[Draw], fetched: list[Fetched], fetcher: Fe
 
 
 def _collate(draws: list[Draw], samples: list[tuple[Sample, Failure | None]]) -> Loaded:
-    """Motion words are added only here, because a sample that is kept in memory gets them in some of its draws only."""
+    """Stacks samples into a batch. Motion words are added only here, because a sample in memory gets them only in some draws."""
     prompted = [
         replace(sample, caption=draw.motion_prompt or sample.caption) for draw, (sample, _) in zip(draws, samples)
     ]
@@ -349,7 +349,7 @@ def check_shared_memory(config: Reading, sizes: Sequence[Size], micro_batch: int
 
 
 def _start_worker(_worker: int) -> None:
-    """Lets a worker outlive signals, and end if it loses a batch.
+    """Makes a decoding worker ignore signals, and exit if it cannot send a batch.
 
     A signal to the whole process group must not end the workers before the trainer has saved. They end when it does. A batch that
     cannot be sent is dropped by Python in silence, and the trainer would wait for it for ever.

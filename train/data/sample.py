@@ -51,12 +51,11 @@ class Encoded:
         return Encoded(**{name: function(value) for name, value in self.tensors().items()})
 
     def split(self) -> list["Encoded"]:
-        """One batch of one for each sample."""
+        """Splits the batch into batches of one sample."""
         return [self.map_tensors(lambda value, row=row: value[row : row + 1]) for row in range(len(self.depth_min))]
 
     @classmethod
     def cat(cls, parts: Sequence["Encoded"]) -> "Encoded":
-        """One batch of all samples."""
         if len(parts) == 1:
             return parts[0]
         names = set[str].intersection(*(set(part.tensors()) for part in parts))
@@ -72,35 +71,35 @@ class _Tensors:
     """
 
     rgb: UInt8[Tensor, "*B T H W 3"]
-    """`unit` converts it to -1..1."""
+    """The frames. `unit` converts them to -1..1."""
     depth: Float32[Tensor, "*B T H W"]
-    """In the clip's unit, not divided by `scale`: only the geometry latent is made of it, which does not depend on scale."""
+    """Depth in the clip's unit, not divided by `scale`: it only feeds the geometry latent, which is invariant to scale."""
     depth_valid: Bool[Tensor, "*B T H W"]
-    """False on the sky, too."""
+    """True where depth is known; False on the sky."""
     flow: Float32[Tensor, "*B P H W 2"]
     key_flow: Float32[Tensor, "*B Q H W 2"]
-    """From each latent frame to the next."""
+    """Optical flow from each latent frame to the next."""
     key_flow_valid: Bool[Tensor, "*B Q H W"]
-    """Forward and backward flow agree."""
+    """True where forward and backward flow agree."""
     key_depth: Float[Tensor, "*B K H W"]
     key_valid: Bool[Tensor, "*B K H W"]
     points: Float[Tensor, "*B K H W 3"]
-    """In the frame of the first camera."""
+    """The pointmap, in the coordinates of the first camera."""
     world_from_cam: Float[Tensor, "*B K 4 4"]
     intrinsics: Float[Tensor, "*B K 4"]
     dynamic: Bool[Tensor, "*B K H W"]
     unknown: Bool[Tensor, "*B K H W"]
     """Pixels that are neither dynamic nor confirmed to be static. No loss may take them for static."""
     scene_flow: Float[Tensor, "*B K H W 3"]
-    """To the next latent frame, in the frame of the first camera."""
+    """Scene flow to the next latent frame, in the coordinates of the first camera."""
     scene_flow_valid: Bool[Tensor, "*B K H W"]
-    """False for the last latent frame, which has no next one."""
+    """True where scene flow is known; False in the last latent frame, which has no next one."""
     instances: Int32[Tensor, "*B K H W"]
     """The instance ID of each pixel, 0 for none. It is read only if a loss names `motion.instances` in its `parts`."""
     overlay: Bool[Tensor, "*B K H W"]
     """Pixels that do not show the scene in some frame of the latent frame. They are gray in `rgb`, and must get no loss."""
     scale: Float32[Tensor, "*B"]
-    """Lengths times `scale` are in the clip's unit."""
+    """The length of the sample's unit in the clip's unit."""
     weight: Float32[Tensor, "*B"]
     """Weight of the sample in every loss; 0 for a placeholder."""
     has_depth: Bool[Tensor, "*B"]
@@ -131,8 +130,6 @@ class _Tensors:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Sample(_Tensors):
-    """One training example."""
-
     id: str
     caption: str
 
@@ -156,12 +153,12 @@ class Predicted:
     depth: Float[Tensor, "B K H W"]
     points: Float[Tensor, "B K H W 3"]
     camera: Float[Tensor, "B K 9"]
-    """See `train.models.pose`."""
+    """The pose encoding of `train.models.pose`."""
     dynamic_logit: Float[Tensor, "B K H W"]
     scene_flow: Float[Tensor, "B K H W 3"]
 
     def cpu(self) -> "Predicted":
-        """In float32, to be compared with labels."""
+        """A copy on the CPU in float32, to be compared with labels."""
         return Predicted(**{name: value.float().cpu() for name, value in vars(self).items()})
 
 
@@ -171,7 +168,7 @@ torch.export.register_dataclass(Predicted)  # FSDP and DDP look for tensors insi
 def prompt(caption: str, fps: float) -> str:
     """The text that the model reads, in training and generation: the caption, and the frame rate unless it is `FPS`.
 
-    The same motion takes other steps at another rate. A caption that ends with this rate already is left as it is.
+    The rate decides how far objects move between frames. A caption that ends with this rate already is left as it is.
     """
     rate = f"({fps:.0f} frames a second)"
     return caption if abs(fps / FPS - 1) < 0.05 or caption.endswith(rate) else f"{caption} {rate}".lstrip()
@@ -274,7 +271,7 @@ def unit(rgb: UInt8[Tensor, "*shape"]) -> Float32[Tensor, "*shape"]:
 
 
 def sent(tensor: Tensor, device: torch.device) -> Tensor:
-    """Copies without waiting. From memory that is not pinned, the copy would wait until the GPU has finished its queue."""
+    """Copies to a device asynchronously. It pins the memory first, or the copy would wait for the GPU's queue."""
     if device.type == "cuda" and tensor.device.type == "cpu":
         tensor = tensor.pin_memory()
     return tensor.to(device, non_blocking=True)
@@ -394,7 +391,6 @@ def _flow(flow: Flow | None, crop: Resize, pairs: slice) -> Float32[Tensor, "P H
 
 
 def _flow_valid(flow: Flow | None, crop: Resize, pairs: slice) -> Bool[Tensor, "P H W"]:
-    """Where forward and backward flow agree."""
     if flow is None:
         return torch.zeros((), dtype=torch.bool).expand(pairs.stop - pairs.start, *crop.size)
     agree = warp.cycle_ok(torch.tensor(flow.forward[pairs]), torch.tensor(flow.backward[pairs]))

@@ -52,7 +52,7 @@ class Draw:
     row: int
     """Row number in the selection."""
     unlabeled: bool
-    """The clip is in a tar that worldreel did not write."""
+    """Whether the clip is in a tar that worldreel did not write."""
     untrusted: frozenset[str] = frozenset()
     """The labels that must not be trained on."""
     motion_prompt: str | None = None
@@ -108,7 +108,7 @@ class Stream:
         """A hash of the clips, their weights, their labels and the pixel filter."""
 
     def with_batch(self, batch: int) -> "Stream":
-        """A stream of the same clips, in steps of another size."""
+        """A stream of the same clips, with another global batch size."""
         stream = copy.copy(self)
         stream.batch = batch
         return stream
@@ -221,7 +221,7 @@ def _clips_by_source(clips: Clips, sizes: Sequence[Size]) -> dict[tuple[str, str
 def _most_drawn_fps(
     clips: Clips, mixture: Mapping[str, float] | None, sources: Mapping[tuple[str, str], Int64[np.ndarray, " _"]]
 ) -> float:
-    """Rates are compared in whole numbers, as prompts name them; of these clips, the median rate is returned."""
+    """The frame rate that is drawn most often: the median among the clips whose rounded rate has the most weight."""
     used = np.concatenate(list(sources.values()))
     dataset, weight, fps = clips.dataset[used], clips.weight[used], np.nan_to_num(clips.fps[used], nan=FPS)
     if mixture:

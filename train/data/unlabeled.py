@@ -18,7 +18,7 @@ from shared.shards.selection import SELECTION
 WORK_KEY = "unlabeled"
 """Marks the rows of such tars in a selection."""
 _READERS = 16
-"""Tars that are looked through at once: in a bucket each request waits for its answer."""
+"""The number of tars that are indexed at once, to hide the latency of a bucket."""
 _TARS = b"worldreel.tars"
 """The key in the table's metadata that holds uri, size and number of rows of each tar."""
 VIDEOS = ("mp4", "mov", "mkv", "webm")
@@ -65,7 +65,7 @@ def _read_tar(folder: str, uri: str) -> pa.Table:
 
 
 def decode(clip_id: str, members: dict[str, bytes], *, pixels: bool = True) -> AnnotatedClip:
-    """The clip of such a sample, without labels. Without `pixels` its frames are not decoded, but black.
+    """Decodes a sample of a plain tar as a clip without labels. Without `pixels` its frames are black.
 
     Raises InputError if its video does not decode.
     """

@@ -1,6 +1,6 @@
 """The number of operations of a training step, and the speed of a run.
 
-The transformer's are in closed form with attention, without which the 6N rule misses 40 % at full size.
+The transformer's FLOPs are in closed form. They include attention, without which the 6N rule misses 40 % at full size.
 """
 
 import os
@@ -33,7 +33,7 @@ class Transformer:
     side: int = 16
     """Pixels along each side of a token."""
     detail: int = 1
-    """The renderer's video is so many times as fine as the generated one: see `ModelConfig`."""
+    """The renderer's upsampling factor over the generated video: see `ModelConfig`."""
     layer_weights: float = 12.0
     """Weights of a layer that multiply every video token, in units of width squared: 4 of attention and 8 of the MLP."""
 
@@ -67,7 +67,6 @@ def peak(device: torch.device) -> float | None:
 
 
 def transformer(models: Models) -> Transformer:
-    """The shape of a model's transformer."""
     config = models.dit.config
     width = config.num_attention_heads * config.attention_head_dim
     return Transformer(

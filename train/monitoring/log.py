@@ -22,7 +22,7 @@ from train.config import Logging
 Record = dict[str, float | int | str]
 SMOOTHING = 0.9
 GIF_PX = 640
-"""Videos in TensorBoard are GIFs, which grow large, so none is wider than this."""
+"""The largest side of a video in TensorBoard, in pixels. Its videos are GIFs, which grow large."""
 
 
 class Sums:
@@ -105,7 +105,7 @@ class Log:
             tracker.videos(step, clips)
 
     def tell(self, kind: str, sentence: str, **facts: Any) -> None:
-        """Writes an event, and says it to whoever watches."""
+        """Writes an event, and prints its sentence."""
         self.event(kind, **facts, message=sentence)
         if self.writes:
             print(sentence, file=sys.stderr, flush=True)
@@ -118,7 +118,6 @@ class Log:
         self._events.flush()
 
     def step(self, step: int, text: str) -> None:
-        """Moves the progress bar."""
         if self._bar is not None:
             self._bar.update(self._task, completed=step, description=text)
 
@@ -160,7 +159,7 @@ def read(path: Path) -> list[Record]:
 def plot(metrics: Path, png: Path) -> None:
     """Draws a panel for each phase: its losses over steps, thin lines as logged and thick ones smoothed, on a logarithmic axis.
 
-    A phase has one from its second step on: a single value makes no line. Before that there is no plot.
+    A phase gets its panel once it has two logged steps, because a single value makes no line.
     """
     phases = {phase: curves for phase, curves in _curves(read(metrics)).items() if max(map(len, curves.values())) > 1}
     if not phases:
@@ -264,7 +263,7 @@ def _gif(mp4: Path) -> tuple[bytes, int, int]:
 
 
 class _WandB:
-    """Writes to W&B. The name of its run is kept in RUN, so that a resumed training continues there.
+    """Writes to W&B. The ID of the W&B run is kept in RUN, so that a resumed training continues there.
 
     The step is logged as a metric and used as the x axis. W&B's own step cannot go back to a checkpoint: it would drop everything
     up to the step of the crash.

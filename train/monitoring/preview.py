@@ -1,4 +1,4 @@
-"""Clips that are generated during training: the losses do not show a world that falls apart."""
+"""Clips that are generated during training, because losses do not show whether generation works."""
 
 import html
 import os
@@ -45,7 +45,7 @@ class Example:
     image: UInt8[np.ndarray, "H W 3"]
     prompt: str
     fps: float | None = None
-    """None: the model's own."""
+    """The frame rate; None for the model's own."""
 
 
 def examples(recipe: TrainRecipe, root: str, stream: Stream) -> list[Example]:
@@ -114,7 +114,7 @@ def write(
 
 @contextmanager
 def exported(trained: Mapping[str, nn.Module], averages: Mapping[str, Tensor]) -> Iterator[None]:
-    """Puts the averaged weights, which would be exported, in the place of those that train, and back."""
+    """Temporarily swaps the trained weights for their averages, which are the ones that would be exported."""
 
     @torch.no_grad()
     def swap() -> None:

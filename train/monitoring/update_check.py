@@ -11,12 +11,12 @@ from train.step import parallel
 from train.step.parallel import World
 
 NUM_STEPS = 3
-"""One step is too few: layers before one that is initialized to zero get their first gradient later."""
+"""The number of steps that are checked. One is too few: layers before a zero-initialized one get their first gradient later."""
 NUM_PROBES = 4096
 """About so many values of each tensor are compared, because a copy of all weights may not fit into memory."""
 ADAM_EPSILON = 1e-8
 MIN_RELATIVE_UPDATE = 1e-6
-"""Smaller updates may be lost to rounding in float32."""
+"""The smallest update, relative to its weight, that must change it. Smaller ones may be lost to rounding in float32."""
 
 
 class UpdateCheck:
@@ -31,7 +31,8 @@ class UpdateCheck:
 
     @contextmanager
     def step(self, description: str) -> Iterator[None]:
-        """Surrounds an optimizer step. Raises InputError on every rank if it misses a tensor. Every rank must call it."""
+        """Wraps an optimizer step. Raises InputError on every rank if the step leaves a tensor unchanged. Every rank must
+        call it."""
         group = self._optimizer.param_groups[0]
         optimized = {id(parameter) for parameter in group["params"] if parameter.requires_grad}
         watched = {
