@@ -168,7 +168,7 @@ def test_a_damaged_clip_is_named_once_and_moves_nothing(small, tmp_path, monkeyp
     recipe = quick(("generator", 1), mixture={"a": 1})
     stream = checks.open_stream(recipe, checks.open_selection(recipe, [str(out)]))
     clip = corpus.damage(out, stream[0].row)
-    monkeypatch.setattr(loop, "FREE_FAILURES", 1)
+    monkeypatch.setattr(loop, "TOLERATED_DAMAGED_CLIPS", 1)
     train(recipe, out, run)
     assert_equal(weights(run), dict(parts.build(recipe.model).dit.state_dict()))
     assert "of which 2 were skipped" in train(quick(("generator", 6), mixture={"a": 1}), out, run).message
