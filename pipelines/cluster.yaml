@@ -14,7 +14,7 @@
 #     worldreel annotate s3://videos s3://clips --recipe open --address auto --set fleet.workers=64 --set fleet.workers_per_gpu=8
 #
 # The scheduler runs on the head and loses nothing if it is killed. A preempted machine costs its clips no attempt. The code of
-# worldreel is sent with each run; the commands below install its dependencies.
+# worldreel is sent with each command; the commands below install its dependencies.
 
 cluster_name: worldreel
 max_workers: 16

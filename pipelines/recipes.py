@@ -153,7 +153,7 @@ def for_cluster_and_here(name_or_file: str, overrides: Sequence[str]) -> list[An
 def choose_and_fetch(out: str, *, fetch: bool = True) -> tuple[AnnotateRecipe | dict[str, Any], str]:
     """Chooses the recipe to use if none is named, and downloads its weights. Returns it with a sentence that says why.
 
-    A run that exists in OUT continues with its recipe. A new one gets the networks of `light` as far as their weights can be
+    An OUT that exists continues with its recipe. A new one gets the networks of `light` as far as their weights can be
     had and pass their proof, ZoeDepth in place of MoGe-2, and the methods of `embedded` for the rest. Without `fetch`, nothing is
     downloaded or run.
     """

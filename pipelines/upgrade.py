@@ -1,6 +1,6 @@
-"""What exists only for earlier releases: their names of options, recipes and folders, and the runs that they started.
+"""What exists only for earlier releases: their names of options, recipes and folders, and the OUTs that they began.
 
-The first release had OUT/plan for OUT/manifest, with blocks for shards, and OUT/spool for OUT/artifacts; it kept no progress.
+The first release had OUT/plan for OUT/manifest, with blocks for batches, and OUT/spool for OUT/artifacts; it kept no progress.
 """
 
 import itertools
@@ -54,7 +54,7 @@ def upgrade_run(target: Output) -> None:
 
 
 def _record_tars(target: Output) -> None:
-    """Commits the tars and the finished shards. A `--redo` had two manifests, and a changed video had two entries."""
+    """Commits the tars and the finished batches. A `--redo` had two manifests, and a changed video had two entries."""
     out, folder, runs = target.folder, target.uri("shards"), manifest.runs(target.folder)
     if not runs:
         return
@@ -89,7 +89,7 @@ def _record_tars(target: Output) -> None:
 
 
 def _finished(names: Collection[str]) -> set[str]:
-    """The shards that had all their tars, by the names of the files. The first releases wrote a shard's first tar last."""
+    """The batches that had all their tars, by the names of the files. The first releases wrote a batch's first tar last."""
     begun = {name.rpartition("-")[0] for name in names if re.search(r"(-00|_0000)(\.\d+)?\.parquet$", name)}
     return begun - {name.removesuffix(".open") for name in names}
 
@@ -142,7 +142,7 @@ def _write_manifest(out: str) -> None:
 
 
 def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Removes `after` from the stored options of a run. The order of stages now follows from what they declare."""
+    """Removes `after` from the stored options of an OUT. The order of stages now follows from what they declare."""
     slots = {
         slot: {name: value for name, value in options[slot].items() if name != "after"} for slot in ("cameras", "depth")
     }
@@ -150,17 +150,17 @@ def upgrade_options(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def start_time(out: str) -> float:
-    """When the run first started, or 0. Earlier releases stored no stamps, but a file that is older than this is unchanged."""
+    """When OUT was begun, or 0. Earlier releases stored no stamps, but a file that is older than this is unchanged."""
     return next((event["time"] for event in journal.read(out, "run")), 0.0)
 
 
 def caption_options(saved_recipe: Mapping[str, Any]) -> list[str]:
-    """The options that keep a resumed run without captions if it began so: `open` and `paper` wrote none at first."""
+    """The options that keep a resumed OUT without captions if it began so: `open` and `paper` wrote none at first."""
     return ["caption.kind=none"] if saved_recipe.get("caption", {}).get("kind", "none") == "none" else []
 
 
 def count_progress(out: str) -> Progress | None:
-    """The progress of a run of the first release, counted from its shards; None for other runs."""
+    """The progress of an OUT of the first release, counted from its shards; None for any other."""
     blocks = [json.loads(line)["block"] for uri in _plan(out) for line in files.read_bytes(uri).splitlines()[1:]]
     if not blocks:
         return None

@@ -1,6 +1,6 @@
-"""`worldreel tools caption` and `embed`: add captions or embeddings to the index of a run. No tar and no other label changes.
+"""`worldreel tools caption` and `embed`: add captions or embeddings to the index of an OUT. No tar and no other label changes.
 
-Workers look at one clip at a time, and the driver alone writes the indexes. A clip that has the label is skipped, so the same
+Workers look at one clip at a time, and the main process alone writes the indexes. A clip that has the label is skipped, so the same
 command resumes.
 """
 
@@ -40,13 +40,13 @@ SAVE_EVERY_S = 20.0
 SHOWN_FAILURES = 10
 _PROCESS_BYTES = 2 << 30
 _WORKERS_PER_MODEL = 3
-"""Workers only decode frames for a shared model, so a few keep it busy."""
+"""The number of workers for each shared model. They only decode frames, so a few keep it busy."""
 _EMBEDDING_FILE = "embedding.yaml"
 """Names the model of the embeddings that `worldreel tools embed` added, which search needs for the query."""
 
 
 class Options(Config):
-    """Options of `worldreel tools caption` and `worldreel tools embed`: those keys of a recipe of `annotate`."""
+    """Options of `worldreel tools caption` and `worldreel tools embed`: a part of the recipe of `annotate`."""
 
     caption: CaptionChoice = Off()
     embedding: EmbeddingChoice = Off()
@@ -198,7 +198,7 @@ def _tasks(out: str, label: Label, fleet: Fleet, counts: Counts, *, redo: bool) 
 
 
 class _Indexes:
-    """Collects new values, and writes them to the indexes now and then, and when it is closed."""
+    """Buffers new values, and writes them to the indexes periodically and when it is closed."""
 
     def __init__(self, out: str, target: Output, options: Options, label: Label) -> None:
         self._out, self._target, self._label, self._model = out, target, label, getattr(options, label)

@@ -43,7 +43,7 @@ class _Cost:
     """The part of `seconds` in shared networks, which work on one clip at a time."""
     num_bytes: float
     basis: str
-    """A sentence that says how it was measured."""
+    """A sentence that says how the cost was measured."""
     is_complete: bool = True
     """False if the time of the recipe's networks is missing."""
 

@@ -7,7 +7,7 @@ from shared.process import device
 
 
 def needed(recipe: AnnotateRecipe) -> dict[str, int]:
-    """The bytes of GPU memory that a recipe needs, by what they hold, as far as they are known."""
+    """The bytes of GPU memory that a recipe needs, by purpose, as far as they are known."""
     parts: dict[str, int] = {}
     for stage in recipe.plan.stages:
         sizes = [network.num_bytes for network in stage.networks if stage.gpus]

@@ -1,4 +1,4 @@
-"""`annotate --redo`: finds what the earlier run stored of a clip. `annotate.provenance` decides which of it is kept."""
+"""`annotate --redo`: finds the labels that a clip has already. `annotate.provenance` decides which of it is kept."""
 
 import functools
 import re
@@ -27,14 +27,14 @@ def label_options(recipe: "AnnotateRecipe") -> dict[str, Any]:
 
 
 def stored_options(options: dict[str, Any]) -> dict[str, Any]:
-    """The stored options of a run as `label_options` gives them today: new ones with their defaults, old ones replaced."""
+    """Stored options as `label_options` gives them today: new ones with their defaults, old ones replaced."""
     from pipelines.recipes import AnnotateRecipe
 
     return label_options(load(AnnotateRecipe, upgrade.upgrade_options(options)))
 
 
 def conflicts(saved: dict[str, Any], recipe: "AnnotateRecipe") -> dict[str, tuple[Any, Any]]:
-    """The options that keep a run with these saved options from resuming with this recipe, each with its old and new value."""
+    """The options that prevent resuming with this recipe, each with its saved and its new value."""
     annotators = {key: one for key, one in recipe if isinstance(one, Annotator)}
     tuning = {f"{key}.{name}" for key, one in annotators.items() for name in one.defaults_of(RECORDED)}
     return {
@@ -57,9 +57,10 @@ def work_key(clip_id: str, source_sha256: str | None, recipe: "AnnotateRecipe") 
 def reuse(
     clip: AnnotatedClip, tar: str, keys: Mapping[str, str], recipe: "AnnotateRecipe"
 ) -> tuple[AnnotatedClip, ReadEarlier | None]:
-    """The clip with the texts that no stage can give back, and a reader of what `tar` has of it, if that can serve.
+    """The clip with a stored caption or embedding that no stage recorded, and a reader of its labels in `tar`.
 
-    `keys` are the cache keys of the earlier labels; runs of early releases have none.
+    The reader is None if the tar's codec is lossier than the recipe's. `keys` are the cache keys of the earlier labels, if
+    stored.
     """
     index = shards.read_index(tar)
     (row,) = index.slice(index["clip_id"].index(clip.id).as_py(), 1).to_pylist()

@@ -47,7 +47,7 @@ _WORKER, _NETWORKS = "pipelines.annotate.worker:TaskRunner", "pipelines.annotate
 
 @dataclass(frozen=True, kw_only=True)
 class Summary:
-    """Counts of a run, including the work that was done before it was resumed."""
+    """Counts of videos and clips, including the work that was done before `annotate` resumed."""
 
     videos: int
     annotated: int
@@ -83,11 +83,11 @@ def annotate(
     console: "Console | None" = None,
     start_pool: Callable[[], WorkerPool] | None = None,
 ) -> Summary:
-    """Cut, screen and annotate every video of SOURCE into shards under OUT; resume if OUT holds a run.
+    """Cut, screen and annotate every video of SOURCE into shards under OUT, or resume doing so.
 
-    `retry` (`failed`, `quarantined`) repeats such clips of earlier runs. `redo` allows a recipe that differs from that of earlier
-    runs. `start_pool` replaces the recipe's workers. Raises InputError or StorageError, one sentence, if the run cannot start or
-    continue, has annotated no clip, or could not replace a finished one.
+    `retry` (`failed`, `quarantined`) repeats such clips. `redo` allows a recipe that differs from OUT's. `start_pool`
+    replaces the recipe's workers. Raises InputError or StorageError, one sentence, if annotation cannot start or continue,
+    has labeled no clip, or could not replace a finished one.
     """
     from pipelines.recipes import for_source
 
@@ -99,7 +99,7 @@ def annotate(
     try:
         sources.check(listing, writes_captions=any("caption" in stage.provides for stage in recipe.plan.stages))
     except files.NotFound:
-        if not files.exists(files.join(out, "recipe.yaml")):  # a run whose videos are all done needs no source
+        if not files.exists(files.join(out, "recipe.yaml")):  # an OUT whose videos are all done needs no source
             raise
     for annotator in recipe.annotators:
         annotator.check()
@@ -141,7 +141,7 @@ def annotate(
 
 
 def _refuse_other_recipe(out: str, recipe: "AnnotateRecipe") -> None:
-    """Raises InputError with the first option that affects labels and differs from that of the run in OUT."""
+    """Raises InputError with the first option that affects labels and differs from OUT's recipe."""
     if not (manifest.list_files(out) and (saved := manifest.saved_recipe(out))):
         return
     for path, (old, new) in conflicts(config.load(type(recipe), saved).model_dump(mode="json"), recipe).items():
@@ -150,7 +150,7 @@ def _refuse_other_recipe(out: str, recipe: "AnnotateRecipe") -> None:
 
 
 def _choose_run(target: Output, source: str, recipe: "AnnotateRecipe", *, redo: bool) -> tuple[Run, Run | None]:
-    """The run of this recipe in OUT, new or continued, and the run of another recipe that it replaces."""
+    """The setup for this recipe, new or resumed, and the setup of another recipe that it replaces."""
     tars, options, versions = Tars(target), label_options(recipe), recipe.plan.versions()
     runs = [run for run in (tars.run, tars.current_run) if run and tars.current_run]
     run = next((run for run in runs if stored_options(run.recipe) == options and run.versions == versions), None)
@@ -242,7 +242,7 @@ def _finish_shards(
     start_pool: Callable[[], WorkerPool],
     display: Display,
 ) -> Progress:
-    """Runs the scheduler on the shards that are not committed yet. The progress counts the committed ones too."""
+    """Runs the scheduler on the batches that are not committed yet. The progress counts the committed ones too."""
     run, journal, progress = stored.run, Journal(folders.out), stored.count()
     assert run is not None
     for place in artifacts_folders(folders.out):
@@ -309,7 +309,7 @@ def _finish_shards(
 
 
 def _to_label_again(stored: Stored, shard: Shard, progress: Progress) -> tuple[Entry, ...]:
-    """The videos of a reopened shard that have rows to replace. The rows of the others are counted."""
+    """The videos of a reopened batch that have rows to replace. The rows of the others are counted."""
     rows = [stored.find_rows(shard, entry) for entry in shard.entries]
     is_open = [
         video_key(entry) in stored.changed or any(row["is_replaced"] for row in found)

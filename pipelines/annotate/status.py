@@ -25,7 +25,7 @@ def command(out: str) -> str:
 
 
 def show(out: str, *, as_json: bool = False) -> None:
-    """Print the progress of an annotation or a training. Raises InputError if OUT holds no run."""
+    """Print the progress of an annotation or a training. Raises InputError if the folder holds neither."""
     if (kind := output.kind_of(out)) is kinds.TRAINING:
         from pipelines.train import status  # it imports torch
 
@@ -46,9 +46,9 @@ def show(out: str, *, as_json: bool = False) -> None:
 
 def lines(progress: Progress, is_running: bool, on_time: Sequence[str] = ()) -> list[str]:
     """The progress in words. `on_time` says what became of the source's time."""
-    state = "The run stopped before its end; run the same command again to resume."
+    state = "Annotation stopped before its end; run the same command again to resume."
     if is_running:
-        state = f"The run is in progress: {progress.clips_per_second * 60:.1f} clips/min, {progress.time_left()}."
+        state = f"Annotation is in progress: {progress.clips_per_second * 60:.1f} clips/min, {progress.time_left()}."
     elif progress.complete:
         state = "The run is complete."
     failures = [

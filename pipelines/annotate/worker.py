@@ -91,7 +91,7 @@ class SceneClips:
         self._open = functools.lru_cache(maxsize=2)(self._dataset.open)
 
     def cut(self, entry: Entry, to: str, is_wanted: IsWanted) -> str:
-        """Raises InputError with the reason if the scene is excluded, or its labels fail a check."""
+        """Writes the list of the scene's wanted clips. Raises InputError if the scene is excluded, or its labels fail a check."""
         # not at the top: they import torch, which a worker that only cuts videos does not need
         from annotate.datasets.importing import clips as importing
         from annotate.datasets.importing import selfcheck
@@ -134,9 +134,9 @@ class TaskRunner:
         earlier: dict[str, Any] | None = None,
         shared: tuple[str, ...] = (),
     ) -> None:
-        """`source` is the folder or bucket of the videos; `earlier` has the cache keys of the runs that are replaced, by name.
+        """`source` is the folder or bucket of the videos; `earlier` has the cache keys of the setups that are replaced, by name.
 
-        Raises InputError if this machine lacks a file of `shared`, which the driver sees.
+        Raises InputError if this machine lacks a file of `shared`, which the scheduler sees.
         """
         from pipelines.recipes import AnnotateRecipe
 
@@ -177,7 +177,7 @@ class TaskRunner:
             raise
 
     def _cut(self, *, entry: dict[str, Any], to: str, out: str | None = None) -> dict[str, Any]:
-        """List the clips of a video, except those that were removed from the run in `out`."""
+        """List the clips of a video, except those that were removed from `out`."""
         listed = Entry(**entry)
         if (name := files.printable(listed.uri)) != listed.uri:
             raise InputError(f"{name}: its name is not UTF-8, as every reader of the index expects; rename it")

@@ -1,4 +1,4 @@
-"""`worldreel.ClipDataset`: the kept clips of a run as a map-style torch dataset, for any trainer."""
+"""`worldreel.ClipDataset`: the kept clips of an OUT as a map-style torch dataset, for any trainer."""
 
 import os
 from collections.abc import Collection

@@ -29,11 +29,11 @@ MIN_FRAMES, MIN_SIDE_PX = 5, 32
 def read_clips(
     out: str | os.PathLike[str], *, kept: bool = False, labels: Collection[str] | None = None
 ) -> Iterator[AnnotatedClip]:
-    """The annotated clips of a run, of a published dataset or of one shard, one at a time.
+    """The annotated clips of an OUT, of a published dataset or of one shard, one at a time.
 
-    `kept` reads only what `worldreel curate` kept: of a clip that is usable in part, its longest run of kept frames. `labels` names
-    what to read, such as `["rgb", "cameras"]`; the default is everything.
-    Raises InputError if there is no such run, or with `kept` if it was not curated.
+    `kept` reads only what `worldreel curate` kept: of a clip that is usable in part, its longest kept stretch. `labels` names
+    what to read, such as `["rgb", "cameras"]`; the default is everything. Raises InputError if there are no clips in `out`,
+    or with `kept` if it was not curated.
     """
     out = os.fspath(out)
     if unknown := [name for name in labels or () if name.partition(".")[0] not in LABELS]:

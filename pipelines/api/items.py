@@ -31,12 +31,12 @@ _MEMBERS = {
 }
 """For each label of an item, the members of a shard that hold it."""
 _REQUIRED = ("cameras", "depth", "flow")
-"""A clip that lacks one of these is left out, if the label was asked for. Without motion labels, all its pixels are `unknown`."""
+"""The labels that a clip must have if they are asked for. Motion is optional: without it, all pixels are `unknown`."""
 _COLUMNS = ("clip_id", "split", "height", "width", "caption", "shard", "parts", "doubted_instances", *WEIGHTING)
 
 
 class Items:
-    """The kept clips of a run that can be items of one shape. It holds no rows, so it is cheap to send to a loader's workers.
+    """The kept clips of an OUT that can be items of one shape. It holds no rows, so it is cheap to send to a loader's workers.
 
     A clip that is not kept as a whole is an item if it has enough consecutive kept frames. Warns if clips are left out, or
     shortened by default. Raises InputError if the selection is missing or out of date, or if no clip is left.
@@ -88,7 +88,7 @@ class Items:
         return item | {name: torch.tensor(array) for name, array in self._arrays(clip)}
 
     def _shortest(self) -> int:
-        """The length of the shortest whole clip, which runs of kept frames must not shorten; without one, of the shortest run."""
+        """The length of the shortest clip that is kept whole; if there is none, that of the shortest kept stretch."""
         lengths = {True: set[int](), False: set[int]()}
         for kept in self._kept_rows():
             rows = kept.filter((kept_lengths(kept) >= 2) & self._is_labeled(kept))

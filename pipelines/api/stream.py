@@ -1,4 +1,4 @@
-"""`worldreel.stream_clips`: the kept clips of a run as a `webdataset` pipeline, whose memory does not grow with the run."""
+"""`worldreel.stream_clips`: the kept clips of an OUT as a `webdataset` pipeline, whose memory does not grow with their number."""
 
 import os
 import random

@@ -21,7 +21,7 @@ _INTERRUPTED = 130
 
 
 def main() -> None:
-    """`run` as a process of its own, which ends at once after its output is flushed.
+    """Calls `run`, flushes the output, and ends the process at once.
 
     Without this, native threads of libraries that are still starting sometimes abort the process at exit.
     """

@@ -1,4 +1,4 @@
-"""The commands that show a run's clips and write them for others: `status`, `clips`, `look`, `export` and `publish`."""
+"""The commands that show annotated clips and write them for others: `status`, `clips`, `look`, `export` and `publish`."""
 
 from typing import Annotated, Literal
 
@@ -35,7 +35,7 @@ def clips(
     top: Annotated[int, typer.Option(min=1, help="How many clips --search and --like list.")] = 10,
     json_: Annotated[bool, typer.Option("--json", help="Print one JSON object per line.")] = False,
 ) -> None:
-    """List the clips of a run: ID, verdict, source, reasons.
+    """List the clips of OUT: ID, verdict, source, reasons.
 
     --search and --like need embeddings: see `worldreel tools embed`.
     """
@@ -54,7 +54,7 @@ def look(
     to: Annotated[str, typer.Option(help="The folder to write.")] = "look",
     shot: Shot = False,
     beside: Annotated[
-        str | None, typer.Option(help="Another run with the same clip, such as its ground truth.")
+        str | None, typer.Option(help="Another annotated folder with the same clip, such as its ground truth.")
     ] = None,
     ply: Annotated[str | None, typer.Option(help="Also write the points to this .ply file.")] = None,
     rerun: Annotated[str | None, typer.Option(help="Also write all labels to this .rrd file, for rerun.")] = None,
@@ -115,7 +115,7 @@ def export(
 
 @app.command(rich_help_panel=RESULTS)
 def publish(
-    out: Annotated[str, typer.Argument(help="The folder of an annotated run, or of a training run.")],
+    out: Annotated[str, typer.Argument(help="An annotated folder, or a training run.")],
     dest: Annotated[
         str, typer.Argument(help="A folder; hf://datasets/USER/NAME for clips, hf://USER/NAME for a model.")
     ],
@@ -136,7 +136,7 @@ def publish(
         typer.Option("--dry-run", help="Only print the card of what would be published. This needs no account."),
     ] = False,
 ) -> None:
-    """Write a run's clips as a dataset, or a trained model, with a card. Others can load it without worldreel."""
+    """Write annotated clips as a dataset, or a trained model, with a card. Others can load it without worldreel."""
     from pipelines.curate.kept import ClipFilter
     from pipelines.export.publish import clips
     from shared import output

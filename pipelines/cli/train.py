@@ -13,7 +13,7 @@ def train(
         list[str],
         typer.Argument(
             metavar="OUT... RUN",
-            help="The folders of one or more annotated runs (paths, s3:// or gs://), and the folder of the training run.",
+            help="One or more annotated folders (paths, s3:// or gs://), and the folder of the training run.",
         ),
     ],
     recipe: Annotated[
@@ -44,7 +44,7 @@ def train(
     for out in outs:
         if not (out.startswith("rooms:") or config.unlabeled):
             clips.find(out)
-    # imported late: it takes seconds to load, and a run without a selection is refused at once
+    # imported late: it takes seconds to load, and an OUT without a selection is refused at once
     from pipelines.train import run as training
     from train.request import Command
 

@@ -16,8 +16,7 @@ from shared import files
 from shared.config import differences, load
 from shared.errors import InputError
 
-MOST_NAMED = 6
-"""The largest number of options that one message names."""
+MAX_NAMED_OPTIONS = 6
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -94,9 +93,9 @@ def _name_changes(base: CurateRecipe, recipe: CurateRecipe) -> str:
     before, now = (options.model_dump(mode="json", exclude={"reviews"}) for options in (base, recipe))
     found = differences(before, now)
     paths = sorted(found, key=lambda path: path.startswith("checks."))
-    values = {path: found[path][1] for path in paths[:MOST_NAMED]}
+    values = {path: found[path][1] for path in paths[:MAX_NAMED_OPTIONS]}
     named = [
         path if isinstance(value, dict) else f"{path}={json.dumps(value, ensure_ascii=False)}"
         for path, value in values.items()
     ]
-    return ", ".join(named) + (f" and {len(paths) - MOST_NAMED} more" if len(paths) > MOST_NAMED else "")
+    return ", ".join(named) + (f" and {len(paths) - MAX_NAMED_OPTIONS} more" if len(paths) > MAX_NAMED_OPTIONS else "")

@@ -1,4 +1,4 @@
-"""The clips of a run that are published, exported or read from Python: all annotated ones, or those that `curate` kept."""
+"""The clips of an OUT that are published, exported or read from Python: all annotated ones, or those that `curate` kept."""
 
 from collections import Counter
 from collections.abc import Iterator

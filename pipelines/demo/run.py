@@ -75,7 +75,7 @@ def _run_steps(root: Path) -> None:
 
 
 def _showing_order(card: gallery.Card) -> tuple[bool, bool, bool]:
-    """Sorts the clip that the page opens with to the front: the people in the park, unless another has better labels."""
+    """The sort key that puts the page's opening clip first: the people in the park, unless another clip has better labels."""
     return not card.keep, not card.labels, card.caption != footage.SHOTS[0].caption
 
 

@@ -73,7 +73,7 @@ class Progress:
     clips_per_second: float = 0.0
     """The throughput since `annotate` last started."""
     complete: bool = False
-    """Whether all shards are committed."""
+    """Whether all batches are committed."""
 
     def add_rows(self, rows: Iterable[Mapping[str, Any]]) -> None:
         """Counts rows of the index: clips, and videos that could not be cut."""
@@ -172,7 +172,7 @@ class Progress:
         yield f"{self.annotated} annotated" + (f", {self.failed.total()} failed ({failed})" if failed else "")
         if self.outdated:
             yield f"{number(self.outdated, 'clip')} kept with earlier labels"
-        yield f"{self.shards_committed} of {number(self.shards, 'shard')} committed"
+        yield f"{self.shards_committed} of {self.shards} batch{'' if self.shards == 1 else 'es'} committed"
 
     def time_left(self) -> str:
         """The remaining time as a phrase, estimated from the throughput and the share of clips that passed screening."""

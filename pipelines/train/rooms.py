@@ -87,7 +87,6 @@ def _render(for_training: Sequence[int], target: Output, size: Size, held_out: i
 
 
 def _parts(numbers: Sequence[int]) -> Iterator[Sequence[int]]:
-    """The rooms of each shard."""
     return (numbers[first : first + PER_SHARD] for first in range(0, len(numbers), PER_SHARD))
 
 

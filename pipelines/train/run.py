@@ -23,7 +23,7 @@ from train.request import Command
 
 PAPER_BASE_BYTES = 21_400_000_000
 """The size that is shown for a base model before it is downloaded."""
-STOPPED = 143
+STOPPED_STATUS = 143
 """The exit status that shells give a program that SIGTERM ended."""
 
 
@@ -37,7 +37,7 @@ def train(
     back_to: int | None = None,
     typed: Command | None = None,
 ) -> None:
-    """Train on the selection of the annotated run `out`, or of several, into the folder `run`; continue if it was trained before.
+    """Train on the selection of the annotated folder `out`, or of several, into the folder `run`, or resume that.
 
     `out` may be `rooms:3000`: these synthetic rooms are rendered into `run`/data first. `address` is a Ray cluster to train on;
     without it, `ranks` processes of this machine are used. If a signal stops the run, it saves a checkpoint and exits with a status
@@ -51,7 +51,7 @@ def train(
         outcome = ray_ranks.train(recipe, outs, run, address=address, ranks=ranks, back_to=back_to, typed=typed)
     print(outcome.message)
     if not outcome.finished:
-        raise SystemExit(STOPPED)
+        raise SystemExit(STOPPED_STATUS)
 
 
 def plan(outs: Sequence[str], run: str, recipe: TrainRecipe, ranks: int, typed: Command | None = None) -> str:

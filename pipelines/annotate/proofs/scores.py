@@ -25,7 +25,7 @@ MIN_VALID_SHARE = 0.2
 @dataclass(frozen=True, kw_only=True)
 class Proof:
     score: Callable[[Any], float]
-    """Asks a loaded network, and compares its answer with the ground truth."""
+    """Runs a loaded network on the scene, and compares its output with the ground truth."""
     name: str
     """The name of the score in messages."""
     at_least: float = -math.inf
@@ -68,7 +68,7 @@ def _mask_iou(segment: Segment) -> float:
 
 
 def _box_iou(detect: Detect) -> float:
-    """The IoU of the most certain person's box."""
+    """The IoU of the person box with the highest confidence."""
     rgb, true = scene.with_person(scene.render().rgb[0])
     found = next((one.box for one in detect(rgb) if one.name == "person"), None)
     if found is None:

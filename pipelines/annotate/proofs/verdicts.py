@@ -42,9 +42,9 @@ class Subject:
     gpus: float
     networks: tuple[Network, ...]
     settings: Any = None
-    """Whatever changes its answer besides the weights and the device."""
+    """The settings that change the network's output, besides its weights and the device."""
     folder: Path | None = None
-    """Its weights, if they are a user's folder."""
+    """The folder of the network's weights, if the user provides them."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -117,7 +117,7 @@ def why_unusable(subject: Subject, *, dry_run: bool) -> str | None:
             return f"it does not run ({error})"
         finally:
             gc.collect()
-            heap.release()  # this process goes on as the scheduler, and needs no network
+            heap.release()  # this process continues as the scheduler, and needs no network
     return None if verdict is None or verdict.is_right else f"it {_describe_failure(subject, verdict)}"
 
 
@@ -158,7 +158,7 @@ def prove(subject: Subject, *, trusts: Callable[[Verdict], bool] = lambda earlie
             raise InputError(f"{subject.name}: fails on a rendered scene: {type(error).__name__}: {error}") from error
         verdict = Verdict(is_right=proof.accepts(score), finding=proof.describe(score))
         if record is not None:
-            with contextlib.suppress(OSError):  # the disk is full: the next run proves it again
+            with contextlib.suppress(OSError):  # the disk is full: the next command proves it again
                 record.truncate(0)
                 record.write(json.dumps(vars(verdict) | {"name": subject.name, "version": version()}))
                 record.flush()

@@ -27,7 +27,7 @@ from pipelines.evaluate.model.measures import Gaussian, frechet
 from pipelines.evaluate.model.run import GEOMETRY, QUALITY
 from pipelines.recipes import AnnotateRecipe
 from pipelines.train import generate, rooms
-from pipelines.train.run import STOPPED
+from pipelines.train.run import STOPPED_STATUS
 from shared import files, output
 from shared.clip import AnnotatedClip
 from shared.config import dump, load
@@ -156,7 +156,7 @@ def _train_and_measure(
     outcome = loop.train(recipe, out, str(folder))
     print(f"{folder.name}: {outcome.message}")
     if not outcome.finished:
-        raise SystemExit(STOPPED)
+        raise SystemExit(STOPPED_STATUS)
     models, has_decoder = parts.load(folder / "model"), arms.has_decoder(recipe)
     for module in models.modules:
         module.to(device.default())

@@ -38,7 +38,7 @@ from train.config import Decoder, Logging, Phase, TrainRecipe
 from train.data.stream import Stream
 from train.experiments.recipes import TINY
 
-SHORT = TINY.changed(
+DECODER_ONLY = TINY.changed(
     splits=("train",),
     phases=(Phase(stage=Decoder(), steps=300, learning_rate=1e-3),),
     logging=Logging(every=10, validate_every=0, tensorboard=False, bar=False),
@@ -70,10 +70,10 @@ class SweepRecipe(Config):
     seeds: Annotated[tuple[int, ...], Field(min_length=1)] = (0,)
     """Every point is trained with each seed. Differences between seeds are not caused by the labels."""
     held_out: str = ""
-    """Another annotated run with true labels to measure on; empty: the validation split of OUT, with its own labels."""
+    """Another annotated folder with true labels to measure on; empty: the validation split of OUT, with its own labels."""
     held_out_clips: Annotated[int, Field(ge=1)] = 64
     curate: CurateRecipe = CurateRecipe(splits=Splits(validation=0.2, test=0), report=Report(previews=0))
-    train: TrainRecipe = SHORT
+    train: TrainRecipe = DECODER_ONLY
 
     old_options: ClassVar[OldOptions] = {
         **below("train", TrainRecipe.old_options),
@@ -199,7 +199,7 @@ def _select_held_out(out: str, root: Path, recipe: SweepRecipe) -> pa.Table:
 
 
 def _select(out: str, recipe: CurateRecipe, folder: Path) -> pa.Table:
-    """The clips that the recipe keeps. Shards have absolute uris, so that clips of several runs can be in one selection."""
+    """The clips that the recipe keeps. Shards have absolute URIs, so that clips of several OUTs can be in one selection."""
     select.curate(out, recipe, to=str(folder))
     table = read_selection(str(folder))
     assert table is not None

@@ -1,4 +1,4 @@
-"""A filmed sequence with its ground truth, and the clips of a run that belong to such sequences."""
+"""A filmed sequence with its ground truth, and the clips of an OUT that belong to such sequences."""
 
 import itertools
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -42,7 +42,7 @@ def match_rows(run: Path, sequences: Mapping[str, Filmed]) -> tuple[list[tuple[s
             omitted.append(f"Not annotated: {name}, {row['status']}: {row['reason']}")
     if seen.isdisjoint(sequences):
         raise InputError(f"{run}: has no clip of these sequences, expected videos named like {next(iter(sequences))}")
-    omitted += [f"Not in the run: {name}" for name in sequences if name not in seen]
+    omitted += [f"Not annotated: {name}" for name in sequences if name not in seen]
     if others:
         omitted.append(f"Clips of other videos, which are not scored: {others}")
     return sorted(rows, key=lambda entry: (entry[0], entry[1]["first_frame"])), omitted

@@ -32,7 +32,7 @@ KINECT_COLOR_MATRIX = np.array([[525.0, 0, 320], [0, 525, 240], [0, 0, 1]])
 KINECT_COLOR_FROM_DEPTH = poses.pose(
     poses.rotation(np.array([1, 0.00408, -0.00395, -0.00135])), np.array([-0.02556, 0.0001, 0.00203])
 )
-"""7-Scenes does not calibrate its color camera. This is the customary calibration, that of the Kinect of LIRIS."""
+"""The extrinsics of the color camera of 7-Scenes, which publishes none. These are the customary ones, of the Kinect of LIRIS."""
 
 
 def find(folder: Path, only: Sequence[str] = ()) -> dict[str, Filmed]:
@@ -98,7 +98,7 @@ def _read_davis(images: Sequence[Path], annotations: Path) -> GroundTruth:
 
 
 def _read_tum(folder: Path) -> GroundTruth:
-    """Color, depth and motion capture have their own timestamps. Depth is registered to the color camera."""
+    """Reads a TUM sequence. Color, depth and poses have their own timestamps. Depth is registered to the color camera."""
     seconds, images = _read_tum_list(folder / "rgb.txt")
     depth_seconds, depths = _read_tum_list(folder / "depth.txt")
     world_from_cam = {}
@@ -141,7 +141,7 @@ def _match_times(seconds: np.ndarray, measured: np.ndarray) -> dict[int, int]:
 
 
 def _read_seven_scenes(images: Sequence[Path]) -> GroundTruth:
-    """Poses and depth are those of the depth camera, and are moved to the color camera."""
+    """Reads a 7-Scenes sequence, and moves its poses and depth from the depth camera to the color camera."""
     frames = range(len(images))
     pose_files, depth_files = (
         _number_existing([image.with_name(image.name.replace("color.png", suffix)) for image in images])
@@ -175,7 +175,7 @@ def _list_kitti_images(folder: Path) -> list[Path]:
 
 
 def _read_kitti(images: Sequence[Path]) -> GroundTruth:
-    """Poses, and the projection matrices P0 to P3, refer to camera 0. `Tr` leads from the lidar to it."""
+    """Reads a KITTI sequence. Poses and the projection matrices P0 to P3 refer to camera 0; `Tr` maps lidar points to it."""
     folder, (height, width) = images[0].parents[1], _read_size(images)
     scans = _number_existing([folder / "velodyne" / f"{image.stem}.bin" for image in images])
     calibration = str(folder / "calib.txt")

@@ -60,7 +60,7 @@ def intrinsics_of(matrix: np.ndarray) -> np.ndarray:
 
 
 def read_packed(path: str | Path) -> GroundTruth:
-    """Raises an InputError that names the array that is missing or has the wrong shape."""
+    """Reads a packed file. Raises InputError that names an array which is missing or has the wrong shape."""
     data = files.read_bytes(str(path))
     try:
         with zipfile.ZipFile(io.BytesIO(data)), np.load(io.BytesIO(data), allow_pickle=False) as arrays:

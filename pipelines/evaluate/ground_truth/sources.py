@@ -1,4 +1,4 @@
-"""Finds the labels of all videos of an annotated run, a dataset, packed .npz files, or a folder that others published.
+"""Finds the labels of all videos of an OUT, a dataset, packed .npz files, or a folder that others published.
 
 A published folder has one folder per video, with any of these: depth as `*.npy`, `*.npz` or `*.exr`, or in `depth/` also as 16-bit
 `*.png`; one trajectory of TUM, KITTI or COLMAP as `*.txt`; `masks/*.png` (or MonST3R's `dynamic_mask_*.png`). Files are sorted
@@ -27,7 +27,7 @@ _TRAJECTORY = r"(?i)(truth|traj|pose|images).*\.txt$"
 """Preferred names of trajectory files, because datasets also list images and measurements in text files."""
 
 Readers = dict[str, list[Callable[[], GroundTruth]]]
-"""By the name of a video, the functions that read its labels: one, or in a run one for each clip."""
+"""By the name of a video, the functions that read its labels: one, or in an OUT one for each clip."""
 
 
 def find_files_or_run(uri: str) -> Readers:
@@ -48,7 +48,7 @@ def find_published(uri: str, values_per_unit: float) -> Readers:
         return _by_name((entry.uri, partial(_read_scene, dataset, entry.uri)) for entry in sources.entries(uri))
     folders = [name for name in reading.folders_in(uri) if name not in ("depth", "masks")]
     if not folders:
-        raise InputError(f"{uri}: holds neither an annotated run nor a folder of labels for each video")
+        raise InputError(f"{uri}: holds neither annotated clips nor a folder of labels for each video")
     return {name: [partial(_read_folder, files.join(uri, name), values_per_unit)] for name in folders}
 
 
@@ -63,7 +63,7 @@ def is_run(uri: str) -> bool:
 
 
 def is_files_or_run(uri: str) -> bool:
-    """Whether `uri` is a run or has .npz files at its top. Those further down are the depth of a published folder."""
+    """Whether `uri` is an annotated folder or has .npz files at its top. Those further down are the depth of a published folder."""
     if sources.parse_dataset(uri) is not None:
         return False
     names = reading.folder(uri) if files.is_folder(uri) else [uri]
@@ -71,7 +71,7 @@ def is_files_or_run(uri: str) -> bool:
 
 
 def annotated_rows(run: str) -> Iterator[dict[str, Any]]:
-    """The index rows of a run's annotated clips, with the columns that say where a clip is."""
+    """The index rows of an OUT's annotated clips, with the columns that say where a clip is."""
     for table in shards.iter_index(run):
         for row in table.select(["clip_id", "status", "source", "shard", "parts"]).to_pylist():
             if row["status"] == "annotated":
@@ -151,7 +151,6 @@ def _read_depth(uri: str, values_per_unit: float) -> Float32[np.ndarray, "H W"]:
 
 
 def _squeeze(values: np.ndarray) -> Float32[np.ndarray, "H W"]:
-    """Removes axes of length 1."""
     z = np.squeeze(values).astype(np.float32)
     if z.ndim != 2:
         raise InputError(f"an array of {values.shape} is not the depth of a frame, expected height and width")

@@ -10,7 +10,7 @@ from shared import tables
 from shared.errors import InputError
 
 _COLMAP_IMAGE = re.compile(r"\s*\d+((?:\s+[-+.\deE]+){7})\s+\d+\s+(.*[^-+.\deE\s].*)")
-"""IMAGE_ID, QW, QX, QY, QZ, TX, TY, TZ, CAMERA_ID, NAME. The line after it holds only numbers, or nothing."""
+"""Matches an image line of COLMAP: IMAGE_ID, QW, QX, QY, QZ, TX, TY, TZ, CAMERA_ID, NAME. The next line has only numbers."""
 
 
 def frame_order(name: str) -> tuple[int, str]:

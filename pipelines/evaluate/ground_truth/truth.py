@@ -1,4 +1,4 @@
-"""The one type of ground truth. The other modules of this package read files, datasets and runs into it."""
+"""The one type of ground truth. The other modules of this package read files, datasets and shards into it."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -45,18 +45,18 @@ class GroundTruth:
     size: Size | None = None
     """The frame size that intrinsics, flow and `track_px` refer to. None if only depth, masks and poses are known."""
     shows_source: bool = True
-    """False for the labels of a clip, whose frames are already cropped."""
+    """Whether the labels cover the whole source frame. False for those of a clip, whose frames are already cropped."""
     world_from_cam: PerFrame = field(default_factory=dict)
     intrinsics: PerFrame = field(default_factory=dict)
     depth: PerFrame = field(default_factory=dict)
-    """0 where it is unknown."""
+    """Depth along the optical axis, 0 where it is unknown."""
     dynamic: PerFrame = field(default_factory=dict)
     flow: PerFrame = field(default_factory=dict)
     visible: PerFrame = field(default_factory=dict)
     """True where a pixel is also seen in the next frame."""
     scene_flow: PerFrame = field(default_factory=dict)
     scene_flow_valid: PerFrame = field(default_factory=dict)
-    """If it is empty, scene flow is valid everywhere."""
+    """True where scene flow is known. If this mapping is empty, it is known everywhere."""
     track: PerFrame = field(default_factory=dict)
     """The position of one moving point in the camera's frame. Without poses, the camera is taken to be fixed."""
     track_px: PerFrame = field(default_factory=dict)

@@ -38,7 +38,7 @@ class FileOptions(Config):
     """What the protocol does not say about the files. Set with `files.NAME=VALUE`."""
 
     disparity: bool = False
-    """The predicted depth is disparity."""
+    """Whether the prediction is disparity instead of depth."""
     predicted_png: float = 1000.0
     """For predicted depth in 16-bit PNG files: the stored value of one ground-truth unit."""
     true_png: float = 1000.0
@@ -51,7 +51,7 @@ class _Prediction(NamedTuple):
     name: str
     labels: GroundTruth
     clip: AnnotatedClip | None = None
-    """Set for a clip of a run. Its frames are cut and resized, and its depth may be invalid."""
+    """The annotated clip, if the prediction is one. Its frames are cut and resized, and its depth may be invalid."""
 
 
 def evaluate(pred: str, true: str, name: str, overrides: Sequence[str] = ()) -> tuple[str, dict[str, Any]]:

@@ -27,7 +27,7 @@ class _Depths(NamedTuple):
     predicted: Float32[Tensor, "K H W"]
     true: Float32[Tensor, "K H W"]
     both: Bool[Tensor, "K H W"]
-    """True where both are valid."""
+    """True where both predicted and true depth are valid."""
 
 
 def compare(clip: AnnotatedClip, truth: GroundTruth | None) -> Errors:

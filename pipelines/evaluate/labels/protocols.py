@@ -169,7 +169,8 @@ PROTOCOLS: dict[str, Protocol] = {
     ),
     "davis": Protocol(depth=None, cameras=None),
 }
-"""The depth ranges are those for Sintel. The papers give those for other datasets, which can be set as options."""
+"""The protocols by name, with the depth ranges for Sintel. Those for other datasets are in the papers, and can be set as
+options."""
 
 
 class DepthScore:
@@ -188,7 +189,7 @@ class DepthScore:
         *,
         disparity: bool = False,
     ) -> None:
-        """`truth` is 0 where unknown. `predicted` may have another size; its pixels that are not `known` are left out."""
+        """Adds a frame. `truth` is 0 where unknown. `predicted` may have another size; only its `known` pixels count."""
         rule = self._rule
         if rule.width is not None:
             height = round(truth.shape[0] * rule.width / truth.shape[1] / 14) * 14
@@ -302,7 +303,7 @@ def _reweighted_scale(estimate: Values, true: Values) -> float:
 
 
 def _adam_l1(estimate: Values, true: Values) -> tuple[float, float]:
-    """1,000 steps of 1e-4 from (ratio of medians, 0) in float32. Ends early when the error changes by less than 1e-6."""
+    """Fits scale and shift as MonST3R does: up to 1,000 Adam steps of 1e-4 in float32, until the error changes by under 1e-6."""
     estimate, true = estimate.float(), true.float()
     fit = torch.tensor([float(true.median() / estimate.median()), 0.0])
     optimizer, before = torch.optim.Adam([fit], lr=1e-4), None

@@ -24,7 +24,7 @@ class Criterion(NamedTuple):
     """Another metric and its threshold. The criterion is also met if that metric is not above it."""
 
     def fails(self, errors: Mapping[str, float]) -> bool:
-        """False if the metric was not measured."""
+        """Whether these errors violate the criterion; False if its metric was not measured."""
         if self.metric not in errors or (self.unless and errors.get(self.unless[0], np.inf) <= self.unless[1]):
             return False
         return errors[self.metric] > self.threshold if self.side == "above" else errors[self.metric] < self.threshold
@@ -78,7 +78,7 @@ class Usable(Config):
 
 
 EXACT = Usable().rule
-"""For rendered clips and datasets."""
+"""The rule for exact ground truth, as of rendered clips and synthetic datasets."""
 
 FILMED = Rule(
     (
@@ -93,4 +93,4 @@ FILMED = Rule(
         Criterion("scene_flow", "scene_flow", "track.scene_flow_error", "above", 0.5),
     )
 )
-"""For filmed ground truth, which has errors of its own: COLMAP is up to 3.2 degrees away from it."""
+"""The rule for filmed ground truth, which has errors of its own: COLMAP is up to 3.2 degrees away from it."""

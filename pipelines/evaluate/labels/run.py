@@ -1,4 +1,4 @@
-"""`worldreel evaluate labels`: errors of a run's labels against ground truth, per clip and in total."""
+"""`worldreel evaluate labels`: errors of an OUT's labels against ground truth, per clip and in total."""
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
@@ -53,7 +53,7 @@ def print_labels(
 
 
 def evaluate_labels(run: str, truth_uri: str) -> tuple[str, dict[str, Any]]:
-    """Compares a run with ground truth from shards or .npz files. Raises InputError if no clip can be compared.
+    """Compares an OUT with ground truth from shards or .npz files. Raises InputError if no clip can be compared.
 
     Returns a table, and {clips: {clip id: errors}, total, unmatched, unused_truth, matched_by}. A clip is compared with the
     ground truth that has the name of its source and all its frames. If no name matches and the numbers of clips are equal, they are

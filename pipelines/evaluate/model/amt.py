@@ -53,7 +53,7 @@ class AMT(nn.Module):
         return load_strictly(self, state.get("state_dict", state), name)
 
     def forward(self, first: Float[Tensor, "B 3 H W"], second: Float[Tensor, "B 3 H W"]) -> Float[Tensor, "B 3 H W"]:
-        """Raises InputError for frames that are too small for the network."""
+        """Interpolates the middle frame. Raises InputError for frames that are too small for the network."""
         height, width = first.shape[2:]
         if min(height, width) < SMALLEST_SIDE:
             raise InputError(f"AMT was given {height}x{width} pixels, expected at least {SMALLEST_SIDE} a side")
@@ -174,7 +174,7 @@ class PyramidEncoder(nn.Module):
 
 
 class Decoder(nn.Module):
-    """Doubles the resolution."""
+    """A decoder level, which doubles the resolution."""
 
     def __init__(self, inputs: int, hidden: int, outputs: int) -> None:
         super().__init__()

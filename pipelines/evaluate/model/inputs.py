@@ -49,7 +49,7 @@ def list_clips(folder: str, parts: Collection[str] | None = None) -> Readers:
 def list_real(real: str, names: Collection[str]) -> tuple[str, Readers]:
     """The real clips that generated ones with these names are compared with, and a description of them.
 
-    Of a curated run that is the test set with most of the names, by default the general one. Of any other folder it is every clip.
+    A curated OUT gives its test set with most of the names, by default the general one. Any other folder gives every clip.
     """
     if has_selection(real):
         check_current(real)
@@ -90,7 +90,7 @@ def _unique_ids(videos: list[str]) -> list[str]:
 
 
 def _read_video(uri: str, clip_id: str) -> AnnotatedClip:
-    """Raises InputError for a video that is damaged, has one frame, or changes its size."""
+    """Reads a video as a clip. Raises InputError if it is damaged, has one frame, or changes its size."""
     facts = video.scan(video.probe(uri), lambda thumbnail: None)
     if facts.unused:
         raise InputError(f"{uri}: lacks {facts.unused}, expected a whole video; replace it, or remove it")

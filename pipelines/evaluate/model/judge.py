@@ -17,7 +17,7 @@ from shared.errors import InputError
 from shared.process.clock import Clock
 
 VERSION = 2
-"""Raise it when a measure changes: stored results are then measured again."""
+"""The version of the measures. Raise it when one changes, so that stored results are measured again."""
 _BACKBONES: dict[str, tuple[str, networks.View]] = {
     "i2v-s": ("subject", "cropped"),
     "i2v-b": ("image_background", "squeezed"),

@@ -23,7 +23,7 @@ class Network:
 
     name: str
     columns: str
-    """The columns of the tables that need it."""
+    """The table columns that need this network."""
     licence: str
     megabytes: int
     files: Mapping[str, str]

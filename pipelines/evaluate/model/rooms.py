@@ -28,7 +28,7 @@ from shared.output import Result, kinds
 from shared.shards import codecs
 from train.config import Size
 
-SHOWN, COLUMNS = 10, 5
+NUM_SHOWN, COLUMNS = 10, 5
 """The number of rooms that are shown, and how many of them are side by side in the animation."""
 _FILES = ("scores.json", "clips.png", "clips.webp")
 
@@ -147,7 +147,7 @@ def evaluate(
     with output.write(to, kinds.ROOM_SCORES) as target:
         target.check_names(_FILES)
         means, shown = _score_rooms(generate, size_of(run), count)
-        released = {"thing_obeys": means["object_obeys"]}  # its name up to 4adf171
+        released = {"thing_obeys": means["object_obeys"]}  # the key's name in the releases up to 4adf171
         scores = json.dumps({"rooms": count} | means | released, indent=1).encode()
         rows = [_draw_row(*pair) for pair in shown]
         sheet = codecs.encode_image(np.concatenate([_draw_titles(rows[0].shape[1]), *rows]))
@@ -170,7 +170,7 @@ def _score_rooms(
         true_other = room(number, reverse="object")
         of_object = score_reversed_object(generated, generate(true.rgb[0], true_other.caption), true, true_other)
         scores.append(replace(score(generated, true, opposite), **of_object))
-        if len(shown) < SHOWN:
+        if len(shown) < NUM_SHOWN:
             shown.append((generated, true))
     return {f.name: float(np.nanmean([getattr(one, f.name) for one in scores])) for f in fields(Score)}, shown
 

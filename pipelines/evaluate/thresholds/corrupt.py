@@ -28,7 +28,7 @@ class Corruption:
     """A description with {} for the strength."""
     apply: Corruptor
     mild: float | None
-    """None: every strength is harmful."""
+    """A strength at which the labels are still good to train on; None if every strength is harmful."""
     harmful: float
 
 
@@ -60,7 +60,7 @@ def _flicker_scale(clip: AnnotatedClip, strength: float, rng: np.random.Generato
 
 
 def _change_unit(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
-    """Depth in another unit than the cameras. No change if the camera never moves: then its positions have no unit."""
+    """Scales depth against the cameras. A static camera gives no change, because its positions have no unit."""
     if np.ptp(_poses(clip)[:, :3, 3], axis=0).max() < 1e-6 * _median_depth(clip):
         return clip
     return scale_depth(clip, (1 + strength) ** rng.choice((-1, 1)))
@@ -72,7 +72,7 @@ def _bend_depth(clip: AnnotatedClip, strength: float, rng: np.random.Generator) 
 
 
 def _widen_edges(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
-    """Near surfaces grow over what is behind them."""
+    """Dilates near surfaces over what is behind them."""
     assert clip.depth is not None
     reach = max(1, round(strength * clip.shape[2] / 720))
     kernel = cv2.getStructuringElement(cv2.MORPH_ELLIPSE, (2 * reach + 1, 2 * reach + 1))
@@ -102,7 +102,7 @@ def _zoom(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> Ann
 
 
 def _add_flow_noise(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
-    """The errors are of patches, as flow networks make them, not of single pixels."""
+    """Adds flow errors in patches, as flow networks make them, not in single pixels."""
     error = strength * clip.shape[2] / 720 / np.sqrt(2)
 
     def noisy(flow: Flow | None) -> Flow | None:
@@ -115,7 +115,7 @@ def _add_flow_noise(clip: AnnotatedClip, strength: float, rng: np.random.Generat
 
 
 def _swap_poses(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
-    """`strength` pairs of cameras, four frames apart, are swapped."""
+    """Swaps `strength` pairs of cameras that are four frames apart."""
     order = np.arange(clip.shape[0])
     for start in rng.choice(np.arange(1, clip.shape[0] - 4), round(strength), replace=False):
         order[[start, start + 4]] = order[[start + 4, start]]
@@ -123,7 +123,7 @@ def _swap_poses(clip: AnnotatedClip, strength: float, rng: np.random.Generator) 
 
 
 def _freeze_camera(clip: AnnotatedClip, strength: float, rng: np.random.Generator) -> AnnotatedClip:
-    """The camera stops after 1 - `strength` of the clip."""
+    """Stops the camera for the last `strength` of the clip."""
     last = int((1 - strength) * (clip.shape[0] - 1))
     return with_poses(clip, _poses(clip)[np.minimum(np.arange(clip.shape[0]), last)])
 

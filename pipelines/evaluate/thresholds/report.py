@@ -24,7 +24,7 @@ from pipelines.evaluate.labels.right import Criterion, Rule
 from shared.shards.selection import LABELS
 
 MAX_FOLDS = 25
-"""Up to so many sources, each is held out alone."""
+"""The most folds of the cross-validation. Up to this many sources, each is held out alone."""
 MAX_THRESHOLDS = 6
 MIN_CLIPS_TO_LEARN = 20
 MIN_CLIPS_TO_CORRELATE = 8
@@ -233,7 +233,7 @@ def is_rejected(scores: Mapping[Bound, Float64[np.ndarray, " N"]], bounds: Mappi
 
 
 def _candidates(values: Float64[np.ndarray, " N"]) -> list[float]:
-    """Values between neighboring scores, about 50 at most."""
+    """Candidate thresholds: at most about 50 values between neighboring scores."""
     known = np.unique(values[np.isfinite(values)])
     between = (known[1:] + known[:-1]) / 2
     return between[:: max(1, math.ceil(len(between) / 50))].tolist()

@@ -23,7 +23,7 @@ from shared.errors import InputError
 
 
 def corrupt_and_measure(clips: str, recipe: CurateRecipe, to: str | None) -> str:
-    """Corrupts the true labels of a run in known ways, and prints how many of the errors each check finds.
+    """Corrupts the true labels of an OUT in known ways, and prints how many of the errors each check finds.
 
     Raises InputError if a clip has no true depth, cameras, flow and motion.
     """
@@ -84,14 +84,14 @@ def compare_with_filmed(
 
 
 def compare_with_reviews(clips: str, file: str, recipe: CurateRecipe, to: str | None) -> str:
-    """Prints how well the verdicts agree with a person's reviews. Raises InputError if the run has no reviewed clip."""
+    """Prints how well the verdicts agree with a person's reviews. Raises InputError if OUT has no reviewed clip."""
     _check_page(to)
     marks = reviews.read(file)
     judged, ids = _judge(clips, marks, recipe)
     if not ids:
         raise InputError(f"{clips}: holds none of the {len(marks)} clips of {file}")
     if len(ids) < len(marks):
-        print(f"Reviews of clips that are not in the run, which are not scored: {len(marks) - len(ids)}")
+        print(f"Reviews of clips that are not in the folder, which are not scored: {len(marks) - len(ids)}")
     reference = Reference(name="the person", marks=np.array([marks[clip_id] for clip_id in ids]))
     return _print_page(
         report.page(judged, reference, recipe, f"worldreel evaluate calibrate {clips} --reviews {file}"), to
@@ -99,7 +99,7 @@ def compare_with_reviews(clips: str, file: str, recipe: CurateRecipe, to: str | 
 
 
 def _judge(clips: str, clip_ids: Iterable[str], recipe: CurateRecipe) -> tuple[rules.JudgedTable, list[str]]:
-    """Returns the verdicts on these clips of a run, and their IDs in the same order."""
+    """Returns the verdicts on these clips of an OUT, and their IDs in the same order."""
     ids = pa.array(list(clip_ids), pa.string())
     indexes = [index.filter(pc.is_in(index["clip_id"], ids)) for index in shards.iter_index(clips)]  # pyright: ignore[reportAttributeAccessIssue]
     rows = pa.concat_tables(indexes, promote_options="default")

@@ -18,7 +18,7 @@ from annotate.datasets.synthetic import simulated
 from shared.clip import Cameras
 
 FRAMES, HEIGHT, WIDTH = 13, 192, 256
-SAMPLES = 2
+SUPERSAMPLING = 2
 """Rendered samples per pixel along each axis, against aliasing."""
 TEXTURES, TEXELS = 10, 128
 TIME = np.arange(FRAMES)[:, None] - FRAMES // 2
@@ -54,7 +54,7 @@ def film(rng: Generator, labeled: list[int]) -> Film:
     model = mujoco.MjModel.from_xml_string(_stage(rng, objects, focal), assets=textures)
     dynamic_ids = [model.body(f"object{number}").id for number in np.flatnonzero(moves)]
     data, rgb, masks = mujoco.MjData(model), [], {}
-    with mujoco.Renderer(model, SAMPLES * HEIGHT, SAMPLES * WIDTH) as renderer:
+    with mujoco.Renderer(model, SUPERSAMPLING * HEIGHT, SUPERSAMPLING * WIDTH) as renderer:
         for t, pose in enumerate(path @ poses.BLENDER_FROM_OPENCV):
             data.qpos[:] = np.concatenate([obj.joints[t] for obj in objects])
             data.mocap_pos[0] = pose[:3, 3]
@@ -87,7 +87,6 @@ def _downsample(image: np.ndarray) -> np.ndarray:
 
 
 def _log_uniform(rng: Generator, low: float | int, high: float | int) -> float:
-    """Samples log-uniformly between `low` and `high`."""
     return low * (high / low) ** rng.random()
 
 

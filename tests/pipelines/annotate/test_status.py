@@ -142,7 +142,7 @@ def test_a_run_that_was_cut_off_says_so(tmp_path: Path, capsys: pytest.CaptureFi
     assert "stopped before its end" in capsys.readouterr().out
     with output.write(tmp_path, kinds.ANNOTATION):
         status.show(str(tmp_path))
-    assert "The run is in progress" in capsys.readouterr().out
+    assert "Annotation is in progress" in capsys.readouterr().out
 
 
 def test_time_left_follows_from_the_throughput() -> None:

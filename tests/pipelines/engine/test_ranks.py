@@ -128,7 +128,7 @@ def test_a_signal_saves_on_every_rank(root: str, cluster: Any, tmp_path: Path) -
         ended.set()
         watcher.join()
         signal.signal(signal.SIGTERM, before)
-    assert status.value.code == training.STOPPED
+    assert status.value.code == training.STOPPED_STATUS
     (checkpoint,) = (run / "checkpoints").iterdir()
     steps = int(checkpoint.name)
     assert steps == records(run)[-1]["step"]
