@@ -1,4 +1,4 @@
-"""Shards in, weights out."""
+"""The trainer: it trains the video generator and the geometry decoder on a selection, and generates clips with them."""
 
 import sys
 
@@ -30,7 +30,7 @@ OLD_RECIPE_OPTIONS = {
     "foreign": "unlabeled",
     "parallel.recompute": "parallel.activation_checkpointing",
     "parallel.sequence": "parallel.sequence_parallel",
-    # the same, in the unit of today
+    # the same threshold in today's unit
     "phases.*.stage.decoding.cameras.huber_delta=0.1": "phases.*.stage.decoding.cameras.huber_delta=1.0",
     # 4adf171
     "phases.*.stage.kind=painter": "phases.*.stage.kind=renderer",

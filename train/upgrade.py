@@ -21,7 +21,7 @@ from train.models.dpt import TemporalDPT
 from train.monitoring import log
 
 _METADATA = "torch.distributed.checkpoint.metadata"
-_HARMLESS = {
+_ALLOWED_GLOBALS = {
     ("pathlib", "PosixPath"),
     ("torch", "Size"),
     ("torch", "bfloat16"),
@@ -37,11 +37,10 @@ _HARMLESS = {
     (_METADATA, "_MEM_FORMAT_ENCODING"),
     ("torch.serialization", "_get_layout"),
 }
-"""All that the table of contents of such a checkpoint consists of. None of it can run code or touch a file."""
+"""The only globals that the pickled metadata of an old checkpoint may name. None of them can run code or touch a file."""
 
 
-_CAMERA = "heads.camera.2."
-"""The last layer of the camera head."""
+_CAMERA_OUTPUT_LAYER = "heads.camera.2."
 
 
 _RENDERER_NAMES = {
@@ -96,7 +95,7 @@ def add_record(state: dict[str, Any], run: Path) -> dict[str, Any]:
 
 
 def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dict[str, Tensor]:
-    """The weights of a decoder as today's has them, with the same output; those of today as they are.
+    """Converts the weights of an old decoder to today's, with the same output. Current ones are returned unchanged.
 
     The camera head gave the nine numbers themselves. Today it gives their difference from a camera at rest, in units of
     `pose.SPREAD`, and two linear layers add to it, which are 0 here.
@@ -106,12 +105,12 @@ def upgrade_decoder(weights: Mapping[str, Tensor], config: DecoderConfig) -> dic
     with torch.device("meta"):
         names = TemporalDPT(config).state_dict()
     unit = torch.tensor(pose.SPREAD)
-    weight, bias = weights[f"{_CAMERA}weight"], weights[f"{_CAMERA}bias"]
+    weight, bias = weights[f"{_CAMERA_OUTPUT_LAYER}weight"], weights[f"{_CAMERA_OUTPUT_LAYER}bias"]
     return {
         **{name: torch.zeros(value.shape, dtype=weight.dtype) for name, value in names.items()},
         **weights,
-        f"{_CAMERA}weight": (weight / unit[:, None]).to(weight.dtype),
-        f"{_CAMERA}bias": ((bias - torch.tensor(pose.REST)) / unit).to(bias.dtype),
+        f"{_CAMERA_OUTPUT_LAYER}weight": (weight / unit[:, None]).to(weight.dtype),
+        f"{_CAMERA_OUTPUT_LAYER}bias": ((bias - torch.tensor(pose.REST)) / unit).to(bias.dtype),
     }
 
 
@@ -126,14 +125,14 @@ def read_checkpoint(path: Path) -> tuple[dict[str, Tensor], dict[str, Any]] | No
         return None
     state = json.loads((path / "state.json").read_text())
     state["recipe"] = load(TrainRecipe, state["recipe"]).model_dump(mode="json")
-    state["selection"] = None  # its hash was another one
+    state["selection"] = None  # that release hashed selections differently
     reader = _Reader(path)
     entries = {
         name: torch.empty(entry.size, dtype=entry.properties.dtype)
         for name, entry in reader.read_metadata().state_dict_metadata.items()
         if isinstance(entry, TensorStorageMetadata)
     }
-    with warnings.catch_warnings(action="ignore"):  # about being the only process, which is meant
+    with warnings.catch_warnings(action="ignore"):  # torch warns that there is only one process
         dcp.load(entries, storage_reader=reader, no_dist=True)
     tensors = {_rename_old_tensor(name): value if value.ndim else value.view(1) for name, value in entries.items()}
     _upgrade_decoder_in(tensors, load(TrainRecipe, state["recipe"]).model.decoder_config)
@@ -156,13 +155,13 @@ def _upgrade_decoder_in(tensors: dict[str, Tensor], config: DecoderConfig) -> No
             tensors.update({group + name: value for name, value in upgrade_decoder(weights, config).items()})
     unit = torch.tensor(pose.SPREAD)
     for part, factor in ("exp_avg", unit), ("exp_avg_sq", unit**2):  # of gradients, which change with the unit
-        for name, shape in (f"{_CAMERA}weight", (-1, 1)), (f"{_CAMERA}bias", (-1,)):
+        for name, shape in (f"{_CAMERA_OUTPUT_LAYER}weight", (-1, 1)), (f"{_CAMERA_OUTPUT_LAYER}bias", (-1,)):
             if (moment := tensors.get(f"optimizer/dpt.{name}/{part}")) is not None:
                 moment *= factor.view(shape)
 
 
 class _Reader(dcp.FileSystemReader):
-    """Torch's reader, which would unpickle the table of contents with whatever it names."""
+    """Torch's checkpoint reader with a restricted unpickler: its own would unpickle whatever the metadata names."""
 
     def read_metadata(self, *args: Any, **kwargs: Any) -> Any:
         path = Path(self.path) / ".metadata"
@@ -177,6 +176,6 @@ class _Reader(dcp.FileSystemReader):
 
 class _Harmless(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
-        if (module, name) not in _HARMLESS:
+        if (module, name) not in _ALLOWED_GLOBALS:
             raise InputError(f"it names {module}.{name}, which does not belong there")
         return super().find_class(module, name)

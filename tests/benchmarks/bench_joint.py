@@ -21,7 +21,7 @@ from pipelines.evaluate.model import measures
 from pipelines.train import rooms
 from pipelines.train.generate import SHIPPED
 from shared.geometry import metrics
-from train.config import LABELS, NORM, DepthConsistencyTerm, Joint, Regularizing, SmoothFlowTerm
+from train.config import L2_OVER_L1, LABELS, DepthConsistencyTerm, Joint, Regularizing, SmoothFlowTerm
 from train.data import reader
 from train.data.noise import Noise
 from train.data.sample import Batch
@@ -31,7 +31,9 @@ from train.models import latents, parts
 from train.models.parts import Models
 from train.step import stages
 
-SUMS = Regularizing(depth_consistency=DepthConsistencyTerm(weight=12 * NORM), smooth_flow=SmoothFlowTerm(weight=NORM))
+SUMS = Regularizing(
+    depth_consistency=DepthConsistencyTerm(weight=12 * L2_OVER_L1), smooth_flow=SmoothFlowTerm(weight=L2_OVER_L1)
+)
 """The paper's norms read as sums over pixels, brought to the size of our means."""
 MEANS = Regularizing(depth_consistency=DepthConsistencyTerm(weight=1.0), smooth_flow=SmoothFlowTerm(weight=1.0))
 """The paper's norms read as means."""

@@ -15,7 +15,7 @@ from train.bases.wan22 import Wan22
 from train.config.model import NEW_BASES
 
 BASES: list[Base] = [CogVideoX(), Wan22(), Wan()]
-"""A transformer comes from the first base that fits it. Experiments put their own bases in front."""
+"""The known bases. A transformer belongs to the first that fits it. Experiments put their own in front."""
 
 
 def of(transformer: nn.Module) -> Base:

@@ -64,9 +64,9 @@ class Base(ABC):
     input_layer: ClassVar[str]
     """Name of the submodule that turns patches into tokens."""
     rows_by_channel: ClassVar[bool]
-    """The output layer's rows are sorted by channel, then by pixel of the patch; False: the other way round."""
+    """Whether the output layer's rows are sorted by channel first, and then by pixel of the patch."""
     min_noise: ClassVar[float] = 0.0
-    """The loss of a time whose share of noise is smaller is multiplied by (1 - alpha_bar) / min_noise."""
+    """The noise share (1 - alpha_bar) below which a timestep's loss is scaled down, by (1 - alpha_bar) / min_noise."""
     extra_parts: ClassVar[tuple[str, ...]] = ()
     """Folders of further parts that the model needs, see `load_extra_parts`."""
 
@@ -227,7 +227,9 @@ def pretrained(kind: Any, folder: str | Path, subfolder: str, dtype: torch.dtype
             return network
         if hasattr(kind, "config_class"):  # a network of transformers
             return kind(kind.config_class.from_pretrained(path, subfolder=subfolder)).to(dtype)
-        return nn.Module.to(kind.from_config(network_config(kind, path, subfolder)), dtype)  # that of diffusers warns
+        return nn.Module.to(
+            kind.from_config(network_config(kind, path, subfolder)), dtype
+        )  # the `to` of diffusers warns
 
 
 def _check_weights(part: str, report: Mapping[str, Any], *, may_have_more: bool) -> None:

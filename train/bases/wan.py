@@ -68,7 +68,7 @@ class AutoencoderKLWan(diffusers.AutoencoderKLWan):
 
 
 class UMT5(latents.T5):
-    """Unlike T5 for CogVideoX, it masks the padding, and returns zeros for it."""
+    """Wan's text encoder. Unlike the T5 of CogVideoX, it masks the padding, and returns zeros for it."""
 
     def __call__(self, captions: Sequence[str]) -> Float[Tensor, "B L D"]:
         cleaned = [" ".join(html.unescape(html.unescape(caption)).split()) for caption in captions]
@@ -90,7 +90,7 @@ class Wan(Base):
     rows_by_channel = False
     extra_parts = ("image_encoder", "image_processor")
     shift: ClassVar[float] = 3.0
-    """Shifts the times towards noise, for a model that comes without a scheduler; the published value for 480p."""
+    """The flow-matching shift of timesteps towards noise, for a model without a scheduler: the published value for 480p."""
     guidance = 5.0
 
     def check(self, transformer: Any, vae: Any = None) -> None:

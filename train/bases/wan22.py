@@ -1,7 +1,7 @@
 """Wan 2.2 TI2V-5B: latents of 48 channels and 16 x 16 pixels, and a first frame that is part of the video.
 
 The other bases see the first frame in channels of its own. Here its clean latent takes the place of the first latent frame, whose
-tokens get the time 0. The geometry of that frame is still noisy, so the transformer learns to read the time of it from the others.
+tokens get the time 0. The geometry of that frame is still noisy, so the transformer learns to infer its time from the others.
 """
 
 from collections.abc import Mapping
@@ -59,7 +59,7 @@ class Wan22(Wan):
 
 
 def _known(of: Noisy, image: ImageChannels) -> Tensor:
-    """True for the video of the given frame, False for the rest and for all geometry."""
+    """A mask of the given latents: True in the RGB channels of the first latent frame, False elsewhere."""
     channels = image.shape[2] - 1
     known = image[:, :, :1] > 0
     return torch.cat(

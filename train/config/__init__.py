@@ -3,7 +3,7 @@
 # ruff: noqa: F401
 
 from train.config.losses import (
-    NORM,
+    L2_OVER_L1,
     CamerasTerm,
     Decoding,
     DepthConsistencyTerm,

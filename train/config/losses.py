@@ -20,7 +20,7 @@ class CamerasTerm(SceneTerm):
     """Divide the error of each camera parameter by its usual spread (`train.models.pose.SPREAD`). Otherwise the errors are so small
     that a short training ignores them."""
     huber_delta: Annotated[float, Field(gt=0)] = 1.0
-    """The threshold of the Huber loss on that error."""
+    """The threshold of the Huber loss on the error of each camera parameter."""
 
 
 class MaskTerm(Term):
@@ -36,14 +36,14 @@ class SceneFlowTerm(Term):
     """The extra weight of dynamic pixels; static pixels have the weight 1."""
 
 
-NORM = (480 * 720) ** -0.5
+L2_OVER_L1 = (480 * 720) ** -0.5
 """‖x‖₂ / ‖x‖₁ of a constant map at the paper's size. The paper sums norms in L_reg and absolute differences in L_dpt. Here both are
 means, and this factor on the weights of L_reg keeps the paper's balance. Without it, the depth error of a small model is 1.6 times
 as large (`tests/benchmarks/bench_joint.py`). docs/paper.md gives the options that follow the paper literally."""
 
 
 class DepthConsistencyTerm(Term):
-    weight: Weight = 12 * NORM
+    weight: Weight = 12 * L2_OVER_L1
     """The weight of this loss in the total. The default matches the paper's sum over 12 pairs for each latent frame. A weight of 1
     flattens the scene."""
     num_random_pairs: Annotated[int, Field(ge=0)] | None = 8
@@ -87,7 +87,7 @@ class Regularizing(Config):
     """L_reg = L_reg(depth) + L_reg(flow) (equation 3)."""
 
     depth_consistency: DepthConsistencyTerm | None = DepthConsistencyTerm()
-    smooth_flow: SmoothFlowTerm | None = SmoothFlowTerm(weight=NORM)
+    smooth_flow: SmoothFlowTerm | None = SmoothFlowTerm(weight=L2_OVER_L1)
     reduction: Literal["mean", "sum"] = "mean"
     """How pixels, frames and pairs of frames are combined. Equation 3 has sums; means do not depend on the size of a clip."""
 

@@ -228,4 +228,3 @@ class ModelConfig(Config):
 
 
 PAPER_MODEL = ModelConfig(base="THUDM/CogVideoX-5b-I2V", decoder="paper", text=TextConfig(), gate_scene_flow=False)
-"""The paper's model."""

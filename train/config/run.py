@@ -70,7 +70,7 @@ class Reading(Config):
     cache: str = ""
     """A local folder that caches what was fetched from a bucket. If it is empty, nothing is cached."""
     cache_gb: Annotated[float, Field(gt=0)] = 100.0
-    """The size limit of that cache. The least recently used files are deleted first."""
+    """The size limit of `cache`. The least recently used files are deleted first."""
     max_corrupt: Share = 0.01
     """Training stops if more than this fraction of the clips that it drew is damaged. Up to 8 damaged clips do not stop it,
     unless they are most of the selection."""

@@ -12,12 +12,10 @@ from train.loss import MOTION, SCENE, Term, Weight
 LATENT = frozenset({"rgb", "depth.z", "flow.forward", "motion.sky"})
 """Parts of a clip that are encoded into latents."""
 LABELS = LATENT | SCENE | MOTION
-"""The parts of `LATENT`, and the labels of the decoder."""
+"""The parts of a clip that are encoded into latents or serve as labels of the decoder."""
 
 
 class _Stage(Config):
-    """The base class of all stages."""
-
     @property
     def parts_beside_latents(self) -> frozenset[str]:
         """Parts of a clip that are read even if its latents are cached: what the losses of the decoder name."""
@@ -111,7 +109,7 @@ class Rendering(_Stage):
 
 
 Stage = Annotated[Autoencoder | Generator | Decoder | Joint | SelfSupervised | Rendering, Field(discriminator="kind")]
-"""Choose one by its `kind`."""
+"""Any training stage; a recipe chooses one by its `kind`."""
 
 
 class Arm(Config):

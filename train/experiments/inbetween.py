@@ -21,7 +21,7 @@ from train.models.outputs import MIN_DEPTH, LatentLabels
 MIN_SHARE = 0.002
 """A connected component of a mask is an object only if it covers this fraction of the image."""
 INNER_SCALE, OUTER_SCALE = 0.7, 1.4
-"""Factors of an object's size: flow is read within the first, away from the blurred boundary; its mask is sought in the second."""
+"""Radii in object sizes: flow is read within the inner one, away from blurred edges; the mask is sought within the outer."""
 MIN_SPREAD = 0.3
 """The standard deviation of unit directions above which a component holds two objects. A right angle between halves gives 0.7."""
 NUM_SHIFTS = 3

@@ -9,7 +9,7 @@ from train.models.outputs import MIN_SPEED, LatentLabels
 
 
 def move_resting_objects(keys: LatentLabels) -> LatentLabels:
-    """Translates each such object from its center to that of the nearest object in the next latent frame.
+    """Gives each dynamic object without scene flow the translation to the nearest object in the next latent frame.
 
     If an object leaves the mask, the nearest one is another object, and the scene flow is wrong.
     """

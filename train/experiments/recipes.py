@@ -77,7 +77,7 @@ MEDIUM = TrainRecipe(
     checkpoints=Saving(every=1000, keep=1),
     logging=Logging(every=20, validate_every=0, tensorboard=False, bar=False),
 )
-"""Like `SMALL`, for one GPU and a few hundred clips that fit in its memory: a minute or two for each stage."""
+"""Random weights for one GPU and a few hundred clips that fit in its memory: a minute or two for each stage."""
 
 ROOMS_TEXT = TextConfig(length=16, width=160, skipped=("a", "an", "the", "to", "and"), dtype="float32")
 
@@ -86,8 +86,8 @@ _LABELS = Decoding(
 )
 """The shipped decoder's losses. Warping needs exact cameras and masks; with a narrow Huber loss small camera errors count."""
 _ONE_STEP: dict[str, Any] = {"caption_dropout": 0.0, "image_dropout": 0.0, "least_time": 1.0, "foreground": 4.0}
-"""Image and caption determine a room's clip, so the model is sampled in one step from pure noise, and learns only that step.
-Warping sharpens the video, so the transformer's few weights are better spent on the geometry of objects."""
+"""Options for a model that samples in one step from pure noise, since image and caption determine a room's clip. Warping
+sharpens the video, so the transformer's few weights are better spent on the geometry of objects."""
 _muon = partial(Phase, optimizer="muon", cooldown=0.7)
 
 SHIPPED = TrainRecipe(

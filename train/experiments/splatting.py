@@ -13,7 +13,7 @@ from train.experiments import holes
 from train.models import outputs
 
 NEAR_PLANE = 0.05
-"""Points nearer than this, in units of the scene, are not visible."""
+"""The smallest depth of a visible point, in units of the scene."""
 OCCLUSION_LOG_Z = 0.12
 """A point is occluded by a neighboring one whose log depth is smaller by this much."""
 

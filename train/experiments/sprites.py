@@ -52,7 +52,7 @@ def find(clip: AnnotatedClip, image: Float32[Tensor, "H W 3"]) -> list[Sprite]:
 def _matte(
     image: Float32[Tensor, "1 H W 3"], inside: Bool[Tensor, "1 H W"], near: Bool[Tensor, "1 H W"]
 ) -> Float32[Tensor, "1 H W 1"]:
-    """Between `inside` and the end of `near`, a pixel is opaque if its color is closer to the object's than to the background's."""
+    """The object's alpha matte. Between `inside` and the edge of `near`, a pixel is opaque if its color is nearer the object's."""
     background = holes.fill(image, ~near)
     contrast = holes.fill(image, inside) - background
     share = ((image - background) * contrast).sum(-1) / (contrast.square().sum(-1) + MIN_CONTRAST**2)

@@ -23,7 +23,7 @@ COLOR_TOLERANCE = 20.0
 WINDOW_PX = 5
 """The side of the squares in which a generated frame is compared with the warped first frame."""
 HALO_PX = 4
-"""How far the VAE blurs an object into its background."""
+"""The distance in pixels by which the VAE blurs an object into its background."""
 
 
 def sharpen(clip: AnnotatedClip, image: UInt8[np.ndarray, "H W 3"]) -> AnnotatedClip:

@@ -25,7 +25,7 @@ class Sampler:
     """How a clip is generated. None stands for the model's own value, which `resolve` fills in."""
 
     method: str | None = None
-    """ddim is deterministic. dpm is SDE-DPM-Solver++ (2M), which draws noise at every step. scheduler is `Base.sample`."""
+    """The solver. ddim is deterministic. dpm is SDE-DPM-Solver++ (2M), which is stochastic. scheduler is `Base.sample`."""
     steps: int | None = None
     """The number of denoising steps."""
     guidance: float | None = None

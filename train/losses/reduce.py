@@ -4,7 +4,7 @@ import torch
 from jaxtyping import Bool, Float
 from torch import Tensor
 
-EPSILON = 1e-12
+SQRT_EPSILON = 1e-12
 """Added below a square root, whose gradient at 0 would be infinite."""
 
 
@@ -22,11 +22,11 @@ def root_mean(
     squares: Float[Tensor, "B N *map"], weight: Float[Tensor, "B N *map"] | Bool[Tensor, "B N *map"]
 ) -> Float[Tensor, " B"]:
     """The mean of √(Σ w s / Σ w) over the N maps that have any weight. It depends neither on their size nor on their number."""
-    roots = (masked_mean(squares.flatten(0, 1), weight.flatten(0, 1)) + EPSILON).sqrt() - EPSILON**0.5
+    roots = (masked_mean(squares.flatten(0, 1), weight.flatten(0, 1)) + SQRT_EPSILON).sqrt() - SQRT_EPSILON**0.5
     has_weight = (weight > 0).flatten(2).any(2)
     return masked_mean(roots.unflatten(0, squares.shape[:2]), has_weight)
 
 
 def sum_of_norms(squares: Float[Tensor, "B N *map"], mask: Bool[Tensor, "B N *map"]) -> Float[Tensor, " B"]:
     """The sum of √(Σ s) over the N maps, with the inner sum over the pixels of the mask."""
-    return ((torch.where(mask, squares, 0).flatten(2).sum(2) + EPSILON).sqrt() - EPSILON**0.5).sum(1)
+    return ((torch.where(mask, squares, 0).flatten(2).sum(2) + SQRT_EPSILON).sqrt() - SQRT_EPSILON**0.5).sum(1)

@@ -76,7 +76,7 @@ def _widen_input(conv: nn.Module, extra: int) -> nn.Module:
 def _widen_output(
     linear: nn.Linear, channels: int, extra: int, rows: Literal["zero", "copy"], *, by_channel: bool
 ) -> nn.Linear:
-    """Each pixel of a patch has one row for each channel. New channels follow the old ones, in the base's order of rows."""
+    """Adds `extra` output channels to the last linear layer. They follow the old ones, in the base's order of rows."""
     wide = copy.deepcopy(linear)
     pixels, axis = linear.out_features // channels, 0 if by_channel else 1
     wide.out_features += extra * pixels

@@ -53,7 +53,7 @@ class Backbone(nn.Module):
     """The part that all tasks share: tokens, pyramid and fusion."""
 
     gradient_checkpointing = False
-    """Compute each block's activations again in the backward pass, instead of keeping them."""
+    """Whether each block's activations are recomputed in the backward pass instead of stored."""
 
     def __init__(self, config: DecoderConfig, in_channels: int) -> None:
         super().__init__()
@@ -84,7 +84,7 @@ class Backbone(nn.Module):
         return self.pyramid(maps, batch), self.camera_norm(taps[-1][:, :, 0]) + to_head
 
     def _camera_tokens(self, batch: int, frames: int) -> Float[Tensor, "N 1 D"]:
-        """The first frame has a token of its own, because its camera is the world; all others share one."""
+        """The camera token of each frame. The first frame has its own, because its camera is the world; all others share one."""
         tokens = torch.cat((self.camera_token[:1], self.camera_token[1:].expand(frames - 1, -1)))
         return tokens.repeat(batch, 1)[:, None]
 
@@ -108,8 +108,6 @@ def _overview(latent: Float[Tensor, "B K C h w"]) -> Float[Tensor, "B K G"]:
 
 
 class Block(nn.Module):
-    """A transformer block: attention and MLP, each after a norm."""
-
     def __init__(self, width: int, num_heads: int) -> None:
         super().__init__()
         self.norm1, self.norm2 = nn.LayerNorm(width), nn.LayerNorm(width)
@@ -192,8 +190,6 @@ class Fusion(nn.Module):
 
 
 class Residual(nn.Module):
-    """Two convolutions with a residual connection."""
-
     def __init__(self, features: int) -> None:
         super().__init__()
         self.conv1 = nn.Conv2d(features, features, 3, padding=1)
@@ -282,7 +278,7 @@ class Task(nn.Sequential):
         super().__init__(nn.Conv2d(features, hidden, 3, padding=1), nn.ReLU(), last)
 
     def forward(self, input: Float[Tensor, "N C H W"]) -> Float[Tensor, "N H W D"]:
-        """The last convolution is computed as a linear layer, so that no map or gradient has to change its memory layout."""
+        """Runs the head. Its last convolution is computed as a linear layer, so that no tensor has to change its memory layout."""
         first, activation, last = self
         hidden = activation(first(input).permute(0, 2, 3, 1))
         return F.linear(hidden, last.get_parameter("weight").flatten(1), last.get_parameter("bias"))

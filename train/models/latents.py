@@ -90,7 +90,7 @@ def geometry_video(batch: Batch, config: LatentConfig) -> tuple[Float32[Tensor, 
 def depth_and_flow(
     video: Float[Tensor, "B T H W 3"], ranges: Ranges
 ) -> tuple[Float[Tensor, "B T H W"], Float[Tensor, "B P H W 2"]]:
-    """The inverse of `geometry_video`. Pixels without depth get the clip's largest."""
+    """The inverse of `geometry_video`. Pixels without depth get the clip's largest depth."""
     span = _per_pixel(ranges.depth_max - ranges.depth_min)
     depth = (video[..., 0] + 1) / 2 * span + _per_pixel(ranges.depth_min)
     return depth, video[:, :-1, ..., 1:] * _per_pixel(ranges.flow_max)[..., None]

@@ -1,4 +1,4 @@
-"""A model that worldreel trained as the base of a new run: its parts come along, and so do the options that their weights need."""
+"""Starts a run from a model that worldreel trained: it inherits the parts, and the options that their weights need."""
 
 from pathlib import Path
 

@@ -306,7 +306,7 @@ def _in_dtype(module: Any, dtype: torch.dtype) -> Any:
 
 
 def _save_weights(module: nn.Module, dtype: torch.dtype, folder: Path) -> None:
-    """Saves a network of our own."""
+    """Saves the weights of a network that is not a class of diffusers."""
     folder.mkdir(exist_ok=True)
     weights = {name: value.contiguous() for name, value in _in_dtype(module, dtype).state_dict().items()}
     save_file(weights, folder / WEIGHTS)

@@ -86,7 +86,7 @@ class _UlyssesAttention:
         return torch.cat((text[:, :, : self.num_text], video[:, :, : self.num_video]), dim=2)
 
     def _all_heads(self, tokens: Float[Tensor, "B h S d"]) -> Float[Tensor, "B H s d"]:
-        """The inverse of `_all_tokens`."""
+        """All tokens with this rank's heads -> this rank's tokens with all heads."""
         parts = tokens.split((self.num_text, self.num_video), dim=2)
         by_rank = torch.cat([_pad(part, self.ranks, axis=2).unflatten(2, (self.ranks, -1)) for part in parts], dim=3)
         return _AllToAll.apply(by_rank.movedim(2, 0), self.group).movedim(0, 1).flatten(1, 2)  # pyright: ignore

@@ -46,7 +46,7 @@ ROWS_PER_GROUP = 2_000
 MAX_READ_ATTEMPTS = 3
 """The number of a source's first clips that must all be unreadable for the source to count as unreadable."""
 LARGE_RUN_PIXELS = 1e9
-"""A run whose samples have more pixels in total takes a CPU hours. The recipe `small` has a fifth of this."""
+"""The total pixels of all samples above which a run takes hours on a CPU. The recipe `small` has a fifth of this."""
 
 
 def check_device(recipe: TrainRecipe) -> None:

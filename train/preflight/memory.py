@@ -141,7 +141,7 @@ def _vae_peak(recipe: TrainRecipe, models: Models, device: torch.device, *, deco
     size = _largest_size(recipe)
     with torch.device("meta"), torch.no_grad():
         vae: Any = type(models.vae).from_config(models.vae.config)
-        nn.Module.to(vae, parallel.computes_in(recipe.parallel, device))  # that of diffusers warns
+        nn.Module.to(vae, parallel.computes_in(recipe.parallel, device))  # the `to` of diffusers warns
         video = torch.empty(1, size.frames, size.height, size.width, 3)
         with Peak() as peak:
             latent = latents.encode(vae, video).mean

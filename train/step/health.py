@@ -18,11 +18,11 @@ WINDOW = 16
 MAX_SPIKES = 4
 """After this many spikes in a row, the larger gradient norm is accepted."""
 NORM_FACTOR = 30.0
-"""The gradient norm may grow this many times as much as the loss, because it varies far more."""
+"""The divergence threshold of the gradient norm, as a multiple of that of the loss. The norm varies far more."""
 EXPLOSION_FACTOR, EXPLOSION_STEPS = 10.0, 3
-"""This many steps in a row, each this many times above the threshold, are a divergence at once. One bad label is not."""
+"""`EXPLOSION_STEPS` steps in a row that exceed the threshold `EXPLOSION_FACTOR`-fold are a divergence at once."""
 DRIFT = 0.25
-"""A healthy loss may stay above its level by this power of `divergence`. A single step may be above it by all of it."""
+"""The exponent of `divergence` by which a healthy loss may stay above its level. For a single step it is 1."""
 HUGE = 1e30
 """The value that stands for a loss that is not finite."""
 PATIENCE = 100

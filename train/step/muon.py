@@ -17,7 +17,7 @@ NUM_ITERATIONS = 5
 ADAM_RMS = 0.2
 """The usual RMS of Adam's update. Muon's is scaled to it (Liu et al., 2025), so that one learning rate suits both."""
 MIN_SIDE = 16
-"""Narrower matrices, such as those of output heads, are left to AdamW."""
+"""The smallest side of a matrix that Muon updates. Narrower ones, such as those of output heads, are left to AdamW."""
 
 
 class Muon(torch.optim.AdamW):
@@ -71,6 +71,6 @@ def orthogonalize(matrix: Tensor, dtype: torch.dtype = torch.float32) -> Tensor:
 
 
 def _is_hidden_matrix(name: str, weight: Tensor) -> bool:
-    """Hidden layers are the numbered ones. Input and output layers need large updates of low rank, which Muon cannot make."""
+    """Whether Muon updates a weight: a matrix of a numbered layer. Input and output layers need large updates of low rank."""
     is_numbered = any(part.isdigit() for part in name.split("."))
     return is_numbered and weight.ndim >= 2 and min(len(weight), weight.numel() // len(weight)) >= MIN_SIDE

@@ -19,10 +19,8 @@ def build(
     fused: bool,
     dtype: torch.dtype,
 ) -> torch.optim.Optimizer:
-    """`networks` own the parameters. `fused` computes all weights in one kernel; that of 8 bits is always compiled.
-
-    `dtype` is the precision of Muon's matrix products.
-    """
+    """Builds a phase's optimizer for `parameters`, which `networks` own. `fused` updates all weights in one kernel; the 8-bit
+    optimizer is always compiled. `dtype` is the precision of Muon's matrix products."""
     options = {"lr": phase.learning_rate, "betas": config.betas, "weight_decay": config.weight_decay}
     if config.bits == 8:
         from torchao.optim import AdamW8bit  # pyright: ignore[reportMissingImports]
@@ -34,7 +32,6 @@ def build(
 
 
 def set_rate(optimizer: torch.optim.Optimizer, learning_rate: float) -> None:
-    """Sets the learning rate of the next steps."""
     for group in optimizer.param_groups:
         if isinstance(group["lr"], Tensor):  # compiled code reads it there
             group["lr"].fill_(learning_rate)

@@ -78,7 +78,6 @@ class World:
         return self.size // self.sequence
 
     def sum(self, values: list[float]) -> list[float]:
-        """Sums each number over all ranks."""
         summed = torch.tensor(values, dtype=torch.float64)
         dist.all_reduce(summed, group=self.group)
         return summed.tolist()

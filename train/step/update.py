@@ -23,7 +23,7 @@ from train.step import optimizer, parallel, stages
 from train.step.parallel import World
 
 TIME_RANGES = 4
-"""The diffusion loss is also logged for each of so many equal parts of the diffusion's time."""
+"""The number of equal ranges of timesteps for which the diffusion loss is logged separately."""
 
 
 class NotFinite(InputError):
@@ -41,7 +41,7 @@ class StepResult:
     skipped: bool
     failures: tuple[Failure, ...]
     stopping: bool
-    """Some rank was asked to stop."""
+    """Whether any rank was asked to stop."""
 
 
 @dataclass(kw_only=True)
@@ -49,7 +49,7 @@ class Stepper:
     """The optimizer steps of one phase."""
 
     recipe: TrainRecipe
-    """With the batch of the phase, see `TrainRecipe.of_phase`."""
+    """The recipe with this phase's batch size, see `TrainRecipe.of_phase`."""
     phase: Phase
     models: Models
     trained: dict[str, nn.Module]
@@ -71,11 +71,11 @@ class Stepper:
         )
         self._check: update_check.UpdateCheck | None = None
         self.sums = Sums()
-        """Of losses and weights since they were last read, see `mean_losses`."""
+        """The sums of losses and sample weights since they were last read, see `mean_losses`."""
         self.waited = 0.0
         """Seconds spent waiting for data."""
         self.is_torn = False
-        """A step has begun to change the model, and its caller has not counted it yet."""
+        """Whether a step has begun to change the model and is not counted yet, so that the state must not be saved."""
         self._micro_batches: list[tuple[dict[str, Tensor], tuple[str, ...]]] = []
         """Losses and clip ids of the step's micro-batches."""
 
@@ -254,7 +254,7 @@ def mean_losses(sums: Sums, world: World) -> dict[str, float]:
 
 
 def _loss_by_time(loss: Tensor, weight: Tensor, drawn: Tensor, num_times: int) -> dict[str, Tensor]:
-    """One sample's loss and weight under the part of the diffusion's time that was `drawn`, zeros under the others."""
+    """One sample's loss and weight under the range of its timestep (`drawn`), and zeros under the other ranges."""
     time_range = drawn * TIME_RANGES // num_times
     sums: dict[str, Tensor] = {}
     for index in range(TIME_RANGES):

@@ -78,7 +78,7 @@ class PatchVAE(ModelMixin, ConfigMixin):
         )
 
     def decode(self, latent: Float[Tensor, "B C F h w"]) -> Any:
-        """`.sample` of the result is the video, in -1..1 or slightly beyond."""
+        """Decodes latents. `.sample` of the result is the video, in -1..1 or slightly beyond."""
         vectors = self.decoder(self.from_latent(latent)).movedim(1, -1)
         first, later = _frames(self.first_out(vectors[:, :1]), 1), _frames(self.later_out(vectors[:, 1:]), GROUP)
         return DecoderOutput(sample=torch.cat((first, later), dim=2))

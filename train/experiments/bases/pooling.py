@@ -66,7 +66,7 @@ def _start_encoder(encoder: Any) -> None:
 
 
 def _start_decoder(decoder: Any) -> None:
-    """Puts the quarters back in their places, smoothed, and repeats them as blocks of equal pixels; doubles and undoes as above."""
+    """Puts the quarters back in their places, smoothed, and repeats them as blocks. Signals are doubled as in the encoder."""
     _zero(decoder.conv_in.conv)
     for signal in range(SIGNALS):
         decoder.conv_in.conv.weight[signal, signal, -1, 1, 1] = 1 / LATENT_GAIN
@@ -92,7 +92,7 @@ def _zero(conv: Any) -> None:
 
 
 def _copy(conv: Any) -> None:
-    """Each output channel is the input channel of the same number, if there is one."""
+    """Sets a convolution to the identity, for the channels that input and output share."""
     _zero(conv)
     for channel in range(min(conv.in_channels, conv.out_channels)):
         _center(conv)[channel, channel] = 1

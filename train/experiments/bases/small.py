@@ -48,15 +48,15 @@ VAE_SHAPE: dict[str, Any] = {
     "down_block_types": ("CogVideoXDownBlock3D",) * 4,
     "up_block_types": ("CogVideoXUpBlock3D",) * 4,
 }
-SCALING = 0.7
-"""The VAE's `scaling_factor`, as in all 5B models of CogVideoX."""
+VAE_SCALING_FACTOR = 0.7
+"""The value of all 5B models of CogVideoX."""
 
 
 class SmallCogVideoX(CogVideoX):
     """A small model with random weights, which needs no file."""
 
     def networks(self, folder: str | Path, config: ModelConfig) -> tuple[Any, Any]:
-        vae = pooling.start(AutoencoderKLCogVideoX(scaling_factor=SCALING, **VAE_SHAPE))
+        vae = pooling.start(AutoencoderKLCogVideoX(scaling_factor=VAE_SCALING_FACTOR, **VAE_SHAPE))
         return vae, new_transformer(CogVideoXTransformer3DModel, config, SHAPES[config.base])
 
 

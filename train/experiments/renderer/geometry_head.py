@@ -32,7 +32,7 @@ class Geometry:
     depth: Float[Tensor, "B H W"]
     dynamic_logit: Float[Tensor, "B H W"]
     center_offset: Float[Tensor, "B H W 2"]
-    """From a pixel to the center of its object. All its pixels read their motion there, so that the object keeps its shape."""
+    """The offset from a pixel to the center of its object. All its pixels read their motion there, so that it keeps its shape."""
     background: Float[Tensor, "B H W 3"]
     """The first frame without dynamic objects and their shadows."""
     camera: Float[Tensor, "B T 9"]

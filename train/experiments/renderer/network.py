@@ -22,10 +22,10 @@ from train.models import outputs, pose
 
 WIDTHS = (64, 96, 128)
 """Channels at four times, twice and once the resolution of the latents."""
-SHARPNESS = 8.0
-"""How steeply one layer gives way to the other where a pixel is partly covered."""
+BLEND_SHARPNESS = 8.0
+"""The slope of the sigmoid that blends two layers where a pixel is partly covered."""
 FRAMES_AT_ONCE = 4
-"""Rendering more frames together takes more memory, and no less time."""
+"""The number of frames that are rendered together. More take more memory, and no less time."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -98,14 +98,16 @@ class Renderer(nn.Module):
         alpha = alpha * dynamic.is_covered()[..., None] * (in_front > -splatting.OCCLUSION_LOG_Z)
 
         def composite(foreground_logit: Tensor | float = 0.0, background_logit: Tensor | float = 0.0) -> Tensor:
-            behind = torch.lerp(decoded, background, torch.sigmoid(SHARPNESS * (in_view - 0.5) + background_logit))
-            return torch.lerp(behind, foreground, torch.sigmoid(SHARPNESS * (alpha - 0.5) + foreground_logit))
+            behind = torch.lerp(
+                decoded, background, torch.sigmoid(BLEND_SHARPNESS * (in_view - 0.5) + background_logit)
+            )
+            return torch.lerp(behind, foreground, torch.sigmoid(BLEND_SHARPNESS * (alpha - 0.5) + foreground_logit))
 
         # the factors bring all inputs and outputs of the U-Net to about the same range
         cues = static.coverage[..., None], 2 * static.log_z[..., None], 4 * in_front * alpha, 4 * dynamic.flow / size[1]
         residuals = self._residuals(composite(), foreground, decoded, alpha, inpainted, in_view, 4 * shadow, *cues)
         d_foreground, d_background, d_mask, d_log_z, d_color = residuals.split((1, 1, 1, 1, 3), dim=-1)
-        dynamic_logit = (SHARPNESS * (alpha - 0.5) + 4 * d_mask)[..., 0]
+        dynamic_logit = (BLEND_SHARPNESS * (alpha - 0.5) + 4 * d_mask)[..., 0]
         return Rendered(
             video=composite(4 * d_foreground, 4 * d_background) + d_color / 4,
             log_z=torch.where(dynamic_logit > 0, dynamic.log_z, static.log_z + d_log_z[..., 0] / 8),

@@ -12,7 +12,6 @@ from shared import camera
 from train.models.dpt import Block, Residual
 
 HEAD_CHANNELS = 32
-"""Channels of an attention head."""
 
 
 class UNet(nn.Module):
@@ -59,7 +58,6 @@ class Bottleneck(nn.Module):
 
 
 def zero_init(layer: nn.Module) -> nn.Module:
-    """Initializes a layer to zero and returns it."""
     for parameter in layer.parameters():
         nn.init.zeros_(parameter)
     return layer
