@@ -1,6 +1,6 @@
 """How often camera words from estimated poses agree with those from the ground truth.
 
-    python tests/benchmarks/bench_camera_words.py OUT SETS    # an annotated run of videos NAME.mp4, with SETS/NAME/truth.npz
+    python tests/benchmarks/bench_camera_words.py OUT SETS    # an annotated folder of videos NAME.mp4, with SETS/NAME/truth.npz
     python tests/benchmarks/bench_camera_words.py             # renders the test scenes and labels them with `embedded`
 
 `truth.npz` has `frames`, `world_from_cam`, `K` and perhaps `depth_frames` and `depth`. Without depth, the run's own is scaled to

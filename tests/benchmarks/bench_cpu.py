@@ -34,7 +34,7 @@ def main() -> None:
     parser.add_argument("--only", default="", help="patterns of the sequences to take, separated by blanks")
     parser.add_argument("--recipe", default="auto", help="as for `worldreel annotate`")
     parser.add_argument("--set", action="append", default=[], help="options of the recipe, separated by blanks")
-    parser.add_argument("--runs", type=Path, nargs="+", help="compare these annotated runs, and annotate nothing")
+    parser.add_argument("--runs", type=Path, nargs="+", help="compare these annotated folders, and annotate nothing")
     parser.add_argument("--out", type=Path, default=bench_filmed.BUILD / "cpu", help="the folder to work in")
     asked = parser.parse_args()
     if not (runs := asked.runs):

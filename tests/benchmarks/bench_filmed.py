@@ -40,7 +40,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         "--schedules", type=int, default=2, help="for how many sequences the networks also see all frames"
     )
     parser.add_argument("--images", type=int, default=300, help="how many images of a sequence become its video")
-    parser.add_argument("--run", type=Path, help="score this annotated run, and annotate nothing")
+    parser.add_argument("--run", type=Path, help="score this annotated folder, and annotate nothing")
     parser.add_argument("--out", type=Path, help="the folder of the results; default: build/filmed/DATA-RECIPE")
     asked = parser.parse_args(arguments)
     if asked.run and (asked.set or asked.recipe != "auto"):

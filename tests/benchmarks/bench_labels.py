@@ -2,7 +2,7 @@
 
     python tests/benchmarks/bench_labels.py [--only NAMES] [--focals] [--json FILE] [--clips PATHS] [--stand-in] [--set OPTION]
 
-The clips are the closed-form scenes, or those of PATHS: videos, folders of them, or annotated runs whose labels are true
+The clips are the closed-form scenes, or those of PATHS: videos, folders of them, or annotated folders whose labels are true
 (`worldreel annotate mujoco:3 TRUE`). The ground truth of a video is the `.npz` of its name beside it, in the layout of
 `pipelines/evaluate/ground_truth/npz.py`. They are labeled by the plan of `embedded`. CPU seconds are those of all its stages,
 in one thread.
@@ -167,7 +167,7 @@ def brought(paths: list[str]) -> Iterator[tuple[str, AnnotatedClip, GroundTruth]
             sys.exit(f"{path}: no such file or folder")
         videos = [Path(uri) for uri in files.list_files(path, VIDEO_SUFFIXES)]
         if not videos and not any(files.list_files(path, (".parquet",))):
-            sys.exit(f"{path}: holds neither a video nor an annotated run")
+            sys.exit(f"{path}: holds neither a video nor an annotated folder")
         runs += [] if videos else [path]
         if without := [str(file) for file in videos if not file.with_suffix(".npz").exists()]:
             sys.exit(f"{without[0]}: has no ground truth beside it, expected an .npz of its name; see bench_filmed.py")

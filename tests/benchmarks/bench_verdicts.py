@@ -75,7 +75,7 @@ class Case:
 def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("data", type=Path, nargs="?", help="a folder of videos with ground truth")
-    parser.add_argument("--run", type=Path, action="append", default=[], help="an annotated run of these videos")
+    parser.add_argument("--run", type=Path, action="append", default=[], help="an annotated folder of these videos")
     parser.add_argument("--variant", choices=VARIANTS, action="append", default=[], help="a run to make first")
     parser.add_argument("--recipe", default="light", help="the recipe of the variants")
     parser.add_argument("--set", action="append", default=[], help="its options, separated by blanks")

@@ -37,7 +37,7 @@ EVERY = 10
 
 
 class Chaos:
-    """The annotated run to train on, and an undisturbed training."""
+    """The annotated folder to train on, and an undisturbed training."""
 
     def __init__(self, folder: Path, rounds: int) -> None:
         self.folder, self.run, self.rounds = folder, folder / "run", rounds

@@ -1,4 +1,4 @@
-"""Small annotated runs on disk, shared by the trainer's tests."""
+"""Small annotated folders on disk, shared by the trainer's tests."""
 
 from pathlib import Path
 
