@@ -219,7 +219,7 @@ def test_the_first_clips_of_a_film_can_be_looked_at_while_the_rest_is_still_cut(
         close(self, video)
 
     monkeypatch.setattr(cut_list.Writer, "close", close_late)
-    monkeypatch.setattr(scheduler, "_LOOK_S", 0.1)
+    monkeypatch.setattr(scheduler, "_CLIP_SEARCH_S", 0.1)
     assert run_annotate(film.parent, out, workers=2).annotated == 6
     assert stored_bytes(out) == stored_bytes(tmp_path / "calm")
     assert [clip.depth is not None for clip in seen] == [True, True]

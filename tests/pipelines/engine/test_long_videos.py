@@ -33,7 +33,7 @@ def videos(tmp_path: Path) -> Path:
 def test_short_videos_do_not_wait_and_clips_are_committed_as_they_come(
     videos: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pipelines.engine.backlog._AMONG", 1)
+    monkeypatch.setattr("pipelines.engine.backlog._NUM_CANDIDATES", 1)
     count_time = Backlog.count_time
     monkeypatch.setattr(
         Backlog, "count_time", lambda self, kind, _: count_time(self, kind, 100.0 if kind == "cut" else 1.0)
