@@ -1,4 +1,4 @@
-"""A small annotated run on disk: shards of rendered clips with exact labels, and the selection that names them."""
+"""A small annotated folder on disk: shards of rendered clips with exact labels, and the selection that names them."""
 
 from pathlib import Path
 
