@@ -23,8 +23,8 @@ from annotate.datasets.synthetic.simulated import Mujoco
 from pipelines.evaluate.ground_truth.truth import GroundTruth
 from pipelines.evaluate.labels.compare import compare
 from pipelines.evaluate.labels.right import Criterion, Rule
-from pipelines.train.motion_unet import train_motion_unet
 from shared.clip import AnnotatedClip
+from tests.benchmarks.motion_unet import train_motion_unet
 from tests.support import labeling, scene
 
 CAMERAS = Rule(

@@ -32,9 +32,9 @@ from pipelines.evaluate.ground_truth import npz
 from pipelines.evaluate.ground_truth.truth import GroundTruth, stack, video_name
 from pipelines.evaluate.labels.compare import compare
 from pipelines.sources import VIDEO_SUFFIXES
-from pipelines.train.motion_unet.train_motion_unet import compressed
 from shared import files, shards, video
 from shared.clip import AnnotatedClip
+from tests.benchmarks.motion_unet.train_motion_unet import compressed
 from tests.support import labeling, scene
 from tests.support.networks.stand_in import StandIn
 

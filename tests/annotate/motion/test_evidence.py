@@ -11,8 +11,8 @@ from annotate.datasets.synthetic import rooms
 from annotate.flow.dis import Dis
 from annotate.flow.slots import compute_flow
 from annotate.motion import cues, evidence, filters
-from pipelines.train.motion_unet import train_motion_unet
 from shared.clip import AnnotatedClip
+from tests.benchmarks.motion_unet import train_motion_unet
 from tests.support import scene
 
 SIZE = {"frames": 7, "height": 120, "width": 160}

@@ -1,4 +1,4 @@
-"""Trains the dynamic mask U-Net on a CPU: `python -m pipelines.train.motion_unet.train_motion_unet FOLDER`.
+"""Trains the dynamic mask U-Net on a CPU: `python -m tests.benchmarks.motion_unet.train_motion_unet FOLDER`.
 
 Scenes are rendered into FOLDER, 3 MB each; existing ones are reused. The result is FOLDER/motion_unet.safetensors.
 """
@@ -26,9 +26,9 @@ from annotate.flow import warping
 from annotate.flow.dis import Dis
 from annotate.motion import cues
 from annotate.networks.motion_unet import SHIPPED, MotionUNet
-from pipelines.train.motion_unet import playground
 from shared import files
 from shared.clip import Cameras, Flow
+from tests.benchmarks.motion_unet import playground
 
 GRID, CROP = (playground.HEIGHT // 2, playground.WIDTH // 2), (80, 96)
 BATCH, LEARNING_RATE = 8, 4e-3
