@@ -54,10 +54,10 @@ class Annotator(Config):
     """The base class of annotators."""
 
     licence: ClassVar[str] = "Apache-2.0"
-    """The licence of its code and its published weights."""
+    """The licence of the annotator's code and published weights."""
 
     provides: ClassVar[tuple[str, ...]] = ()
-    """The labels that it gives. `Stage` explains the fields from here to `version`. Empty: the defaults of its recipe key."""
+    """The labels that the annotator gives. Empty: the defaults of its recipe key. `Stage` explains the fields up to `version`."""
     offers: ClassVar[tuple[str, ...]] = ()
     requires: ClassVar[tuple[str, ...]] = ()
     uses: ClassVar[tuple[str, ...]] = ()
@@ -82,12 +82,12 @@ class Annotator(Config):
     """Whether workers can share its networks (see `Stage`). It need not be set if `load` itself is marked."""
 
     saves_memory: ClassVar[str] = ""
-    """The options that lower its GPU memory, as advice; batches shrink by themselves."""
+    """Advice for out-of-memory errors: the options that lower the annotator's GPU memory. Batches shrink by themselves."""
 
     cpus: Annotated[float, RECORDED] = 1.0
-    """Cores that a worker reserves for it."""
+    """CPU cores that a worker reserves for this annotator."""
     gpus: float = 0.0
-    """Share of a GPU that is reserved for it; 0 runs on the CPU."""
+    """Share of a GPU that is reserved for this annotator; 0 runs it on the CPU."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)

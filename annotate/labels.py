@@ -12,17 +12,17 @@ from shared.clip import AnnotatedClip, Cameras, Clip, Depth, Flow, Instances, Mo
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Attached:
-    """What stays in place while a rigid scene streams past it, such as a car's hood."""
+    """A region that is attached to the camera, such as a car's hood: it stays in place while a rigid scene streams past it."""
 
     region: Bool[np.ndarray, "rows columns"] | None = None
-    """On a coarse grid, for all frames; None if there is nothing of the kind."""
+    """The region's mask on a coarse grid, the same for all frames; None if there is no such region."""
     is_certain: bool = False
-    """False if it may as well be the surroundings of a fixed camera, before which a train passes or a turntable rotates."""
+    """False if the region may instead be the background of a fixed camera that films a passing train or a turntable."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Dynamic:
-    """Which pixels move, with the instances and the sky as that decision left them."""
+    """The dynamic masks, with the instances and the sky as the stage `dynamic` has updated them."""
 
     mask: Bool[np.ndarray, "T H W"]
     unknown: Bool[np.ndarray, "T H W"] | None = None
@@ -36,7 +36,7 @@ class Unit:
     """The unit that depth and cameras share."""
 
     scale: float
-    """The factor that brings the cameras' translations to it."""
+    """The factor that converts the cameras' translations to the unit of the depth."""
     metric: bool
 
 
@@ -84,7 +84,7 @@ class Labels:
     @classmethod
     def of(cls, clip: AnnotatedClip) -> "Labels":
         """The inverse of `compose`, but for the cameras, which stay in the unit of the depth."""
-        given: dict[str, Any] = {name: getattr(clip, name) for name in _AS_THEY_ARE}
+        given: dict[str, Any] = {name: getattr(clip, name) for name in _UNCHANGED}
         given["caption"] = clip.caption or None
         if clip.cameras is not None:
             given["camera_flags"] = clip.cameras.flags
@@ -106,24 +106,24 @@ class Labels:
         return {name: label for name, label in vars(self).items() if label is not None and name != "scores"}
 
     def only(self, names: Collection[str]) -> "Labels":
-        """These fields, and all scores."""
+        """A copy with only the named labels, and all scores."""
         return Labels(**{name: label for name, label in self.by_name().items() if name in names}, scores=self.scores)
 
     def __or__(self, other: "Labels") -> "Labels":
         return replace(self, **other.by_name(), scores={**self.scores, **other.scores})
 
 
-_AS_THEY_ARE = [f.name for f in fields(Labels) if f.name in AnnotatedClip.__dataclass_fields__ and f.name != "scores"]
+_UNCHANGED = [f.name for f in fields(Labels) if f.name in AnnotatedClip.__dataclass_fields__ and f.name != "scores"]
 
 
 @dataclass(frozen=True)
 class Label:
     slots: tuple[str, ...]
-    """The fields of `AnnotatedClip` that it goes into."""
+    """The fields of `AnnotatedClip` in which the label is stored."""
     companions: tuple[str, ...] = ()
-    """The fields of `Labels` that come and go with the one of its name."""
+    """Further fields of `Labels` that are always passed together with this label."""
     is_stored: bool = True
-    """False: it only serves later stages, and is not computed unless one of them runs."""
+    """Whether clips store the label. If not, it is computed only when a later stage needs it."""
 
 
 LABELS = {
@@ -177,7 +177,7 @@ def compose(clip: Clip, labels: Labels) -> AnnotatedClip:
     if motion is not None and (found := labels.scene_flow) is not None:
         steps = {"scene_flow": found.vectors, "scene_flow_valid": found.valid}
         motion = replace(motion, **steps, key_scene_flow=found.key_vectors, key_scene_flow_valid=found.key_valid)
-    slots = {f.name: getattr(clip, f.name) for f in fields(Clip)} | labels.only(_AS_THEY_ARE).by_name()
+    slots = {f.name: getattr(clip, f.name) for f in fields(Clip)} | labels.only(_UNCHANGED).by_name()
     slots["cameras"] = cameras
     return AnnotatedClip(**slots, motion=motion, scores=labels.scores)
 
@@ -198,7 +198,7 @@ def brought(clip: AnnotatedClip) -> Labels:
 
 
 def present(labels: Labels) -> set[str]:
-    """The names of these labels, and of those that are no longer needed because what they lead to is among them."""
+    """The names of the labels that exist, and of the intermediate ones that those make unnecessary, such as `raw_depth`."""
     found = LABELS.keys() & labels.by_name()
     if labels.key_flow is None:
         found.discard("flow")

@@ -13,14 +13,14 @@ from annotate.stage import Stage
 from shared.config import Config, digest
 from shared.errors import InputError
 
-FIXED = (ATTACHED, FLAGS, ALIGNMENT)
+FIXED_STAGES = (ATTACHED, FLAGS, ALIGNMENT)
 """Stages of every plan. They have no options, and so no key in the recipe."""
 
 
 def of_recipe(recipe: Config) -> "Plan":
     """The plan of a recipe's annotators. Raises InputError for a missing input, and for two owners of a label or a score."""
     chosen = [stage for key, value in recipe if isinstance(value, Annotator) for stage in value.stages(key)]
-    return Plan.of([*chosen, *FIXED])
+    return Plan.of([*chosen, *FIXED_STAGES])
 
 
 @dataclass(frozen=True)
@@ -49,11 +49,11 @@ class Plan:
         return tuple(before if stage.scores is None else declared)
 
     def sources(self, stage: Stage) -> list[Stage]:
-        """The stages that its inputs come from."""
+        """The stages that produce a stage's inputs."""
         return [other for other in self.before(stage) if set(self.outputs(other)) & set(self.inputs(stage))]
 
     def needed(self, present: Collection[str]) -> list[Stage]:
-        """The stages that a clip with these labels needs: those that provide a missing label that is stored, or that one reads."""
+        """The stages that a clip with these labels needs: those that provide a missing label which is stored or read later."""
         read: set[str] = set()
         stages: list[Stage] = []
         for stage in reversed(self.stages):
@@ -83,7 +83,7 @@ class Plan:
         return {stage.name: stage.version for stage in self.stages}
 
     def _dependencies(self) -> dict[Stage, list[Stage]]:
-        """The stages that each must run after. One that it merely uses is left out if that would close a cycle."""
+        """For each stage, the stages that must run before it. An optional input (`uses`) is left out if it would close a cycle."""
 
         def givers(label: str, but: Stage) -> list[Stage]:
             return [other for other in self.stages if other is not but and label in self.outputs(other)]

@@ -20,11 +20,11 @@ _STORED = fields_of(name for name, label in LABELS.items() if label.is_stored)
 
 @dataclass(frozen=True)
 class Result:
-    """What a stage gave one clip."""
+    """The output of one stage for one clip."""
 
     labels: Labels
     left_out: frozenset[str] = frozenset()
-    """Labels that the stage gave earlier, and that are not stored. A stage that reads one makes it run again."""
+    """Labels that the stage gave earlier, but that are not stored. The stage runs again if another one reads them."""
 
     @property
     def names(self) -> set[str]:

@@ -106,7 +106,7 @@ class _Work:
         self.results: dict[Stage, Result] = {}
 
     def present(self, before: Stage) -> set[str]:
-        """The names of the labels that exist when it is this stage's turn."""
+        """The names of the labels that exist before the stage `before` runs."""
         earlier = (self.results[stage].names for stage in self._plan.before(before) if stage in self.results)
         return labels.present(self._brought).union(*earlier)
 

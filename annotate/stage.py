@@ -14,37 +14,37 @@ class Stage:
     """One step of the plan. Labels are named as in `annotate.labels`."""
 
     name: str
-    """Its name in the plan and in the journal."""
+    """The stage's name in the plan and in the journal."""
     kind: str
-    """The name of its method, such as `moge2`."""
+    """The name of the stage's method, such as `moge2`."""
     load: Callable[[], Any]
     """Called once in each worker. It returns an `Annotate`; the stage that provides flow returns a `FlowModel`."""
     provides: tuple[str, ...]
-    """Labels that it gives every clip."""
+    """Labels that the stage gives every clip."""
     offers: tuple[str, ...] = ()
-    """Labels that it may give besides. They are discarded if another stage provides them, unless that one is a fallback."""
+    """Labels that the stage may also give. They are discarded if another stage provides them, unless that one is a fallback."""
     requires: tuple[str, ...] = ()
-    """Labels that it cannot run without."""
+    """Labels that the stage cannot run without."""
     uses: tuple[str, ...] = ()
-    """Labels that it reads if a stage can give them before it."""
+    """Optional inputs: labels that the stage reads if an earlier stage can give them."""
     scores: tuple[str, ...] | None = ()
-    """The scores that it may give. None, for a plug-in that does not say: it may give any, and reads all labels before it."""
+    """The scores that the stage may give. None, for a plug-in that does not say: it may give any, and reads all earlier labels."""
     is_fallback: bool = False
-    """Whether it runs only if no other stage gives its labels."""
+    """Whether the stage runs only if no other stage gives its labels."""
     version: int = 1
-    """The version of its code. Raise it when its labels change: `--redo` then computes them again."""
+    """The version of the stage's code. Raise it when its labels change: `--redo` then computes them again."""
     options: Mapping[str, Any] = field(default_factory=dict)
-    """The options that its labels depend on."""
+    """The options that the stage's labels depend on."""
     recorded: Mapping[str, Any] = field(default_factory=dict)
     """The defaults of the options that may change on resume. A clip records those that have another value."""
     saves_memory: str = ""
-    """The options that lower its GPU memory, as advice."""
+    """Advice for out-of-memory errors: the options that lower the stage's GPU memory."""
     licence: str = "Apache-2.0"
     gpus: float = 0.0
     is_shareable: bool = False
     """Whether `load` gets all of its networks from functions that are marked `@shareable`, so that workers can share them."""
     networks: tuple[Network, ...] = ()
-    """The weights that it downloads."""
+    """The weights that the stage downloads."""
 
     def __str__(self) -> str:
         return f"{self.name} ({self.kind})"

@@ -1,7 +1,7 @@
-"""What travels with the camera, such as a car's hood, a dashboard or the face in a selfie.
+"""Finds regions that are attached to the camera, such as a car's hood, a dashboard or the face in a selfie.
 
-It stays in place in the frame, as the background of a fixed camera does. But an object before a fixed camera takes its boundary
-along, whereas a scene streams past a boundary that stays, and is rigid. Of the two parts, the attached one is then the nearer.
+Such a region stays in place in the frame, as the background of a fixed camera does. But the boundary of an object in front of a
+fixed camera moves, whereas a rigid scene streams past the fixed boundary of an attached region, which is the nearer of the two.
 """
 
 from dataclasses import dataclass
@@ -24,11 +24,11 @@ FAST_QUANTILE, SLOW_QUANTILE = 0.85, 0.2
 MIN_TRAVEL_PX = 6.0
 """The least summed flow of the moving part, in pixels, at which an attached region is looked for."""
 STILL_TRAVEL_SHARES = (0.04, 0.08, 0.16, 0.32)
-"""The travel that a still region may have, as shares of the moving part's. All are tried: a hood is still, and a head sways."""
+"""Thresholds on a still region's summed flow, relative to the moving part's. All are tried: a hood is still, and a head sways."""
 MIN_WEIGHT = 0.1
-"""A grid point with less mean weight has no consistent flow, or is on an instance that can move."""
+"""The least mean weight of a usable grid point. Below it, the point has no consistent flow, or lies on a movable instance."""
 MIN_SHARE = 0.05
-"""A region with a smaller share of the weight does not mislead the solver."""
+"""The least share of the total weight that an attached region must have. A smaller one does not mislead the solver."""
 RING_INNER, RING_OUTER = 1.5, 3.0
 """The inner and outer radius of the ring around a region, in grid points. Inside the inner one, flow mixes the two parts."""
 MIN_JUMP, MIN_STREAMING = 2.5, 0.5
@@ -37,7 +37,7 @@ MIN_LASTING, MIN_MOVING = 0.1, 0.6
 """The `Streaming.lasting` above which a grid point keeps moving, and the share of such points outside the region that shows a
 moving camera. Measured shares: 0.67 to 1, and at most 0.44 around people before a fixed camera."""
 MIN_FLOW_PX = 1.5
-"""Less flow fits any geometry, so it does not show that something is rigid."""
+"""The least flow, in pixels, that counts as evidence of rigidity. Less flow fits any geometry."""
 MAYBE_RIGID, RIGID = 0.5, 0.6
 """The shares of fundamental-matrix inliers at which the flow outside the region is possibly, and certainly, one rigid scene."""
 FLAT_SHARE, MIN_CROSSING = 0.85, 0.12
@@ -56,12 +56,12 @@ Steps = Float32[np.ndarray, "S rows columns 2"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Streaming:
-    """How much passes each grid point over the clip, relative to the moving part of the frame."""
+    """The image motion at each grid point over the clip, relative to that of the moving part of the frame."""
 
     travel: Grid
-    """The extent of the summed flow, in which swaying does not add up."""
+    """The extent of the summed flow. Swaying back and forth does not add up in it."""
     lasting: Grid
-    """The travel, but at most the speed of the slow steps: small where an object comes or goes."""
+    """`travel`, capped by a low quantile of the speed over time, so that it is small where an object only passes by."""
 
 
 def find_attached(clip: Inputs, flow: FlowModel) -> Labels:
@@ -75,7 +75,7 @@ def without_attached(views: Views, attached: Attached) -> Views:
 
 
 def _find(views: Views) -> Attached | None:
-    """The region that travels with the camera, if there may be one."""
+    """Returns the region of the frame that may be attached to the camera."""
     if len(views.keys) < 3:
         return None
     grid, points = keyframes.point_grid(views.pairs.size, FINE)
@@ -132,7 +132,6 @@ def _still_region(streaming: Streaming, weight: Grid) -> Region:
 
 
 def _distance(region: Region) -> Grid:
-    """The distance of each grid point from the region."""
     return np.asarray(cv2.distanceTransform((~region).astype(np.uint8), cv2.DIST_L2, cv2.DIST_MASK_PRECISE), np.float32)
 
 
@@ -142,7 +141,7 @@ def _ring(region: Region) -> Region:
 
 
 def _is_in_front(problem: Problem, region: Region, rest: Region) -> bool | None:
-    """Whether the region is in front of the rest; None if that is not clear. What is low in the frame is mostly near."""
+    """Whether the region is nearer than the rest of the frame; None if unclear. Regions low in the frame are mostly near."""
     lower = region[-BORDER:].any(0).mean() - region[:BORDER].any(0).mean()
     if problem.prior is None:
         return None if abs(lower) < MIN_BORDER_BIAS else bool(lower > 0)
@@ -155,7 +154,7 @@ def _is_in_front(problem: Problem, region: Region, rest: Region) -> bool | None:
 
 
 def _inlier_shares(problem: Problem, rest: Region) -> tuple[float, float]:
-    """The shares of the rest's flow that a fundamental matrix and a homography explain: medians over well-seen edges."""
+    """The inlier shares of a fundamental matrix and of a homography in `rest`: medians over the edges with the most matches."""
     problem = problem.to("cpu")
     moves = (problem.target - problem.points).norm(dim=-1) > MIN_FLOW_PX
     seen = torch.from_numpy(rest).flatten() & (problem.weight > CONFIDENT) & moves

@@ -21,12 +21,12 @@ from torch import Tensor
 from shared import camera
 from shared.geometry.solver import cauchy_weight
 
-NEAREST = 100.0
+MAX_INVERSE_DEPTH = 100.0
 """The largest inverse depth, as a multiple of the median. Rocks in front of a mountainside come close to it."""
-NEAR = 0.05
+NEAR_Z = 0.05
 """The near plane of projection, in median depths. Closer points are projected as if they lay on it."""
-IN_FRONT = 0.1
-"""A point is in front of a camera if it keeps this share of its depth in the source camera."""
+MIN_DEPTH_RATIO = 0.1
+"""The least ratio of a point's depth in the target camera to that in the source camera. Below it, the point counts as behind."""
 BEHIND_COST = 9.0
 """The cost of a point behind the camera."""
 PRIOR_OUTLIER = 0.5
@@ -38,7 +38,7 @@ SIGMA_PER_MEDIAN = 1.2
 MAX_POSE_STEP, MAX_LOG_FOCAL_STEP = 0.3, 0.15
 """The largest change in one iteration of a pose parameter, and of ln f."""
 CONFIDENT = 0.3
-"""Weight above which the flow at a point counts as confident."""
+"""The weight above which the flow at a point counts as confident."""
 PARAMS_PER_KEYFRAME = 7
 """The number of unknowns of one keyframe: translation, rotation and zoom."""
 ZOOM_SIGMA = 1e-3
@@ -47,7 +47,7 @@ ZOOM_SIGMA = 1e-3
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Problem:
-    """The measurements: for each edge, where flow takes the grid points of its first keyframe in its second, with weights."""
+    """The measurements of bundle adjustment: for each edge, the flow targets of its source keyframe's grid points, with weights."""
 
     points: Float[Tensor, "N 2"]
     grid: tuple[int, int]
@@ -97,7 +97,7 @@ class State:
 
     @classmethod
     def start(cls, problem: Problem, num_keyframes: int, focal: float, inverse_depth: float = 1.0) -> "State":
-        """Identity poses before a plane."""
+        """The initial state: identity poses, and the same inverse depth at every point."""
         num_points = len(problem.points)
         rotation = torch.eye(3, dtype=torch.float64, device=problem.points.device).repeat(num_keyframes, 1, 1)
         return cls(
@@ -118,7 +118,6 @@ class State:
         return float((self.log_focal.max() - self.log_focal.min()).exp())
 
     def cam_from_world(self) -> Float[Tensor, "K 4 4"]:
-        """Poses as matrices."""
         pose = torch.eye(4).to(self.rotation).repeat(len(self.rotation), 1, 1)
         pose[:, :3, :3], pose[:, :3, 3] = self.rotation, self.translation
         return pose
@@ -156,7 +155,7 @@ class Fit:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Linear:
-    """The residuals of every edge and the Jacobians of their predictions, both times the roots of their weights.
+    """The residuals and Jacobians of every edge, both multiplied by the square roots of their weights.
 
     Columns are v_j, w_j, s_j, ln f; `depth` is that of the point's own d. Keyframe i needs no columns of its own, because
     they are these times `adjoint`.
@@ -181,7 +180,7 @@ def rotate(w: Float[Tensor, "*batch 3"]) -> Float[Tensor, "*batch 3 3"]:
 
 
 def logarithm(rotation: Float[Tensor, "K 3 3"]) -> Float[Tensor, "K 3"]:
-    """The rotation vector of rotations below half a circle."""
+    """The rotation vector (the logarithm in SO(3)) of rotations by less than 180°."""
     skew = (rotation - rotation.mT) / 2
     vector = torch.stack((skew[:, 2, 1], skew[:, 0, 2], skew[:, 1, 0]), -1)
     sine = vector.norm(dim=-1, keepdim=True)
@@ -204,7 +203,7 @@ def relative(state: State, edges: Int[Tensor, "E 2"]) -> tuple[Float[Tensor, "E 
 
 
 class Predicted(NamedTuple):
-    """What a state predicts for the points of every edge."""
+    """The projection of every edge's grid points into its target camera."""
 
     residual: Float[Tensor, "E 2 N"]
     points: Float[Tensor, "E 3 N"]
@@ -220,12 +219,12 @@ def predict(problem: Problem, state: State) -> Predicted:
     focal = state.log_focal.exp().to(problem.points)[problem.edges[:, 1]]
     d = state.inverse_depth[problem.edges[:, 0]]
     y = torch.addcmul(rotation @ rays(problem, state), translation[..., None], d[:, None])
-    return Predicted(residual=(-camera.project(y.mT, problem.intrinsics(focal), NEAR) + problem.target).mT, points=y)
+    return Predicted(residual=(-camera.project(y.mT, problem.intrinsics(focal), NEAR_Z) + problem.target).mT, points=y)
 
 
 def in_front(predicted: Predicted) -> Bool[Tensor, "E N"]:
     """True where a point is in front of the target camera."""
-    return predicted.points[:, 2] >= IN_FRONT
+    return predicted.points[:, 2] >= MIN_DEPTH_RATIO
 
 
 def linearize(problem: Problem, state: State, predicted: Predicted, weight: Float[Tensor, "E N"]) -> Linear:
@@ -240,12 +239,12 @@ def linearize(problem: Problem, state: State, predicted: Predicted, weight: Floa
     rotation, translation = rotation.to(weight), translation.to(weight)
     focal, root = state.log_focal.exp().to(weight)[problem.edges[:, 1]], weight.sqrt()
     x, root_focal = rays(problem, state), root * focal[:, None]
-    z = y[:, 2].clamp(min=NEAR)
+    z = y[:, 2].clamp(min=NEAR_Z)
     p, scale = y[:, :2] / z[:, None], root_focal / z
     scaled_p = scale[:, None] * p
 
     def seen(motion: Float[Tensor, "E 3 #N"]) -> Float[Tensor, "E 2 N"]:
-        return camera.projected_motion(y.mT, motion.mT, problem.intrinsics(focal), NEAR).mT * root[:, None]
+        return camera.projected_motion(y.mT, motion.mT, problem.intrinsics(focal), NEAR_Z).mT * root[:, None]
 
     scaled_d, scaled_y = scale * state.inverse_depth[problem.edges[:, 0]], scale[:, None] * y
     columns = x.new_zeros(len(y), PARAMS_PER_KEYFRAME + 1, 2, y.shape[2])
@@ -306,13 +305,13 @@ class SchurSparsity:
     """
 
     columns: Int[Tensor, "K W"]
-    """The columns of each keyframe. One with fewer edges than others is padded with M, which is no column."""
+    """The column indices of each keyframe. Keyframes with fewer edges are padded with M, an index beyond the last column."""
     rank: Int[Tensor, " E"]
     """The index of each edge among those from the same keyframe."""
 
     @classmethod
     def of(cls, edges: Int[Tensor, "E 2"], num_keys: int) -> "SchurSparsity":
-        """W = 8 + 7 times the most edges that a keyframe has."""
+        """Builds the sparsity pattern of these edges. Its width W is 8 + 7 times the most edges that a keyframe has."""
         i, j = edges.T
         rank = ((i[:, None] == i).tril(-1)).sum(1)
         own, size = (
@@ -348,7 +347,7 @@ class Normal:
 def normal_equations(
     problem: Problem, state: State, sigma_px: float, sparsity: SchurSparsity | None, predicted: Predicted | None = None
 ) -> Normal:
-    """Builds the reweighted normal equations: M = 7 K + 1 columns, ln f last. Without `sparsity` the depths stay."""
+    """Builds the reweighted normal equations: M = 7 K + 1 columns, ln f last. Without `sparsity` the depths are held fixed."""
     predicted = predicted or predict(problem, state)
     weight = problem.weight * in_front(predicted) * cauchy_weight(predicted.squared_error(), sigma_px) / sigma_px**2
     linear = linearize(problem, state, predicted, weight)
@@ -374,7 +373,7 @@ def _depth_equations(linear: Linear, i: Int[Tensor, " E"], sparsity: SchurSparsi
     new, num_points = linear.depth.new_zeros, linear.depth.shape[2]
     products = dot(linear.columns, linear.depth[:, None])
     mixed = new(num_keys, width, num_points)
-    of_first = F.pad(linear.adjoint, (0, 1)).mT.to(products)  # its pose and ln f, from the columns of the second
+    of_first = F.pad(linear.adjoint, (0, 1)).mT.to(products)  # the source's pose and ln f, from the target's
     of_first[:, PARAMS_PER_KEYFRAME, PARAMS_PER_KEYFRAME] = 1
     mixed[:, : PARAMS_PER_KEYFRAME + 1] = new(num_keys, PARAMS_PER_KEYFRAME + 1, num_points).index_add_(
         0, i, of_first @ products
@@ -452,7 +451,7 @@ def solve(problem: Problem, state: State, how: Solve) -> tuple[State, Fit]:
 
 
 def _last_std(system: Float[Tensor, "F F"]) -> float:
-    """Standard deviation of the last unknown; infinite where the system does not hold it."""
+    """The standard deviation of the last unknown; infinite if the system does not constrain it."""
     last = torch.zeros_like(system[0])
     last[-1] = 1
     variance = float(torch.linalg.solve_ex(system, last)[0][-1])
@@ -515,7 +514,7 @@ def _add_prior(depths: Depths, prior: Float[Tensor, "K N"], d: Float[Tensor, "K 
 
 
 def _apply_step(state: State, step: Float[Tensor, " M"], depth_step: Float[Tensor, "K N"] | None) -> State:
-    """The state after a limited step, with the world's free scale fixed."""
+    """Applies a clamped update to the state, and fixes the free scale of the world."""
     pose = step[:-1].view(-1, PARAMS_PER_KEYFRAME)
     pose = pose * (MAX_POSE_STEP / pose.abs().max().clamp(min=MAX_POSE_STEP))
     update = rotate(pose[:, 3:6])
@@ -525,6 +524,6 @@ def _apply_step(state: State, step: Float[Tensor, " M"], depth_step: Float[Tenso
     if depth_step is None:
         return replace(state, rotation=rotation, translation=translation, log_focal=log_focal)
     longest = 0.5 * state.inverse_depth.clamp(min=1)
-    d = (state.inverse_depth + depth_step.clamp(-longest, longest)).clamp(1e-3, NEAREST)
+    d = (state.inverse_depth + depth_step.clamp(-longest, longest)).clamp(1e-3, MAX_INVERSE_DEPTH)
     scale = d.median()
     return State(rotation=rotation, translation=translation * scale, inverse_depth=d / scale, log_focal=log_focal)

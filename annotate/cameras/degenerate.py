@@ -1,4 +1,4 @@
-"""Measures of how well cameras explain the flow, and of how much the flow says about them."""
+"""Measures how well cameras explain the flow, and how well the flow constrains them."""
 
 from dataclasses import dataclass, replace
 
@@ -10,43 +10,43 @@ from annotate.cameras import bundle
 from annotate.cameras.bundle import Problem, State
 
 STILL_PX = 0.35
-"""Flow below this is noise."""
+"""The length of flow, in pixels, below which it counts as noise."""
 BORDER = 2
 """The width of the frame's border, in points of the coarse grid."""
 BACKGROUND_BORDER, BACKGROUND_SEPARATION = 0.73, 0.94
-"""The least `agreeing_border` and `inlier_separation` of a background's solution. That of an object or a compromise has less."""
+"""The least `agreeing_border` and `inlier_separation` of a solution that fits the background, and not an object or a mixture."""
 STILL_BORDER = 0.3
-"""The share of the border that stands still: 0.35 and more before still cameras, below 0.1 before moving ones."""
+"""The still share of the border above which a camera is static. Measured: 0.35 and more if it is, below 0.1 if it moves."""
 MAX_ROTATION_RESIDUAL_PX = 0.8
-"""A rotation model with a larger median residual leaves useful parallax."""
+"""The largest median residual of a rotation-only model, in pixels. A larger one means useful parallax."""
 MIN_ROTATION_AGREEMENT = 0.8
 """The share of the full model's inliers that the rotation model must have."""
 BORDER_QUANTILE = 0.2
-"""Shares of the border are summarized over pairs of frames by this quantile."""
+"""The quantile over pairs of frames that summarizes the still share of the border."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Agreement:
-    """How much of the flow the full model explains."""
+    """Inlier statistics of the flow under a solution with translation and depth."""
 
     agreeing: float
     """Share of the flow's weight within max(1, 4σ) pixels."""
     agreeing_border: float
-    """Share of the weight along the frame's border within that threshold."""
+    """Share of the weight along the frame's border within max(1, 4σ) pixels."""
     inlier_separation: float
-    """Inliers at that threshold over inliers at twice that threshold: near 1, inliers and outliers are far apart."""
+    """Inliers within max(1, 4σ) pixels over those within twice that. Near 1, inliers and outliers are well separated."""
 
     def is_doubtful(self, least: float) -> bool:
-        """Whether the solution may be that of an object, or a compromise: it explains less than `least`, and unlike a background.
+        """Whether the solution may fit an object rather than the background: it explains less than `least` of the flow.
 
-        A background behind large objects is still seen along most of the border, and misses its outliers by far.
+        A background behind large objects is exempt: it still covers most of the border, and its outliers are far off.
         """
         is_background = self.agreeing_border > BACKGROUND_BORDER and self.inlier_separation > BACKGROUND_SEPARATION
         return self.agreeing < least and not is_background
 
 
 def far(problem: Problem) -> Bool[Tensor, " E"]:
-    """The problem with only the edges between keyframes at least 2 apart, or with all if there are none."""
+    """True for the edges between keyframes at least 2 apart; for all edges if there are no such ones."""
     apart = (problem.edges[:, 0] - problem.edges[:, 1]).abs() >= 2
     return apart if apart.any() else torch.ones_like(apart)
 
@@ -63,10 +63,10 @@ def median_flow(problem: Problem) -> float:
 
 
 def still_border(problem: Problem) -> float:
-    """The share of the border's weight with no flow, as the 20th percentile over edges; or that of its lower half, if that is less.
+    """The weighted share of the border without flow, or of its lower half if that is less; the 20th percentile over edges.
 
-    Something near can fill most of a frame, but rarely its border. The lower half alone, because a moving camera sees the sky, or
-    mountains, stand still. An object that keeps pace with the camera is seldom at the border at all.
+    A near object can fill most of a frame, but rarely its border, even if it keeps pace with the camera. The lower half is tested
+    by itself because sky and mountains stand still for a moving camera too.
     """
     ring, lower = (where.to(problem.points.device) for where in border_points(problem.grid))
     still = (problem.target - problem.points).norm(dim=-1) < STILL_PX
@@ -105,7 +105,6 @@ def parallax_spread(problem: Problem, state: State) -> float:
 
 
 def agreement(problem: Problem, state: State, sigma_px: float) -> Agreement:
-    """Measures how much of these edges a solution explains."""
     size, threshold = bundle.predict(problem, state).residual.norm(dim=1), max(1.0, 4 * sigma_px)
     ring = border_points(problem.grid)[0].to(size.device)
     near, total = problem.weight * (size < threshold), problem.weight.sum()

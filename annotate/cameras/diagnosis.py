@@ -1,4 +1,4 @@
-"""Compares cameras with the flow between their keyframes. The numbers become scores, and those beyond a threshold flags."""
+"""Scores cameras against the flow between their keyframes, and flags the scores that are beyond a threshold."""
 
 import math
 from dataclasses import replace
@@ -35,7 +35,7 @@ def find_flags(clip: Inputs, flow: FlowModel) -> Labels:
     flags, scores = ["static_camera"], {}
     may_be_invented = clip.raw_depth is None or clip.raw_depth.from_network
     if len(clip.rgb) > 1:
-        # Even if it is not certain: cameras that do not explain the rest are then in doubt.
+        # An uncertain attached region is left out too: cameras that do not explain the rest are then in doubt.
         views = attached.without_attached(Views.of(clip, flow, LONG_SIDE_PX), clip.attached)
         intrinsics = camera.resized(cameras.intrinsics, clip.shape[1:], views.pairs.size)
         views, focal_px = replace(views, known_intrinsics=intrinsics), float(np.median(intrinsics[:, 0]))

@@ -25,7 +25,7 @@ MIN_AGREEMENT, MIN_STATIC = 0.02, 0.005
 
 
 def vote(problem: Problem, num_keyframes: int) -> tuple[Float[Tensor, "E N"], Float[Tensor, "K N"]]:
-    """Agreement 0..1 of each edge's points with its epipolar geometry, and how static each keyframe's point is (1: no vote)."""
+    """Returns each edge's epipolar inlier weights, and each keyframe's static weights (1 if no edge voted); all from 0 to 1."""
     agreement = torch.ones_like(problem.weight)
     voted = torch.zeros(len(problem.edges), dtype=torch.bool, device=problem.edges.device)
     for e in range(len(problem.edges)):
@@ -36,7 +36,7 @@ def vote(problem: Problem, num_keyframes: int) -> tuple[Float[Tensor, "E N"], Fl
 
 
 def tally(problem: Problem, agreement: Float[Tensor, "E N"], num_keyframes: int) -> Float[Tensor, "K N"]:
-    """How static each point is, 0..1, from the agreement of its edges.
+    """The static weight of each grid point, from 0 to 1, given the inlier weights of its edges.
 
     The geometric mean over edges, because one edge that disagrees says more than many short ones that do not; then the mean of its
     neighbors, squared, because objects are larger than the spacing of the grid.
@@ -50,7 +50,7 @@ def tally(problem: Problem, agreement: Float[Tensor, "E N"], num_keyframes: int)
 
 
 def static_by_residual(problem: Problem, state: State, sigma_px: float) -> Float[Tensor, "K N"]:
-    """How static each point is, 0..1, judged by the residuals of a solution."""
+    """The static weight of each grid point, from 0 to 1, given the residuals of a solution."""
     size = bundle.predict(problem, state).residual.norm(dim=1)
     return tally(problem, falloff(size, max(0.4, 2 * sigma_px)), len(state.rotation))
 
@@ -86,7 +86,7 @@ def _fundamental(
         return None
     try:
         found, _ = cv2.findFundamentalMat(here, there, cv2.USAC_MAGSAC, THRESHOLD_PX, 0.999, MAX_SAMPLES)
-    except cv2.error:  # it asserts where no sample gives a model (OpenCV 5.0), instead of finding none
+    except cv2.error:  # OpenCV 5.0 raises an error where no sample gives a model
         return None
     return None if found is None or found.shape != (3, 3) else torch.from_numpy(found).to(points.device)
 

@@ -21,7 +21,7 @@ from annotate.cameras.views import COARSE, FINE, Views
 PRIOR_SIGMA = 0.1
 """The relative standard deviation of a network's depth, where nothing else is known."""
 FADE_PX = 0.5
-"""Beyond this spread of parallax, the prior's standard deviation grows in proportion: its errors would only bend the poses."""
+"""The parallax spread, in pixels, beyond which the depth prior is weakened in proportion: its errors would only bias the poses."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -35,7 +35,7 @@ class Estimate:
 
 
 def estimate(views: Views, focal: Focal, *, has_attached: bool = False) -> Estimate:
-    """The cameras of a clip. `focal` is what is known before.
+    """Estimates the cameras of a clip. `focal` is the prior on the focal length.
 
     `has_attached`: the views leave out something that travels with the camera. The camera then moves, whatever else stands still,
     and it does not zoom on a tripod, because that would enlarge the attached region too.
@@ -126,7 +126,7 @@ def _solve_all_frames(
 
 
 def _interpolate_poses(state: State, keys: list[int], between: list[int]) -> State:
-    """The state with the poses of more frames at its end. Their depth is not used."""
+    """Appends interpolated poses of the frames `between` to the state. Their depth is not used."""
     after = np.searchsorted(keys, between)
     a, b = (torch.from_numpy(k).to(state.rotation.device) for k in (after - 1, after))
     at, middle = state.rotation.new_tensor(keys), state.rotation.new_tensor(between)

@@ -37,7 +37,7 @@ def is_planar(problem: Problem, given_focal_px: float | None) -> bool:
 
 
 def _rotate_towards(start: Points, end: Points, focal_px: float) -> Points:
-    """Where the rotation of a camera that leads closest to `end` takes the points (Kabsch 1976)."""
+    """Moves `start` by the pure camera rotation that best aligns it with `end` (Kabsch 1976)."""
     end = (end - end.mean(0)) * np.linalg.norm(start.std(0)) / np.linalg.norm(end.std(0)) + end.mean(0)
     before, after = (np.column_stack((uv / focal_px, np.ones(len(uv)))) for uv in (start, end))
     u, _, vt = np.linalg.svd(before.T @ after)
@@ -46,7 +46,7 @@ def _rotate_towards(start: Points, end: Points, focal_px: float) -> Points:
 
 
 def _distance_of_shapes(points: Points, target: Points) -> float:
-    """The median distance that is left after the points are shifted, rotated and scaled onto the target."""
+    """The median residual after a 2-D similarity transform has aligned the points with the target."""
     a, b = ((uv - uv.mean(0)) @ (1, 1j) for uv in (points, target))
     return float(np.median(np.abs(a * np.vdot(a, b) / np.vdot(a, a) - b)))
 

@@ -75,7 +75,7 @@ class _FlowBA:
         if clip.known_intrinsics is not None or fov is None:
             return clip.known_intrinsics
         _, height, width = clip.shape
-        if (source := clip.source_map) is not None:  # the clip may show only a part of the frame that the angle is of
+        if (source := clip.source_map) is not None:  # the angle is that of the source frame, which the clip may crop
             return source.clip_intrinsics(source.intrinsics_of_fov(fov), (height, width))
         focal_px = width / 2 / math.tan(math.radians(fov) / 2)
         return np.array([focal_px, focal_px, width / 2, height / 2])

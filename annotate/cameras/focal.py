@@ -36,7 +36,7 @@ class Focal:
         return how if self.rel_sigma is None else replace(how, focal_prior=(math.log(self.px), 2 * self.rel_sigma))
 
     def solve(self, problem: Problem, state: State, how: Solve) -> tuple[State, Fit, "Focal"]:
-        """Solves with a free focal length, and keeps it fixed instead unless the flow determines it better than the prior does."""
+        """Self-calibrates the focal length if the flow constrains it better than the prior does; otherwise solves with it fixed."""
         if self.rel_sigma is not None:
             prior = math.log(self.px), self.rel_sigma / SIGMA_INFLATION
             free, fit = bundle.solve(problem, state, replace(how, focal_prior=prior))
@@ -47,7 +47,7 @@ class Focal:
 
 
 def _set_focal(state: State, focal_px: float) -> State:
-    """The state with another focal length. A longer focal length sees the same expansion as a longer step forward."""
+    """The state with another focal length. Forward translation is scaled with it, so that the image expands as before."""
     translation = state.translation.clone()
     translation[:, 2] *= focal_px / state.focal
     return replace(state, log_focal=state.log_focal + math.log(focal_px / state.focal), translation=translation)

@@ -1,6 +1,6 @@
-"""Which frames carry depth in the bundle adjustment, and which pairs of them are compared.
+"""Chooses the keyframes of bundle adjustment, and the edges between them.
 
-Pixel constants hold for a long side of about 320; the caller works at that size.
+Thresholds in pixels assume a long side of about 320; the caller works at that size.
 """
 
 from itertools import pairwise
@@ -21,8 +21,7 @@ MIN_KEYFRAMES, MAX_KEYFRAMES = 8, 36
 MAX_GAP = 4
 """The longest edge, counted in keyframes."""
 NEAR_CONFIDENT, NEAR_MEDIAN, NEAR_FAST = 0.55, 0.04, 0.1
-"""A frame is near a keyframe if this share of its flow is confident, and its median and 80th percentile stay within these long
-sides."""
+"""For a frame near a keyframe: the least share of confident flow, and the largest median and 80th percentile, in long sides."""
 
 
 def point_grid(size: tuple[int, int], long_side_points: int) -> tuple[tuple[int, int], Float[Tensor, "N 2"]]:
@@ -99,7 +98,7 @@ def make_problem(
 ) -> Problem:
     """Samples the flows of these edges at the grid points; the weight is their confidence.
 
-    With `intrinsics`, of the clip or of each frame, as a camera would see it that has their median focal length and is centered.
+    Given `intrinsics`, of the clip or of each frame, the flow is converted to a centered camera with their median focal length.
     """
     grid, points = point_grid(pairs.size, long_side_points)
     frames = np.array(keys)[edges]
@@ -133,7 +132,7 @@ def _seen_by_centered_camera(
 def _choose_edges(pairs: PairFlows, keys: list[int]) -> Int64[np.ndarray, "E 2"]:
     """The edges, both ways, between keyframes 1, 2 and `MAX_GAP` apart; long ones only if over 25 % of points are confident.
 
-    Those two apart add little to most clips, but without them a moving object before a long lens bends the end of the path.
+    Edges of length 2 add little to most clips, but without them a moving object in a telephoto shot bends the trajectory's end.
     """
     count = len(keys)
     edges = np.array([(a, a + gap) for gap in (1, 2, MAX_GAP) for a in range(count - gap)], np.int64).reshape(-1, 2)

@@ -19,7 +19,7 @@ from annotate.cameras.views import Views
 START_FOCAL_FACTORS = (1.05, 1.5, 0.78)
 """Focal lengths to start from, as multiples of the guess."""
 COMMON_NOISE_PX = 0.4
-"""All solutions are compared at this noise. By its own noise, a poor fit would explain as much as a good one."""
+"""The noise scale, in pixels, at which all solutions are compared. At its own scale, a poor fit would have as many inliers."""
 SAME_SOLUTION = 0.01
 """The mean difference in static weights below which two solutions count as the same."""
 MIN_EXPLAINED = 0.75
@@ -27,7 +27,7 @@ MIN_EXPLAINED = 0.75
 MIN_GROUND_CUE = 0.4
 """The correlation of inverse depth with the image row that tells a scene from its mirror image in depth."""
 MAX_REFITS = 30
-"""The most refits of a solution on its inliers. With a long lens, inliers may hardly grow for twenty before an object drops out."""
+"""The most refits on inliers. With a long lens, the inliers may hardly grow for twenty refits before an object drops out."""
 TIE_RATIO = 0.9
 """The ratio of two solutions' explained flow above which the flow cannot rule out the worse one."""
 
@@ -56,7 +56,6 @@ def search(views: Views, focal: Focal) -> Solution:
 
 
 def best_of(problem: Problem, solutions: Iterable[Solution]) -> Solution:
-    """The solution that explains most of the flow."""
     return max(solutions, key=lambda one: explained(problem, one.state))
 
 
@@ -71,7 +70,7 @@ def area(problem: Problem, static: Float[Tensor, "K N"]) -> float:
 
 
 def refit_on_inliers(problem: Problem, found: Solution, focal: Focal) -> Solution:
-    """Solves again on the solution's inliers while they grow, which leaves out bit by bit an object that bent it."""
+    """Refits a solution on its inliers while they grow, which gradually excludes a moving object that biased it."""
     how = focal.free_in(Solve(iterations=15, tolerance=1e-5))
     for _ in range(MAX_REFITS):
         last = found
@@ -84,7 +83,7 @@ def refit_on_inliers(problem: Problem, found: Solution, focal: Focal) -> Solutio
 def resolve_mirror(problem: Problem, found: Solution, focal: Focal) -> tuple[Solution, bool]:
     """The solution or its mirror image in depth, and whether the choice is a guess.
 
-    The flow decides if it can. Otherwise the one wins that has the ground in front.
+    The flow decides if it can. Otherwise the solution with the ground in front wins.
     """
     if (ground := degenerate.ground_cue(problem, found.state, found.static)) > MIN_GROUND_CUE:
         return found, False
@@ -106,7 +105,7 @@ def resolve_mirror(problem: Problem, found: Solution, focal: Focal) -> tuple[Sol
 
 
 def solve_parts(problem: Problem, found: Solution, focal: Focal) -> Iterator[Solution]:
-    """Solutions of the outliers of another one, and of what moves least, which is mostly the background behind large objects."""
+    """Yields solutions fitted to the outliers of `found`, and to the slowest points, which are mostly the background."""
     outliers, slowest, focals = epipolar.reweight(problem, 1 - found.static), start.slowest(problem), _focals(focal)
     for part, focal_px in ((outliers, focals[0]), *((slowest, f) for f in focals[:2])):
         first = _first_solution(part, start.before_a_plane(part, len(found.static), focal_px), focal)

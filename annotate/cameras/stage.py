@@ -1,4 +1,4 @@
-"""The stage that finds what travels with the camera. Cameras, their flags and the dynamic masks all read its answer."""
+"""The stage that finds regions attached to the camera. Cameras, their flags and the dynamic masks all read its result."""
 
 from annotate.stage import Stage, late
 

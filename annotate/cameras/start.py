@@ -1,4 +1,4 @@
-"""Starts for bundle adjustment: pure rotation, a plane, a given depth, and essential matrices."""
+"""Initializations of bundle adjustment: from pure rotation, a plane, a given depth, or essential matrices."""
 
 from dataclasses import replace
 
@@ -35,7 +35,7 @@ def solve_roughly(problem: Problem, state: State, how: Solve) -> tuple[State, Fi
 
 
 def before_a_plane(problem: Problem, num_keyframes: int, focal_px: float) -> State:
-    """The rotation model with all points at one depth. From identity poses instead, long lenses and fast pans fail."""
+    """Initializes from the rotation model, with all points at one depth. Identity poses fail on long lenses and fast pans."""
     state, _ = rotating(problem, num_keyframes, focal_px)
     return replace(state, inverse_depth=torch.ones_like(state.inverse_depth))
 
@@ -48,7 +48,7 @@ def from_depth(problem: Problem, inverse_depth: Float[Tensor, "K N"], focal_px: 
 
 
 def slowest(problem: Problem) -> Problem:
-    """The problem with most weight on what moves least: on what is far away, mostly, and so beyond large objects."""
+    """The problem with most weight on the points with the least flow, which are mostly distant background."""
     size = (problem.target - problem.points).norm(dim=-1)
     seen = torch.where(problem.weight > CONFIDENT, size, torch.nan)
     slow = torch.nanquantile(seen, SLOW_QUANTILE, dim=1, keepdim=True).nan_to_num(0) + THRESHOLD_PX
@@ -58,7 +58,7 @@ def slowest(problem: Problem) -> Problem:
 def by_two_views(problem: Problem, num_keyframes: int, focal: float) -> State:
     """Chains poses by the essential matrices of the flow between neighboring keyframes; the median depth is always 1.
 
-    Right where a large object outvotes the rotation model; a plane has no such matrix.
+    This start works where a large object dominates the rotation model. It fails on planar scenes, which are degenerate for it.
     """
     height, width = problem.size
     intrinsics = np.array([[focal, 0, width / 2], [0, focal, height / 2], [0, 0, 1]])
@@ -93,7 +93,7 @@ def _two_views(
         _, step_rotation, step, inliers, points = cv2.recoverPose(
             essential, here, there, intrinsics, distanceThresh=MAX_DEPTH_BASELINES, mask=inliers
         )
-    except cv2.error:  # it asserts where no sample gives a model
+    except cv2.error:  # OpenCV raises an error where no sample gives a model
         return None
     with np.errstate(divide="ignore", invalid="ignore"):
         z = points[2] / points[3]

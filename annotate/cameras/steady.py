@@ -1,4 +1,4 @@
-"""A camera on a tripod or in a steady hand, found by comparing frames: flow drags the background along with a large person."""
+"""Detects a tripod or a steady hand by comparing frames directly, because flow drags the background along with a large person."""
 
 import itertools
 from typing import NamedTuple
@@ -49,10 +49,10 @@ def background(
     grid: tuple[int, int],
     weight: Float[Tensor, "K N"] | None = None,
 ) -> tuple[Float[Tensor, " N"], float]:
-    """How often each point shows the same at the same pixel, 0 to 1, and the share of the frame's border that does.
+    """How often each point's window is unchanged between frames, 0 to 1, and the unchanged share of the frame's border.
 
-    All pairs of frames are compared but neighbors. The share is weighted by texture, and the 20th percentile over the pairs. Where
-    it is less in the border's lower half, that counts: before a moving camera the sky stands still, too.
+    All pairs of non-adjacent frames are compared. The share is weighted by texture, and is the 20th percentile over the pairs. The
+    border's lower half counts instead if its share is less, because the sky stands still for a moving camera too.
     """
     column, row = points.long().T.cpu().numpy()
     windows = [_window_moments(frame) for frame in frames]
@@ -86,7 +86,7 @@ def _window_moments(frame: UInt8[np.ndarray, "H W 3"]) -> Moments:
 
 
 def _cornerness(moments: Moments) -> Float32[np.ndarray, "H W"]:
-    """0 to 1: how well a window would show a shift in any direction. A blank wall, or a line that moves along itself, does not."""
+    """The Shi-Tomasi corner response, mapped to 0..1. It is low on blank walls and straight lines, which hide some shifts."""
     least = cv2.cornerMinEigenVal(moments.gray, 9).clip(min=0)
     return least / (least + 0.1 * np.median(least[::4, ::4]) + 1e-12) * (moments.variance > MIN_VARIANCE)
 

@@ -1,4 +1,4 @@
-"""What a clip shows of its cameras: keyframes, the flow between them at grid points, and how much each grid point counts."""
+"""The inputs of camera estimation: keyframes, the flow between them at grid points, and the weight of each grid point."""
 
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -24,7 +24,7 @@ COARSE, FINE = 20, 40
 MOVABLE_WEIGHT = 0.003
 """The weight of instances that can move. It is not 0, because they may be all that a frame shows."""
 SMEAR_PX = 6
-"""How far flow spreads the motion of an object or an overlay beyond its mask."""
+"""The distance, in pixels, over which flow spreads the motion of an object or an overlay beyond its mask."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

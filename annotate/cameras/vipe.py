@@ -41,7 +41,7 @@ class Vipe(Annotator):
     preset: Literal["default", "no_vda", "static_vda", "lyra", "dav3", "wide_angle"] = "default"
     """The name of one of ViPE's own pipelines."""
     dense_depth: bool = True
-    """False: only cameras and masks, which saves time and downloads when the recipe's `depth` is another network."""
+    """Whether ViPE gives depth too. False saves time and downloads when the recipe's `depth` is another network."""
     semantic_masks: bool = False
     """Mark all of ViPE's people, animals and vehicles as dynamic, as the paper does. False: only those that are seen to move."""
     overrides: tuple[str, ...] = ()
@@ -53,7 +53,7 @@ class Vipe(Annotator):
     clips_per_process: Annotated[int, Field(ge=1)] = 200
     """ViPE is restarted after this many clips, because it leaks memory."""
     command: tuple[str, ...] | None = None
-    """Starts another driver of ViPE in place of worldreel's. It takes care of its own weights."""
+    """A command that starts another driver of ViPE in place of worldreel's. That driver provides its own weights."""
 
     @field_validator("preset", mode="before")
     @classmethod
@@ -133,7 +133,7 @@ class Vipe(Annotator):
         return {
             "TORCH_HOME": str(folder / "torch"),
             "HF_HOME": str(folder / "hf"),
-            "HF_HUB_CACHE": str(folder / "hf" / "hub"),  # the user's own would win over HF_HOME
+            "HF_HUB_CACHE": str(folder / "hf" / "hub"),  # the user's setting would override HF_HOME
             "HF_HUB_OFFLINE": "1",
         }
 

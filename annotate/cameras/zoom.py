@@ -1,4 +1,4 @@
-"""Whether the camera zooms. A zoom looks much like a step forward, so it is taken only if it is large and explains clearly more."""
+"""Detects a zoom. It looks much like a step forward, so it is accepted only if it is large and fits the flow clearly better."""
 
 from dataclasses import replace
 
@@ -11,13 +11,13 @@ from annotate.cameras.views import Views
 MIN_ZOOM = 1.08
 """The least ratio of longest to shortest focal length that counts as a zoom. Flow errors and focus breathing stay below it."""
 MAX_COST = 0.93
-"""A zoom must lower the cost to this share of that with one focal length. In compressed video a step forward reaches 0.95."""
+"""The largest cost of a zoom, relative to a constant focal length. In compressed video a step forward reaches 0.95."""
 
 
 def on_a_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solution, Focal] | None:
-    """The rotation model with a zoom, if it explains as much as a moving camera, to which such a zoom is a flat scene that nears.
+    """Fits rotation and zoom; None unless that explains the flow as well as `moving`, which takes a zoom for an approaching plane.
 
-    A pan and zoom over a photo fits it only with a very long lens, which then replaces what was known of the focal length.
+    A pan and zoom over a photo fits only with a very long lens, which then replaces the prior on the focal length.
     """
     if focal.is_given:
         return None
@@ -34,7 +34,7 @@ def on_a_tripod(views: Views, moving: Solution, focal: Focal) -> tuple[Solution,
 
 
 def while_moving(views: Views, constant: Solution, focal: Focal, how: Solve) -> Solution | None:
-    """The solution with a zoom, if it is clearly better than this one with a constant focal length."""
+    """Fits a zoom for a translating camera; None unless it is clearly better than the `constant` solution."""
     if focal.is_given:
         return None
     problem, how = views.coarse, focal.free_in(replace(how, tolerance=1e-3))

@@ -1,1 +1,1 @@
-"""Depth along the optical axis, valid where it is known."""
+"""Estimates depth along the optical axis, and aligns it with the cameras."""

@@ -23,14 +23,14 @@ from shared.geometry.solver import weighted_median
 
 SPACING_PX = 4
 """The spacing of the grid on which depth is compared with triangulation, at the cameras' working size."""
-CERTAIN = 0.1
+MAX_REL_SIGMA = 0.1
 """The relative standard deviation up to which a triangulated point may serve to fit a scale."""
-NEARBY = 0.08
-"""A point is near a body if that covers this share of a Gaussian around it, whose width is the same share of the long side."""
+NEAR_BODY_SHARE = 0.08
+"""The width of a Gaussian window, in long sides, and the dynamic share of that window above which a point is near a body."""
 
 
 def align(clip: AnnotatedClip, flow: FlowModel) -> Labels:
-    """`depth`, without any under overlays, and the `unit` that it shares with the cameras."""
+    """Returns the clip's `depth`, which is invalid under overlays, and the `unit` that it shares with the cameras."""
     raw, cameras = clip.raw_depth, clip.cameras
     assert raw is not None
     assert cameras is not None
@@ -74,12 +74,12 @@ def _doubt_unknown(depth: Depth, clip: AnnotatedClip) -> Depth:
     """Lowers the confidence of unknown pixels. They got the depth of the static scene, but may show a limb in front of it."""
     if depth.confidence is None or clip.motion is None or (unknown := clip.motion.unknown) is None:
         return depth
-    low = np.float32(1 / (1 + witness.MAX_ERROR / CERTAIN))
+    low = np.float32(1 / (1 + witness.MAX_ERROR / MAX_REL_SIGMA))
     return replace(depth, confidence=np.minimum(depth.confidence, low, out=depth.confidence.copy(), where=unknown))
 
 
-def certain(clip: AnnotatedClip, found: Triangulation, rel_sigma: float = CERTAIN) -> Bool[np.ndarray, "T h w"]:
-    """The static points whose inverse depth is well known."""
+def certain(clip: AnnotatedClip, found: Triangulation, rel_sigma: float = MAX_REL_SIGMA) -> Bool[np.ndarray, "T h w"]:
+    """True at the static inliers whose triangulated inverse depth has a relative standard deviation below `rel_sigma`."""
     is_sharp = found.inverse_depth * np.sqrt(found.precision) > 1 / rel_sigma
     return is_sharp & ~found.is_outlier & _static(clip, found)
 
@@ -88,7 +88,7 @@ def confidence(
     rel_sigma: Float32[np.ndarray, "T h w"], valid: Bool[np.ndarray, "T H W"]
 ) -> Float32[np.ndarray, "T H W"]:
     """1 / (1 + σ / 0.1) at the size of the clip. It has 16 levels, so that it is cheap to store."""
-    levels = np.round(16 / (1 + rel_sigma / CERTAIN)).astype(np.float32) / 16
+    levels = np.round(16 / (1 + rel_sigma / MAX_REL_SIGMA)).astype(np.float32) / 16
     enlarged = warping.resized(levels, valid.shape[1:], cv2.INTER_NEAREST_EXACT)
     return np.multiply(enlarged, valid, out=enlarged)
 
@@ -113,12 +113,12 @@ def _may_move(
     grid, parallax = found.precision.shape[1:], found.inverse_depth
     dynamic = warping.resized_mask(clip.motion.dynamic[found.frames], grid).astype(np.float32)
     share, total = (
-        np.stack([cv2.GaussianBlur(one, (0, 0), NEARBY * max(grid)) for one in maps])
+        np.stack([cv2.GaussianBlur(one, (0, 0), NEAR_BODY_SHARE * max(grid)) for one in maps])
         for maps in (dynamic, dynamic * parallax)
     )
     z = warping.resized(seen, grid, cv2.INTER_NEAREST_EXACT) + 1e-9
     expected = weighted_median((parallax * z)[:, ::3, ::3], certain(clip, found)[:, ::3, ::3]) / z
-    follows = (share > NEARBY) & (np.abs(parallax - total / (share + 1e-9)) < np.abs(parallax - expected))
+    follows = (share > NEAR_BODY_SHARE) & (np.abs(parallax - total / (share + 1e-9)) < np.abs(parallax - expected))
     ids = clip.motion.instances
     return follows if ids is None else follows | (warping.resized_mask(ids[found.frames], grid) > 0)
 
@@ -144,7 +144,7 @@ def _defer_to_meters(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -
 
 
 def _rescaled(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tuple[Depth, float, dict[str, float]]:
-    """Depth that keeps its shape, such as a dataset's: only its median ratio to triangulation is taken."""
+    """Scales depth that needs no correction, such as a dataset's, by its median ratio to triangulation."""
     ratios = _log_ratios(raw, found, certain(clip, found))
     if len(ratios) < MIN_POINTS:
         return raw.plain(), 0.0, {}
@@ -157,7 +157,7 @@ def _rescaled(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tuple
 
 
 def _corrected(clip: AnnotatedClip, raw: RawDepth, found: Triangulation) -> tuple[Depth, float, dict[str, float]]:
-    """A network's depth in all frames, as layers."""
+    """Corrects a network's depth by triangulation, layer by layer, and extends it to all frames."""
     seen = raw.z[found.frames]
     if raw.inverse:
         seen = _from_relative(seen, found.inverse_depth, certain(clip, found))

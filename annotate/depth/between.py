@@ -1,4 +1,4 @@
-"""Which frames a depth network sees, and a first depth of the frames between them, from which the cameras start."""
+"""Chooses the frames that a depth network sees, and interpolates a rough depth between them to initialize the cameras."""
 
 from itertools import pairwise
 
@@ -9,14 +9,14 @@ from jaxtyping import Float32
 from annotate.depth.views import to_log
 from annotate.flow import warping
 from annotate.flow.pairs import read
-from annotate.flow.warping import DISTRUSTED
+from annotate.flow.warping import MIN_TRUST
 from shared.clip import AnnotatedClip, Flow, RawDepth
 from shared.geometry.solver import weighted_median
 
 EVERY_ON_CPU = 16
-"""A small network takes a core 4 to 10 seconds a frame."""
+"""The default stride of a depth network on a CPU, in frames. A small network takes 4 to 10 seconds a frame on one core."""
 MIN_COVERED, MIN_GAP = 0.8, 4
-"""The share of a frame that flow must follow to the seen frames around it, unless they are only so many frames apart."""
+"""A gap between seen frames is halved if flow tracks less than `MIN_COVERED` of its middle frame, down to `MIN_GAP` frames."""
 
 
 def seen_frames(clip: AnnotatedClip, every: int | None, gpus: float = 0) -> list[int]:
@@ -39,7 +39,7 @@ def _covered(flow: Flow, first: int, last: int) -> float:
         at, is_followed = (u[4::8, 4::8].copy(), v[4::8, 4::8].copy()), np.ones(1, bool)
         for t in range(middle, end, sign):
             at, trust = warping.followed(flow, t, sign, at)
-            is_followed = is_followed & (trust > DISTRUSTED)
+            is_followed = is_followed & (trust > MIN_TRUST)
         covered = covered | is_followed
     return float(covered.mean())
 
@@ -55,15 +55,15 @@ def inverse_depth(raw: RawDepth, flow: Flow, size: tuple[int, int]) -> Float32[n
 
 
 def guess_depth(inverse: Float32[np.ndarray, "*frames h w"]) -> Float32[np.ndarray, "*frames h w"]:
-    """Depth from relative inverse depth, whose shift is a guess: what is farthest is four times as far as the median."""
+    """Converts relative inverse depth to depth. The unknown shift is set so that the farthest point is at four median depths."""
     return 1 / (inverse + np.median(inverse, (-2, -1), keepdims=True) / 3 + 1e-9)
 
 
 def _carry(log_z: Float32[np.ndarray, "K h w"], frames: list[int], flow: Flow) -> Float32[np.ndarray, "T h w"]:
-    """ln z of all frames from that of these, before any camera is known. It is NaN where it is not known.
+    """Interpolates ln z along the flow from `frames` to all frames, without cameras. It is NaN where it is not known.
 
-    Between two of them, ln z of a point goes linearly from one to the other. Where only one side shows the point, it changes as the
-    rest of the frame does in the median, so that nothing jumps where the network's scale does.
+    A point that only one of the two neighboring frames shows changes by the median change of the other points, so that a jump in
+    the network's scale leaves no seam.
     """
     out = np.full((len(flow.forward) + 1, *log_z.shape[1:]), np.nan, np.float32)
     out[frames] = log_z
@@ -78,9 +78,9 @@ def _blend(values: list[np.ndarray], trusts: list[np.ndarray], share: float) -> 
     (first, last), some = values, np.s_[:: 1 + len(values[0]) // 64, :: 1 + len(values[0]) // 64]
     change = last[some] - first[some]
     trend = weighted_median(
-        np.nan_to_num(change), np.isfinite(change) * (trusts[0][some] * trusts[1][some] + DISTRUSTED)
+        np.nan_to_num(change), np.isfinite(change) * (trusts[0][some] * trusts[1][some] + MIN_TRUST)
     )
     first, last = first + share * trend, last - (1 - share) * trend
-    early, late = (1 - share) * (trusts[0] + DISTRUSTED), share * (trusts[1] + DISTRUSTED)
+    early, late = (1 - share) * (trusts[0] + MIN_TRUST), share * (trusts[1] + MIN_TRUST)
     mixed = first + late / (early + late) * (last - first)
     return np.fmax(first, last, out=mixed, where=np.isnan(mixed))

@@ -53,7 +53,7 @@ class GeometryCrafter(Annotator):
 
     kind: Literal["geometry_crafter"] = "geometry_crafter"
     gpus: float = 1.0
-    """Share of a GPU that a worker reserves for it."""
+    """Share of a GPU that a worker reserves for GeometryCrafter."""
     accept_licence: bool = False
     """Set it when you have read the notice and may use GeometryCrafter for what you do."""
     variant: Literal["determ", "diff"] = "determ"

@@ -9,7 +9,7 @@ import numpy as np
 from shared.clip import KEY_STRIDE, AnnotatedClip, Depth
 
 MAX_FACTOR = 1.5
-"""Apparent heights may be off by this factor: an adult may stoop, a person may be a child, and a car may be a van."""
+"""The largest plausible ratio of apparent to usual height: an adult may stoop, a person may be a child, and a car may be a van."""
 MIN_HEIGHT_PX, MIN_FRAMES = 16, 3
 MARGIN_PX = 2
 """An instance this near to the border of the frame may be cut off."""
@@ -19,7 +19,7 @@ MARGIN_PX = 2
 class KnownSize:
     height_m: float
     aspects: tuple[float, float]
-    """The range of height over width of one that is upright and seen whole."""
+    """The range of height over width of an instance that is upright and fully visible."""
 
 
 KNOWN_SIZES = {

@@ -21,15 +21,15 @@ from shared.geometry.nearest import box_of, nearest
 from shared.geometry.solver import cauchy_weight
 
 MAX_GRADIENT = 14
-"""The most gray levels by which the sky changes across three grid points. The grid is that of `warping.reduced`."""
+"""The largest gradient of the sky, in gray levels across three grid points. The grid is that of `warping.reduced`."""
 MIN_PARALLAX_PX, MIN_FLOW_GAIN = 2.0, 0.5
-"""A region has parallax if its flow differs from the rotation's by so many grid points, and explains so many gray levels more."""
+"""The least residual of a region with parallax under rotation, in grid points, and the least gain of its flow, in gray levels."""
 OUTDOORS_M, OUTDOORS_RATIO = 8.0, 3.0
-"""No ceiling or wall is farther than this: in meters, and for a network without meters in units of `_Candidates.z`."""
+"""The depth beyond which no ceiling or wall lies: in meters, and for a network without meters in units of `_Candidates.z`."""
 BEHIND_RATIO = 1.2
-"""A blue sky is at least so many times as far as the scene, even where a network takes the clip for a room."""
+"""The least ratio of a blue sky's depth to the scene's. It holds even where a network takes the clip for a room."""
 MIN_DEPTH_SHARE, MIN_BRIGHTNESS_SHARE = 0.5, 0.8
-"""All of the sky has these shares of its usual depth and blue level. Snow and sea are nearer, and hazy mountains darker."""
+"""The least depth and blue level of a sky pixel, relative to the sky's usual ones. Snow and sea are nearer, hazy hills darker."""
 MAX_OCCLUDER_PX = 8
 """A white sky continues behind wires and branches up to this width, in grid points. Its color is too common for more."""
 COLOR_BINS = 16
@@ -40,15 +40,15 @@ Mask = Bool[np.ndarray, "h w"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _Candidates:
-    """What may be sky in one frame."""
+    """The regions of one frame that may be sky."""
 
     rgb: UInt8[np.ndarray, "h w 3"]
     regions: Int32[np.ndarray, "h w"]
-    """Numbers the smooth regions of the sky's colors that have no parallax; 0 elsewhere."""
+    """The IDs of the smooth, sky-colored regions without parallax; 0 elsewhere."""
     at_top: Mask
     """The regions that touch the top of the frame."""
     is_blue: Mask
-    """Blue, and not in a region that reaches the bottom of the frame, as a backdrop does."""
+    """True on blue pixels, except in regions that reach the bottom of the frame, as a backdrop does."""
     z: Map
     """The network's depth in units of the rest of the frame."""
     unit: float
@@ -182,7 +182,7 @@ def _continue_colors(rgb: UInt8[np.ndarray, "h w 3"], sky: Mask, wanted: Mask) -
 
 
 def _vote(views: PosedFrames, t: int, keys: list[int], masks: Bool[np.ndarray, "K h w"]) -> Map:
-    """0 to 1: how far the sky of these frames agrees that a pixel of frame t is sky. Each counts where it shows the same color."""
+    """The share of the `keys` frames that call each pixel of frame t sky. A frame votes where it shows the same color."""
     votes, total = np.zeros(views.size, np.float32), np.full(views.size, 0.1, np.float32)
     for key, mask in zip(keys, masks):
         at, is_inside = _rotate(views, t, key)

@@ -19,7 +19,7 @@ from shared.clip import AnnotatedClip, RawDepth
 from shared.config import FREE
 
 (ZOE_DEPTH,) = hub_weights("Intel/zoedepth-nyu-kitti", None, "MIT")
-"""The model that the benchmark on filmed footage was run with."""
+"""The model that the benchmark on filmed footage used."""
 
 
 class Transformers(Annotator):

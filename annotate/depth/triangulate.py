@@ -10,7 +10,7 @@ from jaxtyping import Bool, Float, Float32, Float64
 from torch import Tensor
 
 from annotate.cameras import keyframes
-from annotate.cameras.bundle import CONFIDENT, NEAR, NEAREST, dot, noise_px
+from annotate.cameras.bundle import CONFIDENT, MAX_INVERSE_DEPTH, NEAR_Z, dot, noise_px
 from annotate.flow import warping
 from annotate.flow.pairs import PairFlows, length
 from shared import camera
@@ -39,7 +39,7 @@ class Triangulation:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class _Observations:
-    """A frame's grid points as J other frames see them: at `rotated + translation * inverse_depth` in their cameras."""
+    """A frame's grid points in J other cameras, where they lie at `rotated + translation * inverse_depth`."""
 
     rotated: Float[Tensor, "J 3 N"]
     translation: Float[Tensor, "J 3 1"]
@@ -58,8 +58,8 @@ class _Observations:
     def linearized(self, d: Float[Tensor, " N"]) -> tuple[Float[Tensor, "J 2 N"], Float[Tensor, "J 2 N"]]:
         """The residuals at this inverse depth, and the Jacobian of the prediction."""
         p_cam = torch.addcmul(self.rotated, self.translation, d).mT
-        jacobian = camera.projected_motion(p_cam, self.translation.mT, self.intrinsics, NEAR)
-        return self.target - camera.project(p_cam, self.intrinsics, NEAR).mT, jacobian.mT
+        jacobian = camera.projected_motion(p_cam, self.translation.mT, self.intrinsics, NEAR_Z)
+        return self.target - camera.project(p_cam, self.intrinsics, NEAR_Z).mT, jacobian.mT
 
 
 def triangulate(
@@ -90,7 +90,7 @@ def triangulate(
 
 
 def outliers(pairs: PairFlows, cameras: Cameras, z: Float32[np.ndarray, "T H W"]) -> Bool[np.ndarray, "T h w"]:
-    """At every second pixel of `pairs`: where the flow to the adjacent frames does not fit this depth, if it is above 0."""
+    """True where the flow to the adjacent frames contradicts a valid depth `z`, at every second pixel of `pairs`."""
     intrinsics = camera.resized(cameras.intrinsics, z.shape[1:], pairs.size)
     grid, points = keyframes.point_grid(pairs.size, max(pairs.size) // 2)
     found = []
@@ -143,14 +143,14 @@ def _observe(
 
 def _solve(seen: _Observations) -> Float[Tensor, " N"]:
     """The inverse depth by robust Gauss-Newton, with a kernel that narrows."""
-    d = seen.linear().clamp(-2, NEAREST)
+    d = seen.linear().clamp(-2, MAX_INVERSE_DEPTH)
     for width in (4, 2):
         residual, jacobian = seen.linearized(d)
         squared = dot(residual, residual)
         weight = seen.weight * cauchy_weight(squared, width * _noise(seen, squared))
         hessian = (weight * dot(jacobian, jacobian)).sum(0)
         step = (weight * dot(jacobian, residual)).sum(0) / (hessian + 1e-4 * hessian.mean() + 1e-9)
-        d = (d + step.clamp(-0.5, 0.5)).clamp(-2, NEAREST)
+        d = (d + step.clamp(-0.5, 0.5)).clamp(-2, MAX_INVERSE_DEPTH)
     return d
 
 

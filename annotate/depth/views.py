@@ -15,10 +15,10 @@ from annotate.flow.pairs import read
 from shared import camera
 from shared.clip import AnnotatedClip
 
-NEAR = 0.05
-"""A point that another camera has nearer than this share of its depth counts as not seen."""
-CRACK = 1.05
-"""A pixel whose neighbors on both sides are this many times nearer lies in a crack between warped pixels."""
+NEAR_Z = 0.05
+"""The near plane, as a share of a point's depth in its own camera. Nearer points count as not visible."""
+CRACK_RATIO = 1.05
+"""The depth ratio of a pixel to its neighbors on both sides above which it lies in a crack between warped pixels."""
 
 Map = Float32[np.ndarray, "h w"]
 
@@ -52,31 +52,31 @@ class PosedFrames:
         )
 
     def project(self, log_z: Map, t: int, other: int) -> tuple[warping.Coordinates, Map]:
-        """Where another frame shows the pixels of frame t, and their ln z there: NaN for those outside it."""
+        """Projects the pixels of frame t into another frame. Returns their coordinates and their ln z there, NaN outside it."""
         source, target = self.intrinsics[[t, other]] - (0, 0, camera.CENTER, camera.CENTER)
         other_from_t = camera.invert(self.world_from_cam[other]) @ self.world_from_cam[t]
         far, by_depth = camera.plane_homographies(other_from_t, source, target).astype(np.float32)
         x, y, growth = (far @ self._pixels + by_depth[:, 2:] * np.exp(-log_z).ravel()).reshape(3, *self.size)
-        growth = np.where(growth > NEAR, growth, np.float32(np.nan))
+        growth = np.where(growth > NEAR_Z, growth, np.float32(np.nan))
         u, v = x / growth, y / growth
         inside = (u > -0.5) & (u < self.size[1] - 0.5) & (v > -0.5) & (v < self.size[0] - 0.5)
         return (np.where(inside, u, 0), np.where(inside, v, 0)), np.where(inside, log_z + np.log(growth), np.nan)
 
     def warp(self, log_z: Map, t: int, other: int) -> Map:
-        """The depth map that another camera has of the surface in frame t."""
+        """Warps the depth map of frame t into another camera."""
         (u, v), there = self.project(log_z, t, other)
         inverse = np.zeros(self.size, np.float32)
         index = np.rint(v).astype(np.intp) * self.size[1] + np.rint(u).astype(np.intp)
         np.maximum.at(inverse.ravel(), index.ravel(), np.fmax(np.exp(-there), 0).ravel())
         closed = cv2.morphologyEx(inverse, cv2.MORPH_CLOSE, np.ones((3, 3), np.uint8))
-        warped = -to_log(np.where(closed > CRACK * inverse, closed, inverse))
+        warped = -to_log(np.where(closed > CRACK_RATIO * inverse, closed, inverse))
         at, back = self.project(warped, other, t)
         # Each point went to the nearest pixel, which leaves steps on slanted surfaces.
         rounding = read(log_z, *at) - back
-        return warped + np.where(np.abs(rounding) < np.log(CRACK), rounding, 0)
+        return warped + np.where(np.abs(rounding) < np.log(CRACK_RATIO), rounding, 0)
 
     def compare_colors(self, t: int, other: int, at: warping.Coordinates) -> Map:
-        """By how many gray levels each pixel of frame t differs from these coordinates of another frame."""
+        """The photometric error, in gray levels, between each pixel of frame t and the coordinates `at` of another frame."""
         difference = cv2.absdiff(self.rgb[t], read(self.rgb[other], *at))
         return cv2.cvtColor(difference, cv2.COLOR_RGB2GRAY).astype(np.float32)
 
@@ -88,7 +88,7 @@ def resize_depth(log_z: Map, size: tuple[int, int]) -> Float32[np.ndarray, "H W"
     linear, nearest = (
         cv2.resize(log_z, size[::-1], interpolation=how) for how in (cv2.INTER_LINEAR, cv2.INTER_NEAREST_EXACT)
     )
-    return np.where(np.abs(linear - nearest) < np.log(CRACK) / 2, linear, nearest)
+    return np.where(np.abs(linear - nearest) < np.log(CRACK_RATIO) / 2, linear, nearest)
 
 
 def to_log(z: Float32[np.ndarray, "*frames h w"]) -> Float32[np.ndarray, "*frames h w"]:

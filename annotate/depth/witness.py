@@ -21,11 +21,11 @@ MAX_FRAMES, HELD_OUT_FRAMES = 12, 5
 MAX_ERROR = 0.5
 """Differences of ln z are clipped here, so that a few pixels do not decide the score."""
 CONTRADICTION = 0.3
-"""A region whose ln z differs by more between two frames, a factor of 1.35, is wrong in one of them."""
+"""The difference of ln z between two frames (a factor of 1.35) above which a region is wrong in one of them."""
 
 
 def compare_order(raw: RawDepth, found: Triangulation, certain: Bool[np.ndarray, "K h w"]) -> dict[str, float]:
-    """The mean rank correlation of the network and triangulation. There is none without parallax, or of a flat scene.
+    """The mean rank correlation of the network's depth and triangulated depth; absent without parallax, or in a flat scene.
 
     The cameras started from the network's depth, but each point is triangulated from its own flow alone.
     """
@@ -75,5 +75,5 @@ def _mean_error(errors: Float32[np.ndarray, " N"], is_counted: Bool[np.ndarray, 
 
 
 def _ranks(values: Float32[np.ndarray, " N"]) -> Int64[np.ndarray, " N"]:
-    """Equal values get the same rank."""
+    """The rank of each value. Equal values get the same rank."""
     return np.searchsorted(np.sort(values), values)

@@ -31,7 +31,7 @@ def load():
 
 
 def _load_networks(config, cache):
-    """ViPE would load them during its first clip, whose time is limited and which would be blamed if they do not load."""
+    """Loads ViPE's networks now. Otherwise their time, and any error, would count against the first clip."""
     from vipe.priors.depth import make_depth_model
     from vipe.priors.geocalib import GeoCalib
     from vipe.priors.track_anything import TrackAnythingPipeline

@@ -37,8 +37,8 @@ _PATCH_PX = 8
 
 
 DRIFT_PX = 1.0
-"""A match farther than this from the initial guess, times the square root of the frame gap, is taken for the next tile of a
-repeated texture, and rejected."""
+"""The largest distance of a match from the initial flow, times the square root of the frame gap. A farther match is taken for the
+next tile of a repeated texture, and rejected."""
 
 
 class Search:

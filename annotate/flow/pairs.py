@@ -98,11 +98,10 @@ class PairFlows:
 
     @property
     def size(self) -> tuple[int, int]:
-        """Height and width."""
         return self.rgb.shape[1], self.rgb.shape[2]
 
     def __call__(self, rgb: UInt8[np.ndarray, "T H W 3"], pairs: Int64[np.ndarray, "N 2"]) -> PairFlow:
-        """Raises ValueError for frames of another clip."""
+        """The flow of these pairs, from the cache where possible. Raises ValueError for frames of another clip."""
         if rgb is not self.rgb:
             raise ValueError("flow was asked for frames of another clip than the one it has cached")
         flow = self.get(pairs)

@@ -42,7 +42,7 @@ class VideoFlow:
         channels_last: bool = False,
         compiled: bool = False,
     ) -> None:
-        """`dtype` is that of the convolutions; correlation, coordinates and up-sampling stay in float32."""
+        """Prepares the network. `dtype` is that of the convolutions; correlation, coordinates and upsampling stay in float32."""
         self.net, self.stem = _fold_layers(net)
         self.pairs_at_once, self.dtype = pairs_at_once, dtype
         if channels_last:
@@ -56,7 +56,7 @@ class VideoFlow:
     def __call__(
         self, frames: Num[Tensor, "T 3 H W"], pairs: Int64[np.ndarray, "N 2"]
     ) -> Iterator[tuple[list[int], Float[Tensor, "n 2 H W"], Float[Tensor, "n 4 H W"]]]:
-        """For some pairs at a time: their positions in `pairs`, flow in pixels and info. Every position comes once."""
+        """Yields batches of results: indices into `pairs`, flow in pixels, and SEA-RAFT's `info`. Each index comes once."""
         positions: dict[Pair, list[int]] = {}
         for position, (first, second) in enumerate(pairs.tolist()):
             positions.setdefault((first, second), []).append(position)

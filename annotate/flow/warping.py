@@ -22,7 +22,7 @@ Trust = Float32[np.ndarray, "_ _"]
 
 NUM_PIXELS = 120 * 180
 """Pixels of the grid on which tracks are followed from frame to frame. Flow has little finer detail, and chaining blurs that."""
-DISTRUSTED = 1e-3
+MIN_TRUST = 1e-3
 """The weight of a track with inconsistent flow. It is above 0, so that such a track is used where there is no other."""
 
 _reduced = WeakKeyDictionary[Flow, dict[tuple[int, int], Flow]]()
@@ -99,7 +99,7 @@ def followed(flow: Flow, t: int, sign: int, at: Coordinates) -> tuple[Coordinate
 
 
 def origins(flow: Flow, start: int, end: int) -> Iterator[tuple[int, Coordinates, Trust]]:
-    """Each frame after `start` up to and including `end`, in either direction, and where `start` shows its pixels."""
+    """Yields each frame after `start` through `end`, in either direction, with its pixels' coordinates in `start` and `Trust`."""
     sign, grid = 1 if end > start else -1, pixel_grid(flow.forward.shape[1:3])
     (u, v), trust = grid, np.ones_like(grid[0])
     steps = _steps.setdefault(flow, {})
@@ -127,7 +127,7 @@ def from_both_sides(
 ) -> Iterator[tuple[int, list[tuple[int, float, Coordinates, Trust]]]]:
     """Yields each frame between the given `frames`, with its two neighbors among them.
 
-    Of each side: its number, its share in a linear interpolation, and the frame's `origins` there, at this size.
+    Each neighbor comes as its frame number, its weight in a linear interpolation, and the frame's `origins` in it, at this size.
     """
 
     def side(key: int, share: float, at: Coordinates, trust: Trust) -> tuple[int, float, Coordinates, Trust]:

@@ -19,7 +19,7 @@ DEFORMABLE = frozenset(
         "balloon",
     }
 )
-"""One rigid motion does not describe them."""
+"""The classes whose motion is not rigid."""
 
 _VEHICLES = {
     "bicycle",
@@ -48,4 +48,4 @@ _EQUIPMENT = {
 }
 
 MOVABLE = DEFORMABLE | _VEHICLES | _EQUIPMENT
-"""Other objects, such as a cup in a hand, are found by their motion."""
+"""The classes that the detector looks for. Other objects, such as a cup in a hand, are found by their motion."""

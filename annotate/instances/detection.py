@@ -13,12 +13,12 @@ from annotate.networks.cpu.idle_cores import map_frames
 from shared.clip import AnnotatedClip, Instances
 
 SURE_SCORE = 0.9
-"""A detection with a lower score continues a track, but begins none."""
+"""The least detection score that begins a track. A lower one can only continue a track."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class DetectInstances:
-    """The detector's boxes prompt SAM in every n-th frame."""
+    """Finds instances by prompting SAM with the detector's boxes in every n-th frame."""
 
     detect: Detect
     segment: Segment
@@ -32,7 +32,7 @@ class DetectInstances:
         nothing = np.zeros(tracker.size, bool)
 
         def propose(t: int) -> list[Proposal]:
-            """Without second detections of one object, and without its parts: the driver is part of the car."""
+            """The masks of frame t's detections, without duplicates and parts of other objects, such as the driver of a car."""
             found = self.detect(clip.rgb[t])
             boxes = np.array([one.box for one in found], np.float32).reshape(-1, 4)
             proposals, taken = [], nothing

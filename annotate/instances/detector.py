@@ -19,7 +19,7 @@ if TYPE_CHECKING:  # torch loads with the first clip, not with the recipe
 
 DEFAULT = "facebook/detr-resnet-50"
 SHORT_SIDE_PX, SHORT_SIDE_ON_CPU_PX = 800, 400
-"""The default model sees frames at this size. The smaller one takes a quarter of the time, and misses only small objects."""
+"""The short side of the default model's input. The smaller one takes a quarter of the time, and misses only small objects."""
 MIN_SCORE = 0.5
 
 
@@ -48,7 +48,7 @@ def default_weights() -> Network:
 
 @shareable
 def load(model: str, device: str) -> Detect:
-    """`model` is a hub id or a folder. Raises InputError if it cannot be loaded, or knows no class that can move."""
+    """Loads a detector by hub id or folder. Raises InputError if it cannot be loaded, or knows no class that can move."""
     from transformers import AutoImageProcessor, AutoModelForObjectDetection
 
     from annotate.networks.cpu import int8

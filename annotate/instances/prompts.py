@@ -1,4 +1,4 @@
-"""Instances of what moves and has no class: points where motion is likely prompt SAM."""
+"""Finds moving objects without a class, by prompting SAM at the points where motion is likely."""
 
 from collections import Counter
 from dataclasses import replace
@@ -14,17 +14,17 @@ from shared.clip import Instances
 MAX_POINTS = 8
 """The most point prompts in a keyframe. Each costs a core about 0.03 s."""
 BORDER_CONTACT = 3.0
-"""The square of an object's length along the frame's border over its area, at most. Half a disc has 2.5."""
+"""The largest ratio of an object's squared contact length with the frame's border to its area. Half a disc has 2.5."""
 MAX_PART = 0.2
-"""The largest share of an instance's area that a part of it has."""
+"""The largest area of a part, as a share of the area of its instance."""
 AREA_EXPONENT = 0.3
-"""Of two masks that are nearly as good, the larger is taken: quality times area to this power decides."""
+"""The exponent of the area in a mask's score, quality times area ** this. Of two masks of similar quality, the larger wins."""
 
 
 def without_stuff(odds: Float32[np.ndarray, "T h w"], taken: Bool[np.ndarray, "T h w"]) -> Float32[np.ndarray, "T h w"]:
     """Log odds of motion without the regions that lie along the frame's border rather than reach in from it.
 
-    They are no objects, but water, or near ground that the cameras explain badly. What is `taken` by an instance stays.
+    Such regions are not objects, but water, or near ground that the cameras explain badly. Pixels `taken` by an instance stay.
     """
     odds = odds.copy()
     for one, of_instances in zip(odds, taken):
@@ -44,9 +44,9 @@ def _is_stuff(parts: np.ndarray, areas: np.ndarray) -> Bool[np.ndarray, " N"]:
 def with_prompted(
     given: Instances, tracker: Tracker, probability: Float32[np.ndarray, "T h w"]
 ) -> tuple[Instances, list[int]]:
-    """The given instances, and after them those of the masks in which most pixels move.
+    """Adds to the given instances those that SAM finds where most pixels move.
 
-    The list has for each ID from 0 on the instance of which it is a part, or itself.
+    Also returns the owner of each ID from 0 on: the instance of which it is a part, or itself.
     """
     moves = warping.resized(probability, tracker.size, cv2.INTER_LINEAR)
     given_ids = warping.resized_mask(given.ids, tracker.size)
@@ -100,7 +100,7 @@ def points(region: Mask) -> Float32[np.ndarray, "N 2"]:
 
 
 def chosen(masks: list[tuple[Mask, float]], moves: Float32[np.ndarray, "h w"], taken: Mask) -> list[int]:
-    """The indices of the masks that move, the best first. Each is judged by the part that those before it leave."""
+    """The indices of the masks that move, the best first. Each mask is scored without the pixels of those chosen before it."""
     good = [
         k
         for k, (mask, quality) in enumerate(masks)

@@ -41,9 +41,9 @@ class Masks:
     """SAM's answer: one mask for each box, or three for each point (a part, a larger part, the whole object)."""
 
     logits: Float32[np.ndarray, "N M h w"]
-    """Above 0 inside, at the network's own size."""
+    """Mask logits at the network's own size; positive inside the mask."""
     quality: Float32[np.ndarray, "N M"]
-    """The IoU that the network expects."""
+    """The predicted IoU of each mask."""
 
 
 Ask = Callable[[Float32[np.ndarray, "N C"]], Masks]

@@ -25,17 +25,17 @@ NUM_PIXELS = 240 * 384
 MAX_LOGIT = 6.0
 """Logits are clipped here, so that no mask outvotes another by its confidence alone."""
 MIN_PIXELS = 20
-"""The smallest area of a mask, in pixels of that grid."""
+"""The smallest area of a mask, in pixels of the tracking grid."""
 MIN_QUALITY = 0.6
-"""The IoU that SAM must expect of a mask."""
+"""The least predicted IoU of a mask from SAM."""
 MATCH_IOU, EXTEND_IOU = 0.2, 0.5
-"""The IoU with a mask carried by flow from which on a detected mask, and one that its box prompted, continue its track."""
+"""The least IoU with a track's warped mask that continues the track: for a detected mask, and for one that its box prompted."""
 MIN_SIMILARITY = 0.7
-"""The Bhattacharyya coefficient of color histograms, less the distance in frame widths, at which a lost instance is back."""
+"""The least similarity that re-identifies a lost track: the colors' Bhattacharyya coefficient less the distance in frame widths."""
 STEADY_FRAMES = 2
-"""The keyframes that are at most so many frames before and after one vote on its masks."""
+"""The radius, in frames, within which other keyframes vote on a keyframe's masks."""
 COLOR_NOISE = 8.0
-"""Gray levels by which a pixel may differ from its origin in a keyframe."""
+"""The expected photometric error between a pixel and its origin in a keyframe, in gray levels."""
 
 Logits = Float32[np.ndarray, "h w"]
 Mask = Bool[np.ndarray, "h w"]
@@ -49,7 +49,7 @@ class Proposal:
     name: str = ""
     """The detector's class name."""
     is_sure: bool = True
-    """False: it may continue a track, but not begin one."""
+    """Whether the mask may begin a track. Otherwise it can only continue one."""
 
 
 @dataclass(eq=False)
@@ -57,12 +57,12 @@ class Track:
     """The masks and class names of one instance in the keyframes."""
 
     logits: dict[int, Logits] = field(default_factory=dict)
-    """The logits of its mask, by the frame number of the keyframe."""
+    """The logits of the instance's mask, by the frame number of the keyframe."""
     names: Counter[str] = field(default_factory=Counter)
 
     @property
     def name(self) -> str:
-        """The class that it was given most often."""
+        """The class that the instance was given most often."""
         return max(self.names, key=self.names.__getitem__, default="")
 
 
@@ -119,7 +119,7 @@ class Tracker:
         return ids
 
     def _steady(self, tracks: Sequence[Track], t: int) -> dict[int, Logits]:
-        """The masks of a keyframe by ID. Dense keyframes outvote a part that is lost, and an instance that flickers."""
+        """The masks of a keyframe by ID, after a majority vote of nearby keyframes against lost parts and flicker."""
         origins = {t: warping.pixel_grid(self.size)}
         for other in self.keyframes:
             if 0 < abs(other - t) <= STEADY_FRAMES:
@@ -136,12 +136,12 @@ class Tracker:
         return steady
 
     def _agreement(self, t: int, key: int, at: warping.Coordinates) -> Float32[np.ndarray, "h w"]:
-        """0 to 1: how much the pixels of frame t look like their origins in a keyframe."""
+        """The photometric consistency, from 0 to 1, of the pixels of frame t with their origins in a keyframe."""
         difference = cv2.cvtColor(cv2.absdiff(self._rgb[t], read(self._rgb[key], *at)), cv2.COLOR_RGB2GRAY)
         return cauchy_weight(cv2.blur(difference.astype(np.float32), (3, 3)) ** 2, COLOR_NOISE)
 
     def _carried(self, tracks: Sequence[Track], start: int, t: int) -> dict[Track, Mask]:
-        """Where flow takes the masks of one keyframe in another."""
+        """Warps the masks of keyframe `start` into keyframe t along the flow."""
         if not tracks:
             return {}
         *_, (_, at, _) = warping.origins(self._flow, start, t)
@@ -160,7 +160,7 @@ class Tracker:
                 one.logits[t], taken = logits, taken | mask
 
     def _lost(self, tracks: Sequence[Track], expected: dict[Track, Mask], proposal: Proposal, t: int) -> Track:
-        """The track that was hidden, or that flow lost, and looks like this mask; a new one if there is none."""
+        """Re-identifies a mask with a track that was occluded or that flow lost; returns a new track if none is similar."""
         mask = proposal.logits > 0
         colors, center = _histogram(self._rgb[t], mask), _center(mask)
 

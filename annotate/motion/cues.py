@@ -21,14 +21,14 @@ from shared.clip import Cameras, Flow
 GAPS = (1, 3, 8)
 """The distances in frames to the earlier and later frames with which a frame is compared."""
 OF_FRAME, OF_SIDE = 9, 2 + 6 * len(GAPS)
-"""Number of cues of the frame itself, which begin with its colors; those of the time before and after it follow."""
+"""The number of cues of the frame itself (its colors first), and of each side in time. They are stacked in that order."""
 COUNT = OF_FRAME + 2 * OF_SIDE
-UNIT = 32
-"""The byte value that stands for a cue of 1."""
-PLANES = 20
+INT8_SCALE = 32
+"""The int8 value that stands for a cue of 1."""
+NUM_PLANES = 20
 """The number of depths of the plane sweep."""
 WINDOW, SURROUNDINGS = 5, 41
-"""The sides in pixels of the window over which colors are compared, and of that which gives the surrounding depth."""
+"""The window sides, in pixels, of the photometric cost and of the median filter that gives the surrounding depth."""
 MAX_DIFFERENCE = 40
 """Color differences are clipped at this many gray levels, so that an occlusion does not decide a window."""
 UNSEEN = -1.0
@@ -49,7 +49,7 @@ class Cues:
             smooth[t] = cv2.GaussianBlur(smooth[t], (0, 0), 0.6)
         self._frames, self._smooth = torch.tensor(frames, device=device), torch.from_numpy(smooth).to(device)
         self._tracks = Tracks(flow, cameras, rgb.shape[1:3], device)
-        self._num_planes = PLANES if np.ptp(cameras.world_from_cam[:, :3, 3], axis=0).any() else 1
+        self._num_planes = NUM_PLANES if np.ptp(cameras.world_from_cam[:, :3, 3], axis=0).any() else 1
 
     def of(self, frames: Sequence[int]) -> Int8[Tensor, "B C h w"]:
         others, here = self._tracks.neighbors(frames, GAPS), self._smooth[list(frames)]
@@ -71,7 +71,7 @@ class Cues:
 
 
 class _Comparison:
-    """Frames and their neighbors, which are brought to their exposure."""
+    """A batch of frames with their neighbors, whose exposure is matched to theirs."""
 
     def __init__(self, images: Float32[Tensor, "T h w 4"], here: Float32[Tensor, "B h w 4"], others: Neighbors) -> None:
         self.here, self.others = here[:, None, None], others
@@ -88,7 +88,7 @@ class _Comparison:
         return _gray(self.colors(uv).sub_(self.here).abs_())
 
     def cost(self, d: Float32[Tensor, "B 1 1"]) -> Float32[Tensor, "B S h w"]:
-        """The difference around each pixel if all is at this inverse depth. The adjacent frames have too little parallax."""
+        """The photometric cost at each pixel for a plane at inverse depth d, without the adjacent frames (too little parallax)."""
         far, by_depth = self.others.homographies[:, :, 1:].unbind(3)
         colors = filters.warped(self._images, self._which[:, :, 1:], far + d[:, None, None] * by_depth)
         return filters.mean(_gray(colors.sub_(self.here).abs_()).clamp_(max=MAX_DIFFERENCE).mean(2), WINDOW)
@@ -97,21 +97,21 @@ class _Comparison:
 def _plane_sweep(
     comparison: _Comparison, near: Float32[Tensor, "B 1 1"], num_planes: int
 ) -> tuple[Maps, Maps, Float32[Tensor, "B S h w"]]:
-    """The inverse depth from 0 to `near` at which the frames differ least around each pixel, by how many gray levels they
-    differ there, and by how many each side does at its own best depth."""
+    """Sweeps inverse depths from 0 to `near`. Returns each pixel's best one, its cost in gray levels, and each side's least
+    cost."""
     planes = [near * share for share in np.linspace(0, 1, num_planes).tolist()]
     of_sides = torch.stack([comparison.cost(d) for d in planes])
     both = of_sides.sum(2)
     least = both.amin(0)
-    # of the first plane with the least cost; `argmin` takes five times as long
+    # the first plane with the least cost; `argmin` takes five times as long
     by_color = near - ((least - both).sign_().add_(1) * (near - torch.stack(planes))).amax(0)
     return by_color, least, of_sides.amin(0)
 
 
 def _unexplained(comparison: _Comparison, by_flow: Maps, by_color: Maps, around: Maps) -> list[OfNeighbors]:
-    """How far flow misses a static point, and how the neighbors' colors differ along the flow and at each depth.
+    """The residual cues: the flow's distance from rigid flow, and the photometric errors along the flow and at each depth.
 
-    At that of the surroundings brightness and hue stand apart, because a shadow changes only the first.
+    At the surrounding depth, brightness and hue are separate cues, because a shadow changes only the brightness.
     """
     others = comparison.others
     static, behind, by_ends = others.project(by_flow), others.project(around), inside(others.ends)
@@ -134,4 +134,4 @@ def _log(values: Tensor, noise: float) -> Tensor:
 
 
 def _bytes(cues: list[Float32[Tensor, "*batch h w"]]) -> Int8[Tensor, "*batch C h w"]:
-    return torch.stack([(one * UNIT).clamp_(-127, 127).round_().to(torch.int8) for one in cues], -3)
+    return torch.stack([(one * INT8_SCALE).clamp_(-127, 127).round_().to(torch.int8) for one in cues], -3)

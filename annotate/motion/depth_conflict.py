@@ -17,16 +17,16 @@ from shared.clip import Cameras, Flow, RawDepth
 from shared.geometry import align
 
 MAX_FARTHER, MAX_NEARER = 0.4, 0.6
-"""By how much ln z of a static object may be larger and smaller by parallax than by the network. Networks take what hangs or
-floats to stand on the ground behind it."""
+"""How much farther and nearer, in ln z, a static object may be by parallax than by the network. Networks place hanging or floating
+objects on the ground behind them."""
 MIN_CONFLICT_RATIO = 5.0
-"""A conflict of ln z must also be this many times the median conflict of the static scene."""
+"""The least ratio of a conflict in ln z to the median conflict of the static scene."""
 NOISE_PX, MIN_PARALLAX_PX = 0.3, 1.0
-"""The error of flow, and the parallax that a static object must have: less is outdone by the flow of whatever passes by."""
-EVERY = 4
-"""About one frame in so many is compared, at most: a conflict lasts as long as the object keeps its motion."""
+"""The noise of flow, and the least parallax of a static object, in pixels. Less is drowned by the flow of passing objects."""
+FRAME_STRIDE = 4
+"""The approximate stride of the compared frames. A conflict lasts as long as the object keeps its motion."""
 GAPS = (1, 3)
-"""The frames before and after from which parallax is measured."""
+"""The distances in frames to the earlier and later frames from which parallax is measured."""
 
 Map = Float32[np.ndarray, "h w"]
 
@@ -34,7 +34,7 @@ Map = Float32[np.ndarray, "h w"]
 def weigh(cameras: Cameras, depth: RawDepth, flow: Flow, static: Bool[np.ndarray, "T h w"]) -> evidence.Odds:
     """The log odds of motion by depth conflicts, on the grid of the flow. `static` marks what the other evidence calls static."""
     frames, shares = list(depth.frames or range(len(static))), np.zeros(static.shape, np.float32)
-    frames = pick_evenly(frames, 2 + len(static) // EVERY)
+    frames = pick_evenly(frames, 2 + len(static) // FRAME_STRIDE)
     tracks = Tracks(flow, cameras, depth.z.shape[1:])
     for t, z in zip(frames, warping.resized(depth.z[frames], static.shape[1:], cv2.INTER_NEAREST_EXACT)):
         shares[t] = _conflict(z if depth.inverse else (z > 0) / z.clip(1e-6), *_parallax(tracks, t), static[t])
@@ -44,7 +44,7 @@ def weigh(cameras: Cameras, depth: RawDepth, flow: Flow, static: Bool[np.ndarray
 
 
 def _parallax(tracks: Tracks, t: int) -> tuple[Map, Map]:
-    """The inverse depth at which a static point has the flow of each pixel, and by how many pixels one unit of it moves it."""
+    """Each pixel's triangulated inverse depth, and its parallax in pixels per unit of inverse depth."""
     others = tracks.neighbors([t], GAPS)
     return others.triangulated()[0].numpy(), length(others[-1:].linear()[0]).amax((0, 1, 2)).numpy()
 
@@ -64,7 +64,7 @@ def _conflict(network: Map, by_flow: Map, parallax: Map, static: Bool[np.ndarray
 
 
 def _stands_out(inverse_z: Map) -> Bool[np.ndarray, "h w"]:
-    """What is 5 % nearer than its surroundings and less than half a frame wide: an object, not a shadow or the ground."""
+    """True on regions 5 % nearer than their surroundings and under half a frame wide: objects, not shadows or the ground."""
     half = max(inverse_z.shape) // 4
     around = cv2.morphologyEx(np.pad(inverse_z, half, "edge"), cv2.MORPH_OPEN, np.ones((2 * half + 1,) * 2, np.uint8))
     in_front = inverse_z > 1.05 * around[half:-half, half:-half]

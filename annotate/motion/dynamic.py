@@ -29,14 +29,14 @@ from annotate.motion.limbs import add_limbs
 from shared.clip import AnnotatedClip, Flow, Instances
 
 CONFIDENT_LOGIT = 4.0
-"""The log odds from which on a pixel outside the mask counts against `motion_mask_stability`."""
+"""The log odds above which a pixel outside the dynamic mask counts against `motion_mask_stability`."""
 
 Masks = Bool[np.ndarray, "T H W"]
 
 
 @dataclass(frozen=True, kw_only=True)
 class FindDynamic:
-    """The options are explained in `annotate.motion.options`."""
+    """The loaded stage that finds the dynamic masks. `annotate.motion.options` explains its options."""
 
     weigh: Weigh
     segment: Segment | None
@@ -94,11 +94,11 @@ class _Evidence:
 
     of_pixels: Odds
     of_objects: Odds
-    """With the conflicts between parallax and a depth network, which are too coarse to decide single pixels."""
+    """The log odds including the conflicts between parallax and a depth network, which are too coarse to decide single pixels."""
 
 
 def _decide_with_given(clip: AnnotatedClip, found: _Evidence, vote: voting.Vote) -> Masks:
-    """The instances that a clip came with move as a whole, and each other pixel by itself."""
+    """Decides without SAM: each given instance moves or rests as a whole, and every other pixel is judged by itself."""
     dynamic = _exceed(found.of_pixels, DYNAMIC_LOGIT, clip.shape[1:])
     if clip.instances is None:
         return dynamic
@@ -110,7 +110,7 @@ def _decide_with_given(clip: AnnotatedClip, found: _Evidence, vote: voting.Vote)
 def _decide_with_sam(
     clip: AnnotatedClip, found: _Evidence, vote: voting.Vote, tracker: Tracker, flow: Flow, nearness: voting.Maps
 ) -> tuple[Masks, Instances]:
-    """Only instances move: those that the clip has, and those that SAM finds where the evidence points.
+    """Decides with SAM: only instances move, both the given ones and those that SAM finds where motion is likely.
 
     A part joins its instance only if it moves by itself.
     """
@@ -174,7 +174,7 @@ def _find_nearness(clip: AnnotatedClip, flow: Flow) -> voting.Maps:
 
 
 def _find_attached(clip: Inputs, nearness: voting.Maps) -> Bool[np.ndarray, "#H #W"]:
-    """What travels with the camera, such as a hood. To flow it looks infinitely far, so it takes a depth network to tell."""
+    """The mask of regions attached to the camera, such as a hood. By flow they look infinitely far, so it takes a depth network."""
     assert clip.cameras is not None
     nothing = np.zeros((1, 1), bool)
     if not nearness.any() or flags.WITHOUT_PARALLAX & set(clip.cameras.flags):
@@ -200,7 +200,7 @@ def _label(mask: Masks, unknown: Masks | None, instances: Instances | None, sky:
 
 
 def _scores(dynamic: Masks, odds: Odds) -> dict[str, float]:
-    """The IoU of the mask and the evidence, if pixels of which the evidence is not sure count as right."""
+    """`motion_mask_stability`: the IoU of the mask and the evidence, in which pixels with uncertain evidence count as agreeing."""
     dynamic, spare = warping.resized_mask(dynamic, odds.shape[1:]), 0.005  # so that two empty masks agree
     wrong = np.mean(np.where(dynamic, odds < 0, odds > CONFIDENT_LOGIT))
     return {"motion_mask_stability": float(1 - wrong / (np.mean(dynamic | (odds > CONFIDENT_LOGIT)) + spare))}

@@ -1,4 +1,4 @@
-"""How likely each pixel is to move: what the network says of its frame, and of the same point in the frames around."""
+"""The log odds that each pixel moves: the motion network's output, averaged over time along the flow."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -9,7 +9,7 @@ from jaxtyping import Float32, UInt8
 
 from annotate.flow import warping
 from annotate.flow.pairs import read
-from annotate.flow.warping import DISTRUSTED
+from annotate.flow.warping import MIN_TRUST
 from annotate.motion.cues import Cues
 from annotate.networks.motion_unet import MotionUNet
 from annotate.networks.sharing import shareable
@@ -22,11 +22,11 @@ NUM_PIXELS = 120 * 160
 SURE = 6.0
 """The largest log odds that one frame may give."""
 DYNAMIC_LOGIT = 1.5
-"""The log odds from which on a pixel moves. The network learned from rendered clips, and is too sure of filmed ones."""
+"""The log odds above which a pixel is dynamic. The network learned from rendered clips, and is overconfident on filmed ones."""
 DECAY = 0.6
 """The weight of a frame's log odds in the next frame, where flow is consistent."""
 BATCH = 8
-"""Frames at a time on a GPU. A CPU takes one, which fits its cache."""
+"""The batch size on a GPU, in frames. A CPU takes one frame, which fits its cache."""
 
 Odds = Float32[np.ndarray, "T h w"]
 """The logarithm of the odds that a pixel moves."""
@@ -64,7 +64,7 @@ def load(device: str, every: int = 1) -> Weigh:
 
 
 def steadied(odds: Float32[np.ndarray, "K h w"], frames: Sequence[int], flow: Flow) -> Odds:
-    """The odds of all frames from those of these: their mean along the flow, in which farther frames count less."""
+    """Extends the log odds of `frames` to all frames, by an average along the flow whose weights decay with time."""
     grid, own = warping.pixel_grid(odds.shape[1:]), np.zeros((len(flow.forward) + 1, 2, *odds.shape[1:]), np.float32)
     own[frames, 0], own[frames, 1] = odds, 1
     total = own.copy()
@@ -72,6 +72,6 @@ def steadied(odds: Float32[np.ndarray, "K h w"], frames: Sequence[int], flow: Fl
         brought = np.zeros_like(own[0])
         for t in range(len(own))[::sign][1:]:
             at, trust = warping.followed(flow, t, -sign, grid)
-            brought = (DECAY * trust + DISTRUSTED) * np.stack([read(one, *at) for one in brought + own[t - sign]])
+            brought = (DECAY * trust + MIN_TRUST) * np.stack([read(one, *at) for one in brought + own[t - sign]])
             total[t] += brought
     return total[:, 0] / total[:, 1]

@@ -9,7 +9,7 @@ from annotate.depth.sky import COLOR_BINS, color_bins
 from annotate.motion.evidence import DYNAMIC_LOGIT, Odds
 from shared.geometry.nearest import nearest
 
-REACH = 0.05
+MAX_LIMB_DISTANCE = 0.05
 """The largest distance of a limb from its mask, as a share of the long side."""
 
 
@@ -22,7 +22,7 @@ def add_limbs(
     """
     of_bodies = _log_histogram(color_bins(rgb[dynamic]))
     for t in np.flatnonzero(dynamic.any((1, 2))):
-        around, source = nearest(dynamic[t], ids[t] == 0, REACH * max(ids.shape[1:]))
+        around, source = nearest(dynamic[t], ids[t] == 0, MAX_LIMB_DISTANCE * max(ids.shape[1:]))
         by_motion, bins = cv2.resize(odds[t], ids.shape[:0:-1]), color_bins(rgb[t][around])
         by_color = np.zeros_like(by_motion)
         by_color[around] = (of_bodies - _log_histogram(bins[by_motion[around] < DYNAMIC_LOGIT]))[bins]

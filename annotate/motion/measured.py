@@ -13,9 +13,9 @@ from shared.clip import AnnotatedClip
 from shared.geometry import warp
 
 VANISHED_FRAMES = (1, 2, 4, 8)
-"""How many frames before and after its own a point is looked for."""
-BEHIND = 1.02
-"""A surface is behind a point if its depth is more than this many times that of the point."""
+"""The distances in frames to the earlier and later frames in which a point is looked for."""
+BEHIND_RATIO = 1.02
+"""The ratio of a surface's depth to a point's above which the surface is behind the point."""
 
 
 def not_rigid(clip: AnnotatedClip, pairs: PairFlows) -> Bool[np.ndarray, "T H W"]:
@@ -49,6 +49,6 @@ def vanished(clip: AnnotatedClip) -> Bool[np.ndarray, "T H W"]:
             uv_other = camera.project(in_front, intrinsics[other])
             visible &= warp.in_bounds(uv_other, *clip.shape[1:])
             surface_z = warp.sample(nearest_z[other], uv_other, mode="nearest")[..., 0]
-            gone[t] |= (visible & (surface_z > BEHIND * p_other[..., 2])).numpy()
+            gone[t] |= (visible & (surface_z > BEHIND_RATIO * p_other[..., 2])).numpy()
         gone[t] = cv2.morphologyEx(gone[t].astype(np.uint8), cv2.MORPH_OPEN, box) > 0
     return gone & clip.depth.valid

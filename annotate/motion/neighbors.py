@@ -17,8 +17,8 @@ from annotate.motion import filters
 from shared import camera
 from shared.clip import Cameras, Flow
 
-NEAR = 0.05
-"""Points that come nearer to a camera than this share of their own depth are projected from there."""
+NEAR_Z = 0.05
+"""The near plane, as a share of a point's depth in its own camera. Nearer points are projected as if they lay on it."""
 
 Maps = Float32[Tensor, "B h w"]
 Coordinates = Float32[Tensor, "B S G 2 h w"]
@@ -33,16 +33,16 @@ class Neighbors:
     shift: Float32[Tensor, "B S G 3 1 1"]
     intrinsics: Float32[Tensor, "B S G 1 1 4"]
     homographies: Float32[Tensor, "B S G 2 3 3"]
-    """The first plus d times the second takes pixels to the neighbor's, if all of them have the inverse depth d."""
+    """A pair (A, B) for each neighbor: A + d B is the homography of the fronto-parallel plane at inverse depth d."""
     ends: Coordinates
-    """Where flow takes the pixels."""
+    """The flow target of each pixel in each neighbor."""
 
     def __getitem__(self, gaps: slice) -> "Neighbors":
         return Neighbors(**{name: value[:, :, gaps] for name, value in vars(self).items()})
 
     def project(self, d: Float32[Tensor, "B #h #w"]) -> Coordinates:
         p_cam = torch.addcmul(self.far, self.shift, d[:, None, None, None])
-        return camera.project(p_cam.movedim(-3, -1), self.intrinsics, NEAR).movedim(-1, -3)
+        return camera.project(p_cam.movedim(-3, -1), self.intrinsics, NEAR_Z).movedim(-1, -3)
 
     def linear(self) -> tuple[Coordinates, Coordinates]:
         """(a, b) with a * d = b for the inverse depth d that explains the flow, in pixels."""
@@ -91,7 +91,7 @@ class Tracks:
         )
 
     def cycle_error(self, frames: Sequence[int], adjacent: Neighbors) -> Float32[Tensor, "B S h w"]:
-        """By how many pixels the flow back from the adjacent frames misses its start."""
+        """The forward-backward error of the flow to the adjacent frames, in pixels."""
         back = self._moved(adjacent.ends[:, :, 0], adjacent.frames[:, :, 0], -self._signs(frames))
         return length(back - self.pixels)
 

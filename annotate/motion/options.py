@@ -12,7 +12,7 @@ from annotate.networks.weights import Network, device_of
 from annotate.stage import Stage
 
 EVERY_ON_CPU = 4
-"""The detector and SAM 2.1 together take a core a second a frame."""
+"""The default stride of the detector and SAM 2.1 on a CPU, in frames. Together they take a second a frame on one core."""
 _TESTS = [
     "in_bounds",
     "cycle",
@@ -36,7 +36,7 @@ class Motion(Annotator):
     long_side_px: Annotated[int, Field(ge=160, le=640)] = 384
     """The long side at which flow is compared with a static scene. With the value of `cameras`, both share the same flow."""
     still_instance_px: Annotated[float, Field(ge=0)] = 1.5
-    """An instance rests if it moves by fewer pixels than this in four frames, at that long side."""
+    """An instance is at rest if it moves by fewer pixels than this in four frames, measured at `long_side_px`."""
     max_depth_ratio: Annotated[float, Field(gt=1)] = 1.05
     """The ratio of the depths around a point, at either end of its flow, above which it lies on a depth edge."""
     max_uncertainty: Annotated[float, Field(gt=0)] = 1.0
@@ -140,7 +140,7 @@ class Motion(Annotator):
         from annotate.motion import evidence
         from annotate.motion.dynamic import FindDynamic
 
-        # Masks of single pixels are as good from every second frame. One wrong prompt of SAM costs a whole object.
+        # Without SAM, every second frame gives masks as good. With it, one wrong prompt costs a whole object.
         return FindDynamic(
             weigh=evidence.load(device_of(self.gpus), 2 if segment is None else 1),
             segment=segment,

@@ -71,7 +71,7 @@ def _in_world(clip: AnnotatedClip, raw: RawSceneFlow) -> SceneFlow:
 
 
 class _FromFlow:
-    """Equation 5 at the dynamic pixels of a clip."""
+    """Computes scene flow from flow and depth (equation 5 of the paper) at the dynamic pixels of a clip."""
 
     def __init__(self, clip: AnnotatedClip, config: Options) -> None:
         geometry = clip.points or clip.depth

@@ -21,15 +21,15 @@ from shared.clip import AnnotatedClip, Flow
 GAPS = (1, 3)
 """The distances in frames to the earlier and later frames with which a frame is compared."""
 PLANES = np.array((0.01, 0.15, 0.3, 0.5, 0.7, 0.9, 1.1, 1.4, 1.8, 2.3, 3))
-"""The inverse depths that are tried besides that of the flow, in medians of the frame."""
+"""The inverse depths that are tried besides the triangulated one, as multiples of the frame's median."""
 NOISE, NOISE_OF_CONTRAST = 1.5, 0.05
-"""By how many gray levels a static instance may fit worse than its flow, and by which share of its local contrast besides."""
+"""The tolerance on a static instance's photometric error over that of its flow: gray levels, plus a share of the local contrast."""
 MISMATCH, EXPOSURE = 0.3, 6.0
-"""A difference beyond this share of the local contrast and so many gray levels explains nothing, even if flow does no better."""
+"""The cap on the photometric error that poor flow can excuse: a share of the local contrast, plus gray levels for exposure."""
 MAX_FLOW = 0.08
-"""The share of the long side by which a pixel may move to the farther views. Beyond it, they show it too differently."""
+"""The largest flow to the farther frames, as a share of the long side. Beyond it, appearance changes too much to compare."""
 MIN_CONTRAST, FLOW_ERROR_PX = 8.0, 0.2
-"""Flow is reliable where gray levels vary by so much across three pixels, and the flow back returns so close to its start."""
+"""The least contrast (gray levels across three pixels) and the largest forward-backward error (pixels) of reliable flow."""
 MIN_SHARE = 0.25
 """The share of an instance's area, summed over its frames, that must contradict a static instance for it to move."""
 
@@ -42,7 +42,7 @@ def find_static(
     by_flow: Bool[np.ndarray, "T h w"],
     by_depth: Bool[np.ndarray, "T h w"],
 ) -> list[int]:
-    """The IDs that a static instance explains in these frames. The masks say which evidence has a pixel moving."""
+    """The IDs of the instances that may be static. `by_flow` and `by_depth` mark the pixels that move by each kind of evidence."""
     assert clip.cameras is not None
     views, tracks = PosedFrames.of(clip).resize(ids.shape[1:]), Tracks(flow, clip.cameras, clip.shape[1:])
     count, has_cameras = int(ids.max()) + 1, IN_DOUBT.isdisjoint(clip.cameras.flags)
@@ -70,7 +70,7 @@ def _rules_out_static(tracks: Tracks, others: Neighbors, t: int, contrast: Map) 
 def _excess(
     views: PosedFrames, tracks: Tracks, others: Neighbors, t: int, contrast: Map
 ) -> Float32[np.ndarray, "G h w"]:
-    """For each gap, by how many gray levels more than noise the best static depth fits each pixel worse than its flow."""
+    """For each gap, the photometric error of the best static depth beyond that of the flow and the noise, in gray levels."""
     by_flow = others.triangulated()[0].numpy().clip(1e-6)
     depths = [by_flow]
     if np.ptp(views.world_from_cam[:, :3, 3], axis=0).any():

@@ -1,4 +1,4 @@
-"""Whether an instance moves, by its whole track: enough of its pixels must seem to, and at some time they must get somewhere."""
+"""Decides over its whole track whether an instance moves: enough of its pixels must seem to, and at some time really travel."""
 
 from itertools import pairwise
 
@@ -7,16 +7,16 @@ from jaxtyping import Bool, Float32, Float64, Int32
 from scipy import ndimage
 
 from annotate.depth.triangulate import median_depth
-from annotate.depth.views import NEAR
+from annotate.depth.views import NEAR_Z
 from annotate.flow import warping
 from annotate.flow.pairs import PairFlows
 from shared import camera
 from shared.clip import KEY_STRIDE, AnnotatedClip, Flow
 
 MOVING_SHARE = 0.35
-"""An instance seems to move if this share of its pixels does."""
+"""The share of an instance's pixels that must seem to move for the instance to move."""
 WINDOW = 8
-"""The frames before and after one over which an instance is judged. It stays dynamic through a pause of twice as many."""
+"""The radius, in frames, of the window over which an instance is judged. It stays dynamic through a pause twice as long."""
 MAX_DRIFT = 0.25
 """An instance follows the camera if its offset from it changes by less than this share of its distance and of the camera's travel.
 A static object does so only if it is four times as far as the depth network says."""
@@ -72,9 +72,9 @@ class Vote:
         return bool(travel > MAX_DRIFT and drift < MAX_DRIFT * min(travel, 1))
 
     def _speed(self, unit: float) -> Maps:
-        """The motion beyond that of a static point at infinity or at the depth `unit`, over `WINDOW` frames, as in `still_px`.
+        """The residual flow of each pixel over `WINDOW` frames, in the unit of `still_px`.
 
-        The larger of the two counts, so it is small only if the camera does not translate and the pixel really stays.
+        It is the larger of the residuals at infinity and at the depth `unit`: small only if camera and pixel stay in place.
         """
         size, poses = warping.divided(self._flow.forward.shape[1:3], NUM_PIXELS), self._poses
         flow, intrinsics = warping.reduced(self._flow, size), self._intrinsics_at(size).astype(np.float32)
@@ -87,7 +87,7 @@ class Vote:
             other_from_t = (camera.invert(poses[other]) @ poses[t]).astype(np.float32)
             rotated = camera.rays(np.dstack(grid) + camera.CENTER, intrinsics[t]) @ other_from_t[:3, :3].T
             for p_cam in (rotated, rotated + other_from_t[:3, 3] / unit):
-                miss = camera.project(p_cam, intrinsics[other], NEAR) - camera.CENTER - np.dstack(at)
+                miss = camera.project(p_cam, intrinsics[other], NEAR_Z) - camera.CENTER - np.dstack(at)
                 speed[t] = np.maximum(speed[t], np.hypot(miss[..., 0], miss[..., 1]) / abs(other - t))
         return speed * (KEY_STRIDE * max(self._pairs.size) / max(size))
 
@@ -96,7 +96,7 @@ class Vote:
 
 
 def seem_to_move(ids: Ids, count: int, probability: Maps) -> Bool[np.ndarray, " N"]:
-    """For each ID from 0 to `count`, whether enough pixels of its whole track seem to move, even if they get nowhere."""
+    """For each ID from 0 to `count`, whether enough pixels of its whole track seem to move, however short the distance."""
     return np.r_[False, _margins(ids, count, probability).sum(0)[1:] > 0]
 
 

@@ -22,5 +22,5 @@ def in_batches(run: Callable[[slice], Result], count: int, size: int) -> list[Re
         except torch.OutOfMemoryError:
             if end - start == 1:
                 raise
-            size = (end - start) // 2  # tried outside this handler, whose traceback holds the tensors that did not fit
+            size = (end - start) // 2  # retried outside the handler, whose traceback holds the tensors that did not fit
     return results

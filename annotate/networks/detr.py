@@ -51,7 +51,7 @@ class Detr(nn.Module):
         self.model = DetrForObjectDetection(config)
 
     def load_checkpoint(self, weights: Weights) -> "Detr":
-        """Raises InputError if keys or shapes are not those of the published weights."""
+        """Loads the weights. Raises InputError if keys or shapes are not those of the published ones."""
         state, name = read_state_dict(weights)
         own = {_normalized_key(key): key for key in self.model.state_dict()}
         used = {
@@ -61,7 +61,7 @@ class Detr(nn.Module):
         return self
 
     def tune_for_cpu(self) -> None:
-        """Changes the network in place. The heads for boxes and classes stay float32."""
+        """Speeds the network up for a CPU, in place. The heads for boxes and classes stay float32."""
         for layer in list(self.model.modules()):
             if hasattr(layer, "convolution"):
                 _fold_normalization(layer)

@@ -44,7 +44,6 @@ class DINOv2(nn.Module):
 
 
 def patch_embedding(width: int, patch: int) -> nn.Sequential:
-    """One token for each square patch of an RGB image."""
     return nn.Sequential(OrderedDict(proj=nn.Conv2d(3, width, patch, stride=patch)))
 
 

@@ -147,7 +147,6 @@ class Encoded(NamedTuple):
     """The prior's latents, scaled by `LATENT_SCALE`."""
 
     def window(self, start: int, end: int) -> "Encoded":
-        """The frames `start` to `end - 1`."""
         return Encoded(*(part[start:end] for part in self))
 
 

@@ -20,7 +20,7 @@ from annotate.networks.loading import Weights, load_strictly, read_state_dict
 from shared.errors import InputError
 
 TRAINED_AREAS = (250_000, 500_000)
-"""Pixels of the network's input at detail levels 0 and 9."""
+"""The input areas, in pixels, at detail levels 0 and 9."""
 VALID_THRESHOLD = 0.5
 """Raw validity above which a pixel is valid."""
 SOLVER_SIDE = 64
@@ -110,7 +110,7 @@ def check_image(image: Float[Tensor, "B 3 H W"], name: str) -> None:
     height, width = image.shape[2:]
     if min(height, width) < PATCH:
         raise InputError(f"{name} was given {height}×{width} pixels, expected at least {PATCH} a side")
-    if not image.is_cuda and not torch.isfinite(image).all():  # asking would make the host wait for a GPU
+    if not image.is_cuda and not torch.isfinite(image).all():  # this check would wait for the GPU
         raise InputError(f"{name} was given an image with values that are not finite, expected 0..1")
 
 

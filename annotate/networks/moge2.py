@@ -61,7 +61,7 @@ class MoGe2(nn.Module):
 
     @torch.no_grad()
     def tune_for_cpu(self, *, is_float32: bool = True) -> None:
-        """Changes the network in place into one that computes the same faster. In float32 it needs fewer products."""
+        """Speeds the network up for a CPU, in place, without changing its output. In float32 it also saves multiplications."""
         if is_float32:
             self._narrow_last_level()
         if not (is_float32 and winograd.is_fast()):

@@ -38,7 +38,7 @@ class MotionUNet(nn.Module):
 
     def forward(self, seen: Int8[Tensor, "B C h w"]) -> Float[Tensor, "B h w"]:
         """Returns, for each grid point, the log odds that it is dynamic."""
-        levels = [self.into(seen.contiguous(memory_format=torch.channels_last) / cues.UNIT)]
+        levels = [self.into(seen.contiguous(memory_format=torch.channels_last) / cues.INT8_SCALE)]
         for down in self.down:
             levels.append(down(levels[-1]))
         x = levels.pop()

@@ -20,12 +20,10 @@ LATENT_CHANNELS = 4
 
 
 class PointMaps(NamedTuple):
-    """The decoded channels of each frame."""
-
     theta: Float[Tensor, "T 1 H W"]
     log_z: Float[Tensor, "T 1 H W"]
     valid_logit: Float[Tensor, "T 1 H W"]
-    """Above 0 a pixel is valid."""
+    """The logit of validity; positive where a pixel is valid."""
 
 
 class PointmapVAE(nn.Module):
@@ -56,7 +54,7 @@ class PointmapVAE(nn.Module):
         return torch.cat((mean + OFFSET_SCALE * self.encoder(maps), log_variance), dim=1)
 
     def decode(self, latents: Float[Tensor, "T 4 h w"]) -> PointMaps:
-        """The frames of one call see each other, so the result depends on how a video is cut into calls."""
+        """Decodes latents to point maps. The frames of one call attend to each other, so the result depends on the chunking."""
         return PointMaps(*self.decoder(latents))
 
 

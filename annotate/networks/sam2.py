@@ -61,13 +61,13 @@ class Sam2(nn.Module):
         )
 
     def load_checkpoint(self, weights: Weights) -> "Sam2":
-        """Raises InputError if keys or shapes are not those of the published weights."""
+        """Loads the weights. Raises InputError if keys or shapes are not those of the published ones."""
         state, name = read_state_dict(weights)
         load_strictly(self.model, {key: state[key] for key in state if not key.startswith(_VIDEO_ONLY)}, name)
         return self
 
     def tune_for_cpu(self) -> None:
-        """Changes the network in place. The mask decoder stays float32: its layers are too small to gain."""
+        """Speeds the network up for a CPU, in place. The mask decoder stays float32: its layers are too small to gain."""
         positions = self.model.vision_encoder.neck.position_encoding
         positions.forward = functools.cache(positions.forward)  # they depend only on the size of a level
         if int8.is_fast():

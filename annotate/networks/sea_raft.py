@@ -75,7 +75,7 @@ class SeaRAFT(nn.Module):
 
     def prepare(self, image: Num[Tensor, "B 3 H W"], scale: int) -> Float[Tensor, "B 3 H8 W8"]:
         """The network's input: the image scaled, in -1..1, and padded to multiples of 8 by repeating the border."""
-        if image.is_floating_point() and not torch.isfinite(image).all():  # asking makes the host wait for a GPU
+        if image.is_floating_point() and not torch.isfinite(image).all():  # this check waits for the GPU
             raise InputError("SEA-RAFT was given an image with values that are not finite, expected 0..255")
         image = image.to(self.init_conv.weight.dtype)
         if scale:

@@ -157,7 +157,7 @@ class Client:
         self._lock = threading.Lock()
 
     def load(self, name: str, load: Callable[[], Any]) -> Any:
-        """The model of the host, or else one of this worker's own."""
+        """Returns a proxy of the host's model; loads the model in this worker if the host does not have it."""
         return self.ask(name, ()) or load()
 
     def ask(self, model: str, calls: Calls) -> Any:

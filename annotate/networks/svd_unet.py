@@ -57,7 +57,7 @@ class SVDUNet(UNetSpatioTemporalConditionModel):
         images: Float[Tensor, "B T E"],
         time_ids: Float[Tensor, "B 3"],
     ) -> Float[Tensor, "B T 4 h w"]:
-        """`images` are CLIP embeddings; `time_ids` are frame rate, motion bucket and noise augmentation."""
+        """The UNet's prediction. `images` are CLIP embeddings; `time_ids` are frame rate, motion bucket and noise augmentation."""
         self._images = images.flatten(0, 1)[:, None]
         return super().forward(sample, timestep, images[:, :1], time_ids, return_dict=False)[0]
 

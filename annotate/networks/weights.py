@@ -65,11 +65,11 @@ class Network:
     source: str
     """A hub id (owner/name), the path of a file, or a URL."""
     file: str = "model.safetensors"
-    """Its path in the hub repository; for a URL, its path in `cache`."""
+    """The path of the weights in the hub repository; for a URL, their path in `cache`."""
     companions: tuple[str, ...] = ()
     """Small files of the same hub repository that are loaded with it."""
     cache: Path | None = None
-    """For an external model, the only folder in which it looks. For a hub id, it has the layout of the hub's cache."""
+    """The only folder in which an external model looks for its weights. For a hub id, it has the layout of the hub's cache."""
     other_file: str | None = None
     """Another official name of the same weights. It is used if it is beside `place`, but never downloaded."""
     revision: str | None = None
@@ -80,7 +80,7 @@ class Network:
     build: Callable[[], Loadable] | None
     """Builds the network without weights; None if transformers or an external model loads them."""
     is_pretrained: bool = False
-    """It is a whole repository that transformers loads. Its path is then a folder, as `save_pretrained` writes one."""
+    """Whether transformers loads the whole repository. The path is then a folder, as `save_pretrained` writes one."""
 
     @property
     def is_url(self) -> bool:
@@ -112,7 +112,7 @@ class HasNetworks(Protocol):
 
 @runtime_checkable
 class HasStages(Protocol):
-    """An annotator. Each of its stages names the weights that it downloads."""
+    """An annotator whose stages name the weights that they download."""
 
     def stages(self, key: str) -> tuple[Any, ...]: ...
 
@@ -169,7 +169,7 @@ def _find_pretrained(network: Network) -> Path | None:
 
 
 def files_at(path: Path) -> list[Path]:
-    """The files of weights at a path that `find` returned, or in a model's folder; none if one of its shards is missing."""
+    """The weight files at a path that `find` returned, or in a model's folder; none if a file of a split checkpoint is missing."""
     if not path.is_dir():
         return [path]
     for name in ("model.safetensors", "pytorch_model.bin"):

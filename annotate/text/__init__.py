@@ -1,1 +1,1 @@
-"""Captions, and embeddings that can be searched with text. A model that fails on a clip costs its own label, never the clip."""
+"""Captions, and embeddings that can be searched with text. If such a model fails on a clip, the clip only lacks that label."""

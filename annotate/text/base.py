@@ -67,7 +67,7 @@ class Describer(Annotator):
 
     @abstractmethod
     def load_model(self) -> Describe:
-        """Raises InputError, one sentence, if the model cannot be loaded."""
+        """Loads the model. Raises InputError, one sentence, if that fails."""
 
     @abstractmethod
     def failed(self) -> dict[str, Any]:

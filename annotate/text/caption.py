@@ -24,7 +24,7 @@ class Captioner(Describer):
     )
     """The text that follows the frames. It need not ask for camera motion, which `camera_motion` has from the poses."""
     max_tokens: Annotated[int, Field(ge=1)] = 96
-    """A longer answer is cut off after its last whole sentence."""
+    """The most tokens of an answer. A longer one is cut off after its last whole sentence."""
 
     @abstractmethod
     def load_answer(self) -> Answer:

@@ -85,10 +85,10 @@ class _Client:
             raise InputError(f"{KEY_VARIABLE} holds non-ASCII or unprintable characters; set it again")
         self._sampling: dict[str, Any] = {"max_tokens": config.max_tokens, "temperature": 0}
         self._is_down = False
-        """After the patience has run out, each clip gets one attempt until the server is back, so that labeling continues."""
+        """True once `patience_s` has run out. Each clip then gets one attempt until the server is back, so labeling continues."""
 
     def __call__(self, frames: Frames) -> tuple[str, bool]:
-        """Raises InputError, one sentence without the key, if the server gives no answer."""
+        """Asks the server for a caption. Raises InputError, one sentence without the API key, if it gives no answer."""
         images = [{"type": "image_url", "image_url": {"url": _data_url(frame)}} for frame in frames]
         message = {"role": "user", "content": [*images, {"type": "text", "text": self._config.prompt}]}
         data = self._complete({"model": self._config.model, "messages": [message]})

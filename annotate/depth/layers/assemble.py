@@ -9,7 +9,7 @@ from jaxtyping import Bool, Float32
 
 from annotate.depth import witness
 from annotate.depth.layers import bodies, correction, static
-from annotate.depth.layers.trust import EDGE, HALO, measure_blur
+from annotate.depth.layers.trust import EDGE_STEP, HALO_SHARE, measure_blur
 from annotate.depth.triangulate import Triangulation
 from annotate.depth.views import Map, PosedFrames, to_log
 from annotate.flow import warping
@@ -20,16 +20,16 @@ from shared.geometry.nearest import nearest
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Layered:
     z: Float32[np.ndarray, "T H W"]
-    """In the unit of the cameras; 0 where there is none."""
+    """Depth in the unit of the cameras; 0 where there is none."""
     sigma: Float32[np.ndarray, "T h w"]
     """The standard deviation of ln z, on the grid of the triangulation."""
     log_unit: float
-    """ln of the network's units in one unit of the cameras."""
+    """The logarithm of the scale from the cameras' unit to the network's."""
     scores: dict[str, float]
 
 
 def build(clip: AnnotatedClip, seen: Float32[np.ndarray, "K H W"], found: Triangulation) -> Layered:
-    """`seen` is the network's z in the frames of the triangulation, 0 where it gave none."""
+    """Builds the depth of all frames from `seen`: the network's z in the triangulated frames, 0 where it gave none."""
     assert clip.cameras is not None
     assert clip.motion is not None
     assert clip.flow is not None
@@ -76,21 +76,21 @@ def _without_depth(
 
 
 def _sharpen(log_z: Map) -> Map:
-    """A network smears depth edges into points that float between near and far: they take the depth of the closer of the two."""
+    """Removes flying pixels at depth edges, in place: each takes the depth of the neighbor that is closer to it in depth."""
     for rows in (log_z, log_z.T):  # along one axis at a time, or the corners where three surfaces meet would count too
         near, far, between = np.minimum(rows[:-2], rows[2:]), np.maximum(rows[:-2], rows[2:]), rows[1:-1]
-        floats = np.minimum(between - near, far - between) > EDGE / 2
+        floats = np.minimum(between - near, far - between) > EDGE_STEP / 2
         between[floats] = np.where(2 * between < near + far, near, far)[floats]
     return log_z
 
 
 def _cut_out(log_z: Map, moving: Bool[np.ndarray, "h w"], empty: Bool[np.ndarray, "h w"], blur: float) -> Map:
     """The static scene alone: without the bodies, and without the halo of pixels that a network's blur pulls towards them."""
-    kernel = np.ones((2 * round(blur * HALO * max(log_z.shape)) + 1,) * 2, np.uint8)
+    kernel = np.ones((2 * round(blur * HALO_SHARE * max(log_z.shape)) + 1,) * 2, np.uint8)
     around = cv2.dilate(moving.view(np.uint8), kernel) > 0
     scene = np.where(moving | empty, np.float32(np.nan), log_z)
     halo, beyond = nearest(np.isfinite(scene) & ~around, np.isfinite(scene) & around)
-    scene[halo] = np.where(scene[halo] < scene[beyond] - EDGE, np.nan, scene[halo])
+    scene[halo] = np.where(scene[halo] < scene[beyond] - EDGE_STEP, np.nan, scene[halo])
     return scene
 
 
@@ -105,7 +105,7 @@ def _fill(values: Map, default: float) -> Map:
 def _spread_sigma(
     sigma: Float32[np.ndarray, "K h w"], frames: list[int], clip: AnnotatedClip
 ) -> Float32[np.ndarray, "T h w"]:
-    """The standard deviation in all frames: flow carries it from the seen ones."""
+    """Propagates the standard deviation of ln z along the flow, from the seen frames to all frames."""
     assert clip.flow is not None
     spread = np.full((len(clip.rgb), *sigma.shape[1:]), correction.NETWORK_SIGMA, np.float32)
     spread[frames] = sigma

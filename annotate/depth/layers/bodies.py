@@ -1,7 +1,7 @@
-"""The layers of the instances that move. Each has a distance in every frame, and a shape around that distance.
+"""The depth of bodies (dynamic instances). Each has a distance in every frame, and a shape relative to that distance.
 
-A network knows where a body is far better than where its parts are. So the distance is solved from all that speaks of it (see
-`distance`), and the shape is steadied along the flow (see `shape`). Both are smoothed as the network flickers (see `trust`).
+A network estimates a body's distance far better than its shape. So the distance is solved from all measurements (see `distance`),
+and the shape is smoothed along the flow (see `shape`). The more the network flickers, the more both are smoothed (see `trust`).
 """
 
 from collections.abc import Iterator
@@ -25,15 +25,15 @@ from shared.geometry.nearest import nearest
 from shared.geometry.solver import cauchy_weight
 
 MIN_PIXELS = 200
-"""Dynamic pixels outside all instances make a body if so many of them hang together in space and time."""
-RELIEF = 0.4
-"""How far a network that blurs its edges may put a limb before or behind its body, in sizes: the square root of the body's area."""
-DRIFT = 0.06
-"""The standard deviation by which a part moves along the line of sight within its body, in sizes after one second."""
+"""The fewest dynamic pixels outside all instances, connected in space and time, that count as a body."""
+MAX_RELIEF = 0.4
+"""The largest depth offset of a limb from its body, for a blurry network. The unit is the square root of the body's area."""
+DRIFT_SIGMA = 0.06
+"""The standard deviation of a part's motion in depth relative to its body, in body sizes after one second."""
 BOUNDARY_PX = 4.0
-"""Over this width a network that blurs its edges mixes a body with the background, and one part with the next."""
+"""The width, in pixels, over which a blurry network mixes a body with the background, and one part with the next."""
 MAX_TOUCHING = 0.1
-"""A body with other bodies along a larger share of its boundary may be covered by them."""
+"""The share of a body's boundary along other bodies above which it may be occluded."""
 _STEPS = ((-2, 0), (2, 0), (0, -2), (0, 2))
 
 Mask = Bool[np.ndarray, "h w"]
@@ -41,15 +41,15 @@ Mask = Bool[np.ndarray, "h w"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Evidence:
-    """What is known of depth before the instances have any. All is ln z."""
+    """The measurements from which the depth of the bodies is solved. All depth is ln z."""
 
     frames: list[int]
     network: Float32[np.ndarray, "K H W"]
     """The network's ln z in `frames`, in its own unit."""
     scales: Float32[np.ndarray, " K"]
-    """The offset of ln z that brings each of these frames to the unit of the cameras."""
+    """The offset of ln z that brings each seen frame to the unit of the cameras."""
     gains: Float32[np.ndarray, "K h w"]
-    """What the static layer gained over the network in all, on a coarse grid; NaN outside it."""
+    """The total correction of the network's ln z on the static scene, on a coarse grid; NaN elsewhere."""
     blur: float
     """How blurred the network's depth edges are, 0 to 1."""
     flicker: float
@@ -99,10 +99,10 @@ def paint(
     for patch in patches:
         sizes[patch.t, patch.number] = np.sqrt(patch.mask.sum()) / clip.cameras.intrinsics[patch.t, 0]
 
-    medians, measured = _read_bodies(patches, known, np.where(deforms, RELIEF * sizes.astype(float), np.inf))
+    medians, measured = _read_bodies(patches, known, np.where(deforms, MAX_RELIEF * sizes.astype(float), np.inf))
     whole = np.stack([shape + medians[t][ids[t]] for t, shape in zip(known.frames, measured)])
     flicker = trust.measure_flicker(whole, known.frames, ids, clip, known.flicker)
-    drift = (sizes * DRIFT) ** 2 / np.float32(clip.fps)
+    drift = (sizes * DRIFT_SIGMA) ** 2 / np.float32(clip.fps)
     shapes, shifts = smooth(dict(zip(known.frames, measured)), flicker.shape, drift, ids, clip.flow)
 
     sightings: dict[int, dict[int, distance.Sighting]] = {}
@@ -126,7 +126,7 @@ def paint(
 def _read_bodies(
     patches: list[_Patch], known: Evidence, reliefs: Float64[np.ndarray, "T I"]
 ) -> tuple[Float32[np.ndarray, "T I"], Float32[np.ndarray, "K H W"]]:
-    """What the network says: the distances by frame and ID, in the unit of the cameras; and the shapes. NaN where it is silent."""
+    """The network's distances by frame and ID, in the unit of the cameras, and its shapes; NaN where it gave no depth."""
     medians, shapes = np.full(reliefs.shape, np.nan, np.float32), np.full(known.network.shape, np.nan, np.float32)
     for patch in patches:
         if patch.t in known.frames:
@@ -140,7 +140,7 @@ def _read_bodies(
 def _solve_distances(
     sightings: dict[int, dict[int, distance.Sighting]], cameras: Cameras, fps: float, flicker: float
 ) -> dict[int, dict[int, float]]:
-    """ln z of each body by frame. One that the network never saw, such as a ball, is as far as a body that it touches."""
+    """ln z of each body by frame. A body that the network never saw, such as a ball, takes the distance of one that it touches."""
     unseen = [number for number, seen in sightings.items() if all(np.isnan(one.network) for one in seen.values())]
     solved = {
         number: distance.solve(seen, cameras, fps, flicker)
@@ -165,8 +165,8 @@ def _find_patches(ids: Int32[np.ndarray, "T H W"]) -> Iterator[_Patch]:
 def _read_network(log_z: Map, mask: Mask, relief: float, blur: float) -> tuple[float, Map]:
     """The distance and the shape that a network gives a body.
 
-    As far as it blurs its edges, only the interior is read, smoothed, and kept within `relief`. With sharp edges a mask may be too
-    large or too small: each pixel keeps its own depth.
+    For a blurry network, only the interior is read, smoothed, and clamped to `relief`. For a sharp one, each pixel keeps its own
+    depth, because the mask may be too large or too small.
     """
     inside = cv2.distanceTransform(np.pad(mask.view(np.uint8), 1), cv2.DIST_L2, 3)[1:-1, 1:-1]
     interior = (inside >= min(BOUNDARY_PX * blur, inside.max() / 2)) & np.isfinite(log_z)
@@ -187,7 +187,7 @@ def _read_network(log_z: Map, mask: Mask, relief: float, blur: float) -> tuple[f
 
 
 def _local_gain(known: Evidence, k: int, log_z: float, box: tuple[slice, slice]) -> float:
-    """What the static scene gained around a body and at its depth. The body gains the same, so that it stays on the ground."""
+    """The correction of ln z of the static scene near a body. The body gets the same correction, so that it stays on the ground."""
     gains, size = known.gains[k] - known.scales[k], known.network.shape[1:]
     (network,) = warping.resized(known.network[k : k + 1], gains.shape, cv2.INTER_NEAREST_EXACT)
     reach, step = max(side.stop - side.start for side in box) // 2 + 16, size[0] / len(gains)
@@ -197,7 +197,7 @@ def _local_gain(known: Evidence, k: int, log_z: float, box: tuple[slice, slice])
 
 
 def _sight(patch: _Patch, ids: Int32[np.ndarray, "h w"], scene: Map, network: float) -> distance.Sighting:
-    """What one frame shows of a body's distance."""
+    """Collects one frame's measurements of a body's distance."""
     rows, columns = (indices + side.start for indices, side in zip(np.nonzero(patch.mask), patch.box))
     height, width = ids.shape
     is_cut = min(rows[0], columns.min()) < 2 or rows[-1] >= height - 2 or columns.max() >= width - 2

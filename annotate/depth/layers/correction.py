@@ -20,15 +20,15 @@ NETWORK_SIGMA = 0.15
 SCALE_SIGMA, ANCHOR_SIGMA, LINK_SIGMA = 0.15, 0.06, 0.04
 """Standard deviations of a frame's scale: around the clip's, by triangulation at best, and relative to another frame."""
 FLOW_BIAS = 5.0
-"""The errors of flow and poses are shared by neighbors and do not average out: they are this many times the flow's residual."""
+"""The factor from the flow's residual to its true error. Neighbors share the errors of flow and poses, which do not average out."""
 RADII = (0.2, 0.04, 0.012)
-"""The correction is found from coarse to fine, over these shares of the long side."""
-LAYER = 0.4
-"""Points share a correction if their ln z differs by less than about this."""
+"""The radii over which the correction is smoothed, from coarse to fine, as shares of the long side."""
+LOG_Z_BIN = 0.4
+"""The bin width of the bilateral grid, in ln z. Points share a correction if their depths differ by less than about this."""
 GAPS = (1, 4)
-"""A correction is tested on the frames that are this far before and after its own."""
+"""The distances in frames to the earlier and later frames on which a correction is tested."""
 CLEAR_GAIN = 0.06
-"""A correction counts fully where it lowers the color differences by this share."""
+"""The relative drop in photometric error at which a correction is applied in full."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -38,11 +38,11 @@ class Corrected:
     sigma: Float32[np.ndarray, "K h w"]
     """The standard deviation of `log_z`."""
     scales: Float32[np.ndarray, " K"]
-    """What each frame's ln z gained as a whole."""
+    """The offset of ln z that brings each frame to the unit of the cameras."""
 
 
 def correct(log_z: static.Maps, frames: Sequence[int], found: Triangulation, views: PosedFrames) -> Corrected:
-    """`views` are twice as fine as the grid or more, so that they show what a correction changes."""
+    """Corrects the scale and the shape of each frame's ln z. `views` test the change, and need twice the grid's resolution."""
     precision = found.precision * (np.isfinite(log_z) & ~found.is_outlier) / np.float32(FLOW_BIAS**2)
     anchors, certainty = _triangulate_scales(log_z, found.inverse_depth, precision)
     scales = _solve_scales(log_z, frames, anchors, certainty, views.resize(log_z.shape[1:]))
@@ -59,7 +59,7 @@ def correct(log_z: static.Maps, frames: Sequence[int], found: Triangulation, vie
 def _triangulate_scales(
     log_z: static.Maps, inverse_depth: static.Maps, precision: static.Maps
 ) -> tuple[Float32[np.ndarray, " K"], Float32[np.ndarray, " K"]]:
-    """What each frame's ln z must gain to agree with triangulation, and how certain that is: 0 to 1."""
+    """The offset of each frame's ln z that aligns it with triangulation, and its confidence from 0 to 1."""
     z = np.exp(np.nan_to_num(log_z))
     ratios, weights = inverse_depth * z, precision / z**2
     overall = weighted_median(ratios[:, ::2, ::2], weights[:, ::2, ::2])
@@ -109,7 +109,7 @@ def _fuse(log_z: Map, inverse_depth: Map, precision: Map) -> tuple[Map, Map]:
 
 
 def _confirm(log_z: Map, change: Map, t: int, views: PosedFrames) -> Map:
-    """0 to 1: how far the frames around frame t are warped better with this change than without it."""
+    """A weight from 0 to 1 for a change of frame t's depth: how much it lowers the photometric error in the neighboring frames."""
     fine = [cv2.resize(one, views.size[::-1], interpolation=cv2.INTER_NEAREST_EXACT) for one in (log_z, log_z + change)]
     costs = np.zeros((2, *views.size), np.float32)
     for other in (t + sign * gap for gap in GAPS for sign in (-1, 1)):
@@ -126,7 +126,7 @@ def _blur_by_depth(values: tuple[np.ndarray, ...], log_z: Map, radius: float) ->
     """The mean of each map over the neighbors at a similar depth: a bilateral grid with linear weights."""
     side = 2 * round(radius * max(log_z.shape)) + 1
     low, high = np.percentile(log_z[::2, ::2], (1, 99))
-    level = (log_z.clip(low, high) - low) / LAYER
+    level = (log_z.clip(low, high) - low) / LOG_Z_BIN
     out = np.zeros((len(values) + 1, *log_z.shape), np.float32)
     for layer in range(int(level.max()) + 2):
         share = np.maximum(1 - np.abs(level - layer), 0).astype(np.float32)

@@ -18,14 +18,14 @@ from shared.clip import Cameras
 from shared.geometry.solver import cauchy_weight
 
 GROUND_SIGMA = 0.25
-"""How far a body's lowest point is before or behind it, as in a stride, in sizes of the body. So far walkers gain most from it."""
+"""The standard deviation of the depth of a body's lowest point from its distance, as in a stride, in body sizes."""
 CORRELATED_S = 0.4
-"""The time for which a measurement keeps its error."""
-CONTACT = 0.15
-"""A body stands on the ground if their ln z differ by less than about this."""
-ACCELERATION = 1.5
+"""The correlation time of a measurement's error, in seconds."""
+CONTACT_SIGMA = 0.15
+"""The standard deviation of ln z between a body and the ground on which it stands."""
+ACCELERATION_SIGMA = 1.5
 """The standard deviation of a body's acceleration in depth, in its sizes per second squared. A person's size is about 0.8 m."""
-SPEED = 8.0
+SPEED_SIGMA = 8.0
 """The standard deviation of a body's speed in depth, in its sizes per second. It only matters if one frame gives the distance."""
 ITERATIONS = 5
 
@@ -34,24 +34,24 @@ Vector = Float64[np.ndarray, " F"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Sighting:
-    """A body in one frame. Depth is ln z in the unit of the cameras, NaN where it is not known."""
+    """The measurements of one body in one frame. Depth is ln z in the unit of the cameras, NaN where it is not known."""
 
     center: Float64[np.ndarray, " 2"]
     size_px: float
-    """The square root of its area."""
+    """The square root of the mask's area."""
     is_whole: bool
-    """False if the border of the frame cuts it, or another body may cover it."""
+    """False if the frame's border cuts the body, or another body may occlude it."""
     touches: int = 0
-    """The ID of the body that it touches most, if it may be covered."""
+    """The ID of the body that touches this one most, if it may occlude it."""
     network: float
     ground: float
-    """The static scene right below it."""
+    """ln z of the static scene right below the body."""
     ground_slope: float
-    """By how much the ground's ln z grows with each row upwards."""
+    """The slope of the ground's ln z per image row, upwards."""
     behind: float
-    """The static scene that it covers."""
+    """ln z of the static scene behind the body."""
     step: float = np.nan
-    """The change to the next frame, by the flow."""
+    """The change of the body's ln z to the next frame, measured by flow."""
     step_sigma: float = np.nan
 
 
@@ -88,12 +88,12 @@ def solve(seen: Mapping[int, Sighting], cameras: Cameras, fps: float, flicker: f
     is_ground = (of["ground_slope"] > 0) & of["is_whole"]
     compared = is_ground & known if (is_ground & known).any() else is_ground
     gap = np.median((of["ground"] - start[at])[compared]) if compared.any() else np.inf
-    contact = cauchy_weight(np.array([gap**2]), CONTACT).item() ** 2
+    contact = cauchy_weight(np.array([gap**2]), CONTACT_SIGMA).item() ** 2
     steps = np.isfinite(of["step"])
     measured = [
         measure(known, 0, anchor, sigma),
         measure(is_ground, eye[-1], of["ground"], np.hypot(GROUND_SIGMA * size, 2 * of["ground_slope"]), contact),
-        _Rows(matrix=eye[-1:], target=np.zeros(1), sigma=CONTACT),
+        _Rows(matrix=eye[-1:], target=np.zeros(1), sigma=CONTACT_SIGMA),
         _Rows(matrix=eye[at[steps] + 1] - eye[at[steps]], target=of["step"][steps], sigma=of["step_sigma"][steps]),
     ]
     motion = _MotionPrior(frames, at, of["center"], cameras, fps, size=float(np.median(size * np.exp(start[at]))))
@@ -111,7 +111,7 @@ def solve(seen: Mapping[int, Sighting], cameras: Cameras, fps: float, flicker: f
 
 
 class _MotionPrior:
-    """A body accelerates little along the line of sight. The camera may shake."""
+    """The prior that a body accelerates little along the line of sight, even if the camera shakes."""
 
     def __init__(
         self, frames: np.ndarray, at: np.ndarray, centers: np.ndarray, cameras: Cameras, fps: float, size: float
@@ -128,14 +128,14 @@ class _MotionPrior:
 
     def linearize(self, unknowns: np.ndarray) -> tuple[_Rows, ...]:
         # White noise: the steps of one correlated stretch add up to the variance of one.
-        acceleration = ACCELERATION * np.sqrt(max(1, CORRELATED_S * self._fps)) / self._fps**2
+        acceleration = ACCELERATION_SIGMA * np.sqrt(max(1, CORRELATED_S * self._fps)) / self._fps**2
         return (
             self._difference(unknowns, 2, acceleration, 1.0),
-            self._difference(unknowns, 1, SPEED / self._fps, 1 / len(self._rays)),
+            self._difference(unknowns, 1, SPEED_SIGMA / self._fps, 1 / len(self._rays)),
         )
 
     def _difference(self, unknowns: np.ndarray, order: int, sigma: float, weight: float) -> _Rows:
-        """The difference of this order of the body's positions, along the line of sight, is 0."""
+        """The rows that pull a finite difference of the body's positions along the line of sight to 0: speed or acceleration."""
         arms = np.exp(unknowns[:-1, None]) * self._rays
         difference = np.diff(np.eye(len(arms)), order, axis=0)
         sight = self._sight[order // 2 :][: len(difference)]

@@ -15,8 +15,8 @@ from shared.clip import Flow
 from shared.geometry.nearest import box_of, nearest
 from shared.geometry.solver import cauchy_weight
 
-SAME_PART = 8.0
-"""An estimate that is many more standard deviations from the network's is of another part, which has covered or uncovered it."""
+OUTLIER_SIGMAS = 8.0
+"""The Cauchy scale, in standard deviations, beyond which a carried shape is dropped because another part now shows there."""
 
 Estimate = Float32[np.ndarray, "_ 2"]
 """For the pixels of a frame's bodies, row by row: the shape and its precision, which is 0 where nothing is known."""
@@ -29,10 +29,10 @@ def smooth(
     ids: Int32[np.ndarray, "T H W"],
     flow: Flow,
 ) -> tuple[list[Float32[np.ndarray, " _"]], Float32[np.ndarray, "T I"]]:
-    """The shape at the pixels of each frame's bodies, row by row; and by frame and ID, what moved from it into the distance.
+    """Returns the smoothed shape at each frame's body pixels, row by row, and the offsets to add to the distances by frame and ID.
 
-    `drift` is its variance over one step. A body's median jumps with its pose and its mask, so each measured shape is first shifted
-    onto the one that flow has carried there. The distance is then that of the same points in all frames.
+    `drift` is the shape's variance over one step. A body's median jumps with its pose and its mask, so each measured shape is first
+    shifted onto the one that flow has carried there. The distance then refers to the same points in all frames.
     """
     shifts = np.zeros_like(drift)
     own = [np.zeros((np.count_nonzero(one), 2), np.float32) for one in ids]
@@ -52,7 +52,7 @@ def smooth(
                 own[t][:, 0] -= shifts[t][owner]
             variance = noise**2 + 1 / (carried[:, 1] + 1e-6)
             surprise = (own[t][:, 1] > 0) * (carried[:, 0] - own[t][:, 0]) ** 2 / variance
-            carried[:, 1] *= cauchy_weight(surprise, SAME_PART) ** 2
+            carried[:, 1] *= cauchy_weight(surprise, OUTLIER_SIGMAS) ** 2
             filtered, totals[t] = _fuse(own[t], carried), _fuse(totals[t], carried)
     return [total[:, 0] for total in totals], shifts
 
@@ -68,7 +68,7 @@ def _carry(before: Estimate, ids: Int32[np.ndarray, "T H W"], flow: Flow, t: int
     if not len(before) or not here.any():
         return np.zeros((np.count_nonzero(here), 2), np.float32)
     box = box_of(here | (ids[t - sign] > 0))
-    here, now, then = here[box], ids[t][box], np.pad(ids[t - sign][box], 1)  # beyond the box is no body
+    here, now, then = here[box], ids[t][box], np.pad(ids[t - sign][box], 1)  # there is no body outside the box
     image = np.zeros((*then.shape, 3), np.float32)
     image[then > 0] = np.column_stack((before[:, 0] * before[:, 1], before[:, 1], np.ones_like(before[:, 1])))
     rows, columns = np.nonzero(here)

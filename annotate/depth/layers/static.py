@@ -20,19 +20,19 @@ from shared.geometry.nearest import nearest
 from shared.geometry.solver import cauchy_weight
 
 MAX_ANCHORS = 13
-"""The seen frames that make up the surface, at most. Every seen frame is compared with each of them."""
+"""The most anchors: seen frames from which the surface is fused. Every seen frame is compared with each anchor."""
 SAME_SURFACE = 0.2
-"""Two estimates of ln z that differ by much more than this are of different surfaces; twice this, if their colors agree."""
-TOLERANCE = 8.0
-"""The difference of ln z that separates two surfaces of a steady network, in standard deviations of its flicker."""
+"""The difference of ln z above which two estimates belong to different surfaces. It is doubled where their colors agree."""
+OUTLIER_SIGMAS = 8.0
+"""The outlier threshold for merging depth maps, in standard deviations of the network's flicker."""
 WINDOW_PX = 9
 """The side of the window whose colors choose between two surfaces."""
-FADE = 0.06
+FADE_SHARE = 0.06
 """The share of the long side over which a warped map fades out."""
 COLOR_NOISE = 10.0
-"""Gray levels by which two frames may differ at the same point."""
+"""The expected photometric error of a point between two frames, in gray levels."""
 MAX_SOURCES = 6
-"""The seen frames in which a pixel's surface is looked for."""
+"""The most seen frames that are searched for the depth of an occluded pixel."""
 NUM_PIXELS = 240 * 384
 """The approximate number of pixels of the grid on which depth is carried. Warping blurs finer detail."""
 
@@ -41,23 +41,23 @@ Maps = Float32[np.ndarray, "K h w"]
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Pair:
-    """The points of one seen frame as another shows them. All is 0 where it does not."""
+    """The points of one seen frame, projected into another. All maps are 0 where the other frame does not show them."""
 
     growth: Map
-    """By how much the points' ln z is larger in the other camera."""
+    """The points' ln z in the other camera, minus that in their own."""
     offset: Map
-    """By how much the other frame's own ln z exceeds that of the carried points."""
+    """The other frame's own ln z, minus that of the projected points."""
     agreement: Map
-    """0 to 1: whether their colors are the same in both."""
+    """The photometric consistency of the points in the two frames, from 0 to 1."""
 
 
 def choose_anchors(count: int, most: int = MAX_ANCHORS) -> list[int]:
-    """Indices of evenly spaced frames among so many."""
+    """At most `most` evenly spaced indices below `count`."""
     return pick_evenly(list(range(count)), most)
 
 
 def compare_pairs(log_z: Maps, frames: Sequence[int], views: PosedFrames) -> Iterator[tuple[int, int, Pair]]:
-    """Each of these frames with each anchor, by their indices."""
+    """Yields (frame index, anchor index, `Pair`) for each seen frame and each other anchor."""
     for k, other in product(range(len(frames)), choose_anchors(len(frames))):
         if k != other:
             at, expected = views.project(log_z[k], frames[k], frames[other])
@@ -68,14 +68,14 @@ def compare_pairs(log_z: Maps, frames: Sequence[int], views: PosedFrames) -> Ite
 
 
 def merge(log_z: Maps, frames: Sequence[int], views: PosedFrames) -> tuple[Maps, float]:
-    """The depth of each of these frames as the mean of what all anchors say of its points; and the flicker that this removes.
+    """Averages each seen frame's depth with that of the anchors. Also returns the standard deviation of the network's flicker.
 
-    What differs by much more than the flicker is another surface, such as a hand that its mask has missed, and is left as it is.
+    An estimate that is off by far more than the flicker is of another surface, such as a hand outside its mask, and is ignored.
     """
     pairs = list(compare_pairs(log_z, frames, views))
     offsets = np.concatenate([[], *(pair.offset[pair.agreement > 0.5][::7] for *_, pair in pairs)])
     flicker = deviation(offsets / np.sqrt(2)) if len(offsets) else MAX_FLICKER
-    tolerance = min(TOLERANCE * flicker, 2 * SAME_SURFACE)
+    tolerance = min(OUTLIER_SIGMAS * flicker, 2 * SAME_SURFACE)
     total, weights = np.zeros_like(log_z), np.full_like(log_z, 0.01)
     weights[choose_anchors(len(frames))] = 1
     for k, _, pair in pairs:
@@ -89,7 +89,7 @@ def merge(log_z: Maps, frames: Sequence[int], views: PosedFrames) -> tuple[Maps,
 def carry(
     log_z: Float32[np.ndarray, "K H W"], frames: Sequence[int], views: PosedFrames, wanted: Bool[np.ndarray, "T H W"]
 ) -> Iterator[Map]:
-    """The depth of every frame from that of these, at least at the `wanted` pixels.
+    """Warps the depth of `frames` into every frame, at least at the `wanted` pixels.
 
     A frame takes it from the seen frames before and after it. What they do not show, because an instance covers it or it is out of
     view, comes from other seen frames, and last from the nearest pixel that is known.
@@ -135,10 +135,10 @@ def _interpolate(log_z: Float32[np.ndarray, "2 H W"], frames: Sequence[int], t: 
 
 def _log_cover(log_z: Map) -> Map:
     """The ln of a weight that fades towards the holes and the border of a warped map, so that they leave no seam."""
-    side = 2 * round(FADE * max(log_z.shape)) + 1
+    side = 2 * round(FADE_SHARE * max(log_z.shape)) + 1
     return np.log((2 * cv2.blur(np.isfinite(log_z).astype(np.float32), (side, side)) - 1).clip(0.01))
 
 
 def _agreement(views: PosedFrames, t: int, other: int, at: warping.Coordinates) -> Map:
-    """0 to 1: how much the surroundings of each pixel of frame t look like those of these coordinates in another frame."""
+    """The photometric consistency, from 0 to 1, of the window around each pixel of frame t with that at `at` in another frame."""
     return cauchy_weight(cv2.blur(views.compare_colors(t, other, at), (3, 3)) ** 2, COLOR_NOISE)

@@ -1,4 +1,4 @@
-"""How a rigid body's distance changes from one frame to the next: by the rigid motion of its shape that explains its flow.
+"""Measures a rigid body's change of distance between adjacent frames, by fitting a rigid motion to its flow.
 
 Its image grows as it approaches. Flow shows that far more precisely than a network's depth does.
 """
@@ -16,15 +16,15 @@ from shared.geometry.solver import cauchy_weight
 MARGIN = 0.2
 """The share of a mask's radius along its boundary in which flow mixes the body with the background."""
 INDEPENDENT_POINTS = 16
-"""The errors of neighboring flow vectors are shared, so all of a body's count as so many."""
+"""The number of independent measurements that a body's flow counts as, because neighboring vectors share their errors."""
 MIN_NOISE_PX = 0.02
 RIGID_SHARE = 0.95
-"""The noise is the residual within which this share of the points stays, so it is large if only a part of the body is rigid."""
+"""The quantile of the residuals that is taken as the noise. It is high, so that a partly rigid body gets a large noise."""
 ROTATION_SIGMA = 0.05
 """The standard deviation of a body's rotation in one step, in radians. It decides where a rotation and a translation look alike."""
 RELIEF_BIAS = 7.0
-"""Where the frame cuts a long body, parts of it come into view and leave it, so its median does not follow its points. A step is
-then off by this many times itself, for each unit by which the body's ln z spreads."""
+"""The relative error of a step per unit of spread in the body's ln z, if the frame's border cuts the body. Parts of it then enter
+and leave the view, so its median does not follow its points."""
 
 
 def measure_step(
@@ -60,7 +60,7 @@ def _sample_interior(mask: Bool[np.ndarray, "H W"]) -> warping.Coordinates:
 def _fit_motion(
     points: Float64[np.ndarray, "N 3"], target: Float64[np.ndarray, "N 2"], focal_px: float
 ) -> tuple[Float64[np.ndarray, "N 3"], float]:
-    """Moves the points onto these rays by robust Gauss-Newton. Also returns the standard deviation of their ln z."""
+    """Fits a rigid motion of the points to the target rays by robust Gauss-Newton. Also returns the standard deviation of ln z."""
     prior, total = np.diag([ROTATION_SIGMA**-2] * 3 + [1e-6] * 3), np.zeros(6)
     hessian = prior
     for iteration in range(4):

@@ -15,17 +15,17 @@ from annotate.flow.pairs import read
 from shared import camera
 from shared.clip import AnnotatedClip
 
-EDGE = 0.1
-"""A change of ln z between nearby pixels that only a depth edge has."""
-HALO = 0.012
+EDGE_STEP = 0.1
+"""The change of ln z between nearby pixels above which they lie across a depth edge."""
+HALO_SHARE = 0.012
 """The share of the long side over which the weakest networks smear an edge."""
 BLURRED, SHARP = 0.75, 0.85
-"""The share of an edge's step that lies within two pixels. It is at most 0.77 for ZoeDepth."""
+"""The shares of a depth step within two pixels at which edges count as blurred, and as sharp. ZoeDepth reaches at most 0.77."""
 MAX_FLICKER = 0.06
-"""The standard deviation of a body's ln z by the weakest networks."""
+"""The upper bound of the flicker, as a standard deviation of a body's ln z. It is that of the weakest networks."""
 MIN_FLICKER = 1e-4
 BODY_OVER_SCENE = 5.0
-"""A network flickers on bodies up to so many times as much as on the static scene, which it sees again nearly unchanged."""
+"""The largest ratio of a network's flicker on bodies to that on the static scene, which looks nearly the same in each frame."""
 NUM_POINTS = 500
 _HIGH_PASS = np.array((-1, 5, -10, 10, -5, 1)) / np.sqrt(252)
 """The fifth difference passes white noise at its own strength, and little even of a limb that swings in five frames."""
@@ -33,7 +33,7 @@ _HIGH_PASS = np.array((-1, 5, -10, 10, -5, 1)) / np.sqrt(252)
 
 @dataclass(frozen=True, kw_only=True)
 class Flicker:
-    """Standard deviations of what changes in a network's ln z from frame to frame although the world does not."""
+    """The standard deviations of a network's temporal noise in ln z."""
 
     distance: float
     """The flicker of a body's ln z as a whole."""
@@ -54,12 +54,13 @@ def sample_pixels(mask: Bool[np.ndarray, "h w"]) -> warping.Coordinates:
 
 
 def measure_blur(log_z: Float32[np.ndarray, "K H W"], ids: Int32[np.ndarray, "K H W"]) -> float:
-    """0 if the depth edges around the bodies are steps, 1 if they are ramps."""
-    near, far = np.ones((3, 3), np.uint8), np.ones((2 * max(round(HALO * max(ids.shape[1:])), 2) + 1,) * 2, np.uint8)
+    """The blur of the depth edges around the bodies: 0 if they are steps, 1 if they are ramps."""
+    near = np.ones((3, 3), np.uint8)
+    far = np.ones((2 * max(round(HALO_SHARE * max(ids.shape[1:])), 2) + 1,) * 2, np.uint8)
     shares = []
     for one, bodies in zip(log_z, ids > 0):
         steepest, whole = (cv2.morphologyEx(np.nan_to_num(one), cv2.MORPH_GRADIENT, kernel) for kernel in (near, far))
-        is_edge = (cv2.morphologyEx(bodies.view(np.uint8), cv2.MORPH_GRADIENT, near) > 0) & (whole > 2 * EDGE)
+        is_edge = (cv2.morphologyEx(bodies.view(np.uint8), cv2.MORPH_GRADIENT, near) > 0) & (whole > 2 * EDGE_STEP)
         is_edge &= cv2.erode(np.isfinite(one).view(np.uint8), far) > 0
         shares.append(cv2.dilate(steepest, far)[is_edge] / whole[is_edge])
     shares = np.concatenate(shares)

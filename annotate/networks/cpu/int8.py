@@ -105,5 +105,5 @@ _AS_FLOAT = (1.0, 0, torch.float32, "none", [], "")
 
 
 def _levels(x: Float32[Tensor, " *shape"], low: Tensor, step: Tensor) -> UInt8[Tensor, " *shape"]:
-    """The nearest level of each value. The conversion cuts off, so half a step is added."""
+    """Rounds each value to its nearest quantization level. The cast truncates, so half a step is added."""
     return (x - (low - step / 2)).mul_(1 / step).to(torch.int16).to(torch.uint8)

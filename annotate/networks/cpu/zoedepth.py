@@ -13,18 +13,18 @@ from torch.nn.functional import interpolate, pad
 from annotate.networks.cpu import int8
 
 NUM_PIXELS_ON_CPU = 256 * 384
-"""An input of this size gives depth as good as the processor's, in half the time. Smaller ones give far worse."""
+"""The input area on a CPU, in pixels. It gives depth as good as the processor's size in half the time; less is far worse."""
 MARGIN_PX = 16
 """The input has a mirrored margin of one patch: the network's outermost three pixels are off by up to a tenth."""
-MULTIPLE = 32
-"""The network takes sides that are multiples of this."""
+SIDE_MULTIPLE = 32
+"""The number that the input's height and width must be multiples of."""
 
 
 def tune_for_cpu(net: Any) -> None:
-    """Changes the network in place. The bins of the metric head stay float32: a rounded depth turns surfaces into stairs."""
+    """Speeds the network up for a CPU, in place. The metric head's bins stay float32: rounded depth turns surfaces into stairs."""
     if int8.is_fast():
         int8.quantize(net.backbone, net.neck, net.relative_head)
-    for parameter in net.parameters():  # while one of them points into the file, all of it stays in memory
+    for parameter in net.parameters():  # while one tensor is mapped from the file, the whole file stays in memory
         parameter.data = parameter.data.clone()
     net.to(memory_format=torch.channels_last)
     for module in net.modules():
@@ -51,7 +51,7 @@ def predict_small(net: Any, processor: Any, rgb: UInt8[np.ndarray, "B H W 3"]) -
 def small_size(height: int, width: int) -> tuple[int, int]:
     """The size of the input of `predict_small` for frames of this size, with the margin."""
     scale = math.sqrt(NUM_PIXELS_ON_CPU / (height * width))
-    rows, columns = (MULTIPLE * max(round(side * scale / MULTIPLE), 2) for side in (height, width))
+    rows, columns = (SIDE_MULTIPLE * max(round(side * scale / SIDE_MULTIPLE), 2) for side in (height, width))
     return rows, columns
 
 
