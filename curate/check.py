@@ -1,7 +1,6 @@
-"""What a check is: scores that are measured once, and thresholds on them that users may change at any time.
+"""The base class of checks: scores that are measured once, and thresholds on them that users may change at any time.
 
-`measure` runs when a clip is annotated, and its scores are stored with the clip. `curate.verdicts.rules` compares
-them with the thresholds.
+`measure` runs when a clip is annotated, and its scores are stored. `curate.verdicts.rules` compares them with the thresholds.
 """
 
 from collections.abc import Iterator, Mapping
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
 Outcome = Literal["pass", "flag", "fail"]
 Side = Literal["below", "above"]
 OUTCOMES: tuple[Outcome, ...] = ("pass", "flag", "fail")
-"""From best to worst."""
+"""The outcomes of a check, from best to worst."""
 
 SCENE_FLOW = ("scene_flow",)
 MASKS = ("dynamic", *SCENE_FLOW)
@@ -28,14 +27,14 @@ GEOMETRY = ("cameras", *DEPTH)
 FLOW = ("flow", "dynamic", *GEOMETRY)
 """Values for `Check.doubts`: each is a label, with the labels that are computed from it."""
 
-INSTANCE = "#"
-"""A score that is also measured for each instance is stored as `NAME#ID`. The threshold of `NAME` judges it."""
+INSTANCE_SEPARATOR = "#"
+"""The separator in `NAME#ID`, under which the score of one instance is stored. The threshold of `NAME` judges it."""
 MAX_INSTANCES = 256
-"""Instances with higher IDs count only towards the score of their clip, because each is a column of the index."""
+"""The number of instance IDs with scores of their own, each a column of the index. Higher IDs count only for the whole clip."""
 
 FAST_PX = 20.0
-"""Per frame at 720 wide. Errors of faster motion are judged relative to it. Chosen on `mujoco:100-111`: with 20, scene flow that is
-5 % off stays below 1.2 px, and one that is 100 % off above 3.7."""
+"""The flow, in px a frame at 720 wide, above which errors are judged relative to the flow. Chosen on `mujoco:100-111`: with 20,
+scene flow that is 5 % off stays below 1.2 px, and scene flow that is 100 % off above 3.7."""
 
 
 class Thresholds(Config):
@@ -59,7 +58,7 @@ class Thresholds(Config):
     def decisions(
         self, scores: Float[np.ndarray, " N"]
     ) -> Iterator[tuple[Outcome, Side, float, Bool[np.ndarray, " N"]]]:
-        """Each bound that is set, with the scores that it decides about: those beyond it, and not beyond one before it."""
+        """Yields each bound that is set, with a mask of the scores for which it is the first bound that they violate."""
         undecided = np.ones(len(scores), bool)
         for outcome, side, bound in self.bounds():
             beyond = undecided & is_beyond(scores, side, bound)
@@ -73,23 +72,23 @@ def error_above(bound: float) -> Thresholds:
 
 
 class Check(Config):
-    """Derive a check from this class. It has a `Thresholds` (or None) for every score that may decide."""
+    """The base class of checks. A check has a `Thresholds` (or None) for every score that may decide."""
 
     complaint: ClassVar[str]
     """What is wrong with a clip beyond the thresholds: a clause in plain words."""
     complaints_by_score: ClassVar[Mapping[str, str]] = {}
-    """Exceptions from `complaint`."""
+    """Score -> a complaint that replaces `complaint` for this score."""
     doubts: ClassVar[tuple[str, ...]] = LABELS
     """The labels that are not trusted in a clip that fails. By default these are all, with the video itself."""
     doubts_by_score: ClassVar[Mapping[str, tuple[str, ...]]] = {}
-    """Exceptions from `doubts`."""
+    """Score -> the labels that replace `doubts` for this score."""
     advice: ClassVar[Mapping[str, str]] = {}
     """Score -> what to do about the clips that it rejects."""
     notices: ClassVar[Mapping[str, tuple[str, ...]]] = {}
-    """Score -> the errors that it exists for, by their names in `pipelines.evaluate.thresholds.corrupt`.
-    `worldreel evaluate calibrate` tries how many of them the threshold rejects."""
+    """Score -> the errors that it must detect, by their names in `pipelines.evaluate.thresholds.corrupt`. `worldreel evaluate
+    calibrate` measures how many of them the threshold rejects."""
     per_instance: ClassVar[tuple[str, ...]] = ()
-    """The scores of scene flow that are also measured for each instance; see `INSTANCE`."""
+    """The scores of scene flow that are also measured for each instance; see `INSTANCE_SEPARATOR`."""
     is_confidence: ClassVar[bool] = False
     """Whether the scores measure errors of labels. They then grade the quality, and `evaluate sweep` scales their thresholds."""
 
@@ -103,7 +102,7 @@ class Check(Config):
 
 
 def is_beyond(scores: Float[np.ndarray, " N"], side: Side, bound: float) -> Bool[np.ndarray, " N"]:
-    """NaN (not measured) is beyond no bound."""
+    """True where a score violates the bound; False for NaN, which means not measured."""
     return scores < bound if side == "below" else scores > bound
 
 

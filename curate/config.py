@@ -29,9 +29,9 @@ class Duplicates(Config):
     caption, then one without flags, then the largest."""
 
     max_distance_bits: Annotated[int, Field(ge=0, le=3)] = 3
-    """Clips are alike if at most so many of the 64 bits of their perceptual hashes differ."""
+    """The largest Hamming distance between the 64-bit perceptual hashes of two clips that look alike."""
     min_similarity: Annotated[float, Field(gt=0, le=1)] | None = 0.97
-    """Clips with embeddings are also alike from this cosine on. The value suits the default embedding.model. None: hashes only."""
+    """The least cosine between the embeddings of clips that look alike. It suits the default embedding.model. None: hashes only."""
     within_source: bool = False
     """Also compare clips of one source, which show different moments."""
 
@@ -45,7 +45,7 @@ class Balance(Config):
     max_factor: Annotated[float, Field(ge=1)] = 10.0
     """The most that a clip's weight is multiplied by, so that a few rare clips are not learned by heart."""
     max_clips: dict[Facet, Annotated[int, Field(ge=1)]] = Field(default_factory=dict)
-    """Keep at most so many clips of each group, preferably unflagged ones of high quality: {source: 20, camera_motion: 5000}."""
+    """The most clips to keep of each group, preferably unflagged ones of high quality: {source: 20, camera_motion: 5000}."""
 
 
 class Best(Config):
@@ -74,7 +74,7 @@ class Splits(Config):
     test: Annotated[float, Field(ge=0, lt=1)] = 0.01
     """The share of the videos that is held out for tests."""
     seed: int = 0
-    """Another seed holds out other videos."""
+    """The seed of the split. Another one holds out other videos."""
     group: str | None = None
     """A regular expression. Videos share a split if it finds the same text in their paths: `([^/]*)_part` or `.*/`."""
 
@@ -101,7 +101,7 @@ class Report(Config):
 
 
 class CurateRecipe(Config):
-    """From all annotated clips to those that are trained on."""
+    """The options of `curate`, which selects the clips to train on from all annotated ones."""
 
     old_options: ClassVar[OldOptions] = {"report.pictures": "report.previews"}
 
@@ -112,10 +112,10 @@ class CurateRecipe(Config):
     flagged_weight: Annotated[float, Field(gt=0, le=1)] = 0.5
     """How often flagged clips are drawn, compared with those that passed."""
     partial_weight: Annotated[float, Field(ge=0, le=1)] = 0.5
-    """The same for clips that are not kept only because some labels are in doubt. A trainer may use their trusted labels."""
+    """How often clips that are usable in part are drawn, compared with those that passed. Only their trusted labels are used."""
     best: Best = Best()
     min_frames: Annotated[int, Field(ge=1)] = 1
-    """Shorter clips are not kept."""
+    """The fewest frames of a kept clip."""
     fps: Annotated[float, Field(gt=0)] | None = None
     """Keep only clips of this rate, give or take 5 %: steps of 1/8 s and of 1/24 s are not the same motion. None: any rate."""
     licences: Licences = Licences()

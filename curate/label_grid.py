@@ -17,18 +17,18 @@ from shared.clip import AnnotatedClip, Flow
 from shared.geometry import warp
 from shared.labels.pixel_filter import REFERENCE_SIDE_PX
 
-POINTS = 4096
-"""Grid points a frame, about."""
+NUM_POINTS = 4096
+"""The approximate number of grid points per frame."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Landing:
-    """Where the grid points of frame t are in frame t + stride if only the camera moves."""
+    """The reprojection of frame t's grid points into frame t + stride, as if the scene were static."""
 
     uv: Float64[Tensor, "P N 2"]
-    """Meaningless where `z` is not above 0."""
+    """Pixel coordinates in the later frame; meaningless where `z` is not above 0."""
     z: Float64[Tensor, "P N"]
-    """Their depth in that camera; at most 0: behind it, or the point has no depth."""
+    """Depth in the later camera; at most 0 if the point is behind it, or has no depth."""
     usable: Bool[Tensor, "P N"]
     """True where depth is valid, nothing moves, and the point lands in the image."""
 
@@ -39,7 +39,7 @@ class Cycle:
 
     forward: Float64[Tensor, "P N 2"]
     error_px: Float64[Tensor, "P N"]
-    """Distance from the start after going there and back; inf where the flow leaves the image or starts under an overlay."""
+    """The forward-backward error; inf where the flow leaves the image or starts under an overlay."""
     agrees: Bool[Tensor, "P N"]
 
 
@@ -50,8 +50,8 @@ class View:
         self.clip = clip
         self.num_frames, self.height, self.width = clip.shape
         self.to_reference = REFERENCE_SIDE_PX / max(self.height, self.width)
-        """Converts pixels of the labels to pixels of scores."""
-        step = max(1, math.ceil(math.sqrt(self.height * self.width / POINTS)))
+        """The factor from pixels of the labels to pixels at 720 wide, the unit of scores."""
+        step = max(1, math.ceil(math.sqrt(self.height * self.width / NUM_POINTS)))
         self._sparse = slice(step // 2, None, step)
         grid = camera.pixel_centers(self.height, self.width)[self._sparse, self._sparse]
         self.grid_shape = grid.shape[:2]
@@ -92,7 +92,7 @@ class View:
 
     @cached_property
     def z(self) -> Float64[Tensor, "T N"] | None:
-        """0 where not valid."""
+        """The depth of the grid points; 0 where not valid."""
         if self.depth is None:
             return None
         z, valid = (self.grid(images) for images in self.depth)
@@ -100,7 +100,7 @@ class View:
 
     @cached_property
     def scene(self) -> Bool[Tensor, "T N"]:
-        """False under overlays, such as a logo or subtitles."""
+        """True where a grid point shows the scene, and not an overlay such as a logo or subtitles."""
         if self.clip.overlay is None:
             return torch.ones(self.num_frames, len(self.uv), dtype=torch.bool)
         return ~self.grid(self.clip.overlay)
@@ -141,7 +141,7 @@ class View:
         return Cycle(forward=forward.double(), error_px=error.double().where(scene, math.inf), agrees=agrees & scene)
 
     def landing(self, stride: int, every: int = 1) -> Landing | None:
-        """Frames 0, every, 2 every, ... seen `stride` frames later; None without depth or cameras."""
+        """Reprojects frames 0, every, 2 every, ... into the frames `stride` later; None without depth or cameras."""
         if self.z is None or self.world_from_cam is None or self.intrinsics is None:
             return None
         start = torch.arange(0, max(0, self.num_frames - stride), every)
@@ -172,7 +172,6 @@ class View:
 
 
 def median(values: Tensor) -> float | None:
-    """The median, or None if there are no values."""
     return float(values.median()) if values.numel() else None
 
 

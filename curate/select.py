@@ -33,16 +33,16 @@ from shared.shards.index import INDEX, SCORE, VERSION
 from shared.shards.selection import CURATED, LABELS, read_selection, write_selection
 
 BATCH = 50_000
-"""Rows that are judged at once, from as many indexes as it takes."""
+"""The number of rows that are judged at once, from as many indexes as it takes."""
 BATCH_BYTES = 32 << 20
 """The size limit of a batch, which matters because embeddings make rows ten times as large."""
 ROW_GROUP = 5_000
 """Rows in a Parquet row group. The trainer reads a whole group to get one row, if a selection is too large for its memory."""
 _COPIED = [name for name in CURATED.names if name in (*INDEX.names, VERSION) and name != "shard"]
 _COMPLEXITY = {"parallax": 1.0, "rot_angle_rad": 1.0, "motion_strength": 30.0}
-"""How much moves in 3-D: the camera's path in median depths, its rotation in radians, and 30 frames of object motion."""
+"""The weights of a clip's motion score: camera path in median depths, rotation in radians, and 30 frames of object motion."""
 OPTIONS = "selection.yaml"
-"""The recipe of the present selection, in OUT."""
+"""The name of the file in OUT that holds the recipe of the present selection."""
 
 
 def curate(
@@ -211,18 +211,18 @@ def _decide(clip: UInt64[np.ndarray, " N"], table: pa.Table, corpus: Corpus, rec
         keep=keep,
         weight=weight * factors,
         partial_weight=partial_weight,
-        kept_frames=_long_runs(table["kept_frames"].combine_chunks(), keep | (partial_weight > 0), recipe.min_frames),
+        kept_frames=_long_enough(table["kept_frames"].combine_chunks(), keep | (partial_weight > 0), recipe.min_frames),
         outcome=np.array(OUTCOMES)[level],
         reasons=reasons,
         level=level,
     )
 
 
-def _long_runs(runs: pa.ListArray, is_used: Bool[np.ndarray, " N"], min_frames: int) -> pa.ListArray:
+def _long_enough(kept: pa.ListArray, is_used: Bool[np.ndarray, " N"], min_frames: int) -> pa.ListArray:
     """The stretches of kept frames that are long enough, of the clips that are used."""
-    flat, row = runs.flatten(), runs.value_parent_indices().to_numpy()
+    flat, row = kept.flatten(), kept.value_parent_indices().to_numpy()
     stays = is_used[row] & (flat.field("last").to_numpy() - flat.field("first").to_numpy() + 1 >= min_frames)
-    offsets = np.r_[0, np.bincount(row[stays], minlength=len(runs)).cumsum()]
+    offsets = np.r_[0, np.bincount(row[stays], minlength=len(kept)).cumsum()]
     return pa.ListArray.from_arrays(pa.array(offsets, pa.int32()), flat.filter(pa.array(stays)))
 
 

@@ -1,4 +1,4 @@
-"""What earlier releases stored otherwise: the names of checks and scores, scores that are no longer measured, and reviews."""
+"""Reads what earlier releases stored differently: names of checks and scores, scores that are no longer measured, and reviews."""
 
 from collections.abc import Mapping
 from typing import Any, ClassVar
@@ -19,7 +19,7 @@ class Sampson(Check):
     sampson_px: Thresholds | None = error_above(1.2)
     """Median over static matches that are four frames apart, in px at 720 wide."""
     sampson_p90_px: Thresholds | None = Thresholds(flag_above=10.0)
-    """90th percentile."""
+    """The 90th percentile of the Sampson distance, in px at 720 wide."""
 
 
 class FormerRigidFlow(Check):
@@ -39,7 +39,7 @@ class FormerMask(Check):
     mask_flicker: Thresholds | None = error_above(0.12)
     """Only in clips of earlier releases: `mask_error` with boundaries and occlusions."""
     mask_held_out: Thresholds | None = error_above(0.15)
-    """Only in clips of earlier releases: the same for estimated instances."""
+    """Only in clips of earlier releases: `mask_flicker` of estimated instances."""
 
 
 class FormerBodySize(Check):

@@ -18,12 +18,12 @@ if TYPE_CHECKING:
 
 Centers = Float64[np.ndarray, "N 3"]
 
-ANOMALY = 0.03
-"""SpatialVID's threshold for the error of an extrapolated center, in its units."""
-DISTANCES = (0.08, 0.28, 0.92, 2.41)
+ANOMALY_DISTANCE = 0.03
+"""SpatialVID's threshold on the error of an extrapolated camera center, in its units."""
+DISTANCE_LEVELS = (0.08, 0.28, 0.92, 2.41)
 """Path lengths from which `dist_level` is 1 (slight), 2, 3, 4."""
-STILL = 3e-3
-"""A path shorter than this share of the near depth per frame is noise."""
+MAX_STILL_STEP = 3e-3
+"""The path length per frame, as a share of the near depth, below which a camera counts as static."""
 
 
 class CameraPath(Check):
@@ -70,14 +70,14 @@ class CameraPath(Check):
         scores |= {
             "parallax": path_length(centers) / view.median_depth,
             "move_dist": distance,
-            "dist_level": float(sum(distance >= least for least in DISTANCES)),
+            "dist_level": float(sum(distance >= least for least in DISTANCE_LEVELS)),
         }
-        if distance >= DISTANCES[0]:
+        if distance >= DISTANCE_LEVELS[0]:
             right, down, forward = camera_steps(slow_poses).sum(0) / path_length(slow_poses[:, :3, 3])
             scores |= {"dolly": float(forward), "truck": float(right), "pedestal": float(-down)}
         if len(slow_centers) >= 4:
             scores["pose_anomaly"] = float(count_anomalies(slow_centers))
-        if path_length(centers) > STILL * view.near_depth * len(centers) and len(centers) >= 3:
+        if path_length(centers) > MAX_STILL_STEP * view.near_depth * len(centers) and len(centers) >= 3:
             scores["pose_jerk"] = jerk(centers)
         return scores
 
@@ -109,7 +109,7 @@ def count_anomalies(centers: Centers) -> int:
     steps = np.diff(centers, axis=0)
     last, before = steps[1:-1], steps[:-2]
     extrapolated = centers[2:-1] + last + 0.5 * (last - before)
-    missed = np.linalg.norm(extrapolated - centers[3:], axis=1) > ANOMALY
+    missed = np.linalg.norm(extrapolated - centers[3:], axis=1) > ANOMALY_DISTANCE
     return int((missed[1:] & missed[:-1]).sum())
 
 

@@ -37,7 +37,7 @@ class Degenerate(Check):
     is_depth_ambiguous: Thresholds | None = _REJECT
     """The scene explains the flow as well when near and far are exchanged, so it may be inside out."""
     is_static_camera: Thresholds | None = None
-    """A static or rotating camera and low parallax are no errors: if they leave a clip without depth, `coverage` rejects it."""
+    """The camera does not move. Like pure rotation and low parallax, this is no error: `coverage` rejects clips without depth."""
     is_rotation_only: Thresholds | None = None
     is_low_parallax: Thresholds | None = None
     is_focal_weak: Thresholds | None = Thresholds(flag_above=0)

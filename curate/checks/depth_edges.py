@@ -1,4 +1,4 @@
-"""Whether steps in depth are where surfaces end, and not beside."""
+"""Checks that depth edges lie on the boundaries of surfaces."""
 
 from typing import TYPE_CHECKING, ClassVar
 
@@ -15,16 +15,16 @@ if TYPE_CHECKING:
     from curate.label_grid import View
 
 REACH_PX = 24
-"""Pixels this near to a depth step are judged, at 720 wide."""
+"""The distance from a depth edge within which pixels are judged, in px at 720 wide."""
 OFF_RATIO = 0.1
-"""A pixel is wrong if its depth misses its flow, or changes by this share within four frames."""
-APART_PX = 2 * OFF_PX
-"""Flow must differ by this much within the reach of a pixel. Elsewhere (a static camera, walls far away) a surface that is drawn
-too wide moves like the one behind it, and its pixels prove nothing."""
+"""The relative depth error over four frames above which a pixel is wrong, even if its depth explains its flow."""
+MIN_FLOW_RANGE_PX = 2 * OFF_PX
+"""The least variation of flow within `REACH_PX` of a judged pixel. With less (a static camera, distant walls), a surface whose
+depth spills over its boundary moves like the one behind it, so the error cannot be seen."""
 
 
 class DepthEdges(Check):
-    """Beside a depth step, pixels of a surface that is drawn too wide move with the surface on the other side."""
+    """Depth edges lie on the boundaries of surfaces. Where depth spills over one, the pixels move with the other surface."""
 
     complaint: ClassVar[str] = "depth is wrong at object boundaries"
     doubts: ClassVar = DEPTH
@@ -56,14 +56,14 @@ def _near_step(view: "View") -> "Tensor":
 
 
 def _moves_apart(view: "View") -> "Tensor":
-    """P N: True where key flow differs by at least `APART_PX` within `REACH_PX`."""
+    """P N: True where key flow differs by at least `MIN_FLOW_RANGE_PX` within `REACH_PX`."""
     import cv2
 
     assert view.clip.key_flow is not None
     window = np.ones((2 * _reach(view) + 1,) * 2, np.uint8)
     flow = view.clip.key_flow.forward.transpose(0, 3, 1, 2)
     ranges = [[cv2.dilate(axis, window) - cv2.erode(axis, window) for axis in np.ascontiguousarray(f)] for f in flow]
-    return view.grid(np.stack([np.hypot(u, v) for u, v in ranges])) * view.to_reference > APART_PX
+    return view.grid(np.stack([np.hypot(u, v) for u, v in ranges])) * view.to_reference > MIN_FLOW_RANGE_PX
 
 
 def _reach(view: "View") -> int:

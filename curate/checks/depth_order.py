@@ -1,4 +1,4 @@
-"""Witnesses of estimated depth. Depth that is wrong, or even inside out, can explain its flow, so flow is none."""
+"""Checks estimated depth against independent evidence. Flow is not such evidence: even inverted depth can explain it."""
 
 from typing import TYPE_CHECKING, ClassVar
 
@@ -44,7 +44,7 @@ class Meters(Check):
 
 
 class Ground(Check):
-    """Without a depth network, the witness is that the ground is in front: what is lower in a frame is mostly nearer."""
+    """What is lower in a frame is mostly nearer. This catches inverted depth where there is no depth network."""
 
     complaint: ClassVar[str] = "the scene seems to be inside out"
     doubts: ClassVar = GEOMETRY

@@ -1,4 +1,4 @@
-"""Whether static points stay where they are: the depth of each, carried into a later camera, must be the depth labeled there."""
+"""Checks that the depth of static points, reprojected into a later camera, equals the depth that is labeled there."""
 
 from typing import TYPE_CHECKING, ClassVar
 
@@ -55,7 +55,7 @@ class ScaleDrift(Check):
     def measure(view: "View") -> dict[str, float]:
         import torch
 
-        if "depth_held_out" in view.clip.scores:  # beside that witness, this score only rejects right depth
+        if "depth_held_out" in view.clip.scores:  # where that score exists, this one only rejects correct depth
             return {}
         stride = max(1, min(4, view.num_frames - 1))
         log_ratio, usable = log_ratios(view, stride, every=stride)

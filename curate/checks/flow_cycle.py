@@ -1,4 +1,4 @@
-"""Whether forward and backward flow lead back to where they began."""
+"""Checks the forward-backward consistency of flow."""
 
 from typing import TYPE_CHECKING, ClassVar
 

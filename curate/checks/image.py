@@ -27,7 +27,7 @@ class Image(Check):
     letterbox: Thresholds | None = Thresholds(flag_above=0.1)
     """Share of the frame under black borders."""
     cut: Thresholds | None = Thresholds(flag_above=5.0)
-    """Largest change over the changes around it: a missed cut."""
+    """The largest change between frames, relative to the changes around it. A high value suggests a missed cut."""
     text_area: Thresholds | None = None
     """Share of the frame under text; a column of the list of videos, like the two below: `annotate` has no model for them."""
     aesthetic: Thresholds | None = None
@@ -35,4 +35,4 @@ class Image(Check):
     clip_score: Thresholds | None = None
     bitrate: Thresholds | None = None
     upscale: Thresholds | None = Thresholds(flag_above=2.0)
-    """How much the clip was enlarged."""
+    """The factor by which the frames were enlarged."""

@@ -16,7 +16,7 @@ class Instances(Check):
     num_dynamic_instances: Thresholds | None = None
     """Number of instances that move at some time."""
     largest_dynamic_share: Thresholds | None = None
-    """Share of the frame that the largest of them fills at most."""
+    """The largest share of a frame that one dynamic instance fills."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:

@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 
 MIN_MASK = 0.02
 """Masks that cover a smaller share of the clip are not judged for flicker: stray pixels always flicker, and do little harm."""
-STRAY = MIN_MASK / 4
-"""So small a share of a frame is no object."""
+STRAY_SHARE = MIN_MASK / 4
+"""The share of a frame that stray pixels may cover. It is added to the denominators of the mask scores."""
 GAP_FRAMES = 4
-"""A mask is lost in a frame if it is larger within this many frames on both sides."""
+"""The radius, in frames, of the test for lost masks: a mask is lost if it is larger both before and after."""
 
 
 class Motion(Check):
@@ -27,7 +27,7 @@ class Motion(Check):
     dyn_ratio: Thresholds | None = Thresholds(flag_above=0.6)
     """Share of dynamic pixels. Above the threshold, few pixels are left to estimate cameras from."""
     motion_strength: Thresholds | None = None
-    """CamVid-30K's: median displacement of dynamic pixels beyond the camera's, over the image's longer side, per frame."""
+    """As in CamVid-30K: the median flow of dynamic pixels beyond the camera's, per frame, as a share of the longer side."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float | None]:
@@ -48,7 +48,7 @@ class Mask(FormerMask):
     """1 - IoU of each mask and the next one, warped back by the flow, without boundaries and occlusions. Masks that lose parts of
     an object, or that mark errors of the flow, do not follow the pixels."""
     mask_lost: Thresholds | None = Thresholds(fail_above=0.33)
-    """Of estimated instances: the share of the dynamic area that leaves the mask in plain view, and soon comes back."""
+    """The share of the dynamic area that drops out of the mask without occlusion and soon returns. Only for estimated instances."""
 
     @staticmethod
     def measure(view: "View") -> dict[str, float]:
@@ -56,16 +56,16 @@ class Mask(FormerMask):
         if motion is None or cycle is None or not len(cycle.forward) or motion.dynamic.mean() < MIN_MASK:
             return {}
         gained, lost, union = _compare_with_next(view)
-        scores = {"mask_error": float((gained + lost).mean()) / (union + STRAY)}
+        scores = {"mask_error": float((gained + lost).mean()) / (union + STRAY_SHARE)}
         if not view.is_depth_estimated or motion.instances is None:
             return scores
         gaps = _find_gaps(np.r_[0, (gained - lost).cumsum()])
-        gaps /= gaps + motion.dynamic.mean(axis=(1, 2)) + STRAY
+        gaps /= gaps + motion.dynamic.mean(axis=(1, 2)) + STRAY_SHARE
         return scores | worst_steps("mask_lost", np.maximum(gaps[:-1], gaps[1:]))
 
 
 def _compare_with_next(view: "View") -> tuple[np.ndarray, np.ndarray, float]:
-    """The shares of each frame that enter and leave the mask as the flow carries them on, and the mean share that either covers."""
+    """Per frame, the shares that enter and leave the mask along the flow; and the mean share of the two masks' union."""
     import torch
 
     assert view.clip.motion is not None
@@ -77,7 +77,7 @@ def _compare_with_next(view: "View") -> tuple[np.ndarray, np.ndarray, float]:
     if view.depth is not None and view.z is not None:
         z_then = torch.from_numpy(view.depth[0][pixels])
         is_hidden = ((z_then > 0) & (z_then < view.z[:-1])).any(0) & ~then.any(0)
-    # Inconsistent flow is no excuse for a mask, unless something nearer hides it. The background may be about to be covered.
+    # Inconsistent flow excuses a masked pixel only if something nearer hides it. Background may be about to be covered.
     judged = cycle.agrees | (now & cycle.error_px.isfinite() & (is_hidden == 0))
     gained, lost, union = (
         (where & judged).double().mean(1).numpy()
@@ -87,7 +87,7 @@ def _compare_with_next(view: "View") -> tuple[np.ndarray, np.ndarray, float]:
 
 
 def _find_gaps(areas: np.ndarray) -> np.ndarray:
-    """What each area lacks of those before and after it. Objects may start and stop to move."""
+    """How far each frame's mask area dips below the areas both before and after it. Starting or stopping to move is no dip."""
     nearby = np.lib.stride_tricks.sliding_window_view(np.pad(areas, GAP_FRAMES, "edge"), GAP_FRAMES + 1).max(axis=1)
     return np.minimum(nearby[:-GAP_FRAMES], nearby[GAP_FRAMES:]) - areas
 

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from curate.label_grid import View
 
 OFF_PX, OFF_SHARE = 4.0, 0.05
-"""An error above so many pixels at 720 wide, and above this share of the flow, is not the flow's own between textured pixels."""
+"""The outlier threshold, in px at 720 wide and as a share of the flow. On texture, the flow's own errors stay below it."""
 
 
 class RigidFlow(FormerRigidFlow):

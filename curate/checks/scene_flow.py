@@ -1,11 +1,11 @@
-"""Whether scene flow leads where optical flow leads, is zero where nothing moves, lets a body keep its size, and was observed."""
+"""Checks that scene flow agrees with optical flow, is zero on static pixels, preserves a body's size, and was observed."""
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 
-from curate.check import FAST_PX, INSTANCE, MAX_INSTANCES, SCENE_FLOW, Check, Thresholds, error_above
+from curate.check import FAST_PX, INSTANCE_SEPARATOR, MAX_INSTANCES, SCENE_FLOW, Check, Thresholds, error_above
 from curate.checks.motion import MIN_MASK
 from curate.upgrade import FormerBodySize
 from shared.labels.instances import size_changes, unsteady_motion
@@ -13,8 +13,8 @@ from shared.labels.instances import size_changes, unsteady_motion
 if TYPE_CHECKING:
     from curate.label_grid import View
 
-STRETCH = 0.005
-"""Skin, clothes and the bias of flow change a right body's size by this share a frame. It counts as motion."""
+SIZE_NOISE = 0.005
+"""The relative change of size per frame that skin, clothes and the bias of flow cause in correct labels. It counts as motion."""
 
 
 class SceneFlow(Check):
@@ -72,13 +72,13 @@ class BodySize(FormerBodySize):
         if not view.is_depth_estimated or not (changes := size_changes(view.clip)):
             return {}
         pixels, in_depth, length, z = np.transpose(list(changes.values()))
-        return _by_instance("size_error", changes, pixels, in_depth / (length + STRETCH * z))
+        return _by_instance("size_error", changes, pixels, in_depth / (length + SIZE_NOISE * z))
 
 
 class UnseenMotion(Check):
-    """Between the frames that a depth network saw, a body moves steadily in depth, because nothing observes anything else.
+    """Motion in depth is interpolated between the frames that a depth network saw, so it misses whatever is unsteady.
 
-    How unsteadily it moves across the image tells how much that misses: little of a passing car, and most of a dance.
+    A body's unsteady motion across the image estimates how much is missed: little of a passing car, and most of a dance.
     """
 
     complaint: ClassVar[str] = "the depth network saw too few frames to observe how the objects move in depth"
@@ -99,10 +99,10 @@ class UnseenMotion(Check):
 
 
 def _by_instance(score: str, ids: Iterable[int], pixels: np.ndarray, errors: np.ndarray) -> dict[str, float]:
-    """The score of each instance, and that of the clip: the error within which a quarter of the dynamic pixels stays."""
+    """The score of each instance, and that of the clip: the 25th percentile of the errors over the dynamic pixels."""
     order = errors.argsort()
     of_clip = errors[order][np.searchsorted(pixels[order].cumsum(), pixels.sum() / 4)]
-    named = {f"{score}{INSTANCE}{n}": float(error) for n, error in zip(ids, errors) if n < MAX_INSTANCES}
+    named = {f"{score}{INSTANCE_SEPARATOR}{n}": float(error) for n, error in zip(ids, errors) if n < MAX_INSTANCES}
     return named | {score: float(of_clip)}
 
 

@@ -16,7 +16,7 @@ from shared.errors import InputError
 log = logging.getLogger(__name__)
 
 NUM_CANDIDATES = 3
-"""How many better clips, nearest by signature, a clip's frames are compared with: one camera may have thousands of takes."""
+"""The number of better clips, nearest by signature, that a clip is compared with. One camera may have thousands of takes."""
 CACHED_CLIPS = 64
 """The number of clips whose downscaled frames stay in memory, about 1 MB each."""
 
@@ -47,7 +47,7 @@ def find_originals(
         members = members[[reader.has_frames(each) or not needs_frames for each in clip[members].tolist()]]
         found = _find_in_group(reader, clip[members].tolist(), source[members], may_be_cropped)
         original[members] = np.where(found >= 0, members[found], -1)
-    if reader.errors and not needs_frames:  # that search comes second
+    if reader.errors and not needs_frames:  # the search with `needs_frames` comes second, and would repeat this
         first = next(iter(reader.errors.values()))
         log.warning("%d clips look like others, but stay because they cannot be read: %s", len(reader.errors), first)
     return original

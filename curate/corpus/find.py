@@ -49,5 +49,5 @@ def _with_id(table: pa.Table, clip_id: str) -> pa.Table:
 
 
 def _likeness(clip_id: str, other: str) -> int:
-    """The length of the common prefix plus the common suffix of two IDs. After a typing error, that is all letters but one."""
+    """The length of the common prefix plus the common suffix of two IDs. For a typo, that is all letters but one."""
     return len(commonprefix((clip_id, other))) + len(commonprefix((clip_id[::-1], other[::-1])))  # noqa: RUF071

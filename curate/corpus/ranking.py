@@ -31,7 +31,7 @@ class Corpus:
         self._dataset_codes: dict[str, int] = {}
         self._embeddings = Embeddings()
         self._rejections: list[tuple[np.ndarray, str, pa.Array | None]] = []
-        """Sorted hashes of clips, the reason, and for duplicates the id of the clip that each one yields to."""
+        """For each reason: the sorted hashes of the rejected clips, the reason, and for duplicates the IDs of their originals."""
         self._balanced = np.zeros(0, np.uint64), np.zeros(0, np.float32)
         """Sorted hashes of the kept clips, and their factors."""
         self._mixture_factors: dict[str, float] = {}

@@ -1,6 +1,6 @@
 """Tells from their frames whether two clips show the same recording.
 
-A hash or an embedding cannot: takes from one fixed camera differ in a hundredth of the frame. So small frames are aligned in time,
+Hashes and embeddings cannot: takes from one fixed camera differ in a hundredth of the frame. So small frames are aligned in time,
 space and color, and no region of any frame may then differ by more than encoding and another sampling in time explain.
 """
 
@@ -113,7 +113,7 @@ def _holds_motion(frames: Frames, overlap: np.ndarray) -> bool:
 
 
 def _match_colors(frames: Frames, other: Frames, inside: Mask) -> Frames:
-    """The frames with the mean and the contrast that each channel of the others has."""
+    """Matches the mean and the contrast of each channel of `frames` to those of `other`."""
     own, others = (clip[:, inside].reshape(-1, 3).astype(np.float64) for clip in (frames, other))
     gain = (others.std(0) + 1) / (own.std(0) + 1)
     return ((frames - own.mean(0)) * gain + others.mean(0)).astype(np.float32)

@@ -1,7 +1,7 @@
 """Which videos are held out. Each video has a key, and the key, the seed and the shares give its split.
 
 A video keeps the key that it has in the present selection. A new one takes that of its copies and its group, or else a hash of its
-content, so its place does not matter. The scenes of datasets have no such hash, and go by their first place.
+content, so its path does not matter. The scenes of datasets have no such hash, and use the path at which they were first seen.
 """
 
 import logging
@@ -29,11 +29,11 @@ class Splitter:
     def __init__(self, out_uri: str, config: Splits) -> None:
         self._config, self._parts = config, list[np.ndarray]()
         self._factor = hash_texts(pa.array([str(config.seed)]))[0] | np.uint64(1)
-        """Multiplying by an odd number permutes the keys, in another way for each seed."""
+        """An odd factor, derived from the seed. Multiplying by it permutes the keys."""
         before = read_split_keys(out_uri)
         source = self.hash_sources(before)
         self._inverse = np.uint64(pow(int(self._factor), -1, 2**64))
-        """Turns the hash of a source into the key that gives the split of earlier releases, which stored no key."""
+        """The modular inverse of `_factor`. It turns a source's hash into the key that reproduces the split of earlier releases."""
         keys = before["split_key"].to_numpy() if "split_key" in before.column_names else source * self._inverse
         self._by_clip, self._by_source = _Lookup(hash_texts(before["clip_id"]), keys), _Lookup(source, keys)
 

@@ -58,7 +58,7 @@ class Card:
     preview: str | None = None
     """Name of `clips/NAME.mp4` and `clips/NAME.html`, relative to the report."""
     labels: bool = True
-    """False for clips that were screened out or failed: there is nothing to look at."""
+    """Whether the clip has labels to show. Those that were screened out or failed have none."""
     damage: str = ""
     """Why there is no preview of a clip that was chosen to have one."""
 
@@ -129,7 +129,7 @@ def _choose_previews(rows: list[dict[str, Any]], number: int) -> list[dict[str, 
 
 
 def _in_turn(*groups: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The first row of each group, then the second of each, and so on."""
+    """Interleaves the groups: the first row of each, then the second of each, and so on."""
     return [row for row in chain.from_iterable(zip_longest(*groups)) if row]
 
 

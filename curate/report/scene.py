@@ -21,11 +21,11 @@ Range = tuple[int, int]
 Mode = Literal["surfaces", "hatched", "sky", "lines", "image"]
 
 LARGEST_CARD = 0.3
-"""A dynamic region without depth that covers more of the frame than this is fog or water, not an object on the ground."""
+"""The largest share of the frame that is drawn as a flat card. A larger dynamic region without depth is fog or water."""
 DYNAMIC_VERTICES, FLOW_LINES, TRACKS = 400_000, 60, 400
 """The largest numbers of vertices of dynamic objects in a clip, of flow lines in a frame, and of tracks in a clip."""
 FLOW_SECONDS, TRACK_FRAMES = 0.25, 8
-"""A line of scene flow shows the motion of this time, and a track that of this many preceding frames."""
+"""The duration of motion that a line of scene flow shows, in seconds, and the length of a track's tail, in frames."""
 MAX_INSTANCES = 12
 """The number of instances, largest first, that get a trajectory and switches of their own."""
 PATH, FRUSTUM, FLOW = (255, 176, 64), (240, 240, 245), (90, 225, 255)
@@ -42,9 +42,9 @@ class Layer:
     coarse: Range | None = None
     """The triangles that a slow machine draws instead while the view moves."""
     instance: int = 0
-    """The ID of the instance that it shows, if that has switches of its own; otherwise 0."""
+    """The ID of the layer's instance, if that has switches of its own; otherwise 0."""
     color: str = ""
-    """The color of that instance's switches."""
+    """The color of the instance's switches."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

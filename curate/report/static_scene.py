@@ -16,7 +16,7 @@ from curate.report.mesh import Mesh, View, join, triangulate
 MAX_VIEWS = 9
 """The static scene is made of at most this many frames."""
 VIEW_VERTICES = 120_000
-"""Frames with more pixels are subsampled."""
+"""The most vertices of one view. Frames with more pixels are subsampled."""
 OCCLUSION_RATIO = 1.2
 """The ratio of a point's depth to a view's depth above which the point is occluded. A nearer point is on the same surface."""
 MARGIN_PX = 3
@@ -24,8 +24,7 @@ MARGIN_PX = 3
 SEAM_PIXELS = 9
 """The scale, in pixels, over which an added part is bent to the depth of its neighbors."""
 MAX_TILT_DEG, GROUND_DEG, MIN_GROUND = 55.0, 12.0, 0.06
-"""The ground is tilted by at most the first angle against the cameras, and its normals agree within the second. It covers at
-least this share of the frames."""
+"""The ground's largest tilt against the cameras, the largest angle between its normals, and its least share of the frames."""
 
 
 def choose_frames(num_frames: int) -> list[int]:

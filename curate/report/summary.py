@@ -30,7 +30,7 @@ class Summary:
     not_annotated: str = ""
     """Why the first clip without labels has none."""
     partly_used: dict[str, str] = field(default_factory=dict)
-    """What of a video gave no frames, and why, by its uri."""
+    """Video URI -> the part of it that gave no frames, and why."""
     failed_by: Counter[str] = field(default_factory=Counter)
     """Gate -> annotated clips that it rejects; several gates may reject a clip."""
     failed_only_by: Counter[str] = field(default_factory=Counter)
@@ -46,7 +46,7 @@ class Summary:
     main_reasons: Counter[str] = field(default_factory=Counter)
     """Check or other gate -> annotated clips that are not kept, and whose first reason it is."""
     kept_frames: Counter[float] = field(default_factory=Counter)
-    """Frames a second -> frames."""
+    """Frame rate -> kept frames."""
     kept_captions: int = 0
     """Kept clips that have a caption."""
     kept_of: Counter[str] = field(default_factory=Counter)

@@ -28,7 +28,7 @@ _COMPLAINTS = {
     "mixture": "its dataset is not in the mixture",
     "review": "a person said so",
 }
-"""The complaints of the gates that are no checks."""
+"""The complaints of the gates that are not checks."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -37,7 +37,7 @@ class ExplainedScore:
 
     name: str
     value: float | None = None
-    """None: not measured."""
+    """The value of the score; None if it was not measured."""
     outcome: Outcome | None = None
     thresholds: str = ""
     about: str = ""
@@ -50,14 +50,14 @@ class ExplainedCheck:
     name: str
     about: str
     outcome: Outcome | None
-    """None: the clip lacks what the check needs."""
+    """The worst outcome of the check's scores; None if the clip lacks what the check needs."""
     scores: tuple[ExplainedScore, ...]
 
 
 def explain(out_uri: str, clip_id: str, recipe: CurateRecipe) -> str:
     """Every score, threshold and verdict of a clip under this recipe, and its row of the present selection.
 
-    Raises InputError if the run has no such clip.
+    Raises InputError if OUT has no such clip.
     """
     row = find_row(out_uri, clip_id)
     lines = [f"{clip_id}: frames {row['first_frame']} to {row['last_frame']} of {row['source']}"]
@@ -134,9 +134,9 @@ def trust_rows(selected: Mapping[str, Any]) -> list[tuple[str, str]]:
 def trust_words(selected: Mapping[str, Any]) -> str:
     """Says what is trusted of a row of the selection: `video, flow; cameras, depth in frames 0 to 16 and 24 to 48`."""
     labels_by_frames: dict[str, list[str]] = {}
-    for label, runs in (selected.get("trusted_frames") or {}).items():
-        if runs and label not in selected["trusted"]:
-            frames = " and ".join(f"{run['first']} to {run['last']}" for run in runs)
+    for label, trusted in (selected.get("trusted_frames") or {}).items():
+        if trusted and label not in selected["trusted"]:
+            frames = " and ".join(f"{one['first']} to {one['last']}" for one in trusted)
             labels_by_frames.setdefault(frames, []).append(label)
     in_part = [f"{label_words(labels)} in frames {frames}" for frames, labels in labels_by_frames.items()]
     if selected.get("doubted_instances") and "scene_flow" in selected["trusted"]:

@@ -18,7 +18,7 @@ STEEPNESS = 4
 FACTORS = {"flag": 0.85, "fail": 0.3}
 """The factor on the quality of a clip that fails, or has a flag that is no measured error, such as a guessed focal length."""
 USUAL_FLOW_PX = 4.0
-"""The mean flow of a usual clip, in pixels a frame at 720 wide. Faster clips may have larger errors, or still ones would win."""
+"""The mean flow of a usual clip, in px a frame at 720 wide. Faster clips may err more, or static ones would always rank first."""
 COLUMNS = (f"{SCORE}flow_px", f"{SCORE}motion")
 """The columns of an index that the quality reads beside those of the checks."""
 

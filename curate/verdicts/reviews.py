@@ -13,9 +13,9 @@ DOUBTS = {"drop": LABELS, "wrong depth": DEPTH, "wrong camera": GEOMETRY, "wrong
 MARKS = ("keep", *DOUBTS)
 """What a person can say of a clip; all but the first drop it."""
 REVOKED = "none"
-"""In a file, this word, an empty text or null revokes an earlier mark."""
+"""The mark that revokes an earlier one in a file of reviews. An empty text or null does too."""
 STORED = "selection.reviews.json"
-"""The marks that hold, in OUT. It is a file of reviews like any other."""
+"""The name of the file in OUT that holds the current marks. It has the format of any file of reviews."""
 
 
 def read(uri: str) -> dict[str, str]:
@@ -43,7 +43,7 @@ def read_stored(out_uri: str) -> dict[str, str] | None:
 
 
 def store(out_uri: str, marks: Mapping[str, str]) -> None:
-    """Replaces the marks that OUT keeps. A run that never had any gets no file."""
+    """Replaces the marks that OUT keeps. A folder that never had any gets no file."""
     uri = files.join(out_uri, STORED)
     if marks or files.exists(uri):
         files.write_whole(uri, json.dumps(dict(marks), indent=1, sort_keys=True).encode())

@@ -1,7 +1,4 @@
-"""Whether clips pass: verdicts on each row of an index, with the worst outcome, every reason, and the labels to trust.
-
-Everything that says what a check thinks of a clip asks here.
-"""
+"""Judges the rows of an index: each clip's worst outcome, all its reasons, and the labels to trust. All verdicts come from here."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
@@ -14,7 +11,7 @@ import pyarrow.compute as pc
 from jaxtyping import Bool, Int8, Int32, Int64
 
 from curate.check import (
-    INSTANCE,
+    INSTANCE_SEPARATOR,
     MAX_INSTANCES,
     OUTCOMES,
     Check,
@@ -43,7 +40,7 @@ _SLOTS = {
     "dynamic": ("motion",),
     "scene_flow": ("motion",),
 }
-"""A clip has a label if the column `annotators` names one of these."""
+"""Label -> its slots. A clip has the label if the column `annotators` names one of them."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -55,11 +52,11 @@ class Finding:
     """`check.score`, or a name without a dot for what is no score, such as `licences`."""
     rows: Rows
     reasons: list[str]
-    """One for each row."""
+    """The reason for each of `rows`."""
     doubts: tuple[str, ...] = ()
-    """The labels that it is about; none if it says nothing about labels, as a wrong licence."""
+    """The labels that the finding puts in doubt; none if it is not about labels, as with a wrong licence."""
     where: Int32[np.ndarray, " N"] | None = None
-    """For each row, the set of stretches that lose these labels if the clip is not kept. None: all."""
+    """For each row, the set of stretches that lose the doubted labels if the clip is not kept. None: all."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -159,7 +156,10 @@ def _instance_scores(checks: Checks) -> Iterator[tuple[str, int, Thresholds]]:
     for _, check in checks:
         for score, thresholds in thresholds_of(check).items():
             if isinstance(check, Check) and score in check.per_instance:
-                yield from ((f"{score}{INSTANCE}{instance}", instance, thresholds) for instance in range(MAX_INSTANCES))
+                yield from (
+                    (f"{score}{INSTANCE_SEPARATOR}{instance}", instance, thresholds)
+                    for instance in range(MAX_INSTANCES)
+                )
 
 
 def column(table: pa.Table, score: str) -> np.ndarray:
@@ -170,7 +170,7 @@ def column(table: pa.Table, score: str) -> np.ndarray:
 
 
 def checks_of_rows(table: pa.Table, recipe: CurateRecipe) -> Iterator[tuple[Checks, Rows]]:
-    """Each clip is judged by the thresholds of the first `per_source` entry that matches it, or by those of the recipe."""
+    """Yields checks with the rows that they judge: those of the first matching `per_source` entry, or else the recipe's."""
     rest = np.arange(len(table))
     for entry in recipe.per_source:
         matches = _matches(table, "dataset", entry.dataset) & _matches(table, "source", entry.source)
@@ -180,7 +180,7 @@ def checks_of_rows(table: pa.Table, recipe: CurateRecipe) -> Iterator[tuple[Chec
 
 
 def judge_scores(table: pa.Table, checks: Config, rows: Rows, keep: Outcome = "flag") -> Iterator[Finding]:
-    """A clip may have a finding for each score, but only the worst one of that score's bounds."""
+    """Yields the findings of these checks: for each clip and score, at most that of the worst bound that it violates."""
     for name, check in checks:
         for score, thresholds in thresholds_of(check).items():
             values = column(table, score)[rows]
@@ -223,7 +223,7 @@ def _apply_reviews(table: pa.Table, findings: list[Finding], reviews: Mapping[st
 
 
 def _reason(check: str, score: str, side: Side, bound: float, value: float) -> str:
-    """`rigid_flow: rigid_flow_px is 3.1, above 2`."""
+    """Formats a reason, such as `rigid_flow: rigid_flow_px is 3.1, above 2`."""
     return f"{check}: {score} is {value:.3g}, {side} {bound:g}"
 
 

@@ -16,12 +16,12 @@ from jaxtyping import Float, Int32
 from shared.shards.selection import FRAMES, LABELS, TRUST, Frames
 
 STEPS = 8
-"""The steps of a stretch. It then has 9 frames, the fewest that can be trained on."""
+"""The length of a stretch in steps between frames. It then has 9 frames, the fewest that can be trained on."""
 MAX_STRETCHES = 12
-"""Long clips have longer stretches, because each is a column of the index."""
+"""The most stretches of a clip, because each is a column of the index. Long clips get longer stretches."""
 SEPARATOR = "@"
 ALL = 2**MAX_STRETCHES - 1
-"""A set of stretches is an integer with one bit for each. This one stands for the whole clip."""
+"""The set of all stretches of a clip. A set of stretches is an integer with one bit for each."""
 ABSENT = -1
 """In place of a set of stretches: the clip does not have the label."""
 
@@ -73,10 +73,10 @@ def _frames_without(doubted: int, num_frames: int) -> list[dict[str, int]]:
     good = [stretch for number, stretch in enumerate(stretches) if not doubted >> number & 1]
     if 2 * len(good) < len(stretches):
         return []
-    runs: list[dict[str, int]] = []
+    joined: list[dict[str, int]] = []
     for first, last in good:
-        if runs and runs[-1]["last"] == first:
-            runs[-1]["last"] = last
+        if joined and joined[-1]["last"] == first:
+            joined[-1]["last"] = last
         else:
-            runs.append({"first": first, "last": last})
-    return runs
+            joined.append({"first": first, "last": last})
+    return joined
