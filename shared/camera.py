@@ -90,7 +90,6 @@ def _matrix(intrinsics: Float[np.ndarray, "*batch 4"]) -> Float[np.ndarray, "*ba
 def transform(
     target_from_source: Float[Array, "*#batch 4 4"], p_source: Float[Array, "*#batch 3"]
 ) -> Float[Array, "*batch 3"]:
-    """Points of the source frame in the target frame."""
     rotation, translation = target_from_source[..., :3, :3], target_from_source[..., :3, 3]
     if rotation.ndim == 2:  # one product for all points is many times faster
         return p_source @ rotation.T + translation

@@ -15,8 +15,7 @@ from shared.errors import InputError
 from shared.source_map import SourceMap
 
 KEY_STRIDE = 4
-"""Video frames per latent frame. The `key_` labels belong to frames 0, 4, ...: the last of each causal group of the video
-VAE."""
+"""Video frames per latent frame. The `key_` labels belong to frames 0, 4, ...: the last of each causal group of the video VAE."""
 
 
 def num_keys(frames: int) -> int:
@@ -34,9 +33,9 @@ class Depth:
     """True if z is in meters. Otherwise the clip has one unknown unit, which the camera translations share."""
     source: str
     from_network: bool = False
-    """Whether its shape is a network's estimate, which geometry may correct. Other depth is only ever rescaled."""
+    """Whether the depth is a network's estimate, whose shape triangulation may correct. Other depth is only ever rescaled."""
     confidence: Float32[np.ndarray, "T H W"] | None = None
-    """From 0 to 1; None if the method gives no confidence."""
+    """The confidence of each pixel's depth, from 0 to 1; None if the method gives none."""
 
     def __post_init__(self) -> None:
         _check_finite("depth", self.z)
@@ -54,11 +53,11 @@ class RawDepth(Depth):
     frames: Sequence[int] | None = None
     """The frames that the network saw, if not all. `z` is 0 in the others, and is carried there by the alignment."""
     inverse: bool = False
-    """`z` is inverse depth of unknown scale and shift, which only parallax can resolve."""
+    """Whether `z` is inverse depth of unknown scale and shift, which only parallax can resolve."""
     in_unit_of_cameras: bool = False
-    """`z` was computed from the clip's cameras, or together with them: there is nothing to align."""
+    """Whether `z` was computed from the clip's cameras, or together with them, so that it needs no alignment."""
     marks_sky: bool = False
-    """The pixels that are not valid in the frames that the network saw are the sky."""
+    """Whether the invalid pixels of the frames that the network saw are the sky."""
     focal_px: float | None = None
     """The focal length that the network estimated, in pixels of the clip."""
 
@@ -81,7 +80,7 @@ class Instances:
     """Objects that can move, before it is known which of them do. They are stored as part of `Motion`."""
 
     ids: Int32[np.ndarray, "T H W"]
-    """0 is background."""
+    """The instance ID of each pixel; 0 is background."""
     classes: Sequence[str] = ()
     """The class name of the IDs 1, 2, ...; empty where it is not known."""
     sky: Bool[np.ndarray, "T H W"] | None = None
@@ -115,8 +114,7 @@ class Cameras:
     metric: bool
     source: str
     degenerate: str | None = None
-    """Why the cameras may be wrong: flags such as `rotation_only` or `focal_weak`, joined by commas. None if there is no
-    flag."""
+    """Why the cameras may be wrong: flags such as `rotation_only` or `focal_weak`, joined by commas; None without flags."""
     focal_source: str = "given"
     """Where the focal length comes from: given, metadata, self_calibrated, network or prior."""
     focal_rel_ci: float | None = None
@@ -168,7 +166,7 @@ class Motion:
     unknown: Bool[np.ndarray, "T H W"] | None = None
     """Pixels that are neither dynamic nor confirmed to be static. They have no valid scene flow. None: there are none."""
     instances: Int32[np.ndarray, "T H W"] | None = None
-    """0 is background."""
+    """The instance ID of each pixel; 0 is background."""
     classes: Sequence[str] = ()
     """The class name of the instances 1, 2, ...; empty where it is not known."""
     source: str
@@ -251,7 +249,7 @@ class AnnotatedClip(Clip):
     raw_depth: RawDepth | None = None
     instances: Instances | None = None
     scores: Mapping[str, float] = field(default_factory=dict)
-    """Measured when the clip is annotated, and stored. `curate` compares them with thresholds."""
+    """The scores by name, measured when the clip is annotated. `curate` compares them with thresholds."""
     provenance: Mapping[str, Any] = field(default_factory=dict)
     """Which stage gave which labels and scores, for `--redo`. A generated clip has its model and options under `generate`."""
     input_image: UInt8[np.ndarray, "y x 3"] | None = None
@@ -363,7 +361,7 @@ class AnnotatedClip(Clip):
 
 
 def _slice_arrays(label: Any, which: slice, **others: slice | None) -> Any:
-    """The label with `which` of each array. `others` has the slices of arrays that differ; None removes the array."""
+    """A copy of the label with each array sliced by `which`. `others` has the slices that differ; None removes the array."""
     if label is None:
         return None
     slices = {name: others.get(name, which) for name, value in vars(label).items() if isinstance(value, np.ndarray)}

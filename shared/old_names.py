@@ -25,11 +25,10 @@ FORMER_SCORES = {"num_movers": "num_dynamic_instances", "largest_mover": "larges
 FORMER_FIELDS = {"id": "number", "path_length": "way", "rotation_deg": "turn_deg"}
 """The fields of the column `instances` that have another name in the column `things`."""
 _FORMER_COLUMNS = {"things": "instances"} | {f"score.{old}": f"score.{new}" for old, new in FORMER_SCORES.items()}
-"""Other programs read indexes directly, so these columns are written under both names."""
+"""Former column name -> present one. Other programs read indexes directly, so these columns are written under both names."""
 
 OldOptions = Mapping[str, str]
-"""Maps an old option to its replacement: another path, or `path=value path=value`, or nothing if it no longer has an
-effect.
+"""Maps an old option to its replacement: another path, or `path=value path=value`, or nothing if it has no effect any more.
 
 `path=value` on the left matches this value only, and `*` matches every index of a list, on both sides.
 """
@@ -140,7 +139,7 @@ def former_names(columns: Collection[str]) -> list[str]:
 
 
 def with_both_names(table: "Table", index: "Schema") -> "Table":
-    """The table with each renamed column under its former and its present name. A resumed run may have rows of both kinds."""
+    """The table with each renamed column under its former and its present name. A resumed OUT may have rows of both kinds."""
     import pyarrow as pa
     import pyarrow.compute as pc
 

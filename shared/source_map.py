@@ -24,7 +24,7 @@ _MIN_UNDISTORTED_SHARE = 0.25
 
 @dataclass(frozen=True, kw_only=True)
 class SourceMap:
-    """A clip's frames, at whatever size, show `window`. All coordinates are pixels of the upright source frame, corner origin."""
+    """The `window` of the source that a clip's frames show, at any size. Coordinates are upright source pixels, corner origin."""
 
     source_size: Size
     crop: Box
@@ -38,7 +38,7 @@ class SourceMap:
     distortion_model: distortions.Model | None = None
     distortion: tuple[float, ...] = ()
     is_estimated: bool = False
-    """Intrinsics and distortion were fitted to the clip. They undistort it, but their focal length need not be the camera's."""
+    """Whether intrinsics and distortion were fitted to the clip. They then undistort it, but the focal length may be wrong."""
     first_pts: int | None = None
     """The presentation time of the clip's first frame, by which it is recognized when it is read again."""
     first_frame: int | None = None
@@ -63,7 +63,7 @@ class SourceMap:
         return cls(**fields)
 
     def to_json(self) -> dict[str, Any]:
-        """A whole clip is stored without `first_frame`, so that its bytes are those of earlier releases."""
+        """The map as JSON. A whole clip is stored without `first_frame`, so that its bytes are those of earlier releases."""
         return {name: value for name, value in vars(self).items() if name != "first_frame" or value is not None}
 
     def cut(self, frames: slice, first_frame: int) -> "SourceMap":

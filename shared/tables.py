@@ -42,7 +42,7 @@ _NOT_WESTERN = re.compile(
 _SEPARATORS = ",;\t"
 _TITLE_LINES = 20
 _HEADER_LENGTH = 10_000
-"""The header is searched for in this many lines, and in this many characters of each."""
+"""The number of lines, and of characters in each, that are searched for the header."""
 _NO_VALUE = frozenset(
     ("", "#N/A", "#NA", "<NA>", "N/A", "NA", "NULL", "NaN", "None", "n/a", "nan", "null", "\\N", "```")
 )
@@ -57,7 +57,7 @@ class Row:
     """File and line, for messages."""
     cells: Mapping[str, Any]
     decimal_comma: bool = False
-    """Semicolons separate the cells, as spreadsheets write them where a comma separates decimals."""
+    """Whether a comma separates decimals. Spreadsheets then write semicolons between the cells."""
 
     def number(self, column: str) -> float:
         """Returns a cell as a number. Raises InputError if it is not a number, or is ambiguous."""

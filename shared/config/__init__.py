@@ -325,7 +325,7 @@ def _explain(model: type[Config], tree: dict[str, Any], error: ValidationError) 
     found = first.get("input")
     shown = f", found {repr(found)[:100]}" if not isinstance(found, dict | BaseModel) else ""
     more = f" (and {error.error_count() - 1} more)" if error.error_count() > 1 else ""
-    if first["type"] == "value_error":  # a model's own sentence
+    if first["type"] == "value_error":  # the message of a model's own validator
         sentence = str(first.get("ctx", {}).get("error"))
         return f"{sentence if path == 'the recipe' else f'{path}: {sentence}'}{shown}{more}"
     return f"{path}: {first['msg'][0].lower()}{first['msg'][1:]}{shown}{more}"

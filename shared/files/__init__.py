@@ -50,21 +50,21 @@ MAX_READ_AHEAD_BYTES = 16 << 20
 OPEN_HANDLES = 128
 """The number of handles that each process keeps open for range reads."""
 STALE_SECONDS = 3600.0
-"""After this time without a change, a temporary file of another machine counts as abandoned."""
+"""The age, in seconds since its last change, at which a temporary file of another machine counts as abandoned."""
 _REQUESTS = 16
 _MAX_COPY_BYTES = 5 * 10**9
 """The largest object that a server copies in one request."""
 
 T = TypeVar("T")
 Choose = Callable[[str, Collection[str]], Collection[str]]
-"""Given a folder and the names in it, with a slash after those of folders, it returns those that a listing takes."""
+"""A filter for listings. Given a folder and the names in it (those of folders end in a slash), it returns the names to keep."""
 OnSkip = Callable[[str, str], None]
-"""Is given the URI of each file or folder that a listing passes over, and the reason."""
+"""A callback that gets the URI of each file or folder that a listing skips, and the reason."""
 
 NO_TARGET = "absent"
 """The stamp of a symbolic link whose target does not exist. It is listed like a file, and refused when it is opened."""
 _SPECIAL = "special"
-"""The stamp of a pipe, socket or device. None is listed, because opening one may block for ever."""
+"""The stamp of a pipe, socket or device. These are never listed, because opening one may block forever."""
 
 _MEMBER = re.compile(r"(?P<tar>.+\.tar)/[^#]*#(?P<offset>\d+)\+(?P<size>\d+)")
 _HIDDEN = re.compile(r"(^|/)\.")
@@ -132,8 +132,7 @@ def size(uri: Uri) -> int:
 
 
 def identity(uri: Uri) -> str:
-    """Returns a fingerprint of the content: the size, plus the ETag in a bucket. A copy to another folder or machine keeps
-    it."""
+    """Returns a fingerprint of the content: the size, plus the ETag in a bucket. A copy to another folder or machine keeps it."""
     if not is_remote(uri) or is_web(uri):
         return str(size(uri))
     handle = _open_remote(uri)

@@ -30,7 +30,7 @@ _WITH_SIGNATURE = {
     "signature": re.compile(r"expires|policy|key-pair-id|keyname|urlprefix|response-.*"),
     "sig": re.compile(r"s(v|s|rt|r|p|e|t|i|pr|ip|dd|es|cid|[au]oid|duoid)|sk(oid|tid|dutid|t|e|s|v)|rsc[cdelt]"),
 }
-"""By the parameter that holds a signature: those that are part of it. Elsewhere they may name a video."""
+"""Signature parameter -> the other parameters that belong to that signature. Without it, they may name a video."""
 
 _signed: dict[str, str] = {}
 """The signed addresses that this process was given, by their public address."""
@@ -89,7 +89,7 @@ def signed(uri: str) -> str:
 
 def redact(text: str) -> str:
     """The text with every address in it made public."""
-    text = re.sub(r" \(nonnumeric port: .*\)", "", text)  # earlier releases quoted a part of the password so
+    text = re.sub(r" \(nonnumeric port: .*\)", "", text)  # earlier releases quoted a password here
     return re.sub(r"\b\w+://\S*[^\s:,;.)'\"]", lambda found: public(found[0]), text)
 
 

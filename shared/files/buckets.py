@@ -32,8 +32,7 @@ if TYPE_CHECKING:
     from pyarrow.fs import FileInfo, FileSystem
 
 PATIENCE_SECONDS = 300.0
-"""How long a command retries a bucket whose server is busy or unreachable. S3 can answer "slow down" for minutes while it
-scales up."""
+"""How long a busy or unreachable bucket is retried, in seconds. S3 can answer "slow down" for minutes while it scales up."""
 patience_seconds = PATIENCE_SECONDS
 """The retry time of this process. Workers of `annotate` have less, because the scheduler waits for them."""
 BRIEF_SECONDS = 4.0

@@ -25,9 +25,9 @@ from shared.errors import InputError
 
 HEARTBEAT_SECONDS = 10.0
 LATE_SECONDS = 30.0
-"""If the last successful heartbeat is older, `check` makes sure that nobody has taken over."""
+"""The age of the last successful heartbeat, in seconds, above which `check` makes sure that nobody has taken over."""
 STALE_SECONDS = 60.0
-"""After this long without a heartbeat, other writers consider a writer dead."""
+"""The time without a heartbeat, in seconds, after which other writers consider a writer dead."""
 _POLL_SECONDS = 1.0
 _OBJECT_BYTES = 1000
 """Every heartbeat is padded to this size, because a reader may get the size before a heartbeat and the content after it. And if a
@@ -54,7 +54,7 @@ class Lock:
         self._lock.release()
 
     def check(self) -> None:
-        """Call it before every important write: raises InputError if another writer has taken over meanwhile."""
+        """Raises InputError if another writer has taken over the lock. Call it before every important write."""
         self._lock.check()
 
 
@@ -82,7 +82,7 @@ class _DiskLock:
         self._folder, self._path = folder, files.join(files.split(place)[1], "lock")
 
     def acquire(self) -> bool:
-        """False if the file system has no `flock`."""
+        """Takes the lock. Returns False if the file system has no `flock`."""
         with files.explain_errors(self._folder, "write"):
             os.makedirs(os.path.dirname(self._path), exist_ok=True)
             self._file = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o644)

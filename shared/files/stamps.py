@@ -21,7 +21,7 @@ UNREACHABLE = "unreachable"
 _REQUESTS = 32
 """The number of requests that are sent at once."""
 _WORTH_A_LISTING = 100
-"""A folder of a bucket is listed if this many of its files are asked for."""
+"""The number of requested files in a folder of a bucket from which the whole folder is listed instead."""
 _LISTINGS_KEPT = 8
 
 
@@ -73,7 +73,7 @@ def is_older(stamp: str, seconds: float) -> bool:
 
 
 def _ask_disk(path: str) -> str:
-    """The time is that of the last change of any kind, because `cp -p` and `rsync -t` restore the modification time."""
+    """The stamp of a local path. It uses ctime, because `cp -p` and `rsync -t` restore the modification time."""
     facts = os.stat(path)
     if not stat.S_ISDIR(facts.st_mode):
         return buckets.stamp(facts.st_size, facts.st_ctime_ns)
@@ -100,7 +100,7 @@ def combine(stamps: Iterable[str]) -> str:
 
 
 def _ask_server(uri: str) -> str:
-    """Asks for one byte, because an address that is signed for GET refuses HEAD. It asks once, so a busy server stalls nothing."""
+    """The stamp of a URL, by one GET of one byte: a signed URL refuses HEAD. It never retries, so a busy server stalls nothing."""
     from shared.files import web  # imported late: few commands need an HTTP client
 
     with web.request(addresses.signed(uri), "bytes=0-0") as response:
@@ -115,7 +115,7 @@ def _ask_server(uri: str) -> str:
 
 
 def _list_or_nothing(folder: str) -> dict[str, str]:
-    """A bucket may let its objects be read but not listed."""
+    """The stamps in a folder; empty if listing fails, because a bucket may let its objects be read but not listed."""
     try:
         return files.list_stamps(folder)
     except (InputError, StorageError):

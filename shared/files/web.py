@@ -150,7 +150,7 @@ def request(address: str, byte_range: str | None, target: str = "") -> Iterator[
             if header := error.headers.get("Retry-After"):
                 _pauses[host] = time.monotonic() + parse_retry_after(header), error.code
             raise OSError(f"the server is unavailable (HTTP status {error.code})") from None
-        answer = f"{error.code} {http.client.responses.get(error.code, 'Error')}"  # its own words may quote a secret
+        answer = f"{error.code} {http.client.responses.get(error.code, 'Error')}"  # the error's own message may quote a secret
         raise NotFound(f"{name}: the server answers {answer}, expected a file") from None
     except http.client.InvalidURL:
         raise NotFound(f"{name}: not a valid address, expected a host, and a number as its port") from None

@@ -35,7 +35,7 @@ def distort(xy: Any, model: Model, coefficients: Sequence[Any] | Any) -> Any:
         angle = library.arctan(radius)
         a2 = angle * angle
         return xy * (angle * (1 + a2 * (k1 + a2 * (k2 + a2 * (k3 + a2 * k4)))) / radius)[..., None]
-    if model == "nerfstudio":  # its k4 continues the polynomial, where OpenCV's divides
+    if model == "nerfstudio":  # nerfstudio's k4 continues the polynomial, where OpenCV's divides
         k1, k2, k3, k4, p1, p2 = padded
         radial = 1 + r2 * (k1 + r2 * (k2 + r2 * (k3 + r2 * k4)))
     else:

@@ -13,9 +13,8 @@ from torch import Tensor
 
 from shared.geometry import align
 
-STILL = 1e-3
-"""A camera counts as static if its trajectory is shorter than this fraction of the scene's depth: a similarity would fit
-noise."""
+MAX_STILL_PATH = 1e-3
+"""The trajectory length, as a share of the scene's depth, below which a camera is static: a similarity would fit noise."""
 
 
 def psnr(predicted: UInt8[Tensor, "T H W 3"], truth: UInt8[Tensor, "T H W 3"]) -> float:
@@ -52,10 +51,10 @@ def cameras(
 
     With estimate P, reference Q and E_i = (Q_i⁻¹ Q_{i+1})⁻¹ (P_i⁻¹ P_{i+1}): ATE = RMS |p_i - q_i|, `rpe_translation` and
     `rpe_rotation_deg` the RMS over i of E's translation and angle. P is moved by a Sim(3), or, where the reference's path is
-    shorter than `STILL` of the scene's median depth, by an SE(3): then `near_still` is 1 and percentages of the path are left out.
+    below `MAX_STILL_PATH` median depths, by an SE(3): then `near_still` is 1 and percentages of the path are left out.
     """
     centers, path = truth[:, :3, 3], path_length(truth)
-    still = path <= STILL * scene_depth  # `<=`, so that a path of 0 is still even without depth
+    still = path <= MAX_STILL_PATH * scene_depth  # `<=`, so that a path of 0 is still even without depth
     fit = align.se3 if still else align.sim3
     moved = fit(predicted[:, :3, 3], centers).poses(predicted)
     ate = _rms((moved[:, :3, 3] - centers).norm(dim=-1))
@@ -138,11 +137,10 @@ def flow(predicted: Float[Tensor, "N 2"], truth: Float[Tensor, "N 2"]) -> dict[s
 
 
 def scene_flow(predicted: Float[Tensor, "N 3"], truth: Float[Tensor, "N 3"]) -> dict[str, float]:
-    """EPE3D, Acc3DS (< 0.05 m or 5 %), Acc3DR (< 0.1 m or 10 %), outliers (> 0.3 m or 10 %), and APD at 0.03, 0.05, 0.1,
-    0.3 m.
+    """EPE3D, Acc3DS (< 0.05 m or 5 %), Acc3DR (< 0.1 m or 10 %), outliers (> 0.3 m or 10 %), and APD at 0.03, 0.05, 0.1, 0.3 m.
 
-    `of_length` is EPE3D as a fraction of the mean length. Pass dynamic points only: static ones have no relative error, and
-    would dominate the mean.
+    `of_length` is EPE3D as a fraction of the mean length. Pass dynamic points only: static ones have no relative error, and would
+    dominate the mean.
     """
     error, length = (predicted - truth).norm(dim=-1).double(), truth.norm(dim=-1).double()
     relative = error / length.clamp(min=1e-12)
@@ -174,7 +172,6 @@ def points(predicted: Float[Tensor, "N 3"], truth: Float[Tensor, "N 3"]) -> dict
 
 
 def prefixed(prefix: str, values: Mapping[str, float]) -> dict[str, float]:
-    """The same values, with `prefix` before each name."""
     return {prefix + name: value for name, value in values.items()}
 
 

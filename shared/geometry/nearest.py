@@ -6,7 +6,7 @@ from jaxtyping import Bool, Int
 
 Mask = Bool[np.ndarray, "h w"]
 Indices = tuple[Int[np.ndarray, " N"], Int[np.ndarray, " N"]]
-"""Rows and columns."""
+"""The row indices and column indices of some pixels."""
 
 MARGIN_PX = 16
 
@@ -21,7 +21,7 @@ def box_of(mask: Mask, margin_px: int = 0) -> tuple[slice, slice]:
 
 
 def nearest(known: Mask, wanted: Mask, within_px: float = np.inf) -> tuple[Indices, Indices]:
-    """The wanted pixels that are closer than `within_px` to a known one, and that one for each.
+    """Returns the wanted pixels that are within `within_px` of a known pixel, and the nearest known pixel of each.
 
     Without a limit, a known pixel in or near the bounding box of the wanted ones is preferred to any other.
     """

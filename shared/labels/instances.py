@@ -14,39 +14,39 @@ from jaxtyping import Bool, Float64, Int64
 from shared.clip import KEY_STRIDE, AnnotatedClip
 
 NUM_SAMPLES = 300
-"""About this many pixels of an instance are sampled in each frame."""
+"""The approximate number of an instance's pixels that are sampled in each frame."""
 NUM_PAIRED = 64
-"""So many of them are compared with each other."""
+"""The number of sampled pixels whose pairwise distances are compared."""
 MIN_POINTS = 10
-"""A position or a motion is estimated only from at least this many points."""
+"""The fewest points from which a position or a motion is estimated."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Instance:
-    """Lengths are in the unit of the clip's cameras. They are None where the instance has no depth."""
+    """The summary of one dynamic instance. Lengths are in the unit of the clip's cameras, and None where it has no depth."""
 
     id: int
-    """Its value in `motion.instances`."""
+    """The instance's value in `motion.instances`."""
     first: int
     last: int
-    """The first and the last frame of the clip in which it is visible."""
+    """The first and the last frame of the clip in which the instance is visible."""
     share: float
-    """The share of the frame that it covers, in the frame where it is largest."""
+    """The share of the frame that the instance covers where it is largest."""
     box: tuple[float, ...]
-    """Left, top, right and bottom in that frame, as shares of the width and height."""
+    """Left, top, right and bottom in the frame where the instance is largest, as shares of the width and height."""
     size: float | None
-    """The diagonal of the box around the central 90 % of its points."""
+    """The diagonal of the box around the central 90 % of the instance's points."""
     path: tuple[tuple[float, ...] | None, ...]
-    """Its center in every latent frame, in world coordinates."""
+    """The instance's center in every latent frame, in world coordinates."""
     path_length: float | None
-    """The distance that its center travels."""
+    """The distance that the instance's center travels."""
     rotation_deg: float | None
-    """The sum of its rotations from frame to frame."""
+    """The sum of the instance's rotations from frame to frame."""
     rigid: float | None
-    """The share of its scene flow that one rigid motion per frame explains: 1 if it does not deform."""
+    """The share of the instance's scene flow that one rigid motion per frame explains: 1 if it does not deform."""
 
     def row(self) -> dict[str, Any]:
-        """Returns its entry in the index, with lists as JSON has them."""
+        """Returns the instance's entry in the index, with lists as JSON has them."""
         return vars(self) | {"box": list(self.box), "path": [center and list(center) for center in self.path]}
 
 
@@ -71,9 +71,8 @@ def dynamic_areas(clip: AnnotatedClip) -> dict[int, Int64[np.ndarray, " T"]]:
 
 
 def size_changes(clip: AnnotatedClip) -> dict[int, Float64[np.ndarray, " 4"]]:
-    """Sums over the pixels that have scene flow, by instance ID: of 1, of the step in depth that would keep the instance's size,
-    of the length of its step, and of its depth. The ID 0 has the dynamic pixels outside all instances.
-    """
+    """Instance ID -> the number of pixels with scene flow, and three sums over them: the motion in depth that would keep the
+    instance's size, the length of the scene flow, and the depth. ID 0 has the dynamic pixels outside all instances."""
     sums = {}
     for t, instance_id, count, chosen, step in _sample_steps(clip):
         assert clip.depth is not None
@@ -86,9 +85,8 @@ def size_changes(clip: AnnotatedClip) -> dict[int, Float64[np.ndarray, " 4"]]:
 
 
 def unsteady_motion(clip: AnnotatedClip, span: float) -> dict[int, Float64[np.ndarray, " 3"]]:
-    """Sums over the pixels that have scene flow, by instance ID: of 1, of how far a step differs, across the image, from the
-    instance's mean step during `span` frames, and of the length of the step.
-    """
+    """Instance ID -> the number of pixels with scene flow, and two sums over them: the scene flow's deviation, parallel to the
+    image, from the instance's mean over `span` frames, and its length."""
     spans, sums = defaultdict(list), {}
     for t, instance_id, count, _, step in _sample_steps(clip):
         spans[instance_id, t // span].append((t, count, step))

@@ -28,9 +28,9 @@ _TRUCK, _PAN = 0, 4
 THRESHOLDS = np.array([0.03, 0.03, 0.03, *np.radians([3, 3, 3]), 0.05])
 """The smallest motion over a whole clip that is named."""
 MIN_SHARE = 0.3
-"""A motion is not named if it is less than this fraction of the largest one."""
-REVERSAL = np.radians(10)
-"""A camera that goes at least this far in both directions of an axis gets both words."""
+"""The least size of a motion that is named, as a fraction of the largest one."""
+MIN_REVERSAL = np.radians(10)
+"""The least motion in each direction of an axis at which a camera gets the words of both."""
 MIN_ORBIT = np.radians(8)
 ORBIT_RADII = (0.2, 2.0)
 """The smallest and largest distance, in median depths, of the point that an orbit (a truck with a pan against it) circles."""
@@ -42,9 +42,9 @@ SMOOTHING_S = 0.75
 
 DIRECTIONS = (("left", "right"), ("up", "down"), ("closer", "away"))
 MIN_DISPLACEMENT = 0.08
-"""An instance that moves less than this fraction of its distance from the camera moves `in_place`."""
+"""The displacement, as a fraction of the distance from the camera, below which an instance moves `in_place`."""
 DEPTH_WEIGHT = 0.5
-"""Displacement along the optical axis counts less, because the depth of dynamic instances is the least certain."""
+"""The weight of displacement along the optical axis. It is below 1, because the depth of dynamic instances is uncertain."""
 
 Trajectory = Float64[np.ndarray, "T 7"]
 """The motion along `AXES`, summed from the first frame on."""
@@ -80,7 +80,7 @@ def camera_words(cameras: Cameras, depth: float, fps: float) -> list[str]:
 
 
 def _trajectory(cameras: Cameras, depth: float) -> Trajectory:
-    """Each step is taken in the axes of the camera that makes it, so a drive through a curve stays a dolly."""
+    """Sums the camera's motion along `AXES`. Each step is in its own camera's axes, so a drive through a curve stays a dolly."""
     rotations, centers = cameras.world_from_cam[:, :3, :3], cameras.world_from_cam[:, :3, 3]
     translation = np.einsum("tji,tj->ti", rotations[:-1], np.diff(centers, axis=0)) / depth
     between = rotations[:-1].transpose(0, 2, 1) @ rotations[1:]
@@ -105,7 +105,7 @@ def _motions(trajectory: Trajectory) -> list[str]:
     net = trajectory[-1] - trajectory[0]
     forward = (trajectory - np.minimum.accumulate(trajectory)).max(0)
     backward = (np.maximum.accumulate(trajectory) - trajectory).max(0)
-    reverses = np.minimum(forward, backward) >= REVERSAL
+    reverses = np.minimum(forward, backward) >= MIN_REVERSAL
     amounts = np.where(reverses, (backward, forward), (-net, net))
     is_named = amounts >= np.maximum(THRESHOLDS, MIN_SHARE * amounts.max())
     named = sorted(zip(*np.nonzero(is_named)), key=lambda index: -amounts[index])

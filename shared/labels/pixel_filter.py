@@ -19,8 +19,8 @@ from shared.config import Config
 REFERENCE_SIDE_PX = 720
 METADATA = b"worldreel.pixels"
 """Key in the Parquet schema of a selection; the value is the options as JSON."""
-STEP = 1.15
-"""Neighboring depths with a larger ratio are a depth step."""
+STEP_RATIO = 1.15
+"""The ratio of neighboring depths above which they form a depth step."""
 
 Positive = Annotated[float, Field(gt=0)]
 
@@ -88,7 +88,7 @@ def near_step(z: Float32[np.ndarray, "H W"], valid: Bool[np.ndarray, "H W"], rea
     neighbors, within_reach = np.ones((3, 3), np.uint8), np.ones((2 * reach + 1, 2 * reach + 1), np.uint8)
     farthest = cv2.dilate(np.where(valid, z, 0), neighbors)
     nearest = cv2.erode(np.where(valid, z, np.float32(np.inf)), neighbors)
-    return cv2.dilate((farthest / STEP > nearest).astype(np.uint8), within_reach) > 0
+    return cv2.dilate((farthest / STEP_RATIO > nearest).astype(np.uint8), within_reach) > 0
 
 
 def _filter_depth(clip: AnnotatedClip, options: PixelFilter) -> AnnotatedClip:
@@ -159,5 +159,5 @@ def _remove_unreliable(
 
 
 def _reference_scale(clip: AnnotatedClip) -> float:
-    """Reference pixels in one pixel of the labels."""
+    """The factor from pixels of the labels to pixels at `REFERENCE_SIDE_PX`."""
     return REFERENCE_SIDE_PX / max(clip.shape[1:])

@@ -26,7 +26,7 @@ class Card(NamedTuple):
 
     name: str
     driver: int | None = None
-    """The major version of its driver; None if no driver answers."""
+    """The major version of the NVIDIA driver; None if no driver answers."""
 
 
 def default() -> "torch.device":
@@ -98,7 +98,7 @@ def _installed_cards() -> tuple[Card, ...]:
 
 
 def _is_usable() -> bool:
-    """`torch.cuda.is_available` is also true for a GPU that is older than all kernels of this build."""
+    """Whether torch can use the GPU. `torch.cuda.is_available` is true even for one that is too old for this build's kernels."""
     import torch
 
     with warnings.catch_warnings(action="ignore"):  # `why_unusable` says the same, with the remedy

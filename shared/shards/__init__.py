@@ -38,11 +38,11 @@ Row = Mapping[str, Any]
 
 LOCAL_GAP_BYTES = 0
 REMOTE_GAP_BYTES = 4 << 20
-"""Members that are not further apart are read at once. In a bucket that costs less than another request; on a disk it does not pay,
-because the bytes would have to be copied."""
+"""The largest gap between members that are read in one request. In a bucket, reading the gap costs less than another request; on a
+disk it does not pay, because the bytes would have to be copied."""
 
 MANY_ROWS = 5_000
-"""Smaller indexes are read by one thread: several would take longer to start than to read."""
+"""The number of rows from which an index is read by several threads. For fewer, starting them takes longer than reading."""
 
 _FORMAT, _SHA256, _BYTES = b"worldreel.format", b"worldreel.tar_sha256", b"worldreel.tar_bytes"
 _ROW = "row.json"
@@ -207,11 +207,11 @@ def read_index(shards_uri: files.Uri) -> pa.Table:
 
 
 def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) -> Iterator[pa.Table]:
-    """The index of one shard after the other, for runs whose index does not fit into memory.
+    """Yields the index of one shard after the other, so that the whole index need not fit into memory.
 
     `columns`: read only these, which is much faster; scores that a shard does not have are left out. None: all.
 
-    `shards_uri` is a folder of shards, the folder of a run, or one tar. Raises InputError for an index of a newer format, and for a
+    `shards_uri` is a folder of shards, an annotated folder, or one tar. Raises InputError for an index of a newer format, and for a
     single tar without an index. In a folder, tars without an index are skipped.
     """
     folder, name = _split_uri(shards_uri)
@@ -230,7 +230,7 @@ def iter_index(shards_uri: files.Uri, columns: Collection[str] | None = None) ->
 
 
 def read_clips(shards_uri: files.Uri, parts: Collection[str] | None = None) -> Iterator[AnnotatedClip]:
-    """Every annotated clip of a folder of shards, of a run's folder or of one tar; see `iter_index` and `read_clip`."""
+    """Every annotated clip of a folder of shards, of an annotated folder or of one tar; see `iter_index` and `read_clip`."""
     folder = folder_of(shards_uri)
     for table in iter_index(shards_uri):
         for row in table.select(["clip_id", "status", "shard", "parts", "embedding", *_STATED]).to_pylist():
@@ -239,7 +239,7 @@ def read_clips(shards_uri: files.Uri, parts: Collection[str] | None = None) -> I
 
 
 def read_clip(root_uri: files.Uri, row: Row, parts: Collection[str] | None = None) -> AnnotatedClip:
-    """Reads the clip of an index row (root: the folder of shards) or of a selection row (root: the folder of the run).
+    """Reads the clip of an index row (root: the folder of shards) or of a selection row (root: the annotated folder).
 
     `parts` names slots (`rgb`, `motion`) or single members (`flow.forward`, `motion.dynamic`); None: all. Other members are not
     read; `decode` says what the clip holds in their place. Source, caption, licence and embedding are those of the row, where
@@ -410,7 +410,7 @@ def _uris(folder: files.Uri, name: str) -> tuple[str, str]:
 
 
 def folder_of(shards_uri: files.Uri) -> str:
-    """The folder of shards, given that folder itself, the folder of a run, or one tar. `read_clip` needs it for index rows."""
+    """The folder of shards, given that folder itself, an annotated folder, or one tar. `read_clip` needs it for index rows."""
     return _split_uri(shards_uri)[0]
 
 

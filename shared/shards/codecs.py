@@ -9,7 +9,7 @@ A `compact` member is one line of JSON (kind, step, offset, shape, version), the
 * `bits`: packed booleans. `int32`: integers. Both exact.
 
 Dense images are differenced in both directions (d = q[y, x] - q[y, x-1] - q[y-1, x] + q[y-1, x-1], modulo 2^16) and zigzagged, and
-everything is split into byte planes before zstd: smooth images become runs of small numbers. Differenced members have `delta` in
+everything is split into byte planes before zstd: smooth images become mostly small numbers. Differenced members have `delta` in
 their header.
 
 Every decoder raises InputError, one sentence, for bytes that are not a member of its kind.
@@ -87,7 +87,7 @@ def decode_depth(data: bytes) -> Float32[np.ndarray, "T H W"]:
 
 
 def encode_flow(flow: Float32[np.ndarray, "P H W 2"], *, fine: bool = False) -> bytes:
-    """The error is at most 1/128 px if no component exceeds 511.9 px; it doubles for twice the length, and so on.
+    """Encodes flow to within 1/128 px if no component exceeds 511.9 px; the error doubles for twice the length, and so on.
 
     `fine`: 1/2048 px up to 31.9 px, and so on. Raises InputError if flow is not finite.
     """
@@ -144,7 +144,7 @@ def decode_tracks(data: bytes) -> Float32[np.ndarray, "T N 3"]:
 
 
 def encode_uncertainty(uncertainty: Float32[np.ndarray, "P H W"]) -> bytes:
-    """The error is at most 0.5 % or 2^-38 of the largest value: it is used as a weight, so it need not be exact."""
+    """Encodes uncertainty to within 0.5 %, or 2^-38 of the largest value. It is used as a weight, so it need not be exact."""
     return _pack_half(uncertainty, _half_step(uncertainty), delta=True, drop_bits=_UNCERTAINTY_BITS)
 
 
@@ -276,7 +276,7 @@ def encode_rgb(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, crf: int = 14) -> 
 
 
 X264 = "threads=1:lookahead-threads=1:sliced-threads=0:open-gop=0:cpu-independent=1"
-"""With these, the same frames give the same bytes. With AVX-512 they would differ from one process to the next."""
+"""The x264 options that make encoding deterministic. With AVX-512, the bytes would differ from one process to the next."""
 _SCALER = 0x20 | 0x2000 | 0x40000 | 0x80000
 """libswscale's SWS_AREA | SWS_FULL_CHR_H_INT | SWS_ACCURATE_RND | SWS_BITEXACT: the same result on every processor. Without full
 chroma interpolation every frame gets one or two levels too dark."""
@@ -355,7 +355,7 @@ def _pack_half(array: Float32[np.ndarray, "*shape"], step: float, delta: bool = 
 
 
 def _as_half(image: Float32[np.ndarray, "*shape"]) -> np.ndarray:
-    """torch gives the same bits ten times as fast as numpy, but is not worth importing for this alone."""
+    """Converts to float16, by torch if that is already imported: it gives the same bits ten times as fast as numpy."""
     torch = sys.modules.get("torch")
     return torch.from_numpy(image).half().numpy() if torch else image.astype(np.float16)
 

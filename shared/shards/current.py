@@ -14,20 +14,18 @@ from shared.errors import InputError
 from shared.output import Result
 
 CORRECTED = "+"
-"""In the version of a shard, it precedes a hash of the corrections of its index."""
+"""The separator in a shard's version before the hash of its index's corrections."""
 EDIT_PLAN = ".edit/plan.json"
-"""Earlier releases had this file in a folder of shards while they rewrote its tars."""
+"""The file that earlier releases kept in a folder of shards while they rewrote its tars."""
 _NOT_JUDGED = {"source", "source_sha256", "unused", "reason"}
 """Columns of the index that can change without outdating a selection."""
 
 
 class Current(NamedTuple):
-    """A current shard."""
-
     index: str
-    """The URI of its index."""
+    """The URI of the shard's index."""
     version: str
-    """It changes whenever something does that `curate` judges."""
+    """The shard's version, which changes whenever anything that `curate` judges does."""
 
 
 def list_current(folder: str) -> dict[str, Current]:

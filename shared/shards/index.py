@@ -59,7 +59,7 @@ INDEX = pa.schema(
         ("status", pa.string()),  # annotated, screened or failed: only annotated clips have parts
         ("reason", pa.string()),  # why it was screened out or failed; empty otherwise
         ("source", pa.string()),  # uri of the video or scene, where it was seen last
-        ("source_sha256", pa.string()),  # of a video or capture; null for datasets, and in runs of earlier releases
+        ("source_sha256", pa.string()),  # of a video or capture; null for datasets, and in indexes of earlier releases
         ("unused", pa.string()),  # what of the source gave no frames, and why; empty if all of it could be read
         ("dataset", pa.string()),  # "video", the name that a list gives, or the dataset's kind
         ("first_frame", pa.int64()),  # in the source

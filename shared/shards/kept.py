@@ -22,7 +22,7 @@ from shared.shards.selection import LABELS, Frames
 WEIGHTING = ("keep", "weight", "partial_weight", "trusted", "num_frames", "kept_frames")
 """The columns that decide whether a clip is used, and how often it is drawn."""
 NAMED_CLIPS = 3
-"""A message about clips that a consumer cannot use names this many."""
+"""The number of clips that a message about unusable clips names."""
 
 
 def kept_lengths(rows: pa.Table | pa.RecordBatch) -> Int32[np.ndarray, " N"]:
@@ -46,15 +46,15 @@ def untrusted_in(row: Mapping[str, Any], window: Frames) -> frozenset[str]:
     """The labels of a row of the selection that are not trusted in all of these frames."""
     return untrusted(row.get("trusted")) - {
         label
-        for label, runs in (row.get("trusted_frames") or {}).items()
-        if any(run["first"] <= window.first and window.last <= run["last"] for run in runs or ())
+        for label, stretches in (row.get("trusted_frames") or {}).items()
+        if any(one["first"] <= window.first and window.last <= one["last"] for one in stretches or ())
     }
 
 
 def window_starts(row: Mapping[str, Any], frames: int) -> list[int]:
     """The latent frames at which a window of this length may start: within the kept frames of a clip, if it fits there."""
-    runs = row.get("kept_frames") or ()
-    starts = [start for run in runs for start in range(run["first"], run["last"] - frames + 2, KEY_STRIDE)]
+    stretches = row.get("kept_frames") or ()
+    starts = [start for one in stretches for start in range(one["first"], one["last"] - frames + 2, KEY_STRIDE)]
     return starts or list(range(0, row["num_frames"] - frames + 1, KEY_STRIDE))
 
 
@@ -84,8 +84,8 @@ def per_trusted(batch: pa.RecordBatch, function: Callable[[list[str] | None], An
 
 def longest_run(row: Mapping[str, Any]) -> Frames | None:
     """The longest stretch of kept frames of a clip that is usable in part; None for any other row."""
-    runs = () if row.get("keep", True) else row.get("kept_frames") or ()
-    return max((Frames(**run) for run in runs), key=lambda run: run.length, default=None)
+    stretches = () if row.get("keep", True) else row.get("kept_frames") or ()
+    return max((Frames(**one) for one in stretches), key=lambda one: one.length, default=None)
 
 
 def instance_parts(row: Mapping[str, Any], parts: Collection[str]) -> set[str]:
@@ -96,11 +96,11 @@ def instance_parts(row: Mapping[str, Any], parts: Collection[str]) -> set[str]:
 
 def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None = None) -> AnnotatedClip:
     """Reads a row's longest stretch of kept frames, as `shards.read_clip` reads a clip. The row's `pixels` is the pixel filter."""
-    run, pixels = longest_run(row), PixelFilter.model_validate(row.get("pixels", {}))
-    needed = pixels.parts | ({"cameras"} if run else set()) | instance_parts(row, parts or ())
+    stretch, pixels = longest_run(row), PixelFilter.model_validate(row.get("pixels", {}))
+    needed = pixels.parts | ({"cameras"} if stretch else set()) | instance_parts(row, parts or ())
     clip = shards.read_clip(root, row, None if parts is None else {*parts, *needed})
     clip = pixel_filter.apply(clip, pixels, row.get("doubted_instances"))
-    clip = start_at_origin(clip.cut(*run)) if run else clip
+    clip = start_at_origin(clip.cut(*stretch)) if stretch else clip
     if parts is None:
         return clip
     unwanted = {part.partition(".")[0] for part in needed} - {part.partition(".")[0] for part in parts}

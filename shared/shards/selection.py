@@ -1,4 +1,4 @@
-"""The selection: the table that says which clips of a run are kept, how often they are drawn, and why the others are not.
+"""The selection: the table that says which clips of an OUT are kept, how often they are drawn, and why the others are not.
 
 This module alone knows its file name and its columns, and reads and writes it. Parquet is imported where it is used, so that
 commands and workers that need no selection start faster.
@@ -41,7 +41,7 @@ SELECTION = pa.schema(
         ("fps", pa.float32()),
         ("caption", pa.string()),
         ("work_key", pa.string()),
-        ("shard", pa.string()),  # path of the tar, relative to the run's folder: "shards/x.tar"; or a whole uri
+        ("shard", pa.string()),  # path of the tar, relative to OUT: "shards/x.tar"; or a whole uri
         ("parts", PARTS),
     ]
 )
@@ -150,7 +150,7 @@ def _open(out: str | Path) -> Iterator["ParquetFile"]:
 
 
 def read_selection(out: str | Path, columns: list[str] | None = None) -> pa.Table | None:
-    """Reads these columns of a run's selection, by default those of `SELECTION`. Returns None if there is no selection yet."""
+    """Reads these columns of the selection, by default those of `SELECTION`. Returns None if there is no selection yet."""
     if not has_selection(out):
         return None
     with _open(out) as selection:
@@ -166,7 +166,7 @@ def read_split_keys(out: str) -> pa.Table:
 
 
 def iter_selection(out: str, columns: Sequence[str]) -> Iterator[list[dict[str, Any]]]:
-    """Yields the rows of a run's selection, 1000 at a time, with those of these columns that it has."""
+    """Yields the rows of the selection, 1000 at a time, with those of these columns that it has."""
     with _open(out) as selection:
         for batch in selection.iter_batches(1000, columns=columns):
             yield without_secrets(pa.Table.from_batches([batch])).to_pylist()
@@ -175,7 +175,7 @@ def iter_selection(out: str, columns: Sequence[str]) -> Iterator[list[dict[str, 
 def iter_row_groups(
     out: str, columns: Sequence[str] | None = None, groups: Iterable[int] | None = None
 ) -> Iterator[pa.RecordBatch]:
-    """Yields these row groups of a run's selection, with those of these columns that it has. None stands for all."""
+    """Yields these row groups of the selection, with those of these columns that it has. None stands for all."""
     with _open(out) as selection:
         for group in range(selection.num_row_groups) if groups is None else groups:
             # Threads do not survive a fork, and one that still reads when Python ends aborts the process.
@@ -184,7 +184,7 @@ def iter_row_groups(
 
 
 def read_schema(out: str) -> pa.Schema:
-    """Reads the schema of a run's selection, whose metadata holds the pixel filter. Raises InputError if there is none."""
+    """Reads the schema of the selection, whose metadata holds the pixel filter. Raises InputError if there is none."""
     if not has_selection(out):
         raise InputError(f"{out}: has no selection, run `{terminal.command('worldreel', 'curate', out)}` first")
     with _open(out) as selection:
@@ -209,7 +209,7 @@ def write_selection(
     row_group: int | None = None,
     compression: Literal["zstd", "snappy"] = "zstd",
 ) -> None:
-    """Writes the columns of `schema` of all tables as a run's selection, whole or not at all. One table at a time is in memory."""
+    """Writes the columns of `schema` of all tables as the selection, whole or not at all. One table at a time is in memory."""
     from pyarrow import parquet
 
     def write(file: BinaryIO) -> None:
@@ -221,7 +221,7 @@ def write_selection(
 
 
 def drop_clips(out: str, clip_ids: Collection[str]) -> None:
-    """Takes these clips out of a run's selection, if it has one."""
+    """Takes these clips out of the selection, if the folder has one."""
     import pyarrow.compute as pc
 
     dropped = pa.array(list(clip_ids), pa.string())
