@@ -20,9 +20,9 @@ from shared.clip import Cameras, Flow
 
 GAPS = (1, 3, 8)
 """The distances in frames to the earlier and later frames with which a frame is compared."""
-OF_FRAME, OF_SIDE = 9, 2 + 6 * len(GAPS)
+FRAME_CHANNELS, SIDE_CHANNELS = 9, 2 + 6 * len(GAPS)
 """The number of cues of the frame itself (its colors first), and of each side in time. They are stacked in that order."""
-COUNT = OF_FRAME + 2 * OF_SIDE
+NUM_CHANNELS = FRAME_CHANNELS + 2 * SIDE_CHANNELS
 INT8_SCALE = 32
 """The int8 value that stands for a cue of 1."""
 NUM_PLANES = 20

@@ -40,7 +40,7 @@ def weigh(cameras: Cameras, depth: RawDepth, flow: Flow, static: Bool[np.ndarray
         shares[t] = _conflict(z if depth.inverse else (z > 0) / z.clip(1e-6), *_parallax(tracks, t), static[t])
     for t, sides in warping.from_both_sides(flow, frames, static.shape[1:]):
         shares[t] = np.maximum(*(read(shares[seen], *at) * np.sqrt(trust) for seen, _, at, trust in sides))
-    return evidence.steadied(evidence.SURE * (2 * shares - 1), range(len(shares)), flow)
+    return evidence.steadied(evidence.MAX_LOGIT * (2 * shares - 1), range(len(shares)), flow)
 
 
 def _parallax(tracks: Tracks, t: int) -> tuple[Map, Map]:

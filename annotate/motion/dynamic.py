@@ -24,7 +24,7 @@ from annotate.instances.segmenter import Segment
 from annotate.instances.tracking import Tracker
 from annotate.labels import Dynamic, Inputs, Labels, has_measured_geometry
 from annotate.motion import depth_conflict, evidence, measured, verify, voting
-from annotate.motion.evidence import DYNAMIC_LOGIT, SURE, Odds, Weigh
+from annotate.motion.evidence import DYNAMIC_LOGIT, MAX_LOGIT, Odds, Weigh
 from annotate.motion.limbs import add_limbs
 from shared.clip import AnnotatedClip, Flow, Instances
 
@@ -58,7 +58,7 @@ class FindDynamic:
         nearness = _find_nearness(clip, small)
         vote = voting.Vote(clip, pairs, small, nearness * _has_parallax(clip), self.still_px)
         if is_measured := has_measured_geometry(clip):
-            logits = np.where(measured.not_rigid(clip, pairs), SURE, -SURE).astype(np.float32)
+            logits = np.where(measured.not_rigid(clip, pairs), MAX_LOGIT, -MAX_LOGIT).astype(np.float32)
             found = _Evidence(of_pixels=logits, of_objects=logits)
         else:
             found = self._gather_evidence(clip, small, hidden)
@@ -84,7 +84,7 @@ class FindDynamic:
         of_objects = of_pixels
         if raw is not None and raw.from_network and not raw.in_unit_of_cameras and _has_parallax(clip):
             of_objects = np.maximum(of_pixels, depth_conflict.weigh(cameras, raw, flow, (of_pixels < 0) & ~hidden))
-        least = np.float32(-SURE)
+        least = np.float32(-MAX_LOGIT)
         return _Evidence(of_pixels=np.where(hidden, least, of_pixels), of_objects=np.where(hidden, least, of_objects))
 
 

@@ -19,7 +19,7 @@ from shared.process.clock import in_network
 
 NUM_PIXELS = 120 * 160
 """The most pixels of the evidence's grid: objects are then about as large as those that the network learned from."""
-SURE = 6.0
+MAX_LOGIT = 6.0
 """The largest log odds that one frame may give."""
 DYNAMIC_LOGIT = 1.5
 """The log odds above which a pixel is dynamic. The network learned from rendered clips, and is overconfident on filmed ones."""
@@ -46,7 +46,7 @@ def _load_network(device: str) -> Callable[..., Float32[np.ndarray, "K h w"]]:
             seen = cues.of(frames[start : start + batch])
             with in_network():
                 odds.append(net(seen))
-        return torch.cat(odds).clamp(-SURE, SURE).cpu().numpy()
+        return torch.cat(odds).clamp(-MAX_LOGIT, MAX_LOGIT).cpu().numpy()
 
     return predict
 

@@ -24,7 +24,7 @@ class MotionUNet(nn.Module):
 
     def __init__(self) -> None:
         super().__init__()
-        self.into = nn.Sequential(_layer(cues.COUNT, 2 * WIDTHS[0], 1), _layer(2 * WIDTHS[0], WIDTHS[0]))
+        self.into = nn.Sequential(_layer(cues.NUM_CHANNELS, 2 * WIDTHS[0], 1), _layer(2 * WIDTHS[0], WIDTHS[0]))
         self.down = nn.ModuleList(nn.Sequential(_layer(a, b, stride=2), _layer(b, b)) for a, b in pairwise(WIDTHS))
         self.whole = nn.Conv2d(WIDTHS[-1], WIDTHS[-1], 1)
         self.up = nn.ModuleList(nn.Conv2d(b, a, 1) for a, b in pairwise(WIDTHS))

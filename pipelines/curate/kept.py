@@ -13,7 +13,7 @@ from curate.corpus.sorted_rows import hash_texts
 from curate.verdicts import licences
 from shared import config, shards
 from shared.labels.pixel_filter import PixelFilter
-from shared.shards.kept import WEIGHTING, longest_run, sampling_weights
+from shared.shards.kept import WEIGHTING, longest_stretch, sampling_weights
 from shared.shards.selection import Frames, check_current, iter_row_groups, read_schema
 
 Row = dict[str, Any]
@@ -34,17 +34,19 @@ class ClipFilter:
             return clips_of(out, None, left_out, commercial=self.commercial)
         check_current(out)
         pixels, folder = PixelFilter.of(read_schema(out).metadata), shards.folder_of(out)
-        hashes, runs = [np.zeros(0, np.uint64)], dict[str, Frames | None]()
+        hashes, stretches = [np.zeros(0, np.uint64)], dict[str, Frames | None]()
         doubted: dict[str, list[int]] = {}
         for batch in iter_row_groups(out, ["clip_id", "doubted_instances", *WEIGHTING]):
             used = batch.filter(sampling_weights(batch) > 0)
             hashes.append(hash_texts(used["clip_id"]))
-            runs |= {row["clip_id"]: longest_run(row) for row in used.filter(~pc.field("keep")).to_pylist()}
+            stretches |= {row["clip_id"]: longest_stretch(row) for row in used.filter(~pc.field("keep")).to_pylist()}
             if "doubted_instances" in used.schema.names:
                 ids = zip(used["clip_id"].to_pylist(), used["doubted_instances"].to_pylist())
                 doubted |= {clip_id: instances for clip_id, instances in ids if instances}
         rows = clips_of(out, np.concatenate(hashes), left_out, commercial=self.commercial)
-        return (_kept_row(folder, row, runs.get(row["clip_id"]), doubted.get(row["clip_id"]), pixels) for row in rows)
+        return (
+            _kept_row(folder, row, stretches.get(row["clip_id"]), doubted.get(row["clip_id"]), pixels) for row in rows
+        )
 
 
 ALL_CLIPS = ClipFilter()

@@ -82,7 +82,7 @@ def per_trusted(batch: pa.RecordBatch, function: Callable[[list[str] | None], An
     return np.array(values, object)[joined.indices.to_numpy()]
 
 
-def longest_run(row: Mapping[str, Any]) -> Frames | None:
+def longest_stretch(row: Mapping[str, Any]) -> Frames | None:
     """The longest stretch of kept frames of a clip that is usable in part; None for any other row."""
     stretches = () if row.get("keep", True) else row.get("kept_frames") or ()
     return max((Frames(**one) for one in stretches), key=lambda one: one.length, default=None)
@@ -96,7 +96,7 @@ def instance_parts(row: Mapping[str, Any], parts: Collection[str]) -> set[str]:
 
 def read_kept(root: str, row: Mapping[str, Any], parts: Collection[str] | None = None) -> AnnotatedClip:
     """Reads a row's longest stretch of kept frames, as `shards.read_clip` reads a clip. The row's `pixels` is the pixel filter."""
-    stretch, pixels = longest_run(row), PixelFilter.model_validate(row.get("pixels", {}))
+    stretch, pixels = longest_stretch(row), PixelFilter.model_validate(row.get("pixels", {}))
     needed = pixels.parts | ({"cameras"} if stretch else set()) | instance_parts(row, parts or ())
     clip = shards.read_clip(root, row, None if parts is None else {*parts, *needed})
     clip = pixel_filter.apply(clip, pixels, row.get("doubted_instances"))

@@ -73,7 +73,7 @@ def test_cues_never_leave_their_device() -> None:
     """Tensors of the meta device have no values to copy, and do not mix with those of the CPU."""
     clip = scene.tiny(frames=3)
     found = cues.Cues(clip.rgb, clip.cameras, clip.flow, "meta").of([0, 1])
-    assert (found.device.type, found.shape) == ("meta", (2, cues.COUNT, *clip.shape[1:]))
+    assert (found.device.type, found.shape) == ("meta", (2, cues.NUM_CHANNELS, *clip.shape[1:]))
 
 
 @pytest.mark.gpu

@@ -127,8 +127,8 @@ def trained(worlds: Sequence[Int8[np.ndarray, "N C h w"]], steps: int) -> Motion
 
 def _augmented(rng: Generator, world: Int8[np.ndarray, "N C h w"]) -> Int8[np.ndarray, "C y x"]:
     """Returns a random crop of one example, with random mirroring, color permutation and time reversal."""
-    sides = rng.permutation(np.arange(cues.OF_FRAME, cues.COUNT).reshape(2, -1)).ravel()
-    channels = [*rng.permutation(3), *range(3, cues.OF_FRAME), *sides, cues.COUNT]
+    sides = rng.permutation(np.arange(cues.FRAME_CHANNELS, cues.NUM_CHANNELS).reshape(2, -1)).ravel()
+    channels = [*rng.permutation(3), *range(3, cues.FRAME_CHANNELS), *sides, cues.NUM_CHANNELS]
     rows, columns = (slice(at := rng.integers(side - part + 1), at + part) for side, part in zip(GRID, CROP))
     return world[rng.integers(len(world)), channels, rows, columns][..., :: rng.choice([-1, 1])]
 

@@ -47,5 +47,5 @@ def _prompted(ids: np.ndarray, prompt: np.ndarray) -> int:
 
 def telling(moves: np.ndarray, segment: segmenter.Segment | None) -> FindDynamic:
     """The stage that finds dynamic pixels, with evidence that says this."""
-    odds = np.where(moves, evidence.SURE - 2.5, -3).astype(np.float32)
+    odds = np.where(moves, evidence.MAX_LOGIT - 2.5, -3).astype(np.float32)
     return FindDynamic(weigh=lambda *_: odds.copy(), segment=segment, every=4, long_side_px=384, still_px=1.5)
