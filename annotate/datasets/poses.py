@@ -9,7 +9,7 @@ from jaxtyping import Float32, Float64
 from shared.errors import InputError
 
 BLENDER_FROM_OPENCV = np.diag([1.0, -1.0, -1.0, 1.0])
-"""OpenGL and Blender look along -z with y up."""
+"""Converts camera axes from OpenCV's to those of OpenGL and Blender, which look along -z with y up."""
 
 
 def rotation(quaternion_wxyz: Float64[np.ndarray, "*batch 4"]) -> Float64[np.ndarray, "*batch 3 3"]:
@@ -35,7 +35,7 @@ def pose(
 def from_quaternions(
     uri: str, quaternion_wxyz: Float64[np.ndarray, "*batch 4"], translation: Float64[np.ndarray, "*batch 3"]
 ) -> Float64[np.ndarray, "*batch 4 4"]:
-    """Raises InputError if a quaternion is far from unit length."""
+    """Builds poses from quaternions and positions. Raises InputError if a quaternion is far from unit length."""
     if (np.abs(np.linalg.norm(quaternion_wxyz, axis=-1) - 1) > 0.01).any():
         raise InputError(f"{uri}: a quaternion is not of unit length")
     return pose(rotation(quaternion_wxyz), translation)

@@ -44,7 +44,7 @@ _READ_WITH = {
     "sky": ("instances", "dynamic"),
     "classes": ("instances",),
 }
-"""The other arrays, each of which is read only if one of these is there."""
+"""The optional arrays. Each is read only if the driver also wrote one of the arrays that are listed for it."""
 
 
 class _ExternalModel(Annotator):
@@ -93,7 +93,7 @@ class External(_ExternalModel):
         return tuple(replace(stage, load=load, provides=(chosen,), offers=offers) for stage in super().stages(key))
 
     def load(self, needed: str | None = None) -> Annotate:
-        """`needed` is an array that every answer must have. Raises InputError if the driver cannot load its model."""
+        """Starts the driver, whose answers must all have the array `needed`. Raises InputError if it cannot load its model."""
         return _Labeler(self.start_driver(), self.name(), self.timeout_s, needed)
 
 
@@ -106,7 +106,7 @@ class ExternalFlow(_ExternalModel):
 
 
 def _run(driver: "Driver", clip: Clip, timeout_s: float | None, more: dict[str, Any]) -> Arrays:
-    """The arrays that the driver wrote to `labels.npz`. Its failures: see `Driver.run`."""
+    """Sends a clip to the driver, and returns the arrays of its `labels.npz`. Raises the errors of `Driver.run`."""
     with files.scratch_folder() as folder:
         out = driver.run(clip, Path(folder), timeout_s, **more)
         try:
@@ -215,7 +215,7 @@ class _Answer:
         return corner, end - corner
 
     def _maps(self, name: str, *, of_steps: bool = False) -> np.ndarray:
-        """At the size of the frames, by the nearest pixel; 0 outside the crop. `of_steps`: vectors to the next frame."""
+        """An array resized to the frames by the nearest pixel; 0 outside the crop. `of_steps`: 3-D vectors to the next frame."""
         maps, (frames, height, width) = self.arrays[name], self.clip.shape
         count, channels = (frames - 1, (3,)) if of_steps else (frames, ())
         if maps.ndim < 3 or len(maps) != count or maps.shape[3:] != channels or not maps.size:

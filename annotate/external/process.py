@@ -22,7 +22,7 @@ from shared.clip import Clip
 from shared.errors import InputError
 
 START_SECONDS = 900.0
-"""Time to load every network from a cold disk."""
+"""The time limit for a driver to load its networks, enough for a cold disk."""
 
 TAIL_BYTES = 2000
 
@@ -45,7 +45,7 @@ _NOT_FINAL: dict[str, type[Exception]] = {
     "oom": MemoryError,
     "weights": files.StorageError,
 }
-"""An InputError refuses a clip for good. After these failures, the engine tries the clip again."""
+"""The errors for the failures after which the engine retries a clip. An InputError would refuse it for good."""
 
 
 class Driver:
@@ -57,7 +57,7 @@ class Driver:
         self._start()
 
     def run(self, clip: Clip, folder: Path, timeout_s: float | None, **more: Any) -> Path:
-        """The folder in which the driver left its answer. `more` goes into the request.
+        """Sends a clip to the driver, and returns the folder of its answer. `more` is added to the request.
 
         Raises DriverError if the model cannot label this clip, and an error of `_NOT_FINAL` if another attempt may succeed.
         """
@@ -126,7 +126,7 @@ class _Process:
             self._log.close()
             raise DriverError("load", f"{name}: {command[0]}: {error.strerror}, expected the model's Python") from None
         self._lines: queue.Queue[str | None] = queue.Queue()
-        """What it wrote to standard output; None: that is closed."""
+        """The lines of the driver's standard output; None marks its end."""
         threading.Thread(target=self._read_lines, daemon=True).start()
 
     def is_running(self) -> bool:

@@ -47,7 +47,7 @@ def read_labels(clip: Clip, folder: Path, source: str) -> Labels:
 
 
 def _read_instances(path: Path, shape: tuple[int, int, int], source: str) -> Instances:
-    """ViPE counts the sky among its instances. The others get the IDs 1, 2, ..., and their phrases as class names."""
+    """Reads ViPE's instance masks. The sky is taken out; the others get the IDs 1, 2, ..., and their phrases as class names."""
     masks, phrases = _read_frames(path, shape, "png", _decode_mask), _read_phrases(path.with_suffix(".txt"))
     counts = np.bincount(masks.ravel())
     seen = [int(number) for number in np.flatnonzero(counts) if number]
@@ -105,7 +105,7 @@ def _as_pinhole(
 
 
 def _read_array(path: Path, shape: tuple[int, ...]) -> np.ndarray:
-    """One entry for each frame."""
+    """Reads an array that must have one entry for each frame."""
     try:
         with np.load(path, allow_pickle=False) as file:
             data, numbers = file["data"].astype(np.float64), file["inds"].tolist()

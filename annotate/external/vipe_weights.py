@@ -94,11 +94,11 @@ _DEPTH = {
         _network("Prior Depth Anything", _PRIOR, "prior_depth_anything_vitb.pth", 390, _APACHE),
     ),
 }
-"""By the words of ViPE's settings. It downloads the weights of other words itself."""
+"""The weights of each depth model, by its name in ViPE's settings. ViPE downloads those of other models itself."""
 
 
 def settings(preset: str, overrides: Sequence[str]) -> dict[str, str]:
-    """Those of the preset, with the overrides."""
+    """The settings of a preset, with overrides of the form `key=value` applied."""
     pairs = (override.lstrip("+").partition("=") for override in overrides)
     return PRESETS[preset] | {key: value for key, _, value in pairs}
 

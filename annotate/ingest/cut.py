@@ -54,7 +54,7 @@ class Span:
     phash: int = 0
     """Signed 64-bit perceptual hash of a frame near the middle: duplicates differ in few bits."""
     reason: str = ""
-    """Why it is refused; empty: it is to be annotated."""
+    """Why the clip is screened out; empty if it is to be annotated."""
 
 
 def screen_and_cut(video: Video, cut: Cut, screen: Screen) -> list[Span]:
@@ -122,7 +122,7 @@ def _count_seconds(spans: list[Span]) -> float:
 
 
 def _with_missing_time(span: Span, seconds: float, video: Video) -> Span:
-    """The last span of a video also counts the time that lies in none of its shots."""
+    """Adds the time that lies in none of a video's shots to the scores of its last span."""
     if seconds < video.rounding_seconds:
         return span
     name = sampling.UNREAD if video.unused else sampling.GAP
@@ -146,7 +146,7 @@ class _Part:
     """
 
     def __init__(self, thumbnail: videos.Thumbnail, mapping: SourceMap, reason: str, cut: Cut, screen: Screen) -> None:
-        """`reason` says why its layout cannot be used, if so."""
+        """`reason` says why the layout of these frames cannot be used; it is empty if it can."""
         self._mapping, self._reason, self._cut, self._screen = mapping, reason, cut, screen
         self._detector = CutDetector(cut)
         self._numbers: list[int] = []
@@ -170,8 +170,10 @@ class _Part:
         self._meter.add(replace(thumbnail, number=index))
 
     def settled(self, video: Video, seconds: Float64[np.ndarray, " N"]) -> list[Span]:
-        """The clips that no later frame can change, each once: those of shots that have ended, and of one that has lasted long
-        all but the last, so that what remains of it is never too short."""
+        """The clips that no later frame can change, each once.
+
+        A long shot that has not ended holds back its last clip, so that its rest is never too short.
+        """
         if self._cuts:
             return self._next_shot(video, seconds, self._cuts.pop(0), is_cut=True)
         if self._seconds < self._look_at or self._cut.max_clips_per_shot or self._reason:

@@ -29,13 +29,13 @@ class Listed:
 
     clip_id: str
     reason: str
-    """Why it is screened out; empty: it is to be annotated."""
+    """Why the clip is screened out; empty if it is to be annotated."""
     row: dict[str, Any]
-    """Its index row as long as it has no labels."""
+    """The clip's index row before it has labels."""
     uri: str
-    """The file that describes it."""
+    """The JSON file that describes the clip."""
     number: int
-    """Its position in the whole list."""
+    """The clip's position among all clips of its video."""
 
 
 class Writer:
@@ -55,7 +55,7 @@ class Writer:
             self._written, self._spans = self._written + count, self._spans[count:]
 
     def close(self, video: Video) -> None:
-        """Completes the list. `video` is known as a whole now: what of it was not used holds for all its clips."""
+        """Completes the list. `video` is the fully scanned video, whose `unused` applies to all its clips."""
         self._write(self._uri, self._spans, video)
 
     def _write(self, uri: str, spans: list[Span], video: Video) -> None:
@@ -75,7 +75,7 @@ class Writer:
 
 
 def write(uri: str, dataset: str, video: Video, spans: list[Span]) -> None:
-    """All clips of one video at once."""
+    """Writes the complete list of a video's clips at once."""
     writer = Writer(uri, dataset)
     writer.add(spans)
     writer.close(video)
@@ -92,7 +92,7 @@ def read(uri: str, since: int = 0) -> list[Listed]:
 
 
 def read_begun(uri: str, since: int = 0) -> Iterator[Listed]:
-    """The clips from this number on that are listed already, while a video is being cut or after that was given up."""
+    """The clips from this number on in an incomplete list, whose video is still being cut or was given up."""
     while files.exists(part := _part(uri, since)):
         yield from _listed(part, _load(part))
         since = _next(since)

@@ -18,7 +18,7 @@ ID_DIGITS = 32
 
 
 def range_tag(start: float, end: float | None) -> str:
-    """Tells the rows of one video apart, in ids and keys. It is empty for a whole video."""
+    """A tag that distinguishes the time ranges of one video in IDs and keys. It is empty for a whole video."""
     return digest([float(start), end], size=4) if start or end is not None else ""
 
 
@@ -59,7 +59,7 @@ class KnownCamera:
         return cls(**fields)
 
     def applied(self, mapping: SourceMap, size: Size) -> SourceMap:
-        """The map with these intrinsics, and undistorted for clips of this size. Raises InputError if they do not fit the video."""
+        """The source map with these intrinsics, undistorted for this clip size. Raises InputError if they do not fit the video."""
         left, top, right, bottom = mapping.crop
         fx = self.fx or self._focal_of_fov(mapping)
         cx, cy = (left + right) / 2 if self.cx is None else self.cx, (top + bottom) / 2 if self.cy is None else self.cy

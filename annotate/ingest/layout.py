@@ -14,7 +14,7 @@ from shared.source_map import Box, Size
 Lumas = Int16[np.ndarray, "N h w"]
 
 _BLACK, _FLAT = 32, 4
-"""Luma up to which a bar is black, and by how much encoding changes a flat color."""
+"""The largest luma of a black bar, and the largest change that encoding makes to a flat color."""
 _MIN_BAR, _MAX_BAR = 0.015, 0.42
 """The thinnest and widest bar, as shares of a side. Thinner ones are not worth a crop; portrait video in landscape has 0.34."""
 _RINGING_PX = 8

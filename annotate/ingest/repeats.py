@@ -15,7 +15,7 @@ _REPEAT, _NOISE = 0.25, 2.0
 
 
 def find(lumas: Sequence[UInt8[np.ndarray, "h w"]]) -> Bool[np.ndarray, " N"]:
-    """Which of these consecutive frames are repeats. None is unless they recur: a single one is a stutter or a pause."""
+    """True for the frames that repeat the one before. Repeats must recur: a single one is a stutter or a pause."""
     import cv2
 
     small = [cv2.resize(luma, None, fx=0.5, fy=0.5, interpolation=cv2.INTER_AREA) for luma in lumas]  # less noise

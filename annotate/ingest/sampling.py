@@ -41,7 +41,7 @@ class Window:
     frames: Frames
     fps: float
     reason: str = ""
-    """Why it is no clip."""
+    """Why these frames give no clip; empty for a clip."""
     scores: Mapping[str, float] = field(default_factory=dict)
 
 

@@ -196,7 +196,7 @@ _VMAF_BLUR = np.array((3571, 16004, 26386, 16004, 3571)) / 65536
 """libvmaf's Gaussian of five taps."""
 _MOTION_SECONDS = 0.5
 _CONSISTENT = 0.75
-"""Share of pixels at which forward and backward flow must agree; `curate` flags clips below it."""
+"""Flow is trusted if forward and backward flow agree at this share of the pixels; `curate` flags clips below it."""
 _NO_CHANGE = 0.02
 """Mean change of luma between two frames: encoding noise of a still frame is below it, any motion above."""
 _BLACK = 24
@@ -254,7 +254,7 @@ def _halve(luma: UInt8[np.ndarray, "h w"]) -> UInt8[np.ndarray, "h2 w2"]:
 
 
 def _consistent_share(forward: Float32[np.ndarray, "h w 2"], backward: Float32[np.ndarray, "h w 2"]) -> float:
-    """Share of pixels that forward and backward flow lead back to where they were, by the thresholds of `curate`'s flow check."""
+    """The share of pixels that pass the forward-backward check, with the thresholds of `curate`."""
     import cv2
 
     height, width = forward.shape[:2]

@@ -42,7 +42,7 @@ class _Pair:
 
 
 def undistorted(clip: Clip) -> SourceMap | None:
-    """The map that undistorts a clip of a video; None if it has no strong distortion. Raises InputError if it has too much."""
+    """The map that undistorts a clip; None without strong distortion. Raises InputError if the lens is too wide."""
     mapping, size, angle = clip.source_map, clip.shape[1:], find(clip.rgb, clip.overlay)
     if mapping is None or angle is None:
         return None

@@ -1,4 +1,4 @@
-"""What a folder of numbered images is: footage, labels such as depth or masks, or a part of a capture with cameras."""
+"""Decides whether a folder of numbered images is footage, labels such as depth or masks, or a part of a capture."""
 
 import numpy as np
 
@@ -18,7 +18,7 @@ CAMERA_FILES = (
     "points3d.txt",
     "poses_bounds.npy",
 )
-"""How the names of files end that show a capture, also one in a layout that is not read."""
+"""Endings of file names that indicate a capture, including captures in layouts that are not read."""
 _LEVELS = 2
 """The images of a capture are at most so many folders below it: `images/left`."""
 _SAMPLES = 3

@@ -19,7 +19,7 @@ MEANINGS = {
     **{name: (name,) for name in ("fx", "fy", "cx", "cy", "distortion", *_COEFFICIENTS)},
     "model": ("distortion_model", "camera_model"),
 }
-"""The names of the columns, by what they hold."""
+"""The accepted column names for each kind of value."""
 
 _MODELS: dict[str, Model] = {
     **dict.fromkeys(("radialtangential", "radtan", "opencv", "fullopencv", "plumbbob"), "radial_tangential"),
@@ -29,7 +29,7 @@ _MODELS: dict[str, Model] = {
 """The distortion models, by the names that OpenCV, COLMAP, ROS and Kalibr use."""
 _CLOCK = re.compile(r"(?:(\d+):)?(\d+):([0-5]?\d(?:[.,]\d+)?)")
 _MIN_FOCAL_PX = 16.0
-"""A smaller value must be in millimeters, or a fraction of the width."""
+"""The smallest focal length in pixels. A smaller value must be in millimeters, or a fraction of the width."""
 
 
 def time_range(row: tables.Row, columns: Mapping[str, str]) -> tuple[float, float | None]:
@@ -114,7 +114,7 @@ def _seconds(row: tables.Row, column: str) -> float | None:
 
 
 def _number(row: tables.Row, column: str, units: str) -> float | None:
-    """A number that may be followed by its unit; None for NaN, which tables hold where there is no value."""
+    """Parses a number that may be followed by its unit; None for NaN, which marks an empty cell."""
     value = row.cells[column]
     cell = re.sub(rf"\s*({units})$", "", value) if isinstance(value, str) else value
     number = tables.Row(where=row.where, cells={column: cell}, decimal_comma=row.decimal_comma).number(column)

@@ -103,7 +103,7 @@ def _examine_images(folder: str, may_be_video: bool, root: str) -> tuple[Caption
 
 
 def _pair_with_texts(found: Iterator[tuple[str, str]], left_out: LeftOut) -> Iterator[Captioned]:
-    """Each video with the text of the same name, from a sorted listing of both with their stamps."""
+    """Pairs each video with the text file of the same name, given a sorted listing of both with their stamps."""
 
     def up_to_first_dot(file: tuple[str, str]) -> tuple[str, str]:  # `a.part2.mp4` lies between `a.mp4` and `a.txt`
         folder, _, name = file[0].rpartition("/")

@@ -12,7 +12,7 @@ from pipelines.engine.progress import number
 from shared import files
 
 FILE_NAME = "left_out.csv"
-"""The table in OUT that names all of them, with the columns `path` and `reason`."""
+"""The table in OUT that names every path that is left out, with the columns `path` and `reason`."""
 _NAMED = 3
 """A message names at most this many paths for each reason."""
 
@@ -30,7 +30,7 @@ class LeftOut:
         csv.writer(self._rows).writerow((uri, reason))
 
     def __iter__(self) -> Iterator[tuple[str, str]]:
-        """Each path as valid text, with its reason."""
+        """Yields each path that is left out, as valid UTF-8, with its reason."""
         used = set(map(PurePosixPath, self.used))
         self._rows.seek(0)
         for uri, reason in csv.reader(self._rows):
@@ -59,7 +59,7 @@ def describe(rows: Iterable[tuple[str, str]]) -> list[str]:
 
 
 def describe_saved(out: str) -> list[str]:
-    """Sentences on what the last listing of the run in OUT left out."""
+    """Sentences on the paths that the last `annotate` into this OUT left out."""
     if not files.exists(uri := files.join(out, FILE_NAME)):
         return []
     rows = csv.DictReader(io.StringIO(files.read_bytes(uri).decode(errors="replace"), newline=""))

@@ -28,7 +28,7 @@ from shared.process import terminal
 from shared.video import SUFFIXES as VIDEO_SUFFIXES
 
 ANNOUNCED = 1000
-"""This many videos of a folder are checked for captions before a run starts."""
+"""This many videos of a folder are checked for captions before annotation starts."""
 _NO_CAPTION = (
     "no video has a caption, which training needs for prompts; `worldreel tools caption OUT` writes them afterwards"
 )
@@ -91,7 +91,7 @@ class Listing:
     def __init__(self, source: str, config: Dataset | Footage | None = None) -> None:
         self.source, self._config = source, config
         self._known = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as we do
-        """Each entry that was read so far, as a line of JSON."""
+        """Each entry that was listed so far, as a line of JSON."""
         weakref.finalize(self, self._known.close)
         self._num_known = 0
         self._rest: Iterator[Entry] | None = None
@@ -102,7 +102,7 @@ class Listing:
         return self._left_out.table() if self._is_complete else None
 
     def __iter__(self) -> Iterator[Entry]:
-        """Raises at once what `entries` raises."""
+        """Iterates from the first entry. Errors of `entries` are raised by this call, not by the first `next`."""
         if self._rest is None:
             self._left_out = LeftOut()
             self._rest = itertools.islice(entries(self.source, self._config, self._left_out), self._num_known, None)
@@ -122,7 +122,7 @@ class Listing:
             yield entry
 
     def _next(self) -> Entry | None:
-        """The first entry that no reader has seen."""
+        """Lists one more entry of SOURCE, and stores it for the other readers."""
         assert self._rest is not None
         try:
             entry = next(self._rest, None)
@@ -140,7 +140,7 @@ class Listing:
 def check(listing: Listing, *, writes_captions: bool) -> None:
     """Refuses a source that `entries` refuses, and says how many captions it has and which columns of a list are not read.
 
-    A list is read to its end, so that a wrong row does not stop a run after days. In a folder, the first videos are checked.
+    A list is read to its end, so that a wrong row does not stop `annotate` after days. In a folder, the first videos are checked.
     """
     source, found_entries = listing.source, iter(listing)
     if parse_dataset(source) is not None:  # it states captions for each clip
@@ -193,7 +193,7 @@ def _videos(source: str, left_out: LeftOut) -> Iterator[Entry]:
     """Videos of a folder, a pattern or a file, each with the text beside it as its caption: `clip.mp4`, `clip.txt`."""
     stem, suffix = os.path.splitext(source)
     if files.is_web(source):
-        files.size(source)  # a wrong address is refused before a run begins
+        files.size(source)  # a wrong address is refused before annotation begins
         return iter([] if suffix == ".tar" else [Entry(uri=source)])
     if files.exists(source) and not files.is_folder(source):
         text = f"{stem}.txt" if files.exists(f"{stem}.txt") else None

@@ -30,7 +30,7 @@ from shared.video import SUFFIXES as VIDEO_SUFFIXES
 from shared.video import hash_content
 
 SUFFIXES = (".txt", ".csv", ".tsv", ".jsonl", ".ndjson", ".json", ".parquet", ".xlsx", ".xls", ".ods", ".numbers")
-"""Spreadsheet programs' own files are refused with what to do."""
+"""Suffixes of lists. Those of spreadsheet programs are included, so that they are refused with advice."""
 
 _MEANINGS = {
     "uri": ("uri", "path", "file_name", "file", "video", "media_path", "video_path", "file_path", "url"),
@@ -44,7 +44,7 @@ _SCORES = ("aesthetic", "clip_score", "text_area")
 """Columns with scores of other models. Further scores are in columns named `score.NAME`."""
 _METADATA = tuple(f"metadata{suffix}" for suffix in (".csv", ".tsv", ".jsonl", ".parquet"))
 _ROWS_CHECKED = 20
-"""One of the first rows of metadata must name a video that exists."""
+"""Metadata in a folder describes its videos only if one of this many first rows names a video that exists."""
 _PROMPTS = ("prompts.txt", "prompt.txt", "captions.txt")
 _READ_AT_ONCE = 64
 """The number of caption files that are read in parallel. In a bucket each takes a round trip."""
@@ -63,30 +63,30 @@ class Entry:
     caption: str = ""
     licence: str = ""
     dataset: str = "video"
-    """Says how it is read: `video`, or the kind of the dataset that the scene belongs to."""
+    """Selects the reader: `video`, or the kind of the dataset that the scene belongs to."""
     dataset_name: str = ""
     """The dataset that a list puts a video into. The index has it in place of `video`, so a mixture can give it a share."""
     scores: Mapping[str, float] = field(default_factory=dict)
     """Scores from the list, for every clip of the video. `curate` treats them like measured ones."""
     place: str = ""
-    """The folders of a scene below SOURCE; options of the dataset can exclude it by them."""
+    """The path of a scene below SOURCE, against which the dataset's exclusions are matched."""
     known_as: str = ""
-    """The uri that it had when it was first annotated, if it was moved since. Its clips keep their ids."""
+    """The URI under which the entry was first annotated, if it was moved since. Its clips keep their IDs."""
     start: float = 0.0
     end: float | None = None
-    """The seconds of the video that are used; None: to its end."""
+    """`start` and `end` are the used range of the video in seconds; None: to its end."""
     fps: float | None = None
     """The rate of a folder of frames; None: the recipe's."""
     camera: Mapping[str, Any] = field(default_factory=dict)
     """The fields of `annotate.ingest.given.KnownCamera`; empty if the camera is not known."""
     stamp: str = field(default="", compare=False)
-    """Its size and time when it was seen last (`shared.files.stamps`). Only entries that are `followed` have one."""
+    """The file's size and time when it was last listed (`shared.files.stamps`). Only `followed` entries have one."""
     signed: str = field(default="", repr=False)
     """The address with its secrets, if it has any. It is stored in the manifest and nowhere else."""
 
     @property
     def followed(self) -> bool:
-        """Whether a run notices changes of its content. A scene has a stamp only if it has a file or folder of its own."""
+        """Whether `annotate` notices changes of the content. A scene has a stamp only if it has its own file or folder."""
         return self.dataset in ("video", "capture") or bool(self.stamp)
 
     def to_json(self) -> dict[str, Any]:
@@ -94,7 +94,7 @@ class Entry:
         return {name: value for name, value in vars(self).items() if value}
 
     def hash_content(self) -> str | None:
-        """None if it is not `followed`. Raises InputError if it cannot be read."""
+        """The SHA-256 of the video or scene; None if it is not `followed`. Raises InputError if it cannot be read."""
         if self.dataset == "capture":
             return capture.hash_content(self.uri)
         if self.dataset == "video":
@@ -110,7 +110,7 @@ class Entry:
 
     @property
     def key(self) -> str:
-        """Entries with the same key are the same work."""
+        """Identifies the entry by its URI and time range. Entries with the same key are annotated once."""
         return f"{self.uri}#{tag}" if (tag := self.tag) else self.uri
 
     @property
@@ -147,7 +147,7 @@ def find(folder: str) -> str | None:
 
 
 def files_of(uri: str) -> list[str]:
-    """The list that `find` returned, and the file of its captions if it has one."""
+    """The URIs of a list of videos and, if it has one, of its file of captions."""
     folder, _, name = uri.rpartition("/")
     return [uri, prompts] if name == "videos.txt" and (prompts := _find_prompts(folder)) else [uri]
 
@@ -162,7 +162,7 @@ def with_texts(videos: Iterable[tuple[Entry, str | None]]) -> Iterator[Entry]:
 
 
 def with_stamps(entries: Iterable[Entry]) -> Iterator[Entry]:
-    """The entries with the stamps that their listing did not give them."""
+    """Adds a stamp to the entries that did not get one from their listing."""
     entries, reader = iter(entries), stamps.Reader()
     while group := list(itertools.islice(entries, _STAMPED_AT_ONCE)):
         uris = [entry.uri for entry in group if entry.dataset == "video" and not entry.stamp]
@@ -220,7 +220,7 @@ def _facts_in_tar(uri: str, place: str, members: Mapping[str, Mapping[str, Any]]
 
 
 def _is_read_in_tar(name: str) -> bool:
-    """Times beside a clip in a tar say where it was cut from, not what to cut from it."""
+    """Whether a field of a tar's metadata is read. Times are not: they say where the clip was cut from."""
     return _meaning(name)[0] not in ("", *reading.TIMES)
 
 
@@ -320,7 +320,7 @@ def _read_names(uri: str) -> Iterator[Entry]:
 
 
 def _without_comment(name: str) -> str:
-    """`a.mp4  # mine` is a.mp4, but `a #2.mp4` is a name."""
+    """Removes a comment from a line: `a.mp4 # mine` is a.mp4, but `a #2.mp4` is a name."""
     return re.sub(r"(\.\w+)\s+#.*", r"\1", name)
 
 

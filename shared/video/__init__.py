@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 Decoder = Literal["pyav", "decord"]
-"""pyav: frames are verified by their presentation time. decord: refused for files where it is not exact."""
+"""The library that decodes. pyav verifies frames by their presentation time; decord is refused where it is not exact."""
 
 Fit = Callable[[np.ndarray], np.ndarray]
 """Resizes each frame as soon as it is decoded, so that memory never holds a whole window at full resolution."""
@@ -112,7 +112,7 @@ class Thumbnail:
     luminance: float
     """Mean of 0.2126 R + 0.7152 G + 0.0722 B, 0 to 255."""
     as_announced: bool = True
-    """Whether the decoder has so far returned exactly the frames that `probe` found."""
+    """Whether the decoder has so far returned exactly the frames that the file's packets announce."""
 
 
 def is_frame_folder(uri: str) -> bool:
@@ -336,7 +336,7 @@ def _decode_up_to(video: Video, first: int, last: int, take: Callable[[int, Any]
 
 
 def _with_times(video: Video, shown: list[int | None]) -> Video:
-    """The video with the frames that were shown at these times: `sequential` if windows cannot be verified by them."""
+    """Sets the video's frames to those with these presentation times; it becomes `sequential` if they cannot verify a seek."""
     pts = np.array([-1 if p is None else p for p in shown], np.int64)
     if video.sequential or None in shown or (np.diff(pts) <= 0).any():
         pts, time_base = even_times(video.fps, len(shown))

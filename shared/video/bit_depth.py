@@ -6,7 +6,7 @@ from jaxtyping import UInt8
 _USUAL_WHITES = (255.0, 65535.0)
 """Besides 1, the values that mean white in files of floats or 32-bit integers, which do not state their range."""
 _MIN_RANGE_USED = 1 / 8
-"""An image has one of those ranges only if its brightest value reaches this share of it."""
+"""An image has a usual range only if its brightest value reaches this share of that range."""
 
 
 def to_8_bits(image: np.ndarray) -> UInt8[np.ndarray, "..."]:
@@ -32,7 +32,7 @@ def decode_rgb(data: bytes) -> UInt8[np.ndarray, "H W 3"] | None:
 
 
 def _find_range(values: np.ndarray) -> tuple[float, float]:
-    """Black and white. Usual ranges come first, so that all frames of a video get the same; highlights above 1 are clipped."""
+    """The values of black and white. Usual ranges are preferred, so that all frames of a video get the same."""
     low, high = np.quantile(values, (0.01, 0.99)).tolist()
     usual = (white for white in _USUAL_WHITES if _MIN_RANGE_USED * white <= high <= white)
     white = 1.0 if high <= 2 else next(usual, high)

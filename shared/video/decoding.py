@@ -329,7 +329,7 @@ def _first_frame(packet: av.Packet) -> av.VideoFrame | None:
 
 
 def _orientation(uri: str, frame: av.VideoFrame) -> tuple[int, bool]:
-    """Returns `rotation` and `is_mirrored` of `Video`."""
+    """The counter-clockwise rotation in degrees that makes the frames upright, and whether they are mirrored first."""
     matrix = frame.side_data.get("DISPLAYMATRIX")
     if matrix is None:
         return 0, False

@@ -30,10 +30,10 @@ class Flows:
     forward: Fields = field(default_factory=list)
     backward: Fields = field(default_factory=list)
     key_forward: Fields = field(default_factory=list)
-    """From each latent frame (every fourth frame) to the next."""
+    """Flow from each latent frame (every fourth frame) to the next."""
     key_backward: Fields = field(default_factory=list)
     scene_flow: Fields = field(default_factory=list)
-    """From each frame to the next; from the last frame to the one before."""
+    """Scene flow from each frame to the next, and from the last frame to the one before."""
     key_scene_flow: Fields = field(default_factory=list)
 
     def complete(self, clip: AnnotatedClip, *, static: bool) -> "Flows":
@@ -90,7 +90,7 @@ def _fill_with_reversed(clip: AnnotatedClip, flows: Fields, opposite: Fields, st
 
 
 def _to_clip_flow(clip: AnnotatedClip, forward: Fields, backward: Fields, stride: int, source: str) -> Flow | None:
-    """Returns None if a pair has no flow. Pixels without flow get rigid flow and a large uncertainty."""
+    """Stacks the flow of a clip; None if a pair has none. Pixels without flow get rigid flow and a large uncertainty."""
     if not forward or not all(forward) or not all(backward):
         return None
     uncertain = np.stack([~flow.visible for flow in forward if flow is not None])

@@ -182,7 +182,7 @@ class _Pinhole:
 
 
 def _read_rgb(uri: str) -> UInt8[np.ndarray, "H W 3"]:
-    """The pixels as they are stored: cameras are calibrated without regard to the rotation in EXIF."""
+    """Reads an image without its EXIF rotation, because cameras are calibrated on the stored pixels."""
     image = np.atleast_3d(reading.pixels(uri))
     if image.dtype not in (np.uint8, np.uint16):
         raise InputError(f"{uri}: holds {image.dtype}, expected an image of 8 or 16 bits")

@@ -55,7 +55,7 @@ def find_models(folder: str) -> list[tuple[str, str]]:
 
 
 def _find_model(folder: str, *, may_be_partial: bool) -> tuple[str, str] | None:
-    """A model that lacks one of its files is refused when it is read, so that its images do not become a video instead."""
+    """The files of the model in a folder. An incomplete one counts, so that it is refused and its images are not a video."""
     models = [(files.join(folder, f"cameras.{kind}"), files.join(folder, f"images.{kind}")) for kind in ("bin", "txt")]
     num_files, model = max(((sum(map(files.exists, model)), model) for model in models), key=lambda pair: pair[0])
     return model if num_files >= (1 if may_be_partial else 2) else None
@@ -102,7 +102,7 @@ def read_depth_map(uri: str) -> Float32[np.ndarray, "H W"]:
 
 
 def _find_image_folder(folder: str, images: list[_Image]) -> str:
-    """A model does not say where its images are: usually in `images`, else in the first folder that has one of them."""
+    """Finds the folder of a model's images, which the model does not name: `images`, else the first that has one of them."""
     others = [name for name in reading.folders_in(folder) if not frame_folder.is_label_name(name)]
     for place in (
         *with_downscaled(files.join(folder, "images")),
@@ -148,7 +148,7 @@ def _text_cameras(uri: str) -> Iterator[tuple[int, Camera]]:
 
 
 def _text_images(uri: str) -> Iterator[_Image]:
-    """Lines of points are known by their content and not by their position: editors remove them if they are empty."""
+    """Parses `images.txt`. Lines of points are recognized by content, not position, because editors remove empty ones."""
     for where, line in tables.names(uri):
         words = line.split()
         if len(words) % 3 == 0 and re.fullmatch(r"-?\d+", words[-1]):

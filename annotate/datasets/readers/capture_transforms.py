@@ -19,7 +19,7 @@ _PERSPECTIVE = ("OPENCV", "FULL_OPENCV", "PINHOLE", "SIMPLE_PINHOLE", "SIMPLE_RA
 
 
 def read(folder: str) -> list[View]:
-    """Raises InputError, which names the frame, for a value that is missing or wrong."""
+    """Reads the views of a capture. Raises InputError, which names the frame, for a value that is missing or wrong."""
     uri = files.join(folder, NAME)
     content = tables.read_json(uri)
     frames = content.get("frames") if isinstance(content, dict) else None

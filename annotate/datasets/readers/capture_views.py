@@ -22,7 +22,7 @@ class Camera:
     aspect: float
     """Width over height of the calibrated image."""
     model: Model | None = None
-    """None: a pinhole."""
+    """The distortion model; None for a pinhole."""
     distortion: tuple[float, ...] = ()
 
     @classmethod
@@ -34,7 +34,7 @@ class Camera:
         model: Model,
         distortion: tuple[float, ...],
     ) -> "Camera":
-        """`size` is height and width. Raises InputError, which begins with `where`, if no camera has these values."""
+        """Converts intrinsics in pixels of an image of `size` (height, width). Raises InputError at `where` if implausible."""
         (height, width), (fx, fy, cx, cy) = size, intrinsics
         is_finite = all(map(math.isfinite, (*size, *intrinsics, *distortion)))
         if not (is_finite and min(fx, fy) > 0 and 0 < cx < width and 0 < cy < height):
@@ -61,7 +61,7 @@ class View:
     depth_unit: float | None = None
     """The length of one step of its depth image in the unit of the poses; None if the capture does not say."""
     model: int = 0
-    """Views of different models have unrelated poses."""
+    """The reconstruction that the view belongs to. Views of different reconstructions have unrelated poses."""
 
 
 def with_downscaled(folder: str) -> dict[str, int]:

@@ -69,7 +69,7 @@ def _frames_by_scene(index: str) -> dict[str, list[bytes]]:
 
 @functools.lru_cache(maxsize=4)
 def _read_index(index: str, identity: str) -> dict[str, list[bytes]]:
-    """`identity` changes with the file, so that a new version is read again."""
+    """Reads the index of a split. `identity` changes with the file, so that a new version is not taken from the cache."""
     packed: dict[str, list[bytes]] = {}
     pending: dict[str, bytearray] = {}
     with reading.expect(index, "frames with sequence_name and camera_name"):

@@ -17,7 +17,7 @@ _SHARD = re.compile(r".+\.tfrecord-\d+-of-\d+")
 
 
 def is_shard(name: str) -> bool:
-    """`movi_e-train.tfrecord-00000-of-01024`, but not `….gstmp`, which is an unfinished download."""
+    """Whether a file is a shard such as `movi_e-train.tfrecord-00000-of-01024`, and no unfinished download (`.gstmp`)."""
     return _SHARD.fullmatch(name) is not None
 
 

@@ -111,7 +111,7 @@ class _AnnotatedFrames:
     frames: Int64[np.ndarray, " N"]
     world_from_cam: Float64[np.ndarray, "N 4 4"]
     intrinsics: Float64[np.ndarray, "N 4"]
-    """As fractions of width and height."""
+    """fx, fy, cx, cy as fractions of width and height."""
 
     @classmethod
     def read(cls, paths: _Paths) -> "_AnnotatedFrames":
@@ -130,7 +130,7 @@ class _AnnotatedFrames:
 
 
 def _with_cameras(clip: AnnotatedClip, cameras: _AnnotatedFrames, fit: Fit, video: Video, source: str) -> AnnotatedClip:
-    """Cameras are not extrapolated: clips that begin before the first or end after the last annotated frame get none."""
+    """Adds interpolated cameras. A clip that begins before the first or ends after the last annotated frame gets none."""
     if clip.frames[0] < cameras.frames[0] or clip.frames[-1] > cameras.frames[-1]:
         return clip
     world_from_cam = poses.relative_to_first(interpolate(cameras.frames, cameras.world_from_cam, clip.frames))
@@ -179,7 +179,7 @@ def _with_depth(
 
 
 def _read_depth(archive: zipfile.ZipFile, name: str) -> Float32[np.ndarray, "H W"] | None:
-    """Returns None if the file cannot be read; the other frames keep their depth."""
+    """Reads the depth of one frame; None if its file cannot be read."""
     try:
         channels = exr.read(archive.read(name))
         inverse = (channels["Z"] if len(channels) != 1 else next(iter(channels.values()))).astype(np.float32)

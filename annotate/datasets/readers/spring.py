@@ -77,7 +77,7 @@ class _Scene(Scene):
             raise InputError(f"{extrinsics}: holds {len(rows)} cameras, expected one for frame {numbers[-1]}")
 
     def frame(self, number: int) -> Frame:
-        """Frames count from 1, rows of cameras from 0."""
+        """Reads a frame. Frame numbers count from 1, and the rows of the camera tables from 0."""
         disparity, _ = self._read(self._disparities[number], "disparity", number)
         return Frame(
             rgb=reading.read_rgb(self._images[number]),

@@ -66,7 +66,7 @@ class Flight(Scene):
     def read_depth(self, uri: str) -> Float32[np.ndarray, "H W"]: ...
 
     def frame(self, number: int) -> Frame:
-        """Both versions have a horizontal field of view of 90 degrees."""
+        """Reads a frame. Both versions of TartanAir have a horizontal field of view of 90 degrees."""
         z = self.read_depth(self._depths[number])
         sky = ~(z < SKY_M)
         height, width = self.facts.height, self.facts.width

@@ -50,7 +50,7 @@ class TartanAirV2(Choice):
 
 class _Scene(tartanair.Flight):
     def read_depth(self, uri: str) -> Float32[np.ndarray, "H W"]:
-        """Blue, green, red and alpha are the bytes of a little-endian float32, lowest first."""
+        """Reads depth from a PNG whose blue, green, red and alpha are the bytes of a little-endian float32."""
         rgba = reading.pixels(uri)
         if rgba.dtype != np.uint8 or rgba.shape[2:] != (4,):
             raise InputError(f"{uri}: holds {rgba.dtype} of shape {rgba.shape}, expected four channels of 8 bits")

@@ -62,7 +62,7 @@ class Hits:
     z: np.ndarray
     body: np.ndarray
     face: np.ndarray
-    """0 to 5: twice the axis, plus 1 on its upper side; 0 on balls."""
+    """The face of a box that is hit, 0 to 5: twice the axis, plus 1 on its upper side; 0 on balls."""
     local: np.ndarray
     """3, ...: the point in the frame of its body."""
 
@@ -147,7 +147,7 @@ def cast(world: World, t: int, uv: np.ndarray) -> Hits:
 
 
 def _cast(world: World, t: int, uv: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
-    """The fields of `Hits` for 2 N points."""
+    """Casts rays through image points of shape (2, N), and returns the fields of `Hits`."""
     origin, direction = rays(world, t, uv)
     z, face = _wall(world, origin, direction)
     number = np.zeros(z.shape, np.int8)
@@ -230,7 +230,7 @@ def _slabs(
 
 
 def _face(axis: np.ndarray, outward: np.ndarray) -> np.ndarray:
-    """See `Hits.face`."""
+    """The index of a box's face, 0 to 5: twice the axis, plus 1 on its upper side."""
     return 2 * axis + (np.take_along_axis(outward, axis[None], 0)[0] > 0)
 
 

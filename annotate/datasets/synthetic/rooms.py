@@ -140,9 +140,9 @@ class _Object:
     color: str
     is_box: bool
     size_m: float
-    """Half of its width."""
+    """Half of the object's width."""
     start: tuple[float, float]
-    """Meters to the right of the first camera, and ahead."""
+    """The object's first position, in meters to the right of the first camera and ahead of it."""
     direction: str
     still: bool
     bounce_m: float
@@ -228,7 +228,7 @@ def _objects(rng: np.random.Generator) -> list[_Object]:
 
 
 def _apart(one: _Object, other: _Object) -> bool:
-    """Whether the first frame shows most of both, and they never touch."""
+    """Whether the first frame shows most of both objects, and they never touch."""
     reach = sum(obj.size_m * (1.3 if obj.is_box else 1) for obj in (one, other))
     if abs(one.start[0] / one.start[1] - other.start[0] / other.start[1]) * one.start[1] < 0.8 * reach:
         return False
@@ -319,7 +319,7 @@ def _render(world: World, paint: Paint, hits: list[Hits]) -> np.ndarray:
 
 
 def _edges(patch: np.ndarray) -> np.ndarray:
-    """Pixels next to another patch."""
+    """True for the pixels that lie next to another surface or color patch."""
     edge = np.zeros(patch.shape, bool)
     across, down = patch[:, 1:] != patch[:, :-1], patch[1:] != patch[:-1]
     edge[:, 1:] |= across

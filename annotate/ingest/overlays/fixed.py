@@ -70,7 +70,7 @@ class _Evidence:
         return cv2.resize(image.astype(np.float32), size, interpolation=cv2.INTER_AREA)
 
     def scene_moves(self, overlay: Mask, at_least: float) -> bool:
-        """Whether this share of what has texture outside of the overlay moves."""
+        """Whether at least this share of the textured area outside the overlay moves."""
         scene = self._textured & (self._cells(overlay) == 0)
         return bool(scene.mean() > 0.1 and self._moving[scene].mean() >= at_least)
 
@@ -203,7 +203,7 @@ def _seams(steps: Image) -> tuple[list[int], Mask]:
 
 
 def _is_strip(evidence: _Evidence, box: Slices) -> bool:
-    """A band at the top or bottom with writing on one color. The sky has no writing, and the ground has many colors."""
+    """Whether a band at the top or bottom has writing on one color. The sky has no writing, and the ground has many colors."""
     rows = box[0]
     if rows.stop > 0.2 * evidence.height and rows.start < 0.7 * evidence.height:
         return False

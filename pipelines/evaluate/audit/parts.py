@@ -1,4 +1,4 @@
-"""Divides the clips of a run, or the scenes of a dataset, into the parts that are audited together."""
+"""Divides the clips of an annotated folder, or the scenes of a dataset, into the parts that are audited together."""
 
 import hashlib
 import itertools
@@ -24,7 +24,7 @@ from shared.errors import InputError
 from shared.shards import current
 
 VERSION = 2
-"""Raise it when verdicts change, so that finished parts are audited again."""
+"""The version of the audit. Raise it when verdicts change, so that finished parts are audited again."""
 CLIPS_PER_PART = 32
 SCENE_CLIP_FRAMES = 33
 """A scene is audited in clips of this many adjacent frames. They overlap, so that every step lies in one."""
@@ -41,7 +41,7 @@ class Part:
 
     source: str
     place: str
-    """The URI of a dataset's scene, or the name of a run's tar."""
+    """The URI of a dataset's scene, or the name of a tar of an annotated folder."""
     clip_ids: Sequence[str] = ()
     fingerprint: str
 
@@ -65,10 +65,10 @@ class Part:
 
 
 def divide(source: str, sample: int | None) -> tuple[list[Part], str]:
-    """The parts to audit, and words for how much of SOURCE they are. Raises InputError if it has no labels."""
+    """The parts to audit, and a phrase for how much of SOURCE they cover. Raises InputError if SOURCE has no labels."""
     if (named := sources.parse_dataset(source)) is not None:
         if not isinstance(datasets.DATASETS[named[0]], Dataset):
-            raise InputError(f"{source}: {named[0]} is real video: annotate it, then audit the run")
+            raise InputError(f"{source}: {named[0]} is real video: annotate it, then audit its OUT")
         names, noun = [entry.uri for entry in sources.entries(source)], "scenes"
         # The labels of a scene may lie anywhere in the dataset.
         stamp = lists.stamp_tree(root) if (root := sources.place(source)) else ""
@@ -77,7 +77,7 @@ def divide(source: str, sample: int | None) -> tuple[list[Part], str]:
     else:
         rows = [(row["shard"], row["clip_id"]) for row in annotated_rows(source)]
         names, noun = [clip for _, clip in rows], "clips"
-        parts = list(_parts_of_run(source, [rows[index] for index in _choose(names, sample)]))
+        parts = list(_parts_of_out(source, [rows[index] for index in _choose(names, sample)]))
     if not parts:
         raise InputError(f"{source}: holds no labels to audit")
     is_sample = sample is not None and sample < len(names)
@@ -89,8 +89,8 @@ def _choose(names: Sequence[str], sample: int | None) -> list[int]:
     return sorted(np.argsort(hash_texts(pa.array(names, pa.string())))[:sample].tolist()) if names else []
 
 
-def _parts_of_run(source: str, rows: Sequence[tuple[str, str]]) -> Iterator[Part]:
-    """An index holds the checksum of its tar and all corrections, so its bytes stand for the labels."""
+def _parts_of_out(source: str, rows: Sequence[tuple[str, str]]) -> Iterator[Part]:
+    """The parts of an annotated folder. An index holds its tar's checksum and all corrections, so it fingerprints the labels."""
     indexes = current.list_current(shards.folder_of(source))
     for tar, group in itertools.groupby(rows, key=lambda row: row[0]):
         ids = [clip for _, clip in group]
