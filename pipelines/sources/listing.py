@@ -89,7 +89,7 @@ class Listing:
     """The entries of a SOURCE for any number of readers. It is listed only once, which takes minutes for a large bucket."""
 
     def __init__(self, source: str, config: Dataset | Footage | None = None) -> None:
-        self.source, self._config = source, config
+        self.source, self.config = source, config
         self._known = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as we do
         """Each entry that was listed so far, as a line of JSON."""
         weakref.finalize(self, self._known.close)
@@ -105,7 +105,7 @@ class Listing:
         """Iterates from the first entry. Errors of `entries` are raised by this call, not by the first `next`."""
         if self._rest is None:
             self._left_out = LeftOut()
-            self._rest = itertools.islice(entries(self.source, self._config, self._left_out), self._num_known, None)
+            self._rest = itertools.islice(entries(self.source, self.config, self._left_out), self._num_known, None)
         return self._read()
 
     def _read(self) -> Iterator[Entry]:
@@ -143,7 +143,10 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
     A list is read to its end, so that a wrong row does not stop `annotate` after days. In a folder, the first videos are checked.
     """
     source, found_entries = listing.source, iter(listing)
-    if parse_dataset(source) is not None:  # it states captions for each clip
+    if (named := parse_dataset(source)) is not None:  # it states captions for each clip
+        dataset = listing.config or datasets.DATASETS[named[0]]
+        if isinstance(dataset, Dataset) and not datasets.is_generated(dataset.kind):
+            print(terminal.plain(f"{source}: {_describe_sampling(dataset)}"), file=sys.stderr)
         return
     described = list_behind(files.absolute(source))
     is_list = described == files.absolute(source)
@@ -164,6 +167,12 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
     print(terminal.plain(f"{source}: {found}"), file=sys.stderr)
     if described and (repeated := _repeated_rows(listing.__iter__ if is_list else lambda: lists.read(described))):
         print(terminal.plain(f"{described}: {repeated}"), file=sys.stderr)
+
+
+def _describe_sampling(dataset: Dataset) -> str:
+    checked = "labels are checked in a few frames of each scene, and `worldreel evaluate audit` examines all"
+    max_tracks = getattr(dataset, "max_tracks", 0)
+    return f"{checked}; a clip keeps at most {max_tracks} of its tracks (source.max_tracks)" if max_tracks else checked
 
 
 def _repeated_rows(rows: Callable[[], Iterator[Entry]]) -> str:

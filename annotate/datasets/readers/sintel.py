@@ -1,6 +1,7 @@
 """MPI Sintel, for evaluation: depth, cameras and forward flow of a film. Its own files begin with the float 202021.25."""
 
 import struct
+import sys
 from collections.abc import Iterator
 from typing import Annotated, ClassVar, Literal
 
@@ -39,8 +40,11 @@ class Sintel(Choice):
 
     def scenes(self, root: str) -> Iterator[str]:
         for split in reading.scenes_below(root, lambda names: "camdata_left/" in names):
-            names = reading.folder(files.join(split, "camdata_left"))
-            yield from (files.join(split, name[:-1]) for name in names if name.endswith("/"))
+            names = reading.folders_in(files.join(split, "camdata_left"))
+            if lacking := [name for name in names if not reading.frame_files(files.join(split, self.rendering, name))]:
+                found = f"lacks the {self.rendering} pass of {', '.join(lacking)}"
+                print(f"{split}: {found}, so the other pass is read; see source.rendering", file=sys.stderr)
+            yield from (files.join(split, name) for name in names)
 
     def open(self, uri: str) -> Scene:
         return _Scene(uri, self)

@@ -83,6 +83,14 @@ def test_sintel(tmp_path: Path) -> None:
     np.testing.assert_allclose(off.intrinsics[2:] + 0.5, true.clip.cameras.intrinsics[0, 2:])
 
 
+def test_sintel_says_when_it_reads_the_other_pass(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    extras.sintel(tmp_path)
+    imported.only_scene(Sintel(), tmp_path)
+    assert not capsys.readouterr().err
+    imported.only_scene(Sintel(rendering="clean"), tmp_path)
+    assert "lacks the clean pass of alley_1, so the other pass is read" in capsys.readouterr().err
+
+
 def test_tartanair(tmp_path: Path) -> None:
     true = extras.tartanair(tmp_path)
     clip = imported.clip(TartanAir(), tmp_path, 8.0)

@@ -10,12 +10,13 @@ import cv2
 import numpy as np
 import pytest
 
+from annotate.datasets.readers.point_odyssey import PointOdyssey
 from pipelines import sources
 from shared import shards, video
 from shared.errors import InputError
 from tests.support.command import worldreel
 from tests.support.miniatures import drawing
-from tests.support.miniatures.independent import extra_sets, world
+from tests.support.miniatures.independent import extra_sets, paper_sets, world
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 
@@ -164,6 +165,14 @@ def test_lost_scenes_of_a_dataset_are_named(tmp_path: Path, capsys: pytest.Captu
     said = capsys.readouterr().err
     assert f"({scene.parent}/half_downloaded): holds no scene" in said
     assert f"({tmp_path}/disk2): a link without a target" in said
+
+
+def test_what_is_sampled_of_a_dataset_is_announced(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    paper_sets.point_odyssey(tmp_path, world.World(num_frames=2, width=32, height=24))
+    sources.check(sources.Listing(f"pointodyssey:{tmp_path}", PointOdyssey(max_tracks=7)), writes_captions=False)
+    said = capsys.readouterr().err
+    assert "checked in a few frames of each scene" in said
+    assert "at most 7 of its tracks" in said
 
 
 @pytest.mark.parametrize(
