@@ -17,7 +17,7 @@ from jaxtyping import Bool, Float64
 
 from annotate.datasets.importing import conventions
 from annotate.datasets.importing.conventions import Correction, Geometry
-from pipelines.evaluate.audit.evidence import FAR, MIN_PIXELS, Pair
+from pipelines.evaluate.audit.evidence import FAR, MIN_PIXELS, Flow, Pair
 from pipelines.evaluate.thresholds import edits
 from shared import camera
 from shared.clip import AnnotatedClip
@@ -41,9 +41,12 @@ MIN_DEPTH_JUMP, MIN_JUMP_RATIO = 0.03, 5.0
 MIN_SHIFT_GAIN, MIN_SHIFT_Z_SCORE = 0.04, 3.0
 """Labels belong to the adjacent frame if they match its colors better by this share, summed over the steps, and on average by this
 many standard errors."""
+MIN_SHIFT_STEP_GAIN, MIN_SHIFT_SHARE = 0.01, 0.25
+"""The mean gain of a shift must also exceed this value, and this share of the labels' misfit. Smaller gains are systematic for
+exact labels too, at the boundaries of dynamic objects."""
 MIN_MOVING_AREA, MAX_MARKED_CHANGE = 0.01, 0.4
 """A mask is wrong if this share of a frame moves outside of it, while its own colors change by less than this share as much."""
-MIN_FLOW_PX, MIN_FLOW_ERROR, MIN_FLOW_DISAGREEMENT = 0.2, 0.12, 0.005
+MIN_FLOW_PX, MIN_FLOW_ERROR, MIN_FLOW_DISAGREEMENT = 0.2, 0.12, 0.01
 """The length of labeled flow is compared where flow is this long. It is wrong if off by this share, with this disagreement."""
 MIN_CAPTION_FLOW_PX, MIN_CAPTION_AREA = 1.0, 0.25
 """The median flow over four frames that contradicts a caption, and the share of the frame in which it must be reliable."""
@@ -133,8 +136,11 @@ def _static(clip: AnnotatedClip, pair: Pair) -> Bool[np.ndarray, "H W"]:
     assert clip.depth is not None
     if clip.motion is None:
         return clip.depth.valid[pair.first]
-    marked = clip.motion.dynamic[pair.first] | clip.motion.dynamic[pair.second]
-    return clip.depth.valid[pair.first] & (cv2.dilate(marked.view(np.uint8), np.ones((5, 5), np.uint8)) == 0)
+    return clip.depth.valid[pair.first] & ~_widen(clip.motion.dynamic[pair.first] | clip.motion.dynamic[pair.second])
+
+
+def _widen(mask: Bool[np.ndarray, "H W"]) -> Bool[np.ndarray, "H W"]:
+    return cv2.dilate(mask.astype(np.uint8), np.ones((5, 5), np.uint8)) > 0
 
 
 def _disagreement_of_flow(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Float64[np.ndarray, " N"]:
@@ -270,7 +276,9 @@ def _find_frame_shift(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | N
         gains = own - np.array([misfit(t - by, t) for t in range(len(steps))])
         late = gains[(start := _onset(gains)) :]
         late = late[np.isfinite(late)]
-        if late.sum() < MIN_SHIFT_GAIN:
+        if late.sum() < MIN_SHIFT_GAIN or late.mean() < max(
+            MIN_SHIFT_STEP_GAIN, MIN_SHIFT_SHARE * np.nanmean(own[start:])
+        ):
             continue
         if len(late) < 3:  # too few for a standard error, so the shift must explain most of their misfit
             is_certain = late.mean() > MAX_REMAINING_SHARE * np.nanmean(own[start:])
@@ -295,25 +303,33 @@ def _find_flow_scale(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
     if clip.flow is None:
         return None
     steps, flows = _adjacent(pairs), clip.flow.forward
-    ratios, spreads = np.full((2, len(steps)), np.nan)
-    for t, pair in enumerate(steps):
-        if (moving := pair.is_reliable & (pair.length > MIN_FLOW_PX)).sum() >= MIN_PIXELS:
+    low, ratios, high = quartiles = np.full((3, len(steps)), np.nan)
+    compared = [_moving_in_both(pair, flow) for pair, flow in zip(steps, flows)]
+    for t, (pair, moving) in enumerate(zip(steps, compared)):
+        if moving.sum() >= MIN_PIXELS:
             along = (flows[t] * pair.flow).sum(-1)[moving] / np.square(pair.length[moving])
-            low, ratios[t], high = np.percentile(along, (25, 50, 75))
-            spreads[t] = high - low
-    start = _onset(np.abs(ratios - 1).clip(max=2 * MIN_FLOW_ERROR) - MIN_FLOW_ERROR)
+            quartiles[:, t] = np.percentile(along, (25, 50, 75))
+    errors = np.abs(ratios - 1) * ((low > 1) | (high < 1))  # an error within the spread may be the measured flow's
+    start = _onset(errors.clip(max=2 * MIN_FLOW_ERROR) - MIN_FLOW_ERROR)
     if np.isnan(ratios[start:]).all():
         return None
-    factor, spread = float(np.nanmedian(ratios[start:])), float(np.nanmedian(spreads[start:]))
-    if abs(factor - 1) < MIN_FLOW_ERROR or spread > max(0.35 * abs(factor), 0.1):
+    factor, spread = float(np.nanmedian(ratios[start:])), float(np.nanmedian((high - low)[start:]))
+    if abs(factor - 1) < MIN_FLOW_ERROR or spread > max(0.35 * abs(factor), abs(factor - 1)):
         return None
     repair = partial(edits.scale_flow, factor=1 / factor, start=start) if abs(factor) > 0.02 else None
-    was = np.nansum(_disagreement_of_flow(clip, steps[start:]))
-    now = np.nansum(_disagreement_of_flow(repair(clip), steps[start:])) if repair else 0.0
-    if was < MIN_FLOW_DISAGREEMENT * len(steps[start:]) or now > MAX_REMAINING_SHARE * was:
+    late = list(zip(steps, flows, compared))[start:]
+    was = np.nansum([pair.mean_disagreement(flow, where) for pair, flow, where in late])
+    now = np.nansum([pair.mean_disagreement(flow / factor, where) for pair, flow, where in late]) if repair else 0.0
+    if was < MIN_FLOW_DISAGREEMENT * len(late) or now > MAX_REMAINING_SHARE * was:
         return None
     cause = f"flow length: {factor:.2f} times that in the frames{_since(start)}"
     return Finding(cause=cause, evidence=f"half of the pixels lie within {spread:.2f} of that", repair=repair)
+
+
+def _moving_in_both(pair: Pair, labeled: Flow) -> Bool[np.ndarray, "H W"]:
+    """The pixels with reliable flow that also move in the labels, if any do. Shadows move only in the frames."""
+    moving, is_labeled = pair.is_reliable & (pair.length > MIN_FLOW_PX), np.abs(labeled).max(-1) > MIN_FLOW_PX / 10
+    return moving & is_labeled if is_labeled.any() else moving
 
 
 def _find_wrong_mask(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
@@ -323,12 +339,16 @@ def _find_wrong_mask(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
     geometry, wrong = edits.geometry_of(clip), []
     for pair in _far(pairs):
         rigid, is_seen = pair.rigid_flow(geometry), pair.is_reliable & clip.depth.valid[pair.first]
-        moving = cv2.medianBlur((is_seen & (pair.disagreement(rigid) > 0.8)).view(np.uint8), 5) > 0
-        missed, marked = moving & _static(clip, pair), clip.motion.dynamic[pair.first]
+        disagreement = pair.disagreement(rigid)
+        moving = cv2.medianBlur((is_seen & (disagreement > 0.8)).view(np.uint8), 5) > 0
+        missed, marked = moving & ~_widen(clip.motion.dynamic[pair.first]), is_seen & clip.motion.dynamic[pair.first]
         if not MIN_MOVING_AREA * missed.size <= missed.sum() <= 0.7 * is_seen.sum():  # if all moves, cameras are wrong
             continue
-        change = pair.color_difference(rigid)  # shadows also move outside of a right mask
-        if marked.any() and np.median(change[marked]) < MAX_MARKED_CHANGE * np.median(change[missed]):
+        # Shadows also move outside of a right mask, so the marked pixels must be shown to be at rest.
+        if marked.sum() < MIN_PIXELS or np.median(disagreement[marked]) > MAX_DISAGREEMENT:
+            continue
+        change = pair.color_difference(rigid)
+        if np.median(change[marked]) < MAX_MARKED_CHANGE * np.median(change[missed]):
             wrong.append(pair.first)
     if len(wrong) < 2:
         return None

@@ -1,6 +1,7 @@
 """Labels made wrong in one way each: the audit finds the clip, names the cause, and repairs what can be repaired."""
 
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 
 import numpy as np
@@ -30,10 +31,12 @@ def test_overlays_and_confidence_are_cut_with_the_frames() -> None:
     np.testing.assert_array_equal(shifted.motion.instances, clip.motion.instances[:-1])
 
 
+@cache
 def _room(number: int, height: int = 64, frames: int = 9) -> AnnotatedClip:
     size = {"height": height, "width": height * 3 // 2, "frames": frames}
     room, cut = Rooms(**size).open(f"rooms://{number:08d}"), Cut(**size, min_frames=frames)
-    return importing.load(room, importing.spans(room, cut, {})[0], cut, "rooms")
+    clip = importing.load(room, importing.spans(room, cut, {})[0], cut, "rooms")
+    return shards.decode(clip.id, shards.encode(clip, shards.Store()))  # compressed, as in an OUT
 
 
 def _with_depth_doubled(clip: AnnotatedClip, start: int) -> AnnotatedClip:
@@ -63,6 +66,19 @@ def test_law_an_error_is_found_wherever_it_begins(cause: str, seed: int) -> None
     result = run.examine(wrong_from(start, cause, clip))
     assert result.verdict == "wrong"
     assert [finding.cause.partition(":")[0] for finding in result.findings] == [cause]
+
+
+@pytest.mark.parametrize(("number", "frames"), [(7, 33), (904, 25)])
+def test_law_exact_labels_of_slow_objects_are_sound(number: int, frames: int) -> None:
+    """In room 7, shifted labels fit slightly better in every step. In room 904, shadows change more than their objects."""
+    assert run.examine(_room(number, frames=frames)).verdict == "sound"
+
+
+@pytest.mark.parametrize(("number", "cause"), [(2, "flow length"), (3, "flow length"), (3, "motion mask")])
+def test_law_a_late_error_is_found_where_little_moves(number: int, cause: str) -> None:
+    """The camera of room 2 stands still, and that of room 3 moves forward."""
+    findings = run.examine(wrong_from(13, cause, _room(number, frames=17))).findings
+    assert [finding.cause.partition(":")[0] for finding in findings] == [cause]
 
 
 def test_depth_that_doubles_late_in_a_long_clip_is_repaired() -> None:
