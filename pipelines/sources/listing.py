@@ -28,7 +28,7 @@ from shared.process import terminal
 from shared.video import SUFFIXES as VIDEO_SUFFIXES
 
 ANNOUNCED = 1000
-"""This many videos of a folder are checked for captions before a run starts."""
+"""This many videos of a folder are checked for captions before annotation starts."""
 _NO_CAPTION = (
     "no video has a caption, which training needs for prompts; `worldreel tools caption OUT` writes them afterwards"
 )
@@ -89,9 +89,9 @@ class Listing:
     """The entries of a SOURCE for any number of readers. It is listed only once, which takes minutes for a large bucket."""
 
     def __init__(self, source: str, config: Dataset | Footage | None = None) -> None:
-        self.source, self._config = source, config
+        self.source, self.config = source, config
         self._known = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as we do
-        """Each entry that was read so far, as a line of JSON."""
+        """Each entry that was listed so far, as a line of JSON."""
         weakref.finalize(self, self._known.close)
         self._num_known = 0
         self._rest: Iterator[Entry] | None = None
@@ -102,10 +102,10 @@ class Listing:
         return self._left_out.table() if self._is_complete else None
 
     def __iter__(self) -> Iterator[Entry]:
-        """Raises at once what `entries` raises."""
+        """Iterates from the first entry. Errors of `entries` are raised by this call, not by the first `next`."""
         if self._rest is None:
             self._left_out = LeftOut()
-            self._rest = itertools.islice(entries(self.source, self._config, self._left_out), self._num_known, None)
+            self._rest = itertools.islice(entries(self.source, self.config, self._left_out), self._num_known, None)
         return self._read()
 
     def _read(self) -> Iterator[Entry]:
@@ -122,7 +122,7 @@ class Listing:
             yield entry
 
     def _next(self) -> Entry | None:
-        """The first entry that no reader has seen."""
+        """Lists one more entry of SOURCE, and stores it for the other readers."""
         assert self._rest is not None
         try:
             entry = next(self._rest, None)
@@ -140,10 +140,13 @@ class Listing:
 def check(listing: Listing, *, writes_captions: bool) -> None:
     """Refuses a source that `entries` refuses, and says how many captions it has and which columns of a list are not read.
 
-    A list is read to its end, so that a wrong row does not stop a run after days. In a folder, the first videos are checked.
+    A list is read to its end, so that a wrong row does not stop `annotate` after days. In a folder, the first videos are checked.
     """
     source, found_entries = listing.source, iter(listing)
-    if parse_dataset(source) is not None:  # it states captions for each clip
+    if (named := parse_dataset(source)) is not None:  # it states captions for each clip
+        dataset = listing.config or datasets.DATASETS[named[0]]
+        if isinstance(dataset, Dataset) and not datasets.is_generated(dataset.kind):
+            print(terminal.plain(f"{source}: {_describe_sampling(dataset)}"), file=sys.stderr)
         return
     described = list_behind(files.absolute(source))
     is_list = described == files.absolute(source)
@@ -164,6 +167,12 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
     print(terminal.plain(f"{source}: {found}"), file=sys.stderr)
     if described and (repeated := _repeated_rows(listing.__iter__ if is_list else lambda: lists.read(described))):
         print(terminal.plain(f"{described}: {repeated}"), file=sys.stderr)
+
+
+def _describe_sampling(dataset: Dataset) -> str:
+    checked = "labels are checked in a few frames of each scene, and `worldreel evaluate audit` examines all"
+    max_tracks = getattr(dataset, "max_tracks", 0)
+    return f"{checked}; a clip keeps at most {max_tracks} of its tracks (source.max_tracks)" if max_tracks else checked
 
 
 def _repeated_rows(rows: Callable[[], Iterator[Entry]]) -> str:
@@ -193,7 +202,7 @@ def _videos(source: str, left_out: LeftOut) -> Iterator[Entry]:
     """Videos of a folder, a pattern or a file, each with the text beside it as its caption: `clip.mp4`, `clip.txt`."""
     stem, suffix = os.path.splitext(source)
     if files.is_web(source):
-        files.size(source)  # a wrong address is refused before a run begins
+        files.size(source)  # a wrong address is refused before annotation begins
         return iter([] if suffix == ".tar" else [Entry(uri=source)])
     if files.exists(source) and not files.is_folder(source):
         text = f"{stem}.txt" if files.exists(f"{stem}.txt") else None
