@@ -77,6 +77,16 @@ class Tree:
         self.left_out.add(path := self._with_one_of(path, "", ".gif", ".mp4.part", ".tar", ".txt", ".jpg"))
         path.touch()
 
+    def _add_cameras_without_images(self, path: Path) -> None:
+        path.mkdir()
+        self.left_out.add(path := path / "transforms.json")
+        path.write_text("{}")
+
+    def _add_own_output(self, path: Path) -> None:
+        self.left_out.add(quick.video(path / "preview.mp4", 0).parent)
+        for name in ("export.json", "lock"):
+            (path / name).touch()
+
     def _add_pipe(self, path: Path) -> None:
         self.left_out.add(path := path.with_suffix(".mp4"))
         os.mkfifo(path)
