@@ -27,10 +27,10 @@ def declared_labels(stage: Stage, clip: AnnotatedClip, done: AnnotatedClip) -> L
 
 
 def with_default_labels(stage: Stage, needs_cameras: bool) -> Stage:
-    """The stage of a depth or camera annotator that declares no labels.
+    """Adapts the stage of a depth or camera plug-in that was written before stages declared their labels.
 
-    It may fill any empty slot. It reads and writes unaligned depth as `clip.depth`, and gives instances as a `motion` in which
-    nothing moves.
+    Such a plug-in may provide any label that the clip lacks. It reads and writes the network's depth as `clip.depth`, and
+    returns instances as a `motion` in which nothing moves.
     """
 
     def load() -> Any:

@@ -15,6 +15,10 @@ class NotFound(InputError):
     """There is no such file or folder."""
 
 
+class UnreadInput(UserWarning):
+    """A part of the input gives no label. `annotate` prints each such warning of its workers once."""
+
+
 class StorageError(Exception):
     """Storage is unavailable: access denied, disk full, server unreachable, no such bucket. The data is not at fault.
 

@@ -156,7 +156,7 @@ def _choose_sky(frames: list[_Candidates], raw: RawDepth) -> Bool[np.ndarray, "K
 
 
 def _grow(frame: _Candidates, min_blue: float) -> Mask:
-    """The regions at the top, those that continue their colors behind occluders, and the clouds that they enclose."""
+    """The sky mask of a frame, grown from the candidates at its top: across occluders by color, and over enclosed clouds."""
     if not frame.at_top.any():
         return frame.at_top
     is_far = frame.z >= MIN_DEPTH_SHARE * np.quantile(frame.z[:2][frame.at_top[:2]], 0.75)

@@ -13,7 +13,7 @@ from annotate.networks.batches import in_batches
 from annotate.networks.cache import Arrays, cached
 from annotate.networks.cpu.idle_cores import map_frames
 from annotate.networks.sharing import shareable
-from annotate.networks.weights import cannot_load, device_of, get_pretrained, hub_weights
+from annotate.networks.weights import cannot_load, device_of, get_pretrained, hub_weights, load_pretrained
 from annotate.stage import Stage
 from shared.clip import AnnotatedClip, RawDepth
 from shared.config import FREE
@@ -60,7 +60,7 @@ class Transformers(Annotator):
         folder = get_pretrained(self.model, self.revision)
         try:
             processor = AutoImageProcessor.from_pretrained(folder)
-            net = AutoModelForDepthEstimation.from_pretrained(folder)
+            net = load_pretrained(AutoModelForDepthEstimation, folder)
         except (OSError, ValueError, ImportError) as error:
             raise cannot_load("depth.model", self.model, error) from None
         return Loaded(self, processor, net)

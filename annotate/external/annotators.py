@@ -14,13 +14,12 @@ from pydantic import Field
 
 from annotate import drivers
 from annotate.annotator import Annotate, Annotator, FlowModel, PairFlow
-from annotate.external import UnreadArrays
 from annotate.labels import Dynamic, Labels, RawSceneFlow
 from annotate.networks.sharing import shareable
 from annotate.stage import Stage
 from shared import files
 from shared.clip import AnnotatedClip, Cameras, Clip, Instances, RawDepth
-from shared.errors import InputError
+from shared.errors import InputError, UnreadInput
 
 if TYPE_CHECKING:  # it imports OpenCV, which a recipe does not need
     from annotate.external.process import Driver
@@ -119,7 +118,7 @@ def _run(driver: "Driver", clip: Clip, timeout_s: float | None, more: dict[str, 
 def _warn_of_unread(source: str, names: list[str]) -> None:
     if names:
         found = f"{source} wrote arrays that are not read: {', '.join(sorted(names))}"
-        warnings.warn(f"{found}; docs/drivers.md lists the names, and which need others", UnreadArrays, stacklevel=2)
+        warnings.warn(f"{found}; docs/drivers.md lists the names, and which need others", UnreadInput, stacklevel=2)
 
 
 @dataclass

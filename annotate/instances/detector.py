@@ -11,7 +11,7 @@ from jaxtyping import Float32, UInt8
 from annotate.instances.classes import MOVABLE
 from annotate.networks.cache import cached
 from annotate.networks.sharing import shareable
-from annotate.networks.weights import Network, get
+from annotate.networks.weights import Network, get, load_pretrained
 from shared.errors import InputError
 
 if TYPE_CHECKING:  # torch loads with the first clip, not with the recipe
@@ -58,7 +58,7 @@ def load(model: str, device: str) -> Detect:
             processor, net = _load_default(device)
         else:
             processor = AutoImageProcessor.from_pretrained(model)
-            net = AutoModelForObjectDetection.from_pretrained(model)
+            net = load_pretrained(AutoModelForObjectDetection, model)
     except (OSError, ValueError, ImportError) as error:
         reason = " ".join(str(error).split())[:400]
         raise InputError(

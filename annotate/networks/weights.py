@@ -25,6 +25,8 @@ _PRETRAINED_BYTES = {
     "google/siglip2-base-patch16-224": 1_500_800_904,
 }
 """The size of the weights of each model of transformers that is a default."""
+_NEVER_USED = re.compile(r"fusion_stage\.layers\.0\.residual_layer1\.|^pooler\.|mask_token$|num_batches_tracked$")
+"""Matches weights that inference never reads, and that published checkpoints such as Intel/dpt-large omit."""
 _NOT_SETTINGS = [
     "*/*",
     "*.safetensors",
@@ -190,6 +192,15 @@ def size_at(path: Path) -> int:
 def get_pretrained(model: str, revision: str | None) -> str:
     """The folder for `from_pretrained`, given a folder or a hub id. Downloads the model as `get` does."""
     return next((str(get(network)) for network in hub_weights(model, revision, "")), model)
+
+
+def load_pretrained(auto_class: Any, folder: str, **options: Any) -> Any:
+    """Loads a network of transformers. Raises InputError for missing weights, which the library would leave random."""
+    net, report = auto_class.from_pretrained(folder, output_loading_info=True, **options)
+    if missing := sorted(name for name in report["missing_keys"] if not _NEVER_USED.search(name)):
+        found = f"its checkpoint lacks weights of {type(net).__name__} ({len(missing)}, such as {missing[0]})"
+        raise InputError(f"{found}; use a checkpoint that was trained for this task")
+    return net
 
 
 def cannot_load(option: str, model: str, error: Exception) -> InputError:

@@ -6,7 +6,7 @@ import numpy as np
 from jaxtyping import Float32
 
 from annotate.networks.sharing import shareable
-from annotate.networks.weights import Network, cannot_load, device_of, get_pretrained, hub_weights
+from annotate.networks.weights import Network, cannot_load, device_of, get_pretrained, hub_weights, load_pretrained
 from annotate.text.base import Describe, Describer, Frames
 from shared.errors import InputError
 from shared.process.clock import in_network
@@ -51,7 +51,7 @@ class Encoder:
         folder = get_pretrained(config.model, config.revision)
         try:
             self._processor = AutoProcessor.from_pretrained(folder, trust_remote_code=False)
-            self._net = AutoModel.from_pretrained(folder, trust_remote_code=False).float().to(self._device)
+            self._net = load_pretrained(AutoModel, folder, trust_remote_code=False).float().to(self._device)
         except Exception as error:  # the hub's client, safetensors and torch each raise their own
             raise cannot_load("embedding.model", config.model, error) from None
         if not (hasattr(self._net, "get_image_features") and hasattr(self._net, "get_text_features")):

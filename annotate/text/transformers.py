@@ -3,7 +3,7 @@
 from typing import Any, ClassVar, Literal
 
 from annotate.networks.sharing import shareable
-from annotate.networks.weights import Network, cannot_load, device_of, get_pretrained, hub_weights
+from annotate.networks.weights import Network, cannot_load, device_of, get_pretrained, hub_weights, load_pretrained
 from annotate.text.base import Frames
 from annotate.text.caption import Answer, Captioner
 from shared.process.clock import in_network
@@ -42,7 +42,7 @@ class TransformersCaptioner(Captioner):
         folder = get_pretrained(name, self.revision)
         try:
             processor = _load_processor(folder)
-            net = AutoModelForImageTextToText.from_pretrained(folder, dtype=dtype).to(device)
+            net = load_pretrained(AutoModelForImageTextToText, folder, dtype=dtype).to(device)
         except Exception as error:  # the hub's client, safetensors and torch each raise their own
             raise cannot_load("caption.model", name, error) from None
 

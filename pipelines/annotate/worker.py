@@ -1,18 +1,18 @@
 """The worker: it cuts and screens a video, annotates a clip, or packs a shard. It does not know who calls it."""
 
+import contextlib
 import functools
 import itertools
 import os
 import socket
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import cv2
 
 from annotate.datasets.dataset import Dataset, Footage
-from annotate.external import UnreadArrays
 from annotate.ingest import cut as cutting
 from annotate.ingest import cut_list
 from annotate.ingest.given import KnownCamera
@@ -26,7 +26,7 @@ from pipelines.maintain.removed import Removed
 from pipelines.sources import Entry, datasets
 from shared import files, shards, video
 from shared.clip import AnnotatedClip
-from shared.errors import InputError
+from shared.errors import InputError, UnreadInput
 from shared.files import addresses
 from shared.process.clock import Clock
 
@@ -196,16 +196,16 @@ class TaskRunner:
         listed = Entry(**entry)
         addresses.remember(listed.signed)
         clock, source = calls.CallerClock(calls.caller) if calls.caller else Clock(), self._clip_source(listed.dataset)
-        clip = source.load(cut_uri, number)
+        with _collect_notes(notes := set[str]()):
+            clip = source.load(cut_uri, number)
         clock.lap("decode")
         licences, read_earlier = self._labeler.licences(clip), None
         if (keys := self._earlier.get(earlier_tar.rpartition("/")[2].partition("-")[0])) is not None:
             clip, read_earlier = redo.reuse(clip, earlier_tar, keys, self._recipe)
             licences |= redo.text_licences(clip, earlier_tar.rsplit("/", 2)[0])
             clock.lap("reuse")
-        with warnings.catch_warnings(record=True, action="always", category=UnreadArrays) as caught:
+        with _collect_notes(notes):
             clip = self._labeler(clip, clock, read_earlier)
-        notes = sorted({str(each.message) for each in caught or () if each.category is UnreadArrays})
         key = redo.work_key(clip.id, read_source_hash(to.rpartition("/")[0], listed), self._recipe)
         row = shards.index_row(clip, dataset=listed.dataset, work_key=key, annotator_licences=licences)
         members = shards.encode(clip, self._recipe.store, truth=source.truth)
@@ -213,7 +213,15 @@ class TaskRunner:
         shards.write_artifact(to, clip.id, members, row)
         clock.lap("write")
         sizes = {"bytes": sum(map(len, members.values())), "video_seconds": clip.shape[0] / clip.fps}
-        return clock.seconds() | sizes | ({"notes": notes} if notes else {})
+        return clock.seconds() | sizes | ({"notes": sorted(notes)} if notes else {})
+
+
+@contextlib.contextmanager
+def _collect_notes(notes: set[str]) -> Iterator[None]:
+    """Adds the messages of `UnreadInput` warnings to `notes`, which the scheduler prints."""
+    with warnings.catch_warnings(record=True, action="always", category=UnreadInput) as caught:
+        yield
+    notes.update(str(each.message) for each in caught or () if each.category is UnreadInput)
 
 
 def load_networks(*, recipe: dict[str, Any], stages: list[str], threads: int) -> sharing.Host:

@@ -1,6 +1,7 @@
 """Cuts the scenes of a dataset into clips, and loads the clips with the dataset's labels."""
 
 import hashlib
+import warnings
 from collections.abc import Mapping
 from dataclasses import replace
 from fractions import Fraction
@@ -16,7 +17,7 @@ from annotate.datasets.importing.flows import Fields, Flows
 from annotate.ingest import sampling
 from annotate.ingest.cut import Cut, Span, clip_size, spans_of
 from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, Tracks
-from shared.errors import InputError
+from shared.errors import InputError, UnreadInput
 from shared.video import Video
 
 _TIME_BASE = Fraction(1, 1_000_000)
@@ -107,6 +108,7 @@ def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tu
     fit = Fit.between((facts.height, facts.width), (height, width))
     arrays: Arrays = {}
     flows = Flows()
+    has_label: dict[str, list[bool]] = {}
 
     def read_flow(frame: Frame, t: int, to: int) -> Field | None:
         field = scene.flow(known[t], known[to])
@@ -136,6 +138,14 @@ def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tu
         if is_key and t > 0:
             flows.key_backward.append(read_flow(frame, t, t - KEY_STRIDE))
         _store_frame(arrays, _resize(frame, fit), t, len(known))
+        for name, value in vars(frame).items():
+            has_label.setdefault(name, []).append(value is not None)
+    if not facts.static:  # static scenes derive missing flow from depth and cameras
+        steps = zip(flows.forward, np.diff(numbers))
+        has_label["flow"] = [flow is not None for flow, step in steps if step == facts.step]
+    for name in (name for name, has in has_label.items() if any(has) and not all(has)):
+        found = f"{facts.uri}: only some frames have the label `{name}`"
+        warnings.warn(f"{found}, so clips with other frames are imported without it", UnreadInput, stacklevel=2)
     return arrays, flows
 
 

@@ -5,6 +5,7 @@ Cameras are interpolated between the annotated frames. Depth and masks are used 
 """
 
 import io
+import warnings
 import zipfile
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -18,7 +19,7 @@ from annotate.datasets.dataset import About, Choice, Note
 from annotate.datasets.importing.fitting import Fit
 from shared import files, tables
 from shared.clip import AnnotatedClip, Cameras, Depth, Motion
-from shared.errors import InputError
+from shared.errors import InputError, UnreadInput
 from shared.video import Video, exr
 
 MIN_DEPTH, MAX_DEPTH = 1e-3, 1e2
@@ -169,6 +170,8 @@ def _with_depth(
         if len(names) != num_annotated:
             raise InputError(f"{paths.depth}: holds {len(names)} depth maps, expected {num_annotated}")
         maps = [_read_depth(archive, names[index]) for index in indices]
+    if any(z is None for z in maps):
+        warnings.warn(f"{paths.depth}: has damaged maps, whose frames get no depth from it", UnreadInput, stacklevel=2)
     size = next((z.shape for z in maps if z is not None), None)
     if size is None:
         return clip

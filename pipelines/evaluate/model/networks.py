@@ -21,6 +21,7 @@ from torch import Tensor, nn
 from torch.nn import functional as F
 
 from annotate.networks.dinov2 import IMAGENET_MEAN, IMAGENET_STD
+from annotate.networks.weights import load_pretrained
 from pipelines.evaluate.model.measures import Backbone, Features, Frames, Interpolator
 from shared import files
 from shared.config import digest
@@ -142,7 +143,7 @@ def _transformer(folder: Path) -> tuple[Callable[[Tensor], Tensor], Sequence[int
     from transformers import AutoModel
 
     try:
-        network: Any = AutoModel.from_pretrained(folder, weights_only=True, local_files_only=True).eval().to(DEVICE)
+        network: Any = load_pretrained(AutoModel, str(folder), weights_only=True, local_files_only=True).to(DEVICE)
     except (OSError, ValueError, KeyError) as error:
         raise InputError(f"{folder}: not a model of transformers ({str(error).splitlines()[0]})") from None
     config_file = folder / "preprocessor_config.json"

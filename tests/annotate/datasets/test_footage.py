@@ -14,7 +14,7 @@ from annotate.ingest.cut import Cut
 from annotate.ingest.screen import Screen
 from shared import video
 from shared.clip import AnnotatedClip
-from shared.errors import InputError
+from shared.errors import InputError, UnreadInput
 from tests.support.miniatures import drawing
 from tests.support.miniatures import spatialvid as miniature
 
@@ -66,7 +66,8 @@ def test_cameras_are_interpolated_between_annotated_frames(tmp_path: Path) -> No
 
 
 def test_an_unreadable_depth_map_does_not_shift_the_others(tmp_path: Path) -> None:
-    clip = _clip(str(miniature.write(tmp_path, torn=2)), 30.0, drawing.FRAMES)
+    with pytest.warns(UnreadInput, match="has damaged maps"):
+        clip = _clip(str(miniature.write(tmp_path, torn=2)), 30.0, drawing.FRAMES)
     assert clip.depth.valid.any(axis=(1, 2)).tolist() == [True, True, False, True, True]
 
 

@@ -77,6 +77,17 @@ def test_a_model_that_is_none_is_refused(tmp_path):
         Transformers(model=str(tmp_path)).load()
 
 
+def test_a_checkpoint_that_lacks_weights_in_use_is_refused(saved, tmp_path):
+    from transformers import AutoModelForDepthEstimation
+
+    net = AutoModelForDepthEstimation.from_pretrained(saved)
+    del net.neck.fusion_stage.layers[0].residual_layer1
+    Transformers(model=save(net, tmp_path / "unused")).load()
+    del net.head.conv3
+    with pytest.raises(InputError, match=r"lacks weights of DepthAnything.* \(2, such as head\.conv3\.bias"):
+        Transformers(model=save(net, tmp_path / "headless")).load()
+
+
 def test_zoe_depth_loses_its_padding():
     """Its processor pads a frame of 50 x 72 by 15 rows and 18 columns on each side."""
     import torch

@@ -12,7 +12,6 @@ import numpy as np
 import pytest
 
 from annotate import drivers
-from annotate.external import UnreadArrays
 from annotate.external.annotators import External, ExternalFlow
 from annotate.flow import slots as flow_slots
 from annotate.flow.dis import Dis
@@ -21,7 +20,7 @@ from pipelines.engine.workers.guard import Guard
 from pipelines.recipes import annotate_recipe
 from shared import files
 from shared.clip import AnnotatedClip
-from shared.errors import InputError
+from shared.errors import InputError, UnreadInput
 from tests.support import labeling, scene
 
 FLOW = Dis().load()
@@ -152,7 +151,7 @@ def test_a_model_must_give_what_its_key_names(command, clip):
 
 
 def test_arrays_that_are_not_read_are_named(command, clip):
-    with pytest.warns(UnreadArrays, match="my_model wrote arrays that are not read: classes, confidence, intrinsics;"):
+    with pytest.warns(UnreadInput, match="my_model wrote arrays that are not read: classes, confidence, intrinsics;"):
         External(command=command("z", "metric", "confidence", "intrinsics", "classes")).load()(clip, FLOW)
 
 
