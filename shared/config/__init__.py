@@ -31,6 +31,8 @@ MAX_DEPTH = 20
 """Maximum nesting depth of options."""
 MAX_VALUES = 20_000
 """Maximum number of values in a recipe, with its aliases expanded."""
+_LOADER, _DUMPER = getattr(yaml, "CSafeLoader", yaml.SafeLoader), getattr(yaml, "CSafeDumper", yaml.SafeDumper)
+"""PyYAML's safe classes, in C where it has them: those are about ten times as fast."""
 
 
 class Tuning(Enum):
@@ -246,7 +248,7 @@ def _read_tree(base: Config | Path | dict[str, Any]) -> tuple[str, dict[str, Any
     if isinstance(base, Config):
         return "recipe", base.model_dump(mode="json")
     if isinstance(base, dict):
-        return "recipe", yaml.safe_load(yaml.safe_dump(base))
+        return "recipe", yaml.load(yaml.dump(base, Dumper=_DUMPER), Loader=_LOADER)
     from shared import tables  # not at the top: it imports numpy, which a recipe in Python does not need
 
     tree = _parse_yaml(tables.read_text(str(base), max_bytes=MAX_BYTES), str(base))
@@ -259,7 +261,7 @@ def _parse_yaml(text: str, where: str) -> Any:
     """Raises InputError, one sentence, if the text is not YAML, nested too deeply, or too large once its aliases are filled in."""
     too_deep = f"{where}: is nested deeper than {MAX_DEPTH} levels, the most that a recipe may have"
     try:
-        tree = yaml.load(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+        tree = yaml.load(text, Loader=_LOADER)
     except RecursionError:
         raise InputError(too_deep) from None
     except yaml.YAMLError as error:
