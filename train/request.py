@@ -39,7 +39,7 @@ class Command(BaseModel):
     options: list[str] = []
     """The values of `--set`."""
     back_to: int | None = None
-    launch: list[str] = Field([], exclude=True)
+    launch: list[str] = Field(default=[], exclude=True)
     """The words of `--ranks` and `--address`. Advised commands repeat them, but they do not make another request."""
 
     @classmethod
