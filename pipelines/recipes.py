@@ -35,11 +35,12 @@ from pipelines.engine.config import Fleet
 from pipelines.engine.manifest import saved_recipe
 from pipelines.engine.workers.pool import this_machine
 from pipelines.sources import datasets
-from shared import config
+from shared import config, output
 from shared.config import Config, load
 from shared.config.store import Store
 from shared.errors import InputError
 from shared.old_names import OldOptions
+from shared.output import kinds
 from shared.plugins import Kinds, defined_in, with_installed
 from train.config import TrainRecipe
 from train.config.recipes import PAPER
@@ -266,7 +267,7 @@ def train_recipe(name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
 def recipe_of_run(run: str, name_or_file: str, overrides: Sequence[str]) -> TrainRecipe:
     """The recipe for training in the folder `run`. If it was begun, it keeps its options; `--set` or a YAML file changes them."""
     base, saved = _base(name_or_file, TRAIN), Path(run) / "recipe.yaml"
-    if isinstance(base, TrainRecipe) and saved.exists():
+    if isinstance(base, TrainRecipe) and saved.exists() and output.kind_of(run) is kinds.TRAINING:
         base = saved
         if os.environ.get("RANK", "0") == "0":
             print(f"{run} resumes with the options that it began with ({saved}), and those of --set", file=sys.stderr)

@@ -56,7 +56,7 @@ def annotate(
     from shared.output import kinds
 
     source = addresses.remember(source)
-    output.check(out, kinds.ANNOTATION)  # before its recipe.yaml is read
+    output.check(out, kinds.ANNOTATION)  # before weights are downloaded
     base: Any = recipe
     if recipe == "auto":
         base, why = recipes.choose_and_fetch(out, fetch=not dry_run)

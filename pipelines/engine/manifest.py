@@ -20,10 +20,11 @@ import yaml
 from pipelines.engine.progress import Progress
 from pipelines.sources import Entry
 from pipelines.sources.lists import with_stamps
-from shared import files
+from shared import files, output
 from shared.config import digest
 from shared.errors import InputError
 from shared.files import addresses, stamps
+from shared.output import kinds
 
 FILE_VIDEOS = 10_000
 """The maximum number of videos in one file of the manifest."""
@@ -169,7 +170,8 @@ def signed_addresses(out: str) -> dict[str, str]:
 def saved_recipe(out: str) -> dict[str, Any]:
     """The options that `annotate` was last started with on OUT; empty if it never was."""
     uri = files.join(out, "recipe.yaml")
-    return yaml.safe_load(files.read_bytes(uri)) if files.exists(uri) else {}
+    is_ours = files.exists(uri) and output.kind_of(out) is kinds.ANNOTATION
+    return yaml.safe_load(files.read_bytes(uri)) if is_ours else {}
 
 
 def runs(out: str) -> dict[str, Run]:
