@@ -1,7 +1,8 @@
 """Which videos are held out. Each video has a key, and the key, the seed and the shares give its split.
 
-A video keeps the key that it has in the present selection. A new one takes that of its copies and its group, or else a hash of its
-content, so its path does not matter. The scenes of datasets have no such hash, and use the path at which they were first seen.
+A video keeps the key that it has in the present selection, also if its file changes: held-out footage that was encoded again must
+not enter training. A new one takes that of its copies and its group, or else a hash of its content, so its path does not matter.
+The scenes of datasets have no such hash, and use the path at which they were first seen.
 """
 
 import logging

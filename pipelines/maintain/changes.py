@@ -157,6 +157,8 @@ class _Comparison:
         for video, entry in moved.items():
             self._keep(video, entry)
         taken = {entry.key for entry in moved.values()}
+        self._changes.removed = self._find_removed(replaced, taken)
+        taken |= {entry.key for entry in self._changes.removed}
         for video in replaced:
             if video not in moved:
                 self._replace(video, is_taken=video.entry.key in taken)
@@ -164,7 +166,7 @@ class _Comparison:
             if video not in moved:
                 self._keep_missing(video)
         self.commit()
-        self._sort_out_new(replaced, moved)
+        self._count_new(replaced, moved, taken)
         return self._changes
 
     def commit(self) -> Changes:
@@ -285,19 +287,19 @@ class _Comparison:
                     break
         return moved
 
-    def _sort_out_new(self, replaced: list[Recorded], moved: dict[Recorded, Entry]) -> None:
-        """Finds the removed videos and the copies among the files that no recorded video has moved to."""
-        changes, taken = self._changes, {entry.key for entry in moved.values()}
-        successors = [self._listed[video.entry.key] for video in replaced]
-        suspects = [
-            each for each in (*self._unknown, *successors) if each.key not in taken and self._may_be_removed(each)
-        ]
+    def _find_removed(self, replaced: list[Recorded], taken: set[str]) -> list[Entry]:
+        """The removed videos among the new and changed files that no recorded video has moved to."""
+        arrivals = (*self._unknown, *(self._listed[video.entry.key] for video in replaced))
+        suspects = [each for each in arrivals if each.key not in taken and self._may_be_removed(each)]
         hashed = zip(suspects, self._hashes.read_all(suspects))
-        changes.removed = [entry for entry, sha256 in hashed if self._removed.has_video(entry.uri, sha256)]
-        taken |= {entry.key for entry in changes.removed}
+        return [entry for entry, sha256 in hashed if self._removed.has_video(entry.uri, sha256)]
+
+    def _count_new(self, replaced: list[Recorded], moved: dict[Recorded, Entry], taken: set[str]) -> None:
+        """Sorts the files that are neither moved nor removed videos into copies and new videos."""
+        changes = self._changes
         changes.copies = self._find_copies([entry for entry in self._unknown if entry.key not in taken])
         changes.num_new -= len(changes.copies) + sum(entry.key in taken for entry in self._unknown)
-        changes.num_new += sum(video in moved and now.key not in taken for video, now in zip(replaced, successors))
+        changes.num_new += sum(each in moved and self._listed[each.entry.key].key not in taken for each in replaced)
         self._hashes.save([*changes.copies, *changes.removed])
 
     def _find_copies(self, entries: list[Entry]) -> list[Entry]:
@@ -334,7 +336,7 @@ class _Comparison:
             self._edit.update(video, now)
 
     def _replace(self, video: Recorded, *, is_taken: bool) -> None:
-        """Marks a changed video for replacement. `is_taken`: a labeled video was moved to its place, so the new clips exist."""
+        """Marks a changed video for replacement. `is_taken`: a labeled or a removed video is in its place, and needs no labels."""
         self._changes.changed.append(video.entry.uri)
         now = self._listed[video.entry.key]
         if is_taken or not any(map(Stored.is_current, self._stored.clips(video))):

@@ -49,6 +49,12 @@ def test_videos_keep_their_splits_and_copies_join_them_through_any_history(tmp_p
     assert len(set(before.values())) == 3
 
 
+def test_a_file_that_changes_keeps_its_split(tmp_path: Path) -> None:
+    before = splits(tmp_path, [video(f"old{n}", source=f"/videos/{n}.mp4") for n in range(20)])
+    after = splits(tmp_path, [video(f"new{n}", source=f"/videos/{n}.mp4") for n in range(20)])
+    assert after == {name.replace("old", "new"): split for name, split in before.items()}
+
+
 def test_the_content_and_the_seed_decide_in_a_new_run(tmp_path: Path) -> None:
     here, there, other = (
         splits(tmp_path / folder, [video(str(name), f"/{folder}") for name in range(300)], f"splits.seed={seed}")

@@ -4,6 +4,7 @@ import itertools
 import json
 import random
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -30,6 +31,9 @@ class History:
         self.removed: set[int] = set()
         self.removed_clips: set[Clip] = set()
         self.marks: dict[Clip, str] = {}
+        self.curated: dict[str, int] = {}
+        self.heirs: set[int] = set()
+        """The videos that took the name of a curated one. They inherit its split, which a fresh run cannot know."""
         for _ in range(3):
             self.add()
 
@@ -80,6 +84,12 @@ class History:
         marks = {ids[clip]: mark for clip, mark in self.marks.items() if clip in ids}
         self.reviews.write_text(json.dumps(marks))
         living.curate(out, reviews=str(self.reviews))
+        self.heirs |= {self.seeds[name] for name in self.curated.keys() & self.seeds} - {*self.curated.values()}
+        self.curated = dict(self.seeds)
+
+    def selected(self, out: str) -> dict[tuple[str, int], dict[str, Any]]:
+        verdicts = living.selected(out).items()
+        return {clip: each | {"split": None} if self.seeds[clip[0]] in self.heirs else each for clip, each in verdicts}
 
     def ids(self, out: str) -> dict[tuple[str, int], str]:
         rows = shards.read_index(out).to_pylist()
@@ -118,7 +128,7 @@ def check_history(root: str, tmp_path: Path, seed: int, rounds: int) -> None:
         remove(fresh, unwanted)
     history.curate(fresh)
     assert set(history.ids(history.out)) == set(history.ids(fresh)), changes
-    assert living.selected(history.out) == living.selected(fresh), changes
+    assert history.selected(history.out) == history.selected(fresh), changes
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(3, 9))])

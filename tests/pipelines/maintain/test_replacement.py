@@ -113,6 +113,14 @@ def test_a_copy_in_progress_costs_no_clip(tmp_path: Path, damage: str, redo: boo
     assert (summary.videos, summary.annotated, summary.failed) == (1, len(before), 0)
 
 
+def test_a_removed_video_that_takes_the_place_of_another_leaves_no_clip_there(source: Path, out: Path) -> None:
+    remove(str(out), [str(source / "a.mp4")])
+    (source / "a.mp4").replace(source / "b.mp4")
+    living.put(source, c=5)
+    run_annotate(source, out, RECIPE)
+    assert {name for name, _ in living.clips(out)} == {"c"}
+
+
 @pytest.mark.parametrize("repair", ["retry", "remove"])
 def test_an_old_clip_stays_while_its_frames_fail_in_the_new_video(source: Path, out: Path, repair: str) -> None:
     before = living.clips(out)
