@@ -71,4 +71,6 @@ def test_ray_prepares_the_account_and_starts_both_types_of_machine(tmp_path, mon
         )
         provider = AWSNodeProvider(cluster["provider"], cluster["cluster_name"])
         for name, node_type in cluster["available_node_types"].items():
-            assert len(provider.create_node(node_type["node_config"], {"ray-user-node-type": name}, 1)) == 1
+            kind = "head" if name == cluster["head_node_type"] else "worker"
+            tags = {"ray-node-type": kind, "ray-user-node-type": name}
+            assert len(provider.create_node(node_type["node_config"], tags, 1)) == 1
