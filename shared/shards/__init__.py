@@ -422,7 +422,7 @@ def _split_uri(shards_uri: files.Uri) -> tuple[str, str | None]:
 
 
 def _make_table(shard: str, rows: list[Row]) -> pa.Table:
-    names = {name for row in rows for name in row}
+    names = {name for row in rows for name, value in row.items() if value is not None}
     scores = sorted(name for name in names if name.startswith(SCORE))
     if unknown := names - set(INDEX.names) - set(scores):
         raise InputError(f"{shard}: unknown index columns {', '.join(sorted(unknown))}")
