@@ -11,6 +11,7 @@ from shared.output import Output, Result
 
 _PAGE = rb'(?s)<!doctype html>\n<html lang="en">.*(<div id="stages" class=|<input id="scrub" type="range")'
 _CARD = rb"(?s)---\npretty_name: .* with worldreel\. .*\n(No annotated clip was left out\.|\| left out bec[^#]*\|)\n"
+_MODEL_CARD = rb"(?s)(?!.*<!-- worldreel)---\n.* It was trained with worldreel from `.*"
 
 
 def adopt_page(target: Output, name: str) -> None:
@@ -19,10 +20,15 @@ def adopt_page(target: Output, name: str) -> None:
         target.commit({name: Result(files=[name])})
 
 
+def is_old_card(content: bytes) -> bool:
+    """Whether a README.md is the card of a dataset or a model, as an earlier release wrote it."""
+    return any(re.fullmatch(pattern, content) for pattern in (_CARD, _MODEL_CARD))
+
+
 def check_card(target: Output, name: str) -> None:
     """Raises InputError if the user has replaced or extended the card of a publication that had no record."""
     uri = target.uri(name)
-    if name in target.results and files.exists(uri) and not re.fullmatch(_CARD, files.read_bytes(uri)):
+    if name in target.results and files.exists(uri) and not is_old_card(files.read_bytes(uri)):
         raise InputError(f"{uri}: is not the card that worldreel wrote, and would be replaced; move it away")
 
 

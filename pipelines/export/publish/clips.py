@@ -29,7 +29,6 @@ from shared.shards.kept import read_kept
 from shared.shards.members import seal, unseal
 
 CLIPS_PER_SHARD = 256
-_CARD = "README.md"
 _NAMES = {"json": "worldreel.txt"}
 """Renames the JSON member to a text file, because its fields differ between clips, which loaders of tables reject."""
 _VERBATIM = ("clip_id", "caption", "licence", "embedding", "shard", "parts")
@@ -65,8 +64,8 @@ def publish(
     if repository:
         hub.create(repository, "dataset", private=private)
     with output.write(folder, kinds.PUBLICATION, inputs=[origin.folder]) as target:
-        upgrade.check_card(target, _CARD)
-        target.check_names([_CARD, READER, PREVIEWS])
+        upgrade.check_card(target, hub.CARD)
+        target.check_names([hub.CARD, READER, PREVIEWS])
         if not repository:
             _check_same_clips(target, out)
         journal.record(files.absolute(out), "published", to=files.absolute(dest))
@@ -74,7 +73,8 @@ def publish(
         for stem, rows in planned:
             key = _write_shard(target, origin, stem, rows, codec)
             results[key] = replace(target.results[key], is_current=True)
-        contents = {_CARD: published.card.encode(), READER: Path(read_member.__file__).read_bytes()}
+        card = hub.seal(published.card) if repository else published.card.encode()
+        contents = {hub.CARD: card, READER: Path(read_member.__file__).read_bytes()}
         contents |= {PREVIEWS: _previews(origin, published.previewed)} if published.previewed else {}
         fingerprint = config.digest([content.hex() for content in contents.values()])
         results["card"] = Result(fingerprint=fingerprint, files=sorted(contents))
@@ -112,14 +112,18 @@ def _write_shard(target: Output, origin: Origin, stem: str, rows: list[Row], cod
 
 
 def _check_same_clips(target: Output, out: str) -> None:
-    """Raises InputError if a publication has clips and `out` has none of them, because an update would delete them all."""
+    """Raises InputError if a publication has clips and `out` has none of their videos, because an update would delete them all.
 
-    def clip_ids(uri: str) -> Iterator[str]:
-        return (each for table in shards.iter_index(uri, ["clip_id"]) for each in table["clip_id"].to_pylist())
+    A video is known by its clips, its content or its path, since `--redo`, a change and a move each alter some of them.
+    """
+
+    def marks(uri: str) -> Iterator[str]:
+        for table in shards.iter_index(uri, ["clip_id", "source", "source_sha256"]):
+            yield from (value for row in table.to_pylist() for value in _without_paths(row).values() if value)
 
     names = (current.name_of(result) for result in target.results.values() if target.is_whole(result))
-    there = {each for name in names if name for each in clip_ids(target.uri("shards", f"{name}.tar"))}
-    if there and there.isdisjoint(clip_ids(out)):
+    there = {each for name in names if name for each in marks(target.uri("shards", f"{name}.tar"))}
+    if there and there.isdisjoint(marks(out)):
         raise InputError(f"{target.folder}: holds other clips, and none of {out}; choose another folder")
 
 

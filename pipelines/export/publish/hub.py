@@ -6,6 +6,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Literal
 
+from pipelines.export import upgrade
+from shared.config import digest
 from shared.errors import InputError
 from shared.output import record
 
@@ -13,6 +15,8 @@ Kind = Literal["dataset", "model"]
 _PREFIXES = {"dataset": "hf://datasets/", "model": "hf://"}
 _NAME = re.compile(r"(?!.*(--|\.\.))\w[\w.-]*/\w[\w.-]*", re.ASCII)
 """USER/NAME, as the hub allows it."""
+CARD = "README.md"
+_SEAL = "\n<!-- worldreel replaces this card only while it has the checksum "
 
 
 def repository(dest: str, kind: Kind) -> str | None:
@@ -28,7 +32,7 @@ def repository(dest: str, kind: Kind) -> str | None:
 def create(name: str, kind: Kind, *, private: bool) -> None:
     """Creates the repository unless it exists. Call it first, so that a refusal of the hub comes before any other work.
 
-    Raises InputError if it should be private but exists and is public.
+    Raises InputError if it should be private but exists and is public, or if it has a README.md of the user's.
     """
     from huggingface_hub import HfApi, constants, get_token
 
@@ -43,6 +47,16 @@ def create(name: str, kind: Kind, *, private: bool) -> None:
                 f"{name}: exists on the hub and is public, but --private was given: make it private in its settings there, "
                 "or choose another name"
             )
+        if HfApi().file_exists(name, CARD, repo_type=kind):
+            card = Path(HfApi().hf_hub_download(name, CARD, repo_type=kind)).read_bytes()
+            if card != seal(card.decode(errors="replace").partition(_SEAL)[0]) and not upgrade.is_old_card(card):
+                found = f"its {CARD} is not as worldreel wrote it, and would be replaced"
+                raise InputError(f"{name}: {found}; rename that file on the hub, or choose another name")
+
+
+def seal(card: str) -> bytes:
+    """The card with its checksum in a comment. The hub has no record, so that shows whether somebody has edited the card."""
+    return f"{card}{_SEAL}{digest(card)} -->\n".encode()
 
 
 def upload(folder: str | Path, name: str, kind: Kind, extra: Mapping[str, bytes] = {}) -> None:

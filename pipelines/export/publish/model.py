@@ -64,7 +64,7 @@ def publish(run: str, dest: str, step: int | None = None, *, private: bool = Fal
             **({pipeline.name: pipeline.read_bytes()} if (model / pipeline.name).exists() else {}),
             _IMAGE: (SHIPPED / "room.png").read_bytes(),
             "recipe.yaml": save(done.recipe),
-            "README.md": card.encode(),
+            hub.CARD: hub.seal(card) if repository else card.encode(),
         }
         if dry_run:
             return card

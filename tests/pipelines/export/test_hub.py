@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -137,6 +138,24 @@ def test_a_model_is_used_by_its_name(hub: hub_server.Hub, trained: Path, tmp_pat
     assert "someone/word: the hub has no repository of this name" in refusal(
         "generate", "someone/word", tmp_path / "new", *image
     )
+
+
+@pytest.mark.parametrize(("source", "dest"), [("data", "hf://datasets/me/world"), ("run", "hf://me/world")])
+def test_a_readme_of_the_users_is_not_replaced(
+    hub: hub_server.Hub, trained: Path, tmp_path: Path, source: str, dest: str
+) -> None:
+    folder = shutil.copytree(trained / source, tmp_path / source)
+    worldreel("publish", folder, dest)
+    (card,) = hub.folder.glob("*/me/world/README.md")
+    ours = card.read_text()
+    for text in ("# Mine\n", f"{ours}Thanks.\n", ours.replace("\n## ", "\nThanks.\n## ", 1)):
+        card.write_text(text)
+        assert "README.md is not as worldreel wrote it" in refusal("publish", folder, dest)
+        assert card.read_text() == text
+    for text in (ours, ours.partition("\n<!--")[0]):  # earlier releases wrote no checksum
+        card.write_text(text)
+        worldreel("publish", folder, dest)
+        assert card.read_text() == ours
 
 
 def test_a_refusal_says_what_to_do(hub: hub_server.Hub, out: str, monkeypatch: pytest.MonkeyPatch) -> None:
