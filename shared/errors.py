@@ -1,6 +1,7 @@
 """The errors that are not bugs. Any other exception is a bug: it keeps its traceback, and counts toward the failure limit."""
 
 import traceback
+import warnings
 from importlib.metadata import entry_points
 
 
@@ -24,6 +25,11 @@ class StorageError(Exception):
 
     This is neither a ValueError nor an OSError, so that code which handles bad data does not catch it.
     """
+
+
+def report_unread(message: str) -> None:
+    """Tells the user that a part of the input gives no label."""
+    warnings.warn(message, UnreadInput, stacklevel=2)
 
 
 def is_refusal(error: BaseException) -> bool:

@@ -1,6 +1,5 @@
 """Models that run in a Python of their own: a driver process reads frames and writes labels. The protocol: docs/drivers.md."""
 
-import warnings
 import zipfile
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
@@ -19,7 +18,7 @@ from annotate.networks.sharing import shareable
 from annotate.stage import Stage
 from shared import files
 from shared.clip import AnnotatedClip, Cameras, Clip, Instances, RawDepth
-from shared.errors import InputError, UnreadInput
+from shared.errors import InputError, report_unread
 
 if TYPE_CHECKING:  # it imports OpenCV, which a recipe does not need
     from annotate.external.process import Driver
@@ -118,7 +117,7 @@ def _run(driver: "Driver", clip: Clip, timeout_s: float | None, more: dict[str, 
 def _warn_of_unread(source: str, names: list[str]) -> None:
     if names:
         found = f"{source} wrote arrays that are not read: {', '.join(sorted(names))}"
-        warnings.warn(f"{found}; docs/drivers.md lists the names, and which need others", UnreadInput, stacklevel=2)
+        report_unread(f"{found}; docs/drivers.md lists the names, and which need others")
 
 
 @dataclass

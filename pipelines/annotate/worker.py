@@ -1,12 +1,11 @@
 """The worker: it cuts and screens a video, annotates a clip, or packs a shard. It does not know who calls it."""
 
-import contextlib
 import functools
 import itertools
 import os
 import socket
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -160,21 +159,18 @@ class TaskRunner:
         return labeler
 
     def __call__(self, task: Task) -> dict[str, Any]:
+        """The result has the messages of all `UnreadInput` warnings under `notes`, which the scheduler prints."""
+        run = {"cut": self._cut, "annotate": self._annotate, "pack": packing.pack}[task.kind]
         try:
-            match task.kind:
-                case "cut":
-                    return self._cut(**task.arguments)
-                case "annotate":
-                    return self._annotate(**task.arguments)
-                case "pack":
-                    return packing.pack(**task.arguments)
-                case _:
-                    raise ValueError(f"annotate has no task of the kind {task.kind}")
+            with warnings.catch_warnings(record=True, action="always", category=UnreadInput) as caught:
+                result = run(**task.arguments)
         except ValueError:
             # otherwise a disk that was unmounted looks like bad videos
             if task.kind != "pack" and _is_gone(self._source):
                 raise files.StorageError(f"{self._source}: is gone") from None
             raise
+        notes = {str(each.message) for each in caught or () if each.category is UnreadInput}
+        return result | ({"notes": sorted(notes)} if notes else {})
 
     def _cut(self, *, entry: dict[str, Any], to: str, out: str | None = None) -> dict[str, Any]:
         """List the clips of a video, except those that were removed from `out`."""
@@ -196,16 +192,14 @@ class TaskRunner:
         listed = Entry(**entry)
         addresses.remember(listed.signed)
         clock, source = calls.CallerClock(calls.caller) if calls.caller else Clock(), self._clip_source(listed.dataset)
-        with _collect_notes(notes := set[str]()):
-            clip = source.load(cut_uri, number)
+        clip = source.load(cut_uri, number)
         clock.lap("decode")
         licences, read_earlier = self._labeler.licences(clip), None
         if (keys := self._earlier.get(earlier_tar.rpartition("/")[2].partition("-")[0])) is not None:
             clip, read_earlier = redo.reuse(clip, earlier_tar, keys, self._recipe)
             licences |= redo.text_licences(clip, earlier_tar.rsplit("/", 2)[0])
             clock.lap("reuse")
-        with _collect_notes(notes):
-            clip = self._labeler(clip, clock, read_earlier)
+        clip = self._labeler(clip, clock, read_earlier)
         key = redo.work_key(clip.id, read_source_hash(to.rpartition("/")[0], listed), self._recipe)
         row = shards.index_row(clip, dataset=listed.dataset, work_key=key, annotator_licences=licences)
         members = shards.encode(clip, self._recipe.store, truth=source.truth)
@@ -213,15 +207,7 @@ class TaskRunner:
         shards.write_artifact(to, clip.id, members, row)
         clock.lap("write")
         sizes = {"bytes": sum(map(len, members.values())), "video_seconds": clip.shape[0] / clip.fps}
-        return clock.seconds() | sizes | ({"notes": sorted(notes)} if notes else {})
-
-
-@contextlib.contextmanager
-def _collect_notes(notes: set[str]) -> Iterator[None]:
-    """Adds the messages of `UnreadInput` warnings to `notes`, which the scheduler prints."""
-    with warnings.catch_warnings(record=True, action="always", category=UnreadInput) as caught:
-        yield
-    notes.update(str(each.message) for each in caught or () if each.category is UnreadInput)
+        return clock.seconds() | sizes
 
 
 def load_networks(*, recipe: dict[str, Any], stages: list[str], threads: int) -> sharing.Host:

@@ -271,13 +271,13 @@ class Scheduler:
         self._count_failure("")
         self._progress.add_time(task.kind, outcome)
         self._backlog.count_time(task.kind, outcome.seconds)
+        self._display.say_once(value.get("notes", ()))
         if task.kind == "cut":
             self._refused_videos = 0
             self._add_tasks(shard, self.retry_storage(lambda: shard.add_clips(task.key)))
             if unused := value.get("unused"):
                 self._progress.add_unused(pending.uri, unused)
         elif task.kind == "annotate":
-            self._display.say_once(value.get("notes", ()))
             shard.finish_clip(task.key, value["bytes"], value["video_seconds"])
             self._add_tasks(shard, [])
         elif value["missing"]:

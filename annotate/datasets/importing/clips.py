@@ -1,7 +1,6 @@
 """Cuts the scenes of a dataset into clips, and loads the clips with the dataset's labels."""
 
 import hashlib
-import warnings
 from collections.abc import Mapping
 from dataclasses import replace
 from fractions import Fraction
@@ -17,7 +16,7 @@ from annotate.datasets.importing.flows import Fields, Flows
 from annotate.ingest import sampling
 from annotate.ingest.cut import Cut, Span, clip_size, spans_of
 from shared.clip import KEY_STRIDE, AnnotatedClip, Cameras, Depth, Motion, Tracks
-from shared.errors import InputError, UnreadInput
+from shared.errors import InputError, report_unread
 from shared.video import Video
 
 _TIME_BASE = Fraction(1, 1_000_000)
@@ -145,7 +144,7 @@ def _read_frames(scene: Scene, numbers: Int64[np.ndarray, " T"], cut: Cut) -> tu
         has_label["flow"] = [flow is not None for flow, step in steps if step == facts.step]
     for name in (name for name, has in has_label.items() if any(has) and not all(has)):
         found = f"{facts.uri}: only some frames have the label `{name}`"
-        warnings.warn(f"{found}, so clips with other frames are imported without it", UnreadInput, stacklevel=2)
+        report_unread(f"{found}, so clips with other frames are imported without it")
     return arrays, flows
 
 

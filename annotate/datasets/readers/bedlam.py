@@ -106,6 +106,8 @@ class Sequence(Scene):
         self._images, self._depths, self._edge_px = images, depths, edge_px
         self._max_range_m = config.max_range_m
         self._masks = person_masks(masks)
+        if self._masks and not any(BACKGROUND in each for each in self._masks.values()):
+            self._masks = {number: {} for number in images} | self._masks  # then a frame without people has no mask
         numbers = reading.common_frames(uri, "both an image and depth", images, depths)
         step = max(np.gcd.reduce(np.diff(numbers)), 1)  # depth is published for every frame, or for every fifth
         expected = {number: image for number, image in images.items() if (number - numbers[0]) % step == 0}
@@ -121,7 +123,7 @@ class Sequence(Scene):
         return Frame(
             rgb=reading.read_rgb(self._images[number]),
             z=without_edges(z, self._edge_px),
-            instances=read_persons(self._masks.get(number, {}), z.shape) if self._masks else None,
+            instances=read_persons(self._masks[number], z.shape) if number in self._masks else None,
             world_from_cam=world_from_cam,
             intrinsics=intrinsics,
         )

@@ -16,7 +16,7 @@ from pydantic import Field
 from annotate.datasets import poses, reading
 from annotate.datasets.dataset import About, Choice, Exclusion, Frame, Scene
 from shared import files, tables
-from shared.errors import InputError
+from shared.errors import InputError, report_unread
 
 NEAR, FAR = 0.0015, 65500 / 65535
 UNIT = 0.004
@@ -165,6 +165,10 @@ class _Scene(Scene):
         """Returns instance IDs: 1 for the subject, 2 for any other detection. Both may move."""
         if not self._subjects and not self._detections:
             return None
+        if any(masks and number not in masks for masks in (self._subjects, self._detections)):
+            report_unread(
+                f"{self.facts.uri}: some frames lack a mask, so the objects that it would mark count as static"
+            )
         ids = np.zeros(shape, np.int32)
         if number in self._detections:
             ids[reading.mask(self._detections[number])] = 2

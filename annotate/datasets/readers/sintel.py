@@ -12,7 +12,7 @@ from pydantic import Field as Option
 from annotate.datasets import poses, reading
 from annotate.datasets.dataset import About, Choice, Field, Frame, Scene
 from shared import files
-from shared.errors import InputError
+from shared.errors import InputError, report_unread
 
 TAG = 202021.25
 
@@ -80,10 +80,16 @@ class _Scene(Scene):
             return None
         values = _read_floats(self._files["flow"][start], 2)
         valid = np.all(np.isfinite(values) & (np.abs(values) < 1e9), axis=-1)
-        if uri := self._files["invalid"].get(start):
-            valid &= ~reading.mask(uri, above=127)
-        occlusions = self._files["occlusions"].get(start)
-        return Field.masked(values, valid, hidden=reading.mask(occlusions, above=127) if occlusions else None)
+        if (invalid := self._read_mask("invalid", start)) is not None:
+            valid &= ~invalid
+        return Field.masked(values, valid, hidden=self._read_mask("occlusions", start))
+
+    def _read_mask(self, kind: str, number: int) -> np.ndarray | None:
+        if number in self._files[kind]:
+            return reading.mask(self._files[kind][number], above=127)
+        if self._files[kind]:
+            report_unread(f"{self.facts.uri}: some frames lack their mask in {kind}/, so all of their flow is used")
+        return None
 
 
 def _read_floats(uri: str, channels: int) -> np.ndarray:

@@ -5,7 +5,6 @@ Cameras are interpolated between the annotated frames. Depth and masks are used 
 """
 
 import io
-import warnings
 import zipfile
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -19,7 +18,7 @@ from annotate.datasets.dataset import About, Choice, Note
 from annotate.datasets.importing.fitting import Fit
 from shared import files, tables
 from shared.clip import AnnotatedClip, Cameras, Depth, Motion
-from shared.errors import InputError, UnreadInput
+from shared.errors import InputError, report_unread
 from shared.video import Video, exr
 
 MIN_DEPTH, MAX_DEPTH = 1e-3, 1e2
@@ -67,17 +66,21 @@ class SpatialVID(Choice):
 
     def complete(self, clip: AnnotatedClip, video: Video) -> AnnotatedClip:
         paths = _Paths.of(clip.source)
-        if self.labels is False or not files.exists(files.join(paths.annotations, "poses.npy")):
+        if self.labels is False:
             return clip
-        fit = Fit.between((video.height, video.width), clip.shape[1:])
+        if not files.exists(files.join(paths.annotations, "poses.npy")):
+            return _without("labels", "videos without a poses.npy", clip)
         cameras = _AnnotatedFrames.read(paths)
+        if clip.frames[0] < cameras.frames[0] or clip.frames[-1] > cameras.frames[-1]:
+            return _without("labels", "clips that reach beyond the annotated frames", clip)
+        fit = Fit.between((video.height, video.width), clip.shape[1:])
         clip = _with_cameras(clip, cameras, fit, video, self.kind)
         if not np.isin(clip.frames, cameras.frames).all():
-            return clip
+            return _without("depth and masks", "clips with frames between the annotated ones (see cut.fps)", clip)
         indices = np.searchsorted(cameras.frames, clip.frames)
         clip = _with_depth(clip, paths, indices, fit, len(cameras.frames), self.kind)
         if not files.exists(uri := files.join(paths.annotations, "dyn_masks.npz")):
-            return clip
+            return _without("masks", "videos without a dyn_masks.npz", clip)
         dynamic = np.stack([replace(fit, layer=mask.shape).nearest(mask) for mask in _read_masks(uri, indices)])
         return clip.with_(motion=Motion.of_masks(dynamic, self.kind))
 
@@ -130,10 +133,14 @@ class _AnnotatedFrames:
         return cls(frames=frames, world_from_cam=poses.inverse(cam_from_world), intrinsics=intrinsics)
 
 
+def _without(labels: str, which: str, clip: AnnotatedClip) -> AnnotatedClip:
+    """Reports labels that a clip does not get. The message names no video, because millions may share it."""
+    report_unread(f"{_Paths.of(clip.source).root}: {which} get their {labels} from the recipe, not from the dataset")
+    return clip
+
+
 def _with_cameras(clip: AnnotatedClip, cameras: _AnnotatedFrames, fit: Fit, video: Video, source: str) -> AnnotatedClip:
-    """Adds interpolated cameras. A clip that begins before the first or ends after the last annotated frame gets none."""
-    if clip.frames[0] < cameras.frames[0] or clip.frames[-1] > cameras.frames[-1]:
-        return clip
+    """Adds cameras that are interpolated between the annotated frames."""
     world_from_cam = poses.relative_to_first(interpolate(cameras.frames, cameras.world_from_cam, clip.frames))
     fractions = np.stack([np.interp(clip.frames, cameras.frames, column) for column in cameras.intrinsics.T], axis=1)
     size = np.array([video.width, video.height, video.width, video.height])
@@ -160,7 +167,7 @@ def _with_depth(
     clip: AnnotatedClip, paths: _Paths, indices: Int64[np.ndarray, " T"], fit: Fit, num_annotated: int, source: str
 ) -> AnnotatedClip:
     if not files.exists(paths.depth):
-        return clip
+        return _without("depth", "videos without a zip in depths/", clip)
     with (
         reading.expect(paths.depth, "a zip of OpenEXR files"),
         files.open_input(paths.depth) as file,
@@ -171,7 +178,7 @@ def _with_depth(
             raise InputError(f"{paths.depth}: holds {len(names)} depth maps, expected {num_annotated}")
         maps = [_read_depth(archive, names[index]) for index in indices]
     if any(z is None for z in maps):
-        warnings.warn(f"{paths.depth}: has damaged maps, whose frames get no depth from it", UnreadInput, stacklevel=2)
+        report_unread(f"{paths.depth}: has damaged maps, whose frames get no depth from it")
     size = next((z.shape for z in maps if z is not None), None)
     if size is None:
         return clip

@@ -9,7 +9,7 @@ import pytest
 from annotate.datasets.importing import clips as importing
 from annotate.datasets.readers.bedlam import EXCLUDED, Bedlam, unreal_pose
 from annotate.datasets.readers.bedlam2 import Bedlam2
-from shared.errors import InputError
+from shared.errors import InputError, UnreadInput
 from shared.video import exr
 from tests.support.miniatures import bedlam as miniature
 from tests.support.miniatures import drawing, imported
@@ -32,6 +32,14 @@ def test_four_persons_are_four_instances(tmp_path: Path) -> None:
     clip, true = imported.clip(Bedlam(), tmp_path, 30.0), drawing.true("many_moving")
     np.testing.assert_array_equal(clip.motion.instances, true.instances)
     np.testing.assert_array_equal(clip.motion.dynamic, true.clip.motion.dynamic)
+
+
+def test_people_are_not_static_in_a_frame_whose_masks_are_missing(tmp_path: Path) -> None:
+    miniature.write(tmp_path)
+    for path in list(tmp_path.rglob("masks/*/*_0002_*.png")):
+        path.unlink()
+    with pytest.warns(UnreadInput, match="only some frames have the label `instances`"):
+        assert imported.clip(Bedlam(), tmp_path, 30.0).motion is None
 
 
 def test_depth_at_the_edges_of_blurred_images_is_not_valid(tmp_path: Path) -> None:

@@ -53,7 +53,8 @@ def test_depth_of_another_size_is_aligned_with_the_image(tmp_path: Path) -> None
 def test_cameras_are_interpolated_between_annotated_frames(tmp_path: Path) -> None:
     uri = str(miniature.write(tmp_path, every=6))
     true = drawing.true(frames=25, height=96, width=128).clip
-    clip = _clip(uri, 30.0, 25)
+    with pytest.warns(UnreadInput, match="between the annotated ones .* get their depth and masks from the recipe"):
+        clip = _clip(uri, 30.0, 25)
     assert clip.depth is None, "most frames have none of their own"
     assert clip.motion is None
     error = np.abs(clip.cameras.world_from_cam - true.cameras.world_from_cam)
@@ -63,6 +64,21 @@ def test_cameras_are_interpolated_between_annotated_frames(tmp_path: Path) -> No
     assert at_five.frames.tolist() == [0, 6, 12, 18, 24]
     assert at_five.depth is not None
     assert at_five.motion is not None
+
+
+@pytest.mark.parametrize(("name", "label"), [("poses.npy", "cameras"), ("*.zip", "depth"), ("dyn_masks.npz", "motion")])
+def test_a_missing_file_of_labels_is_reported(tmp_path: Path, name: str, label: str) -> None:
+    uri = str(miniature.write(tmp_path))
+    next(tmp_path.rglob(name)).unlink()
+    with pytest.warns(UnreadInput, match=f"videos without a {name.removeprefix('*.')}"):
+        assert getattr(_clip(uri, 30.0, drawing.FRAMES), label) is None
+
+
+def test_a_clip_beyond_the_annotated_frames_is_reported(tmp_path: Path) -> None:
+    uri = str(miniature.write(tmp_path))
+    next(tmp_path.rglob("indexes.txt")).write_text("".join(f"{k} {k + 1}\n" for k in range(drawing.FRAMES)))
+    with pytest.warns(UnreadInput, match="reach beyond the annotated frames"):
+        assert _clip(uri, 30.0, drawing.FRAMES).cameras is None
 
 
 def test_an_unreadable_depth_map_does_not_shift_the_others(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from annotate.datasets import reading
 from annotate.datasets.importing import clips as importing
 from annotate.datasets.importing import selfcheck
 from annotate.datasets.readers.omniworld import OmniWorld
-from shared.errors import InputError
+from shared.errors import InputError, UnreadInput
 from tests.support.miniatures import drawing, imported
 from tests.support.miniatures import omniworld as miniature
 
@@ -27,6 +27,13 @@ def test_a_recording_comes_back_as_it_was_written(tmp_path: Path, together: bool
     assert not clip.depth.valid[:, :2, :4].any()
     assert clip.motion.sky[:, 0, :4].all()
     assert clip.motion.sky.sum() == 4 * drawing.FRAMES
+
+
+def test_a_frame_without_its_mask_is_reported(tmp_path: Path) -> None:
+    miniature.write(tmp_path)
+    next(tmp_path.rglob("gdino_mask/000002.png")).unlink()
+    with pytest.warns(UnreadInput, match="some frames lack a mask"):
+        imported.clip(OmniWorld(), tmp_path, 24.0)
 
 
 def test_without_its_scale_it_is_not_metric(tmp_path: Path) -> None:

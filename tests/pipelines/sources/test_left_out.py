@@ -179,14 +179,16 @@ def test_lost_scenes_of_a_dataset_are_named(tmp_path: Path, capsys: pytest.Captu
 
 def test_annotate_prints_once_that_a_frame_lacks_a_label(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     extra_sets.sintel(tmp_path / "in", world.World(num_frames=10, width=64, height=48))
-    for name in ("frame_0002.flo", "frame_0007.flo"):
+    for name in ("frame_0002.flo", "frame_0007.flo", "occlusions/*/frame_0001.png"):
         next(tmp_path.rglob(name)).unlink()
     recipe = quick.recipe()
     summary = run_annotate(
         f"sintel:{tmp_path / 'in'}", tmp_path / "out", recipe.changed(cut=recipe.cut.changed(fps=24))
     )
     assert summary.annotated == 2
-    assert "".join(capsys.readouterr()).count("alley_1: only some frames have the label `flow`") == 1
+    said = "".join(capsys.readouterr())
+    assert said.count("alley_1: only some frames have the label `flow`") == 1
+    assert said.count("alley_1: some frames lack their mask in occlusions/") == 1
 
 
 def test_what_is_sampled_of_a_dataset_is_announced(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
