@@ -17,7 +17,7 @@ from jaxtyping import Bool, Float64
 
 from annotate.datasets.importing import conventions
 from annotate.datasets.importing.conventions import Correction, Geometry
-from pipelines.evaluate.audit.evidence import FAR, MIN_PIXELS, Flow, Pair
+from pipelines.evaluate.audit.evidence import FAR, MIN_PIXELS, EdgeMatch, Flow, Pair
 from pipelines.evaluate.thresholds import edits
 from shared import camera
 from shared.clip import AnnotatedClip
@@ -38,16 +38,16 @@ NUM_TRIAL_PAIRS = 3
 """Corrections are tried on this many pairs of frames, those that disagree most. The best is then checked on all."""
 MIN_DEPTH_JUMP, MIN_JUMP_RATIO = 0.03, 5.0
 """The scale of depth jumps where its logarithm changes by this much, and by this multiple of its median change."""
-MIN_SHIFT_GAIN, MIN_SHIFT_Z_SCORE = 0.04, 3.0
-"""Labels belong to the adjacent frame if they match its colors better by this share, summed over the steps, and on average by this
-many standard errors."""
-MIN_SHIFT_STEP_GAIN, MIN_SHIFT_SHARE = 0.01, 0.25
-"""The mean gain of a shift must also exceed this value, and this share of the labels' misfit. Smaller gains are systematic for
-exact labels too, at the boundaries of dynamic objects."""
+CLEAR_EDGE_GAIN = 0.1
+"""A frame clearly belongs to a depth map if it matches this much more of its edges than another frame does."""
+CLEAR_COLOR_GAIN = 0.1
+"""One flow clearly matches the colors better than another if it leaves this much less of their difference, as a logarithm."""
+MAX_SMOOTH_RANGE_PX = 0.25
+"""A pixel is at a motion boundary if the difference between two flows varies by more than this around it."""
 MIN_MOVING_AREA, MAX_MARKED_CHANGE = 0.01, 0.4
 """A mask is wrong if this share of a frame moves outside of it, while its own colors change by less than this share as much."""
-MIN_FLOW_PX, MIN_FLOW_ERROR, MIN_FLOW_DISAGREEMENT = 0.2, 0.12, 0.01
-"""The length of labeled flow is compared where flow is this long. It is wrong if off by this share, with this disagreement."""
+MIN_FLOW_PX, MIN_FLOW_ERROR = 0.2, 0.12
+"""The length of labeled flow is compared where flow is this long. It is wrong if it is off by this share."""
 MIN_CAPTION_FLOW_PX, MIN_CAPTION_AREA = 1.0, 0.25
 """The median flow over four frames that contradicts a caption, and the share of the frame in which it must be reliable."""
 CAMERA_PHRASE = re.compile(
@@ -81,7 +81,7 @@ class Audit:
     """Why a clip is doubtful or not determined."""
 
 
-def audit(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Audit:
+def audit(clip: AnnotatedClip, pairs: Sequence[Pair], edges: EdgeMatch) -> Audit:
     """The verdict on a clip's labels, with all errors that were found."""
     has_geometry = clip.depth is not None and clip.cameras is not None
     if not pairs or not (has_geometry or clip.flow is not None):
@@ -93,12 +93,12 @@ def audit(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Audit:
     by_step = np.fmax.reduce([_by_step(values, pairs) for values in by_label])
     unseen = np.flatnonzero(np.isnan(_by_step(by_label[-1], pairs)))
     agreement = None if np.isnan(by_step).all() else 1 - float(np.nanmax(by_step))
+    if shift := _find_frame_shift(clip, pairs, edges):  # the other tests would take a shift for their own error
+        return Audit(verdict="wrong", findings=(shift,), agreement=agreement)
     findings: list[Finding] = []
-    for test in (_find_flow_scale, _find_geometry_error, _find_frame_shift, _find_wrong_mask, _find_wrong_caption):
+    for test in (_find_flow_scale, _find_geometry_error, _find_wrong_mask, _find_wrong_caption):
         if (finding := test(clip, pairs)) is not None:
             findings.append(finding)
-            if test is _find_frame_shift:  # the other tests would take the shift for their own error
-                break
             clip = finding.repair(clip) if finding.repair else clip
     if findings:
         return Audit(verdict="wrong", findings=tuple(findings), agreement=agreement)
@@ -255,42 +255,42 @@ def _find_depth_jumps(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | N
     )
 
 
-def _find_frame_shift(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | None:
-    """Labels predict how pixels move from frame to frame. If they fit the frame before or after better, they are one off."""
+def _find_frame_shift(clip: AnnotatedClip, pairs: Sequence[Pair], edges: EdgeMatch) -> Finding | None:
+    """Finds labels that belong to the previous or the next frame. In each frame, depth edges and motion both vote from -1 to 1.
+
+    Exact edges reveal a shift in steady motion too. Other labels reveal it only where the motion changes.
+    """
     steps = _adjacent(pairs)
     if clip.flow is None:
         geometry = edits.geometry_of(clip)
         flows, known = [pair.rigid_flow(geometry) for pair in steps], [_static(clip, pair) for pair in steps]
     else:
-        flows, known = clip.flow.forward, [True] * len(steps)
+        flows, known = clip.flow.forward, np.ones(clip.shape, bool)
 
-    def misfit(labels: int, step: int) -> float:
-        if not 0 <= labels < len(steps) or (counted := steps[step].is_reliable & known[labels]).sum() < MIN_PIXELS:
+    def vote_by_motion(labels: int, step: int) -> float:
+        if not (labels < len(steps) and 0 <= step < len(steps)):
             return np.nan
-        return float(
-            (np.log1p(steps[step].color_difference(flows[labels])) - np.log1p(steps[step].residual))[counted].mean()
-        )
+        # A color edge moves with the object before it, so at boundaries the flow of a larger mask would always win.
+        where = known[labels] & known[step] & _is_smooth(flows[labels] - flows[step])
+        own, shifted = (steps[step].color_misfit(flows[each], where) for each in (step, labels))
+        return (own - shifted) / max(CLEAR_COLOR_GAIN, MAX_REMAINING_SHARE * own)
 
-    own = np.array([misfit(t, t) for t in range(len(steps))])
     for by, word in ((-1, "earlier"), (1, "later")):
-        gains = own - np.array([misfit(t - by, t) for t in range(len(steps))])
-        late = gains[(start := _onset(gains)) :]
-        late = late[np.isfinite(late)]
-        if late.sum() < MIN_SHIFT_GAIN or late.mean() < max(
-            MIN_SHIFT_STEP_GAIN, MIN_SHIFT_SHARE * np.nanmean(own[start:])
-        ):
-            continue
-        if len(late) < 3:  # too few for a standard error, so the shift must explain most of their misfit
-            is_certain = late.mean() > MAX_REMAINING_SHARE * np.nanmean(own[start:])
-        else:
-            is_certain = late.mean() > MIN_SHIFT_Z_SCORE * late.std(ddof=1) / np.sqrt(len(late))
-        if is_certain:
+        by_edges = (edges[:, 1 + by] - edges[:, 1]) / CLEAR_EDGE_GAIN
+        votes = np.clip([by_edges, [vote_by_motion(t, t + by) for t in range(len(edges))]], -1, 1)
+        votes = np.where(np.isnan(votes).all(0), np.nan, np.nansum(votes, 0))
+        if np.nansum(votes[_onset(votes - 0.5) :] - 0.5) > 0.75:  # two clear votes, or more that exceed a half
+            start = _onset(votes)
             return Finding(
                 cause=f"shifted frames: labels belong to the frame one {word}{_since(start)}",
-                evidence=f"their flow matches the colors of that frame better by {late.mean():.1%}",
+                evidence=f"depth edges and motion match that frame better in {(votes[start:] > 0).sum()} frames",
                 repair=None if start else partial(edits.shift_labels, by=by),
             )
     return None
+
+
+def _is_smooth(flow: Flow) -> Bool[np.ndarray, "H W"]:
+    return ~_widen(cv2.morphologyEx(flow, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).max(-1) > MAX_SMOOTH_RANGE_PX)
 
 
 def _onset(gains: Float64[np.ndarray, " S"]) -> int:
@@ -316,12 +316,19 @@ def _find_flow_scale(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
     factor, spread = float(np.nanmedian(ratios[start:])), float(np.nanmedian((high - low)[start:]))
     if abs(factor - 1) < MIN_FLOW_ERROR or spread > max(0.35 * abs(factor), abs(factor - 1)):
         return None
-    repair = partial(edits.scale_flow, factor=1 / factor, start=start) if abs(factor) > 0.02 else None
     late = list(zip(steps, flows, compared))[start:]
-    was = np.nansum([pair.mean_disagreement(flow, where) for pair, flow, where in late])
-    now = np.nansum([pair.mean_disagreement(flow / factor, where) for pair, flow, where in late]) if repair else 0.0
-    if was < MIN_FLOW_DISAGREEMENT * len(late) or now > MAX_REMAINING_SHARE * was:
+
+    def misfit(factor: float) -> float:
+        return float(np.nanmean([pair.color_misfit(flow / float(factor), where) for pair, flow, where in late]))
+
+    if (
+        is_repairable := abs(factor) > 0.02
+    ):  # measured flow is too short on small objects, so the colors refine the factor
+        factors = factor * np.geomspace(0.75, 1 / 0.75, 7)
+        factor = _lowest(factors, np.array([misfit(each) for each in factors]))
+    if abs(factor - 1) < MIN_FLOW_ERROR or misfit(1) - (misfit(factor) if is_repairable else 0) < CLEAR_COLOR_GAIN:
         return None
+    repair = partial(edits.scale_flow, factor=1 / factor, start=start) if is_repairable else None
     cause = f"flow length: {factor:.2f} times that in the frames{_since(start)}"
     return Finding(cause=cause, evidence=f"half of the pixels lie within {spread:.2f} of that", repair=repair)
 
@@ -336,8 +343,8 @@ def _find_wrong_mask(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
     """Depth and cameras do not explain the flow of what moves. A mask that marks other pixels is not of these frames."""
     if clip.motion is None or clip.depth is None or clip.cameras is None or not clip.motion.dynamic.any():
         return None
-    geometry, wrong = edits.geometry_of(clip), []
-    for pair in _far(pairs):
+    geometry, wrong = edits.geometry_of(clip), set[int]()
+    for pair in (*_adjacent(pairs), *_far(pairs)):
         rigid, is_seen = pair.rigid_flow(geometry), pair.is_reliable & clip.depth.valid[pair.first]
         disagreement = pair.disagreement(rigid)
         moving = cv2.medianBlur((is_seen & (disagreement > 0.8)).view(np.uint8), 5) > 0
@@ -349,7 +356,7 @@ def _find_wrong_mask(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
             continue
         change = pair.color_difference(rigid)
         if np.median(change[marked]) < MAX_MARKED_CHANGE * np.median(change[missed]):
-            wrong.append(pair.first)
+            wrong.add(pair.first)
     if len(wrong) < 2:
         return None
     return Finding(

@@ -5,20 +5,22 @@ frames only as far as it differs from the measured flow and also matches the col
 """
 
 from dataclasses import dataclass
-from functools import cache, cached_property
+from functools import cache, cached_property, reduce
 
 import cv2
 import numpy as np
 import torch
-from jaxtyping import Bool, Float32, UInt8
+from jaxtyping import Bool, Float32, Float64, UInt8
 
 from annotate.datasets.importing.conventions import Geometry
 from annotate.flow.dis import Dis
 from shared import camera
+from shared.clip import AnnotatedClip
 from shared.geometry import warp
 
 Flow = Float32[np.ndarray, "H W 2"]
 Map = Float32[np.ndarray, "H W"]
+EdgeMatch = Float64[np.ndarray, "T 3"]
 
 FAR, FARTHEST = 4, 16
 """Besides adjacent frames, frames this far apart are compared, in which slow motion is large enough to be seen."""
@@ -30,6 +32,8 @@ MIN_PIXELS, MIN_RELIABLE_AREA = 50, 0.05
 """A pair of frames says nothing if its flow is reliable in fewer pixels, or in a smaller share of the frame."""
 OUTLIER_SHARE = 0.2
 """This share of the pixels may contradict exact labels: shadows, reflections and occlusions do not move with their surface."""
+MIN_DEPTH_STEP = 0.05
+"""Adjacent pixels lie on different surfaces if the logarithm of their depth steps by this much more than beside them."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -41,7 +45,7 @@ class Pair:
     rgb: Float32[np.ndarray, "T H W 3"]
     flow: Flow
     is_consistent: Bool[np.ndarray, "H W"]
-    """True where the backward flow agrees with the forward flow."""
+    """True where the flow agrees with the backward flow, and with the chained flow of the frames in between."""
 
     @property
     def steps(self) -> slice:
@@ -60,18 +64,18 @@ class Pair:
     @cached_property
     def is_reliable(self) -> Bool[np.ndarray, "H W"]:
         """True where the flow is consistent, and an error of one tolerance in some direction would show in the colors."""
-        shifts = np.array(((1, 0), (-1, 0), (0, 1), (0, -1)), np.float32)[:, None, None] * self._tolerance[..., None]
+        directions = np.array(((1, 0), (-1, 0), (0, 1), (0, -1)), np.float32)
+        shifts = directions[:, None, None] * _tolerance(self.length)[..., None]
         return self.is_consistent & (np.max([self._color_evidence(self.flow + shift) for shift in shifts], 0) >= 1)
 
     def color_difference(self, flow: Flow) -> Map:
         """The mean color difference between the surroundings of each pixel and those of its flow target."""
-        ends = _pixel_indices(*flow.shape[:2]) + flow.clip(-1e4, 1e4)
-        there = cv2.remap(self.rgb[self.second], ends, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)  # pyright: ignore
+        there = _sample(self.rgb[self.second], flow)
         return cv2.blur(cv2.transform(cv2.absdiff(there, self.rgb[self.first]), np.full((1, 3), 1 / 3)), (5, 5))
 
     def disagreement(self, flow: Flow) -> Map:
         """From 0 to 1 for each pixel: how clearly the frames contradict this flow."""
-        return (_length(flow - self.flow) / self._tolerance).clip(max=1) * self._color_evidence(flow).clip(0, 1)
+        return (_length(flow - self.flow) / _tolerance(self.length)).clip(max=1) * self._color_evidence(flow).clip(0, 1)
 
     def mean_disagreement(self, flow: Flow, where: np.ndarray | bool = True) -> float:
         """The mean over these pixels, as far as their flow is reliable, without the outliers; NaN if they are too few."""
@@ -80,16 +84,17 @@ class Pair:
             return np.nan
         return float(values[: round((1 - OUTLIER_SHARE) * len(values))].mean())
 
+    def color_misfit(self, flow: Flow, where: Bool[np.ndarray, "H W"]) -> float:
+        """The mean log ratio of the color differences that this flow and the measured one leave; NaN for too few pixels."""
+        ratios = ((self.color_difference(flow) + COLOR_NOISE) / (self.residual + COLOR_NOISE))[self.is_reliable & where]
+        return float(np.log(ratios).mean()) if len(ratios) >= MIN_PIXELS else np.nan
+
     def rigid_flow(self, geometry: Geometry) -> Flow:
         """The flow that depth and cameras predict for a static scene; far outside the frame for points behind the camera."""
         height, width = self.flow.shape[:2]
         uv, z = geometry.reproject(self.first, self.second, np.ones((height, width), bool))
         ends = np.where(z.numpy()[:, None] > 0, uv.numpy() - camera.CENTER, 1e4).reshape(height, width, 2)
         return ends.astype(np.float32) - _pixel_indices(height, width)
-
-    @cached_property
-    def _tolerance(self) -> Map:
-        return np.maximum(MIN_TOLERANCE_PX, RELATIVE_TOLERANCE * self.length)
 
     def _color_evidence(self, flow: Flow) -> Map:
         """How much worse a flow matches the colors than the measured flow, in multiples of what that leaves unexplained."""
@@ -103,12 +108,53 @@ def measure(rgb: UInt8[np.ndarray, "T H W 3"]) -> list[Pair]:
     wanted += [(t, t + far if t + far < count else t - far) for t in range(count) if far > 1]
     # Interpolation blurs, so without a blur of their own the colors would favor flow of whole pixels.
     model, colors = Dis().load(), np.stack([cv2.GaussianBlur(frame.astype(np.float32), (3, 3), 0.7) for frame in rgb])
-    pairs = []
+    pairs, flows = [], dict[tuple[int, int], Flow]()
     for first, second in wanted:
-        forward, backward = torch.from_numpy(model(rgb, np.array(((first, second), (second, first)))).flow)
-        is_consistent = warp.cycle_ok(forward[None], backward[None])[0].numpy()
-        pairs.append(Pair(first=first, second=second, rgb=colors, flow=forward.numpy(), is_consistent=is_consistent))
+        forward, backward = model(rgb, np.array(((first, second), (second, first)))).flow
+        flows |= {(first, second): forward, (second, first): backward}
+        step = 1 if first < second else -1
+        chained = reduce(_chain, (flows[t, t + step] for t in range(first, second, step)))
+        is_consistent = warp.cycle_ok(torch.from_numpy(forward)[None], torch.from_numpy(backward)[None])[0].numpy()
+        is_consistent &= _length(forward - chained) < 2 * _tolerance(_length(chained))  # both may be off by a tolerance
+        pairs.append(Pair(first=first, second=second, rgb=colors, flow=forward, is_consistent=is_consistent))
     return pairs
+
+
+def match_edges(clip: AnnotatedClip) -> EdgeMatch:
+    """For each frame, the share of its depth edges that lie on a color edge of the previous, the same and the next frame.
+
+    NaN where there are too few. Edges must match to the pixel, and a third may do so by chance. Lower shares are raised to that,
+    so that the inexact edges of a sensor or a network favor no frame.
+    """
+    shares = np.full((len(clip.rgb), 3), np.nan)
+    if clip.depth is None:
+        return shares
+    in_colors = [_find_edges(frame.astype(np.float32), COLOR_NOISE) for frame in clip.rgb]
+    for t, (z, valid) in enumerate(zip(clip.depth.z, clip.depth.valid)):
+        in_depth = _find_edges(np.log(np.where(valid, z, np.nan))[..., None], MIN_DEPTH_STEP)
+        if in_depth.sum() >= MIN_PIXELS:
+            shares[t] = [in_colors[s][in_depth].mean() if 0 <= s < len(shares) else np.nan for s in (t - 1, t, t + 1)]
+    return shares.clip(min=1 / 3)
+
+
+def _find_edges(image: Float32[np.ndarray, "H W C"], min_step: float) -> Bool[np.ndarray, " N"]:
+    """For the pairs of adjacent pixels along columns and then rows: whether their step is larger than the two beside it."""
+    steps = (np.abs(np.diff(each, axis=0)).sum(-1) for each in (image, image.swapaxes(0, 1)))
+    return np.concatenate([(step[1:-1] > np.maximum(step[:-2], step[2:]) + min_step).ravel() for step in steps])
+
+
+def _sample(image: Float32[np.ndarray, "H W C"], flow: Flow) -> Float32[np.ndarray, "H W C"]:
+    """The image at the flow's targets."""
+    ends = _pixel_indices(*flow.shape[:2]) + flow.clip(-1e4, 1e4)
+    return cv2.remap(image, ends, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)  # pyright: ignore
+
+
+def _chain(first: Flow, second: Flow) -> Flow:
+    return first + _sample(second, first)
+
+
+def _tolerance(length: Map) -> Map:
+    return np.maximum(MIN_TOLERANCE_PX, RELATIVE_TOLERANCE * length)
 
 
 def _length(flow: Flow) -> Map:

@@ -23,7 +23,7 @@ from shared.config import digest
 from shared.errors import InputError
 from shared.shards import current
 
-VERSION = 3
+VERSION = 4
 """The version of the audit. Raise it when verdicts change, so that finished parts are audited again."""
 CLIPS_PER_PART = 32
 SCENE_CLIP_FRAMES = 33

@@ -105,9 +105,9 @@ def audit(
 
 
 def examine(clip: AnnotatedClip) -> Audit:
-    """Finds what is wrong with a clip's labels, from all of its frames at a small size."""
+    """Finds what is wrong with a clip's labels, from all of its frames. Flow is compared at a small size."""
     small = _reduce(clip)
-    return diagnose.audit(small, evidence.measure(small.rgb))
+    return diagnose.audit(small, evidence.measure(small.rgb), evidence.match_edges(clip))
 
 
 def _finish_parts(wanted: Sequence[Part], targets: Sequence[Output], workers: int | None, address: str | None) -> None:

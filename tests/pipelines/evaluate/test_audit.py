@@ -4,13 +4,14 @@ from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
+import cv2
 import numpy as np
 import pytest
 
 from annotate.datasets.importing import clips as importing
 from annotate.datasets.synthetic.rooms import Rooms
 from annotate.ingest.cut import Cut
-from pipelines.evaluate.audit import diagnose, run
+from pipelines.evaluate.audit import diagnose, evidence, run
 from pipelines.evaluate.thresholds import edits
 from shared import shards
 from shared.clip import AnnotatedClip
@@ -68,17 +69,51 @@ def test_law_an_error_is_found_wherever_it_begins(cause: str, seed: int) -> None
     assert [finding.cause.partition(":")[0] for finding in result.findings] == [cause]
 
 
-@pytest.mark.parametrize(("number", "frames"), [(7, 33), (904, 25)])
-def test_law_exact_labels_of_slow_objects_are_sound(number: int, frames: int) -> None:
-    """In room 7, shifted labels fit slightly better in every step. In room 904, shadows change more than their objects."""
-    assert run.examine(_room(number, frames=frames)).verdict == "sound"
+@pytest.mark.parametrize("room", [(7, 64, 33), (904, 64, 25), (6015, 192, 9)], ids=str)
+def test_law_exact_labels_of_slow_objects_are_sound(room: tuple[int, int, int]) -> None:
+    """In rooms 7 and 6015, the adjacent frame's masks are larger in every step. In room 904, shadows change more than objects."""
+    assert run.examine(_room(*room)).verdict == "sound"
 
 
-@pytest.mark.parametrize(("number", "cause"), [(2, "flow length"), (3, "flow length"), (3, "motion mask")])
+@pytest.mark.parametrize(
+    ("number", "cause"),
+    [(2, "flow length"), (3, "flow length"), (7, "flow length"), (3, "motion mask"), (3, "shifted frames")],
+)
 def test_law_a_late_error_is_found_where_little_moves(number: int, cause: str) -> None:
-    """The camera of room 2 stands still, and that of room 3 moves forward."""
-    findings = run.examine(wrong_from(13, cause, _room(number, frames=17))).findings
+    """The cameras of rooms 2 and 7 stand still, and that of room 3 moves forward steadily. In room 7, one small object moves."""
+    findings = run.examine(
+        wrong_from(12 if cause == "shifted frames" else 13, cause, _room(number, frames=17))
+    ).findings
     assert [finding.cause.partition(":")[0] for finding in findings] == [cause]
+
+
+@pytest.mark.parametrize("by", [-1, 1])
+@pytest.mark.parametrize("has_depth", [True, False])
+def test_shifted_labels_are_repaired(by: int, has_depth: bool) -> None:
+    """Depth edges reveal the shift of a steady pan. Without depth, only a shaking camera reveals it."""
+    shaking = scene.clip("handheld", frames=9, height=64, width=96, focal=90.0).with_(depth=None)
+    clip = _room(107) if has_depth else shaking
+    wrong = edits.shift_labels(clip, by)
+    repaired = diagnose.apply_repairs(wrong, run.examine(wrong).findings)
+    np.testing.assert_array_equal(repaired.flow.forward, clip.flow.forward[1:-1])
+    np.testing.assert_array_equal(repaired.rgb, clip.rgb[1:-1])
+
+
+def test_depth_that_spills_over_boundaries_is_not_taken_for_a_shift() -> None:
+    """The camera approaches, so the widened objects of a depth network resemble those of the next frame."""
+    clip = _room(3, frames=17)
+    z = np.stack([cv2.erode(each, np.ones((3, 3), np.uint8)) for each in clip.depth.z])
+    assert run.examine(clip.with_(depth=replace(clip.depth, z=z))).verdict == "sound"
+
+
+def test_flow_that_skips_a_period_of_the_texture_is_no_evidence() -> None:
+    """Over four frames the tiles move by 12 pixels, which looks like 4 in the other direction."""
+    tile = np.random.default_rng(0).integers(0, 256, (16, 4, 3), np.uint8).repeat(4, 0).repeat(4, 1)
+    pairs = evidence.measure(np.stack([np.roll(np.tile(tile, (1, 6, 1)), 3 * t, 1) for t in range(8)]))
+    assert pairs[0].is_reliable.mean() > 0.8
+    for pair in pairs:
+        is_wrong = np.abs(pair.flow[..., 0] - 3 * (pair.second - pair.first)) > 4
+        assert (is_wrong & pair.is_reliable).mean() < 0.01
 
 
 def test_depth_that_doubles_late_in_a_long_clip_is_repaired() -> None:
