@@ -20,11 +20,10 @@ import yaml
 from pipelines.engine.progress import Progress
 from pipelines.sources import Entry
 from pipelines.sources.lists import with_stamps
-from shared import files, output
+from shared import files
 from shared.config import digest
 from shared.errors import InputError
 from shared.files import addresses, stamps
-from shared.output import kinds
 
 FILE_VIDEOS = 10_000
 """The maximum number of videos in one file of the manifest."""
@@ -170,8 +169,8 @@ def signed_addresses(out: str) -> dict[str, str]:
 def saved_recipe(out: str) -> dict[str, Any]:
     """The options that `annotate` was last started with on OUT; empty if it never was."""
     uri = files.join(out, "recipe.yaml")
-    is_ours = files.exists(uri) and output.kind_of(out) is kinds.ANNOTATION
-    return yaml.safe_load(files.read_bytes(uri)) if is_ours else {}
+    saved = yaml.safe_load(files.read_bytes(uri)) if files.exists(uri) else None
+    return saved if isinstance(saved, dict) else {}  # a user's file of this name is refused before the first write
 
 
 def runs(out: str) -> dict[str, Run]:

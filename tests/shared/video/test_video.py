@@ -1,5 +1,6 @@
 """Every window of every kind of file holds the pixels of a whole decode, and what is no video is refused in one sentence."""
 
+import gc
 import os
 import re
 import sys
@@ -294,6 +295,7 @@ def test_absurd_sizes_are_refused_before_a_frame_is_decoded(write: Write) -> Non
 
 def test_files_are_closed_again(write: Write) -> None:
     path = write("h264_b_frames.mp4")
+    gc.collect()  # otherwise the files of earlier tests may be closed in between
     before = len(os.listdir("/proc/self/fd")) if os.path.isdir("/proc/self/fd") else pytest.skip("no /proc here")
     for _ in range(3):
         found = video.probe(str(path))
