@@ -277,7 +277,7 @@ def _find_frame_shift(clip: AnnotatedClip, pairs: Sequence[Pair], edges: EdgeMat
 
     for by, word in ((-1, "earlier"), (1, "later")):
         by_edges = (edges[:, 1 + by] - edges[:, 1]) / CLEAR_EDGE_GAIN
-        votes = np.clip([by_edges, [vote_by_motion(t, t + by) for t in range(len(edges))]], -1, 1)
+        votes = np.array([by_edges, [vote_by_motion(t, t + by) for t in range(len(edges))]]).clip(-1, 1)
         votes = np.where(np.isnan(votes).all(0), np.nan, np.nansum(votes, 0))
         if np.nansum(votes[_onset(votes - 0.5) :] - 0.5) > 0.75:  # two clear votes, or more that exceed a half
             start = _onset(votes)
