@@ -72,5 +72,5 @@ def test_ray_prepares_the_account_and_starts_both_types_of_machine(tmp_path, mon
         provider = AWSNodeProvider(cluster["provider"], cluster["cluster_name"])
         for name, node_type in cluster["available_node_types"].items():
             kind = "head" if name == cluster["head_node_type"] else "worker"
-            tags = {"ray-node-type": kind, "ray-user-node-type": name}
+            tags = {"ray-node-type": kind, "ray-user-node-type": name, "ray-launch-config": name}
             assert len(provider.create_node(node_type["node_config"], tags, 1)) == 1
