@@ -28,7 +28,7 @@ def is_old_card(content: bytes) -> bool:
 def check_card(target: Output, name: str) -> None:
     """Raises InputError if the user has replaced or extended the card of a publication that had no record."""
     uri = target.uri(name)
-    if name in target.results and files.exists(uri) and not is_old_card(files.read_bytes(uri)):
+    if name in target.results and files.exists(uri) and not re.fullmatch(_CARD, files.read_bytes(uri)):
         raise InputError(f"{uri}: is not the card that worldreel wrote, and would be replaced; move it away")
 
 

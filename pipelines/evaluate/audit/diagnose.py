@@ -321,9 +321,8 @@ def _find_flow_scale(clip: AnnotatedClip, pairs: Sequence[Pair]) -> Finding | No
     def misfit(factor: float) -> float:
         return float(np.nanmean([pair.color_misfit(flow / float(factor), where) for pair, flow, where in late]))
 
-    if (
-        is_repairable := abs(factor) > 0.02
-    ):  # measured flow is too short on small objects, so the colors refine the factor
+    is_repairable = abs(factor) > 0.02
+    if is_repairable:  # measured flow is too short on small objects, so the colors refine the factor
         factors = factor * np.geomspace(0.75, 1 / 0.75, 7)
         factor = _lowest(factors, np.array([misfit(each) for each in factors]))
     if abs(factor - 1) < MIN_FLOW_ERROR or misfit(1) - (misfit(factor) if is_repairable else 0) < CLEAR_COLOR_GAIN:
