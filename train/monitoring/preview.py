@@ -152,8 +152,9 @@ def _page(folder: Path, prompts: Sequence[str]) -> str:
 
 def abandon_after(folder: Path, step: int) -> None:
     """Deletes the clips of later steps, and the page that shows them."""
-    for path in list(folder.glob("[0-9]" * 8 + "*")):
-        if int(path.name[:8]) > step:
+    for path in list(folder.glob("*")):
+        is_ours = re.fullmatch(r"\d{8}(-\d+)?(\.mp4|\.png)?", path.name)  # people keep copies under other names
+        if is_ours and int(path.name[:8]) > step:
             (folder / "index.html").unlink(missing_ok=True)
             (shutil.rmtree if path.is_dir() else os.remove)(path)
 
