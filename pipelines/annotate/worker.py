@@ -169,7 +169,12 @@ class TaskRunner:
             if task.kind != "pack" and _is_gone(self._source):
                 raise files.StorageError(f"{self._source}: is gone") from None
             raise
-        notes = {str(each.message) for each in caught or () if each.category is UnreadInput}
+        notes = set[str]()
+        for each in caught or ():
+            if each.category is UnreadInput:
+                notes.add(str(each.message))
+            else:
+                warnings.showwarning(each.message, each.category, each.filename, each.lineno)
         return result | ({"notes": sorted(notes)} if notes else {})
 
     def _cut(self, *, entry: dict[str, Any], to: str, out: str | None = None) -> dict[str, Any]:
