@@ -114,7 +114,7 @@ def report_missing(out: str, plan: Plan) -> None:
 def model_of_run(out: str, label: Label) -> Describer | None:
     """The model that made the captions or embeddings of OUT, as far as it was recorded."""
     for uri in (files.join(out, "recipe.yaml"), files.join(out, _EMBEDDING_FILE)):
-        saved = yaml.safe_load(files.read_bytes(uri)) if files.exists(uri) else {}
+        saved = config.read_yaml(uri) if files.exists(uri) else {}
         if label in saved and isinstance(
             model := getattr(config.load(Options, {label: saved[label]}), label), Describer
         ):

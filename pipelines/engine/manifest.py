@@ -15,13 +15,12 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 import numpy as np
-import yaml
 
 from pipelines.engine.progress import Progress
 from pipelines.sources import Entry
 from pipelines.sources.lists import with_stamps
 from shared import files
-from shared.config import digest
+from shared.config import digest, read_yaml
 from shared.errors import InputError
 from shared.files import addresses, stamps
 
@@ -169,7 +168,7 @@ def signed_addresses(out: str) -> dict[str, str]:
 def saved_recipe(out: str) -> dict[str, Any]:
     """The options that `annotate` was last started with on OUT; empty if it never was."""
     uri = files.join(out, "recipe.yaml")
-    saved = yaml.safe_load(files.read_bytes(uri)) if files.exists(uri) else None
+    saved = read_yaml(uri) if files.exists(uri) else None
     return saved if isinstance(saved, dict) else {}  # a user's file of this name is refused before the first write
 
 

@@ -10,7 +10,6 @@ from typing import Any
 
 import numpy as np
 import pyarrow.compute as pc
-import yaml
 from jaxtyping import Float32, UInt8
 
 from curate.config import CurateRecipe
@@ -24,7 +23,7 @@ from pipelines.export import shots, upgrade
 from pipelines.export.formats import ply as ply_files
 from shared import files, output, shards
 from shared.clip import AnnotatedClip
-from shared.config import digest, load
+from shared.config import digest, load, read_yaml
 from shared.errors import InputError
 from shared.output import kinds
 from shared.process import terminal
@@ -71,7 +70,7 @@ def look(
         row = shards.index_row(clip, annotator_licences=row["annotator_licences"] or ())
     recipe, saved = CurateRecipe(), files.join(out, "selection.yaml")
     if files.exists(saved):
-        recipe = load(CurateRecipe, yaml.safe_load(files.read_bytes(saved)))
+        recipe = load(CurateRecipe, read_yaml(saved))
     page = _write(clips, to, row, find_selected(out, row["clip_id"]) if is_current(out, warn=True) else None, recipe)
     if ply is not None:
         files.write_whole(ply, as_ply(clip))

@@ -249,12 +249,17 @@ def _read_tree(base: Config | Path | dict[str, Any]) -> tuple[str, dict[str, Any
         return "recipe", base.model_dump(mode="json")
     if isinstance(base, dict):
         return "recipe", yaml.load(yaml.dump(base, Dumper=_DUMPER), Loader=_LOADER)
-    from shared import tables  # not at the top: it imports numpy, which a recipe in Python does not need
-
-    tree = _parse_yaml(tables.read_text(str(base), max_bytes=MAX_BYTES), str(base))
+    tree = read_yaml(str(base))
     if not isinstance(tree, dict):
         raise InputError(f"{base}: holds {type(tree).__name__}, expected a mapping of options")
     return str(base), tree
+
+
+def read_yaml(uri: str) -> Any:
+    """The content of a YAML file. Raises InputError, with the file and the line, if it cannot be parsed."""
+    from shared import tables  # not at the top: it imports numpy, which a recipe in Python does not need
+
+    return _parse_yaml(tables.read_text(uri, max_bytes=MAX_BYTES), uri)
 
 
 def _parse_yaml(text: str, where: str) -> Any:

@@ -236,6 +236,16 @@ def test_an_option_that_names_a_file_replaces_none_of_the_users(world: World, co
     world.refuses(command, world.root / "out" / "selection.parquet", watched=world.root / "out")
 
 
+@pytest.mark.parametrize(("writer", "name"), [("annotation", "recipe.yaml"), ("page", "selection.yaml")])
+def test_saved_options_with_a_typo_are_named(world: World, writer: str, name: str, tmp_path: Path) -> None:
+    out = shutil.copytree(world.root / "out", tmp_path / "out")
+    (out / name).write_text("cut: {frames: 9")
+    command = WRITERS[writer].command.replace(" out ", f" {out} ")
+    has_succeeded, said = world.run(command, out if writer == "annotation" else tmp_path / "page")
+    assert not has_succeeded
+    assert f"worldreel: {out / name}: " in said
+
+
 @pytest.mark.parametrize("command", READERS)
 def test_a_reader_changes_nothing(world: World, command: str) -> None:
     for folder, _ in world.folders():
