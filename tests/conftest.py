@@ -34,6 +34,7 @@ os.environ["WORLDREEL_SKIP_PROOFS"] = "1"  # the networks of tests have random w
 
 LONGEST = (
     "parallel",
+    "simulated_gpu",
     "ranks",
     "run",
     "cli",
@@ -42,6 +43,7 @@ LONGEST = (
     "model_evaluation",
     "cluster",
     "loop",
+    "histories",
 )
 """Files that keep a worker for half a minute, or wait for processes: they begin first, so that none is left alone at the end."""
 

@@ -19,7 +19,7 @@ from jaxtyping import _import_hook
 
 ALWAYS = 2
 """So many first calls of a function in a test are checked, then those whose number is a power of two."""
-calls: Counter[object] = Counter()
+calls: Counter[str] = Counter()
 """Cleared before each test and fixture, so that which calls are checked does not depend on the tests that ran before."""
 
 _check = jaxtyping.jaxtyped
@@ -37,7 +37,8 @@ def jaxtyped(decorated: Any = None, *, typechecker: Any) -> Any:
         return decorated
     if decorated.__name__ == "__del__":  # may run when Python has ended, and can prepare nothing
         return decorated
-    checked, key = None, object()
+    # by name, because a nested function is a new object each time, and would always have its checks prepared
+    checked, key = None, f"{decorated.__module__}.{decorated.__qualname__}"
 
     @wraps(decorated)
     def call(*args: Any, **kwargs: Any) -> Any:

@@ -273,6 +273,7 @@ def scripted(tmp_path_factory):
         yield partial(Scripted, base=base, world=world)
 
 
+@pytest.mark.timeout(3600)
 @pytest.mark.parametrize(
     "seeds", [range(25), pytest.param(range(25, 1000), marks=pytest.mark.release)], ids=["few", "many"]
 )

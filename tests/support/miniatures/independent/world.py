@@ -158,7 +158,8 @@ class World:
 
     def at(self, points: np.ndarray, ids: np.ndarray, t: int, other: int) -> np.ndarray:
         """Where the surfaces' points of time t are at another time."""
-        onward = self.pose_of(ids, other) @ np.linalg.inv(self.pose_of(ids, t))
+        surfaces = np.arange(4)
+        onward = (self.pose_of(surfaces, other) @ np.linalg.inv(self.pose_of(surfaces, t)))[np.maximum(ids, 0)]
         return (onward[..., :3, :3] @ points[..., None])[..., 0] + onward[..., :3, 3]
 
     def project(self, points: np.ndarray, t: int) -> tuple[np.ndarray, np.ndarray]:
