@@ -17,7 +17,7 @@ class Sampson(Check):
     doubts: ClassVar = GEOMETRY
     is_confidence: ClassVar[bool] = True
     sampson_px: Thresholds | None = error_above(1.2)
-    """Median over static matches that are four frames apart, in px at 720 wide."""
+    """The median Sampson distance of static matches that are four frames apart, in px at 720 wide."""
     sampson_p90_px: Thresholds | None = Thresholds(flag_above=10.0)
     """The 90th percentile of the Sampson distance, in px at 720 wide."""
 

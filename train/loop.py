@@ -166,7 +166,7 @@ class _Trainer:
         return self.record.step
 
     def _check_and_place(self) -> dict[str, nn.Module]:
-        """Moves the networks to their devices, and returns those that are trained. A new run is checked before and after."""
+        """Moves the networks to their devices, and returns those that are trained. It runs the preflight checks of a new run."""
         recipe, world = self.recipe, self.world
         needs_preflight = recipe.preflight and self.start.checkpoint is None
         if needs_preflight:

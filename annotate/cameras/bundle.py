@@ -28,7 +28,7 @@ NEAR_Z = 0.05
 MIN_DEPTH_RATIO = 0.1
 """The least ratio of a point's depth in the target camera to that in the source camera. Below it, the point counts as behind."""
 BEHIND_COST = 9.0
-"""The cost of a point behind the camera."""
+"""The robust cost that a point behind the camera counts with, in place of that of its residual."""
 PRIOR_OUTLIER = 0.5
 """The scale of the prior's Cauchy kernel, in ln of depth."""
 MIN_SIGMA_PX, MAX_SIGMA_PX = 0.15, 4.0
@@ -175,7 +175,7 @@ def cross_matrix(v: Float[Tensor, "*batch 3"]) -> Float[Tensor, "*batch 3 3"]:
 
 
 def rotate(w: Float[Tensor, "*batch 3"]) -> Float[Tensor, "*batch 3 3"]:
-    """The rotation e^[w]x."""
+    """The rotation matrices of rotation vectors (the exponential map of SO(3))."""
     return torch.linalg.matrix_exp(cross_matrix(w))
 
 
@@ -228,10 +228,10 @@ def in_front(predicted: Predicted) -> Bool[Tensor, "E N"]:
 
 
 def linearize(problem: Problem, state: State, predicted: Predicted, weight: Float[Tensor, "E N"]) -> Linear:
-    """Residuals, and the derivatives of the prediction: with A = (f/z) [1 0 -p1; 0 1 -p2], those of Y times A.
+    """The residuals of every edge, and their Jacobians with respect to poses, focal lengths and inverse depths.
 
-    dY is d v_j + w_j x Y for pose j, t_ij for d, and -R_ij (x1, x2, 0) for ln f, which like s_j scales f p besides.
-    `predicted`: what `predict` says of this state.
+    Each Jacobian is that of the projection times the derivative of the point Y in the target camera. That derivative is
+    d v + w x Y for the target's pose, t for the inverse depth d, and -R (x1, x2, 0) for ln f, which also scales the image.
     """
     residual, y = predicted
     rotation, translation = relative(state, problem.edges)
@@ -329,7 +329,7 @@ class Depths:
 
     sparsity: SchurSparsity
     mixed: Float[Tensor, "K W N"]
-    """Eᵀ, only the rows that `sparsity` names."""
+    """The block Eᵀ, which couples the inverse depths with the unknowns that `sparsity` names."""
     diagonal: Float[Tensor, "K N"]
     gradient: Float[Tensor, "K N"]
 

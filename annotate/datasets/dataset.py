@@ -50,7 +50,7 @@ class Facts:
     uri: str
     licence: str
     fps: float | None
-    """None if undocumented. Every frame is then used, and the clip gets the recipe's frame rate."""
+    """The frame rate; None if undocumented. Every frame is then used, and the clip gets the recipe's frame rate."""
     height: int
     width: int
     shots: tuple[Int64[np.ndarray, " _"], ...]
@@ -63,7 +63,7 @@ class Facts:
     max_tracks: int = 0
     """Maximum number of tracks kept per clip."""
     unused: str = ""
-    """Words for the frames that are in no shot because a part of them is missing; empty if there are none."""
+    """A message about the frames that are in no shot because a part of them is missing; empty if there are none."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

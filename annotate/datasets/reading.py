@@ -298,7 +298,7 @@ def facts(
 
 
 def describe_unused(numbers: Collection[int], shots: Sequence[Int64[np.ndarray, " _"]]) -> str:
-    """Words for those of a scene's frames that are in no shot; empty if there are none."""
+    """A message about those of a scene's frames that are in no shot; empty if there are none."""
     unused = np.setdiff1d(list(numbers), np.concatenate(shots))
     found = f"{len(unused)} of {len(numbers)} frames"
     return f"{found}, first frame {unused[0]}: an image, a camera or a label is missing" if len(unused) else ""

@@ -87,7 +87,7 @@ def certain(clip: AnnotatedClip, found: Triangulation, rel_sigma: float = MAX_RE
 def confidence(
     rel_sigma: Float32[np.ndarray, "T h w"], valid: Bool[np.ndarray, "T H W"]
 ) -> Float32[np.ndarray, "T H W"]:
-    """1 / (1 + σ / 0.1) at the size of the clip. It has 16 levels, so that it is cheap to store."""
+    """The confidence of depth, 1 / (1 + σ / 0.1), at the size of the clip. It has 16 levels, so that it is cheap to store."""
     levels = np.round(16 / (1 + rel_sigma / MAX_REL_SIGMA)).astype(np.float32) / 16
     enlarged = warping.resized(levels, valid.shape[1:], cv2.INTER_NEAREST_EXACT)
     return np.multiply(enlarged, valid, out=enlarged)

@@ -31,7 +31,7 @@ _LONG_SHOT_S = 30.0
 _LATE_CUT_FRAMES = 3
 """The largest delay, in frames, with which the detectors report a cut, unless the shortest shot is longer."""
 _LATE_END_S = 1.0
-"""A range that ends later than this after its video is reported: the list may count frames, or the file may be cut off."""
+"""The seconds by which a time range may outlast its video. More is reported: the list may count frames, or the file be cut off."""
 _LEAST_KEPT = 0.745
 """Share of a frame that must remain after cropping: 16:9 may become 4:3."""
 _LONGEST_SHAPE = 3.0

@@ -18,7 +18,7 @@ _BLACK, _FLAT = 32, 4
 _MIN_BAR, _MAX_BAR = 0.015, 0.42
 """The thinnest and widest bar, as shares of a side. Thinner ones are not worth a crop; portrait video in landscape has 0.34."""
 _RINGING_PX = 8
-"""Encoding disturbs a flat color this far from an edge."""
+"""The distance from an edge, in pixels, within which encoding disturbs a flat color."""
 _SEAM_RATIO = 1.6
 """The ratio of the luma step at a seam between two images to the steps within them."""
 _SPLITS = (1 / 2, 1 / 3, 2 / 3)

@@ -29,7 +29,7 @@ _SAME_RATE = 0.02
 _SAME_STEP = 0.1
 _TOO_SHORT = "too short"
 ROUNDING_SECONDS = 0.002
-"""Files and lists round times to milliseconds."""
+"""The tolerance of comparisons of times, in seconds, because files and lists round them to milliseconds."""
 
 Frames = Int64[np.ndarray, " T"]
 

@@ -200,7 +200,7 @@ _CONSISTENT = 0.75
 _NO_CHANGE = 0.02
 """Mean change of luma between two frames: encoding noise of a still frame is below it, any motion above."""
 _BLACK = 24
-"""Luma up to which a border counts as black: 16, and encoding noise."""
+"""The largest luma of a black border: video's black level of 16, plus a margin for encoding noise."""
 
 
 def motion2(steps: np.ndarray) -> float:

@@ -142,7 +142,7 @@ class Encoded(NamedTuple):
     images: Float[Tensor, "T E"]
     """CLIP embeddings."""
     video: Float[Tensor, "T 4 h w"]
-    """The video's latents, not scaled."""
+    """The VAE's latents of the RGB frames, without the factor `LATENT_SCALE`."""
     prior: Float[Tensor, "T 4 h w"]
     """The prior's latents, scaled by `LATENT_SCALE`."""
 

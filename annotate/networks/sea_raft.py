@@ -21,7 +21,7 @@ Cells = tuple[Tensor, Tensor, Tensor]
 BLOCKS: dict[str, tuple[int, int, int]] = {"S": (2, 2, 2), "M": (3, 4, 6), "L": (3, 4, 6)}
 ITERATIONS: dict[str, int] = {"S": 4, "M": 4, "L": 12}
 LEVELS = 4
-"""Resolutions of the correlation: each has half the one before."""
+"""The number of levels of the correlation pyramid. Each has half the resolution of the one before."""
 RADIUS = 4
 """The lookup radius of the correlation around the flow target, in cells."""
 SMALLEST_SIDE = 121

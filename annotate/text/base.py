@@ -52,7 +52,7 @@ class Describer(Annotator):
 
     scores: ClassVar = ()
     skip_smoke_test: ClassVar[bool] = True
-    """A smoke test would show nothing, because a model's failure on a clip is not raised."""
+    """True, because a model's failure on a clip is not raised, so that a smoke test would show nothing."""
     incidental: ClassVar[tuple[str, ...]] = ("cpus", "gpus")
     """Options that `--redo` may change without computing the label again."""
 

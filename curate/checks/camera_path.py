@@ -21,7 +21,7 @@ Centers = Float64[np.ndarray, "N 3"]
 ANOMALY_DISTANCE = 0.03
 """SpatialVID's threshold on the error of an extrapolated camera center, in its units."""
 DISTANCE_LEVELS = (0.08, 0.28, 0.92, 2.41)
-"""Path lengths from which `dist_level` is 1 (slight), 2, 3, 4."""
+"""The path lengths, in SpatialVID's units, at which its levels of camera motion (`dist_level`) 1 to 4 begin."""
 MAX_STILL_STEP = 3e-3
 """The path length per frame, as a share of the near depth, below which a camera counts as static."""
 
@@ -83,7 +83,7 @@ class CameraPath(Check):
 
 
 def path_length(centers: Centers) -> float:
-    """Σ |p[t+1] - p[t]|."""
+    """The length of the camera's path: the sum of the distances between consecutive centers."""
     return float(np.linalg.norm(np.diff(centers, axis=0), axis=1).sum())
 
 

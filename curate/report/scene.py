@@ -59,7 +59,7 @@ class Scene:
     step: float
     """World units of one step of a coordinate."""
     distance: float
-    """The clip's median depth: it sets the first view."""
+    """The clip's median depth, which sets the viewer's initial distance from the scene."""
     up: Float32[np.ndarray, "3"] | None
     """The normal of the ground; None if no ground was found."""
     sky_color: Float64[np.ndarray, "3"] | None

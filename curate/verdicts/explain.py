@@ -145,7 +145,7 @@ def trust_words(selected: Mapping[str, Any]) -> str:
 
 
 def label_words(labels: Iterable[str]) -> str:
-    """The column `trusted` for people."""
+    """Formats the column `trusted` as a phrase for the report and the terminal."""
     return ", ".join(labels).replace("dynamic", "masks").replace("_", " ") or "none"
 
 

@@ -1,4 +1,4 @@
-"""`annotate --redo`: finds the labels that a clip has already. `annotate.provenance` decides which of it is kept."""
+"""`annotate --redo`: finds the labels that a clip has already. `annotate.provenance` decides which of them are kept."""
 
 import functools
 import re

@@ -89,5 +89,5 @@ def clips_of(out: str, kept: np.ndarray | None, left_out: Counter[str], *, comme
 
 
 def why_none(left_out: Counter[str]) -> str:
-    """The most frequent reasons, for a message that says that no clip is left."""
+    """The most frequent reasons why clips were left out, for the message that none remains."""
     return "; ".join(f"{count} {reason}" for reason, count in left_out.most_common(3)) or "it has none"

@@ -55,7 +55,7 @@ class Progress:
     """The size of the videos in the batches that were unfinished when `annotate` last started."""
     cut_bytes: int = 0
     cut_clips: int = 0
-    """The bytes of the videos that are cut or being cut, and the number of clips that their duration will give."""
+    """The number of clips that the videos which are cut or being cut will give; `cut_bytes` is the size of those videos."""
     listed_clips: int = 0
     """The part of `cut_clips` that is found already."""
     shards: int = 0

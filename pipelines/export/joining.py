@@ -92,7 +92,7 @@ def static_with_depth(clip: AnnotatedClip, t: int) -> Bool[np.ndarray, "H W"]:
 
 
 def at(image: np.ndarray, uv: Float64[np.ndarray, "N 2"]) -> np.ndarray:
-    """The values of the pixels that contain these pixel coordinates, or of the nearest pixels at the boundary."""
+    """Samples a map at pixel coordinates by the nearest pixel, replicating the border."""
     u, v = uv.clip(0, (image.shape[1] - 1, image.shape[0] - 1)).astype(int).T
     return image[v, u]
 

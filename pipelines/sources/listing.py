@@ -27,7 +27,7 @@ from shared.errors import InputError
 from shared.process import terminal
 from shared.video import SUFFIXES as VIDEO_SUFFIXES
 
-ANNOUNCED = 1000
+NUM_CHECKED_VIDEOS = 1000
 """This many videos of a folder are checked for captions before annotation starts."""
 _NO_CAPTION = (
     "no video has a caption, which training needs for prompts; `worldreel tools caption OUT` writes them afterwards"
@@ -151,10 +151,10 @@ def check(listing: Listing, *, writes_captions: bool) -> None:
     described = list_behind(files.absolute(source))
     is_list = described == files.absolute(source)
     num_videos = num_captions = 0
-    for entry in found_entries if is_list else itertools.islice(found_entries, ANNOUNCED):
+    for entry in found_entries if is_list else itertools.islice(found_entries, NUM_CHECKED_VIDEOS):
         num_videos += 1
         num_captions += entry.caption != ""
-    which = "" if is_list or num_videos < ANNOUNCED else "the first "
+    which = "" if is_list or num_videos < NUM_CHECKED_VIDEOS else "the first "
     found = f"{number(num_captions, 'caption')} for {which}{number(num_videos, 'video')}"
     if not num_captions:
         found = (

@@ -75,7 +75,7 @@ class Similarity:
         return self.scale * p_source @ self.rotation.T + self.translation
 
     def poses(self, source_from_cam: Float64[Tensor, "T 4 4"]) -> Float64[Tensor, "T 4 4"]:
-        """target_from_cam; the camera's own axes keep unit length."""
+        """Applies the similarity to camera poses. Only their positions are scaled."""
         target_from_cam = source_from_cam.clone()
         target_from_cam[:, :3, :3] = self.rotation @ source_from_cam[:, :3, :3]
         target_from_cam[:, :3, 3] = self.points(source_from_cam[:, :3, 3])

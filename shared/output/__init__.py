@@ -30,8 +30,18 @@ Content = bytes | Callable[[BinaryIO], None] | str
 
 _NOTHING: Mapping[str, Any] = MappingProxyType({})
 _STAGED = "staged"
-_PARTS = ("shards", "manifest", "artifacts", "failures", "report", "checkpoints", "model", "exported", "videos")
-"""Below an output folder, a folder of such a name belongs to it."""
+_OWN_SUBFOLDERS = (
+    "shards",
+    "manifest",
+    "artifacts",
+    "failures",
+    "report",
+    "checkpoints",
+    "model",
+    "exported",
+    "videos",
+)
+"""The names of the subfolders that count as parts of the output folder above them."""
 
 
 @contextlib.contextmanager
@@ -72,7 +82,7 @@ def check(folder: files.Uri, kind: Kind, *, inputs: Iterable[files.Uri] = ()) ->
     if found is not None and found not in (kinds.WITH_CLIPS if kind is kinds.CURATION else (kind,)):
         expected = "clips" if kind is kinds.CURATION else f"{kind.title} or a new folder"
         raise InputError(f"{folder}: holds {found.title}, expected {expected}; choose another folder")
-    if name in _PARTS and parent.strip("/") and (outer := kind_of(parent)) and found is not kind:
+    if name in _OWN_SUBFOLDERS and parent.strip("/") and (outer := kind_of(parent)) and found is not kind:
         raise InputError(f"{folder}: is a part of {parent}, which holds {outer.title}; choose another folder")
 
 

@@ -12,7 +12,7 @@ class Kind:
     """What a folder holds."""
 
     name: str
-    """The name of its record."""
+    """The kind's name, which is also that of its record's folder in `.worldreel`."""
     title: str
     marks: tuple[str, ...] = ()
     """A folder without a record is of this kind if it has all files of one mark. A mark is patterns, separated by spaces."""
@@ -57,7 +57,7 @@ PAGE = Kind("page", "the page of a clip")
 TEXT_CACHE = Kind("text-cache", "embeddings of captions")
 
 ALL = tuple(kind for kind in dict(vars()).values() if isinstance(kind, Kind))
-"""A folder is of exactly one of these kinds. Without a record, it is the first whose mark it has."""
+"""All kinds that can own a folder. A folder without a record is of the first kind whose mark it has."""
 
 CURATION = Kind(
     "curation", "a selection", ("selection.parquet",), "report/index.html report/summary.json report/clips/*-????????.*"

@@ -24,13 +24,13 @@ class Result:
     """Files that are made and replaced together, such as a tar and its index."""
 
     fingerprint: str = ""
-    """A hash of everything that decides its bytes; empty for a result of an earlier release."""
+    """A hash of everything that decides the result's bytes; empty for a result of an earlier release."""
     files: list[str] = field(default_factory=list)
-    """Paths relative to the folder."""
+    """The paths of the result's files, relative to the output folder."""
     facts: Mapping[str, Any] = field(default_factory=dict)
-    """What else its command has to remember. JSON must be able to express it."""
+    """Further values that the command stores with the result. They must be JSON-serializable."""
     is_current: bool = True
-    """False while it waits for the commit that replaces other results by it. Readers ignore it until then."""
+    """Whether readers see the result. A replacement is not current until the commit that drops the results it replaces."""
 
 
 @dataclass(kw_only=True)
@@ -38,13 +38,13 @@ class Commit:
     """One atomic change. A snapshot is the commit that makes the whole record from nothing."""
 
     results: Mapping[str, Result | None] = field(default_factory=dict)
-    """By key; None drops a result."""
+    """The results that the commit sets, by their keys; None drops a result."""
     working: Sequence[str] = ()
     """Files and folders that the command changes in place, such as a log or checkpoints."""
     reserved: Sequence[str] = ()
     """Files that are about to be written."""
     moves: Mapping[str, str] = field(default_factory=dict)
-    """For each file whose new content is staged, where that is. The moves follow the commit, and can be repeated."""
+    """The staged path of each file's new content. The files are moved after the commit, and a move can be repeated."""
     checksums: Mapping[str, str] = field(default_factory=dict)
 
 
@@ -56,10 +56,10 @@ class Record:
         self.results: dict[str, Result] = {}
         self.working: set[str] = set()
         self.uses: Counter[str] = Counter()
-        """For each file that worldreel has written or reserved, how many results have it. At 0 it is to be deleted."""
+        """The reference count of each file that worldreel has written or reserved. A file that no result uses is deleted."""
         self.checksums: dict[str, str] = {}
         self.moves: Mapping[str, str] = {}
-        """Those of the last commit. The moves of all earlier ones are done."""
+        """The staged path of each file of the last commit. The files of all earlier commits are in place."""
         self.version = self.snapshot_version = 0
 
     def load(self) -> bool:
@@ -95,7 +95,7 @@ class Record:
         files.for_each(files.remove, [self._commit_uri(each) for each in self._list_commits()])
 
     def apply(self, commit: Commit) -> None:
-        """Changes the state in memory."""
+        """Applies a commit to the state in memory, without writing it."""
         for key, result in commit.results.items():
             self.uses.subtract(self.results.pop(key, Result()).files)
             if result is not None:

@@ -59,7 +59,7 @@ _COMPACT: dict[str, tuple[Callable[..., bytes], Callable[[bytes], np.ndarray]]] 
     "tracks.visible": _MASK,
     "tracks.valid": _MASK,
 }
-"""slot.field -> encoder, decoder."""
+"""The encoder and decoder of each array in the compact codec, by `slot.field`."""
 
 _ORDER = ("json", "cameras", "rgb", *_COMPACT)
 """The order of members in the tar. What training reads (frames, overlay, forward flow, depth, dynamic masks, key scene
@@ -184,7 +184,7 @@ def checksums(members: Mapping[str, bytes]) -> dict[str, str]:
 
 
 def seal(facts: dict[str, Any]) -> bytes:
-    """JSON with a checksum of itself. The same facts give the same bytes."""
+    """Serializes facts as JSON with an embedded checksum. The same facts give the same bytes."""
     try:
         return _canonical(facts | {"seal": checksum(_canonical(facts))}) + b"\n"
     except ValueError:

@@ -139,7 +139,7 @@ def patterned(seed: int) -> tuple[str, AnnotatedClip, GroundTruth]:
         np.stack([getattr(frame, part) for frame in frames])
         for part in ("rgb", "z", "instances", "world_from_cam", "intrinsics")
     )
-    moves = np.linalg.norm(steps, axis=-1) > np.maximum(dynamics.LEAST_M, dynamics.LEAST_OF_Z * z)
+    moves = np.linalg.norm(steps, axis=-1) > np.maximum(dynamics.MIN_MOTION_M, dynamics.MIN_MOTION_OF_Z * z)
     true = {"intrinsics": intrinsics, "dynamic": moves, "instances": instances, "depth": z}
     return rendered(f"patterned-{seed}", rgb, fps, poses, np.stack(steps), instances < world.first_soft, **true)
 

@@ -47,7 +47,7 @@ class CachedWindow:
 
 @dataclass(frozen=True, kw_only=True)
 class LatentCache:
-    """Reads and writes the files of one identity. It has no state, so every worker can have its own."""
+    """The cached latents of one VAE and its options, which `identity` hashes. It has no state, so every worker can have its own."""
 
     folder: Path
     identity: str
@@ -78,7 +78,7 @@ class LatentCache:
         return len(data)
 
     def num_bytes(self) -> int:
-        """The size of all files of this identity."""
+        """The size on disk of all latents that are cached for this VAE and its options."""
         return sum(path.stat().st_size for path in (self.folder / self.identity).glob("*.clip"))
 
     def _path(self, name: str) -> Path:

@@ -32,7 +32,7 @@ def alpha_bar(snr_shift_scale: float = 1.0) -> Float64[Tensor, " steps"]:
 def add_noise(
     x0: Float[Tensor, "B ..."], eps: Float[Tensor, "B ..."], a: Float[Tensor, " B"]
 ) -> Float[Tensor, "B ..."]:
-    """x_t = sqrt(a) x_0 + sqrt(1 - a) eps."""
+    """The noisy latent x_t = sqrt(a) x_0 + sqrt(1 - a) eps."""
     signal, noise = _roots(a, x0)
     return signal * x0 + noise * eps
 
@@ -44,7 +44,7 @@ def velocity(x0: Float[Tensor, "B ..."], eps: Float[Tensor, "B ..."], a: Float[T
 
 
 def x0_of(xt: Float[Tensor, "B ..."], v: Float[Tensor, "B ..."], a: Float[Tensor, " B"]) -> Float[Tensor, "B ..."]:
-    """x_0 = sqrt(a) x_t - sqrt(1 - a) v."""
+    """The clean latent that a predicted velocity implies: x_0 = sqrt(a) x_t - sqrt(1 - a) v."""
     signal, noise = _roots(a, xt)
     return signal * xt - noise * v
 
@@ -52,13 +52,13 @@ def x0_of(xt: Float[Tensor, "B ..."], v: Float[Tensor, "B ..."], a: Float[Tensor
 def velocity_of(
     xt: Float[Tensor, "B ..."], x0: Float[Tensor, "B ..."], a: Float[Tensor, " B"]
 ) -> Float[Tensor, "B ..."]:
-    """v = (sqrt(a) x_t - x_0) / sqrt(1 - a)."""
+    """The velocity that a predicted clean latent implies: v = (sqrt(a) x_t - x_0) / sqrt(1 - a)."""
     signal, noise = _roots(a, xt)
     return (signal * xt - x0) / noise
 
 
 def eps_of(xt: Float[Tensor, "B ..."], v: Float[Tensor, "B ..."], a: Float[Tensor, " B"]) -> Float[Tensor, "B ..."]:
-    """eps = sqrt(a) v + sqrt(1 - a) x_t."""
+    """The noise that a predicted velocity implies: eps = sqrt(a) v + sqrt(1 - a) x_t."""
     signal, noise = _roots(a, xt)
     return signal * v + noise * xt
 
@@ -77,7 +77,7 @@ def ddim(
     a: Float[Tensor, " B"],
     a_next: Float[Tensor, " B"],
 ) -> Float[Tensor, "B ..."]:
-    """x at the next, less noisy time: the predicted x_0, noised again with the predicted eps. The last step has `a_next` = 1."""
+    """One DDIM step: the predicted x_0, noised to the next time with the predicted eps. The last step has `a_next` = 1."""
     return add_noise(x0_of(xt, v, a), eps_of(xt, v, a), a_next)
 
 

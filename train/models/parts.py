@@ -52,7 +52,7 @@ class Models:
     cache: LatentWriter | None = None
     """Stores latents that had to be encoded; None: they are not stored."""
     swaps_on: torch.device | None = None
-    """A GPU that has room for the transformer or the text encoder, but not for both, or not while the VAE decodes."""
+    """The GPU on which the transformer and the text encoder take turns because its memory is short; None if they need not."""
 
     def activate(self, network: nn.Module | None) -> None:
         """With `swaps_on`, moves one of the `swapped` networks, or none, to the GPU, and the others to the host."""

@@ -12,9 +12,9 @@ from statistics import fmean, median_low
 from pydantic import BaseModel
 
 BASELINE_STEPS = 64
-"""The number of steps that give the level of the loss and the usual gradient norm."""
+"""The number of steps over which the baseline loss (`Health.level`) and the median gradient norm are measured."""
 WINDOW = 16
-"""The number of recent steps that are judged together. Fewer steps than this give no level and no usual norm."""
+"""The number of recent steps that are judged together. It is also the fewest from which a baseline is measured."""
 MAX_SPIKES = 4
 """After this many spikes in a row, the larger gradient norm is accepted."""
 NORM_FACTOR = 30.0
@@ -22,8 +22,8 @@ NORM_FACTOR = 30.0
 EXPLOSION_FACTOR, EXPLOSION_STEPS = 10.0, 3
 """`EXPLOSION_STEPS` steps in a row that exceed the threshold `EXPLOSION_FACTOR`-fold are a divergence at once."""
 DRIFT = 0.25
-"""The exponent of `divergence` by which a healthy loss may stay above its level. For a single step it is 1."""
-HUGE = 1e30
+"""The tolerance for lasting rises: a healthy loss may stay at `divergence ** DRIFT` times its baseline."""
+MAX_LOSS = 1e30
 """The value that stands for a loss that is not finite."""
 PATIENCE = 100
 """The number of steps in which a diverged run must recover."""
@@ -33,15 +33,15 @@ class Health(BaseModel):
     """Statistics of the recent losses and gradient norms. They are the same on every rank, and part of a checkpoint."""
 
     level: float | None = None
-    """The running minimum of the mean loss. It never rises. None: the loss has changed its meaning, and is measured anew."""
+    """The baseline loss: the running minimum of the mean loss. None after a change of stage, loss weights or data."""
     stage_levels: dict[str, float] = {}
-    """The level that each kind of stage had when it was last measured anew or left."""
+    """The last baseline loss of each kind of stage."""
     inherited: float | None = None
-    """The level that this kind of stage had before. The next measurement can only raise it, and at most tenfold."""
+    """The earlier baseline loss of the current kind of stage. A new measurement can only raise it, and at most tenfold."""
     losses: list[float] = []
     norms: list[float] = []
     ratios: list[float] = []
-    """For each step of the window, its loss over the level; or its gradient norm over the usual one, if that is worse."""
+    """The loss of each recent step relative to its baseline; or the same ratio of its gradient norm, scaled down, if larger."""
     num_diverged: int = 0
     """The number of steps since the run diverged; 0 if it has not, or has recovered."""
     num_spikes: int = 0
@@ -60,10 +60,10 @@ class Health(BaseModel):
         return Health(stage_levels=levels, inherited=levels.get(new_stage))
 
     def set_level(self, losses: Sequence[float]) -> None:
-        """Takes the level from losses of weights that no step has changed since the loss got its meaning."""
+        """Sets the baseline loss from these losses, which are measured before any step with the current stage and data."""
         if not (losses := [loss for loss in losses if loss > 0]):
             return
-        mean = fmean(min(loss, HUGE) for loss in losses)
+        mean = fmean(min(loss, MAX_LOSS) for loss in losses)
         if self.inherited:  # the cap is for weights that the last step has destroyed
             self.level = min(max(mean, self.inherited), EXPLOSION_FACTOR * self.inherited)
         else:  # a few losses can be low by chance, at timesteps with little noise; an untrained model has a loss near 1
@@ -85,7 +85,7 @@ class Health(BaseModel):
         """
         if loss <= 0:  # its samples have no label for this stage
             return False
-        loss = loss if math.isfinite(loss) else HUGE
+        loss = loss if math.isfinite(loss) else MAX_LOSS
         if self.level is None:
             self.set_level([loss])
         assert self.level is not None

@@ -41,7 +41,7 @@ def trainable(stage: Stage, models: Models) -> dict[str, nn.Module]:
 
 
 def networks(phases: Iterable[Phase], models: Models) -> set[str]:
-    """The names in `Models` of the networks that some of the phases trains, wholly or in part."""
+    """The names in `Models` of the networks that any phase trains, wholly or in part."""
     return {name.partition(".")[0] for phase in phases for name in trainable(phase.stage, models)}
 
 

@@ -13,11 +13,11 @@ from shared import camera
 from shared.clip import KEY_STRIDE, AnnotatedClip
 from shared.geometry import warp
 
-LEAST_M, LEAST_OF_Z = 0.002, 0.002
+MIN_MOTION_M, MIN_MOTION_OF_Z = 0.002, 0.002
 """A pixel is dynamic if its scene flow exceeds both thresholds, in meters and as a fraction of depth. Less is rounding
 error."""
-TRACK_M, TRACK_OF_Z = 0.010, 0.005
-"""The thresholds of motion for tracks and for quantized depth."""
+MIN_TRACK_MOTION_M, MIN_TRACK_MOTION_OF_Z = 0.010, 0.005
+"""The least motion of a track, or of a point with quantized depth: in meters, and as a fraction of depth."""
 MIN_RESIDUAL_PX, MIN_RESIDUAL_OF_FLOW, NOISE_FACTOR = 0.1, 0.01, 15.0
 """A pixel is dynamic if its flow differs from rigid flow by more than a number of pixels plus a fraction of the flow, and
 by more than a multiple of the noise level. The noise level is the 25th percentile of the residual, because most pixels of a
@@ -151,7 +151,7 @@ def _by_scene_flow(
     for t, field in [*enumerate(flows.scene_flow), *zip(latent_frames, flows.key_scene_flow)]:
         if field is not None:
             length = np.linalg.norm(field.values, axis=-1)
-            dynamic[t] |= (length > np.maximum(LEAST_M * meter, LEAST_OF_Z * z[t])) & field.valid
+            dynamic[t] |= (length > np.maximum(MIN_MOTION_M * meter, MIN_MOTION_OF_Z * z[t])) & field.valid
     if instances is None:
         last_flow = flows.forward[-1] if flows.forward else None
         if flows.scene_flow[-1] is None and last_flow is not None and clip.depth is not None:
@@ -213,7 +213,7 @@ def _by_tracks(instances: Int32[np.ndarray, "T H W"], projected: ProjectedTracks
     tracks = projected.tracks
     start = tracks.p_world[tracks.valid.argmax(0), np.arange(tracks.valid.shape[1])]
     distance = np.where(tracks.valid, np.linalg.norm(tracks.p_world - start, axis=-1), 0).max(0)
-    moves = distance > np.maximum(TRACK_M, TRACK_OF_Z * depth)
+    moves = distance > np.maximum(MIN_TRACK_MOTION_M, MIN_TRACK_MOTION_OF_Z * depth)
     by_instance = {}
     for number in np.unique(instance[instance > 0]):
         on_it = (instance == number).any(0)
@@ -301,7 +301,7 @@ def _reprojected_fraction(
     around, near, far, unknown, on_it, exact_z = warp.sample(torch.from_numpy(images), uv_b, mode="nearest").unbind(-1)
 
     expected_z = p_b[:, 2]
-    slack = torch.clamp(DEPTH_TOLERANCE * expected_z, min=TRACK_M * _meter(clip))
+    slack = torch.clamp(DEPTH_TOLERANCE * expected_z, min=MIN_TRACK_MOTION_M * _meter(clip))
     found = (around > 0.5) & (near < expected_z + slack) & (far > expected_z - slack)
     hidden = (around < 0.5) & (near < expected_z - slack)
     counted = in_view & ~hidden & (unknown < 0.5)

@@ -80,7 +80,7 @@ def _choose_frames(scene: Scene) -> list[tuple[int, int]]:
 
 
 def _pair(scene: Scene, a: int, b: int) -> Pair | None:
-    """Returns None if a label is missing or too few pixels have depth."""
+    """Samples the pixels of a frame to compare with another frame. None if a label is missing or too few pixels have depth."""
     here, there = scene.frame(a), scene.frame(b)
     if (
         here.z is None

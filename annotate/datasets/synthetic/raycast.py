@@ -64,7 +64,7 @@ class Hits:
     face: np.ndarray
     """The face of a box that is hit, 0 to 5: twice the axis, plus 1 on its upper side; 0 on balls."""
     local: np.ndarray
-    """3, ...: the point in the frame of its body."""
+    """The hit point in the frame of its body, with x, y and z along the first axis."""
 
 
 def annotated(world: World, hits: list[Hits], rgb: np.ndarray, name: str, source: str, caption: str) -> AnnotatedClip:

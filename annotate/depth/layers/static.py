@@ -140,5 +140,5 @@ def _log_cover(log_z: Map) -> Map:
 
 
 def _agreement(views: PosedFrames, t: int, other: int, at: warping.Coordinates) -> Map:
-    """The photometric consistency, from 0 to 1, of the window around each pixel of frame t with that at `at` in another frame."""
+    """The photometric consistency, from 0 to 1, between the window around each pixel of frame t and its match in another frame."""
     return cauchy_weight(cv2.blur(views.compare_colors(t, other, at), (3, 3)) ** 2, COLOR_NOISE)

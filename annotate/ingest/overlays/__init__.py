@@ -10,7 +10,7 @@ _PIXELS = 368 * 240
 """Larger frames are shrunk to this area, so that sizes in pixels mean the same for every clip."""
 _MIN_FRAMES, _MIN_SIDE_PX = 5, 48
 _MARGIN_PX = 2
-"""Around an overlay, encoding and resizing mix it with the scene."""
+"""The margin that is added around an overlay, in pixels, because encoding and resizing mix it with the scene there."""
 
 
 def find(rgb: UInt8[np.ndarray, "T H W 3"], fps: float) -> Bool[np.ndarray, "T H W"] | None:

@@ -23,7 +23,7 @@ from shared.process import heartbeat
 
 _PR_SET_PDEATHSIG = 1
 _IDLE_S = 2.0
-"""After waiting this long for work, the process gives its free memory back to the system."""
+"""The idle time, in seconds, after which the process gives its free memory back to the system."""
 _BROKEN_DEVICE = "AcceleratorError"
 """Torch's exception after which no CUDA kernel runs in this process any more."""
 _STORAGE_ERRORS = {errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.ESTALE, errno.ETIMEDOUT, errno.EROFS, errno.ENOTCONN}

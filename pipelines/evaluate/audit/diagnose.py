@@ -17,7 +17,7 @@ from jaxtyping import Bool, Float64
 
 from annotate.datasets.importing import conventions
 from annotate.datasets.importing.conventions import Correction, Geometry
-from pipelines.evaluate.audit.evidence import FAR, MIN_PIXELS, EdgeMatch, Flow, Pair
+from pipelines.evaluate.audit.evidence import MEDIUM_GAP, MIN_PIXELS, EdgeMatch, Flow, Pair
 from pipelines.evaluate.thresholds import edits
 from shared import camera
 from shared.clip import AnnotatedClip
@@ -27,13 +27,13 @@ Repair = Callable[[AnnotatedClip], AnnotatedClip]
 Verdict = Literal["sound", "not determined", "doubtful", "wrong"]
 
 MAX_DISAGREEMENT = 0.25
-"""Labels are doubtful if the pairs of frames that span one step disagree with them by more, on average."""
+"""The largest mean disagreement (0 to 1) between labels and measured flow at any step. Above it, the labels are doubtful."""
 MIN_DISAGREEMENT, MAX_REMAINING_SHARE = 0.04, 0.5
 """A correction is accepted if the labels disagree by this much, and it leaves at most this share of the disagreement."""
 FACTORS = np.geomspace(0.45, 2.2, 15)
 """Errors of the focal length and of the unit of depth that are tried."""
 MIN_FACTOR_ERROR = 0.07
-"""Flow cannot tell smaller errors of a factor."""
+"""The smallest relative error of the focal length or of the depth's unit that is reported. Flow cannot resolve less."""
 NUM_TRIAL_PAIRS = 3
 """Corrections are tried on this many pairs of frames, those that disagree most. The best is then checked on all."""
 MIN_DEPTH_JUMP, MIN_JUMP_RATIO = 0.03, 5.0
@@ -41,7 +41,7 @@ MIN_DEPTH_JUMP, MIN_JUMP_RATIO = 0.03, 5.0
 CLEAR_EDGE_GAIN = 0.1
 """A frame clearly belongs to a depth map if it matches this much more of its edges than another frame does."""
 CLEAR_COLOR_GAIN = 0.1
-"""One flow clearly matches the colors better than another if it leaves this much less of their difference, as a logarithm."""
+"""The difference in log photometric error at which one flow clearly fits the frames better than another."""
 MAX_SMOOTH_RANGE_PX = 0.25
 """A pixel is at a motion boundary if the difference between two flows varies by more than this around it."""
 MIN_MOVING_AREA, MAX_MARKED_CHANGE = 0.01, 0.4
@@ -55,9 +55,9 @@ CAMERA_PHRASE = re.compile(
     r"(left|right|up|down)\b",
     re.I,
 )
-"""What a caption says of the camera, where frames can tell whether it is true."""
+"""Matches the camera motions in a caption that optical flow can verify."""
 FLOW_BY_DIRECTION = {"left": (0, 1.0), "right": (0, -1.0), "up": (1, 1.0), "down": (1, -1.0)}
-"""The component of flow, and its sign, when a camera goes there."""
+"""For each direction of camera motion, the component of the flow that it causes, and its sign."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -65,7 +65,7 @@ class Finding:
     """One error of a clip."""
 
     cause: str
-    """`what: how`; the words before the colon are the same for the same cause."""
+    """The error as `kind: details`. The report groups findings by the kind."""
     evidence: str
     repair: Repair | None = field(default=None, compare=False)
     """Corrects the labels at any size; None: the right labels cannot be derived from the wrong ones."""
@@ -154,7 +154,7 @@ def _by_step(by_pair: np.ndarray, pairs: Sequence[Pair]) -> Float64[np.ndarray, 
     """For each step between adjacent frames, the mean of the near pairs that span it; NaN if none has a value."""
     sums, counts = np.zeros((2, len(pairs[0].rgb) - 1))
     for pair, value in zip(pairs, by_pair):
-        if np.isfinite(value) and abs(pair.second - pair.first) <= FAR:
+        if np.isfinite(value) and abs(pair.second - pair.first) <= MEDIUM_GAP:
             sums[pair.steps] += value
             counts[pair.steps] += 1
     return sums / np.where(counts > 0, counts, np.nan)
@@ -165,7 +165,7 @@ def _adjacent(pairs: Sequence[Pair]) -> list[Pair]:
 
 
 def _far(pairs: Sequence[Pair]) -> list[Pair]:
-    return [pair for pair in pairs if 1 < abs(pair.second - pair.first) <= FAR]
+    return [pair for pair in pairs if 1 < abs(pair.second - pair.first) <= MEDIUM_GAP]
 
 
 def _since(frame: int) -> str:

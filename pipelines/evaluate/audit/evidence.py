@@ -22,8 +22,8 @@ Flow = Float32[np.ndarray, "H W 2"]
 Map = Float32[np.ndarray, "H W"]
 EdgeMatch = Float64[np.ndarray, "T 3"]
 
-FAR, FARTHEST = 4, 16
-"""Besides adjacent frames, frames this far apart are compared, in which slow motion is large enough to be seen."""
+MEDIUM_GAP, LONG_GAP = 4, 16
+"""The gaps, in frames, of the pairs that are compared besides adjacent frames. Slow motion shows only over such gaps."""
 MIN_TOLERANCE_PX, RELATIVE_TOLERANCE = 1.0, 0.12
 """A label disagrees fully if it is off by the larger of this distance and this share of the flow."""
 COLOR_NOISE = 1.0
@@ -74,7 +74,7 @@ class Pair:
         return cv2.blur(cv2.transform(cv2.absdiff(there, self.rgb[self.first]), np.full((1, 3), 1 / 3)), (5, 5))
 
     def disagreement(self, flow: Flow) -> Map:
-        """From 0 to 1 for each pixel: how clearly the frames contradict this flow."""
+        """How clearly the frames contradict this flow at each pixel, from 0 to 1."""
         return (_length(flow - self.flow) / _tolerance(self.length)).clip(max=1) * self._color_evidence(flow).clip(0, 1)
 
     def mean_disagreement(self, flow: Flow, where: np.ndarray | bool = True) -> float:
@@ -102,9 +102,11 @@ class Pair:
 
 
 def measure(rgb: UInt8[np.ndarray, "T H W 3"]) -> list[Pair]:
-    """Flow from every frame to the next, and to one that is `FAR` later, or near the end earlier; from some also `FARTHEST`."""
-    count, far = len(rgb), min(FAR, len(rgb) // 2)
-    wanted = [(t, t + 1) for t in range(count - 1)] + [(t, t + FARTHEST) for t in range(0, count - FARTHEST, FAR)]
+    """Measures flow from every frame to the next and over `MEDIUM_GAP` frames, and from some frames over `LONG_GAP`."""
+    count, far = len(rgb), min(MEDIUM_GAP, len(rgb) // 2)
+    wanted = [(t, t + 1) for t in range(count - 1)] + [
+        (t, t + LONG_GAP) for t in range(0, count - LONG_GAP, MEDIUM_GAP)
+    ]
     wanted += [(t, t + far if t + far < count else t - far) for t in range(count) if far > 1]
     # Interpolation blurs, so without a blur of their own the colors would favor flow of whole pixels.
     model, colors = Dis().load(), np.stack([cv2.GaussianBlur(frame.astype(np.float32), (3, 3), 0.7) for frame in rgb])

@@ -62,7 +62,7 @@ COLUMNS = {
     "made angle °": "made true camera angle",
     "made IoU": "made true mask IoU",
 }
-"""The columns that compare with the labels of held-out clips, and their measures. `made` ones are of generated clips."""
+"""The measure behind each column that compares with held-out labels. `made` marks measures of generated clips."""
 QUALITY_COLUMNS, GEOMETRY_COLUMNS = ({name: f"made {name}" for name in names} for names in (QUALITY, GEOMETRY))
 """The columns of the paper's Tables 3 and 2."""
 RENDERING, HOW = ("PSNR", "flow gap"), ("unrendered", "rendered", "change")

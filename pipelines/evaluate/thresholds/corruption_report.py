@@ -84,7 +84,7 @@ def observe(clips: Iterable[AnnotatedClip], seed: int = 0) -> Observations:
 
 
 def _strengths(observations: Observations, corruption: Corruption) -> list[tuple[float, list[Scores]]]:
-    """(Strength, the list that its scores go to), from mild to harmful."""
+    """The strengths of a corruption from mild to harmful, each with the list that collects its scores."""
     name = corruption.name
     harmful = (corruption.harmful, observations.harmful.setdefault(name, []))
     if corruption.mild is None:
@@ -169,7 +169,7 @@ def rate_thresholds(observations: Observations, checks: Checks) -> Iterator[tupl
 
 
 def rejected_from(observations: Observations, corruption: Corruption, checks: Checks) -> float | None:
-    """The smallest tried strength from which on `TARGET_SHARE` clips are rejected; None: not even at the harmful one."""
+    """The smallest strength from which on `TARGET_SHARE` of the clips are rejected; None if not even the harmful one does that."""
     by_strength = observations.between.get(corruption.name, {}) | {
         corruption.harmful: observations.harmful.get(corruption.name, [])
     }

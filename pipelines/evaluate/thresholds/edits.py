@@ -1,4 +1,4 @@
-"""Changes to a clip's labels, with which `corrupt` makes true ones wrong and `audit` makes wrong ones right."""
+"""Edits of a clip's labels. Calibration corrupts ground truth with them, and the audit repairs wrong labels."""
 
 from dataclasses import replace
 from functools import partial

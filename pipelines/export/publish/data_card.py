@@ -184,11 +184,11 @@ With worldreel installed, `worldreel.read_clips(FOLDER)` reads a copy of this fo
 
 
 def table(title: str, count: str, rows: Mapping[str, int]) -> str:
-    """A Markdown table of names and numbers."""
+    """Formats names and their counts as a Markdown table."""
     lines = (f"| {as_markdown(name)} | {n:,} |" for name, n in rows.items())
     return "\n".join((f"| {title} | {count} |", "|---|---|", *lines))
 
 
 def as_markdown(text: str) -> str:
-    """Text from outside, such as a licence, that stays text in a card."""
+    """Escapes untrusted text, such as the name of a licence, so that a card does not render it as Markdown."""
     return re.sub(r"[\\`*<>&|\[\]]", r"\\\g<0>", terminal.plain(" ".join(text.split())))

@@ -49,7 +49,7 @@ VAE_SHAPE: dict[str, Any] = {
     "up_block_types": ("CogVideoXUpBlock3D",) * 4,
 }
 VAE_SCALING_FACTOR = 0.7
-"""The value of all 5B models of CogVideoX."""
+"""The VAE's latent scaling factor, as in all 5B models of CogVideoX."""
 
 
 class SmallCogVideoX(CogVideoX):
