@@ -12,9 +12,9 @@ from statistics import fmean, median_low
 from pydantic import BaseModel
 
 BASELINE_STEPS = 64
-"""The number of steps over which the baseline loss (`Health.level`) and the median gradient norm are measured."""
+"""The number of steps over which the loss level (`Health.level`) and the median gradient norm are measured."""
 WINDOW = 16
-"""The number of recent steps that are judged together. It is also the fewest from which a baseline is measured."""
+"""The number of recent steps that are judged together. It is also the fewest from which the loss level is measured."""
 MAX_SPIKES = 4
 """After this many spikes in a row, the larger gradient norm is accepted."""
 NORM_FACTOR = 30.0
@@ -22,7 +22,7 @@ NORM_FACTOR = 30.0
 EXPLOSION_FACTOR, EXPLOSION_STEPS = 10.0, 3
 """`EXPLOSION_STEPS` steps in a row that exceed the threshold `EXPLOSION_FACTOR`-fold are a divergence at once."""
 DRIFT = 0.25
-"""The tolerance for lasting rises: a healthy loss may stay at `divergence ** DRIFT` times its baseline."""
+"""The tolerance for lasting rises: a healthy loss may stay at `divergence ** DRIFT` times the loss level."""
 MAX_LOSS = 1e30
 """The value that stands for a loss that is not finite."""
 PATIENCE = 100
@@ -33,15 +33,15 @@ class Health(BaseModel):
     """Statistics of the recent losses and gradient norms. They are the same on every rank, and part of a checkpoint."""
 
     level: float | None = None
-    """The baseline loss: the running minimum of the mean loss. None after a change of stage, loss weights or data."""
+    """The loss level: the running minimum of the mean loss. None after a change of stage, loss weights or data."""
     stage_levels: dict[str, float] = {}
-    """The last baseline loss of each kind of stage."""
+    """The last loss level of each kind of stage."""
     inherited: float | None = None
-    """The earlier baseline loss of the current kind of stage. A new measurement can only raise it, and at most tenfold."""
+    """The earlier loss level of the current kind of stage. A new measurement can only raise it, and at most tenfold."""
     losses: list[float] = []
     norms: list[float] = []
     ratios: list[float] = []
-    """The loss of each recent step relative to its baseline; or the same ratio of its gradient norm, scaled down, if larger."""
+    """The loss of each recent step relative to the loss level; or the same ratio of its gradient norm, scaled down, if larger."""
     num_diverged: int = 0
     """The number of steps since the run diverged; 0 if it has not, or has recovered."""
     num_spikes: int = 0
@@ -60,7 +60,7 @@ class Health(BaseModel):
         return Health(stage_levels=levels, inherited=levels.get(new_stage))
 
     def set_level(self, losses: Sequence[float]) -> None:
-        """Sets the baseline loss from these losses, which are measured before any step with the current stage and data."""
+        """Sets the loss level from these losses, which are measured before any step with the current stage and data."""
         if not (losses := [loss for loss in losses if loss > 0]):
             return
         mean = fmean(min(loss, MAX_LOSS) for loss in losses)
