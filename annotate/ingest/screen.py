@@ -155,7 +155,7 @@ class Meter:
         return 0.0 if before is None else cv2.norm(before, self._blurred, cv2.NORM_L1) / luma.size
 
     def _find_least_fps(self, thumbnail: Thumbnail, half_luma: UInt8[np.ndarray, "h w"]) -> float:
-        """Tries flow from the frame 1 / lowest_fps earlier, then from those half as far away, and so on."""
+        """The lowest frame rate at which flow to this frame is consistent. It halves the gap, from 1 / lowest_fps on."""
         frames_back, fps = len(self._recent), 0.0
         while frames_back:
             earlier = _halve(self._recent[-frames_back].luma)

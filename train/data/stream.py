@@ -286,7 +286,7 @@ def _by_dataset(values: Mapping[tuple[str, str], float]) -> dict[str, float]:
 def _schedules(
     weights: Mapping[tuple[str, str], float], mixture: Mapping[str, float] | None
 ) -> tuple[Schedule, dict[str, Schedule]]:
-    """The size of each step, and for each size the datasets of its samples, from the summed weights of every (dataset, size).
+    """The schedules that choose the sample size of each step, and for each size the dataset of each sample.
 
     With w_k the share of dataset k and f_kb the part of it that size b trains, size b gets sum_k w_k f_kb of the steps, and in
     them dataset k gets samples by w_k f_kb. Then overall shares stay w_k, and a dataset's sizes end their epochs together.

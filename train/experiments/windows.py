@@ -110,7 +110,7 @@ def count(frames: int, window: int, overlap: int) -> int:
 def _encode_overlap(
     models: Models, z0: Float[Tensor, "1 F Z h w"], shown: Float[Tensor, "1 M H W 3"]
 ) -> Float[Tensor, "1 N Z h w"]:
-    """The latents of all frames that the next window shares with this one, as they are `shown`.
+    """The latents of the frames that the next window shares with this one. Their RGB comes from the finished clip.
 
     They are encoded again, because a latent depends on the frames before it.
     """

@@ -83,7 +83,7 @@ class GroundTruth:
         return set(clip.frames.tolist()) <= set(self.frames)
 
     def for_clip(self, clip: Clip) -> "GroundTruth":
-        """The labels by position in the clip, resized and cropped as its frames were, in the frame of the first camera."""
+        """The ground truth of a clip's frames: numbered from 0, resized and cropped like them, and relative to the first camera."""
         numbers, size, mapping = clip.frames.tolist(), clip.shape[1:], self._source_map(clip)
         steps = set(pairwise(self.frames))
         starts = {first for first, second in pairwise(numbers) if (first, second) in steps}
