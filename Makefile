@@ -17,7 +17,7 @@ test-one: lint  ## the tests of one package, such as PACKAGE=curate or PACKAGE=a
 	$(if $(PACKAGE),,$(error Name a folder of the source: make test-one PACKAGE=curate))
 	$(BIN)/pytest -n 2 --dist loadfile "tests/$$PACKAGE"
 
-test-all: lint types  ## before a release: also the published networks at their full size
+test-all: lint types  ## before a release: also the long tests, and the published weights that `make demo` has downloaded
 	$(BIN)/pytest -n 2 --dist loadfile --no-loadscope-reorder --durations=10 -m ""
 
 lint: $(VENV)/dev.stamp

@@ -126,7 +126,7 @@ def test_any_detection_model_of_transformers_is_loaded_by_name(
 
 @pytest.fixture
 def published(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The published weights by name, as a user gets them."""
+    """The published weights from the user's cache of the hub. No test reaches the hub itself."""
     from huggingface_hub import constants, hf_hub_download
 
     def find(network: weights.Network) -> Path:
@@ -140,7 +140,7 @@ def published(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(weights, "find", find)
 
 
-@pytest.mark.release  # it may have to be downloaded
+@pytest.mark.release
 @pytest.mark.parametrize("prompt", [(0.625, 0.5), (0.46, 0.28, 0.79, 0.72)], ids=["point", "box"])
 def test_sam_finds_the_boundary_of_an_object(published: None, prompt: tuple[float, ...]) -> None:
     ball, rng = disk(100, 60, 25, (120, 160)), np.random.default_rng(0)
