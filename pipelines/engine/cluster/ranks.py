@@ -36,10 +36,9 @@ class _Rank:
 
     def find_address(self) -> tuple[str, int]:
         """Host and a free port, where the other ranks can reach this one."""
-        host = _own_address()
         with socket.socket() as free:
-            free.bind((host, 0))
-            return host, free.getsockname()[1]
+            free.bind(("", 0))  # torch binds the port on all addresses, so it must be free on all
+            return _own_address(), free.getsockname()[1]
 
     def train(self, environment: dict[str, str], folder: str, train: Callable[..., Outcome]) -> Outcome | InputError:
         """Trains until the end, in `folder`. A refusal is returned, because Ray would wrap an exception in a traceback."""

@@ -3,8 +3,10 @@
 import json
 import os
 import signal
+import socket
 import threading
 import time
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -89,6 +91,13 @@ def _freed(cluster: Any) -> bool:
 def test_a_refusal_of_a_rank_is_the_same_sentence(cluster: Any, tmp_path: Path) -> None:
     with pytest.raises(InputError, match="run `worldreel curate"):
         ranks.train(RECIPE, str(tmp_path), str(tmp_path / "run"), address=None, ranks=1)
+
+
+def test_the_port_of_the_first_rank_is_free_on_every_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ranks, "_own_address", lambda: "127.0.0.2")
+    with ExitStack() as stack:
+        taken = {stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(200)}
+        assert taken.isdisjoint(ranks._Rank().find_address()[1] for _ in range(2000))
 
 
 def test_more_ranks_than_there_is_room_for_are_refused(cluster: Any, tmp_path: Path) -> None:
