@@ -29,7 +29,7 @@ class Image(Check):
     cut: Thresholds | None = Thresholds(flag_above=5.0)
     """The largest change between frames, relative to the changes around it. A high value suggests a missed cut."""
     text_area: Thresholds | None = None
-    """Share of the frame under text. It must come from a column of the list of videos, because `annotate` has no model for it."""
+    """Share of the frame under text. Like `aesthetic` and `clip_score`, it comes only from a column of the list of videos."""
     aesthetic: Thresholds | None = None
     """Score of CLIP ViT-L/14 with the LAION head; SpatialVID keeps 4.0 and more."""
     clip_score: Thresholds | None = None
