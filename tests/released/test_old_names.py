@@ -103,6 +103,12 @@ DOCUMENTED = {
         shared: config files
         shared.plugins: kinds
     """,
+    "30c196c": """
+        annotate.labels: Labels
+        shared.clip: RawDepth
+        shared.errors: InputError
+        worldreel: ClipDataset generate label read_clips stream_clips
+    """,
 }
 PATHS = """
     annotate/drivers/protocol.py pipelines/cluster.yaml pipelines/kuberay.yaml pipelines/slurm.sh shared/read_member.py
