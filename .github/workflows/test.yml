@@ -13,4 +13,5 @@ jobs:
       - uses: actions/setup-python@v5
         with: {python-version: "3.11", cache: pip, cache-dependency-path: pyproject.toml}
       - run: make test
+      - run: make test-slow
       - run: make docs
