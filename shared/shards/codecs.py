@@ -253,12 +253,13 @@ def encode_rgb(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, crf: int = 14) -> 
     file = io.BytesIO()
     with av.open(file, "w", format="mp4", options={"fflags": "+bitexact"}) as container:
         stream: Any = container.add_stream("libx264rgb" if crf == 0 else "libx264", rate=_rate(fps))
-        stream.width, stream.height = width, height
-        stream.pix_fmt = "rgb24" if crf == 0 else "yuv420p" if even else "yuv444p"
+        stream.codec_context.width = width
+        stream.codec_context.height = height
+        stream.codec_context.pix_fmt = "rgb24" if crf == 0 else "yuv420p" if even else "yuv444p"
         stream.time_base = stream.codec_context.time_base = 1 / _rate(fps)
         stream.codec_context.flags |= av.codec.context.Flags.bitexact
         stream.codec_context.thread_count = 1
-        stream.options = {"crf": str(crf), "preset": "superfast", "g": str(_GOP), "x264-params": X264}
+        stream.codec_context.options = {"crf": str(crf), "preset": "superfast", "g": str(_GOP), "x264-params": X264}
         if crf != 0:
             stream.codec_context.colorspace = av.video.reformatter.Colorspace.SMPTE170M
             stream.codec_context.color_range = av.video.reformatter.ColorRange.MPEG
@@ -267,7 +268,11 @@ def encode_rgb(rgb: UInt8[np.ndarray, "T H W 3"], fps: float, crf: int = 14) -> 
             frame = av.VideoFrame.from_ndarray(np.ascontiguousarray(image), format="rgb24")
             if crf != 0:
                 frame = reformatter.reformat(
-                    frame, format=stream.pix_fmt, dst_colorspace="ITU601", dst_color_range="MPEG", interpolation=_SCALER
+                    frame,
+                    format=stream.codec_context.pix_fmt,
+                    dst_colorspace="ITU601",
+                    dst_color_range="MPEG",
+                    interpolation=_SCALER,
                 )
             frame.pts = number
             container.mux(stream.encode(frame))
@@ -287,10 +292,12 @@ def decode_rgb(mp4: bytes | BinaryIO, first: int = 0, count: int | None = None) 
     import av
     from av.video.reformatter import VideoReformatter
 
+    from shared.video.decoding import ANY_METADATA
+
     frames: list[np.ndarray] = []
     converter = VideoReformatter()  # a forked process inherits PyAV's own without its threads, and would hang
     try:
-        with av.open(io.BytesIO(mp4) if isinstance(mp4, bytes) else mp4, "r") as container:
+        with av.open(io.BytesIO(mp4) if isinstance(mp4, bytes) else mp4, "r", **ANY_METADATA) as container:
             for number, frame in _decode_from(container, first):
                 if number >= first:
                     frames.append(converter.reformat(frame, format="rgb24", interpolation=_SCALER).to_ndarray())

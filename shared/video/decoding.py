@@ -27,6 +27,8 @@ from shared.video import Decoder, Video, colors, even_times
 MAX_SIDE_PX = 8192
 MAX_PIXELS = 8192 * 4320
 """Larger frames are refused before decoding: an 8K frame with its reference frames already takes a gigabyte."""
+ANY_METADATA: dict[str, Any] = {"metadata_errors": "replace"} if int(av.__version__.partition(".")[0]) < 19 else {}
+"""The options with which `av.open` accepts metadata that is not UTF-8. PyAV 19 always accepts it, and has no such option."""
 
 _FORMATS = "mov,mp4,m4a,3gp,3g2,mj2,matroska,webm,avi,mpegts,mpeg,mpegvideo,flv,asf,ogg,mxf,m4v,h264,hevc,obu,ivf"
 """The allowed demuxers. FFmpeg's others would read playlists (which name other files), still images and text as videos."""
@@ -292,8 +294,8 @@ def _open_container(uri: str, stack: contextlib.ExitStack) -> av.container.Input
         mode="r",
         container_options={"format_whitelist": _FORMATS, "protocol_whitelist": "file"},
         options={"max_pixels": str(MAX_PIXELS)},
-        metadata_errors="replace",
         buffer_size=_LOCAL_BUFFER_BYTES if has_path else files.READ_AHEAD_BYTES,
+        **ANY_METADATA,
     )
 
 

@@ -47,9 +47,9 @@ def write(
     first = next(images)
     with av.open(str(path), "w", format=container, options=container_options or {}) as out:
         stream: Any = out.add_stream(codec, rate=fps)
-        stream.height, stream.width = first.shape[:2]
-        stream.pix_fmt = pixel_format
-        stream.options = options or {}
+        stream.codec_context.height, stream.codec_context.width = first.shape[:2]
+        stream.codec_context.pix_fmt = pixel_format
+        stream.codec_context.options = options or {}
         stream.codec_context.thread_count = 1
         if pixel_aspect:
             stream.codec_context.sample_aspect_ratio = pixel_aspect
@@ -80,7 +80,11 @@ def write_sizes(path: Path, parts: Iterable[Iterable[np.ndarray]], fps: int = 24
             encoder.pix_fmt, encoder.time_base, encoder.bit_rate = "yuv420p", Fraction(1, fps), 1_000_000
             if stream is None:
                 stream = out.add_stream("libvpx", rate=fps)
-                stream.height, stream.width, stream.pix_fmt = encoder.height, encoder.width, "yuv420p"
+                stream.codec_context.height, stream.codec_context.width, stream.codec_context.pix_fmt = (
+                    encoder.height,
+                    encoder.width,
+                    "yuv420p",
+                )
             for number, rgb in enumerate([*images, None]):
                 frame = None if rgb is None else av.VideoFrame.from_ndarray(rgb, format="rgb24")
                 if frame is not None:

@@ -14,6 +14,7 @@ from shared.clip import AnnotatedClip
 from shared.errors import InputError
 from shared.shards import codecs
 from shared.shards.selection import SELECTION
+from shared.video.decoding import ANY_METADATA
 
 WORK_KEY = "unlabeled"
 """Marks the rows of such tars in a selection."""
@@ -123,7 +124,7 @@ def _row(folder: str, uri: str, row: dict[str, Any]) -> dict[str, Any] | None:
 def _probe(file: io.BufferedIOBase) -> dict[str, Any]:
     """Number of frames, size and frame rate of a video; 0 frames if the file is none."""
     try:
-        with av.open(file, "r") as container:
+        with av.open(file, "r", **ANY_METADATA) as container:
             stream = container.streams.video[0]
             frames = stream.frames or sum(packet.size > 0 for packet in container.demux(stream))
             return {

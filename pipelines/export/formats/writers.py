@@ -29,7 +29,8 @@ def video(path: Path, sequence: Sequence) -> Iterator[Callable[[np.ndarray], Non
     """Gives a function that appends an RGB or gray frame to an H.264 video, in the color space that readers assume (BT.601)."""
     with av.open(str(new_file(path)), "w", options={"fflags": "+bitexact"}) as container:
         stream: Any = container.add_stream("libx264", Fraction(sequence.fps).limit_denominator(1001), _X264)
-        (stream.height, stream.width), stream.pix_fmt = sequence.view.size, "yuv420p"
+        stream.codec_context.height, stream.codec_context.width = sequence.view.size
+        stream.codec_context.pix_fmt = "yuv420p"
         stream.codec_context.colorspace, stream.codec_context.color_range = Colorspace.SMPTE170M, ColorRange.MPEG
         reformatter = VideoReformatter()
 

@@ -33,16 +33,16 @@ def write(
     """Four frames of one color. Each of `how` is an attribute of the encoder."""
     with av.open(str(path), "w") as out:
         stream: Any = out.add_stream(how.pop("codec", "libx264"), rate=24)
-        stream.height, stream.width = size
-        stream.pix_fmt = how.pop("pixel_format", "yuv420p10le")
+        stream.codec_context.height, stream.codec_context.width = size
+        stream.codec_context.pix_fmt = how.pop("pixel_format", "yuv420p10le")
         context = stream.codec_context
         context.color_primaries, context.color_trc, context.colorspace = tags
         for name, value in how.items():
             setattr(context, name, value)
         for number in range(4):
-            frame = av.VideoFrame(*size[::-1], stream.pix_fmt)
+            frame = av.VideoFrame(*size[::-1], stream.codec_context.pix_fmt)
             for plane, value in zip(frame.planes, signal):
-                samples = np.frombuffer(plane, np.uint16 if "10" in stream.pix_fmt else np.uint8)  # type: ignore[call-overload]
+                samples = np.frombuffer(plane, np.uint16 if "10" in stream.codec_context.pix_fmt else np.uint8)  # type: ignore[call-overload]
                 samples[:] = value
             frame.pts = number
             out.mux(stream.encode(frame))
