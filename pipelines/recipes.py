@@ -22,7 +22,7 @@ from annotate.flow.sea_raft import SeaRaft
 from annotate.ingest.cut import Cut
 from annotate.ingest.screen import Screen
 from annotate.motion.options import Motion
-from annotate.networks import weights
+from annotate.networks import download_errors, weights
 from annotate.plan import Plan, of_recipe
 from annotate.text.base import Off
 from annotate.text.embedding import Embedding
@@ -186,7 +186,10 @@ def choose_and_fetch(out: str, *, fetch: bool = True) -> tuple[AnnotateRecipe | 
 
 
 def _fetch_weights(network: weights.Network, *, dry_run: bool) -> str | None:
-    """Downloads the network's weights unless they are here. Returns the error, or None. `dry_run` only asks the hub."""
+    """Downloads the network's weights unless they are here. Returns why they cannot be had, or None.
+
+    A fault that may pass is raised, because OUT would keep the lesser recipe for good. `dry_run` only asks the hub.
+    """
     if weights.find(network) is not None:
         return None
     if not weights.is_offered(network):
@@ -197,6 +200,8 @@ def _fetch_weights(network: weights.Network, *, dry_run: bool) -> str | None:
     try:
         weights.get(network)
     except InputError as error:
+        if not download_errors.is_denied(error):
+            raise
         return f"weights could not be fetched: {error}"
     return None
 

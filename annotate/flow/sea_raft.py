@@ -14,6 +14,8 @@ from shared.config import FREE, RECORDED
 if TYPE_CHECKING:
     from annotate.networks.sea_raft import SeaRAFT
 
+REVISIONS = {"S": "de21657a1519e5b14d2a9c10885ec369a8654c05"}
+"""The pinned revision on the hub, for the variants of which one is known."""
 NUM_BYTES = {"S": 35_600_000, "M": 78_800_000, "L": 78_800_000}
 
 
@@ -55,6 +57,7 @@ class SeaRaft(Annotator):
                 name=f"SEA-RAFT {self.variant}",
                 source=self.weights or f"MemorySlices/{name}",
                 other_file=f"{(self.weights or name).split('/')[-1]}.pth",
+                revision=None if self.weights else REVISIONS.get(self.variant),
                 num_bytes=NUM_BYTES[self.variant],
                 licence=self.terms(),
                 build=self._build,

@@ -13,9 +13,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, Protocol, runtime_checkable
 
+from annotate.networks import download_errors
 from shared import files
 from shared.config import Config
-from shared.errors import InputError
+from shared.errors import InputError, StorageError
 from shared.process import device, heartbeat
 
 _PRETRAINED_BYTES = {
@@ -25,6 +26,13 @@ _PRETRAINED_BYTES = {
     "google/siglip2-base-patch16-224": 1_500_800_904,
 }
 """The size of the weights of each model of transformers that is a default."""
+_PRETRAINED_REVISIONS = {
+    "Intel/zoedepth-nyu-kitti": "f364d4c7936e91f465abba182208dd68142bf0ca",
+    "HuggingFaceTB/SmolVLM2-256M-Video-Instruct": "9cda5c165b28c68a52e9bb542d2b89f0f6963709",
+    "HuggingFaceTB/SmolVLM2-2.2B-Instruct": "482adb537c021c86670beed01cd58990d01e72e4",
+    "google/siglip2-base-patch16-224": "75de2d55ec2d0b4efc50b3e9ad70dba96a7b2fa2",
+}
+"""The revision of each default model of transformers, unless a recipe names another."""
 _NEVER_USED = re.compile(r"fusion_stage\.layers\.0\.residual_layer1\.|^pooler\.|mask_token$|num_batches_tracked$")
 """Matches weights that inference never reads, and that published checkpoints such as Intel/dpt-large omit."""
 _NOT_SETTINGS = [
@@ -42,6 +50,7 @@ _NOT_SETTINGS = [
 ]
 """The files of a repository that are neither configuration nor tokenizer."""
 _PROGRESS_EVERY_S = 1.0
+_ANSWER_TIMEOUT_S = 10.0
 
 
 @runtime_checkable
@@ -135,7 +144,7 @@ def hub_weights(model: str, revision: str | None, licence: str) -> tuple[Network
             name=model.rpartition("/")[2],
             source=model,
             file="config.json",
-            revision=revision,
+            revision=revision or _PRETRAINED_REVISIONS.get(model),
             num_bytes=_PRETRAINED_BYTES.get(model, 0),
             licence=licence,
             build=None,
@@ -211,15 +220,19 @@ def cannot_load(option: str, model: str, error: Exception) -> InputError:
 def get(network: Network) -> Path:
     """Returns the weights file, and downloads it if this machine does not have it.
 
-    If that fails, raises InputError with the command to run and the path at which to put the file.
+    If that fails, raises InputError with the command to run and the path at which to put the file. Raises StorageError
+    if the server stays busy or silent.
     """
     if (path := find(network)) is not None:
         return path
     if network.is_file:
         raise InputError(f"{network.name}: {network.source} does not exist, expected the weights there")
+    download = _from_url if network.is_url else _from_hub
     try:
         with _reporting_progress():
-            return _from_url(network) if network.is_url else _from_hub(network)
+            return download_errors.retry(network.name, lambda: download(network))
+    except StorageError:
+        raise
     except Exception as error:  # offline, gated, moved: the clients raise a dozen kinds
         reason = " ".join(str(error).split()).split(". ")[0][:160]
         of_hub = f"{'the files' if network.is_pretrained else network.file} of {network.source}"
@@ -290,24 +303,20 @@ def _from_url(network: Network) -> Path:
     return network.place
 
 
-def is_offered(network: Network, seconds: float = 5.0) -> bool:
-    """Whether the hub offers the file. No answer within `seconds`, including the DNS lookup, means no."""
+def is_offered(network: Network) -> bool:
+    """Whether the hub offers the file; False on a machine that is offline. Raises StorageError if the hub stays busy or silent."""
     from huggingface_hub import constants, get_hf_file_metadata, hf_hub_url
 
     if network.is_file or constants.HF_HUB_OFFLINE:
         return False
-    answers = []
-
-    def ask() -> None:
-        with contextlib.suppress(Exception):  # any kind of error means no
-            url = hf_hub_url(network.source, network.file, revision=network.revision)
-            answers.append(get_hf_file_metadata(url, timeout=seconds))
-
-    # This runs in a thread, because the system's DNS lookup has no timeout.
-    thread = threading.Thread(target=ask, daemon=True)
-    thread.start()
-    thread.join(seconds)
-    return bool(answers)
+    url = hf_hub_url(network.source, network.file, revision=network.revision)
+    try:
+        download_errors.retry(network.name, lambda: get_hf_file_metadata(url, timeout=_ANSWER_TIMEOUT_S))
+    except StorageError:
+        raise
+    except Exception:  # offline, gated, moved: the client raises a dozen kinds
+        return False
+    return True
 
 
 def check(network: Network, path: Path) -> None:

@@ -44,6 +44,8 @@ _PROCESS_BYTES = 2 << 30
 """The memory of a process with torch and the other libraries, before it gets a clip."""
 _WORKER, _NETWORKS = "pipelines.annotate.worker:TaskRunner", "pipelines.annotate.worker:load_networks"
 
+_RETRY_ADVICE = "after fixing the cause or updating worldreel, add --retry failed"
+
 
 @dataclass(frozen=True, kw_only=True)
 class Summary:
@@ -62,6 +64,8 @@ class Summary:
             f"{number(self.annotated, 'clip')} annotated, {self.screened} screened out, {self.failed} failed, "
             f"from {number(self.videos, 'video')}, all committed"
         )
+        if self.failed:
+            text += f"\n`{status.command(self.out)}` says what failed; {_RETRY_ADVICE}"
         if self.videos_partly_used:
             verb = "was" if self.videos_partly_used == 1 else "were"
             text += (
@@ -324,7 +328,10 @@ def _refuse_no_clips(progress: Progress, source: str) -> None:
         reasons = (progress.screened + progress.failed).most_common(3)
         why = "; ".join(f"{times} {reason}" for reason, times in reasons) or "no clip was found"
         example = f", for example {progress.examples[reasons[0][0]][0]}" if reasons else ""
-        raise InputError(f"{source}: {number(progress.videos, 'video')} gave no annotated clip ({why}{example})")
+        advice = f"; {_RETRY_ADVICE}" if progress.failed else ""
+        raise InputError(
+            f"{source}: {number(progress.videos, 'video')} gave no annotated clip ({why}{example}){advice}"
+        )
 
 
 def _summary(progress: Progress, troubles: list[str], out: str) -> Summary:

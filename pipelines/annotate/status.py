@@ -14,7 +14,7 @@ from shared.process import terminal
 
 _DETAILS = (
     "All reasons are in shards/*.parquet, in the rows with the status failed, and the last output of their workers is in "
-    "failures/. After fixing the cause, run the same command again with --retry failed."
+    "failures/. After fixing the cause or updating worldreel, run the same command again with --retry failed."
 )
 _REPAIR = "To use the rest, replace these videos with intact copies and run the same command again with --retry failed."
 

@@ -1,16 +1,18 @@
-"""Which recipe is taken where none is named: what a run began with, else what the machine can have, without waiting for the hub."""
+"""Which recipe is taken where none is named: what a run began with, else what the machine can have."""
 
-import time
+import socket
 
 import pytest
 
 from annotate.depth.transformers import ZOE_DEPTH
-from annotate.networks import weights
+from annotate.networks import download_errors, weights
 from curate.config import Licences
 from curate.verdicts import licences
 from pipelines import recipes
 from pipelines.recipes import ANNOTATE
 from shared import config
+from shared.errors import InputError, StorageError
+from tests.support.servers import hub_server
 
 
 @pytest.fixture
@@ -27,12 +29,72 @@ def test_without_weights_and_hub_it_is_embedded(network, tmp_path):
     assert "141 MB, licence MIT" in why
 
 
-def test_a_hub_that_does_not_answer_is_not_waited_for(network, monkeypatch):
+def use_hub(port, monkeypatch):
+    template = f"http://127.0.0.1:{port}" + "/{repo_id}/resolve/{revision}/{filename}"
+    monkeypatch.setattr("huggingface_hub.constants.HUGGINGFACE_CO_URL_TEMPLATE", template)
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", False)
-    monkeypatch.setattr("huggingface_hub.get_hf_file_metadata", lambda *_, **__: time.sleep(60))
-    began = time.monotonic()
-    assert not weights.is_offered(network, seconds=0.1)
-    assert time.monotonic() - began < 20
+    monkeypatch.setattr(download_errors, "PAUSES_S", (0.0, 0.0))
+
+
+@pytest.fixture
+def hub(network, monkeypatch, tmp_path):
+    """A hub that offers only the depth network of the light recipe."""
+    with hub_server.serve(tmp_path / "hub") as server:
+        repository = server.folder / "models" / network.source
+        repository.mkdir(parents=True)
+        (repository / network.file).write_bytes(b"weights")
+        use_hub(server.server_port, monkeypatch)
+        yield server
+
+
+def test_a_passing_fault_of_the_hub_does_not_change_the_recipe(hub, tmp_path):
+    hub.faults = [429, 503]
+    recipe, _ = recipes.choose_and_fetch(str(tmp_path / "out"), fetch=False)
+    assert recipe.depth == ANNOTATE["light"].depth
+
+
+@pytest.mark.parametrize("status", [429, 500, 503])
+def test_a_hub_that_stays_busy_stops_the_command(hub, status, tmp_path):
+    hub.faults = [status] * 3
+    with pytest.raises(StorageError, match=f"MoGe-2 S: .* HTTP status {status} in 3 attempts"):
+        recipes.choose_and_fetch(str(tmp_path / "out"))
+
+
+@pytest.mark.parametrize("status", [403, 404])
+def test_weights_that_are_not_offered_are_left_out(hub, status, tmp_path):
+    hub.faults = [status]
+    recipe, _ = recipes.choose_and_fetch(str(tmp_path / "out"))
+    assert recipe == ANNOTATE["embedded"]
+
+
+def test_a_download_that_breaks_off_stops_the_command(hub, monkeypatch, tmp_path):
+    def download(*_, **__):
+        raise ConnectionError("the network is down")
+
+    monkeypatch.setattr("huggingface_hub.hf_hub_download", download)
+    with pytest.raises(InputError, match="the network is down"):
+        recipes.choose_and_fetch(str(tmp_path / "out"))
+
+
+def test_a_hub_that_stays_silent_stops_the_command(network, monkeypatch, tmp_path):
+    monkeypatch.setattr(weights, "_ANSWER_TIMEOUT_S", 0.01)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        use_hub(silent.getsockname()[1], monkeypatch)
+        with pytest.raises(StorageError, match="did not answer in time"):
+            recipes.choose_and_fetch(str(tmp_path / "out"))
+
+
+def test_a_machine_that_cannot_connect_takes_embedded(network, monkeypatch, tmp_path):
+    with socket.socket() as not_listening:
+        not_listening.bind(("127.0.0.1", 0))
+        use_hub(not_listening.getsockname()[1], monkeypatch)
+        recipe, _ = recipes.choose_and_fetch(str(tmp_path / "out"))
+    assert recipe == ANNOTATE["embedded"]
+
+
+def test_every_network_that_can_be_chosen_has_a_pinned_revision():
+    networks = [network for _, _, network in weights.needed(ANNOTATE["light"])]
+    assert all(network.revision for network in (*networks, ZOE_DEPTH))
 
 
 def test_weights_that_can_be_had_are_fetched_once(network, monkeypatch, tmp_path, capsys):

@@ -30,6 +30,8 @@ class Hub(ThreadingHTTPServer):
         """So many more large files, until it answers that it is out of space."""
         self.private = set[str]()
         """Names of the private repositories."""
+        self.faults: list[int] = []
+        """The HTTP statuses with which it answers the next requests to read."""
         (folder / "objects").mkdir(parents=True)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
@@ -55,7 +57,9 @@ class _Request(Handler):
     def do_GET(self) -> None:
         """Reading needs no token."""
         path = unquote(urlsplit(self.path).path)
-        if found := re.fullmatch(r"/api/(\w+)/([^/]+/[^/]+)(/revision/[^/]+)?", path):
+        if self.server.faults:
+            self.answer(self.server.faults.pop(0), {"error": "a fault"})
+        elif found := re.fullmatch(r"/api/(\w+)/([^/]+/[^/]+)(/revision/[^/]+)?", path):
             if (repository := self.repository(*found.groups()[:2])) is not None:
                 siblings = [{"rfilename": file["path"]} for file in self.tree(repository) if file["type"] == "file"]
                 facts = {"id": found[2], "sha": self.sha(repository), "private": found[2] in self.server.private}

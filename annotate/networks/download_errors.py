@@ -1,0 +1,74 @@
+"""Tells a passing fault of a download from a lasting one, and retries it."""
+
+import errno
+import time
+import urllib.error
+from collections.abc import Callable, Iterator
+from typing import TypeVar
+
+from shared.errors import StorageError
+
+PAUSES_S = (1.0, 4.0, 15.0)
+"""The pause before each further attempt."""
+_NOT_OFFERED = (401, 403, 404, 410, 451)
+_BUSY = (408, 429)
+
+T = TypeVar("T")
+
+
+def retry(name: str, request: Callable[[], T]) -> T:
+    """Repeats a request for the weights `name` after a passing fault. Raises StorageError if the fault stays."""
+    pauses = list(PAUSES_S)
+    while True:
+        try:
+            return request()
+        except Exception as error:
+            fault = _passing_fault(error)
+            if fault is None:
+                raise
+            if not pauses:
+                raise StorageError(
+                    f"{name}: the server of its weights {fault} in {len(PAUSES_S) + 1} attempts; run the same command "
+                    "again later, or set HF_HUB_OFFLINE=1 to use only the weights that this machine has"
+                ) from None
+        time.sleep(pauses.pop(0))
+
+
+def is_denied(error: BaseException) -> bool:
+    """Whether a download failed because the server does not offer the file, or because this user may not store it."""
+    for cause in _causes(error):
+        if _status(cause) in _NOT_OFFERED:
+            return True
+        if isinstance(cause, OSError) and cause.errno in (errno.EACCES, errno.EROFS):
+            return True
+    return False
+
+
+def _passing_fault(error: BaseException) -> str | None:
+    """What the server did, if another attempt may succeed. None for a refusal, and for a machine that is offline."""
+    from huggingface_hub.utils import httpx
+
+    for cause in _causes(error):
+        status = _status(cause)
+        if status in _BUSY or status >= 500:
+            return f"answered with HTTP status {status}"
+        if isinstance(cause, TimeoutError | httpx.TimeoutException):
+            return "did not answer in time"
+        if isinstance(cause, ConnectionResetError | httpx.RemoteProtocolError):
+            return "closed the connection"
+    return None
+
+
+def _status(error: BaseException) -> int:
+    """The HTTP status of an error; 0 if it has none."""
+    if isinstance(error, urllib.error.HTTPError):
+        return error.code
+    response = getattr(error, "response", None)
+    return getattr(response, "status_code", 0)
+
+
+def _causes(error: BaseException | None) -> Iterator[BaseException]:
+    """The error and those that led to it. The hub's client wraps most of them."""
+    while error is not None:
+        yield error
+        error = error.__cause__ or error.__context__
