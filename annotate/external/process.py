@@ -20,6 +20,7 @@ from annotate.networks.weights import release_gpu_memory
 from shared import files
 from shared.clip import Clip
 from shared.errors import InputError
+from shared.process import system
 
 START_SECONDS = 900.0
 """The time limit for a driver to load its networks, enough for a cold disk."""
@@ -154,7 +155,7 @@ class _Process:
 
     def close(self) -> None:
         if self.is_running():
-            os.killpg(self._child.pid, signal.SIGKILL)
+            system.kill_group(self._child.pid)
         self._child.wait()
         assert self._child.stdin is not None
         with contextlib.suppress(BrokenPipeError):  # closing tries again to send what a dead process did not read

@@ -15,6 +15,7 @@ from pipelines.curate.kept import ClipFilter
 from shared import files, shards, video
 from shared.clip import AnnotatedClip
 from shared.errors import InputError
+from shared.process import system
 from shared.process.clock import Clock
 from shared.shards.kept import read_kept
 
@@ -59,6 +60,7 @@ def label(
     """
     import cv2
 
+    system.check_supported()
     if isinstance(options, str):
         raise InputError(f"options is the text {options!r}, expected a list such as [{options!r}]")
     if fps is not None and not fps > 0:

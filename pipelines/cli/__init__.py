@@ -10,7 +10,7 @@ from importlib import import_module
 from pipelines.cli.common import UsageError
 from pipelines.cli.common import app as app
 from shared.errors import StorageError, is_refusal
-from shared.process import limits, signals, terminal
+from shared.process import signals, system, terminal
 
 _FILES = ("annotate", "curate", "clips", "remove", "train", "generate", "config", "evaluate", "experiments", "tools")
 for _name in (*_FILES, "old_commands"):
@@ -43,7 +43,7 @@ def run() -> int:
     """Run the command and return its exit status. Every refusal is one sentence on stderr, and a status other than 0."""
     try:
         if {"--help", "--version"}.isdisjoint(sys.argv):
-            limits.check_linux()
+            system.check_supported()
         with signals.handled(signal.SIGTERM, _interrupt):
             status = app(prog_name="worldreel", standalone_mode=False)
     except SystemExit as ended:

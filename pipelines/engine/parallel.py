@@ -7,6 +7,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from itertools import islice
+from multiprocessing import get_context
 from typing import Any
 
 from pipelines.engine import ray_pool
@@ -100,5 +101,6 @@ def for_each(items: Sequence[Any], work: Callable[[Any], None], *, address: str 
         for item in items:
             work(item)
     else:
-        with ProcessPoolExecutor(count) as pool:
+        # A forked child could wait forever for a lock that one of pyarrow's threads held.
+        with ProcessPoolExecutor(count, mp_context=get_context("spawn")) as pool:
             list(pool.map(work, items))

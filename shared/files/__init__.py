@@ -26,6 +26,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 from urllib.parse import unquote, urlsplit
 
+import psutil
+
 from shared.errors import InputError, NotFound, StorageError
 from shared.files import addresses
 from shared.files.buckets import (
@@ -40,6 +42,7 @@ from shared.files.buckets import (
     split,
     stamp_of_object,
 )
+from shared.process import system
 
 if TYPE_CHECKING:
     from pyarrow.fs import FileInfo
@@ -96,7 +99,7 @@ def has_path(uri: Uri) -> bool:
 
 def join(folder: Uri, *names: str) -> str:
     """Returns the URI of a name below a folder. If the first name is absolute (a path or a URI), the folder is ignored."""
-    if names and (names[0].startswith("/") or "://" in names[0]):
+    if names and (os.path.isabs(names[0]) or "://" in names[0]):
         return "/".join(names)
     return "/".join([os.fspath(folder).rstrip("/"), *names])
 
@@ -105,7 +108,7 @@ def absolute(uri: str) -> str:
     """Returns an absolute local path without `file://`. An address loses its secrets, and can still be read: see `addresses`."""
     if uri.startswith("file://"):
         uri = unquote(urlsplit(uri).path)
-    return addresses.remember(uri) if "://" in uri else os.path.abspath(os.path.expanduser(uri))
+    return addresses.remember(uri) if "://" in uri else split(os.path.expanduser(uri))[1]
 
 
 def exists(uri: Uri) -> bool:
@@ -601,14 +604,14 @@ class _LocalFile:
     """An open file. It is closed when nobody uses it any more, so dropping it from the cache does not interrupt a read."""
 
     def __init__(self, path: str) -> None:
-        self._descriptor = os.open(path, os.O_RDONLY)
+        self._descriptor = system.open_to_read(path)
         weakref.finalize(self, os.close, self._descriptor).atexit = False  # threads may read until Python ends
 
     def read_at(self, length: int, offset: int) -> bytes:
-        # os.pread allocates `length` bytes, however short the file is
+        # a read allocates `length` bytes, however short the file is
         length = min(length, max(0, os.fstat(self._descriptor).st_size - offset))
-        data = os.pread(self._descriptor, length, offset)
-        while len(data) < length and (more := os.pread(self._descriptor, length - len(data), offset + len(data))):
+        data = system.read_at(self._descriptor, length, offset)
+        while len(data) < length and (more := system.read_at(self._descriptor, length - len(data), offset + len(data))):
             data += more
         return data
 
@@ -666,21 +669,11 @@ def _is_abandoned(entry: "os.DirEntry[str]") -> bool:
     if match is None:
         return False
     try:
-        if match["host"] == _host() and not _is_running(int(match["pid"])):
+        if match["host"] == _host() and not psutil.pid_exists(int(match["pid"])):
             return True
         return time.time() - entry.stat().st_mtime > STALE_SECONDS
     except FileNotFoundError:
         return False
-
-
-def _is_running(pid: int) -> bool:
-    try:
-        os.kill(pid, 0)
-    except ProcessLookupError:
-        return False
-    except PermissionError:  # it runs as another user
-        pass
-    return True
 
 
 def _host() -> str:

@@ -88,7 +88,7 @@ def split(uri: Uri) -> tuple[str, str]:
     text = os.fspath(uri)
     scheme, colon, rest = text.partition("://")
     if not colon:
-        return "file", os.path.abspath(text)
+        return "file", os.path.abspath(text).replace(os.sep, "/")  # as in URIs, also on Windows
     if scheme == "file":
         return "file", unquote(urlsplit(text).path)
     if is_web(text):

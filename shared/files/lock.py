@@ -10,18 +10,17 @@ once at least one sees the other. Clocks are not compared: the writer of a file 
 """
 
 import contextlib
-import fcntl
 import json
 import os
 import random
 import socket
 import threading
 import time
-from pathlib import Path
 from typing import Any
 
 from shared import files
 from shared.errors import InputError
+from shared.process import system
 
 HEARTBEAT_SECONDS = 10.0
 LATE_SECONDS = 30.0
@@ -63,7 +62,7 @@ def is_locked(place: files.Uri) -> bool:
     if not files.is_remote(place):
         try:
             with open(files.join(place, "lock")) as file:
-                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                system.try_lock(file.fileno(), shared=True)
         except OSError as error:
             if isinstance(error, BlockingIOError):
                 return True
@@ -88,7 +87,7 @@ class _DiskLock:
             self._file = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o644)
             _lock_files.add(self._file)
             try:
-                fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                system.try_lock(self._file, shared=False)
             except BlockingIOError:
                 holder = os.read(self._file, 1000)
                 self._close()
@@ -127,7 +126,8 @@ def _close_in_child() -> None:
     _lock_files.clear()
 
 
-os.register_at_fork(after_in_child=_close_in_child)
+if hasattr(os, "register_at_fork"):  # Windows does not fork
+    os.register_at_fork(after_in_child=_close_in_child)
 
 
 class _HeartbeatLock:
@@ -230,12 +230,4 @@ def _is_running(holder: dict[str, Any]) -> bool | None:
 
 def _identify(pid: int) -> dict[str, str]:
     """Identifies a process, even if its id is used again: its machine (and container) and start time, "" if it has ended."""
-    try:
-        machine = Path("/proc/sys/kernel/random/boot_id").read_text().strip() + os.readlink("/proc/self/ns/pid")
-    except OSError:  # not on Linux
-        return {"machine": f"{socket.gethostname()}-{os.getpid()}", "began": ""}
-    with contextlib.suppress(OSError):
-        facts = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        if facts[0] != "Z":
-            return {"machine": machine, "began": facts[19]}
-    return {"machine": machine, "began": ""}
+    return {"machine": system.machine_id(), "began": system.start_time(pid)}

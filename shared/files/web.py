@@ -10,7 +10,6 @@ import email.utils
 import errno
 import functools
 import http.client
-import os
 import re
 import socket
 import ssl
@@ -24,7 +23,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 from shared.errors import NotFound
 from shared.files import addresses
-from shared.process import heartbeat
+from shared.process import heartbeat, system
 
 _TIMEOUT_SECONDS = 30.0
 _CHUNK_BYTES = 1 << 20
@@ -56,7 +55,7 @@ class File:
 
     def read_at(self, length: int, offset: int) -> bytes:
         if self._copy is not None:
-            return os.pread(self._copy.fileno(), length, offset)
+            return system.read_at(self._copy.fileno(), length, offset)
         try:
             data = self._read_range(self._target, length, offset)
         except NotFound:

@@ -6,15 +6,15 @@ import subprocess
 import sys
 import warnings
 from functools import cache
-from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from shared.errors import InputError
+from shared.process import system
 
 if TYPE_CHECKING:  # it takes seconds to import
     import torch
 
-PCI_DEVICES = Path("/sys/bus/pci/devices")
+PCI_DEVICES = system.SYS / "bus/pci/devices"
 _MIN_DRIVER = {12: 525, 13: 580}
 """The oldest NVIDIA driver for each major version of CUDA."""
 _INSTALL = "pip install --force-reinstall torch"

@@ -2,37 +2,28 @@
 
 import math
 import os
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from shared.errors import InputError
+from shared.process import system
 
-OWN_CGROUPS, CGROUP_ROOT = Path("/proc/self/cgroup"), Path("/sys/fs/cgroup")
-
-
-def check_linux() -> None:
-    """Raises InputError on any other system."""
-    if sys.platform != "linux" or not hasattr(os, "sched_getaffinity"):
-        raise InputError(
-            f"this system is {sys.platform}, but worldreel needs Linux; use a Linux container, or WSL 2 on Windows"
-        )
+OWN_CGROUPS = system.PROC / "self/cgroup"
+CGROUP_ROOT = system.SYS / "fs/cgroup"
 
 
 def num_cores() -> int:
     """The fewest of the visible cores, the CPU quotas of the cgroups, and the cores of the Slurm job on this machine."""
-    check_linux()
     quotas = [_numbers(folder / "cpu.max") for folder in _cgroups("")]
     quotas += [
         _numbers(folder / "cpu.cfs_quota_us") + _numbers(folder / "cpu.cfs_period_us") for folder in _cgroups("cpu")
     ]
     limits = [math.ceil(quota[0] / quota[1]) for quota in quotas if len(quota) == 2]
-    return min(limit for limit in (len(os.sched_getaffinity(0)), _slurm("CPUS_ON_NODE"), *limits) if limit)
+    return min(limit for limit in (system.visible_cores(), _slurm("CPUS_ON_NODE"), *limits) if limit)
 
 
 def memory_gib() -> float:
     """The least of the machine's memory, the limits of the cgroups, and the memory of the Slurm job on this machine."""
-    limits = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")]
+    limits = [system.total_memory_bytes()]
     limits += [limit for folder in _cgroups("") for limit in _numbers(folder / "memory.max")]
     limits += [limit for folder in _cgroups("memory") for limit in _numbers(folder / "memory.limit_in_bytes")]
     limits += [_slurm("MEM_PER_NODE") << 20, _slurm("MEM_PER_CPU") * _slurm("CPUS_ON_NODE") << 20]
@@ -44,7 +35,7 @@ def _cgroups(controller: str) -> Iterator[Path]:
 
     A container may have its own cgroup at the root, so that the folders below the root do not exist.
     """
-    for line in _read(OWN_CGROUPS).splitlines():
+    for line in system.read_kernel_file(OWN_CGROUPS).splitlines():
         _, controllers, path = line.split(":", 2)
         if controller in controllers.split(","):
             own = Path(path.lstrip("/"))
@@ -53,14 +44,7 @@ def _cgroups(controller: str) -> Iterator[Path]:
 
 def _numbers(path: Path) -> list[int]:
     """The numbers in a file of a cgroup, without `max` and -1, which mean no limit."""
-    return [int(word) for word in _read(path).split() if word.isdecimal()]
-
-
-def _read(path: Path) -> str:
-    try:
-        return path.read_text()
-    except OSError:
-        return ""
+    return [int(word) for word in system.read_kernel_file(path).split() if word.isdecimal()]
 
 
 def _slurm(name: str) -> int:

@@ -13,6 +13,7 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.utils.flop_counter import FlopCounterMode
 
 from shared.clip import num_keys
+from shared.process import system
 from train.config import DecoderConfig, Size
 from train.models import dpt
 from train.models.parts import Models
@@ -141,8 +142,4 @@ class Meter:
 def _memory_bytes(device: torch.device) -> int:
     if device.type == "cuda":
         return torch.cuda.max_memory_allocated(device)
-    try:
-        with open("/proc/self/statm") as file:
-            return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    except OSError:
-        return 0  # no such file outside Linux
+    return system.resident_bytes(os.getpid())

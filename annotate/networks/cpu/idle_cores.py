@@ -5,15 +5,13 @@ More threads within torch would change the order of its sums, and so the labels.
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import TypeVar
 
-from shared.process import limits
+from shared.process import limits, system
 from shared.process.clock import in_network
 
 MAX_AT_ONCE = 8
 """The largest number of frames that are processed in parallel. Each takes some hundred MB."""
-LOAD = Path("/proc/loadavg")
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
@@ -33,10 +31,7 @@ def map_frames(run: Callable[[Item], Result], items: Sequence[Item], *, on_cpu: 
 
 def free_cores() -> int:
     """The cores of this process that no other thread wants at this moment; 1 if the system does not tell."""
-    try:
-        running = int(LOAD.read_text().split()[3].partition("/")[0])
-    except OSError:
-        return 1
-    if running == 0:  # this thread runs, so the file is a sandbox's placeholder
+    running = system.running_threads()
+    if running == 0:
         return 1
     return max(limits.num_cores() - (running - 1), 1)

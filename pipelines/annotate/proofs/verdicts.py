@@ -6,7 +6,6 @@ import functools
 import gc
 import json
 import os
-import re
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -23,6 +22,7 @@ from annotate.stage import Stage
 from pipelines.engine.workers import heap
 from shared import config
 from shared.errors import InputError
+from shared.process import system
 from shared.version import version
 
 if TYPE_CHECKING:
@@ -215,10 +215,4 @@ def _record_path(subject: Subject) -> Path:
 @functools.cache
 def _device(*, on_gpu: bool) -> list[str]:
     """Describes this machine's processors and GPU driver, without torch, which would start CUDA in every worker."""
-    driver = Path("/proc/driver/nvidia")
-    paths = [driver / "version", *driver.glob("gpus/*/information")] if on_gpu else [Path("/proc/cpuinfo")]
-    text = "\n".join(path.read_text() for path in paths if path.exists())
-    return [
-        "GPU" if on_gpu else "CPU",
-        *sorted(set(re.findall(r"(?m)^(?:model name|flags|Features|Model|NVRM).*", text))),
-    ]
+    return ["GPU" if on_gpu else "CPU", *system.describe_processors(gpus=on_gpu)]

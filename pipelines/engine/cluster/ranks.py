@@ -5,15 +5,15 @@ environment variables that torchrun would set.
 """
 
 import contextlib
-import fcntl
 import os
 import signal
 import socket
-import struct
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
+
+import psutil
 
 from pipelines.engine import ray_pool
 from pipelines.export import viewer
@@ -23,9 +23,6 @@ from train import loop
 from train.config import TrainRecipe
 from train.loop import Outcome
 from train.request import Command
-
-_SIOCGIFADDR = 0x8915
-"""Linux's ioctl request for the address of a network interface."""
 
 
 class _Rank:
@@ -69,12 +66,9 @@ def _own_address() -> str:
 
 def _interface(address: str) -> str | None:
     """The network interface with this address. Gloo would take the one of the machine's name, which is often 127.0.1.1."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
-        for _, name in socket.if_nameindex():
-            with contextlib.suppress(OSError):
-                answer = fcntl.ioctl(any_socket, _SIOCGIFADDR, struct.pack("256s", name.encode()))
-                if socket.inet_ntoa(answer[20:24]) == address:
-                    return name
+    for name, entries in psutil.net_if_addrs().items():
+        if any(entry.address == address for entry in entries):
+            return name
     return None
 
 

@@ -4,7 +4,6 @@ Request and answer lie in the worker's mailbox, a file in memory that both proce
 two guards, which let one worker in at a time and so know whose clip the network process works on.
 """
 
-import ctypes
 import os
 import pickle
 import threading
@@ -15,6 +14,7 @@ from multiprocessing.connection import Connection
 from typing import Any
 
 from pipelines.engine.tasks import Call, Done
+from shared.process import system
 from shared.process.clock import Clock
 
 KEPT_BYTES = 16 << 20
@@ -87,12 +87,8 @@ class CallerClock(Clock):
 
 
 def new_mailbox() -> int:
-    """The descriptor of an empty file in memory. Unlike /dev/shm, it is not limited to 64 MB in a container."""
-    libc = ctypes.CDLL(None, use_errno=True)  # some builds of Python lack `os.memfd_create`
-    if (mailbox := libc.memfd_create(b"mailbox", 0)) < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    os.set_inheritable(mailbox, False)
-    return mailbox
+    """The descriptor of an empty mailbox."""
+    return system.anonymous_file()
 
 
 def _put(mailbox: int, message: Any) -> None:

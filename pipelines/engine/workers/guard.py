@@ -11,7 +11,6 @@ import dataclasses
 import mmap
 import os
 import queue
-import re
 import signal
 import socket
 import subprocess
@@ -20,13 +19,12 @@ import tempfile
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from multiprocessing import connection
-from pathlib import Path
 from typing import Any
 
 from pipelines.engine.tasks import LOG_BYTES, TIME_LIMITS, Call, Done, Failure, Outcome, Task, Worker
 from pipelines.engine.workers import calls
 from shared import files
-from shared.process import heartbeat
+from shared.process import heartbeat, system
 from shared.process.limits import memory_gib
 
 _POLL_S = 0.25
@@ -202,7 +200,7 @@ class Guard:
         """Sends a message to the process and returns its answer, or the reason why there is none."""
         self._log_start = self._log.seek(0, os.SEEK_END)
         self._signs[heartbeat.WAITS] = 0
-        oom_kills, waited_s, step = _count_oom_kills(), 0.0, self._signs[heartbeat.MOVES]
+        oom_kills, waited_s, step = system.count_oom_kills(), 0.0, self._signs[heartbeat.MOVES]
         try:
             self._pipe.send(message)
             while not self.closing:
@@ -256,7 +254,7 @@ class Guard:
             process.wait(timeout=5)
         self._kill()
         status = process.returncode
-        if status == -signal.SIGKILL and _count_oom_kills() > oom_kills_before:
+        if status == -signal.SIGKILL and system.count_oom_kills() > oom_kills_before:
             filled_it = self._held_mib > _BLAMED_MEMORY_SHARE * memory_gib() * 1024
             reason = f"{name} was killed by the system, which had no memory left; it held {self._held_mib} MiB"
             return Failure(
@@ -287,17 +285,13 @@ class Guard:
     def _kill(self) -> None:
         process, self._process = self._process, None
         if process is not None:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
+            system.kill_group(process.pid)
             process.wait()
             files.sweep_scratch(process.pid)
 
     def _used_mib(self) -> int:
         assert self._process is not None
-        with contextlib.suppress(OSError, IndexError):  # the process is gone, or the system has no /proc
-            pages = int(Path(f"/proc/{self._process.pid}/statm").read_text().split()[1])
-            return pages * os.sysconf("SC_PAGE_SIZE") >> 20
-        return 0
+        return system.resident_bytes(self._process.pid) >> 20
 
 
 def _users_python_path() -> str:
@@ -309,12 +303,3 @@ def _users_python_path() -> str:
 def describe_machine() -> dict[str, Any]:
     """Name and memory of the machine where this process runs."""
     return {"node": socket.gethostname(), "memory_gib": memory_gib()}
-
-
-def _count_oom_kills() -> int:
-    """Counts the processes that the system has killed so far because it had no memory left."""
-    count = 0
-    for file in ("/proc/vmstat", "/sys/fs/cgroup/memory.events"):
-        with contextlib.suppress(OSError):
-            count += sum(map(int, re.findall(r"^oom_kill (\d+)", Path(file).read_text(), re.M)))
-    return count

@@ -4,9 +4,10 @@ By default every large array gets fresh pages, which the kernel must map and cle
 """
 
 import contextlib
-import ctypes
 import gc
 from collections.abc import Iterator
+
+from shared.process import system
 
 _M_TRIM_THRESHOLD, _M_MMAP_MAX = -1, -4
 _NEVER = -1
@@ -14,15 +15,17 @@ _NEVER = -1
 
 def keep() -> None:
     """Makes freed memory stay with this process until `release`."""
-    if hasattr(libc := ctypes.CDLL(None), "malloc_trim"):
-        libc.mallopt(_M_MMAP_MAX, 0)
-        libc.mallopt(_M_TRIM_THRESHOLD, _NEVER)
+    mallopt = system.c_function("mallopt")
+    if mallopt is not None:
+        mallopt(_M_MMAP_MAX, 0)
+        mallopt(_M_TRIM_THRESHOLD, _NEVER)
 
 
 def release() -> None:
     """Gives the free memory back to the system."""
-    if hasattr(libc := ctypes.CDLL(None), "malloc_trim"):
-        libc.malloc_trim(0)
+    malloc_trim = system.c_function("malloc_trim")
+    if malloc_trim is not None:
+        malloc_trim(0)
 
 
 @contextlib.contextmanager

@@ -1,13 +1,11 @@
 """The worker process: runs tasks for its guard until the pipe closes. An exception becomes an answer and does not end it."""
 
 import contextlib
-import ctypes
 import errno
 import gc
 import importlib
 import mmap
 import os
-import signal
 import sys
 import traceback
 from collections.abc import Callable
@@ -19,9 +17,8 @@ from pipelines.engine.tasks import LOG_BYTES, Call, Done, Failure, Outcome, Task
 from pipelines.engine.workers import calls, heap
 from shared.errors import StorageError, is_refusal
 from shared.files import buckets
-from shared.process import heartbeat
+from shared.process import heartbeat, system
 
-_PR_SET_PDEATHSIG = 1
 _IDLE_S = 2.0
 """The idle time, in seconds, after which the process gives its free memory back to the system."""
 _BROKEN_DEVICE = "AcceleratorError"
@@ -83,15 +80,8 @@ def _explain(error: Exception) -> Failure:
     return Failure(kind=kind, message=f"{type(error).__name__}: {text}", log=log)
 
 
-def _die_with(parent: int) -> None:
-    """Makes the system kill this process when its guard ends, even while it hangs."""
-    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-    if os.getppid() != parent:
-        os._exit(1)
-
-
 if __name__ == "__main__":
-    _die_with(int(sys.argv[1]))
+    system.die_with(int(sys.argv[1]))
     heap.keep()
     # this process has read its own path; an external model that inherited it would import worldreel's torch
     os.environ["PYTHONPATH"] = sys.argv[4]

@@ -60,6 +60,7 @@ def guard() -> Iterator[Guard]:
         ("device_a", 60.0, "crash", "exit status 1", "illegal memory access"),
     ],
 )
+@pytest.mark.slow
 def test_a_clip_is_blamed_for_errors_crashes_hangs_and_memory(
     guard: Guard, name: str, timeout_s: float, kind: str, message: str, log: str
 ) -> None:
@@ -82,7 +83,7 @@ def test_a_worker_that_the_system_ends_for_memory_is_at_fault_only_if_it_filled_
     guard: Guard, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     counts = iter(range(100))
-    monkeypatch.setattr(guards, "_count_oom_kills", lambda: next(counts))
+    monkeypatch.setattr(guards.system, "count_oom_kills", lambda: next(counts))
     assert _kind(guard.run(_task("kill_a"))) == "no memory left"
     monkeypatch.setattr(guards, "memory_gib", lambda: 1e-3)
     assert _kind(guard.run(_task("late_a"))) == "out of memory"
@@ -104,6 +105,7 @@ def test_a_worker_that_is_killed_while_it_starts_tried_no_task(monkeypatch: pyte
 
 
 @pytest.mark.parametrize("name", ["storage_a", "step_a"])
+@pytest.mark.slow
 def test_waiting_for_storage_and_making_progress_are_no_hang(guard: Guard, name: str) -> None:
     assert isinstance(guard.run(_task(name, timeout_s=1.0)), Done)  # takes two seconds
 
@@ -154,6 +156,7 @@ def test_a_worker_may_cut_before_it_loads_its_models() -> None:
         ({"hang": True}, "timeout", "loading made no progress for 3 s (fleet.start_timeout_s)"),
     ],
 )
+@pytest.mark.slow
 def test_a_worker_that_cannot_load_says_so(arguments: dict[str, Any], kind: str, message: str) -> None:
     guard = Guard(_worker(arguments=arguments, start_timeout_s=3.0 if "hang" in arguments else 900.0))
     outcome = guard.run(_task("fine"))
@@ -191,6 +194,7 @@ def test_the_users_files_are_never_imported(tmp_path: Path, monkeypatch: pytest.
         guard.close()
 
 
+@pytest.mark.slow
 def test_a_worker_reuses_the_memory_of_earlier_clips_and_gives_it_back_when_idle() -> None:
     guard = Guard(_worker())
     try:

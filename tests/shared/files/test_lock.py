@@ -80,6 +80,7 @@ def test_the_lock_of_a_killed_process_is_free_at_once(folder: str, monkeypatch: 
 _ELSEWHERE = {"host": "other", "pid": 7, "machine": "another", "began": "1", "holds": True, "heartbeats": 1}
 
 
+@pytest.mark.slow
 def test_in_a_bucket_another_machine_is_known_by_its_heartbeats(bucket: str) -> None:
     uri, over = f"{bucket}/out/lock.other", threading.Event()
 
@@ -120,6 +121,7 @@ def test_in_a_bucket_a_lock_may_go_while_another_writer_reads_it(bucket: str) ->
         reading.read()
 
 
+@pytest.mark.slow
 def test_of_writers_that_start_at_once_one_at_most_works(folder: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lock, "STALE_SECONDS", 30.0)
     gate, over, inside = threading.Barrier(3), threading.Barrier(4), list[int]()

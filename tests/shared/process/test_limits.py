@@ -1,13 +1,11 @@
 """The cores and the memory of a process on a machine of 128 cores and 1024 GiB."""
 
 import os
-import sys
 from pathlib import Path
 
 import pytest
 
 from shared.process import limits
-from tests.support.command import refusal
 
 GIB = 2**30
 V1 = "4:memory:/job\n2:cpu,cpuacct:/job\n0::/\n"
@@ -48,14 +46,8 @@ def test_the_tightest_limit_counts(
         (tmp_path / name).write_text(str(value))
     monkeypatch.setattr(limits, "OWN_CGROUPS", tmp_path / "own")
     monkeypatch.setattr(limits, "CGROUP_ROOT", tmp_path)
-    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(128)))
-    monkeypatch.setattr(os, "sysconf", {"SC_PAGE_SIZE": GIB, "SC_PHYS_PAGES": 1024}.get)
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(128)), raising=False)
+    monkeypatch.setattr(limits.system, "total_memory_bytes", lambda: 1024 * GIB)
     for name in ("CPUS_ON_NODE", "MEM_PER_NODE", "MEM_PER_CPU"):
         monkeypatch.setenv(f"SLURM_{name}", slurm.get(name, ""))
     assert (limits.num_cores(), limits.memory_gib()) == expected
-
-
-def test_another_system_gets_a_sentence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sys, "platform", "darwin")
-    assert "this system is darwin, but worldreel needs Linux" in refusal("annotate", tmp_path, tmp_path / "out")
-    assert not any(tmp_path.iterdir())

@@ -142,6 +142,7 @@ def digests(folder: Path) -> dict[str, str]:
     return {path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in folder.iterdir()}
 
 
+@pytest.mark.slow
 def test_the_same_clips_make_the_same_bytes(make_clip: MakeClip, tmp_path: Path) -> None:
     code = (
         "import sys, runpy; from shared import shards;"
@@ -168,6 +169,7 @@ def test_the_tar_is_ustar_without_times_or_owners(make_clip: MakeClip, tmp_path:
     assert [info.name for info in members if info.name.endswith(".json")] == ["b0.json", "a0.json"]
 
 
+@pytest.mark.slow
 def test_webdataset_alone_iterates_them(make_clip: MakeClip, tmp_path: Path) -> None:
     shards.write_shard(tmp_path, "s-000000", [item(make_clip("b0")), item(make_clip("a0"))])
     code = (

@@ -128,7 +128,7 @@ def test_interlaced_frames_are_deinterlaced(is_flagged: bool, tmp_path: Path) ->
 
     options = {"flags": "+ildct+ilme"} if is_flagged else {}
     path = tmp_path / "tv.mpg"
-    videos.write(path, map(woven, range(8)), codec="mpeg2video", fps=25, options={**options, "qscale": "2"})
+    videos.write(path, map(woven, range(8)), codec="mpeg2video", fps=25, options={**options, "qmin": "2", "qmax": "2"})
     found, small = video.probe(str(path)), []
     scanned = video.scan(found, small.append)
     _, rgb = list(video.frames(found))[4]

@@ -1,0 +1,172 @@
+"""The calls that differ between operating systems. Each uses what Linux offers, and otherwise the nearest portable way.
+
+Commands run on Linux and macOS. On Windows, clips can only be read.
+"""
+
+import contextlib
+import ctypes
+import errno
+import os
+import platform
+import re
+import signal
+import socket
+import sys
+import tempfile
+import threading
+import time
+from pathlib import Path
+from typing import Any
+
+import psutil
+
+from shared.errors import InputError
+
+PROC = Path("/proc")
+SYS = Path("/sys")
+_PR_SET_PDEATHSIG = 1
+_PARENT_POLL_S = 0.25
+_seek_lock = threading.Lock()
+
+
+def check_supported() -> None:
+    """Raises InputError on Windows."""
+    if sys.platform == "win32":
+        raise InputError(
+            "this system is Windows, where only `read_clips` and `ClipDataset` work; run everything else in WSL 2 (`wsl --install`)"
+        )
+
+
+def c_function(name: str) -> Any:
+    """A function of the C library, or None if this system lacks it."""
+    return getattr(ctypes.CDLL(None, use_errno=True), name, None)
+
+
+def read_kernel_file(path: Path) -> str:
+    """The text of a file below `PROC` or `SYS`; empty if this system lacks it."""
+    try:
+        return path.read_text()
+    except OSError:
+        return ""
+
+
+def visible_cores() -> int:
+    """The number of cores on which this process may be scheduled."""
+    if hasattr(os, "sched_getaffinity"):
+        return len(os.sched_getaffinity(0))  # pyright: ignore[reportAttributeAccessIssue]
+    return os.cpu_count() or 1
+
+
+def running_threads() -> int:
+    """The number of threads on this machine that want a core at this moment; 0 if the system does not tell."""
+    load = read_kernel_file(PROC / "loadavg").split()
+    return int(load[3].partition("/")[0]) if load else 0
+
+
+def describe_processors(*, gpus: bool) -> list[str]:
+    """The models and features of this machine's CPUs, or the models and the driver of its GPUs."""
+    driver = PROC / "driver" / "nvidia"
+    paths = [driver / "version", *driver.glob("gpus/*/information")] if gpus else [PROC / "cpuinfo"]
+    text = "\n".join(read_kernel_file(path) for path in paths)
+    lines = re.findall(r"(?m)^(?:model name|flags|Features|Model|NVRM).*", text)
+    return sorted(set(lines)) or [platform.machine()]
+
+
+def total_memory_bytes() -> int:
+    return psutil.virtual_memory().total
+
+
+def resident_bytes(pid: int) -> int:
+    """The memory that a process holds; 0 if it has ended."""
+    try:
+        return psutil.Process(pid).memory_info().rss
+    except psutil.Error:
+        return 0
+
+
+def count_oom_kills() -> int:
+    """Counts the processes that Linux has killed so far because it had no memory left."""
+    text = read_kernel_file(PROC / "vmstat") + read_kernel_file(SYS / "fs/cgroup/memory.events")
+    return sum(int(count) for count in re.findall(r"^oom_kill (\d+)", text, re.M))
+
+
+def machine_id() -> str:
+    """A name that processes share only if they see the same process IDs: one machine or container, since its last boot."""
+    try:
+        boot = (PROC / "sys/kernel/random/boot_id").read_text().strip()
+        return boot + os.readlink(PROC / "self/ns/pid")
+    except OSError:
+        return f"{socket.gethostname()}-{psutil.boot_time()}"
+
+
+def start_time(pid: int) -> str:
+    """When a process began, which tells it from a later one with its ID; empty if it has ended."""
+    # Linux counts ticks since the boot. Unlike psutil's time, they stay the same when the clock is set.
+    facts = read_kernel_file(PROC / str(pid) / "stat").rpartition(")")[2].split()
+    if facts:
+        return "" if facts[0] == "Z" else facts[19]
+    try:
+        process = psutil.Process(pid)
+        return "" if process.status() == psutil.STATUS_ZOMBIE else str(process.create_time())
+    except psutil.Error:
+        return ""
+
+
+def die_with(parent: int) -> None:
+    """Ends this process when its parent ends. Only Linux can do so while native code holds the interpreter lock."""
+    prctl = c_function("prctl")
+    if prctl is None:
+        threading.Thread(target=_exit_after, args=(parent,), daemon=True).start()
+        return
+    prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    if os.getppid() != parent:
+        os._exit(1)
+
+
+def _exit_after(parent: int) -> None:
+    while os.getppid() == parent:
+        time.sleep(_PARENT_POLL_S)
+    os._exit(1)
+
+
+def kill_group(leader: int) -> None:
+    """Kills what is left of a child's process group."""
+    with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS denies it if only zombies are left
+        os.killpg(leader, signal.SIGKILL)
+
+
+def anonymous_file() -> int:
+    """The descriptor of an empty file without a name. Linux keeps it in memory, without a container's limit on /dev/shm."""
+    memfd_create = c_function("memfd_create")  # some builds of Python lack `os.memfd_create`
+    if memfd_create is None:
+        with tempfile.TemporaryFile() as file:
+            return os.dup(file.fileno())
+    descriptor = memfd_create(b"worldreel", 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    os.set_inheritable(descriptor, False)
+    return descriptor
+
+
+def open_to_read(path: str) -> int:
+    """The descriptor of a file, for `read_at`. Windows would translate line endings by default."""
+    return os.open(path, os.O_RDONLY | getattr(os, "O_BINARY", 0))
+
+
+def read_at(descriptor: int, length: int, offset: int) -> bytes:
+    """Reads up to `length` bytes at an offset. Threads may share the descriptor."""
+    if hasattr(os, "pread"):
+        return os.pread(descriptor, length, offset)
+    with _seek_lock:
+        os.lseek(descriptor, offset, os.SEEK_SET)
+        return os.read(descriptor, length)
+
+
+def try_lock(descriptor: int, *, shared: bool) -> None:
+    """Takes a `flock`. Raises BlockingIOError if another process holds it, and another OSError if there are no such locks."""
+    try:
+        import fcntl
+    except ImportError:
+        raise OSError(errno.ENOSYS, "this system has no flock") from None
+    kind = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
+    fcntl.flock(descriptor, kind | fcntl.LOCK_NB)

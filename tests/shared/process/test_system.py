@@ -1,0 +1,81 @@
+"""With the calls that only Linux has hidden, commands run as on macOS, and clips are read as on Windows."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from shared.process import system
+from tests.support.command import refusal
+
+PRELUDE = f"import os, sys, time, worldreel, {system.__name__} as system\n"
+
+
+def run_on(name: str, folder: Path, code: str, *arguments: str | Path) -> str:
+    """Runs Python code as on another system, and so all processes that it starts. Returns what they print."""
+    shutil.copy(Path(__file__).with_name("other_system.py"), folder / "sitecustomize.py")
+    path = os.pathsep.join([str(folder), *sys.path])
+    environment = os.environ | {"PRETENDED_SYSTEM": name, "PYTHONPATH": path}
+    command = [sys.executable, "-c", PRELUDE + code, *arguments]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    assert "sitecustomize" not in done.stderr
+    return done.stdout.strip()
+
+
+def tars(out: Path) -> list[bytes]:
+    return [path.read_bytes() for path in sorted(out.glob("shards/*.tar"))]
+
+
+@pytest.mark.slow
+def test_macos_annotates_to_the_same_bytes_and_curates(annotated: Path, tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    recipe = annotated / "data" / "recipe.yaml"
+    run_on("macos", tmp_path, "worldreel.main()", "annotate", annotated / "videos", out, "--recipe", recipe)
+    assert tars(out) == tars(annotated / "data")
+    run_on("macos", tmp_path, "worldreel.main()", "curate", out, "--set=keep=flag")
+    assert (out / "selection.parquet").exists()
+
+
+def test_a_child_ends_with_its_parent_on_macos(tmp_path: Path) -> None:
+    code = """
+parent = os.getpid()
+if os.fork() == 0:
+    print("began", flush=True)
+    system.die_with(parent)
+    time.sleep(60)
+    print("survived")
+"""
+    assert run_on("macos", tmp_path, code) == "began"
+
+
+def test_an_anonymous_file_holds_data_on_macos(tmp_path: Path) -> None:
+    code = "file = system.anonymous_file(); os.write(file, b'clip'); print(system.read_at(file, 3, 1))"
+    assert run_on("macos", tmp_path, code) == "b'lip'"
+
+
+def test_macos_tells_a_running_lock_holder_from_a_dead_one(tmp_path: Path) -> None:
+    machine, dead = run_on("macos", tmp_path, "print(system.machine_id(), os.getpid())").split()
+    code = f"print(system.machine_id(), bool(system.start_time({os.getpid()})), bool(system.start_time({dead})))"
+    assert run_on("macos", tmp_path, code) == f"{machine} True False"
+
+
+@pytest.mark.slow
+def test_windows_reads_clips(annotated: Path, tmp_path: Path) -> None:
+    out = shutil.copytree(annotated / "data", tmp_path / "out")
+    run_on("macos", tmp_path, "worldreel.main()", "curate", out, "--set=keep=flag")
+    code = """
+print([len(clip.rgb) for clip in worldreel.read_clips(sys.argv[1])])
+print(len(worldreel.ClipDataset(sys.argv[1], frames=5, size=(48, 64))[0]["rgb"]))
+"""
+    assert run_on("windows", tmp_path, code, out).splitlines() == ["[9, 9]", "5"]
+
+
+def test_commands_on_windows_point_to_wsl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(system, "sys", SimpleNamespace(platform="win32"))
+    assert "in WSL 2" in refusal("annotate", tmp_path, tmp_path / "out")
+    assert not any(tmp_path.iterdir())
