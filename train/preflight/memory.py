@@ -7,7 +7,6 @@ import torch
 from torch import Tensor, nn
 from torch._subclasses.fake_tensor import FakeTensorMode
 from torch.utils._python_dispatch import TorchDispatchMode
-from torch.utils._pytree import tree_leaves
 
 from train.config import DecoderConfig, Size, TrainRecipe
 from train.models import dpt, latents
@@ -84,14 +83,14 @@ def decoder_activation_bytes(
     saved = dict[int, Tensor]()
 
     def keep(tensor: Tensor) -> Tensor:
-        return saved.setdefault(tensor.untyped_storage()._cdata, tensor)
+        return saved.setdefault(id(tensor.untyped_storage()), tensor)
 
     with FakeTensorMode(), torch.autocast("cpu", torch.bfloat16):
         decoder, latent = dpt.example(config, size, channels, cell)
         parallel.checkpoint_activations(decoder, checkpointing)
         with torch.autograd.graph.saved_tensors_hooks(keep, lambda tensor: tensor):
             decoder(latent)
-        weights = {parameter.untyped_storage()._cdata for parameter in decoder.parameters()}
+        weights = {id(parameter.untyped_storage()) for parameter in decoder.parameters()}
         return float(sum(tensor.untyped_storage().nbytes() for key, tensor in saved.items() if key not in weights))
 
 
@@ -163,12 +162,13 @@ class Peak(TorchDispatchMode):
         made = function(*args, **(kwargs or {}))
         if function.is_view:  # of a weight, for example, which is counted elsewhere
             return made
-        for tensor in tree_leaves(made):
-            if isinstance(tensor, Tensor) and (storage := tensor.untyped_storage())._cdata not in self._alive:
-                self._alive.add(storage._cdata)
+        outputs = made if isinstance(made, tuple | list) else [made]
+        for tensor in outputs:
+            if isinstance(tensor, Tensor) and id(storage := tensor.untyped_storage()) not in self._alive:
+                self._alive.add(id(storage))
                 self._now += storage.nbytes()
                 self.most = max(self.most, self._now)
-                weakref.finalize(storage, self._remove, storage._cdata, storage.nbytes())
+                weakref.finalize(storage, self._remove, id(storage), storage.nbytes())
         return made
 
     def _remove(self, key: int, num_bytes: int) -> None:

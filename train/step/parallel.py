@@ -244,7 +244,7 @@ def _compile_blocks(transformer: nn.Module) -> None:
     Activation checkpointing lies inside the compiled part: from outside it could not choose single operators. The decoder is not
     compiled: its many small parts would take minutes, for a twentieth of the work.
     """
-    torch._dynamo.config.recompile_limit = max(torch._dynamo.config.recompile_limit, MAX_GRAPHS)
+    torch.compiler.config.recompile_limit = max(torch.compiler.config.recompile_limit, MAX_GRAPHS)
     for block in blocks(transformer):
         block.forward = torch.compile(block.forward, dynamic=False)
 
@@ -277,8 +277,19 @@ def _shard(module: nn.Module, config: Parallel, world: World) -> None:
         _register_vae_methods(module)
     # FSDP2 takes the precision of gradients from the weights that are trainable at its first forward pass. If that came while an
     # earlier stage has the module frozen, as in a preview of a resumed run, its later backward passes would fail.
-    sharded: Any = module.requires_grad_(True)
-    sharded._get_fsdp_state()._lazy_init()
+    module.requires_grad_(True)
+    _initialize_sharding(module)
+
+
+def _initialize_sharding(module: Any) -> None:
+    """Does now what FSDP2 does before a first forward pass. The public way costs a gathering of all weights."""
+    try:
+        module._get_fsdp_state()._lazy_init()
+    except (AttributeError, TypeError):
+        for part in module.modules():
+            if isinstance(part, FSDPModule):
+                part.unshard()
+                part.reshard()
 
 
 def _register_vae_methods(vae: Any) -> None:
@@ -428,7 +439,9 @@ def clip(parameters: Iterable[nn.Parameter], largest: float) -> Tensor:
     shards = [local(gradient) for gradient in gradients]
     summed = [Partial() if placement.is_shard() else placement for placement in first.placements]
     norm = DTensor.from_local(nn.utils.get_total_norm(shards) ** 2, first.device_mesh, summed).full_tensor().sqrt()
-    torch._foreach_mul_(shards, (largest / (norm + 1e-6)).clamp(max=1).to(shards[0].device))
+    factor = (largest / (norm + 1e-6)).clamp(max=1).to(shards[0].device)
+    for shard in shards:
+        shard.mul_(factor)
     return norm
 
 

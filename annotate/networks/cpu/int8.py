@@ -4,10 +4,14 @@ Nothing is calibrated: weights have a scale for each output channel, and inputs 
 image. So the result for a frame does not depend on the other frames of its batch. Inputs and outputs stay float32.
 """
 
+from functools import cache
+
 import torch
 import torch.nn.functional as F
 from jaxtyping import Float32, Int8, UInt8
 from torch import Tensor, nn
+
+from annotate.networks.cpu import self_test
 
 MAX_WEIGHT, MAX_INPUT = 64, 255
 """The largest quantized weight and input. A CPU without VNNI adds two products in 16 bits, which these cannot overflow."""
@@ -16,9 +20,18 @@ MIN_CHANNELS = 64
 
 
 def is_fast() -> bool:
-    """Whether oneDNN has 8-bit kernels for this CPU. On others, such as Arm, networks stay float32."""
+    """Whether oneDNN has working 8-bit kernels for this CPU. On others, such as Arm, networks stay float32."""
     has_vectors = torch.backends.cpu.get_cpu_capability() in ("AVX2", "AVX512")
-    return has_vectors and torch.backends.mkldnn.is_available()
+    return has_vectors and torch.backends.mkldnn.is_available() and _kernels_work()
+
+
+@cache
+def _kernels_work() -> bool:
+    linear = nn.Linear(MIN_CHANNELS, MIN_CHANNELS, device="meta")
+    if not self_test.agrees(Linear, linear, (8, MIN_CHANNELS), tolerance=0.05):
+        return False
+    convolution = nn.Conv2d(MIN_CHANNELS, MIN_CHANNELS, 3, padding=1, device="meta")
+    return self_test.agrees(Conv2d, convolution, (1, MIN_CHANNELS, 8, 8), tolerance=0.05)
 
 
 def precision_on(device: str) -> str:

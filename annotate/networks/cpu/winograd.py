@@ -1,17 +1,30 @@
-"""3x3 convolutions in float32 by Winograd's algorithm (arXiv 1509.09308), from the NNPACK that is part of torch."""
+"""3x3 convolutions in float32 by Winograd's algorithm (arXiv 1509.09308), from the NNPACK that some releases of torch have."""
+
+from functools import cache
 
 import torch
 import torch.nn.functional as F
 from jaxtyping import Float32
 from torch import Tensor, nn
 
+from annotate.networks.cpu import self_test
+
 MIN_CHANNELS = 64
 """The fewest channels of a convolution that is converted. With fewer, transforming the tiles costs more than it saves."""
 
 
 def is_fast() -> bool:
-    """Whether Winograd's algorithm beats oneDNN on this CPU. NNPACK has no kernels for AVX-512."""
-    return torch.backends.cpu.get_cpu_capability() == "AVX2" and torch.backends.nnpack.is_available()
+    """Whether Winograd's algorithm works and beats oneDNN on this CPU. NNPACK has no kernels for AVX-512."""
+    return torch.backends.cpu.get_cpu_capability() == "AVX2" and _kernels_work()
+
+
+@cache
+def _kernels_work() -> bool:
+    nnpack = getattr(torch.backends, "nnpack", None)
+    if nnpack is None or not nnpack.is_available():  # this also initializes NNPACK
+        return False
+    layer = nn.Conv2d(MIN_CHANNELS, MIN_CHANNELS, 3, padding=1, padding_mode="replicate", device="meta")
+    return self_test.agrees(Conv2d, layer, (1, MIN_CHANNELS, 8, 8), tolerance=1e-3)
 
 
 def convert(*nets: nn.Module) -> None:

@@ -13,7 +13,7 @@ from torch import Tensor, nn
 from annotate.depth.transformers import Loaded, Transformers
 from annotate.flow.dis import Dis
 from annotate.instances.segmenter import Segmenter
-from annotate.networks.cpu import idle_cores, int8, zoedepth
+from annotate.networks.cpu import idle_cores, int8, winograd, zoedepth
 from annotate.networks.detr import Detr
 from annotate.networks.sam2 import Sam2
 from tests.support import scene
@@ -65,6 +65,7 @@ def test_the_largest_products_do_not_overflow(name: str) -> None:
 
 
 @torch.no_grad()
+@pytest.mark.slow
 def test_the_tuned_detector_computes_the_same_features() -> None:
     with torch.device("meta"):
         net = Detr().eval()
@@ -134,9 +135,9 @@ def test_only_cores_that_nothing_else_wants_are_free(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, running: int | None, free: int
 ) -> None:
     monkeypatch.setattr(idle_cores.limits, "num_cores", lambda: 4)
-    monkeypatch.setattr(idle_cores, "LOAD", tmp_path / "loadavg")
+    monkeypatch.setattr(idle_cores.system, "PROC", tmp_path)
     if running is not None:
-        idle_cores.LOAD.write_text(f"0.20 0.18 0.12 {running}/80 11206\n")
+        (tmp_path / "loadavg").write_text(f"0.20 0.18 0.12 {running}/80 11206\n")
     assert idle_cores.free_cores() == free
 
 
@@ -150,3 +151,31 @@ def test_frames_run_side_by_side_on_a_cpu_only(monkeypatch: pytest.MonkeyPatch) 
 
     assert idle_cores.map_frames(meet, [3, 1, 4, 2], on_cpu=True) == [3, 1, 4, 2]
     assert set(idle_cores.map_frames(lambda _: threading.get_ident(), [0, 1], on_cpu=False)) == {threading.get_ident()}
+
+
+@pytest.mark.skipif(torch.backends.cpu.get_cpu_capability() not in ("AVX2", "AVX512"), reason="needs an x86 CPU")
+def test_working_int8_kernels_are_used() -> None:
+    assert int8.is_fast()
+
+
+@pytest.mark.skipif(not torch.backends.nnpack.is_available(), reason="this torch has no NNPACK")
+def test_a_working_winograd_kernel_passes_its_check() -> None:
+    assert winograd._kernels_work()
+
+
+@pytest.mark.parametrize("fault", ["removed", "wrong"])
+@pytest.mark.parametrize(
+    ("tuning", "owner", "name"),
+    [
+        (int8, torch.ops.onednn, "qlinear_pointwise"),
+        (int8, torch.ops.onednn, "qconv_pointwise"),
+        (winograd, torch, "_nnpack_spatial_convolution"),
+    ],
+    ids=["linear", "convolution", "winograd"],
+)
+def test_a_private_kernel_that_has_changed_is_not_used(monkeypatch, tuning, owner, name, fault) -> None:
+    kernel = getattr(owner, name)
+    monkeypatch.setattr(owner, name, None if fault == "removed" else lambda *arguments: 2 * kernel(*arguments))
+    monkeypatch.setattr(torch.backends.cpu, "get_cpu_capability", lambda: "AVX2")
+    monkeypatch.setattr(tuning, "_kernels_work", tuning._kernels_work.__wrapped__)
+    assert not tuning.is_fast()

@@ -1,0 +1,28 @@
+"""Checks a layer that calls private functions of torch, which any release may change or remove."""
+
+from collections.abc import Callable
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+
+def agrees(convert: Callable[[Any], nn.Module], layer: nn.Module, shape: tuple[int, ...], tolerance: float) -> bool:
+    """Whether `convert(layer)` runs on an input of this shape, and gives the layer's output within a relative tolerance.
+
+    The layer is on the device `meta`. It gets its weights here, so that the global random generator is left alone.
+    """
+    generator = torch.Generator().manual_seed(0)
+
+    def draw(size: tuple[int, ...]) -> Tensor:
+        return torch.randn(size, generator=generator, dtype=torch.float32)
+
+    with torch.device("cpu"), torch.no_grad(), torch.autocast("cpu", enabled=False):
+        layer.load_state_dict({name: draw(weight.shape) for name, weight in layer.named_parameters()}, assign=True)
+        example = draw(shape)
+        expected = layer(example)
+        try:
+            error = convert(layer)(example) - expected
+        except (AttributeError, RuntimeError, TypeError):
+            return False
+        return bool(error.norm() <= tolerance * expected.norm())
