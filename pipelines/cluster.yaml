@@ -2,7 +2,7 @@
 #
 # From the root of this checkout, which is copied to the machines:
 #
-#     pip install '.[cluster]' boto3
+#     pip install --constraint constraints/cpu.txt '.[cluster]' boto3
 #     ray up pipelines/cluster.yaml
 #     # once for an account: the head may look up the ID of the workers' image
 #     aws iam put-role-policy --role-name ray-autoscaler-v1 --policy-name find-images --policy-document '{"Version": "2012-10-17",
@@ -52,11 +52,11 @@ head_node_type: head
 file_mounts:
   ~/worldreel: .
 
-rsync_exclude: [".venv", ".git", "/demo", "out"]
+rsync_exclude: [".venv*", ".git", "/demo", "out"]
 
 setup_commands:
   - sudo apt-get -o DPkg::Lock::Timeout=600 update && sudo apt-get -o DPkg::Lock::Timeout=600 install --yes python3-venv
-  - cd ~/worldreel && python3 -m venv .venv && .venv/bin/pip install --quiet --editable '.[cluster]' boto3
+  - cd ~/worldreel && python3 -m venv .venv && .venv/bin/pip install --quiet --constraint constraints/cpu.txt --editable '.[cluster]' boto3
   # `ray down` and `ray exec` look for it in PATH
   - sudo ln --symbolic --force ~/worldreel/.venv/bin/ray /usr/local/bin/ray
   # `paper` asks to accept a licence first: add --set depth.accept_licence=true

@@ -2,9 +2,7 @@
 #
 # The image holds worldreel and the weights of the recipe. Build it from this checkout, and put its name below:
 #
-#     FROM rayproject/ray:2.61.0-py312-gpu
-#     COPY --chown=ray . worldreel
-#     RUN pip install --editable './worldreel[cluster]' && worldreel tools weights fetch --recipe open
+#     docker build --tag registry.example.com/worldreel:latest .
 #
 # Its torch needs NVIDIA driver 580 or newer on the nodes.
 #

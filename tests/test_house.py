@@ -16,7 +16,7 @@ HEAVY = ("torch", "ray", "cv2", "numpy", "diffusers", "pydantic", "pyarrow")
 
 @pytest.mark.parametrize("name", PACKAGES)
 def test_packages_resolve_to_this_checkout(name):
-    assert Path(importlib.import_module(name).__file__).resolve().parent == ROOT / name
+    assert Path(importlib.import_module(name).__file__).resolve().parent == (ROOT / name).resolve()
 
 
 def test_the_lowest_versions_are_those_that_are_promised():

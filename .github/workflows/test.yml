@@ -3,15 +3,27 @@ on:
   push: {branches: [main]}
   pull_request:
 jobs:
-  test:
+  linux:
     runs-on: ubuntu-latest
-    timeout-minutes: 45
-    env:
-      PIP_EXTRA_INDEX_URL: https://download.pytorch.org/whl/cpu
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14"]
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
-        with: {python-version: "3.11", cache: pip, cache-dependency-path: pyproject.toml}
+        with: {python-version: "${{ matrix.python }}", cache: pip, cache-dependency-path: constraints/cpu.txt}
       - run: make test
       - run: make test-slow
       - run: make docs
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with: {python-version: "3.12", cache: pip, cache-dependency-path: constraints/cpu.txt}
+      # Many other tests watch their processes through Linux's /proc.
+      - run: make test-one PACKAGE=shared/process
+      - run: make demo

@@ -50,6 +50,16 @@ def test_the_autoscaler_on_kubernetes_understands_the_cluster():
         assert group["template"]["spec"]["containers"][0]["envFrom"] == [{"secretRef": {"name": "buckets"}}]
 
 
+def test_the_clusters_install_the_locked_versions():
+    root = PIPELINES.parent
+    for file in (PIPELINES / "cluster.yaml", root / "Dockerfile"):
+        installations = re.findall("pip install .*", file.read_text())
+        assert installations
+        assert all("constraints/cpu.txt" in line for line in installations)
+    version = yaml.safe_load((PIPELINES / "kuberay.yaml").read_text())["spec"]["rayVersion"]
+    assert f"ray=={version}" in (root / "constraints/cpu.txt").read_text().splitlines()
+
+
 @pytest.mark.release
 @pytest.mark.filterwarnings("default")
 def test_ray_prepares_the_account_and_starts_both_types_of_machine(tmp_path, monkeypatch):

@@ -1,0 +1,86 @@
+"""The first steps of an installation, which `make` runs. It needs only the standard library, and starts on any Python 3.6 or newer.
+
+python3 constraints/install.py venv FOLDER             creates a virtual environment, if this Python is supported
+FOLDER/bin/python constraints/install.py torch INDEX   installs the locked torch, in the build that suits this machine
+"""
+
+import importlib.util
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+OLDEST_PYTHON = (3, 11)
+NEWEST_PYTHON = (3, 14)
+LOCK = Path(__file__).with_name("cpu.txt")
+PCI_DEVICES = Path("/sys/bus/pci/devices")
+# What torch's default build, with CUDA 13, needs.
+MIN_DRIVER = 580
+MIN_COMPUTE_CAPABILITY = 7.5
+
+
+def create_venv(folder: str) -> None:
+    version = sys.version_info[:2]
+    if not OLDEST_PYTHON <= version <= NEWEST_PYTHON:
+        sys.exit(
+            f"{sys.executable} is Python {dotted(version)}, expected {dotted(OLDEST_PYTHON)} to {dotted(NEWEST_PYTHON)}; "
+            "name another, as in `make demo PYTHON=python3.12`"
+        )
+    if not all(importlib.util.find_spec(name) for name in ("venv", "ensurepip")):
+        sys.exit(
+            f"{sys.executable} cannot create virtual environments; "
+            f"on Debian or Ubuntu, run `sudo apt install python{dotted(version)}-venv`"
+        )
+    sys.exit(subprocess.call([sys.executable, "-m", "venv", folder]))
+
+
+def dotted(version: "tuple[int, int]") -> str:
+    return f"{version[0]}.{version[1]}"
+
+
+def install_torch(index: str) -> None:
+    """Installs a special build of torch if this machine needs one. The default build comes with the other dependencies.
+
+    `index` has a package index for each build below it. It is asked only if pip's own sources lack the build, and may be empty.
+    """
+    build = choose_build()
+    if build == "default":
+        return
+    (locked,) = re.findall(r"^torch==\S+", LOCK.read_text(), re.M)
+    requirement = f"{locked}+{build}"
+    if try_install(requirement):
+        return
+    if index and try_install(requirement, "--index-url", f"{index.rstrip('/')}/{build}"):
+        return
+    missing = f"{requirement} could not be installed from pip's sources or from TORCH_INDEX ({index or 'empty'})"
+    if build != "cpu":
+        sys.exit(f"{missing}, and this GPU or its driver is too old for the default build; set TORCH_INDEX to a mirror")
+    print(f"{missing}; taking the default build, which runs on a CPU too but downloads 2.7 GB.", file=sys.stderr)
+
+
+def choose_build() -> str:
+    """`cpu`, `cu126` for an older NVIDIA card or driver, or `default`."""
+    if sys.platform != "linux":
+        return "default"  # it has no CUDA there
+    report = subprocess.getoutput("nvidia-smi --query-gpu=driver_version,compute_cap --format=csv,noheader")
+    cards = re.findall(r"^(\d+)\.[\d.]+, (\d+\.\d+)$", report, re.M)
+    for driver, capability in cards:
+        if int(driver) < MIN_DRIVER or float(capability) < MIN_COMPUTE_CAPABILITY:
+            return "cu126"
+    return "default" if cards or has_nvidia_device() else "cpu"
+
+
+def has_nvidia_device() -> bool:
+    """Finds a card even if its driver is not installed yet."""
+    return any(vendor.read_text().strip() == "0x10de" for vendor in PCI_DEVICES.glob("*/vendor"))
+
+
+def try_install(*arguments: str) -> bool:
+    command = [sys.executable, "-m", "pip", "install", "--no-deps", "--retries=2", *arguments]
+    return subprocess.run(command, capture_output=True).returncode == 0
+
+
+if __name__ == "__main__":
+    step, argument = sys.argv[1:]
+    steps = {"venv": create_venv, "torch": install_torch}
+    steps[step](argument)

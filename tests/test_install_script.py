@@ -1,0 +1,95 @@
+"""`constraints/install.py` checks Python and picks the build of torch, and the lock holds every dependency."""
+
+import importlib.util
+import os
+import sys
+import tomllib
+import venv
+import zipfile
+from pathlib import Path
+from types import ModuleType, SimpleNamespace
+
+import pip
+import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+ROOT = Path(__file__).resolve().parents[1]
+
+
+@pytest.fixture
+def script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
+    """The script on Linux without a GPU, in an empty environment whose pip knows only the index `own/cpu`."""
+    spec = importlib.util.spec_from_file_location("install", ROOT / "constraints/install.py")
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    venv.create(tmp_path / "venv", symlinks=True)
+    (packages,) = tmp_path.glob("venv/lib/*/site-packages")
+    (packages / "pip").symlink_to(Path(pip.__file__).parent)
+    module.sys = SimpleNamespace(**vars(sys))
+    module.sys.platform = "linux"
+    module.sys.executable = str(tmp_path / "venv/bin/python")
+    module.PCI_DEVICES = tmp_path / "pci"
+    for name in list(os.environ):
+        if name.startswith("PIP_"):
+            monkeypatch.delenv(name)
+    monkeypatch.setenv("PIP_CONFIG_FILE", os.devnull)
+    monkeypatch.setenv("PIP_DISABLE_PIP_VERSION_CHECK", "1")
+    monkeypatch.setenv("PIP_INDEX_URL", (tmp_path / "own/cpu").as_uri())
+    monkeypatch.setenv("PATH", str(tmp_path))
+    return module
+
+
+def offer_torch(index: Path) -> None:
+    """Puts a CPU build into an index. It installs one file, which is named after the index."""
+    folder = index / "cpu" / "torch"
+    folder.mkdir(parents=True)
+    name = "torch-2.13.0+cpu"
+    with zipfile.ZipFile(folder / f"{name}-py3-none-any.whl", "w") as wheel:
+        wheel.writestr(f"torch/{index.name}", "")
+        wheel.writestr(f"{name}.dist-info/METADATA", "Metadata-Version: 2.1\nName: torch\nVersion: 2.13.0+cpu\n")
+        wheel.writestr(f"{name}.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+        wheel.writestr(f"{name}.dist-info/RECORD", "")
+    (folder / "index.html").write_text(f'<a href="{name}-py3-none-any.whl">torch</a>')
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("offering", "taken"), [(["own", "pytorch"], ["own"]), (["pytorch"], ["pytorch"]), ([], [])])
+def test_the_cpu_build_comes_from_the_first_source_that_has_it(script, tmp_path, offering, taken):
+    for name in offering:
+        offer_torch(tmp_path / name)
+    script.install_torch((tmp_path / "pytorch").as_uri())
+    assert [path.name for path in tmp_path.glob("venv/lib/*/site-packages/torch/*")] == taken
+
+
+@pytest.mark.parametrize(
+    ("report", "build"),
+    [("580.65.06, 8.9", "default"), ("550.54.15, 8.9", "cu126"), ("580.65.06, 7.0", "cu126"), ("has failed", "cpu")],
+)
+def test_a_card_gets_a_build_that_can_use_it(script, tmp_path, report, build):
+    program = tmp_path / "nvidia-smi"
+    program.write_text(f"#!/bin/sh\necho '{report}'\n")
+    program.chmod(0o755)
+    assert script.choose_build() == build
+
+
+@pytest.mark.parametrize("minor", [10, 15])
+def test_an_unsupported_python_gets_one_sentence(script, tmp_path, minor):
+    script.sys.version_info = (3, minor, 0)
+    with pytest.raises(SystemExit, match=f"is Python 3.{minor}, expected 3.11 to 3.14"):
+        script.create_venv(str(tmp_path / "new"))
+
+
+def test_a_python_without_venv_gets_one_sentence(script, tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "ensurepip", None)
+    with pytest.raises(SystemExit, match=r"apt install python3\.\d+-venv"):
+        script.create_venv(str(tmp_path / "new"))
+
+
+def test_the_lock_has_an_allowed_version_of_every_dependency():
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    lines = (ROOT / "constraints/cpu.txt").read_text().splitlines()
+    locked = dict(line.split()[0].split("==") for line in lines if line and not line.startswith("#"))
+    for group in (project["dependencies"], *project["optional-dependencies"].values()):
+        for requirement in map(Requirement, group):
+            assert locked[canonicalize_name(requirement.name)] in requirement.specifier
