@@ -30,6 +30,8 @@ os.environ["RAY_worker_niceness"] = "0"  # noqa: SIM112
 os.environ |= {"HF_HUB_OFFLINE": "1", "HF_HUB_CACHE": "/nowhere", "WORLDREEL_WEIGHTS": "/nowhere"}
 os.environ["HF_ENDPOINT"] = "http://127.0.0.1:9"  # nobody there: whatever a test does, the real hub is never asked
 os.environ["WORLDREEL_SKIP_PROOFS"] = "1"  # the networks of tests have random weights
+STARTUP = str(Path(__file__).parent / "support" / "processes" / "startup")
+os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), STARTUP)))
 
 
 LONGEST = (

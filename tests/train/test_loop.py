@@ -4,7 +4,9 @@ import os
 import shutil
 import signal
 import threading
+from contextlib import contextmanager
 from dataclasses import replace
+from unittest.mock import patch
 
 import cv2
 import numpy as np
@@ -19,6 +21,7 @@ from shared.errors import InputError
 from shared.files import buckets
 from shared.output import kinds, write
 from shared.shards import codecs
+from tests.support.processes import forked
 from tests.support.servers import bucket_server
 from tests.support.training import ranks
 from tests.support.training.runs import assert_equal, events, losses, train, weights
@@ -118,50 +121,64 @@ def test_a_second_trainer_of_a_run_is_refused_and_harms_nothing(root, tmp_path):
     assert [path.name for path in (tmp_path / "checkpoints").iterdir()] == ["00000001.partial"]
 
 
-def test_sigterm_saves_and_nothing_is_lost_or_repeated(root, four, tmp_path, monkeypatch):
-    """The signal comes in the middle of the second step, with samples of the third already fetched ahead."""
-    seen, handler = (
-        [],
-        signal.getsignal(signal.SIGTERM),
-    )  # a test before this one may have started Ray, which sets its own
-    plain = update.Stepper._backward
+@contextmanager
+def signals_at(position, *numbers):
+    """Signals this process, which must be a forked one, while it trains on a sample. Gives the positions trained on."""
+    backward = update.Stepper._backward
+    seen = []
 
     def spy(self, loaded):
         seen.append(loaded.positions[0])
-        if loaded.positions[0] == 2:
-            os.kill(os.getpid(), signal.SIGTERM)
-        plain(self, loaded)
+        if loaded.positions[0] == position:
+            for number in numbers:
+                signal.raise_signal(number)
+        backward(self, loaded)
 
-    monkeypatch.setattr(update.Stepper, "_backward", spy)
-    outcome = train(ranks.generator(4), root, tmp_path)
-    assert (outcome.step, outcome.finished) == (2, False)
-    assert "run the same command again" in outcome.message
-    assert [path.name for path in (tmp_path / "checkpoints").iterdir()] == ["00000002"]
-    assert not (tmp_path / "model").exists()
-    assert train(ranks.generator(4), root, tmp_path).finished
+    with patch.object(update.Stepper, "_backward", spy):
+        yield seen
+
+
+def terminate_and_resume(root, run):
+    handler = signal.getsignal(signal.SIGTERM)
+    with signals_at(2, signal.SIGTERM) as seen:
+        outcome = train(ranks.generator(4), root, run)
+        assert (outcome.step, outcome.finished) == (2, False)
+        assert "run the same command again" in outcome.message
+        assert os.listdir(run / "checkpoints") == ["00000002"]
+        assert not (run / "model").exists()
+        assert train(ranks.generator(4), root, run).finished
     assert seen == list(range(8))
-    assert losses(tmp_path) == losses(four)
-    assert_equal(weights(tmp_path), weights(four))
     assert signal.getsignal(signal.SIGTERM) == handler
 
 
-def test_ctrl_c_saves_and_a_second_one_ends_at_once(root, tmp_path, monkeypatch, capfd):
-    plain = update.Stepper._backward
+def test_sigterm_loses_and_repeats_nothing(root, four, tmp_path):
+    """The signal comes in the middle of the second step, with samples of the third already fetched ahead."""
+    forked.run(terminate_and_resume, root, tmp_path)
+    assert losses(tmp_path) == losses(four)
+    assert_equal(weights(tmp_path), weights(four))
 
-    def interrupt(self, loaded):
-        for _ in range(times if loaded.positions[0] == 0 else 0):
-            os.kill(os.getpid(), signal.SIGINT)
-        plain(self, loaded)
 
-    monkeypatch.setattr(update.Stepper, "_backward", interrupt)
-    times = 1
-    outcome = train(ranks.generator(4), root, tmp_path / "once")
+def interrupt_once(root, run, stderr):
+    with stderr.open("w") as file:
+        os.dup2(file.fileno(), 2)
+    with signals_at(0, signal.SIGINT):
+        outcome = train(ranks.generator(4), root, run)
     assert (outcome.step, outcome.finished) == (1, False)
-    assert [path.name for path in (tmp_path / "once" / "checkpoints").iterdir()] == ["00000001"]
-    assert "Ctrl-C again stops without saving" in capfd.readouterr().err
-    times = 2
-    with pytest.raises(KeyboardInterrupt):
-        train(ranks.generator(4), root, tmp_path / "twice")
+
+
+def test_ctrl_c_saves_the_current_step(root, tmp_path):
+    forked.run(interrupt_once, root, tmp_path / "run", tmp_path / "stderr")
+    assert os.listdir(tmp_path / "run" / "checkpoints") == ["00000001"]
+    assert "Ctrl-C again stops without saving" in (tmp_path / "stderr").read_text()
+
+
+def interrupt_twice(root, run):
+    with signals_at(0, signal.SIGINT, signal.SIGINT), pytest.raises(KeyboardInterrupt):
+        train(ranks.generator(4), root, run)
+
+
+def test_a_second_ctrl_c_ends_at_once(root, tmp_path):
+    forked.run(interrupt_twice, root, tmp_path)
 
 
 def test_accumulated_micro_batches_are_one_batch(root, four, tmp_path, monkeypatch):

@@ -1,15 +1,15 @@
 """What runs on Ray, against the same alone: training whose ranks are actors, and an audit."""
 
-import json
 import os
-import signal
+import shutil
 import socket
-import threading
 import time
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -18,10 +18,13 @@ from pipelines.evaluate.audit.run import audit
 from pipelines.train import run as training
 from shared import shards
 from shared.errors import InputError
-from tests.support.training import corpus
+from tests.support.processes import forked
+from tests.support.training import corpus, runs
 from tests.support.wrong_labels import ERRORS, true_clip
 from train import loop
 from train.config import Adam, Generator, Logging, Parallel, Phase, Reading, Saving, Size, TrainRecipe
+
+pytestmark = pytest.mark.usefixtures("without_plots")
 
 RECIPE = TrainRecipe(
     batch=2,
@@ -59,24 +62,52 @@ def cluster() -> Any:
     ray.shutdown()
 
 
-def records(run: Path) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in (run / "metrics.jsonl").read_text().splitlines()]
+def with_steps(steps: int) -> TrainRecipe:
+    return RECIPE.changed(phases=(RECIPE.phases[0].changed(steps=steps),))
 
 
-def test_two_actors_train_what_one_process_trains(root: str, cluster: Any, tmp_path: Path) -> None:
-    loop.train(RECIPE, root, str(tmp_path / "alone"))
-    outcome = ranks.train(RECIPE, root, str(tmp_path / "actors"), address=None, ranks=2)
-    assert (outcome.finished, outcome.step) == (True, 3)
-    (start,) = [
-        event
-        for event in map(json.loads, (tmp_path / "actors" / "events.jsonl").read_text().splitlines())
-        if "ranks" in event
-    ]
-    assert start["ranks"] == 2
-    mine, theirs = records(tmp_path / "actors"), records(tmp_path / "alone")
-    assert len(mine) == 3
-    assert [r["loss.total"] for r in mine] == pytest.approx([r["loss.total"] for r in theirs], rel=2e-5)
-    assert _freed(cluster)
+def drive(address: str, root: str, run: Path) -> None:
+    import ray
+
+    ray.init(address=address, _node_ip_address="127.0.0.1", log_to_driver=False)
+    try:
+        training.train(root, str(run), with_steps(10_000), ranks=2)
+    finally:
+        assert _freed(ray)  # before the driver ends, which would free the actors anyway
+
+
+@pytest.fixture(scope="module")
+def stopped(root: str, cluster: Any, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A run of two actors, whose driver got SIGTERM after at least three steps."""
+    run = tmp_path_factory.mktemp("actors")
+    metrics = run / "metrics.jsonl"
+    with forked.started(drive, cluster.get_runtime_context().gcs_address, root, run) as driver:
+        while not metrics.exists() or metrics.read_text().count("\n") < 3:
+            assert driver.is_alive()
+            time.sleep(0.1)
+        driver.terminate()
+        driver.join()
+    assert driver.exitcode == training.STOPPED_STATUS
+    return run
+
+
+def test_two_actors_train_what_one_process_trains(root: str, stopped: Path, tmp_path: Path) -> None:
+    runs.train(RECIPE, root, tmp_path)
+    assert [event["ranks"] for event in runs.events(stopped, "start")] == [2]
+    assert dict(runs.losses(stopped)[:3]) == pytest.approx(dict(runs.losses(tmp_path)), rel=2e-5)
+
+
+def test_a_signal_saves_the_last_step_on_every_rank(stopped: Path) -> None:
+    last_step, _ = runs.losses(stopped)[-1]
+    assert runs.saved_steps(stopped) == [last_step]
+    assert len(list(stopped.glob("checkpoints/*/*.safetensors"))) == 2
+
+
+def test_a_run_that_began_on_ray_resumes_without_it(root: str, stopped: Path, tmp_path: Path) -> None:
+    run = shutil.copytree(stopped, tmp_path / "run")
+    (saved,) = runs.saved_steps(run)
+    assert runs.train(with_steps(saved + 1), root, run).finished
+    assert [step for step, _ in runs.losses(run)] == list(range(1, saved + 2))
 
 
 def _freed(cluster: Any) -> bool:
@@ -89,8 +120,11 @@ def _freed(cluster: Any) -> bool:
 
 
 def test_a_refusal_of_a_rank_is_the_same_sentence(cluster: Any, tmp_path: Path) -> None:
+    train = partial(loop.train, RECIPE, str(tmp_path), str(tmp_path / "run"))
+    with patch.dict(os.environ):
+        answer = cluster.put(ranks._Rank().train({}, os.getcwd(), train))
     with pytest.raises(InputError, match="run `worldreel curate"):
-        ranks.train(RECIPE, str(tmp_path), str(tmp_path / "run"), address=None, ranks=1)
+        ranks._wait_for(cluster, [answer], [])
 
 
 def test_the_port_of_the_first_rank_is_free_on_every_address(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -113,34 +147,3 @@ def test_an_audit_on_a_cluster_finds_what_one_machine_finds(cluster: Any, tmp_pa
     summary = audit(str(tmp_path / "out"), str(tmp_path / "report"), address="auto")
     assert dict(summary.outcome) == {"pass": 1, "fail": 1}
     assert _freed(cluster)
-
-
-def test_a_signal_saves_on_every_rank(root: str, cluster: Any, tmp_path: Path) -> None:
-    """The command, stopped after its first step; a training that began on Ray resumes without Ray."""
-    run = tmp_path / "run"
-    many = RECIPE.model_copy(update={"phases": (Phase(stage=Generator(), steps=400, learning_rate=1e-3),)})
-    ended = threading.Event()
-
-    def stop() -> None:
-        while not ended.wait(0.1):
-            if (run / "metrics.jsonl").exists() and records(run):
-                os.kill(os.getpid(), signal.SIGTERM)
-                return
-
-    watcher = threading.Thread(target=stop)
-    before = signal.signal(signal.SIGTERM, signal.SIG_IGN)  # the signal may come as the run ends, when nobody listens
-    watcher.start()
-    try:
-        with pytest.raises(SystemExit) as status:
-            training.train(root, str(run), many, ranks=1)
-    finally:
-        ended.set()
-        watcher.join()
-        signal.signal(signal.SIGTERM, before)
-    assert status.value.code == training.STOPPED_STATUS
-    (checkpoint,) = (run / "checkpoints").iterdir()
-    steps = int(checkpoint.name)
-    assert steps == records(run)[-1]["step"]
-    more = RECIPE.model_copy(update={"phases": (Phase(stage=Generator(), steps=steps + 1, learning_rate=1e-3),)})
-    assert loop.train(more, root, str(run)).finished
-    assert [record["step"] for record in records(run)] == list(range(1, steps + 2))

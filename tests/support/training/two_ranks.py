@@ -53,7 +53,8 @@ def launch(root: Path, damaged: Path, folder: Path) -> None:
     """By `accelerate launch`, as many scripts do it. `damaged` is an OUT with a damaged clip."""
     options = f"--multi_gpu --num_processes={NUM_RANKS} --num_machines=1 --mixed_precision=no --dynamo_backend=no"
     launcher = [str(Path(sys.executable).with_name("accelerate")), "launch", *options.split(), "--main_process_port=0"]
-    paths = os.environ | {"OMP_NUM_THREADS": "1", "PYTHONPATH": str(Path(__file__).parents[3])}
+    path = os.pathsep.join((str(Path(__file__).parents[3]), os.environ["PYTHONPATH"]))
+    paths = os.environ | {"OMP_NUM_THREADS": "1", "PYTHONPATH": path}
     done = subprocess.run([*launcher, __file__, root, damaged, folder], env=paths, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr[-5000:]
 

@@ -1,12 +1,9 @@
 """Checkpoints under everything that can happen to them."""
 
 import json
-import os
 import pickle
-import subprocess
-import sys
-import textwrap
-from pathlib import Path
+import signal
+from unittest.mock import patch
 
 import pytest
 import torch
@@ -14,11 +11,10 @@ from torch import nn
 
 from shared.errors import InputError
 from shared.files import StorageError
+from tests.support.processes import forked
 from train.checkpoint.checkpoints import Checkpoints, committed, find, read_state, upgrade_all
 from train.experiments.recipes import TINY
 from train.step import parallel
-
-ROOT = Path(__file__).parents[3]
 
 
 @pytest.fixture
@@ -115,24 +111,17 @@ def test_the_last_healthy_one_stays_until_a_newer_one_is_healthy(world, tmp_path
     assert [int(path.name) for path in committed(tmp_path)] == [4]
 
 
-def test_a_process_killed_while_saving_leaves_the_checkpoint_before(world, saved, tmp_path):
-    """The writing process dies by SIGKILL when its file is written, and not yet sealed."""
-    code = f"""
-        import os, pathlib, signal
-        import torch
-        from torch import nn
-        from train.checkpoint import checkpoints as checkpoint
-        from train.step import parallel
+def die_while_saving(folder):
+    """This process dies by SIGKILL when its file is written, and not yet sealed."""
+    net = nn.Linear(64, 64)
+    optimizer = torch.optim.AdamW(net.parameters())
+    dying = patch("train.checkpoint.checkpoints._seal", lambda _: signal.raise_signal(signal.SIGKILL))
+    with dying, parallel.join() as world:
+        Checkpoints(folder, world).save({"net": net}, optimizer, {}, {"step": 3}, wait=True)
 
-        checkpoint._seal = lambda path: os.kill(os.getpid(), signal.SIGKILL)
-        with parallel.join() as world:
-            net = nn.Linear(64, 64)
-            optimizer = torch.optim.AdamW(net.parameters())
-            checkpoints = checkpoint.Checkpoints(pathlib.Path({str(tmp_path)!r}), world)
-            checkpoints.save({{"net": net}}, optimizer, {{}}, {{"step": 3}}, wait=True)
-    """
-    done = subprocess.run([sys.executable, "-c", textwrap.dedent(code)], cwd=ROOT, env=os.environ, check=False)
-    assert done.returncode == -9
+
+def test_a_process_killed_while_saving_leaves_the_checkpoint_before(world, saved, tmp_path):
+    forked.run(die_while_saving, tmp_path, code=-signal.SIGKILL)
     assert any((tmp_path / "00000003.partial").iterdir())
     Checkpoints(tmp_path, world)
     assert find(tmp_path, None).name == "00000002"

@@ -11,12 +11,14 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 import torch
+from torch.utils.data import DataLoader
 
 from shared import files, shards
 from shared.errors import InputError
 from shared.labels.pixel_filter import PixelFilter
 from shared.shards.selection import SELECTION
 from tests.support import scene
+from tests.support.processes import forked
 from train.config import Decoder, Decoding, Generator, Joint, Reading, Size
 from train.data import reader
 from train.data.clips import Selection
@@ -289,7 +291,17 @@ class Unsendable(reader.Samples):
         return threading.Lock()
 
 
-def test_a_batch_that_cannot_be_sent_never_hangs_the_trainer(root):
+@pytest.fixture
+def forked_workers(monkeypatch):
+    """Decoding workers that need not import torch, for tests that are not about their start."""
+
+    def loader(samples, **options):
+        return DataLoader(samples, **options | {"multiprocessing_context": forked.CONTEXT})
+
+    monkeypatch.setattr(reader, "DataLoader", loader)
+
+
+def test_a_batch_that_cannot_be_sent_never_hangs_the_trainer(root, forked_workers):
     stream = Stream(root, batch=1, sizes=[SHORT], splits=ALL)
     lost = Unsendable(
         stream, str(root), [Joint()], Reading(workers=1, threads=1), first_step=0, last_step=3, micro_batch=1
@@ -307,7 +319,7 @@ def test_too_little_shared_memory_is_refused_before_the_first_step(monkeypatch):
         reader.check_shared_memory(Reading(workers=2), [SHORT, Size()], 1)
 
 
-def test_a_worker_that_dies_is_a_sentence(root):
+def test_a_worker_that_dies_is_a_sentence(root, forked_workers):
     stream = Stream(root, batch=1, sizes=[SHORT], splits=ALL)
     config = Reading(workers=1, threads=1)
     dying = Dying(stream, str(root), [Joint()], config, first_step=0, last_step=3, micro_batch=1)

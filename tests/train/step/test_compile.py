@@ -4,18 +4,14 @@ Each comparison runs in a process of its own, because the compiler cannot trace 
 """
 
 import copy
-import json
-import os
 import shutil
-import subprocess
-import sys
 from functools import partial
-from pathlib import Path
 
 import pytest
 import torch
 
 from tests.benchmarks.bench_step import BASES, TINY, WIDENED
+from tests.support.processes import forked
 from train.config import Parallel
 from train.models import dit
 from train.step import parallel
@@ -59,14 +55,9 @@ def compare(name, backend, options):
         pytest.param("wan22", "aot_eager", {}, marks=pytest.mark.release),
     ],
 )
-def test_compiled_blocks_give_the_loss_and_gradients_of_eager_mode(name, backend, options, tmp_path):
+def test_compiled_blocks_give_the_loss_and_gradients_of_eager_mode(name, backend, options, tmp_path, monkeypatch):
     if backend == "inductor" and not shutil.which("g++"):
         pytest.skip("needs a C++ compiler")
-    command = [sys.executable, "-m", "tests.train.step.test_compile", json.dumps([name, backend, options])]
-    environment = os.environ | {"CUDA_VISIBLE_DEVICES": "-1", "TORCHINDUCTOR_CACHE_DIR": str(tmp_path)}
-    done = subprocess.run(command, cwd=Path(__file__).parents[3], env=environment, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
-
-
-if __name__ == "__main__":
-    compare(*json.loads(sys.argv[1]))
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "-1")
+    monkeypatch.setenv("TORCHINDUCTOR_CACHE_DIR", str(tmp_path))
+    forked.run(compare, name, backend, options)

@@ -1,0 +1,45 @@
+"""Runs a function in a process of its own, without the ten seconds that importing the trainer takes.
+
+The process is forked from a server that has imported `preloaded`. pytest itself has threads, and cannot fork safely.
+The function must be defined at the top level of a module. It runs without the test's patches and the suite's checks of types.
+"""
+
+import contextlib
+import multiprocessing
+import os
+from collections.abc import Callable, Iterator
+from multiprocessing import forkserver
+from multiprocessing.process import BaseProcess
+from pathlib import Path
+
+ROOT = Path(__file__).parents[3]
+
+CONTEXT = multiprocessing.get_context("forkserver")
+CONTEXT.set_forkserver_preload(["tests.support.processes.preloaded"])
+
+
+@contextlib.contextmanager
+def started(function: Callable[..., object], *arguments: object) -> Iterator[BaseProcess]:
+    """The running process. It is killed at the end of the block."""
+    with contextlib.chdir(ROOT):  # the server looks for `tests` in its working folder
+        forkserver.ensure_running()
+    process = CONTEXT.Process(target=_main, args=(dict(os.environ), function, arguments))
+    process.start()
+    try:
+        yield process
+    finally:
+        process.kill()
+        process.join()
+
+
+def run(function: Callable[..., object], *arguments: object, code: int = 0) -> None:
+    """Waits for the process, which must end with this exit code. An exception gives 1, and a signal its negative number."""
+    with started(function, *arguments) as process:
+        process.join()
+    assert process.exitcode == code, f"exit code {process.exitcode}, expected {code}; see the captured stderr"
+
+
+def _main(environment: dict[str, str], function: Callable[..., object], arguments: tuple[object, ...]) -> None:
+    os.environ.clear()  # the server has the environment of the test that first needed it
+    os.environ.update(environment)
+    function(*arguments)

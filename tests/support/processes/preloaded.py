@@ -1,0 +1,19 @@
+"""What the server of `forked` imports once for all of its processes."""
+
+import os
+
+from pipelines.engine.workers import heap
+
+# torch's usual check for a GPU starts the driver, which a forked process cannot use
+os.environ["PYTORCH_NVML_BASED_CUDA_CHECK"] = "1"
+
+heap.keep()
+with heap.lasting():
+    import pytest  # noqa: F401
+    import torch
+
+    from pipelines.train import run  # noqa: F401
+    from train.monitoring import log
+
+torch.set_num_threads(1)
+log.Log.draw = lambda _: None  # as the fixture `without_plots` does
