@@ -2,10 +2,11 @@
 
 import contextlib
 import functools
+import itertools
 import json
 import shutil
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -131,22 +132,32 @@ class Killed(KeyboardInterrupt):
 
 
 @contextlib.contextmanager
-def killed_after(changes: int) -> Iterator[list[bool]]:
-    """Lets this many files be written, moved or removed, and ends every later attempt. The list is empty if there was none."""
-    left, kills = changes, []
+def before_each_change(action: Callable[[str], object]) -> Iterator[None]:
+    """Calls `action` with each file that is about to be written, moved or removed."""
 
-    def counted(function: Any) -> Any:
+    def watched(function: Any) -> Any:
         def call(uri: Any, *arguments: Any) -> Any:
-            nonlocal left
             if "/lock" not in str(uri):  # a process that is gone holds no lock
-                if left <= 0:
-                    kills.append(True)
-                    raise Killed
-                left -= 1
+                action(str(uri))
             return function(uri, *arguments)
 
         return call
 
-    counters = {name: counted(getattr(files, name)) for name in ("write_whole", "move", "remove", "remove_folder")}
-    with patch.multiple(files, **counters), contextlib.suppress(Killed):
+    functions = {name: watched(getattr(files, name)) for name in ("write_whole", "move", "remove", "remove_folder")}
+    with patch.multiple(files, **functions):
+        yield
+
+
+@contextlib.contextmanager
+def killed_after(changes: int) -> Iterator[list[bool]]:
+    """Lets this many files be written, moved or removed, and ends every later attempt. The list is empty if there was none."""
+    attempts = itertools.count()
+    kills = []
+
+    def kill_if_due(_: str) -> None:
+        if next(attempts) >= changes:
+            kills.append(True)
+            raise Killed
+
+    with before_each_change(kill_if_due), contextlib.suppress(Killed):
         yield kills

@@ -16,10 +16,12 @@ import pytest
 from safetensors.torch import load_file, save_file
 
 from curate.checks import Checks
+from pipelines.annotate import run as annotation
 from shared import shards
 from shared.shards import codecs
 from tests.support import living, scene
 from tests.support.command import KNOWN_FOCAL, ONE_STEP_EACH, refusal, worldreel
+from tests.support.workers import quick
 
 pytestmark = pytest.mark.usefixtures("without_plots")
 
@@ -92,12 +94,19 @@ def here(tmp_path: Path) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("here")
-@pytest.mark.parametrize(
-    "history",
-    [("licence", "video"), *(pytest.param((name,), marks=pytest.mark.release) for name in CHANGES)],
-    ids=", ".join,
-)
-def test_results_follow_the_clips(history: tuple[str, ...]) -> None:
+def test_results_follow_the_clips(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(annotation, "_WORKER", f"{quick.__name__}:QuickWorker")
+    check_history("licence", "video")
+
+
+@pytest.mark.release
+@pytest.mark.usefixtures("here")
+@pytest.mark.parametrize("change", CHANGES)
+def test_results_follow_the_clips_of_real_annotators(change: str) -> None:
+    check_history(change)
+
+
+def check_history(*history: str) -> None:
     film("a", "follow")
     film("b", "lateral")
     Path("list.csv").write_text("video,caption,licence\na.mp4,a street,CC-BY-4.0\nb.mp4,a room,MIT\n")

@@ -1,12 +1,12 @@
 """A law: if a change of an OUT is killed at any write, every reader gets each clip exactly once, and the command then finishes.
 
-Each case states the clips before and after it from the videos alone.
+Each case states the clips before and after it from the videos alone. `test_output.py` kills the record alone at every write.
 """
 
 import contextlib
-import itertools
+import re
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -108,20 +108,43 @@ def read_plainly(out: Path) -> list[str]:
         return sorted(sample["__key__"] for sample in group_by_keys(tar_file_expander(tars)))
 
 
-@pytest.mark.parametrize("step", [6, pytest.param(1, marks=pytest.mark.release)])
+def decisive_points(changed: list[str]) -> Iterable[int]:
+    """Halfway to the last commit, just before and after it, and after the first change of a tar."""
+    commit = max(changed.index(uri) for uri in changed if re.search(r"/annotation/\d+\.json$", uri))
+    after_tars = [number + 1 for number, uri in enumerate(changed) if uri.endswith(".tar")]
+    return sorted({commit // 2, commit, commit + 1, *after_tars[:1]})
+
+
+def all_points(changed: list[str]) -> Iterable[int]:
+    return range(len(changed))
+
+
+@pytest.mark.parametrize("choose", [decisive_points, pytest.param(all_points, marks=pytest.mark.release)])
 @pytest.mark.parametrize("prepare", [retry, redo, changed_video, half_copied_video, corrected_captions, removal])
 def test_a_killed_change_shows_each_clip_once_and_is_finished(
-    tmp_path: Path, prepare: Callable[[Path, Path], Case], step: int
+    tmp_path: Path, prepare: Callable[[Path, Path], Case], choose: Callable[[list[str]], Iterable[int]]
 ) -> None:
     living.put(tmp_path / "in", a=0, b=1)
     case = prepare(tmp_path / "in", tmp_path / "out")
-    seen = []
 
     def run(out: Path) -> None:
         with pytest.raises(InputError, match=case.refusal) if case.refusal else contextlib.nullcontext():
             case.command(out)
 
-    for writes in itertools.count(0, -(-step // 3) if prepare in (removal, corrected_captions) else step):
+    def check_finished(out: Path) -> None:
+        assert read(out) == case.after, out.name
+        assert read_plainly(out) == sorted(clip.id for clip in shards.read_clips(out, ()))
+        if prepare is removal:
+            assert set(living.selected(out)) == {clip[:2] for clip in case.after}
+
+    changed: list[str] = []
+    uninterrupted = shutil.copytree(tmp_path / "out", tmp_path / "uninterrupted")
+    with living.before_each_change(changed.append):
+        run(uninterrupted)
+    check_finished(uninterrupted)
+
+    seen = []
+    for writes in choose(changed):
         out = shutil.copytree(tmp_path / "out", tmp_path / str(writes))
         with living.killed_after(writes) as kills:
             run(out)
@@ -129,11 +152,5 @@ def test_a_killed_change_shows_each_clip_once_and_is_finished(
         assert seen[-1] in (case.before, case.after), writes
         if kills:
             run(out)
-        assert read(out) == case.after, writes
-        assert read_plainly(out) == sorted(clip.id for clip in shards.read_clips(out, ()))
-        if prepare is removal:
-            assert set(living.selected(out)) == {clip[:2] for clip in case.after}
-        if not kills:
-            break
-    assert (seen[0], seen[-1]) == (case.before, case.after)
-    assert writes > 10
+        check_finished(out)
+    assert seen[0] == case.before
