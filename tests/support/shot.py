@@ -68,3 +68,11 @@ def store(clips: Iterable[AnnotatedClip], out: Path) -> Path:
     items = [(clip.id, shards.encode(clip, shards.Store()), shards.index_row(clip)) for clip in scored]
     shards.write_shard(out / "shards", "a-00", items)
     return out
+
+
+def store_with_blind_copy(clip: AnnotatedClip, out: Path) -> str:
+    """An OUT of two clips; the second, `blind`, has a caption with a script in it, and no depth."""
+    blind = replace(clip, id="blind", caption="<script>document.title = 'gotcha'</script>", depth=None, motion=None)
+    items = [(one.id, shards.encode(one, shards.Store()), shards.index_row(one)) for one in (clip, blind)]
+    shards.write_shard(out / "shards", "a-000000", items)
+    return str(out)

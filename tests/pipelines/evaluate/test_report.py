@@ -36,16 +36,42 @@ def errors(depth: list[float], iou: list[float]) -> list[dict[str, float]]:
     return [{"static_depth.abs_rel": d, "dynamic.iou": i} for d, i in zip(depth, iou)]
 
 
-def test_precision_and_recall_by_hand() -> None:
-    """Ten clips whose scores are 0 to 9: three are kept, and seven are usable."""
-    depth = [0.01, 0.02, 0.03, 0.04, 0.05, 0.5, 0.06, 0.07, 0.8, 0.9]
-    given = errors(depth, [0.9] * 9 + [0.1])
-    said = page(list(range(10)), given)
-    assert "3 both keep, 3 both drop; 4 right ones are dropped, 0 wrong ones are kept." in said
-    assert "| all | 10 | 7 | 3 | 3 of 3 | 3 of 7 |" in said
-    assert "| rigid_key_px | above 2 | 4 | 2 | 2 |" in page([1.0] * 6 + [3.0] * 4, given)
-    assert "| depth | static_depth.abs_rel above 0.1 | 3 | 3 |" in said
-    assert "| masks | dynamic.iou below 0.5 | 1 | 1 |" in said
+def row(markdown: str, name: str, *, under: str) -> dict[str, str]:
+    """The cells of a row by their columns, from the table whose first column is `under`; empty if there is no such row."""
+    (table,) = (part for part in markdown.split("\n\n") if part.startswith(f"| {under} |"))
+    header, *rows = ([cell.strip() for cell in line.strip("|").split("|")] for line in table.splitlines())
+    return next((dict(zip(header[1:], cells[1:])) for cells in rows if cells[0] == name), {})
+
+
+SCORES = list(range(10))
+"""The first three clips are kept."""
+ERRORS = errors([0.01, 0.02, 0.03, 0.04, 0.05, 0.5, 0.06, 0.07, 0.8, 0.9], [0.9] * 9 + [0.1])
+"""Seven clips are right."""
+
+
+def test_agreements_and_disagreements_are_counted() -> None:
+    assert "3 both keep, 3 both drop; 4 right ones are dropped, 0 wrong ones are kept." in page(SCORES, ERRORS)
+
+
+def test_precision_and_recall_are_counted() -> None:
+    found = row(page(SCORES, ERRORS), "all", under="recordings")
+    assert (found["clips"], found["right"], found["kept"]) == ("10", "7", "3")
+    assert found["kept that are right"] == "3 of 3"
+    assert found["right that are kept"] == "3 of 7"
+
+
+def test_a_threshold_counts_the_right_and_wrong_clips_that_it_rejects() -> None:
+    found = row(page(SCORES, ERRORS), "rigid_key_px", under="score")
+    assert found["rejects"] == "above 2"
+    assert (found["clips"], found["wrong"], found["right, alone"]) == ("7", "3", "4")
+
+
+def test_wrong_clips_are_counted_by_their_error() -> None:
+    said = page(SCORES, ERRORS)
+    depth = row(said, "depth", under="error")
+    masks = row(said, "masks", under="error")
+    assert depth == {"wrong if": "static_depth.abs_rel above 0.1", "clips": "3", "rejected": "3"}
+    assert masks == {"wrong if": "dynamic.iou below 0.5", "clips": "1", "rejected": "1"}
 
 
 def test_a_clip_without_a_number_is_not_too_wrong() -> None:
@@ -55,10 +81,16 @@ def test_a_clip_without_a_number_is_not_too_wrong() -> None:
     assert beyond["cover"].tolist() == [False, False, True]
 
 
-def test_ranks_by_hand() -> None:
+def test_the_scores_of_right_clips_are_summarized_by_a_quantile() -> None:
+    found = row(page(SCORES, ERRORS), "rigid_key_px", under="score")
+    assert found["95 % of right within"] == "6.7"  # of 0, 1, 2, 3, 4, 6 and 7
+
+
+def test_a_score_is_correlated_with_each_error_that_varies() -> None:
     iou = np.linspace(0.9, 0.2, 10).tolist()  # worse and worse as the score grows
-    said = page(list(range(10)), errors([0.01] * 10, iou))
-    assert "| rigid_key_px | above 2 | 7 | 4 | 3 | 4.8 | – | 1 |" in said  # all depths are alike, so they have no rank
+    found = row(page(SCORES, errors([0.01] * 10, iou)), "rigid_key_px", under="score")
+    assert found["dynamic.iou"] == "1"
+    assert found["static_depth.abs_rel"] == "–"
 
 
 def test_scores_that_no_clip_has_are_left_out() -> None:

@@ -1,10 +1,14 @@
 """The sweep: points that differ in what is trained on and not in what is measured on, each done once."""
 
+import io
 import json
 import shutil
 from collections.abc import Callable
-from dataclasses import replace
+from contextlib import redirect_stdout
+from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import pyarrow as pa
@@ -23,6 +27,7 @@ from shared.shards import current
 from shared.shards.selection import read_selection
 from tests.support import scene
 from train.config import TrainRecipe
+from train.monitoring.log import Log
 
 pytestmark = pytest.mark.usefixtures("draw_plot")
 
@@ -50,44 +55,87 @@ def out(tmp_path_factory: pytest.TempPathFactory) -> str:
     return str(folder / "out")
 
 
-def test_points_are_done_once_and_measured_alike(
-    out: str,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
-    draw_plot: Callable[[], None],
-) -> None:
-    recipe = sweep.sweep_recipe("default", [*FAST, f"held_out={Path(out).parent / 'true'}"])
+@dataclass
+class Resumed:
+    """A sweep with a control, which was interrupted before its second training and then finished."""
+
+    folder: Path
+    recipe: sweep.SweepRecipe
+    table_when_interrupted: str
+    trained: list[str]
+    """The point of each training."""
+    rows: list[dict[str, Any]]
+    printed: str
+
+
+@pytest.fixture(scope="module")
+def resumed(out: str, tmp_path_factory: pytest.TempPathFactory) -> Resumed:
+    folder = tmp_path_factory.mktemp("sweep")
+    recipe = sweep.sweep_recipe("default", [*FAST, "control=true", f"held_out={Path(out).parent / 'true'}"])
     trained: list[str] = []
     train = sweep.train
+
+    def counted(root: str, run: str, recipe: TrainRecipe) -> None:
+        trained.append(Path(run).parent.name)
+        train(root, run, recipe)
 
     def dies_after_one(root: str, run: str, recipe: TrainRecipe) -> None:
         if trained:
             raise KeyboardInterrupt
-        trained.append(run)
-        train(root, run, recipe)
+        counted(root, run, recipe)
 
-    monkeypatch.setattr(sweep, "train", dies_after_one)
-    with pytest.raises(KeyboardInterrupt):
-        sweep.sweep(out, str(tmp_path), recipe)
-    assert "strictness 1" not in (tmp_path / "table.md").read_text()
-    monkeypatch.setattr(sweep, "train", lambda root, run, recipe: (trained.append(run), train(root, run, recipe)))
-    first, second = sweep.sweep(out, str(tmp_path), recipe)
-    assert [Path(run).parent.name for run in trained] == ["000", "001"]
-    sweep.sweep(out, str(tmp_path), recipe)
-    assert len(trained) == 2
-    assert (first["clips"], second["clips"]) == (2, 1)  # the drifting clip; what is measured on is trained on nowhere
-    assert first["measures"] != second["measures"]
-    assert first["measures"].keys() == second["measures"].keys() > {"depth log-RMSE scaled", "camera angle", "mask IoU"}
-    chosen = read_selection(str(tmp_path / "points" / "000"))
-    of = {split: {r["source"] for r in chosen.to_pylist() if r["split"] == split} for split in ("train", "validation")}
-    assert of == {"train": {"v0", "v1"}, "validation": {"v2", "v3"}}
-    assert (tmp_path / first["run"] / "metrics.jsonl").exists()
+    with patch.object(sweep, "plot"), patch.object(Log, "draw"):
+        with patch.object(sweep, "train", dies_after_one), pytest.raises(KeyboardInterrupt):
+            sweep.sweep(out, str(folder), recipe)
+        table = (folder / "table.md").read_text()
+        with patch.object(sweep, "train", counted), redirect_stdout(io.StringIO()) as printed:
+            rows = sweep.sweep(out, str(folder), recipe)
+    return Resumed(folder, recipe, table, trained, rows, printed.getvalue())
+
+
+def sources(point: Path, split: str) -> set[str]:
+    return {row["source"] for row in read_selection(str(point)).to_pylist() if row["split"] == split}
+
+
+def test_an_interrupted_sweep_reports_only_finished_points(resumed: Resumed) -> None:
+    assert "strictness 0" in resumed.table_when_interrupted
+    assert "strictness 1" not in resumed.table_when_interrupted
+
+
+def test_a_resumed_sweep_trains_each_point_once(resumed: Resumed) -> None:
+    assert resumed.trained[:2] == ["000", "001"]
+    assert len(set(resumed.trained)) == len(resumed.trained)
+    assert (resumed.folder / resumed.rows[0]["run"] / "metrics.jsonl").exists()
+
+
+def test_a_finished_sweep_is_plotted_without_training(
+    out: str, resumed: Resumed, draw_plot: Callable[[], None]
+) -> None:
+    with patch.object(sweep, "train") as train:
+        sweep.sweep(out, str(resumed.folder), resumed.recipe)
+    train.assert_not_called()
     draw_plot()
-    assert (tmp_path / "sweep.png").stat().st_size > 1000
-    assert "| strictness 0 | 2 | 1 |" in capsys.readouterr().out
+    assert (resumed.folder / "sweep.png").stat().st_size > 1000
+
+
+def test_all_points_have_the_same_measures(resumed: Resumed) -> None:
+    everything, strict, _ = (row["measures"] for row in resumed.rows)
+    assert everything != strict
+    assert everything.keys() == strict.keys() > {"depth log-RMSE scaled", "camera angle", "mask IoU"}
+
+
+def test_held_out_clips_are_not_trained_on(resumed: Resumed) -> None:
+    assert sources(resumed.folder / "points" / "000", "train") == {"v0", "v1"}
+    assert sources(resumed.folder / "points" / "000", "validation") == {"v2", "v3"}
+
+
+def test_the_table_is_printed(resumed: Resumed) -> None:
+    assert "| strictness 0 | 2 | 1 |" in resumed.printed
+
+
+def test_a_sweep_is_refused_when_its_recipe_has_changed(out: str, resumed: Resumed) -> None:
     with pytest.raises(InputError, match="holds a sweep with another recipe, expected the same"):
-        sweep.sweep(out, str(tmp_path), load(sweep.SweepRecipe, recipe, ["seeds=[1]"]))
+        sweep.sweep(out, str(resumed.folder), load(sweep.SweepRecipe, resumed.recipe, ["seeds=[1]"]))
 
 
 def test_a_sweep_continues_in_a_release_with_more_options(out: str, tmp_path: Path) -> None:
@@ -128,13 +176,14 @@ def test_one_selection_is_trained_once(out: str, tmp_path: Path) -> None:
     assert json.loads((tmp_path / "points" / "001" / "result.json").read_text()) == same
 
 
-def test_a_control_trains_on_as_many_clips_drawn_from_all(out: str, tmp_path: Path) -> None:
-    recipe = sweep.sweep_recipe("default", [*FAST, "control=true", f"held_out={Path(out).parent / 'true'}"])
-    everything, strict, control = sweep.sweep(out, str(tmp_path), recipe)
+def test_a_control_trains_on_as_many_clips_drawn_from_all(resumed: Resumed) -> None:
+    control = resumed.rows[-1]
     assert (control["label"], control["control"]) == ("strictness 1, as many at random", True)
-    assert [row["clips"] for row in (everything, strict, control)] == [2, 1, 1]
-    chosen = read_selection(str(tmp_path / "points" / "002")).to_pylist()
-    assert {row["source"] for row in chosen if row["split"] == "train"} <= {"v0", "v1"}
+    assert [row["clips"] for row in resumed.rows] == [2, 1, 1]  # the strict point drops the drifting clip
+    assert sources(resumed.folder / "points" / "002", "train") <= {"v0", "v1"}
+
+
+def test_a_control_is_drawn_by_its_seed_without_replacement() -> None:
     numbers = pa.table({"n": range(30)})
     drawn = [sweep._draw(numbers, 15, seed)["n"].to_pylist() for seed in (0, 0, 1)]
     assert drawn[0] == drawn[1] != drawn[2]
@@ -142,18 +191,24 @@ def test_a_control_trains_on_as_many_clips_drawn_from_all(out: str, tmp_path: Pa
     assert sweep._draw(numbers, 40, 0) == numbers
 
 
-def test_what_cannot_be_swept_is_refused(out: str, tmp_path: Path) -> None:
+def test_a_sweep_is_refused_until_clips_are_held_out(out: str, tmp_path: Path) -> None:
     with pytest.raises(InputError, match="no clip is held out, expected some"):
         sweep.sweep(out, str(tmp_path), sweep.sweep_recipe("default", [*FAST, "curate.splits.validation=0"]))
     advised = [*FAST, "strictness=[1000000]", f"held_out={Path(out).parent / 'true'}"]
     assert sweep.sweep(out, str(tmp_path), sweep.sweep_recipe("default", advised))
+
+
+def test_varying_an_unknown_option_is_refused() -> None:
     with pytest.raises(InputError, match=r"unknown option pixels\.edge, did you mean pixels\.edge_px"):
         sweep.sweep_recipe("default", ["vary={pixels.edge: [1]}"])
+
+
+def test_training_on_the_test_split_is_refused() -> None:
     with pytest.raises(InputError, match="a sweep trains on `train` alone"):
         sweep.sweep_recipe("default", ["train.splits=[train,test]"])
 
 
-def test_strictness_divides_what_is_borne() -> None:
+def test_tighten_scales_thresholds() -> None:
     twice = tighten(Checks(), 2.0)
     assert twice.rigid_flow.rigid_flow_px.fail_above == Checks().rigid_flow.rigid_flow_px.fail_above / 2
     assert twice.flow_cycle.fb_ok.fail_below == pytest.approx(0.75)  # half may be wrong: now a quarter

@@ -1,0 +1,160 @@
+"""A clip as a page that opens from disk: its world is drawn, moves with the slider, and nothing is fetched."""
+
+import base64
+import json
+import shutil
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import cv2
+import numpy as np
+import pytest
+from typer.testing import CliRunner
+
+from curate.config import CurateRecipe
+from pipelines import cli
+from pipelines.curate import run as curation
+from pipelines.curate import search
+from pipelines.export import viewer
+from shared.clip import AnnotatedClip
+from tests.support import scene, shot
+from tests.support.browser import CHROMIUM, Browser
+
+
+@pytest.fixture(scope="module")
+def truth() -> AnnotatedClip:
+    return scene.tiny("lateral")
+
+
+@pytest.fixture(scope="module")
+def run(truth: AnnotatedClip, tmp_path_factory: pytest.TempPathFactory) -> str:
+    return shot.store_with_blind_copy(truth, tmp_path_factory.mktemp("run"))
+
+
+@pytest.fixture(scope="module")
+def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
+    if CHROMIUM is None:
+        pytest.skip("no Chromium on PATH")
+    with Browser(tmp_path_factory.mktemp("profile"), width=900, height=600) as opened:
+        yield opened
+
+
+PIXELS = """new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(() => {
+  stages[0].draw(true);
+  const gl = stages[0].gl, bytes = new Uint8Array(4 * gl.drawingBufferWidth * gl.drawingBufferHeight);
+  gl.readPixels(0, 0, gl.drawingBufferWidth, gl.drawingBufferHeight, gl.RGBA, gl.UNSIGNED_BYTE, bytes);
+  const bright = [];
+  bytes.forEach((value, i) => { if (i % 4 === 0 && value > 60) bright.push(i); });
+  done([bright.length / bytes.length * 4, bright.reduce((a, b) => (31 * a + b) % 1000003, 7)]);
+})))"""
+
+
+def test_the_world_is_drawn_and_moves_with_the_slider(
+    run: str, truth: AnnotatedClip, browser: Browser, tmp_path: Path
+) -> None:
+    page = viewer.look(run, truth.id, str(tmp_path))
+    browser.open(f"{page.as_uri()}#0")
+    share, first = browser.run(PIXELS)
+    assert share > 0.1
+    browser.run("$('time').value = 8; $('time').oninput()")
+    assert browser.run("$('at').value") == "9 / 9"
+    assert browser.run(PIXELS)[1] != first
+    browser.wait("Math.floor(stages[0].video.currentTime * CLIPS[0].fps) === 8 && !stages[0].video.seeking")
+    browser.key("ArrowLeft")
+    assert browser.run("$('at').value") == "8 / 9"
+    assert not [uri for uri in browser.requests if not uri.startswith(("file://", "blob:"))]
+    assert [uri for uri in browser.requests if uri.startswith("file://")] == [f"{page.as_uri()}#0".partition("#")[0]]
+    assert browser.errors == []
+
+
+def test_the_camera_sees_its_own_frame(truth: AnnotatedClip, browser: Browser, tmp_path: Path) -> None:
+    """With a sky, which has no depth, in the upper rows."""
+    sky = np.zeros(truth.shape, bool)
+    sky[:, :10] = True
+    depth = replace(truth.depth, z=np.where(sky, 0, truth.depth.z), valid=~sky)
+    clip = truth.with_(depth=depth, motion=replace(truth.motion, sky=sky & ~truth.motion.dynamic))
+    browser.open(f"{viewer.show(clip, str(tmp_path)).as_uri()}#4")
+    address = browser.run("""
+        Object.assign(view, { ride: 1, riding: true }); hidden.add('flow').add('paths');
+        stages[0].draw(true); stages[0].canvas.toDataURL()""")
+    drawn = cv2.imdecode(np.frombuffer(base64.b64decode(address.partition(",")[2]), np.uint8), cv2.IMREAD_COLOR_RGB)
+    border = (drawn.shape[1] - drawn.shape[0] * 64 // 48) // 2
+    frame = cv2.resize(drawn[:, border:-border], (64, 48), interpolation=cv2.INTER_AREA)
+    error = np.abs(frame.astype(int) - clip.rgb[4]).mean(-1)[1:-1, 1:-1]
+    assert error[:7].mean() < 6, "the sky"
+    assert error[11:].mean() < 8, "interpolating the noisy texture costs 6; the next frame differs by 12"
+    assert browser.errors == []
+
+
+def test_an_instance_can_be_hidden_isolated_and_frozen(
+    run: str, truth: AnnotatedClip, browser: Browser, tmp_path: Path
+) -> None:
+    browser.open(f"{viewer.look(run, truth.id, str(tmp_path)).as_uri()}#4")
+
+    def click(action: str) -> list[float]:
+        browser.run(f"document.querySelector('#instances [data-action={action}]').click()")
+        return browser.run(PIXELS)
+
+    whole = browser.run(PIXELS)
+    hidden = click("hide")
+    assert hidden[1] != whole[1]
+    assert click("hide") == whole, "a second click shows it again"
+    assert 0 < click("isolate")[0] < 0.3 * whole[0]
+    alone = click("freeze")
+    browser.run("$('time').value = 8; $('time').oninput()")
+    browser.run("hidden.add('camera')")
+    stopped = browser.run(PIXELS)
+    browser.run("$('time').value = 4; $('time').oninput()")
+    assert browser.run(PIXELS) == stopped, "the instance stays where it was"
+    assert alone[0] > 0
+    assert browser.errors == []
+
+
+def test_a_clip_without_depth_says_so_and_what_others_wrote_is_text(run: str, browser: Browser, tmp_path: Path) -> None:
+    browser.open(viewer.look(run, "blind", str(tmp_path)).as_uri())
+    assert "no pixel with depth" in browser.run("document.querySelector('.space').textContent")
+    assert browser.run("document.title") != "gotcha"
+    assert "gotcha" in browser.run("document.body.textContent")
+    browser.wait("stages[0].video.readyState >= 2")
+    assert browser.errors == []
+
+
+def test_a_generated_clip_stands_beside_the_true_one(truth: AnnotatedClip, browser: Browser, tmp_path: Path) -> None:
+    browser.open(f"{viewer.show(truth, str(tmp_path), truth=truth).as_uri()}#3")
+    assert browser.run("[stages.length, stages.every((stage) => stage.frame === 3)]") == [2, True]
+    assert browser.errors == []
+
+
+def test_another_run_s_clip_stands_beside(run: str, truth: AnnotatedClip, browser: Browser, tmp_path: Path) -> None:
+    """As a person asks for it: two runs that annotated the same clip."""
+    shutil.copytree(run, tmp_path / "truth")
+    arguments = ["look", run, truth.id, "--beside", str(tmp_path / "truth"), "--to", str(tmp_path / "page")]
+    assert CliRunner().invoke(cli.app, arguments).exit_code == 0
+    browser.open(f"{(tmp_path / 'page' / 'index.html').as_uri()}#3")
+    assert browser.run("[...document.querySelectorAll('.stage > b')].map((name) => name.textContent)") == [
+        Path(run).name,
+        "truth",
+    ]
+
+
+def test_the_gallery_saves_reviews(run: str, browser: Browser, tmp_path: Path) -> None:
+    """Keys mark clips and move on; the file they are saved in is what `curate --reviews` obeys."""
+    curation.curate(run, CurateRecipe())
+    browser.open((Path(run) / "report" / "index.html").as_uri())
+    order = browser.run("articles.map((article) => article.dataset.id)")
+    for key in ("ArrowRight", "k", "d"):
+        browser.key(key)
+    browser.run("$('save').click()")
+    saved = browser.profile / "reviews.json"
+    browser.wait("true", until=saved.exists)
+    assert json.loads(saved.read_text()) == {order[0]: "keep", order[1]: "wrong depth"}
+    browser.open((Path(run) / "report" / "index.html").as_uri())
+    assert browser.run("Object.keys(reviews).length") == 2  # they outlive the page
+    browser.run("filters[0].value = 'Dropped'; filter()")
+    assert browser.run("articles.some((article) => !article.hidden && article.dataset.verdict !== 'Dropped')") is False
+    assert browser.errors == []
+    summary = curation.curate(run, CurateRecipe(reviews=str(saved)))
+    assert summary is not None
+    assert summary.failed_by["review"] == 1
+    assert [clip["clip_id"] for clip in search.list_clips(run, kept=True)] == [order[0]]
