@@ -1,6 +1,7 @@
 """Another flow network changes how accurate labels are, and nothing else: SEA-RAFT's architecture at filled weights beside DIS."""
 
 import json
+from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -9,6 +10,7 @@ from annotate.annotator import FlowModel, PairFlow, Start
 from annotate.cameras.flags import IN_DOUBT, WITHOUT_PARALLAX
 from annotate.flow.dis import Dis
 from annotate.flow.sea_raft import Loaded, SeaRaft
+from annotate.networks import sea_raft
 from annotate.networks.sea_raft import SeaRAFT
 from shared.clip import AnnotatedClip
 from shared.config.store import Store
@@ -54,8 +56,10 @@ def labeled(model: FlowModel) -> AnnotatedClip:
 @pytest.fixture(scope="module")
 def pair() -> tuple[AnnotatedClip, AnnotatedClip]:
     """(by DIS, by SEA-RAFT that knows nothing)."""
-    net = SeaRAFT("S")
-    return labeled(dis), labeled(Loaded(SeaRaft(variant="S"), net.load_checkpoint(filling.state(net))))
+    with patch.dict(sea_raft.BLOCKS, S=(1, 1, 1)), patch.dict(sea_raft.ITERATIONS, S=1):
+        net = SeaRAFT("S")
+        net.load_checkpoint(filling.state(net))
+    return labeled(dis), labeled(Loaded(SeaRaft(variant="S"), net))
 
 
 def test_the_same_members_of_the_same_shapes(pair: tuple[AnnotatedClip, AnnotatedClip]) -> None:

@@ -79,7 +79,7 @@ def test_cues_never_leave_their_device() -> None:
 @pytest.mark.gpu
 @pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a GPU")
 def test_a_gpu_finds_what_a_cpu_finds() -> None:
-    clip = scene.clip("orbit", focal=150.0, **SIZE)
+    clip = scene.clip("orbit", focal=150.0, **SIZE | {"frames": 3})
     on_cpu, on_gpu = (evidence.load(device)(clip.rgb, clip.cameras, clip.flow) > 0 for device in ("cpu", "cuda"))
     assert (on_cpu != on_gpu).mean() < 1e-3
 

@@ -1,6 +1,7 @@
 """GeometryCrafter against the official program's numbers: the networks, and the tiny pipeline that is the daily test."""
 
 import os
+from functools import cache
 
 import numpy as np
 import pytest
@@ -28,11 +29,12 @@ def networks() -> gc.Networks:
     return tiny_networks(8)
 
 
-def tiny_networks(in_channels: int, prior: gc.Prior | None = None) -> gc.Networks:
+@cache
+def tiny_networks(in_channels: int) -> gc.Networks:
     clip = ClipVision(**TINY_CLIP)
     clip.load_checkpoint(filling.state(clip.model) | {clip_vision.OLD_BUFFER: torch.arange(50)[None]})
     loaders = {
-        "prior": lambda: prior or stand_in,
+        "prior": lambda: stand_in,
         "clip": lambda: clip,
         "svd_encoder": lambda: filled(SVDEncoder(widths=(32, 32, 64, 64), layers=1)),
         "pointmap_vae": lambda: filled(PointmapVAE(**TINY_VAE)),
@@ -328,23 +330,37 @@ def test_the_fit_to_an_odd_grid_is_the_true_focal_length():
     assert torch.allclose(maps.center, torch.tensor([[0.1, -0.2]]), atol=1e-5)
 
 
-def test_decode_variants(networks):
-    latents = 3 * filling.noise("z", (5, 4, 8, 8))
-    fixed = gc.decode(networks, latents, (61, 67), chunk=2)
-    per_frame = gc.decode(networks, latents, (61, 67), chunk=2, fixed_focal=False)
-    free = gc.decode(networks, latents, (61, 67), chunk=2, projection=False)
-    nearest = gc.decode(networks, latents, (61, 67), chunk=2, nearest=True)
-    assert fixed.focal_x.unique().numel() == 1
-    assert per_frame.focal_x.shape == (5, 1, 1)
-    assert per_frame.focal_x.unique().numel() > 1
-    assert free.focal_x.shape == (5, 61, 67)
-    assert set(nearest.z[0].unique().tolist()) <= set(
-        gc.decode(networks, latents, (64, 64), chunk=2).z[0].unique().tolist()
-    )
-    m = free.valid.float()
-    assert torch.allclose(fixed.focal_y[0], (free.focal_y * m).mean() / (m.mean() + 1e-4))
+@cache
+def decoded(size: tuple[int, int] = (29, 35), chunk: int = 2, **options: bool) -> gc.Geometry:
+    """Five frames, whose latents stand for 32 x 32 pixels."""
+    return gc.decode(tiny_networks(8), 3 * filling.noise("z", (5, 4, 4, 4)), size, chunk=chunk, **options)
+
+
+def test_a_fixed_focal_length_is_the_mean_of_the_valid_pixels():
+    free = decoded(projection=False)
+    valid = free.valid.float()
+    assert decoded().focal_x.unique().numel() == 1
+    assert torch.allclose(decoded().focal_y[0], (free.focal_y * valid).mean() / (valid.mean() + 1e-4))
+
+
+def test_each_frame_can_have_its_own_focal_length():
+    focal = decoded(fixed_focal=False).focal_x
+    assert focal.shape == (5, 1, 1)
+    assert focal.unique().numel() > 1
+
+
+def test_without_projection_each_pixel_has_its_own_ray():
+    free = decoded(projection=False)
+    assert free.focal_x.shape == (5, 29, 35)
     assert torch.allclose(free.points()[..., 2], free.z)
-    assert (gc.decode(networks, latents, (61, 67), chunk=5).z - fixed.z).abs().max() > 0.01
+
+
+def test_nearest_resizing_invents_no_depth():
+    assert torch.isin(decoded(nearest=True).z[0], decoded((32, 32)).z[0]).all()
+
+
+def test_the_frames_of_a_chunk_are_decoded_together():
+    assert (decoded(chunk=5).z - decoded().z).abs().max() > 0.01
 
 
 def test_one_network_at_a_time_is_kept():
@@ -407,11 +423,11 @@ def clip_of(frames: int, height: int, width: int) -> AnnotatedClip:
 
 
 @pytest.mark.parametrize(
-    ("variant", "frames", "size"), [("determ", 5, (61, 91)), ("diff", 5, (64, 64)), ("determ", 1, (66, 120))]
+    ("variant", "frames", "size"), [("determ", 3, (61, 91)), ("diff", 3, (64, 64)), ("determ", 1, (66, 120))]
 )
 def test_the_annotator_takes_any_size_and_length(variant, frames, size):
     config = GeometryCrafter(
-        accept_licence=True, gpus=0, variant=variant, window=4, overlap=2, precision="float32", steps=2
+        accept_licence=True, gpus=0, variant=variant, window=2, overlap=1, precision="float32", steps=2
     )
     loaded = Loaded(config, tiny_networks(8 if variant == "determ" else 12))
     clip = loaded(clip_of(frames, *size), NoFlow())
@@ -419,8 +435,14 @@ def test_the_annotator_takes_any_size_and_length(variant, frames, size):
     assert not clip.raw_depth.metric
     assert clip.raw_depth.source == f"geometry-crafter-{variant}"
     assert (clip.raw_depth.z[~clip.raw_depth.valid] == 0).all()
-    again = Loaded(config, tiny_networks(8 if variant == "determ" else 12))(clip_of(frames, *size), NoFlow())
-    assert np.array_equal(clip.raw_depth.z, again.raw_depth.z)
+
+
+@pytest.mark.parametrize(("variant", "in_channels"), [("determ", 8), ("diff", 12)])
+def test_the_annotator_gives_the_same_depth_twice(variant, in_channels):
+    config = GeometryCrafter(accept_licence=True, gpus=0, variant=variant, precision="float32", steps=2)
+    first, second = (Loaded(config, tiny_networks(in_channels))(clip_of(1, 64, 64), NoFlow()) for _ in range(2))
+    assert first.raw_depth.z.any()
+    assert np.array_equal(first.raw_depth.z, second.raw_depth.z)
 
 
 def test_a_clip_without_a_valid_pixel_has_no_focal_length(networks, monkeypatch):
@@ -472,6 +494,7 @@ def test_official_files_in_half_precision_run_behind_the_annotator(tmp_path, mon
         ),
     }
     monkeypatch.setenv("WORLDREEL_WEIGHTS", str(tmp_path))
+    monkeypatch.setattr(moge, "TRAINED_AREAS", (5000, 10_000))
     config = GeometryCrafter(accept_licence=True, gpus=0, precision="float32", low_memory=True)
     tiny = []
     for network in config.networks():

@@ -1,5 +1,7 @@
 """SEA-RAFT against the official program's numbers, and against itself where sharing must not change them."""
 
+from unittest.mock import patch
+
 import numpy as np
 import pytest
 import torch
@@ -20,6 +22,13 @@ from tests.support.networks import filling
 @pytest.fixture(scope="module")
 def net() -> SeaRAFT:
     return filled("S")
+
+
+@pytest.fixture(scope="module")
+def shallow() -> SeaRAFT:
+    """Half the blocks and iterations, for tests that compare the network with itself."""
+    with patch.dict(sea_raft.BLOCKS, S=(1, 1, 1)), patch.dict(sea_raft.ITERATIONS, S=2):
+        return filled("S")
 
 
 def filled(variant: str, **settings: int) -> SeaRAFT:
@@ -130,30 +139,30 @@ def test_wrong_weights_are_refused_by_name(net, tmp_path):
 
 
 @pytest.mark.parametrize(("height", "width"), [(121, 124), (129, 135)])
-def test_any_size_gives_flow_of_that_size_and_batches_do_not_mix(net, height, width):
+def test_any_size_gives_flow_of_that_size_and_batches_do_not_mix(shallow, height, width):
     frames = texture(3, height, width)
     with torch.inference_mode():
-        flow, info = net(frames[:2], frames[1:])
-        alone, _ = net(frames[1:2], frames[2:])
+        flow, info = shallow(frames[:2], frames[1:])
+        alone, _ = shallow(frames[1:2], frames[2:])
     assert flow.shape == (2, 2, height, width)
     assert info.shape == (2, 4, height, width)
     assert (flow[1] - alone[0]).abs().max() < 1e-4
 
 
-def test_scale_follows_the_spring_protocol(net):
+def test_scale_follows_the_spring_protocol(shallow):
     """At scale -1 the result is that of the halved images, enlarged and doubled."""
     frames = texture(2, 250, 244)
     with torch.inference_mode():
-        flow, info = net(frames[:1], frames[1:], scale=-1)
-        small, small_info = net(*(F.avg_pool2d(frame, 2) for frame in frames.split(1)))
+        flow, info = shallow(frames[:1], frames[1:], scale=-1)
+        small, small_info = shallow(*(F.avg_pool2d(frame, 2) for frame in frames.split(1)))
     doubled = 2 * F.interpolate(small, size=(250, 244), mode="bilinear")
     assert (flow - doubled).abs().max() < 1e-3
     assert torch.allclose(info, small_info.repeat_interleave(2, 2).repeat_interleave(2, 3), atol=1e-4)
 
 
-def test_odd_sizes_keep_their_last_row_under_a_scale(net):
+def test_odd_sizes_keep_their_last_row_under_a_scale(shallow):
     with torch.inference_mode():
-        flow, info = net(*texture(2, 245, 249).split(1), scale=-1)
+        flow, info = shallow(*texture(2, 245, 249).split(1), scale=-1)
     assert flow.shape[2:] == info.shape[2:] == (245, 249)
 
 
@@ -229,13 +238,19 @@ def together(video: VideoFlow, frames: Tensor, pairs: np.ndarray) -> tuple[Tenso
     return flow, info
 
 
+PAIRS = np.concatenate((both_ways(5, 1)[[0, 4, 6]], both_ways(5, 4), [[2, 2], [0, 1]]))
+
+
+@pytest.fixture(scope="module")
+def pair_by_pair(shallow) -> tuple[Tensor, Tensor]:
+    return pairwise(shallow, texture(5, 121, 130), PAIRS)
+
+
 @pytest.mark.parametrize("pairs_at_once", [1, 5])
-def test_a_clip_at_once_has_the_pairwise_numbers(net, pairs_at_once):
-    frames = texture(5, 121, 130)
-    pairs = np.concatenate((both_ways(5, 1)[[0, 4, 6]], both_ways(5, 4), [[2, 2], [0, 1]]))
-    video = VideoFlow(net, pairs_at_once=pairs_at_once, channels_last=pairs_at_once == 1)
-    flow, info = together(video, frames, pairs)
-    official_flow, official_info = pairwise(net, frames, pairs)
+def test_a_clip_at_once_has_the_pairwise_numbers(shallow, pair_by_pair, pairs_at_once):
+    video = VideoFlow(shallow, pairs_at_once=pairs_at_once, channels_last=pairs_at_once == 1)
+    flow, info = together(video, texture(5, 121, 130), PAIRS)
+    official_flow, official_info = pair_by_pair
     assert (flow - official_flow).abs().max() < 2e-4
     assert (info - official_info).abs().max() < 2e-5
     assert torch.equal(flow[-1], flow[0])

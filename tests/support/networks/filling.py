@@ -12,18 +12,26 @@ import torch
 from torch import Tensor, nn
 
 TOKENS = ("cls_token", "pos_embed", "mask_token", "register_tokens")
+BLOCK = 2**14
+"""So many values are mixed at once: they stay in the processor's cache."""
 
 
 def unit(name: str, count: int) -> np.ndarray:
     """`count` float32 values in [-1, 1): splitmix64 of the name's crc32 and the flat index."""
-    with np.errstate(over="ignore"):
-        z = (np.uint64(zlib.crc32(name.encode())) << np.uint64(32)) + np.arange(count, dtype=np.uint64)
-        z = z + np.uint64(0x9E3779B97F4A7C15)
-        z = (z ^ (z >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
-        z = (z ^ (z >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)
-        z = z ^ (z >> np.uint64(31))
-    top = (z >> np.uint64(40)).astype(np.float32)
-    return np.float32(2) * (top * np.float32(2.0**-24)) - np.float32(1)
+    first = ((zlib.crc32(name.encode()) << 32) + 0x9E3779B97F4A7C15) % 2**64
+    top = np.empty(count, np.float32)
+    for start in range(0, count, BLOCK):
+        z = np.arange(start, min(start + BLOCK, count), dtype=np.uint64)
+        z += first
+        z ^= z >> 30
+        z *= 0xBF58476D1CE4E5B9
+        z ^= z >> 27
+        z *= 0x94D049BB133111EB
+        z >>= 40  # splitmix64's last step changes none of these 24 bits
+        top[start : start + BLOCK] = z.astype(np.int32)
+    top *= 2.0**-23
+    top -= 1
+    return top
 
 
 def noise(name: str, shape: tuple[int, ...]) -> Tensor:

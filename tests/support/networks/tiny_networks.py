@@ -43,6 +43,16 @@ _VALID = ("mask_head.output_blocks.4.bias", "head.output_block.1.2.bias", "decod
 
 def shrink(monkeypatch):
     """Makes the networks that this process builds tiny."""
+    shrink_ours(monkeypatch)
+    # this import replaces the module `transformers`, and so drops earlier patches
+    import_module("transformers.processing_utils")
+    current = import_module("transformers")
+    monkeypatch.setattr(current, "ResNetConfig", partial(transformers.ResNetConfig, **TINY_RESNET))
+    monkeypatch.setattr(current, "DetrConfig", partial(transformers.DetrConfig, **TINY_DETR))
+
+
+def shrink_ours(monkeypatch):
+    """Leaves out the networks of transformers, which take seconds to import."""
     monkeypatch.setattr(geometry_crafter, "_build", lambda name: GEOMETRY_CRAFTER[name]())
     monkeypatch.setattr(moge, "TRAINED_AREAS", (5000, 10_000))
     monkeypatch.setattr(moge2, "LEVELS", (32,) * 4)
@@ -52,12 +62,6 @@ def shrink(monkeypatch):
     monkeypatch.setitem(sea_raft.BLOCKS, "S", (1, 1, 1))
     monkeypatch.setitem(sea_raft.ITERATIONS, "S", 1)
     monkeypatch.setattr(detector, "SHORT_SIDE_ON_CPU_PX", 64)
-    import_module(
-        "transformers.processing_utils"
-    )  # it replaces the module `transformers`, and so drops earlier patches
-    current = import_module("transformers")
-    monkeypatch.setattr(current, "ResNetConfig", partial(transformers.ResNetConfig, **TINY_RESNET))
-    monkeypatch.setattr(current, "DetrConfig", partial(transformers.DetrConfig, **TINY_DETR))
     monkeypatch.setattr(detector, "SHORT_SIDE_PX", 64)
     monkeypatch.setattr(segmenter, "SIZE_PX", 224)
 

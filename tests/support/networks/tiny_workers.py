@@ -1,4 +1,7 @@
-"""`worldreel annotate --recipe open` with tiny networks in all of its processes."""
+"""`worldreel annotate --recipe open` with tiny networks in all of its processes.
+
+`tiny_networks` is imported late, because the worker that cuts videos needs no torch.
+"""
 
 from contextlib import contextmanager
 
@@ -6,12 +9,13 @@ import pytest
 
 from pipelines.annotate import run, worker
 from pipelines.recipes import ANNOTATE
-from tests.support.networks import tiny_networks
 
 
 @contextmanager
 def installed(folder):
     """Writes random weights into the folder, and gives the options with which the recipe uses them."""
+    from tests.support.networks import tiny_networks
+
     with pytest.MonkeyPatch.context() as patch:
         tiny_networks.install(ANNOTATE["open"].changed(flow={"kind": "sea_raft", "variant": "S"}), folder, patch)
         patch.setenv("WORLDREEL_SKIP_PROOFS", "1")
@@ -24,10 +28,14 @@ def installed(folder):
 
 def load_worker(**arguments):
     if arguments["annotates"]:
-        tiny_networks.shrink(pytest.MonkeyPatch())
+        from tests.support.networks import tiny_networks
+
+        tiny_networks.shrink_ours(pytest.MonkeyPatch())
     return worker.TaskRunner(**arguments)
 
 
 def load_networks(**arguments):
+    from tests.support.networks import tiny_networks
+
     tiny_networks.shrink(pytest.MonkeyPatch())
     return worker.load_networks(**arguments)
