@@ -23,6 +23,7 @@ from shared.process.clock import Clock
 from shared.shards import members
 from tests.support import jointed, labeling, scene
 from tests.support.networks.true_masks import TrueMasks
+from tests.support.tiers import slow_except
 
 SIZE = {"frames": 9, "height": 64, "width": 96}
 
@@ -88,8 +89,8 @@ def without_keys(stored: dict[str, bytes]) -> dict[str, Any]:
 SCENES = ("traveling", "fixed", "nothing moves")
 
 
-@pytest.mark.parametrize("recipe", ["embedded", "light"])
-@pytest.mark.parametrize("name", SCENES)
+@pytest.mark.parametrize("recipe", slow_except(["embedded", "light"], "light"))
+@pytest.mark.parametrize("name", slow_except(SCENES, "fixed"))
 def test_with_a_lossless_codec_any_redo_gives_the_bytes_of_a_fresh_run(recipe: str, name: str) -> None:
     fresh, stages = fresh_run(recipe, name)
     assert run(plan(recipe, name), name, "plain", fresh) == (fresh, set())

@@ -15,9 +15,12 @@ from tests.support.command import KNOWN_FOCAL, worldreel
 
 HERE = Path(__file__).parent
 LOADERS = {"annotate": recipes.annotate_recipe, "curate": recipes.curate_recipe, "train": recipes.train_recipe}
+OLDER = ("b531e8c", "71253f1", "4adf171", "aa97915", "53f2311", "2dfab80")
+"""The releases that are left to `make test-slow`."""
+NEWEST = sorted({path.name.partition(".")[0] for path in HERE.glob("*.tar.xz")} - set(OLDER))
 
 
-@pytest.fixture(scope="module", params=[path.name.partition(".")[0] for path in sorted(HERE.glob("*.tar.xz"))])
+@pytest.fixture(scope="module", params=[*NEWEST, *(pytest.param(name, marks=pytest.mark.slow) for name in OLDER)])
 def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """What the release stored, as if it had been stored here."""
     folder = tmp_path_factory.mktemp("released")

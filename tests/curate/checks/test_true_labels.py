@@ -13,6 +13,7 @@ from curate.verdicts.explain import explain
 from shared.clip import AnnotatedClip
 from tests.support import jointed
 from tests.support.curation import ALL, curate_recipe, judge
+from tests.support.tiers import slow_except
 from tests.support.wrong_labels import write_run
 from train.config import Reading, Size
 from train.data import reader
@@ -39,7 +40,7 @@ def receding(clip: AnnotatedClip, *instances: int) -> AnnotatedClip:
     return clip.with_(motion=replace(motion, scene_flow=(motion.scene_flow + away).astype(np.float32)))
 
 
-@pytest.mark.parametrize("seed", range(15))
+@pytest.mark.parametrize("seed", slow_except(range(15), 2))
 def test_true_labels_pass_every_check(seed: int, tmp_path: Path) -> None:
     height, width = ((64, 96), (96, 144))[seed % 2]
     truth = jointed.scene(seed, height=height, width=width, far_walkers=seed % 4 // 2).clip

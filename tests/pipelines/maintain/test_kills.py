@@ -22,6 +22,7 @@ from shared import shards
 from shared.config import load
 from shared.errors import InputError
 from tests.support import living
+from tests.support.tiers import slow_except
 from tests.support.workers import quick
 from tests.support.workers.threads import failing, run_annotate
 
@@ -120,7 +121,9 @@ def all_points(changed: list[str]) -> Iterable[int]:
 
 
 @pytest.mark.parametrize("choose", [decisive_points, pytest.param(all_points, marks=pytest.mark.release)])
-@pytest.mark.parametrize("prepare", [retry, redo, changed_video, half_copied_video, corrected_captions, removal])
+@pytest.mark.parametrize(
+    "prepare", slow_except([retry, redo, changed_video, half_copied_video, corrected_captions, removal], redo, removal)
+)
 def test_a_killed_change_shows_each_clip_once_and_is_finished(
     tmp_path: Path, prepare: Callable[[Path, Path], Case], choose: Callable[[list[str]], Iterable[int]]
 ) -> None:

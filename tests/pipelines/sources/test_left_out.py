@@ -17,6 +17,7 @@ from shared.errors import InputError
 from tests.support.command import worldreel
 from tests.support.miniatures import drawing
 from tests.support.miniatures.independent import extra_sets, paper_sets, world
+from tests.support.tiers import slow_except
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 
@@ -113,7 +114,7 @@ class Tree:
         self.left_out.add(path)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", slow_except(range(12), 0, 1, 2))
 def test_every_path_is_used_or_named(tmp_path: Path, seed: int, capsys: pytest.CaptureFixture[str]) -> None:
     tree, listing = Tree(tmp_path / "in", seed), sources.Listing(str(tmp_path / "in"))
     used, failed = {}, set()

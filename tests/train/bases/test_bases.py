@@ -23,6 +23,7 @@ from safetensors.torch import load_file
 from pipelines.export.publish import model as publishing_model
 from shared.errors import InputError
 from tests.support import scene
+from tests.support.tiers import slow_except
 from tests.support.training import examples, ranks
 from train import bases, loop
 from train.bases import base as base_of
@@ -142,7 +143,9 @@ SIZE = 32, 64
 """Pixels of a clip."""
 
 
-@pytest.fixture(scope="module", params=[_cogvideox, _wan, _wan22], ids=["cogvideox", "wan", "wan22"])
+@pytest.fixture(
+    scope="module", params=slow_except([_cogvideox, _wan, _wan22], _cogvideox), ids=["cogvideox", "wan", "wan22"]
+)
 def folder(request, tmp_path_factory) -> Path:
     """In bfloat16, the transformer in several files with an index."""
     torch.manual_seed(0)
