@@ -56,7 +56,7 @@ lock: $(VENV)/pip.stamp  ## update constraints/cpu.txt, the lock for all Pythons
 	$(BIN)/pip install --quiet uv
 	$(BIN)/uv pip compile --quiet pyproject.toml constraints/cpu.in --all-extras --universal --python-version 3.11 \
 		--no-emit-package cuda-toolkit --no-emit-package cuda-bindings \
-		--no-annotate --custom-compile-command "make lock" --output-file constraints/cpu.txt $(ARGS)
+		--no-python-downloads --no-annotate --custom-compile-command "make lock" --output-file constraints/cpu.txt $(ARGS)
 
 release: $(VENV)/dev.stamp  ## store a small sample of this release's output, which all later releases must open
 	$(BIN)/python tests/released/add.py
