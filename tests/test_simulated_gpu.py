@@ -12,6 +12,7 @@ import torch
 ROOT = Path(__file__).parents[1]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(torch.version.cuda is not None, reason="the simulated GPU needs a CPU build of torch")
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("marks", ["not release", pytest.param("release", marks=pytest.mark.release)])

@@ -103,6 +103,7 @@ def test_with_a_lossless_codec_any_redo_gives_the_bytes_of_a_fresh_run(recipe: s
         assert changed != "scene_flow" or ran == {"scene_flow"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SCENES)
 def test_with_the_default_codec_a_redo_gives_the_same_scores_and_nearly_the_same_labels(name: str) -> None:
     stored, _ = run(plan("light", name), name, "compact", fresh_run("light", name)[0])  # no stage runs again
@@ -115,6 +116,7 @@ def test_with_the_default_codec_a_redo_gives_the_same_scores_and_nearly_the_same
         assert np.abs(redone.depth.z - fresh.depth.z).mean() < 0.005 * fresh.depth.z.mean()
 
 
+@pytest.mark.slow
 def test_a_network_with_other_meters_does_not_inherit_those_of_the_first() -> None:
     first, _ = fresh_run("light", "fixed")
     other = plan("light", "fixed", changed="depth", meters=0.4)
@@ -130,6 +132,7 @@ def test_a_network_with_other_meters_does_not_inherit_those_of_the_first() -> No
     )
 
 
+@pytest.mark.slow
 def test_nothing_is_kept_of_other_frames() -> None:
     stored, stages = fresh_run("embedded", "fixed")
     earlier, clock = members.decode(ground_truth("fixed").id, stored), Clock()

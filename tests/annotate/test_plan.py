@@ -113,6 +113,7 @@ def test_a_recipe_is_refused_when_it_loads_if_it_has_no_plan(monkeypatch: pytest
         recipes.annotate_recipe("embedded", [])
 
 
+@pytest.mark.slow
 def test_an_installed_stage_runs_after_its_inputs_and_before_its_readers(folder: Path) -> None:
     path = os.pathsep.join(map(str, (folder / "site", Path(__file__).resolve().parents[2])))
     options = ["--recipe=embedded", "--inline", *SMALL, KNOWN_FOCAL, *(f"--set={name}={{}}" for name in STAGES)]

@@ -69,6 +69,7 @@ def test_depth_is_estimated_in_the_unit_of_a_plugins_cameras():
     assert max(depth_error(clip)) < 0.1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("network", [Network(), EarlyNetwork()])
 def test_a_plugins_raw_depth_is_aligned_and_carried_to_all_frames(network):
     clip = label(cameras=Odometry(), depth=network)

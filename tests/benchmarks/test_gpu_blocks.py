@@ -16,11 +16,13 @@ def test_a_step_of_each_base(base: str, capsys: pytest.CaptureFixture[str]) -> N
     assert "float8: parallel.precision=float8 needs an H100" in said
 
 
+@pytest.mark.slow
 def test_a_network_that_labels_video(capsys: pytest.CaptureFixture[str]) -> None:
     bench_networks.main(["--device", "cpu", "--frames", "2", "--only", "sea_raft S float32"])
     assert "frames/s" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_the_throughput_of_annotation(capsys: pytest.CaptureFixture[str]) -> None:
     without_networks = ["--recipe=embedded", "--inline", KNOWN_FOCAL]
     bench_overlap.main(["--real", "--size", "5", "64", "96", "--clips", "3", *without_networks])

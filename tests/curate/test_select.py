@@ -285,6 +285,7 @@ def random_rows(number: int, seed: int = 0) -> list[dict[str, Any]]:
     ]
 
 
+@pytest.mark.slow
 def test_any_order_any_files_one_selection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     rows = random_rows(3000)
     shuffled = [rows[i] for i in np.random.default_rng(1).permutation(len(rows))]

@@ -296,6 +296,7 @@ def test_any_history_ends_as_the_model_predicts(seeds, scripted, tmp_path, monke
     assert min(seen[case] for case in cases) >= 3, seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in (1, 2, 3))])
 def test_any_history_gives_the_weights_of_an_uninterrupted_run(seed, small, tmp_path, before_step, monkeypatch):
     live(seed, Real(tmp_path, small, before_step, monkeypatch), 5, monkeypatch)

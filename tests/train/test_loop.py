@@ -71,6 +71,7 @@ def test_a_run_leaves_what_it_promises(stages):
     assert_equal(dict(exported.dpt.state_dict()), weights(stages, "decoder"))
 
 
+@pytest.mark.slow
 def test_preflight_changes_nothing(root, stages, tmp_path):
     train(ranks.BASE, root, tmp_path)
     assert losses(tmp_path) == losses(stages)
@@ -78,6 +79,7 @@ def test_preflight_changes_nothing(root, stages, tmp_path):
         assert_equal(weights(tmp_path, part), weights(stages, part))
 
 
+@pytest.mark.slow
 def test_each_stage_moves_its_own_weights(root, stages, four, tmp_path):
     start = parts.build(ranks.BASE.model)
     assert_equal(weights(four, "decoder"), dict(start.dpt.state_dict()))
@@ -95,6 +97,7 @@ def test_a_finished_run_says_so(root, four):
     assert sorted((path.name, path.stat().st_mtime_ns) for path in four.iterdir()) == before
 
 
+@pytest.mark.slow
 def test_a_bucket_that_is_busy_for_a_while_only_costs_time(root, four, tmp_path, monkeypatch):
     """At the start and in the middle of the run it asks to slow down, as S3 does for minutes; a second is enough to see it."""
     monkeypatch.setattr(buckets, "FIRST_WAIT_SECONDS", 0.01)
@@ -151,6 +154,7 @@ def terminate_and_resume(root, run):
     assert signal.getsignal(signal.SIGTERM) == handler
 
 
+@pytest.mark.slow
 def test_sigterm_loses_and_repeats_nothing(root, four, tmp_path):
     """The signal comes in the middle of the second step, with samples of the third already fetched ahead."""
     forked.run(terminate_and_resume, root, tmp_path)
@@ -166,6 +170,7 @@ def interrupt_once(root, run, stderr):
     assert (outcome.step, outcome.finished) == (1, False)
 
 
+@pytest.mark.slow
 def test_ctrl_c_saves_the_current_step(root, tmp_path):
     forked.run(interrupt_once, root, tmp_path / "run", tmp_path / "stderr")
     assert os.listdir(tmp_path / "run" / "checkpoints") == ["00000001"]
@@ -177,6 +182,7 @@ def interrupt_twice(root, run):
         train(ranks.generator(4), root, run)
 
 
+@pytest.mark.slow
 def test_a_second_ctrl_c_ends_at_once(root, tmp_path):
     forked.run(interrupt_twice, root, tmp_path)
 
@@ -196,6 +202,7 @@ def test_accumulated_micro_batches_are_one_batch(root, four, tmp_path, monkeypat
     assert [r["grad_norm"] for r in at_once] == pytest.approx([r["grad_norm"] for r in summed], rel=1e-4)
 
 
+@pytest.mark.slow
 def test_kept_clips_that_fit_no_size_are_counted_on_the_terminal(root, tmp_path, capfd):
     short = shutil.copytree(root, tmp_path / "root")
     table = pq.read_table(short / "selection.parquet")
@@ -244,6 +251,7 @@ def test_a_loss_that_is_not_finite_names_its_terms_and_its_sample(root, tmp_path
     )
 
 
+@pytest.mark.slow
 def test_the_average_of_the_weights_is_what_is_exported(root, tmp_path):
     """avg_n = d avg_{n-1} + (1 - d) w_n with d = (n + 1) / (n + 10) at first; and it survives a resume."""
     adam = Adam(warmup_steps=3, ema_decay=0.75)
@@ -270,6 +278,7 @@ def test_the_memory_a_run_takes_is_known_before_it_starts():
     assert memory.frozen_bytes(ranks.generator(1), built, cpu) == 4 * (count["vae"] + count["dpt"] + text)
 
 
+@pytest.mark.slow
 def test_less_memory_is_needed_with_fewer_bits_and_on_a_host():
     """Of a recipe whose weights take most of it."""
     built, world = parts.build(ranks.BASE.model), World(rank=0, size=1, device=torch.device("cuda"), group=None)
@@ -313,6 +322,7 @@ def test_a_tensor_that_does_not_learn_stops_the_run_at_its_first_step(root, tmp_
         train(ranks.generator(2), root, tmp_path)
 
 
+@pytest.mark.slow
 def test_activations_are_those_of_the_costliest_phase():
     """Full size: 104 MiB a block and sample for its input alone (training.md, section 3), 25 times as much where all is kept."""
     built, size = parts.build(ranks.BASE.model), Size()
@@ -330,6 +340,7 @@ def test_activations_are_those_of_the_costliest_phase():
     assert 20 * maps < decoder["full"] < decoder["none"] < 200 * maps
 
 
+@pytest.mark.slow
 def test_prompts_give_videos_by_the_weights_that_are_exported(root, tmp_path):
     """Two images, one upright; the clips of the last step are those that the finished model makes."""
     for name, shape in (("wide", (32, 48, 3)), ("tall", (48, 32, 3))):
@@ -397,6 +408,7 @@ def test_running_means_in_8_bits_train_and_resume(root, four, tmp_path):
     assert losses(tmp_path)[2:] != losses(four)[2:]
 
 
+@pytest.mark.slow
 def test_generated_clips_are_drawn_on_the_way(root, four, tmp_path):
     """Six rows of five frames, and six panels of nine; and drawing them changes nothing."""
     logging = ranks.BASE.logging.model_copy(update={"sample_every": 2})

@@ -58,6 +58,7 @@ def cameras_of(clip: AnnotatedClip, has_network: bool) -> Cameras:
     return labeled(clip, raw_depth=raw)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("objects", "kind", "has_network"),
     [("hood", "orbit", False), ("hood", "dolly", True), ("selfie", "orbit", False), ("selfie", "lateral", True)],

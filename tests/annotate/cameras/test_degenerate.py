@@ -109,6 +109,7 @@ def restless_person(frames: int, travel_px: float = 0.0) -> np.ndarray:
     return np.stack(rgb).astype(np.uint8)
 
 
+@pytest.mark.slow
 def test_a_restless_person_who_fills_the_frame_does_not_make_the_camera_move() -> None:
     rgb = restless_person(25)
     clip = AnnotatedClip(id="person", rgb=rgb, fps=8.0, source="person", frames=np.arange(25))

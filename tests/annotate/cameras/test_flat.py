@@ -47,6 +47,7 @@ def annotate(rgb: np.ndarray, z: np.ndarray) -> AnnotatedClip:
     return label(bare(clip, raw_depth=raw), "depth.kind=moge2", depth=None, until="alignment")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flag", "plane", "motion"),
     [
@@ -65,6 +66,7 @@ def test_invented_depth_is_not_trusted(flag: str, plane, motion: tuple) -> None:
     assert judge(measure.scores(clip))["degenerate"][0] == "fail"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("camera", jointed.CAMERAS)
 def test_a_room_is_not_flat_and_a_guessed_focal_length_is_named(camera: str) -> None:
     truth = jointed.scene(0, camera=camera, frames=FRAMES, height=HEIGHT, width=WIDTH).clip

@@ -50,6 +50,7 @@ def test_a_still_camera_is_called_still() -> None:
     assert cameras.focal_source == "prior"
 
 
+@pytest.mark.slow
 def test_a_rotating_camera_has_rotations_and_no_translation() -> None:
     ground_truth = scene.recorded("pure_rotation", **SMALL)
     cameras = labeled(ground_truth)
@@ -63,6 +64,7 @@ def test_a_rotating_camera_has_rotations_and_no_translation() -> None:
     assert rotation_deg(known.world_from_cam, ground_truth.cameras.world_from_cam).max() < 0.08
 
 
+@pytest.mark.slow
 def test_from_a_networks_depth_a_small_translation_is_estimated(monkeypatch: pytest.MonkeyPatch) -> None:
     """So small that flow alone takes it for a rotation. There is one start."""
     world = scene.build("pure_rotation", seed=0, **SMALL)
@@ -77,6 +79,7 @@ def test_from_a_networks_depth_a_small_translation_is_estimated(monkeypatch: pyt
     assert found @ true > 0.8 * np.linalg.norm(found) * np.linalg.norm(true) > 0
 
 
+@pytest.mark.slow
 def test_instances_that_can_move_do_not_count_even_if_they_are_most_of_the_frame() -> None:
     ground_truth = scene.recorded("follow", frames=12, height=120, width=160, focal=400.0)
     assert ground_truth.motion.dynamic.mean() > 0.55
@@ -87,6 +90,7 @@ def test_instances_that_can_move_do_not_count_even_if_they_are_most_of_the_frame
     assert not unmasked.world_from_cam[:, :3, 3].any() or off_path(unmasked, ground_truth.cameras) > 0.5
 
 
+@pytest.mark.slow
 def test_an_overlay_does_not_hold_the_camera_still() -> None:
     ground_truth, overlay = scene.recorded("orbit", **SMALL), np.zeros((12, 120, 160), bool)
     overlay[:, :20] = overlay[:, 100:] = True  # one bar alone would be left out as attached to the camera
@@ -95,6 +99,7 @@ def test_an_overlay_does_not_hold_the_camera_still() -> None:
     assert off_path(labeled(covered, overlay=overlay), ground_truth.cameras) < 0.03
 
 
+@pytest.mark.slow
 def test_known_intrinsics_may_be_off_center() -> None:
     ground_truth = scene.recorded("orbit", **SMALL)
     cropped = AnnotatedClip(
@@ -129,6 +134,7 @@ def test_one_frame_is_a_still_camera() -> None:
     assert labeled(one).degenerate == "static_camera,focal_weak"
 
 
+@pytest.mark.slow
 def test_noise_has_no_cameras() -> None:
     """Frames that have nothing in common are never given cameras without a flag."""
     rgb = np.random.default_rng(0).integers(0, 255, (9, 60, 80, 3), dtype=np.uint8)
@@ -143,6 +149,7 @@ def test_a_blank_clip_does_not_crash() -> None:
     assert labeled(clip).degenerate == "static_camera,focal_weak"
 
 
+@pytest.mark.slow
 def test_a_large_object_that_keeps_pace_before_a_long_lens() -> None:
     """It fills a third of the frame and stands still in it, so it outvotes the room wherever only rotations are looked for."""
     ground_truth = scene.recorded("follow", frames=33, height=120, width=160, focal=215.0)
@@ -153,6 +160,7 @@ def test_a_large_object_that_keeps_pace_before_a_long_lens() -> None:
     assert off_path(cameras, ground_truth.cameras) < 0.01
 
 
+@pytest.mark.slow
 def test_orbit_at_any_size() -> None:
     """The accuracy gate of everyday; the same clip enlarged is worked on at its old size and gives the same cameras."""
     ground_truth = scene.recorded("orbit", frames=16, height=180, width=240, focal=225.0)

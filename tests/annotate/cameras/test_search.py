@@ -86,6 +86,7 @@ def assert_is_the_room(problem: Problem, found: Solution, room: State) -> None:
     assert (ahead * true_ahead).sum(1).min() > 0.999
 
 
+@pytest.mark.slow
 def test_behind_a_moving_object_the_room_is_found(problem: Problem, room: State, moving: State) -> None:
     of_object = solution(problem, moving)
     assert search.area(problem, of_object.static) == pytest.approx(0.4, abs=0.1)
@@ -94,6 +95,7 @@ def test_behind_a_moving_object_the_room_is_found(problem: Problem, room: State,
     )
 
 
+@pytest.mark.slow
 def test_what_moves_least_is_tried_too(problem: Problem, room: State) -> None:
     """Nothing of the room is among the room's outliers."""
     found = search.best_of(problem, search.solve_parts(problem, solution(problem, room), GUESS))

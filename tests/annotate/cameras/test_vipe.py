@@ -65,6 +65,7 @@ def test_one_process_serves_so_many_clips(options):
         assert len(fake.starts(options.python)) == expected
 
 
+@pytest.mark.slow
 def test_a_failure_is_a_sentence_and_the_next_clip_is_labeled(options):
     session = options.load()
     for name, kind, words in (
@@ -80,6 +81,7 @@ def test_a_failure_is_a_sentence_and_the_next_clip_is_labeled(options):
     assert session(a_clip(), FLOW).cameras.source == "vipe-default"
 
 
+@pytest.mark.slow
 def test_a_clip_that_lacks_memory_or_fails_in_the_depth_alignment_gets_a_lighter_configuration(options):
     session = options.load()
     assert session(a_clip("oom"), FLOW).raw_depth.source == "vipe-no_vda"

@@ -31,6 +31,7 @@ def zoom_of(cameras: Cameras) -> np.ndarray:
     return cameras.intrinsics[:, 0] / cameras.intrinsics[0, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_depth", [False, True])
 @pytest.mark.parametrize("kind", ["static", "pure_rotation", "orbit"])
 def test_each_frame_of_a_zoom_has_its_focal_length(kind: str, has_depth: bool) -> None:
@@ -48,6 +49,7 @@ def test_a_pan_and_zoom_over_a_photo_has_no_translation() -> None:
     assert not cameras.world_from_cam[:, :3, 3].any()
 
 
+@pytest.mark.slow
 def test_a_step_forward_is_no_zoom() -> None:
     ground_truth = scene.recorded("dolly", **SIZE)
     cameras = cameras_of(ground_truth, ground_truth.rgb)

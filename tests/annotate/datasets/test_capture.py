@@ -176,6 +176,7 @@ def test_wrong_values_are_refused_with_their_frame(tmp_path: Path, change: dict[
         Capture().open(str(tmp_path))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layout", ["nerfstudio", "colmap", "binary"])
 def test_our_exports_come_back(tmp_path: Path, layout: str) -> None:
     original = shot.clips(tmp_path / "video.mp4")[0].with_(fps=10.0)

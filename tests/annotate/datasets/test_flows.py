@@ -82,6 +82,7 @@ def test_a_static_scene_needs_no_flow() -> None:
         assert np.abs(found - expected)[here].max() < 1e-3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "least"), [("orbit", 0.8), ("many_moving", 0.55)])
 def test_true_depth_and_cameras_say_what_moves(kind: str, least: float) -> None:
     clip = scene.clip(kind, frames=9, height=120, width=184)

@@ -50,6 +50,7 @@ def test_depth_of_another_size_is_aligned_with_the_image(tmp_path: Path) -> None
     np.testing.assert_allclose(clip.depth.z, true.z[:, ::2, ::2], rtol=1e-3)
 
 
+@pytest.mark.slow
 def test_cameras_are_interpolated_between_annotated_frames(tmp_path: Path) -> None:
     uri = str(miniature.write(tmp_path, every=6))
     true = drawing.true(frames=25, height=96, width=128).clip

@@ -82,6 +82,7 @@ CASES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES, ids=lambda case: "-".join([case.kind, *case.config]))
 def test_every_layout_returns_its_ground_truth(case: Case, tmp_path: Path) -> None:
     case.write(tmp_path, case.world, **case.config)
@@ -163,6 +164,7 @@ def test_what_moves_in_sintel_follows_from_its_depth_cameras_and_flow(tmp_path: 
     assert not clip.motion.scene_flow[~dynamic[:-1]].any()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("num_frames", [2, 4])
 def test_clips_too_short_for_a_pair_of_latent_frames_are_annotated(num_frames: int, tmp_path: Path) -> None:
     """The recipe halves them here, and takes every second frame."""
@@ -177,6 +179,7 @@ def test_clips_too_short_for_a_pair_of_latent_frames_are_annotated(num_frames: i
     assert np.abs(clips[0].cameras.intrinsics - world.intrinsics / 2).max() < 1e-6
 
 
+@pytest.mark.slow
 def test_a_scene_that_fails_its_check_stands_between_two_that_are_imported(tmp_path: Path) -> None:
     for scene in ("first", "second", "third"):
         paper_sets.point_odyssey(tmp_path / "tree", WORLD, scene=scene)

@@ -68,6 +68,7 @@ def _inverted(frame: Frame) -> Frame:
     return replace(frame, world_from_cam=np.linalg.inv(frame.world_from_cam))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["orbit", "lateral", "dolly", "handheld", "many_moving", "static", "pure_rotation"])
 def test_a_true_scene_passes(kind: str) -> None:
     scores = selfcheck.check(Exact(kind))

@@ -40,6 +40,7 @@ def clip() -> AnnotatedClip:
     return importing.load(scene, span, cut, "mujoco")
 
 
+@pytest.mark.slow
 def test_every_label_has_ground_truth(clip: AnnotatedClip) -> None:
     assert clip.depth.valid.all()
     assert clip.motion.scene_flow_valid.all()
@@ -51,6 +52,7 @@ def test_every_label_has_ground_truth(clip: AnnotatedClip) -> None:
     assert clip.rgb.std() > 20
 
 
+@pytest.mark.slow
 def test_flow_between_latent_frames_is_exact_too(clip: AnnotatedClip) -> None:
     """Checks where static and dynamic points are seen four frames later, and that static points do not move."""
     assert clip.key_flow.source == "mujoco"
@@ -75,6 +77,7 @@ def test_flow_beyond_the_image_is_bounded() -> None:
     np.testing.assert_array_equal(found[0, 1], short)
 
 
+@pytest.mark.slow
 def test_flow_leads_to_the_same_color(clip: AnnotatedClip) -> None:
     """The image at the flow target matches the source far better than without flow, or with flow half a pixel off."""
     u, v = np.meshgrid(np.arange(128, dtype=np.float32), np.arange(96, dtype=np.float32))
@@ -91,6 +94,7 @@ def test_flow_leads_to_the_same_color(clip: AnnotatedClip) -> None:
     assert true < 0.8 * off
 
 
+@pytest.mark.slow
 def test_scene_flow_is_what_flow_and_depth_say(clip: AnnotatedClip) -> None:
     """Equation 5 with nearest depth at the target, where both frames show the same body: two derivations of one vector."""
     points, errors = clip.pointmap(), []
@@ -107,6 +111,7 @@ def test_scene_flow_is_what_flow_and_depth_say(clip: AnnotatedClip) -> None:
     assert np.median(found) < 0.02, "a pixel at 4 m is 3 cm wide"
 
 
+@pytest.mark.slow
 def test_cloth_and_jelly_bend_and_their_flow_leads_to_the_same_color(clip: AnnotatedClip) -> None:
     """No rigid motion explains what deforms; the triangle that a ray meets is where the driver drew it; colors ride along."""
     scene = SMALL.open("mujoco://000005")
@@ -157,6 +162,7 @@ def test_a_ray_meets_the_nearest_triangle_where_geometry_says() -> None:
     assert (intersect(near[None], np.array([8.0, 8, 4, 4]), ~where)[0] == -1).all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "environment",
     [{"MUJOCO_GL": "bogus"}, {"MUJOCO_GL": "egl", "PYOPENGL_PLATFORM": "osmesa"}],
@@ -171,6 +177,7 @@ def test_a_machine_that_cannot_draw_is_told_what_to_install(environment: dict[st
     assert last.endswith("apt install libosmesa6, or libegl1")
 
 
+@pytest.mark.slow
 def test_the_same_seed_makes_the_same_world_and_others_differ() -> None:
     first, again, other = (SMALL.open(f"mujoco://{seed:06d}").frame(6) for seed in (3, 3, 4))
     np.testing.assert_array_equal(first.z, again.z)
@@ -178,6 +185,7 @@ def test_the_same_seed_makes_the_same_world_and_others_differ() -> None:
     assert (first.z != other.z).mean() > 0.5
 
 
+@pytest.mark.slow
 def test_patterns_are_other_textures_on_the_same_kind_of_scene() -> None:
     plain, patterned = (
         SMALL.model_copy(update={"patterned": p}).open("mujoco://000003").frame(6) for p in (False, True)
@@ -186,6 +194,7 @@ def test_patterns_are_other_textures_on_the_same_kind_of_scene() -> None:
     assert (patterned.instances > 0).any()
 
 
+@pytest.mark.slow
 def test_frames_without_labels_for_evaluating_annotators() -> None:
     plain = MujocoRgb(height=96, width=128, frames=12)
     assert plain.kind == "mujoco_rgb"

@@ -65,18 +65,21 @@ def errors(seed: int, stays: float, flickers: float) -> tuple[np.ndarray, np.nda
     return of(stored), of(plain)
 
 
+@pytest.mark.slow
 def test_exact_depth_comes_out_exact() -> None:
     (abs_rel, scene_flow), _ = np.mean([errors(seed, 0, 0) for seed in SEEDS], 0)
     assert abs_rel < 0.01
     assert scene_flow < 0.08
 
 
+@pytest.mark.slow
 def test_a_steady_network_is_not_made_worse() -> None:
     stored, plain = np.mean([errors(seed, 0.04, 0.002) for seed in SEEDS], 0)
     assert stored[0] < 1.05 * plain[0]  # both are the network's own bias, after one scale
     assert stored[1] < plain[1]
 
 
+@pytest.mark.slow
 def test_a_network_that_flickers_is_rescued_and_the_better_network_still_wins() -> None:
     exact, steady, (flickering, plain) = (
         np.mean([errors(seed, *error) for seed in SEEDS], 0)[..., 1] for error in ((0, 0), (0.04, 0.002), (0.03, 0.02))
@@ -84,6 +87,7 @@ def test_a_network_that_flickers_is_rescued_and_the_better_network_still_wins() 
     assert exact[0] < steady[0] < flickering < min(0.4, plain / 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flickers", [0, 0.02])
 @pytest.mark.parametrize("change", [cv2.erode, cv2.dilate], ids=["too small", "too large"])
 def test_a_wrong_mask_does_not_move_a_sharp_edge(change: Any, flickers: float) -> None:

@@ -40,6 +40,7 @@ def abs_rel(z: np.ndarray, ground_truth: np.ndarray, where: np.ndarray) -> float
     return float(np.abs(ratio / np.median(ratio) - 1).mean())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "every"), [("static", 1), ("static", 6), ("pure_rotation", 1), ("lateral", 1), ("lateral", 6)]
 )
@@ -62,6 +63,7 @@ def test_alignment_about_halves_the_networks_error(kind, every):
     assert error < 0.05 * path
 
 
+@pytest.mark.slow
 def test_depth_does_not_flicker():
     def flicker(z: np.ndarray) -> float:
         return float(np.abs(np.diff(np.log(z[:, ~clip.motion.dynamic.any(0)]), axis=0)).mean())
@@ -70,6 +72,7 @@ def test_depth_does_not_flicker():
     assert flicker(clip.depth.z) < flicker(said) / 15
 
 
+@pytest.mark.slow
 def test_true_cameras_keep_their_meters():
     ground_truth = scene.recorded("lateral", frames=9, height=120, width=160, focal=150.0)
     clip = joined(ground_truth, ground_truth.depth.z / 2)
@@ -77,6 +80,7 @@ def test_true_cameras_keep_their_meters():
     assert np.array_equal(clip.cameras.world_from_cam, ground_truth.cameras.world_from_cam)
 
 
+@pytest.mark.slow
 def test_a_dynamic_object_may_fill_the_frame():
     ground_truth = scene.recorded("lateral", frames=3, height=240, width=368, focal=300.0)
     everywhere = replace(ground_truth.motion, dynamic=np.ones_like(ground_truth.motion.dynamic))
@@ -84,6 +88,7 @@ def test_a_dynamic_object_may_fill_the_frame():
     assert np.median(np.abs(clip.depth.z / ground_truth.depth.z - 1)) < 0.01
 
 
+@pytest.mark.slow
 def test_with_much_parallax_what_the_network_gets_wrong_is_corrected():
     ground_truth = scene.recorded("lateral", frames=25, height=240, width=320, focal=300.0)
     patch = np.s_[:, 140:220, 80:180]
@@ -94,6 +99,7 @@ def test_with_much_parallax_what_the_network_gets_wrong_is_corrected():
     assert np.median(np.abs(clip.depth.z / ground_truth.depth.z - 1)[patch][~ground_truth.motion.dynamic[patch]]) < 0.08
 
 
+@pytest.mark.slow
 def test_wrong_cameras_with_little_parallax_leave_the_networks_depth_alone():
     """The camera only rotates, but is said to translate a little."""
     ground_truth = scene.recorded("pure_rotation", frames=13, height=120, width=160, focal=150.0)
@@ -105,6 +111,7 @@ def test_wrong_cameras_with_little_parallax_leave_the_networks_depth_alone():
     assert np.median(clip.depth.z / ground_truth.depth.z) == pytest.approx(1, abs=0.02)
 
 
+@pytest.mark.slow
 def test_confidence_is_higher_where_parallax_confirms_the_network():
     (_, moving, _), (_, still, _) = labeled("lateral", 6), labeled("static", 6)
     confidence, dynamic = moving.depth.confidence, moving.motion.dynamic
@@ -125,6 +132,7 @@ def test_a_region_in_which_the_network_contradicts_itself_loses_only_its_own_con
         assert clip.depth.confidence[..., columns + 4 :].min() > 0.3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "metric", "source", "is_guessed"),
     [("lateral", True, "rig", 0), ("lateral", False, "rig", 1), ("lateral", True, "network", 1), ("static", True, "rig", 1)],
@@ -135,12 +143,14 @@ def test_meters_are_a_guess_unless_metric_cameras_measure_them(kind: str, metric
     assert joined(ground_truth, ground_truth.depth.z, cameras=cameras).scores["is_scale_guessed"] == is_guessed
 
 
+@pytest.mark.slow
 def test_an_overlay_has_no_depth():
     ground_truth, overlay = scene.tiny(), np.zeros((9, 48, 64), bool)
     overlay[:, 40:] = True
     assert (joined(ground_truth, ground_truth.depth.z, overlay=overlay).depth.valid == ~overlay).all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "has_depth"), [("lateral", True), ("static", False)])
 def test_relative_depth_gets_scale_and_shift_from_parallax(kind: str, has_depth: bool):
     ground_truth = scene.recorded(kind, frames=25, height=120, width=160, focal=150.0)
@@ -149,6 +159,7 @@ def test_relative_depth_gets_scale_and_shift_from_parallax(kind: str, has_depth:
     assert not has_depth or np.median(np.abs(depth.z / ground_truth.depth.z - 1)) < 0.03
 
 
+@pytest.mark.slow
 def test_depth_of_a_dataset_keeps_its_shape_and_takes_the_unit_of_metric_cameras():
     ground_truth = scene.recorded("orbit", frames=9, height=120, width=160, focal=150.0)
     other = RawDepth(
@@ -160,6 +171,7 @@ def test_depth_of_a_dataset_keeps_its_shape_and_takes_the_unit_of_metric_cameras
     np.testing.assert_allclose(clip.depth.z * clip.scores["depth_scale"], other.z, rtol=1e-5)
 
 
+@pytest.mark.slow
 def test_metric_depth_of_a_dataset_makes_estimated_cameras_metric():
     ground_truth = scene.recorded("orbit", frames=9, height=120, width=160, focal=150.0)
     clip = label(

@@ -48,6 +48,7 @@ def aligned(clip: AnnotatedClip, said: np.ndarray, frames: list[int]) -> Annotat
     return label(clip.with_(depth=None, raw_depth=raw), until="alignment")
 
 
+@pytest.mark.slow
 def test_a_body_takes_nothing_from_the_background_and_leaves_no_ghost() -> None:
     clip, true = walker(np.linspace(4, 3, FRAMES))
     smeared = np.stack([np.exp(cv2.blur(np.log(z), (5, 5))) for z in true])
@@ -65,6 +66,7 @@ def test_a_part_that_a_weak_network_misplaces_stays_with_its_body() -> None:
     assert np.abs(z / true - 1)[clip.motion.dynamic].max() < 0.1
 
 
+@pytest.mark.slow
 def test_a_network_that_jitters_does_not_shake_a_body() -> None:
     clip, true = walker(np.linspace(4, 3, FRAMES))
     jitter = np.exp(np.random.default_rng(0).normal(0, 0.08, (FRAMES, 1, 1))).astype(np.float32)
@@ -114,6 +116,7 @@ def test_a_camera_that_shakes_does_not_shake_a_body() -> None:
     np.testing.assert_allclose(list(found.values()), true, atol=0.005)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["dolly", "orbit"])
 def test_the_cameras_carry_the_static_scene_where_flow_fails(kind: str) -> None:
     true = scene.clip(kind, frames=FRAMES, height=HEIGHT, width=WIDTH, focal=FOCAL)

@@ -38,6 +38,7 @@ def relative_error(z: np.ndarray, ground_truth: np.ndarray, valid: np.ndarray) -
 FOV_DEG = math.degrees(2 * math.atan(80 / 150))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "fov_deg", "cover"), [("orbit", None, 0.8), ("dolly", FOV_DEG, 0.3)])
 def test_true_flow_gives_near_exact_cameras_and_depth(kind: str, fov_deg: float | None, cover: float) -> None:
     """What is left is the method's own error, none of the flow's.
@@ -60,6 +61,7 @@ def test_true_flow_gives_near_exact_cameras_and_depth(kind: str, fov_deg: float 
     assert still.sum() > cover * (~ground_truth.motion.dynamic).sum()
 
 
+@pytest.mark.slow
 def test_true_cameras_give_metric_depth_from_estimated_flow() -> None:
     ground_truth = scene.recorded("orbit", seed=0, **SIZE)
     clip = label(bare(ground_truth, cameras=ground_truth.cameras))
@@ -87,6 +89,7 @@ def test_no_depth_is_invented(flag: str) -> None:
     assert not depth.z.any()
 
 
+@pytest.mark.slow
 def test_a_large_square_clip_gets_depth() -> None:
     ground_truth = scene.recorded("lateral", frames=3, height=384, width=384, focal=400.0)
     depth = label(bare(ground_truth, cameras=ground_truth.cameras, motion=ground_truth.motion), until="alignment").depth

@@ -54,6 +54,7 @@ def save(net, folder):
     return str(folder)
 
 
+@pytest.mark.slow
 def test_a_model_labels_a_clip_by_its_name(saved):
     ground_truth = scene.clip("lateral", frames=9, height=120, width=160, focal=150.0)
     cameras = replace(ground_truth.cameras, metric=False)

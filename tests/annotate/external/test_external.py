@@ -98,6 +98,7 @@ def test_depth_cameras_and_masks_come_in_our_conventions(command, clip):
     assert np.array_equal(labeled.dynamic.mask, labeled.instances.ids > 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "arrays", "from_model"),
     [
@@ -115,6 +116,7 @@ def test_the_recipe_takes_what_the_model_gives_and_estimates_the_rest(command, k
     } == from_model
 
 
+@pytest.mark.slow
 def test_scene_flow_of_a_model_is_kept_in_the_unit_of_the_stored_depth_and_its_gaps_are_filled(command):
     bare = labeling.bare(scene.clip("lateral", frames=5, height=96, width=128, focal=120.0))
     arrays = command("z", "world_from_cam", "intrinsics", "all_dynamic", "scene_flow")
@@ -179,6 +181,7 @@ def test_only_the_models_own_refusal_is_final_and_the_next_clip_is_labeled(comma
     assert model(clip, FLOW).cameras is not None
 
 
+@pytest.mark.slow
 def test_a_driver_that_was_killed_between_clips_costs_no_clip(command, clip, tmp_path):
     model = External(command=command()).load()
     model(clip, FLOW)
@@ -189,6 +192,7 @@ def test_a_driver_that_was_killed_between_clips_costs_no_clip(command, clip, tmp
     assert model(clip, FLOW).cameras is not None
 
 
+@pytest.mark.slow
 def test_a_driver_ends_when_its_owner_is_killed(command, tmp_path):
     code = f"from annotate.external.process import Driver; d = Driver({command()}, 'm'); print(flush=True); input()"
     with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
@@ -205,6 +209,7 @@ def is_running(pid):
         return False
 
 
+@pytest.mark.slow
 def test_the_driver_of_a_worker_sees_the_users_path_and_not_worldreels(command, tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(("/of/the/user", "/ray/_ray_pkg_0123/train")))
     monkeypatch.setenv("PYTHONSAFEPATH", "1")
@@ -273,6 +278,7 @@ class MapAnything:
 """
 
 
+@pytest.mark.slow
 def test_the_crop_of_map_anything_is_undone(package):
     """Its stand-in sees a camera of 600 px, and takes the red channel as depth."""
     package("mapanything/models.py", MAP_ANYTHING)

@@ -19,6 +19,8 @@ from tests.support import scene
 from tests.support.labeling import label
 from tests.support.networks import filling
 
+pytestmark = pytest.mark.slow
+
 FLAGS = {
     "planar", "drawn",
     "static_camera", "rotation_only", "low_parallax", "focal_weak", "poor_fit", "dynamic_dominated", "flow_unreliable",

@@ -48,6 +48,7 @@ def spans_of(path: Path, cut: Cut, **gates: Range | None) -> list[Span]:
     return screen_and_cut(video.probe(str(path)), cut, Screen(**gates))
 
 
+@pytest.mark.slow
 def test_clips_are_found_while_a_long_shot_goes_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """They are those that are found when it has ended."""
     film = video.probe(videos.write(tmp_path / "a.mp4", scene(120, seed=1), options=H264))
@@ -60,6 +61,7 @@ def test_clips_are_found_while_a_long_shot_goes_on(tmp_path: Path, monkeypatch: 
     assert len(calls) > 3
 
 
+@pytest.mark.slow
 def test_every_cut_of_real_footage_is_found_and_no_clip_crosses_one(bikes: str) -> None:
     spans = screen_and_cut(video.probe(bikes), Cut(frames=8, fps=25), Screen())
     for first, end in zip((0, *BIKES_CUTS), (*BIKES_CUTS, 250)):
@@ -72,6 +74,7 @@ def test_every_cut_of_real_footage_is_found_and_no_clip_crosses_one(bikes: str) 
     assert all(s.reason.startswith("too short: ") for s in shots)
 
 
+@pytest.mark.slow
 def test_a_clip_of_real_footage_has_the_size_and_length_asked_for(bikes: str) -> None:
     cut = Cut(frames=9, fps=8, height=120, width=240)
     kept = [span for span in screen_and_cut(video.probe(bikes), cut, Screen()) if not span.reason]
@@ -80,6 +83,7 @@ def test_a_clip_of_real_footage_has_the_size_and_length_asked_for(bikes: str) ->
     assert clip.source == bikes
 
 
+@pytest.mark.slow
 def test_a_video_as_asked_for_comes_through_untouched(tmp_path: Path) -> None:
     path = tmp_path / "exact.mp4"
     videos.write(path, scene(49, 0, 240, 320), fps=24, options=H264)
@@ -134,6 +138,7 @@ def test_a_video_without_a_cut_is_one_shot(tmp_path: Path) -> None:
     assert [span.frames[0] for span in spans] == [0, 10, 20, 30, 40, 50]
 
 
+@pytest.mark.slow
 def test_the_rate_rises_until_flow_can_follow(tmp_path: Path) -> None:
     """A texture that moves by 12 px a frame, 36 from one frame of the clip to the next, and one that moves by 2."""
     for pace, fps in ((1, 8.0), (6, 24.0)):
@@ -152,6 +157,7 @@ def test_a_clip_with_uneven_steps_stores_the_time_of_each_frame(tmp_path: Path) 
     assert stored.source_map.seconds == pytest.approx(clip.frames / 30, abs=1e-3)
 
 
+@pytest.mark.slow
 def test_ids_are_stable_hex_and_change_with_what_is_cut(tmp_path: Path) -> None:
     path = tmp_path / "ids.mp4"
     videos.write(path, scene(60, 4), fps=24, options=H264)
@@ -212,6 +218,7 @@ def test_damage_costs_only_the_clips_that_it_hits(tmp_path: Path) -> None:
         assert np.array_equal(video.read(span.video, span.frames), truth[shown])
 
 
+@pytest.mark.slow
 def test_cutting_continues_where_the_image_size_changes(tmp_path: Path) -> None:
     parts = videos.numbered(30, 96, 128), videos.numbered(20, 128, 96), videos.numbered(15, 48, 64)
     videos.write_sizes(tmp_path / "call.webm", parts)

@@ -69,6 +69,7 @@ def test_a_plain_background_a_dark_scene_and_a_tiled_wall_have_no_layout() -> No
     assert layout_of(on_black) == layout_of(sky) == layout_of(dark) == layout_of(wall) == Layout()
 
 
+@pytest.mark.slow
 def test_the_layout_of_a_long_video_is_not_that_of_its_title(tmp_path: Path) -> None:
     title = np.zeros((130, 80, 64, 3), np.uint8)
     title[:, 30:50, 10:54] = 255

@@ -79,6 +79,7 @@ def test_bars_of_one_shot_are_masked(scene: np.ndarray) -> None:
     assert not mask[:, :, 90:278].any()
 
 
+@pytest.mark.slow
 def test_a_clip_has_its_overlay_at_its_own_size(tmp_path: Path) -> None:
     frames, covered = overlaid(panning(9, 320, 480, pace=(5, 2)), disturbances.logo)
     cut = Cut(frames=9, height=320, width=480)

@@ -35,6 +35,7 @@ def filmed(path: Path, angle_deg: float) -> video.Video:
     return video.probe(videos.write(path / "a.mp4", frames, options={"crf": "10"}))
 
 
+@pytest.mark.slow
 def test_a_fisheye_is_undistorted_and_maps_back_to_its_source(tmp_path: Path) -> None:
     (span,) = screen_and_cut(filmed(tmp_path, 130), CUT, Screen())
     clip = load_clip(span, CUT)
@@ -54,6 +55,7 @@ def test_mild_distortion_is_left_alone(tmp_path: Path) -> None:
     assert load_clip(span, CUT).source_map.distortion_model is None
 
 
+@pytest.mark.slow
 def test_a_lens_that_is_too_wide_is_refused_by_name(tmp_path: Path) -> None:
     (span,) = screen_and_cut(filmed(tmp_path, 195), CUT, Screen())
     with pytest.raises(InputError, match=r"a\.mp4: has a fisheye lens of about \d+°"):

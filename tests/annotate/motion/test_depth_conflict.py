@@ -47,6 +47,7 @@ def found_in_key_frames(clip: AnnotatedClip) -> np.ndarray:
     return stage(Inputs(**vars(clip)), Dis().load()).dynamic.mask[::4]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("speed", "inverse"), [(0.0, False), (0.4, True), (3.5, False), (3.5, True)])
 def test_what_goes_with_the_camera_or_against_it_moves(speed: float, inverse: bool) -> None:
     clip = room(speed, inverse=inverse)

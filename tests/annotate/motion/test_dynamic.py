@@ -34,6 +34,7 @@ def with_parked_car(ground_truth: AnnotatedClip) -> Instances:
     return Instances(ids=ids, classes=("person", "car"), source="detector")
 
 
+@pytest.mark.slow
 def test_a_parked_car_is_not_dynamic_and_keeps_its_class() -> None:
     ground_truth = scene.clip("orbit", **SIZE)
     instances = with_parked_car(ground_truth)
@@ -52,6 +53,7 @@ def test_instances_of_a_dataset_are_judged_by_its_depth() -> None:
     assert not motion.dynamic[ids == 2].any()
 
 
+@pytest.mark.slow
 def test_an_instance_that_does_not_get_anywhere_rests() -> None:
     """Leaves that rustle, or a spectator who sways, before a still camera."""
     ground_truth = scene.clip("static", **SIZE)
@@ -61,6 +63,7 @@ def test_an_instance_that_does_not_get_anywhere_rests() -> None:
     assert motion.unknown[instances.ids == 2].all()
 
 
+@pytest.mark.slow
 def test_objects_without_a_class_keep_their_ids_where_evidence_is_missing() -> None:
     ground_truth = scene.clip("many_moving", **SIZE)
     has_evidence = ~np.isin(np.arange(9), (3, 4))[:, None, None]
@@ -81,6 +84,7 @@ def test_nothing_is_segmented_where_nothing_moves() -> None:
     assert not masks.asked
 
 
+@pytest.mark.slow
 def test_an_object_that_comes_to_rest_keeps_its_id() -> None:
     ground_truth = scene.clip("lateral", **SIZE | {"frames": 25})
     box = ground_truth.motion.dynamic
@@ -90,6 +94,7 @@ def test_an_object_that_comes_to_rest_keeps_its_id() -> None:
     assert iou(motion.instances == 1, box) > 0.9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("region", [np.s_[:, 84:], np.s_[:, 70:85, 5:25]], ids=["road", "plain wall"])
 def test_evidence_without_an_object_is_not_motion(region: tuple[slice, ...]) -> None:
     ground_truth = scene.clip("lateral", **SIZE)
@@ -111,6 +116,7 @@ def test_a_part_that_the_detector_misses_for_a_moment_joins_its_instance() -> No
     assert iou(motion.instances[4] == 1, box[4]) > 0.95
 
 
+@pytest.mark.slow
 def test_an_overlay_is_not_dynamic() -> None:
     ground_truth = scene.clip("lateral", **SIZE)
     overlay = np.zeros(ground_truth.shape, bool)
@@ -121,6 +127,7 @@ def test_an_overlay_is_not_dynamic() -> None:
     assert not dynamic[overlay].any()
 
 
+@pytest.mark.slow
 def test_an_object_that_a_static_depth_explains_is_not_dynamic() -> None:
     """The evidence is wrong about a piece of furniture, and SAM segments it."""
     ground_truth = scene.clip("orbit", **SIZE)
@@ -132,6 +139,7 @@ def test_an_object_that_a_static_depth_explains_is_not_dynamic() -> None:
     assert motion.classes == ("",)
 
 
+@pytest.mark.slow
 def test_an_instance_stays_dynamic_while_its_evidence_fails() -> None:
     ground_truth = scene.clip("lateral", **SIZE | {"frames": 25})
     box, person = ground_truth.motion.dynamic, Instances(ids=ground_truth.motion.instances, source="detector")
@@ -139,6 +147,7 @@ def test_an_instance_stays_dynamic_while_its_evidence_fails() -> None:
     assert (found(ground_truth, box & has_evidence, instances=person).motion.dynamic == box).all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_sam_takes_nothing_from_a_cloth_that_waves_by_less_than_a_pixel(seed: int) -> None:
     """Its folds change their shade, so that its colors fit its flow hardly better than they fit a static surface."""
@@ -161,6 +170,7 @@ def test_sam_takes_nothing_from_a_cloth_that_waves_by_less_than_a_pixel(seed: in
         assert iou(label(clip, until="dynamic", dynamic=stage).motion.dynamic, cloth > 0) > 0.95
 
 
+@pytest.mark.slow
 def test_motion_without_an_instance_is_unknown_and_is_not_taught_as_rest() -> None:
     """The evidence points at a region that SAM does not accept as an object, as happens with a blurred arm."""
     ground_truth = scene.clip("lateral", **SIZE)
@@ -190,6 +200,7 @@ def test_a_limb_that_the_mask_lost_joins_its_instance() -> None:
     assert motion.dynamic[~box].mean() < 0.002
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "moves"), [("follow", True), ("lateral", False)])
 def test_an_instance_that_keeps_its_size_and_place_before_a_traveling_camera_moves(kind: str, moves: bool) -> None:
     """No pixel has evidence of motion. In `lateral` it is a piece of furniture, which parallax carries out of the image."""

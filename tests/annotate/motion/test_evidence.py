@@ -24,6 +24,7 @@ def moving(clip: AnnotatedClip, every: int = 1) -> np.ndarray:
     return evidence.load("cpu", every)(clip.rgb, clip.cameras, flow) > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "every"), [("orbit", 1), ("orbit", 2), ("static", 2)])
 def test_it_finds_the_moving_object(kind: str, every: int) -> None:
     clip = scene.clip(kind, focal=150.0, **SIZE)
@@ -31,12 +32,14 @@ def test_it_finds_the_moving_object(kind: str, every: int) -> None:
     assert (found & true).sum() > 0.85 * (found | true).sum()
 
 
+@pytest.mark.slow
 def test_a_still_room_stays_still() -> None:
     world = scene.build("handheld", focal=150.0, seed=0, **SIZE)
     rgb = scene.render(replace(world, bodies=world.bodies[:-1]), SIZE["height"], SIZE["width"])
     assert moving(scene.clip("handheld", focal=150.0, **SIZE).with_(rgb=rgb)).mean() < 1e-3
 
 
+@pytest.mark.slow
 def test_a_shadow_does_not_move() -> None:
     """Before a camera that stands still, what changes where the object never comes is its shadow."""
     captions = ((number, rooms.build(number, **SIZE)[2]) for number in range(200))
@@ -59,6 +62,7 @@ def test_cues_of_the_shortest_clip_are_the_same_in_any_unit(unit: float) -> None
     assert (np.abs(one.astype(int) - other) > 1).mean() < 0.01
 
 
+@pytest.mark.slow
 def test_cues_are_the_same_in_a_batch_and_without_opencv(monkeypatch: pytest.MonkeyPatch) -> None:
     """As a GPU computes them."""
     clip = scene.clip("orbit", frames=5, height=48, width=64, focal=60.0)
@@ -69,6 +73,7 @@ def test_cues_are_the_same_in_a_batch_and_without_opencv(monkeypatch: pytest.Mon
     assert differs.float().mean((0, 2, 3)).max() < 0.01
 
 
+@pytest.mark.slow
 def test_cues_never_leave_their_device() -> None:
     """Tensors of the meta device have no values to copy, and do not mix with those of the CPU."""
     clip = scene.tiny(frames=3)

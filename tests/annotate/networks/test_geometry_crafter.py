@@ -125,6 +125,7 @@ def test_the_prior_is_the_official_one():
     assert official.error(torch.cat((maps.center, maps.focal), dim=1), "pipe_prior_intr") < 2e-6
 
 
+@pytest.mark.slow
 def test_the_whole_pipeline_is_the_official_one(networks):
     frames = official.images("pipe_frames").float() / 255
     encoded = gc.encode(networks, frames, (64, 128), frames_at_once=3)
@@ -163,6 +164,7 @@ def test_epsilons_that_outputs_hardly_show():
             assert norm.eps == (1e-5 if "temporal" in name else 1e-6), name
 
 
+@pytest.mark.slow
 def test_the_unet_is_diffusers_own_when_frames_share_an_image():
     """Stock SVD repeats one vector over the frames; with equal vectors ours must be the same network."""
     from diffusers import UNetSpatioTemporalConditionModel
@@ -293,6 +295,7 @@ def test_diff_reuses_its_noise_over_windows(overlap):
     assert torch.equal(whole[: 4 - overlap], first[: 4 - overlap])
 
 
+@pytest.mark.slow
 def test_guidance_leads_away_from_the_unconditioned():
     networks = tiny_networks(12)
     encoded = gc.Encoded(
@@ -422,6 +425,7 @@ def clip_of(frames: int, height: int, width: int) -> AnnotatedClip:
     return AnnotatedClip(id="a", rgb=rgb, fps=8.0, source="a.mp4", frames=np.arange(frames))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("variant", "frames", "size"), [("determ", 3, (61, 91)), ("diff", 3, (64, 64)), ("determ", 1, (66, 120))]
 )
@@ -445,6 +449,7 @@ def test_the_annotator_gives_the_same_depth_twice(variant, in_channels):
     assert np.array_equal(first.raw_depth.z, second.raw_depth.z)
 
 
+@pytest.mark.slow
 def test_a_clip_without_a_valid_pixel_has_no_focal_length(networks, monkeypatch):
     decode = gc.decode
     monkeypatch.setattr(gc, "decode", lambda *a, **k: nowhere(decode(*a, **k)))
@@ -480,6 +485,7 @@ def test_windows_that_never_end_are_refused():
         GeometryCrafter(window=20, overlap=20)
 
 
+@pytest.mark.slow
 def test_official_files_in_half_precision_run_behind_the_annotator(tmp_path, monkeypatch):
     """Every network from a file in the official layout, one at a time."""
     from safetensors.torch import save_file

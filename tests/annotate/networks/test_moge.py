@@ -85,6 +85,7 @@ def test_focal_units_agree():
     assert moge.focal_px(focal, 100, 150) == pytest.approx(75)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "level", "batch"), [((61, 83), 0, 2), ((500, 1000), 9, 1)])
 def test_infer_answers_at_the_images_size(tiny, size, level, batch):
     """500 x 1000 is where the official program fails: exactly the area it resizes to."""
@@ -94,6 +95,7 @@ def test_infer_answers_at_the_images_size(tiny, size, level, batch):
     assert torch.isfinite(out.points).all()
 
 
+@pytest.mark.slow
 def test_infer_is_a_pinhole_in_its_own_unit(tiny):
     """x/z must be the ray of the pixel under the focal length that was found."""
     out = tiny.infer(filling.noise("image", (1, 3, 120, 150)).abs(), level=0)

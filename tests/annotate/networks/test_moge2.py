@@ -54,6 +54,7 @@ def test_keys_and_shapes_are_the_official_ones(variant, parameters):
     assert {m.eps for m in net.modules() if isinstance(m, nn.LayerNorm)} == {1e-6}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "num_tokens", "step"), [("A", 150, 1), ("B", 60, 2)])
 def test_the_network_is_the_official_one(small, name, num_tokens, step):
     assert filling.checksum(small.state_dict()).startswith("13e133eeeb7317a1")
@@ -66,6 +67,7 @@ def test_the_network_is_the_official_one(small, name, num_tokens, step):
     assert official.error(metric_scale, f"moge2.{name}_metric_scale") < 2e-5
 
 
+@pytest.mark.slow
 def test_tuning_for_a_cpu_changes_only_the_rounding(small):
     tuned, image = copy.deepcopy(small), official.images("moge2.B_image").float() / 255
     tuned.tune_for_cpu()
@@ -74,6 +76,7 @@ def test_tuning_for_a_cpu_changes_only_the_rounding(small):
             torch.testing.assert_close(found, expected, rtol=1e-3, atol=1e-4)
 
 
+@pytest.mark.slow
 def test_the_camera_is_the_official_one(small):
     with torch.inference_mode():
         points, _, mask, metric_scale = small(official.images("moge2.A_image").float() / 255, 150, normals=False)
@@ -100,6 +103,7 @@ def test_a_files_configuration_says_which_blocks_are_read():
     assert net.encoder.blocks == (5, 11)
 
 
+@pytest.mark.slow
 def test_half_precision_leaves_no_stairs(small):
     """The last convolution and the exponential are float32 also under autocast: as many depths as pixels, nearly."""
     image = filling.noise("image", (1, 3, 60, 80)).abs()
@@ -123,6 +127,7 @@ def without_depth(frames: int = 9, **slots) -> tuple[AnnotatedClip, AnnotatedCli
     return truth, truth.with_(depth=None, **slots)
 
 
+@pytest.mark.slow
 def test_depth_is_in_meters_under_one_focal_length():
     truth, bare = without_depth()
     clip = Loaded(annotator.MoGe2(every=1), StandIn(truth.rgb, truth.depth.z, 150.0, jitter=0, bias=0))(bare, NoFlow())

@@ -44,6 +44,7 @@ def texture(frames: int, height: int = 128, width: int = 136) -> Tensor:
     return torch.cat([full[..., t : t + height, 2 * t : 2 * t + width] for t in range(frames)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("variant", "checksum"), [("S", "349b073e76cf30d2"), ("M", "4209f586cdda1e4e")])
 def test_keys_and_shapes_are_the_official_ones(variant, checksum):
     net = SeaRAFT(variant)
@@ -51,6 +52,7 @@ def test_keys_and_shapes_are_the_official_ones(variant, checksum):
     assert filling.checksum(filling.state(net, 1.0 if variant == "S" else 0.8)).startswith(checksum)
 
 
+@pytest.mark.slow
 def test_every_prediction_is_the_official_one(net, monkeypatch):
     image1, image2 = official.images("searaft.images").split(1)
     with torch.inference_mode():
@@ -70,6 +72,7 @@ def test_every_prediction_is_the_official_one(net, monkeypatch):
     assert official.error(sum(losses), "searaft.sequence_loss") < 1e-4
 
 
+@pytest.mark.slow
 def test_intermediates_are_the_official_ones(net):
     image1, image2 = (net.prepare(image, 0) for image in official.images("searaft.images").split(1))
     with torch.inference_mode():
@@ -105,6 +108,7 @@ def test_l_is_m_with_more_iterations():
         SeaRAFT("XL")
 
 
+@pytest.mark.slow
 def test_both_official_layouts_load(net, tmp_path):
     state = filling.state(net)
     short = {key: tensor.half() if tensor.is_floating_point() else tensor for key, tensor in state.items()}
@@ -118,6 +122,7 @@ def test_both_official_layouts_load(net, tmp_path):
     assert all(torch.equal(from_safe[key], short[key].to(state[key].dtype)) for key in state)
 
 
+@pytest.mark.slow
 def test_wrong_weights_are_refused_by_name(net, tmp_path):
     state = filling.state(net)
     with pytest.raises(InputError, match="the state dict: holds SEA-RAFT S, expected weights of M"):
@@ -166,6 +171,7 @@ def test_odd_sizes_keep_their_last_row_under_a_scale(shallow):
     assert flow.shape[2:] == info.shape[2:] == (245, 249)
 
 
+@pytest.mark.slow
 def test_constant_images_give_finite_flow_and_bad_ones_are_refused(net):
     gray = torch.full((1, 3, 128, 128), 127.0)
     with torch.inference_mode():
@@ -205,6 +211,7 @@ def test_a_wild_flow_reads_zeros():
     assert Correlation(features, features, 4096)(wild).abs().max() == 0
 
 
+@pytest.mark.slow
 def test_correlation_in_rows_is_the_kept_one():
     features1, features2 = filling.noise("f1", (1, 8, 20, 33)), filling.noise("f2", (1, 8, 20, 33))
     flow = 5 * filling.noise("flow", (1, 2, 20, 33))
@@ -246,6 +253,7 @@ def pair_by_pair(shallow) -> tuple[Tensor, Tensor]:
     return pairwise(shallow, texture(5, 121, 130), PAIRS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pairs_at_once", [1, 5])
 def test_a_clip_at_once_has_the_pairwise_numbers(shallow, pair_by_pair, pairs_at_once):
     video = VideoFlow(shallow, pairs_at_once=pairs_at_once, channels_last=pairs_at_once == 1)
@@ -256,6 +264,7 @@ def test_a_clip_at_once_has_the_pairwise_numbers(shallow, pair_by_pair, pairs_at
     assert torch.equal(flow[-1], flow[0])
 
 
+@pytest.mark.slow
 def test_a_small_budget_changes_nothing_but_memory(net):
     frames, pairs = texture(2), both_ways(2, 1)[:1]
     rows, expected = VideoFlow(filled("S", max_volume_mib=1)), pairwise(net, frames, pairs)[0]
@@ -269,6 +278,7 @@ def test_fewer_pairs_are_taken_where_correlation_does_not_fit(net):
     assert [video._at_once(*size) for size in ((240, 368), (480, 720), (720, 1280), (1080, 1920))] == [8, 8, 1, 1]
 
 
+@pytest.mark.slow
 def test_features_are_computed_once_per_frame_and_then_forgotten(net, monkeypatch):
     video = VideoFlow(net, pairs_at_once=2)
     encoded, alive = [], []
@@ -303,6 +313,7 @@ def annotator(net, tmp_path_factory) -> SeaRaft:
     return SeaRaft(variant="S", weights=str(path))
 
 
+@pytest.mark.slow
 def test_the_annotator_answers_in_pixels_of_the_clip(annotator, net):
     flow_model = annotator.load()
     assert isinstance(flow_model, FlowModel)
@@ -316,6 +327,7 @@ def test_the_annotator_answers_in_pixels_of_the_clip(annotator, net):
     assert np.abs(answer.uncertainty - uncertainty(info).numpy()).max() < 2e-5
 
 
+@pytest.mark.slow
 def test_small_one_frame_and_empty_requests(annotator):
     flow_model = annotator.load()
     small = np.zeros((1, 40, 70, 3), np.uint8)

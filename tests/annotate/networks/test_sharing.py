@@ -102,6 +102,7 @@ def test_the_time_of_a_flow_model_is_network_time() -> None:
     assert clock.network_cpu["flow"] > 0
 
 
+@pytest.mark.slow
 def test_a_shared_annotator_that_asks_for_flow_is_told_what_to_do() -> None:
     remote = _through_host(shareable(lambda: lambda clip, flow: flow(clip.rgb, np.array([[0, 1]]))))
     with pytest.raises(RuntimeError, match="mark only the function that loads its network"):
@@ -113,6 +114,7 @@ def test_all_networks_of_the_recipes_for_gpus_are_shareable(name: str) -> None:
     assert all(stage.is_shareable for stage in recipes.ANNOTATE[name].plan.stages if stage.gpus)
 
 
+@pytest.mark.slow
 def test_the_networks_of_open_give_the_same_labels_through_a_host(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
     options = [f"{part}.gpus=0" for part in ("flow", "depth", "motion", "caption")] + [
         "flow.variant=S",

@@ -33,6 +33,7 @@ def scores_with(clip: AnnotatedClip, depth: RawDepth | None) -> dict[str, float]
     return {**clip.scores, **measure.scores(clip)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("start", "network", "rejected_by"),
     [
@@ -49,10 +50,12 @@ def test_only_a_witness_rejects_what_is_inside_out(start: str, network: str | No
     assert {check for check, (outcome, _) in verdicts.items() if outcome == "fail"} == rejected_by
 
 
+@pytest.mark.slow
 def test_inverse_depth_agrees_too() -> None:
     assert scores_with(solved("right"), of_network(DEPTHS["right"], inverse=True))["network_agreement"] > 0.8
 
 
+@pytest.mark.slow
 def test_a_flat_scene_has_no_order() -> None:
     flat = np.broadcast_to(np.linspace(5, 5.1, 96, dtype=np.float32)[:, None], TRUTH.shape).copy()
     assert "network_agreement" not in scores_with(solved("right"), of_network(flat))

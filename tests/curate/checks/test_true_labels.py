@@ -51,6 +51,7 @@ def test_true_labels_pass_every_check(seed: int, tmp_path: Path) -> None:
     assert row["quality"] > 0.9
 
 
+@pytest.mark.slow
 def test_a_small_wrong_instance_costs_only_its_own_scene_flow(tmp_path: Path) -> None:
     truth = estimated(jointed.scene(0, far_walkers=2).clip)
     assert 10 < (truth.motion.instances == 2).sum((1, 2)).max() < 0.01 * truth.rgb[0, ..., 0].size

@@ -53,6 +53,7 @@ def dropped(out: str) -> dict[str, list[str]]:
     return {name: clip["reasons"] for name, clip in selected(out).items() if not clip["keep"]}
 
 
+@pytest.mark.slow
 def test_takes_of_one_camera_stay_and_a_copy_of_any_of_them_goes(tmp_path: Path) -> None:
     clips = {f"take{number}": take(number * np.pi / 4) for number in range(8)}
     clips |= {f"copy{number}": reencoded(resized(clips[f"take{number}"], 80, 120)) for number in (1, 4, 6)}

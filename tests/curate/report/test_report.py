@@ -54,6 +54,7 @@ def out(tmp_path_factory: pytest.TempPathFactory) -> str:
     return str(folder)
 
 
+@pytest.mark.slow
 def test_the_page_shows_each_clip_once_with_its_reasons(out: str, capsys: pytest.CaptureFixture[str]) -> None:
     summary = curation.curate(out, ALL)
     report = Path(out) / "report"
@@ -70,6 +71,7 @@ def test_the_page_shows_each_clip_once_with_its_reasons(out: str, capsys: pytest
     assert "<b>no</b>" not in page  # what others wrote is text
 
 
+@pytest.mark.slow
 def test_camera_motion_does_not_read_as_an_object(out: str) -> None:
     curation.curate(out, ALL)
     pages = [path.read_text() for path in (Path(out) / "report").rglob("*.html")]
@@ -77,6 +79,7 @@ def test_camera_motion_does_not_read_as_an_object(out: str) -> None:
     assert not any(re.search(r"truck (left|right)|dolly (in|out)", page) for page in pages)
 
 
+@pytest.mark.slow
 def test_pages_of_clips_are_made_once(out: str, monkeypatch: pytest.MonkeyPatch) -> None:
     curation.curate(out, ALL)
     before = sorted((Path(out) / "report" / "clips").iterdir())
@@ -87,6 +90,7 @@ def test_pages_of_clips_are_made_once(out: str, monkeypatch: pytest.MonkeyPatch)
     assert len(list((Path(out) / "report" / "clips").iterdir())) == 3
 
 
+@pytest.mark.slow
 def test_without_previews_no_shard_is_opened(out: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise AssertionError("a shard was read")
@@ -97,6 +101,7 @@ def test_without_previews_no_shard_is_opened(out: str, monkeypatch: pytest.Monke
     assert "<video" not in (Path(out) / "report" / "index.html").read_text()
 
 
+@pytest.mark.slow
 def test_damaged_clips_cost_their_previews(out: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """One flipped byte of one clip, and a tar that is gone with the clips in it."""
     shutil.copytree(Path(out, "shards"), tmp_path / "shards")
@@ -116,6 +121,7 @@ def test_damaged_clips_cost_their_previews(out: str, tmp_path: Path, capsys: pyt
     assert page.count("a-000001.tar: no such file") == 2
 
 
+@pytest.mark.slow
 def test_moving_a_threshold_tells_what_it_keeps(out: str) -> None:
     from curate.report.histograms import histograms
 
@@ -152,12 +158,14 @@ def test_explain_names_every_verdict(out: str, capsys: pytest.CaptureFixture[str
         explain(out, "brokem", ALL)
 
 
+@pytest.mark.slow
 def test_clips_that_are_usable_in_part_can_be_enough(out: str) -> None:
     strict = curate_recipe(ALL, ["checks.scale_drift.scale_drift.fail_above=-1", "report.previews=0"])
     summary = curation.curate(out, strict, partial_clips=True)
     assert (summary.kept, summary.partial > 0) == (0, True)
 
 
+@pytest.mark.slow
 def test_a_run_of_which_nothing_is_kept_fails_and_has_its_page(out: str) -> None:
     with pytest.raises(InputError, match=r"none of \d+ annotated clips is kept; .*index\.html says why"):
         curation.curate(out, curate_recipe(ALL, ["min_frames=1000", "report.previews=0"]))

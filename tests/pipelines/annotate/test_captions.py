@@ -49,6 +49,7 @@ def column(out: Path, name: str) -> dict:
     return {row["clip_id"]: row[name] for row in shards.read_index(out).to_pylist() if row["status"] == "annotated"}
 
 
+@pytest.mark.slow
 def test_caption_counts_failures_and_resumes(out: Path, server: ChatServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OPENAI_API_KEY", "sesame")
     command = ("caption", out, *sets(*server.options, "caption.weights_licence=CC-BY-NC-4.0", "fleet.workers=1"))
@@ -119,6 +120,7 @@ def test_weights_commands_know_captioners_and_embedders(tmp_path: Path, monkeypa
     assert "lacks the weights of siglip" in refusal("tools", "weights", "check", *options)
 
 
+@pytest.mark.slow
 def test_embed_then_search(out: Path, tmp_path: Path) -> None:
     assert "worldreel tools embed" in refusal("clips", out, "--search", "a dog")
     assert "worldreel tools embed" in refusal("clips", out, "--like", "red")
@@ -136,6 +138,7 @@ def test_embed_then_search(out: Path, tmp_path: Path) -> None:
     assert len(worldreel("clips", out, "--search", "a dog", "--kept").splitlines()) == 1
 
 
+@pytest.mark.slow
 def test_annotate_keeps_labels_if_the_server_fails_and_captions_if_it_is_redone(
     annotated: Path, tmp_path: Path, server: ChatServer
 ) -> None:
@@ -153,6 +156,7 @@ def test_annotate_keeps_labels_if_the_server_fails_and_captions_if_it_is_redone(
     assert (sorted(column(out, "caption").values()), len(server.requests)) == (["first", "second"], 3)
 
 
+@pytest.mark.slow
 def test_captions_that_were_added_later_survive_redo(annotated: Path, tmp_path: Path, server: ChatServer) -> None:
     out = shutil.copytree(annotated / "data", tmp_path / "out")
     worldreel("caption", out, "--inline", *sets(*server.options))

@@ -55,6 +55,7 @@ def test_the_plan_has_a_line_for_each_stage_in_order(name: str, tmp_path: Path) 
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_the_forecast_rests_on_a_trial_and_then_on_the_run(videos: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     before = worldreel("annotate", videos, out, *EMBEDDED, "--dry-run")
@@ -79,6 +80,7 @@ def test_the_forecast_rests_on_a_trial_and_then_on_the_run(videos: Path, tmp_pat
     assert "or 80 min with 10 workers." in worldreel("annotate", videos, out, *EMBEDDED, *shared, "--dry-run")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("without_weights")
 def test_networks_are_not_loaded_and_the_forecast_says_so(videos: Path, tmp_path: Path) -> None:
     (tmp_path / "in").mkdir()
@@ -95,6 +97,7 @@ def test_networks_are_not_loaded_and_the_forecast_says_so(videos: Path, tmp_path
     assert [path.name for path in tmp_path.iterdir()] == ["in"]
 
 
+@pytest.mark.slow
 def test_a_dataset_gets_a_forecast_too(tmp_path: Path) -> None:
     said = worldreel("annotate", "rooms:3", tmp_path / "out", *EMBEDDED, "--dry-run")
     assert re.search(r"Clips: about \d+ from 3 ", said)

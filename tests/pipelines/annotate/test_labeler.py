@@ -33,6 +33,7 @@ def labeled_in_trial(recipe: AnnotateRecipe) -> list[AnnotatedClip]:
     return clips
 
 
+@pytest.mark.slow
 def test_a_trial_passes_every_annotator_of_the_embedded_recipe() -> None:
     (clip,) = labeled_in_trial(AnnotateRecipe())
     assert all(label is not None for label in (clip.cameras, clip.depth, clip.motion, clip.flow))
@@ -40,6 +41,7 @@ def test_a_trial_passes_every_annotator_of_the_embedded_recipe() -> None:
     assert clip.scores
 
 
+@pytest.mark.slow
 def test_only_a_recipe_with_weights_or_gpus_needs_a_trial(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.undo()
     assert not labeled_in_trial(AnnotateRecipe())

@@ -74,6 +74,7 @@ def test_weak_depth_passes_and_wrong_conventions_do_not(change, inverse: bool, i
     assert scores.DEPTH.accepts(scores.DEPTH.score(lambda clip, flow: clip.with_(raw_depth=depth))) == is_right
 
 
+@pytest.mark.slow
 def test_wrong_weights_stop_a_named_recipe_unless_proofs_are_off(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -88,6 +89,7 @@ def test_wrong_weights_stop_a_named_recipe_unless_proofs_are_off(
     worldreel(*command)
 
 
+@pytest.mark.slow
 def test_the_automatic_choice_takes_the_next_network_and_says_why(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

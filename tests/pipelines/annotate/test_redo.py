@@ -31,6 +31,7 @@ def fresh(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return video.with_name("fresh")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("first", "is_kept"), [((PLAIN,), True), ((), False)], ids=["lossless", "lossy"])
 def test_a_redo_stores_the_bytes_of_a_fresh_run(
     fresh: Path, tmp_path: Path, first: tuple[str, ...], is_kept: bool

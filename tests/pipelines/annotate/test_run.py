@@ -83,6 +83,7 @@ def _journal(out: Path) -> list[dict[str, Any]]:
     return [json.loads(line) for line in (out / "journal.jsonl").read_text().splitlines()]
 
 
+@pytest.mark.slow
 def test_a_single_worker_is_given_its_next_task_at_once(
     one_video: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -92,6 +93,7 @@ def test_a_single_worker_is_given_its_next_task_at_once(
     assert not waits
 
 
+@pytest.mark.slow
 def test_shards_do_not_depend_on_the_number_of_workers_or_on_order(videos: Path, tmp_path: Path) -> None:
     for name in _NAMES[::2]:
         (videos / f"{name}.mp4").rename(videos / f"nod_{name}.mp4")  # takes a random time
@@ -102,6 +104,7 @@ def test_shards_do_not_depend_on_the_number_of_workers_or_on_order(videos: Path,
     assert len([name for name in found if name.endswith(".tar")]) == 3  # of the first shard two: it has eight clips
 
 
+@pytest.mark.slow
 def test_the_files_of_a_finished_run(videos: Path, tmp_path: Path) -> None:
     out = tmp_path / "out"
     first = run_annotate(videos, out)
@@ -155,6 +158,7 @@ def test_new_videos_become_new_shards(one_video: Path, tmp_path: Path) -> None:
     assert len(after) == len(before) + 2
 
 
+@pytest.mark.slow
 def test_a_failure_costs_its_own_clips_and_is_reported(one_video: Path, tmp_path: Path) -> None:
     """With processes and their guards; a name that is no text costs one entry, too."""
     for seed, (name, frames) in enumerate({"segv_g": 6, "once_kill_h": 12, "refuse_i": 12}.items()):
@@ -179,6 +183,7 @@ def test_a_failure_costs_its_own_clips_and_is_reported(one_video: Path, tmp_path
     assert "last words" in crashes[0]["log"]
 
 
+@pytest.mark.slow
 def test_retry_gives_quarantined_clips_another_chance(one_video: Path, tmp_path: Path) -> None:
     quick.video(one_video / "once_raise_g.mp4", 7)
     (one_video / "zz.mp4").write_text("no video at all")
@@ -309,6 +314,7 @@ def test_another_recipe_is_refused_unless_it_takes_over(
     assert all(row["work_key"] != keys[row["clip_id"]] for row in _rows(out))
 
 
+@pytest.mark.slow
 def test_a_run_that_resumes_with_newer_stages_says_so_and_redo_labels_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -388,6 +394,7 @@ def test_no_clip_at_all_is_a_failed_run(tmp_path: Path) -> None:
     assert _status(tmp_path / "out") == {"failed": 2}
 
 
+@pytest.mark.slow
 def test_a_run_whose_tasks_fail_alike_is_aborted(tmp_path: Path) -> None:
     for number in range(10):
         quick.video(tmp_path / "in" / f"raise_{number}.mp4", number)
@@ -405,6 +412,7 @@ def test_a_worker_that_cannot_load_ends_the_run_and_blames_no_clip(videos: Path,
     assert not (tmp_path / "out" / "failures").exists()
 
 
+@pytest.mark.slow
 def test_bytes_in_flight_are_bounded_but_one_always_runs(videos: Path, tmp_path: Path) -> None:
     recipe = quick.recipe(in_flight_gib=1e-6)
     pool = ThreadPool(recipe, 3)
@@ -479,6 +487,7 @@ class Unlucky(ThreadPool):
         return super()._do(number, task)
 
 
+@pytest.mark.slow
 def test_patience_with_storage_begins_anew_after_a_failure(one_video: Path, tmp_path: Path) -> None:
     recipe, kinds = quick.recipe(storage_patience_s=1.0), ["storage", "exception", "storage"]
     assert (
@@ -536,6 +545,7 @@ def test_a_worker_may_be_killed_nine_times_while_it_starts(one_video: Path, tmp_
             run()
 
 
+@pytest.mark.slow
 def test_a_clip_for_which_memory_did_not_suffice_is_tried_alone(videos: Path, tmp_path: Path) -> None:
     class Watched(Unlucky):
         """Notes when each clip is under work."""
@@ -591,6 +601,7 @@ def _drive(source: Path, out: Path) -> "subprocess.Popen[str]":
     return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
+@pytest.mark.slow
 def test_the_death_of_drivers_costs_nothing(one_video: Path, tmp_path: Path) -> None:
     """A clip that was under work when two drivers died is not to blame, and does not hold up the others."""
     quick.video(one_video / "driver_g.mp4", 7)
@@ -618,6 +629,7 @@ def test_a_second_driver_is_refused(videos: Path, tmp_path: Path) -> None:
         run_annotate(videos, tmp_path / "out")
 
 
+@pytest.mark.slow
 def test_from_bucket_to_bucket(videos: Path, tmp_path: Path, bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Finished clips wait in a folder that only this user can write to."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))

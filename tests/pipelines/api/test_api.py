@@ -36,6 +36,7 @@ def out(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
+@pytest.mark.slow
 def test_importing_and_reading_load_no_torch(out: Path) -> None:
     code = (
         "import sys, worldreel; assert 'numpy' not in sys.modules;"
@@ -54,6 +55,7 @@ def test_only_some_labels_are_read(out: Path) -> None:
         worldreel.read_clips(out / "missing")
 
 
+@pytest.mark.slow
 def test_a_video_gets_the_labels_of_the_command(annotated: Path) -> None:
     clips = worldreel.label(annotated / "videos" / "good.mp4", recipe="embedded", options=SMALL)
     for clip, stored in zip(clips, worldreel.read_clips(annotated / "data"), strict=True):
@@ -63,6 +65,7 @@ def test_a_video_gets_the_labels_of_the_command(annotated: Path) -> None:
         worldreel.label(annotated / "videos" / "good.mp4", recipe="embedded", options=["cut.min_frames=33"])
 
 
+@pytest.mark.slow
 def test_an_array_is_one_clip() -> None:
     truth = scene.clip("orbit", frames=9, height=96, width=128, focal=120.0)
     (clip,) = worldreel.label(truth.rgb, fps=8.0, recipe="embedded")
@@ -96,6 +99,7 @@ def test_resized_labels_agree_with_each_other(out: Path) -> None:
         worldreel.ClipDataset(out, frames=17)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*are shortened")
 def test_the_manual_s_code_runs(annotated: Path, out: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
@@ -197,6 +201,7 @@ def test_an_item_says_which_pixels_are_not_known_to_be_static(tmp_path: Path) ->
         assert [bool(mask.all()) for mask in found.values()] == [True]
 
 
+@pytest.mark.slow
 def test_a_selection_that_is_out_of_date_is_named(annotated: Path, tmp_path: Path) -> None:
     folder = shutil.copytree(annotated / "data", tmp_path / "out")
     command.worldreel("curate", folder)

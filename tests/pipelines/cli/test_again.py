@@ -145,6 +145,7 @@ def generated(folder: str) -> dict[str, Any]:
     return {clip.id: (clip.caption, clip.rgb.tobytes()) for clip in clips}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("here")
 def test_results_follow_the_model(trained: Path) -> None:
     """Generated clips accumulate: one that another model, image or prompt gives replaces none."""

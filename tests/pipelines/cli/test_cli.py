@@ -65,6 +65,7 @@ def test_the_same_command_again_does_nothing_twice(annotated, tmp_path):
     assert {path: path.stat().st_mtime_ns for path in (out / "shards").iterdir()} == before
 
 
+@pytest.mark.slow
 def test_a_killed_run_with_real_annotators_resumes_to_the_same_bytes(annotated, tmp_path):
     """As it ships: a worker in a process of its own, every limit at its default."""
     arguments = ["annotate", str(annotated / "videos"), str(tmp_path / "out"), "--set=fleet.workers=1", *SMALL]
@@ -79,6 +80,7 @@ def test_a_killed_run_with_real_annotators_resumes_to_the_same_bytes(annotated, 
         assert (tmp_path / "out" / "shards" / file.name).read_bytes() == file.read_bytes()
 
 
+@pytest.mark.slow
 def test_webdataset_alone_reads_the_shards(annotated):
     """Another reader, in a process that cannot import ours."""
     tar = next((annotated / "data" / "shards").glob("*.tar"))
@@ -137,6 +139,7 @@ def test_a_wrong_command_line_gets_one_sentence(arguments, said, monkeypatch, ca
     assert line.startswith(f"worldreel: {said}")
 
 
+@pytest.mark.slow
 def test_a_refused_command_ends_with_status_1_and_one_line(tmp_path):
     for arguments in (("status", tmp_path), ("annotate", "/nowhere/at-all.mp4", tmp_path / "out")):
         done = command(*arguments)

@@ -212,6 +212,7 @@ def test_a_writer_replaces_no_file_of_the_users(world: World, name: str, count: 
         assert path.partition("/")[0] in world.refuses(WRITERS[name].command, folder)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", EDITORS)
 def test_an_editor_changes_only_its_own_files(world: World, command: str, tmp_path: Path) -> None:
     owners, patterns = EDITORS[command]
@@ -246,6 +247,7 @@ def test_saved_options_with_a_typo_are_named(world: World, writer: str, name: st
     assert f"worldreel: {out / name}: " in said
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", READERS)
 def test_a_reader_changes_nothing(world: World, command: str) -> None:
     for folder, _ in world.folders():

@@ -25,6 +25,7 @@ def terminate(command: str, folder: Path) -> None:
     assert signal.getsignal(signal.SIGTERM) == signal.SIG_IGN
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", MODULES)
 def test_sigterm_ends_a_command(command: str, tmp_path: Path) -> None:
     forked.run(terminate, command, tmp_path)

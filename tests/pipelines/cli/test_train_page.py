@@ -64,6 +64,7 @@ def commands() -> list[list[str]]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("without_plots")
 def test_every_command_runs(trained: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each training goes on where the one before ended, for one more step."""

@@ -28,6 +28,7 @@ def review(**marks: str | None) -> str:
     return "--reviews=reviews.json"
 
 
+@pytest.mark.slow
 def test_options_hold_until_a_recipe_replaces_them(out: str) -> None:
     assert kept(out, "--set=licences.commercial_ok=true") == {"a", "b"}
     worldreel("curate", out, "--dry-run", "--fresh")
@@ -40,6 +41,7 @@ def test_options_hold_until_a_recipe_replaces_them(out: str) -> None:
     assert kept(out, "--recipe=default") == {"a", "b", "private"}
 
 
+@pytest.mark.slow
 def test_marks_outlive_their_file_and_the_options(out: str, monkeypatch: pytest.MonkeyPatch) -> None:
     assert kept(out, review(a="drop", bad="keep")) == {"b", "private", "bad"}
     assert kept(out, review(b="wrong depth")) == {"private", "bad"}
@@ -52,6 +54,7 @@ def test_marks_outlive_their_file_and_the_options(out: str, monkeypatch: pytest.
         assert kept(out, *arguments) == {"private", "bad"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("revoke", ["--fresh", "--set=reviews=null"])
 def test_marks_are_revoked_singly_or_all(out: str, revoke: str) -> None:
     kept(out, review(a="drop", b="drop", bad="keep"))
@@ -67,6 +70,7 @@ def test_the_marks_of_an_earlier_release_are_taken_from_its_selection(out: str) 
     assert kept(out) == {"b", "private"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ["", "keep: [", "keep: never"])
 def test_damaged_options_are_not_dropped_in_silence(out: str, text: str) -> None:
     kept(out)

@@ -24,6 +24,7 @@ def test_the_makefile_installs_the_packages_of_all_shots() -> None:
     assert all(one.video.requirement in makefile for one in footage.SHOTS)
 
 
+@pytest.mark.slow
 def test_the_page_links_each_clip_and_says_when_there_was_no_depth_network(tmp_path: Path) -> None:
     clip = replace(scene.tiny(), caption="a <b>box</b>")
     data = str(shot.store([clip.with_(scores=measure.scores(clip))], tmp_path / "data"))

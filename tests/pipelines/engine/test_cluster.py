@@ -47,6 +47,7 @@ def cluster() -> Iterator[tuple[str, str]]:
         found.shutdown()
 
 
+@pytest.mark.slow
 def test_keys_and_folders_of_the_driver_reach_every_worker(
     cluster: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -72,6 +73,7 @@ def test_keys_and_folders_of_the_driver_reach_every_worker(
     assert not {"HF_HOME", "MY_SECRET"} & set(found)
 
 
+@pytest.mark.slow
 def test_a_cluster_is_checked_before_a_run(
     cluster: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -106,6 +108,7 @@ def test_a_driver_elsewhere_annotates_from_bucket_to_bucket(
     assert {clip.source for clip in shards.read_clips(f"{bucket}/out")} == {f"{bucket}/in/a.mp4"}
 
 
+@pytest.mark.slow
 def test_a_group_shares_one_actor_which_is_replaced_only_if_it_is_lost(
     cluster: tuple[str, str], tmp_path: Path
 ) -> None:

@@ -49,6 +49,7 @@ def test_short_videos_do_not_wait_and_clips_are_committed_as_they_come(
     assert done == ["annotate b", "pack b", "annotate c", "pack c", *long * 3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [7, pytest.param(1, marks=pytest.mark.release)])
 def test_a_kill_at_any_point_leaves_usable_clips_and_changes_no_byte(videos: Path, tmp_path: Path, step: int) -> None:
     calm, usable = run_annotate(videos, tmp_path / "calm", RECIPE, workers=3), set()
@@ -64,6 +65,7 @@ def test_a_kill_at_any_point_leaves_usable_clips_and_changes_no_byte(videos: Pat
     assert len(usable) > 3
 
 
+@pytest.mark.slow
 def test_the_estimate_follows_the_length_of_the_uncut_videos(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     quick.video(tmp_path / "a.mp4", 0, frames=32)
     rows = "".join(f"a.mp4,{start},{end}\n" for start, end in ((0, 2.5), (2.5, 3.125), (3.125, 3.75)))

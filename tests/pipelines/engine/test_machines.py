@@ -10,6 +10,7 @@ from pipelines.engine.cluster import machines
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # Ray leaves its logs open
 
 
+@pytest.mark.slow
 def test_a_question_sees_the_gpus_of_its_machine_with_an_older_ray_too(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO", "1")  # the default of older versions
     monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)

@@ -151,6 +151,7 @@ def test_gpus_are_counted_as_cuda_counts_them(monkeypatch: pytest.MonkeyPatch, v
     assert pool.this_machine(with_gpus=True)["GPU"] == count
 
 
+@pytest.mark.slow
 def test_more_workers_run_than_the_soft_limit_of_open_files_allows() -> None:
     code = """
 import resource
@@ -200,6 +201,7 @@ def test_a_missing_token_gets_advice() -> None:
     assert "no Ray cluster answers (refused)" in ray_pool.explain(ConnectionError("refused"))
 
 
+@pytest.mark.slow
 def test_ray_ends_workers_of_a_full_machine_and_blames_none(monkeypatch: pytest.MonkeyPatch) -> None:
     """It takes the task that began last, not the one that fills the memory."""
     monkeypatch.setenv("RAY_memory_usage_threshold", "0.001")

@@ -91,18 +91,21 @@ def stopped(root: str, cluster: Any, tmp_path_factory: pytest.TempPathFactory) -
     return run
 
 
+@pytest.mark.slow
 def test_two_actors_train_what_one_process_trains(root: str, stopped: Path, tmp_path: Path) -> None:
     runs.train(RECIPE, root, tmp_path)
     assert [event["ranks"] for event in runs.events(stopped, "start")] == [2]
     assert dict(runs.losses(stopped)[:3]) == pytest.approx(dict(runs.losses(tmp_path)), rel=2e-5)
 
 
+@pytest.mark.slow
 def test_a_signal_saves_the_last_step_on_every_rank(stopped: Path) -> None:
     last_step, _ = runs.losses(stopped)[-1]
     assert runs.saved_steps(stopped) == [last_step]
     assert len(list(stopped.glob("checkpoints/*/*.safetensors"))) == 2
 
 
+@pytest.mark.slow
 def test_a_run_that_began_on_ray_resumes_without_it(root: str, stopped: Path, tmp_path: Path) -> None:
     run = shutil.copytree(stopped, tmp_path / "run")
     (saved,) = runs.saved_steps(run)
@@ -119,6 +122,7 @@ def _freed(cluster: Any) -> bool:
     return False
 
 
+@pytest.mark.slow
 def test_a_refusal_of_a_rank_is_the_same_sentence(cluster: Any, tmp_path: Path) -> None:
     train = partial(loop.train, RECIPE, str(tmp_path), str(tmp_path / "run"))
     with patch.dict(os.environ):
@@ -134,11 +138,13 @@ def test_the_port_of_the_first_rank_is_free_on_every_address(monkeypatch: pytest
         assert taken.isdisjoint(ranks._Rank().find_address()[1] for _ in range(2000))
 
 
+@pytest.mark.slow
 def test_more_ranks_than_there_is_room_for_are_refused(cluster: Any, tmp_path: Path) -> None:
     with pytest.raises(InputError, match="the cluster has 2 CPUs and 0 GPUs, too few for 3 ranks"):
         ranks.train(RECIPE, str(tmp_path), str(tmp_path / "run"), address=None, ranks=3)
 
 
+@pytest.mark.slow
 def test_an_audit_on_a_cluster_finds_what_one_machine_finds(cluster: Any, tmp_path: Path) -> None:
     clip = true_clip()
     clips = [clip, replace(ERRORS["flow length"](clip), id="half")]

@@ -62,6 +62,7 @@ def _queue_behind(pool: LocalPool, key: str, folder: Path) -> tuple[Future[Outco
     return first, neighbor
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "kind", "log", "survives"),
     [
@@ -83,6 +84,7 @@ def test_a_failure_in_the_networks_is_that_of_one_clip(
     assert (_value(neighbor)["network_pid"] == int((tmp_path / "in_network").read_text())) == survives
 
 
+@pytest.mark.slow
 def test_time_in_the_networks_counts_as_a_hang_but_time_in_the_queue_does_not(
     pool: LocalPool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -93,6 +95,7 @@ def test_time_in_the_networks_counts_as_a_hang_but_time_in_the_queue_does_not(
     assert _value(neighbor)["key"] == "neighbor"
 
 
+@pytest.mark.slow
 def test_the_clock_of_a_clip_has_its_own_time_in_the_networks(pool: LocalPool, tmp_path: Path) -> None:
     first, neighbor = _queue_behind(pool, "work", tmp_path)
     (tmp_path / "in_network.go").touch()
@@ -103,6 +106,7 @@ def test_the_clock_of_a_clip_has_its_own_time_in_the_networks(pool: LocalPool, t
     assert waited["queued"] >= 0.2
 
 
+@pytest.mark.slow
 def test_the_oldest_clip_is_served_first_whichever_asked_first(tmp_path: Path) -> None:
     old, young, blocker = folders = [tmp_path / name for name in ("old", "young", "blocker")]
     with closing(LocalPool(group(3))) as pool:
@@ -133,6 +137,7 @@ def test_a_network_process_that_dies_between_calls_costs_nothing(pool: LocalPool
     assert _value(pool.submit(0, task("fine")))["pid"] == before["pid"]
 
 
+@pytest.mark.slow
 def test_networks_are_recycled_and_no_clip_is_blamed_if_they_do_not_load_again(tmp_path: Path) -> None:
     with closing(LocalPool(group(1, unless=str(tmp_path / "broken"), recycle_after=2))) as pool:
         _value(pool.submit(0, task("fine")))
@@ -141,6 +146,7 @@ def test_networks_are_recycled_and_no_clip_is_blamed_if_they_do_not_load_again(t
     assert (failure.message, failure.starting) == ("the GPU is gone", True)
 
 
+@pytest.mark.slow
 def test_a_run_ends_while_a_call_hangs_and_another_waits(tmp_path: Path) -> None:
     with closing(LocalPool(group(2))) as pool:
         futures = _queue_behind(pool, "hangs", tmp_path)
@@ -148,6 +154,7 @@ def test_a_run_ends_while_a_call_hangs_and_another_waits(tmp_path: Path) -> None
     assert all(_has_ended(int((tmp_path / name).read_text())) for name in ("in_network", "in_worker"))
 
 
+@pytest.mark.slow
 def test_the_network_process_dies_with_its_driver(tmp_path: Path) -> None:
     code = (
         "from tests.support.workers.wild_networks import group, task;"
@@ -160,6 +167,7 @@ def test_the_network_process_dies_with_its_driver(tmp_path: Path) -> None:
     wait_for(lambda: _has_ended(int((tmp_path / "in_network").read_text())))
 
 
+@pytest.mark.slow
 def test_shards_are_the_same_with_and_without_sharing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The motion network and ViPE, an external program, run in the network process."""
     clip = scene.clip("follow", frames=10, height=64, width=64, focal=60.0)

@@ -44,6 +44,7 @@ def _ablate(root: str, to: Path, names=ARMS, subject: str | None = "colors.pt", 
     return ablation.ablate(root, str(to), _recipe(**changes), names, [0], judges, clips=1, steps=1, options=options)
 
 
+@pytest.mark.slow
 def test_all_arms_one_table_nothing_twice(root, tmp_path, draw_plot):
     found = _ablate(root, tmp_path)
     rows = {row["arm"]: row["measures"] for row in found["rows"]}

@@ -48,6 +48,7 @@ def _contents(folder: Path) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("height", "count"), [(64, 5), (96, 1), *(pytest.param(h, 8, marks=pytest.mark.release) for h in (64, 128, 192))]
 )
@@ -57,6 +58,7 @@ def test_law_exact_labels_are_sound(height: int, count: int) -> None:
         assert result.verdict == "sound", (number, result)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in (1, 2, 3))])
 @pytest.mark.parametrize("cause", ERRORS)
 def test_law_an_error_is_found_wherever_it_begins(cause: str, seed: int) -> None:
@@ -69,12 +71,14 @@ def test_law_an_error_is_found_wherever_it_begins(cause: str, seed: int) -> None
     assert [finding.cause.partition(":")[0] for finding in result.findings] == [cause]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("room", [(7, 64, 33), (904, 64, 25), (6015, 192, 9)], ids=str)
 def test_law_exact_labels_of_slow_objects_are_sound(room: tuple[int, int, int]) -> None:
     """In rooms 7 and 6015, the adjacent frame's masks are larger in every step. In room 904, shadows change more than objects."""
     assert run.examine(_room(*room)).verdict == "sound"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("number", "cause"),
     [(2, "flow length"), (3, "flow length"), (7, "flow length"), (3, "motion mask"), (3, "shifted frames")],
@@ -87,6 +91,7 @@ def test_law_a_late_error_is_found_where_little_moves(number: int, cause: str) -
     assert [finding.cause.partition(":")[0] for finding in findings] == [cause]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by", [-1, 1])
 @pytest.mark.parametrize("has_depth", [True, False])
 def test_shifted_labels_are_repaired(by: int, has_depth: bool) -> None:
@@ -99,6 +104,7 @@ def test_shifted_labels_are_repaired(by: int, has_depth: bool) -> None:
     np.testing.assert_array_equal(repaired.rgb, clip.rgb[1:-1])
 
 
+@pytest.mark.slow
 def test_depth_that_spills_over_boundaries_is_not_taken_for_a_shift() -> None:
     """The camera approaches, so the widened objects of a depth network resemble those of the next frame."""
     clip = _room(3, frames=17)
@@ -116,6 +122,7 @@ def test_flow_that_skips_a_period_of_the_texture_is_no_evidence() -> None:
         assert (is_wrong & pair.is_reliable).mean() < 0.01
 
 
+@pytest.mark.slow
 def test_depth_that_doubles_late_in_a_long_clip_is_repaired() -> None:
     clip = scene.clip("lateral", frames=21, height=64, width=96, focal=90.0)
     findings = run.examine(wrong := _with_depth_doubled(clip, 19)).findings
@@ -131,6 +138,7 @@ def test_a_clip_without_texture_is_not_determined_and_is_kept(tmp_path: Path) ->
     assert [each.id for each in shards.read_clips(tmp_path / "repaired")] == [clip.id]
 
 
+@pytest.mark.slow
 def test_changed_labels_are_audited_again(tmp_path: Path) -> None:
     clip, report = _room(1), str(tmp_path / "report")
     out = write_run(tmp_path / "out", _with_depth_doubled(clip, 6))
@@ -147,6 +155,7 @@ def test_a_sample_says_how_much_it_examined(tmp_path: Path, capsys: pytest.Captu
     assert "a sample of 1 of the 3 clips" in (tmp_path / "report/report/index.html").read_text()
 
 
+@pytest.mark.slow
 def test_all_frames_of_a_scene_are_examined(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Frame 3 lacks its depth, so it is named, and no clip bridges it."""
     paper_sets.point_odyssey(tmp_path / "po", world.World(num_frames=39, width=48, height=32, focal=45.0))
@@ -176,6 +185,7 @@ def test_a_folder_of_labels_is_not_written_to(tmp_path: Path, source: str, repor
     assert _contents(tmp_path) == before
 
 
+@pytest.mark.slow
 def test_a_caption_that_frames_contradict_is_of_another_clip() -> None:
     clip = true_clip()
     assert clip.cameras is not None
@@ -186,6 +196,7 @@ def test_a_caption_that_frames_contradict_is_of_another_clip() -> None:
     assert [finding.cause for finding in result.findings] == ["caption: it is of another clip"]
 
 
+@pytest.mark.slow
 def test_a_run_is_audited_repaired_and_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     clip = true_clip()
     clips = [clip, replace(ERRORS["focal length"](clip), id="long"), replace(ERRORS["motion mask"](clip), id="mask")]

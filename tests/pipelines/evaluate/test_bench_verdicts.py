@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import numpy as np
+import pytest
 
 from curate.config import CurateRecipe
 from pipelines.evaluate.ground_truth import layouts
@@ -34,6 +35,7 @@ def test_the_best_threshold_lies_between_right_and_wrong_labels() -> None:
     assert "| run | dynamic | 3 of 3 | 1 of 3 |" in bench_verdicts.report({"run": cases})
 
 
+@pytest.mark.slow
 def test_the_quality_ranks_rendered_errors() -> None:
     cases = list(bench_verdicts.render_cases(0))
     qualities, is_right = bench_verdicts.judge(cases, CurateRecipe())[1], np.array([case.is_right for case in cases])

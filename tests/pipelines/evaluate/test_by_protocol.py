@@ -34,6 +34,7 @@ def publish(folder: Path, clip: AnnotatedClip, scale: float = 2.0) -> Path:
     return folder
 
 
+@pytest.mark.slow
 def test_every_protocol_measures_a_published_folder_against_a_run(tmp_path: Path) -> None:
     clips = [scene.tiny("orbit", frames=9), scene.tiny("lateral", frames=9)]
     truth = write_run(tmp_path / "true", *clips)

@@ -26,6 +26,7 @@ def write(folder: Path, clips: list[AnnotatedClip], part: int) -> str:
     return str(folder)
 
 
+@pytest.mark.slow
 def test_verdicts_are_held_against_the_truth(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Of three clips one has no dynamic object in its mask, and one a depth that no frame contradicts: a bend of static pixels."""
     truth = [
@@ -47,6 +48,7 @@ def test_verdicts_are_held_against_the_truth(tmp_path: Path, capsys: pytest.Capt
     assert said.index("total of 3") < said.index("# Verdicts and the ground truth")
 
 
+@pytest.mark.slow
 def test_verdicts_are_compared_with_filmed_ground_truth(tmp_path: Path) -> None:
     """One clip is right, one has drifting depth, and one has depth that is bent where no check can see it."""
     factors = {"orbit": 1, "dolly": np.linspace(1, 2, 9)[:, None, None], "static": np.linspace(0.5, 2, 64)}

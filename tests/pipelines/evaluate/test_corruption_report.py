@@ -44,6 +44,7 @@ def test_missing_scores_are_not_rejected() -> None:
     assert corruption_report.recall_of(observed, ONLY_DRIFT)["scale_drift"] == {"scale_drift": 0.5, "any": 0.5}
 
 
+@pytest.mark.slow
 def test_gates_keep_ground_truth_and_reject_harm() -> None:
     clips = [scene.clip(kind, frames=13, height=72, width=96, focal=90.0) for kind in ("orbit", "handheld")]
     observed = corruption_report.observe(clips)

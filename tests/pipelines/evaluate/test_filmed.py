@@ -133,6 +133,7 @@ def test_the_sky_needs_no_depth_unless_the_ground_truth_has_some_there() -> None
     assert compare(with_sky, truth_of(true))["coverage"] == 0.5
 
 
+@pytest.mark.slow
 def test_an_existing_run_without_ground_truth(annotated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     run = shutil.copytree(annotated / "data", tmp_path / "run")
     command.worldreel("curate", run)
@@ -148,6 +149,7 @@ def test_an_existing_run_without_ground_truth(annotated: Path, tmp_path: Path, m
     assert json.loads((tmp_path / "results.json").read_text())["summary"]["worst_false_dynamic"] == worst
 
 
+@pytest.mark.slow
 def test_the_benchmark_annotates_curates_and_scores(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     true, folder = scene.clip("lateral", frames=9, height=96, width=128, focal=120.0), tmp_path / "data" / "room"
     folder.mkdir(parents=True)

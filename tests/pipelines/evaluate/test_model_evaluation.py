@@ -43,6 +43,7 @@ def _write_videos(folder, names, frames: int = 5) -> str:
     return str(folder)
 
 
+@pytest.mark.slow
 def test_every_column_of_the_papers_tables(network, tmp_path, capsys):
     made = store(tmp_path / "made", frames=9, height=96, width=128, focal=120.0)
     options = Networks(subject=network, background=network, image_background=network, fid=network, fvd=network)
@@ -68,6 +69,7 @@ def test_every_column_of_the_papers_tables(network, tmp_path, capsys):
     assert json.loads((tmp_path / "x.json").read_text())[made]["total"] == total
 
 
+@pytest.mark.slow
 def test_videos_of_any_model_beside_ours(network, tmp_path, capsys, monkeypatch):
     """Without labels of their own they have no geometry; killed after the first clip, the run goes on with the second."""
     made, videos = store(tmp_path / "made", frames=5, height=48, width=64, focal=60.0), tmp_path / "theirs"

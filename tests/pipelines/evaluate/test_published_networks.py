@@ -33,6 +33,7 @@ def picture(height: int, width: int, phase: float = 0.0) -> Tensor:
     return torch.stack([0.5 + 0.5 * torch.sin(x + phase + k) * torch.cos(y - k) for k in range(3)])[None]
 
 
+@pytest.mark.slow
 @torch.no_grad()
 def test_amt_makes_the_original_frame(tmp_path: Path) -> None:
     torch.save({"state_dict": filled(amt.AMT())}, tmp_path / "amt-s.pth")

@@ -97,6 +97,7 @@ def sources(point: Path, split: str) -> set[str]:
     return {row["source"] for row in read_selection(str(point)).to_pylist() if row["split"] == split}
 
 
+@pytest.mark.slow
 def test_an_interrupted_sweep_reports_only_finished_points(resumed: Resumed) -> None:
     assert "strictness 0" in resumed.table_when_interrupted
     assert "strictness 1" not in resumed.table_when_interrupted
@@ -108,6 +109,7 @@ def test_a_resumed_sweep_trains_each_point_once(resumed: Resumed) -> None:
     assert (resumed.folder / resumed.rows[0]["run"] / "metrics.jsonl").exists()
 
 
+@pytest.mark.slow
 def test_a_finished_sweep_is_plotted_without_training(
     out: str, resumed: Resumed, draw_plot: Callable[[], None]
 ) -> None:
@@ -162,6 +164,7 @@ def test_a_sweep_is_refused_when_its_clips_have_changed(change: str, out: str, t
         sweep.sweep(str(copy), str(tmp_path / "sweep"), recipe)
 
 
+@pytest.mark.slow
 def test_one_selection_is_trained_once(out: str, tmp_path: Path) -> None:
     recipe = sweep.sweep_recipe(
         "default", [*FAST, "strictness=[1,0.9,1000000]", f"held_out={Path(out).parent / 'true'}"]

@@ -119,6 +119,7 @@ def test_npz_at_any_size(export: Export, size: str, shape: tuple[int, int]) -> N
     assert_reprojects(arrays["video"], arrays["poses"], arrays["intrinsics"], arrays["depth"][0], ~arrays["masks"][0])
 
 
+@pytest.mark.slow
 def test_frames_are_those_of_the_source(export: Export) -> None:
     root = export("npz")
     (record,) = json.loads((root / "exported" / "clip0.json").read_text())["sequences"]
@@ -126,6 +127,7 @@ def test_frames_are_those_of_the_source(export: Export) -> None:
         assert (file["video"] == video.read(video.probe(record["source"]), np.arange(shot.FRAMES))).all()
 
 
+@pytest.mark.slow
 def test_control_videos(export: Export) -> None:
     folder, truth = export("control") / NAME, shot.ground_truth()
     spec = json.loads((folder / "cosmos_transfer.json").read_text())
@@ -183,6 +185,7 @@ def test_flow_has_the_colors_of_the_middlebury_wheel(vector: tuple[float, float]
     assert still.tolist() == [255, 255, 255]
 
 
+@pytest.mark.slow
 def test_colmap_has_points_with_observations(export: Export) -> None:
     folder = export("colmap", "--size=stored") / NAME
     model = pycolmap.Reconstruction(str(folder / "sparse" / "0"))
@@ -203,6 +206,7 @@ def test_colmap_has_points_with_observations(export: Export) -> None:
     assert_reprojects(rgb, poses, [image.camera.params for image in images], depth, static)
 
 
+@pytest.mark.slow
 def test_colmap_observations_follow_the_crop(export: Export) -> None:
     model = pycolmap.Reconstruction(str(export("colmap", "--size=160x40") / NAME / "sparse" / "0"))
     model.update_point_3d_errors()
@@ -211,6 +215,7 @@ def test_colmap_observations_follow_the_crop(export: Export) -> None:
     assert ((uv >= 0) & (uv <= (160, 40))).all()
 
 
+@pytest.mark.slow
 def test_nerfstudio_starts_from_the_points(export: Export) -> None:
     folder = export("nerfstudio") / NAME
     about = json.loads((folder / "transforms.json").read_text())

@@ -79,6 +79,7 @@ def code(card: Path) -> str:
     return "\n".join(re.findall("```python\n(.*?)```", card.read_text(), re.DOTALL))
 
 
+@pytest.mark.slow
 def test_the_code_of_a_data_card_runs_without_worldreel(hub: hub_server.Hub, tmp_path: Path) -> None:
     """On the hub by name, and in a folder. It leads to all clips, each in its split."""
     out = held_out_run(tmp_path / "run")
@@ -123,6 +124,7 @@ def test_an_upload_that_broke_off_resumes(hub: hub_server.Hub, out: str, monkeyp
     assert [clip.id for clip in arrived] == [clip.id for clip in shards.read_clips(out)]
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("default")  # diffusers' own are not ours to fix
 def test_a_model_is_used_by_its_name(hub: hub_server.Hub, trained: Path, tmp_path: Path) -> None:
     """By `worldreel generate`, and by diffusers with the code of its card."""
@@ -140,6 +142,7 @@ def test_a_model_is_used_by_its_name(hub: hub_server.Hub, trained: Path, tmp_pat
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("source", "dest"), [("data", "hf://datasets/me/world"), ("run", "hf://me/world")])
 def test_a_readme_of_the_users_is_not_replaced(
     hub: hub_server.Hub, trained: Path, tmp_path: Path, source: str, dest: str

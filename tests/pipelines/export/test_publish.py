@@ -112,6 +112,7 @@ def test_clips_are_chosen_by_verdict_and_by_commercial_licence(out: str, tmp_pat
     assert sum(sold.left_out.values()) == 1
 
 
+@pytest.mark.slow
 def test_it_resumes_after_an_interruption_that_readers_do_not_see(
     run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -136,6 +137,7 @@ def test_it_resumes_after_an_interruption_that_readers_do_not_see(
     assert not in_tars(dest, "depth.wrz")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["licence", "caption", "codec", "split", "record"])
 def test_publishing_again_gives_what_a_first_publication_gives(run: Path, tmp_path: Path, change: str) -> None:
     dest, fresh = tmp_path / "again" / "data", tmp_path / "fresh" / "data"
@@ -176,6 +178,7 @@ def test_files_of_others_are_never_replaced(run: Path, out: str, tmp_path: Path)
     assert "README.md: is not the card" in refused(run, dest)
 
 
+@pytest.mark.slow
 def test_a_clip_keeps_its_split_in_the_copy_and_in_a_copy_of_that(run: Path, tmp_path: Path) -> None:
     expected = splits(run)
     worldreel("publish", run, tmp_path / "first")
@@ -202,6 +205,7 @@ def test_an_outdated_selection_is_refused_with_kept_and_named_otherwise(
         assert capsys.readouterr().err.count("run `worldreel curate") == 1
 
 
+@pytest.mark.slow
 def test_no_path_of_this_machine_is_published(tmp_path: Path) -> None:
     clip, home = scene.tiny("orbit"), "/home/somebody"
     clip = clip.with_(

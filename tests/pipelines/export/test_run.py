@@ -113,6 +113,7 @@ def listed(to: object) -> dict[str, str]:
     return {entry["clip_name"]: entry["caption"] for entry in json.loads(files.read_bytes(f"{to}/annotations.json"))}
 
 
+@pytest.mark.slow
 def test_an_export_resumes_and_follows_the_run(run: Path, tmp_path: Path) -> None:
     out, to = shutil.copytree(run, tmp_path / "out"), tmp_path / "to"
     assert export(out, to).startswith(f"3 clips exported to {to}, 0 there before, 0 failed")
@@ -129,6 +130,7 @@ def test_an_export_resumes_and_follows_the_run(run: Path, tmp_path: Path) -> Non
     assert listed(to) == {"clip0": "a room, part 0", "clip2": "corrected"}
 
 
+@pytest.mark.slow
 def test_a_command_deletes_only_what_it_chose_before(run: Path, tmp_path: Path) -> None:
     out, to = shutil.copytree(run, tmp_path / "out"), tmp_path / "to"
     export(out, to, "clip0")
@@ -141,6 +143,7 @@ def test_a_command_deletes_only_what_it_chose_before(run: Path, tmp_path: Path) 
     assert list(listed(to)) == ["clip0"]
 
 
+@pytest.mark.slow
 def test_held_out_clips_are_marked(tmp_path: Path) -> None:
     out, to = held_out_run(tmp_path / "out"), tmp_path / "to"
     for validation in (0.5, 0):
@@ -166,6 +169,7 @@ def test_an_export_of_an_earlier_release_is_resumed(run: Path, tmp_path: Path) -
     assert "3 there before" in export(run, tmp_path)
 
 
+@pytest.mark.slow
 def test_workers_write_the_same_files_to_a_bucket(run: Path, tmp_path: Path, bucket: str) -> None:
     export(run, tmp_path, "--kept")
     export(run, f"{bucket}/poses", "--kept", "--workers=2")
@@ -175,6 +179,7 @@ def test_workers_write_the_same_files_to_a_bucket(run: Path, tmp_path: Path, buc
     assert "2 there before" in export(run, f"{bucket}/poses", "--kept")
 
 
+@pytest.mark.slow
 def test_a_refused_join_splits_the_shot(run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     exporting.export_all(str(run), str(tmp_path), "realestate10k", shot=True, workers=1)
     assert "clips clip0 and clip1 are not joined at frame 5: the cameras of clip clip1" in capsys.readouterr().err

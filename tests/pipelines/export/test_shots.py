@@ -93,6 +93,7 @@ def test_a_long_shot_reads_each_clip_once_and_holds_few(clips: list[AnnotatedCli
     assert max(held) <= 3
 
 
+@pytest.mark.slow
 def test_look_shows_the_shot_of_a_clip(clips: list[AnnotatedClip], tmp_path: Path) -> None:
     out = shot.store(clips, tmp_path / "out")
     worldreel("look", out, "clip1", "--shot", "--beside", out, "--to", tmp_path / "look")

@@ -40,6 +40,7 @@ def test_ply_points_lie_in_the_world(truth: AnnotatedClip) -> None:
     np.testing.assert_allclose(rows["p"].max(0), expected.max(0), atol=1e-5)
 
 
+@pytest.mark.slow
 def test_only_files_that_look_wrote_are_replaced(run: str, truth: AnnotatedClip, tmp_path: Path) -> None:
     page, points = tmp_path / "index.html", tmp_path / "points.ply"
     for mine in (page, points):
@@ -65,6 +66,7 @@ def test_rerun_is_asked_for_by_name(truth: AnnotatedClip, monkeypatch: pytest.Mo
         viewer.write_rerun(truth, str(tmp_path / "clip.rrd"))
 
 
+@pytest.mark.slow
 def test_without_an_id_the_least_doubtful_clip_is_shown(truth: AnnotatedClip, tmp_path: Path) -> None:
     folder, ids = str(tmp_path), ("one", "two")
     assert truth.cameras is not None

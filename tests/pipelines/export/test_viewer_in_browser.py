@@ -21,6 +21,8 @@ from shared.clip import AnnotatedClip
 from tests.support import scene, shot
 from tests.support.browser import CHROMIUM, Browser
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def truth() -> AnnotatedClip:

@@ -43,6 +43,7 @@ def check_sources(out: Path) -> None:
     assert max(errors) < 20  # compression gives 9, another video 80
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_earlier", [False, True], ids=["today", "earlier release"])
 def test_a_replaced_video_of_the_same_size_and_time_is_labeled_again(
     source: Path, out: Path, tmp_path: Path, capsys: Capture, is_earlier: bool
@@ -212,6 +213,7 @@ def test_videos_in_a_tar_that_is_packed_again_keep_their_clips(source: Path, tmp
     check_sources(tmp_path / "out")
 
 
+@pytest.mark.slow
 def test_a_change_that_is_killed_at_any_point_is_finished(source: Path, out: Path, tmp_path: Path) -> None:
     """The two videos swap their places, which must not happen twice."""
     before = living.clips(out)
@@ -227,6 +229,7 @@ def test_a_change_that_is_killed_at_any_point_is_finished(source: Path, out: Pat
     assert 5 < changes < 99
 
 
+@pytest.mark.slow
 def test_a_bucket_without_changes_is_only_listed(bucket: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(buckets, "_COARSE_NS", 0)  # as if the videos were old
     living.put(f"{bucket}/in", a=0, b=1)

@@ -15,6 +15,8 @@ from tests.support import living
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 
+pytestmark = pytest.mark.slow
+
 Clip = tuple[int, int]
 """The seed of a video, and the first frame."""
 RECIPE = quick.recipe(videos_per_shard=2, clips_per_shard=3)

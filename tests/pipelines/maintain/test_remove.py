@@ -33,6 +33,7 @@ def without(clips: dict, *keys: tuple[str, int]) -> dict:
     return {key: clip for key, clip in clips.items() if key not in keys}
 
 
+@pytest.mark.slow
 def test_nothing_of_a_removed_video_is_left(source: Path, out: Path, tmp_path: Path) -> None:
     worldreel("curate", out)
     export_all(str(out), str(tmp_path / "x"), "npz", workers=1)
@@ -53,6 +54,7 @@ def test_nothing_of_a_removed_video_is_left(source: Path, out: Path, tmp_path: P
     assert (source / "a.mp4").exists()
 
 
+@pytest.mark.slow
 def test_a_removed_video_does_not_come_back_until_that_is_revoked(source: Path, out: Path) -> None:
     remove(str(out), [str(source / "a.mp4")])
     left = living.clips(out)
@@ -66,6 +68,7 @@ def test_a_removed_video_does_not_come_back_until_that_is_revoked(source: Path, 
     assert run_annotate(source, out).videos == 4
 
 
+@pytest.mark.slow
 def test_a_removed_clip_does_not_come_back_under_another_name_or_recipe(source: Path, out: Path) -> None:
     clips = living.clips(out)
     assert "0 videos and 1 clip removed" in worldreel("remove", out, clips["a", 0][0])
@@ -76,6 +79,7 @@ def test_a_removed_clip_does_not_come_back_under_another_name_or_recipe(source: 
     assert set(living.clips(out)) == {("z", 5), ("b", 0), ("b", 5), ("c", 0), ("c", 5)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_earlier", [False, True], ids=["today", "earlier release"])
 def test_missing_videos_are_removed_by_their_list(source: Path, out: Path, is_earlier: bool) -> None:
     if is_earlier:

@@ -37,6 +37,7 @@ def labels(out: Path) -> dict[tuple[str, int], tuple[str, dict[str, bytes]]]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("recipe", "task", "kept"),
     [(RELABELED, ("annotate", 1), {5}), (RECUT, ("annotate", 1), {5}), (RECUT, ("cut",), {0, 5})],
@@ -95,6 +96,7 @@ def test_losing_the_scratch_folder_during_a_retry_costs_no_clip(source: Path, tm
     assert not (out / "artifacts").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("damage", "redo"), [("empty", False), ("half", True), ("zeros", False)])
 def test_a_copy_in_progress_costs_no_clip(tmp_path: Path, damage: str, redo: bool) -> None:
     video, out = quick.video(tmp_path / "in" / "a.mp4", 0, frames=32), tmp_path / "out"

@@ -70,6 +70,7 @@ def sign(site: ThreadingHTTPServer, listed: Path, signature: str, *names: str, f
     return listed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
 def test_a_signature_is_only_in_the_manifest_and_may_be_renewed(
     site: ThreadingHTTPServer, tmp_path: Path, capsys: pytest.CaptureFixture[str], form: str

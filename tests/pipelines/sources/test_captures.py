@@ -74,6 +74,7 @@ def test_cameras_in_another_layout_are_named(tmp_path: Path, name: str, capsys: 
     assert f"1 path left out ({tmp_path}/other/{name}): cameras are read only from" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prefix", ["", "capture:"])
 def test_a_replaced_capture_is_labeled_again_and_a_moved_one_is_not(
     tmp_path: Path, prefix: str, capsys: pytest.CaptureFixture[str]

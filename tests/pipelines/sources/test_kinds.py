@@ -32,6 +32,7 @@ def entry_of(folder: Path, header: str, row: str) -> sources.Entry:
     return entry
 
 
+@pytest.mark.slow
 def test_each_row_of_one_video_gives_its_own_clips(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     quick.video(tmp_path / "a.mp4", 0, frames=24)
     listed, out = tmp_path / "list.csv", tmp_path / "out"

@@ -120,6 +120,7 @@ def die_while_saving(folder):
         Checkpoints(folder, world).save({"net": net}, optimizer, {}, {"step": 3}, wait=True)
 
 
+@pytest.mark.slow
 def test_a_process_killed_while_saving_leaves_the_checkpoint_before(world, saved, tmp_path):
     forked.run(die_while_saving, tmp_path, code=-signal.SIGKILL)
     assert any((tmp_path / "00000003.partial").iterdir())

@@ -301,6 +301,7 @@ def forked_workers(monkeypatch):
     monkeypatch.setattr(reader, "DataLoader", loader)
 
 
+@pytest.mark.slow
 def test_a_batch_that_cannot_be_sent_never_hangs_the_trainer(root, forked_workers):
     stream = Stream(root, batch=1, sizes=[SHORT], splits=ALL)
     lost = Unsendable(
@@ -319,6 +320,7 @@ def test_too_little_shared_memory_is_refused_before_the_first_step(monkeypatch):
         reader.check_shared_memory(Reading(workers=2), [SHORT, Size()], 1)
 
 
+@pytest.mark.slow
 def test_a_worker_that_dies_is_a_sentence(root, forked_workers):
     stream = Stream(root, batch=1, sizes=[SHORT], splits=ALL)
     config = Reading(workers=1, threads=1)

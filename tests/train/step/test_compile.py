@@ -45,6 +45,7 @@ def compare(name, backend, options):
     assert (found - gradients).norm() < tolerance * gradients.norm()
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(
     ("name", "backend", "options"),

@@ -68,23 +68,27 @@ def assert_close(left, right, tolerance):
     assert largest <= tolerance, largest
 
 
+@pytest.mark.slow
 def test_two_ranks_train_what_one_trains(two_ranks, one_rank):
     """Every stage; the same samples and noise, and reductions in another order."""
     assert losses(two_ranks / "stages") == pytest.approx(losses(one_rank / "stages"), rel=2e-5)
 
 
+@pytest.mark.slow
 def test_replicas_and_shards_have_the_gradient_norm_of_one_rank(two_ranks, one_rank):
     expected = read(one_rank / "stages" / "metrics.jsonl")[0]["grad_norm"]
     for name in ("stages", "replicas", "offloaded"):
         assert read(two_ranks / name / "metrics.jsonl")[0]["grad_norm"] == pytest.approx(expected, rel=2e-4), name
 
 
+@pytest.mark.slow
 def test_muon_orthogonalizes_whole_matrices_on_two_ranks(root, two_ranks, tmp_path):
     loop.train(ranks.RECIPES["muon"], str(root), str(tmp_path))
     one, two = ([step["loss.total"] for step in read(run / "metrics.jsonl")] for run in (tmp_path, two_ranks / "muon"))
     assert two == pytest.approx(one, rel=1e-4)
 
 
+@pytest.mark.slow
 def test_replicas_train_what_shards_train(two_ranks):
     """And shards that wait in the memory of the host."""
     assert losses(two_ranks / "replicas") == pytest.approx(losses(two_ranks / "two")[:1], rel=2e-5)
@@ -98,6 +102,7 @@ def checkpoint(run: Path, step: int) -> dict[str, torch.Tensor]:
     return {name: torch.cat([shard[name] for shard in shards if name in shard]) for name in shards[0]}
 
 
+@pytest.mark.slow
 def test_a_rehearsal_of_paper_does_all_that_the_recipe_asks_for(two_ranks):
     run = two_ranks / "full"
     assert [record["step"] for record in read(run / "metrics.jsonl") if "validation.total" in record] == STAGE_ENDS
@@ -107,6 +112,7 @@ def test_a_rehearsal_of_paper_does_all_that_the_recipe_asks_for(two_ranks):
     assert any(path.is_file() for path in (run / "latents").rglob("*"))
 
 
+@pytest.mark.slow
 def test_each_stage_changes_every_tensor_that_it_trains_and_no_other(two_ranks):
     built = parts.build(launched.FULL.model)
     before = {
@@ -122,6 +128,7 @@ def test_each_stage_changes_every_tensor_that_it_trains_and_no_other(two_ranks):
         before = {name: after[name] for name in before}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", STAGE_ENDS)
 def test_validating_previewing_saving_and_resuming_change_no_weight(two_ranks, step):
     """Nor an average or a moment of the optimizer."""
@@ -130,6 +137,7 @@ def test_validating_previewing_saving_and_resuming_change_no_weight(two_ranks, s
     assert [name for name in full if not torch.equal(full[name], plain[name])] == []
 
 
+@pytest.mark.slow
 def test_all_ranks_stop_a_run_that_has_diverged(two_ranks):
     first, second = ((two_ranks / f"diverged-{rank}.txt").read_text() for rank in range(2))
     assert first == second
@@ -137,6 +145,7 @@ def test_all_ranks_stop_a_run_that_has_diverged(two_ranks):
     assert [int(path.name) for path in committed(two_ranks / "diverged" / "checkpoints")] == [2, 6]
 
 
+@pytest.mark.slow
 def test_a_damaged_clip_and_an_error_of_one_rank_cost_nothing_else(two_ranks, tmp_path):
     """Both ranks saved the step before the error, and resumed from it. One rank that nothing interrupts trains the same."""
     run = two_ranks / "damaged"
@@ -148,6 +157,7 @@ def test_a_damaged_clip_and_an_error_of_one_rank_cost_nothing_else(two_ranks, tm
     assert losses(run) == pytest.approx(losses(tmp_path), rel=1e-4)
 
 
+@pytest.mark.slow
 def test_a_run_resumes_with_another_number_of_ranks(root, two_ranks, tmp_path):
     """A step by two ranks, one more by one: the samples and noise of the run that never changed."""
     shutil.copytree(two_ranks / "two", tmp_path / "run", ignore=shutil.ignore_patterns("00000002", "model"))
@@ -156,6 +166,7 @@ def test_a_run_resumes_with_another_number_of_ranks(root, two_ranks, tmp_path):
     assert losses(tmp_path / "run")[:1] == losses(two_ranks / "two")[:1]
 
 
+@pytest.mark.slow
 def test_validation_ends_though_ranks_do_not_divide_it(two_ranks, one_rank):
     """Three samples on two ranks: the fourth place only keeps the ranks together."""
     found = {}
@@ -166,6 +177,7 @@ def test_validation_ends_though_ranks_do_not_divide_it(two_ranks, one_rank):
     assert found[two_ranks] == pytest.approx(found[one_rank], rel=1e-4)
 
 
+@pytest.mark.slow
 def test_a_preview_that_runs_out_of_memory_leaves_no_weight_gathered(root, tmp_path, monkeypatch):
     """It fails in the middle of the sharded transformer, while the averaged weights are in place."""
     forward = CogVideoXBlock.forward
@@ -183,6 +195,7 @@ def test_a_preview_that_runs_out_of_memory_leaves_no_weight_gathered(root, tmp_p
     assert_close(tmp_path / "failing", tmp_path / "plain", 0)
 
 
+@pytest.mark.slow
 def test_the_stages_beside_the_papers_have_the_same_gradients_when_sharded(root, tmp_path):
     """The VAE is not called by `forward`, the renderer returns dataclasses, and adapters and heads train inside frozen networks."""
     others = Autoencoder(), Joint(freeze_backbone=True), Rendering(latent_weight=1.0)
@@ -199,6 +212,7 @@ def test_the_stages_beside_the_papers_have_the_same_gradients_when_sharded(root,
     assert norms["sharded"] == pytest.approx(norms["whole"], rel=1e-3)
 
 
+@pytest.mark.slow
 def test_gradients_are_sharded_after_every_micro_batch(root, tmp_path, monkeypatch):
     """FSDP2 sets `grad` when it reduces. Until then it keeps the whole gradient elsewhere."""
     backward, gradients = update.Stepper._backward, []
@@ -236,6 +250,7 @@ def test_float8_computes_gradients_for_any_number_of_tokens(monkeypatch):
     assert layer.weight.grad.shape == (64, 32)
 
 
+@pytest.mark.slow
 def test_half_precision_is_close_and_its_weights_stay_whole(two_ranks):
     """bfloat16 arithmetic, recomputed blocks, two ranks: the same loss within half precision, and float32 weights."""
     assert losses(two_ranks / "half")[0] == pytest.approx(losses(two_ranks / "two")[0], rel=0.01)
@@ -244,6 +259,7 @@ def test_half_precision_is_close_and_its_weights_stay_whole(two_ranks):
     assert {value.dtype for value in weights(two_ranks / "half").values()} == {torch.float32}
 
 
+@pytest.mark.slow
 def test_two_ranks_that_share_a_sample_train_what_one_trains(two_ranks, one_rank):
     """Losses and lengths of gradients; also of 27 video tokens, which two ranks cannot divide, with blocks recomputed."""
     mine, theirs = (read(folder / "metrics.jsonl") for folder in (two_ranks / "shared", one_rank / "odd"))
@@ -262,6 +278,7 @@ def test_heads_that_ranks_cannot_share_are_refused():
         sequence.divide_tokens(parts.build(ModelConfig()).dit, None, 3)
 
 
+@pytest.mark.slow
 def test_the_first_rank_alone_writes_logs(two_ranks):
     steps = [record["step"] for record in read(two_ranks / "two" / "metrics.jsonl")]
     assert steps == [1, 2]
@@ -290,6 +307,7 @@ def gradient(batch, what):
     return {n: p.grad for part in (built.dit, built.dpt) for n, p in part.named_parameters() if p.grad is not None}
 
 
+@pytest.mark.slow
 def test_what_is_recomputed_is_what_was_computed(batch):
     """Gradients are the same bits whether blocks are kept, recomputed, or recomputed but for attention."""
     kept = gradient(batch, "none")
@@ -300,6 +318,7 @@ def test_what_is_recomputed_is_what_was_computed(batch):
         assert all(torch.equal(again[name], kept[name]) for name in kept), what
 
 
+@pytest.mark.slow
 def test_attention_is_not_run_again(batch, monkeypatch):
     """Counts attention calls of the transformer: twice as many with full recomputation, no more with selective."""
     from torch.utils._python_dispatch import TorchDispatchMode
