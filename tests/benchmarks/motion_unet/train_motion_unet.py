@@ -86,7 +86,8 @@ def compressed(rgb: UInt8[np.ndarray, "T H W 3"], crf: int) -> UInt8[np.ndarray,
     buffer = io.BytesIO()
     with av.open(buffer, "w", format="mp4") as out:
         stream: Any = out.add_stream("libx264", rate=8, options={"crf": str(crf), "x264-params": "cpu-independent=1"})
-        stream.height, stream.width, stream.pix_fmt = rgb.shape[1], rgb.shape[2], "yuv420p"
+        stream.codec_context.height, stream.codec_context.width = rgb.shape[1:3]
+        stream.codec_context.pix_fmt = "yuv420p"
         for frame in rgb:
             out.mux(stream.encode(av.VideoFrame.from_ndarray(np.ascontiguousarray(frame), format="rgb24")))
         out.mux(stream.encode())
