@@ -15,8 +15,6 @@ from tests.support import living
 from tests.support.workers import quick
 from tests.support.workers.threads import run_annotate
 
-pytestmark = pytest.mark.slow
-
 Clip = tuple[int, int]
 """The seed of a video, and the first frame."""
 RECIPE = quick.recipe(videos_per_shard=2, clips_per_shard=3)
@@ -138,6 +136,7 @@ def test_a_history_in_a_folder(tmp_path: Path, seed: int) -> None:
     check_history(str(tmp_path), tmp_path, seed, rounds=2)
 
 
+@pytest.mark.slow
 def test_a_history_in_a_bucket(bucket: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     check_history(bucket, tmp_path, 2, rounds=1)
